@@ -24,7 +24,7 @@ import msgspec
 from aspen.dns.answer.lookup import DnsSettings
 from aspen.dns.answer.packet_zone import build_ready_answers
 from aspen.dns.dnssec.keys import StoredKey
-from aspen.dns.dnssec.rollover import first_ring
+from aspen.dns.dnssec.rollover import KeyRing
 from aspen.dns.server.cookie_secret import SETTING
 from aspen.dns.server.origin_keys import SIGNED_ORIGIN
 from aspen.dns.server.sockets import bind_udp, bind_udp_and_tcp
@@ -169,7 +169,7 @@ def aspen_over(store: Store, folder: Path, workers: int = 1, *, signed: bool = F
     udp = UdpWorkers(folder, sockets, settings, folder / "status.page", passes_on=signed)
     if signed:
         udp.give_keys(
-            [msgspec.msgpack.encode((wire_name(ORIGIN), first_ring(StoredKey(bytes(31) + b"\x07"))))]
+            [msgspec.msgpack.encode((wire_name(ORIGIN), KeyRing((StoredKey(bytes(31) + b"\x07"),))))]
         )
     with asyncio.Runner() as runner:
         started_at = time.monotonic()
