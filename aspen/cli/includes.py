@@ -1,8 +1,9 @@
 """A master file and the files that it includes (RFC 1035 §5.1, `$INCLUDE`), as one text for a node.
 
-Only files in the folder of the first one and below are read, those beside that folder, which zones often
-share, and what the user names: the file may come from somebody else. `$INCLUDED` and `$INCLUDED end` mark
-included files for the node, because the previous origin and owner are valid again after them.
+The file may come from somebody else. So only files in its folder and below are read, those in folders that
+the user names, and those beside its folder, which zones often share, unless they are hidden. `$INCLUDED` and
+`$INCLUDED end` mark included files for the node, because the previous origin and owner are valid again after
+them.
 """
 
 from __future__ import annotations
@@ -87,7 +88,7 @@ class MasterFiles:
             if given is None:
                 raise InputError("$INCLUDE is followed by a file, and perhaps an origin")
             included = (self._folder / (given[1] or given[2])).resolve()
-            is_beside = included.parent == self._folder.parent
+            is_beside = included.parent == self._folder.parent and not included.name.startswith(".")
             if not is_beside and not any(map(included.is_relative_to, self._allowed)):
                 raise InputError(
                     f"{included} is not below {self._folder}: --include {included.parent} allows it"

@@ -242,7 +242,8 @@ def test_includes_mean_what_they_mean_to_bind(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("line", "says"),
     [
-        ("$INCLUDE ../secret.zone", "is not below"),
+        ("$INCLUDE ../.secret", "is not below"),
+        ("$INCLUDE ../other/secret.zone", "is not below"),
         ("$INCLUDE none.zone", "No such file"),
         ("$INCLUDE", "is followed by a file"),
     ],
@@ -250,7 +251,9 @@ def test_includes_mean_what_they_mean_to_bind(tmp_path: Path) -> None:
 def test_an_include_that_cannot_be_read_is_one_mistake_among_others(
     line: str, says: str, tmp_path: Path
 ) -> None:
-    (tmp_path / "secret.zone").write_text("x A 192.0.2.1\n")
+    (tmp_path / "other").mkdir()
+    for name in (".secret", "other/secret.zone"):
+        (tmp_path / name).write_text("x A 192.0.2.1\n")
     folder = tmp_path / "zones"
     folder.mkdir()
     first = folder / "first.zone"
