@@ -107,7 +107,7 @@ class Machine:
         return [*enter, "env", f"--chdir={self.home}", "bash", "-euo", "pipefail", "-c", script]
 
     def _environment(self, more: dict[str, str]) -> dict[str, str]:
-        ours = ("ASPEN_", "PYTEST_")
+        ours = ("ASPEN_", "PYTEST_", "MAKE", "ARGS")  # `make test ARGS=…` passes its own on
         inherited = {name: text for name, text in os.environ.items() if not name.startswith(ours)}
         path = f"{self.home}/bin:{BIN}:{os.environ['PATH']}"
         return inherited | {"PATH": path, "PYTHONUNBUFFERED": "1"} | self.environment | more
