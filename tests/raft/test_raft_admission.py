@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 import random
+from typing import Any
 
 import pytest
 from raft_memory import MemoryStorage
 
 from aspen.errors import ControlPlaneError, RaftWireError
-from aspen.limits import RAFT_MEMBERS, RAFT_REMOVED_MEMBERS
+from aspen.limits import RAFT_CATCH_UP_ENTRIES, RAFT_MEMBERS, RAFT_REMOVED_MEMBERS
 from aspen.raft.core.admission import (
     AddLearner,
+    AnnounceKey,
     ChangeRefusal,
     ChangeVoters,
     Promote,
     RefusalCode,
     Remove,
     admitted,
+    check_founders,
+    foreseen_refusal,
+    may_take_over,
     read_marker,
     refusal_of,
     sealed,
@@ -25,6 +30,7 @@ from aspen.raft.core.admission import (
 from aspen.raft.core.messages import (
     ConfChange,
     ConfChangeSingle,
+    ConfChangeTransition,
     ConfChangeType,
     ConfChangeV2,
     ConfState,
@@ -125,6 +131,28 @@ def test_one_change_at_a_time() -> None:
     assert code_of(raw, roster, Promote(4).change(roster)) is RefusalCode.BUSY
 
 
+def test_a_change_waits_until_a_joint_configuration_is_left() -> None:
+    raw, roster = leader((1, 2, 3), (4,)), roster_of((1, 2, 3), (4,))
+    raw.apply_conf_change(ConfChangeV2(transition=ConfChangeTransition.JOINT_EXPLICIT))
+    assert code_of(raw, roster, Promote(4).change(roster)) is RefusalCode.BUSY
+
+
+def test_removing_a_node_that_is_gone_already_needs_no_key() -> None:
+    assert code_of(leader((1,)), roster_of((1,)), Remove(2).change(roster_of((1,), (2,)))) is None
+
+
+@pytest.mark.parametrize(("key", "code"), [(9, None), (1, None), (2, RefusalCode.INVALID)])
+def test_a_member_may_announce_any_key_but_that_of_another(key: int, code: RefusalCode | None) -> None:
+    seen_by_proposer = Roster(CLUSTER, ConfState((1, 2)), (Member(1, key_of(8), (), CLUSTER),))
+    change = AnnounceKey(1, key_of(key)).change(seen_by_proposer)
+    assert code_of(leader((1, 2)), roster_of((1, 2)), change) is code
+
+
+def test_a_new_node_cannot_be_a_voter_at_once() -> None:
+    change = change_of(ConfChangeType.ADD_NODE, 2, member(2))
+    assert code_of(leader((1,)), roster_of((1,)), change) is RefusalCode.INVALID
+
+
 def test_ids_and_keys_belong_together() -> None:
     raw, roster = leader((1, 2)), roster_of((1, 2))
 
@@ -168,6 +196,46 @@ def test_the_voters_to_be_need_a_living_quorum() -> None:
     raw.raft.progress[3].recent_active = False
     assert code_of(raw, roster, Remove(2).change(roster)) is RefusalCode.UNSAFE
     assert code_of(raw, roster, Remove(3).change(roster)) is None
+
+
+def test_learners_may_change_while_the_voters_are_silent() -> None:
+    raw, roster = leader((1, 2), (3,)), roster_of((1, 2), (3,))
+    raw.raft.progress[2].recent_active = False
+    assert code_of(raw, roster, Remove(3).change(roster)) is None
+
+
+@pytest.mark.parametrize(
+    ("silent", "says"), [((2,), "node 2 is"), ((1, 2), "nodes 1, 2 are")], ids=["one", "two"]
+)
+def test_only_a_follower_foresees_a_refusal_by_whom_it_hears(silent: tuple[int, ...], says: str) -> None:
+    raw, roster = leader((1, 2, 3)), roster_of((1, 2, 3))
+    change = change_of(ConfChangeType.REMOVE_NODE, 3)
+    assert foreseen_refusal(raw.raft, roster, change, silent) is None
+    raw.step_down()
+    reason = f"the new voters would have no quorum: {says} silent"
+    assert foreseen_refusal(raw.raft, roster, change, silent) == (RefusalCode.UNSAFE, reason)
+
+
+@pytest.mark.parametrize(
+    ("node_id", "progress", "may"),
+    [
+        pytest.param(2, {"match": 1 - RAFT_CATCH_UP_ENTRIES}, True, id="near"),
+        pytest.param(2, {"match": -RAFT_CATCH_UP_ENTRIES}, False, id="behind"),
+        pytest.param(2, {"recent_active": False}, False, id="silent"),
+        pytest.param(1, {"recent_active": False}, True, id="itself"),
+        pytest.param(3, {}, False, id="learner"),
+        pytest.param(9, {}, False, id="stranger"),
+    ],
+)
+def test_a_leader_hands_over_only_to_a_voter_that_keeps_up(
+    node_id: int, progress: dict[str, Any], may: bool
+) -> None:
+    raw = leader((1, 2), (3,))
+    for name, value in progress.items():
+        setattr(raw.raft.progress[node_id], name, value)
+    assert may_take_over(raw.raft, node_id) is may
+    raw.step_down()
+    assert may_take_over(raw.raft, node_id), "a follower can't know"
 
 
 def test_what_the_core_cannot_make_and_what_is_no_change_are_invalid() -> None:
@@ -231,6 +299,7 @@ def test_a_refused_change_without_a_marker_is_voided_all_the_same() -> None:
     raw, roster = leader((1,)), roster_of((1,))
     bad = Entry(kind=EntryKind.CONF_CHANGE_V2, data=b"\xff")
     assert admitted(raw.raft, roster, (bad,), 8) == (Entry(),)
+    assert admitted(raw.raft, roster, (bad, bad), 8) == (Entry(), Entry())
     command = sealed([(b"x" * 16, b"command")], {}, 7)[0]
     assert admitted(raw.raft, roster, (bad, command), 8) == (Entry(), command)
 
@@ -278,6 +347,27 @@ def test_impossible_plans_say_why() -> None:
             plan.change(roster)
     with pytest.raises(ControlPlaneError.InvalidRequest, match="last voter"):
         Remove(1).change(roster_of((1,)))
+    with pytest.raises(ControlPlaneError.InvalidRequest, match="at most"):
+        AddLearner(99, key_of(99), ()).change(roster_of(tuple(range(1, RAFT_MEMBERS + 1))))
+    with pytest.raises(ControlPlaneError.InvalidRequest, match="start at 1"):
+        AddLearner(0, key_of(9), ())
+    with pytest.raises(ControlPlaneError.InvalidRequest, match="needs a voter"):
+        ChangeVoters(())
+
+
+def test_founders_are_few_and_distinct_and_include_this_node() -> None:
+    most = [(n, key_of(n), ()) for n in range(1, RAFT_MEMBERS + 1)]
+    check_founders(most, 1, key_of(1))
+    for founders, why in (
+        ([], "not 0"),
+        ([*most, (99, key_of(99), ())], f"not {RAFT_MEMBERS + 1}"),
+        ([most[0], (1, key_of(2), ())], "same node id"),
+        ([most[0], (2, key_of(1), ())], "same endpoint id"),
+        ([most[0], (0, key_of(2), ())], "start at 1"),
+        ([(1, key_of(2), ())], "must be one of"),
+    ):
+        with pytest.raises(ControlPlaneError.InvalidRequest, match=why):
+            check_founders(founders, 1, key_of(1))
 
 
 # --- the roster ---------------------------------------------------------------------------------

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from raft_cluster import entries
 from raft_memory import MemoryStorage
@@ -81,7 +81,45 @@ def test_a_slice_is_the_entries_in_order_within_its_bytes(
     assert len(found) == len(wanted) or (len(found) + 1) * ENTRY_OVERHEAD_BYTES > limit
 
 
+@pytest.mark.parametrize("large", [2, 3], ids=["on disk", "in memory"])
+def test_a_slice_ends_before_the_entry_that_does_not_fit(large: int) -> None:
+    all_entries = [Entry(1, index, data=bytes(100 * (index == large))) for index in (1, 2, 3)]
+    store = MemoryStorage()
+    store.append(all_entries[:2])
+    log = RaftLog(store)
+    log.append(all_entries[2:])
+    assert log.slice(1, 4, 100) == all_entries[: large - 1]
+
+
+def test_a_slice_may_be_empty_anywhere_but_never_reaches_past_the_end() -> None:
+    log = make_log(1, 1, 1, unstable=(1,), compacted=2)
+    assert log.slice(1, 1, NO_LIMIT) == []
+    with pytest.raises(InvariantViolation):
+        log.slice(3, 6, 0)
+    with pytest.raises(InvariantViolation):
+        log.unstable.slice(4, 6)
+
+
+def test_what_was_truncated_is_gone_although_the_disk_still_has_it() -> None:
+    log = make_log(1, 1, 1)
+    log.append(entries(2, start=2))
+    assert not log.matches(3, 1)
+
+
+def test_a_snapshot_hides_the_log_on_disk_before_it_is_written() -> None:
+    log = make_log(1, 1)
+    log.restore(snapshot(5, 2))
+    assert (log.first_index, log.snapshot()) == (6, snapshot(5, 2))
+    with pytest.raises(LogCompacted):
+        log.term(2)
+    with pytest.raises(LogCompacted):
+        log.slice(1, 3, NO_LIMIT)
+
+
 @given(terms, st.integers(0, 14), st.integers(0, 26), st.integers(0, 12))
+@example([1], 2, 1, 0)  # past the end
+@example([1, 1, 1], 1, 1, 3)  # compacted
+@example([2, 2, 3], 3, 1, 2)  # all known terms are later
 def test_the_conflict_hint_skips_exactly_what_cannot_match(
     log_terms: list[int], index: int, term: int, compacted: int
 ) -> None:
@@ -140,7 +178,7 @@ def test_an_append_commits_no_further_than_it_checked() -> None:
 def test_a_committed_entry_is_never_overwritten() -> None:
     log = make_log(1, 1, 1)
     log.commit_to(2)
-    with pytest.raises(InvariantViolation):
+    with pytest.raises(InvariantViolation, match="an append conflicts"):
         log.maybe_append(1, 1, entries(2, start=2), 0)
     with pytest.raises(InvariantViolation):
         log.append(entries(2, start=2))
@@ -156,6 +194,10 @@ def test_only_an_entry_of_the_given_term_is_committed() -> None:
     assert not log.maybe_commit(2, 2)
     assert not log.maybe_commit(9, 2)
     assert log.committed == 2
+
+
+def test_term_zero_stands_for_none_and_commits_nothing() -> None:
+    assert not make_log(0).maybe_commit(1, 0)
 
 
 @given(terms, st.lists(st.tuples(st.integers(0, 12), terms), max_size=6))
@@ -184,6 +226,7 @@ def test_a_log_is_what_a_list_would_be(first: list[int], appends: list[tuple[int
 def test_what_is_in_progress_is_not_handed_out_again() -> None:
     unstable = Unstable(1)
     unstable.truncate_and_append(entries(1, 1))
+    assert unstable.has_next_entries()
     assert unstable.next_entries() == entries(1, 1)
     unstable.accept_in_progress()
     assert not unstable.has_next_entries()
@@ -198,6 +241,24 @@ def test_a_truncation_hands_out_what_replaces_entries_in_progress() -> None:
     unstable.truncate_and_append(entries(2, 2, start=2))
     assert unstable.next_entries() == entries(2, 2, start=2)
     assert [entry.term for entry in unstable.entries] == [1, 2, 2]
+
+
+def test_what_is_neither_handed_out_nor_confirmed_nor_replaced_is_still_to_be_written() -> None:
+    unstable = Unstable(1)
+    unstable.truncate_and_append(entries(1, 1, 1))
+    unstable.truncate_and_append(entries(2, start=3))
+    assert unstable.next_entries() == entries(1, 1, 2)
+    unstable.stable_to(1, 1)
+    assert unstable.next_entries() == entries(1, 2, start=2)
+
+
+def test_a_late_confirmation_of_a_snapshots_last_entry_takes_nothing_back() -> None:
+    unstable = Unstable(1)
+    unstable.restore(snapshot(7, 2))
+    unstable.truncate_and_append(entries(2, 2, start=8))
+    unstable.stable_to(8, 2)
+    unstable.stable_to(7, 2)
+    assert (unstable.offset, unstable.entries) == (9, entries(2, start=9))
 
 
 def test_a_late_confirmation_of_what_was_overwritten_is_ignored() -> None:
@@ -226,8 +287,9 @@ def test_a_snapshot_replaces_all_unstable_entries() -> None:
     assert unstable.next_snapshot() is None
     unstable.stable_snapshot_to(6)
     assert unstable.snapshot is not None
-    unstable.stable_snapshot_to(7)
-    assert unstable.snapshot is None
+    for _ in range(2):
+        unstable.stable_snapshot_to(7)
+        assert unstable.snapshot is None
 
 
 def test_what_was_handed_out_never_changes() -> None:
@@ -267,6 +329,38 @@ def test_application_pauses_at_its_limit_and_resumes() -> None:
     assert log.next_committed(allow_unstable=True) == []
     log.applied_to(1, size)
     assert [entry.index for entry in log.next_committed(allow_unstable=True)] == [3]
+
+
+def committed_log(count: int, max_applying_bytes: int) -> RaftLog:
+    log = RaftLog(MemoryStorage(), max_applying_bytes)
+    log.append(entries(*[1] * count))
+    log.commit_to(count)
+    return log
+
+
+def test_application_pauses_when_the_next_entry_did_not_fit() -> None:
+    log = committed_log(2, ENTRY_OVERHEAD_BYTES + 1)
+    log.accept_applying(1, ENTRY_OVERHEAD_BYTES, allow_unstable=True)
+    assert not log.has_next_committed(allow_unstable=True)
+
+
+def test_more_applied_than_was_handed_out_does_not_raise_the_limit() -> None:
+    log = committed_log(3, ENTRY_OVERHEAD_BYTES)
+    log.applied_to(1, ENTRY_OVERHEAD_BYTES)
+    assert log.next_committed(allow_unstable=True) == entries(1, start=2)
+
+
+def test_nothing_is_applied_uncommitted_or_backwards_or_without_room() -> None:
+    log = committed_log(2, 0)
+    log.append(entries(1, start=3))
+    with pytest.raises(InvariantViolation, match="paused"):
+        log.next_committed(allow_unstable=True)
+    with pytest.raises(InvariantViolation, match="uncommitted"):
+        log.accept_applying(3, 0, allow_unstable=True)
+    log.applied_to(2, 0)
+    for index in (1, 3):
+        with pytest.raises(InvariantViolation, match="out of range"):
+            log.applied_to(index, 0)
 
 
 def test_nothing_is_applied_while_a_snapshot_waits() -> None:

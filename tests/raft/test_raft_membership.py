@@ -93,10 +93,34 @@ def test_a_configuration_that_contradicts_itself_is_never_accepted() -> None:
     for conf_state in (
         ConfState(voters=(1, 2), learners=(2,)),
         ConfState(voters=(1,), learners_next=(2,)),
+        ConfState(voters=(1,), voters_outgoing=(1,), learners_next=(2,)),
         ConfState(voters=(1,), auto_leave=True),
     ):
         with pytest.raises(InvariantViolation):
             membership.restore(conf_state, DEFAULTS)
+
+
+@pytest.mark.parametrize(
+    "is_learner",
+    [{1: False, 2: False, 3: True, 4: False}, {1: False, 2: True, 3: True}, {1: False, 2: False, 3: False}],
+    ids=["a stranger", "demoted early", "a learner that votes"],
+)
+def test_progress_must_agree_with_the_configuration(is_learner: dict[int, bool]) -> None:
+    configuration, _ = membership.restore(ConfState((1,), (3,), (1, 2), learners_next=(2,)), DEFAULTS)
+    with pytest.raises(InvariantViolation):
+        membership.check(configuration, {i: DEFAULTS.new(is_learner=each) for i, each in is_learner.items()})
+
+
+def test_an_empty_change_with_a_transition_enters_a_joint_configuration() -> None:
+    change = ConfChangeV2(transition=ConfChangeTransition.JOINT_EXPLICIT)
+    assert membership.change(*membership.restore(ConfState((1,)), DEFAULTS), change, DEFAULTS)[0].joint
+
+
+def test_no_data_means_to_leave_a_joint_configuration_but_not_in_a_normal_entry() -> None:
+    assert encode_conf_change(ConfChangeV2()) == b""
+    assert decode_conf_change(Entry(kind=EntryKind.CONF_CHANGE_V2)).leaves_joint
+    with pytest.raises(RaftWireError):
+        decode_conf_change(Entry())
 
 
 @given(conf_changes)

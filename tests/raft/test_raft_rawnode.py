@@ -10,6 +10,7 @@ import pytest
 from raft_cluster import (
     Cluster,
     add,
+    answer,
     carry_out,
     entries,
     lone_node,
@@ -34,11 +35,14 @@ from aspen.raft.core.messages import (
     HardState,
     Message,
     MessageType,
+    Snapshot,
+    SnapshotMetadata,
 )
 from aspen.raft.core.rawnode import ProposalDropped, RawNode, Role
 
 T = MessageType
 Build = Callable[..., Cluster]
+SNAPSHOT = Snapshot(b"", SnapshotMetadata(ConfState((1, 2, 3)), 5, 1))
 
 
 def work(raw: RawNode) -> dict[MessageType, Message]:
@@ -120,6 +124,36 @@ def test_entries_committed_before_they_are_on_disk_wait_to_be_applied() -> None:
     assert work(raw)[T.STORAGE_APPLY].entries == tuple(entries(1, 1))
 
 
+def test_a_storage_that_keeps_the_order_gets_entries_to_write_and_to_apply_at_once() -> None:
+    raw = lone_node(term=1, async_storage_writes=True, apply_in_order=True)
+    raw.step(Message(T.APP, to=1, sender=2, term=1, entries=tuple(entries(1)), commit=1))
+    assert list(work(raw)) == [T.STORAGE_APPEND, T.STORAGE_APPLY]
+
+
+def test_the_answer_to_a_snapshot_alone_confirms_no_entry() -> None:
+    raw = lone_node(term=1, async_storage_writes=True)
+    raw.step(Message(T.SNAP, to=1, sender=2, term=1, snapshot=SNAPSHOT))
+    stored = work(raw)[T.STORAGE_APPEND].responses[-1]
+    assert (stored.snapshot, stored.index, stored.log_term) == (SNAPSHOT, 0, 0)
+
+
+@pytest.mark.parametrize("field", ["term", "vote", "commit", "entries", "snapshot"])
+def test_each_thing_to_be_stored_makes_a_ready_by_itself(field: str) -> None:
+    raw = lone_node(log=entries(1, 1), commit=1, async_storage_writes=True, max_committed_bytes_per_ready=1)
+    raw.ready()  # application is paused now
+    if field == "entries":
+        raw.raft.log.append(entries(1, start=3))
+    elif field == "snapshot":
+        raw.raft.log.unstable.restore(SNAPSHOT)
+    elif field == "commit":
+        raw.raft.log.commit_to(2)
+    else:
+        setattr(raw.raft, field, 2)
+    assert raw.has_ready()
+    assert getattr(work(raw)[T.STORAGE_APPEND], field)
+    assert not raw.has_ready()
+
+
 def test_an_entry_that_was_overwritten_and_came_back_is_not_taken_for_the_first() -> None:
     """The same (index, term) may be written twice with something else in between: only an answer of the
     current term counts, and the newest one speaks for all that is under way."""
@@ -171,6 +205,50 @@ def test_only_terms_votes_and_entries_need_a_sync() -> None:
     assert (ready.must_sync, ready.hard_state) == (False, HardState(1, 0, 1))
     raw.step(Message(T.VOTE, to=1, sender=3, term=2, index=9, log_term=9))
     assert carry_out(raw).must_sync
+
+
+def test_a_vote_needs_a_sync_in_a_known_term_too() -> None:
+    raw = lone_node(term=1)
+    raw.step(Message(T.VOTE, to=1, sender=2, term=1))
+    assert raw.ready().must_sync
+
+
+def test_a_lost_pre_vote_is_reported_although_only_the_role_changes() -> None:
+    raw = lone_node(term=1, pre_vote=True)
+    raw.campaign()
+    for request in take(raw):
+        answer(raw, request, T.PRE_VOTE_RESP, reject=True)
+    assert raw.has_ready()
+    assert raw.ready().soft_state == (0, Role.FOLLOWER)
+
+
+def test_a_node_does_not_take_its_answer_to_another_for_its_own_vote() -> None:
+    raw = lone_node(log=entries(1), pre_vote=True)
+    raw.step(Message(T.PRE_VOTE, to=1, sender=2, term=2))  # refused: its log is shorter
+    raw.campaign()
+    take(raw)
+    raw.step(Message(T.PRE_VOTE_RESP, to=1, sender=3, term=2))
+    assert raw.role is Role.CANDIDATE
+
+
+def test_only_a_leader_steps_down(cluster: Build) -> None:
+    nodes = cluster(3)
+    nodes.elect(1)
+    for node_id in (1, 2):
+        nodes[node_id].step_down()
+    assert (nodes.leaders(), nodes[2].leader_id) == ([], 1)
+
+
+def test_a_lease_serves_no_read_before_an_entry_of_the_term_is_committed() -> None:
+    """Thesis §6.4: until then an earlier leader may have committed more than this one knows."""
+    raw = lone_node(log=entries(1), check_quorum=True, leader_lease=True)
+    make_leader(raw)
+    raw.tick()
+    for beat in of_type(take(raw), T.HEARTBEAT):
+        answer(raw, beat, T.HEARTBEAT_RESP, context=beat.context)
+    assert (raw.raft.holds_lease, raw.lease_read_index()) == (True, None)
+    raw.step(Message(T.APP_RESP, to=1, sender=2, term=2, index=2))
+    assert raw.lease_read_index() == 2
 
 
 def test_what_is_handed_out_is_frozen() -> None:
@@ -276,6 +354,14 @@ def test_a_group_is_founded_once() -> None:
         raw.bootstrap([(1, b"")])
     with pytest.raises(InvariantViolation):
         raw_node(1, MemoryStorage()).bootstrap([])
+
+
+@pytest.mark.parametrize(("term", "log"), [(1, []), (0, entries(1))], ids=["a term", "an entry"])
+def test_a_node_with_any_past_founds_no_group(term: int, log: list[Entry]) -> None:
+    store = storage_of((), log=log)
+    store.hard_state = HardState(term)
+    with pytest.raises(InvariantViolation, match="only an empty log"):
+        raw_node(1, store).bootstrap([(1, b"")])
 
 
 def test_founders_elect_a_leader_and_newcomers_learn_of_them(cluster: Build) -> None:
