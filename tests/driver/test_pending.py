@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import weakref
 from typing import Any
 
 import pytest
 
-from aspen.errors import NoLeader, OutcomeUnknown, Overloaded
-from aspen.limits import RAFT_PROPOSE_MS
-from aspen.raft.core.ports import PendingProposals, PendingReads
+from aspen.errors import InvariantViolation, NoLeader, OutcomeUnknown, Overloaded
+from aspen.limits import RAFT_ASKED_AGAIN_MS, RAFT_PROPOSE_MS, RAFT_READ_RETRY_MS
+from aspen.raft.core.messages import Entry
+from aspen.raft.core.ports import ApplyJob, PendingProposals, PendingReads, open_envelope
 from aspen.tracing import CURRENT, Trace
 
 INCARNATION = b"12345678"
@@ -48,7 +50,7 @@ async def test_a_proposal_resolves_when_it_is_applied() -> None:
     assert waiting.take(0) == []
     waiting.proposed(batch, 3, 0)
     waiting.applied(batch[0][0], "result", 0)
-    assert await future == "result"
+    assert future.result() == "result"
     assert len(waiting) == 0
 
 
@@ -59,7 +61,7 @@ async def test_never_proposed_is_no_leader() -> None:
     assert not future.done()
     waiting.expire(RAFT_PROPOSE_MS / 1_000)
     with pytest.raises(NoLeader):
-        await future
+        future.result()
     assert waiting.take(0) == []  # and it never will be
 
 
@@ -69,7 +71,7 @@ async def test_proposed_but_not_confirmed_is_outcome_unknown() -> None:
     waiting.proposed(waiting.take(0), 1, 0)
     waiting.expire(LATER_S)
     with pytest.raises(OutcomeUnknown):
-        await future
+        future.result()
 
 
 async def test_a_change_of_leader_ends_the_wait_of_older_terms_only() -> None:
@@ -81,7 +83,7 @@ async def test_a_change_of_leader_ends_the_wait_of_older_terms_only() -> None:
     unproposed = waiting.ask(b"waits for a leader")
     waiting.term_applied(2)
     with pytest.raises(OutcomeUnknown, match="leader changed"):
-        await old
+        old.result()
     assert not new.done()
     assert not unproposed.done()
     new.cancel()
@@ -94,7 +96,7 @@ async def test_what_the_core_refused_was_not_written() -> None:
     future = waiting.ask(b"command")
     waiting.refuse(waiting.take(0), Overloaded("too much"))
     with pytest.raises(Overloaded):
-        await future
+        future.result()
 
 
 async def test_too_many_are_refused_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -138,7 +140,7 @@ async def test_a_read_waits_for_confirmation_and_then_for_application() -> None:
     waiting.applied(6)
     assert not future.done()
     waiting.applied(7)
-    await future
+    future.result()
 
 
 async def test_reads_that_arrive_during_a_round_wait_for_the_next() -> None:
@@ -150,13 +152,13 @@ async def test_reads_that_arrive_during_a_round_wait_for_the_next() -> None:
     assert waiting.next_round(0) is None
     assert one is not None
     waiting.confirmed(one, index=1, applied_index=1)
-    await first
+    first.result()
     assert not late.done()
     two = waiting.next_round(0)
     assert two not in (None, one)
     assert two is not None
     waiting.confirmed(two, index=1, applied_index=1)
-    await late
+    late.result()
 
 
 async def test_a_lost_round_is_asked_again_under_a_new_context() -> None:
@@ -171,7 +173,7 @@ async def test_a_lost_round_is_asked_again_under_a_new_context() -> None:
     assert not future.done()
     assert again is not None
     waiting.confirmed(again, index=1, applied_index=9)
-    await future
+    future.result()
 
 
 async def test_an_unconfirmed_read_ends_as_no_leader() -> None:
@@ -179,7 +181,7 @@ async def test_an_unconfirmed_read_ends_as_no_leader() -> None:
     future = waiting.ask()
     waiting.expire(LATER_S)
     with pytest.raises(NoLeader):
-        await future
+        future.result()
     assert waiting.next_round(LATER_S) is None  # nobody waits any more
 
 
@@ -191,7 +193,7 @@ async def test_reads_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
         waiting.ask()
     waiting.close()
     with pytest.raises(NoLeader):
-        await future
+        future.result()
     waiting.ask().cancel()
 
 
@@ -228,7 +230,79 @@ async def test_what_nobody_waits_for_any_more_is_not_proposed(monkeypatch: pytes
     ]
     assert len(batch) == 8
     with pytest.raises(NoLeader, match="not proposed"):
-        await futures[0]
+        futures[0].result()
     for future in futures:
         future.cancel()
     waiting.close()
+
+
+async def test_a_client_is_asked_for_only_after_its_write_has_waited() -> None:
+    waiting, trace = proposals(), Trace("r1", carried=False, began_s=0)
+    trace.client = caller = Caller()
+    caller.gone = True
+    waiting.add(b"command", asyncio.Future(), 0, trace=trace)
+    assert [command for _, command in waiting.take(RAFT_ASKED_AGAIN_MS / 1_000)] == [b"command"]
+
+
+async def test_a_refused_write_is_one_failure_although_it_was_announced() -> None:
+    waiting, future = proposals(), asyncio.Future[Any]()
+    waiting.add(b"command", future, 0, trace=Trace("r1", carried=True, began_s=0))
+    waiting.refuse(waiting.take(0), Overloaded("too much"))
+    assert isinstance(future.exception(), Overloaded)
+    assert waiting.failures == {Overloaded.code: 1}
+
+
+async def test_a_trace_keeps_the_last_times_that_are_known() -> None:
+    waiting, trace, job = proposals(), Trace("r1", carried=False, began_s=0), ApplyJob(())
+    for written in (job, None):
+        waiting.add(b"command", asyncio.Future(), 0, trace=trace)
+        waiting.applied(waiting.take(0)[0][0], "result", 0, written)
+    assert trace.written is job
+
+
+async def test_a_round_is_repeated_when_its_answer_is_overdue_and_somebody_still_waits() -> None:
+    waiting, retry_s = reads(), RAFT_READ_RETRY_MS / 1_000
+    future = waiting.ask()
+    waiting.next_round(0)
+    waiting.expire(retry_s)
+    assert waiting.next_round(retry_s) is None
+    waiting.expire(2 * retry_s)
+    assert waiting.next_round(2 * retry_s) is not None
+    future.cancel()
+    waiting.retry()
+    assert waiting.next_round(2 * retry_s) is None
+
+
+async def test_a_read_that_has_ended_disturbs_no_other_and_is_let_go() -> None:
+    waiting = reads()
+    first, second, third = waiting.ask(), waiting.ask(), waiting.ask()
+    first.cancel()
+    kept = weakref.ref(first)
+    del first
+    waiting.expire(0)
+    assert kept() is None
+    second.cancel()
+    waiting.confirmed(waiting.next_round(0) or b"", index=1, applied_index=1)
+    assert third.result() is None
+    kept = weakref.ref(third)
+    del third
+    waiting.expire(0)
+    assert kept() is None
+
+
+async def test_reads_that_have_ended_take_no_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("aspen.limits.RAFT_PENDING_READS", 1)
+    waiting = reads()
+    waiting.ask().cancel()
+    assert not waiting.ask().done()
+
+
+def test_an_entry_without_its_envelope_halts_the_node() -> None:
+    with pytest.raises(InvariantViolation, match="envelope"):
+        open_envelope(b"short")
+
+
+def test_each_part_of_a_split_job_has_its_own_membership_changes() -> None:
+    two, four = (2, b"two"), (4, b"four")
+    job = ApplyJob([Entry(1, index) for index in range(1, 5)], (), [two, four], [two, four])  # type: ignore[list-item]
+    assert [(part.rosters, part.changes) for part in job.split(2)] == [([two], [two]), ([four], [four])]
