@@ -544,12 +544,10 @@ RAFT_REMOVED_MEMBERS: Final = 64  # keys of former members remembered, to tell t
 RAFT_REMOVED_GRACE_MS: Final = 1_000  # a removed member stays connected, to receive its removal by the log
 RAFT_REMOVED_VOTES_MS: Final = 10_000  # a removed member still votes: others may not know of it yet
 NODE_REMOVED_MS: Final = 60_000  # then the process of a removed node ends, unless it was added again
-REPLACE_AFTER_MIN_S: Final = (
-    1_800  # machines start again in less, even if they update firmware or check disks
-)
+REPLACE_AFTER_MIN_S: Final = 30  # a process needs some seconds to start again
 REPLACE_AFTER_MAX_S: Final = 30 * 86_400
-REPLACE_TELL_MS: Final = 60_000  # then the status tells when a silent voter is replaced
-REPLACE_LOOK_MS: Final = 10_000  # between two checks for silent voters
+REPLACE_TELL_MS: Final = 10_000  # then the status tells when a silent voter is replaced
+REPLACE_LOOK_MS: Final = 5_000  # between two checks for silent voters
 RAFT_READY_LAG_ENTRIES: Final = 1_000  # a node further behind is not ready for traffic
 STEP_ASIDE_MS: Final = 1_000  # for a leader that stops to hand over
 CONTROL_MS: Final = 30_000  # for a membership change, including the time that a learner needs to catch up

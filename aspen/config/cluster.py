@@ -129,7 +129,7 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     """Found a cluster of this many nodes, as soon as they have found each other. All of them need the same
     value."""
     replace_after_secs: Annotated[int, msgspec.Meta(ge=0, le=limits.REPLACE_AFTER_MAX_S)] = 0
-    """With `auto_cluster`: a voter that has been silent for so long (at least 1800) is replaced by a node
+    """With `auto_cluster`: a voter that has been silent for so long (at least 30) is replaced by a node
     that waits for a vote. 0 leaves this to you."""
     init: bool = False
     """Found a cluster of this node and its `peers`, unless the node is a member already. Without `peers` and
@@ -315,7 +315,7 @@ def _value_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
         if not config.auto_cluster:
             yield "replace_after_secs needs auto_cluster: with it, new nodes wait for a vote"
         if config.replace_after_secs < (least := limits.REPLACE_AFTER_MIN_S):
-            yield f"replace_after_secs must be 0 or at least {least}: a machine that starts again needs time"
+            yield f"replace_after_secs must be 0 or at least {least}: a node that starts again needs time"
     if config.ticket and config.init:
         yield "init and ticket can't be combined: init founds a cluster, a ticket joins one"
     for name in TIMINGS:

@@ -55,10 +55,10 @@ ERRORS = (
         "replace_after_secs needs auto_cluster: with it, new nodes wait for a vote",
     ),
     (
-        "auto_cluster = 3\nreplace_after_secs = 1799",
+        "auto_cluster = 3\nreplace_after_secs = 29",
         {},
         {},
-        "replace_after_secs must be 0 or at least 1800: a machine that starts again needs time",
+        "replace_after_secs must be 0 or at least 30: a node that starts again needs time",
     ),
     ("auto_cluster = 17", {}, {}, "DIR/aspen.toml: auto_cluster: 17 is not a whole number from 0 to 16"),
     ("node_id = -1", {}, {}, "DIR/aspen.toml: node_id: -1 is not a whole number from 0 to 9007199254740991"),
