@@ -49,8 +49,16 @@ messages = st.builds(
     reject_hint=u64,
     context=st.binary(max_size=20),
     responses=st.just(()),
-)
+).filter(lambda message: message.entries or message.type is not MessageType.PROP)
 A_VOTE = Message(MessageType.VOTE, to=1, sender=2, term=3)
+
+
+def test_a_proposal_without_entries_does_not_enter():
+    """It would stop the leader."""
+    with pytest.raises(RaftWireError, match="no entries"):
+        decode_message(msgspec.msgpack.encode(Message(MessageType.PROP, to=1, sender=2)))
+    for fine in (A_VOTE, Message(MessageType.PROP, to=1, sender=2, entries=(Entry(),))):
+        assert decode_message(encode_message(fine)) == fine
 
 
 @given(messages)

@@ -277,6 +277,8 @@ def _check(message: Message) -> None:
         raise RaftWireError("the sender or the receiver of the message is not a node")
     if message.responses:
         raise RaftWireError("only local messages have responses")
+    if message.type is MessageType.PROP and not message.entries:
+        raise RaftWireError("a proposal has no entries")
 
 
 def _is_node(node_id: int) -> bool:
