@@ -35,6 +35,7 @@ from ports import free_port
 
 HOST = "127.0.0.1"
 BACK_S = 120
+OUTCOME_UNKNOWN = 5
 PAUSE_S = 0.05
 """Between two requests of a client: starting nodes need the processors, too."""
 
@@ -102,7 +103,12 @@ async def replace(machines: list[Machine], old: int, new: Machine, other: Machin
     """What a person does about a lost disk, until all voters are back."""
     await until(lambda: new.ask("/readyz") is not None, "the successor is a learner and has the data")
     remove = [other.aspen, "cluster", "remove", str(old), "--addr", f"http://{HOST}:{other.http_port}"]
-    await asyncio.to_thread(subprocess.run, remove, env=other.environment, check=True, capture_output=True)
+    while old in await asyncio.to_thread(other.members):
+        done = await asyncio.to_thread(subprocess.run, remove, env=other.environment, capture_output=True)
+        if done.returncode == OUTCOME_UNKNOWN:  # it says to look at the status
+            print(done.stderr.decode().strip(), flush=True)
+        elif done.returncode:
+            raise RuntimeError(done.stderr.decode())
     for machine in machines:
         await until(partial(all_vote, machine, len(machines), old), f"{machine.log} says that all vote again")
 
@@ -162,7 +168,6 @@ def main() -> int:
         "ASPEN_COOKIE": os.urandom(20).hex(),
         "ASPEN_ADMIN_TOKEN": TOKEN,
         "ASPEN_DNS_SERVER_WORKERS": "0",
-        "ASPEN_PROFILE": "lan",
     }
     for machine in machines:
         machine.environment = environment
