@@ -25,7 +25,9 @@ _took_s: Counter[str] = Counter()
 
 
 # How long an example takes says more about what else the machine does than about the code.
-settings.register_profile("aspen", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("random", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+# Each run tries the same examples; `--hypothesis-profile random` tries new ones.
+settings.register_profile("aspen", settings.get_profile("random"), derandomize=True)
 settings.load_profile("aspen")
 
 
