@@ -30,7 +30,7 @@ from aspen.raft.core.messages import (
     Snapshot,
     SnapshotMetadata,
 )
-from aspen.raft.core.ports import ApplyJob, WriteJob, open_envelope
+from aspen.raft.core.ports import MARKER, ApplyJob, WriteJob, open_envelope
 from aspen.raft.node import log_files as production
 
 CACHED_ENTRIES: Final = 24
@@ -173,7 +173,9 @@ class Disk:
         for entry in job.committed:
             if entry.data and entry.kind is EntryKind.NORMAL:
                 envelope = open_envelope(entry.data)
-                job.results.append((envelope.request_id, self.machine.apply(envelope.command)))
+                command = envelope.command
+                result = command if command.startswith(MARKER) else self.machine.apply(command)
+                job.results.append((envelope.request_id, result))
             on_applied(entry)
         self.applied, self.applied_term = entry.index, entry.term
         if job.rosters:

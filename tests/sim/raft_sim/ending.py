@@ -4,8 +4,9 @@
 2. Everyone is up: all must converge within a bounded time, serve, and have lost nothing.
 3. A single link, or all links of one node, fail in one direction: the others must go on serving
    (Cloudflare, 2020).
-4. That is healed: all must converge again. What clients were told, from the first event to the
-   last, must be linearizable.
+4. That is healed: all must converge again, and then come to rest (`rest`).
+
+What clients were told, from the first event to the last, must be linearizable.
 """
 
 from __future__ import annotations
@@ -16,12 +17,12 @@ from typing import TYPE_CHECKING, Final
 from raft_sim.history import Kind, Operation, Outcome
 from raft_sim.kernel import TICK, Violation
 from raft_sim.linearizability import check_history
+from raft_sim.rest import Rest
 
 from aspen.raft.core.messages import EntryKind
 from aspen.raft.core.rawnode import Role
 
 if TYPE_CHECKING:
-    from raft_sim.node import Node
     from raft_sim.world import World
 
 _TIMEOUTS: Final = 100
@@ -42,6 +43,7 @@ class Ending:
         self._left_out = 0
         """The node that the others must do without."""
         self._tidies = False
+        self._probing = True
 
     def run(self) -> None:
         world = self._world
@@ -61,6 +63,8 @@ class Ending:
         if self._can_lose_a_link():
             self._serve_despite_a_one_way_link()
             self._converge()
+        self._probing = False
+        Rest(world).run()
         for node in world.members_up():
             world.kernel.note(node.disk.machine.digest)
         problem = check_history(world.history)
@@ -85,6 +89,8 @@ class Ending:
     def _on_probe(self, _: object, __: object) -> None:
         """Have a write under way at each member (that takes writes) until one succeeds there."""
         world = self._world
+        if not self._probing:
+            return
         world.kernel.schedule(_PROBE_INTERVAL, self._on_probe)
         if self._tidies:
             world.operator.tidy()
@@ -196,23 +202,8 @@ class Ending:
                     raise Violation("no acknowledged write is lost", repr(operation))
 
     def _converged(self) -> bool:
-        if not self._served_everywhere():
-            return False
         world = self._world
-        leader = world.leader()
-        if leader is None or world.conf_state().voters_outgoing:
-            return False
-        last = len(world.invariants.committed) - 1
-        return all(self._is_level(node, leader, last) for node in world.members_up())
-
-    @staticmethod
-    def _is_level(node: Node, leader: Node, last: int) -> bool:
-        raft = node.raft
-        return (
-            node.applied == raft.log.last_index == last
-            and raft.term == leader.raft.term
-            and raft.leader_id == leader.node_id
-        )
+        return self._served_everywhere() and not world.conf_state().voters_outgoing and world.is_level()
 
     def _describe(self) -> str:
         nodes = "; ".join(

@@ -24,7 +24,9 @@ from raft_sim.machine import request_id_of
 
 from aspen.raft.core.log import LogCompacted, LogUnavailable
 from aspen.raft.core.messages import ConfState, Entry, EntryKind, Message, MessageType, SnapshotMetadata
+from aspen.raft.core.ports import HEAD_BYTES, MARKER
 from aspen.raft.core.rawnode import Role
+from aspen.raft.core.roster import NO_CLUSTER, Roster
 
 if TYPE_CHECKING:
     from raft_sim.node import Node
@@ -47,6 +49,8 @@ class Invariants:
         """By index: the term of the leader that committed it."""
         self.confs: list[tuple[int, ConfState]] = []
         """(index, configuration from there on), as applied first."""
+        self.rosters: dict[int, Roster] = {}
+        """By index, as applied first, where members have keys."""
         self.founded = founders
         """Up to this index, entries say one by one who the founders are: the first of them knows at once."""
         self.refused: set[int] = set()
@@ -232,7 +236,11 @@ class Invariants:
         for entry in raft.log.slice(low, high + 1, 1 << 40):
             self.committed.append(entry)
             self._commit_terms.append(raft.term)
-            if entry.kind is EntryKind.NORMAL and entry.data:
+            if (
+                entry.kind is EntryKind.NORMAL
+                and entry.data
+                and not entry.data.startswith(MARKER, HEAD_BYTES)
+            ):
                 self._request_committed(request_id_of(entry.data), entry.index)
         leader = self._last_leader
         if (
@@ -347,6 +355,24 @@ class Invariants:
         raft = node.raft
         if raft.role is Role.LEADER and node.node_id not in raft.configuration.all_voters:
             raise Violation("a removed leader steps down", f"node {node.node_id} leads in term {raft.term}")
+
+    def roster_applied(self, node: Node, index: int, roster: Roster) -> None:
+        """The roster has the key of each member of the configuration, and knows who was removed."""
+        conf, nodes = roster.conf_state, node.world.nodes
+        members = {*conf.voters, *conf.learners, *conf.voters_outgoing, *conf.learners_next}
+        former = {each.node_id for at, past in self.rosters.items() if at < index for each in past.members}
+        first = self.rosters.setdefault(index, roster)
+        if index < self.founded:
+            return
+        if roster != first:
+            raise Violation("equal configurations", f"at {index} node {node.node_id} has {roster}")
+        if (
+            {each.node_id for each in roster.members} != members
+            or any(roster.by_endpoint(nodes[each].key) != roster.member(each) for each in nodes)
+            or {each for each in nodes if roster.has_removed(nodes[each].key)} != former - members
+            or roster.cluster_id == NO_CLUSTER
+        ):
+            raise Violation("the roster names members and former ones", f"at {index}: {roster}")
 
     # --- messages and limits ------------------------------------------------------------------
 

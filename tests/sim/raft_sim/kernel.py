@@ -57,6 +57,10 @@ class Kernel:
         self._sequence = sequence = self._sequence + 1
         heappush(self._heap, (self.now + delay, sequence, handler, first, second))
 
+    def cancel(self, unwanted: Callable[[Any], bool]) -> None:
+        """Drop the events whose first argument is unwanted."""
+        self._heap[:] = sorted(event for event in self._heap if not unwanted(event[3]))
+
     def run(self, until_event: int, until_time: int, finished: Callable[[], bool] | None = None) -> None:
         """Let events happen until one of the limits is reached, or `finished` says so.
 

@@ -59,6 +59,8 @@ class Network:
     def __init__(self, kernel: Kernel, profile: Profile) -> None:
         self.nodes: dict[int, Receiver] = {}
         self.sent = 0
+        self.kinds: set[MessageType] = set()
+        """Of the messages that were sent."""
         self._kernel = kernel
         self._profile = profile
         self._random = kernel.stream("network")
@@ -79,6 +81,7 @@ class Network:
         if target is None:
             return
         self.sent += 1
+        self.kinds.add(message.type)
         link = self._links.get((sender, to)) or self.link(sender, to)
         profile = self._profile
         chance = self._random.random
@@ -126,6 +129,19 @@ class Network:
             target = self.nodes.get(message.to)
             if target is not None:
                 self._kernel.schedule(self._random.randrange(2 * TICK), target.receive, message, sender)
+
+    def disconnect(self, *node_ids: int) -> None:
+        """All connections of these nodes break: what is under way is lost, and the other ends are told."""
+
+        def is_lost(message: object) -> bool:
+            return isinstance(message, Message) and (message.to in node_ids or message.sender in node_ids)
+
+        self._kernel.cancel(is_lost)
+        self._remembered = [each for each in self._remembered if not is_lost(each[1])]
+        for node in self.nodes.values():
+            for node_id in node_ids:
+                if node_id != node.node_id:
+                    node.peer_unreachable(node_id)
 
     def partition(self, groups: Iterable[Iterable[int]]) -> None:
         """Cut every link between nodes of different groups."""

@@ -38,6 +38,7 @@ class Node:
     def __init__(self, world: World, node_id: int) -> None:
         self.world = world
         self.node_id = node_id
+        self.key = node_id.to_bytes(2, "big") if world.profile.keyed else b""
         self.disk = Disk(node_id)
         self.random = world.kernel.stream(f"node {node_id}")
         self.up = False

@@ -67,9 +67,12 @@ class Operator:
         self._world.count("transfers asked")
         self._world.trace("--- {} is to hand over to {}", asked.node_id, to)
         if self._random.random() < 0.9:
-            asked.process.transfer_leader(to)
+            self._hand_over(asked, to)
         else:
             asked.process.forget_leader()
+
+    def _hand_over(self, asked: Node, to: int) -> None:
+        asked.process.transfer_leader(to)
 
     def _on_compaction(self, interval: int, _: object) -> None:
         if not self._active:
@@ -97,7 +100,10 @@ class Operator:
             return
         if self._random.random() < self._profile.damage:
             self._damage_a_disk(leader)
-            return
+        else:
+            self._change_members(leader)
+
+    def _change_members(self, leader: Node) -> None:
         change = self._next_change(leader)
         if change is None:
             return
@@ -185,14 +191,9 @@ class Operator:
     def _damage_a_disk(self, leader: Node) -> None:
         """Flip a bit in one member's log, if the others can do without that member."""
         world = self._world
-        voters = sorted(leader.raft.configuration.voters)
-        if len(voters) < FEWEST_VOTERS or leader.raft.configuration.joint:
+        if not self._can_do_without_one(leader):
             return
-        if any(node.unusable or node.disk.damaged for node in world.nodes.values() if not node.retired):
-            return
-        if any(self._changes_pending(node) for node in world.nodes.values()):
-            return
-        node = world.nodes[self._random.choice(voters)]
+        node = world.nodes[self._random.choice(sorted(leader.raft.configuration.voters))]
         if node.disk.log:
             index = node.disk.before[0] + 1 + self._random.randrange(len(node.disk.log))
             world.count("fault bit_flip")
@@ -200,6 +201,15 @@ class Operator:
             node.disk.damage(index, self._random.randrange(1 << 20))
             if self._random.random() < 0.7:
                 world.crash(node)
+
+    def _can_do_without_one(self, leader: Node) -> bool:
+        configuration, nodes = leader.raft.configuration, self._world.nodes.values()
+        return (
+            len(configuration.voters) >= FEWEST_VOTERS
+            and not configuration.joint
+            and not any(node.unusable or node.disk.damaged for node in nodes if not node.retired)
+            and not any(self._changes_pending(node) for node in nodes)
+        )
 
     @staticmethod
     def _changes_pending(node: Node) -> bool:

@@ -25,12 +25,12 @@ from aspen.raft.core.driver import Driver
 from aspen.raft.core.messages import ConfChange, ConfChangeV2, Entry, EntryKind, Message, MessageType
 from aspen.raft.core.ports import NO_LOG, AppendJob, WriteJob
 from aspen.raft.core.rawnode import ProposalDropped, RaftConfig, RawNode, Role
-from aspen.raft.core.roster import Roster
 
 if TYPE_CHECKING:
     from raft_sim.node import Node
 
 APPENDS_IN_FLIGHT: Final = 8
+CLUSTER_ID: Final = b"a simulated one."
 
 
 class ObservedNode(RawNode):
@@ -112,8 +112,8 @@ class Process:
         self.driver = Driver(
             self.raw,
             self,
-            endpoint_id=b"",
-            roster=Roster(conf_state=node.disk.conf_state),
+            endpoint_id=node.key,
+            roster=world.roster_at(node.disk.applied, node.disk.conf_state),
             tick_s=TICK_S,
             incarnation=node.node_id.to_bytes(4, "big") + node.incarnation.to_bytes(4, "big"),
         )
@@ -130,7 +130,9 @@ class Process:
         node, world, raft = self.node, self.world, self.raft
         self._schedule_tick(self.now_s() + node.random.random() * TICK_S)
         blank = not raft.term and not raft.log.last_index
-        if blank and node.node_id in world.bootstrapping:
+        if blank and node.node_id in world.bootstrapping and world.profile.keyed:
+            self.driver.found([(each, each.to_bytes(2, "big"), ()) for each in world.founders], CLUSTER_ID)
+        elif blank and node.node_id in world.bootstrapping:
             self.raw.bootstrap([(node_id, b"") for node_id in world.founders])
             self.driver.campaign_once_applied(len(world.founders))
             self.wake()
@@ -215,7 +217,8 @@ class Process:
             return  # passed on in another's name: the transport refuses that
         if self.world.tracing:
             self.world.trace("{} <- {}", self.node.node_id, describe_message(message))
-        if any(entry.kind is not EntryKind.NORMAL for entry in message.entries) and not message.term:
+        is_change = not message.term and any(entry.kind is not EntryKind.NORMAL for entry in message.entries)
+        if is_change and not self.world.profile.keyed:
             self._propose_to_core(self.raw.step, message)
         else:
             self.driver.receive(message)
@@ -236,10 +239,13 @@ class Process:
     def read(self, operation: Operation, _: object = None) -> None:
         if self.defers(self.read, operation):
             return
-        if operation.mode is ReadMode.LEADER and self.driver.may_read_now():
-            self.serve(operation)
-        else:
-            self.driver.read(Answer(self, operation))
+        try:
+            if operation.mode is ReadMode.LEADER and self.driver.may_read_now():
+                self.serve(operation)
+            else:
+                self.driver.read(Answer(self, operation))
+        except ProposalError:
+            self.world.ended(operation, Outcome.REFUSED, 0)
 
     def serve(self, operation: Operation) -> None:
         self.world.ended(operation, Outcome.OK, self.node.disk.machine.registers.get(operation.key, 0))
@@ -334,6 +340,8 @@ class Process:
         else:
             for index, roster in job.rosters:
                 invariants.conf_applied(self.node, index, roster.conf_state)
+                if self.world.profile.keyed:
+                    invariants.roster_applied(self.node, index, roster)
         self.writer.submit(job)
 
     def fetch(self, message: Message) -> None:

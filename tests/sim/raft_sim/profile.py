@@ -118,6 +118,8 @@ class Profile:
     """The chance that a membership step damages a disk instead."""
     transfer_interval: int
     compaction_interval: int
+    keyed: bool = False
+    """Whether members have keys, and the leader's driver checks each change of the membership."""
 
     @property
     def election_units(self) -> int:
@@ -189,3 +191,19 @@ def draw_profile(random: Random) -> Profile:
         # it asks members that are gone, and a leader of a lower term hears nothing from it. So in etcd.
         profile = dataclasses.replace(profile, membership_interval=0)
     return profile
+
+
+def perhaps_keyed(profile: Profile, random: Random) -> Profile:
+    """Half of the worlds have the settings of production, and an operator who has much to do."""
+    if random.random() < 0.5:
+        return profile
+    return dataclasses.replace(
+        profile,
+        keyed=True,
+        pre_vote=True,
+        check_quorum=True,
+        forwarding=True,
+        membership_interval=random.choice((3, 6)) * TICK,
+        transfer_interval=random.choice((10, 30)) * TICK,
+        compaction_interval=random.choice((2, 10)) * TICK,
+    )

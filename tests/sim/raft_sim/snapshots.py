@@ -50,11 +50,11 @@ class Snapshots:
             self._process.driver.fetched(message)  # the state is in the message
         elif self._fetching is None:
             self._fetching = message
-            self._world.kernel.schedule(self._random.randrange(FETCH), self._on_fetched, message)
+            self._world.kernel.schedule(self._random.randrange(FETCH), self._on_fetched, None, message)
 
-    def _on_fetched(self, message: Message, _: object) -> None:
+    def _on_fetched(self, _: object, message: Message) -> None:
         process = self._process
-        if not process.alive or process.defers(self._on_fetched, message):
+        if not process.alive or process.defers(self._on_fetched, None, message):
             return
         if not self._world.network.reaches(message.sender, process.node.node_id):
             self._fetching = None

@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+import msgspec
+from raft_sim.administrator import Administrator
 from raft_sim.clients import Clients
 from raft_sim.disk import DiskError
 from raft_sim.ending import Ending
@@ -20,10 +22,11 @@ from raft_sim.nemesis import Nemesis
 from raft_sim.network import Network
 from raft_sim.node import Crashed, Node
 from raft_sim.operator import Operator
-from raft_sim.profile import Profile, draw_profile
+from raft_sim.profile import Profile, draw_profile, perhaps_keyed
 
 from aspen.errors import AspenError
 from aspen.raft.core.messages import ConfState
+from aspen.raft.core.roster import Roster
 
 EVENTS: Final = 10_000
 _TROUBLED_SHARE: Final = 0.88
@@ -38,7 +41,9 @@ class World:
     def __init__(self, seed: int, *, profile: Profile | None = None, trace: Trace | None = None) -> None:
         self.seed = seed
         self.kernel = Kernel(seed)
-        self.profile = profile or draw_profile(self.kernel.stream("profile"))
+        self.profile = profile or perhaps_keyed(
+            draw_profile(self.kernel.stream("profile")), self.kernel.stream("keys of members")
+        )
         self.tracing = trace is not None
         self._trace = trace
         self.history = History()
@@ -50,7 +55,7 @@ class World:
         self.nodes: dict[int, Node] = {}
         self.clients = Clients(self)
         self.nemesis = Nemesis(self)
-        self.operator = Operator(self)
+        self.operator = Administrator(self) if self.profile.keyed else Operator(self)
         self._random = self.kernel.stream("world")
         self._seen: dict[str, int] = {}
         self.held_down: frozenset[int] = frozenset()
@@ -128,6 +133,21 @@ class World:
         """Who leads in the highest term in which anyone does."""
         leaders = [node for node in self.nodes.values() if node.up and node.leads]
         return max(leaders, key=lambda node: node.raft.term) if leaders else None
+
+    def is_level(self) -> bool:
+        """Whether all members that are up follow one leader and have applied all that it has."""
+        leader, last = self.leader(), len(self.invariants.committed) - 1
+        return leader is not None and all(
+            node.applied == node.raft.log.last_index == last
+            and (node.raft.term, node.raft.leader_id) == (leader.raft.term, leader.node_id)
+            for node in self.members_up()
+        )
+
+    def roster_at(self, index: int, conf_state: ConfState) -> Roster:
+        """What a state that has applied `index` holds. The simulated disks store its `conf_state` only."""
+        known = [at for at in self.invariants.rosters if at <= index] if self.profile.keyed else ()
+        roster = self.invariants.rosters[max(known)] if known else Roster()
+        return msgspec.structs.replace(roster, conf_state=conf_state)
 
     def has_durably(self, node_id: int, index: int, term: int) -> bool:
         disk = self.nodes[node_id].disk

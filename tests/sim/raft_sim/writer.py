@@ -17,7 +17,6 @@ from raft_sim.kernel import TICK
 from aspen.errors import StorageFull
 from aspen.raft.core.messages import Entry
 from aspen.raft.core.ports import AppendJob, ApplyJob, WriteJob
-from aspen.raft.core.roster import Roster
 
 if TYPE_CHECKING:
     from raft_sim.process import Process
@@ -87,6 +86,7 @@ class Writer:
             return
         jobs = [self.in_flight.popleft() for _ in range(self.committing)]
         self.committing = 0
+        self._world.count("syncs")
         node.disk.begin(self._world.kernel.now)
         for job in jobs:
             self._make_durable(job)
@@ -101,7 +101,9 @@ class Writer:
         if isinstance(first, AppendJob) and first.snapshot is not None:
             metadata = first.snapshot.metadata
             self._process.snapshots.installed()
-            driver.installed(metadata.index, metadata.term, Roster(conf_state=metadata.conf_state))
+            driver.installed(
+                metadata.index, metadata.term, self._world.roster_at(metadata.index, metadata.conf_state)
+            )
         driver.stored([job for job in jobs if not isinstance(job, Compaction)])
 
     def _no_room(self) -> None:
