@@ -9,7 +9,7 @@
 #   make lowest    three nodes with the lowest versions that pyproject.toml allows; needs python3.11
 #   make bench     figures of the same wheel, beside Knot's and etcd's; SOURCE=1 measures the source
 #   make sim       SEEDS=200 START=1: run the Raft simulator
-#   make mutants   put bugs into the core, one by one, and have the simulator find each
+#   make mutants   take each condition of the Raft core away in turn, and have the simulator or a test find it
 #   make faults    SECONDS=60: harm a cluster of real nodes and judge what its clients saw
 #   make soak      SECONDS=3600: load a cluster that is upset all the while; what is lost, what grows
 #   make scripts   DIR=…: run Raft scripts in etcd-raft's data-driven form

@@ -102,5 +102,5 @@ def test_what_judges_the_core(request: pytest.FixtureRequest, checkout: Machine)
     assert " passed" in test
     assert "scripts: T1 " in scripts
     assert "sim: 2 seeds from 1, 0 failed" in sim
-    assert "1 bugs, 1 found" in mutants
+    assert "1 mutations, 1 found by the simulator" in mutants
     assert "verdict: ok" in faults

@@ -1,83 +1,298 @@
-"""Put each seeded bug in and run seeds until one finds it: `python tests/sim/mutants.py`.
+"""Put each mutation into the Raft core and show that a check fails: `python tests/sim/mutants.py`.
 
-Prints the bug, the seed that found it and the invariant that did not hold. A bug that no seed
-finds fails the gate. `--record` writes down which seed found which, for the test suite to repeat.
-A bug that has a story in `sim_stories` is found by that instead, which counts as seed 0.
+Mutations are generated from the core's conditions (`raft_sim.guards`), or are known bugs
+(`raft_sim.mutations`). A check is a seed of the simulator, or a test. The files in `mutants/` record what
+found each mutation, and that is tried first. Otherwise seeds are tried, then tests: those in which the
+mutation changes a value. A mutation that nothing finds fails the run, unless its line gives a reason:
+
+    Log.slice: (low == high) is False => no effect: the slice of an empty range is empty, too
 """
 
 from __future__ import annotations
 
 import argparse
-import json
+import gc
 import multiprocessing
+import os
+import pickle
+import signal
 import sys
-from collections.abc import Iterator
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Any, BinaryIO, Final, NamedTuple
+
+import pytest
 
 sys.path.insert(0, str(Path(__file__).parent))
 
-from raft_sim.campaign import Verdict, run_seed
-from raft_sim.mutations import MUTATIONS, mutated
-from sim_stories import STORIES
+from raft_sim.campaign import run_seed
+from raft_sim.guards import Guard, functions, guards, watch
+from raft_sim.mutation import Patch
+from raft_sim.mutations import MUTATIONS
 
-RECORD: Final = Path(__file__).parent / "mutants.json"
-MOST_SEEDS: Final = 2_000
+TESTS: Final = Path(__file__).resolve().parents[1]
+RECORDS: Final = TESTS / "sim" / "mutants"
+CHECKS: Final = ("raft", "sim/test_sim_faults.py", "sim/test_sim_stories.py", "driver/test_pending.py")
+"""The tests that are tried, below `tests/`. None depends on a clock, so each gives the same result always."""
+BUGS: Final = "known_bugs"
+NO_EFFECT: Final = "no effect: "
+PROCESSOR_S: Final = 5
+"""A check that computes for longer is in an endless loop, and has failed."""
+WAITING_S: Final = 60
 
-
-def find(name: str, first: int = 1, most_seeds: int = MOST_SEEDS) -> Verdict | None:
-    """The verdict of the first seed that finds the named bug, or of its story."""
-    if (story := STORIES.get(name)) is not None:
-        with mutated(name):
-            invariant = story()
-        return Verdict(0, 0, 0, invariant) if invariant else None
-    for seed in range(first, first + most_seeds):
-        verdict = run_seed(seed, mutation=name)
-        if verdict.invariant:
-            return verdict
-    return None
-
-
-def _find(task: tuple[str, int]) -> tuple[str, Verdict | None]:
-    name, most_seeds = task
-    return name, find(name, most_seeds=most_seeds)
+_tests: Final[dict[str, pytest.Item]] = {}
+_passed: Final[dict[str, Passed]] = {}
+"""By check. Both are filled before processes are forked."""
 
 
-def _find_all(names: list[str], most_seeds: int, processes: int) -> Iterator[tuple[str, Verdict | None]]:
-    tasks = [(name, most_seeds) for name in names]
-    if processes == 1:
-        yield from map(_find, tasks)
-        return
-    with multiprocessing.get_context("spawn").Pool(processes) as pool:
-        yield from pool.imap(_find, tasks)
+class Mutant(NamedTuple):
+    group: str
+    """The module of the core, or `BUGS`."""
+    name: str
+    guard: Guard | None = None
+
+    def put_in(self) -> None:
+        if self.guard is None:
+            MUTATIONS[self.name].put_in(Patch())
+        else:
+            self.guard.put_in()
+
+    def __str__(self) -> str:
+        return f"{self.group}.py:{self.guard.line} {self.name}" if self.guard else self.name
+
+
+class Passed(NamedTuple):
+    """A check without a mutation."""
+
+    seconds: float
+    changed: Counter[Any]
+    """See `guards.watch`."""
+
+
+def all_mutants() -> list[Mutant]:
+    return [Mutant(each.module, each.name, each) for each in guards()] + [
+        Mutant(BUGS, name) for name in MUTATIONS
+    ]
+
+
+def recorded(group: str) -> dict[str, str]:
+    """Mutation → the check that found it, or the reason why none can."""
+    path = RECORDS / f"{group}.txt"
+    return dict(line.split(" => ", 1) for line in (path.read_text().splitlines() if path.exists() else ()))
+
+
+# --- one check in a process of its own --------------------------------------------------------
+
+
+def _passes(check: str) -> bool:
+    signal.setitimer(signal.ITIMER_PROF, PROCESSOR_S)
+    signal.alarm(WAITING_S)
+    if check.startswith("seed "):
+        return not run_seed(int(check.split()[1])).invariant
+    item = _tests[check]
+    failed = item.session.testsfailed
+    item.ihook.pytest_runtest_protocol(item=item, nextitem=None)
+    return item.session.testsfailed == failed
+
+
+def _forked(work: Callable[[], Iterable[Any]]) -> list[Any]:
+    """What `work` yields in a child process, until it ends or is ended."""
+    reading, writing = os.pipe()
+    if not (child := os.fork()):
+        try:
+            for stream in (1, 2):
+                os.dup2(os.open(os.devnull, os.O_WRONLY), stream)
+            with open(writing, "wb", buffering=0) as pipe:
+                for each in work():
+                    pipe.write(pickle.dumps(each))
+        finally:
+            os._exit(0)
+    os.close(writing)
+    with open(reading, "rb") as pipe:
+        said = list(_unpickled(pipe))
+    os.waitpid(child, 0)
+    return said
+
+
+def _unpickled(pipe: BinaryIO) -> Iterator[Any]:
+    while pipe.peek(1):  # type: ignore[attr-defined]
+        yield pickle.load(pipe)
+
+
+def _first_to_fail(task: tuple[Mutant, Sequence[str]]) -> str:
+    """Which of the checks finds a mutation; empty if none does."""
+    mutant, checks = task
+
+    def work() -> Iterator[bool]:
+        mutant.put_in()
+        yield True
+        for check in checks:
+            if not _passes(check):
+                return
+            yield True
+
+    passed = len(_forked(work)) - 1 if checks else 0
+    assert passed >= 0, f"{mutant} can't be put in"
+    return checks[passed] if passed < len(checks) else ""
+
+
+def _without_mutation(check: str) -> Passed | None:
+    """None if the check fails all the same: then it can find nothing."""
+
+    def work() -> Iterator[Passed]:
+        began = time.monotonic()
+        _changed.clear()
+        if _passes(check):
+            yield Passed(time.monotonic() - began, _changed)
+
+    return next(iter(_forked(work)), None)
+
+
+_changed: Counter[Any] = Counter()
+
+
+def _watch(modules: Sequence[str]) -> None:
+    global _changed
+    _changed = watch(modules)
+
+
+# --- all of them ------------------------------------------------------------------------------
+
+
+class Run:
+    """A plugin of pytest, which collects the tests and then leaves them to this."""
+
+    def __init__(self, options: argparse.Namespace) -> None:
+        self._options = options
+        self._mutants = [
+            each
+            for each in all_mutants()
+            if not options.names
+            or any(name in (each.group, each.name.split(":")[0]) for name in options.names)
+        ]
+        self._records = {group: recorded(group) for group in {each.group for each in self._mutants}}
+        self._found: dict[Mutant, str] = {}
+        self._broken: list[str] = []
+        self.status = 2
+
+    def pytest_runtestloop(self, session: pytest.Session) -> bool:
+        if session.testsfailed or not self._mutants:
+            print("mutants: a test can't be imported" if self._mutants else "mutants: none has that name")
+            return True
+        _tests.update({item.nodeid.removeprefix("tests/"): item for item in session.items})
+        functions()
+        gc.freeze()  # or each child would copy all pages to collect its garbage
+        self._repeat()
+        self._search([each for each in self._mutants if each not in self._found])
+        if self._options.record:
+            self._record()
+        self.status = self._report()
+        return True
+
+    def _each(
+        self, what: str, work: Callable[[Any], Any], tasks: Sequence[Any], *watched: str
+    ) -> Iterator[Any]:
+        said_at = time.monotonic()
+        with multiprocessing.get_context("fork").Pool(self._options.processes, _watch, (watched,)) as pool:
+            for done, result in enumerate(pool.imap(work, tasks), 1):
+                if time.monotonic() > said_at + 30:
+                    said_at = time.monotonic()
+                    print(f"  {what}: {done} of {len(tasks)}", flush=True)
+                yield result
+
+    def _try_alone(self, checks: Sequence[str], *watched: str) -> None:
+        results = self._each("checks without a mutation", _without_mutation, checks, *watched)
+        for check, passed in zip(checks, results, strict=True):
+            if passed is None:
+                self._broken.append(check)
+            else:
+                _passed[check] = passed
+
+    def _try(self, what: str, tasks: Sequence[tuple[Mutant, Sequence[str]]]) -> None:
+        for (mutant, _), check in zip(tasks, self._each(what, _first_to_fail, tasks), strict=True):
+            if check:
+                self._found[mutant] = check
+
+    def _repeat(self) -> None:
+        """Try what is recorded."""
+        tasks = []
+        for mutant in self._mutants:
+            check = self._records[mutant.group].get(mutant.name, "")
+            if self._options.anew and not (check.startswith("seed ") and self._options.seeds):
+                continue
+            if check.startswith(NO_EFFECT):
+                self._found[mutant] = check
+            elif check.startswith("seed ") or check in _tests:
+                tasks.append((mutant, [check]))
+        self._try_alone(sorted({checks[0] for _, checks in tasks}))
+        self._try("recorded checks", [task for task in tasks if task[1][0] in _passed])
+
+    def _search(self, mutants: Sequence[Mutant]) -> None:
+        if not mutants:
+            return
+        seeds = [f"seed {seed}" for seed in range(1, self._options.seeds + 1)]
+        if modules := sorted({each.group for each in mutants if each.guard}):
+            self._try_alone([*seeds, *_tests], *modules)
+        self._try("search", [(each, self._candidates(each, seeds)) for each in mutants])
+        for mutant in mutants:
+            if (reason := self._records[mutant.group].get(mutant.name, "")).startswith(NO_EFFECT):
+                self._found.setdefault(mutant, reason)
+
+    def _candidates(self, mutant: Mutant, seeds: Sequence[str]) -> list[str]:
+        """The seeds in which it changes most values, then the tests, quickest first."""
+        if (guard := mutant.guard) is None:  # the simulator has to find these
+            return [*(check for check in _tests if check.endswith(f"[{mutant.name}]")), *seeds]
+        key = guard.module, guard.place, guard.becomes
+        changes = {check: passed.changed[key] for check, passed in _passed.items() if passed.changed[key]}
+        best = sorted(filter(changes.get, seeds), key=lambda seed: -changes[seed])[: self._options.tries]
+        return [*best, *sorted(filter(changes.get, _tests), key=lambda test: _passed[test].seconds)]
+
+    def _record(self) -> None:
+        chosen = set(self._mutants)
+        for group, before in self._records.items():
+            checks = {
+                each.name: self._found.get(each) if each in chosen else before.get(each.name)
+                for each in all_mutants()
+                if each.group == group
+            }
+            lines = [f"{name} => {check}\n" for name, check in checks.items() if check]
+            (RECORDS / f"{group}.txt").write_text("".join(lines))
+
+    def _report(self) -> int:
+        for check in self._broken:
+            print(f"FAILS WITHOUT A MUTATION: {check}")
+        missed = [each for each in self._mutants if each not in self._found]
+        for mutant in missed:
+            print(f"NOT FOUND: {mutant}")
+        by_seeds = sum(check.startswith("seed ") for check in self._found.values())
+        harmless = sum(check.startswith(NO_EFFECT) for check in self._found.values())
+        print(
+            f"mutants: {len(self._mutants)} mutations, {by_seeds} found by the simulator, "
+            f"{len(self._found) - by_seeds - harmless} by tests, {harmless} without effect, "
+            f"{len(missed)} not found"
+        )
+        return bool(missed or self._broken)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("names", nargs="*", help="which bugs; all if none is named")
-    parser.add_argument("--seeds", type=int, default=MOST_SEEDS, help="how many may be needed")
-    parser.add_argument("--processes", type=int, default=1)
-    parser.add_argument("--record", action="store_true")
+    parser.add_argument("names", nargs="*", help="modules, functions or known bugs; all if none is named")
+    parser.add_argument("--seeds", type=int, default=100, help="how many there are to search among")
+    parser.add_argument("--tries", type=int, default=8, help="how many of them are tried for a condition")
+    parser.add_argument("--tests", nargs="+", default=[str(TESTS / each) for each in CHECKS], metavar="PATH")
+    parser.add_argument("--processes", type=int, default=os.cpu_count())
+    parser.add_argument("--anew", action="store_true", help="search again for all that no seed has found")
+    parser.add_argument("--record", action="store_true", help=f"write what found each into {RECORDS.name}/")
     options = parser.parse_args()
-    if unknown := [name for name in options.names if name not in MUTATIONS]:
-        parser.error(f"no such mutation: {', '.join(unknown)}")
-    names = options.names or list(MUTATIONS)
-    record = json.loads(RECORD.read_text()) if RECORD.exists() else {}
-    missed = 0
-    for name, verdict in _find_all(names, options.seeds, options.processes):
-        origin = MUTATIONS[name].origin
-        if verdict is None:
-            missed += 1
-            record.pop(name, None)
-            print(f"{name} ({origin}): NOT FOUND by {options.seeds} seeds", flush=True)
-        else:
-            if verdict.seed:
-                record[name] = {"seed": verdict.seed, "invariant": verdict.invariant}
-            print(f"{name} ({origin}): seed {verdict.seed}: {verdict.invariant}", flush=True)
-        if options.record:
-            RECORD.write_text(json.dumps(record, indent=1, sort_keys=True) + "\n")
-    print(f"mutants: {len(names)} bugs, {len(names) - missed} found, {missed} not")
-    return 1 if missed else 0
+    run = Run(options)
+    quiet = ["-p", "no:terminal", "-p", "no:cacheprovider", "--override-ini", "addopts=", "--capture=no"]
+    with tempfile.TemporaryDirectory() as folder:
+        os.environ["PYTEST_DEBUG_TEMPROOT"] = folder  # children end without cleaning up
+        pytest.main([*quiet, "-p", "no:schemathesis", "--import-mode=importlib", *options.tests], [run])
+    return run.status
 
 
 if __name__ == "__main__":

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import json
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-from mutants import RECORD
+from mutants import BUGS, recorded
 from raft_sim.campaign import replay_command, run_seed, run_seeds, total_seen, unequal_hashes
 from raft_sim.profile import Fault
 
@@ -39,8 +38,8 @@ def test_a_run_does_not_depend_on_hash_seeds() -> None:
 
 def test_a_failing_seed_prints_the_command_that_replays_it() -> None:
     name = "skips_log_check"  # one that takes a while to show
-    seed = json.loads(RECORD.read_text())[name]["seed"]
-    options = ["--start", str(seed), "--mutation", name]
+    seed = recorded(BUGS)[name].removeprefix("seed ")
+    options = ["--start", seed, "--mutation", name]
     failed = subprocess.run([sys.executable, str(RUN), *options], capture_output=True, text=True, check=False)
     assert failed.returncode == 1
     assert f"seed {seed} FAILED: " in failed.stdout

@@ -131,9 +131,11 @@ def _changes(node: ast.AST, parent: ast.AST) -> _Changes:
         changes = (True,)
     elif isinstance(parent, ast.While) and node is parent.test:
         changes = (False,)
-    elif node is getattr(parent, "test", None) or node in getattr(parent, "ifs", ()):
-        changes = _BOTH
-    elif isinstance(node, ast.Compare) and not isinstance(parent, ast.UnaryOp):
+    elif (
+        node is getattr(parent, "test", None)
+        or node in getattr(parent, "ifs", ())
+        or (isinstance(node, ast.Compare) and not isinstance(parent, ast.UnaryOp))
+    ):
         changes = _BOTH
     if isinstance(node, ast.BoolOp):  # the mutations of its parts are the smaller ones
         return tuple(each for each in changes if each is not isinstance(node.op, ast.And))

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+import pytest
 from raft_sim.kernel import TICK, Violation
 from raft_sim.node import Node
 from raft_sim.profile import Lease
@@ -130,3 +131,8 @@ STORIES: Final[dict[str, Callable[[], str]]] = {
     "stale_write_confirms_newer": a_slow_disk_confirms_what_was_overwritten,
 }
 """By the name of the mutation."""
+
+
+@pytest.mark.parametrize("bug", STORIES)
+def test_story(bug: str) -> None:
+    assert not STORIES[bug]()
