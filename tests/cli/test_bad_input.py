@@ -1,10 +1,7 @@
 """Whatever somebody types, a command ends with a line that says what is wrong, never in a traceback."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
-from typing import Any
 
 import pytest
 from typer.testing import Result
@@ -38,7 +35,7 @@ NO_TEXT = "a\udcffb"
         (("kv", "put", "k", "v", "--once", "a\nb"), "Idempotency-Key"),
     ],
 )
-def test_input_that_cannot_be_meant(arguments: tuple[str, ...], says: str, aspen: Aspen, node: Any) -> None:
+def test_input_that_cannot_be_meant(arguments, says, aspen, node):
     to = () if arguments[0] == "dig" else ("--addr", node.url)
     told = aspen(*arguments, *to)
     assert isinstance(told.exception, SystemExit), told.exception
@@ -47,9 +44,7 @@ def test_input_that_cannot_be_meant(arguments: tuple[str, ...], says: str, aspen
     assert says in told.stderr
 
 
-def test_what_nobody_has_foreseen_is_said_in_a_line(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_what_nobody_has_foreseen_is_said_in_a_line(monkeypatch, capsys):
     def broken(*_: object) -> None:
         raise ZeroDivisionError("token=abcdef")
 
@@ -67,9 +62,7 @@ def test_what_nobody_has_foreseen_is_said_in_a_line(
         main.main()
 
 
-def test_what_is_no_answer_of_a_node_may_be_no_defect(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_what_is_no_answer_of_a_node_may_be_no_defect(monkeypatch, capsys):
     monkeypatch.setattr(Nodes, "ask", lambda *_: {})
     monkeypatch.setattr("sys.argv", ["aspen", "peers"])
     with pytest.raises(SystemExit) as ended:
@@ -78,9 +71,7 @@ def test_what_is_no_answer_of_a_node_may_be_no_defect(
     assert "unless the server that answered is no Aspen node" in capsys.readouterr().err
 
 
-def test_results_that_can_not_be_written_are_no_defect(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_results_that_can_not_be_written_are_no_defect(monkeypatch, capsys):
     def full(*_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 

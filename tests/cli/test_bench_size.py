@@ -1,7 +1,5 @@
 """What `python -m bench.size` makes of measurements, and the table that scripts/plots.py makes of them."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 
@@ -35,30 +33,30 @@ GETS = [
 ]
 
 
-def test_a_line_of_the_client_is_a_sample() -> None:
+def test_a_line_of_the_client_is_a_sample():
     assert read_sample("put 12.5 0.25") == Sample("put", 12.5, 0.25)
 
 
-def test_what_was_under_way_counts_as_waiting() -> None:
+def test_what_was_under_way_counts_as_waiting():
     assert waited(GETS, "get", 2.4, 3.5) == Wait(pytest.approx(252), pytest.approx(500))
     assert waited(GETS, "get", 3.2, 3.3) == Wait(pytest.approx(6), pytest.approx(6)), "the next one"
     assert waited(GETS, "get", 4.1, 5.0) is None
     assert waited(GETS, "put", 0.0, 5.0) is None
 
 
-def test_a_request_without_an_answer_has_waited_since_the_one_before() -> None:
+def test_a_request_without_an_answer_has_waited_since_the_one_before():
     assert unanswered([*GETS, Sample("node", 5.0, 100.0)], 10.0) == [
         Sample("get", 4.006, pytest.approx(5.994))
     ]
 
 
-def test_a_node_answers_again_when_both_kinds_of_request_are_answered() -> None:
+def test_a_node_answers_again_when_both_kinds_of_request_are_answered():
     samples = [*GETS, Sample("put", 2.5, 1.0)]
     assert answered_since(samples, 2.2)
     assert not answered_since(samples, 2.7), "this write was sent before"
 
 
-def test_memory_is_compared_with_what_it_was_before() -> None:
+def test_memory_is_compared_with_what_it_was_before():
     samples = [
         Sample("node", at, kib) for at, kib in ((1.0, 1024.0), (2.0, 2048.0), (3.0, 8192.0), (4.0, 3072.0))
     ]
@@ -77,7 +75,7 @@ def told(name: str, unit: str, large: Measured) -> list[dict[str, object]]:
     return [{"bench": "size", **each} for each in found if each is not None]
 
 
-def test_an_operation_is_a_row_of_the_page() -> None:
+def test_an_operation_is_a_row_of_the_page():
     _, _, row = plots.size_table(told("update_add", "s", LARGE))
     assert row == (
         "| one DNS UPDATE adds N A records at one name | 390 | 60 ms | 400 ms | 2 → 12 (3) "
@@ -85,26 +83,26 @@ def test_an_operation_is_a_row_of_the_page() -> None:
     )
 
 
-def test_what_failed_is_shown_as_failed() -> None:
+def test_what_failed_is_shown_as_failed():
     _, _, row = plots.size_table(told("update_add", "s", LARGE._replace(took=None)))
     assert "| 60 ms | failed | 2 → 12 (3) |" in row
     _, _, row = plots.size_table(told("zones_udp", "rate", FAILED))
     assert row.endswith("| 0 | failed | 2 → 0 (0) | 1.0 → none | 2.0 → none | failed |")
 
 
-def test_every_operation_has_its_row() -> None:
+def test_every_operation_has_its_row():
     names = [operation.name for stage in stages(100_000) for operation in stage.operations]
     assert sorted(names) == sorted(plots.SIZE_MEANS)
 
 
-def test_each_operation_is_done_at_ten_times_its_size() -> None:
+def test_each_operation_is_done_at_ten_times_its_size():
     for stage in stages(500_000):
         for operation in stage.operations:
             small, large = operation.counts
             assert large == 10 * small, operation.name
 
 
-def test_figures_of_some_benchmarks_leave_those_of_others() -> None:
+def test_figures_of_some_benchmarks_leave_those_of_others():
     kept = {"machine": "two", "figures": [{"bench": "put", "name": "put_1node_rps", "aspen": 1.0}]}
     said = {"machine": "four", "figures": told("update_add", "s", LARGE)}
     both = plots.merged(said, kept)

@@ -1,7 +1,5 @@
 """Each build has a version of its own."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys
@@ -27,7 +25,7 @@ def version_of(checkout: Path, **environment: str) -> str:
     return subprocess.run(command, capture_output=True, text=True, check=True, env=given).stdout.strip()
 
 
-def test_commits_since_the_release_and_the_commit(tmp_path: Path) -> None:
+def test_commits_since_the_release_and_the_commit(tmp_path):
     (tmp_path / "aspen").mkdir()
     text = Path(build.__file__).read_text().replace(f"= {build.RELEASE_COMMITS}", "= 1")
     (tmp_path / "aspen" / "build.py").write_text(text)

@@ -1,15 +1,11 @@
 """The commands, against a stand-in for a node: results, JSON, exit codes."""
 
-from __future__ import annotations
-
 import json
 import os
 import stat
 import subprocess
 import sys
 from collections.abc import Callable
-from pathlib import Path
-from typing import Any
 
 import pytest
 from typer.testing import Result
@@ -28,7 +24,7 @@ COMMANDS = (
 )  # fmt: skip
 
 
-def test_kv_as_a_person_uses_it(aspen: Aspen, node: Any) -> None:
+def test_kv_as_a_person_uses_it(aspen, node):
     put = aspen("kv", "put", "greeting", "hello", "--addr", node.url)
     assert (put.exit_code, put.stdout) == (0, "stored at revision 1\n")
     assert aspen("kv", "get", "greeting", "--addr", node.url).stdout == "hello\n"
@@ -40,7 +36,7 @@ def test_kv_as_a_person_uses_it(aspen: Aspen, node: Any) -> None:
     assert aspen("kv", "delete", "greeting", "--addr", node.url).exit_code == 3
 
 
-def test_kv_as_a_program_uses_it(aspen: Aspen, node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_kv_as_a_program_uses_it(aspen, node, monkeypatch):
     monkeypatch.setenv("ASPEN_ADDR", node.url)
     assert json.loads(aspen("kv", "put", "k", "v", "--json").stdout)["revision"] == 1
     got = json.loads(aspen("kv", "get", "k", "--json").stdout)
@@ -53,7 +49,7 @@ def test_kv_as_a_program_uses_it(aspen: Aspen, node: Any, monkeypatch: pytest.Mo
     assert json.loads(missing.stderr)["error"] == "not_found"
 
 
-def test_kv_carries_any_bytes(aspen: Aspen, node: Any, tmp_path: Path) -> None:
+def test_kv_carries_any_bytes(aspen, node, tmp_path):
     data = bytes(range(256))
     assert aspen("kv", "put", "bin", "-", "--addr", node.url, stdin=data).exit_code == 0
     assert aspen("kv", "get", "bin", "-o", "-", "--addr", node.url).stdout_bytes == data
@@ -66,14 +62,14 @@ def test_kv_carries_any_bytes(aspen: Aspen, node: Any, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("key", ["a/b c?d#e&f=g%2Fh+i", "..", ".", "ключ", "\udcff\udc80"])
-def test_kv_keys_of_every_kind(key: str, aspen: Aspen, node: Any) -> None:
+def test_kv_keys_of_every_kind(key, aspen, node):
     assert aspen("kv", "put", "--addr", node.url, "--", key, "v").exit_code == 0
     assert list(node.kv) == [os.fsencode(key)]
     assert aspen("kv", "get", "--addr", node.url, "--", key).stdout == "v\n"
     assert aspen("kv", "scan", "--prefix", key, "--addr", node.url).exit_code == 0
 
 
-def test_a_scan_goes_on_until_there_is_no_more(aspen: Aspen, node: Any) -> None:
+def test_a_scan_goes_on_until_there_is_no_more(aspen, node):
     node.kv.update({b"k%d" % n: b"v" for n in range(5)})
     node.page_size = 2
     first = json.loads(aspen("kv", "scan", "--json", "--addr", node.url).stdout)
@@ -85,14 +81,14 @@ def test_a_scan_goes_on_until_there_is_no_more(aspen: Aspen, node: Any) -> None:
     assert [entry["key"] for entry in rest["entries"]] == ["k4"]
 
 
-def test_stored_data_cannot_drive_the_terminal(aspen: Aspen, node: Any) -> None:
+def test_stored_data_cannot_drive_the_terminal(aspen, node):
     node.kv[b"k"] = b"\x1b]0;title\x07 [bold]x[/bold]"
     shown = aspen("kv", "scan", "--addr", node.url).stdout
     assert "\x1b" not in shown
     assert "[bold]x[/bold]" in shown
 
 
-def test_cluster_status(aspen: Aspen, node: Any) -> None:
+def test_cluster_status(aspen, node):
     text = aspen("cluster", "status", "--addr", node.url).stdout
     assert "leader is node 1" in text
     assert "voter, leader" in text
@@ -118,9 +114,7 @@ def test_cluster_status(aspen: Aspen, node: Any) -> None:
         (301, "", 1, 1),
     ],
 )
-def test_exit_codes_say_what_became_of_it(
-    status: int, body: Any, read_code: int, write_code: int, aspen: Aspen, node: Any
-) -> None:
+def test_exit_codes_say_what_became_of_it(status, body, read_code, write_code, aspen, node):
     node.problem = (status, body)
     read = aspen("kv", "get", "k", "--addr", node.url)
     write = aspen("kv", "put", "k", "v", "--addr", node.url)
@@ -129,18 +123,18 @@ def test_exit_codes_say_what_became_of_it(
     assert "Traceback" not in read.stderr + write.stderr
 
 
-def test_nobody_answers(aspen: Aspen) -> None:
+def test_nobody_answers(aspen):
     result = aspen("kv", "put", "k", "v", "--addr", "127.0.0.1:1")
     assert result.exit_code == 4
     assert "aspen dev" in result.stderr
 
 
 @pytest.mark.parametrize("addr", ["ftp://x", "http://", "http://x:99999"])
-def test_an_address_that_is_none(addr: str, aspen: Aspen) -> None:
+def test_an_address_that_is_none(addr, aspen):
     assert aspen("cluster", "status", "--addr", addr).exit_code == 2
 
 
-def test_the_token_is_sent_and_asked_for(aspen: Aspen, node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_token_is_sent_and_asked_for(aspen, node, monkeypatch):
     node.token = "let-me-in-please"
     refused = aspen("cluster", "status", "--addr", node.url)
     assert refused.exit_code == 1
@@ -151,7 +145,7 @@ def test_the_token_is_sent_and_asked_for(aspen: Aspen, node: Any, monkeypatch: p
     assert node.token not in aspen("cluster", "status", "--help").stdout
 
 
-def test_publish_and_resolve(aspen: Aspen, node: Any, tmp_path: Path) -> None:
+def test_publish_and_resolve(aspen, node, tmp_path):
     key = tmp_path / "alice.key"
     record = '_iroh TXT "relay=https://relay.example./"'
     published = aspen("pkarr", "publish", "--key", str(key), record, "--addr", node.url)
@@ -173,7 +167,7 @@ def test_publish_and_resolve(aspen: Aspen, node: Any, tmp_path: Path) -> None:
     assert aspen("pkarr", "show", str(key)).stdout == f"{identity.z32}\n"
 
 
-def test_publish_to_a_file(aspen: Aspen, tmp_path: Path) -> None:
+def test_publish_to_a_file(aspen, tmp_path):
     key, out = tmp_path / "k.key", tmp_path / "packet"
     result = aspen("pkarr", "publish", "--key", str(key), "@ A 192.0.2.1", "--out", str(out))
     assert result.exit_code == 0, result.stderr
@@ -184,7 +178,7 @@ def test_publish_to_a_file(aspen: Aspen, tmp_path: Path) -> None:
     SignedPacket.parse(Identity.load(key).endpoint_id, out.read_bytes())
 
 
-def test_resolve_finds_nothing_or_a_forgery(aspen: Aspen, node: Any) -> None:
+def test_resolve_finds_nothing_or_a_forgery(aspen, node):
     z32 = Identity.from_seed(b"\1" * 32).z32
     assert aspen("pkarr", "resolve", z32, "--addr", node.url).exit_code == 3
     assert aspen("pkarr", "resolve", "short", "--addr", node.url).exit_code == 2
@@ -192,14 +186,14 @@ def test_resolve_finds_nothing_or_a_forgery(aspen: Aspen, node: Any) -> None:
     assert aspen("pkarr", "resolve", z32, "--addr", node.url).exit_code != 0
 
 
-def test_a_record_that_is_none_makes_no_key(aspen: Aspen, tmp_path: Path) -> None:
+def test_a_record_that_is_none_makes_no_key(aspen, tmp_path):
     key = tmp_path / "k.key"
     result = aspen("pkarr", "publish", "--key", str(key), "this is no record")
     assert result.exit_code == 2
     assert not key.exists()
 
 
-def test_keygen_never_overwrites(aspen: Aspen, tmp_path: Path) -> None:
+def test_keygen_never_overwrites(aspen, tmp_path):
     key = tmp_path / "k.key"
     made = aspen("pkarr", "keygen", str(key), "--json")
     assert json.loads(made.stdout)["public_key"] == Identity.load(key).z32
@@ -210,7 +204,7 @@ def test_keygen_never_overwrites(aspen: Aspen, tmp_path: Path) -> None:
     assert aspen("pkarr", "show", str(tmp_path / "absent")).exit_code == 2
 
 
-def test_config_check(aspen: Aspen, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_config_check(aspen, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     file = tmp_path / "aspen.toml"
     file.write_text(
@@ -233,7 +227,7 @@ def test_config_check(aspen: Aspen, tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert "quic_prot" in wrong.stderr
 
 
-def test_a_node_that_cannot_be_configured_does_not_start(aspen: Aspen, tmp_path: Path) -> None:
+def test_a_node_that_cannot_be_configured_does_not_start(aspen, tmp_path):
     result = aspen("node", "run", "--data-dir", str(tmp_path / "n"))
     assert result.exit_code == 2
     assert "node_id" in result.stderr
@@ -242,7 +236,7 @@ def test_a_node_that_cannot_be_configured_does_not_start(aspen: Aspen, tmp_path:
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_every_command_has_help(command: str, aspen: Aspen) -> None:
+def test_every_command_has_help(command, aspen):
     result = aspen(*command.split(), "--help")
     assert result.exit_code == 0
     if command not in ("node run", "dev"):
@@ -251,12 +245,12 @@ def test_every_command_has_help(command: str, aspen: Aspen) -> None:
         assert {"--addr", "--token"} <= set(result.stdout.split())
 
 
-def test_exit_codes_are_documented(aspen: Aspen) -> None:
+def test_exit_codes_are_documented(aspen):
     for command in ((), ("kv",), ("node", "run"), ("dev",)):
         assert "5 a write was sent" in " ".join(aspen(*command, "--help").stdout.split())
 
 
-def test_every_node_flag_of_the_documents_is_there(aspen: Aspen) -> None:
+def test_every_node_flag_of_the_documents_is_there(aspen):
     flags = (  # one line of the design, as it stands
         "--config --node-id --data-dir --host --cookie --dns-port --http-addr --admin-addr --admin-token "
         "--quic-port --peers --ticket --init --heartbeat-interval-ms --election-timeout-min-ms "
@@ -267,12 +261,12 @@ def test_every_node_flag_of_the_documents_is_there(aspen: Aspen) -> None:
     assert [flag for flag in flags.split() if flag not in shown] == []
 
 
-def test_unknown_commands_and_options_are_usage_errors(aspen: Aspen) -> None:
+def test_unknown_commands_and_options_are_usage_errors(aspen):
     assert aspen("kv", "frobnicate").exit_code == 2
     assert aspen("kv", "get", "k", "--consistency", "sometimes").exit_code == 2
 
 
-def test_aspen_node_is_node_run() -> None:
+def test_aspen_node_is_node_run():
     command = [sys.executable, "-c", "from aspen.cli.main import node_main; node_main()", "--help"]
     shown = subprocess.run(command, capture_output=True, text=True, check=True, timeout=30).stdout
     assert "--election-timeout-max-ms" in shown
@@ -282,7 +276,7 @@ def test_aspen_node_is_node_run() -> None:
     "command",
     ["kv get k", "kv scan", "kv put k v --json", "cluster status --token t", "kv get k --help"],
 )
-def test_a_short_command_loads_nothing_heavy(command: str, node: Any) -> None:
+def test_a_short_command_loads_nothing_heavy(command, node):
     node.kv[b"k"] = b"v"
     heavy = "asyncio, aiohttp, pydantic, rich, structlog, yarl, aspen.config"
     script = f"""
@@ -301,7 +295,7 @@ print([name for name in "{heavy}".split(", ") if name in sys.modules])
     assert done.stdout.splitlines()[-1] == "[]"
 
 
-def test_what_people_type_by_habit(aspen: Aspen, node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_what_people_type_by_habit(aspen, node, monkeypatch):
     monkeypatch.setenv("ASPEN_ADDR", node.url)
     node.kv.update({b"a1": b"", b"a2": b"", b"b": b""})
     for words in (("scan", "a"), ("scan", "--prefix", "a"), ("ls", "a")):
@@ -311,7 +305,7 @@ def test_what_people_type_by_habit(aspen: Aspen, node: Any, monkeypatch: pytest.
     assert "Did you mean 'get'?" in aspen("kv", "gett").stderr
 
 
-def test_nothing_is_said_when_nobody_reads_the_results() -> None:
+def test_nothing_is_said_when_nobody_reads_the_results():
     """As after `| head -1`."""
     reader, writer = os.pipe()
     os.close(reader)

@@ -1,11 +1,8 @@
 """Every command that talks to a node takes several: what one certainly did not do, the next is asked for."""
 
-from __future__ import annotations
-
 import json
 import socket
-from collections.abc import Callable, Iterator
-from pathlib import Path
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -18,7 +15,7 @@ KEY = Identity.from_seed(b"\3" * 32)
 
 
 @pytest.fixture
-def closed() -> Iterator[str]:
+def closed():
     """An address where nobody answers, and nobody will for the while."""
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))  # bound, and never listening
@@ -41,13 +38,13 @@ COMMANDS = (
 
 @pytest.mark.parametrize("command", COMMANDS, ids=lambda words: "-".join(words[:2]))
 def test_the_next_node_is_asked_when_one_is_not_there(
-    command: list[str],
-    aspen: Aspen,
-    node: Any,
-    closed: str,
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+    command,
+    aspen,
+    node,
+    closed,
+    tmp_path,
+    monkeypatch,
+):
     words = [str(tmp_path / "key") if word == "KEY" else word for word in command]
     assert aspen(*words, "--addr", f"{closed},{node.url}").exit_code == 0
     assert aspen(*words, "--addr", closed, "--addr", node.url).exit_code == 0
@@ -55,7 +52,7 @@ def test_the_next_node_is_asked_when_one_is_not_there(
     assert aspen(*words).exit_code == 0
 
 
-def test_when_nobody_answers_all_of_them_are_named(aspen: Aspen, closed: str) -> None:
+def test_when_nobody_answers_all_of_them_are_named(aspen, closed):
     result = aspen("cluster", "status", "--json", "--addr", f"{closed},127.0.0.1:1")
     assert result.exit_code == 4
     reason = json.loads(result.stderr)["reason"]
@@ -67,21 +64,21 @@ def changes_asked_for(node: Any) -> int:
     return [request.method for request in node.requests].count("POST")
 
 
-def test_a_change_of_unknown_outcome_is_not_asked_for_again(aspen: Aspen, node: Any) -> None:
+def test_a_change_of_unknown_outcome_is_not_asked_for_again(aspen, node):
     node.problem = (503, {"error": "outcome_unknown", "reason": "perhaps"})
     result = aspen("cluster", "promote", "2", "--addr", f"{node.url},{node.url}")
     assert result.exit_code == 5
     assert changes_asked_for(node) == 1
 
 
-def test_what_a_node_certainly_did_not_do_the_next_is_asked_for(aspen: Aspen, node: Any) -> None:
+def test_what_a_node_certainly_did_not_do_the_next_is_asked_for(aspen, node):
     node.problem = (503, {"error": "no_leader", "reason": "nobody leads"})
     result = aspen("cluster", "promote", "2", "--addr", f"{node.url},{node.url}")
     assert result.exit_code == 4
     assert changes_asked_for(node) == 2
 
 
-def test_a_refusal_is_final(aspen: Aspen, node: Any) -> None:
+def test_a_refusal_is_final(aspen, node):
     node.problem = (404, {"error": "unknown_node", "reason": "node 9 is not a member"})
     result = aspen("cluster", "promote", "9", "--addr", f"{node.url},{node.url}")
     assert (result.exit_code, changes_asked_for(node)) == (3, 1)

@@ -1,10 +1,7 @@
 """`aspen cluster backup` of what is no backup, or breaks off: what stood under that name is left alone."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 from typer.testing import Result
@@ -29,9 +26,7 @@ Aspen = Callable[..., Result]
         ((409, {"error": "not_initialized", "reason": "no cluster"}), Exit.FAILED, "no cluster"),
     ],
 )
-def test_a_backup_that_is_not_whole_does_not_replace_the_last(
-    aspen: Aspen, node: Any, tmp_path: Path, answer: tuple[int, Any], code: Exit, reason: str
-) -> None:
+def test_a_backup_that_is_not_whole_does_not_replace_the_last(aspen, node, tmp_path, answer, code, reason):
     node.problem = answer
     file = tmp_path / "aspen.backup"
     file.write_bytes(b"yesterday's")
@@ -42,9 +37,7 @@ def test_a_backup_that_is_not_whole_does_not_replace_the_last(
     assert [path.name for path in tmp_path.iterdir()] == ["aspen.backup"]
 
 
-def test_the_line_that_starts_a_restored_node_fits_this_machine(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+def test_the_line_that_starts_a_restored_node_fits_this_machine(monkeypatch, tmp_path):
     taken = {5300, 5301, 8080}
     in_use = OSError("in use")
     monkeypatch.setattr(

@@ -1,11 +1,8 @@
 """`aspen cluster …`: what it asks of a node, what it shows, and its exit codes."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable
-from typing import Any
 
 import pytest
 from typer.testing import Result
@@ -43,9 +40,7 @@ MEMBER = {"node_id": 4, "endpoint_id": KEY, "addresses": ["192.0.2.4:7300"]}
         (["transfer-leader", "db-2"], "transfer-leader", {"node_id": 2, "timeout_ms": CONTROL_LOOK_MS}),
     ],
 )
-def test_changes_reach_the_node_and_its_status_is_shown(
-    arguments: list[str], action: str, body: Any, aspen: Aspen, node: Any
-) -> None:
+def test_changes_reach_the_node_and_its_status_is_shown(arguments, action, body, aspen, node):
     result = aspen("cluster", *arguments, "--addr", node.url)
     assert result.exit_code == 0, result.stderr
     assert node.changes == [(action, body)]
@@ -64,9 +59,7 @@ def test_changes_reach_the_node_and_its_status_is_shown(
         ("y" * 52, 2, "use the node id; node 3 (db-3, 192.0.2.3:7300) is silent"),
     ],
 )
-def test_an_argument_that_names_no_single_member_is_refused(
-    text: str, exit_code: int, says: str, aspen: Aspen, node: Any
-) -> None:
+def test_an_argument_that_names_no_single_member_is_refused(text, exit_code, says, aspen, node):
     node.silent = {3}
     result = aspen("cluster", "remove", text, "--yes", "--addr", node.url)
     assert (result.exit_code, node.changes) == (exit_code, [])
@@ -74,9 +67,7 @@ def test_an_argument_that_names_no_single_member_is_refused(
 
 
 @pytest.mark.parametrize("arguments", [["remove", "db-1"], ["change-membership", "2", "3"]])
-def test_a_healthy_member_is_not_removed_by_mistake_for_a_silent_one(
-    arguments: list[str], aspen: Aspen, node: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_healthy_member_is_not_removed_by_mistake_for_a_silent_one(arguments, aspen, node, monkeypatch):
     command = ["cluster", *arguments, "--addr", node.url]
     node.silent = {2}
     refused = aspen(*command)
@@ -96,7 +87,7 @@ def test_a_healthy_member_is_not_removed_by_mistake_for_a_silent_one(
     assert aspen(*command).exit_code == 0
 
 
-def test_a_change_tells_what_it_waits_for(aspen: Aspen, node: Any) -> None:
+def test_a_change_tells_what_it_waits_for(aspen, node):
     node.refusals = ["the members are unchanged: node 2 is silent"]
     result = aspen("cluster", "remove", "3", "--addr", node.url)
     assert (result.exit_code, result.stderr) == (0, "waiting up to 29 s: node 2 (db-2) is silent\n")
@@ -123,7 +114,7 @@ def test_a_change_tells_what_it_waits_for(aspen: Aspen, node: Any) -> None:
         ["remove", "1", "--timeout", "-1"],
     ],
 )
-def test_wrong_usage_changes_nothing(arguments: list[str], aspen: Aspen, node: Any) -> None:
+def test_wrong_usage_changes_nothing(arguments, aspen, node):
     assert aspen("cluster", *arguments, "--addr", node.url).exit_code == 2
     assert node.changes == []
 
@@ -141,30 +132,26 @@ def test_wrong_usage_changes_nothing(arguments: list[str], aspen: Aspen, node: A
         (0, "", 5),
     ],
 )
-def test_exit_codes_say_whether_it_was_changed(
-    status: int, code: str, exit_code: int, aspen: Aspen, node: Any
-) -> None:
+def test_exit_codes_say_whether_it_was_changed(status, code, exit_code, aspen, node):
     node.problem = (status, {"error": code, "reason": "so it is"} if status else "")
     result = aspen("cluster", "promote", "4", "--addr", node.url)
     assert result.exit_code == exit_code
     assert result.stdout == ""
 
 
-def test_snapshot(aspen: Aspen, node: Any) -> None:
+def test_snapshot(aspen, node):
     assert "from index 39" in aspen("cluster", "snapshot", "--addr", node.url).stdout
     assert json.loads(aspen("cluster", "snapshot", "--json", "--addr", node.url).stdout)["first_index"] == 39
 
 
-def test_an_empty_ticket_is_told_to_be_one(aspen: Aspen) -> None:
+def test_an_empty_ticket_is_told_to_be_one(aspen):
     told = aspen("cluster", "join", "")
     assert told.exit_code == 2
     assert "the ticket is empty" in told.stderr
 
 
 @pytest.mark.parametrize("columns", [40, 80, 120])
-def test_an_endpoint_id_is_whole_in_any_terminal(
-    columns: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_an_endpoint_id_is_whole_in_any_terminal(columns, monkeypatch, capsys):
     monkeypatch.setenv("COLUMNS", str(columns))
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     key = Identity.from_seed(b"\1" * 32).z32
@@ -180,9 +167,7 @@ def test_an_endpoint_id_is_whole_in_any_terminal(
         (["alike", "silent"], 4),
     ],
 )
-def test_check_tells_who_differs(
-    states: list[str], exit_code: int, aspen: Aspen, node: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_check_tells_who_differs(states, exit_code, aspen, node, monkeypatch):
     monkeypatch.setattr("aspen.limits.CHECKPOINT_LOOK_MS", 50)
     monkeypatch.setattr("aspen.limits.CHECKPOINT_UNREACHED_MS", 90)
     members = [
@@ -229,5 +214,5 @@ def test_check_tells_who_differs(
         ("unreachable", 4),
     ],
 )
-def test_a_node_that_is_not_let_in_ends_with_a_code(code: str, exit_: int) -> None:
+def test_a_node_that_is_not_let_in_ends_with_a_code(code, exit_):
     assert exit_code(JoinError(code, "")) == exit_

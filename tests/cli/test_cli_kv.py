@@ -1,15 +1,11 @@
 """`aspen kv` against a real node: every command, streams, exit codes, completion in shells."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Iterator
-from pathlib import Path
-from typing import Any
+from collections.abc import Callable
 
 import pytest
 from typer.testing import Result
@@ -24,7 +20,7 @@ Aspen = Callable[..., Result]
 
 
 @pytest.fixture(scope="module")
-def addr(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+def addr(tmp_path_factory):
     """One node in a thread."""
     found: list[str] = []
     started = threading.Event()
@@ -62,7 +58,7 @@ def addr(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 @pytest.fixture
-def kv(aspen: Aspen, addr: str, monkeypatch: pytest.MonkeyPatch) -> Aspen:
+def kv(aspen, addr, monkeypatch):
     """`aspen kv …` against an empty store."""
     monkeypatch.setenv("ASPEN_ADDR", addr)
     aspen("kv", "delete", "--prefix", "--all", "", "--addr", addr)
@@ -75,7 +71,7 @@ def kv(aspen: Aspen, addr: str, monkeypatch: pytest.MonkeyPatch) -> Aspen:
     return run
 
 
-def test_compare_and_swap_and_its_exit_code(kv: Aspen) -> None:
+def test_compare_and_swap_and_its_exit_code(kv):
     kv("put", "k", "1", "--if-revision", "0")
     kv("put", "k", "1", "--if-revision", "0", code=Exit.COMPARE_FAILED)
     assert "swapped" in kv("cas", "k", "1", "2").stdout
@@ -89,7 +85,7 @@ def test_compare_and_swap_and_its_exit_code(kv: Aspen) -> None:
     assert kv("get", "k", "-o", "-").stdout_bytes == b"\x00\xff"
 
 
-def test_counting_up_and_once(kv: Aspen) -> None:
+def test_counting_up_and_once(kv):
     assert kv("incr", "n").stdout == "1\n"
     assert kv("incr", "n", "--json", "--", "-5").exit_code == 0
     assert kv("incr", "n", "10", "--once", "cli-1").stdout == "6\n"
@@ -98,7 +94,7 @@ def test_counting_up_and_once(kv: Aspen) -> None:
     assert "not a decimal" in kv("incr", "t", code=Exit.FAILED).stderr
 
 
-def test_what_can_not_be_meant_is_refused(kv: Aspen, tmp_path: Path) -> None:
+def test_what_can_not_be_meant_is_refused(kv, tmp_path):
     kv("put", "k", "v")
     assert "--all" in kv("delete", "--prefix", "", code=Exit.USAGE).stderr
     kv("put", "k", "v", "--ttl", "inf", code=Exit.USAGE)
@@ -113,7 +109,7 @@ def test_what_can_not_be_meant_is_refused(kv: Aspen, tmp_path: Path) -> None:
     assert kv("get", "k").stdout == "v\n"
 
 
-def test_of_several_nodes_the_next_is_asked_for_what_was_not_done(kv: Aspen, addr: str, node: Any) -> None:
+def test_of_several_nodes_the_next_is_asked_for_what_was_not_done(kv, addr, node):
     one_dead = ("--addr", "http://127.0.0.1:1", "--addr", addr)
     assert kv("put", "k", "1", *one_dead).output.startswith("stored at revision ")
     assert kv("get", "k", "--addr", f"http://127.0.0.1:1, {addr}").output == "1\n"
@@ -127,7 +123,7 @@ def test_of_several_nodes_the_next_is_asked_for_what_was_not_done(kv: Aspen, add
     kv("get", "k", "--addr", node.url, code=Exit.UNAVAILABLE)
 
 
-def test_of_several_nodes_none_is_sent_what_another_may_have_done(kv: Aspen, addr: str, node: Any) -> None:
+def test_of_several_nodes_none_is_sent_what_another_may_have_done(kv, addr, node):
     both = ("--addr", node.url, "--addr", addr)
     node.problem = (0, "")  # it closes the connection, and what it did is anyone's guess
     for write in (("put", "k", "1"), ("incr", "k"), ("delete", "k"), ("delete", "--prefix", "k")):
@@ -140,7 +136,7 @@ def test_of_several_nodes_none_is_sent_what_another_may_have_done(kv: Aspen, add
     kv("delete", "--prefix", "k", "--once", "several-3", *both, code=Exit.USAGE)
 
 
-def test_scans_of_all_shapes(kv: Aspen) -> None:
+def test_scans_of_all_shapes(kv):
     for name in ("a", "b", "c", "d"):
         kv("put", name, name.upper())
     shown = json.loads(kv("scan", "--json", "--start", "b", "--end", "d").stdout)
@@ -154,7 +150,7 @@ def test_scans_of_all_shapes(kv: Aspen) -> None:
     assert "deleted 3 keys" in kv("delete", "--prefix", "--all", "").stdout
 
 
-def test_a_long_table_is_shown_as_it_comes(kv: Aspen, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_long_table_is_shown_as_it_comes(kv, monkeypatch):
     for name in ("a", "b", "c", "d", "e"):
         kv("put", f"long/{name}", name)
     monkeypatch.setattr("aspen.limits.TABLE_SLICE_ROWS", 2)
@@ -164,7 +160,7 @@ def test_a_long_table_is_shown_as_it_comes(kv: Aspen, monkeypatch: pytest.Monkey
     kv("delete", "--prefix", "long/")
 
 
-def test_transactions_come_from_files_and_standard_input(kv: Aspen, tmp_path: Path) -> None:
+def test_transactions_come_from_files_and_standard_input(kv, tmp_path):
     txn = {
         "compare": [{"key": "a", "exists": False}],
         "success": [{"op": "put", "key": "a", "value_base64": "AP8="}],
@@ -182,7 +178,7 @@ def test_transactions_come_from_files_and_standard_input(kv: Aspen, tmp_path: Pa
     kv("txn", stdin=b'{"success": [{"op": "put", "key": "a"}]}', code=Exit.FAILED)
 
 
-def test_export_and_import_keep_every_byte(kv: Aspen, tmp_path: Path) -> None:
+def test_export_and_import_keep_every_byte(kv, tmp_path):
     lines = [json.dumps({"key": f"k{n}", "value": f"v{n}"}) for n in range(250)]
     lines += [json.dumps({"key_base64": "AP8=", "value_base64": "/wA="}), ""]
     assert kv("import", "-", stdin="\n".join(lines).encode()).stdout == "imported 251 keys\n"
@@ -196,7 +192,7 @@ def test_export_and_import_keep_every_byte(kv: Aspen, tmp_path: Path) -> None:
     kv("import", str(tmp_path / "missing"), code=Exit.USAGE)
 
 
-def test_every_exported_line_has_text_and_base64(kv: Aspen) -> None:
+def test_every_exported_line_has_text_and_base64(kv):
     kv("put", "grüße", "x")
     kv("put", "octets", "-", stdin=b"\x00\xff")
     assert [json.loads(line) for line in kv("export").stdout.splitlines()] == [
@@ -205,7 +201,7 @@ def test_every_exported_line_has_text_and_base64(kv: Aspen) -> None:
     ]
 
 
-def test_exports_of_earlier_versions_and_other_commands_are_read(kv: Aspen) -> None:
+def test_exports_of_earlier_versions_and_other_commands_are_read(kv):
     line = {"key": "a", "key_base64": "YQ==", "value": "1", "value_base64": "MQ=="}
     octets = {"key": "b", "key_base64": "Yg==", "value": None, "value_base64": "/w=="}
     kv("import", "-", stdin=f"\ufeff{json.dumps(line)}\r\n{json.dumps(octets)}\r\n".encode())
@@ -216,7 +212,7 @@ def test_exports_of_earlier_versions_and_other_commands_are_read(kv: Aspen) -> N
     assert kv("get", "a").stdout == "1\n"
 
 
-def test_a_key_that_ends_is_exported_and_imported_with_the_time_it_has(kv: Aspen) -> None:
+def test_a_key_that_ends_is_exported_and_imported_with_the_time_it_has(kv):
     kv("put", "for-ever", "1")
     kv("put", "session", "2", "--ttl", "1000")
     exported = kv("export").stdout
@@ -247,21 +243,19 @@ def test_a_key_that_ends_is_exported_and_imported_with_the_time_it_has(kv: Aspen
         ([{"key": "a", "value": "1"}], "a line is one key"),
     ],
 )
-def test_a_line_that_says_what_import_can_not_do_is_refused_by_its_number(
-    kv: Aspen, line: object, says: str
-) -> None:
+def test_a_line_that_says_what_import_can_not_do_is_refused_by_its_number(kv, line, says):
     refused = kv("import", "-", stdin=b"\n" + json.dumps(line).encode(), code=Exit.USAGE)
     assert refused.stderr.startswith("aspen: line 2: ")
     assert says in refused.stderr
     assert kv("scan", "--count").stdout == "0\n"
 
 
-def test_a_file_in_utf_16_is_refused_with_the_way_out(kv: Aspen) -> None:
+def test_a_file_in_utf_16_is_refused_with_the_way_out(kv):
     lines = '{"key": "a", "value": "1"}\n{"key": "b", "value": "2"}\n'
     assert "iconv -f UTF-16" in kv("import", "-", stdin=lines.encode("utf-16"), code=Exit.USAGE).stderr
 
 
-def test_a_watch_prints_changes_as_they_come(kv: Aspen) -> None:
+def test_a_watch_prints_changes_as_they_come(kv):
     first = json.loads(kv("put", "w/a", "1", "--json").stdout)["revision"]
     kv("put", "other", "x")
     kv("delete", "w/a")
@@ -271,7 +265,7 @@ def test_a_watch_prints_changes_as_they_come(kv: Aspen) -> None:
     assert [json.loads(line)["type"] for line in shown] == ["put", "delete"]
 
 
-def test_the_life_of_a_lease(kv: Aspen) -> None:
+def test_the_life_of_a_lease(kv):
     lease = kv("lease", "grant", "30").stdout.strip()
     kv("put", "held", "", "--lease", lease)
     assert "1 keys" in kv("lease", "show", lease).stdout
@@ -287,7 +281,7 @@ def test_the_life_of_a_lease(kv: Aspen) -> None:
     assert json.loads(kv("lease", "list", "--json").stdout)["leases"][0]["ttl_ms"] == 60_000
 
 
-def test_shells_complete_commands() -> None:
+def test_shells_complete_commands():
     environment = {
         "PATH": "/usr/bin:/bin",
         "_ASPEN_COMPLETE": "complete_bash",
@@ -315,7 +309,7 @@ def test_shells_complete_commands() -> None:
     assert "_ASPEN_COMPLETE" in shown.stdout
 
 
-def test_a_program_without_an_event_loop(addr: str) -> None:
+def test_a_program_without_an_event_loop(addr):
     from aspen.client import SyncClient
     from aspen.client.sync import Lock, Session
     from aspen.errors import ClientNotFound
@@ -345,7 +339,7 @@ def test_a_program_without_an_event_loop(addr: str) -> None:
     assert not ending.is_alive(), "closing the client ends its watches"
 
 
-def test_a_script_that_forks_and_never_closes_its_client(addr: str) -> None:
+def test_a_script_that_forks_and_never_closes_its_client(addr):
     script = f"""
 import os
 from aspen.client.sync import SyncClient

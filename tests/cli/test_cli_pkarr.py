@@ -1,7 +1,5 @@
 """`aspen pkarr`: deleting, other relays than the node's, DNS, and packets explained field by field."""
 
-from __future__ import annotations
-
 import json
 import os
 import random
@@ -36,13 +34,13 @@ def packet(*records: str, at_us: int = NOW_US) -> SignedPacket:
 
 
 @pytest.fixture
-def key(tmp_path: Path) -> str:
+def key(tmp_path):
     file = tmp_path / "alice.key"
     ALICE.save(file)
     return str(file)
 
 
-def test_names_are_read_as_in_other_commands(aspen: Aspen, node: Any, key: str) -> None:
+def test_names_are_read_as_in_other_commands(aspen, node, key):
     records = ("bücher A 192.0.2.1", "www 1h IN CNAME shop.example.org", "a.b CNAME bücher")
     done = aspen("pkarr", "publish", "--key", key, *records, "--ttl", "5m", "--addr", node.url)
     assert f" xn--bcher-kva.{ALICE.z32}.example.test A" in done.stdout, done.output
@@ -58,7 +56,7 @@ def test_names_are_read_as_in_other_commands(aspen: Aspen, node: Any, key: str) 
 # --- delete -----------------------------------------------------------------------------------
 
 
-def test_delete_publishes_a_signed_packet_without_records(aspen: Aspen, node: Any, key: str) -> None:
+def test_delete_publishes_a_signed_packet_without_records(aspen, node, key):
     aspen("pkarr", "publish", "--key", key, RECORD, "--addr", node.url)
     before = SignedPacket.parse(ALICE.endpoint_id, node.packets[ALICE.z32])
     result = aspen("pkarr", "delete", "--key", key, "--addr", node.url)
@@ -71,13 +69,13 @@ def test_delete_publishes_a_signed_packet_without_records(aspen: Aspen, node: An
     assert said["deleted"] is True
 
 
-def test_delete_never_makes_a_key(aspen: Aspen, node: Any, tmp_path: Path) -> None:
+def test_delete_never_makes_a_key(aspen, node, tmp_path):
     result = aspen("pkarr", "delete", "--key", str(tmp_path / "absent"), "--addr", node.url)
     assert result.exit_code == 2
     assert not (tmp_path / "absent").exists()
 
 
-def test_a_key_file_is_for_its_owner_alone_whatever_the_umask(aspen: Aspen, tmp_path: Path) -> None:
+def test_a_key_file_is_for_its_owner_alone_whatever_the_umask(aspen, tmp_path):
     before = os.umask(0)
     try:
         aspen("pkarr", "keygen", str(tmp_path / "a.key"))
@@ -93,9 +91,7 @@ def test_a_key_file_is_for_its_owner_alone_whatever_the_umask(aspen: Aspen, tmp_
 
 @pytest.mark.parametrize(("at_relay", "drops_older"), [(False, False), (True, False), (True, True)])
 @pytest.mark.parametrize("command", [("publish", "@ A 192.0.2.9"), ("delete",)])
-def test_a_packet_from_the_future_is_signed_over(
-    aspen: Aspen, node: Any, key: str, command: tuple[str, ...], at_relay: bool, drops_older: bool
-) -> None:
+def test_a_packet_from_the_future_is_signed_over(aspen, node, key, command, at_relay, drops_older):
     node.drops_older = drops_older
     ahead = packet(at_us=time.time_ns() // 1_000 + 240_000_000)
     node.packets[ALICE.z32] = ahead.payload
@@ -107,7 +103,7 @@ def test_a_packet_from_the_future_is_signed_over(
     assert json.loads(result.stdout)["timestamp_us"] == stored.timestamp_us == ahead.timestamp_us + 1
 
 
-def test_who_must_wait_for_it_is_told_how_long(aspen: Aspen, node: Any, key: str) -> None:
+def test_who_must_wait_for_it_is_told_how_long(aspen, node, key):
     now_us = time.time_ns() // 1_000
     node.packets[ALICE.z32] = packet(at_us=now_us + 3_600_000_000).payload
     node.latest_us = now_us + 300_000_000
@@ -121,7 +117,7 @@ def test_who_must_wait_for_it_is_told_how_long(aspen: Aspen, node: Any, key: str
 # --- other relays -----------------------------------------------------------------------------
 
 
-def test_publish_and_resolve_by_relays(aspen: Aspen, node: Any, key: str) -> None:
+def test_publish_and_resolve_by_relays(aspen, node, key):
     relay = f"{node.url}/pkarr"
     result = aspen("pkarr", "publish", "--key", key, RECORD, "--relay", relay)
     assert result.exit_code == 0
@@ -131,7 +127,7 @@ def test_publish_and_resolve_by_relays(aspen: Aspen, node: Any, key: str) -> Non
     assert found.stdout.splitlines()[1:] == [f'_iroh.{ALICE.z32}. 30 IN TXT "addr=192.0.2.1:7300"']
 
 
-def test_one_of_two_relays_is_away(aspen: Aspen, node: Any, key: str) -> None:
+def test_one_of_two_relays_is_away(aspen, node, key):
     relays = ("--relay", f"{node.url}/pkarr", "--relay", "http://127.0.0.1:9/pkarr")
     result = aspen("pkarr", "publish", "--key", key, RECORD, *relays, "--json")
     assert result.exit_code == 1  # not everywhere
@@ -143,12 +139,12 @@ def test_one_of_two_relays_is_away(aspen: Aspen, node: Any, key: str) -> None:
     assert "gave no answer" in found.stderr
 
 
-def test_nothing_found_is_3_and_nobody_asked_is_4(aspen: Aspen, node: Any) -> None:
+def test_nothing_found_is_3_and_nobody_asked_is_4(aspen, node):
     assert aspen("pkarr", "resolve", ALICE.z32, "--relay", f"{node.url}/pkarr").exit_code == 3
     assert aspen("pkarr", "resolve", ALICE.z32, "--relay", "http://127.0.0.1:9").exit_code == 4
 
 
-def test_a_relay_that_answers_with_another_keys_packet_is_not_believed(aspen: Aspen, node: Any) -> None:
+def test_a_relay_that_answers_with_another_keys_packet_is_not_believed(aspen, node):
     bob = Identity.from_seed(bytes(32))
     node.packets[ALICE.z32] = SignedPacket.sign(bob, build_message(bob.endpoint_id, [RECORD]), NOW_US).payload
     result = aspen("pkarr", "resolve", ALICE.z32, "--relay", f"{node.url}/pkarr")
@@ -157,13 +153,13 @@ def test_a_relay_that_answers_with_another_keys_packet_is_not_believed(aspen: As
 
 
 @pytest.mark.parametrize("url", ["ftp://example.com", "nonsense", "https://example.com/?a=b", ""])
-def test_what_is_no_relay_is_said(aspen: Aspen, key: str, url: str) -> None:
+def test_what_is_no_relay_is_said(aspen, key, url):
     result = aspen("pkarr", "publish", "--key", key, RECORD, "--relay", url)
     assert result.exit_code == 2
     assert "not the URL of a pkarr relay" in result.stderr
 
 
-def test_a_key_in_hexadecimal_is_one_too(aspen: Aspen, node: Any) -> None:
+def test_a_key_in_hexadecimal_is_one_too(aspen, node):
     node.packets[ALICE.z32] = packet().payload
     assert aspen("pkarr", "resolve", ALICE.endpoint_id.hex(), "--addr", node.url).exit_code == 0
     assert aspen("pkarr", "resolve", "f" * 63, "--addr", node.url).exit_code == 2
@@ -239,7 +235,7 @@ def dns_server(*, texts: list[str], truncate: bool = False) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("truncate", [False, True])
-def test_resolve_by_dns_is_marked_as_unverified(aspen: Aspen, truncate: bool) -> None:
+def test_resolve_by_dns_is_marked_as_unverified(aspen, truncate):
     texts = ["addr=192.0.2.1:7300", "relay=https://relay.example./", "unknown=1", "addr=nonsense"]
     with dns_server(texts=texts, truncate=truncate) as server:
         result = aspen("pkarr", "resolve", ALICE.z32, "--dns", server, "--origin", "keys.test.")
@@ -255,7 +251,7 @@ def test_resolve_by_dns_is_marked_as_unverified(aspen: Aspen, truncate: bool) ->
     assert said["source"] == "dns:keys.test"
 
 
-def test_a_signed_packet_goes_before_what_dns_says(aspen: Aspen, node: Any) -> None:
+def test_a_signed_packet_goes_before_what_dns_says(aspen, node):
     node.packets[ALICE.z32] = packet('_iroh TXT "addr=192.0.2.99:1"').payload
     with dns_server(texts=["addr=192.0.2.1:7300"]) as server:
         options = ("--dns", server, "--origin", "keys.test", "--relay", f"{node.url}/pkarr", "--json")
@@ -264,14 +260,14 @@ def test_a_signed_packet_goes_before_what_dns_says(aspen: Aspen, node: Any) -> N
     assert "192.0.2.99" in said["records"][0]
 
 
-def test_dns_that_knows_nothing_is_3(aspen: Aspen) -> None:
+def test_dns_that_knows_nothing_is_3(aspen):
     with dns_server(texts=[]) as server:
         result = aspen("pkarr", "resolve", ALICE.z32, "--dns", server, "--origin", "keys.test")
     assert result.exit_code == 3
 
 
 @pytest.mark.parametrize("server", ["", ":53", "host:0", "host:70000", "host:x"])
-def test_what_is_no_dns_server_is_said(aspen: Aspen, server: str) -> None:
+def test_what_is_no_dns_server_is_said(aspen, server):
     result = aspen("pkarr", "resolve", ALICE.z32, "--dns", server)
     assert result.exit_code == 2
     assert "not the address of a DNS server" in result.stderr
@@ -287,7 +283,7 @@ def shown(aspen: Aspen, tmp_path: Path, payload: bytes, *options: str) -> tuple[
     return result.exit_code, json.loads(result.stdout)
 
 
-def test_show_explains_a_packet_field_by_field(aspen: Aspen, tmp_path: Path) -> None:
+def test_show_explains_a_packet_field_by_field(aspen, tmp_path):
     payload = packet(RECORD, "@ 60 A 192.0.2.7").payload
     code, said = shown(aspen, tmp_path, payload)
     assert code == 0
@@ -306,7 +302,7 @@ def test_show_explains_a_packet_field_by_field(aspen: Aspen, tmp_path: Path) -> 
     assert end["offset"] + end["size"] == len(payload)
 
 
-def test_show_in_words(aspen: Aspen, tmp_path: Path) -> None:
+def test_show_in_words(aspen, tmp_path):
     file = tmp_path / "packet"
     file.write_bytes(packet().payload)
     result = aspen("pkarr", "show", str(file))
@@ -343,9 +339,7 @@ PAYLOAD = packet().payload
         (edited(PAYLOAD, 77, b"\1"), "question 1 of 1", 84, ""),
     ],
 )
-def test_show_says_what_is_wrong_and_where(
-    aspen: Aspen, tmp_path: Path, payload: bytes, field: str, offset: int, problem: str
-) -> None:
+def test_show_says_what_is_wrong_and_where(aspen, tmp_path, payload, field, offset, problem):
     code, said = shown(aspen, tmp_path, payload)
     assert code == 1
     assert said["valid"] is False
@@ -355,14 +349,14 @@ def test_show_says_what_is_wrong_and_where(
     assert problem in found[0].get("problem", "")
 
 
-def test_show_with_the_wrong_key_says_so(aspen: Aspen, tmp_path: Path) -> None:
+def test_show_with_the_wrong_key_says_so(aspen, tmp_path):
     code, said = shown(aspen, tmp_path, PAYLOAD, "--key", Identity.from_seed(bytes(32)).z32)
     assert code == 1
     assert said["fields"][0]["problem"] == "not a signature by the key over this timestamp and message"
     assert shown(aspen, tmp_path, PAYLOAD, "--key", ALICE.z32)[0] == 0
 
 
-def test_a_packet_without_records_needs_the_key_to_be_verified(aspen: Aspen, tmp_path: Path) -> None:
+def test_a_packet_without_records_needs_the_key_to_be_verified(aspen, tmp_path):
     payload = SignedPacket.sign(ALICE, build_message(ALICE.endpoint_id, []), NOW_US).payload
     code, said = shown(aspen, tmp_path, payload)
     assert code == 1
@@ -370,7 +364,7 @@ def test_a_packet_without_records_needs_the_key_to_be_verified(aspen: Aspen, tmp
     assert shown(aspen, tmp_path, payload, "--key", ALICE.z32)[0] == 0
 
 
-def test_explaining_bears_any_octets() -> None:
+def test_explaining_bears_any_octets():
     chance = random.Random(7)
     for _ in range(300):
         payload = bytearray(PAYLOAD)

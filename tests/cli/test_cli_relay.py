@@ -1,12 +1,9 @@
 """`aspen relay`: who must be told what, and a relay by TLS as a node reaches it."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys
 from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 from typer.testing import Result
@@ -50,9 +47,7 @@ asyncio.run(main())
         (("--cookie-file", "absent"), "--cookie-file: can't read absent"),
     ],
 )
-def test_usage(
-    aspen: Aspen, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, arguments: tuple[str, ...], says: str
-) -> None:
+def test_usage(aspen, monkeypatch, tmp_path, arguments, says):
     monkeypatch.delenv("ASPEN_COOKIE", raising=False)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("aspen.logs.configure", lambda *_: None)  # would last beyond this test
@@ -61,16 +56,14 @@ def test_usage(
     assert says in result.stderr
 
 
-def test_a_cookie_from_the_documentation_protects_no_relay(
-    aspen: Aspen, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_cookie_from_the_documentation_protects_no_relay(aspen, monkeypatch):
     monkeypatch.setenv("ASPEN_COOKIE", "my-cluster-secret")
     result = aspen("relay")
     assert result.exit_code == 2
     assert "from the documentation" in result.stderr
 
 
-async def test_a_relay_by_tls_is_used_if_its_certificate_is_trusted(tmp_path: Path) -> None:
+async def test_a_relay_by_tls_is_used_if_its_certificate_is_trusted(tmp_path):
     certificates = Certificates(SelfSigned(tmp_path, ["localhost"]))
     relay = StandaloneRelay(RelayAccess(open=True), RelayLimits(), certificates)
     await relay.start(("127.0.0.1", 0))
@@ -91,7 +84,7 @@ async def _client_says(url: str, environment: dict[str, str]) -> str:
     return out.decode().splitlines()[-1]  # before it, what it logged
 
 
-def test_an_endpoint_id_is_allowed_in_either_spelling(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_endpoint_id_is_allowed_in_either_spelling(monkeypatch):
     from aspen.cli.relay import _access
 
     monkeypatch.delenv("ASPEN_COOKIE", raising=False)

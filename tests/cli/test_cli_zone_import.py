@@ -5,7 +5,6 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from one_node import OneNode
 from typer.testing import Result
 
 HEAD = "$TTL 300\n@ SOA ns1 hostmaster 1 7200 900 1209600 300\n@ NS ns1\nns1 A 192.0.2.1\n"
@@ -16,7 +15,7 @@ Import = Callable[..., tuple[int, str, str]]
 
 
 @pytest.fixture
-def bring(one: OneNode, aspen: Aspen, tmp_path: Path) -> Import:
+def bring(one, aspen, tmp_path):
     """Import a text as the zone example.; the file's folder is taken out of what is shown."""
 
     def run(text: str, *options: str) -> tuple[int, str, str]:
@@ -28,7 +27,7 @@ def bring(one: OneNode, aspen: Aspen, tmp_path: Path) -> Import:
     return run
 
 
-def test_all_mistakes_are_named_at_once_with_file_and_line(bring: Import, tmp_path: Path) -> None:
+def test_all_mistakes_are_named_at_once_with_file_and_line(bring, tmp_path):
     (tmp_path / "more.zone").write_text("\nx NOPE 1\n")
     text = (
         HEAD + "a A 192.0.2.300\nb MX mail\nc CNAME ns1\nc A 192.0.2.1\n$INCLUDE more.zone\nd A 192.0.2.4\n"
@@ -48,7 +47,7 @@ def test_all_mistakes_are_named_at_once_with_file_and_line(bring: Import, tmp_pa
     assert [mistake["line"] for mistake in told["mistakes"]] == [5, 6, 2, 8]
 
 
-def test_a_file_that_is_missing_or_unreadable_is_named(bring: Import, aspen: Aspen, tmp_path: Path) -> None:
+def test_a_file_that_is_missing_or_unreadable_is_named(bring, aspen, tmp_path):
     code, _, err = bring(HEAD + "$INCLUDE none.zone\na A x\n")
     assert code == 1
     assert [line.split(": ")[0].strip() for line in err.splitlines()[1:]] == ["a.zone:5", "a.zone:6"]
@@ -58,9 +57,7 @@ def test_a_file_that_is_missing_or_unreadable_is_named(bring: Import, aspen: Asp
     assert (done.exit_code, "b.zone: the file looks like UTF-16" in done.stderr) == (2, True), done.stderr
 
 
-def test_shared_includes_are_read_if_their_folder_is_named(
-    one: OneNode, aspen: Aspen, tmp_path: Path
-) -> None:
+def test_shared_includes_are_read_if_their_folder_is_named(one, aspen, tmp_path):
     """Without that, those beside the file's folder are."""
     (shared := tmp_path / "shared").mkdir()
     (file := tmp_path / "zones" / "a.zone").parent.mkdir()
@@ -76,12 +73,12 @@ def test_shared_includes_are_read_if_their_folder_is_named(
     assert done.stdout == "imported 4 records into example., serial 2\n", done.stderr
 
 
-def test_fifty_mistakes_are_enough(bring: Import) -> None:
+def test_fifty_mistakes_are_enough(bring):
     _, _, err = bring(HEAD + "a A x\n" * 60)
     assert err.startswith("aspen: nothing was imported: 50 mistakes\n")
 
 
-def test_what_others_load_is_loaded_with_a_warning(bring: Import, aspen: Aspen) -> None:
+def test_what_others_load_is_loaded_with_a_warning(bring, aspen):
     text = (
         HEAD + "www 60 A 192.0.2.2\nwww 30 A 192.0.2.3\nns9.example.net. A 192.0.2.9\n@ MX 10 mail.example\n"
         "bücher A 192.0.2.4\n"
@@ -99,7 +96,7 @@ def test_what_others_load_is_loaded_with_a_warning(bring: Import, aspen: Aspen) 
     assert aspen("record", "get", "www.example", "A").stdout.split().count("30") == 2
 
 
-def test_what_readers_will_not_see_as_meant_is_warned_of(bring: Import, aspen: Aspen) -> None:
+def test_what_readers_will_not_see_as_meant_is_warned_of(bring, aspen):
     doubtful = {
         "@ TXT v=spf1 mx include:a.test -all": "readers join its strings, to `v=spf1mx…`",
         "k._domainkey TXT v=DKIM1; k=rsa; p=MII": "the text ends where `;` begins a comment",
@@ -121,7 +118,7 @@ def test_what_readers_will_not_see_as_meant_is_warned_of(bring: Import, aspen: A
     assert "en dash" in aspen("record", "set", "example", "TXT", "a – b").stderr
 
 
-def test_a_signed_zone_comes_in_without_its_signatures_or_not_at_all(bring: Import, aspen: Aspen) -> None:
+def test_a_signed_zone_comes_in_without_its_signatures_or_not_at_all(bring, aspen):
     key = f"@ DNSKEY 257 3 13 {'ab12' * 22}\n"
     text = HEAD + key + "@ NSEC ns1 NS SOA\nns1 NSEC @ A\n@ CDS 0 0 0 00\n"
     code, _, err = bring(text)
@@ -133,19 +130,19 @@ def test_a_signed_zone_comes_in_without_its_signatures_or_not_at_all(bring: Impo
     assert "refuse the zone until `aspen zone secure` has signed it with the same key" in err
 
 
-def test_signatures_are_served_or_left_out(bring: Import) -> None:
+def test_signatures_are_served_or_left_out(bring):
     code, _, err = bring(HEAD, "--presigned", "--drop-dnssec")
     assert code == 1
     assert "drop_dnssec and presigned exclude each other" in err
 
 
-def test_a_file_of_another_zone_says_so(bring: Import) -> None:
+def test_a_file_of_another_zone_says_so(bring):
     code, _, err = bring(HEAD.replace("@", "example.org.").replace("ns1", "ns1.example.org."))
     assert code == 1
     assert "none of the file's 3 records is in the zone example." in err
 
 
-def test_names_of_providers_that_can_mean_one_thing_are_taken(bring: Import, aspen: Aspen) -> None:
+def test_names_of_providers_that_can_mean_one_thing_are_taken(bring, aspen):
     text = (
         "$TTL 300\nexample IN SOA ns1.example. jane.doe@mail.example. 1 7200 900 1209600 300\n"
         "example NS ns1.example\nns1.example A 192.0.2.1\nwww A 192.0.2.2\n"
@@ -167,26 +164,26 @@ def test_names_of_providers_that_can_mean_one_thing_are_taken(bring: Import, asp
         ("@ 86400 AWS ALIAS A x.elb.amazonaws.com. Z35S true", "an alias of Route 53: write `ALIAS`"),
     ],
 )
-def test_other_formats_are_named(bring: Import, line: str, says: str) -> None:
+def test_other_formats_are_named(bring, line, says):
     assert says in bring(f"{HEAD}{line}\n")[2]
 
 
 @pytest.mark.parametrize(
     "lines", ["x ALIAS ns1\nx CNAME ns1\n", "X CNAME ns1\n;aspen x 60 IN ALIAS ns1.example.\n"]
 )
-def test_a_name_has_either_cname_or_alias(bring: Import, lines: str) -> None:
+def test_a_name_has_either_cname_or_alias(bring, lines):
     code, _, err = bring(HEAD + lines)
     assert code == 1
     assert "x.example. ALIAS ns1.example." in err
     assert "the name has a CNAME, too" in err
 
 
-def test_what_a_file_lacks_is_told_as_a_line_to_add(bring: Import) -> None:
+def test_what_a_file_lacks_is_told_as_a_line_to_add(bring):
     assert "such as `@ NS ns1.example.`" in bring(HEAD.replace("@ NS ns1\n", ""))[2]
     assert "add `@ SOA ns1." in bring("@ 60 NS ns1\nns1 60 A 192.0.2.1\n")[2]
 
 
-def test_an_soa_outside_the_zone_is_named_if_the_zone_has_none(bring: Import) -> None:
+def test_an_soa_outside_the_zone_is_named_if_the_zone_has_none(bring):
     other = "$ORIGIN .\n@ 300 SOA ns1 host 1 2 3 4 5\n"
     code, _, err = bring(HEAD.replace("@ SOA", f"{other}$ORIGIN example.\n;"))
     assert code == 1
@@ -195,9 +192,7 @@ def test_an_soa_outside_the_zone_is_named_if_the_zone_has_none(bring: Import) ->
     assert bring(HEAD + other)[0] == 0
 
 
-def test_a_host_without_final_dot_is_told_in_a_reverse_zone(
-    one: OneNode, aspen: Aspen, tmp_path: Path
-) -> None:
+def test_a_host_without_final_dot_is_told_in_a_reverse_zone(one, aspen, tmp_path):
     head = "@ 60 SOA ns.example. host.example. 1 2 3 4 5\n@ 60 NS ns.example.\n"
     (file := tmp_path / "reverse").write_text(f"{head}1 60 PTR a.example.\n2 60 PTR b.example\n")
     done = aspen("zone", "import", "2.0.192.in-addr.arpa", str(file))
@@ -207,7 +202,7 @@ def test_a_host_without_final_dot_is_told_in_a_reverse_zone(
     assert aspen("zone", "delete", "2.0.192.in-addr.arpa").exit_code == 0
 
 
-def test_a_root_zone_is_imported(one: OneNode, aspen: Aspen, tmp_path: Path) -> None:
+def test_a_root_zone_is_imported(one, aspen, tmp_path):
     (file := tmp_path / "root").write_text(". 60 SOA ns1 host 1 2 3 4 5\n. 60 NS ns1\nns1 60 A 192.0.2.1\n")
     done = aspen("zone", "import", ".", str(file))
     assert (done.stdout, done.stderr) == ("imported 3 records into ., serial 1\n", "")
@@ -231,13 +226,13 @@ def test_a_root_zone_is_imported(one: OneNode, aspen: Aspen, tmp_path: Path) -> 
         ("utf16", "example", 0),
     ],
 )
-def test_files_that_people_brought(one: OneNode, aspen: Aspen, name: str, zone: str, code: int) -> None:
+def test_files_that_people_brought(one, aspen, name, zone, code):
     done = aspen("zone", "import", zone, str(SHARED / f"{name}.zone"))
     assert done.exit_code == code, done.stderr
     assert ("warning" in done.stderr) == (name in ("cloudflare", "missing-dot", "rrset-ttls"))
 
 
-def test_a_zone_comes_from_a_file_or_from_another_server(bring: Import, aspen: Aspen) -> None:
+def test_a_zone_comes_from_a_file_or_from_another_server(bring, aspen):
     for wrong in (("example",), ("example", "a.zone", "--from", "127.0.0.1")):
         done = aspen("zone", "import", *wrong)
         assert (done.exit_code, "either a FILE or a server" in done.stderr) == (2, True), done.stderr

@@ -1,10 +1,7 @@
 """`aspen zone key`, against a stand-in for a node."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
-from typing import Any
 
 import pytest
 from typer.testing import Result
@@ -13,11 +10,11 @@ Aspen = Callable[..., Result]
 
 
 @pytest.fixture(autouse=True)
-def _addr(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def _addr(node, monkeypatch):
     monkeypatch.setenv("ASPEN_ADDR", node.url)
 
 
-def test_a_key_made_up_is_printed_as_isc_tools_read_it(aspen: Aspen, node: Any) -> None:
+def test_a_key_made_up_is_printed_as_isc_tools_read_it(aspen, node):
     added = aspen("zone", "key", "add", "transfer.example.", "--algorithm", "hmac-sha512")
     assert added.exit_code == 0, added.output
     assert added.stdout == (
@@ -28,14 +25,14 @@ def test_a_key_made_up_is_printed_as_isc_tools_read_it(aspen: Aspen, node: Any) 
     assert "bWFkZSB1cA==" not in listed
 
 
-def test_a_key_is_printed_as_knot_s_tools_read_it(aspen: Aspen, node: Any) -> None:
+def test_a_key_is_printed_as_knot_s_tools_read_it(aspen, node):
     added = aspen("zone", "key", "add", "k", "--algorithm", "HMAC-SHA1", "--knot")
     assert (added.exit_code, added.stdout) == (0, "hmac-sha1:k.:bWFkZSB1cA==\n")
     brought = aspen("zone", "key", "add", "k", "--replace", "--secret-stdin", "--knot", stdin=b"c2Vj\ncmV0\n")
     assert (brought.exit_code, brought.stdout) == (0, "hmac-sha256:k.:c2VjcmV0\n")
 
 
-def test_a_secret_comes_by_standard_input_and_is_not_printed(aspen: Aspen, node: Any) -> None:
+def test_a_secret_comes_by_standard_input_and_is_not_printed(aspen, node):
     added = aspen("zone", "key", "add", "k", "--secret-stdin", stdin=b"c29tZSBzZWNy\nZXQ=\n")
     assert (added.exit_code, added.stdout) == (0, "added k. (hmac-sha256)\n")
     assert node.tsig["k."] == ("hmac-sha256", "c29tZSBzZWNyZXQ=")
@@ -52,7 +49,7 @@ def test_a_secret_comes_by_standard_input_and_is_not_printed(aspen: Aspen, node:
         "Private-key-format: v1.3\nAlgorithm: 165 (HMAC_SHA512)\nKey: c29tZSBzZWNyZXQ=\nBits: AAA=\n",
     ],
 )
-def test_a_secret_comes_in_a_key_file(aspen: Aspen, node: Any, file: str) -> None:
+def test_a_secret_comes_in_a_key_file(aspen, node, file):
     added = aspen("zone", "key", "add", "k", "--secret-stdin", stdin=file.encode())
     assert (added.exit_code, added.stdout) == (0, "added k. (hmac-sha512)\n"), added.stderr
     assert node.tsig["k."] == ("hmac-sha512", "c29tZSBzZWNyZXQ=")
@@ -61,26 +58,26 @@ def test_a_secret_comes_in_a_key_file(aspen: Aspen, node: Any, file: str) -> Non
 
 
 @pytest.mark.parametrize("given", [b"", b"not base64!\n"])
-def test_what_is_no_secret_is_refused_without_being_repeated(aspen: Aspen, node: Any, given: bytes) -> None:
+def test_what_is_no_secret_is_refused_without_being_repeated(aspen, node, given):
     refused = aspen("zone", "key", "add", "k", "--secret-stdin", stdin=given)
     assert refused.exit_code == 2
     assert "not base64!" not in refused.stderr
     assert not node.tsig
 
 
-def test_a_key_that_is_there_is_exchanged_only_if_asked(aspen: Aspen, node: Any) -> None:
+def test_a_key_that_is_there_is_exchanged_only_if_asked(aspen, node):
     assert aspen("zone", "key", "add", "k").exit_code == 0
     assert aspen("zone", "key", "add", "k").exit_code == 1
     assert aspen("zone", "key", "add", "k", "--replace").exit_code == 0
 
 
-def test_a_key_is_removed_once(aspen: Aspen, node: Any) -> None:
+def test_a_key_is_removed_once(aspen, node):
     aspen("zone", "key", "add", "k")
     assert aspen("zone", "key", "remove", "k").stdout == "removed k.\n"
     assert aspen("zone", "key", "remove", "k").exit_code == 3
 
 
-def test_programs_get_json(aspen: Aspen, node: Any) -> None:
+def test_programs_get_json(aspen, node):
     added = json.loads(aspen("zone", "key", "add", "k", "--json").stdout)
     assert added == {"name": "k.", "algorithm": "hmac-sha256", "secret": "bWFkZSB1cA=="}
     assert json.loads(aspen("zone", "key", "list", "--json").stdout) == {

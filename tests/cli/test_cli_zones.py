@@ -1,20 +1,16 @@
 """`aspen zone`, `aspen record` and `aspen dig`, against the real routes over a state in memory."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-import pytest
 from typer.testing import Result
 
 sys.path.insert(0, str(Path(__file__).parent))
 
 from documented import blocks_for
-from one_node import OneNode
 
 from aspen.dns.primary.catalog import CatalogDuty
 from aspen.dns.wire.name import name_from_text, name_to_text
@@ -26,7 +22,7 @@ Aspen = Callable[..., Result]
 CREATE = ("zone", "create", "example.com", "--ns", "ns1", "--record", "ns1 300 A 192.0.2.53")
 
 
-def test_a_zone_is_created_configured_and_deleted(one: OneNode, aspen: Aspen) -> None:
+def test_a_zone_is_created_configured_and_deleted(one, aspen):
     assert "created example.com." in aspen(*CREATE, "--transfer-acl", "192.0.2.0/24").stdout
     again = aspen(*CREATE)
     assert again.exit_code == 1
@@ -49,7 +45,7 @@ def test_a_zone_is_created_configured_and_deleted(one: OneNode, aspen: Aspen) ->
     assert json.loads(aspen("zone", "list", "--json").stdout) == {"zones": []}
 
 
-def test_a_followed_zone_says_how_it_stands(one: OneNode, aspen: Aspen, tmp_path: Path) -> None:
+def test_a_followed_zone_says_how_it_stands(one, aspen, tmp_path):
     failed = aspen("zone", "follow", "example.com", "--primary", "127.0.0.1:1")
     assert (failed.exit_code, "no server answers at 127.0.0.1:1" in failed.stderr) == (1, True), failed.stderr
     assert aspen("zone", "unfollow", "example.com").exit_code == 3
@@ -81,7 +77,7 @@ def test_a_followed_zone_says_how_it_stands(one: OneNode, aspen: Aspen, tmp_path
     assert aspen("record", "set", "www.example.com", "A", "192.0.2.1").exit_code == 0
 
 
-def test_the_catalog_lists_the_enabled_zones(one: OneNode, aspen: Aspen) -> None:
+def test_the_catalog_lists_the_enabled_zones(one, aspen):
     aspen(*CREATE)
     aspen(
         "zone", "create", "own.example", "--ns", "ns1", "--transfer-acl", "192.0.2.7", "--notify", "192.0.2.7"
@@ -125,7 +121,7 @@ def test_the_catalog_lists_the_enabled_zones(one: OneNode, aspen: Aspen) -> None
     assert one.zones.catalog(existing=False) is None
 
 
-def test_a_key_that_is_not_there_is_warned_of(one: OneNode, aspen: Aspen) -> None:
+def test_a_key_that_is_not_there_is_warned_of(one, aspen):
     assert "TSIG" not in aspen(*CREATE).stderr
     told = aspen("zone", "configure", "example.com", "--update-key", "nobody")
     assert told.exit_code == 0
@@ -133,7 +129,7 @@ def test_a_key_that_is_not_there_is_warned_of(one: OneNode, aspen: Aspen) -> Non
     assert "nobody." in aspen("zone", "show", "example.com").stderr
 
 
-def test_international_names_become_a_labels(one: OneNode, aspen: Aspen) -> None:
+def test_international_names_become_a_labels(one, aspen):
     created = aspen(
         "zone", "create", "Bücher.test", "--ns", "ns1", "--record", "größe 60 CNAME ns1.bücher.test."
     )
@@ -158,7 +154,7 @@ def records_of(aspen: Aspen, zone: str, rrtype: str) -> list[str]:
     return [f"{each['name']} {data}" for each in listed for data in each["data"]]
 
 
-def test_names_without_final_dot_are_what_people_mean(one: OneNode, aspen: Aspen) -> None:
+def test_names_without_final_dot_are_what_people_mean(one, aspen):
     created = aspen(
         *("zone", "create", "x.test", "--ns", "ns1,ns.example.net", "--ns", "ns2.dc"),
         *("--record", "ns1 A 192.0.2.1", "--record", "ns2.dc A 192.0.2.2", "--record", "*.apps A 192.0.2.3"),
@@ -200,7 +196,7 @@ def test_names_without_final_dot_are_what_people_mean(one: OneNode, aspen: Aspen
     assert records_of(aspen, "x.test", "AAAA") == ["x.test. 2001:db8::1"]
 
 
-def test_an_address_stands_for_its_reverse_name(one: OneNode, aspen: Aspen) -> None:
+def test_an_address_stands_for_its_reverse_name(one, aspen):
     aspen("zone", "create", "192.0.2.0/24", "--ns", "ns1.example.net.")
     done = aspen("record", "set", "192.0.2.5", "PTR", "host.example.com")
     assert "192.0.2.5 is read as 5.2.0.192.in-addr.arpa" in done.stderr
@@ -211,7 +207,7 @@ def test_an_address_stands_for_its_reverse_name(one: OneNode, aspen: Aspen) -> N
     assert records_of(aspen, "192.0.2.0/24", "A") == ["2.0.0.127.2.0.192.in-addr.arpa. 127.0.0.2"]
 
 
-def test_arguments_without_quotes_are_one_record(one: OneNode, aspen: Aspen) -> None:
+def test_arguments_without_quotes_are_one_record(one, aspen):
     aspen(*CREATE)
     for typed, stored in {
         "TXT v=spf1 include:_spf.example.net ~all": ['"v=spf1 include:_spf.example.net ~all"'],
@@ -243,7 +239,7 @@ def test_arguments_without_quotes_are_one_record(one: OneNode, aspen: Aspen) -> 
     assert aspen("record", "set", "www.example.com", "A", "192.0.2.1", "--ttl", "soon").exit_code == 2
 
 
-def test_names_of_zones_are_read_as_meant_or_refused(one: OneNode, aspen: Aspen) -> None:
+def test_names_of_zones_are_read_as_meant_or_refused(one, aspen):
     options = ("--ns", "ns1.example.net.", "--responsible", "jane.doe@a.example")
     for typed, zone in {
         "192.0.2.0/24": "2.0.192.in-addr.arpa.",
@@ -276,7 +272,7 @@ def test_names_of_zones_are_read_as_meant_or_refused(one: OneNode, aspen: Aspen)
         assert aspen("zone", "create", "e.example", *wrong_options).exit_code == 2
 
 
-def test_records_are_set_got_listed_and_deleted(one: OneNode, aspen: Aspen) -> None:
+def test_records_are_set_got_listed_and_deleted(one, aspen):
     aspen(*CREATE)
     done = aspen("record", "set", "www.example.com", "A", "192.0.2.1", "192.0.2.2", "--ttl", "300", "--json")
     assert json.loads(done.stdout) == {"zone": "example.com.", "serial": 2, "changed": 2}
@@ -299,7 +295,7 @@ def test_records_are_set_got_listed_and_deleted(one: OneNode, aspen: Aspen) -> N
     assert "`example.com. 3600 IN CNAME www.example.com.`" in refused.stderr
 
 
-def test_a_master_file_goes_in_and_comes_out(one: OneNode, aspen: Aspen, tmp_path: Path) -> None:
+def test_a_master_file_goes_in_and_comes_out(one, aspen, tmp_path):
     file, out = tmp_path / "in.db", tmp_path / "out.db"
     lines = ["$TTL 300", "@ SOA ns1 hostmaster 7 7200 900 1209600 300", "@ NS ns1", "ns1 A 192.0.2.53"]
     file.write_text("\n".join([*lines, *(f"h{i} A 192.0.2.1" for i in range(2_000)), ""]))
@@ -317,7 +313,7 @@ def test_a_master_file_goes_in_and_comes_out(one: OneNode, aspen: Aspen, tmp_pat
     assert aspen("zone", "import", "example.com", str(tmp_path / "none")).exit_code == 2
 
 
-def test_aliases_are_exported_and_imported(one: OneNode, aspen: Aspen, tmp_path: Path) -> None:
+def test_aliases_are_exported_and_imported(one, aspen, tmp_path):
     aspen(*CREATE)
     aspen("record", "set", "example.com", "ANAME", "www.example.net", "--ttl", "5m")
     aspen("record", "set", "a.example.com", "ALIAS", "ns1")
@@ -342,9 +338,7 @@ def test_aliases_are_exported_and_imported(one: OneNode, aspen: Aspen, tmp_path:
     assert records_of(aspen, "example.com", "ALIAS") == ["c.example.com. ns1.example.com."]
 
 
-def test_an_export_that_breaks_off_writes_nothing(
-    one: OneNode, aspen: Aspen, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_export_that_breaks_off_writes_nothing(one, aspen, tmp_path, monkeypatch):
     file = tmp_path / "out.db"
     file.write_text("the zone of yesterday\n")
     assert aspen(*CREATE).exit_code == 0
@@ -361,7 +355,7 @@ def test_an_export_that_breaks_off_writes_nothing(
     assert file.read_text() == "the zone of yesterday\n"
 
 
-def test_a_check_lists_what_is_wrong_and_exits_by_it(one: OneNode, aspen: Aspen) -> None:
+def test_a_check_lists_what_is_wrong_and_exits_by_it(one, aspen):
     aspen(*CREATE)
     fine = aspen("zone", "check", "example.com")
     assert (fine.exit_code, fine.stdout) == (0, "0 problems, 0 warnings\n")
@@ -385,7 +379,7 @@ def test_a_check_lists_what_is_wrong_and_exits_by_it(one: OneNode, aspen: Aspen)
     assert aspen("zone", "check", "nobody.example").exit_code == 3
 
 
-def test_dig_asks_by_datagram_and_by_stream(one: OneNode, aspen: Aspen) -> None:
+def test_dig_asks_by_datagram_and_by_stream(one, aspen):
     aspen(*CREATE)
     data = [f'"{i:03}{"x" * 200}"' for i in range(20)]
     aspen("record", "set", "many.example.com", "TXT", *data)
@@ -407,12 +401,12 @@ def test_dig_asks_by_datagram_and_by_stream(one: OneNode, aspen: Aspen) -> None:
 
 
 def test_what_the_documentation_shows_works(
-    request: pytest.FixtureRequest,
-    one: OneNode,
-    aspen: Aspen,
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+    request,
+    one,
+    aspen,
+    tmp_path,
+    monkeypatch,
+):
     monkeypatch.chdir(tmp_path)
     lines = [line for block in blocks_for(request)["zones.md"] for line in block.splitlines()]
     assert len(lines) > 15

@@ -1,7 +1,5 @@
 """Configuration: defaults < environment < TOML < flags; strict; what validation says."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys
@@ -89,7 +87,7 @@ def good(tmp_path: Path, **changes: Any) -> ClusterBootstrapConfig:
 
 
 @pytest.mark.parametrize("name", DOCUMENTED_BLOCKS)
-def test_every_documented_block_loads_and_validates(name: str, tmp_path: Path) -> None:
+def test_every_documented_block_loads_and_validates(name, tmp_path):
     loaded = load(
         tmp_path,
         DOCUMENTED_BLOCKS[name],
@@ -99,7 +97,7 @@ def test_every_documented_block_loads_and_validates(name: str, tmp_path: Path) -
     loaded.validate()
 
 
-def test_a_documented_block_means_what_it_says(tmp_path: Path) -> None:
+def test_a_documented_block_means_what_it_says(tmp_path):
     config = load(tmp_path, DOCUMENTED_BLOCKS["dns node"]).config
     assert (config.dns_port, config.http_listen) == (5300, ("0.0.0.0", 8080))
     assert config.dns_server.all_origins == ("cluster.aspen.local",)
@@ -110,7 +108,7 @@ def test_a_documented_block_means_what_it_says(tmp_path: Path) -> None:
     assert load(tmp_path, DOCUMENTED_BLOCKS["client node"]).config.dns_server.enable is False
 
 
-def test_defaults_are_the_documented_ones() -> None:
+def test_defaults_are_the_documented_ones():
     config = ClusterBootstrapConfig()
     assert (config.host, config.dns_port, config.quic_port) == ("127.0.0.1", 5300, 7300)
     assert config.http_listen == ("127.0.0.1", 8080)
@@ -123,7 +121,7 @@ def test_defaults_are_the_documented_ones() -> None:
     assert config.dns_server.all_origins == ("aspen.test", "aspen.local")
 
 
-def test_a_later_source_wins(tmp_path: Path) -> None:
+def test_a_later_source_wins(tmp_path):
     environment = {"ASPEN_QUIC_PORT": "1", "ASPEN_NODE_ID": "2", "ASPEN_HOST": "127.0.0.2"}
     loaded = load(tmp_path, "quic_port = 2\nnode_id = 3\n", environment, node_id=4)
     assert (loaded.config.quic_port, loaded.config.node_id, loaded.config.host) == (2, 4, "127.0.0.2")
@@ -132,7 +130,7 @@ def test_a_later_source_wins(tmp_path: Path) -> None:
     assert loaded.sources["quic_port"] == str(tmp_path / "aspen.toml")
 
 
-def test_one_setting_under_several_names(tmp_path: Path) -> None:
+def test_one_setting_under_several_names(tmp_path):
     assert load(tmp_path, "[dns_server]\nport = 5399\n").config.dns_port == 5399
     assert load(tmp_path, "[dns_server]\ndns_port = 5399\n", dns_port=5300).config.dns_port == 5300
     assert load(tmp_path, "dns_port = 5301\n", {"ASPEN_DNS_SERVER_DNS_PORT": "5302"}).config.dns_port == 5301
@@ -144,7 +142,7 @@ def test_one_setting_under_several_names(tmp_path: Path) -> None:
         ClusterBootstrapConfig(dns_port=1, dns_server=DnsServerConfig(port=2))
 
 
-def test_environment_of_every_kind(tmp_path: Path) -> None:
+def test_environment_of_every_kind(tmp_path):
     environment = {
         "ASPEN_IROH_ENABLE_MDNS": "false",
         "ASPEN_DNS_SERVER_ORIGINS": "a.example, b.example",
@@ -165,7 +163,7 @@ def test_environment_of_every_kind(tmp_path: Path) -> None:
     assert config.peers == []
 
 
-def test_aspen_config_names_the_file(tmp_path: Path) -> None:
+def test_aspen_config_names_the_file(tmp_path):
     file = tmp_path / "x.toml"
     file.write_text("node_id = 9\n")
     loaded = load_config(config_file=None, environment={"ASPEN_CONFIG": str(file)}, flags={})
@@ -188,21 +186,19 @@ def test_aspen_config_names_the_file(tmp_path: Path) -> None:
         (None, {"ASPEN_INIT": "perhaps"}, ["ASPEN_INIT", "perhaps"]),
     ],
 )
-def test_strict_and_the_error_names_its_source(
-    toml: str | None, environment: dict[str, str], names: list[str], tmp_path: Path
-) -> None:
+def test_strict_and_the_error_names_its_source(toml, environment, names, tmp_path):
     with pytest.raises(ConfigError) as caught:
         load(tmp_path, toml, environment)
     for name in names:
         assert name in str(caught.value)
 
 
-def test_a_missing_file_is_an_error(tmp_path: Path) -> None:
+def test_a_missing_file_is_an_error(tmp_path):
     with pytest.raises(ConfigError, match=r"absent\.toml"):
         load_config(config_file=tmp_path / "absent.toml", environment={}, flags={})
 
 
-def test_an_unparsable_secret_is_not_shown(tmp_path: Path) -> None:
+def test_an_unparsable_secret_is_not_shown(tmp_path):
     with pytest.raises(ConfigError) as caught:
         load(tmp_path, "cookie = 7391445\n")
     assert "7391445" not in str(caught.value)
@@ -230,12 +226,12 @@ def test_an_unparsable_secret_is_not_shown(tmp_path: Path) -> None:
         ({"dns_server": DnsServerConfig(workers=65)}, "workers"),
     ],
 )
-def test_validation_errors(changes: dict[str, Any], says: str, tmp_path: Path) -> None:
+def test_validation_errors(changes, says, tmp_path):
     with pytest.raises(ConfigError, match=says):
         good(tmp_path, **changes).validate()
 
 
-def test_all_errors_are_named_at_once() -> None:
+def test_all_errors_are_named_at_once():
     with pytest.raises(ConfigError) as caught:
         ClusterBootstrapConfig(heartbeat_interval_ms=0).validate()
     assert all(name in str(caught.value) for name in ("node_id", "cookie", "heartbeat_interval_ms"))
@@ -257,37 +253,37 @@ def test_all_errors_are_named_at_once() -> None:
         ),
     ],
 )
-def test_validation_warnings(changes: dict[str, Any], says: str, tmp_path: Path) -> None:
+def test_validation_warnings(changes, says, tmp_path):
     warnings = good(tmp_path, **changes).validate()
     assert [text for text in warnings if "disk" not in text] == [w for w in warnings if says in w] != []
 
 
-def test_a_full_disk_is_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_disk_is_a_warning(tmp_path, monkeypatch):
     monkeypatch.setattr("aspen.config.cluster._disk_used_percent", lambda path: 81.0)
     assert any("81 % full" in text for text in good(tmp_path).validate())
 
 
-def test_the_lan_profile_keeps_what_was_given(tmp_path: Path) -> None:
+def test_the_lan_profile_keeps_what_was_given(tmp_path):
     config = good(tmp_path, profile="lan", election_timeout_max_ms=3000)
     assert (config.heartbeat_interval_ms, config.election_timeout_min_ms) == (50, 150)
     assert config.election_timeout_max_ms == 3000
     assert not [text for text in config.validate() if "disk" not in text]
 
 
-def test_settings_without_effect_warn_when_they_are_written_down(tmp_path: Path) -> None:
+def test_settings_without_effect_warn_when_they_are_written_down(tmp_path):
     flags = {"node_id": 1, "cookie": COOKIE, "data_dir": str(tmp_path / "n")}
     assert not [text for text in load(tmp_path, "", **flags).validate() if "no effect" in text]
     told = load(tmp_path, "ractor_port = 26000\n", **flags).validate()
     assert [text for text in told if "ractor_port has no effect" in text]
 
 
-def test_no_secret_is_shown(tmp_path: Path) -> None:
+def test_no_secret_is_shown(tmp_path):
     config = good(tmp_path, admin_token="admin-s3cret-token", iroh=IrohConfig(secret_key="ab" * 32))
     for text in (repr(config), str(config), repr(LoadedConfig(config, {}))):
         assert not any(secret in text for secret in (COOKIE, "admin-s3cret-token", "abab"))
 
 
-def test_peers_are_read() -> None:
+def test_peers_are_read():
     endpoint = Identity.from_seed(b"\7" * 32)
     text = f"2@{endpoint.z32}@[::1]:7301"
     peer = parse_peer(text)
@@ -307,13 +303,13 @@ def test_peers_are_read() -> None:
             parse_peer(bad)
 
 
-def test_two_endpoint_ids_for_one_node(tmp_path: Path) -> None:
+def test_two_endpoint_ids_for_one_node(tmp_path):
     peers = [f"2@{Identity.from_seed(bytes([n]) * 32).z32}" for n in (1, 2)]
     with pytest.raises(ConfigError, match="two endpoint ids"):
         good(tmp_path, peers=peers).validate()
 
 
-def test_addresses() -> None:
+def test_addresses():
     assert parse_address("x", "[::]:53") == ("::", 53)
     assert parse_address("x", "localhost:0") == ("localhost", 0)
     for bad in ("::1:53", "host", ":80", "host:", "host:70000", "host:٣"):
@@ -325,7 +321,7 @@ def test_addresses() -> None:
     assert not is_loopback("example.com")
 
 
-def test_environment_names_are_unique() -> None:
+def test_environment_names_are_unique():
     names = [path.replace(".", "_") for path in setting_types()]
     assert len(names) == len(set(names))
 
@@ -341,14 +337,14 @@ def test_environment_names_are_unique() -> None:
         ("acme", "lets_encrypt"),
     ],
 )
-def test_cert_mode_has_many_spellings(tmp_path: Path, spelling: str, mode: str) -> None:
+def test_cert_mode_has_many_spellings(tmp_path, spelling, mode):
     section = f'[dns_server.https_config]\nport = 8443\ncert_mode = "{spelling}"\n'
     https = load(tmp_path, section).config.dns_server.https_config
     assert https is not None
     assert https.mode == mode
 
 
-def test_without_a_cert_mode_files_say_which_it_is(tmp_path: Path) -> None:
+def test_without_a_cert_mode_files_say_which_it_is(tmp_path):
     https = load(tmp_path, '[dns_server.https_config]\ncert_file = "a.pem"\nkey_file = "a.key"\n').config
     assert https.dns_server.https_config is not None
     assert https.dns_server.https_config.mode == "manual"
@@ -358,7 +354,7 @@ def test_without_a_cert_mode_files_say_which_it_is(tmp_path: Path) -> None:
     assert https.dns_server.https_config.dot_port == https.dns_server.https_config.doq_port == 8853
 
 
-def test_a_certificate_that_can_not_be_used_is_warned_of(tmp_path: Path, aspen: Aspen) -> None:
+def test_a_certificate_that_can_not_be_used_is_warned_of(tmp_path, aspen):
     file, pem = tmp_path / "aspen.toml", tmp_path / "a.pem"
     pem.write_text("-----BEGIN CERTIFICATE-----\nMII\n")
     file.write_text(f'[dns_server.https_config]\ncert_file = "{pem}"\nkey_file = "{pem}"\n')
@@ -378,22 +374,20 @@ def test_a_certificate_that_can_not_be_used_is_warned_of(tmp_path: Path, aspen: 
         ('cert_mode = "acme"\ndomains = ["a.example"]\nacme_directory = "http://x/"', "https://"),
     ],
 )
-def test_https_settings_that_can_not_be_used(tmp_path: Path, lines: str, names: str) -> None:
+def test_https_settings_that_can_not_be_used(tmp_path, lines, names):
     text = f'node_id = 1\ncookie = "correct horse"\n[dns_server.https_config]\n{lines}\n'
     with pytest.raises(ConfigError, match=names.replace(".", r"\.").replace("*", r"\*")):
         load(tmp_path, text).validate()
 
 
-def test_staging_certificates_are_warned_of(tmp_path: Path) -> None:
+def test_staging_certificates_are_warned_of(tmp_path):
     text = 'node_id = 1\ncookie = "correct horse"\n[dns_server.https_config]\ncert_mode = "acme"\n'
     text += 'domains = ["a.example"]\n'
     assert any("staging" in warning for warning in load(tmp_path, text).validate())
     assert not any("staging" in w for w in load(tmp_path, text + "letsencrypt_prod = true\n").validate())
 
 
-def test_all_that_is_wrong_is_said_at_once(
-    aspen: Aspen, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_all_that_is_wrong_is_said_at_once(aspen, tmp_path, monkeypatch):
     file = tmp_path / "aspen.toml"
     file.write_text(
         'nod_id = 1\nticket = "aspencut"\nquic_port = "x"\nheartbeat_interval_ms = 0\n'
@@ -424,7 +418,7 @@ def test_all_that_is_wrong_is_said_at_once(
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_file_as_editors_on_windows_save_it(encoding: str, tmp_path: Path) -> None:
+def test_a_file_as_editors_on_windows_save_it(encoding, tmp_path):
     (file := tmp_path / "aspen.toml").write_bytes(
         'node_id = 7\r\n[dns_server]\r\nnsid = "Büro"\r\n'.encode(encoding)
     )
@@ -432,13 +426,13 @@ def test_a_file_as_editors_on_windows_save_it(encoding: str, tmp_path: Path) -> 
     assert (config.node_id, config.dns_server.nsid) == (7, "Büro")
 
 
-def test_utf_16_without_a_mark_is_named(tmp_path: Path) -> None:
+def test_utf_16_without_a_mark_is_named(tmp_path):
     (file := tmp_path / "aspen.toml").write_bytes("node_id = 7\n".encode("utf-16-le"))
     with pytest.raises(ConfigError, match="as UTF-16 does: save it as UTF-8"):
         load_config(config_file=file, environment={}, flags={})
 
 
-def test_json_is_json_where_the_locale_has_ascii_alone(tmp_path: Path) -> None:
+def test_json_is_json_where_the_locale_has_ascii_alone(tmp_path):
     (file := tmp_path / "aspen.toml").write_text('[dns_server]\nnsid = "Büro 🗄"\n', encoding="utf-8")
     done = subprocess.run(
         [sys.executable, "-m", "aspen.cli.main", "config", "check", "--json", str(file)],

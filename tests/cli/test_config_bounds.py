@@ -1,15 +1,11 @@
 """Configurations larger than anybody's: refused with the cause, after little work and in few words."""
 
-from __future__ import annotations
-
 import difflib
 import json
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
-from typer.testing import Result
 
 from aspen.config import ClusterBootstrapConfig
 from aspen.config.joined import JOINED_FILE, read_joined
@@ -54,13 +50,11 @@ def refused(folder: Path, toml: str, environment: dict[str, str] | None = None) 
         (f'peers = ["{"x" * CONFIG_TEXT_CHARS}"]', "is not <node id>@<endpoint id>"),
     ],
 )
-def test_what_nobody_writes_is_refused_in_few_words(toml: str, says: str, tmp_path: Path) -> None:
+def test_what_nobody_writes_is_refused_in_few_words(toml, says, tmp_path):
     assert any(says in problem for problem in refused(tmp_path, toml))
 
 
-def test_of_many_unknown_settings_the_first_are_named(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_of_many_unknown_settings_the_first_are_named(tmp_path, monkeypatch):
     looked_up: list[str] = []
     find = difflib.get_close_matches
 
@@ -79,14 +73,14 @@ def test_of_many_unknown_settings_the_first_are_named(
     assert len(looked_up) == 2 * CONFIG_LIKE_NAMED
 
 
-def test_of_many_entries_that_can_not_be_used_the_first_are_named(tmp_path: Path) -> None:
+def test_of_many_entries_that_can_not_be_used_the_first_are_named(tmp_path):
     toml = 'cookie = "of the tests of bounds"\nnode_id = 1\npeers = [' + "'x', " * 5_000 + "]\n"
     problems = refused(tmp_path, f"data_dir = '{tmp_path}/node'\n" + toml)
     assert len(problems) == CONFIG_LIKE_NAMED + 1
     assert problems[-1] == f"peers: {5_000 - CONFIG_LIKE_NAMED} more problems like these"
 
 
-def test_files_beside_the_configuration_have_bounds_too(tmp_path: Path) -> None:
+def test_files_beside_the_configuration_have_bounds_too(tmp_path):
     (key := tmp_path / "key").write_text("0" * (SECRET_FILE_BYTES + 1))
     with pytest.raises(IdentityError, match=f"longer than {SECRET_FILE_BYTES} bytes"):
         Identity.load(key)
@@ -100,14 +94,14 @@ def test_files_beside_the_configuration_have_bounds_too(tmp_path: Path) -> None:
     assert system_servers(resolv) == []
 
 
-def test_a_file_of_the_full_size_is_read(tmp_path: Path) -> None:
+def test_a_file_of_the_full_size_is_read(tmp_path):
     text = f"data_dir = '{tmp_path}/node'\n"
     (file := tmp_path / "aspen.toml").write_text(text + "#" * (CONFIG_FILE_BYTES - len(text)))
     config: ClusterBootstrapConfig = load_config(config_file=file, environment={}, flags={}).config
     assert config.data_path == tmp_path / "node"
 
 
-def test_a_long_list_is_shown_in_part_and_told_whole(tmp_path: Path, aspen: Callable[..., Result]) -> None:
+def test_a_long_list_is_shown_in_part_and_told_whole(tmp_path, aspen):
     networks = [f"10.{n // 256}.{n % 256}.0/24" for n in range(10_000)]
     (file := tmp_path / "aspen.toml").write_text(
         f"data_dir = '{tmp_path}/node'\n[dns_server]\nquery_acl = {json.dumps(networks)}\n"

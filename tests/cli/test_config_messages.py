@@ -2,8 +2,6 @@
 
 # ruff: noqa: E501  a row of the table is one line: an input and its answer
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path
@@ -429,21 +427,19 @@ def plain(text: str, tmp_path: Path) -> str:
 
 
 @pytest.mark.parametrize(("toml", "environment", "flags", "says"), ERRORS)
-def test_errors(
-    toml: str, environment: dict[str, str], flags: dict[str, Any], says: str, tmp_path: Path
-) -> None:
+def test_errors(toml, environment, flags, says, tmp_path):
     with pytest.raises(ConfigError) as caught:
         load(tmp_path, toml, environment, flags).validate()
     assert plain(str(caught.value), tmp_path) == says
 
 
 @pytest.mark.parametrize(("toml", "says"), WARNINGS)
-def test_warnings(toml: str, says: str, tmp_path: Path) -> None:
+def test_warnings(toml, says, tmp_path):
     warnings = load(tmp_path, toml, {}, {}).validate()
     assert [text for text in warnings if "% full" not in text] == [says]
 
 
-def test_a_good_configuration_is_silent(tmp_path: Path) -> None:
+def test_a_good_configuration_is_silent(tmp_path):
     assert [text for text in load(tmp_path, "", {}, {}).validate() if "% full" not in text] == []
 
 
@@ -460,7 +456,7 @@ def test_a_good_configuration_is_silent(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_authentication_can_not_be_switched_off(iroh: IrohConfig, why: str) -> None:
+def test_authentication_can_not_be_switched_off(iroh, why):
     config = ClusterBootstrapConfig(iroh=iroh)
     text = f"iroh.enable_raft_auth = false is overruled: {why}"
     assert apply_security_defaults(config) == {"iroh.enable_raft_auth": text}
@@ -492,9 +488,7 @@ TOKEN = "a-token-of-sixteen-and-more"
         ("[dns_server.https_config]\nport = 8443", {}, "encrypted", "HTTPS, DoT, DoQ; certificate self_signed"),
     ],
 )  # fmt: skip
-def test_the_report_says_who_may_do_what(
-    toml: str, environment: dict[str, str], topic: str, says: str, tmp_path: Path
-) -> None:
+def test_the_report_says_who_may_do_what(toml, environment, topic, says, tmp_path):
     (tmp_path / "cookie").write_text("the new one of all\nthe old one of all\n")
     (tmp_path / "cookie").chmod(0o600)
     own = {"ASPEN_COOKIE": "" if "cookie_file" in toml else BASE["ASPEN_COOKIE"], **environment}
@@ -504,7 +498,7 @@ def test_the_report_says_who_may_do_what(
     assert not any(secret in str(report) for secret in (TOKEN, "one of all", BASE["ASPEN_COOKIE"]))
 
 
-def test_a_cookie_on_the_command_line_is_told_of(tmp_path: Path) -> None:
+def test_a_cookie_on_the_command_line_is_told_of(tmp_path):
     loaded = load(tmp_path, "", {}, {"cookie": "correct horse battery"})
     assert "every process on this machine can see" in security_report(loaded.config, loaded.origin)["trust"]
 
@@ -512,7 +506,7 @@ def test_a_cookie_on_the_command_line_is_told_of(tmp_path: Path) -> None:
 # --- secrets in files -------------------------------------------------------------------------
 
 
-def test_a_secret_file_has_the_secret_and_those_accepted_beside_it(tmp_path: Path) -> None:
+def test_a_secret_file_has_the_secret_and_those_accepted_beside_it(tmp_path):
     for name in ("cookie", "token"):
         (tmp_path / name).write_text(f"  the {name} of now  \n\nthe {name} of old\n")
         (tmp_path / name).chmod(0o600)
@@ -541,8 +535,8 @@ def test_a_secret_file_has_the_secret_and_those_accepted_beside_it(tmp_path: Pat
     ],
 )
 def test_what_keeps_others_from_a_secret_of_user_and_group_7_leaves_it_to_the_node(
-    user: int, group: int, mode: int, command: str | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+    user, group, mode, command, tmp_path, monkeypatch
+):
     (file := tmp_path / "cookie").touch()
     found = os.stat_result((stat.S_IFREG | mode, 0, 0, 1, 7, 7, 0, 0, 0, 0))
     real = Path.stat
@@ -558,13 +552,13 @@ def test_what_keeps_others_from_a_secret_of_user_and_group_7_leaves_it_to_the_no
     ("content", "says"),
     [(b" \n", "is empty"), (b"\xff\xfe", "is not UTF-8"), (b"x" * 5_000, "is longer than")],
 )
-def test_a_secret_file_that_can_not_be_used(content: bytes, says: str, tmp_path: Path) -> None:
+def test_a_secret_file_that_can_not_be_used(content, says, tmp_path):
     (tmp_path / "cookie").write_bytes(content)
     with pytest.raises(ConfigError, match=f"^cookie_file: .*{says}"):
         load(tmp_path, f'cookie_file = "{tmp_path}/cookie"', {}, {})
 
 
-def test_a_cookie_of_a_later_source_replaces_the_file_of_an_earlier_one(tmp_path: Path) -> None:
+def test_a_cookie_of_a_later_source_replaces_the_file_of_an_earlier_one(tmp_path):
     file = tmp_path / "aspen.toml"
     file.write_text('cookie_file = "/no/such/file"')
     loaded = load_config(config_file=file, environment={}, flags={"cookie": "correct horse battery"})
@@ -574,7 +568,7 @@ def test_a_cookie_of_a_later_source_replaces_the_file_of_an_earlier_one(tmp_path
 # --- where values come from -------------------------------------------------------------------
 
 
-def test_each_value_tells_its_origin(tmp_path: Path) -> None:
+def test_each_value_tells_its_origin(tmp_path):
     loaded = load(
         tmp_path, 'profile = "lan"\n[dns_server]\nport = 5301', {"ASPEN_HOST": "127.0.0.2"}, {"quic_port": 7}
     )

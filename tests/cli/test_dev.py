@@ -1,7 +1,5 @@
 """`aspen dev`: what it lays out, and how it minds its processes (here, stand-ins for nodes)."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re
@@ -10,7 +8,6 @@ import socket
 import stat
 import sys
 import tomllib
-from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -26,7 +23,7 @@ SETTINGS = {"profile": "lan", "log_format": "console", "log_level": "info"}
 
 
 @pytest.fixture
-def _no_port_check(monkeypatch: pytest.MonkeyPatch) -> None:
+def _no_port_check(monkeypatch):
     """Nothing is bound in these tests, so it doesn't matter what else runs on this machine."""
     monkeypatch.setattr(dev_layout, "_check_ports", lambda nodes: None)
 
@@ -38,7 +35,7 @@ def prepare(data_dir: Path, nodes: int) -> list[dev_layout.DevNode]:
 
 
 @pytest.mark.usefixtures("_no_port_check")
-def test_the_layout_is_a_cluster(tmp_path: Path) -> None:
+def test_the_layout_is_a_cluster(tmp_path):
     nodes = prepare(tmp_path, 3)
     assert [node.node_id for node in nodes] == [1, 2, 3]
     assert nodes[2].dns_port == nodes[0].dns_port + 2
@@ -60,7 +57,7 @@ def test_the_layout_is_a_cluster(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("_no_port_check")
-def test_secrets_are_private(tmp_path: Path) -> None:
+def test_secrets_are_private(tmp_path):
     nodes = prepare(tmp_path, 1)
     cookie = dev_layout.cookie(tmp_path)
     assert dev_layout.cookie(tmp_path) == cookie
@@ -69,7 +66,7 @@ def test_secrets_are_private(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("_no_port_check")
-def test_a_second_start_finds_the_same_nodes(tmp_path: Path) -> None:
+def test_a_second_start_finds_the_same_nodes(tmp_path):
     first, second = prepare(tmp_path, 2), prepare(tmp_path, 2)
     keys = [(node.directory / "identity.key").read_text() for node in first]
     assert [(node.directory / "identity.key").read_text() for node in second] == keys
@@ -78,14 +75,14 @@ def test_a_second_start_finds_the_same_nodes(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("_no_port_check")
-def test_a_directory_with_odd_characters(tmp_path: Path) -> None:
+def test_a_directory_with_odd_characters(tmp_path):
     odd = tmp_path / 'a "b" \\ é'
     odd.mkdir()
     (node,) = prepare(odd, 1)
     assert tomllib.loads(node.config_file.read_text("utf-8"))["data_dir"] == str(node.directory)
 
 
-def test_the_directory_is_claimed(tmp_path: Path) -> None:
+def test_the_directory_is_claimed(tmp_path):
     second = dev_layout.claim(tmp_path)
     with dev_layout.claim(tmp_path), pytest.raises(AspenError, match=f"process {os.getpid()}"):
         second.__enter__()
@@ -94,9 +91,7 @@ def test_the_directory_is_claimed(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM])
-def test_a_taken_port_is_named(
-    kind: socket.SocketKind, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_taken_port_is_named(kind, tmp_path, monkeypatch):
     monkeypatch.setattr(dev_layout, "DEV_PORTS_MS", 0)
     with socket.socket(socket.AF_INET, kind) as taken:
         taken.bind(("127.0.0.1", 0))
@@ -109,7 +104,7 @@ def test_a_taken_port_is_named(
     assert not data_dir.exists()
 
 
-def test_a_taken_port_is_answered_with_what_to_type(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_taken_port_is_answered_with_what_to_type(tmp_path, monkeypatch):
     monkeypatch.setattr(dev_layout, "DEV_PORTS_MS", 0)
     monkeypatch.delenv(dev_layout.MAKE_VARIABLE, raising=False)
     monkeypatch.delenv("ARGS", raising=False)
@@ -143,9 +138,7 @@ def test_a_taken_port_is_answered_with_what_to_type(tmp_path: Path, monkeypatch:
         (2, (5300, 8080, 5301), "the dns port of node 2 and the quic port of node 1"),
     ],
 )
-def test_ports_that_meet_are_named(
-    nodes: int, ports: tuple[int, int, int], says: str, tmp_path: Path
-) -> None:
+def test_ports_that_meet_are_named(nodes, ports, says, tmp_path):
     dns, http, quic = ports
     with pytest.raises(ConfigError) as refused:
         dev_layout.prepare(
@@ -186,7 +179,7 @@ def stand_ins(tmp_path: Path, *scripts: str) -> list[StandIn]:
 
 
 @pytest.fixture(autouse=True)
-def _restored_signals() -> Iterator[None]:
+def _restored_signals():
     before = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
     yield
     for number, handler in before.items():
@@ -204,9 +197,7 @@ async def until_running(nodes: list[StandIn], capsys: pytest.CaptureFixture[str]
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-async def test_a_signal_ends_every_node(
-    number: signal.Signals, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+async def test_a_signal_ends_every_node(number, tmp_path, capsys):
     nodes = stand_ins(tmp_path, OBEDIENT, OBEDIENT)
     running = asyncio.create_task(DevCluster(nodes, tmp_path, "cookie", prefix=True).run())
     shown = await until_running(nodes, capsys)
@@ -221,9 +212,7 @@ async def test_a_signal_ends_every_node(
     assert not any(node.pid_file.exists() for node in nodes)
 
 
-async def test_a_dead_node_is_reported_and_not_restarted(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+async def test_a_dead_node_is_reported_and_not_restarted(tmp_path, capsys):
     nodes = stand_ins(tmp_path, OBEDIENT, OBEDIENT)
     running = asyncio.create_task(DevCluster(nodes, tmp_path, "a cookie", prefix=True).run())
     await until_running(nodes, capsys)
@@ -242,9 +231,7 @@ async def test_a_dead_node_is_reported_and_not_restarted(
     assert await asyncio.wait_for(running, 20) == 0
 
 
-async def test_when_every_node_has_ended_so_does_dev(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+async def test_when_every_node_has_ended_so_does_dev(tmp_path, capsys):
     nodes = stand_ins(tmp_path, SHORT_LIVED, SHORT_LIVED)
     code = await asyncio.wait_for(DevCluster(nodes, tmp_path, "cookie", prefix=False).run(), 20)
     shown = capsys.readouterr().out

@@ -11,14 +11,11 @@ block names it, invisible to who reads the page:
 Blocks in other languages must parse. What is none of that is `text`, or has no language.
 """
 
-from __future__ import annotations
-
 import ast
 import json
 import shutil
 import sys
 import tomllib
-from collections.abc import Iterator
 from configparser import ConfigParser
 from pathlib import Path
 from typing import Any
@@ -28,14 +25,14 @@ import yaml
 
 sys.path.insert(0, str(Path(__file__).parent))
 
-from documented import PAGES, ROOT, Block, blocks, own_ports, run, running_cluster
+from documented import PAGES, ROOT, blocks, own_ports, run, running_cluster
 
 ALL = [block for page in PAGES for block in blocks(page)]
 TO_RUN = sorted({block.page for block in ALL if block.language == "sh" and not block.how})
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Path, dict[str, int]]]:
+def cluster(tmp_path_factory):
     """One for all pages: three nodes take a while to start."""
     directory, ports = tmp_path_factory.mktemp("documented"), own_ports()
     with running_cluster(directory, ports):
@@ -44,22 +41,20 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Path, di
 
 @pytest.mark.skipif(not (shutil.which("dig") and shutil.which("curl")), reason="needs dig and curl")
 @pytest.mark.parametrize("page", TO_RUN, ids=lambda page: page.name)
-def test_commands_of_a_page_work_one_after_the_other(
-    page: Path, cluster: tuple[Path, dict[str, int]]
-) -> None:
+def test_commands_of_a_page_work_one_after_the_other(page, cluster):
     for block in blocks(page):
         if block.language == "sh" and not block.how:
             run(block.code, *cluster)
 
 
-def test_no_page_is_left_out() -> None:
+def test_no_page_is_left_out():
     assert len(ALL) > 30
     lines = [line for page in PAGES for line in page.read_text("utf-8").splitlines()]
     fences = sum(line.strip().startswith("```") for line in lines)
     assert 2 * len(ALL) == fences  # every fence belongs to a block that was seen
 
 
-def test_every_command_is_run() -> None:
+def test_every_command_is_run():
     """A block that nothing runs needs a better reason than those that were given so far."""
     assert [f"{block.name}: {block.what}" for block in ALL if block.how == "not run"] == []
 
@@ -67,7 +62,7 @@ def test_every_command_is_run() -> None:
 @pytest.mark.parametrize(
     "block", [block for block in ALL if block.how == "run by"], ids=lambda block: f"{block.name} {block.what}"
 )
-def test_a_block_that_another_test_runs_is_asked_for_there(block: Block) -> None:
+def test_a_block_that_another_test_runs_is_asked_for_there(block):
     file, _, name = block.what.partition("::")
     text = (ROOT / file).read_text("utf-8")
     if file == ".ci/run":
@@ -84,7 +79,7 @@ def test_a_block_that_another_test_runs_is_asked_for_there(block: Block) -> None
 @pytest.mark.parametrize(
     "block", [block for block in ALL if block.language != "sh"], ids=lambda b: b.page.name
 )
-def test_other_blocks_parse(block: Block) -> None:
+def test_other_blocks_parse(block):
     def python(code: str) -> Any:
         return compile(code, block.page.name, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT | ast.PyCF_ONLY_AST)
 

@@ -1,7 +1,5 @@
 """Pages that are made from the code are as the code makes them; the site's menu has every page; the plots."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib.util
 import json
@@ -35,30 +33,30 @@ def script(path: str) -> ModuleType:
     f"typer=={typer.__version__}\n" not in (ROOT / "constraints.txt").read_text(),
     reason="another version of typer words the help in another way",
 )
-def test_the_page_of_commands_is_fresh() -> None:
+def test_the_page_of_commands_is_fresh():
     pages = script("scripts/pages.py")
     assert pages.cli_page() == pages.CLI_PAGE.read_text("utf-8"), "run make pages"
 
 
-def test_the_page_of_http_routes_is_fresh() -> None:
+def test_the_page_of_http_routes_is_fresh():
     pages = script("scripts/pages.py")
     assert pages.http_page(asyncio.run(pages.document())) == pages.HTTP_PAGE.read_text("utf-8"), (
         "run make pages"
     )
 
 
-def test_the_tables_of_settings_are_fresh() -> None:
+def test_the_tables_of_settings_are_fresh():
     pages = script("scripts/pages.py")
     text = pages.SETTINGS_PAGE.read_text("utf-8")
     assert pages.settings_page(text) == text, "run make pages"
 
 
-def test_the_types_of_the_client_without_an_event_loop_are_fresh() -> None:
+def test_the_types_of_the_client_without_an_event_loop_are_fresh():
     pages = script("scripts/pages.py")
     assert pages.sync_types() == pages.SYNC_TYPES.read_text("utf-8"), "run make pages"
 
 
-def test_every_setting_has_a_line_that_explains_it() -> None:
+def test_every_setting_has_a_line_that_explains_it():
     pages = script("scripts/pages.py")
     sections = {"iroh", "dns_server", "pkarr"}
     for _prefix, struct in pages.SECTIONS:
@@ -67,7 +65,7 @@ def test_every_setting_has_a_line_that_explains_it() -> None:
     assert len(setting_types()) > 60
 
 
-def test_the_menu_has_every_page_once() -> None:
+def test_the_menu_has_every_page_once():
     def pages(menu: list[object]) -> list[str]:
         found = []
         for entry in menu:
@@ -79,7 +77,7 @@ def test_the_menu_has_every_page_once() -> None:
     assert site["theme"]["font"] is False  # else readers' browsers ask another host
 
 
-def test_pages_link_to_pages_only() -> None:
+def test_pages_link_to_pages_only():
     """What leaves docs/ would be missing on the site (mkdocs --strict says so too, where it is installed)."""
     for page in (ROOT / "docs").glob("*.md"):
         for target in re.findall(r"\]\(([^)#]+)", page.read_text("utf-8")):
@@ -101,7 +99,7 @@ SAID = {
 }
 
 
-def test_the_plot_shows_who_is_better() -> None:
+def test_the_plot_shows_who_is_better():
     plots = script("scripts/plots.py")
     assert [plots.factor(each) for each in plots.compared(SAID)] == [2.0, 0.25, 2.0]
     drawn = ElementTree.fromstring(plots.svg(SAID))
@@ -123,11 +121,11 @@ def test_the_plot_shows_who_is_better() -> None:
         ("# skipped: knot is not installed", None),
     ],
 )
-def test_figures_are_read_from_what_benchmarks_print(line: str, told: dict[str, object] | None) -> None:
+def test_figures_are_read_from_what_benchmarks_print(line, told):
     assert script("bench/__main__.py").figure(line) == told
 
 
-def test_the_performance_page_shows_the_figures_there_are() -> None:
+def test_the_performance_page_shows_the_figures_there_are():
     plots = script("scripts/plots.py")
     if not plots.FIGURES.exists():
         pytest.skip("no figures are kept yet")
@@ -137,7 +135,7 @@ def test_the_performance_page_shows_the_figures_there_are() -> None:
     assert plots.PLOT.read_text("utf-8") == plots.svg(said)
 
 
-def test_the_readme_has_the_figures_of_the_performance_page() -> None:
+def test_the_readme_has_the_figures_of_the_performance_page():
     figures = json.loads((ROOT / "docs/performance.json").read_text("utf-8"))["figures"]
     named = {figure["name"]: (figure["aspen"], figure["peer"]) for figure in figures if "peer" in figure}
     text = (ROOT / "README.md").read_text("utf-8")
@@ -148,7 +146,7 @@ def test_the_readme_has_the_figures_of_the_performance_page() -> None:
         assert rounded == pytest.approx(named[figure], rel=0.02), figure
 
 
-def test_every_module_and_setting_that_a_page_names_exists() -> None:
+def test_every_module_and_setting_that_a_page_names_exists():
     settings = {*setting_types(), "dns_server.https_config"}
     for page in (ROOT / "docs").glob("*.md"):
         text = page.read_text("utf-8")
@@ -158,7 +156,7 @@ def test_every_module_and_setting_that_a_page_names_exists() -> None:
             assert name in settings, f"{page.name}: {name}"
 
 
-def test_blocks_in_lists_stay_in_them() -> None:
+def test_blocks_in_lists_stay_in_them():
     """The site ends a list at a block that is indented by less than four: the numbers begin anew."""
     for page in (ROOT / "docs").glob("*.md"):
         for indentation in re.findall(r"^( *)```", page.read_text("utf-8"), re.MULTILINE):

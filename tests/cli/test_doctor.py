@@ -1,7 +1,5 @@
 """`aspen doctor`: each check, and the fault that makes it speak."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import fcntl
@@ -52,14 +50,14 @@ def config(tmp_path: Path, **settings: Any) -> ClusterBootstrapConfig:
 # --- this machine -----------------------------------------------------------------------------
 
 
-def test_a_new_node_on_a_good_machine(tmp_path: Path) -> None:
+def test_a_new_node_on_a_good_machine(tmp_path):
     findings = list(machine.machine_findings(config(tmp_path), running=False))
     assert {f.topic for f in findings} >= {"data directory", "identity", "disk", "ports"}
     assert [f for f in findings if f.level == "problem" and f.topic != "disk"] == []
 
 
 @pytest.mark.parametrize("kind", [TCP, UDP])
-def test_a_port_that_is_taken_names_who_has_it(kind: socket.SocketKind) -> None:
+def test_a_port_that_is_taken_names_who_has_it(kind):
     with socket.socket(socket.AF_INET, kind) as taken:
         taken.bind(("127.0.0.1", 0))
         if kind is TCP:
@@ -71,7 +69,7 @@ def test_a_port_that_is_taken_names_who_has_it(kind: socket.SocketKind) -> None:
     assert "dns_port" in found.do
 
 
-def test_a_port_that_needs_privileges(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_port_that_needs_privileges(monkeypatch):
     def denied(_self: object, _address: object) -> None:
         raise PermissionError(errno.EACCES, "Permission denied")
 
@@ -81,19 +79,19 @@ def test_a_port_that_needs_privileges(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "CAP_NET_BIND_SERVICE" in found.do
 
 
-def test_an_address_of_another_machine() -> None:
+def test_an_address_of_another_machine():
     found = ports.port(ports.WantedPort("QUIC", "quic_port", "192.0.2.1", 0, UDP))
     assert found.level == "problem"
     assert "ip address" in found.do
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may write everywhere")
-def test_a_data_directory_of_somebody_else_without_root(tmp_path: Path) -> None:
+def test_a_data_directory_of_somebody_else_without_root(tmp_path):
     (tmp_path / "node").mkdir(mode=0o500)
     assert machine.data_directory(tmp_path / "node", running=False).level == "problem"
 
 
-def test_a_data_directory_that_can_not_be_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_data_directory_that_can_not_be_used(tmp_path, monkeypatch):
     (tmp_path / "node").mkdir()
     monkeypatch.setattr(machine.os, "access", lambda *_: False)
     found = machine.data_directory(tmp_path / "node", running=False)
@@ -102,7 +100,7 @@ def test_a_data_directory_that_can_not_be_used(tmp_path: Path, monkeypatch: pyte
     assert (found.level, "create" in found.do) == ("problem", True)
 
 
-def test_a_data_directory_that_another_process_has(tmp_path: Path) -> None:
+def test_a_data_directory_that_another_process_has(tmp_path):
     with open(tmp_path / "lock", "w") as lock:
         lock.write("4711\n")
         lock.flush()
@@ -114,7 +112,7 @@ def test_a_data_directory_that_another_process_has(tmp_path: Path) -> None:
     assert machine.data_directory(tmp_path, running=False).level == "ok"
 
 
-def test_an_identity_that_others_may_read_or_that_is_none(tmp_path: Path) -> None:
+def test_an_identity_that_others_may_read_or_that_is_none(tmp_path):
     file = tmp_path / "node" / "identity.key"
     identity = Identity.load_or_create(file)
     assert machine.identity_file(config(tmp_path)) == DoctorFinding(
@@ -129,12 +127,12 @@ def test_an_identity_that_others_may_read_or_that_is_none(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize(("used", "level"), [(79, "ok"), (81, "warning"), (95, "problem")])
-def test_a_disk_that_fills(used: int, level: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_disk_that_fills(used, level, tmp_path, monkeypatch):
     monkeypatch.setattr(shutil, "disk_usage", lambda _: shutil._ntuple_diskusage(100, used, 100 - used))  # type: ignore[attr-defined]
     assert machine.disk(tmp_path).level == level
 
 
-def test_a_machine_without_multicast(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_machine_without_multicast(monkeypatch):
     def refused(*_: object) -> None:
         raise OSError(errno.ENODEV, "No such device")
 
@@ -178,7 +176,7 @@ def outside(tmp_path: Path, **iroh: Any) -> list[DoctorFinding]:
     return [finding for finding in found if finding.level != "skipped"]
 
 
-def test_services_that_answer(tmp_path: Path, host_name: str) -> None:
+def test_services_that_answer(tmp_path, host_name):
     with web_service() as url:
         found = outside(
             tmp_path,
@@ -196,9 +194,7 @@ def test_services_that_answer(tmp_path: Path, host_name: str) -> None:
         ("another-cluster's cookie", "problem", "knows none of its secrets"),
     ],
 )
-async def test_a_relay_is_asked_whether_it_knows_the_cookie(
-    cookie: str, level: str, says: str, tmp_path: Path
-) -> None:
+async def test_a_relay_is_asked_whether_it_knows_the_cookie(cookie, level, says, tmp_path):
     access = RelayAccess(authenticators=ClusterSecrets.of([cookie]).authenticators(COOKIE_CONTEXT))
     relay = StandaloneRelay(access, RelayLimits(), None)
     await relay.start(("127.0.0.1", 0))
@@ -212,7 +208,7 @@ async def test_a_relay_is_asked_whether_it_knows_the_cookie(
     assert says in finding.says
 
 
-def test_a_web_server_is_no_relay(tmp_path: Path) -> None:
+def test_a_web_server_is_no_relay(tmp_path):
     with web_service() as url:
         (found,) = outside(tmp_path, relay_url=url)
     assert (found.topic, found.level) == ("relay", "problem")
@@ -237,30 +233,28 @@ def test_a_web_server_is_no_relay(tmp_path: Path) -> None:
         ({"bootstrap_nodes": ["no-such-host.invalid"]}, "names", "warning"),
     ],
 )
-def test_services_that_do_not(
-    iroh: dict[str, Any], topic: str, level: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_services_that_do_not(iroh, topic, level, tmp_path, monkeypatch):
     monkeypatch.setattr("aspen.limits.DNS_ASK_MS", 200)
     (found,) = outside(tmp_path, **iroh)
     assert (found.topic, found.level) == (topic, level)
     assert found.do
 
 
-def test_a_pkarr_relay_that_takes_no_packets(tmp_path: Path) -> None:
+def test_a_pkarr_relay_that_takes_no_packets(tmp_path):
     with web_service(put=405) as url:
         (found,) = outside(tmp_path, enable_pkarr=True, pkarr_relay_url=url)
     assert (found.topic, found.level) == ("pkarr relay", "problem")
     assert "status 405" in found.says
 
 
-def test_a_service_in_trouble(tmp_path: Path) -> None:
+def test_a_service_in_trouble(tmp_path):
     with web_service(status=503) as url:
         (found,) = outside(tmp_path, relay_url=url)
     assert (found.topic, found.level) == ("relay", "problem")
 
 
 @pytest.mark.parametrize(("ahead_s", "way"), [(-3_600, "ahead of"), (3_600, "behind")])
-def test_a_clock_that_is_off_shows_in_the_answers_of_others(ahead_s: float, way: str, tmp_path: Path) -> None:
+def test_a_clock_that_is_off_shows_in_the_answers_of_others(ahead_s, way, tmp_path):
     with web_service(ahead_s=ahead_s) as url:
         (found,) = outside(tmp_path, relay_url=url)
     assert (found.topic, found.level) == ("clock", "problem")
@@ -268,7 +262,7 @@ def test_a_clock_that_is_off_shows_in_the_answers_of_others(ahead_s: float, way:
     assert "NTP" in found.do
 
 
-def test_a_date_that_is_none() -> None:
+def test_a_date_that_is_none():
     assert clock_difference_ms("", time.time) is None
     assert clock_difference_ms("Thu, 01 Jan 1970 00:00:10 GMT", lambda: 12.0) == 2_000
 
@@ -289,7 +283,7 @@ PEERS = {"neighbours": 1, "refused": {}, "peers": [TWO]}
 HEALTH = {"checks": [{"name": "disk", "status": "healthy", "reason": ""}]}
 
 
-def test_a_node_that_is_well() -> None:
+def test_a_node_that_is_well():
     found = list(node_findings(STATUS, PEERS, HEALTH))
     assert {finding.level for finding in found} == {"ok"}
     assert "node 2 is reached: direct, QUIC, 1.5 ms" in [finding.says for finding in found]
@@ -312,9 +306,7 @@ def test_a_node_that_is_well() -> None:
         ({}, {}, {"leader": "degraded"}, "leader", "warning", "reason"),
     ],
 )
-def test_what_is_wrong_with_a_node(
-    status: Any, peers: Any, health: dict[str, str], topic: str, level: str, says: str
-) -> None:
+def test_what_is_wrong_with_a_node(status, peers, health, topic, level, says):
     checks = [{"name": name, "status": state, "reason": "reason"} for name, state in health.items()]
     found = list(node_findings({**STATUS, **status}, {**PEERS, **peers}, {"checks": checks}))
     (wrong,) = [finding for finding in found if finding.level != "ok"]
@@ -323,7 +315,7 @@ def test_what_is_wrong_with_a_node(
     assert wrong.do
 
 
-def test_another_node_at_this_ones_address(tmp_path: Path) -> None:
+def test_another_node_at_this_ones_address(tmp_path):
     own = Identity.load_or_create(tmp_path / "node" / "identity.key")
     assert is_stranger({"node_id": 1, "endpoint_id": own.z32}, config(tmp_path)) is None
     found = is_stranger({"node_id": 1, "endpoint_id": "another"}, config(tmp_path))
@@ -331,7 +323,7 @@ def test_another_node_at_this_ones_address(tmp_path: Path) -> None:
     assert found.level == "problem"
 
 
-def test_a_node_that_was_removed_hears_that_and_no_riddles() -> None:
+def test_a_node_that_was_removed_hears_that_and_no_riddles():
     refused = {"refusals": {"removed": 7}, "role": "removed"}
     checks = [{"name": name, "status": "unhealthy", "reason": "reason"} for name in ("membership", "replica")]
     found = list(node_findings({**STATUS, **refused}, {"peers": []}, {"checks": checks}))
@@ -341,9 +333,7 @@ def test_a_node_that_was_removed_hears_that_and_no_riddles() -> None:
 
 
 @pytest.mark.parametrize("names", [False, True])
-def test_beside_a_node_that_runs_nobody_is_blamed_for_its_ports(
-    names: bool, aspen: Aspen, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_beside_a_node_that_runs_nobody_is_blamed_for_its_ports(names, aspen, tmp_path, monkeypatch):
     async def answers(*_: object, **__: object) -> tuple[dict[str, Any], list[DoctorFinding]]:
         return {"node_id": 1, "endpoint_id": "another"}, [DoctorFinding("node", "ok", "node 1 answers")]
 
@@ -363,7 +353,7 @@ def test_beside_a_node_that_runs_nobody_is_blamed_for_its_ports(
 # --- the command ------------------------------------------------------------------------------
 
 
-def test_the_command_without_a_node(aspen: Aspen, tmp_path: Path) -> None:
+def test_the_command_without_a_node(aspen, tmp_path):
     file = tmp_path / "aspen.toml"
     file.write_text(
         f'node_id = 1\ncookie = "correct horse battery"\ndata_dir = "{tmp_path}/node"\n'
@@ -378,7 +368,7 @@ def test_the_command_without_a_node(aspen: Aspen, tmp_path: Path) -> None:
     ]
 
 
-def test_what_a_node_learnt_by_joining_counts(aspen: Aspen, tmp_path: Path) -> None:
+def test_what_a_node_learnt_by_joining_counts(aspen, tmp_path):
     (tmp_path / "node").mkdir()
     joined = tmp_path / "node" / "joined.toml"
     joined.write_text('node_id = 4\ncookie = "told by the ticket"\n')
@@ -393,7 +383,7 @@ def test_what_a_node_learnt_by_joining_counts(aspen: Aspen, tmp_path: Path) -> N
     assert check["still_needed"] == []
 
 
-def test_a_wrong_configuration_is_a_problem(aspen: Aspen, tmp_path: Path) -> None:
+def test_a_wrong_configuration_is_a_problem(aspen, tmp_path):
     file = tmp_path / "aspen.toml"
     file.write_text("nod_id = 1\n")
     result = aspen("doctor", str(file), "--addr", "127.0.0.1:1")
@@ -403,7 +393,7 @@ def test_a_wrong_configuration_is_a_problem(aspen: Aspen, tmp_path: Path) -> Non
     assert "2 problems" in result.stdout  # and no node is there, where one was said to be
 
 
-def test_every_problem_comes_with_a_remedy(aspen: Aspen, tmp_path: Path) -> None:
+def test_every_problem_comes_with_a_remedy(aspen, tmp_path):
     file = tmp_path / "aspen.toml"
     file.write_text(f'cookie = "secret"\nheartbeat_interval_ms = 0\ndata_dir = "{tmp_path}/n"\n')
     result = aspen("doctor", str(file), "--json")
@@ -413,6 +403,6 @@ def test_every_problem_comes_with_a_remedy(aspen: Aspen, tmp_path: Path) -> None
     assert all(f["do"] for f in findings if f["level"] in ("problem", "warning"))
 
 
-def test_dns_server_off_needs_no_dns_port(tmp_path: Path) -> None:
+def test_dns_server_off_needs_no_dns_port(tmp_path):
     wanted = ports.wanted_ports(config(tmp_path, dns_server=DnsServerConfig(enable=False)))
     assert [one.what for one in wanted] == ["QUIC", "HTTP"]

@@ -4,8 +4,6 @@ The table here holds their names and short inputs. Where the documents themselve
 (`../shared/reference`), they are read too, so that nothing was forgotten.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex
@@ -76,12 +74,12 @@ def refusal_of(line: str, environment: dict[str, str], monkeypatch: pytest.Monke
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_every_documented_name_is_a_setting(name: str) -> None:
+def test_every_documented_name_is_a_setting(name):
     assert name in setting_types() or any(path.startswith(name + ".") for path in setting_types())
 
 
 @pytest.mark.parametrize(("line", "says"), COMMANDS)
-def test_documented_commands(line: str, says: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_documented_commands(line, says, monkeypatch, tmp_path):
     refused = refusal_of(line, {}, monkeypatch, tmp_path)
     assert refused.startswith(says)
     assert bool(refused) == bool(says)
@@ -99,7 +97,7 @@ def test_documented_commands(line: str, says: str, monkeypatch: pytest.MonkeyPat
         ("[https]\nport = 8443\n", "no such setting: https; write [dns_server.https_config]"),
     ],
 )
-def test_files_of_neighbours_are_answered(toml: str, says: str, tmp_path: Path) -> None:
+def test_files_of_neighbours_are_answered(toml, says, tmp_path):
     file = tmp_path / "x.toml"
     file.write_text(toml)
     with pytest.raises(ConfigError, match=re.escape(f"{file}: {says}")):
@@ -119,7 +117,7 @@ def blocks(language: str) -> list[str]:
     return re.findall(rf"^```{language}\n(.*?)^```", documents(), re.M | re.S)
 
 
-def test_every_toml_block_loads_or_is_answered(tmp_path: Path) -> None:
+def test_every_toml_block_loads_or_is_answered(tmp_path):
     found = blocks("toml")
     assert len(found) >= 10
     for text in found:
@@ -133,7 +131,7 @@ def test_every_toml_block_loads_or_is_answered(tmp_path: Path) -> None:
                 pytest.fail(f"{error}\n{text}")
 
 
-def test_every_field_of_their_structs_is_a_setting() -> None:
+def test_every_field_of_their_structs_is_a_setting():
     text = "\n".join(blocks("rust"))
     seen = set()
     for struct, prefix in STRUCTS.items():
@@ -158,9 +156,7 @@ def command_lines() -> Iterator[str]:
                 yield " ".join(command.replace("|| exit 1", "").split())
 
 
-def test_every_command_line_works_or_has_a_word_instead(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+def test_every_command_line_works_or_has_a_word_instead(monkeypatch, tmp_path):
     lines = list(command_lines())
     assert len(lines) >= 12
     page = (ROOT / "docs" / "configuration.md").read_text("utf-8")
@@ -194,7 +190,7 @@ def own_command_lines() -> list[str]:
     return sorted({line for line in lines if line.startswith("aspen ")})
 
 
-def test_the_commands_of_our_pages_are_commands() -> None:
+def test_the_commands_of_our_pages_are_commands():
     """Each is one that there is, with the options that it has."""
     import typer
 

@@ -1,10 +1,7 @@
 """`aspen config check` and `doctor` read a file as the unit does that starts a node with it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 from typer.testing import Result
@@ -15,7 +12,7 @@ Aspen = Callable[..., Result]
 
 
 @pytest.fixture
-def settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def settings(tmp_path, monkeypatch):
     """Of a node whose unit, as systemctl shows it, gives it a cookie and a data directory."""
     file, secrets, systemctl = tmp_path / "two.toml", tmp_path / "two.env", tmp_path / "bin" / "systemctl"
     file.write_text("node_id = 2\n")
@@ -35,7 +32,7 @@ def settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return file
 
 
-def test_a_unit_s_environment_and_flags_count(settings: Path, aspen: Aspen) -> None:
+def test_a_unit_s_environment_and_flags_count(settings, aspen):
     told = json.loads(aspen("config", "check", str(settings), "--json").stdout)
     assert (told["unit"], told["still_needed"]) == ("aspen@two.service", [])
     values = {name: each["value"] for name, each in told["settings"].items()}
@@ -63,20 +60,20 @@ def test_a_unit_s_environment_and_flags_count(settings: Path, aspen: Aspen) -> N
         (";ASPEN_ADMIN_TOKEN=1\n#ASPEN_ADMIN_TOKEN=2\nASPEN_ADMIN_TOKEN=", ""),
     ],
 )
-def test_an_environment_file_is_read_as_systemd_does(settings: Path, line: str, value: str) -> None:
+def test_an_environment_file_is_read_as_systemd_does(settings, line, value):
     settings.with_suffix(".env").write_text(line)
     unit = unit_of(settings)
     assert unit is not None
     assert unit.environment["ASPEN_ADMIN_TOKEN"] == value
 
 
-def test_another_file_is_no_unit_s(settings: Path) -> None:
+def test_another_file_is_no_unit_s(settings):
     other = settings.with_name("three.toml")
     other.touch()
     assert unit_of(other) is None
     assert unit_of(None) is None
 
 
-def test_without_systemd_there_is_no_unit(settings: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_systemd_there_is_no_unit(settings, monkeypatch):
     monkeypatch.setenv("PATH", "")
     assert unit_of(settings) is None

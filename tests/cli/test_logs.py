@@ -1,11 +1,8 @@
 """Logs: JSON for programs, lines for people, secrets for nobody."""
 
-from __future__ import annotations
-
 import io
 import json
 import logging
-from collections.abc import Iterator
 from typing import Any
 from urllib.parse import quote
 
@@ -17,7 +14,7 @@ from aspen.config import SECRET_SETTINGS, LogFormat, LogLevel
 
 
 @pytest.fixture(autouse=True)
-def _restored_logging() -> Iterator[None]:
+def _restored_logging():
     root = logging.getLogger()
     handlers, level = root.handlers[:], root.level
     yield
@@ -37,7 +34,7 @@ def lines(stream: io.StringIO) -> list[dict[str, Any]]:
     return [json.loads(line) for line in stream.getvalue().splitlines()]
 
 
-def test_json_when_not_on_a_terminal() -> None:
+def test_json_when_not_on_a_terminal():
     stream = configured(LogFormat.AUTO)
     structlog.get_logger("aspen.node").info("node started", node_id=3)
     (event,) = lines(stream)
@@ -46,14 +43,14 @@ def test_json_when_not_on_a_terminal() -> None:
     assert event["timestamp"].endswith("Z")
 
 
-def test_lines_for_people() -> None:
+def test_lines_for_people():
     stream = configured(LogFormat.CONSOLE)
     structlog.get_logger("aspen.node").info("node started", node_id=3)
     assert "node started" in stream.getvalue()
     assert "node_id=3" in stream.getvalue()
 
 
-def test_the_standard_library_takes_the_same_path() -> None:
+def test_the_standard_library_takes_the_same_path():
     stream = configured()
     logging.getLogger("aiohttp.server").error("it %s", "broke", extra={"token": "abc"})
     logging.getLogger("aiohttp.access").info("not worth a line")
@@ -61,14 +58,14 @@ def test_the_standard_library_takes_the_same_path() -> None:
     assert (event["event"], event["logger"], event["token"]) == ("it broke", "aiohttp.server", logs.REDACTED)
 
 
-def test_the_level_filters() -> None:
+def test_the_level_filters():
     stream = configured(level=LogLevel.WARNING)
     structlog.get_logger("aspen.x").info("quiet")
     structlog.get_logger("aspen.x").warning("loud")
     assert [event["event"] for event in lines(stream)] == ["loud"]
 
 
-def test_every_secret_setting_is_a_secret_name() -> None:
+def test_every_secret_setting_is_a_secret_name():
     for path in SECRET_SETTINGS:
         assert logs.is_secret_name(path.rpartition(".")[2])
 
@@ -76,12 +73,12 @@ def test_every_secret_setting_is_a_secret_name() -> None:
 @pytest.mark.parametrize(
     "name", ["cookie", "adminToken", "X-Api-Token", "SECRET_KEY", "tsig_key", "password"]
 )
-def test_secret_names(name: str) -> None:
+def test_secret_names(name):
     assert logs.is_secret_name(name)
 
 
 @pytest.mark.parametrize("name", ["key", "tokens_per_minute", "node_id", "cookies_seen", "endpoint_id"])
-def test_other_names(name: str) -> None:
+def test_other_names(name):
     assert not logs.is_secret_name(name)
 
 
@@ -96,7 +93,7 @@ def test_other_names(name: str) -> None:
         "without a token: root, the node's user",
     ],
 )
-def test_a_sentence_is_no_secret(text: str) -> None:
+def test_a_sentence_is_no_secret(text):
     assert logs.redact(text) == text
 
 
@@ -114,11 +111,11 @@ def test_a_sentence_is_no_secret(text: str) -> None:
         "Authorization: Bearer hunter of more",
     ],
 )
-def test_what_follows_the_name_of_a_secret_is_one(text: str) -> None:
+def test_what_follows_the_name_of_a_secret_is_one(text):
     assert "hunter" not in logs.redact(text)
 
 
-def test_the_secrets_of_this_node_are_not_shown_wherever_they_stand(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_secrets_of_this_node_are_not_shown_wherever_they_stand(monkeypatch):
     monkeypatch.setattr(logs, "_known", set())
     logs.never_show(["correct horse", "correct horse battery", "node"])
     said = logs.redact(
@@ -128,9 +125,7 @@ def test_the_secrets_of_this_node_are_not_shown_wherever_they_stand(monkeypatch:
 
 
 @pytest.mark.parametrize("secret", ['it\'s "my" c:\\pass wörd', "tab\there/and+there"])
-def test_the_secrets_of_this_node_are_not_shown_as_others_write_them(
-    monkeypatch: pytest.MonkeyPatch, secret: str
-) -> None:
+def test_the_secrets_of_this_node_are_not_shown_as_others_write_them(monkeypatch, secret):
     monkeypatch.setattr(logs, "_known", set())
     logs.never_show([secret])
     stream = configured()
@@ -148,7 +143,7 @@ def test_the_secrets_of_this_node_are_not_shown_as_others_write_them(
 
 
 @pytest.mark.parametrize("log_format", [LogFormat.JSON, LogFormat.CONSOLE])
-def test_no_secret_gets_out(log_format: LogFormat) -> None:
+def test_no_secret_gets_out(log_format):
     stream = configured(log_format)
     log = structlog.get_logger("aspen.x")
     log.info("a", cookie="hunter22", nested={"admin_token": "hunter22", "list": [{"secret_key": "hunter22"}]})

@@ -1,7 +1,5 @@
 """Lists of any length are written as they are read; what a command reads has a bound."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys
@@ -22,7 +20,7 @@ LISTS = (("kv", "scan", "--all"), ("zone", "list"), ("record", "list", "a.test")
 
 
 @pytest.fixture
-def full(node: Any) -> Any:
+def full(node):
     """A node with ten keys, and ten names where a zone or a record is asked for; two fit into a page."""
     node.kv.update({b"k%d" % n: b"v%d" % n for n in range(10)})
     node.zones.extend(f"z{n}.test." for n in range(10))
@@ -31,7 +29,7 @@ def full(node: Any) -> Any:
 
 
 @pytest.fixture
-def written(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+def written(monkeypatch):
     """How much there was on standard output each time that the node was asked."""
     sizes: list[int] = []
 
@@ -54,9 +52,7 @@ def before_each_request(action: Callable[[], None], monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.parametrize("command", LISTS)
-def test_a_list_is_written_as_it_is_read(
-    command: tuple[str, ...], aspen: Aspen, full: Any, written: list[int]
-) -> None:
+def test_a_list_is_written_as_it_is_read(command, aspen, full, written):
     told = aspen(*command, "--json", "--addr", full.url)
     assert told.exit_code == 0, told.stderr
     document = json.loads(told.stdout)
@@ -68,15 +64,13 @@ def test_a_list_is_written_as_it_is_read(
 
 
 @pytest.mark.parametrize("command", LISTS)
-def test_an_empty_list_is_a_document_too(command: tuple[str, ...], aspen: Aspen, node: Any) -> None:
+def test_an_empty_list_is_a_document_too(command, aspen, node):
     document = json.loads(aspen(*command, "--json", "--addr", node.url).stdout)
     assert next(iter(document.values())) == []
 
 
 @pytest.mark.parametrize("command", LISTS)
-def test_if_the_node_is_lost_midway_the_exit_code_says_so(
-    command: tuple[str, ...], aspen: Aspen, full: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_if_the_node_is_lost_midway_the_exit_code_says_so(command, aspen, full, monkeypatch):
     lose_after(full, 3, monkeypatch)
     told = aspen(*command, "--json", "--addr", full.url)
     assert told.exit_code == Exit.UNAVAILABLE
@@ -87,9 +81,7 @@ def test_if_the_node_is_lost_midway_the_exit_code_says_so(
 
 @pytest.mark.parametrize("command", LISTS[1:])
 @pytest.mark.parametrize("form", [(), ("--json",)])
-def test_the_next_node_goes_on_where_one_was_lost(
-    command: tuple[str, ...], form: tuple[str, ...], aspen: Aspen, full: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_next_node_goes_on_where_one_was_lost(command, form, aspen, full, monkeypatch):
     whole = aspen(*command, *form, "--addr", full.url).stdout
     lose_after(full, 3, monkeypatch)
     with type(full)() as other:
@@ -113,9 +105,7 @@ def lose_after(node: Any, requests: int, monkeypatch: pytest.MonkeyPatch) -> Non
 @pytest.mark.parametrize(
     "arguments", [("kv", "scan", "--all", "--json"), ("kv", "scan"), ("kv", "export", "-")]
 )
-def test_a_reader_that_has_gone_ends_the_command_without_a_word(
-    arguments: tuple[str, ...], node: Any
-) -> None:
+def test_a_reader_that_has_gone_ends_the_command_without_a_word(arguments, node):
     node.kv.update({b"k%d" % n: b"v" * 1_000 for n in range(1_000)})  # more than a pipe holds
     command = [sys.executable, "-m", "aspen.cli.main", *arguments, "--addr", node.url]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
@@ -154,9 +144,7 @@ def test_a_reader_that_has_gone_ends_the_command_without_a_word(
         (("zone", "key", "add", "k", "--secret-stdin"), b"a" * 1_000_000, "standard input is longer than"),
     ],
 )
-def test_what_nobody_writes_is_refused_in_a_line(
-    arguments: tuple[str, ...], stdin: bytes, says: str, aspen: Aspen, node: Any
-) -> None:
+def test_what_nobody_writes_is_refused_in_a_line(arguments, stdin, says, aspen, node):
     to = () if arguments[0] == "cluster" else ("--addr", node.url)
     told = aspen(*arguments, *to, stdin=stdin)
     assert told.exit_code == Exit.USAGE, told.exception

@@ -1,7 +1,5 @@
 """Installs of the package repeat."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path
@@ -10,7 +8,7 @@ ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))
 
 
-def test_constraints_cover_every_dependency() -> None:
+def test_constraints_cover_every_dependency():
     lines = (ROOT / "constraints.txt").read_text().splitlines()
     pinned = {line.split("==")[0].lower() for line in lines if "==" in line}
     project = PROJECT["project"]
@@ -22,7 +20,7 @@ def test_constraints_cover_every_dependency() -> None:
         assert match[0].lower() in pinned, f"{requirement} is not in constraints.txt"
 
 
-def test_the_lowest_versions_are_those_that_are_tried() -> None:
+def test_the_lowest_versions_are_those_that_are_tried():
     lines = (ROOT / "constraints-lowest.txt").read_text().splitlines()
     tried = dict(line.split("==") for line in lines if "==" in line and not line.startswith("#"))
     for requirement in (
@@ -33,7 +31,7 @@ def test_the_lowest_versions_are_those_that_are_tried() -> None:
         assert f"{tried[match[1]]}.".startswith(f"{match[2]}."), f"{requirement}: see constraints-lowest.txt"
 
 
-def test_modules_stay_small() -> None:
+def test_modules_stay_small():
     long = [
         f"{file.relative_to(ROOT)}: {count} lines"
         for file in (ROOT / "aspen").rglob("*.py")

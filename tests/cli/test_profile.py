@@ -1,7 +1,5 @@
 """Profiles: a thread that works is found, one that waits isn't; what is shown, and the flame graph."""
 
-from __future__ import annotations
-
 import threading
 import xml.etree.ElementTree as ET
 
@@ -18,7 +16,7 @@ def lie_in_wait(stop: threading.Event) -> None:
     stop.wait()
 
 
-def test_who_works_is_found_and_who_waits_is_not() -> None:
+def test_who_works_is_found_and_who_waits_is_not():
     stop = threading.Event()
     threads = [threading.Thread(target=act, args=(stop,)) for act in (burn, lie_in_wait)]
     for thread in threads:
@@ -39,13 +37,13 @@ def test_who_works_is_found_and_who_waits_is_not() -> None:
     assert any(stack.endswith(":burn") for stack in told.stacks)
 
 
-def test_a_profile_ends_when_it_is_told_to() -> None:
+def test_a_profile_ends_when_it_is_told_to():
     stop = threading.Event()
     stop.set()
     assert profile(60, stop, {}).looks == 0
 
 
-def test_bars_are_as_wide_as_their_share_and_stand_on_their_callers() -> None:
+def test_bars_are_as_wide_as_their_share_and_stand_on_their_callers():
     graph = ET.fromstring(flame_graph({"a:run;b:<left>": 3, "a:run;c:right": 1}, "title & all"))
     space = "{http://www.w3.org/2000/svg}"
     bars = {}

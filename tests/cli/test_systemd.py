@@ -1,7 +1,5 @@
 """What a service manager and a node say to each other. These tests play systemd; tests/packaging boots it."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal
@@ -30,14 +28,14 @@ LISTENING = {"LISTEN_PID": "42", "LISTEN_FDS": "2", "LISTEN_FDNAMES": "dns:http"
 # --- the environment (sd_listen_fds(3), sd_watchdog_enabled(3)) ---------------------------------
 
 
-def test_descriptors_have_names() -> None:
+def test_descriptors_have_names():
     assert handed_over(LISTENING, 42) == [
         (FIRST_DESCRIPTOR, "dns"),
         (FIRST_DESCRIPTOR + 1, "http"),
     ]
 
 
-def test_what_is_meant_for_a_parent_is_left_alone() -> None:
+def test_what_is_meant_for_a_parent_is_left_alone():
     assert handed_over(LISTENING, 43) == []
     assert handed_over({}, 43) == []
     assert watchdog_ms({"WATCHDOG_USEC": "3000000", "WATCHDOG_PID": "42"}, 43) is None
@@ -46,19 +44,19 @@ def test_what_is_meant_for_a_parent_is_left_alone() -> None:
 @pytest.mark.parametrize(
     "wrong", [{"LISTEN_FDS": "two"}, {"LISTEN_FDS": "3"}, {"LISTEN_FDNAMES": ""}, {"LISTEN_FDNAMES": "dns"}]
 )
-def test_an_environment_that_makes_no_sense_is_said_to(wrong: dict[str, str]) -> None:
+def test_an_environment_that_makes_no_sense_is_said_to(wrong):
     with pytest.raises(ConfigError):
         handed_over(LISTENING | wrong, 42)
 
 
-def test_the_watchdog_s_patience() -> None:
+def test_the_watchdog_s_patience():
     assert watchdog_ms({"WATCHDOG_USEC": "3000000", "WATCHDOG_PID": "42"}, 42) == 3_000
     assert watchdog_ms({"WATCHDOG_USEC": "3000000"}, 42) == 3_000
     assert watchdog_ms({"WATCHDOG_USEC": "0"}, 42) is None
     assert watchdog_ms({}, 42) is None
 
 
-def test_nothing_of_it_is_left_for_children() -> None:
+def test_nothing_of_it_is_left_for_children():
     environment = {"WATCHDOG_USEC": "3000000", "NOTIFY_SOCKET": "/nowhere", "HOME": "/"}
     manager = Manager.from_environment(environment, 42)
     assert environment == {"HOME": "/"}
@@ -82,7 +80,7 @@ def bound(*kinds: socket.SocketKind, family: int = socket.AF_INET) -> Iterator[l
             sock.close()
 
 
-def test_sockets_by_name_and_kind() -> None:
+def test_sockets_by_name_and_kind():
     with bound(socket.SOCK_DGRAM, socket.SOCK_STREAM, socket.SOCK_DGRAM) as (udp, tcp, doq):
         given = GivenSockets([("dns", udp), ("dns", tcp), ("doq", doq)])
         assert given.count("dns") == 1
@@ -106,7 +104,7 @@ def test_sockets_by_name_and_kind() -> None:
         (["http", "http"], [socket.SOCK_STREAM, socket.SOCK_STREAM], "two stream"),
     ],
 )
-def test_sockets_that_nobody_could_serve(names: list[str], kinds: list[socket.SocketKind], says: str) -> None:
+def test_sockets_that_nobody_could_serve(names, kinds, says):
     with bound(*kinds) as sockets, pytest.raises(ConfigError, match=says):
         GivenSockets(zip(names, sockets, strict=True))
 
@@ -185,7 +183,7 @@ def high(kind: socket.SocketKind) -> socket.socket:
         return socket.socket(fileno=fcntl.fcntl(low.fileno(), fcntl.F_DUPFD, 50))
 
 
-def test_a_node_serves_the_sockets_it_is_handed_and_says_how_it_is(tmp_path: Path) -> None:
+def test_a_node_serves_the_sockets_it_is_handed_and_says_how_it_is(tmp_path):
     udp, tcp, http = high(socket.SOCK_DGRAM), high(socket.SOCK_STREAM), high(socket.SOCK_STREAM)
     udp.bind(("127.0.0.1", 0))
     tcp.bind(udp.getsockname())
@@ -233,7 +231,7 @@ def test_a_node_serves_the_sockets_it_is_handed_and_says_how_it_is(tmp_path: Pat
             sock.close()
 
 
-def test_a_socket_open_to_the_network_has_no_admin_routes(tmp_path: Path) -> None:
+def test_a_socket_open_to_the_network_has_no_admin_routes(tmp_path):
     """The address that counts is the socket's, whatever the settings say."""
     http = high(socket.SOCK_STREAM)
     http.bind(("0.0.0.0", 0))
@@ -255,7 +253,7 @@ def test_a_socket_open_to_the_network_has_no_admin_routes(tmp_path: Path) -> Non
         http.close()
 
 
-def test_a_socket_for_what_is_switched_off_is_a_wrong_configuration(tmp_path: Path) -> None:
+def test_a_socket_for_what_is_switched_off_is_a_wrong_configuration(tmp_path):
     https = high(socket.SOCK_STREAM)
     https.bind(("127.0.0.1", 0))
     service = Service(tmp_path, [("https", https)], "--dns-port", "0", "--http-addr", "127.0.0.1:0")

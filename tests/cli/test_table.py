@@ -1,7 +1,5 @@
 """Tables have the look that rich gives them, and writing one takes little work for each row."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Sequence
 
@@ -69,9 +67,7 @@ def by_rich(title: str | None, rows: Sequence[Sequence[str]], width: int) -> Non
     encoding=st.sampled_from(("utf-8", "ascii")),
     is_terminal=st.booleans(),
 )
-def test_the_look_is_that_of_rich(
-    title: str | None, rows: list[tuple[str, ...]], columns: int, encoding: str, is_terminal: bool
-) -> None:
+def test_the_look_is_that_of_rich(title, rows, columns, encoding, is_terminal):
     with pytest.MonkeyPatch.context() as patched:
         patched.setenv("COLUMNS", str(columns))
         patched.setenv("TERM", "xterm")
@@ -82,9 +78,7 @@ def test_the_look_is_that_of_rich(
     assert written.getvalue() == expected.getvalue()
 
 
-def test_rich_is_not_asked_for_each_row(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_rich_is_not_asked_for_each_row(monkeypatch, capsys):
     made: list[object] = []
     make = text.Text.__init__
 

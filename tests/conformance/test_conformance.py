@@ -1,7 +1,5 @@
 """What `ClusterController` and `KeyValueStore` promise, held to by every backend alike."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
@@ -67,7 +65,7 @@ def leader_of(nodes: list[Any], state: ClusterState) -> Any:
 # --- init and state -----------------------------------------------------------------------------
 
 
-async def test_before_init_there_is_nothing(backend: Backend, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_before_init_there_is_nothing(backend, monkeypatch):
     give_up_soon(monkeypatch)
     (node,) = await backend.start()
     control = control_of(node)
@@ -87,7 +85,7 @@ async def test_before_init_there_is_nothing(backend: Backend, monkeypatch: pytes
         await store_of(node).read("k")
 
 
-async def test_init_founds_a_cluster_of_one(backend: Backend) -> None:
+async def test_init_founds_a_cluster_of_one(backend):
     (node,) = await backend.start()
     named = backend.named(node)
     state = await control_of(node).init(InitRequest([ClusterNode(named.node_id, named.address)]))
@@ -97,7 +95,7 @@ async def test_init_founds_a_cluster_of_one(backend: Backend) -> None:
     assert state.term > 0
 
 
-async def test_init_founds_a_cluster_of_three(backend: Backend) -> None:
+async def test_init_founds_a_cluster_of_three(backend):
     nodes = await founded(backend, 3)
     for node in nodes:
         await store_of(node).write(WriteCommand.Set("from", str(node.node_id)))
@@ -107,7 +105,7 @@ async def test_init_founds_a_cluster_of_three(backend: Backend) -> None:
         assert state.leader_id in (1, 2, 3)
 
 
-async def test_init_refuses_what_makes_no_cluster(backend: Backend) -> None:
+async def test_init_refuses_what_makes_no_cluster(backend):
     node, other = await backend.start(2)
     control, named = control_of(node), backend.named(node)
     for members in (
@@ -129,7 +127,7 @@ async def test_init_refuses_what_makes_no_cluster(backend: Backend) -> None:
 # --- membership ---------------------------------------------------------------------------------
 
 
-async def test_growing_and_shrinking(backend: Backend) -> None:
+async def test_growing_and_shrinking(backend):
     nodes = await founded(backend, 1)
     await store_of(nodes[0]).write(WriteCommand.Set("old", "as time"))
     for n in (2, 3):
@@ -153,7 +151,7 @@ async def test_growing_and_shrinking(backend: Backend) -> None:
     assert (await store_of(nodes[0]).read("old", Consistency.STALE)).value == b"as time"
 
 
-async def test_promote_remove_and_transfer(backend: Backend) -> None:
+async def test_promote_remove_and_transfer(backend):
     nodes = await founded(backend, 2)
     nodes.append(await joined(backend, nodes[1]))
     state = await control_of(nodes[2]).promote(3)
@@ -166,7 +164,7 @@ async def test_promote_remove_and_transfer(backend: Backend) -> None:
     await store_of(nodes[0]).write(WriteCommand.Set("k", "v"))
 
 
-async def test_what_is_so_already_is_done(backend: Backend) -> None:
+async def test_what_is_so_already_is_done(backend):
     nodes = await founded(backend, 3)
     control = control_of(nodes[0])
     before = await control.current_state()
@@ -177,7 +175,7 @@ async def test_what_is_so_already_is_done(backend: Backend) -> None:
     assert await control.current_state() == before
 
 
-async def test_a_member_can_move(backend: Backend) -> None:
+async def test_a_member_can_move(backend):
     nodes = await founded(backend, 2)
     moved = ClusterNode(2, "192.0.2.7:7300,[2001:db8::7]:7300", backend.named(nodes[1]).endpoint_id)
     state = await control_of(nodes[0]).add_learner(AddLearnerRequest(moved))
@@ -185,7 +183,7 @@ async def test_a_member_can_move(backend: Backend) -> None:
     assert state.members == (1, 2)
 
 
-async def test_membership_refuses_what_makes_no_sense(backend: Backend) -> None:
+async def test_membership_refuses_what_makes_no_sense(backend):
     nodes = await founded(backend, 2)
     control, stranger = control_of(nodes[0]), Identity.generate().z32
     member = backend.named(nodes[1]).endpoint_id
@@ -206,13 +204,13 @@ async def test_membership_refuses_what_makes_no_sense(backend: Backend) -> None:
     assert (await control.current_state()).members == (1, 2)
 
 
-async def test_the_last_voter_stays(backend: Backend) -> None:
+async def test_the_last_voter_stays(backend):
     (node,) = await founded(backend, 1)
     with pytest.raises(ControlPlaneError.InvalidRequest, match="last voter"):
         await control_of(node).remove(1)
 
 
-async def test_a_learner_that_is_not_there_never_gets_a_vote(backend: Backend) -> None:
+async def test_a_learner_that_is_not_there_never_gets_a_vote(backend):
     (node,) = await founded(backend, 1)
     absent = ClusterNode(2, "127.0.0.1:1", Identity.generate().z32)
     state = await control_of(node).add_learner(AddLearnerRequest(absent))
@@ -224,7 +222,7 @@ async def test_a_learner_that_is_not_there_never_gets_a_vote(backend: Backend) -
     assert (await control_of(node).remove(2)).nodes == (backend.named(node),)
 
 
-async def test_a_removed_id_can_be_given_to_another(backend: Backend) -> None:
+async def test_a_removed_id_can_be_given_to_another(backend):
     nodes = await founded(backend, 3)
     state = await control_of(nodes[0]).current_state()
     gone = next(node for node in nodes if node.node_id != state.leader_id)
@@ -235,9 +233,7 @@ async def test_a_removed_id_can_be_given_to_another(backend: Backend) -> None:
     assert anew in state.nodes
 
 
-async def test_without_a_quorum_the_outcome_is_unknown_or_nothing_happened(
-    backend: Backend, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_without_a_quorum_the_outcome_is_unknown_or_nothing_happened(backend, monkeypatch):
     nodes = await founded(backend, 3)
     state = await control_of(nodes[0]).current_state()
     leader = leader_of(nodes, state)
@@ -255,7 +251,7 @@ async def test_without_a_quorum_the_outcome_is_unknown_or_nothing_happened(
     assert (await store_of(leader).read("k", Consistency.STALE)).value == b"1"
 
 
-async def test_one_of_three_may_be_missing(backend: Backend) -> None:
+async def test_one_of_three_may_be_missing(backend):
     nodes = await founded(backend, 3)
     await backend.crash(nodes[0])
     rest = nodes[1:]
@@ -269,7 +265,7 @@ async def test_one_of_three_may_be_missing(backend: Backend) -> None:
 # --- keys and values ----------------------------------------------------------------------------
 
 
-async def test_a_key_has_a_value_and_a_history(backend: Backend) -> None:
+async def test_a_key_has_a_value_and_a_history(backend):
     kv = await one(backend)
     first = await kv.write(WriteCommand.Set("k", "one"))
     assert (first.revision, first.changed) == (1, 1)
@@ -285,7 +281,7 @@ async def test_a_key_has_a_value_and_a_history(backend: Backend) -> None:
     assert await kv.read("k") == (b"k", b"three", 5, 5, 1, 0)
 
 
-async def test_several_keys_change_together(backend: Backend) -> None:
+async def test_several_keys_change_together(backend):
     kv = await one(backend)
     written = await kv.write(WriteCommand.SetMulti({"a": "1", "b": "2"}))
     assert (written.revision, written.changed) == (1, 2)
@@ -299,7 +295,7 @@ async def test_several_keys_change_together(backend: Backend) -> None:
     )
 
 
-async def test_a_scan_is_in_order_and_goes_on(backend: Backend) -> None:
+async def test_a_scan_is_in_order_and_goes_on(backend):
     kv = await one(backend)
     for key in ("p/2", "p/10", "p/1", "q", "p", b"p/\xff"):
         await kv.write(WriteCommand.Set(key, "v"))
@@ -319,7 +315,7 @@ async def test_a_scan_is_in_order_and_goes_on(backend: Backend) -> None:
             await kv.scan(limit=limit)
 
 
-async def test_limits_are_told_apart(backend: Backend) -> None:
+async def test_limits_are_told_apart(backend):
     kv = await one(backend)
     await kv.write(WriteCommand.Set("k" * KV_KEY_BYTES, b"v" * KV_VALUE_BYTES))
     many = {f"k{i}": "v" for i in range(KV_BATCH_KEYS + 1)}
@@ -342,14 +338,14 @@ async def test_limits_are_told_apart(backend: Backend) -> None:
     assert (await kv.scan()).revision == 1
 
 
-async def test_a_read_sees_what_was_written_anywhere_before_it(backend: Backend) -> None:
+async def test_a_read_sees_what_was_written_anywhere_before_it(backend):
     nodes = await founded(backend, 3)
     for i in range(9):
         await store_of(nodes[i % 3]).write(WriteCommand.Set("k", str(i)))
         assert (await store_of(nodes[(i + 1) % 3]).read("k")).value == b"%d" % i
 
 
-async def test_only_the_leader_reads_as_leader(backend: Backend) -> None:
+async def test_only_the_leader_reads_as_leader(backend):
     nodes = await founded(backend, 3)
     await store_of(nodes[0]).write(WriteCommand.Set("k", "v"))
     state = await control_of(nodes[0]).current_state()

@@ -1,7 +1,5 @@
 """What `KeyValueStore` promises beyond single keys, held to by every backend alike."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 
@@ -31,7 +29,7 @@ async def stores(backend: Backend, count: int) -> list[KvClient]:
     return [KvClient(node) for node in nodes]
 
 
-async def test_compare_and_swap_and_delete(backend: Backend) -> None:
+async def test_compare_and_swap_and_delete(backend):
     (kv,) = await stores(backend, 1)
     swapped = await kv.write(WriteCommand.CompareAndSwap("k", None, "1"))
     assert (swapped.revision, swapped.changed) == (1, 1)
@@ -47,7 +45,7 @@ async def test_compare_and_swap_and_delete(backend: Backend) -> None:
         await kv.read("k")
 
 
-async def test_batches_prefixes_and_numbers(backend: Backend) -> None:
+async def test_batches_prefixes_and_numbers(backend):
     (kv,) = await stores(backend, 1)
     await kv.write(WriteCommand.Set("old", ""))
     batch = await kv.write(WriteCommand.Batch({"p/1": "", "p/2": "", "q": ""}, ("old",)))
@@ -61,7 +59,7 @@ async def test_batches_prefixes_and_numbers(backend: Backend) -> None:
         await kv.increment("q")
 
 
-async def test_transactions(backend: Backend) -> None:
+async def test_transactions(backend):
     (kv,) = await stores(backend, 1)
     absent = Compare(b"a", CompareTarget.VERSION, Comparison.EQUAL, 0)
     done = await kv.txn([absent], [TxnPut(b"a", b"1"), TxnGet(b"a")], [TxnDelete(b"a")])
@@ -73,7 +71,7 @@ async def test_transactions(backend: Backend) -> None:
     assert (done.succeeded, done.revision, done.changed) == (False, 2, 1)
 
 
-async def test_earlier_revisions_and_other_orders(backend: Backend) -> None:
+async def test_earlier_revisions_and_other_orders(backend):
     (kv,) = await stores(backend, 1)
     for n in range(4):
         await kv.write(WriteCommand.Set(f"k{n}", "old"))
@@ -90,7 +88,7 @@ async def test_earlier_revisions_and_other_orders(backend: Backend) -> None:
     assert [(entry.key, entry.value) for entry in keys.entries] == [(b"k9", b""), (b"k3", b"")]
 
 
-async def test_once_through_whichever_member(backend: Backend) -> None:
+async def test_once_through_whichever_member(backend):
     one, two, three = await stores(backend, 3)
     assert await one.increment("n", idempotency_key="id") == 1
     assert await two.increment("n", idempotency_key="id") == 1
@@ -99,7 +97,7 @@ async def test_once_through_whichever_member(backend: Backend) -> None:
         await three.increment("n", 5, idempotency_key="id")
 
 
-async def test_leases_end_and_are_renewed_through_any_member(backend: Backend) -> None:
+async def test_leases_end_and_are_renewed_through_any_member(backend):
     one, two, three = await stores(backend, 3)
     lease = (await one.grant(LEASE_TTL_MIN_MS)).lease
     await two.write(WriteCommand.Set("k", "v", lease=lease))
@@ -118,7 +116,7 @@ async def test_leases_end_and_are_renewed_through_any_member(backend: Backend) -
             await one.grant(ttl_ms)
 
 
-async def test_a_watch_sees_all_that_is_written_through_any_member(backend: Backend) -> None:
+async def test_a_watch_sees_all_that_is_written_through_any_member(backend):
     one, two, three = await stores(backend, 3)
     await one.write(WriteCommand.Set("a/0", ""))
     seen: list[tuple[int, KvChange, bytes]] = []

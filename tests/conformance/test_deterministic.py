@@ -6,7 +6,6 @@ import os
 import subprocess
 import sys
 import time
-from pathlib import Path
 
 import pytest
 
@@ -50,12 +49,12 @@ def told(seed: int, hash_seed: str) -> str:
     ).stdout
 
 
-def test_a_seed_tells_the_same_story_in_every_process() -> None:
+def test_a_seed_tells_the_same_story_in_every_process():
     assert told(1, "1") == told(1, "2")
     assert told(1, "1") != told(2, "1")
 
 
-async def test_hours_pass_in_no_time() -> None:
+async def test_hours_pass_in_no_time():
     cluster = DeterministicCluster([1, 2, 3])
     await cluster[1].control.found(cluster.founders())
     began = time.monotonic()
@@ -65,7 +64,7 @@ async def test_hours_pass_in_no_time() -> None:
     assert cluster.leader is not None
 
 
-async def test_a_minority_neither_writes_nor_reads_what_is_current() -> None:
+async def test_a_minority_neither_writes_nor_reads_what_is_current():
     cluster = DeterministicCluster([1, 2, 3, 4, 5])
     await cluster[1].control.found(cluster.founders())
     await KvClient(cluster[2]).write(WriteCommand.Set("k", "before"))
@@ -83,7 +82,7 @@ async def test_a_minority_neither_writes_nor_reads_what_is_current() -> None:
     assert (await KvClient(cluster[1]).read("k")).value == b"after"
 
 
-async def test_all_may_crash_and_nothing_acknowledged_is_lost() -> None:
+async def test_all_may_crash_and_nothing_acknowledged_is_lost():
     cluster = DeterministicCluster([1, 2, 3])
     await cluster[1].control.found(cluster.founders())
     await KvClient(cluster[3]).write(WriteCommand.SetMulti({"a": "1", "b": "2"}))
@@ -96,7 +95,7 @@ async def test_all_may_crash_and_nothing_acknowledged_is_lost() -> None:
     assert (await KvClient(cluster[2]).read("b")).value == b"2"
 
 
-async def test_a_node_id_can_be_taken_over_by_another_key() -> None:
+async def test_a_node_id_can_be_taken_over_by_another_key():
     cluster = DeterministicCluster([1, 2, 3])
     control = cluster[1].control
     await control.found(cluster.founders())
@@ -111,7 +110,7 @@ async def test_a_node_id_can_be_taken_over_by_another_key() -> None:
         cluster.add(0)
 
 
-async def test_bootstrap_node_makes_one_too(tmp_path: Path) -> None:
+async def test_bootstrap_node_makes_one_too(tmp_path):
     """`ControlBackend.DETERMINISTIC`: the same program, without disk and network."""
     backend = ControlBackend.DETERMINISTIC
     config = ClusterBootstrapConfig(node_id=7, data_dir=tmp_path / "none", control_backend=backend)
@@ -120,4 +119,4 @@ async def test_bootstrap_node_makes_one_too(tmp_path: Path) -> None:
         assert (state.members, state.leader_id) == ((7,), 7)
         await KvClient(node).write(WriteCommand.Set("k", "v"))
         assert (await KvClient(node).read("k")).value == b"v"
-    assert not list(tmp_path.iterdir())  # noqa: ASYNC240  a folder of our own
+    assert not list(tmp_path.iterdir())

@@ -4,8 +4,6 @@ Each story is decided by a seed: nodes crash, come back, are cut off, while one 
 asked of whoever is there. Each adds a node that nobody has heard of, so that its traces can be told apart.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable
@@ -197,14 +195,14 @@ async def play(seed: int, steps: int = 40) -> Story:
 
 
 @pytest.mark.parametrize("seed", range(25))
-async def test_no_fate_is_a_lie(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_no_fate_is_a_lie(seed, monkeypatch):
     monkeypatch.setattr("aspen.limits.RAFT_PROPOSE_MS", 600)
     monkeypatch.setattr("aspen.limits.RAFT_READ_MS", 600)
     story = await play(seed)
     story.check()
 
 
-async def test_the_stories_are_eventful(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_stories_are_eventful(monkeypatch):
     """Every outcome occurs, or the test above would prove little."""
     monkeypatch.setattr("aspen.limits.RAFT_PROPOSE_MS", 600)
     monkeypatch.setattr("aspen.limits.RAFT_READ_MS", 600)

@@ -1,7 +1,5 @@
 """Leases in simulated time: gone within a second of their end and never early, whatever clocks say."""
 
-from __future__ import annotations
-
 import random
 
 import pytest
@@ -32,7 +30,7 @@ def leader_of(cluster: DeterministicCluster) -> int:
     return cluster.leader.node_id
 
 
-async def test_a_key_goes_with_its_lease_and_no_earlier() -> None:
+async def test_a_key_goes_with_its_lease_and_no_earlier():
     cluster = await founded(1)
     kv = KvClient(cluster[2])
     lease = (await kv.grant(TTL_MS)).lease
@@ -52,7 +50,7 @@ async def test_a_key_goes_with_its_lease_and_no_earlier() -> None:
         await kv.write(WriteCommand.Set("k", "v", lease=lease))
 
 
-async def test_a_new_leader_gives_the_full_time_again() -> None:
+async def test_a_new_leader_gives_the_full_time_again():
     cluster = await founded(2)
     await KvClient(cluster[1]).write(WriteCommand.Set("k", "v", ttl_ms=TTL_MS))
     cluster.run_for(TTL_MS - 300)
@@ -66,7 +64,7 @@ async def test_a_new_leader_gives_the_full_time_again() -> None:
 
 
 @pytest.mark.parametrize("step_ms", [-86_400_000, -1_000, 1_000, 86_400_000])
-async def test_no_clock_that_steps_ends_a_lease_early(step_ms: int) -> None:
+async def test_no_clock_that_steps_ends_a_lease_early(step_ms):
     cluster = await founded(3)
     leader = leader_of(cluster)
     for member in cluster:
@@ -86,7 +84,7 @@ async def test_no_clock_that_steps_ends_a_lease_early(step_ms: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-async def test_whatever_befalls_the_members_a_lease_kept_alive_lives_and_another_ends(seed: int) -> None:
+async def test_whatever_befalls_the_members_a_lease_kept_alive_lives_and_another_ends(seed):
     """Leaders crash, are cut off, return; clocks step. A holder renews often enough for each time it
     succeeds. The key must be there until one time to live after the last renewal that succeeded."""
     rng = random.Random(seed)

@@ -1,7 +1,5 @@
 """What `ZoneStore` promises, held to by every backend alike."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -40,7 +38,7 @@ async def one(backend: Backend) -> ZoneStore:
     return ZoneClient(node)
 
 
-async def test_what_is_written_through_one_member_is_read_through_all(backend: Backend) -> None:
+async def test_what_is_written_through_one_member_is_read_through_all(backend):
     stores = [ZoneClient(node) for node in await founded(backend, 3)]
     made = await stores[0].create(NEW)
     assert (made.serial, made.changed) == (1, 3)
@@ -62,7 +60,7 @@ async def test_what_is_written_through_one_member_is_read_through_all(backend: B
         await stores[1].records("example.com")
 
 
-async def test_refusals_say_what_and_why_and_change_nothing(backend: Backend) -> None:
+async def test_refusals_say_what_and_why_and_change_nothing(backend):
     store = await one(backend)
     await store.create(NEW)
     with pytest.raises(ZoneError.Exists):
@@ -89,7 +87,7 @@ async def test_refusals_say_what_and_why_and_change_nothing(backend: Backend) ->
     assert [summary.serial for summary in await store.list_zones(Consistency.STALE)] == [1]
 
 
-async def test_master_files_go_in_and_come_out(backend: Backend) -> None:
+async def test_master_files_go_in_and_come_out(backend):
     store = await one(backend)
 
     async def pieces() -> AsyncIterator[bytes]:

@@ -1,7 +1,5 @@
 """`auto_cluster` with whole nodes in one process: founded by themselves, whatever is restarted meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path
@@ -60,7 +58,7 @@ def voters(node: Node) -> tuple[int, ...]:
     return node.consensus.roster.conf_state.voters
 
 
-async def test_three_found_a_cluster_and_later_ones_take_what_places_there_are(tmp_path: Path) -> None:
+async def test_three_found_a_cluster_and_later_ones_take_what_places_there_are(tmp_path):
     machines = Machines(tmp_path, size=3, count=5)
     starting = [machines.start(i) for i in range(3)]
     # One is restarted while it waits.
@@ -94,9 +92,7 @@ async def test_three_found_a_cluster_and_later_ones_take_what_places_there_are(t
         await stop(*nodes)
 
 
-async def test_a_silent_voter_is_replaced_by_a_node_that_waits_for_a_vote(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_silent_voter_is_replaced_by_a_node_that_waits_for_a_vote(tmp_path, monkeypatch):
     monkeypatch.setattr(limits, "REPLACE_AFTER_MIN_S", 1)
     monkeypatch.setattr(limits, "REPLACE_TELL_MS", 500)
     monkeypatch.setattr(VoterReplacement, "interval_ms", 100)
@@ -133,7 +129,7 @@ async def test_a_silent_voter_is_replaced_by_a_node_that_waits_for_a_vote(
         await stop(*nodes)
 
 
-async def test_node_ids_that_are_given_are_kept(tmp_path: Path) -> None:
+async def test_node_ids_that_are_given_are_kept(tmp_path):
     machines = Machines(tmp_path, size=2, count=2)
     nodes = await asyncio.gather(machines.start(0, node_id=8), machines.start(1))
     try:
@@ -144,7 +140,7 @@ async def test_node_ids_that_are_given_are_kept(tmp_path: Path) -> None:
         await stop(*nodes)
 
 
-async def test_peers_that_promised_nothing_are_no_members(tmp_path: Path) -> None:
+async def test_peers_that_promised_nothing_are_no_members(tmp_path):
     """They tell where to look; whoever is there."""
     machines = Machines(tmp_path, size=2, count=2)
     absent = [f"{2 + i}@{Identity.generate().z32}@{HOST}:{1 + i}" for i in range(70)]
@@ -155,7 +151,7 @@ async def test_peers_that_promised_nothing_are_no_members(tmp_path: Path) -> Non
         await stop(*nodes)
 
 
-async def test_node_ids_are_those_agreed_on_whatever_peers_say(tmp_path: Path) -> None:
+async def test_node_ids_are_those_agreed_on_whatever_peers_say(tmp_path):
     """Who lists one or two, so that all hear of all, can't know in which order the keys will be."""
     machines = Machines(tmp_path, size=3, count=3)
     keys = [Identity.load_or_create(tmp_path / f"machine-{i}" / "identity.key").endpoint_id for i in range(3)]
@@ -169,7 +165,7 @@ async def test_node_ids_are_those_agreed_on_whatever_peers_say(tmp_path: Path) -
         await stop(*nodes)
 
 
-async def test_a_promise_outlives_the_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_promise_outlives_the_process(tmp_path, monkeypatch):
     """The founder dies with all promises; who made them wait for it, and it founds."""
     machines = Machines(tmp_path, size=2, count=2)
 
@@ -196,7 +192,7 @@ async def test_a_promise_outlives_the_process(tmp_path: Path, monkeypatch: pytes
         await stop(*nodes)
 
 
-async def test_a_member_that_lost_its_data_is_told_so(tmp_path: Path) -> None:
+async def test_a_member_that_lost_its_data_is_told_so(tmp_path):
     machines = Machines(tmp_path, size=2, count=3)
     nodes = await asyncio.gather(machines.start(0), machines.start(1))
     try:

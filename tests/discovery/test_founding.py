@@ -1,7 +1,5 @@
 """Clusters that found themselves: never two, and one in the end."""
 
-from __future__ import annotations
-
 import pytest
 from founding_world import Waiting, World, key_of
 
@@ -9,7 +7,6 @@ from aspen.discovery.core.founding import (
     Belongs,
     Decided,
     Founding,
-    FoundingMessage,
     FoundingRecord,
     Here,
     Promise,
@@ -37,7 +34,7 @@ CALM_MS = 60_000
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5])
-def test_on_a_good_network_it_takes_seconds(size: int) -> None:
+def test_on_a_good_network_it_takes_seconds(size):
     world = World(seed=size, machines=size, size=size)
     world.run(8_000)
     world.check()
@@ -50,7 +47,7 @@ def test_on_a_good_network_it_takes_seconds(size: int) -> None:
 
 
 @pytest.mark.parametrize("ghosts", [FOUNDING_SEEN, 70, 500])
-def test_those_who_are_needed_may_be_the_last_of_many_who_never_answer(ghosts: int) -> None:
+def test_those_who_are_needed_may_be_the_last_of_many_who_never_answer(ghosts):
     world = World(seed=6, machines=6, size=6, ghosts=ghosts)
     world.run(30_000)
     world.check()
@@ -90,7 +87,7 @@ def world_loss(seed: int) -> float:
 
 
 @pytest.mark.parametrize("seed", range(80))
-def test_whatever_happens_there_is_one_cluster(seed: int) -> None:
+def test_whatever_happens_there_is_one_cluster(seed):
     world = in_trouble(seed)
     assert len(world.founded) == 1
     assert world.all_joined
@@ -117,7 +114,7 @@ class _PromisesTwice(Founding):
     [({"forgets": True}, 1), ({"make": _PromisesTwice}, 26), ({"make": _ForgetsWhoItPromised}, 31)],
     ids=["forgets at restart", "promises twice", "any withdrawal releases"],
 )
-def test_the_simulation_finds_bugs_that_are_put_in(bug: dict[str, object], seed: int) -> None:
+def test_the_simulation_finds_bugs_that_are_put_in(bug, seed):
     """The seeds are those that showed it."""
     with pytest.raises(AssertionError, match=r"a member that doesn't know it|clusters"):
         in_trouble(seed, **bug)
@@ -145,7 +142,7 @@ def sent(core: Founding, kind: type) -> list[tuple[bytes, object]]:
     return [(to, message) for to, message in core.drain() if isinstance(message, kind)]
 
 
-def test_a_promise_is_to_one_only() -> None:
+def test_a_promise_is_to_one_only():
     core = hearing(C, A, B, D)
     core.receive(B, Propose(1, seats(B, C, D)), 1)
     assert sent(core, Promise) == [(B, Promise(1))]
@@ -159,7 +156,7 @@ def test_a_promise_is_to_one_only() -> None:
     assert sent(core, Promise) == [(A, Promise(7))]
 
 
-def test_a_restarted_node_keeps_its_promise_and_its_ballots() -> None:
+def test_a_restarted_node_keeps_its_promise_and_its_ballots():
     core = hearing(C, A, B)
     core.receive(A, Propose(4, seats(A, B, C)), 1)
     again = Founding(C, 3, 0, core.record)
@@ -185,13 +182,13 @@ def test_a_restarted_node_keeps_its_promise_and_its_ballots() -> None:
         Propose(1, seats(A, C, b"x" * 32)),  # whom it doesn't hear
     ],
 )
-def test_what_is_not_promised_to(proposal: Propose) -> None:
+def test_what_is_not_promised_to(proposal):
     core = hearing(C, A, B, D, node_ids={C: 3})
     core.receive(A, proposal, 1)
     assert not core.waits_for
 
 
-def test_only_the_lowest_is_followed_and_it_alone_proposes() -> None:
+def test_only_the_lowest_is_followed_and_it_alone_proposes():
     core = hearing(C, A, B)
     core.receive(B, Propose(1, seats(A, B, C)), 1)
     assert not core.waits_for
@@ -199,7 +196,7 @@ def test_only_the_lowest_is_followed_and_it_alone_proposes() -> None:
     assert not sent(core, Propose)
 
 
-def test_node_ids_that_are_given_are_kept_and_two_of_a_kind_are_in_the_way() -> None:
+def test_node_ids_that_are_given_are_kept_and_two_of_a_kind_are_in_the_way():
     core = hearing(A, B, C, node_ids={A: 2, C: 7})
     core.tick(2_000, ALL)
     (proposal,) = {message for _, message in sent(core, Propose)}
@@ -211,7 +208,7 @@ def test_node_ids_that_are_given_are_kept_and_two_of_a_kind_are_in_the_way() -> 
     assert "same node id" in core.in_the_way
 
 
-def test_nodes_that_wait_for_another_size_do_not_count() -> None:
+def test_nodes_that_wait_for_another_size_do_not_count():
     core = hearing(A, B)
     core.receive(C, Here(5, 0, ()), 0)
     core.tick(2_000, ALL)
@@ -219,7 +216,7 @@ def test_nodes_that_wait_for_another_size_do_not_count() -> None:
     assert "waits for a cluster of 5" in core.in_the_way
 
 
-def test_of_more_nodes_than_it_can_keep_in_mind_it_keeps_the_lowest() -> None:
+def test_of_more_nodes_than_it_can_keep_in_mind_it_keeps_the_lowest():
     """All do, so those that are proposed hear of each other; and who isn't kept holds nothing up."""
     first, *others = sorted(key_of(i) for i in range(FOUNDING_SEEN + 6))
     core = Founding(first, 3)
@@ -234,7 +231,7 @@ def test_of_more_nodes_than_it_can_keep_in_mind_it_keeps_the_lowest() -> None:
     assert [seat.endpoint_id for seat in proposal.seats] == [first, *others[:2]]
 
 
-def test_nodes_that_have_left_make_room() -> None:
+def test_nodes_that_have_left_make_room():
     core = Founding(A, 2)
     for i in range(FOUNDING_SEEN):
         core.receive(key_of(i), Here(2, 0, ()), 0)
@@ -242,7 +239,7 @@ def test_nodes_that_have_left_make_room() -> None:
     assert core.here == 2
 
 
-def test_whoever_finds_a_cluster_asks_to_be_let_in() -> None:
+def test_whoever_finds_a_cluster_asks_to_be_let_in():
     core = hearing(A, B, C)
     core.tick(2_000, ALL)
     core.receive(D, Belongs(b"c" * 16, seats(B, D)), 2_001)
@@ -256,13 +253,13 @@ def test_whoever_finds_a_cluster_asks_to_be_let_in() -> None:
     assert promised.outcome == Decided(seats(A, B, C), founds=False, cluster_id=b"d" * 16)
 
 
-def test_a_member_that_has_lost_its_memory_is_no_member_by_word_of_others() -> None:
+def test_a_member_that_has_lost_its_memory_is_no_member_by_word_of_others():
     core = hearing(A, B, C)
     core.receive(B, Belongs(b"c" * 16, seats(A, B, C)), 1)
     assert isinstance(core.outcome, TooLate)
 
 
-def test_a_member_that_has_lost_its_memory_and_promised_itself_elsewhere_since_is_none_either() -> None:
+def test_a_member_that_has_lost_its_memory_and_promised_itself_elsewhere_since_is_none_either():
     """It was a voter of B and D, lost its data, and promised itself to A, who may found with it yet."""
     core = hearing(C, A, B)
     core.receive(A, Propose(1, seats(A, B, C)), 1)
@@ -275,7 +272,7 @@ def test_a_member_that_has_lost_its_memory_and_promised_itself_elsewhere_since_i
 
 
 @pytest.mark.parametrize("frame", [b"", b"\xc1", b"x" * (FOUNDING_FRAME_BYTES + 1), b"\x92\xa4here\x01"])
-def test_garbage_is_none_of_its_messages(frame: bytes) -> None:
+def test_garbage_is_none_of_its_messages(frame):
     with pytest.raises(InputError):
         decode(frame)
 
@@ -307,7 +304,7 @@ def test_garbage_is_none_of_its_messages(frame: bytes) -> None:
         Belongs(b"c" * 16, (Seat(1, b""),)),
     ],
 )
-def test_what_is_out_of_bounds_is_none_either(message: FoundingMessage) -> None:
+def test_what_is_out_of_bounds_is_none_either(message):
     with pytest.raises(InputError, match="not a message about founding"):
         decode(encode(message))
 
@@ -321,11 +318,11 @@ def test_what_is_out_of_bounds_is_none_either(message: FoundingMessage) -> None:
         Belongs(b"c" * 16, ()),
     ],
 )
-def test_what_is_within_them_is(message: FoundingMessage) -> None:
+def test_what_is_within_them_is(message):
     assert decode(encode(message)) == message
 
 
-def test_the_world_has_crashes() -> None:
+def test_the_world_has_crashes():
     """Else the simulation would prove little."""
     world = in_trouble(3)
     assert any(isinstance(machine, Waiting) and machine.life > 1 for machine in world.machines.values())

@@ -1,7 +1,5 @@
 """Which announcements a node accepts, and what it does about the others."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 from typing import Any, get_args
@@ -101,7 +99,7 @@ class Node:
         return {Sealed(message.payload).open(verify) for message in sent}
 
 
-def test_messages_are_counted_by_kind() -> None:
+def test_messages_are_counted_by_kind():
     node = Node()
     sent = node.core.sent.copy()
     node.hears_of(announcement())
@@ -111,7 +109,7 @@ def test_messages_are_counted_by_kind() -> None:
     assert set(KINDS) == set(get_args(GossipMessage))
 
 
-def test_an_accepted_announcement_is_known_reported_and_passed_on_when_asked_for() -> None:
+def test_an_accepted_announcement_is_known_reported_and_passed_on_when_asked_for():
     node = Node()
     node.hears_of(announcement())
     assert node.core.known[AUTHOR].announcement == announcement()
@@ -119,7 +117,7 @@ def test_an_accepted_announcement_is_known_reported_and_passed_on_when_asked_for
     assert node.offers() == {announcement()}
 
 
-def test_announcements_of_nodes_that_may_be_gone_are_not_passed_on() -> None:
+def test_announcements_of_nodes_that_may_be_gone_are_not_passed_on():
     node = Node()
     node.hears_of(announcement())
     assert node.offers(START_MS + GOSSIP_RECENT_MS) == {announcement()}
@@ -127,7 +125,7 @@ def test_announcements_of_nodes_that_may_be_gone_are_not_passed_on() -> None:
     assert AUTHOR in node.core.known
 
 
-def test_only_what_was_not_seen_is_asked_for() -> None:
+def test_only_what_was_not_seen_is_asked_for():
     node = Node()
     node.hears(b"not an announcement")
     seen, other = message_id(b"not an announcement"), b"i" * 16
@@ -135,7 +133,7 @@ def test_only_what_was_not_seen_is_asked_for() -> None:
     assert node.asked(IHave((seen,))) == []
 
 
-def test_a_node_that_is_no_peer_is_told_so() -> None:
+def test_a_node_that_is_no_peer_is_told_so():
     node = Node()
     stranger = endpoint_id_of(9)
     node.core.receive(stranger, IHave((b"i" * 16,)), START_MS)
@@ -153,7 +151,7 @@ def test_a_node_that_is_no_peer_is_told_so() -> None:
         ({"node_id": 4}, "node_id"),
     ],
 )
-def test_what_is_not_believed_goes_no_further(changes: dict[str, Any], reason: str) -> None:
+def test_what_is_not_believed_goes_no_further(changes, reason):
     node = Node()
     node.hears_of(announcement(**changes))
     assert node.core.refused == {reason: 1}
@@ -162,7 +160,7 @@ def test_what_is_not_believed_goes_no_further(changes: dict[str, Any], reason: s
     assert not node.offers()
 
 
-def test_while_the_cookie_is_changed_announcements_of_both_are_believed() -> None:
+def test_while_the_cookie_is_changed_announcements_of_both_are_believed():
     node, to_come = Node(), b"y" * 32
     node.topics = [TOPIC, to_come]
     node.hears_of(announcement(topic=to_come))
@@ -175,7 +173,7 @@ def test_while_the_cookie_is_changed_announcements_of_both_are_believed() -> Non
 
 
 @pytest.mark.parametrize("off_ms", [30_000, -30_000, 3_600_000, -3_600_000])
-def test_a_clock_is_compared_however_far_it_is_off(off_ms: int) -> None:
+def test_a_clock_is_compared_however_far_it_is_off(off_ms):
     node = Node()
     for number in (3, 5):
         told = announcement(
@@ -185,7 +183,7 @@ def test_a_clock_is_compared_however_far_it_is_off(off_ms: int) -> None:
     assert node.core.clocks.ahead_ms() == off_ms
 
 
-def test_one_wrong_clock_of_three_makes_no_other_wrong() -> None:
+def test_one_wrong_clock_of_three_makes_no_other_wrong():
     node = Node()
     node.hears_of(announcement())
     node.hears_of(announcement(endpoint_id=endpoint_id_of(5), node_id=5, timestamp_us=NOW_US + 3_600_000_000))
@@ -195,14 +193,14 @@ def test_one_wrong_clock_of_three_makes_no_other_wrong() -> None:
 @pytest.mark.parametrize(
     "changes", [{"node_id": 0}, {"node_id": 12}, {"timestamp_us": NOW_US - 3_600_000_000}]
 )
-def test_neither_strangers_nor_old_announcements_say_what_time_it_is(changes: dict[str, Any]) -> None:
+def test_neither_strangers_nor_old_announcements_say_what_time_it_is(changes):
     node = Node()
     node.hears_of(announcement())
     node.hears_of(announcement(**{"timestamp_us": NOW_US + 3_600_000_000, **changes}))
     assert node.core.clocks.ahead_ms() == 0
 
 
-def test_what_a_clock_was_once_is_forgotten() -> None:
+def test_what_a_clock_was_once_is_forgotten():
     node = Node()
     node.hears_of(announcement(timestamp_us=NOW_US - 3_600_000_000))
     node.core.tick(START_MS + GOSSIP_KNOWN_MS)
@@ -211,7 +209,7 @@ def test_what_a_clock_was_once_is_forgotten() -> None:
     assert node.core.clocks.ahead_ms() == 0
 
 
-def test_only_its_key_speaks_for_a_node() -> None:
+def test_only_its_key_speaks_for_a_node():
     node = Node()
     forged = seal(announcement(), lambda message: sign_as(SENDER, message))
     node.hears(forged)
@@ -219,7 +217,7 @@ def test_only_its_key_speaks_for_a_node() -> None:
     assert not node.offers()
 
 
-def test_a_replayed_announcement_changes_nothing() -> None:
+def test_a_replayed_announcement_changes_nothing():
     node = Node()
     node.hears_of(announcement(timestamp_us=NOW_US + 2))
     for older in (NOW_US + 2, NOW_US + 1):
@@ -228,14 +226,14 @@ def test_a_replayed_announcement_changes_nothing() -> None:
     assert node.core.known[AUTHOR].announcement.addresses == (("10.0.0.3", 7_300),)
 
 
-def test_a_free_node_id_may_be_anyones() -> None:
+def test_a_free_node_id_may_be_anyones():
     node = Node()
     node.hears_of(announcement(node_id=12))
     node.hears_of(announcement(endpoint_id=endpoint_id_of(8), node_id=0))
     assert set(node.core.known) == {AUTHOR, endpoint_id_of(8)}
 
 
-def test_a_flooding_author_drains_its_own_budget_first() -> None:
+def test_a_flooding_author_drains_its_own_budget_first():
     node = Node()
     for count in range(3 * GOSSIP_PEER_A_MINUTE):
         node.hears_of(announcement(timestamp_us=NOW_US + count))
@@ -244,7 +242,7 @@ def test_a_flooding_author_drains_its_own_budget_first() -> None:
     assert endpoint_id_of(8) in node.core.known
 
 
-def test_all_authors_together_have_a_limit() -> None:
+def test_all_authors_together_have_a_limit():
     node = Node()
     node.hears_of(announcement())
     for count in range(GOSSIP_ALL_A_MINUTE + 9):
@@ -255,7 +253,7 @@ def test_all_authors_together_have_a_limit() -> None:
     assert node.core.refused == {"rate": 10}
 
 
-def test_a_neighbour_that_lies_is_cut_off() -> None:
+def test_a_neighbour_that_lies_is_cut_off():
     node = Node()
     for count in range(GOSSIP_INVALID_A_MINUTE + 1):
         assert SENDER in node.core.peers
@@ -264,7 +262,7 @@ def test_a_neighbour_that_lies_is_cut_off() -> None:
     assert (SENDER, Disconnect()) in said
 
 
-def test_a_newer_or_another_topology_is_noticed() -> None:
+def test_a_newer_or_another_topology_is_noticed():
     node = Node()
     node.hears_of(announcement(topology_version=4))
     node.hears_of(announcement(endpoint_id=endpoint_id_of(5), node_id=5))
@@ -275,7 +273,7 @@ def test_a_newer_or_another_topology_is_noticed() -> None:
     assert behind == [Behind(AUTHOR, 6), Behind(endpoint_id_of(6), 5)]
 
 
-def test_a_join_speaks_for_the_sender_only() -> None:
+def test_a_join_speaks_for_the_sender_only():
     node = Node()
     node.core.receive(endpoint_id_of(7), Join(Peer(endpoint_id_of(8))), START_MS)
     assert endpoint_id_of(8) not in node.core.peers
@@ -285,12 +283,12 @@ def test_a_join_speaks_for_the_sender_only() -> None:
 @pytest.mark.parametrize(
     "data", [b"", b"\xc1", b"\x92\x10\x00", b"\x00" * 10, b"x" * (GOSSIP_MESSAGE_BYTES + 1)]
 )
-def test_what_is_no_message_says_so(data: bytes) -> None:
+def test_what_is_no_message_says_so(data):
     with pytest.raises(GossipError):
         decode_message(data)
 
 
-def test_messages_survive_the_wire() -> None:
+def test_messages_survive_the_wire():
     peer = Peer(AUTHOR, (("node.example", 7_300), ("::1", 1)))
     for message in (Join(peer), Neighbour(peer, urgent=False), Gossip(b"i" * 16, b"payload"), Disconnect()):
         assert decode_message(encode_message(message)) == message

@@ -1,11 +1,9 @@
 """Who hears of whom, in simulated networks; beside nodes of the released version, too."""
 
-from __future__ import annotations
-
 from statistics import mean
 
 import pytest
-from gossip_world import CURRENT, Version, World, released
+from gossip_world import CURRENT, World, released
 
 from aspen.limits import GOSSIP_ANNOUNCE_MS, GOSSIP_KNOWN_MS, GOSSIP_OFFER_MS, GOSSIP_PEERS, RAFT_MEMBERS
 
@@ -13,7 +11,7 @@ SECOND = 1_000
 
 
 @pytest.fixture(scope="module")
-def old(tmp_path_factory: pytest.TempPathFactory) -> Version:
+def old(tmp_path_factory):
     return released(tmp_path_factory.mktemp("released"))
 
 
@@ -25,7 +23,7 @@ def founded(size: int, seed: int = 1, loss: float = 0.0) -> World:
 
 
 @pytest.mark.parametrize("size", [2, 3, 5, RAFT_MEMBERS])
-def test_all_nodes_of_a_cluster_are_peers_and_know_each_other_in_seconds(size: int) -> None:
+def test_all_nodes_of_a_cluster_are_peers_and_know_each_other_in_seconds(size):
     world = founded(size)
     world.run(6 * SECOND)
     assert world.knowledge() == 1
@@ -33,14 +31,14 @@ def test_all_nodes_of_a_cluster_are_peers_and_know_each_other_in_seconds(size: i
     assert all(len(node.core.peers) == size - 1 for node in world.alive)
 
 
-def test_more_nodes_than_may_be_peers_know_each_other_too() -> None:
+def test_more_nodes_than_may_be_peers_know_each_other_too():
     world = founded(GOSSIP_PEERS + 6)
     world.run(20 * SECOND)
     assert all(len(node.core.peers) <= GOSSIP_PEERS for node in world.alive)
     assert world.knowledge() == 1
 
 
-def test_everyone_knows_everyone_with_loss_and_churn() -> None:
+def test_everyone_knows_everyone_with_loss_and_churn():
     world = founded(30, seed=2, loss=0.1)
     for _ in range(12):
         world.run(10 * SECOND)
@@ -54,7 +52,7 @@ def test_everyone_knows_everyone_with_loss_and_churn() -> None:
     assert not any(node.knows & dead for node in world.alive)
 
 
-def test_half_of_the_nodes_fail_at_once() -> None:
+def test_half_of_the_nodes_fail_at_once():
     world = founded(40, seed=3)
     world.run(30 * SECOND)
     for node in world.alive[::2]:
@@ -63,7 +61,7 @@ def test_half_of_the_nodes_fail_at_once() -> None:
     assert world.knowledge() == 1
 
 
-def test_parted_halves_meet_again() -> None:
+def test_parted_halves_meet_again():
     world = founded(20, seed=4)
     world.run(30 * SECOND)
     everyone = world.alive
@@ -75,7 +73,7 @@ def test_parted_halves_meet_again() -> None:
     assert world.knowledge() == 1
 
 
-def test_nodes_that_cannot_reach_each_other_hear_of_each_other_from_a_third() -> None:
+def test_nodes_that_cannot_reach_each_other_hear_of_each_other_from_a_third():
     world = founded(3)
     left, middle, right = world.alive
     world.part([left], [right])
@@ -86,7 +84,7 @@ def test_nodes_that_cannot_reach_each_other_hear_of_each_other_from_a_third() ->
     assert set(left.core.peers) == set(right.core.peers) == {middle.endpoint_id}
 
 
-def test_the_messages_a_node_sends_are_few() -> None:
+def test_the_messages_a_node_sends_are_few():
     world = founded(RAFT_MEMBERS, seed=5)
     world.run(60 * SECOND)
     for node in world.alive:
@@ -99,7 +97,7 @@ def test_the_messages_a_node_sends_are_few() -> None:
     assert mean(sum(node.sent.values()) - node.sent["Gossip"] for node in world.alive) < offers * 1.1
 
 
-def test_a_node_that_moves_is_found() -> None:
+def test_a_node_that_moves_is_found():
     world = founded(10, seed=6)
     world.run(30 * SECOND)
     mover = world.alive[0]
@@ -110,7 +108,7 @@ def test_a_node_that_moves_is_found() -> None:
         assert node.core.known[mover.endpoint_id].announcement.addresses == (("192.0.2.9", 9_999),)
 
 
-def test_the_same_seed_is_the_same_story() -> None:
+def test_the_same_seed_is_the_same_story():
     def story() -> list[dict[str, int]]:
         world = founded(30, seed=7, loss=0.1)
         world.run(30 * SECOND)
@@ -123,7 +121,7 @@ def test_the_same_seed_is_the_same_story() -> None:
 
 
 @pytest.mark.parametrize("size", [3, 7, RAFT_MEMBERS])
-def test_in_a_rolling_upgrade_both_versions_always_know_all_nodes(old: Version, size: int) -> None:
+def test_in_a_rolling_upgrade_both_versions_always_know_all_nodes(old, size):
     """Each node in turn is stopped and comes back, under its key, as one of this version."""
     world = World(seed=8)
     for _ in range(size):
@@ -139,9 +137,7 @@ def test_in_a_rolling_upgrade_both_versions_always_know_all_nodes(old: Version, 
 
 
 @pytest.mark.parametrize("newcomer", ["old", "new"])
-def test_a_newcomer_that_knows_one_node_of_the_other_version_is_heard_by_all(
-    old: Version, newcomer: str
-) -> None:
+def test_a_newcomer_that_knows_one_node_of_the_other_version_is_heard_by_all(old, newcomer):
     world = World(seed=9)
     joins, there = (old, CURRENT) if newcomer == "old" else (CURRENT, old)
     for _ in range(5):
@@ -153,7 +149,7 @@ def test_a_newcomer_that_knows_one_node_of_the_other_version_is_heard_by_all(
     assert all(node.endpoint_id in other.knows for other in world.alive if other is not node)
 
 
-def test_a_mixed_cluster_heals_after_a_partition(old: Version) -> None:
+def test_a_mixed_cluster_heals_after_a_partition(old):
     world = World(seed=10)
     for number in range(8):
         world.add(version=old if number % 2 else CURRENT)

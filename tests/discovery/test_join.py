@@ -1,7 +1,5 @@
 """Joining by a ticket: whole nodes in one process, let in or turned away by name."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses
@@ -76,12 +74,12 @@ SAID: list[str] = []
 
 
 @pytest.fixture(autouse=True)
-def _quiet() -> None:
+def _quiet():
     SAID.clear()
 
 
 @pytest.fixture
-async def member(tmp_path: Path) -> AsyncIterator[Node]:
+async def member(tmp_path):
     """A cluster of one."""
     async with running(tmp_path / "member", node_id=1, cookie=COOKIE, init=True) as node:
         await until(lambda: bool(node.consensus.leader_id), "it leads")
@@ -106,7 +104,7 @@ def signed(member: Node, life_s: int = 3_600) -> str:
 # --- let in ---------------------------------------------------------------------------------------
 
 
-async def test_a_signed_ticket_is_all_a_new_node_needs(member: Node, tmp_path: Path) -> None:
+async def test_a_signed_ticket_is_all_a_new_node_needs(member, tmp_path):
     async with running(tmp_path / "new", ticket=signed(member)) as new:
         assert new.node_id == 2
         await votes(new)
@@ -121,7 +119,7 @@ async def test_a_signed_ticket_is_all_a_new_node_needs(member: Node, tmp_path: P
         await until(lambda: bool(again.consensus.leader_id), "it is back")
 
 
-async def test_with_the_cookie_a_plain_ticket_will_do(member: Node, tmp_path: Path) -> None:
+async def test_with_the_cookie_a_plain_ticket_will_do(member, tmp_path):
     plain = member.discovery.ticket()
     with pytest.raises(ConfigError, match="plain ticket only tells where"):
         await bootstrap_node(config(tmp_path / "new", ticket=plain))
@@ -133,7 +131,7 @@ async def test_with_the_cookie_a_plain_ticket_will_do(member: Node, tmp_path: Pa
     assert (joined.node_id, joined.cookie, joined.learner) == (7, "", True)
 
 
-async def test_any_listed_member_lets_in_while_the_issuer_is_down(member: Node, tmp_path: Path) -> None:
+async def test_any_listed_member_lets_in_while_the_issuer_is_down(member, tmp_path):
     async with (
         running(tmp_path / "two", ticket=signed(member)) as two,
         running(tmp_path / "three", ticket=signed(member)) as three,
@@ -147,7 +145,7 @@ async def test_any_listed_member_lets_in_while_the_issuer_is_down(member: Node, 
             await votes(four)
 
 
-async def test_several_at_once_get_node_ids_of_their_own(member: Node, tmp_path: Path) -> None:
+async def test_several_at_once_get_node_ids_of_their_own(member, tmp_path):
     ticket = signed(member)
     starts = [bootstrap_node(config(tmp_path / f"new-{i}", ticket=ticket, learner=True)) for i in range(4)]
     nodes = await asyncio.gather(*starts)
@@ -157,9 +155,7 @@ async def test_several_at_once_get_node_ids_of_their_own(member: Node, tmp_path:
         await asyncio.gather(*(node.shutdown() for node in nodes))
 
 
-async def test_a_crash_before_it_was_written_down_makes_no_second_member(
-    member: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_crash_before_it_was_written_down_makes_no_second_member(member, tmp_path, monkeypatch):
     ticket = signed(member)
 
     def crash(*_: object) -> None:
@@ -176,9 +172,7 @@ async def test_a_crash_before_it_was_written_down_makes_no_second_member(
     assert len(member.consensus.roster.members) == 2
 
 
-async def test_a_file_of_one_cluster_beside_the_data_of_another_stops_the_start(
-    member: Node, tmp_path: Path
-) -> None:
+async def test_a_file_of_one_cluster_beside_the_data_of_another_stops_the_start(member, tmp_path):
     async with running(tmp_path / "new", ticket=signed(member), learner=True) as new:
         await until(lambda: bool(new.consensus.roster.members), "it knows the members")
     joined = read_joined(tmp_path / "new")
@@ -192,9 +186,7 @@ async def test_a_file_of_one_cluster_beside_the_data_of_another_stops_the_start(
         pass
 
 
-async def test_a_file_of_a_cluster_that_this_one_was_recovered_from_is_no_hindrance(
-    member: Node, tmp_path: Path
-) -> None:
+async def test_a_file_of_a_cluster_that_this_one_was_recovered_from_is_no_hindrance(member, tmp_path):
     async with running(tmp_path / "new", ticket=signed(member)) as new:
         await votes(new)
     before = read_joined(tmp_path / "new")
@@ -206,7 +198,7 @@ async def test_a_file_of_a_cluster_that_this_one_was_recovered_from_is_no_hindra
         assert again.consensus.cluster_id == recovered.cluster_id
 
 
-async def test_a_new_node_hears_of_no_other_cluster_than_the_one_that_let_it_in(tmp_path: Path) -> None:
+async def test_a_new_node_hears_of_no_other_cluster_than_the_one_that_let_it_in(tmp_path):
     """Its own may be down; the other has the same cookie, and comes first."""
     stranger = Identity.generate().endpoint_id
     (tmp_path / "new").mkdir()
@@ -217,15 +209,13 @@ async def test_a_new_node_hears_of_no_other_cluster_than_the_one_that_let_it_in(
 
 
 @pytest.mark.parametrize("cluster_id", ["c0", "C0" * 16, "xx" * 16, "c0" * 17])
-def test_what_is_no_cluster_id_is_not_what_aspen_wrote(tmp_path: Path, cluster_id: str) -> None:
+def test_what_is_no_cluster_id_is_not_what_aspen_wrote(tmp_path, cluster_id):
     (tmp_path / JOINED_FILE).write_text(f'node_id = 2\ncluster_id = "{cluster_id}"\n')
     with pytest.raises(ConfigError, match=f"{JOINED_FILE}: not what Aspen wrote there: cluster_id is"):
         read_joined(tmp_path)
 
 
-async def test_a_learner_that_lost_its_data_comes_back_by_the_same_command(
-    member: Node, tmp_path: Path
-) -> None:
+async def test_a_learner_that_lost_its_data_comes_back_by_the_same_command(member, tmp_path):
     """It has no vote, so nothing was built on what it had: it gets all again, under its node id."""
     settings: dict[str, Any] = {"ticket": signed(member), "learner": True}
     async with running(tmp_path / "new", **settings) as new:
@@ -243,7 +233,7 @@ async def test_a_learner_that_lost_its_data_comes_back_by_the_same_command(
     assert member.consensus.driver.raw.term == leads  # the same leader, who knew how far it had been
 
 
-async def test_who_has_joined_needs_no_valid_ticket_any_more(member: Node, tmp_path: Path) -> None:
+async def test_who_has_joined_needs_no_valid_ticket_any_more(member, tmp_path):
     ticket = signed(member, life_s=1)
     async with running(tmp_path / "new", ticket=ticket) as new:
         await votes(new)
@@ -254,7 +244,7 @@ async def test_who_has_joined_needs_no_valid_ticket_any_more(member: Node, tmp_p
             await until(lambda: bool(again.consensus.leader_id), "it is back")
 
 
-def test_what_was_learnt_stands_behind_what_is_configured(tmp_path: Path) -> None:
+def test_what_was_learnt_stands_behind_what_is_configured(tmp_path):
     file = tmp_path / JOINED_FILE
     peer = f"1@{STRANGER.z32}@192.0.2.1:7300"
     write_joined(tmp_path, Joined(node_id=4, cookie=COOKIE, peers=(peer,)))
@@ -274,9 +264,7 @@ def test_what_was_learnt_stands_behind_what_is_configured(tmp_path: Path) -> Non
         load_config(config_file=None, environment=environment, flags={})
 
 
-async def test_a_voter_whose_data_is_gone_is_not_let_in_under_its_old_key(
-    member: Node, tmp_path: Path
-) -> None:
+async def test_a_voter_whose_data_is_gone_is_not_let_in_under_its_old_key(member, tmp_path):
     """It may have voted in this term, and doesn't know."""
     async with running(tmp_path / "new", ticket=signed(member)) as new:
         await votes(new)
@@ -331,18 +319,14 @@ async def refused(member: Node, data_dir: Path, **settings: Any) -> JoinError:
         ),
     ],
 )
-async def test_a_bad_ticket_is_told_why(
-    member: Node, tmp_path: Path, code: str, reason: str, ruin: Callable[[str], str]
-) -> None:
+async def test_a_bad_ticket_is_told_why(member, tmp_path, code, reason, ruin):
     ticket = ruin(changed(signed(member)))
     error = await refused(member, tmp_path / "new", ticket=ticket)
     assert error.code == code
     assert reason in str(error)
 
 
-async def test_a_ticket_of_another_cluster_is_foreign(
-    member: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_ticket_of_another_cluster_is_foreign(member, tmp_path, monkeypatch):
     monkeypatch.setattr("aspen.node.join.JOIN_TRY_MS", 0)
     plain = member.discovery.ticket()
     error = await refused(member, tmp_path / "new", ticket=plain, cookie="another-cookie-entirely")
@@ -356,7 +340,7 @@ async def test_a_ticket_of_another_cluster_is_foreign(
     assert caught.value.code == "foreign"
 
 
-async def test_a_member_tells_a_forger_the_same(member: Node) -> None:
+async def test_a_member_tells_a_forger_the_same(member):
     """One that doesn't look at its own ticket first: what counts is decided by the member."""
     ticket = signed(member)
     bad = {
@@ -384,7 +368,7 @@ async def test_a_member_tells_a_forger_the_same(member: Node) -> None:
     assert len(member.consensus.roster.members) == 1
 
 
-async def test_a_node_id_is_one_key_s(member: Node, tmp_path: Path) -> None:
+async def test_a_node_id_is_one_key_s(member, tmp_path):
     error = await refused(member, tmp_path / "new", ticket=signed(member), node_id=1)
     assert (error.code, "another member's" in str(error)) == ("node_id_taken", True)
     async with running(tmp_path / "new", ticket=signed(member), learner=True):
@@ -397,7 +381,7 @@ async def test_a_node_id_is_one_key_s(member: Node, tmp_path: Path) -> None:
     assert "a member already, as node 2" in str(error)
 
 
-async def test_a_removed_node_stays_out(member: Node, tmp_path: Path) -> None:
+async def test_a_removed_node_stays_out(member, tmp_path):
     async with running(tmp_path / "new", ticket=signed(member), learner=True):
         pass
     key = (tmp_path / "new" / "identity.key").read_text()
@@ -410,7 +394,7 @@ async def test_a_removed_node_stays_out(member: Node, tmp_path: Path) -> None:
         assert other.node_id == 3  # an id is not given away twice
 
 
-async def test_a_ticket_of_a_removed_issuer_lets_nobody_in(member: Node, tmp_path: Path) -> None:
+async def test_a_ticket_of_a_removed_issuer_lets_nobody_in(member, tmp_path):
     async with running(tmp_path / "two", ticket=signed(member), learner=True) as two:
         await until(lambda: bool(two.consensus.roster.members), "it knows the members")
         ticket = signed(two)
@@ -419,9 +403,7 @@ async def test_a_ticket_of_a_removed_issuer_lets_nobody_in(member: Node, tmp_pat
     assert (error.code, "no member of this cluster" in str(error)) == ("forged", True)
 
 
-async def test_a_ticket_that_a_removed_node_may_have_seen_lets_nobody_in(
-    member: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_ticket_that_a_removed_node_may_have_seen_lets_nobody_in(member, tmp_path, monkeypatch):
     """It is named in the ticket, so the holder shows it there, too; and the issuer is still a member."""
     monkeypatch.setattr("aspen.node.join.JOIN_TRY_MS", 0)
     async with running(tmp_path / "two", ticket=signed(member), learner=True) as two:
@@ -437,7 +419,7 @@ async def test_a_ticket_that_a_removed_node_may_have_seen_lets_nobody_in(
         assert new.node_id == 3
 
 
-async def test_a_removed_node_is_no_peer_any_more(member: Node, tmp_path: Path) -> None:
+async def test_a_removed_node_is_no_peer_any_more(member, tmp_path):
     """Though it runs on and asks to be heard."""
 
     def peers() -> list[str]:
@@ -454,7 +436,7 @@ async def test_a_removed_node_is_no_peer_any_more(member: Node, tmp_path: Path) 
         assert two.identity.endpoint_id not in member.discovery._contacts()
 
 
-async def test_a_wrong_cookie_is_told(member: Node, tmp_path: Path) -> None:
+async def test_a_wrong_cookie_is_told(member, tmp_path):
     """The topic is of the cookie, so this takes a ticket that was tampered with."""
     plain = parse_ticket(member.discovery.ticket())
     assert isinstance(plain, Ticket)
@@ -464,7 +446,7 @@ async def test_a_wrong_cookie_is_told(member: Node, tmp_path: Path) -> None:
     assert error.code == "wrong_cookie"
 
 
-async def test_nobody_there(member: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_nobody_there(member, tmp_path, monkeypatch):
     monkeypatch.setattr("aspen.node.join.JOIN_TRY_MS", 0)
     nobody = Ticket(b"t" * 32, b"c" * 16, (Peer(STRANGER.endpoint_id, ((HOST, 9),)),))
     ticket = nobody.sign(STRANGER.endpoint_id, STRANGER.sign, NOW_S, b"n" * 16).encode()
@@ -473,9 +455,7 @@ async def test_nobody_there(member: Node, tmp_path: Path, monkeypatch: pytest.Mo
     assert ticket not in str(error)
 
 
-async def test_a_member_that_can_not_say_may_have_let_it_in(
-    member: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_member_that_can_not_say_may_have_let_it_in(member, tmp_path, monkeypatch):
     """The key is kept then: it is a member's."""
     control = member.consensus.control
     add_learner = control.add_learner
@@ -495,7 +475,7 @@ async def test_a_member_that_can_not_say_may_have_let_it_in(
 
 
 @given(st.binary(max_size=400))
-def test_garbage_is_no_request_and_no_answer(frame: bytes) -> None:
+def test_garbage_is_no_request_and_no_answer(frame):
     for read in (decode_request, decode_answer):
         with contextlib.suppress(InputError):
             read(frame)
@@ -512,12 +492,12 @@ def test_garbage_is_no_request_and_no_answer(frame: bytes) -> None:
         JoinRequest("", 0, (("h", 1),) * 17),
     ],
 )
-def test_requests_are_bounded(request_: JoinRequest) -> None:
+def test_requests_are_bounded(request_):
     with pytest.raises(InputError, match="not a request to join"):
         decode_request(encode(request_))
 
 
-def test_a_newcomer_gets_the_node_id_after_all_others() -> None:
+def test_a_newcomer_gets_the_node_id_after_all_others():
     assert [free_node_id(taken) for taken in ([], [1, 2], [7], [RAFT_NODE_ID - 1])] == [1, 3, 8, RAFT_NODE_ID]
     assert [free_node_id(taken) for taken in ([RAFT_NODE_ID], [1, 2, RAFT_NODE_ID])] == [1, 3]
 
@@ -539,7 +519,7 @@ async def strangers_endpoint(member: Node, identity: Identity) -> AsyncIterator[
         await endpoint.close()
 
 
-async def test_strangers_are_few_and_short_of_time(member: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_strangers_are_few_and_short_of_time(member, monkeypatch):
     monkeypatch.setattr("aspen.limits.JOIN_ASK_MS", 1_500)
     inside = member._endpoint.channel(ALPN_TICKET)
     endpoints = [strangers_endpoint(member, Identity.generate()) for _ in range(JOIN_TICKET_CLIENTS + 2)]
@@ -558,9 +538,7 @@ async def test_strangers_are_few_and_short_of_time(member: Node, monkeypatch: py
             await endpoint.__aexit__(None, None, None)
 
 
-async def test_a_stranger_has_its_own_time_whoever_came_before_it(
-    member: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_stranger_has_its_own_time_whoever_came_before_it(member, monkeypatch):
     """One whose time is up takes nobody with it who came a moment ago."""
     there, inside = member.identity.endpoint_id, member._endpoint.channel(ALPN_TICKET)
     monkeypatch.setattr("aspen.limits.JOIN_ASK_MS", 2_000)
@@ -583,9 +561,7 @@ async def test_a_stranger_has_its_own_time_whoever_came_before_it(
     assert not member.join_server._ticket_clients
 
 
-async def test_a_stranger_that_asks_on_and_on_goes_when_it_has_tried_for_long_enough(
-    member: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_stranger_that_asks_on_and_on_goes_when_it_has_tried_for_long_enough(member, monkeypatch):
     monkeypatch.setattr("aspen.limits.JOIN_TRY_MS", 1_000)
     there, inside = member.identity.endpoint_id, member._endpoint.channel(ALPN_TICKET)
     async with strangers_endpoint(member, Identity.generate()) as endpoint:
@@ -604,9 +580,7 @@ async def test_a_stranger_that_asks_on_and_on_goes_when_it_has_tried_for_long_en
         await until(lambda: not inside.accepted_peers, "its time to ask is up, too")
 
 
-async def test_too_many_bad_tickets_and_none_is_looked_at(
-    member: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_too_many_bad_tickets_and_none_is_looked_at(member, tmp_path, monkeypatch):
     monkeypatch.setattr("aspen.node.join.JOIN_TRY_MS", 0)
     server = member.join_server
     server._wrong_tickets = RateLimiter(Rate(1 / 600, 3))

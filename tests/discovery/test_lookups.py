@@ -1,7 +1,5 @@
 """The sources that are asked where nodes are: DNS, bootstrap hosts; and that a dead one holds up nobody."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Sequence
@@ -48,7 +46,7 @@ def learning(found: Found):  # type: ignore[no-untyped-def]
 # --- records ----------------------------------------------------------------------------------
 
 
-def test_the_txt_records_of_the_service_tell_of_nodes_and_nonsense_is_passed_over() -> None:
+def test_the_txt_records_of_the_service_tell_of_nodes_and_nonsense_is_passed_over():
     message = answer(
         (
             "TXT",
@@ -63,7 +61,7 @@ def test_the_txt_records_of_the_service_tell_of_nodes_and_nonsense_is_passed_ove
     assert node.addresses == (("192.0.2.1", 7300), ("2001:db8::1", 7300))
 
 
-def test_srv_records_kept_by_hand_are_places_and_the_root_is_none() -> None:
+def test_srv_records_kept_by_hand_are_places_and_the_root_is_none():
     message = answer(("SRV", "0 0 7300 one.example."), ("SRV", "0 0 7301 two.example."), ("SRV", "0 0 0 ."))
     assert read_places(message) == [("one.example", 7300), ("two.example", 7301)]
 
@@ -78,7 +76,7 @@ def test_srv_records_kept_by_hand_are_places_and_the_root_is_none() -> None:
         ("https://a.example:8443/x", DnsUrl("a.example", 8443, "https://a.example:8443/x")),
     ],
 )
-def test_the_urls_of_dns_servers(text: str, url: DnsUrl) -> None:
+def test_the_urls_of_dns_servers(text, url):
     assert DnsUrl.parse(text) == url
 
 
@@ -97,7 +95,7 @@ def test_the_urls_of_dns_servers(text: str, url: DnsUrl) -> None:
         ({"bootstrap_nodes": ["a"] * 65}, "iroh.bootstrap_nodes: at most 64 hosts, not 65"),
     ],
 )
-def test_settings_that_can_not_work_are_named(settings: dict[str, object], says: str, tmp_path: Path) -> None:
+def test_settings_that_can_not_work_are_named(settings, says, tmp_path):
     iroh = IrohConfig(**settings)  # type: ignore[arg-type]
     config = ClusterBootstrapConfig(
         node_id=1, cookie="only-for-this-test", data_dir=tmp_path / "n", iroh=iroh
@@ -107,7 +105,7 @@ def test_settings_that_can_not_work_are_named(settings: dict[str, object], says:
     assert says in str(refused.value)
 
 
-def test_bootstrap_hosts_with_and_without_a_port() -> None:
+def test_bootstrap_hosts_with_and_without_a_port():
     hosts = ["one.example", "two.example:7400", "192.0.2.1", "2001:db8::1", "[2001:db8::2]:7500"]
     config = ClusterBootstrapConfig(quic_port=7301, iroh=IrohConfig(bootstrap_nodes=hosts))
     assert config.bootstrap_places == (
@@ -143,7 +141,7 @@ class Asked:
         return True
 
 
-async def test_a_dead_source_and_a_broken_one_hold_up_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_dead_source_and_a_broken_one_hold_up_nobody(monkeypatch):
     monkeypatch.setattr("aspen.limits.LOOKUP_MIN_MS", 5)
     dead, broken = Asked("dead", hangs=True), Asked("broken", RuntimeError("a bug"))
     refusing, well = Asked("refusing", NetworkError("dns_unreachable", "no answer")), Asked("well")
@@ -158,7 +156,7 @@ async def test_a_dead_source_and_a_broken_one_hold_up_nobody(monkeypatch: pytest
     assert found
 
 
-async def test_while_nobody_is_missing_sources_are_left_alone() -> None:
+async def test_while_nobody_is_missing_sources_are_left_alone():
     missing = False
     source = Asked("well")
     lookups = Lookups([source], lambda: missing, lambda: None)
@@ -189,7 +187,7 @@ class Told:
         pass
 
 
-async def test_where_only_srv_records_are_the_hosts_are_asked_for_their_keys() -> None:
+async def test_where_only_srv_records_are_the_hosts_are_asked_for_their_keys():
     probed: list[Sequence[tuple[str, int]]] = []
 
     async def probe(places: Sequence[tuple[str, int]], source: str) -> bool:
@@ -201,7 +199,7 @@ async def test_where_only_srv_records_are_the_hosts_are_asked_for_their_keys() -
     assert probed == [[("one.example", 7300)]]
 
 
-async def test_a_server_that_answers_nothing_is_an_error() -> None:
+async def test_a_server_that_answers_nothing_is_an_error():
     async def probe(places: Sequence[tuple[str, int]], source: str) -> bool:
         return False
 
@@ -210,7 +208,7 @@ async def test_a_server_that_answers_nothing_is_an_error() -> None:
         await DnsDiscovery(told, [ORIGIN], list, learning({}), probe).look()
 
 
-async def test_no_name_that_resolves_is_an_error() -> None:
+async def test_no_name_that_resolves_is_an_error():
     async def nobody(address: tuple[str, int]) -> bytes | None:
         raise AssertionError(address)
 
@@ -244,7 +242,7 @@ async def is_told(discovery: DnsDiscovery, found: Found, node: Node) -> None:
             await asyncio.sleep(0.05)
 
 
-async def test_a_nodes_own_dns_tells_where_it_is_by_udp_and_by_https(tmp_path: Path) -> None:
+async def test_a_nodes_own_dns_tells_where_it_is_by_udp_and_by_https(tmp_path):
     async def probe(places: Sequence[tuple[str, int]], source: str) -> bool:
         return False
 
@@ -263,9 +261,7 @@ async def test_a_nodes_own_dns_tells_where_it_is_by_udp_and_by_https(tmp_path: P
             await client.close()
 
 
-async def test_a_node_is_asked_for_its_key_and_nobody_answers_where_nobody_is(
-    tmp_path: Path, host_name: str
-) -> None:
+async def test_a_node_is_asked_for_its_key_and_nobody_answers_where_nobody_is(tmp_path, host_name):
     async with await bootstrap_node(config(tmp_path)) as node:
         for alpn in (ALPN_GOSSIP, ALPN_RAFT):
             assert await probe_key(node.quic_address, alpn) == node.identity.endpoint_id
@@ -280,7 +276,7 @@ async def test_a_node_is_asked_for_its_key_and_nobody_answers_where_nobody_is(
         assert node._endpoint.refusals.total() == 0  # to ask for a key is no offence
 
 
-async def test_rfc8305_a_dns_server_is_asked_at_whichever_address_answers(two_addresses: str) -> None:
+async def test_rfc8305_a_dns_server_is_asked_at_whichever_address_answers(two_addresses):
     class Server(asyncio.DatagramProtocol):
         def connection_made(self, transport: asyncio.DatagramTransport) -> None:  # type: ignore[override]
             self.transport = transport

@@ -1,11 +1,7 @@
 """Multicast DNS on loopback: nodes of one cluster find each other, those of another are not seen."""
 
-from __future__ import annotations
-
 import asyncio
 import os
-
-import pytest
 
 from aspen.discovery.mdns import Mdns, cluster_tag
 from aspen.identity import ClusterSecret
@@ -43,7 +39,7 @@ class Node:
         self.mdns = Mdns(self.endpoint_id, lambda: self.topics, self.book, lambda: self.address)
 
 
-async def test_nodes_of_a_cluster_find_each_other_and_no_others(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_nodes_of_a_cluster_find_each_other_and_no_others(monkeypatch):
     monkeypatch.setattr("aspen.discovery.mdns.MDNS_REFRESH_MS", 200)
     a, b, stranger = Node(TOPIC, 17_001), Node(TOPIC, 17_002), Node(OTHER_TOPIC, 17_003)
     for node in (a, b, stranger):
@@ -61,8 +57,8 @@ async def test_nodes_of_a_cluster_find_each_other_and_no_others(monkeypatch: pyt
 
 
 async def test_while_the_cookie_is_changed_nodes_hear_of_those_who_use_either(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+    monkeypatch,
+):
     monkeypatch.setattr("aspen.discovery.mdns.MDNS_REFRESH_MS", 200)
     ahead, behind = Node(OTHER_TOPIC, 17_011, TOPIC), Node(TOPIC, 17_012, OTHER_TOPIC)
     for node in (ahead, behind):
@@ -74,7 +70,7 @@ async def test_while_the_cookie_is_changed_nodes_hear_of_those_who_use_either(
         await asyncio.gather(*(node.mdns.stop() for node in (ahead, behind)))
 
 
-async def test_no_network_is_no_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_no_network_is_no_failure(monkeypatch):
     tried = asyncio.Event()
 
     def none(*_: object, **__: object) -> None:
@@ -88,7 +84,7 @@ async def test_no_network_is_no_failure(monkeypatch: pytest.MonkeyPatch) -> None
     await node.mdns.stop()
 
 
-def test_the_tag_says_nothing_of_the_cookie() -> None:
+def test_the_tag_says_nothing_of_the_cookie():
     cookie = "a cookie nobody would guess"
     topic = ClusterSecret(cookie).derive("aspen 2026 gossip topic v1")
     tag = cluster_tag(topic)

@@ -1,7 +1,5 @@
 """Tickets: each kind survives its text, and each way to be wrong is told by name."""
 
-from __future__ import annotations
-
 import base64
 
 import pytest
@@ -38,19 +36,19 @@ def signed(ticket: Ticket = PLAIN, now_s: int = NOW_S) -> SignedTicket:
 
 
 @given(tickets)
-def test_a_ticket_survives_its_text(ticket: Ticket) -> None:
+def test_a_ticket_survives_its_text(ticket):
     assert parse_ticket(ticket.encode()) == ticket
 
 
 @given(tickets)
-def test_a_signed_ticket_survives_its_text_and_holds(ticket: Ticket) -> None:
+def test_a_signed_ticket_survives_its_text_and_holds(ticket):
     read = parse_ticket(signed(ticket).encode())
     assert isinstance(read, SignedTicket)
     assert read == signed(ticket)
     read.check(verify, NOW_S)
 
 
-def test_line_breaks_and_capitals_of_those_who_paste_do_no_harm() -> None:
+def test_line_breaks_and_capitals_of_those_who_paste_do_no_harm():
     text = PLAIN.encode()
     assert parse_ticket(f" {text[:20]}\n  {text[20:].upper()}\n") == PLAIN
 
@@ -64,7 +62,7 @@ def test_line_breaks_and_capitals_of_those_who_paste_do_no_harm() -> None:
         (NOW_S - TICKET_SKEW_S - 1, "not_yet"),
     ],
 )
-def test_a_signed_ticket_holds_for_its_time(at_s: int, code: str | None) -> None:
+def test_a_signed_ticket_holds_for_its_time(at_s, code):
     if code is None:
         signed().check(verify, at_s)
         return
@@ -74,7 +72,7 @@ def test_a_signed_ticket_holds_for_its_time(at_s: int, code: str | None) -> None
 
 
 @given(st.integers(0, 10_000), st.integers(0, 7))
-def test_a_flipped_bit_is_never_let_in(position: int, bit: int) -> None:
+def test_a_flipped_bit_is_never_let_in(position, bit):
     text = signed().encode()
     body = text.removeprefix("aspensigned").upper()
     octets = bytearray(base64.b32decode(body + "=" * (-len(body) % 8)))
@@ -91,7 +89,7 @@ def test_a_flipped_bit_is_never_let_in(position: int, bit: int) -> None:
     assert caught.value.code in ("forged", "malformed")
 
 
-def test_an_issuer_can_not_stretch_its_life() -> None:
+def test_an_issuer_can_not_stretch_its_life():
     stretched = SignedTicket(PLAIN, NOW_S, NOW_S + TICKET_LIFE_MAX_S + 1, b"n" * 16, ISSUER.endpoint_id, b"")
     stretched = SignedTicket(
         PLAIN,
@@ -105,7 +103,7 @@ def test_an_issuer_can_not_stretch_its_life() -> None:
         stretched.check(verify, NOW_S)
 
 
-def test_its_issuer_says_how_long_it_lives() -> None:
+def test_its_issuer_says_how_long_it_lives():
     brief = PLAIN.sign(ISSUER.endpoint_id, ISSUER.sign, NOW_S, b"n" * 16, life_s=60)
     brief.check(verify, NOW_S + 60 + TICKET_SKEW_S)
     with pytest.raises(TicketError, match="expired"):
@@ -137,7 +135,7 @@ def _text(text: str, end: int) -> str:
         ("aspensigned" + PLAIN.encode()[5:], "ends inside the ticket's term"),
     ],
 )
-def test_what_is_no_ticket_is_told_why(text: str, reason: str) -> None:
+def test_what_is_no_ticket_is_told_why(text, reason):
     with pytest.raises(TicketError, match=reason) as caught:
         parse_ticket(text)
     assert caught.value.code == "malformed"
@@ -147,7 +145,7 @@ def test_what_is_no_ticket_is_told_why(text: str, reason: str) -> None:
     st.text(max_size=200)
     | st.binary(max_size=300).map(lambda octets: "aspen" + base64.b32encode(octets).decode())
 )
-def test_no_text_is_too_odd(text: str) -> None:
+def test_no_text_is_too_odd(text):
     try:
         parse_ticket(text)
     except TicketError:

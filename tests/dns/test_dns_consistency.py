@@ -1,12 +1,7 @@
 """How old an answer may be: barriers by zone, over UDP and TCP, and what a node says that is out of touch
 (RFC 8914 §4.4, §4.20, §4.23)."""
 
-from __future__ import annotations
-
 import asyncio
-from collections.abc import AsyncIterator
-from pathlib import Path
-from typing import Any
 
 import dns.asyncquery
 import dns.message
@@ -66,7 +61,7 @@ class Server:
 
 
 @pytest.fixture
-async def server() -> AsyncIterator[Server]:
+async def server():
     zones = MemoryZones(
         zone_from_text(f"{kind}.", "a A 192.0.2.1\nto CNAME a.leader.", ZoneSettings(consistency=kind))
         for kind in ("stale", "consistent", "leader")
@@ -79,7 +74,7 @@ async def server() -> AsyncIterator[Server]:
 
 
 @pytest.mark.parametrize("way", ["udp", "tcp", "doh"])
-async def test_a_zone_is_read_behind_the_barrier_it_asks_for(server: Server, way: str) -> None:
+async def test_a_zone_is_read_behind_the_barrier_it_asks_for(server, way):
     for name, passed in (
         ("a.stale.", []),
         ("a.consistent.", [Consistency.CONSISTENT]),
@@ -95,7 +90,7 @@ async def test_a_zone_is_read_behind_the_barrier_it_asks_for(server: Server, way
 
 
 @pytest.mark.parametrize("way", ["udp", "tcp", "doh"])
-async def test_rfc8914_4_23_no_answer_without_the_barrier(server: Server, way: str) -> None:
+async def test_rfc8914_4_23_no_answer_without_the_barrier(server, way):
     server.barriers.blocked = True
     reply = await server.ask("a.consistent.", way)
     assert (reply.rcode(), len(reply.answer)) == (dns.rcode.SERVFAIL, 0)
@@ -103,7 +98,7 @@ async def test_rfc8914_4_23_no_answer_without_the_barrier(server: Server, way: s
     assert (await server.ask("a.stale.", way)).rcode() == dns.rcode.NOERROR
 
 
-def test_rfc8914_a_node_out_of_touch_says_so(serve: Any, z32: str) -> None:
+def test_rfc8914_a_node_out_of_touch_says_so(serve, z32):
     served = serve('@ 30 TXT "x"', [zone_from_text("example.", "a A 192.0.2.1")])
     asked = [
         (f"{z32}.aspen.local.", "TXT", 3),
@@ -133,7 +128,7 @@ def test_rfc8914_a_node_out_of_touch_says_so(serve: Any, z32: str) -> None:
 
 
 @pytest.mark.parametrize(("workers", "answers"), [(0, "mark"), (1, "refuse")])
-async def test_a_node_without_its_cluster_says_so(tmp_path: Path, workers: int, answers: Any) -> None:
+async def test_a_node_without_its_cluster_says_so(tmp_path, workers, answers):
     other = encode_key(Identity.generate().endpoint_id)
     config = alone(
         tmp_path / "node",

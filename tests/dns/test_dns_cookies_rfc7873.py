@@ -1,12 +1,9 @@
 """DNS cookies: RFC 7873's rules, RFC 9018's vectors, and what dig, kdig and dnspython make of ours."""
 
-from __future__ import annotations
-
 import ipaddress
 import shutil
 import struct
 import subprocess
-from collections.abc import AsyncIterator
 from typing import Any
 
 import dns.edns
@@ -72,17 +69,17 @@ def cookie_of(reply: bytes) -> bytes:
 # --- RFC 9018, appendix A --------------------------------------------------------------------------
 
 
-def test_a1_a_client_learns_a_new_server_cookie() -> None:
+def test_a1_a_client_learns_a_new_server_cookie():
     assert maker().make(CLIENT, ADDRESS, NOW).hex() == "010000005cf79f111f8130c3eee29480"
 
 
-def test_a2_the_same_client_renews_its_cookie_after_forty_minutes() -> None:
+def test_a2_the_same_client_renews_its_cookie_after_forty_minutes():
     learned = bytes.fromhex("010000005cf79f111f8130c3eee29480")
     standing, server = maker().judge(CLIENT, learned, ADDRESS, 1_559_734_385)
     assert (standing, server.hex()) == (Standing.GOOD, "010000005cf7a871d4a564a1442aca77")
 
 
-def test_a3_reserved_octets_are_under_the_mac_and_not_repeated() -> None:
+def test_a3_reserved_octets_are_under_the_mac_and_not_repeated():
     client, learned = bytes.fromhex("fc93fc62807ddb86"), bytes.fromhex("01abcdef5cf78f71a314227b6679ebf5")
     address = ipaddress.ip_address("203.0.113.203").packed
     standing, server = maker().judge(client, learned, address, 1_559_727_985)
@@ -93,7 +90,7 @@ def test_a3_reserved_octets_are_under_the_mac_and_not_repeated() -> None:
     assert (standing, server.hex()) == (Standing.BAD, "010000005cf7a9acf73a7810aca2381e")
 
 
-def test_a4_a_cookie_of_the_previous_secret_is_good_and_replaced() -> None:
+def test_a4_a_cookie_of_the_previous_secret_is_good_and_replaced():
     client, learned = bytes.fromhex("22681ab97d52c298"), bytes.fromhex("010000005cf7c57926556bd0934c72f8")
     address = ipaddress.ip_address("2001:db8:220:1:59de:d0f4:8769:82b8").packed
     standing, server = maker(NEW, OLD).judge(client, learned, address, 1_559_741_961)
@@ -101,7 +98,7 @@ def test_a4_a_cookie_of_the_previous_secret_is_good_and_replaced() -> None:
 
 
 @given(st.binary(max_size=64), st.binary(min_size=16, max_size=16))
-def test_the_mac_is_siphash_2_4_as_pynacl_has_it(text: bytes, secret: bytes) -> None:
+def test_the_mac_is_siphash_2_4_as_pynacl_has_it(text, secret):
     """We call libsodium below PyNaCl's public binding: here is to be seen if that moves."""
     assert maker()._siphash24(text, secret) == crypto_shorthash_siphash24(text, secret)
 
@@ -121,9 +118,7 @@ def test_the_mac_is_siphash_2_4_as_pynacl_has_it(text: bytes, secret: bytes) -> 
         (-301, Standing.BAD, False),
     ],
 )
-def test_a_cookie_is_good_for_an_hour_and_renewed_after_half_of_it(
-    age: int, standing: Standing, same: bool
-) -> None:
+def test_a_cookie_is_good_for_an_hour_and_renewed_after_half_of_it(age, standing, same):
     server = maker().make(CLIENT, ADDRESS, NOW - age)
     judged, renewed = maker().judge(CLIENT, server, ADDRESS, NOW)
     assert judged is standing
@@ -131,13 +126,13 @@ def test_a_cookie_is_good_for_an_hour_and_renewed_after_half_of_it(
 
 
 @given(st.integers(0, 15), st.integers(1, 255))
-def test_a_cookie_with_any_octet_changed_is_bad(at: int, flip: int) -> None:
+def test_a_cookie_with_any_octet_changed_is_bad(at, flip):
     server = bytearray(maker().make(CLIENT, ADDRESS, NOW))
     server[at] ^= flip
     assert maker().judge(CLIENT, bytes(server), ADDRESS, NOW)[0] is Standing.BAD
 
 
-def test_a_cookie_that_was_good_is_renewed_and_ends_like_any_other() -> None:
+def test_a_cookie_that_was_good_is_renewed_and_ends_like_any_other():
     remembering = maker()
     server = remembering.make(CLIENT, ADDRESS, NOW)
     for age, standing, same in ((0, Standing.GOOD, True), (1_799, Standing.GOOD, True)) * 2 + (
@@ -148,7 +143,7 @@ def test_a_cookie_that_was_good_is_renewed_and_ends_like_any_other() -> None:
         assert (judged, renewed == server) == (standing, same)
 
 
-def test_a_flood_of_good_cookies_takes_bounded_memory() -> None:
+def test_a_flood_of_good_cookies_takes_bounded_memory():
     remembering = maker()
     for number in range(DNS_COOKIES_PROVEN + 10):
         client = number.to_bytes(8, "big")
@@ -157,7 +152,7 @@ def test_a_flood_of_good_cookies_takes_bounded_memory() -> None:
     assert 0 < len(remembering._proven) <= DNS_COOKIES_PROVEN
 
 
-def test_a_cookie_is_bound_to_address_and_client_cookie() -> None:
+def test_a_cookie_is_bound_to_address_and_client_cookie():
     shared = maker()
     server = shared.make(CLIENT, ADDRESS, NOW)
     assert shared.judge(CLIENT, server, ADDRESS, NOW)[0] is Standing.GOOD
@@ -166,7 +161,7 @@ def test_a_cookie_is_bound_to_address_and_client_cookie() -> None:
     assert maker(OLD).judge(CLIENT, server, ADDRESS, NOW)[0] is Standing.BAD
 
 
-def test_members_a_whole_roll_apart_agree() -> None:
+def test_members_a_whole_roll_apart_agree():
     before = CookieSecrets(OLD, NEW)
     after = before.rolled(SECRET, 1)
     made = CookieMaker(after).make(CLIENT, ADDRESS, NOW)
@@ -175,7 +170,7 @@ def test_members_a_whole_roll_apart_agree() -> None:
     assert CookieMaker(after).judge(CLIENT, made, ADDRESS, NOW)[0] is Standing.GOOD
 
 
-def test_time_passes_2106() -> None:
+def test_time_passes_2106():
     server = maker().make(CLIENT, ADDRESS, 2**32 - 10)
     assert maker().judge(CLIENT, server, ADDRESS, 2**32 + 10)[0] is Standing.GOOD
 
@@ -194,7 +189,7 @@ def ask(served: Any, query: bytes, *, required: bool = False) -> tuple[bytes, St
     return query[:2] + reply, Standing(counted.index(1)) if any(counted) else None
 
 
-def test_a_client_cookie_gets_a_server_cookie_and_the_answer(served: Any, z32: str) -> None:
+def test_a_client_cookie_gets_a_server_cookie_and_the_answer(served, z32):
     name = f"_iroh.{z32}.aspen.local"
     reply, standing = ask(served, query_with(name, CLIENT))
     assert standing is Standing.NEW
@@ -204,13 +199,13 @@ def test_a_client_cookie_gets_a_server_cookie_and_the_answer(served: Any, z32: s
     assert dns.message.from_wire(reply).answer == plain.answer
 
 
-def test_a_good_cookie_is_echoed(served: Any, z32: str) -> None:
+def test_a_good_cookie_is_echoed(served, z32):
     cookie = CLIENT + maker().make(CLIENT, ADDRESS, NOW - 60)
     reply, standing = ask(served, query_with(f"{z32}.aspen.local", cookie, rrtype="A"))
     assert (standing, cookie_of(reply)) == (Standing.GOOD, cookie)
 
 
-def test_a_bad_cookie_is_treated_as_absent(served: Any, z32: str) -> None:
+def test_a_bad_cookie_is_treated_as_absent(served, z32):
     """RFC 7873 §5.2.4, §5.2.3: answered, with a good cookie for next time."""
     reply, standing = ask(served, query_with(f"{z32}.aspen.local", CLIENT + bytes(24), rrtype="A"))
     assert standing is Standing.BAD
@@ -219,14 +214,14 @@ def test_a_bad_cookie_is_treated_as_absent(served: Any, z32: str) -> None:
 
 
 @pytest.mark.parametrize("length", [0, 1, 7, 9, 15, 41, 60])
-def test_a_malformed_cookie_is_a_format_error(served: Any, z32: str, length: int) -> None:
+def test_a_malformed_cookie_is_a_format_error(served, z32, length):
     """RFC 7873 §5.2.2."""
     reply, _ = ask(served, query_with(f"{z32}.aspen.local", bytes(length)))
     assert reply[3] & 15 == dns.rcode.FORMERR
 
 
 @pytest.mark.parametrize("policy", [False, True])
-def test_required_means_badcookie_for_who_sends_cookies(served: Any, z32: str, policy: bool) -> None:
+def test_required_means_badcookie_for_who_sends_cookies(served, z32, policy):
     name = f"{z32}.aspen.local"
     cookie = CLIENT + maker().make(CLIENT, ADDRESS, NOW)
     expected = dns.rcode.BADCOOKIE if policy else dns.rcode.NOERROR
@@ -243,7 +238,7 @@ def test_required_means_badcookie_for_who_sends_cookies(served: Any, z32: str, p
 
 
 @pytest.mark.parametrize(("server", "rcode"), [(b"", 0), (bytes(16), 23), (None, 0)])
-def test_a_query_without_question_asks_for_the_cookie(served: Any, server: bytes | None, rcode: int) -> None:
+def test_a_query_without_question_asks_for_the_cookie(served, server, rcode):
     """RFC 7873 §5.4."""
     good = maker().make(CLIENT, ADDRESS, NOW)
     cookie = CLIENT + (good if server is None else server)
@@ -255,14 +250,14 @@ def test_a_query_without_question_asks_for_the_cookie(served: Any, server: bytes
     assert cookie_of(reply) == CLIENT + good
 
 
-def test_without_a_cookie_a_query_without_question_stays_malformed(served: Any) -> None:
+def test_without_a_cookie_a_query_without_question_stays_malformed(served):
     opt = b"\x00\x00\x29\x04\xd0" + bytes(6)
     reply, standing = ask(served, b"\x12\x34\x00\x00" + bytes(6) + b"\x00\x01" + opt)
     assert standing is None
     assert reply[3] & 15 == dns.rcode.FORMERR
 
 
-def test_badvers_carries_the_cookie(served: Any, z32: str) -> None:
+def test_badvers_carries_the_cookie(served, z32):
     reply, _ = ask(served, bytes(_with_version(query_with(f"{z32}.aspen.local", CLIENT))))
     assert dns.message.from_wire(reply).rcode() == dns.rcode.BADVERS
     assert cookie_of(reply)[:8] == CLIENT
@@ -274,7 +269,7 @@ def _with_version(query: bytes) -> bytearray:
     return opt
 
 
-def test_a_reply_that_has_no_room_for_the_cookie_is_truncated(serve: Any, z32: str) -> None:
+def test_a_reply_that_has_no_room_for_the_cookie_is_truncated(serve, z32):
     """§5.2: the cookie is always there; what must give way is the answer."""
     for length in range(150, 256, 3):
         served = serve(f'a 30 TXT "{"x" * length}"\na 30 TXT "{"y" * 200}"')
@@ -289,7 +284,7 @@ def test_a_reply_that_has_no_room_for_the_cookie_is_truncated(serve: Any, z32: s
         assert bool(message.answer) is fits
 
 
-def test_signed_messages_keep_their_cookie(z32: str) -> None:
+def test_signed_messages_keep_their_cookie(z32):
     """Their MAC covers it (RFC 8945 §5.3.1): it is not ours to take off."""
     query = query_with(f"{z32}.aspen.local", CLIENT)
     tsig = b"\x01k\x00\x00\xfa\x00\xff" + bytes(4) + b"\x00\x00"
@@ -298,7 +293,7 @@ def test_signed_messages_keep_their_cookie(z32: str) -> None:
     assert take_cookie(signed, ADDRESS, NOW, maker()) is None
 
 
-def test_other_options_stay_as_they_are(z32: str) -> None:
+def test_other_options_stay_as_they_are(z32):
     other = dns.edns.GenericOption(65_001, b"abc")
     query = query_with("x.aspen.local", CLIENT, other)
     asked = take_cookie(query, ADDRESS, NOW, maker())
@@ -308,7 +303,7 @@ def test_other_options_stay_as_they_are(z32: str) -> None:
 
 
 @given(st.binary(max_size=120), st.integers(0, 80))
-def test_splitting_is_total(garbage: bytes, keep: int) -> None:
+def test_splitting_is_total(garbage, keep):
     for query in (garbage, query_with("x.aspen.local", CLIENT)[:keep] + garbage):
         try:
             asked = take_cookie(query, ADDRESS, NOW, maker())
@@ -318,14 +313,14 @@ def test_splitting_is_total(garbage: bytes, keep: int) -> None:
             assert len(query) - len(asked.plain) in (12, *range(20, 45))
 
 
-def test_a_reply_without_edns_gets_no_cookie() -> None:
+def test_a_reply_without_edns_gets_no_cookie():
     assert add_cookie(bytes(12), bytes(24), 512) == bytes(12)
 
 
 # --- through the cache -----------------------------------------------------------------------------
 
 
-def test_fresh_cookies_are_answered_from_ready_replies(served: Any, z32: str) -> None:
+def test_fresh_cookies_are_answered_from_ready_replies(served, z32):
     answers = UdpAnswers(served.view, wall_s=lambda: NOW)
     answers.use_cookies(maker())
     names = [f"_iroh.{z32}.aspen.local", f"nope.{z32}.aspen.local", "aspen.local", "example.com"]
@@ -344,7 +339,7 @@ def test_fresh_cookies_are_answered_from_ready_replies(served: Any, z32: str) ->
     assert answers.totals()[WorkerMetric.COOKIES_GOOD] == 3 * 4 * len(names)
 
 
-def test_response_codes_beyond_the_header_are_counted_by_their_names(served: Any, z32: str) -> None:
+def test_response_codes_beyond_the_header_are_counted_by_their_names(served, z32):
     answers = UdpAnswers(served.view, policy=CookiePolicy.REQUIRED, wall_s=lambda: NOW)
     answers.use_cookies(maker())
     name = f"_iroh.{z32}.aspen.local"
@@ -386,7 +381,7 @@ def rcodes_of(answers: UdpAnswers) -> list[int]:
     return ResponseTally(answers.totals()[len(WorkerMetric) :]).rcodes
 
 
-def test_a_changed_packet_takes_its_cookied_replies_with_it(served: Any, z32: str) -> None:
+def test_a_changed_packet_takes_its_cookied_replies_with_it(served, z32):
     answers = UdpAnswers(served.view, wall_s=lambda: NOW)
     answers.use_cookies(maker())
     query = query_with(f"t.{z32}.aspen.local", CLIENT)
@@ -397,7 +392,7 @@ def test_a_changed_packet_takes_its_cookied_replies_with_it(served: Any, z32: st
     assert answers.reply_to(query, ADDRESS) != before
 
 
-def test_a_cut_off_query_never_answers_for_one_with_a_cookie(served: Any, z32: str) -> None:
+def test_a_cut_off_query_never_answers_for_one_with_a_cookie(served, z32):
     answers = UdpAnswers(served.view, wall_s=lambda: NOW)
     answers.use_cookies(maker())
     query = query_with(f"_iroh.{z32}.aspen.local", CLIENT)
@@ -410,7 +405,7 @@ def test_a_cut_off_query_never_answers_for_one_with_a_cookie(served: Any, z32: s
         assert whole[1] & 15 == dns.rcode.NOERROR
 
 
-def test_cookies_off_are_an_option_like_any_other(served: Any, z32: str) -> None:
+def test_cookies_off_are_an_option_like_any_other(served, z32):
     answers = UdpAnswers(served.view, policy=CookiePolicy.OFF)
     answers.use_cookies(maker())
     query = query_with(f"_iroh.{z32}.aspen.local", CLIENT)
@@ -419,7 +414,7 @@ def test_cookies_off_are_an_option_like_any_other(served: Any, z32: str) -> None
     assert cookie_of(query[:2] + reply) == b""
 
 
-async def test_over_tcp_cookies_are_answered_too(served: Any, z32: str) -> None:
+async def test_over_tcp_cookies_are_answered_too(served, z32):
     server = MessageAnswers(served.view)
     query = query_with(f"_iroh.{z32}.aspen.local", CLIENT)
     plain = server.answer(query, ADDRESS)
@@ -440,7 +435,7 @@ async def test_over_tcp_cookies_are_answered_too(served: Any, z32: str) -> None:
 
 
 @pytest.fixture
-async def server(replica: Any) -> AsyncIterator[int]:
+async def server(replica):
     sockets = bind_udp("127.0.0.1", 0, 1)
     secrets = maker()
     udp = InProcessUdp(sockets, replica.view(), cookies=lambda: secrets)
@@ -461,7 +456,7 @@ async def _run(*command: str) -> str:
     return done.stdout
 
 
-async def test_dig_finds_our_cookie_good(server: int, z32: str) -> None:
+async def test_dig_finds_our_cookie_good(server, z32):
     name = f"_iroh.{z32}.aspen.local"
     out = await _run("dig", "@127.0.0.1", "-p", str(server), "+cookie", name, "TXT")
     assert "(good)" in out
@@ -471,7 +466,7 @@ async def test_dig_finds_our_cookie_good(server: int, z32: str) -> None:
     assert f"COOKIE: {cookie} (good)" in again
 
 
-async def test_kdig_gets_a_server_cookie(server: int, z32: str) -> None:
+async def test_kdig_gets_a_server_cookie(server, z32):
     out = await _run("kdig", "@127.0.0.1", "-p", str(server), "+cookie", f"_iroh.{z32}.aspen.local", "TXT")
     assert "COOKIE" in out
     assert "relay=https://relay.example./" in out

@@ -1,10 +1,7 @@
 """Datagrams in batches: what came is seen as the socket module sees it, and each client gets its own
 reply."""
 
-from __future__ import annotations
-
 import socket
-from collections.abc import Iterator
 from ipaddress import ip_address
 
 import pytest
@@ -19,7 +16,7 @@ SECONDS = 30.0
 @pytest.fixture(
     params=[("127.0.0.1", "127.0.0.1"), ("0.0.0.0", "127.0.0.7"), ("::", "::1"), ("::", "127.0.0.7")]
 )
-def ends(request: pytest.FixtureRequest) -> Iterator[tuple[socket.socket, socket.socket]]:
+def ends(request):
     """A server's socket, and a client's that is connected to an address of it."""
     host, asked = request.param
     try:
@@ -40,7 +37,7 @@ def reply(datagrams: Datagrams, slot: int, octets: bytes) -> None:
     datagrams.reply_sizes[slot] = 2 + len(octets)
 
 
-def test_each_query_gets_its_own_reply(ends: tuple[socket.socket, socket.socket]) -> None:
+def test_each_query_gets_its_own_reply(ends):
     server, client = ends
     datagrams = Datagrams(server)
     for round_ in range(3):  # the same memory again and again
@@ -58,7 +55,7 @@ def test_each_query_gets_its_own_reply(ends: tuple[socket.socket, socket.socket]
         assert got == [bytes((round_, slot)) + b"!" * 100 * (slot + 1) for slot in (0, 1, 3, 4)]
 
 
-def test_a_client_is_known_as_the_socket_module_knows_it(ends: tuple[socket.socket, socket.socket]) -> None:
+def test_a_client_is_known_as_the_socket_module_knows_it(ends):
     server, client = ends
     client.send(b"to be forwarded")
     datagrams = Datagrams(server)
@@ -72,7 +69,7 @@ def test_a_client_is_known_as_the_socket_module_knows_it(ends: tuple[socket.sock
     assert client.recv(100) == b"by somebody else"
 
 
-def test_a_batch_is_bounded_and_a_long_datagram_shows() -> None:
+def test_a_batch_is_bounded_and_a_long_datagram_shows():
     (server,) = bind_udp("127.0.0.1", 0, 1)
     with server, socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
         client.connect(server.getsockname())
@@ -88,7 +85,7 @@ def test_a_batch_is_bounded_and_a_long_datagram_shows() -> None:
         assert datagrams.receive() == []
 
 
-def test_a_reply_that_the_kernel_refuses_stops_no_other() -> None:
+def test_a_reply_that_the_kernel_refuses_stops_no_other():
     (server,) = bind_udp("127.0.0.1", 0, 1)
     with server, socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
         client.settimeout(SECONDS)

@@ -1,11 +1,7 @@
 """The real `dig` against real sockets over a real store: what an operator sees."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
-from collections.abc import AsyncIterator
-from typing import Any
 
 import pytest
 
@@ -18,7 +14,7 @@ pytestmark = pytest.mark.skipif(shutil.which("dig") is None, reason="dig is not 
 
 
 @pytest.fixture(params=["worker", "in_process"])
-async def port(request: pytest.FixtureRequest, replica: Any) -> AsyncIterator[int]:
+async def port(request, replica):
     replica.put(
         '_iroh 30 TXT "relay=https://relay.example./"\n@ 300 A 192.0.2.1\nwww 60 CNAME KEY.\n'
         + "\n".join(f'big 30 TXT "{number}{"x" * 120}"' for number in range(5)),
@@ -58,13 +54,13 @@ async def dig(port: int, *arguments: str) -> str:
     return text
 
 
-async def test_dig_sees_what_was_published(port: int, z32: str) -> None:
+async def test_dig_sees_what_was_published(port, z32):
     assert await dig(port, "+short", f"_iroh.{z32}.aspen.local", "TXT") == '"relay=https://relay.example./"\n'
     assert await dig(port, "+short", "+tcp", f"{z32}.aspen.local", "A") == "192.0.2.1\n"
     assert await dig(port, "+short", f"www.{z32}.aspen.local", "A") == f"{z32}.aspen.local.\n192.0.2.1\n"
 
 
-async def test_dig_sees_status_flags_and_authority(port: int, z32: str) -> None:
+async def test_dig_sees_status_flags_and_authority(port, z32):
     text = await dig(port, f"nope.{z32}.aspen.local", "A")
     assert "status: NXDOMAIN" in text
     assert "flags: qr aa rd;" in text
@@ -78,7 +74,7 @@ async def test_dig_sees_status_flags_and_authority(port: int, z32: str) -> None:
     assert "EDE: 20 (Not Authoritative)" in text
 
 
-async def test_dig_falls_back_to_tcp_on_truncation(port: int, z32: str) -> None:
+async def test_dig_falls_back_to_tcp_on_truncation(port, z32):
     name = f"big.{z32}.aspen.local"
     assert "flags: qr aa tc rd;" in await dig(port, "+noedns", "+ignore", name, "TXT")
     text = await dig(port, "+noedns", name, "TXT")
@@ -104,7 +100,7 @@ async def test_dig_falls_back_to_tcp_on_truncation(port: int, z32: str) -> None:
         (["+norec", "+tcp", "+edns=0"], ["NOERROR", "flags: qr aa;", "ANSWER: 1"]),
     ],
 )
-async def test_edns_compliance(port: int, z32: str, arguments: list[str], expected: list[str]) -> None:
+async def test_edns_compliance(port, z32, arguments, expected):
     text = await dig(port, *arguments, f"{z32}.aspen.local", "A")
     for part in expected:
         assert part in text, text
@@ -112,9 +108,7 @@ async def test_edns_compliance(port: int, z32: str, arguments: list[str], expect
 
 @pytest.mark.skipif(shutil.which("delv") is None, reason="delv is not installed")
 @pytest.mark.parametrize("transport", [(), ("+tcp",)])
-async def test_delv_takes_answers_and_denials_for_what_they_are(
-    port: int, z32: str, transport: tuple[str, ...]
-) -> None:
+async def test_delv_takes_answers_and_denials_for_what_they_are(port, z32, transport):
     """A validator asks with DO and CD, and must be able to tell unsigned from bogus."""
 
     async def delv(name: str, rrtype: str) -> str:

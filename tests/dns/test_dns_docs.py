@@ -1,7 +1,5 @@
 """docs/dns.md names the cases in which answers may differ from Knot's: those that the comparison excuses."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 
@@ -10,7 +8,7 @@ from differential import excused
 DOCUMENT = (Path(__file__).parents[2] / "docs" / "dns.md").read_text("utf-8")
 
 
-def test_every_exception_beside_knot_is_documented() -> None:
+def test_every_exception_beside_knot_is_documented():
     import inspect
 
     section = DOCUMENT.split("## Differences from Knot")[1]

@@ -1,13 +1,10 @@
 """DNS over HTTPS: RFC 8484 (messages), and questions and answers as JSON."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import random
 import shutil
 import sys
-from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
@@ -74,7 +71,7 @@ class Doh:
 
 
 @pytest.fixture
-async def doh(serve: Any, tmp_path: Path) -> AsyncIterator[Doh]:
+async def doh(serve, tmp_path):
     certificates = self_signed(tmp_path)
     https = Https(("::", 0), certificates.context)
     server = HttpServer(listen=("127.0.0.1", 0), https=https)
@@ -95,7 +92,7 @@ def in_url(message: bytes) -> str:
 
 
 @pytest.mark.parametrize("accept", ["", "*/*", MESSAGE, "application/*", "text/html, */*;q=0.1"])
-async def test_rfc8484_4_1_a_message_in_the_url(doh: Doh, z32: str, accept: str) -> None:
+async def test_rfc8484_4_1_a_message_in_the_url(doh, z32, accept):
     query = dns.message.make_query(f"{z32}.aspen.local", "A", id=0)
     status, headers, body = await doh.ask("GET", in_url(query.to_wire()), Accept=accept)
     assert (status, headers["Content-Type"]) == (200, MESSAGE)
@@ -107,7 +104,7 @@ async def test_rfc8484_4_1_a_message_in_the_url(doh: Doh, z32: str, accept: str)
     assert (headers["Aspen-Applied-Index"], headers["Aspen-Last-Contact-Ms"]) == ("42", "7")
 
 
-async def test_rfc8484_4_1_a_message_as_the_body(doh: Doh, z32: str) -> None:
+async def test_rfc8484_4_1_a_message_as_the_body(doh, z32):
     query = dns.message.make_query(f"big.{z32}.aspen.local", "TXT", id=0)
     status, headers, body = await doh.ask(
         "POST", "/dns-query", body=query.to_wire(), Content_Type=MESSAGE, Accept=MESSAGE
@@ -120,7 +117,7 @@ async def test_rfc8484_4_1_a_message_as_the_body(doh: Doh, z32: str) -> None:
     assert len(body) > 512
 
 
-async def test_rfc8484_5_1_the_cache_keeps_it_as_long_as_the_shortest_ttl(doh: Doh, z32: str) -> None:
+async def test_rfc8484_5_1_the_cache_keeps_it_as_long_as_the_shortest_ttl(doh, z32):
     for name, rrtype, kept in (
         (f"{z32}.aspen.local", "A", "max-age=120"),  # one RRset of several TTLs has the least
         (f"www.{z32}.aspen.local", "A", "max-age=60"),  # the CNAME before the addresses
@@ -133,7 +130,7 @@ async def test_rfc8484_5_1_the_cache_keeps_it_as_long_as_the_shortest_ttl(doh: D
         assert (status, headers["Cache-Control"]) == (200, kept), dns.message.from_wire(body)
 
 
-async def test_rfc8484_4_2_1_what_dns_says_is_200(doh: Doh, z32: str) -> None:
+async def test_rfc8484_4_2_1_what_dns_says_is_200(doh, z32):
     for name, rcode in ((f"nope.{z32}.aspen.local", dns.rcode.NXDOMAIN), ("a.example", dns.rcode.REFUSED)):
         status, _, body = await doh.ask("GET", in_url(dns.message.make_query(name, "A").to_wire()))
         assert status == 200
@@ -143,13 +140,13 @@ async def test_rfc8484_4_2_1_what_dns_says_is_200(doh: Doh, z32: str) -> None:
     assert (status, body[3] & 0x0F) == (200, dns.rcode.FORMERR)
 
 
-async def test_rfc8467_padding_is_answered_with_padding(doh: Doh, z32: str) -> None:
+async def test_rfc8467_padding_is_answered_with_padding(doh, z32):
     query = dns.message.make_query(f"{z32}.aspen.local", "A", use_edns=0, pad=128)
     _, _, body = await doh.ask("POST", "/dns-query", body=query.to_wire(), Content_Type=MESSAGE)
     assert len(body) == 468
 
 
-async def test_head_has_the_headers_of_get(doh: Doh, z32: str) -> None:
+async def test_head_has_the_headers_of_get(doh, z32):
     path = in_url(dns.message.make_query(f"{z32}.aspen.local", "A", id=0).to_wire())
     _, of_get, body = await doh.ask("GET", path)
     status, of_head, nothing = await doh.ask("HEAD", path)
@@ -159,7 +156,7 @@ async def test_head_has_the_headers_of_get(doh: Doh, z32: str) -> None:
     assert int(of_get["Content-Length"]) == len(body)
 
 
-async def test_padding_of_base64url_does_no_harm(doh: Doh, z32: str) -> None:
+async def test_padding_of_base64url_does_no_harm(doh, z32):
     wire = dns.message.make_query(f"{z32}.aspen.local", "A", id=0).to_wire()
     padded = "/dns-query?dns=" + base64.urlsafe_b64encode(wire + b"").decode()
     status, _, _ = await doh.ask("GET", padded.replace("=", "%3D").replace("dns%3D", "dns="))
@@ -176,7 +173,7 @@ async def refused(doh: Doh, method: str, path: str, **more: Any) -> tuple[int, s
     return status, said["error"]
 
 
-async def test_what_is_no_question_is_told_why(doh: Doh, z32: str) -> None:
+async def test_what_is_no_question_is_told_why(doh, z32):
     good = dns.message.make_query(f"{z32}.aspen.local", "A").to_wire()
     answer = bytearray(good)
     answer[2] |= 0x80
@@ -203,14 +200,14 @@ async def test_what_is_no_question_is_told_why(doh: Doh, z32: str) -> None:
     )
 
 
-async def test_a_preflight_is_answered(doh: Doh) -> None:
+async def test_a_preflight_is_answered(doh):
     status, headers, _ = await doh.ask("OPTIONS", "/dns-query", Origin="https://page.example")
     assert status == 204
     assert headers["Access-Control-Allow-Methods"] == "GET, HEAD, OPTIONS, POST"
     assert headers["Access-Control-Allow-Headers"] == "*"
 
 
-async def test_garbage_never_fails_the_server(doh: Doh) -> None:
+async def test_garbage_never_fails_the_server(doh):
     generator = random.Random(8484)
     for _ in range(60):
         garbage = generator.randbytes(generator.randrange(0, 80))
@@ -224,7 +221,7 @@ async def test_garbage_never_fails_the_server(doh: Doh) -> None:
 # --- JSON -----------------------------------------------------------------------------------------
 
 
-async def test_json_has_absolute_names_with_their_dots(doh: Doh, z32: str) -> None:
+async def test_json_has_absolute_names_with_their_dots(doh, z32):
     said = await doh.json(f"name=www.{z32}.aspen.local&type=A")
     key = f"{z32}.aspen.local."
     assert {name: said[name] for name in ("Status", "TC", "RD", "RA", "AA", "AD", "CD")} == {
@@ -245,7 +242,7 @@ async def test_json_has_absolute_names_with_their_dots(doh: Doh, z32: str) -> No
     assert "Authority" not in said
 
 
-async def test_json_data_is_as_a_master_file_has_it(doh: Doh, z32: str) -> None:
+async def test_json_data_is_as_a_master_file_has_it(doh, z32):
     async def data(name: str, rrtype: str, more: str = "") -> list[str]:
         said = await doh.json(f"name={name}.{z32}.aspen.local.&type={rrtype}{more}")
         return [record["data"] for record in said["Answer"]]
@@ -260,7 +257,7 @@ async def test_json_data_is_as_a_master_file_has_it(doh: Doh, z32: str) -> None:
     assert len(await data("big", "TXT")) == 4
 
 
-async def test_json_of_what_is_not_there(doh: Doh, z32: str) -> None:
+async def test_json_of_what_is_not_there(doh, z32):
     said = await doh.json(f"name=nope.{z32}.aspen.local")
     assert said["Status"] == 3
     assert "Answer" not in said
@@ -272,7 +269,7 @@ async def test_json_of_what_is_not_there(doh: Doh, z32: str) -> None:
     assert said["Comment"].startswith("EDE 20")
 
 
-async def test_json_flags_are_heeded(doh: Doh, z32: str) -> None:
+async def test_json_flags_are_heeded(doh, z32):
     name = f"name={z32}.aspen.local"
     for flag in ("do=1", "do=true", "do", "cd=0&do=false"):
         assert (await doh.json(f"{name}&{flag}"))["Status"] == 0
@@ -283,7 +280,7 @@ async def test_json_flags_are_heeded(doh: Doh, z32: str) -> None:
     assert await refused(doh, "GET", "/resolve?name=a..b") == (400, "bad_name")
 
 
-async def test_accept_settles_the_form_of_the_answer(doh: Doh, z32: str) -> None:
+async def test_accept_settles_the_form_of_the_answer(doh, z32):
     words = f"?name={z32}.aspen.local&type=A"
     message = in_url(dns.message.make_query(f"{z32}.aspen.local", "A").to_wire())
     for path, accept, answered in (
@@ -300,7 +297,7 @@ async def test_accept_settles_the_form_of_the_answer(doh: Doh, z32: str) -> None
         assert headers["Vary"] == "Accept"
 
 
-def test_rfc9110_12_5_1_the_most_specific_range_counts() -> None:
+def test_rfc9110_12_5_1_the_most_specific_range_counts():
     offers = ("a/x", "a/y")
     assert preferred(None, offers) == "a/x"
     assert preferred("  ", offers) == "a/x"
@@ -311,7 +308,7 @@ def test_rfc9110_12_5_1_the_most_specific_range_counts() -> None:
     assert preferred("A/Y;Q=1", offers) == "a/y"
 
 
-async def test_a_query_acl_holds_here_too_and_for_whom_a_trusted_proxy_names(serve: Any) -> None:
+async def test_a_query_acl_holds_here_too_and_for_whom_a_trusted_proxy_names(serve):
     from aspen.http.server.forwarded import ClientAddress, parse_networks
 
     answers = MessageAnswers(serve(RECORDS, query_acl=("192.0.2.0/24",)).view)
@@ -333,7 +330,7 @@ async def test_a_query_acl_holds_here_too_and_for_whom_a_trusted_proxy_names(ser
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
 @pytest.mark.parametrize("host", V4_AND_V6)
-async def test_curl_asks_in_every_way(doh: Doh, z32: str, host: str, tmp_path: Path) -> None:
+async def test_curl_asks_in_every_way(doh, z32, host, tmp_path):
     target = f"localhost:{doh.port}:{host if ':' not in host else f'[{host}]'}"
     curl = ("curl", "-sS", "--fail", "--cacert", ca_file(doh.folder), "--resolve", target)
     wire = dns.message.make_query(f"{z32}.aspen.local", "A", id=0).to_wire()
@@ -351,7 +348,7 @@ async def test_curl_asks_in_every_way(doh: Doh, z32: str, host: str, tmp_path: P
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
-async def test_curl_resolves_a_name_by_us(doh: Doh, z32: str) -> None:
+async def test_curl_resolves_a_name_by_us(doh, z32):
     """curl's own DoH client looks a name up, and then tries the address it was told."""
     process = await asyncio.create_subprocess_exec(
         *("curl", "-sS", "-v", "--doh-url", doh.url, "--doh-insecure", "--connect-timeout", "1"),
@@ -365,7 +362,7 @@ async def test_curl_resolves_a_name_by_us(doh: Doh, z32: str) -> None:
 
 @pytest.mark.skipif(shutil.which("kdig") is None, reason="kdig is not installed")
 @pytest.mark.parametrize("host", V4_AND_V6)
-async def test_rfc8484_5_2_kdig_asks_by_http_2(doh: Doh, z32: str, host: str) -> None:
+async def test_rfc8484_5_2_kdig_asks_by_http_2(doh, z32, host):
     for way in ("+https", "+https-get"):
         text = await run(
             *("kdig", f"@{host}", "-p", str(doh.port), f"+tls-ca={ca_file(doh.folder)}"),
@@ -378,7 +375,7 @@ async def test_rfc8484_5_2_kdig_asks_by_http_2(doh: Doh, z32: str, host: str) ->
 
 @pytest.mark.skipif(shutil.which("dig") is None, reason="dig is not installed")
 @pytest.mark.parametrize("host", V4_AND_V6)
-async def test_rfc8484_5_2_dig_asks_by_http_2(doh: Doh, z32: str, host: str) -> None:
+async def test_rfc8484_5_2_dig_asks_by_http_2(doh, z32, host):
     if "+[no]https" not in await run("dig", "-h"):
         pytest.skip("this dig has no +https")
     for way in ("+https", "+https-get"):
@@ -389,7 +386,7 @@ async def test_rfc8484_5_2_dig_asks_by_http_2(doh: Doh, z32: str, host: str) -> 
         assert "192.0.2.2" in text
 
 
-async def test_tls_without_http_is_told_so(doh: Doh) -> None:
+async def test_tls_without_http_is_told_so(doh):
     reader, writer = await asyncio.open_connection(
         "127.0.0.1", doh.port, ssl=client_context(doh.folder, "http/1.1"), server_hostname="localhost"
     )

@@ -1,7 +1,5 @@
 """DNS over QUIC: RFC 9250, by kdig, dnspython and a client that breaks every rule."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os
@@ -123,14 +121,14 @@ async def starting(serve: Any, tmp_path: Path) -> AsyncIterator[Start]:
 
 
 @pytest.fixture
-async def start(serve: Any, tmp_path: Path) -> AsyncIterator[Start]:
+async def start(serve, tmp_path):
     async with starting(serve, tmp_path) as start_one:
         yield start_one
 
 
 @pytest.mark.skipif(shutil.which("kdig") is None, reason="kdig is not installed")
 @pytest.mark.parametrize("host", V4_AND_V6)
-async def test_kdig_asks_and_verifies(start: Start, z32: str, host: str) -> None:
+async def test_kdig_asks_and_verifies(start, z32, host):
     doq = await start(host)
     text = await run(
         *("kdig", f"@{host}", "-p", str(doq.port), f"+tls-ca={ca_file(doq.folder)}"),
@@ -143,7 +141,7 @@ async def test_kdig_asks_and_verifies(start: Start, z32: str, host: str) -> None
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # it forgets a socket
 @pytest.mark.parametrize("host", [*V4_AND_V6, "::"])
-async def test_dnspython_asks_and_verifies(start: Start, z32: str, host: str) -> None:
+async def test_dnspython_asks_and_verifies(start, z32, host):
     doq = await start(host)
     for address in V4_AND_V6 if host == "::" else [host]:
         reply = await asyncio.to_thread(
@@ -160,7 +158,7 @@ async def test_dnspython_asks_and_verifies(start: Start, z32: str, host: str) ->
     gc.collect()  # here, where that is forgiven
 
 
-async def test_4_2_each_query_has_a_stream_and_none_waits_for_another(start: Start, z32: str) -> None:
+async def test_4_2_each_query_has_a_stream_and_none_waits_for_another(start, z32):
     doq = await start()
     async with doq.client() as client:
         query = framed(dns.message.make_query(f"{z32}.aspen.local", "A", id=0).to_wire())
@@ -174,7 +172,7 @@ async def test_4_2_each_query_has_a_stream_and_none_waits_for_another(start: Sta
         assert doq.server.answered == 3 * DOQ_STREAMS
 
 
-async def test_many_at_once(start: Start, z32: str) -> None:
+async def test_many_at_once(start, z32):
     doq = await start()
     async with doq.client() as client:
         query = framed(dns.message.make_query(f"big.{z32}.aspen.local", "TXT", id=0).to_wire())
@@ -185,7 +183,7 @@ async def test_many_at_once(start: Start, z32: str) -> None:
             assert len((await client.reply(4 * number)).answer[0]) == 40
 
 
-async def test_4_2_a_query_may_be_answered_before_its_stream_ends(start: Start, z32: str) -> None:
+async def test_4_2_a_query_may_be_answered_before_its_stream_ends(start, z32):
     doq = await start()
     async with doq.client() as client:
         client.send(0, framed(dns.message.make_query(f"{z32}.aspen.local", "A", id=0).to_wire()), end=False)
@@ -215,9 +213,7 @@ REPLY = dns.message.make_response(QUERY).to_wire()
         pytest.param(2, framed(QUERY.to_wire()), id="a unidirectional stream"),
     ],
 )
-async def test_4_3_3_whoever_breaks_the_rules_is_told_and_closed(
-    start: Start, stream_id: int, data: bytes
-) -> None:
+async def test_4_3_3_whoever_breaks_the_rules_is_told_and_closed(start, stream_id, data):
     doq = await start()
     async with doq.client() as client:
         client.send(stream_id, data)
@@ -226,7 +222,7 @@ async def test_4_3_3_whoever_breaks_the_rules_is_told_and_closed(
     assert doq.server.errors[DoqError.PROTOCOL_ERROR] == 1
 
 
-async def test_4_3_1_a_query_taken_back_is_no_error(start: Start, z32: str) -> None:
+async def test_4_3_1_a_query_taken_back_is_no_error(start, z32):
     doq = await start()
     async with doq.client() as client:
         for number in range(20):
@@ -240,7 +236,7 @@ async def test_4_3_1_a_query_taken_back_is_no_error(start: Start, z32: str) -> N
         assert client.resets[84] == DoqError.REQUEST_CANCELLED
 
 
-async def test_4_1_1_only_doq_is_spoken(start: Start) -> None:
+async def test_4_1_1_only_doq_is_spoken(start):
     doq = await start()
     with pytest.raises(ConnectionError):
         async with doq.client("h3"):
@@ -248,7 +244,7 @@ async def test_4_1_1_only_doq_is_spoken(start: Start) -> None:
     await eventually(lambda: doq.server.connection_count == 0)
 
 
-async def test_4_5_no_ticket_is_issued_so_there_is_no_0_rtt(start: Start, z32: str) -> None:
+async def test_4_5_no_ticket_is_issued_so_there_is_no_0_rtt(start, z32):
     doq = await start()
     tickets: list[Any] = []
     configuration = QuicConfiguration(alpn_protocols=["doq"], server_name="localhost")
@@ -265,7 +261,7 @@ async def test_4_5_no_ticket_is_issued_so_there_is_no_0_rtt(start: Start, z32: s
     assert tickets == []
 
 
-async def test_5_5_1_an_idle_connection_ends(start: Start, z32: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_5_5_1_an_idle_connection_ends(start, z32, monkeypatch):
     monkeypatch.setattr("aspen.limits.DOQ_IDLE_MS", 200)
     doq = await start()
     async with doq.client() as client:
@@ -306,7 +302,7 @@ def exchange(client: Any, connection: DoqConnection, now: float) -> None:
             client.receive_datagram(datagram, ("192.0.2.1", 853), now)
 
 
-def test_a_query_that_comes_octet_by_octet_runs_out_of_time(serve: Any, tmp_path: Path) -> None:
+def test_a_query_that_comes_octet_by_octet_runs_out_of_time(serve, tmp_path):
     client, connection = paused(serve, tmp_path)
     now = 0.0
     for octet in framed(QUERY.to_wire()):
@@ -321,7 +317,7 @@ def test_a_query_that_comes_octet_by_octet_runs_out_of_time(serve: Any, tmp_path
     assert now < 6.0
 
 
-def test_keeping_a_connection_alive_without_asking_does_not_help(serve: Any, tmp_path: Path) -> None:
+def test_keeping_a_connection_alive_without_asking_does_not_help(serve, tmp_path):
     client, connection = paused(serve, tmp_path)
     now = 0.0
     while not connection.closed and now < 100.0:
@@ -334,7 +330,7 @@ def test_keeping_a_connection_alive_without_asking_does_not_help(serve: Any, tmp
     assert 29.0 < now < 32.0
 
 
-def test_windows_do_not_grow(serve: Any, tmp_path: Path) -> None:
+def test_windows_do_not_grow(serve, tmp_path):
     client, connection = paused(serve, tmp_path)
     query = framed(dns.message.make_query("a.example", "A", id=0).to_wire())
     for number in range(400):
@@ -347,7 +343,7 @@ def test_windows_do_not_grow(serve: Any, tmp_path: Path) -> None:
     assert connection.quic._local_max_data.value <= 400 * len(query) + 262_144
 
 
-async def test_an_answer_may_take_its_time_and_many_messages(start: Start, z32: str) -> None:
+async def test_an_answer_may_take_its_time_and_many_messages(start, z32):
     """As transfers do (RFC 9250 §5.3.3)."""
     message = dns.message.make_response(dns.message.make_query("a.example", "AXFR", id=0)).to_wire()
     asked: list[Any] = []
@@ -366,7 +362,7 @@ async def test_an_answer_may_take_its_time_and_many_messages(start: Start, z32: 
         assert asked[0][1] == "127.0.0.1"
 
 
-async def test_an_answer_that_breaks_off_is_not_taken_for_whole(start: Start, z32: str) -> None:
+async def test_an_answer_that_breaks_off_is_not_taken_for_whole(start, z32):
     async def defer(query: bytes, peer: Any, send: Callable[[bytes], Awaitable[None]]) -> None:
         await send(query)
         raise RuntimeError("half-way")
@@ -379,7 +375,7 @@ async def test_an_answer_that_breaks_off_is_not_taken_for_whole(start: Start, z3
         assert (await client.ask(4, f"{z32}.aspen.local")).answer
 
 
-async def test_who_leaves_before_the_answer_ends_it(start: Start) -> None:
+async def test_who_leaves_before_the_answer_ends_it(start):
     cancelled = asyncio.Event()
     begun = asyncio.Event()
 
@@ -399,7 +395,7 @@ async def test_who_leaves_before_the_answer_ends_it(start: Start) -> None:
         await cancelled.wait()
 
 
-async def test_garbage_costs_nothing(start: Start, z32: str) -> None:
+async def test_garbage_costs_nothing(start, z32):
     doq = await start()
     generator = random.Random(9250)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
@@ -413,9 +409,7 @@ async def test_garbage_costs_nothing(start: Start, z32: str) -> None:
         await eventually(lambda: doq.server.connection_count == 1)
 
 
-async def test_8_1_2_many_newcomers_prove_their_address_first(
-    start: Start, z32: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_8_1_2_many_newcomers_prove_their_address_first(start, z32, monkeypatch):
     monkeypatch.setattr("aspen.limits.DOQ_RETRY_ABOVE", 0)
     doq = await start()
     async with doq.client() as client:
@@ -423,9 +417,7 @@ async def test_8_1_2_many_newcomers_prove_their_address_first(
         assert client._quic._retry_source_connection_id is not None
 
 
-async def test_one_client_has_so_many_connections_and_no_more(
-    start: Start, z32: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_one_client_has_so_many_connections_and_no_more(start, z32, monkeypatch):
     monkeypatch.setattr("aspen.limits.DOQ_CONNECTIONS_PER_CLIENT", 3)
     doq = await start()
     async with AsyncExitStack() as stack:
@@ -438,7 +430,7 @@ async def test_one_client_has_so_many_connections_and_no_more(
             assert (await client.ask(0, f"{z32}.aspen.local")).answer
 
 
-async def test_closing_says_goodbye(start: Start, z32: str) -> None:
+async def test_closing_says_goodbye(start, z32):
     doq = await start()
     async with doq.client() as client:
         assert (await client.ask(0, f"{z32}.aspen.local")).answer
@@ -455,7 +447,5 @@ async def test_closing_says_goodbye(start: Start, z32: str) -> None:
         test_garbage_costs_nothing,
     ],
 )
-def test_uvloop_is_the_same(
-    serve: Any, z32: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, scenario: Callable[..., Any]
-) -> None:
+def test_uvloop_is_the_same(serve, z32, tmp_path, monkeypatch, scenario):
     under_uvloop(scenario, starting(serve, tmp_path), z32=z32, monkeypatch=monkeypatch)

@@ -1,7 +1,5 @@
 """DNS over TLS: RFC 7858, RFC 7766 inside it, and a listener that can't be worn out by handshakes."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import shutil
@@ -61,7 +59,7 @@ async def starting(serve: Any, tmp_path: Path) -> AsyncIterator[Start]:
 
 
 @pytest.fixture
-async def start(serve: Any, tmp_path: Path) -> AsyncIterator[Start]:
+async def start(serve, tmp_path):
     async with starting(serve, tmp_path) as start_one:
         yield start_one
 
@@ -75,7 +73,7 @@ async def assert_ended(reader: asyncio.StreamReader) -> None:
 
 
 @pytest.mark.parametrize("host", V4_AND_V6)
-async def test_rfc7858_3_dnspython_asks_and_verifies(start: Start, z32: str, host: str) -> None:
+async def test_rfc7858_3_dnspython_asks_and_verifies(start, z32, host):
     dot = await start(host)
     query = dns.message.make_query(f"big.{z32}.aspen.local", "TXT", use_edns=0, pad=128)
     reply = await asyncio.to_thread(
@@ -95,7 +93,7 @@ async def test_rfc7858_3_dnspython_asks_and_verifies(start: Start, z32: str, hos
 
 @pytest.mark.skipif(shutil.which("kdig") is None, reason="kdig is not installed")
 @pytest.mark.parametrize("host", V4_AND_V6)
-async def test_rfc7858_kdig_asks_and_verifies(start: Start, z32: str, host: str) -> None:
+async def test_rfc7858_kdig_asks_and_verifies(start, z32, host):
     dot = await start(host)
     text = await run(
         "kdig",
@@ -113,7 +111,7 @@ async def test_rfc7858_kdig_asks_and_verifies(start: Start, z32: str, host: str)
     assert "Received 468 B" in text
 
 
-async def test_rfc7858_3_3_many_queries_over_one_connection(start: Start, z32: str) -> None:
+async def test_rfc7858_3_3_many_queries_over_one_connection(start, z32):
     dot = await start()
     reader, writer = await dot.connect()
     queries = [dns.message.make_query(f"{z32}.aspen.local", "A", id=number) for number in range(500)]
@@ -122,7 +120,7 @@ async def test_rfc7858_3_3_many_queries_over_one_connection(start: Start, z32: s
     writer.close()
 
 
-async def test_who_ends_its_side_still_gets_the_answers(start: Start, z32: str) -> None:
+async def test_who_ends_its_side_still_gets_the_answers(start, z32):
     """TLS can't be half-closed here, but a client that sends and leaves a goodbye is answered first."""
     dot = await start()
     reader, writer = await dot.connect()
@@ -133,7 +131,7 @@ async def test_who_ends_its_side_still_gets_the_answers(start: Start, z32: str) 
     await eventually(lambda: dot.server.connection_count == 0)
 
 
-async def test_no_alpn_is_needed_and_a_foreign_one_does_no_harm(start: Start, z32: str) -> None:
+async def test_no_alpn_is_needed_and_a_foreign_one_does_no_harm(start, z32):
     dot = await start()
     for alpn in ((), ("h2",)):
         reader, writer = await asyncio.open_connection(
@@ -144,7 +142,7 @@ async def test_no_alpn_is_needed_and_a_foreign_one_does_no_harm(start: Start, z3
         writer.close()
 
 
-async def test_a_silent_or_slow_handshake_ends_in_time(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_silent_or_slow_handshake_ends_in_time(start, monkeypatch):
     monkeypatch.setattr("aspen.limits.TLS_HANDSHAKE_MS", 200)
     dot = await start()
     silent, silent_writer = await dot.plain()
@@ -165,7 +163,7 @@ async def test_a_silent_or_slow_handshake_ends_in_time(start: Start, monkeypatch
     slow_writer.close()
 
 
-async def test_garbage_is_no_handshake(start: Start, z32: str) -> None:
+async def test_garbage_is_no_handshake(start, z32):
     dot = await start()
     generator = random.Random(7)
     for _ in range(30):
@@ -181,9 +179,7 @@ async def test_garbage_is_no_handshake(start: Start, z32: str) -> None:
     writer.close()
 
 
-async def test_too_many_handshakes_cost_the_one_that_takes_longest(
-    start: Start, z32: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_too_many_handshakes_cost_the_one_that_takes_longest(start, z32, monkeypatch):
     monkeypatch.setattr("aspen.limits.TLS_HANDSHAKES", 4)
     dot = await start()
     waiting = [await dot.plain() for _ in range(4)]
@@ -197,9 +193,7 @@ async def test_too_many_handshakes_cost_the_one_that_takes_longest(
         other.close()
 
 
-async def test_one_client_has_so_many_handshakes_and_no_more(
-    start: Start, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_one_client_has_so_many_handshakes_and_no_more(start, monkeypatch):
     monkeypatch.setattr("aspen.limits.TLS_HANDSHAKES_PER_CLIENT", 3)
     dot = await start()
     waiting = [await dot.plain() for _ in range(5)]
@@ -210,7 +204,7 @@ async def test_one_client_has_so_many_handshakes_and_no_more(
     await eventually(lambda: dot.listener.handshakes == 0)
 
 
-async def test_the_limits_of_tcp_hold_inside(start: Start) -> None:
+async def test_the_limits_of_tcp_hold_inside(start):
     dot = await start(idle_ms=500, connections_per_client=2)
     open_ones = [await dot.connect() for _ in range(2)]
     over, writer = await dot.connect()
@@ -223,7 +217,7 @@ async def test_the_limits_of_tcp_hold_inside(start: Start) -> None:
         other.close()
 
 
-async def test_closing_ends_handshakes_and_connections(start: Start) -> None:
+async def test_closing_ends_handshakes_and_connections(start):
     dot = await start()
     silent, silent_writer = await dot.plain()
     reader, writer = await dot.connect()
@@ -251,13 +245,11 @@ async def test_closing_ends_handshakes_and_connections(start: Start) -> None:
         test_closing_ends_handshakes_and_connections,
     ],
 )
-def test_uvloop_is_the_same(
-    serve: Any, z32: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, scenario: Callable[..., Any]
-) -> None:
+def test_uvloop_is_the_same(serve, z32, tmp_path, monkeypatch, scenario):
     under_uvloop(scenario, starting(serve, tmp_path), z32=z32, monkeypatch=monkeypatch)
 
 
-def test_a_wildcard_takes_both_families() -> None:
+def test_a_wildcard_takes_both_families():
     with bind_tcp("::", 0) as sock:
         sock.listen()
         for host in V4_AND_V6:

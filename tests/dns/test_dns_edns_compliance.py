@@ -3,10 +3,7 @@
 What is expected is what the tester calls "ok" (RFC 1035, RFC 6891, RFC 6840 §5.7, RFC 7873 §5.2.3).
 """
 
-from __future__ import annotations
-
 import asyncio
-from collections.abc import AsyncIterator
 from typing import Any, NamedTuple
 
 import dns.asyncquery
@@ -94,7 +91,7 @@ CASES = [
 
 
 @pytest.fixture
-async def server() -> AsyncIterator[tuple[str, int]]:
+async def server():
     texts = "\n".join(f'@ TXT "{i}{"x" * 200}"' for i in range(4))
     settings = DnsSettings(nsid="ns-7.aspen", identity="ns-7.aspen")
     view = View.build(_Nothing(), settings, MemoryZones([zone_from_text("example.", texts)]))
@@ -148,7 +145,7 @@ async def ask(server: tuple[str, int], query: bytes, *, tcp: bool) -> bytes:
 
 
 @pytest.mark.parametrize("case", CASES, ids=[case.name for case in CASES])
-async def test_compliance(server: tuple[str, int], case: Case) -> None:
+async def test_compliance(server, case):
     wire = await ask(server, query_of(case), tcp=case.tcp)
     reply = dns.message.from_wire(wire)
     assert reply.id == 0x5A5A
@@ -178,7 +175,7 @@ async def test_compliance(server: tuple[str, int], case: Case) -> None:
         assert len(reply.answer[0]) == 4
 
 
-async def test_rfc5001_nsid_and_rfc4892_chaos(server: tuple[str, int]) -> None:
+async def test_rfc5001_nsid_and_rfc4892_chaos(server):
     query = dns.message.make_query("example.", "SOA", options=[dns.edns.GenericOption(NSID, b"")])
     reply = await dns.asyncquery.udp(query, server[0], timeout=5, port=server[1])
     assert [option.to_wire() for option in reply.options] == [b"ns-7.aspen"]
@@ -199,21 +196,21 @@ async def test_rfc5001_nsid_and_rfc4892_chaos(server: tuple[str, int]) -> None:
     assert reply.rcode() == dns.rcode.REFUSED
 
 
-def test_a_server_may_keep_its_name_to_itself(serve: Any) -> None:
+def test_a_server_may_keep_its_name_to_itself(serve):
     served = serve(version="", identity="")
     for name in ("version.bind", "id.server"):
         query = dns.message.make_query(name, "TXT", "CH").to_wire()
         assert dns.message.from_wire(served.ask_wire(query)).rcode() == dns.rcode.REFUSED
 
 
-def test_rfc1035_6_2_an_answer_in_class_any_is_not_authoritative(serve: Any) -> None:
+def test_rfc1035_6_2_an_answer_in_class_any_is_not_authoritative(serve):
     served = serve(zones=[zone_from_text("example.", "a A 192.0.2.1")])
     reply = dns.message.from_wire(served.ask_wire(dns.message.make_query("a.example.", "A", "ANY").to_wire()))
     assert len(reply.answer) == 1
     assert not reply.flags & dns.flags.AA
 
 
-def test_rfc8914_4_19_a_listener_closed_to_a_client_refuses_everything(serve: Any, z32: str) -> None:
+def test_rfc8914_4_19_a_listener_closed_to_a_client_refuses_everything(serve, z32):
     served = serve('@ 30 TXT "x"', query_acl=("192.0.2.0/24",))
     for name in (f"{z32}.aspen.local", "nope.aspen.local", "example."):
         reply = served.ask(name, use_edns=0)

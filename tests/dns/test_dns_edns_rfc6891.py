@@ -1,9 +1,5 @@
 """Form of queries and EDNS: RFC 1035 §4.1.1, RFC 6891 §6–7, RFC 3225 §3, RFC 6895 §2–3."""
 
-from __future__ import annotations
-
-from typing import Any
-
 import dns.edns
 import dns.flags
 import dns.message
@@ -39,7 +35,7 @@ def assert_header_only(reply: bytes | None, rcode: int) -> None:
     assert reply[4:] == bytes(8)
 
 
-def test_rfc1035_4_1_1_answers_and_scraps_are_met_with_silence(served: Any, z32: str) -> None:
+def test_rfc1035_4_1_1_answers_and_scraps_are_met_with_silence(served, z32):
     good = query(z32)
     assert served.ask_wire(good[:2] + b"\x81" + good[3:]) is None
     for size in range(12):
@@ -47,7 +43,7 @@ def test_rfc1035_4_1_1_answers_and_scraps_are_met_with_silence(served: Any, z32:
 
 
 @pytest.mark.parametrize("opcode", range(1, 16))
-def test_rfc1035_4_1_1_other_opcodes_are_not_implemented(served: Any, z32: str, opcode: int) -> None:
+def test_rfc1035_4_1_1_other_opcodes_are_not_implemented(served, z32, opcode):
     good = query(z32)
     reply = served.ask_wire(good[:2] + bytes((opcode << 3 | 1,)) + good[3:])
     assert_header_only(reply, dns.rcode.NOTIMP)
@@ -55,7 +51,7 @@ def test_rfc1035_4_1_1_other_opcodes_are_not_implemented(served: Any, z32: str, 
     assert_header_only(served.ask_wire(good[:2] + bytes((opcode << 3,)) + good[3:12]), dns.rcode.NOTIMP)
 
 
-def test_rfc1035_4_1_what_is_malformed_is_said_to_be(served: Any, z32: str) -> None:
+def test_rfc1035_4_1_what_is_malformed_is_said_to_be(served, z32):
     good = query(z32, additional=OPT)
     assert served.ask_wire(good) is not None
     for end in range(12, len(good)):
@@ -78,9 +74,7 @@ def test_rfc1035_4_1_what_is_malformed_is_said_to_be(served: Any, z32: str) -> N
         (OPT, 0),
     ],
 )
-def test_rfc6891_6_1_a_bad_opt_is_a_format_error(
-    served: Any, z32: str, additional: bytes, count: int
-) -> None:
+def test_rfc6891_6_1_a_bad_opt_is_a_format_error(served, z32, additional, count):
     assert_header_only(served.ask_wire(query(z32, additional=additional, count=count)), dns.rcode.FORMERR)
 
 
@@ -94,9 +88,7 @@ def test_rfc6891_6_1_a_bad_opt_is_a_format_error(
         (b"\x00\x00" + OPT, 2),  # two records
     ],
 )
-def test_rfc6891_7_an_error_has_opt_whatever_is_wrong_with_an_option(
-    served: Any, z32: str, options: bytes, count: int
-) -> None:
+def test_rfc6891_7_an_error_has_opt_whatever_is_wrong_with_an_option(served, z32, options, count):
     """Without, clients would take the server for one that doesn't know EDNS."""
     asked = query(z32, additional=OPT[:-2] + options, count=count)
     answers = UdpAnswers(served.view)
@@ -107,14 +99,14 @@ def test_rfc6891_7_an_error_has_opt_whatever_is_wrong_with_an_option(
     assert (reply.rcode(), reply.edns, reply.payload) == (dns.rcode.FORMERR, 0, 1232)
 
 
-def test_rfc6891_6_1_1_opt_belongs_into_the_additional_section(served: Any, z32: str) -> None:
+def test_rfc6891_6_1_1_opt_belongs_into_the_additional_section(served, z32):
     good = query(z32, additional=OPT)
     for section in (6, 8):
         moved = good[:section] + b"\x00\x01" + good[section + 2 : 10] + bytes(2) + good[12:]
         assert_header_only(served.ask_wire(moved), dns.rcode.FORMERR)
 
 
-def test_rfc1995_3_records_in_other_sections_are_ignored(served: Any, z32: str) -> None:
+def test_rfc1995_3_records_in_other_sections_are_ignored(served, z32):
     soa = b"\xc0\x0c\x00\x06\x00\x01" + bytes(4) + b"\x00\x16" + bytes(22)
     good = query(z32, additional=soa + OPT, count=1)
     reply = dns.message.from_wire(served.ask_wire(good[:8] + b"\x00\x01" + good[10:]))
@@ -123,7 +115,7 @@ def test_rfc1995_3_records_in_other_sections_are_ignored(served: Any, z32: str) 
     assert reply.opt is not None
 
 
-def test_rfc6891_7_opt_is_answered_with_opt_and_only_then(served: Any, z32: str) -> None:
+def test_rfc6891_7_opt_is_answered_with_opt_and_only_then(served, z32):
     for name, rcode in ((z32 + ".aspen.local", 0), ("x.aspen.local", 3), ("example.", 5)):
         plain = served.ask(name, "A")
         assert plain.opt is None
@@ -133,7 +125,7 @@ def test_rfc6891_7_opt_is_answered_with_opt_and_only_then(served: Any, z32: str)
         assert with_edns.opt.name.to_text() == "."
 
 
-def test_rfc6891_6_1_3_an_unknown_version_is_badvers(served: Any, z32: str) -> None:
+def test_rfc6891_6_1_3_an_unknown_version_is_badvers(served, z32):
     for version in (1, 100, 255):
         opt = OPT[:6] + bytes((version,)) + OPT[7:]
         reply = dns.message.from_wire(served.ask_wire(query(z32, additional=opt)))
@@ -144,7 +136,7 @@ def test_rfc6891_6_1_3_an_unknown_version_is_badvers(served: Any, z32: str) -> N
         assert not reply.authority
 
 
-def test_rfc6891_6_1_2_unknown_options_and_flags_are_ignored(served: Any, z32: str) -> None:
+def test_rfc6891_6_1_2_unknown_options_and_flags_are_ignored(served, z32):
     options = [
         dns.edns.GenericOption(65_001, b"what?"),
         dns.edns.GenericOption(100, b""),
@@ -159,7 +151,7 @@ def test_rfc6891_6_1_2_unknown_options_and_flags_are_ignored(served: Any, z32: s
     assert reply.ednsflags == 0
 
 
-def test_rfc3225_3_do_is_echoed(served: Any, z32: str) -> None:
+def test_rfc3225_3_do_is_echoed(served, z32):
     assert served.ask(f"{z32}.aspen.local", "A", want_dnssec=True).ednsflags == dns.flags.DO
     assert served.ask("x.aspen.local", "A", want_dnssec=True).ednsflags == dns.flags.DO
     assert served.ask(f"{z32}.aspen.local", "A", use_edns=0).ednsflags == 0
@@ -169,7 +161,7 @@ def test_rfc3225_3_do_is_echoed(served: Any, z32: str) -> None:
     ("offered", "limit"),
     [(0, 512), (100, 512), (512, 512), (513, 513), (1000, 1000), (1232, 1232), (65_535, 1232)],
 )
-def test_rfc6891_6_2_3_sizes(serve: Any, z32: str, offered: int, limit: int) -> None:
+def test_rfc6891_6_2_3_sizes(serve, z32, offered, limit):
     name = f"{z32}.aspen.local"
     for text in range(0, 900, 3):
         served = serve("\n".join(f'@ 30 TXT "{mark}{"x" * (text // 4)}"' for mark in "abcd"))
@@ -199,9 +191,7 @@ def test_rfc6891_6_2_3_sizes(serve: Any, z32: str, offered: int, limit: int) -> 
     ],
 )
 @pytest.mark.parametrize("transport", DnsTransport)
-def test_rfc6895_3_classes_and_types_not_served(
-    served: Any, z32: str, qtype: int, qclass: int, rcode: int, transport: DnsTransport
-) -> None:
+def test_rfc6895_3_classes_and_types_not_served(served, z32, qtype, qclass, rcode, transport):
     for additional in (b"", OPT):
         wire = query(z32, qtype=qtype, qclass=qclass, additional=additional)
         reply = dns.message.from_wire(served.ask_wire(wire, transport))

@@ -1,10 +1,7 @@
 """Names under keys that only elsewhere knows, by every transport: waited for, and marked (RFC 8914)."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
-from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
@@ -69,12 +66,12 @@ class Elsewhere:
 
 
 @pytest.fixture
-async def elsewhere() -> Elsewhere:
+async def elsewhere():
     return Elsewhere()
 
 
 @pytest.fixture
-async def view(elsewhere: Elsewhere) -> View:
+async def view(elsewhere):
     return View.build(FallbackRecords(Nothing(), elsewhere), DnsSettings(origins=("keys.test",)))
 
 
@@ -100,13 +97,11 @@ async def otherwise(message: bytes, client: Any) -> bytes | None:
 
 
 @pytest.fixture
-def waiting(view: View) -> WaitingAnswers:
+def waiting(view):
     return WaitingAnswers(view, DnsSettings(origins=("keys.test",)), lambda: None, otherwise)
 
 
-async def test_a_datagram_is_answered_once_elsewhere_has_been_asked(
-    waiting: WaitingAnswers, elsewhere: Elsewhere
-) -> None:
+async def test_a_datagram_is_answered_once_elsewhere_has_been_asked(waiting, elsewhere):
     for _ in range(2):
         wire = await waiting.datagram(query(THERE, use_edns=0).to_wire(), ("192.0.2.9", 1))
         assert wire is not None
@@ -116,7 +111,7 @@ async def test_a_datagram_is_answered_once_elsewhere_has_been_asked(
     assert elsewhere.lookups == 1
 
 
-async def test_what_nobody_knows_is_denied_and_not_marked(waiting: WaitingAnswers) -> None:
+async def test_what_nobody_knows_is_denied_and_not_marked(waiting):
     wire = await waiting.datagram(query(NOWHERE, use_edns=0).to_wire(), ("192.0.2.9", 1))
     assert wire is not None
     reply = dns.message.from_wire(wire)
@@ -124,9 +119,7 @@ async def test_what_nobody_knows_is_denied_and_not_marked(waiting: WaitingAnswer
     assert not is_marked(reply)
 
 
-async def test_a_key_that_can_not_be_looked_up_is_not_denied(
-    view: View, waiting: WaitingAnswers, elsewhere: Elsewhere
-) -> None:
+async def test_a_key_that_can_not_be_looked_up_is_not_denied(view, waiting, elsewhere):
     elsewhere.fails = True
     answers = MessageAnswers(view, Padding.ASKED, defer=deferred(view))
     asked, client = query(NOWHERE, use_edns=0).to_wire(), ("192.0.2.9", 1)
@@ -137,7 +130,7 @@ async def test_a_key_that_can_not_be_looked_up_is_not_denied(
         assert "the DHT couldn't be asked" in str(reply.options[0])
 
 
-async def test_a_client_without_edns_is_answered_without_the_mark(waiting: WaitingAnswers) -> None:
+async def test_a_client_without_edns_is_answered_without_the_mark(waiting):
     wire = await waiting.datagram(query(THERE).to_wire(), ("192.0.2.9", 1))
     assert wire is not None
     reply = dns.message.from_wire(wire)
@@ -145,14 +138,14 @@ async def test_a_client_without_edns_is_answered_without_the_mark(waiting: Waiti
     assert not reply.options
 
 
-async def test_a_mark_that_has_no_room_is_left_out(waiting: WaitingAnswers) -> None:
+async def test_a_mark_that_has_no_room_is_left_out(waiting):
     wire = await waiting.datagram(query(THERE, use_edns=0).to_wire(), ("192.0.2.9", 1))
     assert wire is not None
     assert len(marked(wire, len(wire))) == len(wire)
     assert len(marked(wire, 65_535)) > len(wire)
 
 
-async def test_by_connections_and_https_the_same(view: View) -> None:
+async def test_by_connections_and_https_the_same(view):
     answers = MessageAnswers(view, Padding.ASKED, defer=deferred(view))
     for _ in range(2):
         wire = await answers.answer_in_time(query(THERE, use_edns=0).to_wire(), b"", ("192.0.2.9", 1))
@@ -164,7 +157,7 @@ async def test_by_connections_and_https_the_same(view: View) -> None:
 
 
 @pytest.fixture
-async def doq(view: View, tmp_path: Path) -> AsyncIterator[Doq]:
+async def doq(view, tmp_path):
     answers = MessageAnswers(view, Padding.EDNS, defer=deferred(view))
     server = DoqServer(answers, self_signed(tmp_path), Identity.generate())
     _, port = server.start(bind_udp("127.0.0.1", 0, 1)[0])
@@ -176,7 +169,7 @@ async def ask(client: Client, stream_id: int, identity: Identity) -> None:
     client.send(stream_id, framed(query(identity, use_edns=0).to_wire()))
 
 
-async def test_by_quic_one_that_waits_holds_up_no_other(doq: Doq, elsewhere: Elsewhere) -> None:
+async def test_by_quic_one_that_waits_holds_up_no_other(doq, elsewhere):
     async with doq.client() as client:
         await ask(client, 0, NOWHERE)
         assert (await client.reply(0)).rcode() == dns.rcode.NXDOMAIN
@@ -192,7 +185,7 @@ async def test_by_quic_one_that_waits_holds_up_no_other(doq: Doq, elsewhere: Els
         assert doq.server.answered == 3
 
 
-async def test_by_quic_a_client_that_goes_leaves_nothing_behind(doq: Doq, elsewhere: Elsewhere) -> None:
+async def test_by_quic_a_client_that_goes_leaves_nothing_behind(doq, elsewhere):
     elsewhere.open.clear()
     async with doq.client() as client:
         await ask(client, 0, THERE)

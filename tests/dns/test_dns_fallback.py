@@ -1,7 +1,5 @@
 """Names under unknown keys: looked up elsewhere, answered from the start, denied only if nobody has them."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 
@@ -65,14 +63,14 @@ async def asked(records: FallbackRecords, *keys: bytes, wait_ms: int = 1_000) ->
     return await answering(once, CLIENT, wait_ms)
 
 
-async def test_what_the_replica_has_is_not_looked_for_elsewhere() -> None:
+async def test_what_the_replica_has_is_not_looked_for_elsewhere():
     elsewhere = FakeElsewhere({KEY: b"theirs"})
     assert await asked(FallbackRecords(Replica(key=b"ours"), elsewhere), KEY) == [b"ours"]
     assert elsewhere.looked_up == []
     assert elsewhere.served_keys == [KEY]
 
 
-async def test_every_unknown_key_of_an_answer_is_looked_up_once() -> None:
+async def test_every_unknown_key_of_an_answer_is_looked_up_once():
     elsewhere = FakeElsewhere({KEY: b"one", OTHER: b"two"})
     records = FallbackRecords(Replica(), elsewhere)
     assert await asked(records, KEY, OTHER, KEY) == [b"one", b"two", b"one"]
@@ -81,11 +79,11 @@ async def test_every_unknown_key_of_an_answer_is_looked_up_once() -> None:
     assert elsewhere.looked_up == [KEY, OTHER]
 
 
-async def test_a_key_nobody_has_is_denied() -> None:
+async def test_a_key_nobody_has_is_denied():
     assert await asked(FallbackRecords(Replica(), FakeElsewhere()), KEY) == [None]
 
 
-async def test_a_key_that_can_not_be_looked_up_is_not_denied_and_tried_again_by_the_next_answer() -> None:
+async def test_a_key_that_can_not_be_looked_up_is_not_denied_and_tried_again_by_the_next_answer():
     elsewhere = FakeElsewhere(fails=True)
     records = FallbackRecords(Replica(), elsewhere)
     for _ in range(2):
@@ -94,7 +92,7 @@ async def test_a_key_that_can_not_be_looked_up_is_not_denied_and_tried_again_by_
     assert elsewhere.looked_up == [KEY, KEY]
 
 
-async def test_nobody_waits_longer_than_told_however_many_keys_there_are() -> None:
+async def test_nobody_waits_longer_than_told_however_many_keys_there_are():
     elsewhere = FakeElsewhere({KEY: b"one"}, takes_s=60)
     started = time.monotonic()
     with pytest.raises(NetworkError):
@@ -102,7 +100,7 @@ async def test_nobody_waits_longer_than_told_however_many_keys_there_are() -> No
     assert time.monotonic() - started < 5
 
 
-async def test_an_answer_gives_up_for_itself_alone() -> None:
+async def test_an_answer_gives_up_for_itself_alone():
     """Another that asks at the same time for the same key still waits for it."""
     elsewhere = FakeElsewhere({KEY: b"one"}, takes_s=0.05)
     records = FallbackRecords(Replica(), elsewhere)
@@ -113,7 +111,7 @@ async def test_an_answer_gives_up_for_itself_alone() -> None:
     assert await patient == [b"one"]
 
 
-async def test_a_worker_is_told_which_key_is_unknown_or_due() -> None:
+async def test_a_worker_is_told_which_key_is_unknown_or_due():
     assert RaisingRecords(Replica(key=b"ours"), lambda _: False).packet_answers(KEY) == b"ours"
     for answers, is_due in (({}, False), ({"key": b"ours"}, True)):
         with pytest.raises(UnknownKey) as unknown:
@@ -122,13 +120,13 @@ async def test_a_worker_is_told_which_key_is_unknown_or_due() -> None:
         assert unknown.value.elsewhere is None
 
 
-async def test_a_chain_of_aliases_may_lead_to_as_many_unknown_keys_as_it_has_names() -> None:
+async def test_a_chain_of_aliases_may_lead_to_as_many_unknown_keys_as_it_has_names():
     keys = [bytes((number,)) * 32 for number in range(DNS_CNAME_CHAIN + 1)]
     elsewhere = FakeElsewhere({key: b"x" for key in keys})
     assert await asked(FallbackRecords(Replica(), elsewhere), *keys) == [b"x"] * len(keys)
 
 
-async def test_who_can_not_wait_is_told_to_even_of_what_is_known_but_not_of_what_nobody_has() -> None:
+async def test_who_can_not_wait_is_told_to_even_of_what_is_known_but_not_of_what_nobody_has():
     """So that there is one way by which elsewhere's word goes out, and it is marked there."""
     elsewhere = FakeElsewhere({KEY: b"one"})
     records = FallbackRecords(Replica(), elsewhere)
@@ -139,7 +137,7 @@ async def test_who_can_not_wait_is_told_to_even_of_what_is_known_but_not_of_what
     assert records.packet_answers(OTHER) is None
 
 
-async def test_only_an_answer_that_holds_elsewheres_word_is_foreign() -> None:
+async def test_only_an_answer_that_holds_elsewheres_word_is_foreign():
     records = FallbackRecords(Replica(), FakeElsewhere({KEY: b"one"}))
     seen: list[bool] = []
 

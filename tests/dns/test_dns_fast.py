@@ -1,10 +1,7 @@
 """The shortcut answers as the pipeline does; both answer anything at all, and keep nothing."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
-from typing import Any
 
 import dns.message
 import dns.name
@@ -31,12 +28,12 @@ deep.er.down 60 TXT "deep"
 
 
 @pytest.fixture(scope="module")
-def world(request: pytest.FixtureRequest) -> Any:
+def world(request):
     return request.getfixturevalue("module_serve")(RECORDS, origins=("aspen.local", ".", "x.aspen.local"))
 
 
 @pytest.fixture(scope="module")
-def queries(world: Any, module_z32: str) -> list[bytes]:
+def queries(world, module_z32):
     """Queries of every kind, well-formed."""
     names = [
         f"{sub}{key}{origin}"
@@ -63,7 +60,7 @@ def assert_sound(query: bytes, reply: bytes | None, limit: int) -> None:
     assert reply[2] & 0x80
 
 
-def test_the_shortcut_agrees_with_the_pipeline(world: Any, queries: list[bytes]) -> None:
+def test_the_shortcut_agrees_with_the_pipeline(world, queries):
     fast = UdpAnswers(world.view, caching=False)
     for _ in range(2):  # the second time with plans at hand
         for query in queries:
@@ -73,7 +70,7 @@ def test_the_shortcut_agrees_with_the_pipeline(world: Any, queries: list[bytes])
             dns.message.from_wire(reply)
 
 
-def test_10_000_mutated_and_random_datagrams(world: Any, queries: list[bytes]) -> None:
+def test_10_000_mutated_and_random_datagrams(world, queries):
     rng = random.Random(20_240_601)
     fast = UdpAnswers(world.view, caching=False)
     rcodes = set()
@@ -105,7 +102,7 @@ def test_10_000_mutated_and_random_datagrams(world: Any, queries: list[bytes]) -
     assert memory[-1] - memory[0] < 200_000
 
 
-def test_plans_are_bounded(world: Any, module_z32: str) -> None:
+def test_plans_are_bounded(world, module_z32):
     fast = UdpAnswers(world.view, caching=False)
     for number in range(DNS_PLANS * 2 + 10):
         query = dns.message.make_query(f"n{number}.{module_z32}.aspen.local", "A").to_wire()
@@ -116,7 +113,7 @@ def test_plans_are_bounded(world: Any, module_z32: str) -> None:
 
 
 @given(st.binary(max_size=120))
-def test_any_octets(world: Any, data: bytes) -> None:
+def test_any_octets(world, data):
     reply = respond(data, world.view, DnsTransport.UDP)
     assert_sound(data, reply, DNS_UDP_EDNS_BYTES)
     assert UdpAnswers(world.view, caching=False).reply_to(data, UNKNOWN) == (
@@ -126,7 +123,7 @@ def test_any_octets(world: Any, data: bytes) -> None:
 
 @settings(max_examples=300)
 @given(st.data())
-def test_any_tail_after_a_plain_header(world: Any, module_z32: str, data: st.DataObject) -> None:
+def test_any_tail_after_a_plain_header(world, module_z32, data):
     header = b"\x00\x01" + data.draw(
         st.binary(min_size=10, max_size=10).map(lambda raw: bytes((raw[0] & 1,)) + raw[1:])
     )
@@ -178,7 +175,7 @@ def zone_records(text: str, apex: str) -> list[tuple[bytes, int, int, bytes]]:
 
 
 @pytest.fixture(scope="module")
-def zone_view() -> Any:
+def zone_view():
     from dns_zones import MemoryZones
 
     from aspen.dns.answer.lookup import DnsSettings, View
@@ -217,7 +214,7 @@ PARENTS = [
 ]
 
 
-def test_names_in_zones_are_answered_alike(zone_view: Any) -> None:
+def test_names_in_zones_are_answered_alike(zone_view):
     fast = UdpAnswers(zone_view, caching=False)
     quick = 0
     for _ in range(2):  # plans made, then used
@@ -237,7 +234,7 @@ def test_names_in_zones_are_answered_alike(zone_view: Any) -> None:
     assert quick > 1_000, "the shortcut is taken"
 
 
-def test_mutated_queries_for_zones_are_answered_alike(zone_view: Any) -> None:
+def test_mutated_queries_for_zones_are_answered_alike(zone_view):
     fast, rng = UdpAnswers(zone_view, caching=False), random.Random(3)
     for number in range(4_000):
         name = f"{rng.choice(LABELS)}.{rng.choice(PARENTS)}"
@@ -248,7 +245,7 @@ def test_mutated_queries_for_zones_are_answered_alike(zone_view: Any) -> None:
         assert (None if answered is None else query[:2] + answered) == expected, number
 
 
-def test_a_renewed_view_forgets_its_plans(zone_view: Any) -> None:
+def test_a_renewed_view_forgets_its_plans(zone_view):
     """What was found out about a zone holds until it changes: then there is another responder."""
     from dns_zones import MemoryZones
 

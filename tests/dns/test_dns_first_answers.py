@@ -1,7 +1,5 @@
 """A node answers by UDP before it is put together, and goes on with what answered."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import subprocess
@@ -42,7 +40,7 @@ async def ask(address: tuple[str, int], query: dns.message.Message) -> dns.messa
     raise AssertionError
 
 
-async def test_the_first_answers_come_from_what_the_last_run_left(tmp_path: Path) -> None:
+async def test_the_first_answers_come_from_what_the_last_run_left(tmp_path):
     config = config_of(tmp_path)
     async with await bootstrap_node(config) as node:
         zone = zone_from_text("kept.test", "")
@@ -70,7 +68,7 @@ async def test_the_first_answers_come_from_what_the_last_run_left(tmp_path: Path
     await ground.close()  # once more does no harm
 
 
-async def test_without_its_port_it_lets_go_of_everything(tmp_path: Path) -> None:
+async def test_without_its_port_it_lets_go_of_everything(tmp_path):
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
         taken.bind(("127.0.0.1", 0))
         with pytest.raises(ConfigError, match="DNS can't bind"):
@@ -82,13 +80,13 @@ async def test_without_its_port_it_lets_go_of_everything(tmp_path: Path) -> None
     await ground.close()
 
 
-async def test_who_has_yet_to_join_waits(tmp_path: Path) -> None:
+async def test_who_has_yet_to_join_waits(tmp_path):
     config = config_of(tmp_path).replace(init=False, auto_cluster=3)
     assert await answer_first(config, NO_SOCKETS) is None
     assert not (tmp_path / "lock").exists()
 
 
-def test_it_needs_few_modules() -> None:
+def test_it_needs_few_modules():
     heavy = ("aiohttp", "aioquic", "rich", "pydantic", "aspen.node", "aspen.http", "aspen.raft", "aspen.net")
     script = (
         "import sys\nimport aspen.logs, aspen.services.groundwork\n"

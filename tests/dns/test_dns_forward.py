@@ -1,10 +1,7 @@
 """What workers pass on to the node process, and the replies that come back by their sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
-from collections.abc import AsyncIterator
 from typing import Any
 
 import dns.asyncquery
@@ -63,7 +60,7 @@ def signed() -> dns.message.Message:
     return query
 
 
-def test_notify_update_signed_and_ixfr_are_for_the_node_process() -> None:
+def test_notify_update_signed_and_ixfr_are_for_the_node_process():
     for message in (notify(), update(), signed(), dns.message.make_query("zone.example.", "IXFR")):
         assert needs_node(message.to_wire())
     for rrtype in ("A", "TXT", "SOA", "ANY", "AXFR"):
@@ -71,7 +68,7 @@ def test_notify_update_signed_and_ixfr_are_for_the_node_process() -> None:
         assert not needs_node(query.to_wire())
 
 
-def test_an_ordinary_query_with_those_octets_in_it_gets_round_nothing() -> None:
+def test_an_ordinary_query_with_those_octets_in_it_gets_round_nothing():
     """Cookies and rate limits are the worker's: nobody passes them by by what stands in an option."""
     for mark in (b"\x00\xfa\x00\xff\x00\x00\x00\x00", b"\x00\xfb\x00\x01", b"\x00\xfc\x00\x01"):
         option = dns.edns.GenericOption(65_001, mark)
@@ -81,13 +78,13 @@ def test_an_ordinary_query_with_those_octets_in_it_gets_round_nothing() -> None:
         assert not needs_time(query.to_wire())
 
 
-def test_a_tsig_record_that_is_out_of_place_is_for_who_says_formerr_rfc8945_5_1() -> None:
+def test_a_tsig_record_that_is_out_of_place_is_for_who_says_formerr_rfc8945_5_1():
     wire = bytearray(signed().to_wire())
     wire[8:12] = b"\x00\x01\x00\x00"  # in the authority section
     assert needs_node(bytes(wire))
 
 
-async def test_a_flood_leaves_the_event_loop_its_time(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_flood_leaves_the_event_loop_its_time(monkeypatch):
     monkeypatch.setattr("aspen.limits.DNS_FORWARDED_PER_S", 0)
     node = Node()
     forwarded = ForwardedQueries((), node.answer)
@@ -101,12 +98,12 @@ async def test_a_flood_leaves_the_event_loop_its_time(monkeypatch: pytest.Monkey
 
 
 @given(st.binary(max_size=200))
-def test_looking_at_garbage_never_fails(garbage: bytes) -> None:
+def test_looking_at_garbage_never_fails(garbage):
     assert needs_node(garbage) in (True, False)
 
 
 @pytest.fixture
-async def in_process(replica: Any) -> AsyncIterator[tuple[Node, tuple[str, int]]]:
+async def in_process(replica):
     node = Node()
     sockets = bind_udp("127.0.0.1", 0, 1)
     udp = InProcessUdp(sockets, replica.view(), node.answer)
@@ -116,9 +113,7 @@ async def in_process(replica: Any) -> AsyncIterator[tuple[Node, tuple[str, int]]
 
 
 @pytest.fixture(params=["127.0.0.1", "0.0.0.0", "::"])
-async def workers(
-    replica: Any, request: pytest.FixtureRequest
-) -> AsyncIterator[tuple[Node, tuple[str, int]]]:
+async def workers(replica, request):
     node = Node()
     try:
         sockets = bind_udp(request.param, 0, 1)
@@ -144,9 +139,7 @@ async def until_answered(address: tuple[str, int], query: dns.message.Message) -
     raise AssertionError
 
 
-async def test_a_worker_passes_on_and_the_client_hears_from_the_address_it_asked(
-    workers: tuple[Node, tuple[str, int]], z32: str
-) -> None:
+async def test_a_worker_passes_on_and_the_client_hears_from_the_address_it_asked(workers, z32):
     node, address = workers
     query = notify()
     reply = await until_answered(address, query)
@@ -158,13 +151,13 @@ async def test_a_worker_passes_on_and_the_client_hears_from_the_address_it_asked
     assert all(query == node.seen[0][0] for query, _ in node.seen), "ordinary queries stay with the worker"
 
 
-async def test_in_process_passes_on_too(in_process: tuple[Node, tuple[str, int]]) -> None:
+async def test_in_process_passes_on_too(in_process):
     node, address = in_process
     assert (await until_answered(address, update())).rcode() == dns.rcode.REFUSED
     assert len(node.seen) == 1
 
 
-async def test_what_finds_the_queue_full_is_dropped_and_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_what_finds_the_queue_full_is_dropped_and_counted(monkeypatch):
     monkeypatch.setattr("aspen.limits.DNS_FORWARDED", 4)
     never = asyncio.Event()
     others = asyncio.Event()
@@ -192,7 +185,7 @@ async def test_what_finds_the_queue_full_is_dropped_and_counted(monkeypatch: pyt
         sock.close()
 
 
-def test_a_worker_never_waits_for_the_node_process() -> None:
+def test_a_worker_never_waits_for_the_node_process():
     pair, worker = forward_pair()
     with pair, worker:
         sent = 0

@@ -1,7 +1,5 @@
 """Mutated queries, the committed corpus, and whatever hypothesis thinks of; `fuzz.py` runs a million."""
 
-from __future__ import annotations
-
 import random
 
 import pytest
@@ -9,7 +7,6 @@ from fuzz import CORPUS, check, make_queries, make_view, mutate, run
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from aspen.dns.answer.lookup import View
 from aspen.dns.server.udp_answers import UdpAnswers
 
 
@@ -18,11 +15,11 @@ def queries_of_every_kind() -> st.SearchStrategy[bytes]:
 
 
 @pytest.fixture(scope="module", params=[False, True], ids=["unsigned", "signed"])
-def view(request: pytest.FixtureRequest) -> View:
+def view(request):
     return make_view(signed=request.param)
 
 
-def test_the_corpus(view: View) -> None:
+def test_the_corpus(view):
     queries = [bytes.fromhex(line) for line in CORPUS.read_text().split()]
     fast = UdpAnswers(view, caching=False)
     for query in queries + queries[::-1]:  # the second time with plans at hand
@@ -30,14 +27,14 @@ def test_the_corpus(view: View) -> None:
     assert len(queries) > 40
 
 
-def test_well_formed_queries_of_every_kind(view: View) -> None:
+def test_well_formed_queries_of_every_kind(view):
     fast = UdpAnswers(view, caching=False)
     kinds = {check(query, view, fast) for query in make_queries()}
     assert {kind[1] for kind in kinds if kind} >= {0, 3, 4, 5, 6}
 
 
 @pytest.mark.parametrize("signed", [False, True])
-def test_mutated_queries(signed: bool) -> None:
+def test_mutated_queries(signed):
     assert len(run(12_000, seed=20_241_121, signed=signed)) > 40
 
 
@@ -47,7 +44,7 @@ def test_mutated_queries(signed: bool) -> None:
     st.integers(min_value=0, max_value=2**32),
     st.binary(max_size=40),
 )
-def test_queries_mutated_by_hypothesis(view: View, query: bytes, seed: int, tail: bytes) -> None:
+def test_queries_mutated_by_hypothesis(view, query, seed, tail):
     fast = UdpAnswers(view, caching=False)
     for message in (mutate(query, random.Random(seed)), query[: seed % 40] + tail, query + tail):
         check(message, view, fast)

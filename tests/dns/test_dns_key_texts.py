@@ -1,7 +1,5 @@
 """Keys of the store as TXT records: which key a name is, and what its zone denies."""
 
-from __future__ import annotations
-
 import pytest
 from dns_zones import MemoryZones
 
@@ -39,7 +37,7 @@ KEYS = {"dns/web/port": b"8080", "dns/deep/er/key": b"", "dns/long": b"x" * 300,
 
 
 @pytest.fixture
-def view() -> View:
+def view():
     keys = Keys()
     keys.values = {name.encode(): value for name, value in KEYS.items()}
     keys.values[b"dns/huge"] = bytes(DNS_KV_TEXT_BYTES + 1)
@@ -58,13 +56,13 @@ def text(view: View, name: str) -> bytes | None:
     return node[TXT].rdatas[0] if node else None
 
 
-def test_a_name_is_a_key_read_from_its_highest_label(view: View) -> None:
+def test_a_name_is_a_key_read_from_its_highest_label(view):
     assert text(view, "port.web.kv.aspen.test") == b"\x048080"
     assert text(view, "key.er.deep.kv.aspen.test") == b"\x00"
     assert text(view, "long.kv.aspen.test") == b"\xff" + b"x" * 255 + b"\x2d" + b"x" * 45
 
 
-def test_what_is_there_and_what_is_not_are_told_apart(view: View) -> None:
+def test_what_is_there_and_what_is_not_are_told_apart(view):
     zone = zone_of(view, "kv.aspen.test")
     assert zone.apex == wire("kv.aspen.test")
     assert SOA in (zone.node(zone.apex) or {})
@@ -75,12 +73,12 @@ def test_what_is_there_and_what_is_not_are_told_apart(view: View) -> None:
     assert zone.node(wire(".".join(["y" * 60] * 3) + ".kv.aspen.test")) is None
 
 
-def test_there_is_no_such_zone_unless_asked_for() -> None:
+def test_there_is_no_such_zone_unless_asked_for():
     view = View.build(NoPackets(), DnsSettings(origins=("aspen.test",)), texts=Keys())
     assert zone_of(view, "web.kv.aspen.test").apex == wire("aspen.test")
 
 
-def test_an_authored_zone_comes_first(view: View) -> None:
+def test_an_authored_zone_comes_first(view):
     soa = b"\x00\x00" + bytes(20)
     authored = MemoryZone(wire("web.kv.aspen.test"), [(wire("web.kv.aspen.test"), SOA, 60, soa)])
     node = zone_of(view, "kv.aspen.test").node(wire("kv.aspen.test"))

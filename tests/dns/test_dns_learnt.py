@@ -1,7 +1,5 @@
 """What is learnt of zones, for answering quickly: always true, little, and lost only with its own zone."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket
@@ -144,7 +142,7 @@ def random_command(rng: random.Random) -> Any:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_after_any_change_the_answer_is_the_pipelines(seed: int) -> None:
+def test_after_any_change_the_answer_is_the_pipelines(seed):
     """Zones come and go below one another, open and close, and have their records changed; whatever was
     learnt before is never told."""
     rng = random.Random(seed)
@@ -178,7 +176,7 @@ class Texts:
 
 
 @pytest.mark.parametrize("origins", [("aspen.local",), ("aspen.local", "kv.aspen.local")])
-def test_what_is_known_of_keys_ends_after_its_time(origins: tuple[str, ...]) -> None:
+def test_what_is_known_of_keys_ends_after_its_time(origins):
     texts = Texts()
     settings = DnsSettings(origins=origins, kv_prefix="dns/")
     view = View.build(NoPackets(), settings, texts=texts)
@@ -212,16 +210,16 @@ def many_zones(count: int) -> Member:
 
 
 @pytest.fixture(scope="module")
-def few() -> Member:
+def few():
     return many_zones(20)
 
 
 @pytest.fixture(scope="module")
-def many() -> Member:
+def many():
     return many_zones(2_000)
 
 
-def test_a_query_reads_as_much_among_many_zones_as_among_few(few: Member, many: Member) -> None:
+def test_a_query_reads_as_much_among_many_zones_as_among_few(few, many):
     def work(member: Member, number: int) -> list[int]:
         return [member.reads(make_query(f"{label}.z{number}.example.")) for label in ("www", "nope", "nope")]
 
@@ -230,7 +228,7 @@ def test_a_query_reads_as_much_among_many_zones_as_among_few(few: Member, many: 
     assert work(few, 7) == work(many, 7) == work(many, 1_777)
 
 
-def test_a_change_in_one_zone_leaves_what_was_learnt_of_others(many: Member) -> None:
+def test_a_change_in_one_zone_leaves_what_was_learnt_of_others(many):
     places = many.answers._templates._places
     for number in (300, 301):
         many.ask(make_query(f"www.z{number}.example."))
@@ -243,7 +241,7 @@ def test_a_change_in_one_zone_leaves_what_was_learnt_of_others(many: Member) -> 
     assert places[wire("z301.example.")] is kept
 
 
-def test_an_rrset_that_fits_no_datagram_is_looked_up_once() -> None:
+def test_an_rrset_that_fits_no_datagram_is_looked_up_once():
     """In whatever case the name is written, and until it changes."""
     member = many_zones(1)
     member.apply(
@@ -271,7 +269,7 @@ def test_an_rrset_that_fits_no_datagram_is_looked_up_once() -> None:
     assert reply[1] & 0x0F == Rcode.NXDOMAIN
 
 
-def test_places_are_bounded(few: Member) -> None:
+def test_places_are_bounded(few):
     places = few.answers._templates._places
     query = make_query("a.b00000.z1.example.")
     for number in range(DNS_PLACES + 10):
@@ -283,7 +281,7 @@ def test_places_are_bounded(few: Member) -> None:
 
 
 @pytest.fixture
-def zones_on_disk(replica: Any) -> Member:
+def zones_on_disk(replica):
     member = Member(replica.store)
     for apex in ("still.test.", "moves.test."):
         member.apply(
@@ -292,7 +290,7 @@ def zones_on_disk(replica: Any) -> Member:
     return member
 
 
-async def test_a_worker_never_tells_what_was_before_a_change(replica: Any, zones_on_disk: Member) -> None:
+async def test_a_worker_never_tells_what_was_before_a_change(replica, zones_on_disk):
     """While records of one zone change all the time, each answer is what was true when it was asked for or
     later."""
     sockets = bind_udp("127.0.0.1", 0, 1)

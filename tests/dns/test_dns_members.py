@@ -1,9 +1,6 @@
 """The cluster's own nodes in DNS: `_iroh.<endpoint id>` and `_aspen._udp` (RFC 2782, RFC 6763 §6)."""
 
-from __future__ import annotations
-
 import asyncio
-from pathlib import Path
 from typing import Any
 
 import dns.asyncquery
@@ -34,7 +31,7 @@ NODES = (
 
 
 @pytest.fixture
-def served(serve: Any) -> Any:
+def served(serve):
     served = serve()
     authored = zone_from_text("authored.", "_aspen._udp TXT mine\n* A 192.0.2.99")
     live = LiveNodes()
@@ -49,7 +46,7 @@ def lines(section: Any) -> list[str]:
     return sorted(line for rrset in section for line in rrset.to_text().splitlines())
 
 
-def test_a_node_is_found_by_its_endpoint_id_until_a_packet_says_otherwise(served: Any) -> None:
+def test_a_node_is_found_by_its_endpoint_id_until_a_packet_says_otherwise(served):
     name = f"_iroh.{encode_key(ONE)}.aspen.local."
     query = dns.message.make_query(name, "TXT").to_wire()
     assert lines(served.ask(name, "TXT").answer) == [
@@ -65,7 +62,7 @@ def test_a_node_is_found_by_its_endpoint_id_until_a_packet_says_otherwise(served
     assert lines(served.ask(name, "TXT").answer) == [f'{name} 30 IN TXT "relay=https://relay.example./"']
 
 
-def test_those_who_want_to_join_find_every_node(served: Any) -> None:
+def test_those_who_want_to_join_find_every_node(served):
     service = "_aspen._udp.aspen.local."
     reply = served.ask(service, "SRV")
     assert lines(reply.answer) == [
@@ -85,7 +82,7 @@ def test_those_who_want_to_join_find_every_node(served: Any) -> None:
         assert served.ask(name, "A").rcode() == rcode
 
 
-def test_what_is_authored_at_the_name_comes_first(served: Any) -> None:
+def test_what_is_authored_at_the_name_comes_first(served):
     assert lines(served.ask("_aspen._udp.authored.", "TXT").answer) == [
         '_aspen._udp.authored. 300 IN TXT "mine"'
     ]
@@ -94,7 +91,7 @@ def test_what_is_authored_at_the_name_comes_first(served: Any) -> None:
     assert lines(served.ask("else.authored.", "A").answer)[0].endswith("192.0.2.99")
 
 
-def test_workers_hear_of_nodes_by_a_file(tmp_path: Path) -> None:
+def test_workers_hear_of_nodes_by_a_file(tmp_path):
     assert read_nodes(tmp_path) == ()
     write_nodes(tmp_path, NODES)
     assert read_nodes(tmp_path) == NODES
@@ -103,9 +100,7 @@ def test_workers_hear_of_nodes_by_a_file(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("workers", "fallback"), [(0, False), (1, False), (0, True)])
-async def test_a_node_tells_where_it_is(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, workers: int, fallback: bool
-) -> None:
+async def test_a_node_tells_where_it_is(tmp_path, monkeypatch, workers, fallback):
     """And nobody is asked for it first, where unknown keys are looked for in the DHT."""
     looked_for: list[bytes] = []
 

@@ -1,9 +1,5 @@
 """Whole messages: RFC 1035 §4.1; known RDATA by each type's RFC; unknown types RFC 3597 §3."""
 
-from __future__ import annotations
-
-from collections.abc import Callable
-
 import dnslib
 import pytest
 from hypothesis import given, settings
@@ -47,11 +43,11 @@ d 300 DNAME other.example.
 
 
 @pytest.mark.parametrize("compress", [True, False])
-def test_every_type_dnspython_writes_is_valid(packet: Callable[..., bytes], compress: bool) -> None:
+def test_every_type_dnspython_writes_is_valid(packet, compress):
     validate_message(packet(ALL_TYPES, authority="@ 300 NS ns.KEY.", compress=compress))
 
 
-def test_what_dnslib_writes_is_valid(z32: str) -> None:
+def test_what_dnslib_writes_is_valid(z32):
     record = dnslib.DNSRecord(dnslib.DNSHeader(qr=1), q=dnslib.DNSQuestion(f"{z32}."))
     record.add_answer(*dnslib.RR.fromZone(f'{z32}. 60 IN TXT "a" "b"\n{z32}. 60 IN MX 10 a.{z32}.'))
     record.add_ar(dnslib.EDNS0(udp_len=1232))
@@ -92,7 +88,7 @@ def record(rrtype: int, rdata: bytes, *, section: int = 1, extra: bytes = b"") -
         (10, [b"", b"\xff"], []),
     ],
 )
-def test_rdata_has_its_types_fields(rrtype: int, good: list[bytes], bad: list[bytes], section: int) -> None:
+def test_rdata_has_its_types_fields(rrtype, good, bad, section):
     for rdata in good:
         validate_message(record(rrtype, rdata, section=section))
     for rdata in bad:
@@ -100,12 +96,12 @@ def test_rdata_has_its_types_fields(rrtype: int, good: list[bytes], bad: list[by
             validate_message(record(rrtype, rdata, section=section))
 
 
-def test_rfc1035_4_1_nothing_stands_after_the_end() -> None:
+def test_rfc1035_4_1_nothing_stands_after_the_end():
     with pytest.raises(DnsWireError, match="after the end"):
         validate_message(record(1, bytes(4), extra=b"\x00"))
 
 
-def test_rfc1035_4_1_1_counts_are_kept() -> None:
+def test_rfc1035_4_1_1_counts_are_kept():
     with pytest.raises(DnsWireError):
         validate_message(bytes(5) + b"\x01" + bytes(6))
     with pytest.raises(DnsWireError):
@@ -116,7 +112,7 @@ def test_rfc1035_4_1_1_counts_are_kept() -> None:
 
 
 @given(st.binary(max_size=100))
-def test_any_octets_validate_or_raise(data: bytes) -> None:
+def test_any_octets_validate_or_raise(data):
     try:
         validate_message(data)
     except DnsWireError:
@@ -125,7 +121,7 @@ def test_any_octets_validate_or_raise(data: bytes) -> None:
 
 @settings(max_examples=300)
 @given(st.data())
-def test_mutated_messages_validate_or_raise(packet_of_all_types: bytes, data: st.DataObject) -> None:
+def test_mutated_messages_validate_or_raise(packet_of_all_types, data):
     message = bytearray(packet_of_all_types)
     for _ in range(data.draw(st.integers(1, 4))):
         message[data.draw(st.integers(0, len(message) - 1))] = data.draw(st.integers(0, 255))
@@ -136,7 +132,7 @@ def test_mutated_messages_validate_or_raise(packet_of_all_types: bytes, data: st
 
 
 @pytest.fixture(scope="module")
-def packet_of_all_types() -> bytes:
+def packet_of_all_types():
     record = dnslib.DNSRecord(dnslib.DNSHeader(qr=1))
     zone = (
         "k. 60 IN A 1.2.3.4\nk. 60 IN MX 1 a.k.\nk. 60 IN TXT x\nk. 60 IN SRV 1 2 3 a.k.\nb. 60 IN CNAME k."

@@ -1,7 +1,5 @@
 """Names: RFC 1035 §2.3.4, §3.1, §4.1.4, §5.1; case RFC 4343."""
 
-from __future__ import annotations
-
 import dns.name
 import pytest
 from hypothesis import given
@@ -19,7 +17,7 @@ def wire(*parts: bytes) -> bytes:
 
 
 @given(labels)
-def test_rfc1035_3_1_a_plain_name_reads_as_it_stands(parts: list[bytes]) -> None:
+def test_rfc1035_3_1_a_plain_name_reads_as_it_stands(parts):
     name = wire(*parts)
     message = HEADER + name + b"rest"
     if len(name) > 255:
@@ -30,14 +28,14 @@ def test_rfc1035_3_1_a_plain_name_reads_as_it_stands(parts: list[bytes]) -> None
 
 
 @given(labels)
-def test_rfc1035_5_1_text_and_back_as_dnspython_does(parts: list[bytes]) -> None:
+def test_rfc1035_5_1_text_and_back_as_dnspython_does(parts):
     name = wire(*parts)
     if len(name) <= 255:
         assert name_from_text(name_to_text(name)) == name
         assert dns.name.from_text(name_to_text(name)).to_wire() == name
 
 
-def test_rfc1035_4_1_4_pointers_are_followed_backwards() -> None:
+def test_rfc1035_4_1_4_pointers_are_followed_backwards():
     message = HEADER + wire(b"aspen", b"local") + b"\x03www\xc0\x0c" + b"\xc0\x19"
     assert read_name(message, 25) == (wire(b"www", b"aspen", b"local"), 31)
     assert read_name(message, 31) == (wire(b"www", b"aspen", b"local"), 33)
@@ -59,17 +57,17 @@ def test_rfc1035_4_1_4_pointers_are_followed_backwards() -> None:
         b"\x80\x00",
     ],
 )
-def test_rfc1035_4_1_4_what_is_no_name_is_refused(tail: bytes) -> None:
+def test_rfc1035_4_1_4_what_is_no_name_is_refused(tail):
     with pytest.raises(DnsWireError):
         read_name(HEADER + tail, 12)
 
 
-def test_rfc1035_4_1_4_two_pointers_at_each_other_are_refused() -> None:
+def test_rfc1035_4_1_4_two_pointers_at_each_other_are_refused():
     with pytest.raises(DnsWireError):
         read_name(HEADER + b"\x01a\xc0\x10\x01b\xc0\x0c", 16)
 
 
-def test_rfc1035_2_3_4_pointers_can_not_lengthen_a_name_past_255_octets() -> None:
+def test_rfc1035_2_3_4_pointers_can_not_lengthen_a_name_past_255_octets():
     message = HEADER + wire(b"a" * 63, b"b" * 63, b"c" * 63)
     start = len(message)
     assert len(read_name(message + b"\x3d" + b"d" * 61 + b"\xc0\x0c", start)[0]) == 255
@@ -77,7 +75,7 @@ def test_rfc1035_2_3_4_pointers_can_not_lengthen_a_name_past_255_octets() -> Non
         read_name(message + b"\x3e" + b"d" * 62 + b"\xc0\x0c", start)
 
 
-def test_a_long_staircase_of_pointers_is_cut_short() -> None:
+def test_a_long_staircase_of_pointers_is_cut_short():
     message = (
         HEADER + b"\x00" + b"".join((0xC000 | 12 + max(0, 2 * i - 1)).to_bytes(2, "big") for i in range(400))
     )
@@ -87,7 +85,7 @@ def test_a_long_staircase_of_pointers_is_cut_short() -> None:
 
 
 @given(st.binary(max_size=80), st.integers(0, 80))
-def test_any_octets_read_or_raise(data: bytes, offset: int) -> None:
+def test_any_octets_read_or_raise(data, offset):
     try:
         name, after = read_name(data, offset)
     except DnsWireError:
@@ -97,7 +95,7 @@ def test_any_octets_read_or_raise(data: bytes, offset: int) -> None:
     assert name[label_offsets(name)[-1] :] == b"\x00"
 
 
-def test_relative_to_respects_label_boundaries() -> None:
+def test_relative_to_respects_label_boundaries():
     origin = wire(b"aspen", b"local")
     assert relative_to(wire(b"a", b"b", b"aspen", b"local"), origin) == b"\x01a\x01b"
     assert relative_to(origin, origin) == b""
@@ -108,18 +106,18 @@ def test_relative_to_respects_label_boundaries() -> None:
     assert relative_to(wire(b"com"), b"\x00") == b"\x03com"
 
 
-def test_parents_end_at_the_apex() -> None:
+def test_parents_end_at_the_apex():
     assert parents(b"\x01a\x02bc\x01d") == [b"\x02bc\x01d", b"\x01d", b""]
     assert parents(b"") == []
 
 
 @pytest.mark.parametrize("text", ["a..b", ".a", "a" * 64, "a\\25", "a\\256", "x." * 128, "a\\"])
-def test_rfc1035_5_1_bad_spellings_are_refused(text: str) -> None:
+def test_rfc1035_5_1_bad_spellings_are_refused(text):
     with pytest.raises(DnsWireError):
         name_from_text(text)
 
 
-def test_rfc1035_5_1_escapes() -> None:
+def test_rfc1035_5_1_escapes():
     assert name_from_text("a\\.b.c") == wire(b"a.b", b"c")
     assert name_from_text("a\\046b.c.") == wire(b"a.b", b"c")
     assert name_from_text(".") == name_from_text("") == b"\x00"

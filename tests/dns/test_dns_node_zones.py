@@ -1,10 +1,7 @@
 """Authored zones of a real node, over UDP (in the node process and by a worker) and TCP: created through the
 log, changed, read behind barriers, closed to strangers."""
 
-from __future__ import annotations
-
 import asyncio
-from pathlib import Path
 from typing import Any
 
 import dns.asyncquery
@@ -45,7 +42,7 @@ async def create(node: Node, apex: str, text: str, **settings: Any) -> None:
 
 
 @pytest.mark.parametrize("workers", [0, 1])
-async def test_zones_of_a_node(tmp_path: Path, workers: int) -> None:
+async def test_zones_of_a_node(tmp_path, workers):
     config = alone(tmp_path / "node", dns_server=DnsServerConfig(workers=workers))
     async with await bootstrap_node(config) as node:
         before = await ask(node, "www.aspen.local.", "A")

@@ -1,9 +1,7 @@
 """NOTIFY (RFC 1996): the leader tells secondaries, which are sockets of the test."""
 
-from __future__ import annotations
-
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from typing import Any
 
 import dns.flags
@@ -80,7 +78,7 @@ class Announcing:
 
 
 @pytest.fixture
-async def secondary() -> AsyncIterator[Secondary]:
+async def secondary():
     transport, protocol = await asyncio.get_running_loop().create_datagram_endpoint(
         Secondary, local_addr=("127.0.0.1", 0)
     )
@@ -92,7 +90,7 @@ Start = Callable[..., tuple[Notifier, Announcing]]
 
 
 @pytest.fixture
-async def start(secondary: Secondary) -> AsyncIterator[Start]:
+async def start(secondary):
     notifiers = []
 
     def begin(*, term: Callable[[], int | None] = lambda: 1, suffix: str = "") -> tuple[Notifier, Announcing]:
@@ -117,7 +115,7 @@ async def settled(notifier: Notifier) -> None:
             await asyncio.wait(notifier._tasks.values())
 
 
-async def test_a_change_is_told_with_the_new_soa_section_3_7(start: Start, secondary: Secondary) -> None:
+async def test_a_change_is_told_with_the_new_soa_section_3_7(start, secondary):
     notifier, zones = start()
     first = await secondary.next()
     assert first.opcode() == dns.opcode.NOTIFY
@@ -135,7 +133,7 @@ async def test_a_change_is_told_with_the_new_soa_section_3_7(start: Start, secon
     assert notifier.answered == 2
 
 
-async def test_changes_of_a_moment_are_told_of_together(start: Start, secondary: Secondary) -> None:
+async def test_changes_of_a_moment_are_told_of_together(start, secondary):
     notifier, zones = start()
     await secondary.next()
     for _ in range(50):
@@ -148,7 +146,7 @@ async def test_changes_of_a_moment_are_told_of_together(start: Start, secondary:
     assert len(serials) <= 5
 
 
-async def test_silence_is_met_with_patience_section_3_6(start: Start, secondary: Secondary) -> None:
+async def test_silence_is_met_with_patience_section_3_6(start, secondary):
     secondary.silent = 2
     notifier, _ = start()
     ids = [(await secondary.next()).answer[0][0].serial for _ in range(3)]
@@ -157,9 +155,7 @@ async def test_silence_is_met_with_patience_section_3_6(start: Start, secondary:
     assert (notifier.sent, notifier.answered) == (3, 1)
 
 
-async def test_a_change_meanwhile_begins_anew_with_the_newest_serial(
-    start: Start, secondary: Secondary
-) -> None:
+async def test_a_change_meanwhile_begins_anew_with_the_newest_serial(start, secondary):
     secondary.silent = 1
     notifier, zones = start()
     await secondary.next()
@@ -169,7 +165,7 @@ async def test_a_change_meanwhile_begins_anew_with_the_newest_serial(
     await settled(notifier)
 
 
-async def test_a_refusal_is_an_answer(start: Start, secondary: Secondary) -> None:
+async def test_a_refusal_is_an_answer(start, secondary):
     secondary.rcode = dns.rcode.REFUSED
     notifier, _ = start()
     await secondary.next()
@@ -177,14 +173,14 @@ async def test_a_refusal_is_an_answer(start: Start, secondary: Secondary) -> Non
     assert notifier.sent == 1
 
 
-async def test_a_target_with_a_key_is_told_signed(start: Start, secondary: Secondary) -> None:
+async def test_a_target_with_a_key_is_told_signed(start, secondary):
     notifier, _ = start(suffix="#Transfer.Example")
     assert (await secondary.next()).had_tsig
     await settled(notifier)
     assert notifier.answered == 1
 
 
-async def test_only_a_leader_speaks_and_a_new_one_tells_of_all(start: Start, secondary: Secondary) -> None:
+async def test_only_a_leader_speaks_and_a_new_one_tells_of_all(start, secondary):
     term: list[int | None] = [None]
     notifier, zones = start(term=lambda: term[0])
     await asyncio.sleep(0.1)
@@ -203,7 +199,7 @@ async def test_only_a_leader_speaks_and_a_new_one_tells_of_all(start: Start, sec
     assert (await secondary.next()).answer[0][0].serial == 2
 
 
-async def test_a_secondary_that_is_added_is_told_at_once(start: Start, secondary: Secondary) -> None:
+async def test_a_secondary_that_is_added_is_told_at_once(start, secondary):
     notifier, zones = start()
     await secondary.next()
     await settled(notifier)
@@ -229,7 +225,7 @@ async def test_a_secondary_that_is_added_is_told_at_once(start: Start, secondary
         (" 192.0.2.1#k ", NotifyTarget("192.0.2.1", 53, "k")),
     ],
 )
-def test_a_target_is_an_address_a_port_and_a_key(text: str, target: NotifyTarget) -> None:
+def test_a_target_is_an_address_a_port_and_a_key(text, target):
     assert parse_target(text) == target
 
 
@@ -247,6 +243,6 @@ def test_a_target_is_an_address_a_port_and_a_key(text: str, target: NotifyTarget
         "1.2.3.4:-1",
     ],
 )
-def test_what_is_no_target_is_refused_with_the_form(text: str) -> None:
+def test_what_is_no_target_is_refused_with_the_form(text):
     with pytest.raises(ConfigError):
         parse_target(text)

@@ -1,9 +1,5 @@
 """Packets kept as zones: names moved under every origin, wildcards, DNAME (RFC 3597, 4592, 6672)."""
 
-from __future__ import annotations
-
-from typing import Any
-
 import dns.message
 import dns.rcode
 import pytest
@@ -30,14 +26,12 @@ ns 60 NS somewhere.example.
 
 
 @pytest.fixture(scope="module")
-def served(module_serve: Any) -> Any:
+def served(module_serve):
     return module_serve(RECORDS, origins=("aspen.local", "."))
 
 
 @pytest.mark.parametrize("origin", ["aspen.local.", "ASPEN.local.", ""])
-def test_names_in_rdata_move_under_the_origin_that_was_asked(
-    served: Any, module_z32: str, origin: str
-) -> None:
+def test_names_in_rdata_move_under_the_origin_that_was_asked(served, module_z32, origin):
     key = f"{module_z32}.{origin}"
     expected = {
         ("_http._tcp.", "SRV"): f"0 5 80 Www.{key}",
@@ -51,7 +45,7 @@ def test_names_in_rdata_move_under_the_origin_that_was_asked(
         assert (rrset.name.to_text(), rrset[0].to_text()) == (f"{owner}{key}", rdata)
 
 
-def test_it_is_searched_like_a_zone_but_its_soa_is_the_origins(served: Any, module_z32: str) -> None:
+def test_it_is_searched_like_a_zone_but_its_soa_is_the_origins(served, module_z32):
     key = f"{module_z32}.aspen.local."
     assert [r.to_text() for r in served.ask(f"www.{key}", "A").answer] == [
         f"www.{key} 60 IN CNAME {key}",
@@ -70,7 +64,7 @@ def test_it_is_searched_like_a_zone_but_its_soa_is_the_origins(served: Any, modu
         assert reply.authority[0].to_text().startswith("aspen.local. 3 IN SOA ")
 
 
-def test_the_shortcut_agrees_here_too(served: Any, module_z32: str) -> None:
+def test_the_shortcut_agrees_here_too(served, module_z32):
     fast = UdpAnswers(served.view, caching=False)
     for name in ("", "_http._tcp.", "www.", "x.wild.", "a.old.", "nope."):
         for rrtype in ("A", "SRV", "TXT", "ANY", "HTTPS"):
@@ -80,7 +74,7 @@ def test_the_shortcut_agrees_here_too(served: Any, module_z32: str) -> None:
             assert fast.reply_to(query, UNKNOWN) == reply[2:]
 
 
-def test_the_block_does_not_depend_on_the_order_of_records(packet: Any, z32: str) -> None:
+def test_the_block_does_not_depend_on_the_order_of_records(packet, z32):
     lines = [line for line in RECORDS.splitlines() if line]
     blocks = {build_ready_answers(packet("\n".join(order)), z32.encode()) for order in (lines, lines[::-1])}
     assert len(blocks) == 1
@@ -90,7 +84,7 @@ def test_the_block_does_not_depend_on_the_order_of_records(packet: Any, z32: str
     assert set(apex) == {1, 64, 65}
 
 
-def test_another_keys_packet_is_reached_by_an_alias(serve: Any, z32: str, other_z32: str) -> None:
+def test_another_keys_packet_is_reached_by_an_alias(serve, z32, other_z32):
     served = serve(f"to 60 CNAME _http._tcp.{other_z32}.aspen.local.")
     served.put("_http._tcp 60 SRV 0 5 80 h.KEY.", bytes(32))
     assert encode_key(bytes(32)) == other_z32

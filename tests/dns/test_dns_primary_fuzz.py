@@ -1,8 +1,6 @@
 """What comes to the node process by datagram, mutated: no exception, no answer to an answer, no answer
 larger than allowed, nothing proposed but by messages that parse."""
 
-from __future__ import annotations
-
 import random
 
 import dns.message
@@ -53,7 +51,7 @@ def mutated(rng: random.Random, message: bytes) -> bytes:
     return bytes(octets)
 
 
-async def test_mutated_messages_are_answered_or_not_but_never_wrongly() -> None:
+async def test_mutated_messages_are_answered_or_not_but_never_wrongly():
     rng = random.Random(20_260)
     proposer = RecordingProposer()
     primary = make_primary(RememberingZone("", settings=OPEN), proposer=proposer, now_s=lambda: NOW_S)

@@ -1,14 +1,10 @@
 """Ready replies and how they go out of date: by packet, by everything, by time."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket
 import threading
-from collections.abc import Iterable, Iterator
-from pathlib import Path
-from typing import Any
+from collections.abc import Iterable
 
 import dns.message
 import pytest
@@ -29,7 +25,7 @@ SECONDS = 30.0
 
 
 @pytest.fixture
-def page(tmp_path: Path) -> Iterator[StatusPage]:
+def page(tmp_path):
     page = StatusPage.create(tmp_path / "page", workers=1)
     yield page
     page.close()
@@ -39,7 +35,7 @@ def key(number: int) -> bytes:
     return number.to_bytes(8, "big") + bytes(24)
 
 
-def test_a_reader_hears_of_each_changed_packet_once(page: StatusPage) -> None:
+def test_a_reader_hears_of_each_changed_packet_once(page):
     seen, marks = page.changes_since(0)
     assert (seen, marks) == (0, [])
     page.note_changes({key(1)})
@@ -51,7 +47,7 @@ def test_a_reader_hears_of_each_changed_packet_once(page: StatusPage) -> None:
     assert page.generation == 2
 
 
-def test_whatever_is_no_packet_concerns_everything(page: StatusPage) -> None:
+def test_whatever_is_no_packet_concerns_everything(page):
     page.note_changes({key(1)})
     page.note_changes(None)
     page.note_changes({key(2)})
@@ -61,21 +57,19 @@ def test_whatever_is_no_packet_concerns_everything(page: StatusPage) -> None:
 
 
 @pytest.mark.parametrize(("changes", "told"), [(DNS_CHANGES // 2, True), (DNS_CHANGES // 2 + 1, False)])
-def test_a_reader_that_slept_through_half_a_ring_forgets_everything(
-    page: StatusPage, changes: int, told: bool
-) -> None:
+def test_a_reader_that_slept_through_half_a_ring_forgets_everything(page, changes, told):
     for number in range(changes):
         page.note_changes({key(number + 1)})
     _, marks = page.changes_since(0)
     assert (marks is not None) is told
 
 
-def test_one_commit_of_very_many_packets_concerns_everything(page: StatusPage) -> None:
+def test_one_commit_of_very_many_packets_concerns_everything(page):
     page.note_changes({key(number + 1) for number in range(DNS_CHANGES // 4 + 1)})
     assert page.changes_since(0)[1] is None
 
 
-def test_the_ring_goes_round(page: StatusPage) -> None:
+def test_the_ring_goes_round(page):
     rng, seen, number = random.Random(1), 0, 0
     while number < 3 * DNS_CHANGES:
         noted = {key(number + each + 1) for each in range(rng.randrange(1, DNS_CHANGES // 4))}
@@ -89,7 +83,7 @@ def test_the_ring_goes_round(page: StatusPage) -> None:
 # --- the cache -------------------------------------------------------------------------------------
 
 
-def test_a_packet_takes_its_own_replies_and_no_others() -> None:
+def test_a_packet_takes_its_own_replies_and_no_others():
     cache = ReplyCache()
     cache.keep(b"one", b"1", [key(1)])
     cache.keep(b"also one", b"2", [key(1)])
@@ -104,7 +98,7 @@ def test_a_packet_takes_its_own_replies_and_no_others() -> None:
     assert set(cache.replies) == {b"none"}
 
 
-def test_the_cache_is_bounded() -> None:
+def test_the_cache_is_bounded():
     cache = ReplyCache()
     for number in range(DNS_CACHE_ENTRIES + 10):
         cache.keep(b"%d" % number, b"", [key(number)])
@@ -113,7 +107,7 @@ def test_the_cache_is_bounded() -> None:
     assert b"long" not in cache.replies
 
 
-def test_ready_replies_end_after_their_time(served: Any, z32: str) -> None:
+def test_ready_replies_end_after_their_time(served, z32):
     answers = UdpAnswers(served.view)
     query = dns.message.make_query(f"_iroh.{z32}.aspen.local", "TXT").to_wire()
     answers.reply_to(query, CLIENT)
@@ -123,7 +117,7 @@ def test_ready_replies_end_after_their_time(served: Any, z32: str) -> None:
     assert not answers.cache.replies
 
 
-def test_the_cache_rests_while_names_don_t_repeat(served: Any) -> None:
+def test_the_cache_rests_while_names_don_t_repeat(served):
     answers = UdpAnswers(served.view)
     sample = dns.message.make_query("aaaaa.aspen.local", "A").to_wire()
 
@@ -151,7 +145,7 @@ def test_the_cache_rests_while_names_don_t_repeat(served: Any) -> None:
 # --- a worker --------------------------------------------------------------------------------------
 
 
-async def test_changes_lose_no_query_and_leave_other_replies(replica: Any, z32: str) -> None:
+async def test_changes_lose_no_query_and_leave_other_replies(replica, z32):
     """While packets change all the time, every query is answered, with what was true when it was asked or
     later; and names whose packets don't change stay ready."""
     sockets = bind_udp("127.0.0.1", 0, 1)

@@ -1,9 +1,5 @@
 """Answers: RFC 1034 §3.6.2, §4.3.1–2; RFC 1035 §4.1.1; RFC 4343; RFC 6604; RFC 8482."""
 
-from __future__ import annotations
-
-from typing import Any
-
 import dns.flags
 import dns.message
 import dns.rcode
@@ -19,7 +15,7 @@ def texts(rrsets: list[dns.rrset.RRset]) -> list[str]:
     return sorted(line for rrset in rrsets for line in rrset.to_text().splitlines())
 
 
-def test_a_packets_records_are_answered_under_the_origin(served: Any, z32: str) -> None:
+def test_a_packets_records_are_answered_under_the_origin(served, z32):
     reply = served.ask(f"_iroh.{z32}.aspen.local")
     assert reply.rcode() == dns.rcode.NOERROR
     assert texts(reply.answer) == [
@@ -42,21 +38,19 @@ def test_a_packets_records_are_answered_under_the_origin(served: Any, z32: str) 
     ],
 )
 @pytest.mark.parametrize("transport", DnsTransport)
-def test_every_record_type_is_answered(
-    served: Any, z32: str, owner: str, rrtype: str, expected: str, transport: DnsTransport
-) -> None:
+def test_every_record_type_is_answered(served, z32, owner, rrtype, expected, transport):
     key = f"{z32}.aspen.local"
     reply = served.ask(f"{owner}{key}", rrtype, transport=transport)
     assert texts(reply.answer) == [expected.format(key=key, z32=z32)]
 
 
-def test_rfc1034_4_3_1_rd_is_copied_and_ra_is_off(served: Any, z32: str) -> None:
+def test_rfc1034_4_3_1_rd_is_copied_and_ra_is_off(served, z32):
     for flags in (0, dns.flags.RD, dns.flags.RD | dns.flags.CD | dns.flags.AD):
         reply = served.ask(f"{z32}.aspen.local", "A", flags=flags)
         assert reply.flags == dns.flags.QR | dns.flags.AA | (flags & dns.flags.RD)
 
 
-def test_rfc4343_the_questions_case_is_echoed_octet_for_octet(served: Any, z32: str) -> None:
+def test_rfc4343_the_questions_case_is_echoed_octet_for_octet(served, z32):
     name = f"_IrOh.{z32.upper()}.AsPeN.LoCaL"
     query = dns.message.make_query(name, "TXT")
     wire = query.to_wire()
@@ -68,7 +62,7 @@ def test_rfc4343_the_questions_case_is_echoed_octet_for_octet(served: Any, z32: 
     assert negative.authority[0].name.to_text() == "AsPeN.LoCaL."
 
 
-def test_longest_origin_wins_the_root_among_them(serve: Any, z32: str) -> None:
+def test_longest_origin_wins_the_root_among_them(serve, z32):
     served = serve('@ 30 TXT "x"', origins=(".", "Local", "aspen.local", "b.example"))
     for origin in ("aspen.local.", "local.", "b.example.", "."):
         reply = served.ask(f"{z32}.{origin}" if origin != "." else f"{z32}.")
@@ -85,7 +79,7 @@ def test_longest_origin_wins_the_root_among_them(serve: Any, z32: str) -> None:
 
 
 @pytest.mark.parametrize("origin", ["aspen.local.", "."])
-def test_the_origin_has_soa_and_ns(serve: Any, origin: str) -> None:
+def test_the_origin_has_soa_and_ns(serve, origin):
     served = serve("", origins=(origin,), serial=7)
     below = "" if origin == "." else origin
     soa = served.ask(origin, "SOA")
@@ -95,7 +89,7 @@ def test_the_origin_has_soa_and_ns(serve: Any, origin: str) -> None:
     assert ns.flags & dns.flags.AA
 
 
-def test_nameservers_and_their_addresses_are_configurable(serve: Any) -> None:
+def test_nameservers_and_their_addresses_are_configurable(serve):
     served = serve(
         "",
         nameservers=("dns.aspen.local", "elsewhere.example"),
@@ -128,12 +122,12 @@ def test_nameservers_and_their_addresses_are_configurable(serve: Any) -> None:
         {"serial": 2**32},
     ],
 )
-def test_settings_that_will_not_do_are_refused(serve: Any, settings: dict[str, Any]) -> None:
+def test_settings_that_will_not_do_are_refused(serve, settings):
     with pytest.raises(ConfigError):
         serve("", **settings)
 
 
-def test_rfc8914_a_name_of_no_origin_is_refused(served: Any) -> None:
+def test_rfc8914_a_name_of_no_origin_is_refused(served):
     reply = served.ask("www.example.com", "A", use_edns=0)
     assert reply.rcode() == dns.rcode.REFUSED
     assert not reply.flags & dns.flags.AA
@@ -146,7 +140,7 @@ def test_rfc8914_a_name_of_no_origin_is_refused(served: Any) -> None:
     assert served.ask(".", "NS").rcode() == dns.rcode.REFUSED
 
 
-def test_a_record_of_another_key_is_not_answered(serve: Any, z32: str, other_z32: str) -> None:
+def test_a_record_of_another_key_is_not_answered(serve, z32, other_z32):
     served = serve(f'@ 30 TXT "mine"\n{other_z32}. 30 TXT "forged"')
     assert served.ask(f"{other_z32}.aspen.local").rcode() == dns.rcode.NXDOMAIN
     assert served.ask(f"{other_z32}.{z32}.aspen.local").rcode() == dns.rcode.NXDOMAIN
@@ -154,7 +148,7 @@ def test_a_record_of_another_key_is_not_answered(serve: Any, z32: str, other_z32
     assert served.ask(f"{z32}.x.aspen.local").rcode() == dns.rcode.NXDOMAIN
 
 
-def test_rfc1034_3_6_2_an_alias_is_followed_inside_the_packet(served: Any, z32: str) -> None:
+def test_rfc1034_3_6_2_an_alias_is_followed_inside_the_packet(served, z32):
     key = f"{z32}.aspen.local."
     reply = served.ask(f"www.{key}", "A")
     assert [rrset.to_text() for rrset in reply.answer] == [
@@ -165,7 +159,7 @@ def test_rfc1034_3_6_2_an_alias_is_followed_inside_the_packet(served: Any, z32: 
     assert texts(served.ask(f"www.{key}", "ANY").answer) == [f"www.{key} 60 IN CNAME {key}"]
 
 
-def test_rfc1034_3_6_2_chains(serve: Any, z32: str) -> None:
+def test_rfc1034_3_6_2_chains(serve, z32):
     served = serve(
         """
         a 60 CNAME b.c.KEY.
@@ -205,21 +199,21 @@ def test_rfc1034_3_6_2_chains(serve: Any, z32: str) -> None:
         assert (reply.rcode(), len(reply.answer), len(reply.authority)) == (dns.rcode.NOERROR, links, 0)
 
 
-def test_a_long_chain_is_followed_no_further_than_the_bound(serve: Any, z32: str) -> None:
+def test_a_long_chain_is_followed_no_further_than_the_bound(serve, z32):
     served = serve("\n".join(f"c{i} 60 CNAME c{i + 1}.KEY." for i in range(20)) + "\nc20 60 A 192.0.2.1")
     reply = served.ask(f"c0.{z32}.aspen.local", "A")
     assert [rrset.rdtype for rrset in reply.answer] == [dns.rdatatype.CNAME] * 8
     assert len(served.ask(f"c15.{z32}.aspen.local", "A").answer) == 6
 
 
-def test_rfc8482_4_1_any_gets_one_rrset(served: Any, z32: str) -> None:
+def test_rfc8482_4_1_any_gets_one_rrset(served, z32):
     reply = served.ask(f"{z32}.aspen.local", "ANY")
     assert texts(reply.answer) == [f"{z32}.aspen.local. 300 IN A 192.0.2.1"]
     assert served.ask(f"er.down.{z32}.aspen.local", "ANY").rcode() == dns.rcode.NOERROR
     assert served.ask(f"nope.{z32}.aspen.local", "ANY").rcode() == dns.rcode.NXDOMAIN
 
 
-def test_rfc1035_4_2_1_what_does_not_fit_512_octets_is_cut_and_said_so(serve: Any, z32: str) -> None:
+def test_rfc1035_4_2_1_what_does_not_fit_512_octets_is_cut_and_said_so(serve, z32):
     served = serve("\n".join(f'@ 30 TXT "{i:02} {"x" * 200}"' for i in range(4)))
     name = f"{z32}.aspen.local"
     reply = served.ask(name)
@@ -229,7 +223,7 @@ def test_rfc1035_4_2_1_what_does_not_fit_512_octets_is_cut_and_said_so(serve: An
     assert len(served.ask(name, transport=DnsTransport.TCP).answer[0]) == 4
 
 
-def test_servfail_is_for_queries_only(z32: str) -> None:
+def test_servfail_is_for_queries_only(z32):
     query = dns.message.make_query(f"{z32}.aspen.local", "A").to_wire()
     assert dns.message.from_wire(servfail(query) or b"").rcode() == dns.rcode.SERVFAIL
     assert servfail(query[:2] + b"\x80" + query[3:]) is None
@@ -237,7 +231,7 @@ def test_servfail_is_for_queries_only(z32: str) -> None:
 
 
 @pytest.mark.parametrize("more", ["", "\n*.wild 30 TXT x"])  # which changes how the packet is stored
-def test_a_packet_sends_nobody_to_other_servers(serve: Any, z32: str, more: str) -> None:
+def test_a_packet_sends_nobody_to_other_servers(serve, z32, more):
     """A resolver that learnt the NS records would ask those servers for all names under the key."""
     served = serve("@ 60 NS ns1.example.com.\n@ 60 TXT x\nsub 60 NS ns1.example.com." + more)
     for name, rrtype, rcode, count in (
@@ -253,7 +247,7 @@ def test_a_packet_sends_nobody_to_other_servers(serve: Any, z32: str, more: str)
 
 
 @pytest.mark.parametrize("more", ["", "\n*.wild 30 TXT x"])
-def test_rfc6604_there_is_no_verdict_on_names_that_are_not_held_here(serve: Any, z32: str, more: str) -> None:
+def test_rfc6604_there_is_no_verdict_on_names_that_are_not_held_here(serve, z32, more):
     served = serve(
         f"out 30 CNAME www.example.com.\nlost 30 CNAME nope.{z32}." + more, origins=("a.test", ".")
     )

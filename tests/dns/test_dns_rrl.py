@@ -1,7 +1,5 @@
 """Response rate limiting: who is limited, how much, and who never is."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random
@@ -62,7 +60,7 @@ def kinds(replies: list[dns.message.Message | None]) -> tuple[int, int, int]:
     return whole, slipped, len(replies) - whole - slipped
 
 
-def test_a_flood_gets_its_rate_and_every_second_of_the_rest_truncated(served: Any, z32: str) -> None:
+def test_a_flood_gets_its_rate_and_every_second_of_the_rest_truncated(served, z32):
     world = World(served, rate=5)
     name = f"_iroh.{z32}.aspen.local"
     replies = [world.ask(name) for _ in range(45)]
@@ -75,7 +73,7 @@ def test_a_flood_gets_its_rate_and_every_second_of_the_rest_truncated(served: An
     assert (tally[WorkerMetric.SLIPPED], tally[WorkerMetric.LIMITED]) == (17, 18)
 
 
-def test_the_bucket_fills_again_at_the_rate(served: Any, z32: str) -> None:
+def test_the_bucket_fills_again_at_the_rate(served, z32):
     world = World(served, rate=10, slip=0)
     name = f"{z32}.aspen.local"
     for _ in range(100):
@@ -86,7 +84,7 @@ def test_the_bucket_fills_again_at_the_rate(served: Any, z32: str) -> None:
 
 
 @pytest.mark.parametrize(("slip", "slipped"), [(0, 0), (1, 30), (2, 15), (3, 10)])
-def test_slip_says_how_many_are_truncated(served: Any, z32: str, slip: int, slipped: int) -> None:
+def test_slip_says_how_many_are_truncated(served, z32, slip, slipped):
     world = World(served, rate=5, slip=slip)
     for _ in range(10):
         world.ask(f"{z32}.aspen.local", "A")
@@ -94,7 +92,7 @@ def test_slip_says_how_many_are_truncated(served: Any, z32: str, slip: int, slip
     assert kinds(replies) == (0, slipped, 30 - slipped)
 
 
-def test_kinds_of_answers_are_counted_apart(served: Any, z32: str) -> None:
+def test_kinds_of_answers_are_counted_apart(served, z32):
     """Data by name; no data, no such name and each error as one, whatever was asked."""
     world = World(served, rate=5, slip=0)
     for number in range(20):
@@ -109,7 +107,7 @@ def test_kinds_of_answers_are_counted_apart(served: Any, z32: str) -> None:
     assert world.ask(f"_iroh.{z32}.aspen.local") is not None
 
 
-def test_other_networks_are_served_while_one_is_limited(served: Any, z32: str) -> None:
+def test_other_networks_are_served_while_one_is_limited(served, z32):
     world = World(served, rate=5, slip=0)
     name = f"_iroh.{z32}.aspen.local"
     for _ in range(50):
@@ -119,7 +117,7 @@ def test_other_networks_are_served_while_one_is_limited(served: Any, z32: str) -
     assert world.ask(name, host="2001:db8::1") is not None
 
 
-def test_a_network_that_calms_down_is_watched_no_more(served: Any, z32: str) -> None:
+def test_a_network_that_calms_down_is_watched_no_more(served, z32):
     world = World(served, rate=5)
     for _ in range(50):
         world.ask(f"{z32}.aspen.local", "A")
@@ -130,7 +128,7 @@ def test_a_network_that_calms_down_is_watched_no_more(served: Any, z32: str) -> 
     assert world.ask(f"{z32}.aspen.local", "A") is not None
 
 
-def test_a_good_cookie_is_never_limited(served: Any, z32: str) -> None:
+def test_a_good_cookie_is_never_limited(served, z32):
     world = World(served, rate=5, slip=1)
     maker = CookieMaker(CookieSecrets(bytes(16), bytes(16)))
     world.answers.use_cookies(maker)
@@ -158,7 +156,7 @@ def test_a_good_cookie_is_never_limited(served: Any, z32: str) -> None:
     assert reply.rcode() == dns.rcode.BADCOOKIE
 
 
-def test_loopback_is_exempt_unless_configured(served: Any, z32: str) -> None:
+def test_loopback_is_exempt_unless_configured(served, z32):
     for settings, limited in (({}, False), ({"exempt": ()}, True), ({"exempt": ("10.0.0.0/8",)}, True)):
         world = World(served, rate=5, slip=0, **settings)
         replies = [world.ask(f"{z32}.aspen.local", "A", host="127.0.0.1") for _ in range(50)]
@@ -167,12 +165,12 @@ def test_loopback_is_exempt_unless_configured(served: Any, z32: str) -> None:
         ResponseRateLimiter(RrlSettings(rate=1, exempt=("10.0.0.0/99",)))
 
 
-def test_without_a_rate_nothing_is_limited(served: Any, z32: str) -> None:
+def test_without_a_rate_nothing_is_limited(served, z32):
     world = World(served)
     assert all(world.ask(f"{z32}.aspen.local", "A") is not None for _ in range(300))
 
 
-def test_floods_from_everywhere_fill_nothing_up(served: Any) -> None:
+def test_floods_from_everywhere_fill_nothing_up(served):
     limiter = ResponseRateLimiter(RrlSettings(rate=1))
     for a, b in itertools.product(range(100), range(100)):
         limiter.sample(bytes((10, a, b, 1)))
@@ -180,7 +178,7 @@ def test_floods_from_everywhere_fill_nothing_up(served: Any) -> None:
     assert len(limiter.watched) <= DNS_RRL_PREFIXES
 
 
-def test_at_high_rates_a_sample_stands_for_many(served: Any) -> None:
+def test_at_high_rates_a_sample_stands_for_many(served):
     limiter = ResponseRateLimiter(RrlSettings(rate=1_000), processes=2)
     assert (limiter.rate, limiter.stride) == (500, 16)
     for _ in range(500 // 16 - 1):
@@ -199,11 +197,11 @@ def test_at_high_rates_a_sample_stands_for_many(served: Any) -> None:
         ("2001:db8:0:10::1", "2001:db8:0:110::1", False),
     ],
 )
-def test_networks_are_of_24_and_56_bits(one: str, other: str, same: bool) -> None:
+def test_networks_are_of_24_and_56_bits(one, other, same):
     assert (prefix_of(ip_address(one).packed) == prefix_of(ip_address(other).packed)) is same
 
 
-def test_one_answer_in_so_many_is_sampled_whatever_the_batches() -> None:
+def test_one_answer_in_so_many_is_sampled_whatever_the_batches():
     limiter = ResponseRateLimiter(RrlSettings(rate=1_000))
     rng, at, sampled = random.Random(1), 0, []
     while at < 1_000:
@@ -213,17 +211,17 @@ def test_one_answer_in_so_many_is_sampled_whatever_the_batches() -> None:
     assert sampled == list(range(0, at, limiter.stride))
 
 
-def test_a_slip_of_a_reply_without_question_is_a_bare_header() -> None:
+def test_a_slip_of_a_reply_without_question_is_a_bare_header():
     assert truncated(b"\x80\x01" + bytes(8)) == b"\x82\x01" + bytes(8)
     assert kind_of(b"\x80\x01" + bytes(8)) == (1, b"")
 
 
-def test_verdicts_without_watching_are_to_send() -> None:
+def test_verdicts_without_watching_are_to_send():
     limiter = ResponseRateLimiter(RrlSettings(rate=1))
     assert limiter.judge(CLIENT, bytes(10), 0.0) is RateDecision.SEND
 
 
-async def test_a_worker_limits_and_counts(replica: Any, z32: str) -> None:
+async def test_a_worker_limits_and_counts(replica, z32):
     """The loop's own part: sampling, and every answer judged while a network is watched."""
     sockets = bind_udp("127.0.0.1", 0, 1)
     settings = DnsSettings(rrl=RrlSettings(rate=20, exempt=()))

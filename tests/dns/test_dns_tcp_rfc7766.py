@@ -1,7 +1,5 @@
 """DNS over TCP: RFC 1035 §4.2.2 (framing), RFC 7766 §6 (pipelining, limits, closing)."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket
@@ -53,7 +51,7 @@ async def starting(serve: Any) -> AsyncIterator[Callable[..., Awaitable[tuple[Tc
 
 
 @pytest.fixture
-async def start(serve: Any) -> AsyncIterator[Callable[..., Awaitable[tuple[TcpServer, Connect]]]]:
+async def start(serve):
     async with starting(serve) as start_one:
         yield start_one
 
@@ -66,7 +64,7 @@ async def assert_closed(reader: asyncio.StreamReader) -> None:
             pass
 
 
-async def test_rfc1035_4_2_2_a_query_behind_its_length(start: Any, z32: str) -> None:
+async def test_rfc1035_4_2_2_a_query_behind_its_length(start, z32):
     _, connect = await start()
     reader, writer = await connect()
     query = dns.message.make_query(f"big.{z32}.aspen.local", "TXT")
@@ -76,7 +74,7 @@ async def test_rfc1035_4_2_2_a_query_behind_its_length(start: Any, z32: str) -> 
     assert len(reply.answer[0]) == 4  # more than a plain datagram holds
 
 
-async def test_rfc7766_6_2_1_1_pipelined_queries_are_all_answered(start: Any, z32: str) -> None:
+async def test_rfc7766_6_2_1_1_pipelined_queries_are_all_answered(start, z32):
     server, connect = await start()
     reader, writer = await connect()
     queries = [dns.message.make_query(f"{z32}.aspen.local", "A", id=number) for number in range(1_000)]
@@ -87,7 +85,7 @@ async def test_rfc7766_6_2_1_1_pipelined_queries_are_all_answered(start: Any, z3
     assert server.answered == 1_000
 
 
-async def test_rfc7766_8_a_message_may_come_in_any_pieces(start: Any, z32: str) -> None:
+async def test_rfc7766_8_a_message_may_come_in_any_pieces(start, z32):
     _, connect = await start()
     reader, writer = await connect()
     data = framed(dns.message.make_query(f"{z32}.aspen.local", "A").to_wire()) * 2
@@ -100,7 +98,7 @@ async def test_rfc7766_8_a_message_may_come_in_any_pieces(start: Any, z32: str) 
     assert (await receive(reader)).answer
 
 
-async def test_rfc7766_6_2_4_a_half_closed_client_gets_its_answers(start: Any, z32: str) -> None:
+async def test_rfc7766_6_2_4_a_half_closed_client_gets_its_answers(start, z32):
     server, connect = await start()
     reader, writer = await connect()
     query = framed(dns.message.make_query(f"{z32}.aspen.local", "A").to_wire())
@@ -112,7 +110,7 @@ async def test_rfc7766_6_2_4_a_half_closed_client_gets_its_answers(start: Any, z
     assert server.connection_count == 0
 
 
-async def test_rfc7766_6_2_3_an_idle_connection_is_closed(start: Any, z32: str) -> None:
+async def test_rfc7766_6_2_3_an_idle_connection_is_closed(start, z32):
     server, connect = await start(idle_ms=100)
     reader, writer = await connect()
     await assert_closed(reader)
@@ -123,7 +121,7 @@ async def test_rfc7766_6_2_3_an_idle_connection_is_closed(start: Any, z32: str) 
     assert server.connection_count == 0
 
 
-async def test_an_octet_at_a_time_is_not_activity(start: Any, z32: str) -> None:
+async def test_an_octet_at_a_time_is_not_activity(start, z32):
     _, connect = await start(idle_ms=60_000, read_ms=200)
     reader, writer = await connect()
     query = framed(dns.message.make_query(f"{z32}.aspen.local", "A").to_wire())
@@ -144,7 +142,7 @@ async def test_an_octet_at_a_time_is_not_activity(start: Any, z32: str) -> None:
     assert 0.15 < loop.time() - started < SECONDS
 
 
-async def test_a_client_that_takes_no_answers_is_cut_off(start: Any, z32: str) -> None:
+async def test_a_client_that_takes_no_answers_is_cut_off(start, z32):
     server, connect = await start(write_ms=200)
     _, writer = await connect(limit=1_024)
     sock = writer.transport.get_extra_info("socket")
@@ -164,7 +162,7 @@ async def test_a_client_that_takes_no_answers_is_cut_off(start: Any, z32: str) -
             await asyncio.sleep(0.01)
 
 
-async def test_connections_are_limited_in_all_and_for_each_client(start: Any, z32: str) -> None:
+async def test_connections_are_limited_in_all_and_for_each_client(start, z32):
     for limits in ({"connections_max": 2}, {"connections_per_client": 2}):
         server, connect = await start(**limits)
         query = framed(dns.message.make_query(f"{z32}.aspen.local", "A").to_wire())
@@ -195,7 +193,7 @@ async def test_connections_are_limited_in_all_and_for_each_client(start: Any, z3
         test_connections_are_limited_in_all_and_for_each_client,
     ],
 )
-def test_uvloop_is_the_same(serve: Any, z32: str, scenario: Callable[[Any, str], Awaitable[None]]) -> None:
+def test_uvloop_is_the_same(serve, z32, scenario):
     async def run() -> None:
         async with starting(serve) as start_one:
             await scenario(start_one, z32)
@@ -205,7 +203,7 @@ def test_uvloop_is_the_same(serve: Any, z32: str, scenario: Callable[[Any, str],
 
 
 @pytest.mark.parametrize("junk", [framed(b""), framed(b"abc"), framed(b"\x00\x01\x80" + bytes(9))])
-async def test_who_does_not_ask_is_closed_after_the_answers_due(start: Any, z32: str, junk: bytes) -> None:
+async def test_who_does_not_ask_is_closed_after_the_answers_due(start, z32, junk):
     _, connect = await start()
     reader, writer = await connect()
     writer.write(framed(dns.message.make_query(f"{z32}.aspen.local", "A").to_wire()) + junk)
@@ -213,7 +211,7 @@ async def test_who_does_not_ask_is_closed_after_the_answers_due(start: Any, z32:
     await assert_closed(reader)
 
 
-async def test_malformed_queries_get_formerr_and_may_go_on(start: Any, z32: str) -> None:
+async def test_malformed_queries_get_formerr_and_may_go_on(start, z32):
     _, connect = await start()
     reader, writer = await connect()
     good = dns.message.make_query(f"{z32}.aspen.local", "A").to_wire()
@@ -223,7 +221,7 @@ async def test_malformed_queries_get_formerr_and_may_go_on(start: Any, z32: str)
     assert (await receive(reader)).answer
 
 
-async def test_garbage_breaks_nothing(start: Any, z32: str) -> None:
+async def test_garbage_breaks_nothing(start, z32):
     _, connect = await start()
     rng = random.Random(3)
     for _ in range(40):
@@ -240,7 +238,7 @@ async def test_garbage_breaks_nothing(start: Any, z32: str) -> None:
     assert (await receive(reader)).answer
 
 
-async def test_a_replica_that_can_not_be_read_is_servfail(z32: str) -> None:
+async def test_a_replica_that_can_not_be_read_is_servfail(z32):
     class Broken:
         def packet_answers(self, public_key: bytes) -> bytes | None:
             raise OSError("disk on fire")
@@ -258,7 +256,7 @@ async def test_a_replica_that_can_not_be_read_is_servfail(z32: str) -> None:
         await server.close()
 
 
-def test_a_client_is_an_address_or_an_ipv6_network() -> None:
+def test_a_client_is_an_address_or_an_ipv6_network():
     assert client_of(("192.0.2.1", 5)) == "192.0.2.1"
     assert client_of(("2001:db8:0:1:2::3", 5, 0, 0)) == client_of(("2001:db8:0:1:9::", 5, 0, 0))
     assert client_of(("2001:db8:0:2::", 5, 0, 0)) != client_of(("2001:db8:0:1::", 5, 0, 0))

@@ -1,10 +1,8 @@
 """AXFR (RFC 5936) and IXFR (RFC 1995) over real connections, taken in by dnspython."""
 
-from __future__ import annotations
-
 import asyncio
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import dns.asyncquery
@@ -60,7 +58,7 @@ ptr 60 PTR WWW.Zone.Example.
 
 
 @pytest.fixture
-async def serve() -> AsyncIterator[Serve]:
+async def serve():
     servers = []
 
     async def start(*zones: MemoryZone, primary: Primary | None = None, **options: Any) -> Any:
@@ -123,13 +121,13 @@ async def raw(address: tuple[str, int], query: bytes, count: int | None = None) 
 # --- AXFR ---------------------------------------------------------------------------------------
 
 
-async def test_a_zone_of_odd_types_arrives_as_it_is(serve: Serve) -> None:
+async def test_a_zone_of_odd_types_arrives_as_it_is(serve):
     zone = RememberingZone(ODD_TYPES)
     _, address = await serve(zone)
     assert contents(await take(address)) == expected(zone)
 
 
-async def test_spelling_of_names_in_rdata_survives_compression(serve: Serve) -> None:
+async def test_spelling_of_names_in_rdata_survives_compression(serve):
     _, address = await serve(RememberingZone(ODD_TYPES))
     taken = await take(address)
     mx = taken.get_rdataset("zone.example.", "MX")
@@ -137,7 +135,7 @@ async def test_spelling_of_names_in_rdata_survives_compression(serve: Serve) -> 
     assert mx[0].exchange.labels[0] == b"Mail"
 
 
-async def test_a_large_zone_comes_in_many_messages_each_signed_section_2_2(serve: Serve) -> None:
+async def test_a_large_zone_comes_in_many_messages_each_signed_section_2_2(serve):
     text = "\n".join(f"host-{i} 300 A 192.0.{i // 256 % 256}.{i % 256}" for i in range(3_000))
     zone = RememberingZone(text)
     _, address = await serve(zone)
@@ -155,7 +153,7 @@ async def test_a_large_zone_comes_in_many_messages_each_signed_section_2_2(serve
     assert all(message.id == query.id and message.flags & 0x8400 == 0x8400 for message in parsed)
 
 
-async def test_records_larger_than_a_usual_message_come_alone(serve: Serve) -> None:
+async def test_records_larger_than_a_usual_message_come_alone(serve):
     chunks = " ".join(f'"{"x" * 250}"' for _ in range(200))
     most = " ".join(f'"{"y" * 250}"' for _ in range(254))
     zone = RememberingZone(f"big 60 TXT {chunks}\nafter 60 A 192.0.2.1\nbigger 60 TXT {most}")
@@ -163,7 +161,7 @@ async def test_records_larger_than_a_usual_message_come_alone(serve: Serve) -> N
     assert contents(await take(address, keyring=KEYRING)) == expected(zone)
 
 
-async def test_opt_answers_opt_in_the_first_message_section_2_2_5(serve: Serve) -> None:
+async def test_opt_answers_opt_in_the_first_message_section_2_2_5(serve):
     _, address = await serve(RememberingZone(""))
     query = dns.message.make_query("zone.example.", "AXFR", use_edns=0)
     (message,) = await raw(address, query.to_wire())
@@ -184,9 +182,7 @@ async def test_opt_answers_opt_in_the_first_message_section_2_2_5(serve: Serve) 
         ("notzone.example.", OPEN, dns.rcode.NOTAUTH, 20),
     ],
 )
-async def test_who_may_not_transfer_hears_why_section_2_2_1(
-    serve: Serve, name: str, zone_settings: ZoneSettings, rcode: int, ede: int
-) -> None:
+async def test_who_may_not_transfer_hears_why_section_2_2_1(serve, name, zone_settings, rcode, ede):
     _, address = await serve(RememberingZone("", settings=zone_settings))
     for rrtype in ("AXFR", "IXFR"):
         query = dns.message.make_query(name, rrtype, use_edns=0)
@@ -199,7 +195,7 @@ async def test_who_may_not_transfer_hears_why_section_2_2_1(
         assert not reply.answer
 
 
-async def test_a_key_that_the_zone_names_opens_it_and_no_other(serve: Serve) -> None:
+async def test_a_key_that_the_zone_names_opens_it_and_no_other(serve):
     named = ZoneSettings(transfer_keys=("Transfer.Example",))
     other = KEY._replace(name=b"\x05other\x00")
     zone = RememberingZone("", settings=named)
@@ -215,7 +211,7 @@ async def test_a_key_that_the_zone_names_opens_it_and_no_other(serve: Serve) -> 
         await take(address, keyring=dns.tsig.Key("unknown.", b"x", "hmac-sha256."))
 
 
-async def test_ordinary_queries_are_answered_beside_a_transfer_rfc7766_6_2_1_1(serve: Serve) -> None:
+async def test_ordinary_queries_are_answered_beside_a_transfer_rfc7766_6_2_1_1(serve):
     text = "\n".join(f"host-{i} 300 A 192.0.2.1" for i in range(3_000))
     _, address = await serve(RememberingZone(text))
     axfr = dns.message.make_query("zone.example.", "AXFR", id=1).to_wire()
@@ -236,7 +232,7 @@ async def test_ordinary_queries_are_answered_beside_a_transfer_rfc7766_6_2_1_1(s
     writer.close()
 
 
-async def test_a_secondary_that_takes_nothing_is_cut_off_and_holds_no_memory(serve: Serve) -> None:
+async def test_a_secondary_that_takes_nothing_is_cut_off_and_holds_no_memory(serve):
     label = b"\x04zone\x07example\x00"
     many = [Record(b"\x06%06d" % i + label, 16, 300, b"\xc8" + bytes(200)) for i in range(40_000)]
     zone = RememberingZone("", more=many)
@@ -268,9 +264,7 @@ async def test_a_secondary_that_takes_nothing_is_cut_off_and_holds_no_memory(ser
     del reader
 
 
-async def test_too_many_transfers_wait_and_then_hear_servfail(
-    serve: Serve, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_too_many_transfers_wait_and_then_hear_servfail(serve, monkeypatch):
     monkeypatch.setattr("aspen.limits.DNS_TRANSFER_WAIT_MS", 50)
     primary = make_primary(RememberingZone(""), transfers_max=1)
     _, address = await serve(primary=primary)
@@ -283,7 +277,7 @@ async def test_too_many_transfers_wait_and_then_hear_servfail(
     assert dns.message.from_wire(message, xfr=True).rcode() == dns.rcode.NOERROR
 
 
-async def test_a_zone_that_is_to_be_fresh_waits_for_the_barrier_before_it_goes_out(serve: Serve) -> None:
+async def test_a_zone_that_is_to_be_fresh_waits_for_the_barrier_before_it_goes_out(serve):
     fresh = ZoneSettings(transfer_acl=("127.0.0.0/8",), consistency="consistent")
     proposer = RecordingProposer()
     _, address = await serve(primary=make_primary(RememberingZone("", settings=fresh), proposer=proposer))
@@ -295,7 +289,7 @@ async def test_a_zone_that_is_to_be_fresh_waits_for_the_barrier_before_it_goes_o
     assert caught.value.rcode == dns.rcode.SERVFAIL
 
 
-async def test_axfr_by_datagram_is_formerr_section_4_2() -> None:
+async def test_axfr_by_datagram_is_formerr_section_4_2():
     reply = await make_primary(RememberingZone("")).datagram(
         dns.message.make_query("zone.example.", "AXFR").to_wire(), ("127.0.0.1", 1)
     )
@@ -335,7 +329,7 @@ def ixfr(serial: int, **options: Any) -> dns.message.Message:
     return query
 
 
-async def test_ixfr_makes_the_old_zone_the_new_one_rfc1995_4(serve: Serve) -> None:
+async def test_ixfr_makes_the_old_zone_the_new_one_rfc1995_4(serve):
     before, after = changed_zone()
     _, old_address = await serve(before)
     _, new_address = await serve(after)
@@ -350,7 +344,7 @@ async def test_ixfr_makes_the_old_zone_the_new_one_rfc1995_4(serve: Serve) -> No
     assert len(answer) == 10
 
 
-async def test_ixfr_from_an_unknown_serial_is_the_whole_zone_rfc1995_4(serve: Serve) -> None:
+async def test_ixfr_from_an_unknown_serial_is_the_whole_zone_rfc1995_4(serve):
     _, after = changed_zone()
     _, address = await serve(after)
     messages = await raw(address, ixfr(9).to_wire())
@@ -360,7 +354,7 @@ async def test_ixfr_from_an_unknown_serial_is_the_whole_zone_rfc1995_4(serve: Se
 
 
 @pytest.mark.parametrize("serial", [12, 13, 2**31 + 11])
-async def test_ixfr_of_who_is_up_to_date_is_the_soa_alone_rfc1995_2(serve: Serve, serial: int) -> None:
+async def test_ixfr_of_who_is_up_to_date_is_the_soa_alone_rfc1995_2(serve, serial):
     _, after = changed_zone()
     _, address = await serve(after)
     messages = await raw(address, ixfr(serial).to_wire())
@@ -369,7 +363,7 @@ async def test_ixfr_of_who_is_up_to_date_is_the_soa_alone_rfc1995_2(serve: Serve
     assert [rrset.rdtype for rrset in answer] == [dns.rdatatype.SOA]
 
 
-async def test_ixfr_by_datagram_is_the_soa_alone_rfc1995_2() -> None:
+async def test_ixfr_by_datagram_is_the_soa_alone_rfc1995_2():
     _, after = changed_zone()
     reply = await make_primary(after).datagram(ixfr(10).to_wire(), ("127.0.0.1", 1))
     assert reply is not None
@@ -378,7 +372,7 @@ async def test_ixfr_by_datagram_is_the_soa_alone_rfc1995_2() -> None:
     assert message.answer[0][0].serial == 12
 
 
-async def test_ixfr_without_its_senders_soa_is_formerr_rfc1995_3(serve: Serve) -> None:
+async def test_ixfr_without_its_senders_soa_is_formerr_rfc1995_3(serve):
     _, address = await serve(RememberingZone(""))
     (message,) = await raw(address, dns.message.make_query("zone.example.", "IXFR").to_wire())
     assert dns.message.from_wire(message).rcode() == dns.rcode.FORMERR
@@ -395,14 +389,14 @@ async def test_ixfr_without_its_senders_soa_is_formerr_rfc1995_3(serve: Serve) -
         (2**31 + 1, 0, False),
     ],
 )
-def test_serials_are_compared_on_a_circle_rfc1982_3_2(serial: int, than: int, newer: bool) -> None:
+def test_serials_are_compared_on_a_circle_rfc1982_3_2(serial, than, newer):
     assert is_newer(serial, than) is newer
 
 
 # --- the signed rest ----------------------------------------------------------------------------
 
 
-async def test_a_signed_soa_query_is_answered_signed_over_udp_and_tcp(serve: Serve) -> None:
+async def test_a_signed_soa_query_is_answered_signed_over_udp_and_tcp(serve):
     primary = make_primary(RememberingZone(""))
     _, address = await serve(primary=primary)
     query = dns.message.make_query("zone.example.", "SOA", use_edns=0)
@@ -417,7 +411,7 @@ async def test_a_signed_soa_query_is_answered_signed_over_udp_and_tcp(serve: Ser
         assert message.answer[0].rdtype == dns.rdatatype.SOA
 
 
-async def test_a_signed_answer_that_does_not_fit_sends_to_tcp_rfc8945_5_3() -> None:
+async def test_a_signed_answer_that_does_not_fit_sends_to_tcp_rfc8945_5_3():
     zone = RememberingZone("\n".join(f"many 60 A 192.0.2.{i}" for i in range(25)))
     query = dns.message.make_query("many.zone.example.", "A")
     query.use_tsig(KEYRING)
@@ -433,7 +427,7 @@ async def test_a_signed_answer_that_does_not_fit_sends_to_tcp_rfc8945_5_3() -> N
 @pytest.mark.parametrize(
     ("name", "rcode"), [("zone.example.", dns.rcode.REFUSED), ("a.example.", dns.rcode.NOTAUTH)]
 )
-async def test_notify_to_a_primary_is_turned_down_rfc1996_3_10(name: str, rcode: int) -> None:
+async def test_notify_to_a_primary_is_turned_down_rfc1996_3_10(name, rcode):
     query = dns.message.make_query(name, "SOA")
     query.set_opcode(dns.opcode.NOTIFY)
     reply = await make_primary(RememberingZone("")).datagram(query.to_wire(), ("127.0.0.1", 53))
@@ -455,7 +449,7 @@ LABELS = st.text("abcdefghij-0123456789", min_size=1, max_size=20).map(lambda t:
     seed=st.integers(0, 2**32),
     room=st.integers(0, 400),
 )
-def test_any_zone_survives_the_codec(names: list[str], seed: int, room: int) -> None:
+def test_any_zone_survives_the_codec(names, seed, room):
     rng = random.Random(seed)
     lines = [
         f"{name} 60 "
@@ -480,7 +474,7 @@ def test_any_zone_survives_the_codec(names: list[str], seed: int, room: int) -> 
 
 
 @given(st.binary(max_size=120))
-def test_garbage_after_an_ixfr_question_is_formerr_or_a_serial(garbage: bytes) -> None:
+def test_garbage_after_an_ixfr_question_is_formerr_or_a_serial(garbage):
     wire = ixfr(7).to_wire()
     question_end = 12 + len(dns.name.from_text("zone.example.").to_wire()) + 4
     message = wire[:question_end] + garbage
@@ -491,7 +485,7 @@ def test_garbage_after_an_ixfr_question_is_formerr_or_a_serial(garbage: bytes) -
         pass
 
 
-async def test_a_transfer_leaves_others_alone_inside_its_messages(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_transfer_leaves_others_alone_inside_its_messages(monkeypatch):
     """Counted by a clock that moves a millisecond with every step."""
     now = iter(range(10**9))
     rests: list[float] = []

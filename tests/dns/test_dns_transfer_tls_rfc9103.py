@@ -1,11 +1,8 @@
 """Zone transfer over TLS (RFC 9103): the same messages, on a connection that nobody else reads."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import sys
-from collections.abc import AsyncIterator
 from pathlib import Path
 
 import dns.message
@@ -26,7 +23,7 @@ HOSTS = 4_000
 
 
 @pytest.fixture
-async def port(tmp_path: Path) -> AsyncIterator[int]:
+async def port(tmp_path):
     zone = RememberingZone("\n".join(f"host-{i} 300 A 192.0.2.1" for i in range(HOSTS)))
     view = View.build(None, DnsSettings())  # type: ignore[arg-type]  # no packets are asked for
     server = TcpServer(view, encrypted=True, defer=make_primary(zone).stream)
@@ -38,7 +35,7 @@ async def port(tmp_path: Path) -> AsyncIterator[int]:
     await server.close()
 
 
-async def test_a_zone_of_many_messages_goes_out_over_tls(port: int, tmp_path: Path) -> None:
+async def test_a_zone_of_many_messages_goes_out_over_tls(port, tmp_path):
     reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client_context(tmp_path, "dot"))
     query = dns.message.make_query("zone.example.", "AXFR").to_wire()
     writer.write(len(query).to_bytes(2, "big") + query)
@@ -53,7 +50,7 @@ async def test_a_zone_of_many_messages_goes_out_over_tls(port: int, tmp_path: Pa
 
 
 @pytest.mark.skipif(shutil.which("kdig") is None, reason="kdig is not installed")
-async def test_kdig_transfers_over_tls(port: int, tmp_path: Path) -> None:
+async def test_kdig_transfers_over_tls(port, tmp_path):
     text = await run(
         "kdig",
         "@127.0.0.1",

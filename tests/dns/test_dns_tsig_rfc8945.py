@@ -1,7 +1,5 @@
 """TSIG (RFC 8945), judged by dnspython's own: what it signs we believe, what we sign it believes."""
 
-from __future__ import annotations
-
 import dns.exception
 import dns.message
 import dns.name
@@ -80,7 +78,7 @@ def reply_to(query: bytes, rcode: int = 0) -> bytes:
 
 
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
-def test_a_request_signed_by_dnspython_is_believed_and_our_answer_believed_by_it(algorithm: str) -> None:
+def test_a_request_signed_by_dnspython_is_believed_and_our_answer_believed_by_it(algorithm):
     key = KEY._replace(algorithm=ALGORITHMS[algorithm])
     query = signed_query(key=key, use_edns=0)
     signer = verify_request(query, tsig_of(query), {key.name: key}, NOW_S + 300)
@@ -93,7 +91,7 @@ def test_a_request_signed_by_dnspython_is_believed_and_our_answer_believed_by_it
     assert len(answer) - len(reply_to(query)) <= signer.room
 
 
-def test_the_key_name_and_algorithm_are_compared_without_case_section_4_2() -> None:
+def test_the_key_name_and_algorithm_are_compared_without_case_section_4_2():
     query = dns.message.make_query("zone.example.", "SOA")
     query.use_tsig(theirs(name="TRANSFER.Example."))
     with At(NOW_S):
@@ -101,14 +99,14 @@ def test_the_key_name_and_algorithm_are_compared_without_case_section_4_2() -> N
     assert isinstance(verify_request(wire, tsig_of(wire), KEYS, NOW_S), TsigSigner)
 
 
-def test_an_id_changed_on_the_way_does_not_matter_section_4_2_original_id() -> None:
+def test_an_id_changed_on_the_way_does_not_matter_section_4_2_original_id():
     query = signed_query()
     forwarded = b"\x12\x34" + query[2:]
     assert isinstance(verify_request(forwarded, tsig_of(forwarded), KEYS, NOW_S), TsigSigner)
 
 
 @given(position=st.integers(2, 400), bit=st.integers(0, 7))
-def test_any_other_bit_changed_is_refused(position: int, bit: int) -> None:
+def test_any_other_bit_changed_is_refused(position, bit):
     original = dns.message.make_query("zone.example.", "SOA", id=1)
     original.use_tsig(theirs())
     with At(NOW_S):
@@ -127,7 +125,7 @@ def test_any_other_bit_changed_is_refused(position: int, bit: int) -> None:
         assert changed.lower() == query.lower()
 
 
-def test_an_unknown_key_is_badkey_without_a_mac_section_5_2_1() -> None:
+def test_an_unknown_key_is_badkey_without_a_mac_section_5_2_1():
     query = signed_query()
     refusal = verify_request(query, tsig_of(query), {}, NOW_S)
     assert isinstance(refusal, TsigRefusal)
@@ -138,7 +136,7 @@ def test_an_unknown_key_is_badkey_without_a_mac_section_5_2_1() -> None:
     assert (answer.tsig[0].error, answer.tsig[0].mac) == (17, b"")
 
 
-def test_a_key_of_another_algorithm_is_badkey_section_5_2_1() -> None:
+def test_a_key_of_another_algorithm_is_badkey_section_5_2_1():
     query = signed_query(key=KEY._replace(algorithm=ALGORITHMS["hmac-sha512"]))
     refusal = verify_request(query, tsig_of(query), KEYS, NOW_S)
     assert isinstance(refusal, TsigRefusal)
@@ -147,13 +145,13 @@ def test_a_key_of_another_algorithm_is_badkey_section_5_2_1() -> None:
     assert algorithm_name(refusal.tsig.algorithm) == "hmac-sha512"
 
 
-def test_an_algorithm_has_the_name_that_people_write_and_no_long_one() -> None:
+def test_an_algorithm_has_the_name_that_people_write_and_no_long_one():
     assert algorithm_name(name_from_text("hmac-md5.sig-alg.reg.int")) == "hmac-md5"
     assert algorithm_name(name_from_text("hmac-sha256-128")) == "hmac-sha256-128"
     assert len(algorithm_name(b"\x3f" + bytes(63) + b"\x00")) == TSIG_ALGORITHM_CHARS
 
 
-def test_another_secret_is_badsig_without_a_mac_section_5_2_2() -> None:
+def test_another_secret_is_badsig_without_a_mac_section_5_2_2():
     query = signed_query(key=KEY._replace(secret=b"another secret entirely"))
     refusal = verify_request(query, tsig_of(query), KEYS, NOW_S)
     assert isinstance(refusal, TsigRefusal)
@@ -165,7 +163,7 @@ def test_another_secret_is_badsig_without_a_mac_section_5_2_2() -> None:
 
 
 @pytest.mark.parametrize("off_by_s", [301, -301, 10**6])
-def test_a_wrong_time_is_badtime_signed_and_tells_ours_section_5_2_3(off_by_s: int) -> None:
+def test_a_wrong_time_is_badtime_signed_and_tells_ours_section_5_2_3(off_by_s):
     query = signed_query()
     refusal = verify_request(query, tsig_of(query), KEYS, NOW_S + off_by_s)
     assert isinstance(refusal, TsigRefusal)
@@ -180,7 +178,7 @@ def test_a_wrong_time_is_badtime_signed_and_tells_ours_section_5_2_3(off_by_s: i
         dns.message.from_wire(answer, keyring=theirs(), request_mac=tsig_of(query).mac)
 
 
-def test_a_wrong_mac_is_judged_before_a_wrong_time_section_5_2() -> None:
+def test_a_wrong_mac_is_judged_before_a_wrong_time_section_5_2():
     query = signed_query(key=KEY._replace(secret=b"x"))
     refusal = verify_request(query, tsig_of(query), KEYS, NOW_S + 10_000)
     assert isinstance(refusal, TsigRefusal)
@@ -201,14 +199,14 @@ def rewritten(query: bytes, mac: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("size", [16, 20, 32])
-def test_a_mac_truncated_to_half_or_more_is_good_section_5_2_2_1(size: int) -> None:
+def test_a_mac_truncated_to_half_or_more_is_good_section_5_2_2_1(size):
     query = signed_query()
     short = rewritten(query, tsig_of(query).mac[:size])
     assert isinstance(verify_request(short, tsig_of(short), KEYS, NOW_S), TsigSigner)
 
 
 @pytest.mark.parametrize("size", [1, 9, 15, 33, 64])
-def test_a_mac_shorter_than_half_or_too_long_is_formerr_section_5_2_2_1(size: int) -> None:
+def test_a_mac_shorter_than_half_or_too_long_is_formerr_section_5_2_2_1(size):
     query = signed_query()
     wrong = rewritten(query, (tsig_of(query).mac * 2)[:size])
     with pytest.raises(DnsWireError) as caught:
@@ -216,7 +214,7 @@ def test_a_mac_shorter_than_half_or_too_long_is_formerr_section_5_2_2_1(size: in
     assert caught.value.rcode == Rcode.FORMERR
 
 
-def test_no_mac_at_all_is_badsig() -> None:
+def test_no_mac_at_all_is_badsig():
     query = signed_query()
     bare = rewritten(query, b"")
     refusal = verify_request(bare, tsig_of(bare), KEYS, NOW_S)
@@ -224,7 +222,7 @@ def test_no_mac_at_all_is_badsig() -> None:
     assert refusal.error is TsigError.BADSIG
 
 
-def test_tsig_is_one_and_last_section_5_1() -> None:
+def test_tsig_is_one_and_last_section_5_1():
     query = signed_query()
     record = query[tsig_of(query).start :]
     twice = query[:10] + b"\x00\x02" + query[12:] + record
@@ -238,7 +236,7 @@ def test_tsig_is_one_and_last_section_5_1() -> None:
         read_tsig(in_authority)
 
 
-def test_an_answer_of_several_messages_is_a_chain_section_5_3_1() -> None:
+def test_an_answer_of_several_messages_is_a_chain_section_5_3_1():
     query = signed_query()
     request_mac = tsig_of(query).mac
     signer = verify_request(query, tsig_of(query), KEYS, NOW_S)
@@ -256,7 +254,7 @@ def test_an_answer_of_several_messages_is_a_chain_section_5_3_1() -> None:
     assert AnswerVerifier(KEY, request_mac).verify(answers[1], NOW_S) is TsigError.BADSIG
 
 
-def test_a_request_of_ours_is_believed_by_dnspython_and_its_answer_by_us() -> None:
+def test_a_request_of_ours_is_believed_by_dnspython_and_its_answer_by_us():
     query = dns.message.make_query("zone.example.", "SOA")
     signer = TsigSigner(KEY)
     signed = signer.sign(query.to_wire(), NOW_S)
@@ -271,14 +269,14 @@ def test_a_request_of_ours_is_believed_by_dnspython_and_its_answer_by_us() -> No
     assert AnswerVerifier(KEY, signer.mac).verify(reply_to(signed), NOW_S) is TsigError.BADSIG, "unsigned"
 
 
-def test_a_key_never_shows_its_secret() -> None:
+def test_a_key_never_shows_its_secret():
     shown = repr(KEY) + str(KEY)
     assert KEY.secret.hex() not in shown
     assert repr(KEY.secret) not in shown
 
 
 @given(st.binary(max_size=300))
-def test_garbage_is_refused_by_one_exception(garbage: bytes) -> None:
+def test_garbage_is_refused_by_one_exception(garbage):
     for message in (
         garbage,
         signed_query()[:12] + garbage,

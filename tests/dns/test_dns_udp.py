@@ -1,7 +1,5 @@
 """UDP on real sockets: in-process and by worker processes over a real store."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random
@@ -10,7 +8,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -45,7 +43,7 @@ async def ask(address: tuple[str, int], name: str, rrtype: str = "TXT") -> dns.m
             assert time.monotonic() < deadline, "no answer"
 
 
-def test_a_worker_starts_without_the_libraries_that_read_text() -> None:
+def test_a_worker_starts_without_the_libraries_that_read_text():
     shown = (
         "import sys, aspen.dns.server.worker; "
         "print([m for m in sys.modules if m.startswith(('dns.', 'dnslib'))])"
@@ -55,7 +53,7 @@ def test_a_worker_starts_without_the_libraries_that_read_text() -> None:
 
 
 @pytest.fixture
-async def in_process(replica: Any) -> AsyncIterator[tuple[str, int]]:
+async def in_process(replica):
     sockets = bind_udp("127.0.0.1", 0, 1)
     udp = InProcessUdp(sockets, replica.view())
     address = sockets[0].getsockname()
@@ -65,7 +63,7 @@ async def in_process(replica: Any) -> AsyncIterator[tuple[str, int]]:
 
 
 @pytest.fixture
-async def workers(replica: Any) -> AsyncIterator[tuple[UdpWorkers, tuple[str, int]]]:
+async def workers(replica):
     sockets = bind_udp("127.0.0.1", 0, 2)
     address = sockets[0].getsockname()
     forget = replica.store.forget_dead_readers
@@ -75,21 +73,19 @@ async def workers(replica: Any) -> AsyncIterator[tuple[UdpWorkers, tuple[str, in
     await udp.close()
 
 
-async def test_in_process_answers(in_process: tuple[str, int], z32: str) -> None:
+async def test_in_process_answers(in_process, z32):
     reply = await ask(in_process, f"_iroh.{z32}.aspen.local")
     assert 'TXT "relay=https://relay.example./"' in reply.answer[0].to_text()
     assert (await ask(in_process, "nope.aspen.local")).rcode() == dns.rcode.NXDOMAIN
 
 
-async def test_in_process_sees_a_new_packet_at_once(
-    replica: Any, in_process: tuple[str, int], z32: str
-) -> None:
+async def test_in_process_sees_a_new_packet_at_once(replica, in_process, z32):
     assert (await ask(in_process, f"new.{z32}.aspen.local")).rcode() == dns.rcode.NXDOMAIN
     replica.put('new 30 TXT "fresh"', timestamp_us=2)
     assert "fresh" in (await ask(in_process, f"new.{z32}.aspen.local")).answer[0].to_text()
 
 
-async def test_in_process_says_servfail_when_the_replica_can_not_be_read(z32: str) -> None:
+async def test_in_process_says_servfail_when_the_replica_can_not_be_read(z32):
     class Broken:
         def packet_answers(self, public_key: bytes) -> bytes | None:
             raise OSError("disk on fire")
@@ -110,7 +106,7 @@ async def test_in_process_says_servfail_when_the_replica_can_not_be_read(z32: st
         await udp.close()
 
 
-async def test_in_process_survives_garbage(in_process: tuple[str, int], z32: str) -> None:
+async def test_in_process_survives_garbage(in_process, z32):
     rng = random.Random(1)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         for size in range(0, 600, 3):
@@ -119,7 +115,7 @@ async def test_in_process_survives_garbage(in_process: tuple[str, int], z32: str
     assert (await ask(in_process, f"{z32}.aspen.local", "A")).answer
 
 
-async def test_every_worker_answers(workers: tuple[UdpWorkers, tuple[str, int]], z32: str) -> None:
+async def test_every_worker_answers(workers, z32):
     udp, address = workers
     assert len(udp.pids) == 2
     for _ in range(16):  # the kernel spreads clients over the sockets by their ports
@@ -127,9 +123,7 @@ async def test_every_worker_answers(workers: tuple[UdpWorkers, tuple[str, int]],
         assert "relay.example" in reply.answer[0].to_text()
 
 
-async def test_a_worker_sees_a_new_packet_with_the_next_generation(
-    replica: Any, workers: tuple[UdpWorkers, tuple[str, int]], z32: str
-) -> None:
+async def test_a_worker_sees_a_new_packet_with_the_next_generation(replica, workers, z32):
     _, address = workers
     name = f"n.{z32}.aspen.local"
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:  # one client: one worker
@@ -142,9 +136,7 @@ async def test_a_worker_sees_a_new_packet_with_the_next_generation(
                 assert f'"{timestamp_us}"' in dns.message.from_wire(sock.recv(2_000)).answer[0].to_text()
 
 
-async def test_an_idle_worker_pins_no_pages(
-    replica: Any, workers: tuple[UdpWorkers, tuple[str, int]], z32: str
-) -> None:
+async def test_an_idle_worker_pins_no_pages(replica, workers, z32):
     """It reads at one moment for a second at most; then pages that were given up since can be used again."""
     udp, address = workers
     for _ in range(8):
@@ -159,9 +151,7 @@ def reading(replica: Any, pids: list[int]) -> set[int]:
     return {int(pid) for pid, _thread, txn in lines if txn != "-"} & set(pids)
 
 
-async def test_a_killed_worker_pins_no_pages(
-    replica: Any, workers: tuple[UdpWorkers, tuple[str, int]], z32: str
-) -> None:
+async def test_a_killed_worker_pins_no_pages(replica, workers, z32):
     udp, address = workers
     pids = udp.pids
     for pid in pids:
@@ -173,9 +163,7 @@ async def test_a_killed_worker_pins_no_pages(
     assert not reading(replica, pids)
 
 
-async def test_a_crashed_worker_is_started_again(
-    workers: tuple[UdpWorkers, tuple[str, int]], z32: str
-) -> None:
+async def test_a_crashed_worker_is_started_again(workers, z32):
     udp, address = workers
     await ask(address, f"{z32}.aspen.local", "A")
     before = udp.pids
@@ -187,9 +175,7 @@ async def test_a_crashed_worker_is_started_again(
     assert not set(udp.pids) & set(before)
 
 
-async def test_workers_count_what_they_do(
-    replica: Any, workers: tuple[UdpWorkers, tuple[str, int]], z32: str
-) -> None:
+async def test_workers_count_what_they_do(replica, workers, z32):
     _, address = workers
     counters = [replica.page.worker(index) for index in range(2)]
 
@@ -210,7 +196,7 @@ async def test_workers_count_what_they_do(
     assert total(WorkerMetric.FAILURES) == 0
 
 
-async def test_workers_end_when_told_and_leave_the_port(replica: Any, z32: str) -> None:
+async def test_workers_end_when_told_and_leave_the_port(replica, z32):
     sockets = bind_udp("127.0.0.1", 0, 1)
     address = sockets[0].getsockname()
     udp = UdpWorkers(replica.data_dir, sockets, DnsSettings(), replica.page_path)
@@ -225,9 +211,7 @@ async def test_workers_end_when_told_and_leave_the_port(replica: Any, z32: str) 
         sock.close()
 
 
-async def test_a_worker_opens_the_store_of_a_new_epoch(
-    replica: Any, workers: tuple[UdpWorkers, tuple[str, int]], z32: str
-) -> None:
+async def test_a_worker_opens_the_store_of_a_new_epoch(replica, workers, z32):
     udp, address = workers
     assert (await ask(address, f"{z32}.aspen.local", "A")).answer
     before = udp.pids
@@ -238,9 +222,7 @@ async def test_a_worker_opens_the_store_of_a_new_epoch(
     assert (udp.pids, udp.restarts) == (before, 0)
 
 
-async def test_10_000_bad_datagrams_leave_the_worker_as_it_was(
-    replica: Any, workers: tuple[UdpWorkers, tuple[str, int]], z32: str
-) -> None:
+async def test_10_000_bad_datagrams_leave_the_worker_as_it_was(replica, workers, z32):
     udp, address = workers
     await ask(address, f"{z32}.aspen.local", "A")
     before = udp.pids
@@ -262,7 +244,7 @@ async def test_10_000_bad_datagrams_leave_the_worker_as_it_was(
     assert memory[-1] - memory[0] < 16 * 1_048_576 // os.sysconf("SC_PAGE_SIZE")
 
 
-def test_workers_run_under_uvloop(replica: Any, z32: str) -> None:
+def test_workers_run_under_uvloop(replica, z32):
     async def run() -> None:
         sockets = bind_udp("127.0.0.1", 0, 1)
         udp = UdpWorkers(replica.data_dir, sockets, DnsSettings(), replica.page_path)
@@ -299,7 +281,7 @@ def _resident_pages(pid: int) -> int:
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1])
 
 
-async def test_a_worker_ends_with_its_parent(replica: Any, z32: str) -> None:
+async def test_a_worker_ends_with_its_parent(replica, z32):
     (sock,) = bind_udp("127.0.0.1", 0, 1)
     options = WorkerOptions(
         index=0,
@@ -337,7 +319,7 @@ signal.pause()
 """
 
 
-def test_a_worker_that_still_imports_ends_with_its_parent(tmp_path: Path) -> None:
+def test_a_worker_that_still_imports_ends_with_its_parent(tmp_path):
     (tmp_path / "structlog.py").write_text(BLOCKING_IMPORT)
     environment = os.environ | {"PYTHONPATH": f"{tmp_path}:{os.environ.get('PYTHONPATH', '')}"}
     start = "import subprocess, sys; subprocess.run([sys.executable, '-m', 'aspen.dns.server.worker'])"
@@ -356,7 +338,7 @@ def _is_running(pid: int) -> bool:
 
 
 @pytest.mark.parametrize("count", [1, 2])
-def test_a_port_in_use_is_not_shared(count: int) -> None:
+def test_a_port_in_use_is_not_shared(count):
     first = bind_udp("127.0.0.1", 0, count)
     try:
         with pytest.raises(OSError, match="in use"):
@@ -366,7 +348,7 @@ def test_a_port_in_use_is_not_shared(count: int) -> None:
             sock.close()
 
 
-def test_udp_and_tcp_get_the_same_port() -> None:
+def test_udp_and_tcp_get_the_same_port():
     udp, tcp = bind_udp_and_tcp("127.0.0.1", 0, 2)
     assert len({sock.getsockname() for sock in (*udp, tcp)}) == 1
     for sock in (*udp, tcp):
@@ -378,9 +360,7 @@ def test_udp_and_tcp_get_the_same_port() -> None:
     ("host", "asked"),
     [("0.0.0.0", "127.0.0.1"), ("0.0.0.0", "127.0.0.7"), ("::", "::1"), ("::", "127.0.0.7")],
 )
-async def test_a_reply_leaves_from_the_address_that_was_asked(
-    replica: Any, z32: str, host: str, asked: str, mode: str
-) -> None:
+async def test_a_reply_leaves_from_the_address_that_was_asked(replica, z32, host, asked, mode):
     try:
         sockets = bind_udp(host, 0, 1)
         client = socket.socket(socket.AF_INET6 if ":" in asked else socket.AF_INET, socket.SOCK_DGRAM)

@@ -1,14 +1,12 @@
 """Unbound as the resolver before us: as a stub and as a forwarder, with 0x20 (`use-caps-for-id`), and
 validating under a signed parent, where a zone of ours is insecure and must not be bogus (RFC 4035 §5.2)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shutil
 import subprocess
 import time
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -64,7 +62,7 @@ pytestmark = pytest.mark.skipif(UNBOUND is None, reason="unbound is not installe
 
 
 @pytest.fixture
-async def ours(serve: Any) -> AsyncIterator[int]:
+async def ours(serve):
     """Our port."""
     packets = serve(PACKET).records
     zones = MemoryZones([zone_from_text("ours.test.", ZONE), zone_from_text("sub.ours.test.", SUB)])
@@ -161,7 +159,7 @@ async def ask_everything(port: int, *, authenticated: bool = False) -> None:
 
 
 @pytest.mark.parametrize("kind", ["stub", "forward"])
-async def test_a_resolver_gets_every_answer(ours: int, tmp_path: Path, kind: str) -> None:
+async def test_a_resolver_gets_every_answer(ours, tmp_path, kind):
     lines = [
         '  module-config: "iterator"',
         f"{kind}-zone:",
@@ -173,9 +171,7 @@ async def test_a_resolver_gets_every_answer(ours: int, tmp_path: Path, kind: str
 
 
 @pytest.mark.skipif(KNOTD is None, reason="knotd is not installed")
-async def test_rfc4035_5_2_a_zone_of_ours_below_a_signed_parent_is_insecure(
-    ours: int, tmp_path: Path
-) -> None:
+async def test_rfc4035_5_2_a_zone_of_ours_below_a_signed_parent_is_insecure(ours, tmp_path):
     assert KNOTD is not None
     knot_port = free_port()
     (tmp_path / "test.zone").write_text(

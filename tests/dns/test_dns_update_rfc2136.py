@@ -1,7 +1,5 @@
 """UPDATE messages (RFC 2136), made by dnspython: how they are read, and what becomes of them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any
@@ -55,7 +53,7 @@ def read(update: dns.message.Message | bytes) -> ZoneUpdate:
 # --- reading ------------------------------------------------------------------------------------
 
 
-def test_the_five_prerequisites_section_2_4() -> None:
+def test_the_five_prerequisites_section_2_4():
     update = message()
     update.present("www", "A")
     update.present("www")
@@ -73,7 +71,7 @@ def test_the_five_prerequisites_section_2_4() -> None:
     )
 
 
-def test_the_four_changes_in_their_order_section_2_5() -> None:
+def test_the_four_changes_in_their_order_section_2_5():
     update = message()
     update.delete("www")
     update.delete("www", "A")
@@ -134,7 +132,7 @@ IN, NONE, ANY = 1, 254, 255
         (raw(updates=record(1, IN, 0, A))[:-1], "cut off"),
     ],
 )
-def test_what_the_prescan_calls_formerr(wire: bytes, why: str) -> None:
+def test_what_the_prescan_calls_formerr(wire, why):
     with pytest.raises(DnsWireError) as caught:
         read(wire)
     assert caught.value.rcode == dns.rcode.FORMERR, why
@@ -148,7 +146,7 @@ def test_what_the_prescan_calls_formerr(wire: bytes, why: str) -> None:
         raw(updates=record(1, IN, 0, A, "example.")),
     ],
 )
-def test_names_outside_the_zone_are_notzone_section_3_2_4(wire: bytes) -> None:
+def test_names_outside_the_zone_are_notzone_section_3_2_4(wire):
     with pytest.raises(DnsWireError) as caught:
         read(wire)
     assert caught.value.rcode == dns.rcode.NOTZONE
@@ -173,7 +171,7 @@ RDATAS = st.sampled_from(
         max_size=30,
     )
 )
-def test_whatever_dnspython_writes_is_read_as_meant(steps: list[tuple[str, str, str]]) -> None:
+def test_whatever_dnspython_writes_is_read_as_meant(steps):
     update = message()
     changes: list[RecordUpdate] = []
     wanted: list[Prerequisite] = []
@@ -212,7 +210,7 @@ def test_whatever_dnspython_writes_is_read_as_meant(steps: list[tuple[str, str, 
 
 
 @given(st.binary(max_size=200))
-def test_garbage_is_refused_by_one_exception(garbage: bytes) -> None:
+def test_garbage_is_refused_by_one_exception(garbage):
     for wire in (
         garbage,
         raw()[:-4] + garbage,
@@ -252,7 +250,7 @@ async def ask(
     return parsed
 
 
-async def test_an_update_is_one_command_and_its_rcode_the_answer() -> None:
+async def test_an_update_is_one_command_and_its_rcode_the_answer():
     primary, proposer = make()
     reply = await ask(primary, adding())
     assert reply.rcode() == dns.rcode.NOERROR
@@ -273,7 +271,7 @@ async def test_an_update_is_one_command_and_its_rcode_the_answer() -> None:
         (Rejected("oddly"), dns.rcode.SERVFAIL),
     ],
 )
-async def test_every_outcome_has_its_rcode_section_2_2(outcome: Any, rcode: int) -> None:
+async def test_every_outcome_has_its_rcode_section_2_2(outcome, rcode):
     primary, _ = make(outcome)
     assert (await ask(primary, adding())).rcode() == rcode
 
@@ -311,9 +309,7 @@ SIGNED = "Aspen makes its own. Import the zone with --presigned"
         ),
     ],
 )
-async def test_a_record_that_may_not_be_added_is_named_with_the_reason(
-    wire: bytes, rcode: int, rule: str, told: str
-) -> None:
+async def test_a_record_that_may_not_be_added_is_named_with_the_reason(wire, rcode, rule, told):
     primary, proposer = make()
     wire = wire[:11] + b"\1" + wire[12:] + b"\0\0\x29\x04\xd0" + bytes(6)  # an OPT record
     with structlog.testing.capture_logs() as logs:
@@ -326,7 +322,7 @@ async def test_a_record_that_may_not_be_added_is_named_with_the_reason(
     assert error.text == f"{line['record']}: {line['reason']}"
 
 
-async def test_of_an_update_with_one_bad_record_nothing_is_made() -> None:
+async def test_of_an_update_with_one_bad_record_nothing_is_made():
     primary, proposer = make()
     update = adding()
     update.add("sub", 300, dns.rdata.GenericRdata(IN, dns.rdatatype.DS, SHORT_DS))
@@ -334,7 +330,7 @@ async def test_of_an_update_with_one_bad_record_nothing_is_made() -> None:
     assert not proposer.commands
 
 
-async def test_what_may_not_be_added_may_be_deleted() -> None:
+async def test_what_may_not_be_added_may_be_deleted():
     primary, proposer = make()
     update = message()
     update.delete("sub", dns.rdata.GenericRdata(IN, dns.rdatatype.DS, SHORT_DS))
@@ -347,7 +343,7 @@ async def test_what_may_not_be_added_may_be_deleted() -> None:
     assert len(command.changes) == 3
 
 
-async def test_an_unknown_outcome_says_so_to_who_speaks_edns() -> None:
+async def test_an_unknown_outcome_says_so_to_who_speaks_edns():
     primary, _ = make(OutcomeUnknown("the leader died"))
     update = adding()
     update.use_edns(0)
@@ -355,7 +351,7 @@ async def test_an_unknown_outcome_says_so_to_who_speaks_edns() -> None:
     assert "not known" in str(error.text)
 
 
-async def test_who_may_not_update_learns_nothing_section_3_3() -> None:
+async def test_who_may_not_update_learns_nothing_section_3_3():
     primary, proposer = make(
         settings=ZoneSettings(transfer_acl=("0.0.0.0/0",), update_keys=("transfer.example",))
     )
@@ -371,12 +367,12 @@ async def test_who_may_not_update_learns_nothing_section_3_3() -> None:
 
 
 @pytest.mark.parametrize("zone", ["other.example.", "www.zone.example.", "example."])
-async def test_a_zone_that_is_not_ours_is_notauth_section_3_1_2(zone: str) -> None:
+async def test_a_zone_that_is_not_ours_is_notauth_section_3_1_2(zone):
     primary, _ = make()
     assert (await ask(primary, dns.update.UpdateMessage(zone))).rcode() == dns.rcode.NOTAUTH
 
 
-async def test_badkey_badsig_and_badtime_change_nothing() -> None:
+async def test_badkey_badsig_and_badtime_change_nothing():
     late = [0.0]
     primary, proposer = make(now_s=lambda: late[0])
     import time
@@ -398,8 +394,8 @@ async def test_badkey_badsig_and_badtime_change_nothing() -> None:
 
 @pytest.mark.parametrize("make_request", [adding, lambda: dns.message.make_query("zone.example.", "SOA")])
 async def test_who_signs_by_another_algorithm_than_the_key_s_is_told_both(
-    make_request: Callable[[], dns.message.Message],
-) -> None:
+    make_request,
+):
     request = make_request()
     request.use_edns()
     primary, _ = make()
@@ -416,7 +412,7 @@ async def test_who_signs_by_another_algorithm_than_the_key_s_is_told_both(
     ]
 
 
-async def test_a_retransmission_is_not_carried_out_again() -> None:
+async def test_a_retransmission_is_not_carried_out_again():
     proposer = RecordingProposer(gate=asyncio.Event())
     primary = make_primary(RememberingZone("", settings=OPEN), proposer=proposer)
     wire = adding().to_wire()
@@ -432,7 +428,7 @@ async def test_a_retransmission_is_not_carried_out_again() -> None:
     assert len(proposer.commands) == 2, "another client"
 
 
-async def test_a_recorded_signed_update_is_not_carried_out_for_whoever_sends_it() -> None:
+async def test_a_recorded_signed_update_is_not_carried_out_for_whoever_sends_it():
     now = [0.0]
     primary, proposer = make(now_s=lambda: now[0])
     import time
@@ -454,7 +450,7 @@ async def test_a_recorded_signed_update_is_not_carried_out_for_whoever_sends_it(
     assert len(proposer.commands) == 1
 
 
-async def test_unsigned_updates_of_one_connection_are_all_carried_out() -> None:
+async def test_unsigned_updates_of_one_connection_are_all_carried_out():
     primary, proposer = make()
     sent: list[bytes] = []
 
@@ -467,7 +463,7 @@ async def test_unsigned_updates_of_one_connection_are_all_carried_out() -> None:
     assert len(sent) == len(proposer.commands) == 2
 
 
-async def test_a_client_that_goes_away_does_not_stop_what_was_begun() -> None:
+async def test_a_client_that_goes_away_does_not_stop_what_was_begun():
     proposer = RecordingProposer(gate=asyncio.Event())
     primary = make_primary(RememberingZone("", settings=OPEN), proposer=proposer)
     wire = adding().to_wire()
@@ -483,7 +479,7 @@ async def test_a_client_that_goes_away_does_not_stop_what_was_begun() -> None:
     assert len(proposer.commands) == 1
 
 
-async def test_an_answer_or_half_a_header_is_met_with_silence() -> None:
+async def test_an_answer_or_half_a_header_is_met_with_silence():
     primary, _ = make()
     answer = adding()
     answer.flags |= dns.flags.QR

@@ -1,9 +1,5 @@
 """Wildcards: RFC 4592, its own example of §2.2.1 among others."""
 
-from __future__ import annotations
-
-from typing import Any
-
 import dns.rcode
 import pytest
 from dns_zones import zone_from_text
@@ -21,7 +17,7 @@ subdel 3600 NS ns.example.net.
 
 
 @pytest.fixture(scope="module")
-def served(module_serve: Any) -> Any:
+def served(module_serve):
     return module_serve(zones=[zone_from_text("example.", EXAMPLE)])
 
 
@@ -29,9 +25,7 @@ def served(module_serve: Any) -> Any:
     ("name", "rrtype"),
     [("host3.example.", "MX"), ("foo.bar.example.", "TXT"), ("HOST3.example.", "TXT"), ("*.example.", "TXT")],
 )
-def test_2_2_1_these_are_synthesized_with_the_name_asked_for_as_owner(
-    served: Any, name: str, rrtype: str
-) -> None:
+def test_2_2_1_these_are_synthesized_with_the_name_asked_for_as_owner(served, name, rrtype):
     reply = served.ask(name, rrtype)
     assert reply.rcode() == dns.rcode.NOERROR
     assert [rrset.name.to_text() for rrset in reply.answer] == [name]
@@ -49,19 +43,19 @@ def test_2_2_1_these_are_synthesized_with_the_name_asked_for_as_owner(
         ("_tcp.host2.example.", "TXT", dns.rcode.NOERROR),
     ],
 )
-def test_2_2_1_these_are_not(served: Any, name: str, rrtype: str, rcode: int) -> None:
+def test_2_2_1_these_are_not(served, name, rrtype, rcode):
     reply = served.ask(name, rrtype)
     assert (reply.rcode(), len(reply.answer)) == (rcode, 0)
     assert reply.authority[0].name.to_text() == "example."
 
 
-def test_2_2_1_a_cut_hides_the_wildcard(served: Any) -> None:
+def test_2_2_1_a_cut_hides_the_wildcard(served):
     reply = served.ask("host.subdel.example.", "A")
     assert (reply.rcode(), len(reply.answer)) == (dns.rcode.NOERROR, 0)
     assert reply.authority[0].name.to_text() == "subdel.example."
 
 
-def test_3_3_3_an_alias_at_a_wildcard(serve: Any) -> None:
+def test_3_3_3_an_alias_at_a_wildcard(serve):
     served = serve(zones=[zone_from_text("example.", "* CNAME a.b\na.b A 192.0.2.1\nx.b TXT x")])
     reply = served.ask("q.r.example.", "A")
     assert [rrset.to_text() for rrset in reply.answer] == [
@@ -71,7 +65,7 @@ def test_3_3_3_an_alias_at_a_wildcard(serve: Any) -> None:
     assert served.ask("q.b.example.", "A").rcode() == dns.rcode.NXDOMAIN
 
 
-def test_a_wildcard_in_a_nearer_zone_and_below_the_apex_of_the_root(serve: Any) -> None:
+def test_a_wildcard_in_a_nearer_zone_and_below_the_apex_of_the_root(serve):
     served = serve(
         zones=[zone_from_text("example.", "* A 192.0.2.1"), zone_from_text("sub.example.", "a A 192.0.2.2")]
     )

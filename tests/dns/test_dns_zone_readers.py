@@ -1,10 +1,6 @@
 """The same answers, wherever a zone is kept and whichever way is taken: in memory or in the replica, by the
 pipeline or by its shortcuts."""
 
-from __future__ import annotations
-
-from pathlib import Path
-
 from differential import NoRecords, generate, query_bytes
 from dns_zones import MemoryZones, records_in, zone_from_text
 
@@ -20,7 +16,7 @@ from aspen.state.zones.commands import ZoneCreate
 from aspen.state.zones.reader import LmdbZones
 
 
-def test_generated_zones_in_the_replica_answer_as_in_memory(tmp_path: Path) -> None:
+def test_generated_zones_in_the_replica_answer_as_in_memory(tmp_path):
     store = Store.open(tmp_path)
     machine = Machine(store)
     generated = generate(60, seed=5)

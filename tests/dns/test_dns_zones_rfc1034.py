@@ -1,7 +1,5 @@
 """Answers from authored zones: RFC 1034 §4.3.2, RFC 2181 §5–9, RFC 2308, RFC 8482, RFC 9471."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import dns.flags
@@ -40,7 +38,7 @@ pool CNAME loop
 
 
 @pytest.fixture
-def zones(serve: Any) -> Any:
+def zones(serve):
     other = zone_from_text("other.", "here CNAME back.example.\nhere2 A 192.0.2.7")
     child = zone_from_text("deep.example.", "@ A 192.0.2.200\nx A 192.0.2.201")
     return serve(zones=[zone_from_text("example.", ZONE), other, child])
@@ -53,7 +51,7 @@ def lines(section: Any) -> list[str]:
 SOA = "example. 300 IN SOA ns1.example. hostmaster.example. 1 7200 900 1209600 300"
 
 
-def test_an_rrset_is_answered_whole(zones: Any) -> None:
+def test_an_rrset_is_answered_whole(zones):
     reply = zones.ask("a.example.", "A")
     assert lines(reply.answer) == ["a.example. 300 IN A 192.0.2.1", "a.example. 300 IN A 192.0.2.2"]
     assert reply.flags & dns.flags.AA
@@ -74,22 +72,20 @@ def test_an_rrset_is_answered_whole(zones: Any) -> None:
         ("example.", "TYPE65280", dns.rcode.NOERROR),
     ],
 )
-def test_rfc2308_2_no_such_name_and_no_such_type_are_told_apart(
-    zones: Any, name: str, rrtype: str, rcode: int
-) -> None:
+def test_rfc2308_2_no_such_name_and_no_such_type_are_told_apart(zones, name, rrtype, rcode):
     reply = zones.ask(name, rrtype)
     assert reply.rcode() == rcode
     assert not reply.answer
     assert lines(reply.authority) == [SOA]
 
 
-def test_rfc2308_3_the_soas_ttl_is_the_lower_of_its_own_and_its_minimum(serve: Any) -> None:
+def test_rfc2308_3_the_soas_ttl_is_the_lower_of_its_own_and_its_minimum(serve):
     zone = zone_from_text("example.", "@ 100 SOA ns1 hostmaster 1 7200 900 1209600 300")
     reply = serve(zones=[zone]).ask("nope.example.", "A")
     assert reply.authority[0].ttl == 100
 
 
-def test_rfc4343_case_is_echoed_also_in_what_is_below_and_above(zones: Any) -> None:
+def test_rfc4343_case_is_echoed_also_in_what_is_below_and_above(zones):
     reply = zones.ask("WwW.ExAmPlE.", "A")
     assert lines(reply.answer)[0] == "WwW.ExAmPlE. 300 IN CNAME a.example."
     negative = zones.ask("NoPe.ExAmPlE.", "A")
@@ -97,7 +93,7 @@ def test_rfc4343_case_is_echoed_also_in_what_is_below_and_above(zones: Any) -> N
 
 
 @pytest.mark.parametrize("question", ["cut.example. A", "cut.example. DNAME", "x.cut.example. A"])
-def test_a_cut_hides_a_dname_beside_it_as_in_bind(serve: Any, question: str) -> None:
+def test_a_cut_hides_a_dname_beside_it_as_in_bind(serve, question):
     zone = zone_from_text("example.", "cut DNAME elsewhere.test.\ncut NS ns.elsewhere.test.")
     reply = serve(zones=[zone]).ask(*question.split())
     assert (lines(reply.answer), lines(reply.authority)) == (
@@ -106,7 +102,7 @@ def test_a_cut_hides_a_dname_beside_it_as_in_bind(serve: Any, question: str) -> 
     )
 
 
-def test_4_3_2_3b_a_cut_is_answered_with_a_referral(zones: Any) -> None:
+def test_4_3_2_3b_a_cut_is_answered_with_a_referral(zones):
     for name in ("sub.example.", "x.y.sub.example.", "occluded.sub.example."):
         reply = zones.ask(name, "A")
         assert reply.rcode() == dns.rcode.NOERROR
@@ -124,7 +120,7 @@ def test_4_3_2_3b_a_cut_is_answered_with_a_referral(zones: Any) -> None:
         ]
 
 
-def test_rfc4035_3_1_4_1_the_parent_answers_for_ds_at_the_cut(zones: Any, serve: Any) -> None:
+def test_rfc4035_3_1_4_1_the_parent_answers_for_ds_at_the_cut(zones, serve):
     reply = zones.ask("sub.example.", "DS")
     assert reply.flags & dns.flags.AA
     assert len(reply.answer) == 1
@@ -135,7 +131,7 @@ def test_rfc4035_3_1_4_1_the_parent_answers_for_ds_at_the_cut(zones: Any, serve:
     assert lines(zones.ask("example.", "DS").authority) == [SOA]
 
 
-def test_rfc9471_3_1_glue_comes_whole_or_under_tc(serve: Any) -> None:
+def test_rfc9471_3_1_glue_comes_whole_or_under_tc(serve):
     servers = "\n".join(f"sub NS {'n' * 40}{i}.sub\n{'n' * 40}{i}.sub AAAA 2001:db8::{i}" for i in range(12))
     served = serve(zones=[zone_from_text("example.", servers)])
     cut = served.ask("x.sub.example.", "A")
@@ -145,7 +141,7 @@ def test_rfc9471_3_1_glue_comes_whole_or_under_tc(serve: Any) -> None:
     assert len(whole.additional) == 12
 
 
-def test_rfc2181_9_additional_records_are_dropped_without_tc(serve: Any) -> None:
+def test_rfc2181_9_additional_records_are_dropped_without_tc(serve):
     records = "\n".join(
         f"@ MX {i} {'m' * 20}{i}\n{'m' * 20}{i} A 192.0.2.{i}\n{'m' * 20}{i} AAAA 2001:db8::{i}"
         for i in range(8)
@@ -158,7 +154,7 @@ def test_rfc2181_9_additional_records_are_dropped_without_tc(serve: Any) -> None
     assert len(served.ask("example.", "MX", transport=DnsTransport.TCP).additional) == 16
 
 
-def test_rfc2181_9_an_answer_that_does_not_fit_is_under_tc_in_whole_rrsets(serve: Any) -> None:
+def test_rfc2181_9_an_answer_that_does_not_fit_is_under_tc_in_whole_rrsets(serve):
     texts = "\n".join(f'@ TXT "{i:02}{"x" * 200}"' for i in range(5))
     served = serve(zones=[zone_from_text("example.", texts + "\nal CNAME @")])
     reply = served.ask("al.example.", "TXT")
@@ -181,9 +177,7 @@ def test_rfc2181_9_an_answer_that_does_not_fit_is_under_tc_in_whole_rrsets(serve
         ("svc.example.", "HTTPS", ["svc.example. 300 IN A 192.0.2.80"]),
     ],
 )
-def test_4_3_2_6_hosts_that_an_answer_names_come_with_their_addresses(
-    zones: Any, serve: Any, name: str, rrtype: str, additional: list[str]
-) -> None:
+def test_4_3_2_6_hosts_that_an_answer_names_come_with_their_addresses(zones, serve, name, rrtype, additional):
     assert lines(zones.ask(name, rrtype).additional) == additional
     minimal = serve(zones=[zone_from_text("example.", ZONE)], minimal_responses=True)
     reply = minimal.ask(name, rrtype)
@@ -192,7 +186,7 @@ def test_4_3_2_6_hosts_that_an_answer_names_come_with_their_addresses(
     assert len(minimal.ask("x.sub.example.", "A").additional) == 1  # what a referral can't do without
 
 
-def test_3_6_2_an_alias_is_followed_through_all_data_we_hold(zones: Any) -> None:
+def test_3_6_2_an_alias_is_followed_through_all_data_we_hold(zones):
     assert lines(zones.ask("www.example.", "A").answer)[0] == "a.example. 300 IN A 192.0.2.1"
     assert lines(zones.ask("www.example.", "CNAME").answer) == ["www.example. 300 IN CNAME a.example."]
     # The target's owner of no data here: the resolver goes on.
@@ -215,7 +209,7 @@ def test_3_6_2_an_alias_is_followed_through_all_data_we_hold(zones: Any) -> None
     assert reply.flags & dns.flags.AA
 
 
-def test_loops_and_long_chains_end(zones: Any, serve: Any) -> None:
+def test_loops_and_long_chains_end(zones, serve):
     reply = zones.ask("loop.example.", "A")
     assert (reply.rcode(), len(reply.answer)) == (0, 2)
     chain = "\n".join(f"c{i} CNAME c{i + 1}" for i in range(30))
@@ -223,25 +217,25 @@ def test_loops_and_long_chains_end(zones: Any, serve: Any) -> None:
     assert (reply.rcode(), len(reply.answer), len(reply.authority)) == (0, 8, 0)
 
 
-def test_the_longest_zone_wins_and_ends_at_a_label(zones: Any) -> None:
+def test_the_longest_zone_wins_and_ends_at_a_label(zones):
     assert lines(zones.ask("x.deep.example.", "A").answer) == ["x.deep.example. 300 IN A 192.0.2.201"]
     assert lines(zones.ask("y.deep.example.", "A").authority)[0].startswith("deep.example.")
     assert zones.ask("notexample.", "A").rcode() == dns.rcode.REFUSED
     assert zones.ask("xexample.", "SOA").rcode() == dns.rcode.REFUSED
 
 
-def test_a_disabled_zone_is_not_there(serve: Any) -> None:
+def test_a_disabled_zone_is_not_there(serve):
     served = serve(zones=[zone_from_text("example.", ZONE, ZoneSettings(enabled=False))])
     assert served.ask("a.example.", "A").rcode() == dns.rcode.REFUSED
 
 
-def test_rfc8482_4_1_any_gets_one_rrset(zones: Any) -> None:
+def test_rfc8482_4_1_any_gets_one_rrset(zones):
     reply = zones.ask("mail.example.", "ANY")
     assert lines(reply.answer) == ["mail.example. 300 IN A 192.0.2.25"]
     assert lines(zones.ask("www.example.", "ANY").answer) == ["www.example. 300 IN CNAME a.example."]
 
 
-def test_rfc1035_4_1_4_names_are_compressed_and_keep_their_case(serve: Any) -> None:
+def test_rfc1035_4_1_4_names_are_compressed_and_keep_their_case(serve):
     served = serve(
         zones=[zone_from_text("example.", "@ NS Ns2\nNs2 A 192.0.2.2\n@ MX 1 Ns2\nsrv SRV 0 0 1 Ns2")]
     )
@@ -255,7 +249,7 @@ def test_rfc1035_4_1_4_names_are_compressed_and_keep_their_case(serve: Any) -> N
     assert b"\x03Ns2\x07example\x00" in srv
 
 
-def test_pkarr_names_zones_and_origins_in_one_search(serve: Any, z32: str) -> None:
+def test_pkarr_names_zones_and_origins_in_one_search(serve, z32):
     authored = zone_from_text(
         "aspen.local.",
         f"www A 192.0.2.1\n{z32} A 192.0.2.66\nmine CNAME _iroh.{z32}\nwild.{z32} A 192.0.2.67",
@@ -284,7 +278,7 @@ def test_pkarr_names_zones_and_origins_in_one_search(serve: Any, z32: str) -> No
     assert lines(served.ask(f"out.{key}", "AAAA").authority)[0].startswith("aspen.local. 300 IN SOA")
 
 
-def test_rfc8914_4_19_a_closed_zone_is_refused_and_never_leaks(serve: Any) -> None:
+def test_rfc8914_4_19_a_closed_zone_is_refused_and_never_leaks(serve):
     closed = zone_from_text(
         "closed.", "a A 192.0.2.1", ZoneSettings(query_acl=("192.0.2.0/24", "2001:db8::/32"))
     )
@@ -304,7 +298,7 @@ def test_rfc8914_4_19_a_closed_zone_is_refused_and_never_leaks(serve: Any) -> No
         assert len(served.ask("a.open.", "A").answer) == 2
 
 
-def test_the_strictest_zone_on_the_way_decides_the_barrier(serve: Any) -> None:
+def test_the_strictest_zone_on_the_way_decides_the_barrier(serve):
     served = serve(
         zones=[
             zone_from_text("a.", "x CNAME x.b."),

@@ -1,11 +1,7 @@
 """Answers from signed zones (RFC 4035 §3.1): section by section, and as delv and Unbound validate them."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
-from collections.abc import AsyncIterator
-from pathlib import Path
 from typing import Any
 
 import dns.dnssec
@@ -79,7 +75,7 @@ QUESTIONS = {
 
 
 @pytest.fixture
-async def world(tmp_path: Path) -> AsyncIterator[SignedWorld]:
+async def world(tmp_path):
     world = SignedWorld(tmp_path / "store")
     author = ZoneAuthor(world.proposer, world.zones)
     lines = [line.split(None, 2) for line in RECORDS.strip().splitlines()]
@@ -105,7 +101,7 @@ def types(section: list[Any]) -> str:
 
 
 @pytest.mark.parametrize("kind", QUESTIONS)
-async def test_sections_with_do(kind: str, world: SignedWorld) -> None:
+async def test_sections_with_do(kind, world):
     name, rrtype, rcode, sections, links = QUESTIONS[kind]
     query = dns.message.make_query(name_of(name), rrtype, want_dnssec=True)
     message = respond(query.to_wire(), view_of(world), DnsTransport.TCP)
@@ -119,7 +115,7 @@ async def test_sections_with_do(kind: str, world: SignedWorld) -> None:
     assert not reply.flags & dns.flags.AD
 
 
-async def test_answers_without_do_are_those_of_an_unsigned_zone(world: SignedWorld) -> None:
+async def test_answers_without_do_are_those_of_an_unsigned_zone(world):
     zone = world.zone(ZONE)
     unsigned = View.build(NoRecords(), DnsSettings(), MemoryZones([MemoryZone(zone.apex, records_in(zone))]))
     for name, rrtype, *_ in QUESTIONS.values():
@@ -132,7 +128,7 @@ async def test_answers_without_do_are_those_of_an_unsigned_zone(world: SignedWor
 
 
 @pytest.mark.parametrize("dnssec_ok", [False, True])
-async def test_signatures_can_be_asked_for(dnssec_ok: bool, world: SignedWorld) -> None:
+async def test_signatures_can_be_asked_for(dnssec_ok, world):
     query = dns.message.make_query(name_of("a"), "RRSIG", want_dnssec=dnssec_ok).to_wire()
     message = respond(query, view_of(world), DnsTransport.TCP)
     assert message is not None
@@ -144,7 +140,7 @@ async def test_signatures_can_be_asked_for(dnssec_ok: bool, world: SignedWorld) 
     }
 
 
-async def test_an_additional_address_from_a_wildcard_has_its_signature(world: SignedWorld) -> None:
+async def test_an_additional_address_from_a_wildcard_has_its_signature(world):
     query = dns.message.make_query(name_of("mail"), "MX", want_dnssec=True)
     message = respond(query.to_wire(), view_of(world), DnsTransport.TCP)
     assert message is not None
@@ -156,7 +152,7 @@ async def test_an_additional_address_from_a_wildcard_has_its_signature(world: Si
     dns.dnssec.validate(address, signature, {ring.name: ring}, now=world.now_s)
 
 
-async def test_templates_answer_as_the_pipeline_does(world: SignedWorld) -> None:
+async def test_templates_answer_as_the_pipeline_does(world):
     check_templates(world)
 
 
@@ -188,7 +184,7 @@ def check_templates(world: SignedWorld) -> None:
         )
 
 
-async def test_a_signature_that_doesn_t_fit_is_asked_for_by_tcp(world: SignedWorld) -> None:
+async def test_a_signature_that_doesn_t_fit_is_asked_for_by_tcp(world):
     query = dns.message.make_query(name_of("lost"), "A", want_dnssec=True, payload=512).to_wire()
     message = respond(query, view_of(world), DnsTransport.UDP)
     assert message is not None
@@ -197,7 +193,7 @@ async def test_a_signature_that_doesn_t_fit_is_asked_for_by_tcp(world: SignedWor
     assert len(message) <= 512
 
 
-async def test_expired_signatures_are_not_sent(world: SignedWorld) -> None:
+async def test_expired_signatures_are_not_sent(world):
     """A node that was cut off for long: the resolver is to ask another one (RFC 8914 §4.8)."""
     query = dns.message.make_query(name_of("a"), "A", want_dnssec=True).to_wire()
     plain = dns.message.make_query(name_of("a"), "A").to_wire()
@@ -215,7 +211,7 @@ async def test_expired_signatures_are_not_sent(world: SignedWorld) -> None:
     assert respond(plain, view_of(world), DnsTransport.UDP) == before
 
 
-async def test_an_alias_into_another_signed_zone(world: SignedWorld) -> None:
+async def test_an_alias_into_another_signed_zone(world):
     """Each record is signed by its own zone's key, not by that of the alias."""
     author = ZoneAuthor(world.proposer, world.zones)
     records = (RecordSet("q", "A", 300, ("192.0.2.7",)),)
@@ -235,7 +231,7 @@ async def test_an_alias_into_another_signed_zone(world: SignedWorld) -> None:
 
 
 @pytest.fixture
-async def port(world: SignedWorld) -> AsyncIterator[int]:
+async def port(world):
     async with serving(view_of(world)) as port:
         yield port
 
@@ -245,7 +241,7 @@ async def dnskey(world: SignedWorld) -> str:
 
 
 @pytest.mark.skipif(found("delv") is None, reason="delv is not installed")
-async def test_delv_validates_every_answer(world: SignedWorld, port: int, tmp_path: Path) -> None:
+async def test_delv_validates_every_answer(world, port, tmp_path):
     flags, protocol, algorithm, key = (await dnskey(world)).split(None, 3)
     anchor = f'"{ZONE}." static-key {flags} {protocol} {algorithm} "{key}";'
     (tmp_path / "anchor").write_text(f"trust-anchors {{ {anchor} }};\n")
@@ -260,7 +256,7 @@ async def test_delv_validates_every_answer(world: SignedWorld, port: int, tmp_pa
 
 
 @pytest.mark.skipif(found("unbound") is None, reason="unbound is not installed")
-async def test_unbound_validates_every_answer(world: SignedWorld, port: int, tmp_path: Path) -> None:
+async def test_unbound_validates_every_answer(world, port, tmp_path):
     (tmp_path / "anchor.key").write_text(f"{ZONE}. IN DNSKEY {await dnskey(world)}\n")
     lines = [
         '  module-config: "validator iterator"',
@@ -277,7 +273,7 @@ async def test_unbound_validates_every_answer(world: SignedWorld, port: int, tmp
             assert reply.flags & dns.flags.AD, f"{kind}\n{reply.to_text()}"
 
 
-async def test_a_change_is_answered_with_its_signatures(world: SignedWorld) -> None:
+async def test_a_change_is_answered_with_its_signatures(world):
     author = ZoneAuthor(world.proposer, world.zones)
     await author.change(name_from_text(ZONE), [RecordChange("delete", "a")])
     await author.change(name_from_text(ZONE), [RecordChange("set", "a", "TXT", ("anew",))])

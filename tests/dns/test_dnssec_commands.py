@@ -1,11 +1,8 @@
 """`aspen zone secure`, `dnssec`, `ds`, `rollover`, `ds-seen` and `unsecure`, as an operator uses them."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
-from collections.abc import AsyncIterator, Awaitable, Callable
-from pathlib import Path
+from collections.abc import Awaitable, Callable
 
 import pytest
 from signed_world import ZONE, SignedWorld
@@ -27,14 +24,14 @@ Aspen = Callable[..., Awaitable[tuple[int, str, str]]]
 
 
 @pytest.fixture
-async def world(tmp_path: Path) -> AsyncIterator[SignedWorld]:
+async def world(tmp_path):
     world = SignedWorld(tmp_path / "store")
     yield world
     world.store.close()
 
 
 @pytest.fixture
-async def aspen(world: SignedWorld, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Aspen]:
+async def aspen(world, monkeypatch):
     """Run a command of `aspen zone`, or `record …`, beside a node with these zones. Returns its exit code and
     what it prints."""
     server, keys = HttpServer(listen=("127.0.0.1", 0)), TsigKeys(world.settings)
@@ -52,7 +49,7 @@ async def aspen(world: SignedWorld, monkeypatch: pytest.MonkeyPatch) -> AsyncIte
     await server.close()
 
 
-async def test_a_secondary_stops_before_its_signatures_expire(world: SignedWorld, aspen: Aspen) -> None:
+async def test_a_secondary_stops_before_its_signatures_expire(world, aspen):
     """SOA EXPIRE is set for a zone whose author left it to Aspen, and warned of in others."""
 
     def soa() -> str:
@@ -77,7 +74,7 @@ async def test_a_secondary_stops_before_its_signatures_expire(world: SignedWorld
     assert (await aspen("dnssec", ZONE))[2] == ""
 
 
-async def test_the_life_of_a_signed_zone(world: SignedWorld, aspen: Aspen) -> None:
+async def test_the_life_of_a_signed_zone(world, aspen):
     await aspen("create", ZONE, "--ns", "ns1", "--record", "ns1 300 A 192.0.2.53")
     assert await aspen("ds", ZONE) == (
         1,
@@ -123,7 +120,7 @@ async def test_the_life_of_a_signed_zone(world: SignedWorld, aspen: Aspen) -> No
         ),
     ],
 )
-async def test_what_can_t_be_wanted(options: tuple[str, ...], reason: str, aspen: Aspen) -> None:
+async def test_what_can_t_be_wanted(options, reason, aspen):
     await aspen("create", ZONE, "--ns", "ns1")
     assert await aspen("secure", ZONE, *options) == (1, "", f"aspen: {reason}\n")
     assert (await aspen("rollover", ZONE))[2] == "aspen: example.com. is not signed\n"

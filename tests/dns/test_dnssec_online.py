@@ -1,7 +1,5 @@
 """Origins that are signed while answering (RFC 9824): section by section, and as validators see them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 
@@ -203,7 +201,7 @@ def nsec_types(reply: dns.message.Message) -> str:
 
 @pytest.mark.parametrize("case", [str.lower, str.upper, str.title])
 @pytest.mark.parametrize("kind", QUESTIONS)
-def test_rfc9824_3_sections_of_an_origin(kind: str, case: Any) -> None:
+def test_rfc9824_3_sections_of_an_origin(kind, case):
     relative, rrtype, sections, bitmap = QUESTIONS[kind]
     reply = ask(make_view(), case(name_of(relative)), rrtype)
     assert (reply.rcode(), f"{types(reply.answer)}/{types(reply.authority)}") == (0, sections), (
@@ -215,7 +213,7 @@ def test_rfc9824_3_sections_of_an_origin(kind: str, case: Any) -> None:
 
 
 @pytest.mark.parametrize("kind", IN_A_ZONE)
-def test_rfc9824_3_sections_of_a_zone_with_an_origin_s_name(kind: str) -> None:
+def test_rfc9824_3_sections_of_a_zone_with_an_origin_s_name(kind):
     relative, rrtype, sections, bitmap = IN_A_ZONE[kind]
     reply = ask(make_view(authored=True), name_of(relative), rrtype)
     assert (reply.rcode(), f"{types(reply.answer)}/{types(reply.authority)}") == (0, sections), (
@@ -225,7 +223,7 @@ def test_rfc9824_3_sections_of_a_zone_with_an_origin_s_name(kind: str) -> None:
     validate(reply)
 
 
-def test_rfc9824_5_1_the_response_code_for_those_who_want_it() -> None:
+def test_rfc9824_5_1_the_response_code_for_those_who_want_it():
     view = make_view()
     compact = dns.flags.DO | 0x4000
     for name, rcode in ((OTHER, dns.rcode.NXDOMAIN), (Z32, dns.rcode.NOERROR)):
@@ -236,21 +234,21 @@ def test_rfc9824_5_1_the_response_code_for_those_who_want_it() -> None:
 
 
 @pytest.mark.parametrize("transport", DnsTransport)
-def test_rfc9824_3_5_nxname_is_no_question(transport: DnsTransport) -> None:
+def test_rfc9824_3_5_nxname_is_no_question(transport):
     for name in (name_of(Z32), name_of("www")):
         reply = ask(make_view(), name, "TYPE128", transport)
         assert reply.rcode() == dns.rcode.FORMERR
         assert [each.code for each in reply.options if isinstance(each, dns.edns.EDEOption)] == [30]
 
 
-def test_what_may_be_published_soon_is_denied_for_three_seconds() -> None:
+def test_what_may_be_published_soon_is_denied_for_three_seconds():
     for name in (f"_iroh.{OTHER}", OTHER, f"nope.{Z32}", Z32, "nope"):
         reply = ask(make_view(), name_of(name), "TXT")
         assert {rrset.ttl for rrset in reply.authority} == {3}
         validate(reply)
 
 
-def test_answers_without_do_are_those_of_an_unsigned_origin() -> None:
+def test_answers_without_do_are_those_of_an_unsigned_origin():
     signed, unsigned = make_view(), make_view()
     unsigned.online.replace({})
     for relative, rrtype, sections, _ in QUESTIONS.values():
@@ -265,7 +263,7 @@ def test_answers_without_do_are_those_of_an_unsigned_origin() -> None:
     assert ask(signed, name_of("kv"), "SOA", want_dnssec=False).authority[0].name.to_text() == ORIGIN
 
 
-def test_templates_answer_as_the_pipeline_does() -> None:
+def test_templates_answer_as_the_pipeline_does():
     for authored in (False, True):
         view = make_view(authored=authored)
         templates, by_template = Templates(view), 0
@@ -297,7 +295,7 @@ def test_templates_answer_as_the_pipeline_does() -> None:
 # --- signatures -------------------------------------------------------------------------------------
 
 
-def test_every_node_sends_the_same_signatures_all_day() -> None:
+def test_every_node_sends_the_same_signatures_all_day():
     query = dns.message.make_query(name_of(OTHER), "TXT", want_dnssec=True).to_wire()
     first = respond(query, make_view(), DnsTransport.UDP)
     changes = 0
@@ -314,7 +312,7 @@ def test_every_node_sends_the_same_signatures_all_day() -> None:
     assert 2 <= changes <= 4  # the SOA and the NSEC, each at its own time of day
 
 
-def test_signatures_are_made_once_and_bounded() -> None:
+def test_signatures_are_made_once_and_bounded():
     view = make_view()
     for _ in range(3):
         for name in (name_of(f"_iroh.{Z32}"), name_of(f"_IROH.{Z32}").title()):
@@ -323,7 +321,7 @@ def test_signatures_are_made_once_and_bounded() -> None:
     assert view.online.made == 2
 
 
-def test_the_cache_is_bounded_and_keeps_what_is_used() -> None:
+def test_the_cache_is_bounded_and_keeps_what_is_used():
     view = make_view(online=OnlineSigning(cache=20))
     for number in range(100):
         ask(view, name_of(f"n{number}"), "TXT")
@@ -331,7 +329,7 @@ def test_the_cache_is_bounded_and_keeps_what_is_used() -> None:
     assert len(view.online._recent) + len(view.online._earlier) <= 20
 
 
-def test_too_many_new_signatures_send_clients_to_tcp() -> None:
+def test_too_many_new_signatures_send_clients_to_tcp():
     view = make_view(online=OnlineSigning(per_s=10))
     replies = [ask(view, name_of(f"n{number}"), "TXT", DnsTransport.UDP) for number in range(12)]
     assert [bool(reply.flags & dns.flags.TC) for reply in replies] == [False] * 9 + [True] * 3
@@ -344,7 +342,7 @@ def test_too_many_new_signatures_send_clients_to_tcp() -> None:
     validate(ask(view, name_of("n12"), "TXT", DnsTransport.UDP))
 
 
-def test_a_process_without_the_key_sends_nothing_unsigned() -> None:
+def test_a_process_without_the_key_sends_nothing_unsigned():
     for view in (make_view(ring=None), make_view(now_s=0)):
         for relative, rrtype, *_ in QUESTIONS.values():
             if relative == "@" and rrtype in ("DNSKEY", "CDS") and view.touch.now_s:
@@ -356,7 +354,7 @@ def test_a_process_without_the_key_sends_nothing_unsigned() -> None:
             assert reply.rcode() == dns.rcode.SERVFAIL
 
 
-def test_both_keys_are_published_while_one_follows_the_other() -> None:
+def test_both_keys_are_published_while_one_follows_the_other():
     ring = with_rollover(RING, (StoredKey(bytes(31) + b"\x08"),), NOW_S, online=True)
     reply = ask(make_view(ring=ring), ORIGIN, "DNSKEY")
     assert [len(rrset) for rrset in reply.answer] == [2, 2]
@@ -378,7 +376,7 @@ def test_both_keys_are_published_while_one_follows_the_other() -> None:
         (".".join(["x" * 61, *["y" * 61] * 3, "test"]), None, "x" * 61 + "\\000." + "y" * 61),
     ],
 )
-def test_rfc4470_4_the_next_name(name: str, below: str | None, sibling: str) -> None:
+def test_rfc4470_4_the_next_name(name, below, sibling):
     wire, apex = name_from_text(name), name_from_text("test")
     following = next_name(wire, apex)
     assert following == (name_from_text(below) if below else next_sibling(wire, apex))

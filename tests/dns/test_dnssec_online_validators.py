@@ -1,11 +1,8 @@
 """Signed origins as delv and Unbound see them."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import time
-from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -63,7 +60,7 @@ class Served(NamedTuple):
 
 
 @pytest.fixture(params=[False, True], ids=["origin", "zone"])
-async def served(request: pytest.FixtureRequest) -> AsyncIterator[Served]:
+async def served(request):
     """An origin made from settings, and one with a zone of its name."""
     view = make_view(authored=request.param, now_s=int(time.time()))
     async with serving(view) as port:
@@ -84,7 +81,7 @@ def mixed_case(name: str) -> str:
 
 
 @pytest.mark.skipif(found("delv") is None, reason="delv is not installed")
-async def test_delv_validates_every_answer(served: Served, tmp_path: Path) -> None:
+async def test_delv_validates_every_answer(served, tmp_path):
     flags, protocol, algorithm, key = DNSKEY_TEXT.split(None, 3)
     anchor = f'"{ORIGIN}" static-key {flags} {protocol} {algorithm} "{key}";'
     (tmp_path / "anchor").write_text(f"trust-anchors {{ {anchor} }};\n")
@@ -96,7 +93,7 @@ async def test_delv_validates_every_answer(served: Served, tmp_path: Path) -> No
 
 
 @pytest.mark.skipif(found("unbound") is None, reason="unbound is not installed")
-async def test_unbound_validates_every_answer_and_finds_new_keys(served: Served, tmp_path: Path) -> None:
+async def test_unbound_validates_every_answer_and_finds_new_keys(served, tmp_path):
     """With RFC 8198: what it knows of missing names, it uses for others."""
     (tmp_path / "anchor.key").write_text(f"{ORIGIN} IN DNSKEY {DNSKEY_TEXT}\n")
     lines = [
@@ -132,7 +129,7 @@ async def test_unbound_validates_every_answer_and_finds_new_keys(served: Served,
 
 
 @pytest.mark.skipif(found("unbound") is None, reason="unbound is not installed")
-async def test_unbound_follows_the_chain_from_the_zone_above(tmp_path: Path) -> None:
+async def test_unbound_follows_the_chain_from_the_zone_above(tmp_path):
     """Both are here: one node answers for the parent, which is signed in advance, and for the origin."""
     world = SignedWorld(tmp_path / "store", now_s=time.time() - 48 * 3_600)
     origin, author, parent = SignedOrigin(world), ZoneAuthor(world.proposer, world.zones), "example.com"

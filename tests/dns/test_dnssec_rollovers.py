@@ -1,13 +1,10 @@
 """Keys are exchanged without a bogus moment, whatever caches hold, whoever leads, and however slow the parent
 zone is. Clocks are turned."""
 
-from __future__ import annotations
-
 import random
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
-from pathlib import Path
 
 import pytest
 from signed_world import SPREAD_S, ZONE, SignedWorld, check
@@ -134,7 +131,7 @@ class Secondary:
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> Iterator[LeadersThatDie]:
+def world(tmp_path):
     # Some programs go by the real time, at which signatures of the last days are valid, too.
     world = LeadersThatDie(tmp_path / "store", now_s=time.time() - 9 * DAY_S)
     yield world
@@ -207,7 +204,7 @@ def is_settled(world: SignedWorld) -> Callable[[], bool]:
 
 
 @pytest.mark.parametrize("seed", range(3))
-async def test_a_zone_is_signed_and_its_key_exchanged(seed: int, world: LeadersThatDie) -> None:
+async def test_a_zone_is_signed_and_its_key_exchanged(seed, world):
     await create(world)
     caches = Caches(world)
     caches.look()
@@ -253,7 +250,7 @@ async def begin(world: SignedWorld, change: Role | PolicyChange) -> None:
 
 @pytest.mark.parametrize("dies", [False, True], ids=["", "the leader dies at each step"])
 @pytest.mark.parametrize("kind", ROLLOVERS)
-async def test_every_rollover(kind: str, dies: bool, world: LeadersThatDie, tmp_path: Path) -> None:
+async def test_every_rollover(kind, dies, world, tmp_path):
     """RFC 6781 §4.1.1.1 (ZSK), §4.1.2 (KSK), §4.1.4 (algorithm): valid for others' programs at each stage."""
     before, change, expected = ROLLOVERS[kind]
     await create(world)
@@ -291,7 +288,7 @@ BROUGHT_ALONG = {"RSA": [(Role.CSK, 8)], "a KSK in reserve": [(Role.KSK, 13), (R
 
 
 @pytest.mark.parametrize("kind", BROUGHT_ALONG)
-async def test_keys_of_another_server_are_exchanged(kind: str, world: LeadersThatDie, tmp_path: Path) -> None:
+async def test_keys_of_another_server_are_exchanged(kind, world, tmp_path):
     await create(world)
     zone_id, ring = world.zone(ZONE).zone_id, KeyRing(new_keys(BROUGHT_ALONG[kind], 0))
     world.apply(SettingPut(SIGNING_KEY.format(zone_id), world.keys.sealed(zone_id, ring)))
@@ -309,7 +306,7 @@ async def test_keys_of_another_server_are_exchanged(kind: str, world: LeadersTha
     assert {key.algorithm for key in (await world.security.status(APEX)).keys} == {15}
 
 
-async def test_a_rollover_with_lost_keys_makes_no_new_ones(world: LeadersThatDie) -> None:
+async def test_a_rollover_with_lost_keys_makes_no_new_ones(world):
     """A node that can't read the keys leaves the zone as it is (BIND did otherwise until 9.20.4)."""
     await create(world)
     await world.security.secure(APEX, wanted=PolicyChange(zsk_lifetime_s=14 * DAY_S))
@@ -324,7 +321,7 @@ async def test_a_rollover_with_lost_keys_makes_no_new_ones(world: LeadersThatDie
     assert "can't open the zone's key" in (await world.security.status(APEX)).next
 
 
-async def test_keys_with_a_lifetime(world: LeadersThatDie) -> None:
+async def test_keys_with_a_lifetime(world):
     await create(world)
     caches = Caches(world)
     caches.look()
@@ -342,7 +339,7 @@ async def test_keys_with_a_lifetime(world: LeadersThatDie) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-async def test_a_zone_becomes_unsigned(seed: int, world: LeadersThatDie, tmp_path: Path) -> None:
+async def test_a_zone_becomes_unsigned(seed, world, tmp_path):
     """RFC 8078 §4: it asks its parent to delete the DS, and waits until no cache has that."""
     await create(world)
     caches = Caches(world)
@@ -367,7 +364,7 @@ async def test_a_zone_becomes_unsigned(seed: int, world: LeadersThatDie, tmp_pat
         world.now_s += TICK_S
 
 
-async def test_a_ds_that_gets_lost_is_noticed(world: LeadersThatDie) -> None:
+async def test_a_ds_that_gets_lost_is_noticed(world):
     """By a registrar, say, long after the last rollover."""
     await create(world)
     await world.security.secure(APEX)
@@ -401,7 +398,7 @@ async def test_a_ds_that_gets_lost_is_noticed(world: LeadersThatDie) -> None:
         assert "nothing is left to do" in await next_step()
 
 
-async def test_signing_goes_on_after_all(world: LeadersThatDie) -> None:
+async def test_signing_goes_on_after_all(world):
     await create(world)
     caches = Caches(world)
     await world.security.secure(APEX)
@@ -419,7 +416,7 @@ async def test_signing_goes_on_after_all(world: LeadersThatDie) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-async def test_a_parent_here_follows(seed: int, world: LeadersThatDie) -> None:
+async def test_a_parent_here_follows(seed, world):
     """Nobody has to do anything: the leader changes the DS in the parent zone."""
     author = ZoneAuthor(world.proposer, world.zones)
     await author.create(NewZone("com", ("ns.example.net.",)))
@@ -452,7 +449,7 @@ async def test_a_parent_here_follows(seed: int, world: LeadersThatDie) -> None:
     assert set(world.zone("com").node(APEX) or {}) == {NS}
 
 
-async def test_a_parent_here_keeps_and_gets_what_it_needs(world: LeadersThatDie) -> None:
+async def test_a_parent_here_keeps_and_gets_what_it_needs(world):
     """The DS of another provider stays when ours is exchanged. Ours comes back after an import without it."""
     author = ZoneAuthor(world.proposer, world.zones)
     await author.create(NewZone("com", ("ns.example.net.",)))
@@ -489,7 +486,7 @@ async def test_a_parent_here_keeps_and_gets_what_it_needs(world: LeadersThatDie)
     assert await settled() == after - {ds}
 
 
-async def test_a_zone_that_is_signed_again_has_the_key_that_its_ds_is_for(world: LeadersThatDie) -> None:
+async def test_a_zone_that_is_signed_again_has_the_key_that_its_ds_is_for(world):
     """It became unsigned by force while its key was being exchanged."""
     await create(world)
     await world.security.secure(APEX)
@@ -503,7 +500,7 @@ async def test_a_zone_that_is_signed_again_has_the_key_that_its_ds_is_for(world:
     assert [key.tag for key in (await world.security.status(APEX)).keys] == [int(before.split()[0])]
 
 
-async def test_a_ds_that_is_changed_back_delays_the_next_step(world: LeadersThatDie) -> None:
+async def test_a_ds_that_is_changed_back_delays_the_next_step(world):
     """By a registry that reads CDS records from a late secondary, say."""
     await create(world)
     await world.security.secure(APEX)
@@ -522,7 +519,7 @@ async def test_a_ds_that_is_changed_back_delays_the_next_step(world: LeadersThat
     assert "(ns1.parent. doesn't have it)" in (await world.security.status(APEX)).next
 
 
-async def test_what_the_parent_lacks_is_said(world: LeadersThatDie) -> None:
+async def test_what_the_parent_lacks_is_said(world):
     """An old DS on one of the parent's servers holds a rollover up, and is named."""
     await create(world)
     await world.security.secure(APEX)
@@ -558,7 +555,7 @@ async def test_what_the_parent_lacks_is_said(world: LeadersThatDie) -> None:
     assert world.rollovers.waiting == 0
 
 
-async def test_a_late_secondary_is_named_with_the_date(world: LeadersThatDie) -> None:
+async def test_a_late_secondary_is_named_with_the_date(world):
     """When its copy has expired, it doesn't hold up the rollover any more."""
     await create(world)
     world.apply(ZoneConfigure(APEX, ZoneSettings(notify=("192.0.2.9",))))
@@ -580,7 +577,7 @@ async def test_a_late_secondary_is_named_with_the_date(world: LeadersThatDie) ->
     assert stages(world) == {Stage.RESIGN}
 
 
-async def test_another_provider_holds_a_key_up(world: LeadersThatDie) -> None:
+async def test_another_provider_holds_a_key_up(world):
     """A lifetime alone begins nothing, and if nobody can be asked, the operator says so."""
     author = await create(world)
     await world.security.secure(APEX, PolicyChange(single_type_signing=False, zsk_lifetime_s=14 * DAY_S))
@@ -602,7 +599,7 @@ async def test_another_provider_holds_a_key_up(world: LeadersThatDie) -> None:
     assert "every resolver knows the new key" in (await world.security.key_seen(APEX)).next
 
 
-async def test_a_ds_without_signatures_is_told(world: LeadersThatDie) -> None:
+async def test_a_ds_without_signatures_is_told(world):
     author = ZoneAuthor(world.proposer, world.zones)
     await author.create(NewZone("com", ("ns.example.net.",)))
     await world.security.secure(name_from_text("com"))

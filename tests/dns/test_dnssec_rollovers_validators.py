@@ -1,8 +1,6 @@
 """Unbound and delv validate a zone at each stage of each rollover, with the DS that each server of the parent
 zone has at that moment. Knot, as a secondary, validates each version; NSD and BIND follow, too."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path
@@ -59,7 +57,7 @@ def view_of(world: SignedWorld) -> View:
 
 @pytest.mark.skipif(not (found("unbound") and found("delv")), reason="unbound or delv is not installed")
 @pytest.mark.parametrize("kind", ["CSK", "KSK and ZSK", "CSK to KSK and ZSK", "13 to 15"])
-async def test_resolvers_validate_at_each_stage(kind: str, world: LeadersThatDie, tmp_path: Path) -> None:
+async def test_resolvers_validate_at_each_stage(kind, world, tmp_path):
     before, change, _ = ROLLOVERS[kind]
     await create(world)
     caches, checked = Caches(world), 0
@@ -166,17 +164,13 @@ async def follow(
 @pytest.mark.parametrize(
     "rollover", ["CSK", "KSK and ZSK", "CSK to KSK and ZSK", "KSK and ZSK to CSK", "13 to 15"]
 )
-async def test_a_validating_secondary_follows(
-    rollover: str, world: LeadersThatDie, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_validating_secondary_follows(rollover, world, tmp_path, monkeypatch):
     follower, versions = await follow(Follower, rollover, world, tmp_path, monkeypatch)
     assert follower.log().count("incremental validation successful") == versions
 
 
 @pytest.mark.parametrize("kind", [FollowingNsd, FollowingBind], ids=lambda kind: kind.program)
-async def test_other_secondaries_follow_by_ixfr(
-    kind: type[Secondary], world: LeadersThatDie, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_other_secondaries_follow_by_ixfr(kind, world, tmp_path, monkeypatch):
     with capture_logs() as logs:
         _, versions = await follow(kind, "CSK", world, tmp_path, monkeypatch)
     forms = [each["form"] for each in logs if each["event"] == "zone_transferred"]

@@ -1,10 +1,6 @@
 """What secondaries of a zone receive when it becomes signed, and while it changes."""
 
-from __future__ import annotations
-
 import time
-from collections.abc import Iterator
-from pathlib import Path
 
 import dns.message
 import dns.rdatatype
@@ -25,14 +21,14 @@ CLIENT = ("127.0.0.1", 5_300)
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> Iterator[SignedWorld]:
+def world(tmp_path):
     world = SignedWorld(tmp_path / "store")
     yield world
     world.store.close()
 
 
 @pytest.fixture
-async def author(world: SignedWorld) -> ZoneAuthor:
+async def author(world):
     author = ZoneAuthor(world.proposer, world.zones)
     hosts = [RecordSet(f"h{number}", "A", 300, ("192.0.2.1",)) for number in range(500)]
     address = RecordSet("ns1", "A", 300, ("192.0.2.53",))
@@ -41,16 +37,14 @@ async def author(world: SignedWorld) -> ZoneAuthor:
 
 
 @pytest.fixture
-def primary(world: SignedWorld) -> Primary:
+def primary(world):
     view = View.build(MemoryRecords(), DnsSettings(), world.zones)
     primary = Primary(world.zones, {}, world.proposer, lambda: view, time.time)
     primary.transfer_settings = lambda _: ZoneSettings(transfer_acl=(CLIENT[0],))  # type: ignore[method-assign]
     return primary
 
 
-async def test_a_transfer_begins_and_ends_with_the_same_serial(
-    world: SignedWorld, author: ZoneAuthor, primary: Primary
-) -> None:
+async def test_a_transfer_begins_and_ends_with_the_same_serial(world, author, primary):
     """RFC 5936 §2.2, though the zone changes and its key is exchanged in between."""
     await world.security.secure(APEX)
     serial, sent = world.zone(ZONE).serial, list[bytes]()
@@ -71,9 +65,7 @@ async def test_a_transfer_begins_and_ends_with_the_same_serial(
     assert len(keys) == 1
 
 
-async def test_secondaries_hear_that_a_zone_is_signed_and_unsigned(
-    world: SignedWorld, author: ZoneAuthor, primary: Primary
-) -> None:
+async def test_secondaries_hear_that_a_zone_is_signed_and_unsigned(world, author, primary):
     """The serial moves, and who has the old one doesn't hear that it is up to date."""
 
     async def follow(serial: int) -> set[int]:

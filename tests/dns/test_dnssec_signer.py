@@ -1,13 +1,10 @@
 """Signing of zones (RFC 4034, 4035, 6605): against the RFC's example, dnspython, and the chain made anew."""
 
-from __future__ import annotations
-
 import base64
 import random
 import shutil
 import subprocess
 from collections.abc import Iterable
-from pathlib import Path
 
 import dns.dnssec
 import dns.name
@@ -67,7 +64,7 @@ def n(relative: str) -> bytes:
 # --- keys and records -------------------------------------------------------------------------------
 
 
-def test_the_key_of_rfc_6605() -> None:
+def test_the_key_of_rfc_6605():
     key = ZoneKey(StoredKey(SECRET))
     assert key.dnskey == bytes((1, 1, 3, 13)) + PUBLIC
     assert key.tag == 55648
@@ -75,7 +72,7 @@ def test_the_key_of_rfc_6605() -> None:
     assert ds_of(name_from_text("example.net"), key.dnskey).hex() == f"{55648:04x}0d02{digest}"
 
 
-def test_a_private_key_file() -> None:
+def test_a_private_key_file():
     encoded = base64.b64encode(SECRET).decode()
     text = f"Private-key-format: v1.3\nAlgorithm: 13 (ECDSAP256SHA256)\nPrivateKey: {encoded}\n"
     assert read_key(text + "Created: 20260101000000\n").secret == SECRET
@@ -84,7 +81,7 @@ def test_a_private_key_file() -> None:
             read_key(wrong)
 
 
-def test_a_damaged_pem_file_is_told_of() -> None:
+def test_a_damaged_pem_file_is_told_of():
     private = ec.derive_private_key(int.from_bytes(SECRET, "big"), ec.SECP256R1())
     der = private.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
     at = der.index(SECRET)
@@ -100,7 +97,7 @@ def test_a_damaged_pem_file_is_told_of() -> None:
 
 
 @pytest.mark.skipif(shutil.which("dnssec-keygen") is None, reason="dnssec-keygen is not installed")
-def test_a_key_of_bind_s(tmp_path: Path) -> None:
+def test_a_key_of_bind_s(tmp_path):
     command = ["dnssec-keygen", "-a", "ECDSAP256SHA256", "-f", "KSK", "-K", str(tmp_path), "example.com"]
     stem = subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
     key = ZoneKey(read_key((tmp_path / f"{stem}.private").read_text()))
@@ -109,7 +106,7 @@ def test_a_key_of_bind_s(tmp_path: Path) -> None:
     assert stem.endswith(f"+{key.tag:05}")
 
 
-def test_what_rfc_6605_signed() -> None:
+def test_what_rfc_6605_signed():
     owner, address = name_from_text("www.example.net"), RRset(3600, (bytes((192, 0, 2, 1)),))
     zone = name_from_text("example.net")
     fields = rrsig_fields(owner, A, 3600, 13, 55648, zone, 1_281_607_479, 1_284_026_679)
@@ -120,7 +117,7 @@ def test_what_rfc_6605_signed() -> None:
     assert ZoneKey(StoredKey(SECRET)).sign(data) == ZoneKey(StoredKey(SECRET)).sign(data)  # RFC 6979
 
 
-def test_what_rfc_8080_signed() -> None:
+def test_what_rfc_8080_signed():
     """§6.1, the first example: Ed25519 always makes the same signature."""
     key = ZoneKey(StoredKey(base64.b64decode("ODIyNjAzODQ2MjgwODAxMjI2NDUxOTAyMDQxNDIyNjI="), 15))
     assert key.dnskey[4:] == base64.b64decode("l02Woi0iS8Aa25FQkUd9RMzZHJpBoRQwAQEX1SxZJA4=")
@@ -132,7 +129,7 @@ def test_what_rfc_8080_signed() -> None:
     )
 
 
-def test_fields_of_a_signature() -> None:
+def test_fields_of_a_signature():
     rrsig = rrsig_fields(n("*.a"), A, 60, 13, 7, APEX, NOW_S - 5, NOW_S + 9) + bytes(64)
     assert rrsig[3] == 3  # RFC 4034 §3.1.3: without the asterisk
     assert (covered(rrsig), original_ttl(rrsig), signer_name(rrsig)) == (A, 60, APEX)
@@ -140,7 +137,7 @@ def test_fields_of_a_signature() -> None:
     assert (seconds_left(rrsig, NOW_S + 10), seconds_valid(rrsig, NOW_S - 6)) == (-1, -1)
 
 
-def test_the_type_bitmap_of_rfc_4034() -> None:
+def test_the_type_bitmap_of_rfc_4034():
     # §4.3: A, MX, RRSIG, NSEC and TYPE1234
     wire = bytes.fromhex("0006400100000003") + bytes((4, 27)) + bytes(26) + b"\x20"
     assert nsec_rdata(b"", (1, 15, 46, 47, 1234)) == wire
@@ -237,7 +234,7 @@ def _as_rrset(owner: bytes, rrtype: int, rrset: RRset) -> dns.rrset.RRset:
     return dns.rrset.from_rdata_list(name, rrset.ttl, rdatas)
 
 
-def test_a_signed_zone() -> None:
+def test_a_signed_zone():
     zone = Zone(
         {
             APEX: apex(),
@@ -271,7 +268,7 @@ def test_a_signed_zone() -> None:
     )
 
 
-def test_a_change_signs_what_it_must_and_no_more() -> None:
+def test_a_change_signs_what_it_must_and_no_more():
     zone = Zone({APEX: apex(), n("a"): {A: address()}, n("m"): {A: address()}, n("z"): {A: address()}})
     before = dict(zone.made)
     made = zone.change({APEX: apex(2), n("b"): {A: address(7)}})
@@ -287,7 +284,7 @@ def test_a_change_signs_what_it_must_and_no_more() -> None:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_random_changes_leave_the_chain_that_signing_anew_makes(seed: int) -> None:
+def test_random_changes_leave_the_chain_that_signing_anew_makes(seed):
     rng = random.Random(seed)
     labels = ["a", "b", "*", "a.a", "b.a", "a.b", "x.a.b", "*.b", "c.x.a.b", "z"]
     zone = Zone({APEX: apex()})
@@ -310,7 +307,7 @@ def test_random_changes_leave_the_chain_that_signing_anew_makes(seed: int) -> No
     check_signatures(zone)
 
 
-def test_signatures_are_renewed_when_they_are_due_and_not_before() -> None:
+def test_signatures_are_renewed_when_they_are_due_and_not_before():
     zone = Zone({APEX: apex(), **{n(f"h{number}"): {A: address()} for number in range(20)}})
     lefts = sorted(
         min(seconds_left(rrsig, NOW_S) for rrsig in made[RRSIG].rdatas) for made in zone.made.values()

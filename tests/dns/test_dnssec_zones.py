@@ -1,11 +1,8 @@
 """Signed zones in the state: every way of changing them leaves them valid, as others' programs confirm."""
 
-from __future__ import annotations
-
 import asyncio
 import random
-from collections.abc import AsyncIterator, Iterator
-from pathlib import Path
+from collections.abc import AsyncIterator
 
 import msgspec
 import pytest
@@ -81,7 +78,7 @@ DAY_S = 86_400
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> Iterator[SignedWorld]:
+def world(tmp_path):
     world = SignedWorld(tmp_path / "store")
     yield world
     world.store.close()
@@ -105,7 +102,7 @@ def add(owner: str, last: int = 1) -> RecordUpdate:
 
 
 @pytest.mark.parametrize("program", VERIFIERS)
-async def test_a_signed_zone_is_valid_for(program: str, world: SignedWorld, tmp_path: Path) -> None:
+async def test_a_signed_zone_is_valid_for(program, world, tmp_path):
     if not found(program):
         pytest.skip(f"{program} is not installed")
     await signed(
@@ -117,9 +114,7 @@ async def test_a_signed_zone_is_valid_for(program: str, world: SignedWorld, tmp_
     verify(program, ZONE, world.served(ZONE), tmp_path, world.now_s)
 
 
-async def test_each_way_of_changing_a_zone_signs_in_the_same_command(
-    world: SignedWorld, tmp_path: Path
-) -> None:
+async def test_each_way_of_changing_a_zone_signs_in_the_same_command(world, tmp_path):
     author = await signed(world, "a A 192.0.2.1")
     before = len(world.commands)
     done = await author.change(APEX, [RecordChange("set", "b", "A", ("192.0.2.2",), 60)])
@@ -145,7 +140,7 @@ async def test_each_way_of_changing_a_zone_signs_in_the_same_command(
     check(world, tmp_path)
 
 
-async def test_a_refusal_is_that_of_an_unsigned_zone(world: SignedWorld) -> None:
+async def test_a_refusal_is_that_of_an_unsigned_zone(world):
     author = await signed(world, "a CNAME b")
     serial = world.zone(ZONE).serial
     with pytest.raises(ZoneError.RuleBroken, match="is an alias") as refused:
@@ -161,9 +156,7 @@ async def test_a_refusal_is_that_of_an_unsigned_zone(world: SignedWorld) -> None
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_random_changes_leave_a_valid_zone_and_exact_differences(
-    seed: int, world: SignedWorld, tmp_path: Path
-) -> None:
+async def test_random_changes_leave_a_valid_zone_and_exact_differences(seed, world, tmp_path):
     rng = random.Random(seed)
     await signed(world)
     copy = set(world.served(ZONE))
@@ -186,7 +179,7 @@ async def test_random_changes_leave_a_valid_zone_and_exact_differences(
             check(world, tmp_path)
 
 
-async def test_writers_on_several_nodes_try_again(world: SignedWorld, tmp_path: Path) -> None:
+async def test_writers_on_several_nodes_try_again(world, tmp_path):
     await signed(world)
     other = type(world.proposer)(world, world.store, world.drafts)  # another node's
     edits = [ZoneEdit(APEX, (add(f"h{number}", number),)) for number in range(24)]
@@ -200,7 +193,7 @@ async def test_writers_on_several_nodes_try_again(world: SignedWorld, tmp_path: 
     check(world, tmp_path)
 
 
-async def test_changes_that_wait_go_out_together(world: SignedWorld, tmp_path: Path) -> None:
+async def test_changes_that_wait_go_out_together(world, tmp_path):
     await signed(world, "alias CNAME a")
     serial, before = world.zone(ZONE).serial, len(world.commands)
     edits = [ZoneEdit(APEX, (add(f"h{number}"), add(f"h{number}", 2))) for number in range(30)]
@@ -222,7 +215,7 @@ async def test_changes_that_wait_go_out_together(world: SignedWorld, tmp_path: P
     check(world, tmp_path)
 
 
-async def test_a_zone_that_changes_while_it_is_being_signed(world: SignedWorld, tmp_path: Path) -> None:
+async def test_a_zone_that_changes_while_it_is_being_signed(world, tmp_path):
     author = ZoneAuthor(world.proposer, world.zones)
     records = tuple(RecordSet(f"h{number}", "A", 300, ("192.0.2.1",)) for number in range(300))
     await author.create(
@@ -245,9 +238,7 @@ async def test_a_zone_that_changes_while_it_is_being_signed(world: SignedWorld, 
 
 
 @pytest.mark.parametrize("hosts", [0, 30])
-async def test_signatures_renew_by_themselves_and_the_serial_moves(
-    hosts: int, world: SignedWorld, tmp_path: Path
-) -> None:
+async def test_signatures_renew_by_themselves_and_the_serial_moves(hosts, world, tmp_path):
     await signed(world, *(f"h{number} A 192.0.2.1" for number in range(hosts)))
     for _ in range(80):
         world.now_s += DAY_S / 2
@@ -262,9 +253,7 @@ async def test_signatures_renew_by_themselves_and_the_serial_moves(
     check(world, tmp_path)
 
 
-async def test_the_work_of_renewal_is_the_same_every_day(
-    world: SignedWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_work_of_renewal_is_the_same_every_day(world, monkeypatch):
     """And a secondary that was away for three days receives only what has changed."""
     hosts = 600
     monkeypatch.setattr("aspen.state.zones.tables.ZONE_CHANGES_BYTES", 4_096)  # enough without signatures
@@ -290,7 +279,7 @@ async def test_the_work_of_renewal_is_the_same_every_day(
     assert world.zone(ZONE).differences(serials[0]) is None
 
 
-async def test_a_new_minimum_reaches_every_nsec(world: SignedWorld, tmp_path: Path) -> None:
+async def test_a_new_minimum_reaches_every_nsec(world, tmp_path):
     """RFC 9077: the TTL of an NSEC is that of a negative answer."""
     author = await signed(world, "a A 192.0.2.1", "b A 192.0.2.1")
     soa = f"ns1 hostmaster {world.zone(ZONE).serial + 1} 7200 900 777600 60"
@@ -300,7 +289,7 @@ async def test_a_new_minimum_reaches_every_nsec(world: SignedWorld, tmp_path: Pa
     check(world, tmp_path)
 
 
-async def test_a_signer_with_a_wrong_clock_is_refused(world: SignedWorld) -> None:
+async def test_a_signer_with_a_wrong_clock_is_refused(world):
     author = await signed(world)
     before = world.served(ZONE)
     for leader_s in (2 * DNSSEC_SIGNATURE_S, -DAY_S):
@@ -310,7 +299,7 @@ async def test_a_signer_with_a_wrong_clock_is_refused(world: SignedWorld) -> Non
     assert world.served(ZONE) == before
 
 
-async def test_keys_are_sealed_and_sealed_anew(world: SignedWorld) -> None:
+async def test_keys_are_sealed_and_sealed_anew(world):
     author = await signed(world)
     name = SIGNING_KEY.format(world.zone(ZONE).zone_id)
     sealed, before = world.settings.get(name), world.drafts.keys
@@ -329,8 +318,8 @@ async def test_keys_are_sealed_and_sealed_anew(world: SignedWorld) -> None:
 
 
 async def test_signing_anew_replaces_a_key_that_nobody_can_open(
-    world: SignedWorld,
-) -> None:
+    world,
+):
     author = await signed(world)
     before = (await world.security.status(APEX)).ds
     world.drafts.keys = KeyStore(world.settings, Box(ClusterSecrets.of(["all that is left is this cookie"])))
@@ -348,7 +337,7 @@ async def secured(world: SignedWorld) -> None:
     await world.security.ds_seen(APEX)
 
 
-async def test_a_key_is_exchanged_without_a_bogus_moment(world: SignedWorld, tmp_path: Path) -> None:
+async def test_a_key_is_exchanged_without_a_bogus_moment(world, tmp_path):
     """RFC 6781 §4.1.3. At each moment, the DS that the parent has (or a cache still has) leads to a key that
     signs the DNSKEY RRset; and what caches may hold was signed by a key of it."""
     world.now_s -= 5 * DAY_S  # see `check`
@@ -406,9 +395,7 @@ async def test_a_key_is_exchanged_without_a_bogus_moment(world: SignedWorld, tmp
     check(world, tmp_path)
 
 
-async def test_cds_and_cdnskey_ask_the_parent_at_the_right_moments(
-    world: SignedWorld, tmp_path: Path
-) -> None:
+async def test_cds_and_cdnskey_ask_the_parent_at_the_right_moments(world, tmp_path):
     """RFC 7344 §4, §5; none before caches have lost what wasn't signed."""
     world.now_s -= 5 * DAY_S  # see `check`
 
@@ -444,9 +431,7 @@ async def test_cds_and_cdnskey_ask_the_parent_at_the_right_moments(
     assert asked() == ({new.ds}, {new.dnskey})
 
 
-async def test_an_import_while_the_key_is_being_exchanged(
-    world: SignedWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_import_while_the_key_is_being_exchanged(world, tmp_path, monkeypatch):
     monkeypatch.setattr("aspen.limits.ZONE_STAGE_KEEP_MS", 1)  # as if it took long
     world.now_s -= DAY_S  # see `check`
     author = await signed(world)
@@ -468,7 +453,7 @@ async def test_an_import_while_the_key_is_being_exchanged(
     check(world, tmp_path)
 
 
-async def test_a_key_of_one_s_own(world: SignedWorld, tmp_path: Path) -> None:
+async def test_a_key_of_one_s_own(world, tmp_path):
     author = ZoneAuthor(world.proposer, world.zones)
     await author.create(NewZone(ZONE, ("ns1",), records=(RecordSet("ns1", "A", 300, ("192.0.2.53",)),)))
     key = StoredKey(new_secret(bytes(RANDOM_BYTES)))
@@ -479,7 +464,7 @@ async def test_a_key_of_one_s_own(world: SignedWorld, tmp_path: Path) -> None:
     check(world, tmp_path)
 
 
-async def test_a_zone_that_can_t_be_signed_holds_up_no_other(world: SignedWorld) -> None:
+async def test_a_zone_that_can_t_be_signed_holds_up_no_other(world):
     await signed(world)
     await signed(world, name="example.net")
     world.apply(SettingPut(SIGNING_KEY.format(world.zone(ZONE).zone_id), b"not a key"))
@@ -490,7 +475,7 @@ async def test_a_zone_that_can_t_be_signed_holds_up_no_other(world: SignedWorld)
     assert world.served("example.net") != before
 
 
-async def test_no_command_whatever_stops_a_member(world: SignedWorld) -> None:
+async def test_no_command_whatever_stops_a_member(world):
     """What is committed must be applied, and what is wrong with it told."""
     await signed(world, "a A 192.0.2.1", "b MX 10 a", "sub NS ns1")
     draft = world.drafts.update(ZoneEdit(APEX, (add("a", 2), add("new.b", 3))))
@@ -520,7 +505,7 @@ async def test_no_command_whatever_stops_a_member(world: SignedWorld) -> None:
     assert results == {"done", "rule_broken"}
 
 
-async def test_switching_off(world: SignedWorld, tmp_path: Path) -> None:
+async def test_switching_off(world, tmp_path):
     author = await signed(world, "a A 192.0.2.1")
     plain = [record for record in world.served(ZONE) if record.rrtype not in (RRSIG, NSEC, DNSKEY, SOA)]
     ds = (await world.security.status(APEX)).ds
@@ -533,7 +518,7 @@ async def test_switching_off(world: SignedWorld, tmp_path: Path) -> None:
     check(world, tmp_path)
 
 
-async def test_what_the_parent_needs(world: SignedWorld) -> None:
+async def test_what_the_parent_needs(world):
     await signed(world)
     status = await world.security.status(APEX)
     (dnskey,) = (record.rdata for record in world.served(ZONE) if record.rrtype == DNSKEY)
@@ -543,7 +528,7 @@ async def test_what_the_parent_needs(world: SignedWorld) -> None:
     assert "the parent zone can get the DS record of `aspen zone ds example.com.`" in status.next
 
 
-async def test_a_signed_parent_here_delegates_by_itself(world: SignedWorld, tmp_path: Path) -> None:
+async def test_a_signed_parent_here_delegates_by_itself(world, tmp_path):
     """Creating and deleting a zone changes its parent in the same command; its DS follows."""
     author = await signed(world, "old.sub A 192.0.2.1")
     sub, before = name_from_text("sub." + ZONE), world.served(ZONE)
@@ -591,7 +576,7 @@ async def test_a_signed_parent_here_delegates_by_itself(world: SignedWorld, tmp_
     assert NS in (world.zone(ZONE).node(sub) or {})
 
 
-async def test_a_parent_that_can_t_delegate_a_zone_refuses_it(world: SignedWorld) -> None:
+async def test_a_parent_that_can_t_delegate_a_zone_refuses_it(world):
     author = await signed(world, "sub CNAME ns1")
     before = world.served(ZONE)
     with pytest.raises(ZoneError.RuleBroken, match=r"can't delegate the zone: .* is an alias"):
@@ -601,7 +586,7 @@ async def test_a_parent_that_can_t_delegate_a_zone_refuses_it(world: SignedWorld
     assert world.served(ZONE) == before
 
 
-async def test_a_parent_that_is_signed_later(world: SignedWorld, tmp_path: Path) -> None:
+async def test_a_parent_that_is_signed_later(world, tmp_path):
     author, sub = ZoneAuthor(world.proposer, world.zones), name_from_text("sub." + ZONE)
     await author.create(NewZone(ZONE, ("ns1",), records=(RecordSet("ns1", "A", 300, ("192.0.2.53",)),)))
     for name in ("sub." + ZONE, "deep.sub." + ZONE):
@@ -618,7 +603,7 @@ async def test_a_parent_that_is_signed_later(world: SignedWorld, tmp_path: Path)
     check(world, tmp_path)
 
 
-async def test_a_parent_delegates_many_zones_by_few_commands(world: SignedWorld) -> None:
+async def test_a_parent_delegates_many_zones_by_few_commands(world):
     """One that it can't delegate doesn't keep it from delegating the others."""
     author, names = ZoneAuthor(world.proposer, world.zones), [f"s{number}.{ZONE}" for number in range(120)]
     alias = RecordSet("s7", "CNAME", 300, ("ns1",))
@@ -636,7 +621,7 @@ async def test_a_parent_delegates_many_zones_by_few_commands(world: SignedWorld)
     assert NS in (world.zone(ZONE).node(name_from_text(names[7])) or {})
 
 
-async def test_an_unsigned_parent_that_delegates_a_zone_gets_its_ds(world: SignedWorld) -> None:
+async def test_an_unsigned_parent_that_delegates_a_zone_gets_its_ds(world):
     """It may be an origin, which is signed while answering."""
     author, sub = ZoneAuthor(world.proposer, world.zones), name_from_text("sub." + ZONE)
     await author.create(NewZone(ZONE, ("ns1",), records=(RecordSet("sub", "NS", 300, ("ns1",)),)))
@@ -647,7 +632,7 @@ async def test_an_unsigned_parent_that_delegates_a_zone_gets_its_ds(world: Signe
     assert "once you run `aspen zone secure example.com.`" in (await world.security.status(sub)).next
 
 
-async def test_a_zone_that_is_created_while_its_parent_is_being_signed(world: SignedWorld) -> None:
+async def test_a_zone_that_is_created_while_its_parent_is_being_signed(world):
     await signed(world)
     sub = name_from_text("sub." + ZONE)
     new = NewZone("sub." + ZONE, (f"ns1.{ZONE}.",))
@@ -657,7 +642,7 @@ async def test_a_zone_that_is_created_while_its_parent_is_being_signed(world: Si
     assert NS in (world.zone(ZONE).node(sub) or {})
 
 
-async def test_what_can_t_be_signed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_what_can_t_be_signed(tmp_path, monkeypatch):
     world = SignedWorld(tmp_path / "store", [name_from_text("keys." + ZONE), name_from_text("aspen.test")])
     author = ZoneAuthor(world.proposer, world.zones)
     with pytest.raises(ZoneError.NotFound):
@@ -679,7 +664,7 @@ async def test_what_can_t_be_signed(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     world.store.close()
 
 
-async def test_ill_formed_steps_change_nothing(world: SignedWorld) -> None:
+async def test_ill_formed_steps_change_nothing(world):
     """Whatever a later version's signer does wrong, what is served stays valid."""
     await signed(world, "a A 192.0.2.1", "b A 192.0.2.1")
     draft = world.drafts.update(ZoneEdit(APEX, (add("a", 2),)))
@@ -716,7 +701,7 @@ async def test_ill_formed_steps_change_nothing(world: SignedWorld) -> None:
     assert result.status is ZoneStatus.DONE
 
 
-async def test_keys_of_another_provider_stand_next_to_ours(world: SignedWorld, tmp_path: Path) -> None:
+async def test_keys_of_another_provider_stand_next_to_ours(world, tmp_path):
     """RFC 8901 §2.1.2: each provider signs with its own keys, and publishes those of all."""
     ksk = ZoneKey(StoredKey(bytes(31) + b"k", role=Role.KSK))
     zsk = ZoneKey(StoredKey(bytes(31) + b"z", role=Role.ZSK))
@@ -759,7 +744,7 @@ async def test_keys_of_another_provider_stand_next_to_ours(world: SignedWorld, t
     check(world, tmp_path)
 
 
-async def test_rfc8976_the_digest_of_a_zone_that_is_changed_or_signed_here_goes(world: SignedWorld) -> None:
+async def test_rfc8976_the_digest_of_a_zone_that_is_changed_or_signed_here_goes(world):
     def has_digest(zone: str) -> bool:
         return ZONEMD in world.zones.existing(name_from_text(zone)).node(name_from_text(zone))
 
@@ -784,7 +769,7 @@ async def test_rfc8976_the_digest_of_a_zone_that_is_changed_or_signed_here_goes(
     assert not has_digest("edited.test.")
 
 
-async def test_signing_that_fails_leaves_nothing_staged(world: SignedWorld) -> None:
+async def test_signing_that_fails_leaves_nothing_staged(world):
     names = tuple(RecordSet(f"h{number}", "A", 300, ("192.0.2.1",)) for number in range(200))
     records = new_zone_records(NewZone(ZONE, ("ns.example.",), records=names), APEX, 1)
     nsec = ZoneRecord(b"\x01z" + APEX, 47, 300, APEX + b"\x00\x01\x40")  # as older versions accepted it
@@ -795,9 +780,7 @@ async def test_signing_that_fails_leaves_nothing_staged(world: SignedWorld) -> N
     assert not world.zones.imports(APEX)
 
 
-async def test_a_check_may_leave_out_the_signatures(
-    world: SignedWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_check_may_leave_out_the_signatures(world, monkeypatch):
     await signed(world)
     expired_s = world.now_s + 90 * DAY_S
     monkeypatch.setattr("time.time", lambda: expired_s)

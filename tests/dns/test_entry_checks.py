@@ -1,7 +1,5 @@
 """What is refused where a record comes in, though the zones' own rules would apply it."""
 
-from __future__ import annotations
-
 import pytest
 
 from aspen.dns.text.presentation import parse_rdata, type_number
@@ -41,9 +39,7 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("owner", "rrtype", "data", "rule"), REFUSED)
-def test_what_would_be_applied_is_refused_where_it_comes_in(
-    owner: str, rrtype: str, data: str, rule: str
-) -> None:
+def test_what_would_be_applied_is_refused_where_it_comes_in(owner, rrtype, data, rule):
     given = record(owner, rrtype, data, stored=True)
     check_record(given, APEX)  # as members of every version do
     with pytest.raises(ZoneRuleError) as caught:
@@ -66,7 +62,7 @@ def test_what_would_be_applied_is_refused_where_it_comes_in(
         ("zone.example.", "CDS", f"1 8 2 {DIGEST}"),
     ],
 )
-def test_what_stands_in_an_unsigned_zone_is_taken(owner: str, rrtype: str, data: str) -> None:
+def test_what_stands_in_an_unsigned_zone_is_taken(owner, rrtype, data):
     check_entry(record(owner, rrtype, data), APEX)
     read_changes([RecordChange("set", owner, rrtype, (data,), 300)], APEX, 300)
 
@@ -82,19 +78,17 @@ def test_what_stands_in_an_unsigned_zone_is_taken(owner: str, rrtype: str, data:
         ("A", "192.0.2.256", "syntax"),
     ],
 )
-def test_data_that_can_be_read_but_is_none_of_its_type_breaks_the_rule_rdata(
-    rrtype: str, data: str, rule: str
-) -> None:
+def test_data_that_can_be_read_but_is_none_of_its_type_breaks_the_rule_rdata(rrtype, data, rule):
     with pytest.raises(ZoneError.RuleBroken) as broken:
         read_changes([RecordChange("set", "www", rrtype, (data,), 300)], APEX, 300)
     assert (broken.value.rule, broken.value.record) == (rule, f"www 300 IN {rrtype} {data}")
 
 
-def test_octets_that_do_not_fit_are_told_so() -> None:
+def test_octets_that_do_not_fit_are_told_so():
     with pytest.raises(ZoneRuleError, match=r"^no EUI48 data: its fields don't fit its length$"):
         check_entry(record("www.zone.example.", "EUI48", r"\# 2 abcd", stored=True), APEX)
 
 
-def test_who_brings_a_signed_record_is_told_what_to_do() -> None:
+def test_who_brings_a_signed_record_is_told_what_to_do():
     with pytest.raises(ZoneRuleError, match=r"DNSKEY .* with --presigned .* or with --drop-dnssec"):
         check_entry(record("zone.example.", *SIGNED[2]), APEX)

@@ -1,11 +1,8 @@
 """Master files (RFC 1035 §5): read as other servers read them, written so that they read the same."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from itertools import chain
-from pathlib import Path
 
 import dns.rdatatype
 import dns.zone
@@ -99,7 +96,7 @@ def our_records(text: str, origin: bytes) -> set[tuple[str, int, str, str]]:
     }
 
 
-def test_the_file_of_rfc_1035() -> None:
+def test_the_file_of_rfc_1035():
     records = read_master_file(RFC_FILE.replace("@   IN", "@ 100 IN").encode(), name_from_text("ISI.EDU."))
     lines = [record_text(record) for _, record in records]
     assert lines[0] == (
@@ -114,21 +111,21 @@ def test_the_file_of_rfc_1035() -> None:
     ("text", "origin"),
     [(RFC_FILE.replace("@   IN", "@ 100 IN"), "isi.edu."), (FULL_FILE, "example.com.")],
 )
-def test_dnspython_reads_the_same(text: str, origin: str) -> None:
+def test_dnspython_reads_the_same(text, origin):
     ours = our_records(text, name_from_text(origin))
     theirs = dnspython_records(text, origin)
     assert ours == theirs
 
 
 @pytest.mark.parametrize("size", [1, 7, 1000])
-def test_it_does_not_matter_where_the_pieces_end(size: int) -> None:
+def test_it_does_not_matter_where_the_pieces_end(size):
     data = FULL_FILE.encode()
     reader = MasterFileReader(ORIGIN)
     records = [r for at in range(0, len(data), size) for r in reader.feed(data[at : at + size])]
     assert [*records, *reader.finish()] == read_master_file(data, ORIGIN)
 
 
-def test_what_is_written_reads_the_same() -> None:
+def test_what_is_written_reads_the_same():
     records = [record for _, record in read_master_file(FULL_FILE.encode(), ORIGIN)]
     zone = MemoryZone(ORIGIN, records)
     text = "".join(write_master_file(ORIGIN, zone.walk()))
@@ -138,7 +135,7 @@ def test_what_is_written_reads_the_same() -> None:
     assert dnspython_records(text, "example.com.") == our_records(FULL_FILE, ORIGIN)
 
 
-def test_a_record_without_ttl_has_that_of_the_directive_or_of_the_record_before_or_the_default() -> None:
+def test_a_record_without_ttl_has_that_of_the_directive_or_of_the_record_before_or_the_default():
     lines = ["a A ::", "b 7 A ::", "c A ::", "$TTL 9", "d A ::", "e 8 A ::", "f A ::", ""]
     text = "\n".join(lines).replace("A ::", "AAAA ::1")
     assert [r.ttl for _, r in read_master_file(text.encode(), ORIGIN, 5)] == [5, 7, 7, 9, 8, 9]
@@ -179,7 +176,7 @@ def test_a_record_without_ttl_has_that_of_the_directive_or_of_the_record_before_
         ("a HTTPS 1 . alpn=h2 alpn=h3\n", 1, "given twice"),
     ],
 )
-def test_errors_name_the_line_of_their_entry(text: str, line: int, says: str) -> None:
+def test_errors_name_the_line_of_their_entry(text, line, says):
     with pytest.raises(MasterFileError) as caught:
         read_master_file(text.encode(), ORIGIN)
     assert caught.value.line == line
@@ -188,7 +185,7 @@ def test_errors_name_the_line_of_their_entry(text: str, line: int, says: str) ->
 
 
 @pytest.mark.parametrize("piece", [b"a" * 10_000, b"a TXT (" + b"a" * 10_000 + b"\n"])
-def test_an_entry_without_end_is_refused(piece: bytes) -> None:
+def test_an_entry_without_end_is_refused(piece):
     reader = MasterFileReader(ORIGIN)
 
     def feed_on() -> None:
@@ -218,7 +215,7 @@ def line_of_error(data: bytes) -> int | None:
     ],
 )
 @pytest.mark.parametrize("piece_bytes", [65_536, 10_000_000])
-def test_what_is_too_long_is_named_by_its_line(text: str, line: int, says: str, piece_bytes: int) -> None:
+def test_what_is_too_long_is_named_by_its_line(text, line, says, piece_bytes):
     reader = MasterFileReader(ORIGIN)
     data = text.encode()
     pieces = (data[start : start + piece_bytes] for start in range(0, len(data), piece_bytes))
@@ -227,7 +224,7 @@ def test_what_is_too_long_is_named_by_its_line(text: str, line: int, says: str, 
     assert caught.value.line == line
 
 
-def test_many_empty_lines_and_comments_between_entries_are_fine() -> None:
+def test_many_empty_lines_and_comments_between_entries_are_fine():
     text = "a A 192.0.2.1\n" + "\n; a comment\n" * MASTER_ENTRY_BYTES + "b A 192.0.2.1\n"
     assert [entry.line for entry in read_master_file(text.encode(), ORIGIN)] == [
         1,
@@ -235,7 +232,7 @@ def test_many_empty_lines_and_comments_between_entries_are_fine() -> None:
     ]
 
 
-def test_times_have_units_as_bind_takes_them() -> None:
+def test_times_have_units_as_bind_takes_them():
     assert parse_ttl("1w2d3h4m5s") == 604_800 + 2 * 86_400 + 3 * 3_600 + 245
     assert parse_ttl("90") == 90
     assert parse_ttl("1H30M") == 5_400
@@ -244,12 +241,12 @@ def test_times_have_units_as_bind_takes_them() -> None:
             parse_ttl(bad)
 
 
-def test_an_owner_may_be_quoted_and_a_backslash_may_be_escaped_before_the_final_dot() -> None:
+def test_an_owner_may_be_quoted_and_a_backslash_may_be_escaped_before_the_final_dot():
     records = read_master_file(b'"a" 60 A 192.0.2.1\nb\\\\. 60 A 192.0.2.1\nb\\. 60 A 192.0.2.1\n', ORIGIN)
     assert [r.owner for _, r in records] == [b"\1a" + ORIGIN, b"\2b\\\0", b"\2b." + ORIGIN]
 
 
-def test_carriage_returns_tabs_and_a_byte_order_mark_do_no_harm() -> None:
+def test_carriage_returns_tabs_and_a_byte_order_mark_do_no_harm():
     text = b'\xef\xbb\xbfa\t60\tIN\tA\t192.0.2.1\r\n\r\n \tTXT\t"x"\r\n'
     assert [record_text(r) for _, r in read_master_file(text, ORIGIN)] == [
         "a.example.com. 60 IN A 192.0.2.1",
@@ -259,7 +256,7 @@ def test_carriage_returns_tabs_and_a_byte_order_mark_do_no_harm() -> None:
 
 @given(st.binary(max_size=300))
 @settings(max_examples=300, deadline=None)
-def test_any_octets_are_a_master_file_or_an_error_of_one_kind(data: bytes) -> None:
+def test_any_octets_are_a_master_file_or_an_error_of_one_kind(data):
     line = line_of_error(data)
     assert line is None or 1 <= line <= 1 + data.count(b"\n") + data.count(b"\r") + data.count(b"\0")
 
@@ -272,7 +269,7 @@ PIECES = st.sampled_from(
 
 @given(st.lists(PIECES, max_size=40).map("".join))
 @settings(max_examples=300, deadline=None)
-def test_any_mixture_of_its_parts_is_read_or_refused(text: str) -> None:
+def test_any_mixture_of_its_parts_is_read_or_refused(text):
     line = line_of_error(text.encode())
     assert line is None or 1 <= line <= 1 + text.count("\n")
 
@@ -314,7 +311,7 @@ RDATA = st.one_of(
 
 @given(RDATA)
 @settings(max_examples=500, deadline=None)
-def test_rdata_is_written_so_that_it_reads_the_same(typed: tuple[int, bytes]) -> None:
+def test_rdata_is_written_so_that_it_reads_the_same(typed):
     """What is written reads the same, or is refused if its type doesn't allow it."""
     rrtype, rdata = typed
     try:
@@ -338,7 +335,7 @@ def test_rdata_is_written_so_that_it_reads_the_same(typed: tuple[int, bytes]) ->
 
 
 @given(NAME)
-def test_owners_are_written_so_that_they_read_the_same(name: bytes) -> None:
+def test_owners_are_written_so_that_they_read_the_same(name):
     owner = name.lower()[:-1] + ORIGIN
     zone = MemoryZone(ORIGIN, [(owner, 1, 60, bytes(4)), (ORIGIN, 6, 60, b"\0\0" + bytes(20))])
     text = "".join(write_master_file(ORIGIN, zone.walk()))
@@ -351,7 +348,7 @@ def test_owners_are_written_so_that_they_read_the_same(name: bytes) -> None:
 @pytest.mark.parametrize(
     ("tool", "arguments"), [("named-checkzone", ["example.com"]), ("kzonecheck", ["-o", "example.com"])]
 )
-def test_other_servers_take_what_is_written(tool: str, arguments: list[str], tmp_path: Path) -> None:
+def test_other_servers_take_what_is_written(tool, arguments, tmp_path):
     if shutil.which(tool) is None:
         pytest.skip(f"needs {tool}")
     zone = MemoryZone(ORIGIN, [record for _, record in read_master_file(FULL_FILE.encode(), ORIGIN)])
@@ -363,7 +360,7 @@ def test_other_servers_take_what_is_written(tool: str, arguments: list[str], tmp
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_bind_writes_what_we_read(tmp_path: Path) -> None:
+def test_bind_writes_what_we_read(tmp_path):
     """A zone that BIND has read and written again is to us the zone it was."""
     if shutil.which("named-compilezone") is None:
         pytest.skip("needs named-compilezone")
@@ -400,7 +397,7 @@ SUSPECT = [
 
 
 @pytest.mark.parametrize(("line", "fine"), SUSPECT)
-def test_we_take_and_refuse_what_bind_and_knot_do(line: str, fine: bool, tmp_path: Path) -> None:
+def test_we_take_and_refuse_what_bind_and_knot_do(line, fine, tmp_path):
     text = f"$TTL 60\n@ SOA ns1 h 1 2 3 4 5\n@ NS ns1\nns1 A 192.0.2.53\n{line}\n"
     path = tmp_path / "zone.db"
     path.write_text(text)

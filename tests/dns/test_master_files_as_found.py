@@ -46,9 +46,7 @@ SOA_LINE = "@ {} SOA ns1 host 1 3600 900 86400 7200"
 @pytest.mark.parametrize("soa_ttl", ["", "600"])
 @pytest.mark.parametrize("directive", ["", "$TTL 90"])
 @pytest.mark.parametrize("stated", ["", "30"])
-def test_a_record_without_ttl_has_the_one_that_bind_gives_it(
-    soa_ttl: str, directive: str, stated: str, tmp_path: Path
-) -> None:
+def test_a_record_without_ttl_has_the_one_that_bind_gives_it(soa_ttl, directive, stated, tmp_path):
     lines = [SOA_LINE.format(soa_ttl), "@ NS ns1", directive, f"ns1 {stated} A 192.0.2.1", "a A 192.0.2.2"]
     file = tmp_path / "example.zone"
     file.write_text("\n".join(lines) + "\n")
@@ -56,7 +54,7 @@ def test_a_record_without_ttl_has_the_one_that_bind_gives_it(
     assert comparable(ours, ORIGIN) == comparable(by_bind(file, "example", tmp_path), ORIGIN)
 
 
-def test_the_last_number_of_an_soa_without_ttl_is_the_default_as_windows_dns_writes_it() -> None:
+def test_the_last_number_of_an_soa_without_ttl_is_the_default_as_windows_dns_writes_it():
     lines = [SOA_LINE.format(""), "a 10 A 192.0.2.1", "b A 192.0.2.2"]
     ttls = [record.ttl for _, record in read_master_file("\n".join(lines).encode(), ORIGIN)]
     assert ttls == [7200, 10, 7200]
@@ -83,7 +81,7 @@ def test_the_last_number_of_an_soa_without_ttl_is_the_default_as_windows_dns_wri
         "1-9/4 a$ TXT ${0,4,o}",
     ],
 )
-def test_generate_makes_the_records_that_bind_makes(line: str, tmp_path: Path) -> None:
+def test_generate_makes_the_records_that_bind_makes(line, tmp_path):
     file = tmp_path / "example.zone"
     file.write_text(f"{HEAD}$GENERATE {line}\n\tTXT of-ns1\n")
     ours = [record for _, record in read_master_file(file.read_bytes(), ORIGIN)]
@@ -97,9 +95,7 @@ def test_generate_makes_the_records_that_bind_makes(line: str, tmp_path: Path) -
 @pytest.mark.parametrize("ends", ["\n", "\r\n", "\r"])
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("size", [1, 7, 10_000])
-def test_a_file_is_the_same_in_every_encoding_and_with_all_line_ends(
-    ends: str, encoding: str, size: int
-) -> None:
+def test_a_file_is_the_same_in_every_encoding_and_with_all_line_ends(ends, encoding, size):
     text = HEAD + 'a TXT "é" ; ü\nb SOA x y (\n 1 2\n 3 4 5 )\n'
     data = text.replace("\n", ends).encode(encoding)
     reader = MasterFileReader(ORIGIN)
@@ -107,7 +103,7 @@ def test_a_file_is_the_same_in_every_encoding_and_with_all_line_ends(
     assert [*read, *reader.finish()] == read_master_file(text.encode(), ORIGIN)
 
 
-def test_utf_16_without_a_mark_is_named() -> None:
+def test_utf_16_without_a_mark_is_named():
     with pytest.raises(MasterFileError, match="UTF-16 without a byte-order mark"):
         read_master_file(HEAD.encode("utf-16-le"), ORIGIN)
     with pytest.raises(MasterFileError, match="has a NUL octet"):
@@ -115,7 +111,7 @@ def test_utf_16_without_a_mark_is_named() -> None:
 
 
 @needs_judge
-def test_the_raw_format_of_bind_is_named(tmp_path: Path) -> None:
+def test_the_raw_format_of_bind_is_named(tmp_path):
     file, raw = tmp_path / "example.zone", tmp_path / "raw.zone"
     file.write_text(HEAD)
     command = ["named-compilezone", "-q", "-F", "raw", "-o", raw, "example", file]
@@ -124,32 +120,32 @@ def test_the_raw_format_of_bind_is_named(tmp_path: Path) -> None:
         read_master_file(raw.read_bytes(), ORIGIN)
 
 
-def test_windows_says_when_a_record_was_refreshed() -> None:
+def test_windows_says_when_a_record_was_refreshed():
     text = "a [AGE:3578441]\t1200\tA\t192.0.2.1\n  [Aging:3578442] 600 SRV 0 100 389 dc1\n"
     assert records_of(text) == ["a 1200 IN A 192.0.2.1", "a 600 IN SRV 0 100 389 dc1"]
 
 
-def test_the_signature_of_a_transfer_is_passed_over() -> None:
+def test_the_signature_of_a_transfer_is_passed_over():
     """`dig -k KEY ZONE AXFR` ends with it."""
     text = "a 60 A 192.0.2.1\nkey.example. 0 ANY TSIG hmac-sha256. 1797974033 300 2 AQI= 4664 NOERROR 0\n"
     assert records_of(text) == ["a 60 IN A 192.0.2.1"]
 
 
-def test_names_in_data_keep_the_letters_of_their_origin() -> None:
+def test_names_in_data_keep_the_letters_of_their_origin():
     (record,) = records_of("$ORIGIN Sub.EXAMPLE.\nA 60 MX 1 b\n")
     assert record == "a.sub 60 IN MX 1 b.Sub.EXAMPLE."
 
 
-def test_what_other_servers_call_an_alias_is_set_otherwise() -> None:
+def test_what_other_servers_call_an_alias_is_set_otherwise():
     with pytest.raises(MasterFileError, match="`aspen record set` gives a name"):
         records_of("a 60 ANAME b\n")
 
 
-def test_quotes_after_an_equals_sign_begin_another_string() -> None:
+def test_quotes_after_an_equals_sign_begin_another_string():
     assert records_of('a 60 TXT key="some value"\n') == ['a 60 IN TXT "key=" "some value"']
 
 
-def test_texts_that_are_too_long_are_split_as_by_knot() -> None:
+def test_texts_that_are_too_long_are_split_as_by_knot():
     x, y, z = "x" * 255, "y" * 255, "z" * 255
     assert records_of(f'a 60 TXT "{x}1" {y}{z}\na 60 SPF "{x}"\n') == [
         f'a 60 IN TXT "{x}" "1" "{y}" "{z}"',
@@ -160,7 +156,7 @@ def test_texts_that_are_too_long_are_split_as_by_knot() -> None:
 # --- mistakes -------------------------------------------------------------------------------------
 
 
-def test_all_mistakes_are_told_and_the_other_records_read() -> None:
+def test_all_mistakes_are_told_and_the_other_records_read():
     mistakes: list[MasterFileError] = []
     reader = MasterFileReader(ORIGIN, on_mistake=mistakes.append)
     text = HEAD + 'a A 192.0.2.300\nb A 192.0.2.2\nc SOA x ( y\n"\n 1 )\nd MX m\ne A 192.0.2.5\nf A (\n'
@@ -170,14 +166,14 @@ def test_all_mistakes_are_told_and_the_other_records_read() -> None:
     assert [record_text(record)[0] for _, record in read[3:]] == ["b", "e"]
 
 
-def test_a_blank_that_separates_nothing_is_named() -> None:
+def test_a_blank_that_separates_nothing_is_named():
     with pytest.raises(MasterFileError, match="here is another blank"):
         records_of("a\xa0 60 IN\xa0A 192.0.2.1\n")
     with pytest.raises(MasterFileError, match=r"address\)$"):
         records_of('a 60 A "é b"\n')
 
 
-def test_data_that_its_type_does_not_allow_breaks_the_rule_rdata() -> None:
+def test_data_that_its_type_does_not_allow_breaks_the_rule_rdata():
     with pytest.raises(MasterFileError) as caught:
         records_of("a 60 DS 60485 8 2 2BB183AF\n")
     assert (caught.value.line, caught.value.rule) == (1, "rdata")
@@ -198,7 +194,7 @@ def write_including(folder: Path) -> Path:
     return first
 
 
-def test_included_files_are_read_in_their_place(tmp_path: Path) -> None:
+def test_included_files_are_read_in_their_place(tmp_path):
     first = write_including(tmp_path)
     mistakes: list[MasterFileError] = []
     reader = MasterFileReader(ORIGIN, on_mistake=mistakes.append)
@@ -226,7 +222,7 @@ def test_included_files_are_read_in_their_place(tmp_path: Path) -> None:
 
 
 @needs_judge
-def test_includes_mean_what_they_mean_to_bind(tmp_path: Path) -> None:
+def test_includes_mean_what_they_mean_to_bind(tmp_path):
     first = write_including(tmp_path)
     text = first.read_text().replace("300", "30")
     first.write_text(text)
@@ -248,9 +244,7 @@ def test_includes_mean_what_they_mean_to_bind(tmp_path: Path) -> None:
         ("$INCLUDE", "is followed by a file"),
     ],
 )
-def test_an_include_that_cannot_be_read_is_one_mistake_among_others(
-    line: str, says: str, tmp_path: Path
-) -> None:
+def test_an_include_that_cannot_be_read_is_one_mistake_among_others(line, says, tmp_path):
     (tmp_path / "other").mkdir()
     for name in (".secret", "other/secret.zone"):
         (tmp_path / name).write_text("x A 192.0.2.1\n")
@@ -276,7 +270,7 @@ def test_an_include_that_cannot_be_read_is_one_mistake_among_others(
         (HEAD.encode("utf-16-le"), "first.zone: the file looks like UTF-16 without a byte-order mark"),
     ],
 )
-def test_a_file_that_cannot_be_read_on_says_why(data: bytes, says: str, tmp_path: Path) -> None:
+def test_a_file_that_cannot_be_read_on_says_why(data, says, tmp_path):
     first = tmp_path / "first.zone"
     first.write_bytes(data)
     with first.open("rb") as opened, pytest.raises(ConfigError, match=re.escape(says)):
@@ -292,7 +286,7 @@ PUBLIC_FILES = (
 
 @needs_judge
 @pytest.mark.skipif(not PUBLIC_FILES, reason="needs ../shared")
-def test_public_files_are_read_as_bind_reads_them(tmp_path: Path) -> None:
+def test_public_files_are_read_as_bind_reads_them(tmp_path):
     compared = 0
     for name, zone in PUBLIC_FILES:
         origin = name_from_text(zone.lower() + ".")

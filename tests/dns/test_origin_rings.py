@@ -1,10 +1,6 @@
 """The keys of signed origins: exchanged without a bogus moment, and by one node at a time."""
 
-from __future__ import annotations
-
 import asyncio
-from collections.abc import Iterator
-from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
@@ -96,13 +92,13 @@ class SignedOrigin:
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> Iterator[SignedWorld]:
+def world(tmp_path):
     world = SignedWorld(tmp_path / "store")
     yield world
     world.store.close()
 
 
-async def test_a_key_is_exchanged_without_a_bogus_moment(world: SignedWorld) -> None:
+async def test_a_key_is_exchanged_without_a_bogus_moment(world):
     origin = SignedOrigin(world)
     status = await origin.security.secure(APEX)
     assert status.signed
@@ -124,7 +120,7 @@ async def test_a_key_is_exchanged_without_a_bogus_moment(world: SignedWorld) -> 
     assert len(world.settings.under("dnssec/key/")) == 1
 
 
-async def test_of_two_changes_at_the_same_time_none_is_lost(world: SignedWorld) -> None:
+async def test_of_two_changes_at_the_same_time_none_is_lost(world):
     origin = SignedOrigin(world)
     await origin.security.secure(APEX)
     world.delay = 0.001
@@ -141,7 +137,7 @@ async def test_of_two_changes_at_the_same_time_none_is_lost(world: SignedWorld) 
     assert sorted(origin.rings.of(APEX).ring.policy.parents) == [f"ns{number}.test" for number in range(5)]
 
 
-async def test_unsigning_waits_for_the_parent_and_keeps_the_key(world: SignedWorld) -> None:
+async def test_unsigning_waits_for_the_parent_and_keeps_the_key(world):
     origin = SignedOrigin(world)
     ds = (await origin.security.secure(APEX)).ds
     await origin.live()
@@ -159,7 +155,7 @@ async def test_unsigning_waits_for_the_parent_and_keeps_the_key(world: SignedWor
     assert (await origin.security.secure(APEX)).ds == ds
 
 
-async def test_a_zone_above_must_delegate_the_origin_and_gets_its_ds(world: SignedWorld) -> None:
+async def test_a_zone_above_must_delegate_the_origin_and_gets_its_ds(world):
     origin, author = SignedOrigin(world), ZoneAuthor(world.proposer, world.zones)
     address = RecordSet("ns1", "A", 300, ("192.0.2.53",))
     await author.create(NewZone("example.com", ("ns1",), records=(address,)))
@@ -180,7 +176,7 @@ async def test_a_zone_above_must_delegate_the_origin_and_gets_its_ds(world: Sign
     assert status.warnings == ()
 
 
-async def test_a_zone_below_must_be_delegated(world: SignedWorld) -> None:
+async def test_a_zone_below_must_be_delegated(world):
     origin, author = SignedOrigin(world), ZoneAuthor(world.proposer, world.zones)
     below = NewZone(f"sub.{ORIGIN}", ("ns1",), records=(RecordSet("ns1", "A", 300, ("192.0.2.53",)),))
     await author.create(below)
@@ -190,7 +186,7 @@ async def test_a_zone_below_must_be_delegated(world: SignedWorld) -> None:
         await origin.security.secure(APEX)
 
 
-async def test_a_signed_zone_that_became_an_origin_keeps_its_ds(world: SignedWorld) -> None:
+async def test_a_signed_zone_that_became_an_origin_keeps_its_ds(world):
     origin, author = SignedOrigin(world), ZoneAuthor(world.proposer, world.zones)
     address = RecordSet("ns1", "A", 300, ("192.0.2.53",))
     await author.create(NewZone(ORIGIN, ("ns1",), records=(address,)))
@@ -200,7 +196,7 @@ async def test_a_signed_zone_that_became_an_origin_keeps_its_ds(world: SignedWor
     assert world.zone(ORIGIN).signed is None
 
 
-async def test_other_kinds_of_keys(world: SignedWorld) -> None:
+async def test_other_kinds_of_keys(world):
     origin = SignedOrigin(world)
     wanted = PolicyChange(algorithm=15, single_type_signing=False)
     status = await origin.security.secure(APEX, wanted)

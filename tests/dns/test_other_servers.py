@@ -1,9 +1,7 @@
 """The servers of a parent zone are found by a resolver, and asked for the DS of a zone: all on loopback."""
 
-from __future__ import annotations
-
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from unittest.mock import Mock
 
@@ -66,7 +64,7 @@ RESOLVER: Records = {
 }
 
 
-async def test_each_server_of_the_parent_is_asked() -> None:
+async def test_each_server_of_the_parent_is_asked():
     with_ds = Server({("zone.parent.test.", "DS"): [DS]}, "parent.test.")
     async with (
         serving("127.0.0.1", 0, Server(RESOLVER, "test.")) as resolver,
@@ -92,24 +90,24 @@ async def test_each_server_of_the_parent_is_asked() -> None:
         (lambda: Server({}, "", dns.rcode.REFUSED), "doesn't answer"),
     ],
 )
-async def test_what_isn_t_an_answer_of_the_parent(server: Callable[[], Server], failure: str) -> None:
+async def test_what_isn_t_an_answer_of_the_parent(server, failure):
     async with serving("127.0.0.1", 0, server()) as port:
         given = f"127.0.0.1:{port}"
         answers = await ServersByDns(PlainDns([("127.0.0.1", port)])).ask(APEX, [given])
         assert answers == [ServerAnswer(given, failure=failure)]
 
 
-async def test_the_root_has_no_parent() -> None:
+async def test_the_root_has_no_parent():
     assert await ServersByDns(PlainDns([("127.0.0.1", 9)])).ask(name_from_text("."), ()) == []
 
 
-async def test_a_resolver_that_knows_no_parent() -> None:
+async def test_a_resolver_that_knows_no_parent():
     async with serving("127.0.0.1", 0, Server({}, "test.")) as port:
         with pytest.raises(NetworkError, match="doesn't find the parent zone"):
             await ServersByDns(PlainDns([("127.0.0.1", port)])).ask(APEX, ())
 
 
-async def test_the_keys_that_a_zone_s_own_servers_have() -> None:
+async def test_the_keys_that_a_zone_s_own_servers_have():
     """Those of the zone's NS records, and those to which resolvers are still sent."""
     resolver_knows = RESOLVER | {("zone.parent.test.", "NS"): ["NS2.parent.test."]}
     key = "257 3 13 " + 88 * "A"
@@ -126,7 +124,7 @@ async def test_the_keys_that_a_zone_s_own_servers_have() -> None:
         assert without == ServerAnswer("ns2.parent.test.")
 
 
-async def test_whether_a_secondary_has_a_version() -> None:
+async def test_whether_a_secondary_has_a_version():
     """One that answers with an error has no old one to answer from; one that is silent may."""
     soa = "ns1. hostmaster. 7 7200 900 1209600 300"
     asker = ServersByDns(PlainDns([("127.0.0.1", 9)]))
@@ -141,7 +139,7 @@ async def test_whether_a_secondary_has_a_version() -> None:
         assert await asker.has(APEX, 7, ("127.0.0.1", port))
 
 
-async def test_rfc8555_8_4_a_name_server_that_lacks_the_record_of_a_challenge_is_named() -> None:
+async def test_rfc8555_8_4_a_name_server_that_lacks_the_record_of_a_challenge_is_named():
     found = RESOLVER | {("zone.test.", "NS"): RESOLVER["parent.test.", "NS"]}
     with_text = Server({("_acme-challenge.www.zone.test.", "TXT"): ["old", "new"]}, "zone.test.")
     zones = Mock(find=lambda name: Mock(apex=name_from_text("zone.test.")))

@@ -80,7 +80,7 @@ def read(rrtype: str, data: str) -> tuple[int, bytes]:
 
 
 @needs_judge
-def test_records_of_all_types_are_read_and_written_as_bind_does() -> None:
+def test_records_of_all_types_are_read_and_written_as_bind_does():
     records = generate(2_000, seed=2026)
     right = list(judged(f"{rrtype} {data}" for rrtype, data in records))
     assert sum(octets is None for octets in right) == 0
@@ -132,7 +132,7 @@ REFUSED = [
 
 @needs_judge
 @pytest.mark.parametrize("line", REFUSED)
-def test_what_bind_refuses_is_refused(line: str) -> None:
+def test_what_bind_refuses_is_refused(line):
     assert list(judged([line])) == [None]
     rrtype, data = line.split(" ", 1)
     with pytest.raises(InputError):
@@ -152,7 +152,7 @@ def mutated(rdata: bytes, chosen: random.Random) -> bytes:
 
 
 @needs_judge
-def test_octets_that_bind_refuses_are_refused(tmp_path: Path) -> None:
+def test_octets_that_bind_refuses_are_refused(tmp_path):
     """BIND as a secondary would refuse the whole zone."""
     chosen = random.Random(2)
     records = []
@@ -189,7 +189,7 @@ ODD_WORDS = [
 ]  # fmt: skip
 
 
-def test_any_word_in_a_record_is_read_or_refused() -> None:
+def test_any_word_in_a_record_is_read_or_refused():
     """A typing mistake is an error of one kind, whatever the type."""
     chosen = random.Random(14)
     refused = 0
@@ -206,7 +206,7 @@ def test_any_word_in_a_record_is_read_or_refused() -> None:
 
 
 @needs_inputs
-def test_the_types_that_people_bring_have_the_right_octets() -> None:
+def test_the_types_that_people_bring_have_the_right_octets():
     lines = (SHARED / "record-types.txt").read_text("utf-8").splitlines()
     records = [line for line in lines if not line.startswith("#")]
     pairs = list(zip(records[::2], records[1::2], strict=True))
@@ -219,7 +219,7 @@ def test_the_types_that_people_bring_have_the_right_octets() -> None:
 
 
 @needs_inputs
-def test_data_that_its_type_does_not_allow_is_refused() -> None:
+def test_data_that_its_type_does_not_allow_is_refused():
     lines = (SHARED / "malformed-records.txt").read_text("utf-8").splitlines()
     records = [line.split(" ", 2)[1:] for line in lines if line and not line.startswith("#")]
     taken = []
@@ -232,7 +232,7 @@ def test_data_that_its_type_does_not_allow_is_refused() -> None:
     assert records
 
 
-def test_what_is_no_data_of_its_type_is_shown_as_octets() -> None:
+def test_what_is_no_data_of_its_type_is_shown_as_octets():
     short = b"\xec\x45\x08\x02" + bytes(20)
     assert format_rdata(43, short) == f"\\# 24 ec450802{'00' * 20}"
     with pytest.raises(InputError, match="no DS data"):

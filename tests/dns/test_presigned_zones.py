@@ -1,12 +1,10 @@
 """Zones that another server has signed: what BIND and Knot made is verified, and served with right proofs."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import subprocess
 import time
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
@@ -96,14 +94,14 @@ def as_read(file: str) -> set[str]:
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> Iterator[SignedWorld]:
+def world(tmp_path):
     world = SignedWorld(tmp_path / "store")
     yield world
     world.store.close()
 
 
 @pytest.mark.parametrize("signer", SIGNERS)
-async def test_every_record_is_served_as_it_came(signer: str, world: SignedWorld, tmp_path: Path) -> None:
+async def test_every_record_is_served_as_it_came(signer, world, tmp_path):
     file = sign(tmp_path / "keys", text_of(7), *SIGNERS[signer])
     assert await bring(world, file) == 7
     assert as_read(master_file(world.served(ZONE))) == as_read(file.decode())
@@ -111,13 +109,13 @@ async def test_every_record_is_served_as_it_came(signer: str, world: SignedWorld
 
 
 @pytest.mark.parametrize("algorithm", ["RSASHA1", "RSASHA256", "ECDSAP384SHA384", "ED25519", "ED448"])
-async def test_each_algorithm_can_be_verified(algorithm: str, world: SignedWorld, tmp_path: Path) -> None:
+async def test_each_algorithm_can_be_verified(algorithm, world, tmp_path):
     file = sign(tmp_path / "keys", text_of(7), algorithm=algorithm)
     assert await bring(world, file) == 7
 
 
 @pytest.mark.skipif(found("kzonesign") is None, reason="kzonesign is not installed")
-async def test_a_zone_that_knot_signed(world: SignedWorld, tmp_path: Path) -> None:
+async def test_a_zone_that_knot_signed(world, tmp_path):
     (tmp_path / "zone").write_text(text_of(7))
     for folder in ("db", "out"):
         (tmp_path / folder).mkdir()
@@ -147,7 +145,7 @@ HASHED_QUESTIONS = {
 
 
 @pytest.mark.parametrize("signer", SIGNERS)
-async def test_sections_with_do(signer: str, world: SignedWorld, tmp_path: Path) -> None:
+async def test_sections_with_do(signer, world, tmp_path):
     await bring(world, sign(tmp_path / "keys", text_of(7), *SIGNERS[signer]))
     for kind, (name, rrtype, rcode, sections, _) in QUESTIONS.items():
         query = dns.message.make_query(name_of(name), rrtype, want_dnssec=True)
@@ -162,14 +160,14 @@ async def test_sections_with_do(signer: str, world: SignedWorld, tmp_path: Path)
 
 
 @pytest.mark.parametrize("signer", SIGNERS)
-async def test_templates_answer_as_the_pipeline_does(signer: str, world: SignedWorld, tmp_path: Path) -> None:
+async def test_templates_answer_as_the_pipeline_does(signer, world, tmp_path):
     await bring(world, sign(tmp_path / "keys", text_of(7), *SIGNERS[signer]))
     check_templates(world)
 
 
 @pytest.mark.skipif(KNOTD is None, reason="knotd is not installed")
 @pytest.mark.parametrize("signer", SIGNERS)
-async def test_proofs_are_those_of_knot(signer: str, world: SignedWorld, tmp_path: Path) -> None:
+async def test_proofs_are_those_of_knot(signer, world, tmp_path):
     """For the same file: answer, authority and response code."""
     file = sign(tmp_path / "keys", text_of(7), *SIGNERS[signer])
     await bring(world, file)
@@ -211,7 +209,7 @@ def anchor_of(folder: Path) -> str:
 
 @pytest.mark.skipif(found("delv") is None, reason="delv is not installed")
 @pytest.mark.parametrize("signer", SIGNERS)
-async def test_delv_validates_every_answer(signer: str, world: SignedWorld, tmp_path: Path) -> None:
+async def test_delv_validates_every_answer(signer, world, tmp_path):
     await bring(world, sign(tmp_path / "keys", text_of(7), *SIGNERS[signer]))
     flags, protocol, algorithm, key = anchor_of(tmp_path / "keys").split(None, 3)
     anchor = f'"{ZONE}." static-key {flags} {protocol} {algorithm} "{key}";'
@@ -243,7 +241,7 @@ def validating(folder: Path, port: int) -> Iterator[int]:
 
 @pytest.mark.skipif(found("unbound") is None, reason="unbound is not installed")
 @pytest.mark.parametrize("signer", SIGNERS)
-async def test_unbound_validates_every_answer(signer: str, world: SignedWorld, tmp_path: Path) -> None:
+async def test_unbound_validates_every_answer(signer, world, tmp_path):
     await bring(world, sign(tmp_path / "keys", text_of(7), *SIGNERS[signer]))
     async with serving(view_of(world)) as port:
         with validating(tmp_path, port) as resolver:
@@ -257,7 +255,7 @@ async def test_unbound_validates_every_answer(signer: str, world: SignedWorld, t
                 assert secure or signer == "opt-out", f"{kind}\n{reply.to_text()}"
 
 
-async def test_a_signed_zone_comes_by_transfer(world: SignedWorld, tmp_path: Path) -> None:
+async def test_a_signed_zone_comes_by_transfer(world, tmp_path):
     other = SignedWorld(tmp_path / "other")
     await bring(other, sign(tmp_path / "keys", text_of(7), *HASHED))
 
@@ -282,7 +280,7 @@ async def faults_of(world: SignedWorld, file: bytes) -> list[str]:
 
 
 @pytest.mark.parametrize("signer", ["NSEC", "NSEC3"])
-async def test_what_was_changed_after_signing(signer: str, world: SignedWorld, tmp_path: Path) -> None:
+async def test_what_was_changed_after_signing(signer, world, tmp_path):
     file = sign(tmp_path / "keys", text_of(7), *SIGNERS[signer])
     changed = file.replace(b"192.0.2.1\n", b"192.0.2.7\n")
     assert changed != file
@@ -300,9 +298,7 @@ async def test_what_was_changed_after_signing(signer: str, world: SignedWorld, t
 
 @pytest.mark.skipif(found("dnssec-verify") is None, reason="dnssec-verify is not installed")
 @pytest.mark.parametrize("signer", ["NSEC", "NSEC3"])
-async def test_a_lost_record_is_noticed_if_dnssec_verify_notices_it(
-    signer: str, world: SignedWorld, tmp_path: Path
-) -> None:
+async def test_a_lost_record_is_noticed_if_dnssec_verify_notices_it(signer, world, tmp_path):
     zone = dns.zone.from_text(sign(tmp_path / "keys", text_of(7), *SIGNERS[signer]).decode(), ZONE)
     lines = [
         f"{owner} {ttl} IN {dns.rdatatype.to_text(data.rdtype)} {data.to_text()}\n"
@@ -324,16 +320,14 @@ async def test_a_lost_record_is_noticed_if_dnssec_verify_notices_it(
             await ZoneAuthor(world.proposer, world.zones).delete(APEX)
 
 
-async def test_a_file_at_the_wrong_time(world: SignedWorld, tmp_path: Path) -> None:
+async def test_a_file_at_the_wrong_time(world, tmp_path):
     file = sign(tmp_path / "keys", text_of(7))
     for days, reason in ((-1, "isn't valid yet"), (31, "has expired")):
         world.now_s = time.time() + days * 86_400
         assert await faults_of(world, file) == [f"ours.test. DNSKEY: its signature {reason}"]
 
 
-async def test_files_that_aren_t_signed_zones(
-    world: SignedWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_files_that_aren_t_signed_zones(world, tmp_path, monkeypatch):
     assert "it has no DNSKEY" in (await faults_of(world, text_of(7).encode()))[0]
     monkeypatch.setattr("aspen.dns.dnssec.verify.DNSSEC_ITERATIONS", 4)
     many = sign(tmp_path / "keys", text_of(7), "-3", "-", "-H", "5")
@@ -343,7 +337,7 @@ async def test_files_that_aren_t_signed_zones(
 # --- afterwards -------------------------------------------------------------------------------------
 
 
-async def test_only_the_signer_s_next_version_changes_it(world: SignedWorld, tmp_path: Path) -> None:
+async def test_only_the_signer_s_next_version_changes_it(world, tmp_path):
     keys = tmp_path / "keys"
     first = sign(keys, text_of(7), *HASHED)
     await bring(world, first)
@@ -379,7 +373,7 @@ async def test_only_the_signer_s_next_version_changes_it(world: SignedWorld, tmp
     assert dns.message.from_wire(message).rcode() == dns.rcode.SERVFAIL
 
 
-async def test_a_check_tells_when_the_first_signature_expires(world: SignedWorld, tmp_path: Path) -> None:
+async def test_a_check_tells_when_the_first_signature_expires(world, tmp_path):
     await bring(world, sign(tmp_path / "keys", text_of(7), *HASHED))
 
     def found(days: int) -> list[str]:
@@ -392,7 +386,7 @@ async def test_a_check_tells_when_the_first_signature_expires(world: SignedWorld
 
 
 @pytest.mark.parametrize("signer", SIGNERS)
-async def test_a_step_of_the_signer_can_be_followed(signer: str, world: SignedWorld, tmp_path: Path) -> None:
+async def test_a_step_of_the_signer_can_be_followed(signer, world, tmp_path):
     """As a secondary receives it by IXFR."""
     keys, other = tmp_path / "keys", SignedWorld(tmp_path / "other")
     await bring(world, sign(keys, text_of(7), *SIGNERS[signer]))
@@ -412,7 +406,7 @@ async def test_a_step_of_the_signer_can_be_followed(signer: str, world: SignedWo
 
 
 @pytest.mark.parametrize("signer", ["NSEC", "NSEC3"])
-async def test_a_broken_chain_breaks_no_answer(signer: str, world: SignedWorld, tmp_path: Path) -> None:
+async def test_a_broken_chain_breaks_no_answer(signer, world, tmp_path):
     """A followed zone isn't verified."""
     await bring(world, sign(tmp_path / "keys", text_of(7), *SIGNERS[signer]))
     rrtype = dns.rdatatype.from_text(signer)
@@ -438,9 +432,7 @@ def keys_in(folder: Path) -> list[StoredKey]:
 
 
 @pytest.mark.parametrize("algorithm", ["RSASHA256", "ECDSAP256SHA256", "ED25519"])
-async def test_aspen_goes_on_with_the_keys_of_bind(
-    algorithm: str, world: SignedWorld, tmp_path: Path
-) -> None:
+async def test_aspen_goes_on_with_the_keys_of_bind(algorithm, world, tmp_path):
     """Without a gap: validators may have cached the DNSKEY RRset, and signatures, of either side."""
     file = sign(tmp_path / "keys", text_of(7), *HASHED, algorithm=algorithm)
     await bring(world, file)
@@ -460,9 +452,7 @@ async def test_aspen_goes_on_with_the_keys_of_bind(
 
 
 @pytest.mark.skipif(found("unbound") is None, reason="unbound is not installed")
-async def test_a_validator_that_cached_the_old_server_s_data_stays_content(
-    world: SignedWorld, tmp_path: Path
-) -> None:
+async def test_a_validator_that_cached_the_old_server_s_data_stays_content(world, tmp_path):
     await bring(world, sign(tmp_path / "keys", text_of(7), *HASHED))
     async with serving(view_of(world)) as port:
         with validating(tmp_path, port) as resolver:
@@ -480,7 +470,7 @@ async def test_a_validator_that_cached_the_old_server_s_data_stays_content(
 
 
 @pytest.mark.parametrize("algorithm", ["RSASHA256", "ECDSAP256SHA256", "ED25519"])
-def test_exported_keys_sign_at_bind(algorithm: str, tmp_path: Path) -> None:
+def test_exported_keys_sign_at_bind(algorithm, tmp_path):
     sign(tmp_path / "keys", text_of(7), algorithm=algorithm)
     (tmp_path / "ours").mkdir()
     for key in keys_in(tmp_path / "keys"):
@@ -495,7 +485,7 @@ def test_exported_keys_sign_at_bind(algorithm: str, tmp_path: Path) -> None:
 
 @pytest.mark.skipif(found("keymgr") is None, reason="keymgr is not installed")
 @pytest.mark.parametrize("algorithm", ["8", "13", "15"])
-def test_keys_of_knot_s(algorithm: str, tmp_path: Path) -> None:
+def test_keys_of_knot_s(algorithm, tmp_path):
     for _ in range(4):
         run(tmp_path, "keymgr", "-D", str(tmp_path), ZONE, "generate", f"algorithm={algorithm}", "ksk=yes")
     shown = run(tmp_path, "keymgr", "-D", str(tmp_path), ZONE, "ds").replace(" ", "").lower()
@@ -508,7 +498,7 @@ POWERDNS_SCHEMA = Path("/usr/share/pdns-backend-sqlite3/schema/schema.sqlite3.sq
 
 
 @pytest.fixture
-def powerdns(tmp_path: Path) -> Callable[..., str]:
+def powerdns(tmp_path):
     """`pdnsutil` with a database of its own."""
     if found("pdnsutil") is None or not POWERDNS_SCHEMA.exists():
         pytest.skip("PowerDNS with SQLite is not installed")
@@ -521,9 +511,7 @@ def powerdns(tmp_path: Path) -> Callable[..., str]:
 
 @pytest.mark.parametrize("roles", [("ksk",), ("ksk", "zsk")], ids="-".join)
 @pytest.mark.parametrize("algorithm", ["rsasha256", "ecdsa256", "ed25519"])
-async def test_a_zone_of_powerdns_keeps_its_ds(
-    algorithm: str, roles: tuple[str, ...], world: SignedWorld, powerdns: Callable[..., str]
-) -> None:
+async def test_a_zone_of_powerdns_keeps_its_ds(algorithm, roles, world, powerdns):
     powerdns("create-zone", ZONE, f"ns1.{ZONE}")
     powerdns("add-record", ZONE, "ns1", "A", "192.0.2.53")
     keys, dnskeys = [], set()
@@ -539,7 +527,7 @@ async def test_a_zone_of_powerdns_keeps_its_ds(
     assert {format_rdata(DNSKEY, rdata) for rdata in served} == dnskeys
 
 
-def test_files_without_a_key_that_can_sign(tmp_path: Path) -> None:
+def test_files_without_a_key_that_can_sign(tmp_path):
     keys = tmp_path / "keys"
     keys.mkdir()
     run(keys, "dnssec-keygen", "-a", "ECDSAP384SHA384", ZONE)

@@ -1,14 +1,10 @@
 """The query log: what is taken of the answers, what a line says, what is left out."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import json
 import os
 import socket
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 import structlog
@@ -40,7 +36,7 @@ class Batch:
 
 
 @pytest.fixture
-def pair() -> Iterator[tuple[socket.socket, socket.socket]]:
+def pair():
     node, worker = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
     node.setblocking(False)
     worker.setblocking(False)
@@ -58,9 +54,7 @@ def received(node: socket.socket) -> list[tuple[bytes, int, bytes]]:
 
 
 @pytest.mark.parametrize(("every", "taken"), [(1, 24), (5, 4), (24, 1), (25, 0)])
-def test_one_of_every_so_many_is_taken(
-    pair: tuple[socket.socket, socket.socket], every: int, taken: int
-) -> None:
+def test_one_of_every_so_many_is_taken(pair, every, taken):
     sampler = QuerySampler(pair[1], every)
     for count in (3, 8, 1, 12):
         sampler.take(Batch([answer("example.com")] * count), count)  # type: ignore[arg-type]
@@ -73,8 +67,8 @@ def test_one_of_every_so_many_is_taken(
 
 
 def test_queries_without_an_answer_and_too_many_are_left_out(
-    pair: tuple[socket.socket, socket.socket],
-) -> None:
+    pair,
+):
     sampler = QuerySampler(pair[1], 1)
     query = bytes(DNSRecord.question("example.com").pack())
     sampler.take(Batch([query, answer("a.example.com")]), 2)  # type: ignore[arg-type]
@@ -89,7 +83,7 @@ def test_queries_without_an_answer_and_too_many_are_left_out(
     assert len(received(pair[0])) == 1
 
 
-async def test_a_line_has_what_operators_ask_for(tmp_path: Path) -> None:
+async def test_a_line_has_what_operators_ask_for(tmp_path):
     file = tmp_path / "queries"
     queries = QueryLog(file, 1, lambda name: ZONE if name.endswith(ZONE) else None)
     queries.answered("tcp", CLIENT, answer("WWW.example.com", "AAAA"))
@@ -111,7 +105,7 @@ async def test_a_line_has_what_operators_ask_for(tmp_path: Path) -> None:
     assert queries.zones == {"example.com.": 1, OTHER_ZONES: 1}
 
 
-async def test_counts_are_estimates_and_zones_are_bounded() -> None:
+async def test_counts_are_estimates_and_zones_are_bounded():
     queries = QueryLog(None, 10, lambda name: name)
     for _ in range(100):
         queries.answered("tcp", CLIENT, answer("example.com"))
@@ -122,7 +116,7 @@ async def test_counts_are_estimates_and_zones_are_bounded() -> None:
     assert queries.zones[OTHER_ZONES] == 60
 
 
-async def test_lines_that_find_no_room_are_counted(tmp_path: Path) -> None:
+async def test_lines_that_find_no_room_are_counted(tmp_path):
     file = tmp_path / "queries"
     file.mkdir()
     queries = QueryLog(file, 1, lambda _: None)
@@ -137,7 +131,7 @@ async def test_lines_that_find_no_room_are_counted(tmp_path: Path) -> None:
     assert last["omitted"] >= 3
 
 
-async def test_a_full_disk_is_reported_once_and_all_lost_lines_are_counted(tmp_path: Path) -> None:
+async def test_a_full_disk_is_reported_once_and_all_lost_lines_are_counted(tmp_path):
     file = tmp_path / "queries"
     file.symlink_to("/dev/full")
     queries = QueryLog(file, 1, lambda _: None)
@@ -153,7 +147,7 @@ async def test_a_full_disk_is_reported_once_and_all_lost_lines_are_counted(tmp_p
     assert json.loads(file.read_text())["omitted"] == 6
 
 
-async def test_a_pipe_that_nobody_reads_holds_up_nothing(tmp_path: Path) -> None:
+async def test_a_pipe_that_nobody_reads_holds_up_nothing(tmp_path):
     pipe = tmp_path / "queries"
     os.mkfifo(pipe)
     queries = QueryLog(pipe, 1, lambda _: None)
@@ -169,7 +163,7 @@ async def test_a_pipe_that_nobody_reads_holds_up_nothing(tmp_path: Path) -> None
     assert (line["name"], line["omitted"]) == ("b.test.", 1)
 
 
-async def test_lines_stay_whole_in_a_pipe_that_is_full(tmp_path: Path) -> None:
+async def test_lines_stay_whole_in_a_pipe_that_is_full(tmp_path):
     pipe = tmp_path / "queries"
     os.mkfifo(pipe)
     reader = os.open(pipe, os.O_RDONLY | os.O_NONBLOCK)
@@ -190,7 +184,7 @@ async def test_lines_stay_whole_in_a_pipe_that_is_full(tmp_path: Path) -> None:
     assert len(lines) - 1 + lines[-1]["omitted"] == room // 50
 
 
-async def test_an_answer_without_a_question_is_none_of_a_zone() -> None:
+async def test_an_answer_without_a_question_is_none_of_a_zone():
     queries = QueryLog(None, 1, lambda _: ZONE)
     header = answer("example.com")[:4] + bytes(7) + b"\x01"
     queries.answered("tcp", CLIENT, header + b"\x00\x00\x29\x04\xd0" + bytes(6))  # FORMERR with EDNS

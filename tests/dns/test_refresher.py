@@ -1,9 +1,7 @@
 """Refresh, retry and expiry of zones that follow primaries (RFC 1034 §4.3.5), NOTIFY (RFC 1996)."""
 
-from __future__ import annotations
-
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import dns.flags
@@ -123,7 +121,7 @@ class Member(OneMember):
 
 
 @pytest.fixture
-async def servers() -> AsyncIterator[Callable[..., Awaitable[list[Server]]]]:
+async def servers():
     started: list[Server] = []
 
     async def start(*serials: int) -> list[Server]:
@@ -138,7 +136,7 @@ async def servers() -> AsyncIterator[Callable[..., Awaitable[list[Server]]]]:
 
 
 @pytest.fixture
-async def member() -> AsyncIterator[Member]:
+async def member():
     member = Member()
     member.refresher.start()
     yield member
@@ -148,7 +146,7 @@ async def member() -> AsyncIterator[Member]:
 Servers = Callable[..., Awaitable[list[Server]]]
 
 
-async def test_the_timers_of_the_soa_decide(servers: Servers, member: Member) -> None:
+async def test_the_timers_of_the_soa_decide(servers, member):
     (server,) = await servers(5)
     await member.followed.follow(APEX, [server.address])
     assert (member.serial(), member.zone().primaries) == (5, (server.address,))
@@ -172,7 +170,7 @@ async def test_the_timers_of_the_soa_decide(servers: Servers, member: Member) ->
     await member.until(lambda: member.zone().expired)
 
 
-async def test_an_expired_zone_is_servfail_until_a_primary_is_back(servers: Servers, member: Member) -> None:
+async def test_an_expired_zone_is_servfail_until_a_primary_is_back(servers, member):
     first, second = await servers(5, 5)
     await member.followed.follow(APEX, [first.address])
     await first.server.close()
@@ -203,9 +201,7 @@ async def test_an_expired_zone_is_servfail_until_a_primary_is_back(servers: Serv
     assert ask().answer
 
 
-async def test_after_a_notify_the_newest_of_several_primaries_counts(
-    servers: Servers, member: Member
-) -> None:
+async def test_after_a_notify_the_newest_of_several_primaries_counts(servers, member):
     one, two, three = await servers(5, 5, 5)
     await member.followed.follow(APEX, [one.address, two.address, three.address])
     await one.server.close()
@@ -217,9 +213,7 @@ async def test_after_a_notify_the_newest_of_several_primaries_counts(
     assert member.zone().state.notices == 1, "they were stored together"
 
 
-async def test_a_flood_of_notify_costs_few_writes(
-    servers: Servers, member: Member, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_flood_of_notify_costs_few_writes(servers, member, monkeypatch):
     (server,) = await servers(5)
     await member.followed.follow(APEX, [server.address])
     await member.notices.notified(APEX)
@@ -233,7 +227,7 @@ async def test_a_flood_of_notify_costs_few_writes(
     await asyncio.gather(*waiting, return_exceptions=True)
 
 
-async def test_a_new_leader_goes_on(servers: Servers, member: Member) -> None:
+async def test_a_new_leader_goes_on(servers, member):
     (server,) = await servers(5)
     await member.followed.follow(APEX, [server.address])
     member.term = None
@@ -253,7 +247,7 @@ async def test_a_new_leader_goes_on(servers: Servers, member: Member) -> None:
     await member.until(lambda: member.serial() == 7)
 
 
-async def test_an_older_serial_at_the_primary_is_an_error(servers: Servers, member: Member) -> None:
+async def test_an_older_serial_at_the_primary_is_an_error(servers, member):
     (server,) = await servers(5)
     await member.followed.follow(APEX, [server.address])
     server.has(4)
@@ -266,9 +260,7 @@ async def test_an_older_serial_at_the_primary_is_an_error(servers: Servers, memb
 
 
 @pytest.mark.parametrize("first", [5, 4], ids=["not exact", "of another serial"])
-async def test_the_whole_zone_comes_if_a_difference_can_not_be_used(
-    servers: Servers, member: Member, first: int
-) -> None:
+async def test_the_whole_zone_comes_if_a_difference_can_not_be_used(servers, member, first):
     (server,) = await servers(5)
     await member.followed.follow(APEX, [server.address])
     soa = {
@@ -285,9 +277,7 @@ async def test_the_whole_zone_comes_if_a_difference_can_not_be_used(
 
 
 @pytest.mark.parametrize("rcode", ["NOERROR", "FORMERR", "SERVFAIL", "NOTIMP", "REFUSED", "NOTAUTH"])
-async def test_the_whole_zone_comes_from_a_primary_that_can_not_answer_ixfr(
-    servers: Servers, member: Member, rcode: str
-) -> None:
+async def test_the_whole_zone_comes_from_a_primary_that_can_not_answer_ixfr(servers, member, rcode):
     (server,) = await servers(5)
     await member.followed.follow(APEX, [server.address])
     server.ixfr_rcode = dns.rcode.from_text(rcode)
@@ -296,7 +286,7 @@ async def test_the_whole_zone_comes_from_a_primary_that_can_not_answer_ixfr(
     await member.until(lambda: member.serial() == 6)
 
 
-async def test_a_refused_zone_leaves_nothing_staged(servers: Servers, member: Member) -> None:
+async def test_a_refused_zone_leaves_nothing_staged(servers, member):
     (server,) = await servers(5)
     await member.followed.follow(APEX, [server.address])
     server.has(6)
@@ -308,9 +298,7 @@ async def test_a_refused_zone_leaves_nothing_staged(servers: Servers, member: Me
     assert not member.zones.imports(APEX)
 
 
-async def test_silent_primaries_hold_up_no_other_zone(
-    servers: Servers, member: Member, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_silent_primaries_hold_up_no_other_zone(servers, member, monkeypatch):
     monkeypatch.setattr("aspen.limits.ZONE_REFRESH_BEGUN_MS", 50)
     (server,) = await servers(5)
     silent = [name_from_text(f"silent{number}.example.") for number in range(ZONE_REFRESHES_BEGUN + 1)]
@@ -327,7 +315,7 @@ async def test_silent_primaries_hold_up_no_other_zone(
     assert set(silent) <= set(member.refresher._tasks)
 
 
-async def test_health_names_zones_that_are_not_refreshed(servers: Servers, member: Member) -> None:
+async def test_health_names_zones_that_are_not_refreshed(servers, member):
     (server,) = await servers(5)
     await member.followed.follow(APEX, [server.address])
     assert check_followed(member.zones, member.time_ms) == Check("followed")
@@ -343,7 +331,7 @@ async def test_health_names_zones_that_are_not_refreshed(servers: Servers, membe
     assert "zone.example. (expired)" in check_followed(member.zones, member.time_ms).reason
 
 
-async def test_following_fails_at_once_and_changes_nothing(servers: Servers, member: Member) -> None:
+async def test_following_fails_at_once_and_changes_nothing(servers, member):
     with pytest.raises(ZoneError.TransferFailed, match="no server answers"):
         await member.followed.follow(APEX, ["127.0.0.1:1"])
     with pytest.raises(ZoneError.RuleBroken, match="at least one primary"):
@@ -362,7 +350,7 @@ def notify(serial: int | None, rrtype: str = "SOA") -> bytes:
     return message.to_wire()
 
 
-async def test_notify_is_taken_from_primaries_only(servers: Servers, member: Member) -> None:
+async def test_notify_is_taken_from_primaries_only(servers, member):
     (server,) = await servers(5)
     await member.followed.follow(APEX, [server.address])
     primary = Primary(member.zones, {}, member, lambda: View.build(None, DnsSettings()), lambda: 0.0)  # type: ignore[arg-type]

@@ -2,12 +2,9 @@
 together, and every rollover ends. In these random walks time often goes on to the very moment at which a step
 is due."""
 
-from __future__ import annotations
-
 import random
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from contextlib import suppress
-from pathlib import Path
 
 import pytest
 from signed_world import ZONE, SignedWorld
@@ -229,14 +226,14 @@ class Walk:
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> Iterator[LeadersThatDie]:
+def world(tmp_path):
     world = LeadersThatDie(tmp_path / "store", now_s=1_800_000_000)  # a seed is always the same walk
     yield world
     world.store.close()
 
 
 @pytest.mark.parametrize("seed", [*range(6), 2062, 3016])
-async def test_no_walk_makes_a_zone_bogus(seed: int, world: LeadersThatDie) -> None:
+async def test_no_walk_makes_a_zone_bogus(seed, world):
     walk = Walk(world, seed)
     await walk.begin()
     world.seed = seed if seed & 1 else None

@@ -5,8 +5,6 @@ Unbound asks one cache, which the test plays. That holds each answer until its T
 it, and returns every combination of the DS, the keys and the data that it holds at that moment.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import itertools
@@ -300,7 +298,7 @@ async def signed(scene: Scene, policy: PolicyChange, above: SignedWorld | None =
 
 
 @pytest.fixture
-def scene(tmp_path: Path) -> Iterator[Scene]:
+def scene(tmp_path):
     scene = Scene(tmp_path)
     yield scene
     for world in scene.worlds:
@@ -308,7 +306,7 @@ def scene(tmp_path: Path) -> Iterator[Scene]:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-async def test_after_moving_in(kind: str, scene: Scene, tmp_path: Path) -> None:
+async def test_after_moving_in(kind, scene, tmp_path):
     """Caches have the former server's DNSKEY records for a day."""
     policy, change = KINDS[kind]
     world, former = scene.world, scene.another("former")
@@ -329,7 +327,7 @@ async def test_after_moving_in(kind: str, scene: Scene, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("kind", ["CSK", "KSK", "ZSK"])
-async def test_beside_another_provider(kind: str, scene: Scene, tmp_path: Path) -> None:
+async def test_beside_another_provider(kind, scene, tmp_path):
     """Its operator copies our new keys after a day (RFC 8901 §6.2)."""
     policy, change = KINDS[kind]
     await signed(scene, policy)
@@ -368,7 +366,7 @@ async def test_beside_another_provider(kind: str, scene: Scene, tmp_path: Path) 
 
 
 @pytest.mark.parametrize("kind", KINDS)
-async def test_with_secondaries_that_miss_notify(kind: str, scene: Scene, tmp_path: Path) -> None:
+async def test_with_secondaries_that_miss_notify(kind, scene, tmp_path):
     """One asks by itself, after REFRESH. One has no connection for two days at a time."""
     policy, change = KINDS[kind]
     await signed(scene, policy)
@@ -394,7 +392,7 @@ async def test_with_secondaries_that_miss_notify(kind: str, scene: Scene, tmp_pa
 
 
 @pytest.mark.parametrize("kind", KINDS)
-async def test_when_it_becomes_unsigned_by_force(kind: str, scene: Scene, tmp_path: Path) -> None:
+async def test_when_it_becomes_unsigned_by_force(kind, scene, tmp_path):
     """The parent zone is here, too, and has a DS."""
     policy, change = KINDS[kind]
     await signed(scene, policy, scene.world)

@@ -1,7 +1,5 @@
 """Registered services in DNS, without a cluster: which names there are."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 
@@ -32,12 +30,12 @@ class Registry:
 
 
 @pytest.fixture
-def registry() -> Registry:
+def registry():
     return Registry()
 
 
 @pytest.fixture
-def served(serve: Any, registry: Registry) -> Any:
+def served(serve, registry):
     served = serve()
     live = LiveNodes()
     live.replace([PublishedNode(1, bytes(range(32)), (("192.0.2.1", 7300),))])
@@ -52,12 +50,12 @@ def addresses(served: Any, name: str) -> list[str]:
 
 
 @pytest.mark.parametrize("label", [r"x\007service", r"\007service", r"web\003foo\007service"])
-def test_a_label_that_ends_like_the_name_is_another(served: Any, registry: Registry, label: str) -> None:
+def test_a_label_that_ends_like_the_name_is_another(served, registry, label):
     registry.services[b"web"] = Instances([prepared("a", ServiceInstance(("192.0.2.7",)))])
     assert served.ask(f"{label}.aspen.test.", "A").rcode() == dns.rcode.NXDOMAIN
 
 
-def test_a_wildcard_has_the_names_while_there_are_no_services(served: Any, registry: Registry) -> None:
+def test_a_wildcard_has_the_names_while_there_are_no_services(served, registry):
     """As in version 0.1.0, which knew no services."""
     for name in ("service.authored.", "web.service.authored."):
         assert addresses(served, name) == ["192.0.2.99"]
@@ -68,7 +66,7 @@ def test_a_wildcard_has_the_names_while_there_are_no_services(served: Any, regis
     assert addresses(served, "else.authored.") == ["192.0.2.99"]
 
 
-def test_many_instances_take_turns(served: Any, registry: Registry) -> None:
+def test_many_instances_take_turns(served, registry):
     count = 2 * SERVICE_ANSWERS + 1
     found = [
         prepared(f"i{number:02}", ServiceInstance((f"192.0.2.{number}",), 80)) for number in range(count)
@@ -92,7 +90,7 @@ def test_many_instances_take_turns(served: Any, registry: Registry) -> None:
     assert served.ask("i99.id.web.service.aspen.test.", "A").rcode() == dns.rcode.NXDOMAIN
 
 
-def test_without_turns_all_answers_are_alike(registry: Registry) -> None:
+def test_without_turns_all_answers_are_alike(registry):
     """An ALIAS would change its zone with each turn."""
     found = [prepared(f"i{number:03}", ServiceInstance((f"192.0.2.{number}",))) for number in range(100)]
     registry.services[b"web"] = Instances(found)
@@ -103,7 +101,7 @@ def test_without_turns_all_answers_are_alike(registry: Registry) -> None:
     assert all(names.node(owner, b"\x00") == node for _ in range(20))
 
 
-def test_templates_leave_the_names_to_the_pipeline(served: Any) -> None:
+def test_templates_leave_the_names_to_the_pipeline(served):
     import dns.message
 
     templates = Templates(served.view)
@@ -112,7 +110,7 @@ def test_templates_leave_the_names_to_the_pipeline(served: Any) -> None:
         assert templates.answer(dns.message.make_query(name, "A").to_wire()) is None
 
 
-def test_keys_of_another_form_are_no_instances() -> None:
+def test_keys_of_another_form_are_no_instances():
     value = b'{"addresses":["192.0.2.7"]}'
     names = ("web/a", "web/a/b", "web/" + "x" * 64, "web/A", "web/", "web", "Web/a", "web/\xe9")
     pairs = [(b"aspen/services/" + name.encode(), value) for name in names]
@@ -129,7 +127,7 @@ class Texts(LmdbTexts):
         return [pair for pair in sorted(self.pairs.items()) if pair[0].startswith(prefix)][:limit]
 
 
-def test_a_change_of_one_instance_is_one_instance_to_read() -> None:
+def test_a_change_of_one_instance_is_one_instance_to_read():
     value = b'{"addresses":["192.0.2.7"]}'
     texts, now = Texts({b"aspen/services/web/i%03d" % number: value for number in range(200)}), [0.0]
     reader = RegistryReader(texts, lambda: now[0])
@@ -145,7 +143,7 @@ def test_a_change_of_one_instance_is_one_instance_to_read() -> None:
     assert {id(each) for each in second.passing()} < {id(each) for each in first.passing()}
 
 
-def test_a_drained_instance_has_no_records() -> None:
+def test_a_drained_instance_has_no_records():
     key, value = b"aspen/services/web/", b'{"addresses":["192.0.2.7"]}'
     texts, now = Texts({key + name: value for name in (b"a", b"a-b", b"drained")}), [0.0]
     reader = RegistryReader(texts, lambda: now[0])
@@ -158,7 +156,7 @@ def test_a_drained_instance_has_no_records() -> None:
     assert [each.name for each in reader.instances(b"web").passing()] == ["a", "a-b"]
 
 
-def test_the_instances_of_many_services_are_remembered_up_to_a_bound() -> None:
+def test_the_instances_of_many_services_are_remembered_up_to_a_bound():
     value, services = b'{"addresses":["192.0.2.7"]}', 40
     names = (f"aspen/services/s{number % services}/i{number:05}" for number in range(services * 500))
     reader = RegistryReader(Texts({name.encode(): value for name in names}), lambda: 0.0)

@@ -1,10 +1,8 @@
 """Transfers from other servers to this one: RFC 5936, RFC 1995 and RFC 8945 §5.3.1 from the client's side."""
 
-from __future__ import annotations
-
 import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from itertools import chain, repeat
 from typing import Any
@@ -34,7 +32,7 @@ AnswerWith = Callable[[Callable[[bytes], Awaitable[list[bytes]]]], Awaitable[str
 
 
 @pytest.fixture
-async def serve() -> AsyncIterator[Serve]:
+async def serve():
     servers: list[Any] = []
 
     async def start(*zones: RememberingZone, **options: Any) -> str:
@@ -50,7 +48,7 @@ async def serve() -> AsyncIterator[Serve]:
 
 
 @pytest.fixture
-async def answer_with() -> AsyncIterator[AnswerWith]:
+async def answer_with():
     """A server that answers each query with the messages that a function makes of it, then hangs up."""
     servers: list[asyncio.Server] = []
     ended: list[asyncio.Event] = []
@@ -98,7 +96,7 @@ def soa(serial: int) -> ZoneRecord:
     )
 
 
-async def test_a_whole_zone_comes_with_and_without_a_key(serve: Serve) -> None:
+async def test_a_whole_zone_comes_with_and_without_a_key(serve):
     zone = RememberingZone("", more=MANY[:500])
     address = await serve(zone)
     for given in (address, f"{address}#Transfer.Example"):
@@ -108,7 +106,7 @@ async def test_a_whole_zone_comes_with_and_without_a_key(serve: Serve) -> None:
         assert len(records) == len(set(records))
 
 
-async def test_rfc2181_8_a_ttl_with_the_top_bit_is_zero(serve: Serve) -> None:
+async def test_rfc2181_8_a_ttl_with_the_top_bit_is_zero(serve):
     other = Record(b"\x01a" + ZONE, 16, 2**31, b"\x01a")
     _, records, _ = await take(await serve(RememberingZone("", more=[other])))
     assert ZoneRecord(*other._replace(ttl=0)) in records
@@ -118,9 +116,7 @@ async def test_rfc2181_8_a_ttl_with_the_top_bit_is_zero(serve: Serve) -> None:
     ("every", "last", "is_good"),
     [(7, True, True), (TSIG_UNSIGNED + 1, True, True), (TSIG_UNSIGNED + 2, True, False), (7, False, False)],
 )
-async def test_a_signed_answer_may_have_unsigned_messages_rfc8945_5_3_1(
-    answer_with: AnswerWith, every: int, last: bool, is_good: bool
-) -> None:
+async def test_a_signed_answer_may_have_unsigned_messages_rfc8945_5_3_1(answer_with, every, last, is_good):
     """One message of `every` is signed, and perhaps the `last`."""
     primary = make_primary(RememberingZone("", more=MANY))
 
@@ -179,7 +175,7 @@ class _Covering:
         return message[:10] + count.to_bytes(2, "big") + message[12:] + record
 
 
-async def test_differences_come_by_ixfr_and_are_what_was_changed(serve: Serve) -> None:
+async def test_differences_come_by_ixfr_and_are_what_was_changed(serve):
     one, two = (records_of(f"www 300 A 192.0.2.{n}", "zone.example.") for n in (1, 2))
     steps = [Step([soa(1), *one], [soa(2)]), Step([soa(2)], [soa(3), *two])]
     zone = RememberingZone("www 300 A 192.0.2.2", serial=3, history={1: steps})  # type: ignore[arg-type]
@@ -206,16 +202,14 @@ async def test_differences_come_by_ixfr_and_are_what_was_changed(serve: Serve) -
         ("#transfer.example", (KEY._replace(secret=bytes(32)),), "has another secret for the key .*BADSIG"),
     ],
 )
-async def test_a_refusal_says_what_to_do(
-    serve: Serve, given: str, keys: tuple[Any, ...], reason: str
-) -> None:
+async def test_a_refusal_says_what_to_do(serve, given, keys, reason):
     zone = RememberingZone("", settings=ZoneSettings(transfer_keys=("transfer.example",)))
     address = await serve(zone, keys=(KEY, OTHER))
     with pytest.raises(ZoneError.TransferFailed, match=reason):
         await take(address + given, *keys)
 
 
-async def test_other_failures_are_told_apart(serve: Serve) -> None:
+async def test_other_failures_are_told_apart(serve):
     address = await serve(RememberingZone("", "other.example."))
     with pytest.raises(ZoneError.TransferFailed, match="is not authoritative for zone"):
         await take(address)
@@ -231,7 +225,7 @@ async def test_other_failures_are_told_apart(serve: Serve) -> None:
         await take("ns1.example")
 
 
-async def test_a_silent_primary_is_given_up(answer_with: AnswerWith, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_silent_primary_is_given_up(answer_with, monkeypatch):
     monkeypatch.setattr("aspen.limits.DNS_TRANSFER_SILENCE_MS", 50)
     given_up = asyncio.Event()
 
@@ -245,7 +239,7 @@ async def test_a_silent_primary_is_given_up(answer_with: AnswerWith, monkeypatch
     given_up.set()
 
 
-async def test_a_slow_primary_is_given_up_however_it_began(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_slow_primary_is_given_up_however_it_began(monkeypatch):
     monkeypatch.setattr("aspen.limits.DNS_TRANSFER_SILENCE_MS", 300)
     monkeypatch.setattr("aspen.limits.DNS_TRANSFER_BYTES_PER_S", 100_000)
     left = asyncio.Event()
@@ -301,9 +295,7 @@ _A = "www.zone.example. A 192.0.2.1"
         ([(_SOA.format(1), _A), (_SOA.format(1), _A)], "records behind the end"),
     ],
 )
-async def test_a_transfer_is_whole_or_fails(
-    answer_with: AnswerWith, messages: list[tuple[str, ...]], reason: str | None
-) -> None:
+async def test_a_transfer_is_whole_or_fails(answer_with, messages, reason):
     address = await answer_with(_answers(*messages))
     if reason is None:
         assert len((await take(address))[1]) == 2, "what comes after the end isn't read"
@@ -312,7 +304,7 @@ async def test_a_transfer_is_whole_or_fails(
         await take(address)
 
 
-async def test_a_server_may_send_the_whole_zone_though_nothing_is_newer(answer_with: AnswerWith) -> None:
+async def test_a_server_may_send_the_whole_zone_though_nothing_is_newer(answer_with):
     address = await answer_with(_answers((_SOA.format(1), _A), (_SOA.format(1),)))
     assert (await take(address, soa=soa(1)))[0] is Form.SOA
 
@@ -327,7 +319,7 @@ async def test_a_server_may_send_the_whole_zone_though_nothing_is_newer(answer_w
         lambda message: message[:6] + b"\xff\xff" + message[8:],
     ],
 )
-async def test_garbage_is_no_transfer(answer_with: AnswerWith, spoil: Callable[[bytes], bytes]) -> None:
+async def test_garbage_is_no_transfer(answer_with, spoil):
     async def make(query: bytes) -> list[bytes]:
         return [spoil(message) for message in await _answers((_SOA.format(1), _A))(query)]
 
@@ -344,9 +336,7 @@ async def test_garbage_is_no_transfer(answer_with: AnswerWith, spoil: Callable[[
         ((3, 1, 2, 2, 1), "doesn't lead to a newer serial"),
     ],
 )
-async def test_differences_that_do_not_fit_together_are_refused(
-    answer_with: AnswerWith, lines: tuple[int | str, ...], reason: str
-) -> None:
+async def test_differences_that_do_not_fit_together_are_refused(answer_with, lines, reason):
     # One record a message: dnspython would sort them into RRsets.
     texts = [_SOA.format(each) if isinstance(each, int) else each for each in lines]
     address = await answer_with(_answers(*((text,) for text in texts)))

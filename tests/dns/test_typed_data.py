@@ -1,7 +1,5 @@
 """Records' data as people type it: nothing of it is cut off, and no text is split, without a word."""
 
-from __future__ import annotations
-
 import string
 
 import pytest
@@ -62,7 +60,7 @@ def strings_of(rdata: bytes) -> list[bytes]:
         ("URI", '10 1 "https://x.example/;a"', '10 1 "https://x.example/;a"'),
     ],
 )
-def test_data_is_stored_as_it_was_meant(kind: str, data: str, stored: str) -> None:
+def test_data_is_stored_as_it_was_meant(kind, data, stored):
     rrtype = type_number(kind)
     assert format_rdata(rrtype, rdata_of(rrtype, data)) == stored
 
@@ -79,19 +77,19 @@ def test_data_is_stored_as_it_was_meant(kind: str, data: str, stored: str) -> No
         ("URI", "10 1 https://x.example/;a"),
     ],
 )
-def test_what_would_be_cut_off_is_refused(kind: str, data: str) -> None:
+def test_what_would_be_cut_off_is_refused(kind, data):
     with pytest.raises(InputError, match="put the field that it belongs to in quotes"):
         typed_words(type_number(kind), data)
 
 
 @pytest.mark.parametrize("data", [r"C:\dir", r'"^\\\d+$"'])
-def test_a_backslash_is_not_dropped(data: str) -> None:
+def test_a_backslash_is_not_dropped(data):
     with pytest.raises(InputError, match="for a backslash"):
         rdata_of(TXT, data)
 
 
 @given(st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\\"), min_size=1, max_size=600))
-def test_a_text_without_quotes_is_stored_whole(text: str) -> None:
+def test_a_text_without_quotes_is_stored_whole(text):
     meant = text.strip(string.whitespace)
     if not meant or meant.lstrip("(" + string.whitespace).startswith('"'):
         return
@@ -106,12 +104,12 @@ def test_a_text_without_quotes_is_stored_whole(text: str) -> None:
         st.text(st.characters(exclude_categories=["Cs"], exclude_characters='\\"'), max_size=60), min_size=1
     )
 )
-def test_strings_in_quotes_are_read_as_in_a_master_file(texts: list[str]) -> None:
+def test_strings_in_quotes_are_read_as_in_a_master_file(texts):
     data = " ".join(f'"{text}"' for text in texts)
     assert rdata_of(TXT, data) == parse_rdata(TXT, split_words(data), ROOT)
 
 
-def test_what_is_shown_of_a_record_can_be_typed() -> None:
+def test_what_is_shown_of_a_record_can_be_typed():
     checked = 0
     for kind, data in generate(1_500, seed=4):
         rrtype = type_number(kind)
@@ -124,7 +122,7 @@ def test_what_is_shown_of_a_record_can_be_typed() -> None:
     assert checked > 1_000
 
 
-def test_a_pkarr_record_is_read_likewise() -> None:
+def test_a_pkarr_record_is_read_likewise():
     key = Identity.from_seed(bytes(32))
     lines = [
         "_dmarc 60 IN TXT v=DMARC1; p=none",

@@ -1,7 +1,5 @@
 """Rules of TSIG keys: a rule that was shown is read as the same rule."""
 
-from __future__ import annotations
-
 import pytest
 
 from aspen.dns.wire.name import name_from_text
@@ -20,7 +18,7 @@ from aspen.state.zones.commands import ChangeKind, RecordUpdate
         ("_acme-challenge.* TXT", "_acme-challenge.* TXT", "_acme-challenge.a.test"),
     ],
 )
-def test_rules_in_their_usual_form(given: str, shown: str, owner: str) -> None:
+def test_rules_in_their_usual_form(given, shown, owner):
     assert checked_rule(given) == checked_rule(shown) == shown
     change = RecordUpdate(ChangeKind.ADD, name_from_text(owner), 16, 60, b"\x01a")
     assert first_forbidden([change], [shown]) is None
@@ -29,6 +27,6 @@ def test_rules_in_their_usual_form(given: str, shown: str, owner: str) -> None:
 
 
 @pytest.mark.parametrize("never_matches", ["@ TXT", "www*.test", "www.*.test A", "*.dyn.* A", "www.test:A"])
-def test_a_rule_that_never_matches_is_refused(never_matches: str) -> None:
+def test_a_rule_that_never_matches_is_refused(never_matches):
     with pytest.raises(InputError, match="is no rule"):
         checked_rule(never_matches)

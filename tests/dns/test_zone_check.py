@@ -1,11 +1,8 @@
 """What a check says of a zone, beside named-checkzone (BIND) and kzonecheck (Knot)."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess
-from pathlib import Path
 
 import pytest
 
@@ -85,13 +82,13 @@ def found(zone: MemoryZone) -> Found:
 
 
 @pytest.mark.parametrize(("text", "right"), [*CASES, *TOLD_HERE, *TOLD_BY_KNOT])
-def test_each_fault_is_found_where_it_is(text: str, right: Found) -> None:
+def test_each_fault_is_found_where_it_is(text, right):
     assert found(zone_of(HEAD + ADDRESS + text)) == right
 
 
 @pytest.mark.skipif(not shutil.which("named-checkzone"), reason="needs named-checkzone")
 @pytest.mark.parametrize("text", [text for text, _ in CASES])
-def test_problems_are_what_bind_refuses_and_warnings_what_it_tells(text: str, tmp_path: Path) -> None:
+def test_problems_are_what_bind_refuses_and_warnings_what_it_tells(text, tmp_path):
     zone = zone_of(HEAD + ADDRESS + text)
     file = tmp_path / "zone"
     file.write_text("".join(write_master_file(APEX, zone.walk())))
@@ -109,7 +106,7 @@ def test_problems_are_what_bind_refuses_and_warnings_what_it_tells(text: str, tm
 
 @pytest.mark.skipif(not shutil.which("kzonecheck"), reason="needs kzonecheck")
 @pytest.mark.parametrize("text", [text for text, _ in [*CASES, *TOLD_BY_KNOT]])
-def test_what_knot_finds_is_found(text: str, tmp_path: Path) -> None:
+def test_what_knot_finds_is_found(text, tmp_path):
     zone = zone_of(HEAD + ADDRESS + text)
     file = tmp_path / "zone"
     file.write_text("".join(write_master_file(APEX, zone.walk())))
@@ -118,7 +115,7 @@ def test_what_knot_finds_is_found(text: str, tmp_path: Path) -> None:
     assert not done.returncode or found(zone), done.stdout + done.stderr
 
 
-def test_a_name_server_without_address_is_a_problem_and_its_missing_dot_is_named() -> None:
+def test_a_name_server_without_address_is_a_problem_and_its_missing_dot_is_named():
     zone = zone_of(
         "@ SOA ns1.x.test. host 1 3600 900 86400 300\n@ NS ns1.x.test\n@ MX 10 mail.x.test\n" + ADDRESS
     )
@@ -135,7 +132,7 @@ def test_a_name_server_without_address_is_a_problem_and_its_missing_dot_is_named
     ]
 
 
-def test_a_wildcard_at_the_apex_hides_no_missing_dot() -> None:
+def test_a_wildcard_at_the_apex_hides_no_missing_dot():
     text = "* A 192.0.2.9\n@ MX 10 mail.example.net\n@ MX 20 mail\nc CNAME any\nw CNAME shop.example.org\n"
     text += "h HTTPS 1 cdn.example.net alpn=h2\ni HTTPS 1 any alpn=h2"
     assert found(zone_of(HEAD + ADDRESS + text)) == [
@@ -145,7 +142,7 @@ def test_a_wildcard_at_the_apex_hides_no_missing_dot() -> None:
     ]
 
 
-def test_an_alias_and_a_host_without_final_dot_are_found() -> None:
+def test_an_alias_and_a_host_without_final_dot_are_found():
     text = "a CNAME b.example\nc CNAME b\n1 PTR h.example\nb TXT t\n*.w TXT t\nd CNAME e.w\ne CNAME example."
     assert found(zone_of(HEAD + ADDRESS + text)) == [
         ("warning", "1.x.test.", "PTR", "missing-dot"),
@@ -153,7 +150,7 @@ def test_an_alias_and_a_host_without_final_dot_are_found() -> None:
     ]
 
 
-def test_signed_records_are_told_once_for_each_type() -> None:
+def test_signed_records_are_told_once_for_each_type():
     names = "".join(f"n{number} NSEC a A\nn{number} A 192.0.2.1\n" for number in range(5))
     zone = zone_of(HEAD + ADDRESS + names + "@ NSEC3PARAM 1 0 0 -")
     assert found(zone) == [
@@ -162,7 +159,7 @@ def test_signed_records_are_told_once_for_each_type() -> None:
     ]
 
 
-def test_every_bad_record_of_a_set_is_named_and_its_data_cut() -> None:
+def test_every_bad_record_of_a_set_is_named_and_its_data_cut():
     good, long = f"1 8 2 {DIGEST}", "ab" * 500
     zone = zone_of(HEAD + ADDRESS + f"a DS {good}\na DS \\# 5 0001080200\na DS \\# 504 00010802{long}")
     first, second = filter(None, check_zone(zone))
@@ -171,11 +168,11 @@ def test_every_bad_record_of_a_set_is_named_and_its_data_cut() -> None:
     assert "…: no DS data" in second.reason
 
 
-def test_the_root_zone_is_checked() -> None:
+def test_the_root_zone_is_checked():
     zone = zone_of("@ SOA ns1 host 1 3600 900 86400 300\n@ NS ns1\n@ MX 0 .\ncom NS ns.com", b"\0")
     assert found(zone) == [("problem", ".", "NS", "no-address"), ("warning", "com.", "NS", "no-glue")]
 
 
-def test_others_have_their_turn_after_each_name() -> None:
+def test_others_have_their_turn_after_each_name():
     zone = zone_of(HEAD + ADDRESS + "a A 192.0.2.1\nb A 192.0.2.1")
     assert list(check_zone(zone)) == [None] * 4

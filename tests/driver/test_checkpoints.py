@@ -1,7 +1,5 @@
 """All members look at their state at one index, while writes go on: equal, unless one of them is not."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from pathlib import Path
@@ -33,7 +31,7 @@ async def checking(members: dict[int, Member]) -> dict[int, ClusterCheck]:
     return checks
 
 
-async def test_members_agree_in_the_midst_of_writes(tmp_path: Path) -> None:
+async def test_members_agree_in_the_midst_of_writes(tmp_path):
     async with cluster(tmp_path) as members:
         checks = await checking(members)
         writes = [put(members[1 + i % 3], b"k%d" % (i % 7), b"%d" % i) for i in range(120)]
@@ -48,7 +46,7 @@ async def test_members_agree_in_the_midst_of_writes(tmp_path: Path) -> None:
             await check.stop()
 
 
-async def test_the_hash_is_that_of_the_very_index(tmp_path: Path) -> None:
+async def test_the_hash_is_that_of_the_very_index(tmp_path):
     """Not of a little later, whatever else was in the same batch."""
     async with cluster(tmp_path, 1) as members:
         member = members[1]
@@ -82,9 +80,7 @@ async def test_the_hash_is_that_of_the_very_index(tmp_path: Path) -> None:
         await check.stop()
 
 
-async def test_a_replica_that_differs_is_named_and_one_that_is_away_too(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_replica_that_differs_is_named_and_one_that_is_away_too(tmp_path, monkeypatch):
     async with cluster(tmp_path) as members:
         checks = await checking(members)
         await put(members[1], b"k", b"v")
@@ -113,7 +109,7 @@ async def test_a_replica_that_differs_is_named_and_one_that_is_away_too(
             await check.stop()
 
 
-async def test_a_node_without_a_cluster_checks_nothing(tmp_path: Path) -> None:
+async def test_a_node_without_a_cluster_checks_nothing(tmp_path):
     async with cluster(tmp_path, 1) as members:
         (check,) = (await checking(members)).values()
         members[1].consensus.driver.roster = type(members[1].consensus.roster)()
@@ -122,7 +118,7 @@ async def test_a_node_without_a_cluster_checks_nothing(tmp_path: Path) -> None:
         await check.stop()
 
 
-def test_most_are_right_and_of_equals_the_leader() -> None:
+def test_most_are_right_and_of_equals_the_leader():
     one, two = b"1" * 32, b"2" * 32
     three = compare(7, [1, 2, 3], {1: one, 2: two, 3: two}, leader_id=1, reached=[1, 2])
     assert [m.reached for m in three.members] == [True, True, False]
@@ -151,7 +147,7 @@ def digest_of(store: Store) -> bytes | None:
         return hash_state(txn, store.tables)
 
 
-def test_every_byte_and_its_place_counts(tmp_path: Path) -> None:
+def test_every_byte_and_its_place_counts(tmp_path):
     digests = set()
     for i, pairs in enumerate(({}, {b"a": b"bc"}, {b"ab": b"c"}, {b"a": b"b", b"c": b""}, {b"a": b"bd"})):
         store = store_with(tmp_path / str(i), pairs)
@@ -161,9 +157,7 @@ def test_every_byte_and_its_place_counts(tmp_path: Path) -> None:
     assert len(digests) == 5
 
 
-def test_a_hash_in_the_making_is_given_up_when_the_store_is_left(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_hash_in_the_making_is_given_up_when_the_store_is_left(tmp_path, monkeypatch):
     monkeypatch.setattr(checkpoint, "CHECKPOINT_BATCH_PAIRS", 1)
     monkeypatch.setattr(checkpoint, "CHECKPOINT_PAUSE_MS", 20)
     store = store_with(tmp_path, {b"%04d" % i: b"v" for i in range(1_000)})
@@ -177,7 +171,7 @@ def test_a_hash_in_the_making_is_given_up_when_the_store_is_left(
     assert hashes == {}
 
 
-def test_a_node_may_stop_as_a_hash_begins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_may_stop_as_a_hash_begins(tmp_path, monkeypatch):
     store = store_with(tmp_path, {})
     checkpoints = Checkpoints(store, lambda index, digest: None)
     start = threading.Thread.start
@@ -192,7 +186,7 @@ def test_a_node_may_stop_as_a_hash_begins(tmp_path: Path, monkeypatch: pytest.Mo
     store.close()
 
 
-def test_what_is_remembered_of_reports_is_bounded(tmp_path: Path) -> None:
+def test_what_is_remembered_of_reports_is_bounded(tmp_path):
     store = store_with(tmp_path, {})
     checkpoints = Checkpoints(store, lambda index, digest: None)
     for index in range(3 * CHECKPOINTS_KEPT):
@@ -203,7 +197,7 @@ def test_what_is_remembered_of_reports_is_bounded(tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_report_must_hold_a_hash() -> None:
+def test_a_report_must_hold_a_hash():
     from aspen.errors import CommandError
     from aspen.state.commands import validate_command
 

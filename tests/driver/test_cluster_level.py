@@ -1,9 +1,6 @@
 """Members of different versions: what all of them can apply, and what none may propose before."""
 
-from __future__ import annotations
-
 import asyncio
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -34,7 +31,7 @@ def level_of(member: Member, own: int) -> ClusterLevel:
     return ClusterLevel(member.consensus, member.proposer, LmdbSettings(member.store), own=own)
 
 
-async def test_the_cluster_s_level_is_the_least_of_its_members(tmp_path: Path) -> None:
+async def test_the_cluster_s_level_is_the_least_of_its_members(tmp_path):
     async with cluster(tmp_path) as members:
         leader = leader_of(members)
         old = next(member for member in members.values() if member is not leader)
@@ -54,7 +51,7 @@ async def test_the_cluster_s_level_is_the_least_of_its_members(tmp_path: Path) -
                     await level.look()
 
 
-async def test_members_of_the_first_level_need_say_nothing(tmp_path: Path) -> None:
+async def test_members_of_the_first_level_need_say_nothing(tmp_path):
     async with cluster(tmp_path) as members:
         leader = leader_of(members)
         before = leader.consensus.driver.raw.commit_index
@@ -63,9 +60,7 @@ async def test_members_of_the_first_level_need_say_nothing(tmp_path: Path) -> No
         assert leader.consensus.driver.raw.commit_index == before
 
 
-async def test_nobody_proposes_what_not_all_can_apply(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_nobody_proposes_what_not_all_can_apply(tmp_path, monkeypatch):
     monkeypatch.setattr(proposer_module, "LEVELS", {KvSet: 2})
     async with cluster(tmp_path, size=1) as members:
         (member,) = members.values()
@@ -78,7 +73,7 @@ async def test_nobody_proposes_what_not_all_can_apply(
         await careful.propose(KvSet(((b"k", b"v"),)))
 
 
-async def test_packets_that_arrive_together_are_one_entry_once_all_members_know_it(tmp_path: Path) -> None:
+async def test_packets_that_arrive_together_are_one_entry_once_all_members_know_it(tmp_path):
     keys = [bytes([number]) * 32 for number in range(3)]
     puts = [PacketPut(key, bytes(71) + b"\1" + build_message(key, ["@ A 192.0.2.1"])) for key in keys]
     async with cluster(tmp_path, size=1) as members:
@@ -103,7 +98,7 @@ async def test_packets_that_arrive_together_are_one_entry_once_all_members_know_
         assert [LmdbPackets(member.store).get(key) is not None for key in keys] == [True] * 3
 
 
-async def test_a_member_that_meets_a_newer_command_halts_and_the_log_goes_no_further(tmp_path: Path) -> None:
+async def test_a_member_that_meets_a_newer_command_halts_and_the_log_goes_no_further(tmp_path):
     """Were it to go on, its state would be another than that of those who can apply it."""
     async with cluster(tmp_path, size=1) as members:
         (member,) = members.values()
@@ -118,7 +113,7 @@ async def test_a_member_that_meets_a_newer_command_halts_and_the_log_goes_no_fur
             await doomed
 
 
-async def test_members_tell_each_other_about_themselves_until_they_are_removed(tmp_path: Path) -> None:
+async def test_members_tell_each_other_about_themselves_until_they_are_removed(tmp_path):
     async with cluster(tmp_path) as members:
         leader = leader_of(members)
         other = next(member for member in members.values() if member is not leader)
@@ -150,5 +145,5 @@ async def test_members_tell_each_other_about_themselves_until_they_are_removed(t
         (b"0.0.0.0:8080", [], ""),
     ],
 )
-def test_a_dashboard_has_a_url_if_others_reach_it(listener: bytes | None, hosts: list[str], url: str) -> None:
+def test_a_dashboard_has_a_url_if_others_reach_it(listener, hosts, url):
     assert dashboard_url(listener, hosts) == url

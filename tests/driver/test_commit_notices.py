@@ -1,7 +1,5 @@
 """Followers hear of the commit index by the next append, or a little later by a message of its own."""
 
-from __future__ import annotations
-
 import pytest
 
 from aspen.limits import RAFT_COMMIT_ASKED_MS, RAFT_COMMIT_NOTICE_MS

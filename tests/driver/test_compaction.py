@@ -1,7 +1,5 @@
 """A store is made smaller, and nothing is lost; whoever is killed on the way has the old one."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys
@@ -31,7 +29,7 @@ def entry(index: int) -> Entry:
 
 
 @pytest.fixture
-def data_dir(tmp_path: Path) -> Path:
+def data_dir(tmp_path):
     """Of a node whose log holds sixty entries of 50 kB, of which fifty are applied."""
     store = Store.open(tmp_path)
     log, machine = RaftStorage(store), Machine(store)
@@ -58,7 +56,7 @@ def state(data_dir: Path) -> dict[str, list[tuple[bytes, bytes]]]:
         store.close()
 
 
-def test_all_is_kept_but_the_log_that_the_state_stands_for(data_dir: Path) -> None:
+def test_all_is_kept_but_the_log_that_the_state_stands_for(data_dir):
     before = state(data_dir)
     assert len(before["kv"]) == APPLIED
     sizes = compact_store(data_dir)
@@ -77,7 +75,7 @@ def test_all_is_kept_but_the_log_that_the_state_stands_for(data_dir: Path) -> No
 
 
 @pytest.mark.parametrize("step", ["copy_own_part", "make_current"])
-def test_whoever_is_killed_on_the_way_has_the_old_store(data_dir: Path, step: str) -> None:
+def test_whoever_is_killed_on_the_way_has_the_old_store(data_dir, step):
     before = state(data_dir)
     script = (
         "import os, pathlib, signal, sys; from aspen.services import offline\n"
@@ -92,7 +90,7 @@ def test_whoever_is_killed_on_the_way_has_the_old_store(data_dir: Path, step: st
     assert compact_store(data_dir).bytes_after > 0
 
 
-def test_without_room_for_both_the_old_store_stays(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_room_for_both_the_old_store_stays(data_dir, monkeypatch):
     def full(*_: object) -> None:
         raise StorageFull("no room")
 
@@ -104,9 +102,7 @@ def test_without_room_for_both_the_old_store_stays(data_dir: Path, monkeypatch: 
     assert state(data_dir) == before
 
 
-def test_only_the_store_of_a_node_that_is_stopped(
-    data_dir: Path, tmp_path_factory: pytest.TempPathFactory
-) -> None:
+def test_only_the_store_of_a_node_that_is_stopped(data_dir, tmp_path_factory):
     lock = DataDirectoryLock(data_dir)
     with pytest.raises(StorageError, match="in use by process"):
         compact_store(data_dir)

@@ -1,7 +1,5 @@
 """File descriptors are counted, also when none is left."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 
@@ -24,6 +22,6 @@ print(before[0] + len(taken) == after[0], after, DESCRIPTORS.used() == after)
 """
 
 
-def test_they_are_counted_when_none_is_left() -> None:
+def test_they_are_counted_when_none_is_left():
     told = subprocess.run([sys.executable, "-c", COUNT], capture_output=True, text=True, check=True)
     assert told.stdout == "True (63, 64) True\n"

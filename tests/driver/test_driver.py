@@ -4,13 +4,10 @@ What is tested here is the shell: proposals find their result on the node that m
 wait for what was acknowledged, restarts find everything, and nothing is told before it is durable.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -45,7 +42,7 @@ from aspen.tracing import CURRENT, Trace
 EMPTY = KvEntry(b"", b"", 0, 0, 0)
 
 
-async def test_a_lone_member_writes_and_finds_it_after_a_restart(tmp_path: Path) -> None:
+async def test_a_lone_member_writes_and_finds_it_after_a_restart(tmp_path):
     async with cluster(tmp_path, 1) as members:
         results = await asyncio.gather(*(put(members[1], b"k%d" % i, b"v") for i in range(50)))
         assert sorted(result.revision for result in results) == list(range(1, 51))
@@ -58,7 +55,7 @@ async def test_a_lone_member_writes_and_finds_it_after_a_restart(tmp_path: Path)
         assert (await put(members[1], b"more", b"v")).revision == 51
 
 
-async def test_a_lone_members_write_and_its_application_are_one_job_for_the_disk(tmp_path: Path) -> None:
+async def test_a_lone_members_write_and_its_application_are_one_job_for_the_disk(tmp_path):
     async with cluster(tmp_path, 1) as members:
         await put(members[1], b"k", b"v")  # so that the entry of the election is done with
         shell = members[1].consensus.shell
@@ -79,7 +76,7 @@ async def test_a_lone_members_write_and_its_application_are_one_job_for_the_disk
         assert events == ["AppendJob", "ApplyJob", "durable"]
 
 
-async def test_each_member_can_write_and_hears_its_own_result(tmp_path: Path) -> None:
+async def test_each_member_can_write_and_hears_its_own_result(tmp_path):
     async with cluster(tmp_path) as members:
         for n, member in members.items():
             result = await put(member, b"from", b"%d" % n)
@@ -89,7 +86,7 @@ async def test_each_member_can_write_and_hears_its_own_result(tmp_path: Path) ->
             assert entry.value == b"%d" % n
 
 
-async def test_a_consistent_read_sees_every_write_acknowledged_before_it(tmp_path: Path) -> None:
+async def test_a_consistent_read_sees_every_write_acknowledged_before_it(tmp_path):
     async with cluster(tmp_path) as members:
         for i in range(20):
             await put(members[1 + i % 3], b"k", b"%d" % i)
@@ -100,7 +97,7 @@ async def test_a_consistent_read_sees_every_write_acknowledged_before_it(tmp_pat
             assert entry.value == b"%d" % i
 
 
-async def test_only_the_leader_serves_leader_reads(tmp_path: Path) -> None:
+async def test_only_the_leader_serves_leader_reads(tmp_path):
     async with cluster(tmp_path) as members:
         leader = leader_of(members)
         await leader.proposer.barrier(Consistency.LEADER)
@@ -109,9 +106,7 @@ async def test_only_the_leader_serves_leader_reads(tmp_path: Path) -> None:
             await follower.proposer.barrier(Consistency.LEADER)
 
 
-async def test_the_core_is_told_of_every_tick_that_a_pause_has_cost(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_core_is_told_of_every_tick_that_a_pause_has_cost(tmp_path, monkeypatch):
     slept_s = 0.0
     monkeypatch.setattr(shell, "seconds_since_boot", lambda: seconds_since_boot() + slept_s)
     async with cluster(tmp_path, 1) as members:
@@ -121,7 +116,7 @@ async def test_the_core_is_told_of_every_tick_that_a_pause_has_cost(
         assert await told.get() >= slept_s * 1_000 / TIMING.tick_ms
 
 
-async def test_a_member_that_was_away_catches_up(tmp_path: Path) -> None:
+async def test_a_member_that_was_away_catches_up(tmp_path):
     async with cluster(tmp_path) as members:
         away = next(m for m in members.values() if not m.consensus.is_leader)
         network = away.network
@@ -134,7 +129,7 @@ async def test_a_member_that_was_away_catches_up(tmp_path: Path) -> None:
         assert len(back.kv.scan(under(b"k"), 100, 1 << 20).entries) == 30
 
 
-async def test_writes_go_on_after_the_leader_is_cut_off_and_it_steps_down(tmp_path: Path) -> None:
+async def test_writes_go_on_after_the_leader_is_cut_off_and_it_steps_down(tmp_path):
     async with cluster(tmp_path) as members:
         await put(members[1], b"before", b"v")
         old = leader_of(members)
@@ -153,7 +148,7 @@ async def test_writes_go_on_after_the_leader_is_cut_off_and_it_steps_down(tmp_pa
         await old.until(lambda: old.kv.get(b"after") is not None)
 
 
-async def test_a_minority_never_acknowledges(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_minority_never_acknowledges(tmp_path, monkeypatch):
     monkeypatch.setattr("aspen.limits.RAFT_PROPOSE_MS", 200)
     monkeypatch.setattr("aspen.limits.RAFT_READ_MS", 200)
     async with cluster(tmp_path) as members:
@@ -169,7 +164,7 @@ async def test_a_minority_never_acknowledges(tmp_path: Path, monkeypatch: pytest
         await leader.proposer.barrier(Consistency.STALE)
 
 
-async def test_what_waits_when_a_node_stops_is_told_so(tmp_path: Path) -> None:
+async def test_what_waits_when_a_node_stops_is_told_so(tmp_path):
     async with cluster(tmp_path) as members:
         leader = leader_of(members)
         leader.network.cut = {1, 2, 3}
@@ -180,7 +175,7 @@ async def test_what_waits_when_a_node_stops_is_told_so(tmp_path: Path) -> None:
             await waiting
 
 
-async def test_a_store_that_fails_halts_the_node_and_acknowledges_nothing(tmp_path: Path) -> None:
+async def test_a_store_that_fails_halts_the_node_and_acknowledges_nothing(tmp_path):
     async with cluster(tmp_path, 1) as members:
         member = members[1]
 
@@ -197,7 +192,7 @@ async def test_a_store_that_fails_halts_the_node_and_acknowledges_nothing(tmp_pa
         await member.consensus.stop()
 
 
-async def test_a_bug_in_the_core_halts_the_node(tmp_path: Path) -> None:
+async def test_a_bug_in_the_core_halts_the_node(tmp_path):
     async with cluster(tmp_path, 1) as members:
         member = members[1]
 
@@ -233,9 +228,7 @@ class FullDisk:
             yield txn
 
 
-async def test_a_leader_whose_disk_is_full_hands_over_and_comes_back(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_leader_whose_disk_is_full_hands_over_and_comes_back(tmp_path, monkeypatch):
     monkeypatch.setattr(writer, "RAFT_ROOM_RETRY_MS", 20)
     async with cluster(tmp_path) as members:
         await put(members[1], b"before", b"v")
@@ -268,9 +261,7 @@ async def test_a_leader_whose_disk_is_full_hands_over_and_comes_back(
             assert others[0].kv.get(b"during") is not None
 
 
-async def test_a_follower_whose_disk_is_full_promises_nothing(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_follower_whose_disk_is_full_promises_nothing(tmp_path, monkeypatch):
     monkeypatch.setattr(writer, "RAFT_ROOM_RETRY_MS", 20)
     monkeypatch.setattr("aspen.limits.RAFT_PROPOSE_MS", 300)
     async with cluster(tmp_path) as members:
@@ -291,7 +282,7 @@ async def test_a_follower_whose_disk_is_full_promises_nothing(
         await full.until(lambda: (full.kv.get(b"k") or EMPTY).value == b"3")
 
 
-async def test_a_lone_member_waits_for_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_lone_member_waits_for_room(tmp_path, monkeypatch):
     monkeypatch.setattr(writer, "RAFT_ROOM_RETRY_MS", 20)
     async with cluster(tmp_path, 1) as members:
         member = members[1]
@@ -305,7 +296,7 @@ async def test_a_lone_member_waits_for_room(tmp_path: Path, monkeypatch: pytest.
         assert (await asyncio.gather(waiting, return_exceptions=True))[0]
 
 
-async def test_a_node_without_room_can_be_stopped(tmp_path: Path) -> None:
+async def test_a_node_without_room_can_be_stopped(tmp_path):
     async with cluster(tmp_path, 1) as members:
         member = members[1]
         FullDisk(member)
@@ -318,7 +309,7 @@ async def test_a_node_without_room_can_be_stopped(tmp_path: Path) -> None:
         assert members[1].kv.get(b"k") is None
 
 
-async def test_founding_is_checked(tmp_path: Path) -> None:
+async def test_founding_is_checked(tmp_path):
     network = Network()
     member = Member(1, tmp_path, network)
     same = [founders(1)[0], (2, *founders(1)[0][1:])]
@@ -331,7 +322,7 @@ async def test_founding_is_checked(tmp_path: Path) -> None:
     await member.stop()
 
 
-async def test_admission_binds_node_ids_to_keys(tmp_path: Path) -> None:
+async def test_admission_binds_node_ids_to_keys(tmp_path):
     async with cluster(tmp_path) as members:
         consensus, stranger = members[1].consensus, Identity.from_seed(b"s" * 32).endpoint_id
         await members[2].until(lambda: len(members[2].consensus.roster.members) == 3)
@@ -362,7 +353,7 @@ async def fall_behind(members: dict[int, Member]) -> tuple[Member, list[Member]]
 
 
 @pytest.fixture
-def short_log(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_log(monkeypatch):
     """Compact early, and cut snapshots into many chunks."""
     monkeypatch.setattr(Member, "retention", Retention(entries=20, size_bytes=256 * 1024**2))
     monkeypatch.setattr("aspen.limits.RAFT_COMPACT_ENTRIES", 8)
@@ -371,7 +362,7 @@ def short_log(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("short_log")
-async def test_a_member_behind_the_log_is_sent_the_state(tmp_path: Path) -> None:
+async def test_a_member_behind_the_log_is_sent_the_state(tmp_path):
     """Raft §7; and what it then holds survives its restart."""
     async with cluster(tmp_path) as members:
         away, others = await fall_behind(members)
@@ -392,7 +383,7 @@ async def test_a_member_behind_the_log_is_sent_the_state(tmp_path: Path) -> None
 
 
 @pytest.mark.usefixtures("short_log")
-async def test_a_transfer_that_is_cut_goes_on_where_it_was(tmp_path: Path) -> None:
+async def test_a_transfer_that_is_cut_goes_on_where_it_was(tmp_path):
     async with cluster(tmp_path) as members:
         away, _ = await fall_behind(members)
         away.network.stream_breaks_after = [3, 0, 4]
@@ -404,7 +395,7 @@ async def test_a_transfer_that_is_cut_goes_on_where_it_was(tmp_path: Path) -> No
 
 
 @pytest.mark.usefixtures("short_log")
-async def test_a_cut_log_is_the_same_after_a_restart(tmp_path: Path) -> None:
+async def test_a_cut_log_is_the_same_after_a_restart(tmp_path):
     async with cluster(tmp_path, 1) as members:
         for i in range(80):
             await put(members[1], b"%d" % i, b"v")
@@ -415,9 +406,7 @@ async def test_a_cut_log_is_the_same_after_a_restart(tmp_path: Path) -> None:
         assert (await put(members[1], b"k", b"v")).revision == 81
 
 
-async def test_a_peer_that_never_fetches_its_snapshot_is_offered_another(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, short_log: None
-) -> None:
+async def test_a_peer_that_never_fetches_its_snapshot_is_offered_another(tmp_path, monkeypatch, short_log):
     monkeypatch.setattr("aspen.limits.SNAPSHOT_OFFER_MS", 50)
     monkeypatch.setattr("aspen.limits.SNAPSHOT_TRIES", 1)
     async with cluster(tmp_path) as members:
@@ -429,9 +418,7 @@ async def test_a_peer_that_never_fetches_its_snapshot_is_offered_another(
 
 
 @pytest.mark.parametrize("how", ["restarted", "unreachable"])
-async def test_a_peer_that_lost_its_offer_is_offered_another_at_once(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, short_log: None, how: str
-) -> None:
+async def test_a_peer_that_lost_its_offer_is_offered_another_at_once(tmp_path, monkeypatch, short_log, how):
     monkeypatch.setattr("aspen.limits.SNAPSHOT_TRIES", 1)
     async with cluster(tmp_path) as members:
         away, _ = await fall_behind(members)
@@ -451,9 +438,7 @@ async def test_a_peer_that_lost_its_offer_is_offered_another_at_once(
 
 
 @pytest.mark.usefixtures("short_log")
-async def test_a_snapshot_of_what_a_member_has_is_not_fetched(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_snapshot_of_what_a_member_has_is_not_fetched(tmp_path, monkeypatch):
     async with cluster(tmp_path) as members:
         away, others = await fall_behind(members)
         back = Member(away.node_id, tmp_path / str(away.node_id), away.network)
@@ -487,7 +472,7 @@ async def test_a_snapshot_of_what_a_member_has_is_not_fetched(
         assert back.replaced == 1
 
 
-async def test_the_log_says_once_why_a_vote_was_refused(tmp_path: Path) -> None:
+async def test_the_log_says_once_why_a_vote_was_refused(tmp_path):
     async with cluster(tmp_path) as members:
         leader = leader_of(members)
         voter, other = (m for m in members.values() if m is not leader)
@@ -502,7 +487,7 @@ async def test_the_log_says_once_why_a_vote_was_refused(tmp_path: Path) -> None:
         assert refused["reason"] == f"node {leader.node_id} leads"
 
 
-def test_the_stages_of_a_write_follow_each_other(tmp_path: Path) -> None:
+def test_the_stages_of_a_write_follow_each_other(tmp_path):
     """Also under uvloop, whose own clock has milliseconds only."""
 
     async def write() -> list[dict[str, float]]:

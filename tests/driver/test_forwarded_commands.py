@@ -1,9 +1,5 @@
 """What other members forward: a leader lets no command into the log that no member could take."""
 
-from __future__ import annotations
-
-from pathlib import Path
-
 import msgspec
 import pytest
 from in_process import Member, cluster, leader_of, put
@@ -22,9 +18,7 @@ from aspen.state.kv.commands import KvSet
         pytest.param(msgspec.msgpack.encode([60, "n" * 100_000, b""]), id="over a limit"),
     ],
 )
-async def test_a_leader_refuses_a_forwarded_command_that_nobody_can_take(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, data: bytes
-) -> None:
+async def test_a_leader_refuses_a_forwarded_command_that_nobody_can_take(tmp_path, monkeypatch, data):
     async with cluster(tmp_path) as members:
         leader = leader_of(members)
         follower: Member = next(member for member in members.values() if member is not leader)

@@ -1,7 +1,5 @@
 """The housekeeper: duties run while the node leads, and only then."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 
@@ -20,7 +18,7 @@ class Sweep:
         return self._told(now_ms, led_for_ms)
 
 
-async def test_a_duty_runs_in_the_terms_this_node_leads() -> None:
+async def test_a_duty_runs_in_the_terms_this_node_leads():
     term: int | None = None
     clock_ms = 0
     turns: list[int] = []
@@ -53,7 +51,7 @@ async def test_a_duty_runs_in_the_terms_this_node_leads() -> None:
         await keeper.stop()
 
 
-async def test_a_duty_that_fails_has_its_next_turn() -> None:
+async def test_a_duty_that_fails_has_its_next_turn():
     turns = 0
     enough = asyncio.Event()
 

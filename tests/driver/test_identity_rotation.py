@@ -1,7 +1,5 @@
 """Changing a node's key: what is asked of the cluster, and when nothing is."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -42,7 +40,7 @@ def rotation(data_dir: Path, roster: Roster, runs_under: Identity) -> tuple[Iden
     return IdentityRotation(config, consensus, runs_under, _ended), control
 
 
-async def test_no_second_change_before_the_first_is_finished(tmp_path: Path) -> None:
+async def test_no_second_change_before_the_first_is_finished(tmp_path):
     """The roster has the old key, and the one this node runs under as its next: a third would replace it."""
     old, new = Identity.generate(), Identity.generate()
     voters = ConfState(voters=(1,))
@@ -55,7 +53,7 @@ async def test_no_second_change_before_the_first_is_finished(tmp_path: Path) -> 
     assert not (tmp_path / NEXT_FILE).exists()
 
 
-async def test_one_that_was_announced_and_not_taken_up_is_announced_again(tmp_path: Path) -> None:
+async def test_one_that_was_announced_and_not_taken_up_is_announced_again(tmp_path):
     old = Identity.generate()
     member = Member(1, old.endpoint_id, (), CLUSTER)
     roster = Roster(CLUSTER, ConfState(voters=(1,)), (member,))

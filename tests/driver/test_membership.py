@@ -1,7 +1,5 @@
 """Changing who the members are while they work: through any node, with a certain outcome."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable, Sequence
@@ -86,7 +84,7 @@ def follower_of(members: dict[int, Member]) -> Member:
 # --- growing ------------------------------------------------------------------------------------
 
 
-async def test_a_learner_gets_the_log_and_then_a_vote(tmp_path: Path) -> None:
+async def test_a_learner_gets_the_log_and_then_a_vote(tmp_path):
     async with cluster(tmp_path) as members:
         await put(members[1], b"before", b"v")
         four = joiner(members, 4, tmp_path)
@@ -101,9 +99,7 @@ async def test_a_learner_gets_the_log_and_then_a_vote(tmp_path: Path) -> None:
         assert four.consensus.roster.member(4).addresses == address_of(4)  # type: ignore[union-attr]
 
 
-async def test_one_learner_replaces_one_voter_that_its_leader_has_missed_all_the_time(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_one_learner_replaces_one_voter_that_its_leader_has_missed_all_the_time(tmp_path, monkeypatch):
     monkeypatch.setattr(limits, "REPLACE_TELL_MS", 200)
     async with cluster(tmp_path, 5) as members:
         leader = leader_of(members)
@@ -127,7 +123,7 @@ async def test_one_learner_replaces_one_voter_that_its_leader_has_missed_all_the
         assert 6 in voters(leader)
 
 
-async def test_a_learner_follows_a_leader_that_was_added_without_it_knowing(tmp_path: Path) -> None:
+async def test_a_learner_follows_a_leader_that_was_added_without_it_knowing(tmp_path):
     """It starts no election, so nothing but silence tells it that the old leader doesn't lead any more."""
     async with cluster(tmp_path) as members:
         four, five = joiner(members, 4, tmp_path), joiner(members, 5, tmp_path)
@@ -144,8 +140,8 @@ async def test_a_learner_follows_a_leader_that_was_added_without_it_knowing(tmp_
 
 
 async def test_a_voter_that_returns_while_it_is_replaced_joins_anew_unlike_one_that_a_person_removed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+    tmp_path, monkeypatch
+):
     monkeypatch.setattr(limits, "REPLACE_TELL_MS", 200)
     write_joined(tmp_path, Joined(node_id=1))
     config = ClusterBootstrapConfig(data_dir=tmp_path, auto_cluster=3, replace_after_secs=1_800)
@@ -168,7 +164,7 @@ async def test_a_voter_that_returns_while_it_is_replaced_joins_anew_unlike_one_t
         assert not joins_anew(config, unwanted.consensus)
 
 
-async def test_whom_the_membership_does_not_name_neither_proposes_nor_leads(tmp_path: Path) -> None:
+async def test_whom_the_membership_does_not_name_neither_proposes_nor_leads(tmp_path):
     """Who has the cookie, and no more, speaks to members whose leader is there: it is not heard."""
     async with cluster(tmp_path) as members:
         node = members[1]
@@ -187,7 +183,7 @@ async def test_whom_the_membership_does_not_name_neither_proposes_nor_leads(tmp_
         assert (raw.term, raw.last_index) == (term, last + 1)
 
 
-async def test_asking_for_what_is_so_already_changes_nothing(tmp_path: Path) -> None:
+async def test_asking_for_what_is_so_already_changes_nothing(tmp_path):
     async with cluster(tmp_path) as members:
         change = members[1].consensus.control
         await members[1].consensus.read_barrier()
@@ -202,7 +198,7 @@ async def test_asking_for_what_is_so_already_changes_nothing(tmp_path: Path) -> 
         assert voters(members[1]) == (1, 2, 3)
 
 
-async def test_what_makes_no_sense_is_refused(tmp_path: Path) -> None:
+async def test_what_makes_no_sense_is_refused(tmp_path):
     async with cluster(tmp_path) as members:
         change = members[1].consensus.control
         stranger = Identity.generate().endpoint_id
@@ -228,7 +224,7 @@ async def test_what_makes_no_sense_is_refused(tmp_path: Path) -> None:
             await members[1].consensus.control.remove(1)
 
 
-async def test_nothing_can_be_changed_before_there_is_a_cluster(tmp_path: Path) -> None:
+async def test_nothing_can_be_changed_before_there_is_a_cluster(tmp_path):
     member = Member(1, tmp_path, Network())
     for attempt in (
         member.consensus.control.promote(1),
@@ -240,7 +236,7 @@ async def test_nothing_can_be_changed_before_there_is_a_cluster(tmp_path: Path) 
     await member.stop()
 
 
-async def test_a_learner_that_is_not_there_gets_no_vote(tmp_path: Path) -> None:
+async def test_a_learner_that_is_not_there_gets_no_vote(tmp_path):
     """Or the next write would wait for it (thesis §4.2.1)."""
     async with cluster(tmp_path, 1) as members:
         one = members[1]
@@ -254,7 +250,7 @@ async def test_a_learner_that_is_not_there_gets_no_vote(tmp_path: Path) -> None:
         assert two.kv.get(b"k") is not None
 
 
-async def test_no_change_may_leave_a_quorum_of_the_dead(tmp_path: Path) -> None:
+async def test_no_change_may_leave_a_quorum_of_the_dead(tmp_path):
     async with cluster(tmp_path) as members:
         leader = leader_of(members)
         dead, alive = (n for n in members if n != leader.node_id)
@@ -273,7 +269,7 @@ async def test_no_change_may_leave_a_quorum_of_the_dead(tmp_path: Path) -> None:
 # --- fates --------------------------------------------------------------------------------------
 
 
-async def test_of_two_changes_at_once_one_waits_for_the_other(tmp_path: Path) -> None:
+async def test_of_two_changes_at_once_one_waits_for_the_other(tmp_path):
     async with cluster(tmp_path) as members:
         four, five = joiner(members, 4, tmp_path), joiner(members, 5, tmp_path)
         await asyncio.gather(add(members[1], four), add(members[2], five), add(members[3], four))
@@ -281,7 +277,7 @@ async def test_of_two_changes_at_once_one_waits_for_the_other(tmp_path: Path) ->
             await members[n].until(lambda n=n: learners(members[n]) == (4, 5))  # type: ignore[misc]
 
 
-async def test_a_change_that_the_leader_voids_is_known_to_its_proposer(tmp_path: Path) -> None:
+async def test_a_change_that_the_leader_voids_is_known_to_its_proposer(tmp_path):
     """Wherever that one is: the marker behind the change tells."""
     async with cluster(tmp_path) as members:
         leader, follower = leader_of(members), follower_of(members)
@@ -299,7 +295,7 @@ async def test_a_change_that_the_leader_voids_is_known_to_its_proposer(tmp_path:
         await put(follower, b"k", b"v")
 
 
-async def test_a_joint_configuration_in_the_way_is_named(tmp_path: Path) -> None:
+async def test_a_joint_configuration_in_the_way_is_named(tmp_path):
     async with cluster(tmp_path, timing=SLOW) as members:
         for n in (4, 5):
             await add(members[1], joiner(members, n, tmp_path))
@@ -318,9 +314,7 @@ async def test_a_joint_configuration_in_the_way_is_named(tmp_path: Path) -> None
         assert voters(leader) == (1, 4, 5)
 
 
-async def test_a_change_nobody_confirms_has_an_unknown_outcome(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_change_nobody_confirms_has_an_unknown_outcome(tmp_path, monkeypatch):
     monkeypatch.setattr("aspen.limits.RAFT_PROPOSE_MS", 200)
     monkeypatch.setattr("aspen.limits.RAFT_READ_MS", 200)
     async with cluster(tmp_path, timing=SLOW) as members:
@@ -340,7 +334,7 @@ async def test_a_change_nobody_confirms_has_an_unknown_outcome(
 # --- leadership ---------------------------------------------------------------------------------
 
 
-async def test_leadership_goes_where_it_is_sent(tmp_path: Path) -> None:
+async def test_leadership_goes_where_it_is_sent(tmp_path):
     async with cluster(tmp_path, timing=SLOW) as members:
         for member in members.values():
             await member.consensus.read_barrier()
@@ -351,7 +345,7 @@ async def test_leadership_goes_where_it_is_sent(tmp_path: Path) -> None:
             await put(through, b"k", b"%d" % n)
 
 
-async def test_leadership_stays_if_its_heir_is_away(tmp_path: Path) -> None:
+async def test_leadership_stays_if_its_heir_is_away(tmp_path):
     async with cluster(tmp_path) as members:
         leader = leader_of(members)
         heir = follower_of(members)
@@ -361,7 +355,7 @@ async def test_leadership_stays_if_its_heir_is_away(tmp_path: Path) -> None:
         await put(leader, b"k", b"v")
 
 
-async def test_writes_on_the_leader_outlive_a_transfer(tmp_path: Path) -> None:
+async def test_writes_on_the_leader_outlive_a_transfer(tmp_path):
     """They wait for the next leader, who gets them."""
     async with cluster(tmp_path, timing=SLOW) as members:
         leader, heir = leader_of(members), follower_of(members)
@@ -372,7 +366,7 @@ async def test_writes_on_the_leader_outlive_a_transfer(tmp_path: Path) -> None:
         assert heir.consensus.is_leader
 
 
-async def test_a_member_that_was_away_is_reached_by_a_leader_it_never_heard_of(tmp_path: Path) -> None:
+async def test_a_member_that_was_away_is_reached_by_a_leader_it_never_heard_of(tmp_path):
     """Everyone it knew has left meanwhile; whoever leads now can only tell it itself."""
     async with cluster(tmp_path) as members:
         for member in members.values():
@@ -394,7 +388,7 @@ async def test_a_member_that_was_away_is_reached_by_a_leader_it_never_heard_of(t
         assert not away.consensus.removed
 
 
-async def test_no_heir_is_waited_for_that_is_away(tmp_path: Path) -> None:
+async def test_no_heir_is_waited_for_that_is_away(tmp_path):
     """A leader takes no writes while it hands over: it must not try the dead first."""
     async with cluster(tmp_path, timing=SLOW) as members:
         for member in members.values():
@@ -421,9 +415,7 @@ async def test_no_heir_is_waited_for_that_is_away(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("who", ["leader", "follower"])
-async def test_a_removed_node_knows_it_and_is_quiet(
-    who: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_removed_node_knows_it_and_is_quiet(who, tmp_path, monkeypatch):
     monkeypatch.setattr(standing, "RAFT_REMOVED_VOTES_MS", 0)
     async with cluster(tmp_path) as members:
         gone = leader_of(members) if who == "leader" else follower_of(members)
@@ -448,7 +440,7 @@ async def test_a_removed_node_knows_it_and_is_quiet(
         assert gone.consensus.driver.raw.term == term
 
 
-async def test_a_node_removed_while_it_was_away_is_told_by_the_others(tmp_path: Path) -> None:
+async def test_a_node_removed_while_it_was_away_is_told_by_the_others(tmp_path):
     async with cluster(tmp_path) as members:
         gone = follower_of(members)
         await gone.consensus.read_barrier()
@@ -466,7 +458,7 @@ async def test_a_node_removed_while_it_was_away_is_told_by_the_others(tmp_path: 
         await put(through, b"k", b"v")
 
 
-async def test_a_removed_node_comes_back_wiped_with_a_new_key(tmp_path: Path) -> None:
+async def test_a_removed_node_comes_back_wiped_with_a_new_key(tmp_path):
     """Under its old node id; its old self stays outside."""
     async with cluster(tmp_path) as members:
         old = follower_of(members)
@@ -487,7 +479,7 @@ async def test_a_removed_node_comes_back_wiped_with_a_new_key(tmp_path: Path) ->
                 assert member.consensus.admit(*whois(old, member.consensus.cluster_id)) == "removed"
 
 
-async def test_a_removed_node_comes_back_with_all_it_had(tmp_path: Path) -> None:
+async def test_a_removed_node_comes_back_with_all_it_had(tmp_path):
     """The same key, added again: what the log said of it before counts no more."""
     async with cluster(tmp_path) as members:
         back = follower_of(members)
@@ -502,7 +494,7 @@ async def test_a_removed_node_comes_back_with_all_it_had(tmp_path: Path) -> None
         assert not through.consensus.roster.removed
 
 
-async def test_the_word_of_one_who_lags_does_not_remove_a_member_in_touch(tmp_path: Path) -> None:
+async def test_the_word_of_one_who_lags_does_not_remove_a_member_in_touch(tmp_path):
     async with cluster(tmp_path) as members:
         one, two = members[1], members[2]
         await two.consensus.read_barrier()
@@ -523,7 +515,7 @@ async def test_the_word_of_one_who_lags_does_not_remove_a_member_in_touch(tmp_pa
 # --- the whole story ----------------------------------------------------------------------------
 
 
-async def test_one_three_five_three_under_load_loses_nothing_and_never_waits(tmp_path: Path) -> None:
+async def test_one_three_five_three_under_load_loses_nothing_and_never_waits(tmp_path):
     """1 → 3 → 5 → 3, the first leader among those that go."""
     async with cluster(tmp_path, 1, timing=SLOW) as members:
         acknowledged: list[bytes] = []

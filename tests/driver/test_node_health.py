@@ -1,8 +1,5 @@
 """Each check of a node's health, with what it looks at made up."""
 
-from __future__ import annotations
-
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -60,13 +57,13 @@ def consensus(**given: Any) -> Any:
         ({"failure": StorageError("fsync failed")}, UNHEALTHY, "fsync failed"),
     ],
 )
-def test_the_writer(given: dict[str, Any], status: HealthState, says: str) -> None:
+def test_the_writer(given, status, says):
     check = node_health.check_writer(driver(**given))
     assert check.status is status
     assert says in check.reason
 
 
-def test_workers_that_stand_still_are_named() -> None:
+def test_workers_that_stand_still_are_named():
     pulses = WorkerHeartbeats()
     for second in range(12):
         pulses.look([second, 7], 0, second * 1000)
@@ -78,7 +75,7 @@ def test_workers_that_stand_still_are_named() -> None:
     assert node_health.check_workers(pulses, True, 12_000) == Check("workers")
 
 
-def test_a_worker_started_again_is_shown_for_a_while() -> None:
+def test_a_worker_started_again_is_shown_for_a_while():
     pulses = WorkerHeartbeats()
     pulses.look([1], 0, 0)
     pulses.look([2], 1, 1_000)
@@ -87,15 +84,15 @@ def test_a_worker_started_again_is_shown_for_a_while() -> None:
     assert node_health.check_workers(pulses, True, DNS_WORKER_RESTART_SHOWN_MS + 1_000) == Check("workers")
 
 
-def test_workers_that_have_not_come_up_yet() -> None:
+def test_workers_that_have_not_come_up_yet():
     assert node_health.check_workers(WorkerHeartbeats(), False, 0).reason == "the UDP workers are starting"
 
 
-def test_no_workers_are_no_complaint() -> None:
+def test_no_workers_are_no_complaint():
     assert node_health.check_workers(WorkerHeartbeats(), True, 1_000_000) == Check("workers")
 
 
-def test_membership_and_leader() -> None:
+def test_membership_and_leader():
     assert node_health.check_membership(consensus()).status is HEALTHY
     assert node_health.check_membership(consensus(members=[])).status is DEGRADED
     assert node_health.check_membership(consensus(removed=True)).status is UNHEALTHY
@@ -107,7 +104,7 @@ def test_membership_and_leader() -> None:
     assert node_health.check_leader(consensus(leader_id=0, members=[])).status is HEALTHY  # said already
 
 
-def test_a_copy_that_lags_or_is_stale() -> None:
+def test_a_copy_that_lags_or_is_stale():
     lags = consensus(commit=10 + RAFT_READY_LAG_ENTRIES + 1)
     assert "1001 entries behind" in node_health.check_replica(lags, 0, 60_000).reason
     assert "for 61 s" in node_health.check_replica(consensus(), 61_000, 60_000).reason
@@ -117,21 +114,19 @@ def test_a_copy_that_lags_or_is_stale() -> None:
 @pytest.mark.parametrize(
     ("used", "status"), [(79.9, HEALTHY), (80, DEGRADED), (94.9, DEGRADED), (95, UNHEALTHY)]
 )
-def test_a_disk_that_fills(
-    used: float, status: HealthState, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_disk_that_fills(used, status, tmp_path, monkeypatch):
     """As df(1) counts: what is reserved for root is no room."""
     blocks = SimpleNamespace(f_blocks=1_100, f_bfree=1_100 - used * 10, f_bavail=1_000 - used * 10)
     monkeypatch.setattr(node_health.os, "statvfs", lambda _: blocks)
     assert node_health.check_disk(tmp_path, driver()).status is status
 
 
-def test_no_room_at_all_is_said_in_the_store_s_words(tmp_path: Path) -> None:
+def test_no_room_at_all_is_said_in_the_store_s_words(tmp_path):
     check = node_health.check_disk(tmp_path, driver(no_room=StorageFull("quota")))
     assert (check.status, check.reason) == (UNHEALTHY, "no free space: quota")
 
 
-def test_the_map_of_a_real_store(tmp_path: Path) -> None:
+def test_the_map_of_a_real_store(tmp_path):
     store = Store.open(tmp_path, map_bytes=2 * 1_048_576)
     assert node_health.check_map(store).status is HEALTHY
     with store.write() as txn:
@@ -150,7 +145,7 @@ def test_the_map_of_a_real_store(tmp_path: Path) -> None:
         (6, 1, DEGRADED),
     ],
 )
-def test_certificates(life_days: int, left_days: int, status: HealthState) -> None:
+def test_certificates(life_days, left_days, status):
     now_s = 1_800_000_000.0
     end_s = now_s + left_days * DAY_S
     bundle = SimpleNamespace(not_after_s=end_s, not_before_s=end_s - life_days * DAY_S)
@@ -162,7 +157,7 @@ def test_certificates(life_days: int, left_days: int, status: HealthState) -> No
 @pytest.mark.parametrize(
     ("left_days", "status"), [(None, HEALTHY), (4, HEALTHY), (2, DEGRADED), (-1, UNHEALTHY)]
 )
-def test_signatures_of_presigned_zones(left_days: int | None, status: HealthState) -> None:
+def test_signatures_of_presigned_zones(left_days, status):
     now_s = 1_800_000_000
     expires = [] if left_days is None else [now_s + 9 * 86_400, now_s + left_days * 86_400]
     zones: Any = SimpleNamespace(
@@ -175,21 +170,21 @@ def test_signatures_of_presigned_zones(left_days: int | None, status: HealthStat
     assert ("b." in check.reason) is (status is not HEALTHY)
 
 
-def test_an_origin_whose_keys_can_t_be_opened() -> None:
+def test_an_origin_whose_keys_can_t_be_opened():
     zones: Any = SimpleNamespace(presigned=lambda followed: {})
     check = node_health.check_signatures(zones, 0, [b"\x04keys\x04test\x00"])
     assert check.status is DEGRADED
     assert "keys.test." in check.reason
 
 
-def test_signatures_that_the_leader_can_t_renew() -> None:
+def test_signatures_that_the_leader_can_t_renew():
     zones: Any = SimpleNamespace(presigned=lambda followed: {})
     check = node_health.check_signatures(zones, 0, not_renewed=2)
     assert check.status is DEGRADED
     assert check.reason == "signatures of 2 zones can't be renewed: this node's log says why"
 
 
-def test_a_clock_that_differs_from_the_others() -> None:
+def test_a_clock_that_differs_from_the_others():
     assert node_health.check_clock(CLOCK_DIFFERENCE_MS - 1) == Check("clock")
     assert "5.0 s ahead of" in node_health.check_clock(CLOCK_DIFFERENCE_MS).reason
     assert node_health.check_clock(-3_600_000).reason == "this clock is 3600.0 s behind the other nodes'"
@@ -198,14 +193,14 @@ def test_a_clock_that_differs_from_the_others() -> None:
 @pytest.mark.parametrize(
     ("used", "status"), [(79, HEALTHY), (80, DEGRADED), (94, DEGRADED), (95, UNHEALTHY), (100, UNHEALTHY)]
 )
-def test_file_descriptors_that_run_out(used: int, status: HealthState) -> None:
+def test_file_descriptors_that_run_out(used, status):
     check = node_health.check_files(used, 100)
     assert check.status is status
     assert check.reason == ("" if status is HEALTHY else f"{used} of 100 file descriptors are in use")
     assert node_health.check_files(used, 0).status is HEALTHY  # without a limit
 
 
-def test_silent_members_are_named() -> None:
+def test_silent_members_are_named():
     assert node_health.check_members(Reach((), 3, 3, 1)) == Check("members")
     told = node_health.check_members(Reach((3,), 3, 2, 0))
     assert told.status is DEGRADED

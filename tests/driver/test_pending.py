@@ -1,7 +1,5 @@
 """What waits on Raft always ends, and says truthfully whether the write may have happened."""
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from typing import Any
@@ -42,7 +40,7 @@ def reads() -> Reads:
     return Reads(INCARNATION)
 
 
-async def test_a_proposal_resolves_when_it_is_applied() -> None:
+async def test_a_proposal_resolves_when_it_is_applied():
     waiting = proposals()
     future = waiting.ask(b"command")
     batch = waiting.take(0)
@@ -54,7 +52,7 @@ async def test_a_proposal_resolves_when_it_is_applied() -> None:
     assert len(waiting) == 0
 
 
-async def test_never_proposed_is_no_leader() -> None:
+async def test_never_proposed_is_no_leader():
     waiting = proposals()
     future = waiting.ask(b"command")
     waiting.expire(RAFT_PROPOSE_MS / 1_000 - 0.001)
@@ -65,7 +63,7 @@ async def test_never_proposed_is_no_leader() -> None:
     assert waiting.take(0) == []  # and it never will be
 
 
-async def test_proposed_but_not_confirmed_is_outcome_unknown() -> None:
+async def test_proposed_but_not_confirmed_is_outcome_unknown():
     waiting = proposals()
     future = waiting.ask(b"command")
     waiting.proposed(waiting.take(0), 1, 0)
@@ -74,7 +72,7 @@ async def test_proposed_but_not_confirmed_is_outcome_unknown() -> None:
         future.result()
 
 
-async def test_a_change_of_leader_ends_the_wait_of_older_terms_only() -> None:
+async def test_a_change_of_leader_ends_the_wait_of_older_terms_only():
     waiting = proposals()
     old, new, unproposed = waiting.ask(b"old"), None, None
     waiting.proposed(waiting.take(0), 1, 0)
@@ -91,7 +89,7 @@ async def test_a_change_of_leader_ends_the_wait_of_older_terms_only() -> None:
     waiting.close()
 
 
-async def test_what_the_core_refused_was_not_written() -> None:
+async def test_what_the_core_refused_was_not_written():
     waiting = proposals()
     future = waiting.ask(b"command")
     waiting.refuse(waiting.take(0), Overloaded("too much"))
@@ -99,7 +97,7 @@ async def test_what_the_core_refused_was_not_written() -> None:
         future.result()
 
 
-async def test_too_many_are_refused_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_too_many_are_refused_at_once(monkeypatch):
     monkeypatch.setattr("aspen.limits.RAFT_PENDING_PROPOSALS", 2)
     waiting = proposals()
     futures = [waiting.ask(b"1"), waiting.ask(b"2")]
@@ -110,7 +108,7 @@ async def test_too_many_are_refused_at_once(monkeypatch: pytest.MonkeyPatch) -> 
     waiting.close()
 
 
-async def test_one_turn_takes_a_bounded_batch_oldest_first(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_one_turn_takes_a_bounded_batch_oldest_first(monkeypatch):
     monkeypatch.setattr("aspen.limits.RAFT_MAX_PROPOSALS_PER_TURN", 2)
     waiting = proposals()
     futures = [waiting.ask(b"%d" % i) for i in range(5)]
@@ -121,7 +119,7 @@ async def test_one_turn_takes_a_bounded_batch_oldest_first(monkeypatch: pytest.M
     waiting.close()
 
 
-async def test_a_proposer_that_gave_up_disturbs_nothing() -> None:
+async def test_a_proposer_that_gave_up_disturbs_nothing():
     waiting = proposals()
     future = waiting.ask(b"command")
     batch = waiting.take(0)
@@ -131,7 +129,7 @@ async def test_a_proposer_that_gave_up_disturbs_nothing() -> None:
     assert len(waiting) == 0
 
 
-async def test_a_read_waits_for_confirmation_and_then_for_application() -> None:
+async def test_a_read_waits_for_confirmation_and_then_for_application():
     waiting = reads()
     future = waiting.ask()
     context = waiting.next_round(0)
@@ -143,7 +141,7 @@ async def test_a_read_waits_for_confirmation_and_then_for_application() -> None:
     future.result()
 
 
-async def test_reads_that_arrive_during_a_round_wait_for_the_next() -> None:
+async def test_reads_that_arrive_during_a_round_wait_for_the_next():
     """A read may not use a confirmation that began before the read did (thesis §6.4)."""
     waiting = reads()
     first = waiting.ask()
@@ -161,7 +159,7 @@ async def test_reads_that_arrive_during_a_round_wait_for_the_next() -> None:
     late.result()
 
 
-async def test_a_lost_round_is_asked_again_under_a_new_context() -> None:
+async def test_a_lost_round_is_asked_again_under_a_new_context():
     waiting = reads()
     future = waiting.ask()
     lost = waiting.next_round(0)
@@ -176,7 +174,7 @@ async def test_a_lost_round_is_asked_again_under_a_new_context() -> None:
     future.result()
 
 
-async def test_an_unconfirmed_read_ends_as_no_leader() -> None:
+async def test_an_unconfirmed_read_ends_as_no_leader():
     waiting = reads()
     future = waiting.ask()
     waiting.expire(LATER_S)
@@ -185,7 +183,7 @@ async def test_an_unconfirmed_read_ends_as_no_leader() -> None:
     assert waiting.next_round(LATER_S) is None  # nobody waits any more
 
 
-async def test_reads_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_reads_are_bounded(monkeypatch):
     monkeypatch.setattr("aspen.limits.RAFT_PENDING_READS", 1)
     waiting = reads()
     future = waiting.ask()
@@ -208,7 +206,7 @@ class Caller:
     async def check(self) -> None: ...
 
 
-async def test_what_nobody_waits_for_any_more_is_not_proposed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_what_nobody_waits_for_any_more_is_not_proposed(monkeypatch):
     """Its client left, or its caller was cancelled, while no leader was known."""
     monkeypatch.setattr("aspen.limits.RAFT_ASKED_AGAIN_MS", 0)
     waiting, traces = proposals(), [Trace(f"r{n}", carried=True, began_s=0) for n in range(3)]
@@ -236,7 +234,7 @@ async def test_what_nobody_waits_for_any_more_is_not_proposed(monkeypatch: pytes
     waiting.close()
 
 
-async def test_a_client_is_asked_for_only_after_its_write_has_waited() -> None:
+async def test_a_client_is_asked_for_only_after_its_write_has_waited():
     waiting, trace = proposals(), Trace("r1", carried=False, began_s=0)
     trace.client = caller = Caller()
     caller.gone = True
@@ -244,7 +242,7 @@ async def test_a_client_is_asked_for_only_after_its_write_has_waited() -> None:
     assert [command for _, command in waiting.take(RAFT_ASKED_AGAIN_MS / 1_000)] == [b"command"]
 
 
-async def test_a_refused_write_is_one_failure_although_it_was_announced() -> None:
+async def test_a_refused_write_is_one_failure_although_it_was_announced():
     waiting, future = proposals(), asyncio.Future[Any]()
     waiting.add(b"command", future, 0, trace=Trace("r1", carried=True, began_s=0))
     waiting.refuse(waiting.take(0), Overloaded("too much"))
@@ -252,7 +250,7 @@ async def test_a_refused_write_is_one_failure_although_it_was_announced() -> Non
     assert waiting.failures == {Overloaded.code: 1}
 
 
-async def test_a_trace_keeps_the_last_times_that_are_known() -> None:
+async def test_a_trace_keeps_the_last_times_that_are_known():
     waiting, trace, job = proposals(), Trace("r1", carried=False, began_s=0), ApplyJob(())
     for written in (job, None):
         waiting.add(b"command", asyncio.Future(), 0, trace=trace)
@@ -260,7 +258,7 @@ async def test_a_trace_keeps_the_last_times_that_are_known() -> None:
     assert trace.written is job
 
 
-async def test_a_round_is_repeated_when_its_answer_is_overdue_and_somebody_still_waits() -> None:
+async def test_a_round_is_repeated_when_its_answer_is_overdue_and_somebody_still_waits():
     waiting, retry_s = reads(), RAFT_READ_RETRY_MS / 1_000
     future = waiting.ask()
     waiting.next_round(0)
@@ -273,7 +271,7 @@ async def test_a_round_is_repeated_when_its_answer_is_overdue_and_somebody_still
     assert waiting.next_round(2 * retry_s) is None
 
 
-async def test_a_read_that_has_ended_disturbs_no_other_and_is_let_go() -> None:
+async def test_a_read_that_has_ended_disturbs_no_other_and_is_let_go():
     waiting = reads()
     first, second, third = waiting.ask(), waiting.ask(), waiting.ask()
     first.cancel()
@@ -290,19 +288,19 @@ async def test_a_read_that_has_ended_disturbs_no_other_and_is_let_go() -> None:
     assert kept() is None
 
 
-async def test_reads_that_have_ended_take_no_room(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_reads_that_have_ended_take_no_room(monkeypatch):
     monkeypatch.setattr("aspen.limits.RAFT_PENDING_READS", 1)
     waiting = reads()
     waiting.ask().cancel()
     assert not waiting.ask().done()
 
 
-def test_an_entry_without_its_envelope_halts_the_node() -> None:
+def test_an_entry_without_its_envelope_halts_the_node():
     with pytest.raises(InvariantViolation, match="envelope"):
         open_envelope(b"short")
 
 
-def test_each_part_of_a_split_job_has_its_own_membership_changes() -> None:
+def test_each_part_of_a_split_job_has_its_own_membership_changes():
     two, four = (2, b"two"), (4, b"four")
     job = ApplyJob([Entry(1, index) for index in range(1, 5)], (), [two, four], [two, four])  # type: ignore[list-item]
     assert [(part.rosters, part.changes) for part in job.split(2)] == [([two], [two]), ([four], [four])]

@@ -1,7 +1,5 @@
 """Who is silent, and how many more losses a cluster bears."""
 
-from __future__ import annotations
-
 import pytest
 
 from aspen.raft.core.messages import ConfState
@@ -26,30 +24,30 @@ def roster(conf: ConfState) -> Roster:
         (1, {1}, 0, "the next loss stops all writes"),
     ],
 )
-def test_losses_a_cluster_bears(voters: int, heard: set[int], spare: int, outlook: str) -> None:
+def test_losses_a_cluster_bears(voters, heard, spare, outlook):
     reach = reach_of(roster(ConfState(tuple(range(1, voters + 1)))), heard)
     assert (reach.voters, reach.voters_heard, reach.spare) == (voters, len(heard), spare)
     assert reach.outlook == outlook
     assert set(reach.silent) == set(range(1, voters + 1)) - heard
 
 
-def test_a_silent_learner_costs_no_majority() -> None:
+def test_a_silent_learner_costs_no_majority():
     reach = reach_of(roster(ConfState((1, 2, 3), learners=(4,))), {1, 2, 3})
     assert (reach.silent, reach.voters, reach.spare) == ((4,), 3, 1)
     assert str(reach) == "node 4 is silent: 3 of 3 voters are heard, writes continue after 1 more loss"
 
 
-def test_silent_members_have_their_names() -> None:
+def test_silent_members_have_their_names():
     reach = reach_of(roster(ConfState((1, 2, 3))), {1}, {1: "db-1", 3: "db-3"})
     assert str(reach).startswith("nodes 2, 3 (db-3) are silent: 1 of 3 voters is heard")
 
 
-def test_while_voters_change_both_halves_need_a_majority() -> None:
+def test_while_voters_change_both_halves_need_a_majority():
     changing = roster(ConfState((1, 2, 3), voters_outgoing=(1, 4, 5)))
     assert reach_of(changing, {1, 2, 3}).spare == -1
     assert reach_of(changing, {1, 2, 3, 4}).spare == 0
 
 
-def test_a_node_without_a_cluster_misses_nobody() -> None:
+def test_a_node_without_a_cluster_misses_nobody():
     reach = reach_of(Roster(), {1})
     assert (str(reach), reach.silent, reach.spare) == ("", (), 0)

@@ -1,7 +1,5 @@
 """Recovering a survivor: what is left of its log is applied, and the membership becomes itself."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec
@@ -69,7 +67,7 @@ def survivor(data_dir: Path, *, joint: bool = False) -> None:
 
 
 @pytest.mark.parametrize("joint", [False, True])
-def test_all_of_its_log_is_kept_and_all_others_are_sent_away(tmp_path: Path, joint: bool) -> None:
+def test_all_of_its_log_is_kept_and_all_others_are_sent_away(tmp_path, joint):
     survivor(tmp_path, joint=joint)
     with StoppedNode(tmp_path) as node:
         told = node.survivor
@@ -99,7 +97,7 @@ def test_all_of_its_log_is_kept_and_all_others_are_sent_away(tmp_path: Path, joi
     store.close()
 
 
-def test_a_survivor_in_the_middle_of_changing_its_key_keeps_the_one_it_runs_under(tmp_path: Path) -> None:
+def test_a_survivor_in_the_middle_of_changing_its_key_keeps_the_one_it_runs_under(tmp_path):
     """The membership had the old key still, and the new one for its next."""
     survivor(tmp_path)
     new = Identity.generate().endpoint_id
@@ -117,7 +115,7 @@ def test_a_survivor_in_the_middle_of_changing_its_key_keeps_the_one_it_runs_unde
     assert not roster.has_removed(new)
 
 
-def test_a_second_recovery_remembers_both_clusters(tmp_path: Path) -> None:
+def test_a_second_recovery_remembers_both_clusters(tmp_path):
     survivor(tmp_path)
     with StoppedNode(tmp_path) as node:
         first = node.recover()
@@ -127,7 +125,7 @@ def test_a_second_recovery_remembers_both_clusters(tmp_path: Path) -> None:
     assert second.removed == first.removed
 
 
-def test_a_store_that_was_set_back_is_brought_forward_before_it_is_read(tmp_path: Path) -> None:
+def test_a_store_that_was_set_back_is_brought_forward_before_it_is_read(tmp_path):
     """As far as the log knows of commits, and up to a change of the membership, which the node applies."""
     survivor(tmp_path)
     store = Store.open(tmp_path)
@@ -141,7 +139,7 @@ def test_a_store_that_was_set_back_is_brought_forward_before_it_is_read(tmp_path
     store.close()
 
 
-def test_what_can_not_be_recovered_is_left_as_it_is(tmp_path: Path) -> None:
+def test_what_can_not_be_recovered_is_left_as_it_is(tmp_path):
     with pytest.raises(ConfigError, match="not the data directory"):
         StoppedNode(tmp_path / "none")
     assert not (tmp_path / "none").exists()

@@ -1,9 +1,6 @@
 """The writer thread: how much goes into one transaction, and in which order."""
 
-from __future__ import annotations
-
 import threading
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -104,7 +101,7 @@ class Bench:
 
 
 @pytest.fixture
-def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Bench]:
+def bench(tmp_path, monkeypatch):
     bench = Bench(tmp_path, monkeypatch)
     yield bench
     bench.store.close()
@@ -116,7 +113,7 @@ def appended(first: int, last: int) -> AppendJob:
     return AppendJob(HardState(1, 1, last), entries, [Message(MessageType.APP_RESP, to=2, index=last)])
 
 
-def test_a_transaction_ends_after_half_a_second_of_applying_whatever_waits(bench: Bench) -> None:
+def test_a_transaction_ends_after_half_a_second_of_applying_whatever_waits(bench):
     commands = [entry(index) for index in range(1, 9)]
     bench.run(appended(1, 8), ApplyJob(commands[:6]), ApplyJob(commands[6:]))
     assert WRITER_APPLY_MS == 500
@@ -133,14 +130,14 @@ def test_a_transaction_ends_after_half_a_second_of_applying_whatever_waits(bench
     assert results == [(b"r" * 16, index) for index in range(1, 9)]
 
 
-def test_an_append_that_nobody_waits_for_is_reported_with_what_is_applied(bench: Bench) -> None:
+def test_an_append_that_nobody_waits_for_is_reported_with_what_is_applied(bench):
     stored = Message(MessageType.STORAGE_APPEND_RESP, to=1, index=2)
     bench.run(AppendJob(HardState(1, 1, 2), [entry(1), entry(2)], [stored]), ApplyJob([entry(1), entry(2)]))
     assert [[type(job) for job in jobs] for jobs in bench.reports] == [[AppendJob, ApplyJob]]
     assert bench.on_disk == [(2, 2)]
 
 
-def test_appends_do_not_wait_for_what_is_still_to_be_applied(bench: Bench) -> None:
+def test_appends_do_not_wait_for_what_is_still_to_be_applied(bench):
     responses: Any = ["applied"]
     bench.run(
         appended(1, 9),
@@ -163,9 +160,7 @@ def test_appends_do_not_wait_for_what_is_still_to_be_applied(bench: Bench) -> No
     ]
 
 
-def test_acknowledgements_leave_before_commands_are_applied(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_acknowledgements_leave_before_commands_are_applied(bench, monkeypatch):
     monkeypatch.setattr(writer_module, "WRITER_YIELD_MS", 60_000)
     sent_after: list[int] = []
 
@@ -183,13 +178,13 @@ def test_acknowledgements_leave_before_commands_are_applied(
     assert (sent_after, bench.machine.applied) == ([0], [1, 2])
 
 
-def test_a_command_that_takes_longer_than_a_transaction_should_is_passed_all_the_same(bench: Bench) -> None:
+def test_a_command_that_takes_longer_than_a_transaction_should_is_passed_all_the_same(bench):
     bench.machine.takes_s = 30
     bench.run(appended(1, 2), ApplyJob([entry(1), entry(2)]))
     assert bench.applied() == [[1], [2]]
 
 
-def test_transactions_end_behind_checkpoints(bench: Bench) -> None:
+def test_transactions_end_behind_checkpoints(bench):
     first = [entry(1), entry(2, CHECKPOINT), entry(3)]
     second = [Entry(1, 4), entry(5, CHECKPOINT)]
     bench.run(appended(1, 5), ApplyJob(first), ApplyJob(second))
@@ -197,7 +192,7 @@ def test_transactions_end_behind_checkpoints(bench: Bench) -> None:
     assert bench.machine.checkpoints == [(2, 2), (5, 5)]
 
 
-def test_a_membership_change_is_told_with_the_part_that_holds_it() -> None:
+def test_a_membership_change_is_told_with_the_part_that_holds_it():
     job = ApplyJob(
         [entry(index) for index in range(1, 5)], (), [(2, "two"), (4, "four")], [(2, b"2"), (4, b"4")]
     )  # type: ignore[list-item]
@@ -214,7 +209,7 @@ def test_a_membership_change_is_told_with_the_part_that_holds_it() -> None:
     )
 
 
-def test_the_writer_ends_without_work(bench: Bench) -> None:
+def test_the_writer_ends_without_work(bench):
     bench.run()
     assert bench.reports == []
     assert not bench.writer.alive

@@ -1,17 +1,13 @@
 """docs/zones.md as it stands: its commands run, and its configurations are good to who reads them."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from cluster import Cluster
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "cli"))
 
@@ -26,7 +22,7 @@ def blocks(mark: str) -> list[str]:
 
 
 @pytest.fixture
-def node(single: Cluster) -> Iterator[Cluster]:
+def node(single):
     yield single
     for path in ("/v1/zones/example.com", "/v1/zones/catalog.example", "/v1/tsig-keys/transfer.example"):
         single.leader().request("DELETE", path)
@@ -35,9 +31,7 @@ def node(single: Cluster) -> Iterator[Cluster]:
 @pytest.mark.skipif(
     not all(map(shutil.which, ("nsupdate", "dig"))), reason="nsupdate and dig are not installed"
 )
-def test_the_commands_of_the_page_do_what_it_says(
-    request: pytest.FixtureRequest, node: Cluster, tmp_path: Path
-) -> None:
+def test_the_commands_of_the_page_do_what_it_says(request, node, tmp_path):
     leader = node.leader()
     environment = {**os.environ, "ASPEN_ADDR": leader.addr, "PATH": f"{BIN}:{os.environ['PATH']}"}
     said = []
@@ -74,9 +68,7 @@ def test_the_commands_of_the_page_do_what_it_says(
         ("", "named.conf", ("named-checkconf", "{}")),
     ],
 )
-def test_a_configuration_of_the_page_is_good(
-    tmp_path: Path, mark: str, name: str, checker: tuple[str, ...]
-) -> None:
+def test_a_configuration_of_the_page_is_good(tmp_path, mark, name, checker):
     if shutil.which(checker[0]) is None:
         pytest.skip(f"{checker[0]} is not installed")
     # The plain blocks are NSD's and BIND's, in this order.

@@ -1,7 +1,5 @@
 """Strangers stay outside: a wrong cookie, a node id claimed by another key. Said once a minute, counted."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path
@@ -38,9 +36,7 @@ def refused_lines(node: NodeProcess, code: str) -> list[str]:
     ("code", "same_key", "cookie"),
     [("wrong_cookie", True, "e2e-another-cookie-entirely"), ("node_id_claimed", False, None)],
 )
-def test_a_stranger_is_refused_logged_once_and_counted(
-    cluster: Cluster, tmp_path: Path, code: str, same_key: bool, cookie: str | None
-) -> None:
+def test_a_stranger_is_refused_logged_once_and_counted(cluster, tmp_path, code, same_key, cookie):
     victim = cluster.followers()[0]
     others = [node for node in cluster if node is not victim]
     victim.kill()  # its place is free: only what it knows, and its key, keep the stranger out
@@ -87,7 +83,7 @@ def lose_disk(node: NodeProcess) -> None:
         shutil.rmtree(folder)
 
 
-def test_a_member_that_lost_its_disk_founds_no_second_cluster(cluster: Cluster) -> None:
+def test_a_member_that_lost_its_disk_founds_no_second_cluster(cluster):
     """Told to `--init`, it does; but the others belong to the old cluster, and alone it decides nothing."""
     first, *others = cluster.nodes
     assert first.init

@@ -1,9 +1,6 @@
 """ALIAS: names that follow the addresses of others, pkarr keys among them, signed like other records."""
 
-from __future__ import annotations
-
 import json
-from collections.abc import Iterator
 from typing import Any
 
 import dns.dnssec
@@ -22,7 +19,7 @@ ZONE = "alias.test"
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster(tmp_path_factory):
     with running(tmp_path_factory.mktemp("alias"), 3) as cluster:
         created = ask(cluster, "POST", "/v1/zones", {"name": ZONE, "nameservers": ["ns.example."]})
         assert created[0] == 201, created
@@ -51,7 +48,7 @@ def alias(name: str, target: str, **more: Any) -> dict[str, Any]:
     return {"op": "set", "name": name, "type": "ALIAS", "data": [target], **more}
 
 
-def test_the_apex_follows_a_key(cluster: Cluster) -> None:
+def test_the_apex_follows_a_key(cluster):
     packet = sign("x", identity=KEY, more=("@ A 192.0.2.1", "@ AAAA 2001:db8::1"))
     assert cluster.nodes[0].put(packet).status == 204
     assert change(cluster, alias("@", f"{KEY.z32}.aspen.local."))[0] == 200
@@ -74,7 +71,7 @@ def test_the_apex_follows_a_key(cluster: Cluster) -> None:
     wait_until(lambda: ask(cluster, "GET", f"/v1/zones/{ZONE}")[1]["serial"] == serial + 1, "one change", 5)
 
 
-def test_the_addresses_are_signed_in_a_signed_zone(cluster: Cluster) -> None:
+def test_the_addresses_are_signed_in_a_signed_zone(cluster):
     status, signing = ask(cluster, "POST", f"/v1/zones/{ZONE}/dnssec", {})
     assert status == 200, signing
     assert cluster.nodes[0].put(sign("x", identity=KEY, more=("@ A 192.0.2.4",))).status == 204
@@ -88,7 +85,7 @@ def test_the_addresses_are_signed_in_a_signed_zone(cluster: Cluster) -> None:
         dns.dnssec.validate(reply.answer[0], signatures, {zone: dnskeys})
 
 
-def test_an_alias_is_listed_and_deleted(cluster: Cluster) -> None:
+def test_an_alias_is_listed_and_deleted(cluster):
     www = {"op": "set", "name": "www", "type": "A", "data": ["192.0.2.9"], "ttl": 600}
     assert change(cluster, www)[0] == 200
     assert change(cluster, alias("shop", "www", ttl=30))[0] == 200
@@ -105,7 +102,7 @@ def test_an_alias_is_listed_and_deleted(cluster: Cluster) -> None:
     wait_for(cluster, f"shop.{ZONE}", "A", [])
 
 
-def test_what_can_be_no_alias_is_refused(cluster: Cluster) -> None:
+def test_what_can_be_no_alias_is_refused(cluster):
     assert change(cluster, alias("me", "me"))[0] == 400
     assert change(cluster, {**alias("a", "b"), "data": ["b", "c"]})[0] == 400
     assert change(cluster, alias("a", "b"), {"op": "delete", "name": "x"})[0] == 400

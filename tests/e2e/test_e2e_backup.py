@@ -1,11 +1,8 @@
 """Backup, verify, restore and recover, by the commands, over real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json
-from pathlib import Path
 from typing import Any
 
 from clients import Published, sign
@@ -65,7 +62,7 @@ def grow(cluster: Cluster, packets: list[Published]) -> None:
     cluster.wait_same_state()
 
 
-def test_a_backup_becomes_a_new_cluster(tmp_path: Path) -> None:
+def test_a_backup_becomes_a_new_cluster(tmp_path):
     file, data_dir = tmp_path / "aspen.backup", tmp_path / "restored"
     with running(tmp_path / "old", 3) as old:
         packets = fill(old)
@@ -116,7 +113,7 @@ def test_a_backup_becomes_a_new_cluster(tmp_path: Path) -> None:
         grow(new, packets)
 
 
-def test_a_damaged_backup_is_refused_and_leaves_nothing(tmp_path: Path, single: Cluster) -> None:
+def test_a_damaged_backup_is_refused_and_leaves_nothing(tmp_path, single):
     node = single.nodes[0]
     assert node.put(sign("one")).status == 204
     file = tmp_path / "whole"
@@ -138,7 +135,7 @@ def test_a_damaged_backup_is_refused_and_leaves_nothing(tmp_path: Path, single: 
     assert aspen("cluster", "verify", str(tmp_path / "none"), code=Exit.USAGE).stderr
 
 
-def test_what_can_not_be_backed_up_says_why(tmp_path: Path, single: Cluster) -> None:
+def test_what_can_not_be_backed_up_says_why(tmp_path, single):
     with running(tmp_path / "strangers", 1, found=False) as strangers:
         target = tmp_path / "none"
         refused = aspen("cluster", "backup", str(target), "--addr", strangers.nodes[0].addr, code=Exit.FAILED)
@@ -147,7 +144,7 @@ def test_what_can_not_be_backed_up_says_why(tmp_path: Path, single: Cluster) -> 
     assert aspen("cluster", "backup", str(tmp_path / "no" / "folder"), "--addr", single.nodes[0].addr, code=2)
 
 
-def test_one_survivor_of_three_becomes_a_cluster_again(tmp_path: Path) -> None:
+def test_one_survivor_of_three_becomes_a_cluster_again(tmp_path):
     with running(tmp_path / "nodes", 3) as cluster:
         packets = fill(cluster, 60)
         *lost, left = cluster.nodes

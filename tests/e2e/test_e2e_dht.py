@@ -1,16 +1,13 @@
 """Nodes and a DHT of ten libtorrent nodes on loopback: what is put there resolves here, and ours there."""
 
-from __future__ import annotations
-
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import dns.message
 import dns.query
 import pytest
 from clients import sign, texts
-from cluster import Cluster, running
+from cluster import running
 from processes import wait_until
 
 sys.path.insert(0, str(Path(__file__).parent.parent / "pkarr"))
@@ -26,7 +23,7 @@ ABSENT = "NXDOMAIN"
 
 
 @pytest.fixture(scope="module")
-def dht() -> Iterator[list[Node]]:
+def dht():
     with dht_nodes.running(10) as nodes:
         yield nodes
 
@@ -41,7 +38,7 @@ def settings_for(dht: list[Node], **more: str) -> dict[str, str]:
 
 
 @pytest.fixture(scope="module")
-def cluster(dht: list[Node], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster(dht, tmp_path_factory):
     """Two nodes that look unknown keys up there, and publish there what they accept."""
     with running(tmp_path_factory.mktemp("dht"), 2, settings=settings_for(dht)) as started:
         yield started
@@ -54,7 +51,7 @@ def put_by_libtorrent(node: Node, *records: str) -> Identity:
 
 
 @pytest.mark.parametrize("tcp", [False, True])
-def test_dht_put_resolves_by_dns(cluster: Cluster, dht: list[Node], tcp: bool) -> None:
+def test_dht_put_resolves_by_dns(cluster, dht, tcp):
     identity = put_by_libtorrent(dht[3], '_iroh 77 TXT "addr=192.0.2.3:3"', "foo.bar AAAA 2001:db8::1")
     for node in cluster:
         for name in (f"_iroh.{identity.z32}.aspen.local", f"_iroh.{identity.z32}.example.test"):
@@ -69,7 +66,7 @@ def test_dht_put_resolves_by_dns(cluster: Cluster, dht: list[Node], tcp: bool) -
         assert missing.authority
 
 
-def test_what_was_found_is_not_replicated_and_says_so(cluster: Cluster, dht: list[Node]) -> None:
+def test_what_was_found_is_not_replicated_and_says_so(cluster, dht):
     identity = put_by_libtorrent(dht[2], "@ A 192.0.2.8")
     for node in cluster:
         name = f"{identity.z32}.aspen.local"
@@ -81,7 +78,7 @@ def test_what_was_found_is_not_replicated_and_says_so(cluster: Cluster, dht: lis
 
 
 @pytest.mark.parametrize("tcp", [False, True])
-def test_a_key_nobody_has_is_denied_and_that_is_remembered(cluster: Cluster, tcp: bool) -> None:
+def test_a_key_nobody_has_is_denied_and_that_is_remembered(cluster, tcp):
     identity = Identity.generate()
     node = cluster.nodes[0]
     for _ in range(2):
@@ -90,9 +87,7 @@ def test_a_key_nobody_has_is_denied_and_that_is_remembered(cluster: Cluster, tcp
     assert node.dig("no-key.aspen.local", "TXT", tcp=tcp).rcode().name == ABSENT  # type: ignore[attr-defined]
 
 
-def test_dht_put_resolves_by_http_and_says_that_it_is_not_replicated(
-    cluster: Cluster, dht: list[Node]
-) -> None:
+def test_dht_put_resolves_by_http_and_says_that_it_is_not_replicated(cluster, dht):
     identity = put_by_libtorrent(dht[5], "@ A 192.0.2.5")
     node = cluster.nodes[1]
     path = f"/pkarr/{identity.z32}"
@@ -103,7 +98,7 @@ def test_dht_put_resolves_by_http_and_says_that_it_is_not_replicated(
     assert node.request("GET", f"{path}?policy=NetworkOnly").body == found.body
 
 
-def test_what_is_published_here_is_read_by_libtorrent(cluster: Cluster, dht: list[Node]) -> None:
+def test_what_is_published_here_is_read_by_libtorrent(cluster, dht):
     packet = sign("addr=192.0.2.7:7")
     answer = cluster.followers()[0].request("PUT", f"/{packet.z32}", packet.payload)
     assert answer.status == 204
@@ -114,7 +109,7 @@ def test_what_is_published_here_is_read_by_libtorrent(cluster: Cluster, dht: lis
     assert found[1] + found[0].to_bytes(8, "big") + found[2] == packet.payload
 
 
-def test_what_was_deleted_here_does_not_come_back_from_there(cluster: Cluster, dht: list[Node]) -> None:
+def test_what_was_deleted_here_does_not_come_back_from_there(cluster, dht):
     packet = sign("addr=192.0.2.8:8")
     node = cluster.nodes[0]
     assert node.put(packet).status == 204
@@ -126,7 +121,7 @@ def test_what_was_deleted_here_does_not_come_back_from_there(cluster: Cluster, d
         assert each.request("GET", packet.path).status == 404
 
 
-def test_a_denied_key_is_not_fetched_from_there(cluster: Cluster, dht: list[Node]) -> None:
+def test_a_denied_key_is_not_fetched_from_there(cluster, dht):
     identity = put_by_libtorrent(dht[6], "@ A 192.0.2.6")
     node = cluster.nodes[0]
     assert node.request("PUT", f"/v1/packets/denied/{identity.z32}").status < 300
@@ -134,9 +129,7 @@ def test_a_denied_key_is_not_fetched_from_there(cluster: Cluster, dht: list[Node
     assert node.request("GET", f"/pkarr/{identity.z32}").status == 404
 
 
-def test_what_was_found_is_replicated_if_so_configured_but_by_the_rules_of_a_put(
-    dht: list[Node], tmp_path: Path
-) -> None:
+def test_what_was_found_is_replicated_if_so_configured_but_by_the_rules_of_a_put(dht, tmp_path):
     found = put_by_libtorrent(dht[1], "@ A 192.0.2.1")
     settings = settings_for(dht, ASPEN_DNS_SERVER_STORE_DHT_RESULTS="true")
     with running(tmp_path, 1, workers=0, settings=settings) as cluster:

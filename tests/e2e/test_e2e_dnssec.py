@@ -1,15 +1,11 @@
 """Knot, which validates what it takes, NSD and BIND follow a signed zone by IXFR."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess
 import sys
 import time
 import urllib.request
-from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -26,7 +22,7 @@ def dnssec(primary: ZonePrimary, method: str, body: object = None) -> Any:
 
 
 @pytest.fixture(params=(ValidatingKnot, Nsd, Bind), ids=lambda kind: kind.__name__)
-def secondary(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[ZonePrimary, Secondary]]:
+def secondary(request, tmp_path):
     kind: type[Secondary] = request.param
     if not kind.installed():
         pytest.skip(f"{kind.program} is not installed")
@@ -40,7 +36,7 @@ def secondary(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[
         primary.stop()
 
 
-def test_a_secondary_follows_a_signed_zone(secondary: tuple[ZonePrimary, Secondary]) -> None:
+def test_a_secondary_follows_a_signed_zone(secondary):
     primary, follower = secondary
     unsigned = contents_at(primary.port, signed=True)
     serial = dnssec(primary, "POST")["serial"]
@@ -76,7 +72,7 @@ def test_a_secondary_follows_a_signed_zone(secondary: tuple[ZonePrimary, Seconda
         assert follower.log().count("incremental validation successful") == len(changes)
 
 
-def test_signatures_that_expired_while_all_was_down_are_renewed_at_once(tmp_path: Path) -> None:
+def test_signatures_that_expired_while_all_was_down_are_renewed_at_once(tmp_path):
     primary, away_s = ZonePrimary(tmp_path / "node", 5), 30 * 86_400
     try:
         primary.start()
@@ -96,7 +92,7 @@ def test_signatures_that_expired_while_all_was_down_are_renewed_at_once(tmp_path
     not ValidatingKnot.installed() or shutil.which("dnssec-signzone") is None,
     reason="Knot or dnssec-signzone is not installed",
 )
-def test_a_zone_signed_by_bind_moves_in(tmp_path: Path) -> None:
+def test_a_zone_signed_by_bind_moves_in(tmp_path):
     """First as it is, then with its keys. Knot follows and validates all of it."""
     primary, keys = ZonePrimary(tmp_path / "node", 20), tmp_path / "keys"
     follower = ValidatingKnot(tmp_path / "secondary", primary.port)

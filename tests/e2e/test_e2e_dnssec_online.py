@@ -1,8 +1,6 @@
 """Signed origins on real nodes: every node and transport sends the same signatures, and validators accept
 them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -59,7 +57,7 @@ def signed(node: NodeProcess, name: str, rrtype: str = "TXT") -> dns.message.Mes
     return wait_until(answered, f"{node} signs by UDP", 10)
 
 
-def test_every_node_and_transport_sends_the_same(tmp_path: Path) -> None:
+def test_every_node_and_transport_sends_the_same(tmp_path):
     with signed_cluster(tmp_path, 3) as (cluster, ports):
         first = cluster.nodes[0]
         packet = sign("relay=https://relay.example./")
@@ -95,7 +93,7 @@ def test_every_node_and_transport_sends_the_same(tmp_path: Path) -> None:
             assert "RRSIG" in str(replies[0])
 
 
-def test_keys_outlive_a_worker_a_new_cluster_secret_and_a_restart(tmp_path: Path) -> None:
+def test_keys_outlive_a_worker_a_new_cluster_secret_and_a_restart(tmp_path):
     cluster = Cluster(tmp_path, 1)
     (node,) = cluster
     file = give_file(node, "cookie_file", COOKIE)
@@ -117,7 +115,7 @@ def test_keys_outlive_a_worker_a_new_cluster_secret_and_a_restart(tmp_path: Path
         assert not any(text in node.log() for text in (COOKIE, NEW_COOKIE))
 
 
-def test_a_zone_becomes_signed_while_answering_and_unsigned_again(tmp_path: Path) -> None:
+def test_a_zone_becomes_signed_while_answering_and_unsigned_again(tmp_path):
     cluster = Cluster(tmp_path, 1)
     (node,) = cluster
     with started(cluster):

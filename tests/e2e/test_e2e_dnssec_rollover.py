@@ -1,13 +1,10 @@
 """A key is exchanged in a real cluster whose leader is killed at every stage. Clocks are turned."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import socketserver
 import subprocess
 import threading
-from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -40,7 +37,7 @@ class Parent(socketserver.ThreadingUDPServer):
 
 
 @pytest.fixture
-def parent() -> Iterator[Parent]:
+def parent():
     with Parent(("127.0.0.1", 0), socketserver.BaseRequestHandler) as server:
         thread = threading.Thread(target=server.serve_forever)
         thread.start()
@@ -96,7 +93,7 @@ class SignedCluster:
 
 
 @pytest.mark.skipif(shutil.which("delv") is None, reason="delv is not installed")
-def test_whoever_leads_goes_on(tmp_path: Path, parent: Parent) -> None:
+def test_whoever_leads_goes_on(tmp_path, parent):
     server = f"127.0.0.1:{parent.server_address[1]}"
     with running(tmp_path, 3, workers=0) as cluster:
         zone = SignedCluster(cluster, tmp_path)

@@ -1,14 +1,11 @@
 """`aspen doctor` at real nodes: one that is well, and a cluster with a stranger and a member that is down."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket
-from pathlib import Path
 from typing import Any
 
-from cluster import Cluster, NodeProcess
+from cluster import NodeProcess
 from forked import run_aspen
 from processes import wait_until
 
@@ -31,7 +28,7 @@ def wrong(findings: list[dict[str, Any]]) -> set[tuple[str, str]]:
     return {(f["topic"], f["level"]) for f in findings if f["level"] == "problem" and f["topic"] != "disk"}
 
 
-def test_faults_show_and_go(cluster: Cluster, tmp_path: Path) -> None:
+def test_faults_show_and_go(cluster, tmp_path):
     asked = cluster.nodes[0]
     _, findings = doctor(asked)
     said = {f["topic"]: f["says"] for f in findings}

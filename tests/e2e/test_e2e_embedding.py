@@ -1,7 +1,5 @@
 """A node inside a Python program, and the examples that show how."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
@@ -34,7 +32,7 @@ def config_for(data_dir: Path) -> ClusterBootstrapConfig:
     )
 
 
-async def test_a_node_inside_a_program_does_what_a_process_does(tmp_path: Path) -> None:
+async def test_a_node_inside_a_program_does_what_a_process_does(tmp_path):
     import asyncio
 
     config = config_for(tmp_path / "node")
@@ -68,7 +66,7 @@ async def test_a_node_inside_a_program_does_what_a_process_does(tmp_path: Path) 
         assert (await KvClient(node).read("greeting")).value == b"hello"
 
 
-async def test_a_taken_data_directory_is_refused_and_nothing_is_left_open(tmp_path: Path) -> None:
+async def test_a_taken_data_directory_is_refused_and_nothing_is_left_open(tmp_path):
     from aspen.errors import AspenError
 
     config = config_for(tmp_path / "node")
@@ -79,7 +77,7 @@ async def test_a_taken_data_directory_is_refused_and_nothing_is_left_open(tmp_pa
 
 
 @pytest.mark.parametrize("example", EXAMPLES, ids=[path.stem for path in EXAMPLES])
-def test_example(example: Path) -> None:
+def test_example(example):
     environment = {name: text for name, text in os.environ.items() if not name.startswith("ASPEN_")}
     done = subprocess.run(
         [sys.executable, str(example)], env=environment, capture_output=True, text=True, timeout=60

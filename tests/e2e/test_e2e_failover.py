@@ -1,7 +1,5 @@
 """Nodes are killed with -9; what was acknowledged stays, and what wasn't is never claimed."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal
@@ -10,7 +8,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from clients import HOST, Published, sign, texts
-from cluster import Cluster, NodeProcess
+from cluster import NodeProcess
 from load import missing_at, put_all
 from processes import session_members, wait_until
 
@@ -27,7 +25,7 @@ def write_succeeds(node: NodeProcess, packet: Published) -> bool:
     return answer.status == 204
 
 
-def test_survivors_of_a_leaders_death_read_at_once_and_soon_write(cluster: Cluster) -> None:
+def test_survivors_of_a_leaders_death_read_at_once_and_soon_write(cluster):
     before = sign("written=before")
     assert cluster.nodes[0].put(before).status == 204
     assert cluster.nodes[0].request("PUT", "/v1/kv/before", b"1").status in (200, 201, 204)
@@ -60,7 +58,7 @@ def test_survivors_of_a_leaders_death_read_at_once_and_soon_write(cluster: Clust
     assert leader.resolves(after)
 
 
-def test_a_killed_nodes_workers_end_with_it(cluster: Cluster) -> None:
+def test_a_killed_nodes_workers_end_with_it(cluster):
     follower = cluster.followers()[0]
     assert follower.workers_alive()
     session = follower.pid
@@ -68,7 +66,7 @@ def test_a_killed_nodes_workers_end_with_it(cluster: Cluster) -> None:
     wait_until(lambda: not session_members(session), "the workers have noticed", timeout_s=30)
 
 
-def test_everything_acknowledged_survives_the_death_of_all_three(cluster: Cluster) -> None:
+def test_everything_acknowledged_survives_the_death_of_all_three(cluster):
     packets = [sign(f"number={i}") for i in range(30)]
     for i, packet in enumerate(packets):
         assert cluster.nodes[i % 3].put(packet).status == 204
@@ -85,7 +83,7 @@ def test_everything_acknowledged_survives_the_death_of_all_three(cluster: Cluste
             assert (got.status, got.body) == (200, str(i).encode())
 
 
-def test_a_minority_never_acknowledges_and_goes_on_answering(cluster: Cluster) -> None:
+def test_a_minority_never_acknowledges_and_goes_on_answering(cluster):
     known = sign("known=yes")
     assert cluster.nodes[0].put(known).status == 204
     cluster.wait_stored([known])
@@ -120,7 +118,7 @@ def test_a_minority_never_acknowledges_and_goes_on_answering(cluster: Cluster) -
     assert survivor.stored(known)
 
 
-def test_a_leader_without_followers_never_acknowledges(cluster: Cluster) -> None:
+def test_a_leader_without_followers_never_acknowledges(cluster):
     """It believes in itself for another election timeout: that is when a false 204 could slip out."""
     leader = cluster.leader()
     for node in cluster.followers():
@@ -130,7 +128,7 @@ def test_a_leader_without_followers_never_acknowledges(cluster: Cluster) -> None
     assert set(answer.json) >= {"error", "reason"}
 
 
-async def test_200_puts_in_flight_while_the_leader_dies_ten_times(cluster: Cluster) -> None:
+async def test_200_puts_in_flight_while_the_leader_dies_ten_times(cluster):
     """Every 204 is readable afterwards on every node."""
     rng = random.Random(2)
     acknowledged: list[Published] = []
@@ -163,7 +161,7 @@ async def test_200_puts_in_flight_while_the_leader_dies_ten_times(cluster: Clust
     cluster.wait_same_state()
 
 
-async def test_puts_in_flight_while_all_three_die(cluster: Cluster) -> None:
+async def test_puts_in_flight_while_all_three_die(cluster):
     """The disk is all that is left of them: what was acknowledged was on it."""
 
     def kill_all() -> None:
@@ -186,7 +184,7 @@ async def test_puts_in_flight_while_all_three_die(cluster: Cluster) -> None:
     cluster.wait_same_state()
 
 
-def test_a_leader_that_slept_does_not_answer_from_the_past(cluster: Cluster) -> None:
+def test_a_leader_that_slept_does_not_answer_from_the_past(cluster):
     """Resumed, it still believes in itself: a read that reached it asleep must be linearizable still."""
     leader, others = cluster.leader(), cluster.followers()
     assert leader.request("PUT", "/v1/kv/slept", b"old").status in (200, 201, 204)

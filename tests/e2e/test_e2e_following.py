@@ -1,11 +1,7 @@
 """Zones that come from BIND, Knot and NSD."""
 
-from __future__ import annotations
-
 import json
 import random
-from collections.abc import Iterator
-from pathlib import Path
 
 import dns.exception
 import dns.message
@@ -13,7 +9,7 @@ import dns.query
 import dns.rcode
 import pytest
 from clients import Answer, dns_query, texts
-from cluster import Cluster, NodeProcess
+from cluster import NodeProcess
 from other_primaries import PRIMARIES, SIGNING, OtherPrimary
 from processes import wait_until
 from secondaries import (
@@ -24,7 +20,6 @@ from secondaries import (
     CatalogKnot,
     CatalogNsd,
     CatalogPowerDns,
-    Secondary,
     contents_at,
     serial_at,
 )
@@ -47,7 +42,7 @@ def bring_over(node: NodeProcess, primary: str) -> Answer:
 
 
 @pytest.fixture(params=PRIMARIES, ids=lambda kind: kind.__name__)
-def kind(request: pytest.FixtureRequest) -> type[OtherPrimary]:
+def kind(request):
     kind: type[OtherPrimary] = request.param
     if not kind.installed():
         pytest.skip(f"{kind.program} is not installed")
@@ -55,7 +50,7 @@ def kind(request: pytest.FixtureRequest) -> type[OtherPrimary]:
 
 
 @pytest.fixture
-def primary(kind: type[OtherPrimary], tmp_path: Path) -> Iterator[OtherPrimary]:
+def primary(kind, tmp_path):
     primary = kind(tmp_path / "primary")
     try:
         yield primary
@@ -63,7 +58,7 @@ def primary(kind: type[OtherPrimary], tmp_path: Path) -> Iterator[OtherPrimary]:
         primary.stop()
 
 
-def test_a_large_zone_is_imported_from_another_server(single: Cluster, primary: OtherPrimary) -> None:
+def test_a_large_zone_is_imported_from_another_server(single, primary):
     node = single.leader()
     set_key(node)
     refused = bring_over(node, primary.address)
@@ -95,8 +90,8 @@ def contents(node: NodeProcess) -> set[str]:
 
 @pytest.mark.parametrize("seed", [1])
 def test_a_followed_zone_is_the_primarys_on_all_nodes_through_changes_and_a_dead_leader(
-    cluster: Cluster, kind: type[OtherPrimary], tmp_path: Path, seed: int
-) -> None:
+    cluster, kind, tmp_path, seed
+):
     rng = random.Random(seed)
     primary = kind(tmp_path / "primary", [node.dns_port for node in cluster])
     set_key(cluster.leader())
@@ -165,9 +160,7 @@ def denial(port: int, name: str) -> set[str]:
 
 
 @pytest.mark.parametrize("kind", SIGNING, ids=lambda kind: kind.__name__)
-def test_a_zone_that_its_primary_signs_is_followed_with_its_signatures(
-    single: Cluster, kind: type[OtherPrimary], tmp_path: Path
-) -> None:
+def test_a_zone_that_its_primary_signs_is_followed_with_its_signatures(single, kind, tmp_path):
     if not kind.installed():
         pytest.skip(f"{kind.program} is not installed")
     node = single.leader()
@@ -209,9 +202,7 @@ def test_a_zone_that_its_primary_signs_is_followed_with_its_signatures(
 @pytest.mark.parametrize(
     "kind", [CatalogBind, CatalogKnot, CatalogNsd, CatalogPowerDns], ids=lambda kind: kind.__name__
 )
-def test_a_secondary_learns_from_the_catalog_which_zones_there_are(
-    single: Cluster, kind: type[Secondary], tmp_path: Path
-) -> None:
+def test_a_secondary_learns_from_the_catalog_which_zones_there_are(single, kind, tmp_path):
     if not kind.installed():
         pytest.skip(f"{kind.program} is not installed")
     node = single.leader()

@@ -1,17 +1,15 @@
 """Ten thousand pieces of garbage at each door: nothing crashes, nothing leaks, and the node still serves."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
 import aiohttp
 import pytest
 from clients import HOST, Published, dns_query, sign, texts, udp_socket
-from cluster import Cluster, NodeProcess
+from cluster import NodeProcess
 from garbage import bodies, datagrams, dns_queries, http_requests, quic_datagrams
 from processes import open_files, wait_until
 
@@ -23,7 +21,7 @@ ALARMS = ("Traceback", "InvariantViolation", "Segmentation")
 
 
 @pytest.fixture
-def node(single: Cluster) -> Iterator[NodeProcess]:
+def node(single):
     """The single node; afterwards the same processes must be there, and have complained of nothing."""
     (node,) = single
     pid, workers = node.pid, node.workers_alive()
@@ -71,7 +69,7 @@ def memory_grows_by(node: NodeProcess, before_kib: int) -> int:
     return grown
 
 
-def test_dns_garbage_over_udp(node: NodeProcess) -> None:
+def test_dns_garbage_over_udp(node):
     packet = published(node)
     valid = dns_queries([packet.name(), f"{packet.z32}.aspen.local.", "aspen.local.", "other.example."])
     with udp_socket() as pace:
@@ -84,7 +82,7 @@ def test_dns_garbage_over_udp(node: NodeProcess) -> None:
     still_serves(node, packet)
 
 
-def test_dns_garbage_over_tcp(node: NodeProcess) -> None:
+def test_dns_garbage_over_tcp(node):
     packet = published(node)
     valid = dns_queries([packet.name(), "aspen.local."])
     before = node.memory_kib()
@@ -96,7 +94,7 @@ def test_dns_garbage_over_tcp(node: NodeProcess) -> None:
     still_serves(node, packet)
 
 
-def test_quic_garbage(node: NodeProcess) -> None:
+def test_quic_garbage(node):
     packet = published(node)
     valid = [data for _ in range(20) for data in quic_datagrams()]
     probe = dns_queries([packet.name()])[0]
@@ -117,7 +115,7 @@ def test_quic_garbage(node: NodeProcess) -> None:
     still_serves(node, packet)
 
 
-async def test_garbage_bodies(node: NodeProcess) -> None:
+async def test_garbage_bodies(node):
     packet = published(node)
     url = f"http://{HOST}:{node.http_port}{packet.path}"
     statuses: Counter[int] = Counter()
@@ -144,7 +142,7 @@ async def test_garbage_bodies(node: NodeProcess) -> None:
     still_serves(node, packet)
 
 
-def test_garbage_requests(node: NodeProcess) -> None:
+def test_garbage_requests(node):
     packet = published(node)
 
     def throw(seed: int, count: int) -> None:
@@ -166,7 +164,7 @@ def test_garbage_requests(node: NodeProcess) -> None:
     still_serves(node, packet)
 
 
-def test_a_huge_body_is_refused_before_it_is_sent(node: NodeProcess) -> None:
+def test_a_huge_body_is_refused_before_it_is_sent(node):
     """413 from the announced length alone: the body is never read whole."""
     packet = published(node)
     with socket.create_connection((HOST, node.http_port), timeout=10) as connection:

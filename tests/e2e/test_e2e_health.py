@@ -1,21 +1,18 @@
 """What a real node says of its health while something real is wrong with it."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal
 import socket
 import subprocess
 
-from cluster import Cluster
 from forked import run_aspen
 from processes import wait_until
 
 from aspen.limits import DNS_WORKER_SILENT_MS
 
 
-def test_a_stuck_worker_is_seen_and_the_process_is_not_worth_keeping(single: Cluster) -> None:
+def test_a_stuck_worker_is_seen_and_the_process_is_not_worth_keeping(single):
     (node,) = single
     (worker,) = node.workers_alive()
     assert node.request("GET", "/healthz").status == 200
@@ -35,7 +32,7 @@ def test_a_stuck_worker_is_seen_and_the_process_is_not_worth_keeping(single: Clu
     wait_until(lambda: node.request("GET", "/healthz").status == 200, "it is alive again", 30)
 
 
-def test_a_node_without_a_majority_answers_dns_and_is_not_ready(cluster: Cluster) -> None:
+def test_a_node_without_a_majority_answers_dns_and_is_not_ready(cluster):
     last, *others = cluster
     for node in others:
         node.kill()

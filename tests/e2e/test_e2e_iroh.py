@@ -6,8 +6,6 @@ runs in a network namespace, in which port 53 and `/etc/resolv.conf` are ours: a
 What the one that listens is reachable at, `aspen pkarr publish` publishes.
 """
 
-from __future__ import annotations
-
 import json
 import select
 import subprocess
@@ -90,7 +88,7 @@ class NodeInside(NodeProcess):
 
 
 @pytest.fixture(scope="module")
-def inside(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Namespace, NodeInside]]:
+def inside(tmp_path_factory):
     base = tmp_path_factory.mktemp("iroh")
     namespace = Namespace(base / "resolv.conf")
     node = NodeInside(1, base / "inside-1")
@@ -112,7 +110,7 @@ def inside(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Namespace
 
 
 @pytest.fixture(scope="module")
-def endpoints() -> dict[str, list[str]]:
+def endpoints():
     """How the endpoint programs are started, by the package registry that they are from."""
     pytest.importorskip("iroh")
     script = str(HERE / "js" / "iroh_endpoint.mjs")
@@ -161,12 +159,12 @@ def connect(namespace: Namespace, program: Sequence[str], endpoint_id: str) -> d
 
 @pytest.mark.parametrize(("listener", "dialler"), [("PyPI", "npm"), ("npm", "PyPI")])
 def test_two_iroh_endpoints_connect_by_endpoint_id_alone(
-    inside: tuple[Namespace, NodeInside],
-    endpoints: dict[str, list[str]],
-    tmp_path: Path,
-    listener: str,
-    dialler: str,
-) -> None:
+    inside,
+    endpoints,
+    tmp_path,
+    listener,
+    dialler,
+):
     namespace, node = inside
     key_file = tmp_path / "endpoint.key"
     identity = Identity.generate()
@@ -187,9 +185,7 @@ def test_two_iroh_endpoints_connect_by_endpoint_id_alone(
 
 
 @pytest.mark.parametrize("dialler", ["PyPI", "npm"])
-def test_an_id_that_published_nothing_is_not_found(
-    inside: tuple[Namespace, NodeInside], endpoints: dict[str, list[str]], dialler: str
-) -> None:
+def test_an_id_that_published_nothing_is_not_found(inside, endpoints, dialler):
     """So the connections above are Aspen's doing, and not some other way that endpoints find each other."""
     namespace, _ = inside
     said = connect(namespace, endpoints[dialler], Identity.generate().endpoint_id.hex())

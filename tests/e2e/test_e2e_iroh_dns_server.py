@@ -1,11 +1,8 @@
 """Packets move from the real iroh-dns-server by the command in docs/migrating.md, and are answered alike."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -22,13 +19,13 @@ pytestmark = pytest.mark.skipif(not peers.iroh_available(), reason="needs iroh-d
 
 
 @pytest.fixture(scope="module")
-def other(tmp_path_factory: pytest.TempPathFactory) -> Iterator[peers.IrohDnsServer]:
+def other(tmp_path_factory):
     with peers.iroh_dns_server(tmp_path_factory.mktemp("iroh"), ORIGIN) as server:
         yield server
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+def node(tmp_path_factory):
     settings = {"ASPEN_DNS_SERVER_ORIGINS": ORIGIN}
     with running(tmp_path_factory.mktemp("aspen"), 1, settings=settings) as cluster:
         yield cluster.nodes[0]
@@ -46,7 +43,7 @@ def answer(port: int, name: str) -> set[str]:
     return {f"{rrset.name} {item}" for rrset in dns_query(port, name, "TXT").answer for item in rrset}
 
 
-def test_packets_and_answers_are_the_same(other: peers.IrohDnsServer, node: NodeProcess) -> None:
+def test_packets_and_answers_are_the_same(other, node):
     packets = [sign(f"relay=https://relay{n}.example./", f"addr=192.0.2.{n}:7842") for n in range(NAMES)]
     copy = documented_copy(other, node)
     for packet in packets:

@@ -1,11 +1,8 @@
 """`aspen cluster join`: one command on a new machine, killed at will, turned away with a code."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -45,7 +42,7 @@ class Newcomer(NodeProcess):
 
 
 @pytest.fixture(scope="module")
-def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def home(tmp_path_factory):
     """A node with some state that its log doesn't have any more, so that newcomers need a snapshot."""
     settings = {"ASPEN_LOG_KEEP_ENTRIES": "1", "ASPEN_IROH_ENABLE_MDNS": "false"}
     with running(tmp_path_factory.mktemp("home"), 1, settings=settings) as cluster:
@@ -65,7 +62,7 @@ def members(home: Cluster) -> dict[int, str]:
     return {m["node_id"]: m["role"] for m in (home.node(1).status() or {"members": []})["members"]}
 
 
-def test_killed_anywhere_on_the_way_and_started_again_it_is_one_member(home: Cluster, tmp_path: Path) -> None:
+def test_killed_anywhere_on_the_way_and_started_again_it_is_one_member(home, tmp_path):
     newcomer = Newcomer(tmp_path / "new", ticket_of(home))
     try:
         for line in ("asking the cluster", "let in as node 2", "of 2 voters"):
@@ -92,7 +89,7 @@ def test_killed_anywhere_on_the_way_and_started_again_it_is_one_member(home: Clu
         newcomer.end_whatever_is_left()
 
 
-def test_a_learner_is_a_read_replica_for_dns(home: Cluster, tmp_path: Path) -> None:
+def test_a_learner_is_a_read_replica_for_dns(home, tmp_path):
     newcomer = Newcomer(tmp_path / "replica", ticket_of(home), "--learner", "--node-id", "9")
     newcomer.start()
     try:
@@ -117,9 +114,7 @@ def test_a_learner_is_a_read_replica_for_dns(home: Cluster, tmp_path: Path) -> N
         ("", slice(None), 2, "a plain ticket only tells where the cluster is"),
     ],
 )
-def test_turned_away_it_ends_with_a_message_and_a_code(
-    home: Cluster, tmp_path: Path, query: str, ruin: slice, code: int, says: str
-) -> None:
+def test_turned_away_it_ends_with_a_message_and_a_code(home, tmp_path, query, ruin, code, says):
     newcomer = Newcomer(tmp_path / "new", ticket_of(home, query)[ruin])
     newcomer.data_dir = tmp_path / "not there yet"
     done = subprocess.run(
@@ -131,9 +126,7 @@ def test_turned_away_it_ends_with_a_message_and_a_code(
     assert not newcomer.data_dir.exists()  # nothing is left lying about
 
 
-def test_a_node_that_was_let_in_and_cannot_start_keeps_what_it_was_told(
-    home: Cluster, tmp_path: Path
-) -> None:
+def test_a_node_that_was_let_in_and_cannot_start_keeps_what_it_was_told(home, tmp_path):
     newcomer = Newcomer(tmp_path / "new", ticket_of(home), "--node-id", "8", "--learner")
     newcomer.data_dir = tmp_path / "not there yet"
     with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as taken:
@@ -164,5 +157,5 @@ def test_a_node_that_was_let_in_and_cannot_start_keeps_what_it_was_told(
 
 
 @pytest.mark.parametrize("query", ["?ttl=5", "?signed=true&ttl=0", "?signed=yes", "?signed=true&ttl=604801"])
-def test_what_no_ticket_is_issued_for(home: Cluster, query: str) -> None:
+def test_what_no_ticket_is_issued_for(home, query):
     assert home.node(1).request("GET", f"/cluster-ticket{query}").status == 400

@@ -1,7 +1,5 @@
 """The key-value store on real nodes that are killed and stopped: histories, watches, leases, pages, locks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -56,7 +54,7 @@ async def revision_of(client: Client) -> int:
     return (await client.kv_scan(count_only=True, limit=None)).revision
 
 
-async def test_what_five_clients_were_told_is_one_history(cluster: Cluster) -> None:
+async def test_what_five_clients_were_told_is_one_history(cluster):
     history = HistoryOfKeys(addrs(cluster), seed=7)
     until = asyncio.Event()
     async with Client(addrs(cluster), timeout_ms=20_000) as client:
@@ -87,7 +85,7 @@ async def test_what_five_clients_were_told_is_one_history(cluster: Cluster) -> N
     assert judge(history.told, seen[0], first) == []
 
 
-def test_a_history_that_is_none_is_found_out() -> None:
+def test_a_history_that_is_none_is_found_out():
     changes = [Changes(n, (Change("put", b"k", b"%d" % n),)) for n in (1, 2)]
 
     def told(kind: str, called: float, ended: float, revision: int, **more: object) -> Told:
@@ -110,7 +108,7 @@ def test_a_history_that_is_none_is_found_out() -> None:
     assert judge([told("txn", 0, 1, 1, wrote=b"1", before=PRESENT)], changes, 0), "of a key that was absent"
 
 
-async def test_every_watcher_sees_every_write_once_and_in_order(cluster: Cluster) -> None:
+async def test_every_watcher_sees_every_write_once_and_in_order(cluster):
     writes = int(100_000 * SCALE)
     async with Client(addrs(cluster), timeout_ms=20_000) as client:
         first = await revision_of(client)
@@ -140,7 +138,7 @@ async def test_every_watcher_sees_every_write_once_and_in_order(cluster: Cluster
         print(f"{writes} writes, {harming.result()} faults")
 
 
-async def test_pages_are_of_one_moment_while_others_write(single: Cluster) -> None:
+async def test_pages_are_of_one_moment_while_others_write(single):
     keys = int(100_000 * SCALE)
     (node,) = single
     async with NodeClient(node.addr) as client:
@@ -202,7 +200,7 @@ async def gone(client: Client, key: bytes, within_s: float) -> float:
             await asyncio.sleep(0.05)
 
 
-async def test_a_key_outlives_its_leader_and_goes_with_its_lease(cluster: Cluster) -> None:
+async def test_a_key_outlives_its_leader_and_goes_with_its_lease(cluster):
     async with Client(addrs(cluster), timeout_ms=20_000) as client:
         begun = time.monotonic()
         await client.kv_put(b"lease/ttl", b"", ttl_ms=TTL_MS)
@@ -217,7 +215,7 @@ async def test_a_key_outlives_its_leader_and_goes_with_its_lease(cluster: Cluste
         await gone(client, b"lease/kept", 1.0)
 
 
-async def test_a_lock_passes_on_when_its_holder_dies_and_tokens_grow(cluster: Cluster) -> None:
+async def test_a_lock_passes_on_when_its_holder_dies_and_tokens_grow(cluster):
     async with Client(addrs(cluster), timeout_ms=20_000) as client, contextlib.AsyncExitStack() as stack:
         sessions = [await stack.enter_async_context(Session(client, TTL_MS)) for _ in range(3)]
         first = await Lock(sessions[0], b"locks/a").acquire()
@@ -240,7 +238,7 @@ async def test_a_lock_passes_on_when_its_holder_dies_and_tokens_grow(cluster: Cl
         assert third > second
 
 
-async def test_a_dead_leader_is_followed_by_another(cluster: Cluster) -> None:
+async def test_a_dead_leader_is_followed_by_another(cluster):
     async with Client(addrs(cluster), timeout_ms=20_000) as client, contextlib.AsyncExitStack() as stack:
         one, two = [await stack.enter_async_context(Session(client, TTL_MS)) for _ in range(2)]
         election = Election(one, b"elections/x")
@@ -257,7 +255,7 @@ async def test_a_dead_leader_is_followed_by_another(cluster: Cluster) -> None:
         assert leader.value == b"two"
 
 
-async def test_counters_count_once_and_barriers_wait_for_the_living(cluster: Cluster) -> None:
+async def test_counters_count_once_and_barriers_wait_for_the_living(cluster):
     async with Client(addrs(cluster), timeout_ms=20_000) as client, contextlib.AsyncExitStack() as stack:
         counter = Counter(client, b"counters/n")
         adding = asyncio.gather(*(counter.add(once=f"count-{n}") for n in range(40)))
@@ -277,7 +275,7 @@ async def test_counters_count_once_and_barriers_wait_for_the_living(cluster: Clu
             await asyncio.gather(*waiting)
 
 
-async def test_a_write_of_unknown_outcome_is_sent_again_only_under_a_key(cluster: Cluster) -> None:
+async def test_a_write_of_unknown_outcome_is_sent_again_only_under_a_key(cluster):
     """Two of three nodes stop, so nothing commits; then they go on."""
     async with Client(addrs(cluster), timeout_ms=15_000) as client:
         stopped = cluster.followers()

@@ -1,17 +1,13 @@
 """Keys in DNS, from a node's workers: what is set is answered, what is deleted is denied. Workers keep
 replies for five seconds."""
 
-from __future__ import annotations
-
-from pathlib import Path
-
 import dns.rcode
 from clients import texts
 from cluster import running
 from processes import wait_until
 
 
-def test_a_key_is_a_txt_record(tmp_path: Path) -> None:
+def test_a_key_is_a_txt_record(tmp_path):
     with running(tmp_path, 1, workers=1, settings={"ASPEN_DNS_SERVER_KV_PREFIX": "dns/"}) as cluster:
         (node,) = cluster
         name = "port.web.kv.aspen.local"

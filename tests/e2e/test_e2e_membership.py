@@ -92,7 +92,7 @@ class Writers:
                 last = time.monotonic()
 
 
-def test_one_three_five_three_under_load(tmp_path: Path) -> None:
+def test_one_three_five_three_under_load(tmp_path):
     """Nothing acknowledged is lost, and no write waits as long as an election would take."""
     with running(tmp_path, 1, profile="default", workers=0) as cluster:
         nodes = cluster.nodes
@@ -133,7 +133,7 @@ def test_one_three_five_three_under_load(tmp_path: Path) -> None:
                 node.end_whatever_is_left()
 
 
-def test_a_node_removed_while_it_was_down_is_told_and_comes_back_as_another(tmp_path: Path) -> None:
+def test_a_node_removed_while_it_was_down_is_told_and_comes_back_as_another(tmp_path):
     with running(tmp_path, 3, workers=0) as cluster:
         gone = cluster.followers()[0]
         others = [node for node in cluster if node is not gone]
@@ -173,7 +173,7 @@ def test_a_node_removed_while_it_was_down_is_told_and_comes_back_as_another(tmp_
         assert others[0].request("PUT", "/v1/kv/k", b"w").status == 200
 
 
-def test_a_cluster_is_founded_from_the_outside(tmp_path: Path) -> None:
+def test_a_cluster_is_founded_from_the_outside(tmp_path):
     with running(tmp_path, 3, workers=0, found=False) as cluster:
         one, two, three = cluster
         refused = aspen(one, "promote", "2")
@@ -191,7 +191,7 @@ def test_a_cluster_is_founded_from_the_outside(tmp_path: Path) -> None:
         assert (wrong.returncode, json.loads(wrong.stderr)["error"]) == (3, "unknown_node")
 
 
-def test_a_replica_that_differs_is_found(tmp_path: Path) -> None:
+def test_a_replica_that_differs_is_found(tmp_path):
     with running(tmp_path, 3, workers=0) as cluster:
         for i in range(50):
             assert cluster.nodes[i % 3].request("PUT", f"/v1/kv/key-{i}", b"true").status == 200
@@ -238,7 +238,7 @@ def dies_in_the_move() -> None:
     os.replace = killed  # type: ignore[assignment]
 
 
-def test_a_voter_that_was_removed_while_it_was_away_joins_anew(tmp_path: Path) -> None:
+def test_a_voter_that_was_removed_while_it_was_away_joins_anew(tmp_path):
     settings = {"ASPEN_AUTO_CLUSTER": "3", "ASPEN_REPLACE_AFTER_SECS": "1800"}
     cluster = Cluster(tmp_path, 3, found=False, settings=settings)
     with started(cluster):

@@ -1,7 +1,5 @@
 """The metrics of a whole node: each transport's series move by what was asked; the page tells them all."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shutil
@@ -14,7 +12,7 @@ import dns.query
 import promql
 import pytest
 from clients import HOST, dns_query, http_request, sign, texts
-from cluster import COOKIE, Cluster, wait_until
+from cluster import COOKIE, wait_until
 from ports import free_port
 from prometheus_client.core import Metric
 from prometheus_client.parser import text_string_to_metric_families
@@ -127,7 +125,7 @@ def check_page(families: dict[str, Metric], rows: Callable[[str], bool]) -> None
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # dnspython forgets a socket
-async def test_every_transport_counts_what_it_answered(tmp_path: Path) -> None:
+async def test_every_transport_counts_what_it_answered(tmp_path):
     config = everything(tmp_path / "node")
     https = config.dns_server.https_config
     assert https is not None
@@ -217,7 +215,7 @@ async def test_every_transport_counts_what_it_answered(tmp_path: Path) -> None:
         await asyncio.to_thread(ask)
 
 
-async def test_a_relay_by_itself_tells_what_the_page_says(tmp_path: Path) -> None:
+async def test_a_relay_by_itself_tells_what_the_page_says(tmp_path):
     certificates = Certificates(SelfSigned(tmp_path, ["localhost"]))
     relay = StandaloneRelay(RelayAccess(open=True), RelayLimits(), certificates)
     await relay.start((HOST, 0), (HOST, 0))
@@ -235,7 +233,7 @@ async def test_a_relay_by_itself_tells_what_the_page_says(tmp_path: Path) -> Non
     )
 
 
-def test_a_leader_tells_what_its_followers_have(cluster: Cluster) -> None:
+def test_a_leader_tells_what_its_followers_have(cluster):
     leader = cluster.leader()
     others = [str(node.node_id) for node in cluster if node is not leader]
     families = scraped(leader.http_port)

@@ -1,7 +1,5 @@
 """A store of version 0.1.0, which has the Raft log in LMDB, is taken over whole."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess
@@ -68,7 +66,7 @@ def entry(index: int) -> Entry:
 
 
 @pytest.fixture(scope="module")
-def released_tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def released_tree(tmp_path_factory):
     return tree_of(tmp_path_factory.mktemp("released"), released)[1]
 
 
@@ -82,7 +80,7 @@ def run(tree: Path, program: str, data_dir: Path) -> subprocess.CompletedProcess
 
 
 @pytest.fixture(scope="module")
-def old_store(released_tree: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def old_store(released_tree, tmp_path_factory):
     """A data directory that version 0.1.0 has written."""
     data_dir = tmp_path_factory.mktemp("data") / "node"
     done = run(released_tree, WRITE, data_dir)
@@ -106,13 +104,13 @@ def check(data_dir: Path) -> None:
     store.close()
 
 
-def test_the_log_is_moved_to_files(old_store: Path, tmp_path: Path) -> None:
+def test_the_log_is_moved_to_files(old_store, tmp_path):
     shutil.copytree(old_store, tmp_path / "node")
     check(tmp_path / "node")
     check(tmp_path / "node")
 
 
-def test_a_stopped_node_that_was_never_upgraded_can_be_recovered(old_store: Path, tmp_path: Path) -> None:
+def test_a_stopped_node_that_was_never_upgraded_can_be_recovered(old_store, tmp_path):
     shutil.copytree(old_store, tmp_path / "node")
     with StoppedNode(tmp_path / "node") as node:
         assert (node.survivor.last_index, node.survivor.applied_index) == (LAST, APPLIED)
@@ -138,9 +136,7 @@ assert LmdbKv(store).get(b"k700").value == b"v" * 700
 """
 
 
-def test_a_store_made_smaller_can_be_given_back_to_the_released_version(
-    old_store: Path, released_tree: Path, tmp_path: Path
-) -> None:
+def test_a_store_made_smaller_can_be_given_back_to_the_released_version(old_store, released_tree, tmp_path):
     shutil.copytree(old_store, tmp_path / "node")
     check(tmp_path / "node")
     refused = run(released_tree, READ, tmp_path / "node")
@@ -180,9 +176,7 @@ for number in range(60):
 
 
 @pytest.mark.parametrize("newer", ["this version", WITH_ROOT])
-def test_what_the_released_version_writes_after_a_return_is_kept(
-    old_store: Path, released_tree: Path, tmp_path: Path, newer: str
-) -> None:
+def test_what_the_released_version_writes_after_a_return_is_kept(old_store, released_tree, tmp_path, newer):
     """Twice there and back. `WITH_ROOT` leaves a file `root` that refers to pages which are then reused."""
     shutil.copytree(old_store, tmp_path / "node")
     tree = REPOSITORY
@@ -205,9 +199,7 @@ class Interrupted(Exception):
     pass
 
 
-def test_who_is_interrupted_begins_again(
-    old_store: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_who_is_interrupted_begins_again(old_store, tmp_path, monkeypatch):
     """Ended before each call that changes something."""
 
     def ending(call: Callable[..., Any]) -> Callable[..., Any]:
@@ -245,9 +237,7 @@ def test_who_is_interrupted_begins_again(
     assert steps > 8
 
 
-def test_a_damaged_entry_stops_the_move_and_the_store_stays_as_it_was(
-    old_store: Path, tmp_path: Path
-) -> None:
+def test_a_damaged_entry_stops_the_move_and_the_store_stays_as_it_was(old_store, tmp_path):
     shutil.copytree(old_store, tmp_path / "node")
     store = Store.open(tmp_path / "node")
     key = (LAST).to_bytes(8, "big")

@@ -1,14 +1,10 @@
 """A node that can't be the member any more that it was says what to do, and ends for good."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys
-from pathlib import Path
 from typing import Final
 
-import pytest
 from cluster import NodeProcess, running
 
 from aspen.cli.common import Exit
@@ -23,9 +19,7 @@ def ended(node: NodeProcess) -> int:
     return node.process.wait(60)
 
 
-def test_a_member_whose_data_is_set_back_and_one_that_was_removed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_member_whose_data_is_set_back_and_one_that_was_removed(tmp_path, monkeypatch):
     with running(tmp_path, 3, workers=0) as cluster:
         victim = cluster.followers()[0]
         other = next(node for node in cluster if node is not victim)

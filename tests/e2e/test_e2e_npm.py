@@ -1,7 +1,5 @@
 """The real npm client of pkarr publishes to our relay, reads back what it wrote, and dig shows it."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path
@@ -10,7 +8,6 @@ from typing import Any
 import npm
 import pytest
 from clients import texts
-from cluster import Cluster
 from processes import wait_until
 
 from aspen.identity import Identity
@@ -20,7 +17,7 @@ SCRIPT = Path(__file__).parent / "js" / "publish.mjs"
 
 
 @pytest.fixture(scope="session")
-def npm_folder() -> Path:
+def npm_folder():
     return npm.installed(PACKAGE)
 
 
@@ -34,14 +31,14 @@ def client(npm_folder: Path, relay: str, *arguments: str) -> dict[str, Any]:
     return said
 
 
-def test_the_npm_client_publishes_to_a_single_node_and_reads_back(single: Cluster, npm_folder: Path) -> None:
+def test_the_npm_client_publishes_to_a_single_node_and_reads_back(single, npm_folder):
     node = single.nodes[0]
     said = client(npm_folder, node.addr)
     assert (said["status"], said["identical"]) == (204, True)
     assert texts(node.dig(f"{said['key']}.aspen.local.", "A"), "A") == ["192.0.2.7"]
 
 
-def test_the_npm_client_publishes_and_reads_back(cluster: Cluster, npm_folder: Path) -> None:
+def test_the_npm_client_publishes_and_reads_back(cluster, npm_folder):
     wrote_to = cluster.followers()[0]
     for prefix in ("", "/pkarr"):
         said = client(npm_folder, wrote_to.addr + prefix)
@@ -59,9 +56,7 @@ def test_the_npm_client_publishes_and_reads_back(cluster: Cluster, npm_folder: P
             assert texts(node.dig(f"_iroh.{below}", "TXT")) == ['"relay=https://npm.example./"']
 
 
-def test_the_npm_client_goes_on_with_the_others_when_its_node_is_killed(
-    cluster: Cluster, npm_folder: Path
-) -> None:
+def test_the_npm_client_goes_on_with_the_others_when_its_node_is_killed(cluster, npm_folder):
     """Published to the leader, which is killed; read from the others, published anew there, read from all."""
     identity = Identity.generate()
     seed, key = identity.seed.hex(), identity.endpoint_id.hex()

@@ -1,12 +1,8 @@
 """nsupdate and dig, ISC's own tools, change and read a zone of ours (RFC 2136, RFC 8945)."""
 
-from __future__ import annotations
-
 import base64
 import shutil
 import subprocess
-from collections.abc import Iterator
-from pathlib import Path
 
 import dns.message
 import dns.query
@@ -24,7 +20,7 @@ pytestmark = needs_nsupdate
 
 
 @pytest.fixture(scope="module")
-def primary(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ZonePrimary]:
+def primary(tmp_path_factory):
     primary = ZonePrimary(tmp_path_factory.mktemp("primary") / "node", 10)
     try:
         primary.start()
@@ -43,9 +39,7 @@ def texts(port: int, name: str, rrtype: str, *, tcp: bool = False) -> tuple[int,
 
 
 @pytest.mark.parametrize("options", [(), ("-v",)], ids=["udp", "tcp"])
-def test_what_is_added_is_there_and_what_is_deleted_gone(
-    primary: ZonePrimary, options: tuple[str, ...]
-) -> None:
+def test_what_is_added_is_there_and_what_is_deleted_gone(primary, options):
     name = "over-" + ("tcp" if options else "udp")
     done = nsupdate(
         primary.port,
@@ -75,8 +69,8 @@ def test_what_is_added_is_there_and_what_is_deleted_gone(
     ],
 )
 def test_a_prerequisite_that_fails_has_its_rcode_and_nothing_is_changed_section_3_2(
-    primary: ZonePrimary, prerequisite: str, rcode: str
-) -> None:
+    primary, prerequisite, rcode
+):
     before = serial_at(primary.port)
     done = nsupdate(primary.port, f"prereq {prerequisite}\nadd failed.{ZONE} A 192.0.2.1\ndel www.{ZONE}")
     assert done.returncode == 2
@@ -85,7 +79,7 @@ def test_a_prerequisite_that_fails_has_its_rcode_and_nothing_is_changed_section_
     assert texts(primary.port, "www", "A")[1] == ["192.0.2.80"]
 
 
-def test_prerequisites_that_hold_let_the_update_pass(primary: ZonePrimary) -> None:
+def test_prerequisites_that_hold_let_the_update_pass(primary):
     done = nsupdate(
         primary.port,
         f"prereq yxrrset www.{ZONE} A 192.0.2.80\nprereq nxdomain passed.{ZONE}\n"
@@ -95,14 +89,14 @@ def test_prerequisites_that_hold_let_the_update_pass(primary: ZonePrimary) -> No
     assert texts(primary.port, "passed", "A")[1] == ["192.0.2.3"]
 
 
-def test_one_change_outside_the_zone_and_none_is_made(primary: ZonePrimary) -> None:
+def test_one_change_outside_the_zone_and_none_is_made(primary):
     before = serial_at(primary.port)
     done = nsupdate(primary.port, f"add inside.{ZONE} A 192.0.2.1\nadd www.elsewhere.example. A 192.0.2.1")
     assert "NOTZONE" in done.stderr
     assert serial_at(primary.port) == before
 
 
-def test_what_rfc_2136_says_to_ignore_is_ignored_section_3_4_2(primary: ZonePrimary) -> None:
+def test_what_rfc_2136_says_to_ignore_is_ignored_section_3_4_2(primary):
     before = serial_at(primary.port)
     done = nsupdate(
         primary.port,
@@ -114,7 +108,7 @@ def test_what_rfc_2136_says_to_ignore_is_ignored_section_3_4_2(primary: ZonePrim
     assert texts(primary.port, "alias", "CNAME")[1] == [f"www.{ZONE}"]
 
 
-def test_an_update_as_long_as_a_message_is_one_change(primary: ZonePrimary) -> None:
+def test_an_update_as_long_as_a_message_is_one_change(primary):
     before = serial_at(primary.port)
     assert before is not None
     lines = "\n".join(f"add many-{i}.{ZONE} A 192.0.2.1" for i in range(1_200))
@@ -124,7 +118,7 @@ def test_an_update_as_long_as_a_message_is_one_change(primary: ZonePrimary) -> N
     assert texts(primary.port, "many-1199", "A")[1] == ["192.0.2.1"]
 
 
-def test_badkey_and_badsig_change_nothing_rfc8945_5_2(primary: ZonePrimary) -> None:
+def test_badkey_and_badsig_change_nothing_rfc8945_5_2(primary):
     before = serial_at(primary.port)
     wrong = base64.b64encode(b"some other secret, of 32 octets.").decode()
     for key, complaint in (
@@ -140,7 +134,7 @@ def test_badkey_and_badsig_change_nothing_rfc8945_5_2(primary: ZonePrimary) -> N
 
 
 @pytest.mark.parametrize("shift_s", [-600, 600])
-def test_badtime_is_told_where_the_clocks_differ_rfc8945_5_2_3(tmp_path: Path, shift_s: int) -> None:
+def test_badtime_is_told_where_the_clocks_differ_rfc8945_5_2_3(tmp_path, shift_s):
     primary = ZonePrimary(tmp_path / "node", 1)
     try:
         primary.start(clock_shift_s=shift_s)
@@ -153,7 +147,7 @@ def test_badtime_is_told_where_the_clocks_differ_rfc8945_5_2_3(tmp_path: Path, s
         primary.stop()
 
 
-def test_a_signed_question_is_answered_signed_rfc8945_5_3(primary: ZonePrimary) -> None:
+def test_a_signed_question_is_answered_signed_rfc8945_5_3(primary):
     query = dns.message.make_query(f"www.{ZONE}", "A", use_edns=0)
     query.use_tsig(KEYRING)
     for ask in (dns.query.udp, dns.query.tcp):
@@ -167,7 +161,7 @@ def dig(port: int, *arguments: str) -> str:
     return subprocess.run(command, capture_output=True, text=True, timeout=20, check=False).stdout
 
 
-def test_dig_transfers_by_axfr_and_ixfr_with_a_key(primary: ZonePrimary) -> None:
+def test_dig_transfers_by_axfr_and_ixfr_with_a_key(primary):
     serial = serial_at(primary.port)
     assert serial is not None
     assert nsupdate(primary.port, f"add ixfr-{serial}.{ZONE} A 192.0.2.1").returncode == 0

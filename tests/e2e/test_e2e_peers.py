@@ -1,9 +1,6 @@
 """Nodes hear of each other by gossip: members, and a newcomer that belongs to nothing yet."""
 
-from __future__ import annotations
-
 import json
-from pathlib import Path
 from typing import Any
 
 from cluster import COOKIE, Cluster, NodeProcess, started
@@ -25,7 +22,7 @@ def announced(node: NodeProcess) -> set[str]:
     return {key for key, peer in peers_of(node).items() if 0 <= peer["announced_ms_ago"] <= GOSSIP_KNOWN_MS}
 
 
-def test_every_member_is_heard_by_every_other(cluster: Cluster) -> None:
+def test_every_member_is_heard_by_every_other(cluster):
     for node in cluster:
         others = {other.identity.z32 for other in cluster if other is not node}
         wait_until(
@@ -37,7 +34,7 @@ def test_every_member_is_heard_by_every_other(cluster: Cluster) -> None:
     assert {peer["node_id"] for peer in json.loads(told.stdout)["peers"]} >= {2, 3}
 
 
-def test_a_newcomer_that_knows_one_member_hears_of_all(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_newcomer_that_knows_one_member_hears_of_all(cluster, tmp_path):
     newcomer = NodeProcess(9, tmp_path / "newcomer")
     newcomer.peers = [cluster.node(1).as_peer]
     newcomer.start()
@@ -53,7 +50,7 @@ def test_a_newcomer_that_knows_one_member_hears_of_all(cluster: Cluster, tmp_pat
         newcomer.end_whatever_is_left()
 
 
-def test_nodes_of_the_released_version_and_of_this_one_hear_each_other(tmp_path: Path) -> None:
+def test_nodes_of_the_released_version_and_of_this_one_hear_each_other(tmp_path):
     _, old = tree_of(tmp_path / "old", lambda: RELEASED)
     cluster = Cluster(tmp_path, 3)
     cluster.node(1).tree = old
@@ -76,7 +73,7 @@ def test_nodes_of_the_released_version_and_of_this_one_hear_each_other(tmp_path:
             newcomer.end_whatever_is_left()
 
 
-def test_a_ticket_of_another_cluster_is_refused(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_ticket_of_another_cluster_is_refused(cluster, tmp_path):
     ticket = cluster.node(2).request("GET", "/cluster-ticket").json["ticket"]
     for cookie, text, reason in (
         ("e2e-another-cookie-entirely", ticket, "another secret"),

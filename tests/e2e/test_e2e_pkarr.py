@@ -1,13 +1,10 @@
 """The relay of real nodes: what iroh's server promises, unpublishing, expiring, watching through kills."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import threading
 import time
 from http.client import HTTPException
-from pathlib import Path
 
 import dns.flags
 import dns.message
@@ -15,7 +12,7 @@ import dns.rcode
 import dns.rrset
 import pytest
 from clients import HOST, Published, now_us, sign, texts
-from cluster import Cluster, NodeProcess, running
+from cluster import NodeProcess, running
 from processes import wait_until
 
 from aspen.identity import Identity
@@ -35,7 +32,7 @@ def resolved(node: NodeProcess, name: str, rtype: str) -> list[str]:
 
 
 @pytest.fixture(scope="module")
-def origins(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
+def origins(tmp_path_factory):
     """A node whose origins are the root and a name below it."""
     settings = {"ASPEN_DNS_SERVER_ORIGINS": ".,dns.example"}
     with running(tmp_path_factory.mktemp("origins"), 1, settings=settings) as cluster:
@@ -43,7 +40,7 @@ def origins(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
 
 
 @pytest.mark.parametrize("origin", ["", "dns.example."])
-def test_every_shape_of_packet_resolves_under_every_origin(origins: Cluster, origin: str) -> None:
+def test_every_shape_of_packet_resolves_under_every_origin(origins, origin):
     node = origins.node(1)
     identity = Identity.generate()
     records = [
@@ -88,7 +85,7 @@ def gone(node: NodeProcess, packet: Published) -> bool:
     )
 
 
-def test_what_was_unpublished_or_deleted_is_gone_everywhere_and_does_not_return(cluster: Cluster) -> None:
+def test_what_was_unpublished_or_deleted_is_gone_everywhere_and_does_not_return(cluster):
     one, two, three = cluster
     identity = Identity.generate()
     first = sign("first", identity=identity)
@@ -116,7 +113,7 @@ RETENTION_S = 2
 SHORT = {"ASPEN_PKARR_RETENTION_SECS": str(RETENTION_S), "ASPEN_PKARR_TOMBSTONE_SECS": "3"}
 
 
-def test_packets_expire_after_they_were_last_seen_and_tombstones_after_that(tmp_path: Path) -> None:
+def test_packets_expire_after_they_were_last_seen_and_tombstones_after_that(tmp_path):
     with running(tmp_path, 1, settings=SHORT) as cluster:
         node = cluster.node(1)
         watcher = Watcher(cluster.nodes, "/v1/packets/watch/all?from=0")
@@ -214,7 +211,7 @@ class Watcher:
         self._thread.join(5)
 
 
-def test_a_watcher_misses_nothing_and_hears_nothing_twice_while_nodes_are_killed(cluster: Cluster) -> None:
+def test_a_watcher_misses_nothing_and_hears_nothing_twice_while_nodes_are_killed(cluster):
     mine, other = Identity.generate(), Identity.generate()
     start = cluster.wait_caught_up() + 1
     one = Watcher(cluster.nodes, f"/v1/packets/watch?key={mine.z32}&from={start}")

@@ -1,7 +1,5 @@
 """The commands of docs/pkarr.md, run as they stand against a node."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil
@@ -11,7 +9,6 @@ import tomllib
 from pathlib import Path
 
 import pytest
-from cluster import Cluster
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "cli"))
 
@@ -27,9 +24,7 @@ def blocks(kind: str) -> list[str]:
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
-def test_the_commands_do_what_the_page_says(
-    request: pytest.FixtureRequest, single: Cluster, tmp_path: Path
-) -> None:
+def test_the_commands_do_what_the_page_says(request, single, tmp_path):
     node = single.nodes[0]
     environment = os.environ | {
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
@@ -55,13 +50,13 @@ def test_the_commands_do_what_the_page_says(
     assert node.request("GET", f"/pkarr/{key}").status == 404
 
 
-def test_the_settings_on_the_page_exist() -> None:
+def test_the_settings_on_the_page_exist():
     types = setting_types()
     for block in blocks("toml"):
         for section, values in tomllib.loads(block).items():
             assert {f"{section}.{name}" for name in values} <= types.keys()
 
 
-def test_the_imports_on_the_page_work() -> None:
+def test_the_imports_on_the_page_work():
     (code,) = blocks("python")
     exec(code, {})

@@ -1,14 +1,11 @@
 """A node on a disk whose power is cut: a file system that goes down without writing what it has in memory."""
 
-from __future__ import annotations
-
 import fcntl
 import itertools
 import os
 import struct
 import subprocess
 import threading
-from collections.abc import Iterator
 from http.client import HTTPException
 from pathlib import Path
 
@@ -63,7 +60,7 @@ class Disk:
 
 
 @pytest.fixture
-def disk(tmp_path: Path) -> Iterator[Disk]:
+def disk(tmp_path):
     try:
         disk = Disk(tmp_path)
     except (OSError, subprocess.CalledProcessError) as error:
@@ -82,7 +79,7 @@ def publish(node: NodeProcess, acknowledged: list[Published], ended: threading.E
             return
 
 
-def test_what_was_acknowledged_is_there_after_a_power_cut(disk: Disk) -> None:
+def test_what_was_acknowledged_is_there_after_a_power_cut(disk):
     cluster = Cluster(disk.path, 1)
     (node,) = cluster
     acknowledged: list[Published] = []

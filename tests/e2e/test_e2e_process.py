@@ -1,15 +1,12 @@
 """A node as a process: it keeps its data, guards it, minds its workers, and ends cleanly."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess
 import sys
-from pathlib import Path
 
 from clients import http_request, sign
-from cluster import COOKIE, Cluster
+from cluster import COOKIE
 from ports import free_ports_in_a_row
 from processes import session_members, wait_until
 
@@ -18,7 +15,7 @@ from aspen.state.store.status_page import StatusPage
 TOKEN = "e2e-token-0b1946ac92492d23"
 
 
-def test_a_restarted_node_has_its_data(single: Cluster) -> None:
+def test_a_restarted_node_has_its_data(single):
     (node,) = single
     packet = sign("kept=yes")
     assert node.put(packet).status == 204
@@ -31,7 +28,7 @@ def test_a_restarted_node_has_its_data(single: Cluster) -> None:
     assert got.body == b"yes"
 
 
-def test_a_clean_stop_leaves_no_process(single: Cluster) -> None:
+def test_a_clean_stop_leaves_no_process(single):
     (node,) = single
     session = node.pid
     assert node.workers_alive()
@@ -39,7 +36,7 @@ def test_a_clean_stop_leaves_no_process(single: Cluster) -> None:
     wait_until(lambda: not session_members(session), "all of the node's processes have ended", timeout_s=30)
 
 
-def test_a_leader_that_stops_hands_over_first(cluster: Cluster) -> None:
+def test_a_leader_that_stops_hands_over_first(cluster):
     """Otherwise the others would ask each other for votes (Raft §9.6), after an election timeout."""
     leader = cluster.leader()
     others = [node for node in cluster.nodes if node is not leader]
@@ -49,7 +46,7 @@ def test_a_leader_that_stops_hands_over_first(cluster: Cluster) -> None:
     assert [node.log().count("pre_candidate") for node in others] == asked
 
 
-def test_a_second_start_is_refused_and_told_who_holds_the_data(single: Cluster) -> None:
+def test_a_second_start_is_refused_and_told_who_holds_the_data(single):
     (node,) = single
     second = subprocess.run(
         node.command(),
@@ -67,7 +64,7 @@ def test_a_second_start_is_refused_and_told_who_holds_the_data(single: Cluster) 
     assert node.ready()
 
 
-def test_a_killed_worker_is_replaced(single: Cluster) -> None:
+def test_a_killed_worker_is_replaced(single):
     (node,) = single
     packet = sign("answered=still")
     assert node.put(packet).status == 204
@@ -80,7 +77,7 @@ def test_a_killed_worker_is_replaced(single: Cluster) -> None:
     assert len(node.workers_alive()) == 1
 
 
-def test_the_status_page_tells_what_the_workers_count(single: Cluster) -> None:
+def test_the_status_page_tells_what_the_workers_count(single):
     (node,) = single
     page = StatusPage.open(node.data_dir / "status.page")
     try:
@@ -92,7 +89,7 @@ def test_the_status_page_tells_what_the_workers_count(single: Cluster) -> None:
         page.close()
 
 
-def test_ctrl_c_ends_a_whole_dev_cluster(tmp_path: Path) -> None:
+def test_ctrl_c_ends_a_whole_dev_cluster(tmp_path):
     ports = {name: free_ports_in_a_row(3) for name in ("dns", "http", "quic")}
     log_path = tmp_path / "dev.log"
     data_dir = tmp_path / "dev"
@@ -144,7 +141,7 @@ def _is_ready(port: int) -> bool:
         return False
 
 
-def test_no_secret_is_in_any_log(cluster: Cluster, tmp_path: Path) -> None:
+def test_no_secret_is_in_any_log(cluster, tmp_path):
     """The logs of everything the shared cluster went through so far, at debug level for one more start."""
     node = cluster.nodes[2]
     node.kill()

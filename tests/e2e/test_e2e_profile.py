@@ -1,7 +1,5 @@
 """`aspen cluster profile` of a node that is busy."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -12,7 +10,7 @@ from typing import Any
 import msgspec
 import pytest
 from clients import HOST
-from cluster import COOKIE, Cluster, NodeProcess
+from cluster import COOKIE, NodeProcess
 from ports import free_port
 from processes import wait_until
 from typer.testing import CliRunner, Result
@@ -31,7 +29,7 @@ from aspen.node.node import PROTOCOL_VERSION
 PATH = "/v1/cluster/profile"
 
 
-def test_a_busy_node_says_what_it_does(tmp_path: Path, single: Cluster) -> None:
+def test_a_busy_node_says_what_it_does(tmp_path, single):
     node = single.nodes[0]
     stopping = threading.Event()
 
@@ -72,7 +70,7 @@ def test_a_busy_node_says_what_it_does(tmp_path: Path, single: Cluster) -> None:
     assert node.request("POST", PATH, b'{"seconds": 61}').status == 400
 
 
-def test_any_member_is_looked_at_through_any_other(cluster: Cluster) -> None:
+def test_any_member_is_looked_at_through_any_other(cluster):
     asked, other, _ = cluster.nodes
 
     def profile(of: int, *more: str) -> Result:
@@ -118,7 +116,7 @@ def test_any_member_is_looked_at_through_any_other(cluster: Cluster) -> None:
     assert f"no profile of node {other.node_id}: " in gone.stderr
 
 
-async def test_who_knows_the_cookie_and_is_no_member_is_not_told(tmp_path: Path) -> None:
+async def test_who_knows_the_cookie_and_is_no_member_is_not_told(tmp_path):
     config = ClusterBootstrapConfig(
         node_id=1,
         data_dir=tmp_path,
@@ -149,7 +147,7 @@ async def test_who_knows_the_cookie_and_is_no_member_is_not_told(tmp_path: Path)
             await stranger.close()
 
 
-async def test_who_was_removed_is_not_told_by_the_connection_it_has(tmp_path: Path) -> None:
+async def test_who_was_removed_is_not_told_by_the_connection_it_has(tmp_path):
     def config(node_id: int, **more: Any) -> ClusterBootstrapConfig:
         return ClusterBootstrapConfig(
             node_id=node_id,

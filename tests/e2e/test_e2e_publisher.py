@@ -1,10 +1,5 @@
 """Nodes publish where they can be reached under their own keys, and find each other so, by a relay."""
 
-from __future__ import annotations
-
-from collections.abc import Iterator
-from pathlib import Path
-
 import pytest
 from clients import texts
 from cluster import RUNNING, Cluster
@@ -15,7 +10,7 @@ from aspen.pkarr.core.records import EndpointInfo
 
 
 @pytest.fixture
-def strangers(single: Cluster, tmp_path: Path) -> Iterator[Cluster]:
+def strangers(single, tmp_path):
     """Two nodes that know each other's endpoint ids and nothing else; their relay is another's node."""
     cluster = Cluster(
         tmp_path,
@@ -38,9 +33,7 @@ def strangers(single: Cluster, tmp_path: Path) -> Iterator[Cluster]:
         RUNNING.remove(cluster)
 
 
-def test_nodes_that_know_only_ids_find_each_other_by_what_they_publish(
-    single: Cluster, strangers: Cluster
-) -> None:
+def test_nodes_that_know_only_ids_find_each_other_by_what_they_publish(single, strangers):
     strangers.start()
     relay = single.nodes[0]
     for node in strangers:
@@ -51,9 +44,7 @@ def test_nodes_that_know_only_ids_find_each_other_by_what_they_publish(
         assert texts(relay.dig(f"_iroh.{node.identity.z32}.aspen.local")) == [f'"addr={address}"']
 
 
-def test_a_node_publishes_again_and_survives_a_relay_that_is_away(
-    single: Cluster, strangers: Cluster
-) -> None:
+def test_a_node_publishes_again_and_survives_a_relay_that_is_away(single, strangers):
     relay = single.nodes[0]
     relay.kill()
     first = strangers.nodes[0]

@@ -1,13 +1,11 @@
 """Worker processes for PUTs of packets: they come with the load, and no acknowledged write goes with them."""
 
-from __future__ import annotations
-
 import os
 import signal
 
 import pytest
 from clients import Published, sign
-from cluster import Cluster, NodeProcess
+from cluster import NodeProcess
 from load import missing_at, put_all
 from processes import put_workers, session_members, wait_until
 
@@ -30,7 +28,7 @@ async def started_by_load(node: NodeProcess) -> tuple[set[int], list[Published]]
     return pids, acknowledged
 
 
-async def test_killed_workers_lose_nothing_and_are_replaced(single: Cluster) -> None:
+async def test_killed_workers_lose_nothing_and_are_replaced(single):
     (node,) = single
     assert not put_workers(node.pid)
     pids, acknowledged = await started_by_load(node)
@@ -49,7 +47,7 @@ async def test_killed_workers_lose_nothing_and_are_replaced(single: Cluster) -> 
     assert not await missing_at(node, acknowledged + more)
 
 
-async def test_a_node_that_stops_under_load_keeps_what_it_acknowledged(single: Cluster) -> None:
+async def test_a_node_that_stops_under_load_keeps_what_it_acknowledged(single):
     (node,) = single
     session = node.pid
     _, acknowledged = await started_by_load(node)

@@ -1,9 +1,6 @@
 """The query log of a running node: UDP workers and TCP, JSON lines and metrics."""
 
-from __future__ import annotations
-
 import json
-from pathlib import Path
 
 import pytest
 from clients import dns_query
@@ -12,7 +9,7 @@ from processes import wait_until
 
 
 @pytest.mark.parametrize("workers", [0, 1])
-def test_queries_are_logged_and_counted_by_zone(tmp_path: Path, workers: int) -> None:
+def test_queries_are_logged_and_counted_by_zone(tmp_path, workers):
     settings = {"ASPEN_DNS_SERVER_QUERY_LOG": "queries.jsonl", "ASPEN_DNS_SERVER_QUERY_LOG_EVERY": "2"}
     with running(tmp_path, 1, settings=settings, workers=workers) as cluster:
         node = cluster.nodes[0]

@@ -1,7 +1,5 @@
 """Locks, elections, barriers and sessions while holders and nodes are killed, stopped and delayed."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal
@@ -77,7 +75,7 @@ class Holders:
         return found()[0]
 
 
-async def test_nobody_has_what_another_has_whoever_is_stopped_or_killed(cluster: Cluster) -> None:
+async def test_nobody_has_what_another_has_whoever_is_stopped_or_killed(cluster):
     nodes = addrs(cluster)
     holders = Holders()
     async with asyncio.TaskGroup() as group:
@@ -125,7 +123,7 @@ async def test_nobody_has_what_another_has_whoever_is_stopped_or_killed(cluster:
         print(f"{what}: {len(set(tokens))} holdings, {len(tokens)} moments")
 
 
-async def test_a_barrier_opens_to_as_many_as_it_is_for_each_time(cluster: Cluster) -> None:
+async def test_a_barrier_opens_to_as_many_as_it_is_for_each_time(cluster):
     came: list[int] = []
     leader = await asyncio.to_thread(cluster.leader)
     async with AsyncExitStack() as stack:
@@ -164,9 +162,7 @@ async def silent() -> AsyncIterator[str]:
         over.set()
 
 
-async def test_a_client_leaves_a_node_that_falls_silent(
-    single: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_client_leaves_a_node_that_falls_silent(single, monkeypatch):
     monkeypatch.setattr("aspen.limits.CLIENT_WATCH_SILENCE_MS", 200)
     async with silent() as hung, Client([hung, single.nodes[0].addr], timeout_ms=1_000) as client:
         with pytest.raises(ClientOutcomeUnknown):
@@ -207,13 +203,13 @@ async def test_a_client_leaves_a_node_that_falls_silent(
                 assert session.valid
 
 
-async def test_many_that_fail_at_once_all_go_to_the_other_node(single: Cluster) -> None:
+async def test_many_that_fail_at_once_all_go_to_the_other_node(single):
     async with silent() as hung, Client([hung, single.nodes[0].addr], timeout_ms=400) as client:
         await asyncio.gather(*(client.kv_put(b"k", b"") for _ in range(2)), return_exceptions=True)
         assert client._at == 1
 
 
-async def test_watches_take_no_connection_from_other_requests(single: Cluster) -> None:
+async def test_watches_take_no_connection_from_other_requests(single):
     async with Client(addrs(single), timeout_ms=5_000) as client, AsyncExitStack() as stack:
         watches = [client.kv_watch(b"many/") for _ in range(101)]
         for watch in watches:
@@ -225,7 +221,7 @@ async def test_watches_take_no_connection_from_other_requests(single: Cluster) -
 # --- what stands in a line ----------------------------------------------------------------------
 
 
-async def test_tasks_of_one_session_have_a_lock_one_after_the_other(single: Cluster) -> None:
+async def test_tasks_of_one_session_have_a_lock_one_after_the_other(single):
     inside, tokens = 0, []
     async with Client(addrs(single)) as client, Session(client, TTL_MS) as session:
         shared = Lock(session, b"tasks")
@@ -254,7 +250,7 @@ async def test_tasks_of_one_session_have_a_lock_one_after_the_other(single: Clus
         assert await second > first
 
 
-async def test_a_session_that_is_not_there_holds_nothing(single: Cluster) -> None:
+async def test_a_session_that_is_not_there_holds_nothing(single):
     async with Client(addrs(single)) as client:
         session = Session(client, TTL_MS)
         for wait in (Lock(session, b"none").acquire(), Barrier(session, b"none", 1).wait()):
@@ -272,7 +268,7 @@ async def test_a_session_that_is_not_there_holds_nothing(single: Cluster) -> Non
         assert (await client.kv_scan(b"none/")).entries == ()
 
 
-async def test_whoever_waits_no_longer_leaves_the_line(single: Cluster) -> None:
+async def test_whoever_waits_no_longer_leaves_the_line(single):
     async with (
         Client(addrs(single)) as client,
         Session(client, TTL_MS) as one,
@@ -290,7 +286,7 @@ async def test_whoever_waits_no_longer_leaves_the_line(single: Cluster) -> None:
         assert await lock.holder() is None, "let go before its lease has ended"
 
 
-async def test_keys_that_are_no_places_are_not_waited_for(single: Cluster) -> None:
+async def test_keys_that_are_no_places_are_not_waited_for(single):
     async with Client(addrs(single)) as client, Session(client, 10_000) as session, asyncio.timeout(10):
         await client.kv_put(b"jobs/config", b"x")
         await client.kv_put(b"jobs/%016x" % session.lease, b"brought back by an import", ttl_ms=60_000)
@@ -299,7 +295,7 @@ async def test_keys_that_are_no_places_are_not_waited_for(single: Cluster) -> No
             pass
 
 
-async def test_a_line_may_be_longer_than_a_page(single: Cluster) -> None:
+async def test_a_line_may_be_longer_than_a_page(single):
     async with Client(addrs(single)) as client, Session(client, 10_000) as session:
         lease = (await client.lease_grant(60_000)).lease
         places = [b"long/%016x-%d" % (lease, n) for n in range(1, 1_101)]

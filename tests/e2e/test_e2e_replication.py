@@ -1,7 +1,5 @@
 """A signed packet goes in at any node and comes out of every node's DNS; keys likewise."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil
@@ -58,7 +56,7 @@ def delays_from_put_to_dns(cluster: Cluster) -> list[float]:
     return sorted(delays)
 
 
-def test_a_put_to_any_node_is_in_every_nodes_dns_within_100_ms(cluster: Cluster) -> None:
+def test_a_put_to_any_node_is_in_every_nodes_dns_within_100_ms(cluster):
     """What the machine does besides makes it late now and then; a fault of ours would each time."""
     for _ in range(5):
         delays = delays_from_put_to_dns(cluster)
@@ -70,7 +68,7 @@ def test_a_put_to_any_node_is_in_every_nodes_dns_within_100_ms(cluster: Cluster)
     raise AssertionError(delays)
 
 
-def test_every_node_serves_the_same_payload_over_both_relay_paths(cluster: Cluster) -> None:
+def test_every_node_serves_the_same_payload_over_both_relay_paths(cluster):
     packet = sign("relay=https://relay.example./")
     assert cluster.nodes[1].put(packet).status == 204
     cluster.wait_stored([packet])
@@ -84,7 +82,7 @@ def test_every_node_serves_the_same_payload_over_both_relay_paths(cluster: Clust
         assert (head.status, head.body) == (200, b"")
 
 
-def test_the_most_recent_packet_wins_everywhere(cluster: Cluster) -> None:
+def test_the_most_recent_packet_wins_everywhere(cluster):
     identity = Identity.generate()
     older, newer = sign("generation=1", identity=identity), sign("generation=2", identity=identity)
     assert cluster.nodes[0].put(newer).status == 204
@@ -97,7 +95,7 @@ def test_the_most_recent_packet_wins_everywhere(cluster: Cluster) -> None:
         assert node.resolves(newer)
 
 
-def test_an_independent_decoder_accepts_every_answer(cluster: Cluster) -> None:
+def test_an_independent_decoder_accepts_every_answer(cluster):
     packet = sign(
         "relay=https://relay.example./",
         more=(
@@ -146,7 +144,7 @@ def test_an_independent_decoder_accepts_every_answer(cluster: Cluster) -> None:
 
 @pytest.mark.skipif(shutil.which("dig") is None, reason="dig is not installed")
 @pytest.mark.parametrize("transport", ["+notcp", "+tcp"])
-def test_dig_prints_the_record(cluster: Cluster, transport: str) -> None:
+def test_dig_prints_the_record(cluster, transport):
     packet = sign("relay=https://relay.example./")
     assert cluster.nodes[0].put(packet).status == 204
     cluster.wait_stored([packet])
@@ -160,7 +158,7 @@ def dig(node: NodeProcess, packet: Published, *options: str) -> list[str]:
     return sorted(done.stdout.splitlines())
 
 
-def test_the_command_line_reads_and_writes_keys_at_every_node(cluster: Cluster) -> None:
+def test_the_command_line_reads_and_writes_keys_at_every_node(cluster):
     first, second, third = cluster.nodes
     assert aspen(first, "kv", "put", "greeting", "hello").returncode == 0
     for node in cluster:  # linearizable: no waiting
@@ -179,7 +177,7 @@ def test_the_command_line_reads_and_writes_keys_at_every_node(cluster: Cluster) 
         assert gone.stderr.strip()
 
 
-def test_status_names_leader_and_members_at_every_node(cluster: Cluster) -> None:
+def test_status_names_leader_and_members_at_every_node(cluster):
     leader = cluster.leader()
     cluster.wait_caught_up()
     for node in cluster:
@@ -200,9 +198,7 @@ def test_status_names_leader_and_members_at_every_node(cluster: Cluster) -> None
     assert str(leader.node_id) in people.stdout
 
 
-def test_the_command_line_publishes_and_dig_answers(
-    cluster: Cluster, tmp_path_factory: pytest.TempPathFactory
-) -> None:
+def test_the_command_line_publishes_and_dig_answers(cluster, tmp_path_factory):
     key_file = tmp_path_factory.mktemp("keys") / "alice.key"
     if not key_file.exists():
         Identity.generate().save(key_file)

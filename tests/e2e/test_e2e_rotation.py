@@ -1,7 +1,5 @@
 """Secrets are changed while everything runs: the cookie, the admin token, a node's identity key."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal
@@ -86,7 +84,7 @@ def reload(node: NodeProcess) -> None:
     wait_until(lambda: node.log().count("configuration reloaded") > before, f"{node} has reloaded", 20)
 
 
-def test_the_cookie_is_changed_under_load_and_nobody_notices(tmp_path: Path) -> None:
+def test_the_cookie_is_changed_under_load_and_nobody_notices(tmp_path):
     # Not the `lan` timings: on a busy machine they cost leaders, and that is another test's matter.
     cluster = Cluster(tmp_path, 3, profile="default")
     for node in cluster:
@@ -135,7 +133,7 @@ TOKEN, NEW_TOKEN = "the-token-of-old-e2e", "the-token-to-come-e2e"
 
 
 @pytest.fixture(scope="module")
-def running_guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+def running_guarded(tmp_path_factory):
     node = NodeProcess(1, tmp_path_factory.mktemp("guarded") / "node-1")
     node.init = True
     give_file(node, "admin_token_file", TOKEN)
@@ -148,7 +146,7 @@ def running_guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodePr
 
 
 @pytest.fixture
-def guarded(running_guarded: NodeProcess) -> NodeProcess:
+def guarded(running_guarded):
     """A node with the old token in a file."""
     give_file(running_guarded, "admin_token_file", TOKEN)
     reload(running_guarded)
@@ -159,7 +157,7 @@ def status_with(node: NodeProcess, token: str) -> int:
     return node.request("GET", "/v1/cluster/status", headers={"Authorization": f"Bearer {token}"}).status
 
 
-def test_the_admin_token_is_changed_and_both_are_taken_for_a_while(guarded: NodeProcess) -> None:
+def test_the_admin_token_is_changed_and_both_are_taken_for_a_while(guarded):
     file = guarded.data_dir / "admin_token_file"
     assert (status_with(guarded, TOKEN), status_with(guarded, NEW_TOKEN)) == (200, 401)
     write(file, NEW_TOKEN, TOKEN)
@@ -175,7 +173,7 @@ def test_the_admin_token_is_changed_and_both_are_taken_for_a_while(guarded: Node
     assert "admin_token is shorter than 16 characters" in guarded.log()
 
 
-def test_what_can_not_be_used_changes_nothing(guarded: NodeProcess) -> None:
+def test_what_can_not_be_used_changes_nothing(guarded):
     file = guarded.data_dir / "admin_token_file"
     write(file, "")
     os.kill(guarded.pid, signal.SIGHUP)
@@ -189,7 +187,7 @@ def test_what_can_not_be_used_changes_nothing(guarded: NodeProcess) -> None:
     assert guarded.request("GET", "/v1/cluster/status").status == 401
 
 
-def test_other_settings_wait_for_a_restart_and_are_named(guarded: NodeProcess) -> None:
+def test_other_settings_wait_for_a_restart_and_are_named(guarded):
     toml = guarded.data_dir / "aspen.toml"
     toml.write_text(toml.read_text() + "log_keep_mib = 7\n")
     reload(guarded)
@@ -210,14 +208,14 @@ def rotate(node: NodeProcess) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.fixture(scope="module")
-def members(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def members(tmp_path_factory):
     """Three nodes; each test leaves them well."""
     cluster = Cluster(tmp_path_factory.mktemp("keys"), 3)
     with started(cluster):
         yield cluster
 
 
-def test_nodes_change_their_keys_and_the_cluster_goes_on(members: Cluster) -> None:
+def test_nodes_change_their_keys_and_the_cluster_goes_on(members):
     """A follower, then the leader."""
     for node in (members.followers()[0], members.leader()):
         before = node.request("GET", "/v1/cluster/status").json["endpoint_id"]
@@ -243,7 +241,7 @@ def test_nodes_change_their_keys_and_the_cluster_goes_on(members: Cluster) -> No
             )
 
 
-def test_a_node_killed_between_the_two_steps_comes_back(members: Cluster) -> None:
+def test_a_node_killed_between_the_two_steps_comes_back(members):
     """The key is announced, the file still lies beside the old one: the next start takes it up."""
     node, asked = members.followers()
     result = node.request("POST", "/v1/cluster/rotate-identity", b"{}", timeout_s=30)
@@ -256,7 +254,7 @@ def test_a_node_killed_between_the_two_steps_comes_back(members: Cluster) -> Non
     wait_until(lambda: keys_by(asked).get(node.node_id) == becomes, "it is adopted", 40)
 
 
-def test_the_old_key_is_refused_when_it_was_changed(members: Cluster, tmp_path: Path) -> None:
+def test_the_old_key_is_refused_when_it_was_changed(members, tmp_path):
     """Whoever stole it can no longer speak as that node. (All have changed theirs by now, or one does.)"""
     victim, asked = members.followers()
     stolen = victim.identity  # the key of the beginning

@@ -1,10 +1,6 @@
 """Knot, NSD and BIND follow a zone of ours: AXFR, NOTIFY, IXFR, with TSIG; and nsupdate changes it."""
 
-from __future__ import annotations
-
 import signal
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from processes import wait_until
@@ -26,7 +22,7 @@ ODD = 29  # records beside the hosts, SOA left out
 
 
 @pytest.fixture(scope="module")
-def primary(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ZonePrimary]:
+def primary(tmp_path_factory):
     primary = ZonePrimary(tmp_path_factory.mktemp("primary") / "node", HOSTS)
     try:
         primary.start()
@@ -36,7 +32,7 @@ def primary(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ZonePrimary]:
 
 
 @pytest.fixture(params=SECONDARIES, ids=lambda kind: kind.__name__)
-def secondary(request: pytest.FixtureRequest, tmp_path: Path, primary: ZonePrimary) -> Iterator[Secondary]:
+def secondary(request, tmp_path, primary):
     kind: type[Secondary] = request.param
     if not kind.installed():
         pytest.skip(f"{kind.program} is not installed")
@@ -51,9 +47,7 @@ def secondary(request: pytest.FixtureRequest, tmp_path: Path, primary: ZonePrima
         secondary.stop()
 
 
-def test_a_secondary_follows_by_axfr_notify_and_ixfr_and_serves_the_same(
-    primary: ZonePrimary, secondary: Secondary
-) -> None:
+def test_a_secondary_follows_by_axfr_notify_and_ixfr_and_serves_the_same(primary, secondary):
     serial = wait_until(lambda: serial_at(primary.port), "the primary answers", 20)
     secondary.wait_serial(serial)
     ours = contents_at(primary.port, signed=True)
@@ -77,9 +71,7 @@ def test_a_secondary_follows_by_axfr_notify_and_ixfr_and_serves_the_same(
 
 
 @pytest.mark.parametrize("kind", [Knot, Nsd], ids=lambda kind: kind.__name__)
-def test_a_primary_killed_within_a_transfer_leaves_the_secondary_whole(
-    kind: type[Secondary], tmp_path: Path
-) -> None:
+def test_a_primary_killed_within_a_transfer_leaves_the_secondary_whole(kind, tmp_path):
     """kill -9 after a part of an IXFR: the secondary goes on with what it had, and follows later."""
     if not kind.installed():
         pytest.skip(f"{kind.program} is not installed")
@@ -109,7 +101,7 @@ def test_a_primary_killed_within_a_transfer_leaves_the_secondary_whole(
         proxy.close()
 
 
-def test_a_secondary_may_be_trusted_by_its_address_alone(primary: ZonePrimary, tmp_path: Path) -> None:
+def test_a_secondary_may_be_trusted_by_its_address_alone(primary, tmp_path):
     """Neither transfers nor NOTIFY are signed then."""
     if not Nsd.installed():
         pytest.skip("nsd is not installed")

@@ -1,14 +1,10 @@
 """A real node and those who have no business there: every way in, tried without what it takes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket
 import threading
 import time
-from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -28,7 +24,7 @@ BY_COOKIE = sorted({net.ALPN_RAFT, net.ALPN_GOSSIP, net.ALPN_JOIN, net.ALPN_FOUN
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+def node(tmp_path_factory):
     """One node, a cluster of its own; its admin routes ask for a token."""
     running = NodeProcess(1, tmp_path_factory.mktemp("guarded") / "node-1", cookie=COOKIE)
     running.init = True
@@ -45,14 +41,14 @@ def as_operator(node: NodeProcess, path: str) -> Any:
     return node.request("GET", path, headers={"Authorization": f"Bearer {TOKEN}"}).json
 
 
-def test_every_protocol_is_known_here() -> None:
+def test_every_protocol_is_known_here():
     """A new one must be looked at: does it ask for the cookie? (`ALPN_TICKET` asks for a signed ticket.)"""
     alpns = {value for name, value in vars(net).items() if name.startswith("ALPN_")}
     assert alpns == {*BY_COOKIE, net.ALPN_TICKET}
 
 
 @pytest.mark.parametrize("alpn", BY_COOKIE)
-async def test_no_protocol_between_nodes_opens_to_another_cookie(node: NodeProcess, alpn: str) -> None:
+async def test_no_protocol_between_nodes_opens_to_another_cookie(node, alpn):
     stranger = Identity.generate()
     service = Service(alpn=alpn, hello=lambda: Hello(1, bytes(16), 7, os.urandom(8)), admit=lambda peer: None)
     book = AddressBook()
@@ -119,7 +115,7 @@ class Tap(threading.Thread):
         self.join(10)
 
 
-async def test_a_captured_conversation_replayed_opens_nothing(node: NodeProcess) -> None:
+async def test_a_captured_conversation_replayed_opens_nothing(node):
     """All datagrams of a dial that succeeded, sent again from elsewhere, the first ones and all of them."""
     friend = Identity.generate()
     alpn = net.ALPN_GOSSIP  # whoever knows the cookie may gossip
@@ -187,7 +183,7 @@ PUBLIC = (
 )
 
 
-def test_no_admin_route_answers_without_the_token(node: NodeProcess) -> None:
+def test_no_admin_route_answers_without_the_token(node):
     """Whatever route is added is public, and named above, or asks for the token."""
     asked = [(method, path) for method, path in described(node) if not path.startswith(PUBLIC)]
     assert len(asked) > 25
@@ -205,12 +201,12 @@ def test_no_admin_route_answers_without_the_token(node: NodeProcess) -> None:
         {"Origin": "null"},
     ],
 )
-def test_pages_of_others_are_refused_even_with_the_token(node: NodeProcess, headers: dict[str, str]) -> None:
+def test_pages_of_others_are_refused_even_with_the_token(node, headers):
     headers = {**headers, "Authorization": f"Bearer {TOKEN}"}
     assert node.request("GET", "/v1/cluster/status", headers=headers).status == 403
 
 
-def test_a_node_open_to_the_network_serves_no_admin_route_without_a_token(tmp_path: Path) -> None:
+def test_a_node_open_to_the_network_serves_no_admin_route_without_a_token(tmp_path):
     """Nor to one who comes from this machine, or says so by the Host header."""
     open_node = NodeProcess(1, tmp_path / "open", cookie=COOKIE + "-open")
     open_node.init = True

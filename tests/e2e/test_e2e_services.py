@@ -1,7 +1,5 @@
 """Registered services: in DNS on all nodes while their checks pass, gone with their machine."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil
@@ -33,13 +31,13 @@ TTL_S = 2
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster(tmp_path_factory):
     with running(tmp_path_factory.mktemp("services"), 3) as cluster:
         yield cluster
 
 
 @pytest.fixture
-def listener() -> Iterator[socket.socket]:
+def listener():
     with socket.create_server((HOST, 0)) as listener:
         yield listener
 
@@ -75,7 +73,7 @@ def wait_for(cluster: Cluster, name: str, expected: list[str], rtype: str = "A")
     )
 
 
-def test_an_instance_is_in_dns_while_its_check_passes(cluster: Cluster, listener: socket.socket) -> None:
+def test_an_instance_is_in_dns_while_its_check_passes(cluster, listener):
     port = listener.getsockname()[1]
     options = ("--id", "a", "--address", HOST, "--address", "2001:db8::1", "--port", str(port))
     with registering(cluster, "web", *options, "--tag", "blue", "--check", "tcp", "--weight", "7") as process:
@@ -99,7 +97,7 @@ def test_an_instance_is_in_dns_while_its_check_passes(cluster: Cluster, listener
     assert http_request(cluster.nodes[0].http_port, "GET", "/v1/services").json["services"] == []
 
 
-def test_an_instance_whose_machine_is_gone_leaves_dns(cluster: Cluster) -> None:
+def test_an_instance_whose_machine_is_gone_leaves_dns(cluster):
     with registering(cluster, "db", "--id", "a", "--address", "192.0.2.1") as first:
         said(first)
         with registering(cluster, "db", "--id", "b", "--address", "192.0.2.2") as second:
@@ -121,7 +119,7 @@ def seen_for_a_while(nodes: list[NodeProcess], name: str) -> set[tuple[str, ...]
     return set(seen)
 
 
-def test_instances_stay_while_the_leader_changes(cluster: Cluster) -> None:
+def test_instances_stay_while_the_leader_changes(cluster):
     leader = cluster.leader()
     with registering(cluster, "api", "--id", "a", "--address", "192.0.2.1") as process:
         said(process)
@@ -132,7 +130,7 @@ def test_instances_stay_while_the_leader_changes(cluster: Cluster) -> None:
         cluster.wait_ready()
 
 
-def test_instances_stay_while_the_node_that_renews_them_is_silent(cluster: Cluster) -> None:
+def test_instances_stay_while_the_node_that_renews_them_is_silent(cluster):
     with registering(cluster, "api", "--id", "a", "--address", "192.0.2.1") as process:
         said(process)
         wait_for(cluster, "api", ["192.0.2.1"])
@@ -144,7 +142,7 @@ def test_instances_stay_while_the_node_that_renews_them_is_silent(cluster: Clust
         cluster.wait_ready()
 
 
-def test_a_restarted_process_takes_its_instance_over_without_a_gap(cluster: Cluster) -> None:
+def test_a_restarted_process_takes_its_instance_over_without_a_gap(cluster):
     with registering(cluster, "shop", "--id", "a", "--address", "192.0.2.1") as first:
         said(first)
         wait_for(cluster, "shop", ["192.0.2.1"])
@@ -161,7 +159,7 @@ def test_a_restarted_process_takes_its_instance_over_without_a_gap(cluster: Clus
                 wait_for(cluster, "shop", ["192.0.2.3"])
 
 
-def test_a_drained_instance_returns_by_one_command(cluster: Cluster) -> None:
+def test_a_drained_instance_returns_by_one_command(cluster):
     def aspen(*arguments: str) -> str:
         command = [sys.executable, "-m", "aspen.cli.main", "service", *arguments]
         done = subprocess.run(
@@ -187,9 +185,7 @@ def test_a_drained_instance_returns_by_one_command(cluster: Cluster) -> None:
 
 
 @pytest.mark.skipif(shutil.which("prometheus") is None, reason="needs prometheus")
-def test_prometheus_finds_members_and_services(
-    cluster: Cluster, tmp_path: Path, request: pytest.FixtureRequest
-) -> None:
+def test_prometheus_finds_members_and_services(cluster, tmp_path, request):
     """By the configuration in `deploy` and the part that the manual adds."""
     first, second, third = cluster
     rights = b'{"read":["cluster","keys:aspen/services/"]}'
@@ -234,7 +230,7 @@ def test_prometheus_finds_members_and_services(
             process.terminate()
 
 
-def test_processes_without_an_id_have_instances_of_their_own(cluster: Cluster) -> None:
+def test_processes_without_an_id_have_instances_of_their_own(cluster):
     with (
         registering(cluster, "twin", "--address", "192.0.2.1") as first,
         registering(cluster, "twin", "--address", "192.0.2.2") as second,
@@ -247,7 +243,7 @@ def test_processes_without_an_id_have_instances_of_their_own(cluster: Cluster) -
         wait_for(cluster, "twin", ["192.0.2.2"])
 
 
-def test_answers_rotate_and_are_the_same_by_tcp(cluster: Cluster) -> None:
+def test_answers_rotate_and_are_the_same_by_tcp(cluster):
     node = cluster.nodes[0]
     addresses = [f"192.0.2.{n}" for n in range(1, 6)]
     for address in addresses:
@@ -266,7 +262,7 @@ def test_answers_rotate_and_are_the_same_by_tcp(cluster: Cluster) -> None:
     assert firsts == set(addresses)
 
 
-def test_a_client_waits_for_a_change(cluster: Cluster) -> None:
+def test_a_client_waits_for_a_change(cluster):
     node = cluster.nodes[0]
     path = "/v1/services/queue"
     before = http_request(node.http_port, "GET", path).json
@@ -295,13 +291,13 @@ def test_a_client_waits_for_a_change(cluster: Cluster) -> None:
         ("web/a_b", b'{"addresses":["192.0.2.1"]}', "id 'a_b'"),
     ],
 )
-def test_what_is_no_instance_is_refused(cluster: Cluster, path: str, body: bytes, reason: str) -> None:
+def test_what_is_no_instance_is_refused(cluster, path, body, reason):
     refused = http_request(cluster.nodes[0].http_port, "PUT", f"/v1/services/{path}", body)
     assert refused.status == 400
     assert reason in refused.json["reason"]
 
 
-def test_documents_name_no_instance_of_other_programs(cluster: Cluster, tmp_path: Path) -> None:
+def test_documents_name_no_instance_of_other_programs(cluster, tmp_path):
     """Another program's key under the prefix is no reason for an error."""
     node = cluster.nodes[0]
     for key, value in (("aspen%2Fservices%2Fodd%2Fa", b"not json"), ("aspen%2Fservices%2Fodd%2Fb", b"{}")):

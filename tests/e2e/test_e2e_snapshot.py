@@ -32,14 +32,14 @@ CANARY = Identity.generate()
 
 
 @pytest.fixture(scope="module")
-def _forgetful(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def _forgetful(tmp_path_factory):
     base = tmp_path_factory.mktemp("forgetful")
     with running(base, 3, settings={"ASPEN_LOG_KEEP_ENTRIES": str(KEEP_ENTRIES)}) as cluster:
         yield cluster
 
 
 @pytest.fixture
-def forgetful(_forgetful: Cluster) -> Iterator[Cluster]:
+def forgetful(_forgetful):
     """Three nodes that keep little of their logs, shared; whatever a test kills is started again after it."""
     _forgetful.restore()
     yield _forgetful
@@ -139,7 +139,7 @@ def paused(node: NodeProcess) -> Iterator[None]:
         os.kill(node.pid, signal.SIGCONT)
 
 
-def test_a_node_that_was_down_too_long_is_sent_a_snapshot(forgetful: Cluster) -> None:
+def test_a_node_that_was_down_too_long_is_sent_a_snapshot(forgetful):
     away = forgetful.followers()[0]
     others = [node for node in forgetful if node is not away]
     before = sign("canary=before", identity=CANARY)
@@ -159,7 +159,7 @@ def test_a_node_that_was_down_too_long_is_sent_a_snapshot(forgetful: Cluster) ->
     assert away.put(sign("from=snapshot")).status == 204
 
 
-def test_dns_does_not_notice_that_the_state_is_replaced(forgetful: Cluster) -> None:
+def test_dns_does_not_notice_that_the_state_is_replaced(forgetful):
     away = forgetful.followers()[0]
     others = [node for node in forgetful if node is not away]
     before = sign("canary=before", identity=CANARY)
@@ -196,7 +196,7 @@ def killed_when(node: NodeProcess, due: Callable[[list[str]], bool], delay_s: fl
     node.kill()
 
 
-def test_a_node_killed_while_it_takes_a_snapshot_has_the_old_state_or_the_new(forgetful: Cluster) -> None:
+def test_a_node_killed_while_it_takes_a_snapshot_has_the_old_state_or_the_new(forgetful):
     leader, away = forgetful.leader(), forgetful.followers()[0]
     others = [node for node in forgetful if node is not away]
     put_megabytes(leader, 40)

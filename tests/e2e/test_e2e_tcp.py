@@ -6,7 +6,6 @@ import socket
 import threading
 import time
 from functools import partial
-from pathlib import Path
 
 from clients import HOST, Published, sign
 from cluster import Cluster, NodeProcess, running, started
@@ -94,7 +93,7 @@ class Increments(threading.Thread):
         self.join()
 
 
-def test_cuts_in_the_middle_of_writes_lose_nothing_and_stop_nobody(tmp_path: Path) -> None:
+def test_cuts_in_the_middle_of_writes_lose_nothing_and_stop_nobody(tmp_path):
     cluster = Cluster(tmp_path, 3, profile="default")
     wires = [TcpWire(node.quic_port) for node in cluster]
     for node, wire in zip(cluster, wires, strict=True):
@@ -127,7 +126,7 @@ def test_cuts_in_the_middle_of_writes_lose_nothing_and_stop_nobody(tmp_path: Pat
             wire.end()
 
 
-def test_a_taken_port_and_a_member_without_tcp_are_reached_by_quic(tmp_path: Path) -> None:
+def test_a_taken_port_and_a_member_without_tcp_are_reached_by_quic(tmp_path):
     cluster = Cluster(tmp_path, 3)
     one, taken, off = cluster
     off.settings["ASPEN_RAFT_TCP"] = "false"
@@ -141,7 +140,7 @@ def test_a_taken_port_and_a_member_without_tcp_are_reached_by_quic(tmp_path: Pat
         assert "members replicate to this node by QUIC" in taken.log()
 
 
-def test_operators_see_which_way_members_are_reached(tmp_path: Path) -> None:
+def test_operators_see_which_way_members_are_reached(tmp_path):
     with running(tmp_path, 2) as cluster:
         wait_for_tcp(cluster)
         metrics = cluster.nodes[0].request("GET", "/metrics").body.decode()

@@ -1,14 +1,11 @@
 """Every transport of a real node over IPv4 and IPv6, and a cluster that gets its certificate by ACME."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import ssl
 import subprocess
 import sys
 import urllib.request
-from collections.abc import Iterator
 from pathlib import Path
 
 import dns.message
@@ -26,7 +23,7 @@ FAMILIES = ["127.0.0.1", "::1"]
 
 
 @pytest.fixture(scope="module")
-def encrypted(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[NodeProcess, dict[str, str]]]:
+def encrypted(tmp_path_factory):
     base = tmp_path_factory.mktemp("encrypted")
     cluster = Cluster(base, 1)
     ports = https_settings(cluster.nodes[0])
@@ -39,7 +36,7 @@ def verifying(node: NodeProcess) -> ssl.SSLContext:
 
 
 @pytest.mark.parametrize("address", FAMILIES)
-def test_every_transport_answers(encrypted: tuple[NodeProcess, dict[str, str]], address: str) -> None:
+def test_every_transport_answers(encrypted, address):
     node, ports = encrypted
     packet = sign("relay=https://relay.example./")
     context = verifying(node)
@@ -68,7 +65,7 @@ def test_every_transport_answers(encrypted: tuple[NodeProcess, dict[str, str]], 
 
 @pytest.mark.skipif(shutil.which("kdig") is None, reason="kdig is not installed")
 @pytest.mark.parametrize("address", FAMILIES)
-def test_doq_answers(encrypted: tuple[NodeProcess, dict[str, str]], address: str) -> None:
+def test_doq_answers(encrypted, address):
     node, ports = encrypted
     packet = sign("relay=https://relay.example./")
     assert node.put(packet).status == 204
@@ -88,8 +85,8 @@ def test_doq_answers(encrypted: tuple[NodeProcess, dict[str, str]], address: str
 
 @pytest.mark.skipif(shutil.which("kdig") is None, reason="kdig is not installed")
 def test_zones_are_transferred_and_read_behind_a_barrier_on_every_transport(
-    encrypted: tuple[NodeProcess, dict[str, str]],
-) -> None:
+    encrypted,
+):
     """RFC 9103 (transfers over TLS), RFC 9250 §5.3.3 (over QUIC); `consistent` means the same everywhere."""
     node, ports = encrypted
     zone = {
@@ -118,7 +115,7 @@ def shown(node: NodeProcess, port: str) -> bytes:
 
 
 @needs_pebble
-def test_a_cluster_gets_one_certificate_by_acme(tmp_path: Path) -> None:
+def test_a_cluster_gets_one_certificate_by_acme(tmp_path):
     """The leader orders it, whichever node is asked answers the challenge, and all nodes serve it."""
     cluster = Cluster(tmp_path, 3)
     asked = cluster.nodes[2]
@@ -157,7 +154,7 @@ def test_a_cluster_gets_one_certificate_by_acme(tmp_path: Path) -> None:
 
 
 @needs_pebble
-def test_port_443_is_enough_for_acme(tmp_path: Path) -> None:
+def test_port_443_is_enough_for_acme(tmp_path):
     """TLS-ALPN-01 (RFC 8737): the authority comes to the HTTPS listener."""
     cluster = Cluster(tmp_path, 1)
     (node,) = cluster
@@ -172,7 +169,7 @@ def test_port_443_is_enough_for_acme(tmp_path: Path) -> None:
 
 
 @needs_pebble
-def test_records_in_the_clusters_zone_prove_a_wildcard(tmp_path: Path) -> None:
+def test_records_in_the_clusters_zone_prove_a_wildcard(tmp_path):
     """DNS-01 (RFC 8555 §8.4): the authority asks this cluster for the records, which are gone afterwards."""
     cluster = Cluster(tmp_path, 1)
     node = cluster.nodes[0]

@@ -1,13 +1,10 @@
 """Tokens with limited rights, and TSIG keys that may change only some names."""
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json
 import os
 import threading
-from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -25,7 +22,7 @@ ADMIN = "admin-token-of-this-test"
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+def node(tmp_path_factory):
     with running(tmp_path_factory.mktemp("tokens"), 1) as cluster:
         node = cluster.nodes[0]
         node.stop()
@@ -110,7 +107,7 @@ CASES = [
 ]
 
 
-def test_a_token_allows_what_it_names(node: NodeProcess) -> None:
+def test_a_token_allows_what_it_names(node):
     for number, (rights, method, path, body, allowed) in enumerate(CASES):
         token = create(node, f"case-{number}", **rights)
         answer = ask(node, token, method, path, body)
@@ -118,7 +115,7 @@ def test_a_token_allows_what_it_names(node: NodeProcess) -> None:
         assert answer.status in expected, (rights, method, path, answer.status, answer.body)
 
 
-def test_zones_of_tokens_are_read_as_typed_names(node: NodeProcess) -> None:
+def test_zones_of_tokens_are_read_as_typed_names(node):
     environment = {**os.environ, "ASPEN_ADDR": node.addr, "ASPEN_ADMIN_TOKEN": ADMIN}
     typed = ("zone:Bücher.test", "zone:192.0.2.0/24", "zone:*", "keys:app/")
     options = [word for each in typed for word in ("--write", each)]
@@ -138,7 +135,7 @@ def read_to_end(stream: http.client.HTTPResponse) -> None:
             pass
 
 
-def test_a_revoked_token_ends_its_watch(node: NodeProcess) -> None:
+def test_a_revoked_token_ends_its_watch(node):
     token = create(node, "watcher", read=["keys:w/"])
     connection = http.client.HTTPConnection(HOST, node.http_port, timeout=10)
     connection.request("GET", "/v1/watch?prefix=w%2F", headers={"Authorization": f"Bearer {token}"})
@@ -156,7 +153,7 @@ def test_a_revoked_token_ends_its_watch(node: NodeProcess) -> None:
     assert ask(node, ADMIN, "DELETE", "/v1/tokens/watcher").status == 404
 
 
-def test_tokens_are_listed_without_their_secrets(node: NodeProcess) -> None:
+def test_tokens_are_listed_without_their_secrets(node):
     token = create(node, "listed", read=["cluster"], expires_in_s=60)
     listed = ask(node, ADMIN, "GET", "/v1/tokens")
     (shown,) = [each for each in listed.json["tokens"] if each["name"] == "listed"]
@@ -169,7 +166,7 @@ def test_tokens_are_listed_without_their_secrets(node: NodeProcess) -> None:
         assert ask(node, ADMIN, "PUT", "/v1/tokens/wrong", wrong).status == 400
 
 
-def test_a_tsig_key_changes_only_what_its_rules_name(node: NodeProcess) -> None:
+def test_a_tsig_key_changes_only_what_its_rules_name(node):
     only = ["_acme-challenge.* TXT", "*.dyn.one.test A,AAAA"]
     added = ask(node, ADMIN, "PUT", "/v1/tsig-keys/certbot", {"only": only})
     assert added.status == 201, added.body

@@ -1,20 +1,17 @@
 """One request followed by its id: in its answer, and in the logs of every node that had to do with it."""
 
-from __future__ import annotations
-
 import json
 import re
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
 from clients import sign
-from cluster import Cluster, NodeProcess, running
+from cluster import NodeProcess, running
 from processes import wait_until
 
 
 @pytest.fixture(scope="module")
-def slow_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def slow_cluster(tmp_path_factory):
     """Everything that takes a millisecond is slow here."""
     with running(tmp_path_factory.mktemp("slow"), 3, settings={"ASPEN_SLOW_OPERATION_MS": "1"}) as cluster:
         yield cluster
@@ -26,7 +23,7 @@ def lines(node: NodeProcess, **fields: Any) -> list[dict[str, Any]]:
     return [line for line in told if all(line.get(name) == value for name, value in fields.items())]
 
 
-def test_a_clients_id_is_followed_to_every_node(slow_cluster: Cluster) -> None:
+def test_a_clients_id_is_followed_to_every_node(slow_cluster):
     leader, follower = slow_cluster.leader(), slow_cluster.followers()[0]
     packet, request_id = sign("traced"), "order-66/a:b"
     answer = follower.request("PUT", packet.path, packet.payload, {"X-Request-Id": request_id})
@@ -59,7 +56,7 @@ def test_a_clients_id_is_followed_to_every_node(slow_cluster: Cluster) -> None:
     slow_cluster.wait_same_state()
 
 
-def test_everyone_else_gets_an_id_that_costs_nothing(slow_cluster: Cluster) -> None:
+def test_everyone_else_gets_an_id_that_costs_nothing(slow_cluster):
     node = slow_cluster.leader()
     before = (node.status() or {})["applied_index"]
     for given in ({}, {"X-Request-Id": "no id\tat all"}, {"X-Request-Id": "x" * 65}):
@@ -76,7 +73,7 @@ def test_everyone_else_gets_an_id_that_costs_nothing(slow_cluster: Cluster) -> N
     assert node.request("GET", "/v1/kv/none").headers["x-request-id"]
 
 
-def test_what_is_slow_is_logged_with_its_stages(slow_cluster: Cluster) -> None:
+def test_what_is_slow_is_logged_with_its_stages(slow_cluster):
     node = slow_cluster.followers()[0]
 
     def put_is_slow() -> dict[str, Any] | None:

@@ -1,7 +1,5 @@
 """The dashboard in a real browser, over real nodes: it shows what the API says, and changes as that does."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re
@@ -16,7 +14,7 @@ import npm
 import pytest
 from clients import sign
 from cluster import Cluster, NodeProcess, https_settings, running, started
-from playwright.sync_api import Browser, Page, expect
+from playwright.sync_api import Page, expect
 
 AXE = "axe-core@4.10.3"
 TOKEN = "a token that only tests know"
@@ -27,13 +25,13 @@ expect.set_options(timeout=browsers.PATIENCE_MS)
 
 
 @pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
+def browser():
     with browsers.chromium() as one:
         yield one
 
 
 @pytest.fixture(scope="module")
-def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def three(tmp_path_factory):
     """Three nodes in no hurry to elect another leader: a browser that starts takes the whole machine."""
     cluster = Cluster(tmp_path_factory.mktemp("ui"), 3, profile="default")
     for node in cluster:
@@ -90,7 +88,7 @@ def cells(page: Page, caption: str) -> list[list[str]]:
 # --- what each view shows ---------------------------------------------------------------------------
 
 
-def test_the_leaders_page_shows_the_cluster_as_the_api_has_it(browser: Browser, three: Cluster) -> None:
+def test_the_leaders_page_shows_the_cluster_as_the_api_has_it(browser, three):
     leader = three.leader()
     with browsers.opened(browser, ui(leader)) as page:
         expect(page.locator(".verdict")).to_contain_text("This node leads")
@@ -130,7 +128,7 @@ def test_the_leaders_page_shows_the_cluster_as_the_api_has_it(browser: Browser, 
         expect(page.locator(".plot-reading").first).to_contain_text("s ago:")
 
 
-def test_a_followers_page_says_what_only_the_leader_knows(browser: Browser, three: Cluster) -> None:
+def test_a_followers_page_says_what_only_the_leader_knows(browser, three):
     follower, leader = three.followers()[0], three.leader()
     with browsers.opened(browser, ui(follower)) as page:
         expect(page.locator("p.note").first).to_contain_text(
@@ -147,7 +145,7 @@ def test_a_followers_page_says_what_only_the_leader_knows(browser: Browser, thre
         expect(link).to_have_attribute("href", f"{leader.addr}/ui/")
 
 
-def test_a_followed_zone_shows_its_primary_and_age(browser: Browser, single: Cluster) -> None:
+def test_a_followed_zone_shows_its_primary_and_age(browser, single):
     node = single.nodes[0]
     zone(node, "copy.example.")
     open_it = json.dumps({"settings": {"transfer_acl": ["127.0.0.1"]}}).encode()
@@ -167,7 +165,7 @@ def test_a_followed_zone_shows_its_primary_and_age(browser: Browser, single: Clu
     assert node.request("DELETE", "/v1/zones/copy.example.").status == 200
 
 
-def test_a_zone_shows_what_its_signing_waits_for(browser: Browser, single: Cluster) -> None:
+def test_a_zone_shows_what_its_signing_waits_for(browser, single):
     node = single.nodes[0]
     zone(node, "secure.example.")
     with browsers.opened(browser, ui(node, "zones/secure.example.")) as page:
@@ -179,7 +177,7 @@ def test_a_zone_shows_what_its_signing_waits_for(browser: Browser, single: Clust
     assert node.request("DELETE", "/v1/zones/secure.example.").status == 200
 
 
-def test_zones_and_their_records(browser: Browser, single: Cluster) -> None:
+def test_zones_and_their_records(browser, single):
     node = single.nodes[0]
     zone(
         node,
@@ -220,7 +218,7 @@ def test_zones_and_their_records(browser: Browser, single: Cluster) -> None:
         assert saved == node.request("GET", "/v1/zones/ui.example./export").body.decode()
 
 
-def test_zones_with_the_queries_that_they_get(browser: Browser, tmp_path: Path) -> None:
+def test_zones_with_the_queries_that_they_get(browser, tmp_path):
     with running(tmp_path, 1, settings={"ASPEN_DNS_SERVER_QUERY_LOG_EVERY": "2"}) as cluster:
         node, odd = cluster.nodes[0], r"odd\.name.example."
         zone(node, odd)
@@ -240,7 +238,7 @@ def test_zones_with_the_queries_that_they_get(browser: Browser, tmp_path: Path) 
             expect(page.get_by_text("about 10 since the node started")).to_be_visible()
 
 
-def test_a_name_that_is_looked_up_leads_to_its_records(browser: Browser, single: Cluster) -> None:
+def test_a_name_that_is_looked_up_leads_to_its_records(browser, single):
     node = single.nodes[0]
     zone(node, "found.example.", ("www", "A", "192.0.2.1"), ("mail", "A", "192.0.2.2"))
     with browsers.opened(browser, ui(node)) as page:
@@ -256,7 +254,7 @@ def test_a_name_that_is_looked_up_leads_to_its_records(browser: Browser, single:
         expect(page.locator("#zone-hint")).to_contain_text("found by name, not by address")
 
 
-def test_a_packet_is_decoded_and_its_signature_told(browser: Browser, single: Cluster) -> None:
+def test_a_packet_is_decoded_and_its_signature_told(browser, single):
     node = single.nodes[0]
     packet = sign("relay=https://ui.example./", more=("@ A 192.0.2.7", "note TXT \\<b\\>bold\\</b\\>"))
     assert node.put(packet).status == 204
@@ -296,7 +294,7 @@ def test_a_packet_is_decoded_and_its_signature_told(browser: Browser, single: Cl
         expect(page.get_by_text("Nothing is stored under this key").last).to_be_visible()
 
 
-def test_keys_are_browsed_and_change_as_they_are_written(browser: Browser, single: Cluster) -> None:
+def test_keys_are_browsed_and_change_as_they_are_written(browser, single):
     node = single.nodes[0]
     for key, value in {
         "shop/apples": b"12",
@@ -349,7 +347,7 @@ def test_keys_are_browsed_and_change_as_they_are_written(browser: Browser, singl
         )
 
 
-def test_a_folder_of_many_keys_costs_a_few_requests(browser: Browser, single: Cluster) -> None:
+def test_a_folder_of_many_keys_costs_a_few_requests(browser, single):
     node = single.nodes[0]
     pairs = [
         {"key": base64.b64encode(b"many/%d/%04d" % (folder, key)).decode(), "value": ""}
@@ -371,7 +369,7 @@ def test_a_folder_of_many_keys_costs_a_few_requests(browser: Browser, single: Cl
         expect(page.get_by_role("table", name="Keys").locator("tbody tr")).to_have_count(300)
 
 
-def test_services_and_rights_are_shown(browser: Browser, three: Cluster) -> None:
+def test_services_and_rights_are_shown(browser, three):
     node = three.nodes[0]
     with browsers.opened(browser, ui(node, "services")) as page:
         expect(page.get_by_text("No services are registered")).to_be_visible()
@@ -399,7 +397,7 @@ def test_services_and_rights_are_shown(browser: Browser, three: Cluster) -> None
         assert node.request("DELETE", path).status == 200
 
 
-def test_peers_are_those_of_the_api(browser: Browser, three: Cluster) -> None:
+def test_peers_are_those_of_the_api(browser, three):
     node = three.nodes[0]
     with browsers.opened(browser, ui(node, "peers")) as page:
         rows = page.get_by_role("table", name="Peers").locator("tbody tr")
@@ -422,7 +420,7 @@ def test_peers_are_those_of_the_api(browser: Browser, three: Cluster) -> None:
 # --- who may look, and what may go wrong ------------------------------------------------------------
 
 
-def test_a_dead_follower_shows_on_the_leaders_page(browser: Browser, three: Cluster) -> None:
+def test_a_dead_follower_shows_on_the_leaders_page(browser, three):
     leader, killed = three.leader(), three.followers()[0]
     with browsers.opened(browser, ui(leader)) as page:
         expect(page.locator(".map .edge text").first).to_have_text("up to date")
@@ -447,7 +445,7 @@ def test_a_dead_follower_shows_on_the_leaders_page(browser: Browser, three: Clus
         expect(page.locator(".map .edge.bad")).to_have_count(0)
 
 
-def test_a_node_with_a_token_asks_for_it_and_it_is_in_no_url(browser: Browser, tmp_path: Path) -> None:
+def test_a_node_with_a_token_asks_for_it_and_it_is_in_no_url(browser, tmp_path):
     with guarded(tmp_path / "node") as node:
         with browsers.opened(browser, ui(node)) as page:
             urls: list[str] = []
@@ -492,7 +490,7 @@ def test_a_node_with_a_token_asks_for_it_and_it_is_in_no_url(browser: Browser, t
         assert TOKEN not in node.log()
 
 
-def test_a_node_that_is_gone_is_told_of_and_found_again(browser: Browser, tmp_path: Path) -> None:
+def test_a_node_that_is_gone_is_told_of_and_found_again(browser, tmp_path):
     with running(tmp_path, 1) as alone:
         node = alone.nodes[0]
         with browsers.opened(browser, ui(node)) as page:
@@ -506,7 +504,7 @@ def test_a_node_that_is_gone_is_told_of_and_found_again(browser: Browser, tmp_pa
             expect(page.locator(".pulse")).to_contain_text("healthy")
 
 
-def test_what_is_not_the_pages_own_does_not_run(browser: Browser, single: Cluster) -> None:
+def test_what_is_not_the_pages_own_does_not_run(browser, single):
     context = browser.new_context()
     try:
         page = context.new_page()
@@ -558,7 +556,7 @@ def until(page: Page, key: str, wanted: str) -> None:
 
 
 @pytest.mark.parametrize("view", ["nowhere", "zones/%E0%A4%A", "packets/%zz", "keys/%zz?key=%ff"])
-def test_an_address_that_leads_nowhere_says_so(browser: Browser, single: Cluster, view: str) -> None:
+def test_an_address_that_leads_nowhere_says_so(browser, single, view):
     with browsers.opened(browser, ui(single.nodes[0], view)) as page:
         page.locator("h1").wait_for()
         assert page.locator("main").inner_text().strip()
@@ -566,7 +564,7 @@ def test_an_address_that_leads_nowhere_says_so(browser: Browser, single: Cluster
         expect(page.get_by_role("heading", level=1)).to_have_text("Overview")
 
 
-def test_all_of_it_by_keyboard(browser: Browser, single: Cluster) -> None:
+def test_all_of_it_by_keyboard(browser, single):
     node = single.nodes[0]
     zone(node, "keyboard.example.")
     for key in ("by/hand/1", "by/hand/2"):
@@ -622,7 +620,7 @@ def test_all_of_it_by_keyboard(browser: Browser, single: Cluster) -> None:
         assert page.locator("html").get_attribute("data-theme") == "dark"
 
 
-def test_narrow_screens_scroll_one_way_only(browser: Browser, single: Cluster) -> None:
+def test_narrow_screens_scroll_one_way_only(browser, single):
     node = single.nodes[0]
     packet = sign("relay=https://narrow.example./")
     assert node.put(packet).status == 204
@@ -652,7 +650,7 @@ def test_narrow_screens_scroll_one_way_only(browser: Browser, single: Cluster) -
             assert nav["x"] + nav["width"] <= 360
 
 
-def test_dark_is_dark_and_the_choice_is_kept(browser: Browser, single: Cluster) -> None:
+def test_dark_is_dark_and_the_choice_is_kept(browser, single):
     node = single.nodes[0]
 
     def brightness(page: Page) -> float:
@@ -671,7 +669,7 @@ def test_dark_is_dark_and_the_choice_is_kept(browser: Browser, single: Cluster) 
         assert brightness(page) > 220
 
 
-def test_nothing_moves_for_who_wants_it_so(browser: Browser, single: Cluster) -> None:
+def test_nothing_moves_for_who_wants_it_so(browser, single):
     moving = """[...document.styleSheets].flatMap((sheet) => [...sheet.cssRules])
         .filter((rule) => rule instanceof CSSStyleRule && (rule.style.animationName || rule.style.transition))
         .map((rule) => rule.selectorText)"""
@@ -680,7 +678,7 @@ def test_nothing_moves_for_who_wants_it_so(browser: Browser, single: Cluster) ->
 
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])
-def test_no_view_breaks_a_rule_of_accessibility(browser: Browser, single: Cluster, scheme: str) -> None:
+def test_no_view_breaks_a_rule_of_accessibility(browser, single, scheme):
     axe = (npm.installed(AXE) / "node_modules" / "axe-core" / "axe.min.js").read_text()
     node = single.nodes[0]
     packet = sign("relay=https://axe.example./")

@@ -1,19 +1,16 @@
 """Programs of others that change a zone by DNS, run as docs/zones.md tells their users."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil
 import socket
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import dns.rcode
 import pytest
-from cluster import Cluster, NodeProcess
+from cluster import NodeProcess
 from forked import run_aspen
 from ports import free_port
 
@@ -25,7 +22,7 @@ ZONE = "clients.example"
 
 
 @pytest.fixture
-def node(single: Cluster) -> Iterator[NodeProcess]:
+def node(single):
     node = single.leader()
     aspen(
         node, "zone", "create", ZONE, "--ns", "ns1", "--record", "ns1 300 A 192.0.2.53", "--update-key", "k"
@@ -40,9 +37,7 @@ def aspen(node: NodeProcess, *arguments: str) -> str:
 
 @pytest.mark.parametrize("algorithm", ["hmac-sha256", "hmac-sha224", "hmac-sha1", "hmac-md5"])
 @pytest.mark.parametrize(("program", "form"), [("nsupdate", ()), ("knsupdate", ("--knot",))])
-def test_a_key_is_printed_as_the_program_reads_it(
-    node: NodeProcess, tmp_path: Path, program: str, form: tuple[str, ...], algorithm: str
-) -> None:
+def test_a_key_is_printed_as_the_program_reads_it(node, tmp_path, program, form, algorithm):
     if shutil.which(program) is None:
         pytest.skip(f"{program} is not installed")
     (file := tmp_path / "key").write_text(
@@ -91,10 +86,10 @@ def lego(node: NodeProcess, pebble: Pebble, secret: str, folder: Path) -> tuple[
 @needs_pebble
 @pytest.mark.parametrize("client", [certbot, lego])
 def test_an_acme_client_gets_a_certificate(
-    node: NodeProcess,
-    tmp_path: Path,
-    client: Callable[[NodeProcess, Pebble, str, Path], tuple[list[str], dict[str, str]]],
-) -> None:
+    node,
+    tmp_path,
+    client,
+):
     """The authority finds the challenge by asking the node, and afterwards it is gone. The client's key can
     change one name only."""
     if shutil.which(client.__name__) is None:
@@ -123,7 +118,7 @@ def secret_of(node: NodeProcess) -> str:
 
 
 @pytest.mark.skipif(not shutil.which("octodns-sync"), reason="needs octodns and octodns-bind")
-def test_octodns_brings_a_zone_up_to_date(node: NodeProcess, tmp_path: Path) -> None:
+def test_octodns_brings_a_zone_up_to_date(node, tmp_path):
     server = {"host": "127.0.0.1", "port": node.dns_port, "key_name": "k", "key_secret": secret_of(node)}
     source = {"class": "octodns.provider.yaml.YamlProvider", "directory": str(tmp_path)}
     settings = {
@@ -155,7 +150,7 @@ def test_octodns_brings_a_zone_up_to_date(node: NodeProcess, tmp_path: Path) -> 
 
 
 @pytest.mark.skipif(not shutil.which("ansible"), reason="needs ansible")
-def test_ansible_sets_a_record_once(node: NodeProcess) -> None:
+def test_ansible_sets_a_record_once(node):
     given = {
         "server": "127.0.0.1",
         "port": node.dns_port,
@@ -179,7 +174,7 @@ def test_ansible_sets_a_record_once(node: NodeProcess) -> None:
 
 
 @pytest.mark.skipif(not shutil.which("kea-dhcp-ddns"), reason="needs kea-dhcp-ddns-server")
-def test_kea_registers_a_lease(node: NodeProcess, tmp_path: Path) -> None:
+def test_kea_registers_a_lease(node, tmp_path):
     host, port = f"host.{ZONE}.", free_port()
     key = {"name": "k", "algorithm": "HMAC-SHA256", "secret": secret_of(node)}
     server = {"ip-address": "127.0.0.1", "port": node.dns_port}
@@ -232,7 +227,7 @@ MIEKG = Path(__file__).parents[2] / "build" / "miekg"
 
 
 @pytest.mark.skipif(not MIEKG.exists(), reason="go build -C tests/e2e/miekg -o ../../../build/miekg")
-def test_external_dns_and_cert_manager_speak_to_a_zone(node: NodeProcess) -> None:
+def test_external_dns_and_cert_manager_speak_to_a_zone(node):
     """They use the library miekg/dns: a zone transfer to see what is there, and signed updates."""
     secret = aspen(node, "zone", "key", "add", "k", "--replace", "--knot").strip().rpartition(":")[2]
     aspen(node, "zone", "configure", ZONE, "--transfer-key", "k")

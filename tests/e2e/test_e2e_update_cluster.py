@@ -1,7 +1,5 @@
 """Dynamic updates in a cluster: sent to a follower by nsupdate, they are atomic and on every node."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess
@@ -10,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import dns.rcode
 import pytest
 from clients import HOST
-from cluster import Cluster, NodeProcess
+from cluster import NodeProcess
 from processes import wait_until
 from secondaries import KEY_ARGUMENT, contents_at
 
@@ -23,7 +21,7 @@ pytestmark = pytest.mark.skipif(
 
 
 @pytest.fixture
-def zone(cluster: Cluster) -> Cluster:
+def zone(cluster):
     """The three nodes, with a zone that a key may update."""
     node = cluster.leader()
     key = {"algorithm": "hmac-sha256", "secret": SECRET}
@@ -48,7 +46,7 @@ def nsupdate(node: NodeProcess, commands: str, *options: str) -> subprocess.Comp
 
 
 @pytest.mark.parametrize("options", [(), ("-v",)], ids=["udp", "tcp"])
-def test_an_update_sent_to_a_follower_is_made_on_every_node(zone: Cluster, options: tuple[str, ...]) -> None:
+def test_an_update_sent_to_a_follower_is_made_on_every_node(zone, options):
     follower = zone.followers()[0]
     done = nsupdate(follower, f"prereq nxdomain www.{ZONE}\nadd www.{ZONE} A 192.0.2.7", *options)
     assert done.returncode == 0, done.stderr
@@ -63,7 +61,7 @@ def test_an_update_sent_to_a_follower_is_made_on_every_node(zone: Cluster, optio
     assert all(node.dig(f"other.{ZONE}", "A").rcode() == dns.rcode.NXDOMAIN for node in zone)
 
 
-def test_of_many_who_want_a_name_on_all_nodes_one_gets_it(zone: Cluster) -> None:
+def test_of_many_who_want_a_name_on_all_nodes_one_gets_it(zone):
     """Prerequisite and change are one command of the log: no two see the name free."""
     nodes = list(zone)
 
@@ -81,7 +79,7 @@ def test_of_many_who_want_a_name_on_all_nodes_one_gets_it(zone: Cluster) -> None
         assert [rdata.to_text() for rdata in node.dig(f"lock.{ZONE}").answer[0]] == [f'"owner-{won[0]}"']
 
 
-def test_without_a_quorum_an_update_is_servfail_and_never_noerror(zone: Cluster) -> None:
+def test_without_a_quorum_an_update_is_servfail_and_never_noerror(zone):
     leader, *others = zone.leader(), *zone.followers()
     for node in others:
         node.kill()

@@ -5,10 +5,8 @@ from __future__ import annotations
 import json
 import threading
 import time
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from http.client import HTTPException
-from pathlib import Path
 
 import pytest
 from clients import Answer, Published, sign
@@ -114,7 +112,7 @@ def there_and_back(cluster: Cluster, node: NodeProcess) -> None:
 
 
 @pytest.mark.parametrize("find", [earlier, released])
-def test_a_rolling_upgrade_under_load_loses_nothing(tmp_path: Path, find: Callable[[], str]) -> None:
+def test_a_rolling_upgrade_under_load_loses_nothing(tmp_path, find):
     commit, old = tree_of(tmp_path / "old", find)
     cluster = Cluster(tmp_path, 3)
     for node in cluster:
@@ -155,8 +153,8 @@ BEGINNING = "$TTL 300\n@ SOA ns1 host 1 7200 900 1209600 300\n@ NS ns1\nns1 A 19
 
 
 def test_records_are_changed_and_imported_while_an_upgrade_to_a_new_level_is_under_way(
-    tmp_path: Path,
-) -> None:
+    tmp_path,
+):
     _, old = tree_of(tmp_path / "old", released)
     cluster = Cluster(tmp_path, 3)
     for node in cluster:
@@ -218,7 +216,7 @@ def test_records_are_changed_and_imported_while_an_upgrade_to_a_new_level_is_und
         cluster.wait_same_state()
 
 
-def test_a_version_that_is_too_old_says_so_and_does_not_start(tmp_path: Path) -> None:
+def test_a_version_that_is_too_old_says_so_and_does_not_start(tmp_path):
     with running(tmp_path, 1) as cluster:
         (node,) = cluster
         assert node.stop() == 0

@@ -1,12 +1,9 @@
 """A node under a watchdog gives signs of life, whatever is asked of it within the limits."""
 
-from __future__ import annotations
-
 import json
 import select
 import socket
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import dns.query
 import dns.rcode
@@ -33,7 +30,7 @@ def fill(node: NodeProcess, name: str) -> None:
     wait_until(is_done, f"{name} is there", 60)
 
 
-def test_full_updates_at_once_leave_a_node_its_signs_of_life(tmp_path: Path) -> None:
+def test_full_updates_at_once_leave_a_node_its_signs_of_life(tmp_path):
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         address = str(tmp_path / "notify")
         manager.bind(address)

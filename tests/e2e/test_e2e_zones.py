@@ -1,17 +1,14 @@
 """Zones over three real nodes: an import is whole or not there, whoever is asked and whoever dies."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import threading
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPException
 
 import pytest
 from clients import Answer, sign, texts
-from cluster import Cluster, NodeProcess
+from cluster import NodeProcess
 from processes import wait_until
 
 from aspen.dns.wire.name import name_from_text
@@ -45,7 +42,7 @@ def versions_at(node: NodeProcess, zone: str) -> set[str]:
 
 
 @pytest.fixture
-def zone(cluster: Cluster) -> Iterator[str]:
+def zone(cluster):
     """A name for a zone of this test's own; the zone is gone afterwards."""
     name = f"z{next(_NUMBERS)}.example"
     yield name
@@ -53,7 +50,7 @@ def zone(cluster: Cluster) -> Iterator[str]:
     assert cluster.leader().request("DELETE", f"/v1/zones/{name}").status in (200, 404)
 
 
-def test_records_set_at_one_node_are_answered_by_all(cluster: Cluster, zone: str) -> None:
+def test_records_set_at_one_node_are_answered_by_all(cluster, zone):
     one, two, three = cluster
     made = one.request("POST", "/v1/zones", b'{"name": "%s", "nameservers": ["ns1"]}' % zone.encode())
     assert made.status == 201, made.body
@@ -74,7 +71,7 @@ def test_records_set_at_one_node_are_answered_by_all(cluster: Cluster, zone: str
     cluster.wait_same_state()
 
 
-def test_no_node_shows_half_of_an_import(cluster: Cluster, zone: str) -> None:
+def test_no_node_shows_half_of_an_import(cluster, zone):
     one, two, three = cluster
     assert bring_in(one, zone, 1).status == 200
     cluster.wait_caught_up()
@@ -108,9 +105,7 @@ def test_no_node_shows_half_of_an_import(cluster: Cluster, zone: str) -> None:
 
 
 @pytest.mark.parametrize("who", ["the node that imports", "the leader"])
-def test_a_kill_in_the_midst_of_an_import_leaves_the_old_zone_or_the_new(
-    cluster: Cluster, zone: str, who: str
-) -> None:
+def test_a_kill_in_the_midst_of_an_import_leaves_the_old_zone_or_the_new(cluster, zone, who):
     assert bring_in(cluster.leader(), zone, 1).status == 200
     importer = cluster.followers()[0]
     victim = importer if who == "the node that imports" else cluster.leader()
@@ -139,7 +134,7 @@ def test_a_kill_in_the_midst_of_an_import_leaves_the_old_zone_or_the_new(
     cluster.wait_same_state()
 
 
-def test_a_zone_of_an_origins_name_gives_it_records_and_its_keys_stay(cluster: Cluster) -> None:
+def test_a_zone_of_an_origins_name_gives_it_records_and_its_keys_stay(cluster):
     one, two, three = cluster
     packet = sign("relay=https://relay.example./")
     assert one.put(packet).status == 204

@@ -1,7 +1,5 @@
 """Alerts and dashboard: they parse, are fresh, and fire when they should (names: test_e2e_metrics.py)."""
 
-from __future__ import annotations
-
 import importlib.util
 import shutil
 import subprocess
@@ -14,7 +12,7 @@ import yaml
 TESTS = Path(__file__).with_name("alerts_test.yml")
 
 
-def test_the_dashboard_is_what_its_script_makes() -> None:
+def test_the_dashboard_is_what_its_script_makes():
     path = promql.DASHBOARD.with_name("dashboard.py")
     spec = importlib.util.spec_from_file_location("grafana_dashboard", path)
     assert spec is not None
@@ -31,12 +29,12 @@ def test_the_dashboard_is_what_its_script_makes() -> None:
 
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool (Debian: prometheus) is not installed")
 @pytest.mark.parametrize("arguments", [["check", "rules", str(promql.ALERTS)], ["test", "rules", str(TESTS)]])
-def test_alerts_fire_when_they_should(arguments: list[str]) -> None:
+def test_alerts_fire_when_they_should(arguments):
     done = subprocess.run(["promtool", *arguments], capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_every_alert_is_seen_firing_and_says_what_to_do() -> None:
+def test_every_alert_is_seen_firing_and_says_what_to_do():
     fired = {
         name
         for test in yaml.safe_load(TESTS.read_text())["tests"]

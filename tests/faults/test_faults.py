@@ -4,8 +4,6 @@ The runner is a program of its own, since it moves into namespaces. What this ma
 left out, each with its reason in one line of what it prints. `.ci/run` has it run for longer.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
@@ -32,20 +30,20 @@ def run(folder: Path, *arguments: str, seed: int = 1) -> subprocess.CompletedPro
     return done
 
 
-def test_stories_of_single_faults(tmp_path: Path) -> None:
+def test_stories_of_single_faults(tmp_path):
     stories = "stepping_clocks,full_disk,failing_fsync,one_way_link"
     done = run(tmp_path / "run", "--seconds", "0", "--stories", stories)
     assert done.returncode == 0
     assert done.stdout.endswith("verdict: ok\n")
 
 
-def test_clients_of_a_harmed_cluster_were_told_the_truth(tmp_path: Path) -> None:
+def test_clients_of_a_harmed_cluster_were_told_the_truth(tmp_path):
     done = run(tmp_path / "run", "--seconds", SECONDS)
     assert done.returncode == 0
     assert done.stdout.endswith("verdict: ok\n")
 
 
-def test_what_five_clients_do_with_keys_is_one_history(tmp_path: Path) -> None:
+def test_what_five_clients_do_with_keys_is_one_history(tmp_path):
     """Put, get, compare and swap, delete and transactions; stale reads are of a moment, and don't go back."""
     done = run(
         tmp_path / "run", "--workload", "keys", "--seconds", KEY_SECONDS, "--faults", "kill,stop,partition"
@@ -54,7 +52,7 @@ def test_what_five_clients_do_with_keys_is_one_history(tmp_path: Path) -> None:
     assert done.stdout.endswith("verdict: ok\n")
 
 
-def test_stale_reads_that_pass_for_fresh_ones_are_found_out(tmp_path: Path) -> None:
+def test_stale_reads_that_pass_for_fresh_ones_are_found_out(tmp_path):
     """Of real nodes, asked so that they may lie: else a pass would mean nothing."""
     done = run(tmp_path / "run", "--seconds", "4", "--faults", "stop", "--reads", "stale")
     assert done.returncode == 1
@@ -70,7 +68,7 @@ def told(
     return Told(Operation(1, kind, 1, value=1), node_id, called_s, ended_s, revision, 1)
 
 
-def test_a_lost_write_is_found_out() -> None:
+def test_a_lost_write_is_found_out():
     history = History()
     for operation, found in ((Operation(1, Kind.WRITE, 7, value=5), 0), (Operation(2, Kind.READ, 7), 0)):
         history.call(operation)
@@ -78,7 +76,7 @@ def test_a_lost_write_is_found_out() -> None:
     assert "key 7" in (linearizable(history.operations) or "")
 
 
-def test_a_write_of_unknown_outcome_may_show_late_or_never() -> None:
+def test_a_write_of_unknown_outcome_may_show_late_or_never():
     history = History()
     write, read = Operation(1, Kind.WRITE, 7, value=5), Operation(2, Kind.READ, 7)
     history.call(write)
@@ -91,7 +89,7 @@ def test_a_write_of_unknown_outcome_may_show_late_or_never() -> None:
     assert linearizable(history.operations) is None
 
 
-def test_revisions_must_follow_real_time_over_all_keys() -> None:
+def test_revisions_must_follow_real_time_over_all_keys():
     assert revisions_in_order([told(0, 1, 5), told(2, 3, 6), told(2, 4, 7)]) is None
     assert revisions_in_order([told(0, 3, 6), told(1, 2, 5)]) is None  # at the same time: in any order
     assert revisions_in_order([told(0, 1, 5), told(2, 3, 5, kind=Kind.READ)]) is None
@@ -99,7 +97,7 @@ def test_revisions_must_follow_real_time_over_all_keys() -> None:
     assert revisions_in_order([told(0, 1, 5), told(2, 3, 4, kind=Kind.READ)])
 
 
-def test_an_acknowledgement_by_a_node_that_can_not_sync_is_found_out() -> None:
+def test_an_acknowledgement_by_a_node_that_can_not_sync_is_found_out():
     periods = [NoSync(node_id=1, began_s=1.0, ended_s=5.0, halted=True)]
     assert silent_without_sync([told(0.9, 1.1, 5), told(2, 3, 6, node_id=2), told(6, 7, 7)], periods) is None
     assert silent_without_sync([told(2, 3, 6)], periods)

@@ -1,9 +1,6 @@
 """ALIAS in zones that lie below each other, and what deletes one."""
 
-from __future__ import annotations
-
 import time
-from collections.abc import AsyncIterator
 
 import pytest
 from http_fakes import Client, Line
@@ -56,7 +53,7 @@ class World:
 
 
 @pytest.fixture
-async def world() -> AsyncIterator[World]:
+async def world():
     world = World()
     member = world.member
     server = HttpServer(listen=("127.0.0.1", 0))
@@ -76,14 +73,14 @@ async def world() -> AsyncIterator[World]:
     Line.opened.clear()
 
 
-async def test_an_alias_changes_the_zone_that_it_was_written_into(world: World) -> None:
+async def test_an_alias_changes_the_zone_that_it_was_written_into(world):
     assert await world.alias("up.test", "www.low") == 200
     await world.follow()
     assert await world.types("low.up.test", "www") == []
     assert await world.types("up.test", "www.low") == ["ALIAS", "A"]
 
 
-async def test_a_deleted_zone_takes_only_its_own_with_it(world: World) -> None:
+async def test_a_deleted_zone_takes_only_its_own_with_it(world):
     assert await world.alias("low.up.test", "www") == 200
     assert await world.types("up.test", "www.low") == []
     assert (await world.http.request("DELETE", "/v1/zones/up.test")).status == 200
@@ -92,7 +89,7 @@ async def test_a_deleted_zone_takes_only_its_own_with_it(world: World) -> None:
     assert not list(world.aliases.all())
 
 
-async def test_a_name_that_is_deleted_stays_deleted(world: World) -> None:
+async def test_a_name_that_is_deleted_stays_deleted(world):
     assert await world.alias("up.test", "www") == 200
     await world.follow()
     assert await world.types("up.test", "www") == ["ALIAS", "A"]
@@ -101,7 +98,7 @@ async def test_a_name_that_is_deleted_stays_deleted(world: World) -> None:
     assert await world.types("up.test", "www") == []
 
 
-async def test_there_is_no_alias_beside_a_cname(world: World) -> None:
+async def test_there_is_no_alias_beside_a_cname(world):
     cname = {"op": "set", "name": "www", "type": "CNAME", "data": ["ns1"]}
     await send(world.http, "POST", "/v1/zones/up.test/records", {"changes": [cname]})
     assert await world.alias("up.test", "www") == 422
@@ -121,7 +118,7 @@ async def test_there_is_no_alias_beside_a_cname(world: World) -> None:
     assert await world.types("up.test", "c") == ["CNAME"]
 
 
-async def test_a_target_that_the_cluster_does_not_hold_is_told(world: World) -> None:
+async def test_a_target_that_the_cluster_does_not_hold_is_told(world):
     for name, target in (("here", "ns1"), ("away", "lb.example.net.")):
         assert await world.alias("up.test", name, target) == 200
     found = (await world.http.get("/v1/zones/up.test/check")).json["findings"]
@@ -130,17 +127,17 @@ async def test_a_target_that_the_cluster_does_not_hold_is_told(world: World) -> 
     ]
 
 
-async def test_there_is_no_alias_without_a_zone(world: World) -> None:
+async def test_there_is_no_alias_without_a_zone(world):
     assert await world.alias("none.test", "www") == 404
     assert not list(world.aliases.all())
 
 
-async def test_an_alias_that_leads_back_to_itself_is_refused(world: World) -> None:
+async def test_an_alias_that_leads_back_to_itself_is_refused(world):
     for name, target, status in (("a", "a", 400), ("a", "b", 200), ("b", "c", 200), ("c", "a", 400)):
         assert await world.alias("up.test", name, target) == status
 
 
-async def test_addresses_do_not_go_round_in_a_loop(world: World) -> None:
+async def test_addresses_do_not_go_round_in_a_loop(world):
     """Here a CNAME and a wildcard close it, which may be written after the ALIAS."""
     names = ("a", "b", "*.w")
     for number, name in enumerate(names):
@@ -156,7 +153,7 @@ async def test_addresses_do_not_go_round_in_a_loop(world: World) -> None:
     assert len(world.member.commands) == done
 
 
-async def test_a_target_has_more_addresses_than_one_request_may_write(world: World) -> None:
+async def test_a_target_has_more_addresses_than_one_request_may_write(world):
     for first in range(0, 250, 50):
         data = [f"192.0.2.{number}" for number in range(first, first + 50)]
         add = {"op": "add", "name": "many", "type": "A", "data": data}
@@ -167,7 +164,7 @@ async def test_a_target_has_more_addresses_than_one_request_may_write(world: Wor
     assert len(answer.json["records"][0]["data"]) == 250
 
 
-async def test_many_names_follow_by_one_command_and_one_that_can_t_holds_up_none(world: World) -> None:
+async def test_many_names_follow_by_one_command_and_one_that_can_t_holds_up_none(world):
     names = [f"n{number:02}" for number in range(40)] + ["below.dname"]
     for name in names:
         assert await world.alias("up.test", name) == 200

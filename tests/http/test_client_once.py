@@ -1,8 +1,6 @@
 """What comes of a request, by both ways there are: it leaves once, and what a write did before the connection
 broke is for the caller to find out."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket
@@ -10,7 +8,6 @@ import ssl
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import ExitStack, asynccontextmanager
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -45,7 +42,7 @@ async def without(address: str, action: Action, **options: Any) -> Any:
 
 
 @pytest.fixture(params=[with_a_loop, without])
-def way(request: pytest.FixtureRequest) -> Way:
+def way(request):
     chosen: Way = request.param
     return chosen
 
@@ -104,9 +101,7 @@ def said(status: int, body: bytes, headers: str = "") -> bytes:
 
 
 @pytest.mark.asyncio(loop_factories=["asyncio"])  # uvloop would look the name up itself
-async def test_rfc8305_an_address_that_does_not_answer_is_not_waited_for(
-    way: Way, two_addresses: str
-) -> None:
+async def test_rfc8305_an_address_that_does_not_answer_is_not_waited_for(way, two_addresses):
     async with answering(said(200, b"{}")) as node:
         port = int(node.address.rpartition(":")[2])
         with socket.socket(socket.AF_INET6) as full, ExitStack() as waiting:
@@ -122,7 +117,7 @@ async def test_rfc8305_an_address_that_does_not_answer_is_not_waited_for(
             assert time.monotonic() - began < 1
 
 
-async def test_a_write_without_an_answer_is_not_sent_again(way: Way) -> None:
+async def test_a_write_without_an_answer_is_not_sent_again(way):
     async with answering(None) as node:
         for write in (put, delete):
             with pytest.raises(ClientOutcomeUnknown):
@@ -133,7 +128,7 @@ async def test_a_write_without_an_answer_is_not_sent_again(way: Way) -> None:
         assert len(node.received) == 3
 
 
-async def test_what_takes_too_long_ends(way: Way) -> None:
+async def test_what_takes_too_long_ends(way):
     async with answering(b"") as node:
         with pytest.raises(ClientOutcomeUnknown, match="gave no answer: it took too long"):
             await way(node.address, put, timeout_ms=100)
@@ -149,7 +144,7 @@ async def test_what_takes_too_long_ends(way: Way) -> None:
         b'HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nf\r\n{"revision": 1}',
     ],
 )
-async def test_half_an_answer_is_none(way: Way, part: bytes) -> None:
+async def test_half_an_answer_is_none(way, part):
     async with answering(part) as node:
         with pytest.raises(ClientOutcomeUnknown):
             await way(node.address, put)
@@ -157,7 +152,7 @@ async def test_half_an_answer_is_none(way: Way, part: bytes) -> None:
             await way(node.address, get)
 
 
-async def test_without_a_node_nothing_was_sent(way: Way) -> None:
+async def test_without_a_node_nothing_was_sent(way):
     async with answering(None) as node:
         pass
     with pytest.raises(ClientUnavailable) as caught:
@@ -166,7 +161,7 @@ async def test_without_a_node_nothing_was_sent(way: Way) -> None:
     assert str(caught.value) == f"no node answers at {node.address}: Connection refused"
 
 
-async def test_no_tls_with_who_is_not_trusted(way: Way, tmp_path: Path) -> None:
+async def test_no_tls_with_who_is_not_trusted(way, tmp_path):
     tls = Certificates(SelfSigned(tmp_path, ["localhost"])).context("http/1.1")
     async with answering(None, tls) as node:
         with pytest.raises(ClientUnavailable) as caught:
@@ -187,14 +182,14 @@ async def test_no_tls_with_who_is_not_trusted(way: Way, tmp_path: Path) -> None:
         (307, "elsewhere", ClientError),
     ],
 )
-async def test_refusals_have_their_kinds(way: Way, status: int, code: str, kind: type[ClientError]) -> None:
+async def test_refusals_have_their_kinds(way, status, code, kind):
     async with answering(said(status, b'{"error": "%s", "reason": "why"}' % code.encode())) as node:
         with pytest.raises(ClientError) as caught:
             await way(node.address, put)
     assert (type(caught.value), caught.value.status, str(caught.value)) == (kind, status, "why")
 
 
-async def test_what_else_a_node_is_asked(way: Way) -> None:
+async def test_what_else_a_node_is_asked(way):
     async with answering(said(503, b'{"status": "unhealthy"}')) as node:
         assert await way(node.address, lambda client: client.health()) == {"status": "unhealthy"}
         assert await way(node.address, lambda client: client.ready()) is False
@@ -207,9 +202,7 @@ async def test_what_else_a_node_is_asked(way: Way) -> None:
     ]
 
 
-async def test_an_answer_without_a_length_and_one_that_is_too_large(
-    way: Way, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_answer_without_a_length_and_one_that_is_too_large(way, monkeypatch):
     for module in ("plain", "node"):
         monkeypatch.setattr(f"aspen.client.{module}.CLIENT_RESPONSE_BYTES", 20)
     async with answering(b'HTTP/1.1 200 OK\r\n\r\n{"revision": 7}') as node:
@@ -221,7 +214,7 @@ async def test_an_answer_without_a_length_and_one_that_is_too_large(
             assert caught.value.code == "answer_too_large"
 
 
-async def test_token_and_headers_are_sent(way: Way) -> None:
+async def test_token_and_headers_are_sent(way):
     async with answering(said(200, b'{"revision": 7}', "Aspen-Revision: 7\r\n")) as node:
         answer = await way(node.address, lambda c: c.call("PUT", "/v1/kv/k", body=b"v"), token="gehéim")
         assert answer == (b'{"revision": 7}', 7)
@@ -254,7 +247,7 @@ async def test_token_and_headers_are_sent(way: Way) -> None:
         ("", None),
     ],
 )
-def test_addresses_of_nodes(address: str, url: str | None) -> None:
+def test_addresses_of_nodes(address, url):
     for read in (parse_url, parse_addr):
         if url is None:
             with pytest.raises(ConfigError, match="not the address of a node"):
@@ -264,6 +257,6 @@ def test_addresses_of_nodes(address: str, url: str | None) -> None:
 
 
 @pytest.mark.parametrize("kind", ProposalError.__subclasses__())
-def test_a_write_that_was_not_proposed_has_a_known_outcome(kind: type[ProposalError]) -> None:
+def test_a_write_that_was_not_proposed_has_a_known_outcome(kind):
     error = refusal(kind.status, msgspec.json.encode({"error": kind.code, "reason": "…"}), writes=True)
     assert isinstance(error, ClientOutcomeUnknown if kind is OutcomeUnknown else ClientUnavailable)

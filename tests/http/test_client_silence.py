@@ -1,7 +1,5 @@
 """Exports and imports end for silence, never for their length."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any
@@ -35,7 +33,7 @@ class HalfSilent:
 
 
 @pytest.fixture
-async def node() -> AsyncIterator[HalfSilent]:
+async def node():
     node = HalfSilent()
     server = await asyncio.start_server(node.answer, "127.0.0.1", 0)
     node.address = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
@@ -45,7 +43,7 @@ async def node() -> AsyncIterator[HalfSilent]:
     server.close()
 
 
-async def test_an_export_may_take_longer_than_any_request(node: HalfSilent) -> None:
+async def test_an_export_may_take_longer_than_any_request(node):
     async with NodeClient(node.address, timeout_ms=100) as client:
         parts = NodeZones(client).export_parts("example.com")
         assert await anext(parts) == b"half"
@@ -55,7 +53,7 @@ async def test_an_export_may_take_longer_than_any_request(node: HalfSilent) -> N
         assert [part async for part in parts] == [b"half"]
 
 
-async def test_silence_ends_an_export(node: HalfSilent, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_silence_ends_an_export(node, monkeypatch):
     monkeypatch.setattr("aspen.client.node.CLIENT_SILENCE_MS", 100)
     async with NodeClient(node.address) as client:
         parts = NodeZones(client).export_parts("example.com")
@@ -93,7 +91,7 @@ async def a_zone() -> AsyncIterator[bytes]:
     yield b"a zone"
 
 
-async def test_an_import_lasts_as_long_as_it_gets_on(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_import_lasts_as_long_as_it_gets_on(monkeypatch):
     monkeypatch.setattr("aspen.client.zones.CLIENT_SILENCE_MS", 1)
     client = Importing(steps=20)
     assert await NodeZones(client).bring_in("example.com", a_zone()) == {"serial": 2}  # type: ignore[arg-type]

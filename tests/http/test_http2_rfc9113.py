@@ -1,14 +1,11 @@
 """HTTP/2: RFC 9113, the same handlers behind it, and connections that can't be worn out."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
-from pathlib import Path
 from typing import Any
 
 import h2.config
@@ -180,14 +177,12 @@ class Routes:
 
 
 @pytest.fixture
-def routes() -> Routes:
+def routes():
     return Routes()
 
 
 @pytest.fixture
-async def server_and_open(
-    tmp_path: Path, routes: Routes
-) -> AsyncIterator[tuple[Callable[..., Awaitable[HttpServer]], Open]]:
+async def server_and_open(tmp_path, routes):
     certificates = Certificates(SelfSigned(tmp_path, ["localhost"]), wall_s=time.time)
     context = ssl.create_default_context(cafile=tmp_path / "self-signed.pem")
     context.set_alpn_protocols(["h2", "http/1.1"])
@@ -228,11 +223,11 @@ async def server_and_open(
 
 
 @pytest.fixture
-def open_one(server_and_open: Any) -> Open:
+def open_one(server_and_open):
     return server_and_open[1]
 
 
-async def test_requests_share_a_connection(open_one: Open) -> None:
+async def test_requests_share_a_connection(open_one):
     client = await open_one()
     asked = [client.ask("GET", "/healthz") for _ in range(50)]
     for stream_id in asked:
@@ -245,7 +240,7 @@ async def test_requests_share_a_connection(open_one: Open) -> None:
     assert NODE_MS  # the fake's clock stands still
 
 
-async def test_rfc9113_8_2_2_nothing_of_http_1_1_is_said(open_one: Open, routes: Routes) -> None:
+async def test_rfc9113_8_2_2_nothing_of_http_1_1_is_said(open_one, routes):
     client = await open_one()
     for path in ("/healthz", "/events"):
         stream_id = client.ask("GET", path)
@@ -255,13 +250,13 @@ async def test_rfc9113_8_2_2_nothing_of_http_1_1_is_said(open_one: Open, routes:
         assert all(name == name.lower() for name in said)
 
 
-async def test_admin_routes_ask_for_the_token_here_too(open_one: Open) -> None:
+async def test_admin_routes_ask_for_the_token_here_too(open_one):
     client = await open_one(admin_token="t" * 20)
     assert (await client.get("/v1/cluster/status")).error == (401, "unauthorized")
     assert (await client.get("/v1/cluster/status", authorization="Bearer " + "t" * 20)).status == 200
 
 
-async def test_bodies_come_and_go_whole(open_one: Open) -> None:
+async def test_bodies_come_and_go_whole(open_one):
     client = await open_one()
     body = LARGE[:60_000]
     answer = await client.answer(client.ask("POST", "/echo", body))
@@ -277,7 +272,7 @@ async def test_bodies_come_and_go_whole(open_one: Open) -> None:
     assert (await client.answer(first)).body == b"one two"
 
 
-async def test_rfc9113_5_2_an_answer_larger_than_its_window_waits(open_one: Open) -> None:
+async def test_rfc9113_5_2_an_answer_larger_than_its_window_waits(open_one):
     client = await open_one()
     assert (await client.get("/large")).body == LARGE  # the client takes as it comes
     client.takes = False
@@ -293,14 +288,14 @@ async def test_rfc9113_5_2_an_answer_larger_than_its_window_waits(open_one: Open
     assert (await client.answer(stream_id)).body == LARGE
 
 
-async def test_who_does_not_take_its_answer_loses_it(open_one: Open) -> None:
+async def test_who_does_not_take_its_answer_loses_it(open_one):
     client = await open_one(limits=HttpLimits(send_ms=200))
     client.takes = False
     answer = await client.get("/large")
     assert answer.reset == ErrorCodes.CANCEL
 
 
-async def test_rfc9113_8_1_a_refused_body_is_not_waited_for(open_one: Open) -> None:
+async def test_rfc9113_8_1_a_refused_body_is_not_waited_for(open_one):
     client = await open_one()
     stream_id = client.ask("POST", "/echo", b"x", end=False, content_length="300000")
     answer = client.answers[stream_id]
@@ -310,14 +305,14 @@ async def test_rfc9113_8_1_a_refused_body_is_not_waited_for(open_one: Open) -> N
     assert (await client.get("/healthz")).status == 200
 
 
-async def test_a_body_that_does_not_come_is_a_timeout(open_one: Open) -> None:
+async def test_a_body_that_does_not_come_is_a_timeout(open_one):
     client = await open_one(limits=HttpLimits(body_ms=100))
     stream_id = client.ask("POST", "/echo", b"x", end=False)
     await client.until(lambda: client.answers[stream_id].ended)
     assert client.answers[stream_id].error == (408, "timeout")
 
 
-async def test_a_request_that_was_taken_back_begins_no_write(open_one: Open, routes: Routes) -> None:
+async def test_a_request_that_was_taken_back_begins_no_write(open_one, routes):
     client = await open_one()
     gone, there = client.ask("POST", "/write", b"gone"), client.ask("POST", "/write", b"there")
     client.h2.reset_stream(gone, ErrorCodes.CANCEL)
@@ -327,13 +322,13 @@ async def test_a_request_that_was_taken_back_begins_no_write(open_one: Open, rou
     assert routes.written == [b"there"]
 
 
-async def test_a_bug_is_500_and_the_connection_lives(open_one: Open) -> None:
+async def test_a_bug_is_500_and_the_connection_lives(open_one):
     client = await open_one()
     assert (await client.get("/fail")).error == (500, "internal")
     assert (await client.get("/healthz")).status == 200
 
 
-async def test_events_stream_and_end_with_their_client(open_one: Open, routes: Routes) -> None:
+async def test_events_stream_and_end_with_their_client(open_one, routes):
     client = await open_one()
     stream_id = client.ask("GET", "/events")
     await client.until(lambda: b"data: 2" in client.answers[stream_id].body)
@@ -346,7 +341,7 @@ async def test_events_stream_and_end_with_their_client(open_one: Open, routes: R
     await within(SECONDS, lambda: routes.closed == 2)
 
 
-async def test_stopping_ends_events_and_lets_requests_finish(server_and_open: Any, routes: Routes) -> None:
+async def test_stopping_ends_events_and_lets_requests_finish(server_and_open, routes):
     start, open_one = server_and_open
     server = await start()
     client = await open_one()
@@ -364,14 +359,14 @@ async def test_stopping_ends_events_and_lets_requests_finish(server_and_open: An
     await closing
 
 
-async def test_an_idle_connection_is_said_goodbye(open_one: Open) -> None:
+async def test_an_idle_connection_is_said_goodbye(open_one):
     client = await open_one(limits=HttpLimits(keepalive_ms=100, head_ms=100))
     assert (await client.get("/healthz")).status == 200
     await client.ended()
     assert client.goodbye == ErrorCodes.NO_ERROR
 
 
-async def test_rapid_resets_end_the_connection(open_one: Open) -> None:
+async def test_rapid_resets_end_the_connection(open_one):
     client = await open_one()
     for _ in range(HTTP2_RESETS + 10):
         stream_id = client.ask("GET", "/hold")
@@ -381,7 +376,7 @@ async def test_rapid_resets_end_the_connection(open_one: Open) -> None:
     assert client.goodbye == ErrorCodes.ENHANCE_YOUR_CALM
 
 
-async def test_frames_that_carry_nothing_end_the_connection(open_one: Open) -> None:
+async def test_frames_that_carry_nothing_end_the_connection(open_one):
     client = await open_one()
     for _ in range(HTTP2_IDLE_FRAMES + 10):
         client.h2.ping(b"12345678")
@@ -390,7 +385,7 @@ async def test_frames_that_carry_nothing_end_the_connection(open_one: Open) -> N
     assert client.goodbye == ErrorCodes.ENHANCE_YOUR_CALM
 
 
-async def test_more_streams_than_allowed_break_the_protocol(open_one: Open) -> None:
+async def test_more_streams_than_allowed_break_the_protocol(open_one):
     client = await open_one()
     await client.get("/healthz")  # the server's settings have arrived
     assert client.h2.remote_settings.max_concurrent_streams == HTTP2_STREAMS
@@ -416,7 +411,7 @@ async def test_more_streams_than_allowed_break_the_protocol(open_one: Open) -> N
         ),
     ],
 )
-async def test_garbage_ends_the_connection(open_one: Open, garbage: bytes, error: ErrorCodes) -> None:
+async def test_garbage_ends_the_connection(open_one, garbage, error):
     client = await open_one()
     client.writer.write(garbage)
     await client.ended()
@@ -425,14 +420,14 @@ async def test_garbage_ends_the_connection(open_one: Open, garbage: bytes, error
     assert (await again.get("/healthz")).status == 200
 
 
-async def test_too_many_headers_are_refused(open_one: Open) -> None:
+async def test_too_many_headers_are_refused(open_one):
     client = await open_one()
     many = {f"x_{number}": "y" for number in range(150)}
     assert (await client.get("/healthz", **many)).error == (431, "head_too_large")
     assert (await client.get("/healthz")).status == 200
 
 
-async def test_connections_are_counted_together_with_the_others(server_and_open: Any) -> None:
+async def test_connections_are_counted_together_with_the_others(server_and_open):
     start, open_one = server_and_open
     server = await start(limits=HttpLimits(connections=2))
     clients = [await open_one() for _ in range(2)]

@@ -1,9 +1,7 @@
 """Who gets at the admin routes, from where, and what a node says of its health."""
 
-from __future__ import annotations
-
 import pytest
-from http_fakes import Client, FakeCluster, Serve
+from http_fakes import Client
 
 from aspen.errors import ConfigError
 from aspen.http.admin.health import Check, Health, HealthState
@@ -20,7 +18,7 @@ def local(address: tuple[str, int]) -> Client:
     return Client(("127.0.0.1", address[1]))
 
 
-async def test_a_loopback_listener_serves_all(client: Client) -> None:
+async def test_a_loopback_listener_serves_all(client):
     answer = await client.get(STATUS)
     assert answer.status == 200
     assert answer.json["leader_id"] == 1
@@ -40,7 +38,7 @@ async def test_a_loopback_listener_serves_all(client: Client) -> None:
     assert (await client.get(f"{STATUS}?verbose=1")).error == (400, "bad_query")
 
 
-async def test_a_listener_open_to_the_network_serves_no_admin_routes(serve: Serve) -> None:
+async def test_a_listener_open_to_the_network_serves_no_admin_routes(serve):
     server = await serve(listen=EVERYWHERE)
     assert server.admin_address is None
     client = local(server.address)
@@ -56,7 +54,7 @@ async def test_a_listener_open_to_the_network_serves_no_admin_routes(serve: Serv
     assert (await client.get("/healthz")).status == 200
 
 
-async def test_unless_a_token_guards_them(serve: Serve) -> None:
+async def test_unless_a_token_guards_them(serve):
     server = await serve(listen=EVERYWHERE, admin_token=TOKEN)
     client = local(server.address)
     for authorization in (
@@ -79,13 +77,13 @@ async def test_unless_a_token_guards_them(serve: Serve) -> None:
     assert (await client.get("/healthz")).status == 200
 
 
-async def test_a_token_guards_loopback_too_once_it_is_set(serve: Serve) -> None:
+async def test_a_token_guards_loopback_too_once_it_is_set(serve):
     server = await serve(admin_token=TOKEN)
     client = Client(server.address)
     assert (await client.get(STATUS)).error == (401, "unauthorized")
 
 
-async def test_a_listener_of_their_own(serve: Serve) -> None:
+async def test_a_listener_of_their_own(serve):
     server = await serve(listen=EVERYWHERE, admin_listen=("127.0.0.1", 0))
     public, admin = local(server.address), Client(server.admin_address)
     assert server.admin_address != server.address
@@ -95,19 +93,19 @@ async def test_a_listener_of_their_own(serve: Serve) -> None:
 
 
 async def test_even_on_loopback_admin_routes_leave_the_public_listener_if_they_have_their_own(
-    serve: Serve,
-) -> None:
+    serve,
+):
     server = await serve(admin_listen=("127.0.0.1", 0))
     assert (await Client(server.address).get(STATUS)).error == (404, "not_found")
 
 
-def test_an_open_admin_listener_needs_a_token() -> None:
+def test_an_open_admin_listener_needs_a_token():
     with pytest.raises(ConfigError, match="admin_token"):
         HttpServer(listen=("127.0.0.1", 0), admin_listen=EVERYWHERE)
     HttpServer(listen=("127.0.0.1", 0), admin_listen=EVERYWHERE, admin_token=TOKEN)
 
 
-async def test_a_port_in_use_is_a_configuration_error(serve: Serve) -> None:
+async def test_a_port_in_use_is_a_configuration_error(serve):
     server = await serve()
     with pytest.raises(ConfigError, match="can't listen"):
         await serve(listen=server.address)
@@ -126,9 +124,7 @@ async def test_a_port_in_use_is_a_configuration_error(serve: Serve) -> None:
         ({"Sec_Fetch_Site": "same-site"}, "cross_origin"),
     ],
 )
-async def test_web_pages_of_others_are_kept_out(
-    client: Client, cluster: FakeCluster, headers: dict[str, str], code: str
-) -> None:
+async def test_web_pages_of_others_are_kept_out(client, cluster, headers, code):
     for method, target, body in (("GET", STATUS, None), ("PUT", "/v1/kv/a", b"x"), ("POST", "/v1/kv", b"{}")):
         answer = await client.request(method, target, body, **headers)
         assert answer.error == (403, code)
@@ -136,14 +132,14 @@ async def test_web_pages_of_others_are_kept_out(
     assert cluster.commands == []
 
 
-async def test_the_target_outweighs_the_host_header(client: Client) -> None:
+async def test_the_target_outweighs_the_host_header(client):
     assert (await client.get(f"http://aspen.example{STATUS}", Host="localhost")).error == (
         403,
         "forbidden_host",
     )
 
 
-async def test_pages_of_this_very_origin_and_tools_are_let_in(client: Client) -> None:
+async def test_pages_of_this_very_origin_and_tools_are_let_in(client):
     host = f"localhost:{client.address[1]}"
     assert (
         await client.get(STATUS, Host=host, Origin=f"http://{host}", Sec_Fetch_Site="same-origin")
@@ -159,7 +155,7 @@ async def test_pages_of_this_very_origin_and_tools_are_let_in(client: Client) ->
     assert (await client.get(STATUS, Host="[::1]:80")).status == 200
 
 
-async def test_with_a_token_other_origins_are_refused_all_the_same(serve: Serve) -> None:
+async def test_with_a_token_other_origins_are_refused_all_the_same(serve):
     client = Client((await serve(admin_token=TOKEN)).address)
     answer = await client.get(STATUS, Authorization=f"Bearer {TOKEN}", Origin="https://example.org")
     assert answer.error == (403, "cross_origin")
@@ -189,7 +185,7 @@ async def test_with_a_token_other_origins_are_refused_all_the_same(serve: Serve)
         ("[::1].example.org:80", False),
     ],
 )
-def test_names_of_this_machine(host: str, loopback: bool) -> None:
+def test_names_of_this_machine(host, loopback):
     assert names_loopback(host) is loopback
 
 
@@ -211,9 +207,7 @@ _FULL = Check("disk", HealthState.UNHEALTHY, "the disk is full")
         (Health((_FULL,), alive=False, answers=False, ready=False), 503, 503, 503, 503),
     ],
 )
-async def test_health_for_those_who_watch(
-    client: Client, cluster: FakeCluster, health: Health, healthz: int, readyz: int, dns: int, whole: int
-) -> None:
+async def test_health_for_those_who_watch(client, cluster, health, healthz, readyz, dns, whole):
     cluster.health_now = health
     for path, status, code in (
         ("/healthz", healthz, "unhealthy"),
@@ -231,7 +225,7 @@ async def test_health_for_those_who_watch(
     assert health.state is max((check.status for check in health.checks), key=list(HealthState).index)
 
 
-async def test_every_check_is_told(client: Client, cluster: FakeCluster) -> None:
+async def test_every_check_is_told(client, cluster):
     cluster.health_now = Health((Check("writer"), _FILLING))
     assert (await client.get("/health")).json["checks"] == [
         {"name": "writer", "status": "healthy", "reason": ""},
@@ -239,5 +233,5 @@ async def test_every_check_is_told(client: Client, cluster: FakeCluster) -> None
     ]
 
 
-async def test_ready_for_something_unknown(client: Client) -> None:
+async def test_ready_for_something_unknown(client):
     assert (await client.get("/readyz?for=mail")).error == (400, "bad_query")

@@ -1,8 +1,6 @@
 """`GET /v1/cluster/backup`: sent piece by piece, refused before its first byte, cut where it breaks off."""
 
-from __future__ import annotations
-
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator
 
 import pytest
 from http_fakes import Client, Line, within
@@ -33,12 +31,12 @@ class Source:
 
 
 @pytest.fixture
-def source() -> Source:
+def source():
     return Source()
 
 
 @pytest.fixture
-async def server(source: Source) -> AsyncIterator[HttpServer]:
+async def server(source):
     server = HttpServer(listen=("127.0.0.1", 0), limits=HttpLimits(heartbeat_ms=50))
     add_backup(server.admin, source.stream)
     await server.start()
@@ -46,7 +44,7 @@ async def server(source: Source) -> AsyncIterator[HttpServer]:
     await server.close()
 
 
-async def test_all_pieces_come_and_the_connection_goes_on(server: HttpServer, source: Source) -> None:
+async def test_all_pieces_come_and_the_connection_goes_on(server, source):
     line = await Line.open(server.address)
     for _ in range(2):
         await line.send(GET)
@@ -58,7 +56,7 @@ async def test_all_pieces_come_and_the_connection_goes_on(server: HttpServer, so
     assert source.closed == 2
 
 
-async def test_a_refusal_is_an_answer(server: HttpServer, source: Source) -> None:
+async def test_a_refusal_is_an_answer(server, source):
     source.pieces = [HttpError(503, "overloaded", "a backup of this node is being made already")]
     client = Client(server.address)
     answer = await client.get("/v1/cluster/backup")
@@ -68,7 +66,7 @@ async def test_a_refusal_is_an_answer(server: HttpServer, source: Source) -> Non
     await client.close()
 
 
-async def test_what_breaks_off_ends_without_the_last_chunk(server: HttpServer, source: Source) -> None:
+async def test_what_breaks_off_ends_without_the_last_chunk(server, source):
     source.pieces = [b"one", StorageError("the store has been replaced")]
     line = await Line.open(server.address)
     await line.send(GET)
@@ -82,7 +80,7 @@ async def test_what_breaks_off_ends_without_the_last_chunk(server: HttpServer, s
     await line.close()
 
 
-async def test_a_client_that_goes_away_ends_the_source(server: HttpServer, source: Source) -> None:
+async def test_a_client_that_goes_away_ends_the_source(server, source):
     source.pieces = [b"x" * 65_536] * 10_000
     line = await Line.open(server.address)
     await line.send(GET)

@@ -1,7 +1,5 @@
 """Connections: slow, broken, greedy and malformed ones, byte by byte."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 
@@ -9,7 +7,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 from aiohttp.web_protocol import RequestHandler
-from http_fakes import Answer, Client, FakeCluster, Line, Serve, within
+from http_fakes import Answer, Client, Line, within
 from test_relay import PACKET, PATH
 
 from aspen.http.server import connection, request
@@ -34,7 +32,7 @@ async def exchange(server: HttpServer, data: bytes, *, end: bool = False) -> Ans
         await line.close()
 
 
-def test_the_names_that_aiohttp_keeps_to_itself_are_where_they_were() -> None:
+def test_the_names_that_aiohttp_keeps_to_itself_are_where_they_were():
     for name in connection.PRIVATE_NAMES:
         assert name in RequestHandler.__slots__ or hasattr(RequestHandler, name), (
             f"aiohttp {aiohttp.__version__} moved RequestHandler.{name} (http/server/connection.py)"
@@ -42,7 +40,7 @@ def test_the_names_that_aiohttp_keeps_to_itself_are_where_they_were() -> None:
     assert hasattr(web.StreamResponse, "_keep_alive")
 
 
-async def test_a_listener_on_all_ipv6_addresses_takes_ipv4_too(serve: Serve) -> None:
+async def test_a_listener_on_all_ipv6_addresses_takes_ipv4_too(serve):
     for listen in ("::", "::0"):
         server = await serve(listen=(listen, 0))
         for host in ("127.0.0.1", "::1"):
@@ -74,7 +72,7 @@ MALFORMED = {
 
 
 @pytest.mark.parametrize("data", MALFORMED.values(), ids=MALFORMED.keys())
-async def test_malformed_requests_get_400_as_json_and_the_connection_ends(serve: Serve, data: bytes) -> None:
+async def test_malformed_requests_get_400_as_json_and_the_connection_ends(serve, data):
     server = await serve()
     line = await Line.open(server.address)
     await line.send(data)
@@ -95,7 +93,7 @@ async def test_malformed_requests_get_400_as_json_and_the_connection_ends(serve:
         pytest.param(b"GET / HTTP/1.1\r\nHost: a\r\n" + b"X: y\r\n" * 101 + b"\r\n", id="101 headers"),
     ],
 )
-async def test_a_head_too_large_gets_431(serve: Serve, data: bytes) -> None:
+async def test_a_head_too_large_gets_431(serve, data):
     server = await serve()
     line = await Line.open(server.address)
     for start in range(0, len(data), 1_000):
@@ -104,7 +102,7 @@ async def test_a_head_too_large_gets_431(serve: Serve, data: bytes) -> None:
     await line.close()
 
 
-async def test_chunks_that_turn_out_malformed_end_the_request(serve: Serve) -> None:
+async def test_chunks_that_turn_out_malformed_end_the_request(serve):
     server = await serve()
     line = await Line.open(server.address)
     await line.send(PUT_HEAD + b"Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n")
@@ -118,14 +116,14 @@ async def test_chunks_that_turn_out_malformed_end_the_request(serve: Serve) -> N
 # --- bodies -----------------------------------------------------------------------------------
 
 
-async def test_a_gigabyte_is_refused_by_its_length_unread(serve: Serve) -> None:
+async def test_a_gigabyte_is_refused_by_its_length_unread(serve):
     server = await serve()
     answer = await exchange(server, PUT_HEAD + b"Content-Length: 1073741824\r\n\r\n")
     assert answer.error == (413, "size")
     assert answer.headers["connection"] == "close"
 
 
-async def test_a_gigabyte_sent_regardless_is_cut_off_soon(serve: Serve) -> None:
+async def test_a_gigabyte_sent_regardless_is_cut_off_soon(serve):
     server = await serve()
     line = await Line.open(server.address)
     await line.send(PUT_HEAD + b"Content-Length: 1073741824\r\n\r\n")
@@ -141,7 +139,7 @@ async def test_a_gigabyte_sent_regardless_is_cut_off_soon(serve: Serve) -> None:
     await line.close()
 
 
-async def test_chunks_over_the_limit_are_refused_at_the_first_byte_over_it(serve: Serve) -> None:
+async def test_chunks_over_the_limit_are_refused_at_the_first_byte_over_it(serve):
     server = await serve()
     chunk = b"100\r\n" + bytes(256) + b"\r\n"
     answer = await exchange(server, PUT_HEAD + b"Transfer-Encoding: chunked\r\n\r\n" + chunk * 5)
@@ -152,7 +150,7 @@ async def test_chunks_over_the_limit_are_refused_at_the_first_byte_over_it(serve
     assert answer.error == (413, "size")
 
 
-async def test_a_chunked_body_is_a_body(serve: Serve, cluster: FakeCluster) -> None:
+async def test_a_chunked_body_is_a_body(serve, cluster):
     server = await serve()
     line = await Line.open(server.address)
     await line.send(PUT_HEAD + b"Transfer-Encoding: chunked\r\n\r\n")
@@ -165,7 +163,7 @@ async def test_a_chunked_body_is_a_body(serve: Serve, cluster: FakeCluster) -> N
     await line.close()
 
 
-async def test_a_client_may_wait_for_leave_to_send(serve: Serve) -> None:
+async def test_a_client_may_wait_for_leave_to_send(serve):
     server = await serve()
     length = b"Content-Length: %d\r\n" % len(PACKET.payload)
     line = await Line.open(server.address)
@@ -180,7 +178,7 @@ async def test_a_client_may_wait_for_leave_to_send(serve: Serve) -> None:
     assert answer.error == (413, "size")  # no leave
 
 
-async def test_a_coded_body_is_not_decoded(serve: Serve) -> None:
+async def test_a_coded_body_is_not_decoded(serve):
     server = await serve()
     head = PUT_HEAD + b"Content-Encoding: gzip\r\nContent-Length: 10\r\n\r\n"
     assert (await exchange(server, head + bytes(10))).error == (415, "content_encoding")
@@ -196,14 +194,14 @@ async def test_a_coded_body_is_not_decoded(serve: Serve) -> None:
         pytest.param(b"Content-Length: 300\r\n\r\n", id="nothing"),
     ],
 )
-async def test_a_half_closed_client_hears_that_its_body_is_incomplete(serve: Serve, sent: bytes) -> None:
+async def test_a_half_closed_client_hears_that_its_body_is_incomplete(serve, sent):
     server = await serve()
     answer = await exchange(server, PUT_HEAD + sent, end=True)
     assert answer.error == (400, "bad_body")
     await within(30, lambda: server.connections == 0)
 
 
-async def test_a_half_closed_client_gets_its_answer(serve: Serve, cluster: FakeCluster) -> None:
+async def test_a_half_closed_client_gets_its_answer(serve, cluster):
     server = await serve()
     cluster.held = asyncio.Event()
     asyncio.get_running_loop().call_later(0.05, cluster.held.set)
@@ -213,7 +211,7 @@ async def test_a_half_closed_client_gets_its_answer(serve: Serve, cluster: FakeC
     await within(30, lambda: server.connections == 0)
 
 
-async def test_a_half_closed_client_without_a_request_is_let_go(serve: Serve) -> None:
+async def test_a_half_closed_client_without_a_request_is_let_go(serve):
     server = await serve()
     for data in (b"", b"GET / HT"):
         line = await Line.open(server.address)
@@ -224,7 +222,7 @@ async def test_a_half_closed_client_without_a_request_is_let_go(serve: Serve) ->
     await within(30, lambda: server.connections == 0)
 
 
-async def test_a_client_that_vanishes_leaves_nothing_behind(serve: Serve, cluster: FakeCluster) -> None:
+async def test_a_client_that_vanishes_leaves_nothing_behind(serve, cluster):
     server = await serve()
     cluster.held = asyncio.Event()
     for sent in (
@@ -246,7 +244,7 @@ async def test_a_client_that_vanishes_leaves_nothing_behind(serve: Serve, cluste
 # --- slowness ---------------------------------------------------------------------------------
 
 
-async def test_a_byte_at_a_time_is_too_slow_for_a_head(serve: Serve) -> None:
+async def test_a_byte_at_a_time_is_too_slow_for_a_head(serve):
     server = await serve(limits=BRIEF)
     line = await Line.open(server.address)
 
@@ -264,7 +262,7 @@ async def test_a_byte_at_a_time_is_too_slow_for_a_head(serve: Serve) -> None:
     await line.close()
 
 
-async def test_a_body_that_keeps_coming_has_more_time(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_body_that_keeps_coming_has_more_time(serve, monkeypatch):
     monkeypatch.setattr(request, "HTTP_BODY_BYTES_PER_S", 1)
     server = await serve(limits=HttpLimits(body_ms=50))
     line = await Line.open(server.address)
@@ -276,7 +274,7 @@ async def test_a_body_that_keeps_coming_has_more_time(serve: Serve, monkeypatch:
     await line.close()
 
 
-async def test_a_byte_at_a_time_is_too_slow_for_a_body(serve: Serve) -> None:
+async def test_a_byte_at_a_time_is_too_slow_for_a_body(serve):
     server = await serve(limits=BRIEF)
     line = await Line.open(server.address)
     await line.send(PUT_HEAD + b"Content-Length: 1000\r\n\r\n")
@@ -295,7 +293,7 @@ async def test_a_byte_at_a_time_is_too_slow_for_a_body(serve: Serve) -> None:
     await line.close()
 
 
-async def test_who_says_nothing_is_let_go(serve: Serve) -> None:
+async def test_who_says_nothing_is_let_go(serve):
     server = await serve(limits=BRIEF)
     silent = await Line.open(server.address)
     assert await silent.ended()
@@ -307,7 +305,7 @@ async def test_who_says_nothing_is_let_go(serve: Serve) -> None:
     await after_one.close()
 
 
-async def test_a_second_request_on_a_connection_has_the_deadline_too(serve: Serve) -> None:
+async def test_a_second_request_on_a_connection_has_the_deadline_too(serve):
     server = await serve(limits=HttpLimits(head_ms=150))
     line = await Line.open(server.address)
     await line.send(b"GET /healthz HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -317,7 +315,7 @@ async def test_a_second_request_on_a_connection_has_the_deadline_too(serve: Serv
     await line.close()
 
 
-async def test_who_does_not_take_its_answers_is_cut_off(serve: Serve, cluster: FakeCluster) -> None:
+async def test_who_does_not_take_its_answers_is_cut_off(serve, cluster):
     server = await serve(limits=BRIEF)
     cluster.set(large=bytes(2**20))
     line = await Line.open(server.address)
@@ -334,7 +332,7 @@ async def test_who_does_not_take_its_answers_is_cut_off(serve: Serve, cluster: F
 # --- many -------------------------------------------------------------------------------------
 
 
-async def test_pipelined_requests_are_answered_in_order(serve: Serve) -> None:
+async def test_pipelined_requests_are_answered_in_order(serve):
     server = await serve()
     line = await Line.open(server.address)
     await line.send(b"GET /healthz HTTP/1.1\r\nHost: a\r\n\r\nGET /nothing HTTP/1.1\r\nHost: a\r\n\r\n" * 50)
@@ -344,7 +342,7 @@ async def test_pipelined_requests_are_answered_in_order(serve: Serve) -> None:
     await line.close()
 
 
-async def test_an_unread_body_does_not_become_the_next_request(serve: Serve) -> None:
+async def test_an_unread_body_does_not_become_the_next_request(serve):
     server = await serve()
     line = await Line.open(server.address)
     smuggled = b"GET /healthz HTTP/1.1\r\nHost: a\r\n\r\n"
@@ -355,7 +353,7 @@ async def test_an_unread_body_does_not_become_the_next_request(serve: Serve) -> 
     await line.close()
 
 
-async def test_connections_beyond_the_bound_are_told_so(serve: Serve) -> None:
+async def test_connections_beyond_the_bound_are_told_so(serve):
     server = await serve(limits=HttpLimits(connections=2))
     clients = [Client(server.address) for _ in range(2)]
     for one in clients:
@@ -377,7 +375,7 @@ class Wire(asyncio.Transport):
         super().__init__({"peername": (address, 4_711)})
 
 
-async def test_one_client_cannot_have_all_connections() -> None:
+async def test_one_client_cannot_have_all_connections():
     async def handler(request: web.BaseRequest) -> web.StreamResponse:
         raise NotImplementedError
 
@@ -405,7 +403,7 @@ async def test_one_client_cannot_have_all_connections() -> None:
     assert service.refused == 2
 
 
-async def test_requests_beyond_the_bound_are_told_so(serve: Serve, cluster: FakeCluster) -> None:
+async def test_requests_beyond_the_bound_are_told_so(serve, cluster):
     server = await serve(limits=HttpLimits(in_flight=2))
     cluster.held = asyncio.Event()
     clients = [Client(server.address) for _ in range(3)]
@@ -422,7 +420,7 @@ async def test_requests_beyond_the_bound_are_told_so(serve: Serve, cluster: Fake
         await one.close()
 
 
-async def test_slow_bodies_take_no_room_from_others(serve: Serve) -> None:
+async def test_slow_bodies_take_no_room_from_others(serve):
     server = await serve(limits=HttpLimits(in_flight=1))
     slow = [await Line.open(server.address) for _ in range(5)]
     for line in slow:
@@ -434,7 +432,7 @@ async def test_slow_bodies_take_no_room_from_others(serve: Serve) -> None:
         await line.close()
 
 
-async def test_closing_lets_what_is_under_way_finish(serve: Serve, cluster: FakeCluster) -> None:
+async def test_closing_lets_what_is_under_way_finish(serve, cluster):
     server = await serve()
     cluster.held = asyncio.Event()
     busy, idle = Client(server.address), Client(server.address)
@@ -453,7 +451,7 @@ async def test_closing_lets_what_is_under_way_finish(serve: Serve, cluster: Fake
     await idle.close()
 
 
-async def test_absolute_targets_are_understood(serve: Serve) -> None:
+async def test_absolute_targets_are_understood(serve):
     server = await serve()
     for target in (b"http://example.org/healthz", b"http://example.org/healthz?x=1#y"):
         answer = await exchange(server, b"GET " + target + b" HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -467,14 +465,14 @@ async def test_absolute_targets_are_understood(serve: Serve) -> None:
     assert answer.status in (404, 405)
 
 
-async def test_an_upgrade_is_not_taken_up(serve: Serve) -> None:
+async def test_an_upgrade_is_not_taken_up(serve):
     server = await serve()
     upgrade = b"Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Key: x\r\n"
     answer = await exchange(server, b"GET /healthz HTTP/1.1\r\nHost: a\r\n" + upgrade + b"\r\n")
     assert answer.status == 200
 
 
-async def test_http_1_0_is_served_and_ends(serve: Serve) -> None:
+async def test_http_1_0_is_served_and_ends(serve):
     server = await serve()
     line = await Line.open(server.address)
     await line.send(b"GET /healthz HTTP/1.0\r\n\r\n")

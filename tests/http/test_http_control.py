@@ -1,14 +1,11 @@
 """Changing the cluster over HTTP: what is asked reaches the control as meant, and errors tell the outcome."""
 
-from __future__ import annotations
-
 import json
-from typing import Any
 
 import pytest
-from http_fakes import Answer, Client, FakeCluster, Serve
+from http_fakes import Answer, Client
 
-from aspen.errors import AspenError, ControlPlaneError
+from aspen.errors import ControlPlaneError
 from aspen.limits import CHECKPOINT_MS, CONTROL_MAX_MS, CONTROL_MS, HTTP_CONTROL_BYTES
 from aspen.z32 import encode_key
 
@@ -44,22 +41,20 @@ async def post(client: Client, action: str, body: object = None, **headers: str)
         ("transfer-leader", {"node_id": 2}, ("transfer_leader", 2, CONTROL_MS)),
     ],
 )
-async def test_what_is_asked_is_done_and_the_status_comes_back(
-    client: Client, cluster: FakeCluster, action: str, body: Any, asked: tuple[Any, ...]
-) -> None:
+async def test_what_is_asked_is_done_and_the_status_comes_back(client, cluster, action, body, asked):
     answer = await post(client, action, body)
     assert answer.status == 200
     assert answer.json["members"][0]["node_id"] == 1
     assert cluster.changes == [asked]
 
 
-async def test_the_node_itself_is_not_named_twice(client: Client, cluster: FakeCluster) -> None:
+async def test_the_node_itself_is_not_named_twice(client, cluster):
     own = {"node_id": 1, "endpoint_id": OWN[1].hex(), "addresses": ["127.0.0.1:9"]}
     assert (await post(client, "init", {"members": [own]})).status == 200
     assert cluster.changes == [("found", [OWN])]
 
 
-async def test_snapshot_and_check(client: Client, cluster: FakeCluster) -> None:
+async def test_snapshot_and_check(client, cluster):
     answer = await post(client, "snapshot")
     assert answer.json == {"node_id": 1, "applied_index": 42, "first_index": 40}
     answer = await post(client, "check", {"timeout_ms": 5})
@@ -81,9 +76,7 @@ async def test_snapshot_and_check(client: Client, cluster: FakeCluster) -> None:
         (ControlPlaneError.OutcomeUnknown("who knows"), 503, "outcome_unknown"),
     ],
 )
-async def test_errors_say_what_became_of_it(
-    client: Client, cluster: FakeCluster, error: AspenError, status: int, code: str
-) -> None:
+async def test_errors_say_what_became_of_it(client, cluster, error, status, code):
     cluster.failure = error
     answer = await post(client, "promote", {"node_id": 2})
     assert answer.error == (status, code)
@@ -91,9 +84,7 @@ async def test_errors_say_what_became_of_it(
     assert ("retry-after" in answer.headers) is (status == 503)
 
 
-async def test_a_cluster_that_is_founded_and_waits_is_not_said_to_be_unchanged(
-    client: Client, cluster: FakeCluster
-) -> None:
+async def test_a_cluster_that_is_founded_and_waits_is_not_said_to_be_unchanged(client, cluster):
     cluster.failure = ControlPlaneError.Timeout("the cluster was founded, but has no leader yet")
     assert (await post(client, "init")).error == (503, "outcome_unknown")
 
@@ -115,14 +106,12 @@ async def test_a_cluster_that_is_founded_and_waits_is_not_said_to_be_unchanged(
         ("promote", b" " * (HTTP_CONTROL_BYTES + 1), (413, "too_large")),
     ],
 )
-async def test_what_makes_no_sense_never_reaches_the_control(
-    client: Client, cluster: FakeCluster, action: str, body: Any, error: tuple[int, str]
-) -> None:
+async def test_what_makes_no_sense_never_reaches_the_control(client, cluster, action, body, error):
     assert (await post(client, action, body)).error == error
     assert cluster.changes == []
 
 
-async def test_only_posts_and_only_by_admins(client: Client, cluster: FakeCluster, serve: Serve) -> None:
+async def test_only_posts_and_only_by_admins(client, cluster, serve):
     assert (await client.get("/v1/cluster/promote")).error == (405, "method_not_allowed")
     assert (await post(client, "promote?node_id=1", {"node_id": 1})).error == (400, "bad_query")
     assert (await post(client, "promote", {"node_id": 1}, Origin="https://example.org")).error == (

@@ -1,13 +1,11 @@
 """10,000 random and mutated requests: never a 5xx, never a crash, nothing left behind."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import random
 import re
 
-from http_fakes import FakeCluster, Line, Serve, within
+from http_fakes import Line, within
 from test_relay import ALICE, MESSAGE, PACKET, PATH, signed
 
 SEED = 20_261_121
@@ -69,7 +67,7 @@ def bodies(rng: random.Random) -> list[bytes]:
     return made
 
 
-async def test_bodies(serve: Serve, cluster: FakeCluster) -> None:
+async def test_bodies(serve, cluster):
     rng = random.Random(SEED)
     server = await serve()
     work = iter(bodies(rng))
@@ -97,7 +95,7 @@ async def test_bodies(serve: Serve, cluster: FakeCluster) -> None:
     await within(30, lambda: server.connections == 0)
 
 
-async def test_whole_requests(serve: Serve) -> None:
+async def test_whole_requests(serve):
     rng = random.Random(SEED + 1)
     server = await serve()
     work = iter(

@@ -1,13 +1,10 @@
 """The key-value routes: any bytes as keys, limits, consistency, errors."""
 
-from __future__ import annotations
-
 import base64
 import json
 from urllib.parse import quote
 
 import pytest
-from http_fakes import Client, FakeCluster
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -28,7 +25,7 @@ def b64(octets: bytes) -> str:
     return base64.b64encode(octets).decode()
 
 
-async def test_a_value_goes_in_and_comes_out(client: Client) -> None:
+async def test_a_value_goes_in_and_comes_out(client):
     answer = await client.put("/v1/kv/greeting", b"hello")
     assert (answer.status, answer.json) == (200, {"revision": 1, "changed": 1})
     answer = await client.get("/v1/kv/greeting")
@@ -81,7 +78,7 @@ async def test_a_value_goes_in_and_comes_out(client: Client) -> None:
         b"k" * KV_KEY_BYTES,
     ],
 )
-async def test_any_bytes_are_a_key(client: Client, cluster: FakeCluster, key: bytes) -> None:
+async def test_any_bytes_are_a_key(client, cluster, key):
     assert (await client.put(path(key), key)).status == 200
     assert list(cluster.entries) == [key]
     answer = await client.get(path(key))
@@ -92,7 +89,7 @@ async def test_any_bytes_are_a_key(client: Client, cluster: FakeCluster, key: by
     assert (await client.request("DELETE", path(key))).json["changed"] == 1
 
 
-async def test_what_need_not_be_escaped_may_be_or_not(client: Client) -> None:
+async def test_what_need_not_be_escaped_may_be_or_not(client):
     await client.put("/v1/kv/a/b", b"x")
     for spelling in ("a/b", "a%2Fb", "a%2fb", "%61/%62"):
         assert (await client.get(f"/v1/kv/{spelling}")).status == 200
@@ -100,13 +97,13 @@ async def test_what_need_not_be_escaped_may_be_or_not(client: Client) -> None:
 
 
 @given(st.binary(max_size=40))
-def test_unquoting_undoes_quoting(key: bytes) -> None:
+def test_unquoting_undoes_quoting(key):
     assert unquote(quote(key, safe="")) == key
     assert unquote(quote(key)) == key
 
 
 @given(st.text(max_size=20))
-def test_unquoting_raises_nothing_else(text: str) -> None:
+def test_unquoting_raises_nothing_else(text):
     try:
         unquote(text)
     except HttpError:
@@ -153,15 +150,13 @@ def test_unquoting_raises_nothing_else(text: str) -> None:
         ("GET", "/v1/", None, 404, "not_found"),
     ],
 )
-async def test_each_bad_request_says_what_is_wrong(
-    client: Client, cluster: FakeCluster, method: str, target: str, body: bytes | None, status: int, code: str
-) -> None:
+async def test_each_bad_request_says_what_is_wrong(client, cluster, method, target, body, status, code):
     answer = await client.request(method, target, body)
     assert answer.error == (status, code)
     assert cluster.commands == []
 
 
-async def test_the_largest_value_fits(client: Client, cluster: FakeCluster) -> None:
+async def test_the_largest_value_fits(client, cluster):
     value = bytes(range(256)) * (KV_VALUE_BYTES // 256)
     assert (await client.put("/v1/kv/large", value)).status == 200
     assert (await client.get("/v1/kv/large", Accept=OCTETS)).body == value
@@ -169,7 +164,7 @@ async def test_the_largest_value_fits(client: Client, cluster: FakeCluster) -> N
     assert (await client.get("/v1/kv/empty", Accept=OCTETS)).body == b""
 
 
-async def test_several_keys_all_or_none(client: Client, cluster: FakeCluster) -> None:
+async def test_several_keys_all_or_none(client, cluster):
     pairs = [{"key": b64(b"%d" % n), "value": b64(bytes([n]))} for n in range(KV_BATCH_KEYS)]
     answer = await client.request("POST", "/v1/kv", json.dumps({"pairs": pairs}).encode())
     assert (answer.status, answer.json) == (200, {"revision": 1, "changed": KV_BATCH_KEYS})
@@ -180,7 +175,7 @@ async def test_several_keys_all_or_none(client: Client, cluster: FakeCluster) ->
     assert answer.error == (413, "batch_too_large")
 
 
-async def test_a_scan_goes_page_by_page(client: Client, cluster: FakeCluster) -> None:
+async def test_a_scan_goes_page_by_page(client, cluster):
     cluster.apply(KvSet(tuple((b"p/%d" % n, b"v") for n in range(5))))
     cluster.set(q=b"")
     seen, after = [], ""
@@ -195,7 +190,7 @@ async def test_a_scan_goes_page_by_page(client: Client, cluster: FakeCluster) ->
     assert len((await client.get("/v1/kv")).json["entries"]) == 6
 
 
-async def test_reads_are_linearizable_unless_asked_otherwise(client: Client, cluster: FakeCluster) -> None:
+async def test_reads_are_linearizable_unless_asked_otherwise(client, cluster):
     cluster.set(k=b"")
     for target in ("/v1/kv/k", "/v1/kv"):
         cluster.barriers.clear()
@@ -219,9 +214,7 @@ async def test_reads_are_linearizable_unless_asked_otherwise(client: Client, clu
         (NotLeader(3), "not_leader"),
     ],
 )
-async def test_what_the_cluster_cannot_do_now_is_503(
-    client: Client, cluster: FakeCluster, failure: Exception, code: str
-) -> None:
+async def test_what_the_cluster_cannot_do_now_is_503(client, cluster, failure, code):
     cluster.failure = failure
     for method, target, body in (
         ("PUT", "/v1/kv/k", b"x"),

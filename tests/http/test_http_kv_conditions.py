@@ -1,14 +1,12 @@
 """Conditions, transactions, counters, leases, idempotency keys and pages over HTTP."""
 
-from __future__ import annotations
-
 import base64
 import json
 from typing import Any
 from urllib.parse import quote
 
 import pytest
-from http_fakes import NODE_MS, Client, FakeCluster
+from http_fakes import NODE_MS, Client
 
 import aspen.client
 from aspen.client import Services
@@ -28,7 +26,7 @@ async def post(client: Client, target: str, body: Any, **headers: str) -> Any:
     return await client.request("POST", target, json.dumps(body).encode(), **headers)
 
 
-async def test_compare_and_swap_by_value_and_by_revision(client: Client, cluster: FakeCluster) -> None:
+async def test_compare_and_swap_by_value_and_by_revision(client, cluster):
     assert (await client.put("/v1/kv/a?if_mod_revision=0", b"1")).json == {"revision": 1, "changed": 1}
     there = await client.put("/v1/kv/a?if_mod_revision=0", b"2")
     assert there.error == (409, "compare_failed")
@@ -42,7 +40,7 @@ async def test_compare_and_swap_by_value_and_by_revision(client: Client, cluster
     assert cluster.entries == {}
 
 
-async def test_a_number_is_counted_up(client: Client, cluster: FakeCluster) -> None:
+async def test_a_number_is_counted_up(client, cluster):
     assert (await post(client, "/v1/kv/n", {})).json == {"revision": 1, "value": 1}
     assert (await post(client, "/v1/kv/n", {"delta": -5})).json == {"revision": 2, "value": -4}
     cluster.set(t=b"text")
@@ -50,7 +48,7 @@ async def test_a_number_is_counted_up(client: Client, cluster: FakeCluster) -> N
     assert (await post(client, "/v1/kv/n", {"delta": 2**63})).error == (400, "invalid_request")
 
 
-async def test_a_transaction_does_one_thing_or_the_other(client: Client) -> None:
+async def test_a_transaction_does_one_thing_or_the_other(client):
     txn = {
         "compare": [{"key": A, "exists": False}],
         "success": [{"op": "put", "key": A, "value": b64(b"1")}, {"op": "get", "key": A}],
@@ -69,7 +67,7 @@ async def test_a_transaction_does_one_thing_or_the_other(client: Client) -> None
     assert second["results"][1] == {"op": "delete", "changed": 0}
 
 
-async def test_keys_are_set_and_deleted_at_once(client: Client, cluster: FakeCluster) -> None:
+async def test_keys_are_set_and_deleted_at_once(client, cluster):
     cluster.set(b=b"")
     answer = await post(client, "/v1/kv", {"pairs": [{"key": A, "value": ""}], "deletes": [B]})
     assert answer.json == {"revision": 2, "changed": 2}
@@ -77,9 +75,7 @@ async def test_keys_are_set_and_deleted_at_once(client: Client, cluster: FakeClu
     assert (await post(client, "/v1/kv", {"deletes": [A]})).json == {"revision": 3, "changed": 1}
 
 
-async def test_a_range_is_deleted_command_by_command(
-    client: Client, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_range_is_deleted_command_by_command(client, cluster, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_DELETE_RANGE_KEYS", 2)
     cluster.set(pa=b"", pb=b"", pc=b"", q=b"")
     first = await client.request("DELETE", "/v1/kv?prefix=p")
@@ -91,7 +87,7 @@ async def test_a_range_is_deleted_command_by_command(
 # --- once ---------------------------------------------------------------------------------------
 
 
-async def test_a_write_under_an_idempotency_key_is_done_once(client: Client, cluster: FakeCluster) -> None:
+async def test_a_write_under_an_idempotency_key_is_done_once(client, cluster):
     first = await post(client, "/v1/kv/n", {}, Idempotency_Key="x")
     again = await post(client, "/v1/kv/n", {}, Idempotency_Key="x")
     assert first.json == again.json == {"revision": 1, "value": 1}
@@ -105,7 +101,7 @@ async def test_a_write_under_an_idempotency_key_is_done_once(client: Client, clu
 # --- leases -------------------------------------------------------------------------------------
 
 
-async def test_the_life_of_a_lease(client: Client, cluster: FakeCluster) -> None:
+async def test_the_life_of_a_lease(client, cluster):
     granted = (await post(client, "/v1/leases", {"ttl_ms": 5_000})).json
     lease = granted["lease"]
     assert granted == {"lease": lease, "ttl_ms": 5_000, "revision": 0}
@@ -131,7 +127,7 @@ async def test_the_life_of_a_lease(client: Client, cluster: FakeCluster) -> None
 # --- pages --------------------------------------------------------------------------------------
 
 
-async def test_pages_of_a_cursor_are_of_one_moment(client: Client, cluster: FakeCluster) -> None:
+async def test_pages_of_a_cursor_are_of_one_moment(client, cluster):
     cluster.apply(KvSet(tuple((b"%02d" % n, b"old") for n in range(10))))
     seen: list[tuple[bytes, bytes]] = []
     target = "/v1/kv?limit=3"
@@ -147,9 +143,7 @@ async def test_pages_of_a_cursor_are_of_one_moment(client: Client, cluster: Fake
     assert seen == [(b"%02d" % n, b"old") for n in range(10)]
 
 
-async def test_a_cursor_too_old_says_so(
-    client: Client, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_cursor_too_old_says_so(client, cluster, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_HISTORY_EVENTS", 2)
     cluster.set(a=b"", b=b"", c=b"")
     cursor = (await client.get("/v1/kv?limit=1")).json["cursor"]
@@ -161,7 +155,7 @@ async def test_a_cursor_too_old_says_so(
     assert base64.b64decode((await client.get("/v1/kv/a?revision=4")).json["value"]) == b"2"
 
 
-async def test_scans_of_other_shapes(client: Client, cluster: FakeCluster) -> None:
+async def test_scans_of_other_shapes(client, cluster):
     cluster.apply(KvSet(tuple((b"k%d" % n, b"v") for n in range(7))))
 
     async def keys(query: str) -> list[str]:
@@ -182,9 +176,7 @@ async def test_scans_of_other_shapes(client: Client, cluster: FakeCluster) -> No
     assert (await client.get(f"/v1/kv?cursor={counted['cursor']}")).json["count"] == 4
 
 
-async def test_a_read_must_not_fall_behind(
-    client: Client, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_read_must_not_fall_behind(client, cluster, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_MIN_REVISION_MS", 20)
     cluster.set(a=b"")
     assert (await client.get("/v1/kv/a?consistency=stale&min_revision=1")).status == 200
@@ -195,8 +187,8 @@ async def test_a_read_must_not_fall_behind(
 
 @pytest.mark.parametrize("consistency", ["consistent", "stale"])
 async def test_a_client_reads_on_after_it_has_asked_a_node_of_another_history(
-    client: Client, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, consistency: str
-) -> None:
+    client, cluster, monkeypatch, consistency
+):
     """Such as one that was started with a restored backup by mistake."""
     monkeypatch.setattr("aspen.limits.KV_MIN_REVISION_MS", 20)
     cluster.set(a=b"1")
@@ -280,8 +272,8 @@ PUT_A = {"op": "put", "key": A, "value": ""}
     ],
 )
 async def test_each_bad_request_says_what_is_wrong_with_it(
-    client: Client, cluster: FakeCluster, method: str, target: str, body: Any, status: int, code: str
-) -> None:
+    client, cluster, method, target, body, status, code
+):
     octets = json.dumps(body).encode() if isinstance(body, dict) else body
     answer = await client.request(method, target, octets)
     assert answer.error == (status, code)
@@ -289,7 +281,7 @@ async def test_each_bad_request_says_what_is_wrong_with_it(
     assert KV_BATCH_KEYS == 100
 
 
-async def test_any_bytes_bound_a_range(client: Client, cluster: FakeCluster) -> None:
+async def test_any_bytes_bound_a_range(client, cluster):
     key = bytes(range(256))
     cluster.apply(KvSet(((key, b""), (b"\xff\xff", b""))))
     page = (await client.get(f"/v1/kv?start={quote(key)}&end=%FF")).json

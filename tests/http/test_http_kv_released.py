@@ -3,9 +3,7 @@
 Each line below is a request, its status and its answer, as that version gave them in this order.
 """
 
-from __future__ import annotations
-
-from http_fakes import Client, EventLine
+from http_fakes import EventLine
 
 TRANSCRIPT = """\
 PUT /v1/kv/a 1 → 200 {"revision":1,"changed":1}
@@ -50,7 +48,7 @@ KEYS = """\
 {"type":"delete","key":"Yg==","mod_revision":7}]}"""
 
 
-async def test_every_answer_is_that_of_the_released_version(client: Client) -> None:
+async def test_every_answer_is_that_of_the_released_version(client):
     for line in TRANSCRIPT.splitlines():
         request, _, expected = line.partition(" → ")
         method, target, *body = request.split(" ", 2)

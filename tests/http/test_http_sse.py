@@ -1,7 +1,5 @@
 """Streams of server-sent events: order, heartbeats, bounds, and how they end."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
@@ -51,12 +49,12 @@ Start = Callable[..., Awaitable[HttpServer]]
 
 
 @pytest.fixture
-def ticker() -> Ticker:
+def ticker():
     return Ticker()
 
 
 @pytest.fixture
-async def start(ticker: Ticker) -> AsyncIterator[Start]:
+async def start(ticker):
     async with AsyncExitStack() as stack:
 
         async def begin(**limits: int) -> HttpServer:
@@ -72,12 +70,12 @@ async def start(ticker: Ticker) -> AsyncIterator[Start]:
         Line.opened.clear()
 
 
-def test_an_event_is_lines_and_its_data_one_of_them() -> None:
+def test_an_event_is_lines_and_its_data_one_of_them():
     assert encode_event(ServerSentEvent({"a": "b\nc\r"})) == b'data: {"a":"b\\nc\\r"}\n\n'
     assert encode_event(ServerSentEvent(1, 7, "change")) == b"id: 7\nevent: change\ndata: 1\n\n"
 
 
-async def test_events_come_in_order_and_the_stream_ends(start: Start, ticker: Ticker) -> None:
+async def test_events_come_in_order_and_the_stream_ends(start, ticker):
     server = await start()
     line = await EventLine.open(server.address, "/stream")
     assert line.head.status == 200
@@ -97,7 +95,7 @@ async def test_events_come_in_order_and_the_stream_ends(start: Start, ticker: Ti
     assert (await line.line.answer()).error == (404, "not_found")
 
 
-async def test_a_silent_line_has_heartbeats(start: Start, ticker: Ticker) -> None:
+async def test_a_silent_line_has_heartbeats(start, ticker):
     server = await start(heartbeat_ms=20)
     line = await EventLine.open(server.address, "/stream")
     assert await line.block() == b"retry: 1000"
@@ -111,9 +109,7 @@ async def test_a_silent_line_has_heartbeats(start: Start, ticker: Ticker) -> Non
     ("error", "code"),
     [(HttpError(410, "compacted", "too old"), "compacted"), (CommandError("odd"), "bad_request")],
 )
-async def test_an_error_of_the_source_ends_the_stream_and_is_told(
-    start: Start, ticker: Ticker, error: Exception, code: str
-) -> None:
+async def test_an_error_of_the_source_ends_the_stream_and_is_told(start, ticker, error, code):
     server = await start()
     line = await EventLine.open(server.address, "/stream")
     ticker.queue.put_nowait(error)
@@ -124,7 +120,7 @@ async def test_an_error_of_the_source_ends_the_stream_and_is_told(
     assert await line.event() is None
 
 
-async def test_a_bug_breaks_the_stream_off(start: Start, ticker: Ticker) -> None:
+async def test_a_bug_breaks_the_stream_off(start, ticker):
     server = await start()
     line = await EventLine.open(server.address, "/stream")
     ticker.queue.put_nowait(ZeroDivisionError("a secret"))
@@ -134,7 +130,7 @@ async def test_a_bug_breaks_the_stream_off(start: Start, ticker: Ticker) -> None
     await within(30, lambda: server.connections == 0)
 
 
-async def test_streams_end_when_the_server_does(start: Start, ticker: Ticker) -> None:
+async def test_streams_end_when_the_server_does(start, ticker):
     server = await start()
     lines = [await EventLine.open(server.address, "/stream") for _ in range(5)]
     async with asyncio.timeout(3):  # less than what requests are given to finish
@@ -144,7 +140,7 @@ async def test_streams_end_when_the_server_does(start: Start, ticker: Ticker) ->
     assert ticker.closed == 5
 
 
-async def test_a_client_that_leaves_is_noticed_at_once(start: Start, ticker: Ticker) -> None:
+async def test_a_client_that_leaves_is_noticed_at_once(start, ticker):
     server = await start()
     line = await EventLine.open(server.address, "/stream")
     await line.line.close()
@@ -152,7 +148,7 @@ async def test_a_client_that_leaves_is_noticed_at_once(start: Start, ticker: Tic
     assert server.connections == 0
 
 
-async def test_a_half_closed_client_goes_on_listening(start: Start, ticker: Ticker) -> None:
+async def test_a_half_closed_client_goes_on_listening(start, ticker):
     server = await start()
     line = await EventLine.open(server.address, "/stream")
     line.line.writer.write_eof()
@@ -162,7 +158,7 @@ async def test_a_half_closed_client_goes_on_listening(start: Start, ticker: Tick
     assert await line.event() == Told("message", 1, None)
 
 
-async def test_a_slow_client_is_cut_off_and_its_source_waits(start: Start, ticker: Ticker) -> None:
+async def test_a_slow_client_is_cut_off_and_its_source_waits(start, ticker):
     server = await start(send_ms=150)
     line = await EventLine.open(server.address, "/stream")
     line.line.writer.transport.pause_reading()  # type: ignore[attr-defined]  # every stream transport can
@@ -174,7 +170,7 @@ async def test_a_slow_client_is_cut_off_and_its_source_waits(start: Start, ticke
     assert server.connections == 0
 
 
-async def test_a_stalled_stream_does_not_hold_up_the_shutdown(start: Start, ticker: Ticker) -> None:
+async def test_a_stalled_stream_does_not_hold_up_the_shutdown(start, ticker):
     server = await start()
     line = await EventLine.open(server.address, "/stream")
     line.line.writer.transport.pause_reading()  # type: ignore[attr-defined]
@@ -188,7 +184,7 @@ async def test_a_stalled_stream_does_not_hold_up_the_shutdown(start: Start, tick
         await server.close()
 
 
-async def test_streams_have_a_bound_of_their_own(start: Start, ticker: Ticker) -> None:
+async def test_streams_have_a_bound_of_their_own(start, ticker):
     server = await start(streams=2, in_flight=1)
     lines = [await EventLine.open(server.address, "/stream") for _ in range(2)]
     refused = await EventLine.open(server.address, "/stream")
@@ -202,7 +198,7 @@ async def test_streams_have_a_bound_of_their_own(start: Start, ticker: Ticker) -
     assert (await EventLine.open(server.address, "/stream")).head.status == 200
 
 
-async def test_requests_behind_a_stream_are_answered_after_it(start: Start, ticker: Ticker) -> None:
+async def test_requests_behind_a_stream_are_answered_after_it(start, ticker):
     server = await start()
     line = await EventLine.open(server.address, "/stream")
     await line.line.send(b"GET /nothing HTTP/1.1\r\nHost: a\r\n\r\n" * 100)
@@ -214,7 +210,7 @@ async def test_requests_behind_a_stream_are_answered_after_it(start: Start, tick
         assert (await line.line.answer()).status == 404
 
 
-async def test_where_to_go_on(start: Start, ticker: Ticker) -> None:
+async def test_where_to_go_on(start, ticker):
     server = await start()
     cases: list[tuple[str, dict[str, str], int]] = [
         ("/stream?from=7", {}, 7),
@@ -238,14 +234,14 @@ async def test_where_to_go_on(start: Start, ticker: Ticker) -> None:
         assert line.head.error == (400, "bad_query")
 
 
-async def test_head_tells_of_a_stream_and_has_none(start: Start) -> None:
+async def test_head_tells_of_a_stream_and_has_none(start):
     client = Client((await start()).address)
     answer = await client.request("HEAD", "/stream")
     assert (answer.status, answer.headers["content-type"]) == (200, "text/event-stream")
     await client.close()
 
 
-async def test_http_1_0_gets_its_events_without_chunks(start: Start, ticker: Ticker) -> None:
+async def test_http_1_0_gets_its_events_without_chunks(start, ticker):
     server = await start()
     line = await Line.open(server.address)
     await line.send(b"GET /stream HTTP/1.0\r\n\r\n")

@@ -1,11 +1,9 @@
 """Request ids: whose they are, how many are followed, and what is said of slow requests."""
 
-from __future__ import annotations
-
 import asyncio
 
 import structlog
-from http_fakes import Client, Serve
+from http_fakes import Client
 
 from aspen.http.admin.cluster import PROFILE_PATH
 from aspen.http.server.traces import Tracing
@@ -15,7 +13,7 @@ from aspen.slow import SlowLog
 from aspen.tracing import RequestIds, Trace
 
 
-def test_only_what_looks_like_an_id_is_taken() -> None:
+def test_only_what_looks_like_an_id_is_taken():
     ids = RequestIds("p")
     assert ids.of("a.B-9:/x=") == ("a.B-9:/x=", True)
     for other in (None, "", "a b", "a\r\nX: y", "é", "x" * 65):
@@ -25,14 +23,14 @@ def test_only_what_looks_like_an_id_is_taken() -> None:
     assert len({ids.of(None)[0] for _ in range(100)}) == 100
 
 
-def test_strangers_can_not_have_everything_followed() -> None:
+def test_strangers_can_not_have_everything_followed():
     tracing = Tracing(SlowLog())
     followed = sum(tracing.begin(f"flood-{n}").carried for n in range(5 * TRACES))
     assert TRACES <= followed < 2 * TRACES
     assert not tracing.begin(None).carried
 
 
-def test_stages_add_up_to_the_whole() -> None:
+def test_stages_add_up_to_the_whole():
     trace = Trace("id", False, 10.0)
     assert trace.stages_ms(10.5) == {"answer": 500.0}
     trace.received_s, trace.verified_s, trace.queued_s = 10.25, 10.5, 10.75
@@ -49,7 +47,7 @@ def test_stages_add_up_to_the_whole() -> None:
     }
 
 
-def test_slow_operations_are_logged_within_bounds() -> None:
+def test_slow_operations_are_logged_within_bounds():
     slow = SlowLog(100)
     with structlog.testing.capture_logs() as told:
         slow.note("http", 0.099)
@@ -69,7 +67,7 @@ def test_slow_operations_are_logged_within_bounds() -> None:
     assert not nothing
 
 
-def test_a_followed_or_slow_request_says_what_it_was() -> None:
+def test_a_followed_or_slow_request_says_what_it_was():
     tracing = Tracing(SlowLog(1))
     with structlog.testing.capture_logs() as told:
         trace = tracing.begin("one")
@@ -80,7 +78,7 @@ def test_a_followed_or_slow_request_says_what_it_was() -> None:
     assert all(line["request_id"] == "one" and len(line["path"]) == 200 for line in told)
 
 
-async def test_who_waits_as_long_as_asked_is_not_slow(serve: Serve) -> None:
+async def test_who_waits_as_long_as_asked_is_not_slow(serve):
     server = await serve(slow=SlowLog(300))
     with structlog.testing.capture_logs() as told:
         answers = await asyncio.gather(

@@ -1,13 +1,9 @@
 """Watching: every change once and in order; resumed, compacted, slow; by clients of a node and of several."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
-from http_fakes import Client as RawClient
-from http_fakes import FakeCluster, Serve
 
 from aspen.client import Changes, Client, NodeClient
 from aspen.errors import ClientCompacted, ClientUnavailable, KeyValueStoreError
@@ -18,7 +14,7 @@ from aspen.state.ports import Consistency
 
 
 @pytest.fixture
-async def node(serve: Serve) -> AsyncIterator[NodeClient]:
+async def node(serve):
     server = await serve()
     host, port = server.address
     async with NodeClient(f"http://{host}:{port}") as client:
@@ -36,7 +32,7 @@ async def take(changes: AsyncIterator[Changes], count: int) -> list[Changes]:
     return found
 
 
-async def test_changes_come_as_they_happen(node: NodeClient, cluster: FakeCluster) -> None:
+async def test_changes_come_as_they_happen(node, cluster):
     cluster.set(a=b"before")
     changes = node.kv_watch(b"a")
     first = await anext(changes)
@@ -56,7 +52,7 @@ async def test_changes_come_as_they_happen(node: NodeClient, cluster: FakeCluste
     )
 
 
-async def test_a_watch_goes_on_from_a_revision(node: NodeClient, cluster: FakeCluster) -> None:
+async def test_a_watch_goes_on_from_a_revision(node, cluster):
     for n in range(50):
         cluster.set(k=b"%d" % n)
     changes = node.kv_watch(key=b"k", start=21)
@@ -70,9 +66,7 @@ async def test_a_watch_goes_on_from_a_revision(node: NodeClient, cluster: FakeCl
     assert (await take(soon, 1))[0].revision == 52
 
 
-async def test_who_has_seen_more_than_the_whole_cluster_has_is_told(
-    node: NodeClient, cluster: FakeCluster
-) -> None:
+async def test_who_has_seen_more_than_the_whole_cluster_has_is_told(node, cluster):
     """Its state was set back. A replica that merely lags has it after a barrier."""
     cluster.set(k=b"1")
     with pytest.raises(ClientUnavailable) as refused:
@@ -87,9 +81,7 @@ async def test_who_has_seen_more_than_the_whole_cluster_has_is_told(
     assert (await take(node.kv_watch(start=4), 1))[0].revision == 4
 
 
-async def test_a_watch_that_starts_too_early_is_refused(
-    node: NodeClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_watch_that_starts_too_early_is_refused(node, cluster, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_HISTORY_EVENTS", 3)
     for n in range(10):
         cluster.set(k=b"%d" % n)
@@ -99,9 +91,7 @@ async def test_a_watch_that_starts_too_early_is_refused(
     assert [told.revision for told in await take(node.kv_watch(start=8), 3)] == [8, 9, 10]
 
 
-async def test_the_wire_is_server_sent_events_with_ids(
-    client: RawClient, cluster: FakeCluster, serve: Serve
-) -> None:
+async def test_the_wire_is_server_sent_events_with_ids(client, cluster, serve):
     cluster.set(k=b"1")
     cluster.set(k=b"2")
     server = await serve()
@@ -115,7 +105,7 @@ async def test_the_wire_is_server_sent_events_with_ids(
     writer.close()
 
 
-async def test_many_watch_the_same_and_each_sees_its_part(node: NodeClient, cluster: FakeCluster) -> None:
+async def test_many_watch_the_same_and_each_sees_its_part(node, cluster):
     watches = [node.kv_watch(b"%d/" % (n % 4)) for n in range(40)]
     await asyncio.gather(*(anext(watch) for watch in watches))
     for n in range(100):
@@ -127,7 +117,7 @@ async def test_many_watch_the_same_and_each_sees_its_part(node: NodeClient, clus
         assert all(len(told.changes) == 1 for told in found)
 
 
-async def test_a_client_of_two_nodes_goes_on_when_one_ends(serve: Serve, cluster: FakeCluster) -> None:
+async def test_a_client_of_two_nodes_goes_on_when_one_ends(serve, cluster):
     """Both servers show one store, as two replicas would."""
     one, two = await serve(), await serve()
     addrs = [f"http://{server.address[0]}:{server.address[1]}" for server in (one, two)]
@@ -147,9 +137,7 @@ async def test_a_client_of_two_nodes_goes_on_when_one_ends(serve: Serve, cluster
 # --- the hub ------------------------------------------------------------------------------------
 
 
-async def test_a_watch_far_behind_reads_the_history_and_misses_nothing(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_watch_far_behind_reads_the_history_and_misses_nothing(cluster, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_WATCH_RECENT", 4)
     hub = cluster.kv.hub
     slow, quick = hub.watch(under(b"k")), hub.watch(KvRange())
@@ -166,9 +154,7 @@ async def test_a_watch_far_behind_reads_the_history_and_misses_nothing(
     slow.close()
 
 
-async def test_a_watch_left_behind_by_the_history_is_told(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_watch_left_behind_by_the_history_is_told(cluster, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_WATCH_RECENT", 2)
     monkeypatch.setattr("aspen.limits.KV_HISTORY_EVENTS", 5)
     hub = cluster.kv.hub
@@ -180,7 +166,7 @@ async def test_a_watch_left_behind_by_the_history_is_told(
         await slow.next()
 
 
-async def test_a_watch_of_other_keys_is_not_woken_but_moves_on(cluster: FakeCluster) -> None:
+async def test_a_watch_of_other_keys_is_not_woken_but_moves_on(cluster):
     hub = cluster.kv.hub
     watch, all_keys = hub.watch(under(b"mine")), hub.watch(KvRange())
     waiting = asyncio.create_task(watch.next())
@@ -195,7 +181,7 @@ async def test_a_watch_of_other_keys_is_not_woken_but_moves_on(cluster: FakeClus
     assert hub.since(watch) == []
 
 
-async def test_watches_are_bounded(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_watches_are_bounded(cluster, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_WATCHES", 1)
     hub: WatchHub = cluster.kv.hub
     watch = hub.watch(KvRange())

@@ -1,13 +1,10 @@
 """The HTTPS listener: the public routes, admin routes behind a token only, and connections with bounds."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -25,17 +22,17 @@ Serve = Callable[..., Awaitable[HttpServer]]
 
 
 @pytest.fixture
-def certificates(tmp_path: Path) -> Certificates:
+def certificates(tmp_path):
     return Certificates(SelfSigned(tmp_path, ["localhost", "127.0.0.1", "::1"]), wall_s=time.time)
 
 
 @pytest.fixture
-def context(certificates: Certificates, tmp_path: Path) -> ssl.SSLContext:
+def context(certificates, tmp_path):
     return ssl.create_default_context(cafile=tmp_path / "self-signed.pem")
 
 
 @pytest.fixture
-async def serve_https(certificates: Certificates) -> AsyncIterator[Serve]:
+async def serve_https(certificates):
     async with AsyncExitStack() as stack:
 
         async def start(host: str = "127.0.0.1", **options: Any) -> HttpServer:
@@ -78,18 +75,14 @@ async def tls_line(address: tuple[str, int], context: ssl.SSLContext) -> Line:
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
-async def test_the_public_routes_are_served_over_tls(
-    serve_https: Serve, context: ssl.SSLContext, host: str
-) -> None:
+async def test_the_public_routes_are_served_over_tls(serve_https, context, host):
     client = TlsClient(await serve_https(host), context)
     assert (await client.get("/healthz")).status == 200
     assert (await client.get("/pkarr/" + "y" * 52)).error == (404, "not_found")
     await client.close()
 
 
-async def test_admin_routes_are_not_on_it_without_a_token(
-    serve_https: Serve, context: ssl.SSLContext
-) -> None:
+async def test_admin_routes_are_not_on_it_without_a_token(serve_https, context):
     server = await serve_https()
     assert server.admin_on_public  # on the plain listener, which is loopback
     client = TlsClient(server, context)
@@ -97,7 +90,7 @@ async def test_admin_routes_are_not_on_it_without_a_token(
     await client.close()
 
 
-async def test_admin_routes_are_on_it_behind_a_token(serve_https: Serve, context: ssl.SSLContext) -> None:
+async def test_admin_routes_are_on_it_behind_a_token(serve_https, context):
     client = TlsClient(await serve_https(admin_token="t" * 20), context)
     assert (await client.get("/v1/cluster/status")).error == (401, "unauthorized")
     answer = await client.get("/v1/cluster/status", Authorization="Bearer " + "t" * 20)
@@ -105,9 +98,7 @@ async def test_admin_routes_are_on_it_behind_a_token(serve_https: Serve, context
     await client.close()
 
 
-async def test_with_a_listener_of_their_own_they_are_not_here(
-    serve_https: Serve, context: ssl.SSLContext
-) -> None:
+async def test_with_a_listener_of_their_own_they_are_not_here(serve_https, context):
     server = await serve_https(admin_listen=("127.0.0.1", 0), admin_token="t" * 20)
     client = TlsClient(server, context)
     answer = await client.get("/v1/cluster/status", Authorization="Bearer " + "t" * 20)
@@ -116,7 +107,7 @@ async def test_with_a_listener_of_their_own_they_are_not_here(
     await client.close()
 
 
-async def test_http_in_the_clear_is_no_handshake(serve_https: Serve) -> None:
+async def test_http_in_the_clear_is_no_handshake(serve_https):
     server = await serve_https()
     assert server.https_address is not None
     line = await Line.open(server.https_address)
@@ -124,9 +115,7 @@ async def test_http_in_the_clear_is_no_handshake(serve_https: Serve) -> None:
     await line.ended()
 
 
-async def test_who_sends_an_octet_now_and_then_is_cut_off(
-    serve_https: Serve, context: ssl.SSLContext
-) -> None:
+async def test_who_sends_an_octet_now_and_then_is_cut_off(serve_https, context):
     server = await serve_https(limits=HttpLimits(head_ms=200))
     assert server.https_address is not None
     line = await tls_line(server.https_address, context)
@@ -141,7 +130,7 @@ async def test_who_sends_an_octet_now_and_then_is_cut_off(
     await within(30, lambda: server.connections == 0)
 
 
-async def test_too_many_connections_are_told_so(serve_https: Serve, context: ssl.SSLContext) -> None:
+async def test_too_many_connections_are_told_so(serve_https, context):
     server = await serve_https(limits=HttpLimits(connections=2))
     assert server.https_address is not None
     lines = [await tls_line(server.https_address, context) for _ in range(2)]
@@ -151,7 +140,7 @@ async def test_too_many_connections_are_told_so(serve_https: Serve, context: ssl
     assert len(lines) == 2
 
 
-async def test_a_taken_port_is_a_configuration_error(serve_https: Serve, certificates: Certificates) -> None:
+async def test_a_taken_port_is_a_configuration_error(serve_https, certificates):
     server = await serve_https()
     assert server.https_address is not None
     other = HttpServer(listen=("127.0.0.1", 0), https=Https(server.https_address, certificates.context))

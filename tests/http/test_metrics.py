@@ -1,13 +1,11 @@
 """`GET /metrics`, and the counting behind it. A whole node's metrics: tests/e2e/test_e2e_metrics.py."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import dns.message
 import dns.rcode
 import pytest
-from http_fakes import Client, Serve
+from http_fakes import Client
 from prometheus_client.parser import text_string_to_metric_families
 
 from aspen.dns.answer.response_stats import LATENCY_BOUNDS_NS, LATENCY_BUCKETS, ResponseTally
@@ -21,7 +19,7 @@ from aspen.state.store.status_page import COUNTERS_PER_WORKER, PULSE
 NXDOMAIN_REPLY = bytes([0, 7, 0x84, 3]) + bytes(8)
 
 
-async def test_the_route_serves_the_text_format_to_admins(client: Client, serve: Serve) -> None:
+async def test_the_route_serves_the_text_format_to_admins(client, serve):
     answer = await client.get("/metrics")
     assert (answer.status, answer.headers["content-type"]) == (
         200,
@@ -37,7 +35,7 @@ async def test_the_route_serves_the_text_format_to_admins(client: Client, serve:
     await guarded.close()
 
 
-async def test_the_route_is_described(client: Client) -> None:
+async def test_the_route_is_described(client):
     described = (await client.get("/openapi.json")).json["paths"]["/metrics"]["get"]
     assert set(described["responses"]["200"]["content"]) == {"text/plain"}
     assert set(described["responses"]) >= {"401", "403"}
@@ -55,7 +53,7 @@ async def test_the_route_is_described(client: Client) -> None:
         (10**15, 14),
     ],
 )
-def test_a_time_belongs_to_the_first_bucket_that_holds_it(elapsed_ns: int, bucket: int) -> None:
+def test_a_time_belongs_to_the_first_bucket_that_holds_it(elapsed_ns, bucket):
     tally = ResponseTally()
     tally.note(NXDOMAIN_REPLY, elapsed_ns)
     assert tally.buckets[3][bucket] == sum(map(sum, tally.buckets)) == 1
@@ -63,7 +61,7 @@ def test_a_time_belongs_to_the_first_bucket_that_holds_it(elapsed_ns: int, bucke
     assert tally.sums_ns[3] == sum(tally.sums_ns) == elapsed_ns
 
 
-def test_buckets_grow_and_end_in_infinity() -> None:
+def test_buckets_grow_and_end_in_infinity():
     shown = cumulative([bound / 1e9 for bound in LATENCY_BOUNDS_NS], [1] * LATENCY_BUCKETS)
     assert [count for _, count in shown] == list(range(1, LATENCY_BUCKETS + 1))
     bounds = [float(bound) for bound, _ in shown]
@@ -71,12 +69,12 @@ def test_buckets_grow_and_end_in_infinity() -> None:
     assert (bounds[0], bounds[-2], bounds[-1]) == (25e-6, LATENCY_BOUNDS_NS[-1] / 1e9, float("inf"))
 
 
-def test_a_worker_has_room_for_its_counters() -> None:
+def test_a_worker_has_room_for_its_counters():
     assert len(WorkerMetric) + len(ResponseTally().words()) == COUNTERS
     assert COUNTERS <= PULSE < COUNTERS_PER_WORKER
 
 
-def test_a_tally_goes_through_the_status_page() -> None:
+def test_a_tally_goes_through_the_status_page():
     tally = ResponseTally()
     for number, code in enumerate((0, 3, 3, 16, 23)):
         tally.note(reply_with(code), 10 ** (number + 4))
@@ -84,7 +82,7 @@ def test_a_tally_goes_through_the_status_page() -> None:
     assert (read.buckets, read.sums_ns) == (tally.buckets, tally.sums_ns)
 
 
-async def test_an_answer_of_several_messages_counts_once() -> None:
+async def test_an_answer_of_several_messages_counts_once():
     view: Any = None  # nothing is looked up
     answers = MessageAnswers(view)
     sent: list[bytes] = []
@@ -107,13 +105,13 @@ def reply_with(code: int) -> bytes:
 
 
 @pytest.mark.parametrize("code", [0, 1, 2, 3, 5, 7, 16, 23])
-def test_response_codes_beyond_the_header_are_told_apart(code: int) -> None:
+def test_response_codes_beyond_the_header_are_told_apart(code):
     tally = ResponseTally()
     tally.note(reply_with(code), 0)
     assert (tally.rcodes[code], sum(tally.rcodes)) == (1, 1)
 
 
-def test_commits_are_timed_from_append_to_commitment() -> None:
+def test_commits_are_timed_from_append_to_commitment():
     now = 0.0
     times = CommitTimes(lambda: now)
     times.note([Entry(index=7, term=1), Entry(index=8, term=1)], True, 6)
@@ -130,7 +128,7 @@ def test_commits_are_timed_from_append_to_commitment() -> None:
     assert sum(times.seconds.buckets) == 3
 
 
-def test_the_time_without_a_leader_is_from_one_to_the_next() -> None:
+def test_the_time_without_a_leader_is_from_one_to_the_next():
     now = 5.0
     times = LeaderTimes(lambda: now)
     times.note(0)

@@ -1,11 +1,9 @@
 """The OpenAPI document: whole, true to the routes, and served."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec
-from http_fakes import Client, Serve
+from http_fakes import Client
 
 from aspen.http.server.openapi import JSON, Answer, Body, Described, Operation, Parameter, document
 
@@ -19,7 +17,7 @@ class Thing(msgspec.Struct):
     data: bytes
 
 
-def test_types_become_schemas_and_common_errors_are_added() -> None:
+def test_types_become_schemas_and_common_errors_are_added():
     operation = Operation(
         "Put a thing",
         {200: Answer("Put.", {JSON: Thing}, {"ETag": "Its tag."})},
@@ -40,14 +38,14 @@ def test_types_become_schemas_and_common_errors_are_added() -> None:
     assert made["paths"]["/things/{name}"]["parameters"][0]["required"] is True
 
 
-async def test_every_route_is_described(serve: Serve) -> None:
+async def test_every_route_is_described(serve):
     server = await serve()
     router = server.public.joined(server.admin)
     shown = {route.path.partition("{")[0] for route in router.described}
     assert set(router.paths) - shown - UNDESCRIBED == set()
 
 
-async def test_the_document_is_that_of_the_listener(serve: Serve) -> None:
+async def test_the_document_is_that_of_the_listener(serve):
     paths: dict[bool, dict[str, Any]] = {}
     for alone in (False, True):
         server = await serve(admin_listen=("127.0.0.1", 0) if alone else None)

@@ -1,8 +1,6 @@
 """A real node asked what its OpenAPI document says can be asked, and what it says can't: every answer is
 one the document describes, none is a server error, and the node is as well as before."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time
@@ -85,7 +83,7 @@ def node(folder: Path) -> Iterator[str]:
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")  # of what the library stands on
 # It compares the state of `random` around a draw, and the node's thread uses `random` meanwhile.
 @pytest.mark.filterwarnings("ignore::hypothesis.errors.HypothesisDeprecationWarning")
-def test_every_answer_is_one_the_document_describes(tmp_path: Path) -> None:
+def test_every_answer_is_one_the_document_describes(tmp_path):
     with node(tmp_path) as url, requests.Session() as session:
         schema = schemathesis.openapi.from_url(f"{url}/openapi.json").exclude(path_regex=LEFT_OUT)
         asked = 0

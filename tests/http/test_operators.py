@@ -1,7 +1,5 @@
 """Who is an administrator without a token: the accounts of a machine, and those whom a proxy speaks for."""
 
-from __future__ import annotations
-
 import grp
 import os
 import pwd
@@ -10,7 +8,7 @@ import struct
 
 import pytest
 import structlog
-from http_fakes import Client, FakeCluster, Serve, within
+from http_fakes import Client, within
 
 from aspen.http.server import operators
 
@@ -27,7 +25,7 @@ ROUTES = ("/v1/cluster/status", *MONITORED)
 
 
 @pytest.fixture(autouse=True)
-def accounts(monkeypatch: pytest.MonkeyPatch) -> None:
+def accounts(monkeypatch):
     """Those of the machine."""
     entries = {
         name: pwd.struct_passwd((name, "x", uid, 10 if uid == BY_PRIMARY_GROUP else 100, "", "/", "/bin/sh"))
@@ -44,9 +42,7 @@ def accounts(monkeypatch: pytest.MonkeyPatch) -> None:
     ("listen", "client"),
     [("127.0.0.1", "127.0.0.1"), ("::1", "::1"), ("127.0.0.1", "::ffff:127.0.0.1")],
 )
-async def test_the_accounts_of_this_machine(
-    serve: Serve, monkeypatch: pytest.MonkeyPatch, listen: str, client: str, asks: bool
-) -> None:
+async def test_the_accounts_of_this_machine(serve, monkeypatch, listen, client, asks):
     if not asks:
         monkeypatch.setattr(operators, "_SOCK_DIAG", 31)  # a netlink family that no kernel has
     monkeypatch.setattr(os, "geteuid", lambda: NODE)
@@ -70,7 +66,7 @@ async def test_the_accounts_of_this_machine(
         assert (await user.get("/healthz")).status == 200
 
 
-async def test_a_proxy_s_header_makes_root_a_stranger(client: Client) -> None:
+async def test_a_proxy_s_header_makes_root_a_stranger(client):
     with structlog.testing.capture_logs() as told:
         for name in ("Forwarded", "via", "X_Forwarded_For", "x_forwarded_proto", "X_Real_IP"):
             for _ in range(2):
@@ -79,7 +75,7 @@ async def test_a_proxy_s_header_makes_root_a_stranger(client: Client) -> None:
     assert [event["header"] for event in told] == ["Forwarded", "Via", "X-Forwarded-For", "X-Real-IP"]
 
 
-async def test_the_log_names_each_refused_user_once(serve: Serve) -> None:
+async def test_the_log_names_each_refused_user_once(serve):
     server = await serve()
     with structlog.testing.capture_logs() as told:
         for uid in (OTHER, OTHER, 4_000):
@@ -90,7 +86,7 @@ async def test_the_log_names_each_refused_user_once(serve: Serve) -> None:
     ]
 
 
-async def test_whoever_has_the_port_next_is_another_client(serve: Serve, cluster: FakeCluster) -> None:
+async def test_whoever_has_the_port_next_is_another_client(serve, cluster):
     server = await serve()
     other = await Client.of_user(OTHER, server.address, ADDRESS)
     await within(30, lambda: server.connections == 1)
@@ -107,7 +103,7 @@ async def test_whoever_has_the_port_next_is_another_client(serve: Serve, cluster
     assert [*cluster.entries] == [b"later"]
 
 
-async def test_nobody_owns_a_closed_socket(serve: Serve, cluster: FakeCluster) -> None:
+async def test_nobody_owns_a_closed_socket(serve, cluster):
     """The kernel may say that it is root's."""
     server = await serve()
     with socket.create_connection(server.address) as client:  # the server sees it when it is closed

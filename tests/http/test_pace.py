@@ -1,14 +1,12 @@
 """Long work gives the event loop back: how often, and to whom; counted, not timed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import pytest
 from aiohttp import web
-from http_fakes import EventLine, FakeCluster
+from http_fakes import EventLine
 
 from aspen.dns.primary import importing
 from aspen.dns.primary.authoring import ZoneAuthor
@@ -45,7 +43,7 @@ class Counted:
         await asyncio.sleep(0)
 
 
-async def test_work_rests_as_long_as_it_took_within_bounds() -> None:
+async def test_work_rests_as_long_as_it_took_within_bounds():
     at, rests = [0.0], []
 
     async def sleep(seconds: float) -> None:
@@ -63,9 +61,7 @@ async def test_work_rests_as_long_as_it_took_within_bounds() -> None:
 @pytest.mark.parametrize(
     "waste", [b"; a comment that says nothing\n", b"\n", b" \t \n"], ids=["comments", "empty", "blank"]
 )
-async def test_an_import_rests_though_there_are_no_records(
-    monkeypatch: pytest.MonkeyPatch, waste: bytes
-) -> None:
+async def test_an_import_rests_though_there_are_no_records(monkeypatch, waste):
     paces = Counted()
     monkeypatch.setattr(importing, "Pace", paces)
     much = waste * (100 * MASTER_PIECE_BYTES // len(waste))
@@ -87,7 +83,7 @@ async def test_an_import_rests_though_there_are_no_records(
     assert len(paces.rests) >= 99
 
 
-async def test_an_export_rests_between_its_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_export_rests_between_its_pieces(monkeypatch):
     paces = Counted()
     monkeypatch.setattr(zones, "Pace", paces)
     monkeypatch.setattr(zones, "write_master_file", lambda *_: iter(["line\n"] * 20 * ZONE_EXPORT_LINES))
@@ -110,7 +106,7 @@ async def test_an_export_rests_between_its_pieces(monkeypatch: pytest.MonkeyPatc
 # --- watchers -----------------------------------------------------------------------------------
 
 
-async def test_watchers_are_woken_some_at_a_time_in_order(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_watchers_are_woken_some_at_a_time_in_order(monkeypatch):
     paces = Counted()
     monkeypatch.setattr(sse, "Pace", paces)
     events = [asyncio.Event() for _ in range(20 * WATCHERS_WOKEN)]
@@ -136,9 +132,7 @@ async def test_watchers_are_woken_some_at_a_time_in_order(monkeypatch: pytest.Mo
     assert len(paces.rests) == 20
 
 
-async def test_a_watch_that_is_due_keeps_its_place(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_watch_that_is_due_keeps_its_place(cluster, monkeypatch):
     """A change that isn't for it must not carry it past one that is, and that it hasn't been told."""
     from aspen.state.kv.reader import KvRange, under
 
@@ -156,7 +150,7 @@ async def test_a_watch_that_is_due_keeps_its_place(
         assert [batch.revision for batch in batches] == [1]
 
 
-async def test_an_event_makes_neither_a_task_nor_a_timer() -> None:
+async def test_an_event_makes_neither_a_task_nor_a_timer():
     news: asyncio.Queue[int] = asyncio.Queue()
 
     async def batches() -> AsyncIterator[tuple[ServerSentEvent, ...]]:

@@ -1,9 +1,7 @@
 """Watching packets: every change, none twice, none lost, at whichever member one goes on."""
 
-from __future__ import annotations
-
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from typing import Any
 
@@ -70,12 +68,12 @@ class Member:
 
 
 @pytest.fixture
-def log() -> list[Command]:
+def log():
     return []
 
 
 @pytest.fixture
-async def start(log: list[Command]) -> AsyncIterator[Callable[..., Awaitable[Member]]]:
+async def start(log):
     async with AsyncExitStack() as stack:
 
         async def begin(**limits: int) -> Member:
@@ -107,7 +105,7 @@ async def indexes(line: EventLine, count: int) -> list[int]:
     return [(await next_told(line)).data["index"] for _ in range(count)]
 
 
-async def test_each_kind_of_change_is_told(start: Start, log: list[Command]) -> None:
+async def test_each_kind_of_change_is_told(start, log):
     member = await start()
     line, every = await member.open(KEY), await member.open(ALL)
     assert await line.event() == Told("progress", {"index": 0}, 0)
@@ -133,9 +131,7 @@ async def test_each_kind_of_change_is_told(start: Start, log: list[Command]) -> 
     assert await indexes(every, 7) == [1, 3, 4, 5, 6, 7, 8]
 
 
-async def test_a_watcher_goes_on_at_another_member_even_one_that_lags(
-    start: Start, log: list[Command]
-) -> None:
+async def test_a_watcher_goes_on_at_another_member_even_one_that_lags(start, log):
     one, other = await start(), await start()
     log += [put(n) for n in range(1, 9)]
     one.apply(5)
@@ -152,7 +148,7 @@ async def test_a_watcher_goes_on_at_another_member_even_one_that_lags(
     assert await indexes(line, 1) == [8]
 
 
-async def test_a_client_that_has_looked_goes_on_from_there(start: Start, log: list[Command]) -> None:
+async def test_a_client_that_has_looked_goes_on_from_there(start, log):
     member = await start()
     log += [put(1), put(2), put(3)]
     member.apply(2)
@@ -162,9 +158,7 @@ async def test_a_client_that_has_looked_goes_on_from_there(start: Start, log: li
     assert await indexes(line, 1) == [3]
 
 
-async def test_other_keys_and_other_commands_are_passed_over_and_progress_tells(
-    start: Start, log: list[Command]
-) -> None:
+async def test_other_keys_and_other_commands_are_passed_over_and_progress_tells(start, log):
     member = await start(heartbeat_ms=20)
     line, every = await member.open(KEY), await member.open(ALL)
     assert [(await one.event()) for one in (line, every)] == [Told("progress", {"index": 0}, 0)] * 2
@@ -179,9 +173,7 @@ async def test_other_keys_and_other_commands_are_passed_over_and_progress_tells(
     assert await indexes(line, 1) == [4]
 
 
-async def test_progress_stops_before_news_that_waits_for_its_turn(
-    start: Start, log: list[Command], monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_progress_stops_before_news_that_waits_for_its_turn(start, log, monkeypatch):
     member = await start(heartbeat_ms=20)
     line = await member.open(KEY)
     nothing = Told("progress", {"index": 0}, 0)
@@ -196,7 +188,7 @@ async def test_progress_stops_before_news_that_waits_for_its_turn(
     assert await indexes(line, 1) == [1]
 
 
-async def test_packets_that_are_stored_together_are_one_event(start: Start, log: list[Command]) -> None:
+async def test_packets_that_are_stored_together_are_one_event(start, log):
     member = await start()
     both = tuple((each.public_key, each.payload) for each in (put(5), put(7, BOB)))
     log += [put(1), PacketsPut(both), put(6)]
@@ -213,9 +205,7 @@ async def test_packets_that_are_stored_together_are_one_event(start: Start, log:
     assert (await next_told(alone)).data == {"index": 2, "keys": [ALICE.z32], "timestamp_us": 5}
 
 
-async def test_many_changes_come_in_order_past_the_size_of_a_batch(
-    start: Start, log: list[Command], monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_many_changes_come_in_order_past_the_size_of_a_batch(start, log, monkeypatch):
     monkeypatch.setattr(watch_module, "PKARR_WATCH_BATCH", 10)
     member = await start()
     log += [put(n // 3 + 1, (ALICE, BOB, BOB)[n % 3]) for n in range(300)]
@@ -229,9 +219,7 @@ async def test_many_changes_come_in_order_past_the_size_of_a_batch(
     assert await indexes(waiting, 53) == list(range(142, 300, 3))
 
 
-async def test_what_may_be_forgotten_is_refused_or_ends_the_stream(
-    start: Start, log: list[Command], monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_what_may_be_forgotten_is_refused_or_ends_the_stream(start, log, monkeypatch):
     monkeypatch.setattr(packet_events, "PKARR_EVENTS", 5)
     member = await start()
     log += [put(n) for n in range(1, 31)]
@@ -246,7 +234,7 @@ async def test_what_may_be_forgotten_is_refused_or_ends_the_stream(
     assert await line.event() is None
 
 
-async def test_bad_requests_are_refused(start: Start) -> None:
+async def test_bad_requests_are_refused(start):
     member = await start()
     for target, code in (
         ("/v1/packets/watch", "bad_query"),
@@ -258,7 +246,7 @@ async def test_bad_requests_are_refused(start: Start) -> None:
         assert (await member.open(target)).head.error == (400, code)
 
 
-async def test_an_address_has_so_many_streams(start: Start) -> None:
+async def test_an_address_has_so_many_streams(start):
     member = await start()
     for _ in range(PKARR_WATCHES_PER_CLIENT):
         assert (await member.open(KEY, X_Forwarded_For="192.0.2.1")).head.status == 200
@@ -272,7 +260,7 @@ async def test_an_address_has_so_many_streams(start: Start) -> None:
     assert (await member.open(KEY, X_Forwarded_For="192.0.2.1")).head.status == 200
 
 
-async def test_who_leaves_leaves_nothing_behind(start: Start) -> None:
+async def test_who_leaves_leaves_nothing_behind(start):
     member = await start()
     lines = [await member.open(KEY) for _ in range(3)]
     for line in lines:

@@ -1,7 +1,5 @@
 """A write whose client is gone isn't begun; one whose client only sends no more is, and answered."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct
@@ -9,7 +7,7 @@ from typing import Any
 
 import pytest
 import structlog
-from http_fakes import FakeCluster, Serve, within
+from http_fakes import within
 
 from aspen.http.server.presence import _Begun
 from aspen.tracing import check_client
@@ -25,7 +23,7 @@ RESET = struct.pack("ii", 1, 0)
 
 
 @pytest.fixture
-def begun(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> list[Any]:
+def begun(cluster, monkeypatch):
     """What was proposed; before that, the client is looked for as a node does."""
     propose = cluster.propose
 
@@ -51,9 +49,7 @@ def sent(address: tuple[str, int], version: bytes = b"1.1") -> socket.socket:
 
 
 @pytest.mark.parametrize("how", ["closed", "reset"])
-async def test_who_has_closed_the_connection_gets_nothing_written(
-    serve: Serve, cluster: Any, begun: list[Any], how: str
-) -> None:
+async def test_who_has_closed_the_connection_gets_nothing_written(serve, cluster, begun, how):
     server = await serve(admin_token=TOKEN)
     with structlog.testing.capture_logs() as told:
         client = sent(server.address)
@@ -67,9 +63,7 @@ async def test_who_has_closed_the_connection_gets_nothing_written(
 
 
 @pytest.mark.parametrize("version", [b"1.0", b"1.1"])
-async def test_who_sends_no_more_is_served_and_reads_a_whole_answer(
-    serve: Serve, begun: list[Any], version: bytes
-) -> None:
+async def test_who_sends_no_more_is_served_and_reads_a_whole_answer(serve, begun, version):
     server = await serve(admin_token=TOKEN)
     with sent(server.address, version) as client:
         client.shutdown(socket.SHUT_WR)
@@ -83,7 +77,7 @@ async def test_who_sends_no_more_is_served_and_reads_a_whole_answer(
     assert len(begun) == 1
 
 
-def test_only_the_first_byte_was_sent_ahead() -> None:
+def test_only_the_first_byte_was_sent_ahead():
     class Transport:
         written = b""
 

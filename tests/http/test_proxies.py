@@ -1,8 +1,6 @@
 """Real proxies in front of real nodes: what they forward is never an administrator's, and the manual's
 configurations serve what it says."""
 
-from __future__ import annotations
-
 import http.client
 import os
 import shutil
@@ -113,13 +111,13 @@ def node(folder: Path, **settings: str) -> Iterator[NodeProcess]:
 
 
 @pytest.fixture(scope="module")
-def default(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+def default(tmp_path_factory):
     with node(tmp_path_factory.mktemp("default") / "node") as one:
         yield one
 
 
 @pytest.fixture(scope="module")
-def behind(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+def behind(tmp_path_factory):
     """A node with the manual's settings."""
     text = (ROOT / "docs" / "security.md").read_text("utf-8")
     block = text.partition("## Behind a proxy")[2].partition("```toml\n")[2].partition("```")[0]
@@ -137,9 +135,7 @@ def behind(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 
 @pytest.mark.parametrize("name", PROXIES)
 @pytest.mark.parametrize("as_root", [False, True])
-def test_what_a_proxy_forwards_is_never_an_administrator_s(
-    request: pytest.FixtureRequest, name: str, as_root: bool
-) -> None:
+def test_what_a_proxy_forwards_is_never_an_administrator_s(request, name, as_root):
     # Those that run as root and add no header need the manual's settings.
     looks_like_root = as_root and name in ("nginx", "haproxy")
     one: NodeProcess = request.getfixturevalue("behind" if looks_like_root else "default")
@@ -183,9 +179,7 @@ def put(client: Https, packet: Published) -> int:
 
 
 @pytest.mark.parametrize("name", ["nginx", "caddy"])
-def test_the_configurations_of_the_manual(
-    request: pytest.FixtureRequest, behind: NodeProcess, name: str, tmp_path: Path
-) -> None:
+def test_the_configurations_of_the_manual(request, behind, name, tmp_path):
     _, nginx, caddy = blocks_for(request)["security.md"]
     if name == "caddy":
         site = CADDY + caddy.replace("8080", "NODE")

@@ -1,20 +1,18 @@
 """Workers that take PUTs of packets: which requests they serve, and how connections come and go."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random
 import re
 import socket
 import struct
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
 
 import pytest
-from http_fakes import NODE_MS, FakeCluster, Line, within
+from http_fakes import NODE_MS, Line, within
 from relay_world import taken_by_workers
 from test_relay import ALICE, BOB, MESSAGE, NOW_US, PACKET, PATH, signed
 
@@ -39,7 +37,7 @@ def put(payload: bytes, path: str = PATH, fields: str = "") -> bytes:
 
 
 @pytest.fixture
-async def begin(cluster: FakeCluster) -> AsyncIterator[Callable[..., Awaitable[Served]]]:
+async def begin(cluster):
     """Starts a relay, with workers or without. `others` as for `taken_by_workers`."""
     async with AsyncExitStack() as stack:
 
@@ -64,7 +62,7 @@ async def begin(cluster: FakeCluster) -> AsyncIterator[Callable[..., Awaitable[S
 Begin = Callable[..., Awaitable[Served]]
 
 
-async def test_answers_are_the_same_octet_for_octet(begin: Begin, cluster: FakeCluster) -> None:
+async def test_answers_are_the_same_octet_for_octet(begin, cluster):
     async def answers(*how: int) -> list[bytes]:
         server, relay, _ = await begin(*how)
         cluster.packets.clear()
@@ -105,7 +103,7 @@ def inherited() -> set[int]:
     return {int(file.name) for file in opened if os.get_inheritable(int(file.name))}
 
 
-async def test_a_connection_goes_to_a_worker_and_comes_back(begin: Begin, cluster: FakeCluster) -> None:
+async def test_a_connection_goes_to_a_worker_and_comes_back(begin, cluster):
     before = inherited()
     server, _, workers = await begin(True)
     assert workers is not None
@@ -126,9 +124,7 @@ async def test_a_connection_goes_to_a_worker_and_comes_back(begin: Begin, cluste
     await within(30, lambda: not worker.connections and not server.connections)
 
 
-async def test_a_client_that_is_alone_is_served_here_until_others_come(
-    begin: Begin, cluster: FakeCluster
-) -> None:
+async def test_a_client_that_is_alone_is_served_here_until_others_come(begin, cluster):
     server, _, workers = await begin(True, 0)
     assert workers is not None
     (worker,) = workers.ready
@@ -178,9 +174,7 @@ async def with_unread_answers(
     return sock, len(offered)
 
 
-async def test_answers_that_are_not_read_yet_are_not_cut_off(
-    begin: Begin, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_answers_that_are_not_read_yet_are_not_cut_off(begin, cluster, monkeypatch):
     server, _, workers = await begin(True)
     assert workers is not None
     sock, asked = await with_unread_answers(server, workers, monkeypatch)
@@ -191,9 +185,7 @@ async def test_answers_that_are_not_read_yet_are_not_cut_off(
     assert [(await line.answer()).status for _ in range(asked + 1)] == [200] * asked + [204]
 
 
-async def test_a_client_that_reads_no_answers_is_disconnected(
-    begin: Begin, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_client_that_reads_no_answers_is_disconnected(begin, monkeypatch):
     server, relay, workers = await begin(True, 0, HttpLimits(send_ms=50))
     assert workers is not None
     sock, _ = await with_unread_answers(server, workers, monkeypatch)
@@ -209,7 +201,7 @@ async def test_a_client_that_reads_no_answers_is_disconnected(
 
 
 @pytest.mark.parametrize("others", [0, MANY])
-async def test_requests_that_come_in_pieces_or_together_are_all_answered(begin: Begin, others: int) -> None:
+async def test_requests_that_come_in_pieces_or_together_are_all_answered(begin, others):
     server, _, _ = await begin(True, others)
     line = await Line.open(server.address)
     await line.send(put(PACKET.payload))
@@ -226,9 +218,7 @@ async def test_requests_that_come_in_pieces_or_together_are_all_answered(begin: 
     assert (await line.answer()).status == 409
 
 
-async def test_many_connections_with_the_longest_requests_are_served_together(
-    begin: Begin, cluster: FakeCluster
-) -> None:
+async def test_many_connections_with_the_longest_requests_are_served_together(begin, cluster):
     server, relay, workers = await begin(True)
     assert workers is not None
     record = "@ TXT " + " ".join(["a" * 250] * 3)
@@ -250,9 +240,7 @@ async def test_many_connections_with_the_longest_requests_are_served_together(
 
 
 @pytest.mark.parametrize("others", [0, MANY])
-async def test_a_client_that_sends_no_more_gets_its_answers(
-    begin: Begin, cluster: FakeCluster, others: int
-) -> None:
+async def test_a_client_that_sends_no_more_gets_its_answers(begin, cluster, others):
     server, _, _ = await begin(True, others)
     cluster.held = asyncio.Event()
     line = await Line.open(server.address)
@@ -268,7 +256,7 @@ async def test_a_client_that_sends_no_more_gets_its_answers(
 
 
 @pytest.mark.parametrize("others", [0, MANY])
-async def test_a_client_that_has_gone_before_it_is_accepted_harms_no_other(begin: Begin, others: int) -> None:
+async def test_a_client_that_has_gone_before_it_is_accepted_harms_no_other(begin, others):
     server, _, workers = await begin(True, others)
     assert workers is not None
     errors: list[Any] = []
@@ -289,9 +277,7 @@ def local_client(_: HttpService, transport: asyncio.BaseTransport) -> str | None
     return "local" if transport.get_extra_info("peername") else None
 
 
-async def test_a_client_that_has_gone_when_it_comes_back_is_not_counted_any_more(
-    begin: Begin, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_client_that_has_gone_when_it_comes_back_is_not_counted_any_more(begin, monkeypatch):
     monkeypatch.setattr(HttpService, "client_of", local_client)
     server, _, workers = await begin(True)
     assert workers is not None
@@ -309,9 +295,7 @@ async def test_a_client_that_has_gone_when_it_comes_back_is_not_counted_any_more
 
 @pytest.mark.parametrize("others", [0, MANY])
 @pytest.mark.parametrize(("part", "status"), [("_packets", 503), ("_judge", 500)])
-async def test_a_failure_before_a_packet_is_replicated_is_answered(
-    begin: Begin, monkeypatch: pytest.MonkeyPatch, others: int, part: str, status: int
-) -> None:
+async def test_a_failure_before_a_packet_is_replicated_is_answered(begin, monkeypatch, others, part, status):
     server, relay, _ = await begin(True, others)
 
     class Broken:
@@ -329,9 +313,7 @@ async def test_a_failure_before_a_packet_is_replicated_is_answered(
 
 
 @pytest.mark.parametrize("others", [0, MANY])
-async def test_workers_that_end_answer_what_has_arrived(
-    begin: Begin, cluster: FakeCluster, others: int
-) -> None:
+async def test_workers_that_end_answer_what_has_arrived(begin, cluster, others):
     server, _, workers = await begin(True, others)
     assert workers is not None
     cluster.held = asyncio.Event()
@@ -352,9 +334,7 @@ async def test_workers_that_end_answer_what_has_arrived(
     assert (await line.answer()).status == 204  # the node's own process serves
 
 
-async def test_a_request_that_is_not_answered_in_time_ends_with_the_node(
-    begin: Begin, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_request_that_is_not_answered_in_time_ends_with_the_node(begin, cluster, monkeypatch):
     server, _, workers = await begin(True, 0)
     assert workers is not None
     cluster.held = asyncio.Event()
@@ -367,7 +347,7 @@ async def test_a_request_that_is_not_answered_in_time_ends_with_the_node(
         assert await line.ended()
 
 
-async def test_an_idle_connection_of_a_client_that_is_alone_ends(begin: Begin) -> None:
+async def test_an_idle_connection_of_a_client_that_is_alone_ends(begin):
     server, _, _ = await begin(True, 0, HttpLimits(keepalive_ms=20, head_ms=50))
     line = await Line.open(server.address)
     await line.send(put(PACKET.payload))
@@ -437,9 +417,7 @@ class MixedClient:
 
 
 @pytest.mark.parametrize("seed", range(3))
-async def test_each_request_is_answered_once_and_in_order(
-    begin: Begin, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, seed: int
-) -> None:
+async def test_each_request_is_answered_once_and_in_order(begin, cluster, monkeypatch, seed):
     server, _, workers = await begin(True, 0)
     assert workers is not None
     chance, propose = random.Random(seed), cluster.propose
@@ -485,7 +463,7 @@ USUAL = put(PACKET.payload)
         "content-type: application/octet-stream\r\nCONNECTION: Keep-Alive\r\n",
     ],
 )
-def test_a_usual_request_is_recognised(fields: str) -> None:
+def test_a_usual_request_is_recognised(fields):
     found = read_put(put(PACKET.payload, PATH, fields))
     assert found == (PATH.encode(), ALICE.z32.encode(), PACKET.payload, ())
     assert read_put(put(PACKET.payload, f"/{ALICE.z32}", fields)) == (
@@ -496,7 +474,7 @@ def test_a_usual_request_is_recognised(fields: str) -> None:
     )
 
 
-def test_clients_of_proxies_are_named_in_the_order_of_the_headers() -> None:
+def test_clients_of_proxies_are_named_in_the_order_of_the_headers():
     fields = "X-Forwarded-For: 192.0.2.1, 192.0.2.2\r\nVia: 1.1 proxy\r\nx-forwarded-for: 192.0.2.3\r\n"
     found = read_put(put(PACKET.payload, PATH, fields))
     assert found is not None
@@ -543,5 +521,5 @@ def test_clients_of_proxies_are_named_in_the_order_of_the_headers() -> None:
         ),
     ],
 )
-def test_any_other_request_is_for_the_http_server(request_untrusted: bytes) -> None:
+def test_any_other_request_is_for_the_http_server(request_untrusted):
     assert read_put(request_untrusted) is None

@@ -1,7 +1,5 @@
 """Token buckets, and whose bucket a request draws from."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, cast
 
@@ -16,7 +14,7 @@ from aspen.http.server.forwarded import ClientAddress, parse_networks
 from aspen.ratelimit import Rate, RateLimiter, peer_of, retry_after
 
 
-def test_a_burst_then_the_rate() -> None:
+def test_a_burst_then_the_rate():
     limiter = RateLimiter(Rate(per_s=2, burst=3))
     assert [limiter.take("a", 100.0) for _ in range(4)] == [0, 0, 0, 0.5]
     assert limiter.take("a", 100.4) == pytest.approx(0.1)
@@ -26,13 +24,13 @@ def test_a_burst_then_the_rate() -> None:
     assert limiter.take("b", 200.0) == 0  # another's bucket
 
 
-def test_no_rate_is_no_limit() -> None:
+def test_no_rate_is_no_limit():
     limiter = RateLimiter(Rate(0, 0))
     assert all(limiter.take("a", 0.0) == 0 for _ in range(1_000))
     assert len(limiter) == 0
 
 
-def test_of_too_many_the_one_longest_silent_is_forgotten() -> None:
+def test_of_too_many_the_one_longest_silent_is_forgotten():
     limiter = RateLimiter(Rate(per_s=0.001, burst=1), peers=3)
     for peer in "abc":
         assert limiter.take(peer, 0.0) == 0
@@ -44,7 +42,7 @@ def test_of_too_many_the_one_longest_silent_is_forgotten() -> None:
 
 
 @given(st.floats(0.1, 1_000), st.integers(1, 50), st.lists(st.floats(0, 3), min_size=1, max_size=200))
-def test_no_more_than_burst_and_rate_allow(per_s: float, burst: int, gaps: list[float]) -> None:
+def test_no_more_than_burst_and_rate_allow(per_s, burst, gaps):
     limiter = RateLimiter(Rate(per_s, burst))
     now_s = granted = 0.0
     for gap_s in gaps:
@@ -55,7 +53,7 @@ def test_no_more_than_burst_and_rate_allow(per_s: float, burst: int, gaps: list[
     assert 1 <= granted <= burst + now_s * per_s + 1e-6
 
 
-def test_retry_after_is_whole_seconds_and_at_least_one() -> None:
+def test_retry_after_is_whole_seconds_and_at_least_one():
     assert [retry_after(wait_s) for wait_s in (0.01, 1.0, 1.2, 59.5)] == ["1", "1", "2", "60"]
 
 
@@ -69,7 +67,7 @@ def test_retry_after_is_whole_seconds_and_at_least_one() -> None:
         ("fe80::1%eth0", "fe80::/64"),
     ],
 )
-def test_a_v6_network_is_one_peer(address: str, peer: str) -> None:
+def test_a_v6_network_is_one_peer(address, peer):
     assert peer_of(address) == peer
 
 
@@ -123,12 +121,10 @@ def request(peer: str, *headers: tuple[str, str]) -> web.BaseRequest:
         ("10.0.0.1", [("Forwarded", "")], "10.0.0.1"),
     ],
 )
-def test_the_client_is_the_right_most_whom_no_proxy_of_ours_is(
-    peer: str, headers: list[tuple[str, str]], client: str
-) -> None:
+def test_the_client_is_the_right_most_whom_no_proxy_of_ours_is(peer, headers, client):
     assert ClientAddress(TRUSTED).of(request(peer, *headers)) == client
 
 
-def test_a_bad_network_is_named() -> None:
+def test_a_bad_network_is_named():
     with pytest.raises(ConfigError, match=r"trusted_proxies: .*10\.0\.0\.1/8"):
         parse_networks(["10.0.0.1/8"], "trusted_proxies")

@@ -1,11 +1,9 @@
 """The pkarr relay as its clients see it: every status, header and reason."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest
-from http_fakes import NODE_MS, Client, FakeCluster, Line, Serve
+from http_fakes import NODE_MS, Line
 from nacl.bindings import crypto_sign
 
 from aspen.errors import NoLeader, OutcomeUnknown, Overloaded, StorageError
@@ -26,7 +24,7 @@ PATH = f"/pkarr/{ALICE.z32}"
 
 
 @pytest.fixture(params=[False, True], ids=["node", "worker"])
-def by_worker(request: pytest.FixtureRequest) -> bool:
+def by_worker(request):
     """All tests of this module run without a worker, then with one."""
     return bool(request.param)
 
@@ -40,7 +38,7 @@ def signed(message: bytes, timestamp_us: int = NOW_US, identity: Identity = ALIC
 
 
 @pytest.mark.parametrize("path", [PATH, f"/{ALICE.z32}"])
-async def test_a_packet_goes_in_and_comes_out(client: Client, cluster: FakeCluster, path: str) -> None:
+async def test_a_packet_goes_in_and_comes_out(client, cluster, path):
     answer = await client.put(path, PACKET.payload)
     assert (answer.status, answer.body) == (204, b"")
     assert cluster.commands == [PacketPut(ALICE.endpoint_id, PACKET.payload)]
@@ -62,9 +60,7 @@ def answering(rrtype: int, rdata: str) -> bytes:
         (108, "abcd", "EUI48 \\# 2 abcd`: no EUI48 data"),
     ],
 )
-async def test_a_record_that_dns_clients_cannot_read_is_named(
-    client: Client, cluster: FakeCluster, rrtype: int, rdata: str, shown: str
-) -> None:
+async def test_a_record_that_dns_clients_cannot_read_is_named(client, cluster, rrtype, rdata, shown):
     answer = await client.put(PATH, signed(answering(rrtype, rdata)))
     assert answer.error == (400, "dns")
     start = f"DNS clients can't read the record `www.{ALICE.z32}. 30 IN {shown}"
@@ -72,20 +68,18 @@ async def test_a_record_that_dns_clients_cannot_read_is_named(
     assert not cluster.commands
 
 
-async def test_records_of_rare_and_unknown_types_are_taken(client: Client) -> None:
+async def test_records_of_rare_and_unknown_types_are_taken(client):
     for rrtype, rdata in ((65, "000100"), (108, "0a0b0c0d0e0f"), (65_280, "abcd")):
         assert (await client.put(PATH, signed(answering(rrtype, rdata), NOW_US + rrtype))).status == 204
 
 
-async def test_an_identical_packet_that_is_fresh_costs_no_log_entry(
-    client: Client, cluster: FakeCluster
-) -> None:
+async def test_an_identical_packet_that_is_fresh_costs_no_log_entry(client, cluster):
     for _ in range(3):
         assert (await client.put(PATH, PACKET.payload)).status == 204
     assert len(cluster.commands) == 1
 
 
-async def test_an_identical_packet_not_seen_for_long_renews_it(client: Client, cluster: FakeCluster) -> None:
+async def test_an_identical_packet_not_seen_for_long_renews_it(client, cluster):
     await client.put(PATH, PACKET.payload)
     record = cluster.packets[ALICE.endpoint_id]
     cluster.packets[ALICE.endpoint_id] = record._replace(
@@ -95,9 +89,7 @@ async def test_an_identical_packet_not_seen_for_long_renews_it(client: Client, c
     assert len(cluster.commands) == 2
 
 
-async def test_an_older_packet_is_refused_without_asking_the_cluster(
-    client: Client, cluster: FakeCluster
-) -> None:
+async def test_an_older_packet_is_refused_without_asking_the_cluster(client, cluster):
     await client.put(PATH, PACKET.payload)
     answer = await client.put(PATH, signed(MESSAGE, NOW_US - 1))
     assert answer.error == (409, "older")
@@ -105,23 +97,21 @@ async def test_an_older_packet_is_refused_without_asking_the_cluster(
     assert len(cluster.commands) == 1
 
 
-async def test_of_equal_timestamps_the_larger_message_wins(client: Client) -> None:
+async def test_of_equal_timestamps_the_larger_message_wins(client):
     small, large = sorted(build_message(ALICE.endpoint_id, [f"@ A 192.0.2.{n}"]) for n in (1, 2))
     assert (await client.put(PATH, signed(small))).status == 204
     assert (await client.put(PATH, signed(large))).status == 204
     assert (await client.put(PATH, signed(small))).error == (409, "older")
 
 
-async def test_a_packet_the_cluster_finds_older_is_refused(client: Client, cluster: FakeCluster) -> None:
+async def test_a_packet_the_cluster_finds_older_is_refused(client, cluster):
     cluster.answer = PacketResult(PacketOutcome.OLDER, NOW_US + 5)  # not yet applied here when compared
     answer = await client.put(PATH, PACKET.payload)
     assert answer.error == (409, "older")
     assert answer.json["stored_timestamp_us"] == NOW_US + 5
 
 
-async def test_a_tombstone_is_no_packet_but_holds_off_older_ones(
-    client: Client, cluster: FakeCluster
-) -> None:
+async def test_a_tombstone_is_no_packet_but_holds_off_older_ones(client, cluster):
     await client.put(PATH, PACKET.payload)
     record = cluster.packets[ALICE.endpoint_id]
     cluster.packets[ALICE.endpoint_id] = record._replace(tombstone=True)
@@ -179,9 +169,7 @@ BAD_PUTS = [
     ("key", "body", "status", "code"), [row[1:] for row in BAD_PUTS], ids=[row[0] for row in BAD_PUTS]
 )
 @pytest.mark.parametrize("prefix", ["/pkarr/", "/"])
-async def test_each_bad_put_says_what_is_wrong(
-    client: Client, cluster: FakeCluster, prefix: str, key: str, body: bytes, status: int, code: str
-) -> None:
+async def test_each_bad_put_says_what_is_wrong(client, cluster, prefix, key, body, status, code):
     answer = await client.put(prefix + key, body)
     assert answer.error == (status, code)
     assert answer.headers["access-control-allow-origin"] == "*"
@@ -217,9 +205,7 @@ BAD_BODIES = [
 @pytest.mark.parametrize(
     ("head", "sent", "end", "status", "code"), [row[1:] for row in BAD_BODIES], ids=[r[0] for r in BAD_BODIES]
 )
-async def test_each_bad_body_says_what_is_wrong(
-    serve: Serve, cluster: FakeCluster, head: str, sent: bytes, end: bool, status: int, code: str
-) -> None:
+async def test_each_bad_body_says_what_is_wrong(serve, cluster, head, sent, end, status, code):
     server = await serve(limits=HttpLimits(body_ms=200))
     line = await Line.open(server.address)
     await line.send((HEAD + head).encode() + sent)
@@ -229,7 +215,7 @@ async def test_each_bad_body_says_what_is_wrong(
     assert cluster.commands == []
 
 
-async def test_a_body_of_a_byte_now_and_then_is_given_up(serve: Serve, cluster: FakeCluster) -> None:
+async def test_a_body_of_a_byte_now_and_then_is_given_up(serve, cluster):
     server = await serve(limits=HttpLimits(body_ms=200))
     line = await Line.open(server.address)
     await line.send((HEAD + f"Content-Length: {len(PACKET.payload)}\r\n\r\n").encode())
@@ -246,7 +232,7 @@ async def test_a_body_of_a_byte_now_and_then_is_given_up(serve: Serve, cluster: 
     assert cluster.commands == []
 
 
-async def test_the_near_future_is_accepted(client: Client) -> None:
+async def test_the_near_future_is_accepted(client):
     assert (await client.put(PATH, signed(MESSAGE, NOW_US + PKARR_FUTURE_MS * 1_000))).status == 204
 
 
@@ -259,16 +245,14 @@ async def test_the_near_future_is_accepted(client: Client) -> None:
         (StorageError("the disk is full"), "storage"),
     ],
 )
-async def test_what_the_cluster_cannot_do_now_is_503(
-    client: Client, cluster: FakeCluster, failure: Exception, code: str
-) -> None:
+async def test_what_the_cluster_cannot_do_now_is_503(client, cluster, failure, code):
     cluster.failure = failure
     answer = await client.put(PATH, PACKET.payload)
     assert answer.error == (503, code)
     assert int(answer.headers["retry-after"]) >= 1
 
 
-async def test_a_rejected_command_and_a_bug(client: Client, cluster: FakeCluster) -> None:
+async def test_a_rejected_command_and_a_bug(client, cluster):
     cluster.answer = Rejected("unlikely")
     assert (await client.put(PATH, PACKET.payload)).error == (400, "rejected")
     cluster.failure = ZeroDivisionError("a secret of the implementation")
@@ -277,7 +261,7 @@ async def test_a_rejected_command_and_a_bug(client: Client, cluster: FakeCluster
     assert b"secret" not in answer.body
 
 
-async def test_put_is_answered_only_after_replication(client: Client, cluster: FakeCluster) -> None:
+async def test_put_is_answered_only_after_replication(client, cluster):
     cluster.held = asyncio.Event()
     putting = asyncio.create_task(client.put(PATH, PACKET.payload))
     done, _ = await asyncio.wait({putting}, timeout=0.05)
@@ -299,16 +283,14 @@ async def test_put_is_answered_only_after_replication(client: Client, cluster: F
         (PATH, "text/html", "application/x-pkarr-signed-packet"),
     ],
 )
-async def test_the_content_type_is_that_of_the_path_or_of_accept(
-    client: Client, path: str, accept: str, media_type: str
-) -> None:
+async def test_the_content_type_is_that_of_the_path_or_of_accept(client, path, accept, media_type):
     await client.put(PATH, PACKET.payload)
     answer = await client.get(path, Accept=accept)
     assert (answer.status, answer.headers["content-type"]) == (200, media_type)
     assert answer.headers["vary"] == "Accept"
 
 
-async def test_a_get_says_how_old_it_is_and_how_long_it_keeps(client: Client) -> None:
+async def test_a_get_says_how_old_it_is_and_how_long_it_keeps(client):
     await client.put(PATH, PACKET.payload)
     headers = (await client.get(PATH)).headers
     assert headers["last-modified"] == "Tue, 14 Nov 2023 22:13:20 GMT"
@@ -330,15 +312,15 @@ async def test_a_get_says_how_old_it_is_and_how_long_it_keeps(client: Client) ->
     ],
 )
 async def test_max_age_is_the_lowest_ttl_and_has_a_minimum_at_the_pkarr_relays_path(
-    client: Client, records: list[str], seconds: int, bare_seconds: int
-) -> None:
+    client, records, seconds, bare_seconds
+):
     await client.put(PATH, signed(build_message(ALICE.endpoint_id, records)))
     assert (await client.get(PATH)).headers["cache-control"] == f"public, max-age={seconds}"
     bare = await client.get(f"/{ALICE.z32}")
     assert bare.headers["cache-control"] == f"public, max-age={bare_seconds}"
 
 
-async def test_head_is_get_without_the_body(client: Client) -> None:
+async def test_head_is_get_without_the_body(client):
     await client.put(PATH, PACKET.payload)
     got, head = await client.get(PATH), await client.request("HEAD", PATH)
     assert head.status == 200
@@ -351,7 +333,7 @@ async def test_head_is_get_without_the_body(client: Client) -> None:
     assert missing.status == 404
 
 
-async def test_conditional_gets(client: Client) -> None:
+async def test_conditional_gets(client):
     await client.put(PATH, PACKET.payload)
     etag = (await client.get(PATH)).headers["etag"]
     at, before = "Tue, 14 Nov 2023 22:13:20 GMT", "Tue, 14 Nov 2023 22:13:19 GMT"
@@ -373,7 +355,7 @@ async def test_conditional_gets(client: Client) -> None:
         assert (answer.body == b"") == (status == 304)
 
 
-async def test_the_etag_tells_packets_of_one_second_apart(client: Client) -> None:
+async def test_the_etag_tells_packets_of_one_second_apart(client):
     await client.put(PATH, PACKET.payload)
     first = (await client.get(PATH)).headers["etag"]
     await client.put(PATH, signed(MESSAGE, NOW_US + 1))
@@ -382,7 +364,7 @@ async def test_the_etag_tells_packets_of_one_second_apart(client: Client) -> Non
     assert answer.headers["etag"] != first
 
 
-async def test_a_future_timestamp_is_not_told_as_a_future_date(client: Client) -> None:
+async def test_a_future_timestamp_is_not_told_as_a_future_date(client):
     await client.put(PATH, signed(MESSAGE, NOW_US + 60_000_000))
     assert (await client.get(PATH)).headers["last-modified"] == "Tue, 14 Nov 2023 22:13:20 GMT"
 
@@ -401,7 +383,7 @@ async def test_a_future_timestamp_is_not_told_as_a_future_date(client: Client) -
         (f"/{BOB.z32}/more", 404, "not_found"),
     ],
 )
-async def test_gets_of_nothing(client: Client, path: str, status: int, code: str) -> None:
+async def test_gets_of_nothing(client, path, status, code):
     answer = await client.get(path)
     assert answer.error == (status, code)
     assert answer.headers["access-control-allow-origin"] == "*"
@@ -411,7 +393,7 @@ async def test_gets_of_nothing(client: Client, path: str, status: int, code: str
 
 
 @pytest.mark.parametrize("path", [PATH, f"/{ALICE.z32}"])
-async def test_a_browser_may_ask_what_is_allowed(client: Client, path: str) -> None:
+async def test_a_browser_may_ask_what_is_allowed(client, path):
     answer = await client.request(
         "OPTIONS", path, Origin="https://example.org", Access_Control_Request_Method="PUT"
     )
@@ -422,7 +404,7 @@ async def test_a_browser_may_ask_what_is_allowed(client: Client, path: str) -> N
 
 
 @pytest.mark.parametrize("method", ["POST", "DELETE", "PATCH", "TRACE", "PROPFIND"])
-async def test_other_methods_are_refused(client: Client, method: str) -> None:
+async def test_other_methods_are_refused(client, method):
     answer = await client.request(method, PATH)
     assert answer.error == (405, "method_not_allowed")
     assert answer.headers["allow"] == "GET, HEAD, OPTIONS, PUT"

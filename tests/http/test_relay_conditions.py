@@ -1,11 +1,9 @@
 """Conditions on the PUT of a packet (RFC 9110 §13): compare and swap, decided in the log."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest
-from http_fakes import Client, FakeCluster, within
+from http_fakes import Client, within
 from test_relay import ALICE, MESSAGE, NOW_US, PACKET, PATH, signed
 
 from aspen.errors import LevelTooLow
@@ -21,7 +19,7 @@ THIRD = signed(MESSAGE, NOW_US + 2)
 
 
 @pytest.fixture(params=[False, True], ids=["node", "worker"])
-def by_worker(request: pytest.FixtureRequest) -> bool:
+def by_worker(request):
     """All tests of this module run without a worker, then with one."""
     return bool(request.param)
 
@@ -49,9 +47,7 @@ def by_worker(request: pytest.FixtureRequest) -> bool:
         ("If-Unmodified-Since", "yesterday", 204, 204),
     ],
 )
-async def test_a_packet_is_taken_if_its_condition_holds(
-    client: Client, cluster: FakeCluster, name: str, value: str, stored: int, absent: int
-) -> None:
+async def test_a_packet_is_taken_if_its_condition_holds(client, cluster, name, value, stored, absent):
     await client.put(PATH, PACKET.payload)
     value = value.replace("ETAG", (await client.get(PATH)).headers["etag"])
     answer = await client.put(PATH, NEXT, **{name: value})
@@ -65,28 +61,26 @@ async def test_a_packet_is_taken_if_its_condition_holds(
     assert (await client.put(PATH, NEXT, **{name: value})).status == absent
 
 
-async def test_the_date_does_not_count_beside_if_match_but_beside_if_none_match(client: Client) -> None:
+async def test_the_date_does_not_count_beside_if_match_but_beside_if_none_match(client):
     await client.put(PATH, PACKET.payload)
     late = {"If_Unmodified_Since": BEFORE}
     assert (await client.put(PATH, NEXT, If_None_Match='"x"', **late)).status == 412
     assert (await client.put(PATH, NEXT, If_Match=f"{NOW_US}", **late)).status == 204
 
 
-async def test_a_packet_sent_once_more_is_there_already(client: Client) -> None:
+async def test_a_packet_sent_once_more_is_there_already(client):
     await client.put(PATH, PACKET.payload)
     for _ in range(2):
         assert (await client.put(PATH, NEXT, If_Match=f"{NOW_US}")).status == 204
 
 
-async def test_an_older_packet_is_409_only_if_its_condition_holds(client: Client) -> None:
+async def test_an_older_packet_is_409_only_if_its_condition_holds(client):
     await client.put(PATH, NEXT)
     assert (await client.put(PATH, PACKET.payload, If_Match=f"{NOW_US + 1}")).error == (409, "older")
     assert (await client.put(PATH, PACKET.payload, If_Match=f"{NOW_US}")).error == (412, "modified")
 
 
-async def test_what_was_unpublished_is_no_packet_but_has_its_timestamp(
-    client: Client, cluster: FakeCluster
-) -> None:
+async def test_what_was_unpublished_is_no_packet_but_has_its_timestamp(client, cluster):
     await client.put(PATH, PACKET.payload)
     record = cluster.packets[ALICE.endpoint_id]
     cluster.packets[ALICE.endpoint_id] = record._replace(tombstone=True)
@@ -96,7 +90,7 @@ async def test_what_was_unpublished_is_no_packet_but_has_its_timestamp(
     assert (await client.put(PATH, NEXT, If_None_Match="*")).status == 204
 
 
-async def test_of_two_that_replace_the_same_packet_one_loses(client: Client, cluster: FakeCluster) -> None:
+async def test_of_two_that_replace_the_same_packet_one_loses(client, cluster):
     await client.put(PATH, PACKET.payload)
     cluster.held = asyncio.Event()
     other = Client(client.address)
@@ -112,9 +106,7 @@ async def test_of_two_that_replace_the_same_packet_one_loses(client: Client, clu
     assert len(cluster.commands) == 3
 
 
-async def test_a_replica_that_lags_catches_up_before_it_refuses(
-    client: Client, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_replica_that_lags_catches_up_before_it_refuses(client, cluster, monkeypatch):
     await client.put(PATH, NEXT)
     newest = cluster.packets.pop(ALICE.endpoint_id)
     asked = []
@@ -128,9 +120,7 @@ async def test_a_replica_that_lags_catches_up_before_it_refuses(
     assert asked == [Consistency.CONSISTENT]
 
 
-async def test_while_a_member_is_older_timestamps_decide(
-    client: Client, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_while_a_member_is_older_timestamps_decide(client, cluster, monkeypatch):
     await client.put(PATH, PACKET.payload)
     propose = cluster.propose
 
@@ -148,7 +138,7 @@ async def test_while_a_member_is_older_timestamps_decide(
     assert cluster.commands[-1] == PacketPut(ALICE.endpoint_id, THIRD, 0)
 
 
-async def test_a_date_goes_into_the_log(client: Client, cluster: FakeCluster) -> None:
+async def test_a_date_goes_into_the_log(client, cluster):
     assert (await client.put(PATH, PACKET.payload, If_Unmodified_Since=DATE)).status == 204
     assert cluster.commands == [PacketPut(ALICE.endpoint_id, PACKET.payload, NOW_US + 999_999)]
     cluster.answer = PacketResult(PacketOutcome.MODIFIED, NOW_US + 2_000_000)

@@ -1,10 +1,7 @@
 """Where the relay looks for a packet: in the replica, in the cluster, in the network."""
 
-from __future__ import annotations
-
 import pytest
-from http_fakes import NODE_MS, FakeCluster
-from relay_world import FakeNetwork, Start
+from http_fakes import NODE_MS
 from test_relay import ALICE, BOB, MESSAGE, NOW_US, PACKET, PATH, signed
 
 from aspen.errors import NetworkError, NoLeader
@@ -17,15 +14,13 @@ from aspen.state.ports import Consistency
 
 
 @pytest.fixture(params=[False, True], ids=["node", "worker"])
-def by_worker(request: pytest.FixtureRequest) -> bool:
+def by_worker(request):
     """All tests of this module run without a worker, then with one."""
     return bool(request.param)
 
 
 @pytest.mark.parametrize("policy", ["", "?policy=CacheOnly", "?policy=CacheFirst", "?policy=NetworkOnly"])
-async def test_without_a_network_there_is_the_replica(
-    start: Start, network: FakeNetwork, cluster: FakeCluster, policy: str
-) -> None:
+async def test_without_a_network_there_is_the_replica(start, network, cluster, policy):
     network.asks = False
     for client in (await start(), await start(network=network)):
         assert (await client.get(f"/{BOB.z32}{policy}")).error == (404, "not_found")
@@ -37,16 +32,14 @@ async def test_without_a_network_there_is_the_replica(
 
 
 @pytest.mark.parametrize("policy", ["cacheonly", "Everywhere", ""])
-async def test_an_unknown_policy_is_refused_and_other_parameters_are_not(start: Start, policy: str) -> None:
+async def test_an_unknown_policy_is_refused_and_other_parameters_are_not(start, policy):
     client = await start()
     await client.put(PATH, PACKET.payload)
     assert (await client.get(f"{PATH}?policy={policy}")).error == (400, "bad_query")
     assert (await client.get(f"{PATH}?utm_source=x")).status == 200
 
 
-async def test_what_the_replica_lacks_comes_from_the_network(
-    start: Start, network: FakeNetwork, cluster: FakeCluster
-) -> None:
+async def test_what_the_replica_lacks_comes_from_the_network(start, network, cluster):
     client = await start(network=network)
     assert (await client.get(PATH)).error == (404, "not_found")
     network.packets[ALICE.endpoint_id] = PACKET
@@ -61,9 +54,7 @@ async def test_what_the_replica_lacks_comes_from_the_network(
     assert (await client.get(PATH)).error == (503, "network_busy")
 
 
-async def test_the_network_is_asked_only_if_it_must_and_the_more_recent_wins(
-    start: Start, network: FakeNetwork
-) -> None:
+async def test_the_network_is_asked_only_if_it_must_and_the_more_recent_wins(start, network):
     client = await start(network=network)
     await client.put(PATH, PACKET.payload)
     network.packets[ALICE.endpoint_id] = SignedPacket.parse(ALICE.endpoint_id, signed(MESSAGE, NOW_US - 1))
@@ -78,9 +69,7 @@ async def test_the_network_is_asked_only_if_it_must_and_the_more_recent_wins(
     assert (answer.body, answer.headers["aspen-source"]) == (newer, "network")
 
 
-async def test_who_asks_the_network_is_denied_a_packet_only_by_all(
-    start: Start, network: FakeNetwork, cluster: FakeCluster
-) -> None:
+async def test_who_asks_the_network_is_denied_a_packet_only_by_all(start, network, cluster):
     client = await start(network=network)
     path = PATH + "?policy=NetworkOnly"
     no_dht, no_leader = NetworkError("network_unreachable", "nobody answers"), NoLeader("no leader is known")
@@ -101,9 +90,7 @@ async def test_who_asks_the_network_is_denied_a_packet_only_by_all(
     assert (await client.get(path)).error == (503, "no_leader")
 
 
-async def test_a_packet_that_is_over_here_comes_back_from_the_network(
-    start: Start, network: FakeNetwork, cluster: FakeCluster
-) -> None:
+async def test_a_packet_that_is_over_here_comes_back_from_the_network(start, network, cluster):
     client = await start(rules=RelayRules(life=PacketLife(retention_ms=60_000)), network=network)
     await client.put(PATH, PACKET.payload)
     record = cluster.packets[ALICE.endpoint_id]
@@ -113,9 +100,7 @@ async def test_a_packet_that_is_over_here_comes_back_from_the_network(
     assert (await client.get(PATH)).headers["aspen-source"] == "network"
 
 
-async def test_what_was_unpublished_does_not_come_back_from_the_network(
-    start: Start, network: FakeNetwork, cluster: FakeCluster
-) -> None:
+async def test_what_was_unpublished_does_not_come_back_from_the_network(start, network, cluster):
     client = await start(network=network)
     await client.put(PATH, PACKET.payload)
     assert (await client.request("DELETE", f"/v1/packets/{ALICE.z32}")).status == 204
@@ -126,9 +111,7 @@ async def test_what_was_unpublished_does_not_come_back_from_the_network(
     assert network.asked == [(ALICE.endpoint_id, False)]
 
 
-async def test_what_is_accepted_is_published_what_is_refused_is_not(
-    start: Start, network: FakeNetwork
-) -> None:
+async def test_what_is_accepted_is_published_what_is_refused_is_not(start, network):
     client = await start(network=network)
     assert "pkarr-dht-stored-nodes" not in (await client.put(PATH, PACKET.payload)).headers
     await client.put(PATH, signed(MESSAGE, NOW_US - 1))
@@ -138,8 +121,8 @@ async def test_what_is_accepted_is_published_what_is_refused_is_not(
 
 
 async def test_records_that_are_there_already_are_stored_anew_and_left_to_the_next_republication(
-    start: Start, network: FakeNetwork, cluster: FakeCluster
-) -> None:
+    start, network, cluster
+):
     client = await start(network=network)
     again = [signed(MESSAGE, NOW_US + number) for number in range(3)]
     for payload in (*again, again[-1]):

@@ -1,12 +1,9 @@
 """What the relay is told to let through: rates, lists, room; and what operators can do."""
 
-from __future__ import annotations
-
 import base64
 
 import pytest
-from http_fakes import NODE_MS, FakeCluster
-from relay_world import Clock, Start
+from http_fakes import NODE_MS
 from test_relay import ALICE, BOB, MESSAGE, NOW_US, PACKET, PATH, signed
 
 from aspen.http.server.forwarded import parse_networks
@@ -24,7 +21,7 @@ FEW = Rate(per_s=0.5, burst=2)
 
 
 @pytest.fixture(params=[False, True], ids=["node", "worker"])
-def by_worker(request: pytest.FixtureRequest) -> bool:
+def by_worker(request):
     """All tests of this module run without a worker, then with one."""
     return bool(request.param)
 
@@ -32,9 +29,7 @@ def by_worker(request: pytest.FixtureRequest) -> bool:
 # --- rates ------------------------------------------------------------------------------------
 
 
-async def test_an_address_that_publishes_too_often_waits(
-    start: Start, cluster: FakeCluster, clock: Clock
-) -> None:
+async def test_an_address_that_publishes_too_often_waits(start, cluster, clock):
     client = await start(PublishRules(put_per_address=FEW, trusted_proxies=LOOPBACK, limit_loopback=True))
     for _ in range(2):
         answer = await client.put(PATH, b"garbage", X_Forwarded_For="192.0.2.1")
@@ -51,7 +46,7 @@ async def test_an_address_that_publishes_too_often_waits(
     assert (await client.get(PATH, X_Forwarded_For="192.0.2.1")).status == 200  # reading is another matter
 
 
-async def test_what_was_over_a_limit_is_counted_by_the_limit(start: Start, clock: Clock) -> None:
+async def test_what_was_over_a_limit_is_counted_by_the_limit(start, clock):
     policy = PublishPolicy(
         PublishRules(put_per_address=FEW, get_per_address=FEW, limit_loopback=True), now_s=clock
     )
@@ -63,7 +58,7 @@ async def test_what_was_over_a_limit_is_counted_by_the_limit(start: Start, clock
     assert policy.limited == {"put_per_address": 2, "get_per_address": 1}
 
 
-async def test_a_v6_network_is_one_address(start: Start) -> None:
+async def test_a_v6_network_is_one_address(start):
     client = await start(PublishRules(put_per_address=FEW, trusted_proxies=LOOPBACK))
     for host in ("1", "2"):
         assert (await client.put(PATH, PACKET.payload, X_Forwarded_For=f"2001:db8::{host}")).status == 204
@@ -71,7 +66,7 @@ async def test_a_v6_network_is_one_address(start: Start) -> None:
     assert (await client.put(PATH, PACKET.payload, X_Forwarded_For="2001:db8:0:1::3")).status == 204
 
 
-async def test_this_machine_is_exempt_unless_told_otherwise(start: Start) -> None:
+async def test_this_machine_is_exempt_unless_told_otherwise(start):
     client = await start(
         PublishRules(put_per_address=FEW, put_per_key=FEW, put_in_all=FEW, get_per_address=FEW)
     )
@@ -82,9 +77,7 @@ async def test_this_machine_is_exempt_unless_told_otherwise(start: Start) -> Non
     assert [(await client.get(PATH)).status for _ in range(3)] == [200, 200, 429]
 
 
-async def test_a_key_is_limited_by_its_own_good_packets_only(
-    start: Start, clock: Clock, cluster: FakeCluster
-) -> None:
+async def test_a_key_is_limited_by_its_own_good_packets_only(start, clock, cluster):
     client = await start(PublishRules(put_per_key=FEW, limit_loopback=True))
     for _ in range(9):  # nobody else can use up a key's tokens
         assert (await client.put(PATH, signed(MESSAGE, identity=BOB))).error == (400, "signature")
@@ -101,7 +94,7 @@ async def test_a_key_is_limited_by_its_own_good_packets_only(
     assert len(cluster.commands) == 3
 
 
-async def test_all_together_are_limited(start: Start) -> None:
+async def test_all_together_are_limited(start):
     client = await start(PublishRules(put_in_all=FEW, trusted_proxies=LOOPBACK))
     for number in range(2):
         answer = await client.put(PATH, signed(MESSAGE, NOW_US + number), Forwarded=f"for=192.0.2.{number}")
@@ -113,7 +106,7 @@ async def test_all_together_are_limited(start: Start) -> None:
 # --- lists ------------------------------------------------------------------------------------
 
 
-async def test_a_denied_key_cannot_publish(start: Start, cluster: FakeCluster) -> None:
+async def test_a_denied_key_cannot_publish(start, cluster):
     client = await start(PublishRules(denied=frozenset({ALICE.endpoint_id})))
     assert (await client.put(PATH, PACKET.payload)).error == (403, "denied")
     assert cluster.commands == []
@@ -121,13 +114,13 @@ async def test_a_denied_key_cannot_publish(start: Start, cluster: FakeCluster) -
     assert (await client.put(f"/{BOB.z32}", bob)).status == 204
 
 
-async def test_with_a_list_of_allowed_keys_no_other_can_publish(start: Start) -> None:
+async def test_with_a_list_of_allowed_keys_no_other_can_publish(start):
     client = await start(PublishRules(allowed=frozenset({BOB.endpoint_id})))
     assert (await client.put(PATH, PACKET.payload)).error == (403, "not_allowed")
     assert (await client.put(f"/{BOB.z32}", signed(MESSAGE, identity=BOB))).status == 204
 
 
-async def test_an_operator_denies_a_key_and_forgives_it(start: Start, cluster: FakeCluster) -> None:
+async def test_an_operator_denies_a_key_and_forgives_it(start, cluster):
     client = await start()
     route = f"/v1/packets/denied/{ALICE.z32}"
     assert (await client.put(route, b"abuse, see case 7")).status == 204
@@ -142,7 +135,7 @@ async def test_an_operator_denies_a_key_and_forgives_it(start: Start, cluster: F
     assert (await client.put(PATH, PACKET.payload)).status == 204
 
 
-async def test_an_operator_allows_keys(start: Start) -> None:
+async def test_an_operator_allows_keys(start):
     client = await start()
     assert (await client.put(f"/v1/packets/allowed/{BOB.z32}", b"")).status == 204
     assert (await client.put(PATH, PACKET.payload)).error == (403, "not_allowed")
@@ -159,9 +152,7 @@ async def test_an_operator_allows_keys(start: Start) -> None:
         (ALICE.z32, b"x" * (PKARR_REASON_BYTES + 1), 413, "too_large"),
     ],
 )
-async def test_bad_entries_are_refused(
-    start: Start, cluster: FakeCluster, key: str, body: bytes, status: int, code: str
-) -> None:
+async def test_bad_entries_are_refused(start, cluster, key, body, status, code):
     client = await start()
     assert (await client.put(f"/v1/packets/denied/{key}", body)).error == (status, code)
     assert cluster.commands == []
@@ -171,7 +162,7 @@ async def test_bad_entries_are_refused(
 
 
 @pytest.mark.parametrize("rules", [PublishRules(max_packets=1), PublishRules(max_bytes=4_096)])
-async def test_a_full_relay_takes_no_new_keys(start: Start, rules: PublishRules) -> None:
+async def test_a_full_relay_takes_no_new_keys(start, rules):
     client = await start(rules)
     assert (await client.put(PATH, PACKET.payload)).status == 204
     answer = await client.put(f"/{BOB.z32}", signed(MESSAGE, identity=BOB))
@@ -180,7 +171,7 @@ async def test_a_full_relay_takes_no_new_keys(start: Start, rules: PublishRules)
     assert (await client.put(PATH, signed(MESSAGE, NOW_US + 1))).status == 204  # those that are there go on
 
 
-async def test_the_future_is_as_near_as_configured(start: Start) -> None:
+async def test_the_future_is_as_near_as_configured(start):
     client = await start(rules=RelayRules(future_ms=1_000))
     assert (await client.put(PATH, signed(MESSAGE, NOW_US + 1_000_001))).error == (400, "timestamp")
     assert (await client.put(PATH, signed(MESSAGE, NOW_US + 1_000_000))).status == 204
@@ -189,9 +180,7 @@ async def test_the_future_is_as_near_as_configured(start: Start) -> None:
 # --- life -------------------------------------------------------------------------------------
 
 
-async def test_a_get_hides_what_is_over_and_the_same_packet_brings_it_back(
-    start: Start, cluster: FakeCluster
-) -> None:
+async def test_a_get_hides_what_is_over_and_the_same_packet_brings_it_back(start, cluster):
     client = await start(rules=RelayRules(life=PacketLife(retention_ms=60_000)))
     await client.put(PATH, PACKET.payload)
     record = cluster.packets[ALICE.endpoint_id]
@@ -204,9 +193,7 @@ async def test_a_get_hides_what_is_over_and_the_same_packet_brings_it_back(
     assert (await client.get(PATH)).status == 200
 
 
-async def test_strict_a_packet_is_served_while_a_record_of_it_lives(
-    start: Start, cluster: FakeCluster
-) -> None:
+async def test_strict_a_packet_is_served_while_a_record_of_it_lives(start, cluster):
     client = await start(rules=RelayRules(life=PacketLife(strict_ttl=True)))
     payload = signed(build_message(ALICE.endpoint_id, ["@ 10 A 192.0.2.1", "a 40 A 192.0.2.1"]))
     await client.put(PATH, payload)
@@ -222,7 +209,7 @@ async def test_strict_a_packet_is_served_while_a_record_of_it_lives(
 # --- operators --------------------------------------------------------------------------------
 
 
-async def test_an_operator_looks_and_deletes(start: Start, cluster: FakeCluster) -> None:
+async def test_an_operator_looks_and_deletes(start, cluster):
     client = await start()
     route = f"/v1/packets/{ALICE.z32}"
     assert (await client.get(route)).error == (404, "not_found")
@@ -243,7 +230,7 @@ async def test_an_operator_looks_and_deletes(start: Start, cluster: FakeCluster)
     assert (await client.put(PATH, signed(MESSAGE, NOW_US + 1))).status == 204
 
 
-async def test_an_operator_has_a_packet_taken_apart(start: Start, cluster: FakeCluster) -> None:
+async def test_an_operator_has_a_packet_taken_apart(start, cluster):
     client = await start()
     route = f"/v1/packets/{ALICE.z32}?fields=true"
     await client.put(PATH, PACKET.payload)
@@ -259,7 +246,7 @@ async def test_an_operator_has_a_packet_taken_apart(start: Start, cluster: FakeC
     assert (await client.get(route + "ish")).error == (400, "bad_query")
 
 
-async def test_conditional_gets_by_date_never_hide_a_packet_of_the_same_second(start: Start) -> None:
+async def test_conditional_gets_by_date_never_hide_a_packet_of_the_same_second(start):
     client = await start()
     await client.put(PATH, signed(MESSAGE, NOW_US - 500_000))
     answer = await client.get(PATH)

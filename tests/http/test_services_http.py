@@ -1,13 +1,11 @@
 """Registered services over HTTP, and the client that keeps one registered."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any
 
 import pytest
-from http_fakes import Client, FakeCluster, Line, Serve, within
+from http_fakes import Client, Line, within
 
 from aspen.client.calls import HttpAnswer, KvCalls
 from aspen.client.services import Services, check_of, check_within
@@ -21,7 +19,7 @@ INSTANCE = b'{"addresses":["192.0.2.7"]}'
 WAIT = b"GET /v1/services/web?after=0&wait_ms=60000 HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
 
-async def test_those_who_wait_hold_up_nobody(serve: Serve, cluster: FakeCluster) -> None:
+async def test_those_who_wait_hold_up_nobody(serve, cluster):
     server = await serve(limits=HttpLimits(in_flight=1))
     line = await Line.open(server.address)
     await line.send(WAIT)
@@ -34,7 +32,7 @@ async def test_those_who_wait_hold_up_nobody(serve: Serve, cluster: FakeCluster)
     await client.close()
 
 
-async def test_a_server_that_stops_answers_those_who_wait(serve: Serve, cluster: FakeCluster) -> None:
+async def test_a_server_that_stops_answers_those_who_wait(serve, cluster):
     server = await serve()
     line = await Line.open(server.address)
     await line.send(WAIT)
@@ -44,16 +42,14 @@ async def test_a_server_that_stops_answers_those_who_wait(serve: Serve, cluster:
     await closing
 
 
-async def test_keys_of_another_form_are_left_out(client: Client, cluster: FakeCluster) -> None:
+async def test_keys_of_another_form_are_left_out(client, cluster):
     cluster.apply(KvSet(((b"aspen/services/web/a/b", INSTANCE), (b"aspen/services/web/c", INSTANCE))))
     answer = await client.get("/v1/services/web")
     assert answer.status == 200
     assert [each["id"] for each in answer.json["instances"]] == ["c"]
 
 
-async def test_more_instances_than_dns_would_look_at_are_refused(
-    client: Client, cluster: FakeCluster
-) -> None:
+async def test_more_instances_than_dns_would_look_at_are_refused(client, cluster):
     names = [f"aspen/services/web/i{number}".encode() for number in range(SERVICE_INSTANCES)]
     for first in range(0, len(names), 100):
         cluster.apply(KvSet(tuple((name, INSTANCE) for name in names[first : first + 100])))
@@ -63,7 +59,7 @@ async def test_more_instances_than_dns_would_look_at_are_refused(
     assert (await client.put("/v1/services/webs/more", INSTANCE)).status == 200
 
 
-async def test_the_list_has_all_services(client: Client, cluster: FakeCluster) -> None:
+async def test_the_list_has_all_services(client, cluster):
     count = KV_SCAN_MAX + 100
     for first in range(0, count, 100):
         names = (f"aspen/services/s{at // 7:05}/i{at}".encode() for at in range(first, first + 100))
@@ -73,7 +69,7 @@ async def test_the_list_has_all_services(client: Client, cluster: FakeCluster) -
     assert sum(each["instances"] for each in services) == count
 
 
-async def test_an_answer_for_many_is_as_new_as_one_for_one(client: Client, cluster: FakeCluster) -> None:
+async def test_an_answer_for_many_is_as_new_as_one_for_one(client, cluster):
     async def shown(query: str = "") -> tuple[int, list[tuple[str, int]]]:
         answer = (await client.get(f"/v1/services/web{query}")).json
         return answer["revision"], [(each["id"], each["lease"]) for each in answer["instances"]]
@@ -91,9 +87,7 @@ async def test_an_answer_for_many_is_as_new_as_one_for_one(client: Client, clust
 
 
 @pytest.mark.parametrize("ahead_ms", [0, 60_000, -60_000])
-async def test_an_owner_has_its_instance_while_it_renews_it(
-    client: Client, cluster: FakeCluster, ahead_ms: int
-) -> None:
+async def test_an_owner_has_its_instance_while_it_renews_it(client, cluster, ahead_ms):
     cluster.ahead_ms = ahead_ms
     path, other = "/v1/services/web/a", b'{"addresses":["192.0.2.8"]}'
     assert (await client.put(path, INSTANCE, Aspen_Owner="one")).status == 200
@@ -114,9 +108,7 @@ async def test_an_owner_has_its_instance_while_it_renews_it(
     assert (await client.request("DELETE", path, Aspen_Owner="two")).status == 200
 
 
-async def test_a_drained_instance_stays_drained_while_it_is_renewed(
-    client: Client, cluster: FakeCluster
-) -> None:
+async def test_a_drained_instance_stays_drained_while_it_is_renewed(client, cluster):
     async def shown() -> tuple[int, list[tuple[str, bool, bool]], list[str]]:
         [service] = (await client.get("/v1/services")).json["services"]
         found = (await client.get("/v1/services/web")).json["instances"]
@@ -138,7 +130,7 @@ async def test_a_drained_instance_stays_drained_while_it_is_renewed(
         assert await shown() == (2, states, ["a-b", "drained"])
 
 
-async def test_prometheus_is_told_of_every_instance(client: Client, cluster: FakeCluster) -> None:
+async def test_prometheus_is_told_of_every_instance(client, cluster):
     assert (await client.get("/v1/prometheus/services")).json == []
     both = b'{"addresses":["2001:db8::1","192.0.2.7"],"port":80,"tags":["blue","metrics"]}'
     failing = b'{"addresses":["192.0.2.7"],"passing":false}'
@@ -158,7 +150,7 @@ async def test_prometheus_is_told_of_every_instance(client: Client, cluster: Fak
     assert others == [(["192.0.2.7"], "failing"), (["192.0.2.7"], "drained")]
 
 
-async def test_without_an_owner_the_last_request_counts(client: Client) -> None:
+async def test_without_an_owner_the_last_request_counts(client):
     path = "/v1/services/web/a"
     for owner in ("one", "", "two"):
         assert (await client.put(path, INSTANCE, Aspen_Owner=owner)).status == 200
@@ -182,9 +174,7 @@ class Registered(KvCalls):
     ("failures", "successes", "checked", "in_dns"),
     [(1, 1, "+-+--+", "+-+--+"), (2, 3, "+-+--+-+++-", "++++-----++"), (3, 2, "-+-++", "----+")],
 )
-async def test_an_instance_leaves_and_returns_after_so_many_checks(
-    failures: int, successes: int, checked: str, in_dns: str
-) -> None:
+async def test_an_instance_leaves_and_returns_after_so_many_checks(failures, successes, checked, in_dns):
     results, cluster = iter(checked), Registered()
 
     async def check() -> str | None:
@@ -199,7 +189,7 @@ async def test_an_instance_leaves_and_returns_after_so_many_checks(
 
 
 @pytest.mark.parametrize("ends", ["exit 0", "sleep 60"])
-async def test_a_check_leaves_no_processes(tmp_path: Path, ends: str) -> None:
+async def test_a_check_leaves_no_processes(tmp_path, ends):
     check = check_of(f"sleep 60 & echo $! > {tmp_path}/pid; {ends}", ServiceInstance(("192.0.2.7",)))
     assert "no answer" in str(await check_within(check, 0.5))
     command = Path("/proc", (tmp_path / "pid").read_text().strip(), "cmdline")
@@ -215,7 +205,7 @@ class WithoutInstance(KvCalls):
         return HttpAnswer(b'{"service":"web","id":"a","lease":1,"ttl_ms":15000,"revision":1}', 1)
 
 
-async def test_an_instance_that_is_gone_already_is_no_error_at_the_end() -> None:
+async def test_an_instance_that_is_gone_already_is_no_error_at_the_end():
     registered = asyncio.Event()
     keeping = asyncio.ensure_future(
         Services(WithoutInstance()).keep(

@@ -1,11 +1,8 @@
 """Tokens: what those with limited rights allow beyond a path, and how long requests with one last."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time
-from collections.abc import AsyncIterator
 from typing import Any
 
 import msgspec
@@ -60,7 +57,7 @@ class World:
 
 
 @pytest.fixture
-async def world() -> AsyncIterator[World]:
+async def world():
     world = World()
     member = world.member
     server = world.server
@@ -83,7 +80,7 @@ async def world() -> AsyncIterator[World]:
     Line.opened.clear()
 
 
-async def test_the_zone_of_a_name_is_told_to_those_who_may_read_it(world: World) -> None:
+async def test_the_zone_of_a_name_is_told_to_those_who_may_read_it(world):
     token = await world.token("one", read=["zone:one.test"])
     found = await world.ask(token, "GET", "/v1/zones?for=www.one.test")
     assert [zone["name"] for zone in found.json["zones"]] == ["one.test."]
@@ -94,7 +91,7 @@ async def test_the_zone_of_a_name_is_told_to_those_who_may_read_it(world: World)
     assert (await world.ask(token, "GET", "/v1/zones?for=www.nowhere.test")).json["zones"] == []
 
 
-async def test_names_are_compared_as_dns_compares_them(world: World) -> None:
+async def test_names_are_compared_as_dns_compares_them(world):
     token = await world.token("kk", read=["zone:kk.TEST."])
     for spelling in ("KK.test", "kk.test.", r"\107\107.test", "%6Bk.test"):
         assert (await world.ask(token, "GET", f"/v1/zones/{spelling}")).status == 200, spelling
@@ -105,7 +102,7 @@ async def test_names_are_compared_as_dns_compares_them(world: World) -> None:
     assert "a..b" in refused.json["reason"]
 
 
-async def test_only_all_zones_allow_notify(world: World) -> None:
+async def test_only_all_zones_allow_notify(world):
     """The node would send to any address, and sign with any key of the cluster."""
     token = await world.token("writer", write=["zone:one.test"])
     settings = {"settings": {"notify": ["192.0.2.1#some-key"]}}
@@ -116,7 +113,7 @@ async def test_only_all_zones_allow_notify(world: World) -> None:
     assert (await world.ask(everywhere, "PATCH", "/v1/zones/one.test", settings)).status == 200
 
 
-async def test_only_all_zones_allow_changes_of_the_catalog(world: World) -> None:
+async def test_only_all_zones_allow_changes_of_the_catalog(world):
     """Its settings hold for zones without their own, and secondaries drop the zones that it doesn't list."""
     assert (await world.ask(ADMIN, "POST", "/v1/zones/catalog.test/catalog", {"settings": {}})).status == 201
     one = await world.token("one", write=["zone:catalog.test"])
@@ -134,7 +131,7 @@ async def test_only_all_zones_allow_changes_of_the_catalog(world: World) -> None
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can open sockets of other users")
-async def test_limited_tokens_work_for_every_account_without_an_admin_token(world: World) -> None:
+async def test_limited_tokens_work_for_every_account_without_an_admin_token(world):
     token = await world.token("monitoring", read=["cluster"])
     server = HttpServer(listen=("127.0.0.1", 0))
     server.guard.limited = world.tokens
@@ -154,7 +151,7 @@ async def test_limited_tokens_work_for_every_account_without_an_admin_token(worl
     await server.close()
 
 
-async def test_a_request_ends_with_its_token(world: World) -> None:
+async def test_a_request_ends_with_its_token(world):
     short = await world.token("short", read=["cluster"], expires_in_s=60)
     lasting = await world.token("lasting", read=["cluster"])
     lines = [await world.open_request(token) for token in (short, lasting, ADMIN)]

@@ -1,9 +1,6 @@
 """TSIG keys over HTTP: added, listed without secrets, exchanged, removed."""
 
-from __future__ import annotations
-
 import base64
-from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
@@ -28,12 +25,12 @@ class Member(OneMember):
 
 
 @pytest.fixture
-def member() -> Member:
+def member():
     return Member()
 
 
 @pytest.fixture
-async def http(member: Member) -> AsyncIterator[Client]:
+async def http(member):
     server = HttpServer(listen=("127.0.0.1", 0))
     TsigKeyRoutes(member, member.keys).add_routes(server.admin)
     await server.start()
@@ -49,7 +46,7 @@ async def send(http: Client, method: str, path: str, value: Any = None) -> Answe
     return await http.request(method, path, None if value is None else json.dumps(value).encode())
 
 
-async def test_a_key_that_is_given_is_kept_and_never_shown(http: Client, member: Member) -> None:
+async def test_a_key_that_is_given_is_kept_and_never_shown(http, member):
     with structlog.testing.capture_logs() as logs:
         added = await send(http, "PUT", KEY, {"algorithm": "hmac-sha512", "secret": SECRET})
         listed = await send(http, "GET", "/v1/tsig-keys")
@@ -62,7 +59,7 @@ async def test_a_key_that_is_given_is_kept_and_never_shown(http: Client, member:
     assert key.secret == bytes(range(32))
 
 
-async def test_a_key_that_is_made_up_is_told_once(http: Client, member: Member) -> None:
+async def test_a_key_that_is_made_up_is_told_once(http, member):
     added = await send(http, "PUT", "/v1/tsig-keys/Made.Up.")
     key = member.keys.get(name_from_text("made.up."))
     assert key is not None
@@ -81,14 +78,14 @@ async def test_a_key_that_is_made_up_is_told_once(http: Client, member: Member) 
     ],
 )
 async def test_a_key_brought_along_may_have_an_old_algorithm_by_any_of_its_names(
-    http: Client, member: Member, named: str, algorithm: str
-) -> None:
+    http, member, named, algorithm
+):
     added = await send(http, "PUT", KEY, {"algorithm": named, "secret": SECRET})
     assert (added.status, added.json["algorithm"]) == (201, algorithm)
     assert [key.algorithm.text for key in member.keys.all()] == [algorithm]
 
 
-async def test_a_key_is_not_exchanged_unless_asked(http: Client, member: Member) -> None:
+async def test_a_key_is_not_exchanged_unless_asked(http, member):
     await send(http, "PUT", KEY, {"secret": SECRET})
     again = await send(http, "PUT", KEY)
     assert (again.status, again.json["error"]) == (409, "key_exists")
@@ -98,7 +95,7 @@ async def test_a_key_is_not_exchanged_unless_asked(http: Client, member: Member)
     assert key.secret != bytes(range(32))
 
 
-async def test_a_key_is_removed_and_then_is_not_there(http: Client, member: Member) -> None:
+async def test_a_key_is_removed_and_then_is_not_there(http, member):
     await send(http, "PUT", KEY, {"secret": SECRET})
     assert (await send(http, "DELETE", KEY)).status == 200
     assert (await send(http, "DELETE", KEY)).status == 404
@@ -122,9 +119,7 @@ async def test_a_key_is_removed_and_then_is_not_there(http: Client, member: Memb
         ("/v1/tsig-keys/%ff", {}),
     ],
 )
-async def test_what_is_no_key_is_refused_and_the_secret_not_repeated(
-    http: Client, member: Member, path: str, value: Any
-) -> None:
+async def test_what_is_no_key_is_refused_and_the_secret_not_repeated(http, member, path, value):
     refused = await send(http, "PUT", path, value)
     assert refused.status == 400
     assert SECRET.encode() not in refused.body

@@ -1,10 +1,8 @@
 """Zones over HTTP: what authors do, and what they are told when it won't do."""
 
-from __future__ import annotations
-
 import asyncio
 import time
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -61,12 +59,12 @@ class Member(OneMember):
 
 
 @pytest.fixture
-def member() -> Member:
+def member():
     return Member()
 
 
 @pytest.fixture
-async def http(member: Member) -> AsyncIterator[Client]:
+async def http(member):
     server = HttpServer(listen=("127.0.0.1", 0))
     keys = TsigKeys(LmdbSettings(member.store))
     ZoneRoutes(member, member.zones, keys, TransferClient(keys, time.time)).add_routes(server.admin)
@@ -90,7 +88,7 @@ async def change(http: Client, *changes: dict[str, Any]) -> Answer:
     return await send(http, "POST", ZONE + "/records", {"changes": list(changes)})
 
 
-async def test_a_zone_is_created_shown_configured_listed_and_deleted(http: Client, member: Member) -> None:
+async def test_a_zone_is_created_shown_configured_listed_and_deleted(http, member):
     created = await send(http, "POST", "/v1/zones", NEW)
     assert created.status == 201
     assert created.json["name"] == "example.com."
@@ -124,7 +122,7 @@ async def test_a_zone_is_created_shown_configured_listed_and_deleted(http: Clien
     assert (await http.request("DELETE", ZONE)).json["error"] == "no_such_zone"
 
 
-async def test_keys_that_a_zone_names_and_that_do_not_exist(http: Client, member: Member) -> None:
+async def test_keys_that_a_zone_names_and_that_do_not_exist(http, member):
     key = make_key("There.example", "hmac-sha256", b"s" * 32)
     await member.propose(SettingPut(setting_name("there.example"), encode_key(key)))
     settings = {
@@ -138,7 +136,7 @@ async def test_keys_that_a_zone_names_and_that_do_not_exist(http: Client, member
     assert (await http.get(ZONE)).json["missing_keys"] == ["other"]
 
 
-async def test_records_are_set_added_deleted_and_listed(http: Client) -> None:
+async def test_records_are_set_added_deleted_and_listed(http):
     await send(http, "POST", "/v1/zones", NEW)
     done = await change(
         http,
@@ -187,7 +185,7 @@ async def ttls(http: Client) -> dict[str, int]:
     return {record["name"].split(".")[0]: record["ttl"] for record in records}
 
 
-async def test_added_records_keep_the_ttl_that_there_is(http: Client) -> None:
+async def test_added_records_keep_the_ttl_that_there_is(http):
     created = await send(http, "POST", "/v1/zones", {**NEW, "ttl": 0, "settings": {"default_ttl_s": 0}})
     assert created.json["settings"]["default_ttl_s"] == 0
     await change(http, {**A, "ttl": 30}, {**A, "name": "new"})
@@ -198,7 +196,7 @@ async def test_added_records_keep_the_ttl_that_there_is(http: Client) -> None:
     assert await ttls(http) == {"ns1": 300, "www": 0, "new": 2**31 - 1}
 
 
-async def test_a_text_needs_no_quotes(http: Client) -> None:
+async def test_a_text_needs_no_quotes(http):
     policy = "v=DMARC1; p=none; rua=mailto:x@example.com"
     texts = {"name": "_dmarc", "type": "TXT", "data": [policy]}
     await send(http, "POST", "/v1/zones", {**NEW, "records": [{**texts, "ttl": 300}]})
@@ -209,15 +207,13 @@ async def test_a_text_needs_no_quotes(http: Client) -> None:
     assert (await change(http, {"op": "delete", **texts})).json["changed"] == 1
 
 
-async def test_a_changed_soa_is_a_change(http: Client) -> None:
+async def test_a_changed_soa_is_a_change(http):
     await send(http, "POST", "/v1/zones", NEW)
     soa = {"op": "set", "name": "@", "type": "SOA", "data": ["ns1 new.hostmaster 1 1h 10m 2w 60"]}
     assert (await change(http, soa)).json == {"zone": "example.com.", "serial": 2, "changed": 1}
 
 
-async def test_while_the_cluster_is_at_level_1_records_are_changed_as_far_as_that_goes(
-    http: Client, member: Member
-) -> None:
+async def test_while_the_cluster_is_at_level_1_records_are_changed_as_far_as_that_goes(http, member):
     member.level = 1
     await send(http, "POST", "/v1/zones", NEW)
     assert (await change(http, {**A, "ttl": 90})).json["changed"] == 1
@@ -254,9 +250,7 @@ async def test_while_the_cluster_is_at_level_1_records_are_changed_as_far_as_tha
         ([{**A, "type": "TYPE1", "data": ["\\# 3 aabbcc"]}], "rdata", "too short"),
     ],
 )
-async def test_what_breaks_a_rule_is_422_with_the_record_and_the_rule(
-    http: Client, changes: list[dict[str, Any]], rule: str, says: str
-) -> None:
+async def test_what_breaks_a_rule_is_422_with_the_record_and_the_rule(http, changes, rule, says):
     await send(http, "POST", "/v1/zones", NEW)
     refused = await change(http, {"op": "add", "name": "fine", "type": "A", "data": ["192.0.2.9"]}, *changes)
     assert (refused.status, refused.json["error"], refused.json["rule"]) == (422, "rule_broken", rule)
@@ -264,7 +258,7 @@ async def test_what_breaks_a_rule_is_422_with_the_record_and_the_rule(
     assert (await http.get(ZONE)).json["serial"] == 1
 
 
-async def test_requests_that_make_no_sense_are_refused(http: Client) -> None:
+async def test_requests_that_make_no_sense_are_refused(http):
     await send(http, "POST", "/v1/zones", NEW)
     many = [{**A, "data": [f"192.0.2.{i}"]} for i in range(101)]
     assert (await change(http, *many)).status == 413
@@ -294,7 +288,7 @@ www 30 A 192.0.2.1 ; a short TTL: imports may
 """
 
 
-async def test_a_master_file_is_imported_and_exported(http: Client) -> None:
+async def test_a_master_file_is_imported_and_exported(http):
     done = await http.request("POST", ZONE + "/import?replace=false", FILE)
     assert (done.status, done.json) == (200, {"zone": "example.com.", "serial": 40, "changed": 4})
     exported = await http.get(ZONE + "/export")
@@ -321,8 +315,8 @@ async def test_a_master_file_is_imported_and_exported(http: Client) -> None:
     ],
 )
 async def test_an_import_that_won_t_do_names_its_line_and_leaves_everything_as_it_was(
-    http: Client, member: Member, more: bytes, line: int, rule: str
-) -> None:
+    http, member, more, line, rule
+):
     await http.request("POST", ZONE + "/import", FILE)
     rest = b"".join(b"h%d A 192.0.2.1\n" % i for i in range(3_000))
     refused = await http.request("POST", ZONE + "/import", FILE + more + rest)
@@ -335,7 +329,7 @@ async def test_an_import_that_won_t_do_names_its_line_and_leaves_everything_as_i
 
 
 @pytest.mark.parametrize("level", [1, 2])
-async def test_an_import_gives_an_rrset_its_lowest_ttl(http: Client, member: Member, level: int) -> None:
+async def test_an_import_gives_an_rrset_its_lowest_ttl(http, member, level):
     member.level = level
     done = await http.request("POST", ZONE + "/import", FILE + b"www 300 A 192.0.2.2\nns1 7 A 192.0.2.54\n")
     assert (done.status, done.json["changed"]) == (200, 6)
@@ -343,14 +337,14 @@ async def test_an_import_gives_an_rrset_its_lowest_ttl(http: Client, member: Mem
     assert isinstance(member.commands[0], ZoneChunk if level == 2 else ZoneStage)
 
 
-async def test_chunks_whose_outcome_is_unknown_are_proposed_again(http: Client, member: Member) -> None:
+async def test_chunks_whose_outcome_is_unknown_are_proposed_again(http, member):
     member.unknown = 3
     rest = b"".join(b"h%d A 192.0.2.1\n" % i for i in range(2_000))
     done = await http.request("POST", ZONE + "/import", FILE + rest)
     assert (done.status, done.json["changed"]) == (200, 2_004)
 
 
-async def test_a_file_whose_mail_host_is_an_address_is_imported_with_a_warning(http: Client) -> None:
+async def test_a_file_whose_mail_host_is_an_address_is_imported_with_a_warning(http):
     """As BIND, Knot and NSD load it."""
     lines = ["@ 300 SOA ns1 host 1 3600 900 86400 300", "@ 300 NS ns1", "ns1 300 A 192.0.2.53"]
     lines += ["@ 300 MX 10 192.0.2.1.", "@ 300 MX 20 192.0.2.2"]
@@ -368,8 +362,8 @@ async def test_a_file_whose_mail_host_is_an_address_is_imported_with_a_warning(h
 
 
 async def test_a_delegation_with_a_dname_and_ttls_beyond_the_limit_are_read_as_bind_reads_them(
-    http: Client,
-) -> None:
+    http,
+):
     lines = ["$TTL 2147483648", "@ 300 SOA ns1 host 1 3600 900 86400 300", "@ 300 NS ns1"]
     lines += ["ns1 300 A 192.0.2.53", "d 300 DNAME example.net.", "d 300 NS ns.d", "a 4294967295 A 192.0.2.1"]
     lines += ["b A 192.0.2.2", "ns.d 300 A 192.0.2.54"]
@@ -388,7 +382,7 @@ async def test_a_delegation_with_a_dname_and_ttls_beyond_the_limit_are_read_as_b
     assert (await change(http, one)).json["changed"] == 1
 
 
-async def test_an_import_cut_short_changes_nothing(http: Client, member: Member) -> None:
+async def test_an_import_cut_short_changes_nothing(http, member):
     await http.request("POST", ZONE + "/import", FILE)
     line = await Line.open(http.address)
     rest = b"".join(b"h%d A 192.0.2.1\n" % i for i in range(20_000))
@@ -406,7 +400,7 @@ async def test_an_import_cut_short_changes_nothing(http: Client, member: Member)
     assert (shown.json["serial"], shown.json["records"]) == (40, 4)
 
 
-async def test_names_of_any_octets_travel_in_the_path(http: Client) -> None:
+async def test_names_of_any_octets_travel_in_the_path(http):
     made = await send(http, "POST", "/v1/zones", {**NEW, "name": "0/25.2.0.192.in-addr.arpa."})
     assert made.status == 201
     assert (await http.get("/v1/zones/0%2F25.2.0.192.in-addr.arpa")).status == 200
@@ -416,7 +410,7 @@ async def test_names_of_any_octets_travel_in_the_path(http: Client) -> None:
     assert refused.status == 422
 
 
-async def test_all_of_it_is_in_the_openapi_document(http: Client) -> None:
+async def test_all_of_it_is_in_the_openapi_document(http):
     paths = (await http.get("/openapi.json")).json["paths"]
     shown = {path: set(item) & {"get", "post", "patch", "delete"} for path, item in paths.items()}
     assert {path: methods for path, methods in shown.items() if "zones" in path} == {
@@ -433,9 +427,7 @@ async def test_all_of_it_is_in_the_openapi_document(http: Client) -> None:
     }
 
 
-async def test_a_check_counts_all_and_tells_the_first_problems_before_warnings(
-    http: Client, member: Member, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_check_counts_all_and_tells_the_first_problems_before_warnings(http, member, monkeypatch):
     assert (await http.get(ZONE + "/check")).status == 404
     await send(http, "POST", "/v1/zones", NEW)
     fine = await http.get(ZONE + "/check")
@@ -466,7 +458,7 @@ async def test_a_check_counts_all_and_tells_the_first_problems_before_warnings(
     assert (await http.get(ZONE + "/check")).json["problems"] == 0
 
 
-async def test_others_have_their_turn_while_a_zone_is_checked(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_others_have_their_turn_while_a_zone_is_checked(monkeypatch):
     rests = []
 
     class Counted(Pace):
@@ -486,9 +478,7 @@ async def test_others_have_their_turn_while_a_zone_is_checked(monkeypatch: pytes
     assert len(rests) == 10
 
 
-async def test_an_export_that_fails_on_its_way_never_looks_whole(
-    http: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_export_that_fails_on_its_way_never_looks_whole(http, monkeypatch):
     await http.request("POST", ZONE + "/import", FILE)
 
     def fails(*_: object) -> Iterator[str]:
@@ -501,9 +491,7 @@ async def test_an_export_that_fails_on_its_way_never_looks_whole(
     await http.close()
 
 
-async def test_changes_of_large_names_are_refused_together_and_made_one_by_one(
-    http: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_changes_of_large_names_are_refused_together_and_made_one_by_one(http, monkeypatch):
     await send(http, "POST", "/v1/zones", NEW)
     texts = [{"op": "add", "name": f"n{i}", "type": "TXT", "ttl": 300, "data": ["x" * 200]} for i in range(3)]
     assert (await change(http, *texts)).status == 200
@@ -516,9 +504,7 @@ async def test_changes_of_large_names_are_refused_together_and_made_one_by_one(
         assert (await change(http, each)).status == 200
 
 
-async def test_an_import_is_split_where_its_names_are_large(
-    http: Client, member: Member, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_import_is_split_where_its_names_are_large(http, member, monkeypatch):
     monkeypatch.setattr("aspen.state.zone_work.ZONE_REWRITTEN_BYTES", 3_000)
     head = "$TTL 300\n@ SOA ns1 host 1 2 3 4 5\n@ NS ns1\nns1 A 192.0.2.1\n"
     # Name after name, and again from the first on: every chunk has records of all of them.
@@ -533,7 +519,7 @@ async def test_an_import_is_split_where_its_names_are_large(
     assert {len(node[16].rdatas) for _, node in found.walk() if 16 in node} == {100}
 
 
-async def test_a_long_list_comes_in_pages(http: Client) -> None:
+async def test_a_long_list_comes_in_pages(http):
     names = [f"z{number:03}.example." for number in range(2 * ZONE_SLICE + 1)]
     for name in names:
         await send(http, "POST", "/v1/zones", {**NEW, "name": name})

@@ -1,7 +1,5 @@
 """Five machines on one LAN, started at once with nothing but the cookie and `--auto-cluster 5`."""
 
-from __future__ import annotations
-
 from lab import HostNode, Lab
 from processes import wait_until
 
@@ -25,7 +23,7 @@ def roles(node: HostNode) -> list[str]:
     return sorted(member["role"] for member in (node.status() or {"members": []})["members"])
 
 
-def test_five_nodes_form_a_cluster_by_themselves_and_a_sixth_is_a_learner(lab: Lab) -> None:
+def test_five_nodes_form_a_cluster_by_themselves_and_a_sixth_is_a_learner(lab):
     nodes = start_all(lab, 6)
     for node in nodes:
         wait_until(lambda node=node: roles(node) == ["learner", *["voter"] * 5], f"{node} sees all", 120.0)

@@ -5,8 +5,6 @@ It asks the servers of all zones from the root on. So it runs on a host without 
 is one of ours, too. On Debian 12, dnsviz 0.11 works in an environment of Python 3.12 with pygraphviz.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random
@@ -19,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lab import Host, Lab, in_namespace
+from lab import Host, in_namespace
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "state"))
 sys.path.insert(0, str(Path(__file__).parents[1] / "dns"))
@@ -114,7 +112,7 @@ def values_of(said: Any, name: str) -> Iterator[Any]:
 
 
 @pytest.mark.skipif(shutil.which("dnsviz") is None, reason="dnsviz is not installed")
-async def test_dnsviz_finds_no_error_after_a_thousand_changes(lab: Lab, tmp_path: Path) -> None:
+async def test_dnsviz_finds_no_error_after_a_thousand_changes(lab, tmp_path):
     world, host, anchor = (
         SignedWorld(tmp_path / "store", now_s=time.time() - 40 * DAY_S),
         lab.host("alone"),

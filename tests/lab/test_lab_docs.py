@@ -4,16 +4,12 @@ Each machine has the ports, addresses and folders that the pages name. What a pa
 done here as a reader would: a `<ticket>` is filled in, and other machines run what the one of the page needs.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-
-import pytest
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "cli"))
 
@@ -48,7 +44,7 @@ def voters(at: Machine) -> int:
     return sum(member["role"] == "voter" for member in json.loads(told or "{}").get("members", ()))
 
 
-def test_a_cluster_s_life(request: pytest.FixtureRequest, lab: Lab) -> None:
+def test_a_cluster_s_life(request, lab):
     with on_one_lan(lab, 4) as machines:
         live(blocks_for(request), *machines)
 
@@ -114,7 +110,7 @@ def live(pages: dict[str, list[str]], one: Machine, two: Machine, three: Machine
     assert ") answers, version" in healthy
 
 
-def test_five_machines_found_a_cluster(request: pytest.FixtureRequest, lab: Lab) -> None:
+def test_five_machines_found_a_cluster(request, lab):
     ((together,),) = blocks_for(request).values()
     with on_one_lan(lab, 5) as machines:
         script = filled_in(together, a_secret_of_your_own=shlex.quote(COOKIE))

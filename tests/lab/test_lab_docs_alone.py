@@ -1,14 +1,11 @@
 """Blocks of the documentation that one machine is enough for: its files, its names, other servers on it."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re
 import shlex
 import shutil
 import sys
-from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -38,7 +35,7 @@ def toml_of(page: str) -> str:
 
 
 @pytest.fixture(scope="module")
-def alone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
+def alone(tmp_path_factory):
     """A machine without any node."""
     lab = Lab(tmp_path_factory.mktemp("alone"))
     try:
@@ -51,7 +48,7 @@ def alone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
 
 
 @pytest.fixture(scope="module")
-def certificate(alone: Machine) -> Path:
+def certificate(alone):
     """Of the names that the machine goes by. Whoever trusts it trusts them: CURL_CA_BUNDLE."""
     names = "subjectAltName=DNS:dns.example.com,DNS:old.example"
     alone.run(
@@ -62,7 +59,7 @@ def certificate(alone: Machine) -> Path:
 
 
 @pytest.fixture(scope="module")
-def node(alone: Machine, certificate: Path) -> Machine:
+def node(alone, certificate):
     """A node with all defaults, but for HTTPS, as docs/dns.md configures it."""
     alone.run("cp fullchain.pem privkey.pem /etc/aspen/")
     settings = 'init = true\nnode_id = 1\nprofile = "lan"\nhost = "192.0.2.1"\ndns_server.workers = 0\n'
@@ -80,7 +77,7 @@ def only_block(request: pytest.FixtureRequest) -> str:
 # --- without a node -------------------------------------------------------------------------------
 
 
-def test_a_file_is_checked(request: pytest.FixtureRequest, alone: Machine) -> None:
+def test_a_file_is_checked(request, alone):
     """The one that the page shows further down."""
     alone.write("/etc/aspen/cookie", COOKIE)
     (alone.home / "aspen.toml").write_text(toml_of("configuration.md"))
@@ -89,7 +86,7 @@ def test_a_file_is_checked(request: pytest.FixtureRequest, alone: Machine) -> No
     assert re.search(r"data_dir +/var/lib/aspen +aspen.toml", shown)
 
 
-def test_a_relay_by_itself(request: pytest.FixtureRequest, alone: Machine) -> None:
+def test_a_relay_by_itself(request, alone):
     by_variable = "aspen relay --listen 0.0.0.0:3340 --name relay.example.com"
     relay = alone.start(by_variable, "relay started", ASPEN_COOKIE=COOKIE)
     assert '"status"' in alone.run("curl -sf http://192.0.2.1:3340/healthz")
@@ -101,7 +98,7 @@ def test_a_relay_by_itself(request: pytest.FixtureRequest, alone: Machine) -> No
     relay.stop()
 
 
-def test_a_machine_waits_for_the_others_of_its_lan(alone: Machine) -> None:
+def test_a_machine_waits_for_the_others_of_its_lan(alone):
     script = "aspen node run --data-dir /var/lib/aspen --auto-cluster 3"
     waiting = alone.start(script, "1 of 3 nodes are here", ASPEN_COOKIE=COOKIE)
     waiting.stop()
@@ -112,14 +109,14 @@ def test_a_machine_waits_for_the_others_of_its_lan(alone: Machine) -> None:
 
 
 @needs("kdig")
-def test_dns_over_https_by_name(request: pytest.FixtureRequest, node: Machine, certificate: Path) -> None:
+def test_dns_over_https_by_name(request, node, certificate):
     shown = node.run(only_block(request), CURL_CA_BUNDLE=str(certificate))
     assert "status: NOERROR" in shown
     assert '"Status":0' in shown
     assert shown.count("aspen.test.") >= 4  # the question and the answer, twice
 
 
-def test_keys_are_denied(request: pytest.FixtureRequest, node: Machine) -> None:
+def test_keys_are_denied(request, node):
     script = only_block(request)
     shown = node.run(filled_in(script, key=[OTHER_KEY, OTHER_KEY]))
     assert OTHER_KEY in shown
@@ -128,9 +125,7 @@ def test_keys_are_denied(request: pytest.FixtureRequest, node: Machine) -> None:
     assert OTHER_KEY not in node.run(listing)
 
 
-def test_packets_come_from_another_pkarr_server(
-    request: pytest.FixtureRequest, node: Machine, certificate: Path
-) -> None:
+def test_packets_come_from_another_pkarr_server(request, node, certificate):
     node.run("aspen pkarr publish --key their.key --out packet '@ 60 A 192.0.2.7'")
     key = node.run("aspen pkarr show their.key").strip()
     (node.home / "packet").rename(node.home / key)
@@ -141,7 +136,7 @@ def test_packets_come_from_another_pkarr_server(
     assert node.run(f"dig @192.0.2.1 -p 5300 +short {key}.aspen.local A") == "192.0.2.7\n"
 
 
-def test_a_server_for_iroh_moves(request: pytest.FixtureRequest, lab: Lab) -> None:
+def test_a_server_for_iroh_moves(request, lab):
     """Others publish by HTTPS and ask by DNS; only the certificate isn't that of an authority."""
     settings, zone = blocks_for(request)["migrating.md"]
     settings = re.sub("^(letsencrypt|acme).*\n", "", settings, flags=re.MULTILINE)
@@ -192,9 +187,7 @@ def consuls_form(node: Machine) -> Running:
 
 @needs("jq")
 @pytest.mark.parametrize("start", [consuls_form, pytest.param(real_consul, marks=needs("consul"))])
-def test_keys_come_from_consul(
-    request: pytest.FixtureRequest, node: Machine, start: Callable[[Machine], Running]
-) -> None:
+def test_keys_come_from_consul(request, node, start):
     from_server, from_file = blocks_for(request)["migrating.md"]
     consul = start(node)
     try:
@@ -209,7 +202,7 @@ def test_keys_come_from_consul(
         node.run("aspen kv delete app/leader")
 
 
-def test_a_write_that_compares_an_index(node: Machine) -> None:
+def test_a_write_that_compares_an_index(node):
     """Consul's `-cas -modify-index=N`, as the page translates it."""
     node.run("aspen kv put --if-revision 0 counted one")
     node.run("aspen kv put --if-revision 0 counted two", code=6)
@@ -220,7 +213,7 @@ def test_a_write_that_compares_an_index(node: Machine) -> None:
 
 
 @needs("etcd", "etcdctl", "jq")
-def test_keys_come_from_etcd(request: pytest.FixtureRequest, node: Machine) -> None:
+def test_keys_come_from_etcd(request, node):
     script = only_block(request)
     node.start("ETCDCTL_API=3 etcd --data-dir /var/lib/etcd", "ready to serve client requests")
     assert "imported 0 keys" in node.run(script, ETCDCTL_API="3")
@@ -235,7 +228,7 @@ def test_keys_come_from_etcd(request: pytest.FixtureRequest, node: Machine) -> N
     node.run("aspen kv get /services/one", code=3)
 
 
-def test_a_zone_comes_from_another_name_server(request: pytest.FixtureRequest, node: Machine) -> None:
+def test_a_zone_comes_from_another_name_server(request, node):
     lines = ["$ORIGIN example.com.", "$TTL 300", "@ SOA ns1 hostmaster 7 3600 600 86400 60", "@ NS ns1"]
     lines += ["ns1 A 192.0.2.1", "www A 192.0.2.80"]
     (node.home / "example.com.db").write_text("\n".join(lines) + "\n")

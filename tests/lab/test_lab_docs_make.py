@@ -4,11 +4,8 @@ What takes minutes is given less to do, by the variables that it has for that. `
 these tests are part of: `.ci/run` runs it.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -37,7 +34,7 @@ LESS = {
 
 
 @pytest.fixture(scope="module")
-def checkout(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
+def checkout(tmp_path_factory):
     """A machine whose folder holds the repository, its environment made and up to date."""
     lab = Lab(tmp_path_factory.mktemp("checkout"))
     try:
@@ -67,7 +64,7 @@ def do(checkout: Machine, command: str) -> str:
     return checkout.run(command, timeout_s=240, **given)
 
 
-def test_one_node_from_a_checkout(request: pytest.FixtureRequest, checkout: Machine) -> None:
+def test_one_node_from_a_checkout(request, checkout):
     run, whole_suite = lines(blocks_for(request)["README.md"][0])
     running = checkout.start(run, READY)
     assert f"{READY}: 1 node," in running.log()
@@ -75,7 +72,7 @@ def test_one_node_from_a_checkout(request: pytest.FixtureRequest, checkout: Mach
     assert f"\n{whole_suite} " in (ROOT / ".ci" / "run").read_text()
 
 
-def test_three_nodes_from_a_checkout(request: pytest.FixtureRequest, checkout: Machine) -> None:
+def test_three_nodes_from_a_checkout(request, checkout):
     """By `make`, and by the command that it stands for; and a fourth beside them."""
     pages = blocks_for(request)
     make, one_more = pages["start.md"]
@@ -88,7 +85,7 @@ def test_three_nodes_from_a_checkout(request: pytest.FixtureRequest, checkout: M
     cluster.stop()
 
 
-def test_what_contributors_make(request: pytest.FixtureRequest, checkout: Machine) -> None:
+def test_what_contributors_make(request, checkout):
     """But for `make cluster`, which is run elsewhere."""
     targets, one_scenario = blocks_for(request)["hacking.md"]
     said = {command: do(checkout, command) for command in lines(targets) if command != "make cluster"}
@@ -96,7 +93,7 @@ def test_what_contributors_make(request: pytest.FixtureRequest, checkout: Machin
     assert "1 passed" in do(checkout, one_scenario)
 
 
-def test_what_judges_the_core(request: pytest.FixtureRequest, checkout: Machine) -> None:
+def test_what_judges_the_core(request, checkout):
     (targets,) = blocks_for(request)["hacking.md"]
     test, scripts, sim, mutants, faults = (do(checkout, command) for command in lines(targets))
     assert " passed" in test

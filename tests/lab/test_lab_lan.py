@@ -1,11 +1,8 @@
 """Machines on one LAN, told nothing but the cookie: they find each other by multicast DNS, then gossip."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 
-from lab import Lab
 from processes import wait_until
 
 from aspen.discovery.core.gossip import TOPIC_CONTEXT
@@ -14,7 +11,7 @@ from aspen.identity import ClusterSecret
 _ETH_P_ALL = 0x0003
 
 
-def test_two_nodes_on_one_lan_find_each_other_with_nothing_but_the_cookie(lab: Lab) -> None:
+def test_two_nodes_on_one_lan_find_each_other_with_nothing_but_the_cookie(lab):
     lan = lab.network("lan")
     gateway = lab.host("gateway").plug(lan, "10.9.0.254/24")
     one, two = (
@@ -41,7 +38,7 @@ def test_two_nodes_on_one_lan_find_each_other_with_nothing_but_the_cookie(lab: L
         assert not any(secret in frame for frame in heard)
 
 
-def test_rfc6762_6_2_on_each_link_a_node_announces_the_address_that_is_valid_there(lab: Lab) -> None:
+def test_rfc6762_6_2_on_each_link_a_node_announces_the_address_that_is_valid_there(lab):
     lan, office = lab.network("lan"), lab.network("office")
     between = lab.host("between").plug(lan, "10.9.0.1/24", gateway="10.9.0.254").plug(office, "10.8.0.1/24")
     node = between.node(1)

@@ -1,10 +1,8 @@
 """Nodes that move: to another address while they run, and to where only they can call from."""
 
-from __future__ import annotations
-
 import time
 
-from lab import HostNode, Lab, agreed
+from lab import HostNode, agreed
 from processes import wait_until
 
 from aspen.limits import NET_DIAL_MS
@@ -12,7 +10,7 @@ from aspen.limits import NET_DIAL_MS
 ALONE = {"ASPEN_IROH_ENABLE_MDNS": "false", "ASPEN_IROH_ENABLE_GOSSIP": "false"}
 
 
-def test_a_cluster_that_moves_node_by_node_stays_one_and_remembers_it_after_a_restart(lab: Lab) -> None:
+def test_a_cluster_that_moves_node_by_node_stays_one_and_remembers_it_after_a_restart(lab):
     lan = lab.network("lan")
     hosts = [lab.host(f"host{i}").plug(lan, f"10.7.0.{i}/24") for i in (1, 2, 3)]
     nodes = [host.node(i, **ALONE) for i, host in enumerate(hosts, start=1)]
@@ -42,7 +40,7 @@ def test_a_cluster_that_moves_node_by_node_stays_one_and_remembers_it_after_a_re
     wait_until(lambda: agreed(nodes), "all follow one leader again", 60)
 
 
-def test_a_learner_that_nobody_can_call_catches_up_when_it_hears_of_a_newer_membership(lab: Lab) -> None:
+def test_a_learner_that_nobody_can_call_catches_up_when_it_hears_of_a_newer_membership(lab):
     """Behind a NAT, after a start without a network: it doesn't call elections, so it would call nobody."""
     world, home = lab.network("world"), lab.network("home")
     lab.nat("router", home, "192.168.1.1/24", world, "10.6.0.9/24")

@@ -1,11 +1,8 @@
 """From the relay to a direct path and back, and into a cluster by the relay."""
 
-from __future__ import annotations
-
 import time
-from pathlib import Path
 
-from lab import Host, HostNode, Lab
+from lab import Host, HostNode
 from processes import wait_until
 from relayed import RELAY_ADDRESS, RELAYED, behind_nat, holds, path, put, start_relay
 
@@ -16,9 +13,7 @@ def firewall(host: Host, *, closed: bool) -> None:
     host.run("nft", "-f", "-", given=rules) if closed else host.run("nft", "delete", "table", "ip", "no_quic")
 
 
-def test_a_direct_path_is_taken_when_a_firewall_opens_and_left_when_it_closes(
-    lab: Lab, tmp_path: Path
-) -> None:
+def test_a_direct_path_is_taken_when_a_firewall_opens_and_left_when_it_closes(lab, tmp_path):
     internet = lab.network("internet")
     relay_host = lab.host("relay").plug(internet, f"{RELAY_ADDRESS}/24")
     one, two = (lab.host(f"h{i}").plug(internet, f"203.0.113.{i}/24").node(i, **RELAYED) for i in (1, 2))
@@ -42,7 +37,7 @@ def test_a_direct_path_is_taken_when_a_firewall_opens_and_left_when_it_closes(
     holds(two, "by-the-relay-again", "3")
 
 
-def test_a_newcomer_behind_a_nat_joins_by_a_ticket_through_the_relay(lab: Lab, tmp_path: Path) -> None:
+def test_a_newcomer_behind_a_nat_joins_by_a_ticket_through_the_relay(lab, tmp_path):
     internet = lab.network("internet")
     relay_host = lab.host("relay").plug(internet, f"{RELAY_ADDRESS}/24")
     founder, newcomer = (behind_nat(lab, i, internet).node(i, **RELAYED) for i in (1, 2))
@@ -58,9 +53,7 @@ def test_a_newcomer_behind_a_nat_joins_by_a_ticket_through_the_relay(lab: Lab, t
     assert path(newcomer, founder) == "relay"
 
 
-def test_two_behind_nats_that_keep_their_ports_meet_at_the_relay_and_go_on_directly(
-    lab: Lab, tmp_path: Path
-) -> None:
+def test_two_behind_nats_that_keep_their_ports_meet_at_the_relay_and_go_on_directly(lab, tmp_path):
     """The relay tells each where it sees its datagrams come from, gossip tells the other; both knock."""
     internet = lab.network("internet")
     relay_host = lab.host("relay").plug(internet, f"{RELAY_ADDRESS}/24")
@@ -87,7 +80,7 @@ def drops_tcp(node: HostNode, *, dropped: bool) -> None:
         node.on.run("nft", "delete", "table", "ip", "no_tcp")
 
 
-def test_writes_go_on_while_tcp_is_blocked_and_use_it_again_afterwards(lab: Lab) -> None:
+def test_writes_go_on_while_tcp_is_blocked_and_use_it_again_afterwards(lab):
     network = lab.network("office")
     nodes = [lab.host(f"h{i}").plug(network, f"10.9.0.{i}/24").node(i, init=i == 1) for i in (1, 2, 3)]
     for node in nodes:

@@ -4,15 +4,12 @@ The NATs give every destination another port (`masquerade fully-random`), so no 
 knock at another. The relay's operator is played by a capture of every packet at the relay's wire.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 
-from lab import Host, Lab
+from lab import Host
 from processes import wait_until
 from relayed import RELAY_ADDRESS, RELAYED, behind_nat, holds, path, put, start_relay
 
@@ -44,9 +41,7 @@ def captured(host: Host) -> Iterator[list[bytes]]:
             watcher.join()
 
 
-def test_three_nodes_behind_three_nats_are_a_cluster_by_the_relay_and_outlive_its_restart(
-    lab: Lab, tmp_path: Path
-) -> None:
+def test_three_nodes_behind_three_nats_are_a_cluster_by_the_relay_and_outlive_its_restart(lab, tmp_path):
     internet = lab.network("internet")
     relay_host = lab.host("relay").plug(internet, f"{RELAY_ADDRESS}/24")
     nodes = [
@@ -85,7 +80,7 @@ def test_three_nodes_behind_three_nats_are_a_cluster_by_the_relay_and_outlive_it
         assert secret.encode() not in everything
 
 
-def test_a_public_node_is_the_relay_of_two_behind_nats_who_were_told_nothing_of_it(lab: Lab) -> None:
+def test_a_public_node_is_the_relay_of_two_behind_nats_who_were_told_nothing_of_it(lab):
     """By default they hear of its `/relay` by gossip; whom they reach directly, they don't use it for."""
     internet = lab.network("internet")
     three = lab.host("public").plug(internet, "203.0.113.3/24").node(3, ASPEN_IROH_RELAY_SERVER="true")

@@ -3,12 +3,10 @@
 Once by multicast DNS, once by DNS discovery, once by a bootstrap host; nothing else is switched on each time.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Sequence
 
-from lab import HostNode, Lab, Network, agreed
+from lab import HostNode, Network, agreed
 from processes import wait_until
 
 NAME = "one.cluster.test"
@@ -32,7 +30,7 @@ def restart_elsewhere(nodes: Sequence[HostNode], lan: Network, prefix: str) -> N
         node.start()
 
 
-def test_a_cluster_whose_every_address_changed_finds_itself(lab: Lab) -> None:
+def test_a_cluster_whose_every_address_changed_finds_itself(lab):
     lan = lab.network("lan")
     hosts = [lab.host(f"host{i}").plug(lan, f"10.8.0.{i}/24") for i in (1, 2, 3)]
     nodes = [host.node(i) for i, host in enumerate(hosts, start=1)]

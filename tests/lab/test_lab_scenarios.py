@@ -3,13 +3,11 @@
 Nodes on one LAN without any configuration are in `test_lab_lan`, more of NATs in `test_lab_relay`.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Sequence
 
-from lab import HostNode, Lab, agreed
+from lab import HostNode, agreed
 from processes import wait_until
 
 _ETH_P_IP = 0x0800
@@ -31,7 +29,7 @@ def all_is_well(nodes: Sequence[HostNode]) -> None:
     assert nodes[-1].request("PUT", "/v1/kv/greeting", b"hello").status == 200
 
 
-def test_same_machine_manual_peers_on_loopback(lab: Lab) -> None:
+def test_same_machine_manual_peers_on_loopback(lab):
     """On a machine that has no network at all."""
     machine = lab.host("machine")
     machine.addresses["lo"] = "127.0.0.1"
@@ -48,7 +46,7 @@ def test_same_machine_manual_peers_on_loopback(lab: Lab) -> None:
     all_is_well(nodes)
 
 
-def test_multi_region_by_the_dns_and_the_relays_of_one_node_that_has_a_name(lab: Lab) -> None:
+def test_multi_region_by_the_dns_and_the_relays_of_one_node_that_has_a_name(lab):
     """Node 1 is public: DNS server, pkarr relay and relay in one. The others' sites are behind NATs."""
     world = lab.network("world")
     public = lab.host("public").plug(world, "203.0.113.1/24")
@@ -94,7 +92,7 @@ def test_multi_region_by_the_dns_and_the_relays_of_one_node_that_has_a_name(lab:
     wait_until(lambda: public.http(8080, "GET", packet).status == 200, "node 3 has published itself", 60)
 
 
-def test_containers_that_are_made_again_with_other_addresses(lab: Lab) -> None:
+def test_containers_that_are_made_again_with_other_addresses(lab):
     """Names that the platform keeps up to date; no multicast, and no key or address in any configuration but
     those of the founder's members."""
     cluster_net = lab.network("pods")
@@ -120,7 +118,7 @@ def test_containers_that_are_made_again_with_other_addresses(lab: Lab) -> None:
     wait_until(lambda: moved.connected_at(nodes[0]) == {"10.244.0.77:7300"}, "it is reached where it is", 60)
 
 
-def test_air_gapped_manual_peers_and_nothing_leaves_the_lan(lab: Lab) -> None:
+def test_air_gapped_manual_peers_and_nothing_leaves_the_lan(lab):
     """Whoever stands where the way out would be sees no datagram: no DNS, no relay, no multicast."""
     lan = lab.network("lan")
     gateway = lab.host("gateway").plug(lan, "10.5.0.254/24")

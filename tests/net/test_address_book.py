@@ -1,7 +1,5 @@
 """Where peers may be found, best guess first, and no more of it than fits."""
 
-from __future__ import annotations
-
 import itertools
 
 from aspen.limits import ADDRESS_BOOK_PEERS, ADDRESSES_PER_PEER

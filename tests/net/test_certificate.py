@@ -1,7 +1,5 @@
 """The certificate says which identity key answers, and nothing else."""
 
-from __future__ import annotations
-
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec

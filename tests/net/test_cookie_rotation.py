@@ -1,7 +1,5 @@
 """Changing the cookie step by step: what a listener takes, what a dialler proves with, and what it costs."""
 
-from __future__ import annotations
-
 import os
 
 import pytest
@@ -40,19 +38,19 @@ STEPS = ((OLD,), (OLD, NEW), (NEW, OLD), (NEW,))
 
 
 @pytest.mark.parametrize("step", range(len(STEPS) - 1))
-def test_nodes_one_step_apart_admit_each_other(step: int) -> None:
+def test_nodes_one_step_apart_admit_each_other(step):
     before, after = STEPS[step], STEPS[step + 1]
     for one, other in ((before, after), (after, before), (before, before), (after, after)):
         meet(credentials(*one), credentials(*other))
 
 
-def test_a_step_left_out_shows() -> None:
+def test_a_step_left_out_shows():
     with pytest.raises(HandshakeError) as refused:
         meet(credentials(NEW, OLD), credentials(OLD))
     assert refused.value.code == "wrong_cookie"
 
 
-def test_a_cookie_that_is_retired_is_refused() -> None:
+def test_a_cookie_that_is_retired_is_refused():
     listening = ClusterSecrets(NEW, OLD)
     hello = Hello(1, bytes(16), 1, bytes(8))
     mine = Credentials(Identity.generate(), listening, lambda: hello, lambda peer: None)
@@ -63,17 +61,17 @@ def test_a_cookie_that_is_retired_is_refused() -> None:
     meet(credentials(NEW), mine)
 
 
-def test_an_accepted_cookie_is_never_used_to_dial() -> None:
+def test_an_accepted_cookie_is_never_used_to_dial():
     with pytest.raises(HandshakeError):
         meet(credentials(OLD, NEW), credentials(NEW))
 
 
-def test_a_stranger_stays_a_stranger_whatever_is_accepted() -> None:
+def test_a_stranger_stays_a_stranger_whatever_is_accepted():
     with pytest.raises(HandshakeError):
         meet(credentials(OTHER), credentials(NEW, OLD))
 
 
-def test_a_change_in_the_middle_of_a_handshake_does_it_no_harm() -> None:
+def test_a_change_in_the_middle_of_a_handshake_does_it_no_harm():
     cookies = ClusterSecrets(OLD, NEW)
     hello = Hello(1, bytes(16), 1, bytes(8))
     dialling = Credentials(Identity.generate(), cookies, lambda: hello, lambda peer: None)

@@ -1,7 +1,5 @@
 """Two nodes on loopback: frames get there, in order and once, and a peer that died is found again."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """Ten thousand datagrams of garbage: nothing crashes, nothing leaks, members go on talking."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

@@ -1,7 +1,5 @@
 """A bad network: datagrams are lost, doubled and overtake each other; frames do not."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

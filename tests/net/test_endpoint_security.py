@@ -1,7 +1,5 @@
 """Whoever may not talk Raft to us does not: refused, counted, logged seldom, and never heard."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

@@ -1,7 +1,5 @@
 """Frames on a stream: whatever the cuts, the same frames come out."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The handshake as an in-memory pair: who is let in, and that nothing else is."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 

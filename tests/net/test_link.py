@@ -1,7 +1,5 @@
 """The link to one peer: its states, how long it waits after a failure, and how many frames may wait."""
 
-from __future__ import annotations
-
 import random
 import socket
 from typing import Any
@@ -56,7 +54,7 @@ def linked(addresses: int = 1) -> tuple[Network, Dialler, Link]:
     return network, Dialler("test", network, book, network, Mock(), Mock()), Link(PEER)
 
 
-async def test_a_direct_connection_replaces_the_one_through_the_relay() -> None:
+async def test_a_direct_connection_replaces_the_one_through_the_relay():
     network, dialler, link = linked()
     assert link.state is LinkState.IDLE
     assert dialler.ensure_dialled(link)
@@ -72,7 +70,7 @@ async def test_a_direct_connection_replaces_the_one_through_the_relay() -> None:
     dialler.stop()
 
 
-async def test_a_direct_dial_that_nobody_answers_is_followed_by_the_relay() -> None:
+async def test_a_direct_dial_that_nobody_answers_is_followed_by_the_relay():
     network, dialler, link = linked()
     dialler.ensure_dialled(link)
     (direct,) = network.open
@@ -87,7 +85,7 @@ async def test_a_direct_dial_that_nobody_answers_is_followed_by_the_relay() -> N
 
 
 @pytest.mark.parametrize("seed", range(8))
-async def test_whatever_happens_a_link_has_the_connections_of_its_state(seed: int) -> None:
+async def test_whatever_happens_a_link_has_the_connections_of_its_state(seed):
     network, dialler, link = linked(addresses=3)
     rng = random.Random(seed)
     seen = set()

@@ -4,8 +4,6 @@ When a test here fails after an upgrade of aioquic, `aspen/net/quic_internals.py
 nowhere else.
 """
 
-from __future__ import annotations
-
 import pytest
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.connection import QuicConnection

@@ -1,7 +1,5 @@
 """Raft messages over an endpoint: to whom, and from whom not."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pytest

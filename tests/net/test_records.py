@@ -1,7 +1,5 @@
 """Encrypted records: they carry a stream of bytes, and accept nothing else."""
 
-from __future__ import annotations
-
 import pytest
 
 from aspen.errors import HandshakeError

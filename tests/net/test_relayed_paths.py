@@ -1,7 +1,5 @@
 """Peers that can't reach each other directly, or not yet, or not any more: the relay, and back."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """Streams beside the Raft frames: both ways, in order, with back-pressure, and cut without a doubt."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from unittest.mock import Mock

@@ -4,8 +4,6 @@ No container engine runs here. So that it isn't words alone, the nodes are start
 very variables that their containers would have.
 """
 
-from __future__ import annotations
-
 import fnmatch
 import json
 import os
@@ -85,15 +83,15 @@ def container() -> dict[str, Any]:
 # --- schemas and lint -------------------------------------------------------------------------
 
 
-def test_the_dockerfile_by_lint() -> None:
+def test_the_dockerfile_by_lint():
     tool("hadolint", "--failure-threshold", "info", DOCKERFILE)
 
 
-def test_compose_by_its_schema() -> None:
+def test_compose_by_its_schema():
     tool("check-jsonschema", "--builtin-schema", "vendor.compose-spec", COMPOSE)
 
 
-def test_kubernetes_by_its_schemas() -> None:
+def test_kubernetes_by_its_schemas():
     """Strict: a field that Kubernetes doesn't know is an error, too."""
     tool("kubernetes-validate", "--strict", KUBERNETES)
 
@@ -111,7 +109,7 @@ def variables_of_kubernetes() -> dict[str, str]:
 
 
 @pytest.mark.parametrize("variables", [*variables_of_compose(), variables_of_kubernetes()])
-def test_every_variable_is_a_setting_and_they_make_a_node(variables: dict[str, str]) -> None:
+def test_every_variable_is_a_setting_and_they_make_a_node(variables):
     loaded = load_config(
         config_file=None,
         environment=image_environment() | variables,
@@ -128,7 +126,7 @@ def test_every_variable_is_a_setting_and_they_make_a_node(variables: dict[str, s
     assert config.admin_listen == ("127.0.0.1", 8081)
 
 
-def test_the_image_has_what_it_is_built_of_and_no_more() -> None:
+def test_the_image_has_what_it_is_built_of_and_no_more():
     ignored = (REPOSITORY / ".dockerignore").read_text().splitlines()
     kept = {line[1:] for line in ignored if line.startswith("!")}
     copies = [arguments.split() for instruction, arguments in instructions() if instruction == "COPY"]
@@ -141,7 +139,7 @@ def test_the_image_has_what_it_is_built_of_and_no_more() -> None:
     assert {"README.md", "LICENSE"} <= sources
 
 
-def test_the_image_runs_a_node_as_nobody() -> None:
+def test_the_image_runs_a_node_as_nobody():
     found = dict(instructions())
     assert json.loads(found["ENTRYPOINT"]) == ["aspen", "node", "run"]
     assert found["USER"] == "10001:10001"
@@ -155,7 +153,7 @@ def test_the_image_runs_a_node_as_nobody() -> None:
     }
 
 
-def test_the_image_s_own_check_tells_a_node_that_lives_from_one_that_does_not(tmp_path: Path) -> None:
+def test_the_image_s_own_check_tells_a_node_that_lives_from_one_that_does_not(tmp_path):
     check = dict(instructions())["HEALTHCHECK"]
     command = json.loads(check[check.index("[") :])
     assert "http://127.0.0.1:8080/healthz" in command[-1]
@@ -169,7 +167,7 @@ def routes() -> set[str]:
     return {described.path for described in router.described}
 
 
-def test_probes_ask_routes_that_there_are() -> None:
+def test_probes_ask_routes_that_there_are():
     probes = {name: container()[name]["httpGet"] for name in container() if name.endswith("Probe")}
     assert {name: probe["path"] for name, probe in probes.items()} == {
         "startupProbe": "/healthz",
@@ -181,14 +179,14 @@ def test_probes_ask_routes_that_there_are() -> None:
     assert {probe["port"] for probe in probes.values()} <= ports
 
 
-def test_a_pod_answers_until_clients_are_sent_elsewhere() -> None:
+def test_a_pod_answers_until_clients_are_sent_elsewhere():
     program, seconds = container()["lifecycle"]["preStop"]["exec"]["command"]
     assert program == "sleep"  # the image has it, and its root can't be written
     to_stop = 60  # TimeoutStopSec= of the systemd unit
     assert pod()["terminationGracePeriodSeconds"] >= int(seconds) + to_stop
 
 
-def test_names_and_ports_of_kubernetes_fit_together() -> None:
+def test_names_and_ports_of_kubernetes_fit_together():
     found = resources()
     stateful = found["StatefulSet", "aspen"]["spec"]
     labels = stateful["template"]["metadata"]["labels"]
@@ -219,7 +217,7 @@ def test_names_and_ports_of_kubernetes_fit_together() -> None:
     assert pod()["enableServiceLinks"] is False
 
 
-def test_compose_s_nodes_name_each_other() -> None:
+def test_compose_s_nodes_name_each_other():
     services = compose()["services"]
     assert len(services) == 3
     for service in services.values():
@@ -284,9 +282,7 @@ def type_in(block: str, node: Contained, folder: Path) -> str:
     return done.stdout
 
 
-def test_three_nodes_with_compose_s_variables_are_a_cluster(
-    request: pytest.FixtureRequest, tmp_path: Path
-) -> None:
+def test_three_nodes_with_compose_s_variables_are_a_cluster(request, tmp_path):
     nodes = [Contained(number, tmp_path / f"node-{number}") for number in (1, 2, 3)]
     places = ",".join(f"{node.host}:{node.quic_port}" for node in nodes)
     for node, variables in zip(nodes, variables_of_compose(), strict=True):

@@ -1,12 +1,8 @@
 """Units, the files around them, and `make install`: as systemd's own tools judge them."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from booted import REPOSITORY, SYSTEM_PYTHON, make
@@ -39,7 +35,7 @@ def settings_of(unit: str) -> dict[str, list[str]]:
 
 
 @pytest.fixture(scope="module")
-def root(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+def root(tmp_path_factory):
     """All that `make install` puts beside the program."""
     root = tmp_path_factory.mktemp("root")
     done = subprocess.run(
@@ -59,7 +55,7 @@ def root(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 @needs_analyze
 @pytest.mark.parametrize("unit", UNITS)
-def test_systemd_finds_no_fault_with_a_unit(unit: str, root: Path) -> None:
+def test_systemd_finds_no_fault_with_a_unit(unit, root):
     path = f"/usr/local/lib/systemd/system/{unit}".replace("@.", "@one.")
     if "@" in unit:
         (root / path[1:]).symlink_to(unit)
@@ -72,14 +68,14 @@ def test_systemd_finds_no_fault_with_a_unit(unit: str, root: Path) -> None:
 
 @needs_analyze
 @pytest.mark.parametrize("unit", ["aspen.service", "aspen@.service"])
-def test_services_are_walled_in(unit: str) -> None:
+def test_services_are_walled_in(unit):
     done = analyze("security", "--offline=true", f"--threshold={EXPOSURE * 10:.0f}", str(SYSTEMD / unit))
     level = re.search(r"exposure level for \S+: ([\d.]+)", done.stdout)
     assert level is not None, done.stdout + done.stderr
     assert float(level[1]) <= EXPOSURE
 
 
-def test_an_instance_differs_by_its_name_alone() -> None:
+def test_an_instance_differs_by_its_name_alone():
     def body(unit: str) -> str:
         text = (SYSTEMD / unit).read_text()
         return text[text.index("[Unit]") :]
@@ -94,7 +90,7 @@ def test_an_instance_differs_by_its_name_alone() -> None:
     assert body("aspen@.service") == expected
 
 
-def test_what_the_service_promises() -> None:
+def test_what_the_service_promises():
     service = settings_of("aspen.service")
     assert service["Type"] == ["notify"]
     assert service["CapabilityBoundingSet"] == service["AmbientCapabilities"] == ["CAP_NET_BIND_SERVICE"]
@@ -105,7 +101,7 @@ def test_what_the_service_promises() -> None:
     assert int(service["LimitNOFILE"][0]) >= 65_536
 
 
-def test_every_socket_has_a_name_that_the_node_knows() -> None:
+def test_every_socket_has_a_name_that_the_node_knows():
     names = [settings_of(unit)["FileDescriptorName"] for unit in UNITS if unit.endswith(".socket")]
     assert sorted(name for (name,) in names) == sorted({"dns", "https", "dot", "doq"})
     assert {name for (name,) in names} <= set(SOCKET_NAMES)
@@ -114,14 +110,14 @@ def test_every_socket_has_a_name_that_the_node_knows() -> None:
 
 
 @pytest.mark.parametrize("cluster", ["ASPEN_INIT=true", "ASPEN_AUTO_CLUSTER=3", "ASPEN_TICKET=aspen…"])
-def test_the_example_settings_leave_each_way_into_a_cluster_open(cluster: str) -> None:
+def test_the_example_settings_leave_each_way_into_a_cluster_open(cluster):
     environment = dict([cluster.split("="), ("ASPEN_COOKIE", "0f" * 32)])
     loaded = load_config(config_file=SYSTEMD / "aspen.toml", environment=environment, flags={})
     assert loaded.validate() == []
     assert loaded.config.node_id == 0  # given later
 
 
-def test_the_example_settings_that_are_commented_out_are_valid(tmp_path: Path) -> None:
+def test_the_example_settings_that_are_commented_out_are_valid(tmp_path):
     environment = {"ASPEN_COOKIE": "0f" * 32}
     example = SYSTEMD / "aspen.toml"
     shown = re.sub(r"^# (?=\[[a-z_.]+\]$|[a-z_]+ = )", "", example.read_text(), flags=re.MULTILINE)
@@ -135,7 +131,7 @@ def test_the_example_settings_that_are_commented_out_are_valid(tmp_path: Path) -
 
 
 @pytest.mark.skipif(shutil.which("systemd-sysusers") is None, reason="no systemd-sysusers")
-def test_the_user_is_made_and_owns_the_state(root: Path) -> None:
+def test_the_user_is_made_and_owns_the_state(root):
     """In a root of its own, as a package's installation does it."""
     done = subprocess.run(
         ["systemd-sysusers", f"--root={root}", "aspen.conf"],
@@ -149,7 +145,7 @@ def test_the_user_is_made_and_owns_the_state(root: Path) -> None:
     assert 0 < int(user.split(":")[2]) < 1_000
 
 
-def test_the_pages_come_with_their_pictures(root: Path) -> None:
+def test_the_pages_come_with_their_pictures(root):
     doc = root / "usr/local/share/doc/aspen"
     pictures = [
         (page.parent / target)
@@ -160,7 +156,7 @@ def test_the_pages_come_with_their_pictures(root: Path) -> None:
     assert [picture for picture in pictures if not picture.is_file()] == []
 
 
-def test_settings_that_are_there_stay(root: Path) -> None:
+def test_settings_that_are_there_stay(root):
     settings = root / "etc/aspen/aspen.toml"
     settings.write_text("node_id = 7\n")
     environment = {"DESTDIR": str(root), "PATH": "/usr/bin:/bin"}
@@ -169,7 +165,7 @@ def test_settings_that_are_there_stay(root: Path) -> None:
     assert oct((root / "etc/aspen/aspen.env").stat().st_mode & 0o777) == "0o640"
 
 
-def test_another_prefix_is_in_the_units(tmp_path: Path) -> None:
+def test_another_prefix_is_in_the_units(tmp_path):
     environment = {"DESTDIR": str(tmp_path), "PREFIX": "/opt/aspen", "PATH": "/usr/bin:/bin"}
     subprocess.run([REPOSITORY / "deploy" / "install.sh", "files"], env=environment, check=True)
     unit = (tmp_path / "opt/aspen/lib/systemd/system/aspen.service").read_text()
@@ -177,7 +173,7 @@ def test_another_prefix_is_in_the_units(tmp_path: Path) -> None:
     assert "/usr/local" not in unit
 
 
-def test_uninstall_leaves_settings_and_data(root: Path) -> None:
+def test_uninstall_leaves_settings_and_data(root):
     state = root / "var/lib/aspen/state-1"
     state.mkdir(parents=True)
     done = make("uninstall", f"DESTDIR={root}")
@@ -188,7 +184,7 @@ def test_uninstall_leaves_settings_and_data(root: Path) -> None:
     assert "still there" in done.stdout
 
 
-def test_a_python_that_the_service_could_not_read_is_refused(tmp_path: Path) -> None:
+def test_a_python_that_the_service_could_not_read_is_refused(tmp_path):
     home = tmp_path / "bin"
     home.mkdir()
     python = home / "python3"

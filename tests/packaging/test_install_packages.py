@@ -1,7 +1,5 @@
 """scripts/install-packages.sh: when uv installs, when pip does, and what each is told. Both are stand-ins."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path
@@ -40,7 +38,7 @@ def install(
     return [line for line in lines if line.startswith(("pip ", "uv ", *(f"{name}=" for name in TOLD)))]
 
 
-def test_uv_installs_what_pip_would(tmp_path: Path) -> None:
+def test_uv_installs_what_pip_would(tmp_path):
     settings = ":env:.disable-pip-version-check='1'\nglobal.cert='/etc/ssl/own.crt'\n"
     first, second, *told = install(tmp_path, settings, PIP_FIND_LINKS="/one /two")
     assert first == "pip install --quiet --only-binary :all: uv"
@@ -64,13 +62,13 @@ def test_uv_installs_what_pip_would(tmp_path: Path) -> None:
         "global.proxy='http://proxy.example:3128'",
     ],
 )
-def test_pip_installs_at_once_where_only_it_knows_the_index(tmp_path: Path, setting: str) -> None:
+def test_pip_installs_at_once_where_only_it_knows_the_index(tmp_path, setting):
     assert install(tmp_path, f"{setting}\n") == ["pip install --quiet --editable ."]
 
 
-def test_pip_installs_where_uv_is_not_to_be_had(tmp_path: Path) -> None:
+def test_pip_installs_where_uv_is_not_to_be_had(tmp_path):
     assert install(tmp_path, missing=1)[1:] == ["pip install --quiet --editable ."]
 
 
-def test_pip_installs_where_uv_fails(tmp_path: Path) -> None:
+def test_pip_installs_where_uv_fails(tmp_path):
     assert install(tmp_path, fails=1)[-1] == "pip install --quiet --editable ."

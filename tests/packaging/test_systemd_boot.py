@@ -1,12 +1,8 @@
 """Aspen under a systemd that really boots: ready when it answers, watched, killed, handed its sockets."""
 
-from __future__ import annotations
-
 import json
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from pathlib import Path
 
 import pytest
 from booted import REPOSITORY, Machine, booted, install, why_not
@@ -24,7 +20,7 @@ IN_A_HURRY = "[Service]\nWatchdogSec=6\nTimeoutAbortSec=2\n"
 
 
 @pytest.fixture(scope="module")
-def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def installed(tmp_path_factory):
     installed = tmp_path_factory.mktemp("made") / "installed"  # which becomes /, open to all users
     done = install(installed)
     if done.returncode and "connection" in done.stderr.lower():
@@ -34,7 +30,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def machine(tmp_path_factory: pytest.TempPathFactory, installed: Path) -> Iterator[Machine]:
+def machine(tmp_path_factory, installed):
     with booted(tmp_path_factory.mktemp("boot"), installed) as machine:
         machine.write("/etc/aspen/aspen.env", ENVIRONMENT)
         machine.write("/etc/aspen/aspen.toml", SETTINGS)
@@ -45,7 +41,7 @@ def machine(tmp_path_factory: pytest.TempPathFactory, installed: Path) -> Iterat
 
 
 @pytest.fixture
-def node(machine: Machine) -> Machine:
+def node(machine):
     """The service, started: this returns when systemd has heard that it is ready."""
     machine.run("systemctl", "reset-failed", SERVICE)
     machine.do("systemctl", "start", SERVICE)
@@ -73,7 +69,7 @@ def wait_restarted(machine: Machine, before: int) -> None:
     wait_until(again, "the service runs again", 60, 0.2)
 
 
-def test_ready_means_that_dns_answers_at_port_53(node: Machine) -> None:
+def test_ready_means_that_dns_answers_at_port_53(node):
     assert asked(node) == '"Aspen"'
     assert asked(node, "+tcp") == '"Aspen"'
 
@@ -85,7 +81,7 @@ def test_ready_means_that_dns_answers_at_port_53(node: Machine) -> None:
     assert health["ready"] is True
 
 
-def test_it_is_nobody_who_may_bind_low_ports_and_nothing_else(node: Machine) -> None:
+def test_it_is_nobody_who_may_bind_low_ports_and_nothing_else(node):
     pid = node.show(SERVICE, "MainPID")
     status = node.status_of(pid)
     uid = node.do("id", "--user", "aspen")
@@ -105,7 +101,7 @@ def test_it_is_nobody_who_may_bind_low_ports_and_nothing_else(node: Machine) -> 
     assert secret not in node.journal()
 
 
-def test_killed_it_comes_back_and_queries_wait_for_it(node: Machine) -> None:
+def test_killed_it_comes_back_and_queries_wait_for_it(node):
     """The socket is systemd's: what arrives while nobody listens is answered by the next process."""
     before = restarts(node)
     node.do("systemctl", "kill", "--signal", "KILL", SERVICE)
@@ -113,7 +109,7 @@ def test_killed_it_comes_back_and_queries_wait_for_it(node: Machine) -> None:
     wait_restarted(node, before)
 
 
-def test_a_worker_that_stands_still_gets_the_node_started_again(node: Machine) -> None:
+def test_a_worker_that_stands_still_gets_the_node_started_again(node):
     before = restarts(node)
     node.do("kill", "-STOP", worker_of(node))
     wait_restarted(node, before)
@@ -121,7 +117,7 @@ def test_a_worker_that_stands_still_gets_the_node_started_again(node: Machine) -
     assert asked(node) == '"Aspen"'
 
 
-def test_an_event_loop_that_stands_still_gets_the_node_started_again(node: Machine) -> None:
+def test_an_event_loop_that_stands_still_gets_the_node_started_again(node):
     before = restarts(node)
     node.do("kill", "-STOP", node.show(SERVICE, "MainPID"))
     wait_restarted(node, before)
@@ -129,7 +125,7 @@ def test_an_event_loop_that_stands_still_gets_the_node_started_again(node: Machi
     assert asked(node) == '"Aspen"'
 
 
-def test_stopped_it_stays_stopped_and_keeps_its_data(node: Machine) -> None:
+def test_stopped_it_stays_stopped_and_keeps_its_data(node):
     command = ["/usr/local/bin/aspen", "kv"]
     node.do(*command, "put", "kept", "yes")
     node.do("systemctl", "stop", "aspen-dns.socket", SERVICE)
@@ -143,7 +139,7 @@ def test_stopped_it_stays_stopped_and_keeps_its_data(node: Machine) -> None:
     node.write("/etc/aspen/aspen.toml", SETTINGS)
 
 
-def test_a_wrong_setting_is_said_once_and_not_tried_again(node: Machine) -> None:
+def test_a_wrong_setting_is_said_once_and_not_tried_again(node):
     node.do("systemctl", "stop", "aspen-dns.socket", SERVICE)
     node.write("/etc/aspen/aspen.toml", SETTINGS + "no_such_setting = 1\n")
     try:
@@ -157,7 +153,7 @@ def test_a_wrong_setting_is_said_once_and_not_tried_again(node: Machine) -> None
         node.do("systemctl", "start", "aspen-dns.socket")
 
 
-def test_several_nodes_by_instances(node: Machine) -> None:
+def test_several_nodes_by_instances(node):
     node.write("/etc/aspen/two.env", ENVIRONMENT)
     node.write(
         "/etc/aspen/two.toml",
@@ -176,7 +172,7 @@ def test_several_nodes_by_instances(node: Machine) -> None:
     node.do("systemctl", "stop", "aspen@two.service")
 
 
-def test_encrypted_listeners_by_their_sockets(node: Machine, tmp_path: Path) -> None:
+def test_encrypted_listeners_by_their_sockets(node, tmp_path):
     sockets = ["aspen-https.socket", "aspen-dot.socket", "aspen-doq.socket"]
     node.do("systemctl", "stop", "aspen-dns.socket", SERVICE)
     node.write("/etc/aspen/aspen.toml", SETTINGS + '[dns_server.https_config]\ndomains = ["localhost"]\n')
@@ -204,9 +200,7 @@ def test_encrypted_listeners_by_their_sockets(node: Machine, tmp_path: Path) -> 
         node.do("systemctl", "start", "aspen-dns.socket")
 
 
-def test_three_machines_are_a_cluster_after_the_page_s_steps(
-    request: pytest.FixtureRequest, installed: Path, tmp_path: Path
-) -> None:
+def test_three_machines_are_a_cluster_after_the_page_s_steps(request, installed, tmp_path):
     """And again after all three have lost their data: one restores a backup, the others start empty."""
     page = REPOSITORY / "docs" / "operating.md"
     settings = next(block.code for block in blocks(page) if block.language == "toml")

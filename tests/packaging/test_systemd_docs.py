@@ -1,9 +1,6 @@
 """What the documentation has an operator type, on a machine with systemd that has no Aspen yet."""
 
-from __future__ import annotations
-
 import json
-from collections.abc import Iterator
 from subprocess import CalledProcessError
 
 import pytest
@@ -20,7 +17,7 @@ SETTINGS = "/etc/aspen/aspen.toml"
 
 
 @pytest.fixture(scope="module")
-def bare(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Machine, dict[str, str]]]:
+def bare(tmp_path_factory):
     """A machine without Aspen, and what `make` is told there."""
     work = tmp_path_factory.mktemp("boot")
     try:
@@ -35,9 +32,7 @@ def asked(machine: Machine, *arguments: str) -> str:
     return machine.run("dig", "@127.0.0.1", "+short", *arguments, "version.bind", "CH", "TXT").stdout.strip()
 
 
-def test_installing_as_the_page_says(
-    request: pytest.FixtureRequest, bare: tuple[Machine, dict[str, str]]
-) -> None:
+def test_installing_as_the_page_says(request, bare):
     machine, environment = bare
     install, enable, sockets = blocks_for(request)["operating.md"]
     told = machine.block(install, **environment)
@@ -73,9 +68,7 @@ def test_installing_as_the_page_says(
         assert machine.do("systemctl", "is-enabled", unit) == "enabled"
 
 
-def test_a_store_is_made_smaller_as_the_page_says(
-    request: pytest.FixtureRequest, bare: tuple[Machine, dict[str, str]]
-) -> None:
+def test_a_store_is_made_smaller_as_the_page_says(request, bare):
     machine, _ = bare
     in_place, elsewhere = blocks_for(request)["operating.md"]
     machine.do("/usr/local/bin/aspen", "kv", "put", "kept", "as it was")
@@ -84,9 +77,7 @@ def test_a_store_is_made_smaller_as_the_page_says(
         assert machine.do("/usr/local/bin/aspen", "kv", "get", "kept").strip() == "as it was"
 
 
-def test_upgrading_as_the_page_says(
-    request: pytest.FixtureRequest, bare: tuple[Machine, dict[str, str]]
-) -> None:
+def test_upgrading_as_the_page_says(request, bare):
     """What was installed above is the leader of two; the other member lives on the same machine."""
     machine, environment = bare
     (upgrade,) = blocks_for(request)["operating.md"]

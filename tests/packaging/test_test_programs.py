@@ -1,7 +1,5 @@
 """scripts/test-programs.sh: what it installs and says. apt-get and dpkg-query are stand-ins."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path
@@ -31,20 +29,20 @@ def run(folder: Path, *, fails: int = 0) -> tuple[str, str]:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root installs packages")
-def test_root_installs_what_is_missing(tmp_path: Path) -> None:
+def test_root_installs_what_is_missing(tmp_path):
     said, asked = run(tmp_path)
     assert said == "Installing programs that tests use: nsd jq\n"
     assert asked.splitlines() == ["update -qq", "install -y -qq --no-install-recommends nsd jq"]
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root installs packages")
-def test_what_can_not_be_installed_stops_nothing(tmp_path: Path) -> None:
+def test_what_can_not_be_installed_stops_nothing(tmp_path):
     said, _ = run(tmp_path, fails=100)
     assert said.endswith("Not all could be installed; tests that need them are skipped.\n")
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root installs them")
-def test_others_are_told_what_is_missing(tmp_path: Path) -> None:
+def test_others_are_told_what_is_missing(tmp_path):
     said, asked = run(tmp_path)
     assert said.endswith(": nsd jq\n")
     assert asked == ""

@@ -1,7 +1,5 @@
 """Ids that fit addresses (BEP 42), and whom a lookup trusts."""
 
-from __future__ import annotations
-
 import pytest
 
 from aspen.limits import DHT_CLOSEST
@@ -21,7 +19,7 @@ TARGET = bytes(20)
         ("43.213.53.83", "e56f6cbf5b7c4be0237986d5243b87aa6d51305a"),
     ],
 )
-def test_an_address_decides_the_beginning_of_an_id(host: str, node_id: str) -> None:
+def test_an_address_decides_the_beginning_of_an_id(host, node_id):
     octets = bytes.fromhex(node_id)
     assert is_valid(octets, host)
     assert make_id(host, octets) == octets
@@ -31,7 +29,7 @@ def test_an_address_decides_the_beginning_of_an_id(host: str, node_id: str) -> N
     assert is_valid(octets, "192.168.1.1")
 
 
-def test_who_chose_an_id_next_to_the_target_is_passed_over_for_honest_nodes() -> None:
+def test_who_chose_an_id_next_to_the_target_is_passed_over_for_honest_nodes():
     honest = [DhtContact(make_id(f"9.{i}.9.9", bytes((i,)) * 20), (f"9.{i}.9.9", 1)) for i in range(30)]
     liars = [DhtContact(bytes(19) + bytes((i,)), (f"8.{i}.8.8", 1)) for i in range(30)]
     lookup = Lookup(TARGET, [*liars, *honest], [])
@@ -44,7 +42,7 @@ def test_who_chose_an_id_next_to_the_target_is_passed_over_for_honest_nodes() ->
     assert [each.address for each in lookup.closest] == [each.address for each in nearest]
 
 
-def test_one_node_counts_of_a_public_address_and_all_of_a_private_one() -> None:
+def test_one_node_counts_of_a_public_address_and_all_of_a_private_one():
     for host, asked in (("9.9.9.9", 1), ("10.9.9.9", 3)):
         contacts = [DhtContact(make_id(host, bytes((i,)) * 20), (host, 1 + i)) for i in range(3)]
         lookup = Lookup(TARGET, contacts, [])

@@ -1,7 +1,5 @@
 """Packets as items of the DHT (BEP 44), and the messages that carry them (BEP 3, BEP 5, BEP 43)."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -41,16 +39,16 @@ values = st.recursive(
 
 
 @given(values)
-def test_what_was_encoded_decodes(value: object) -> None:
+def test_what_was_encoded_decodes(value):
     assert decode(encode(value)) == value  # type: ignore[arg-type]
 
 
-def test_keys_are_sorted_as_raw_strings() -> None:
+def test_keys_are_sorted_as_raw_strings():
     assert encode({b"b": 1, b"a": [b"x", -2]}) == b"d1:al1:xi-2ee1:bi1ee"
 
 
 @given(st.binary(max_size=200))
-def test_garbage_is_an_input_error_and_nothing_else(garbage: bytes) -> None:
+def test_garbage_is_an_input_error_and_nothing_else(garbage):
     try:
         decode(garbage)
     except InputError:
@@ -76,7 +74,7 @@ def test_garbage_is_an_input_error_and_nothing_else(garbage: bytes) -> None:
         (b"l" * (DEPTH + 1) + b"e" * (DEPTH + 1), "deep"),
     ],
 )
-def test_what_is_wrong_is_said(text: bytes, reason: str) -> None:
+def test_what_is_wrong_is_said(text, reason):
     with pytest.raises(InputError, match=reason):
         decode(text)
 
@@ -84,17 +82,17 @@ def test_what_is_wrong_is_said(text: bytes, reason: str) -> None:
 # --- items (BEP 44) ---------------------------------------------------------------------------
 
 
-def test_the_target_is_that_of_bep_44s_test_vector() -> None:
+def test_the_target_is_that_of_bep_44s_test_vector():
     # BEP 44, "Test vectors", test 1 (mutable).
     key = bytes.fromhex("77ff84905a91936367c01360803104f92432fcd904a43511876df5cdf3e7e548")
     assert target(key).hex() == "4a533d47ec9c7d95b1ad75f576cffc641853b750"
 
 
-def test_a_packet_is_an_item_and_comes_back_whole() -> None:
+def test_a_packet_is_an_item_and_comes_back_whole():
     assert read_item(ALICE.endpoint_id, item_fields(PACKET)) == PACKET
 
 
-def test_an_answer_without_an_item_is_none() -> None:
+def test_an_answer_without_an_item_is_none():
     assert read_item(ALICE.endpoint_id, {b"id": NODE_ID, b"token": b"t", b"seq": 5}) is None
 
 
@@ -115,13 +113,13 @@ def test_an_answer_without_an_item_is_none() -> None:
         ({b"v": bytes(1001)}, "size"),
     ],
 )
-def test_an_item_that_is_not_the_keys_packet_is_refused(changes: dict[bytes, object], code: str) -> None:
+def test_an_item_that_is_not_the_keys_packet_is_refused(changes, code):
     with pytest.raises(PacketError) as refused:
         read_item(ALICE.endpoint_id, item_fields(PACKET) | changes)  # type: ignore[arg-type]
     assert refused.value.code == code
 
 
-def test_an_item_signed_by_its_key_over_no_dns_message_is_refused() -> None:
+def test_an_item_signed_by_its_key_over_no_dns_message_is_refused():
     value = b"hello"
     signature = ALICE.sign(b"3:seqi1e1:v5:hello")
     with pytest.raises(PacketError) as refused:
@@ -132,7 +130,7 @@ def test_an_item_signed_by_its_key_over_no_dns_message_is_refused() -> None:
 # --- messages (BEP 5, BEP 43) -----------------------------------------------------------------
 
 
-def test_queries_say_that_we_only_ask() -> None:
+def test_queries_say_that_we_only_ask():
     get = decode(get_query(OWN_ID, target(ALICE.endpoint_id), b"tttt"))
     arguments = {b"id": OWN_ID, b"target": target(ALICE.endpoint_id)}
     assert get == {b"t": b"tttt", b"y": b"q", b"q": b"get", b"ro": 1, b"a": arguments}
@@ -142,7 +140,7 @@ def test_queries_say_that_we_only_ask() -> None:
     assert item_fields(PACKET)[b"target"] == target(ALICE.endpoint_id)  # mainline's nodes want it
 
 
-def test_an_answer_names_nodes_token_and_item() -> None:
+def test_an_answer_names_nodes_token_and_item():
     compact = NODE_ID + bytes((192, 0, 2, 7)) + (6881).to_bytes(2, "big")
     port_0 = NODE_ID + bytes((192, 0, 2, 8)) + bytes(2)
     fields = {b"id": NODE_ID, b"token": b"tok", b"nodes": compact + port_0 + b"rest", **item_fields(PACKET)}
@@ -154,7 +152,7 @@ def test_an_answer_names_nodes_token_and_item() -> None:
     assert read_item(ALICE.endpoint_id, answer.fields) == PACKET
 
 
-def test_an_error_is_a_refusal_even_if_it_says_nothing() -> None:
+def test_an_error_is_a_refusal_even_if_it_says_nothing():
     too_old = encode({b"t": b"tttt", b"y": b"e", b"e": [302, b"sequence number less than current"]})
     assert parse(too_old) == DhtError(b"tttt", 302, "sequence number less than current")
     assert parse(encode({b"t": b"tttt", b"y": b"e", b"e": b"?"})) == DhtError(b"tttt", 0, "")
@@ -174,6 +172,6 @@ def test_an_error_is_a_refusal_even_if_it_says_nothing() -> None:
         b"d1:t",
     ],
 )
-def test_what_is_no_message_is_an_input_error(message: bytes) -> None:
+def test_what_is_no_message_is_an_input_error(message):
     with pytest.raises(InputError):
         parse(message)

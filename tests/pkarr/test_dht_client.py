@@ -1,7 +1,5 @@
 """The DHT's client among nodes of a few lines on loopback."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 
@@ -20,7 +18,7 @@ from aspen.pkarr.core.records import build_message
 TARGET = bytes(20)
 
 
-async def test_a_packet_is_stored_at_the_twenty_nodes_closest_to_its_key() -> None:
+async def test_a_packet_is_stored_at_the_twenty_nodes_closest_to_its_key():
     identity = Identity.from_seed(bytes(32))
     packet = SignedPacket.sign(identity, build_message(identity.endpoint_id, ["@ A 192.0.2.1"]), 1)
     async with running(*[HOST] * 30) as (client, nodes):
@@ -33,7 +31,7 @@ async def test_a_packet_is_stored_at_the_twenty_nodes_closest_to_its_key() -> No
     assert [node.puts for node in nearest] == [1] * 20 + [0] * 10
 
 
-async def test_an_id_that_fits_is_taken_once_enough_nodes_agree_on_our_address() -> None:
+async def test_an_id_that_fits_is_taken_once_enough_nodes_agree_on_our_address():
     async with running(*(f"127.0.0.{1 + number}" for number in range(DHT_ADDRESS_TELLERS))) as (
         client,
         nodes,
@@ -45,7 +43,7 @@ async def test_an_id_that_fits_is_taken_once_enough_nodes_agree_on_our_address()
         assert is_valid(client.own_id, "9.8.7.6")
 
 
-async def test_who_asks_us_gets_no_answer() -> None:
+async def test_who_asks_us_gets_no_answer():
     """BEP 43: a node that only asks doesn't respond."""
     async with running(HOST) as (client, (node,)):
         assert client._transport is not None
@@ -56,7 +54,7 @@ async def test_who_asks_us_gets_no_answer() -> None:
         assert node.other_messages == []
 
 
-async def test_a_key_is_unknown_if_the_time_ends_before_the_closest_nodes_have_answered() -> None:
+async def test_a_key_is_unknown_if_the_time_ends_before_the_closest_nodes_have_answered():
     async with running(*[HOST] * 3) as (client, nodes):
         for node in nodes:
             node.others = [other for other in nodes if other is not node]

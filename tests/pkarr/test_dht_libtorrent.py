@@ -1,12 +1,10 @@
 """A DHT of ten libtorrent nodes on loopback: an independent implementation of BEP 5 and BEP 44."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys
 import time
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -14,7 +12,7 @@ import pytest_asyncio
 
 sys.path.insert(0, str(Path(__file__).parent))
 
-from dht_nodes import HOST, Node, running
+from dht_nodes import HOST, running
 
 from aspen.identity import Identity
 from aspen.pkarr.core.packet import SignedPacket
@@ -25,13 +23,13 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 
 @pytest.fixture(scope="module")
-def nodes() -> Iterator[list[Node]]:
+def nodes():
     with running(10) as started:
         yield started
 
 
 @pytest_asyncio.fixture(loop_scope="module", scope="module")
-async def dht(nodes: list[Node]) -> AsyncIterator[DhtClient]:
+async def dht(nodes):
     client = DhtClient([nodes[0].address])
     await client.start()
     yield client
@@ -50,7 +48,7 @@ def signed(identity: Identity, *records: str, timestamp_us: int | None = None) -
     return SignedPacket.sign(identity, message, timestamp_us or time.time_ns() // 1_000)
 
 
-async def test_libtorrent_reads_what_we_put(nodes: list[Node], dht: DhtClient) -> None:
+async def test_libtorrent_reads_what_we_put(nodes, dht):
     identity = Identity.generate()
     packet = signed(identity)
     stored = await dht.put(packet)
@@ -60,7 +58,7 @@ async def test_libtorrent_reads_what_we_put(nodes: list[Node], dht: DhtClient) -
         assert read == (packet.timestamp_us, packet.signature, packet.message)
 
 
-async def test_we_read_what_libtorrent_put(nodes: list[Node], dht: DhtClient) -> None:
+async def test_we_read_what_libtorrent_put(nodes, dht):
     identity = Identity.generate()
     message = build_message(identity.endpoint_id, ["@ A 192.0.2.9"])
     sequence = await asyncio.to_thread(nodes[4].put, identity.seed, message)
@@ -69,14 +67,14 @@ async def test_we_read_what_libtorrent_put(nodes: list[Node], dht: DhtClient) ->
     assert (found.packet.message, found.packet.timestamp_us) == (message, sequence)
 
 
-async def test_a_key_nobody_has_is_not_found_and_nodes_answered(dht: DhtClient) -> None:
+async def test_a_key_nobody_has_is_not_found_and_nodes_answered(dht):
     found = await dht.get(Identity.generate().endpoint_id)
     assert found.packet is None
     assert found.nodes_answered >= 8
     assert len(dht._nodes) >= 8
 
 
-async def test_the_most_recent_wins_and_an_older_one_is_not_put(dht: DhtClient) -> None:
+async def test_the_most_recent_wins_and_an_older_one_is_not_put(dht):
     identity = Identity.generate()
     now_us = time.time_ns() // 1_000
     old, new = signed(identity, timestamp_us=now_us), signed(identity, timestamp_us=now_us + 1)
@@ -86,7 +84,7 @@ async def test_the_most_recent_wins_and_an_older_one_is_not_put(dht: DhtClient) 
     assert (await dht.get(identity.endpoint_id)).packet == new
 
 
-async def test_nodes_themselves_refuse_an_older_one(dht: DhtClient, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_nodes_themselves_refuse_an_older_one(dht, monkeypatch):
     """Even one that is put behind our own check's back."""
     identity = Identity.generate()
     now_us = time.time_ns() // 1_000
@@ -98,15 +96,15 @@ async def test_nodes_themselves_refuse_an_older_one(dht: DhtClient, monkeypatch:
     assert set(stored.refusals) == {"a more recent packet is there"}
 
 
-async def test_an_item_that_is_no_dns_message_is_as_good_as_none(nodes: list[Node], dht: DhtClient) -> None:
+async def test_an_item_that_is_no_dns_message_is_as_good_as_none(nodes, dht):
     identity = Identity.generate()
     await asyncio.to_thread(nodes[1].put, identity.seed, b"not a DNS message")
     assert (await dht.get(identity.endpoint_id)).packet is None
 
 
 async def test_a_bootstrap_node_that_is_away_is_no_obstacle_and_alone_is_nothing_known(
-    nodes: list[Node],
-) -> None:
+    nodes,
+):
     nowhere = (HOST, 9)
     for bootstrap, answers in (([nowhere, nodes[3].address], True), ([nowhere], False), ([], False)):
         client = DhtClient(bootstrap)
@@ -116,14 +114,14 @@ async def test_a_bootstrap_node_that_is_away_is_no_obstacle_and_alone_is_nothing
         await client.close()
 
 
-async def test_a_name_that_does_not_resolve_is_no_obstacle(nodes: list[Node]) -> None:
+async def test_a_name_that_does_not_resolve_is_no_obstacle(nodes):
     client = DhtClient([("no-such-host.invalid", 6881), nodes[2].address])
     await client.start()
     assert (await client.get(os.urandom(32))).nodes_answered > 0
     await client.close()
 
 
-async def test_forged_answers_from_elsewhere_are_not_taken(nodes: list[Node]) -> None:
+async def test_forged_answers_from_elsewhere_are_not_taken(nodes):
     """An answer counts from the address that was asked, with the transaction id it was asked with."""
     loop = asyncio.get_running_loop()
     client = DhtClient([nodes[0].address])
@@ -141,7 +139,7 @@ async def test_forged_answers_from_elsewhere_are_not_taken(nodes: list[Node]) ->
     await client.close()
 
 
-async def test_published_through_the_network_and_found_by_another(nodes: list[Node], dht: DhtClient) -> None:
+async def test_published_through_the_network_and_found_by_another(nodes, dht):
     identity = Identity.generate()
     packet = signed(identity)
     ours = DhtNetwork(dht, lambda: time.monotonic_ns() // 1_000_000)
@@ -156,7 +154,7 @@ async def test_published_through_the_network_and_found_by_another(nodes: list[No
     await other.close()
 
 
-async def test_the_command_line_publishes_there_and_finds_it_again(nodes: list[Node], tmp_path: Path) -> None:
+async def test_the_command_line_publishes_there_and_finds_it_again(nodes, tmp_path):
     identity = Identity.generate()
     identity.save(tmp_path / "key")
     where = ("--dht", "--bootstrap", str(nodes[6]))

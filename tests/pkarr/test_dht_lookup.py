@@ -1,7 +1,5 @@
 """The walk to the nodes closest to a target (Kademlia §2.3), over networks made up for the purpose."""
 
-from __future__ import annotations
-
 import random
 
 from aspen.identity import Address
@@ -60,7 +58,7 @@ def walk(lookup: Lookup, network: MadeUpNetwork) -> int:
     return asked
 
 
-def test_a_walk_from_one_node_ends_at_the_closest_of_all() -> None:
+def test_a_walk_from_one_node_ends_at_the_closest_of_all():
     for seed in range(6):
         network = MadeUpNetwork(300, seed)
         lookup = Lookup(TARGET, [], [network.contacts[0].address])
@@ -68,7 +66,7 @@ def test_a_walk_from_one_node_ends_at_the_closest_of_all() -> None:
         assert [each.address for each in lookup.closest] == network.closest_alive()
 
 
-def test_dead_nodes_are_walked_around() -> None:
+def test_dead_nodes_are_walked_around():
     for seed in range(6):
         network = MadeUpNetwork(300, seed, dead=0.3)
         living = [each for each in network.contacts if each.address not in network.dead]
@@ -79,13 +77,13 @@ def test_dead_nodes_are_walked_around() -> None:
         assert len(set(found) & set(closest)) >= DHT_CLOSEST - 4  # nodes here never forget the dead
 
 
-def test_nobody_to_ask_is_done_at_once() -> None:
+def test_nobody_to_ask_is_done_at_once():
     lookup = Lookup(TARGET, [], [])
     assert lookup.done
     assert lookup.closest == []
 
 
-def test_no_more_than_so_many_are_asked_at_once_and_none_twice() -> None:
+def test_no_more_than_so_many_are_asked_at_once_and_none_twice():
     network = MadeUpNetwork(60, 1)
     lookup = Lookup(TARGET, network.contacts, [])
     first = lookup.next_to_ask(3)
@@ -97,7 +95,7 @@ def test_no_more_than_so_many_are_asked_at_once_and_none_twice() -> None:
     assert not set(second) & set(first)
 
 
-def test_an_answer_nobody_asked_for_changes_nothing() -> None:
+def test_an_answer_nobody_asked_for_changes_nothing():
     network = MadeUpNetwork(30, 1)
     lookup = Lookup(TARGET, network.contacts[:2], [])
     stranger = network.contacts[9]
@@ -107,7 +105,7 @@ def test_an_answer_nobody_asked_for_changes_nothing() -> None:
     assert len(lookup.next_to_ask(99)) == 2
 
 
-def test_a_node_that_is_not_who_it_was_said_to_be_leads_nowhere() -> None:
+def test_a_node_that_is_not_who_it_was_said_to_be_leads_nowhere():
     network = MadeUpNetwork(30, 1)
     told = network.contacts[0]
     lookup = Lookup(TARGET, [told], [])
@@ -117,7 +115,7 @@ def test_a_node_that_is_not_who_it_was_said_to_be_leads_nowhere() -> None:
     assert lookup.closest == []
 
 
-def test_an_endless_supply_of_ever_closer_nodes_ends() -> None:
+def test_an_endless_supply_of_ever_closer_nodes_ends():
     """Somebody who answers for as many nodes as they like can't keep a lookup going."""
     lookup = Lookup(TARGET, [DhtContact(b"\xff" * 20, ("198.51.100.1", 1))], [])
     made, asked = 0, 0
@@ -146,7 +144,7 @@ def led_to(teller: str, named: str) -> bool:
     return bool(lookup.next_to_ask(1))
 
 
-def test_a_node_at_a_public_address_can_not_send_us_into_private_networks() -> None:
+def test_a_node_at_a_public_address_can_not_send_us_into_private_networks():
     assert led_to("8.8.8.8", "9.9.9.9")
     for private in ("127.0.0.1", "10.0.0.1", "192.168.1.1", "169.254.169.254", "0.0.0.0"):
         assert not led_to("8.8.8.8", private)

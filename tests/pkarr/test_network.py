@@ -1,7 +1,5 @@
 """The DHT as the relay and DNS see it: memory, bounds, coalescing, publication in turn."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest
@@ -68,7 +66,7 @@ def made(dht: FakeDht, clock: Clock | None = None, **options: object) -> DhtNetw
     return DhtNetwork(dht, clock or Clock(), **options)  # type: ignore[arg-type]
 
 
-async def test_what_was_found_is_served_from_memory_for_the_life_of_its_records() -> None:
+async def test_what_was_found_is_served_from_memory_for_the_life_of_its_records():
     dht, clock = FakeDht(), Clock()
     network = made(dht, clock)
     dht.found[ALICE.endpoint_id] = DhtLookup(packet(ttl=120), 8)
@@ -86,7 +84,7 @@ async def test_what_was_found_is_served_from_memory_for_the_life_of_its_records(
     assert len(dht.gets) == 2
 
 
-async def test_records_of_no_ttl_are_not_looked_up_for_every_query() -> None:
+async def test_records_of_no_ttl_are_not_looked_up_for_every_query():
     dht, clock = FakeDht(), Clock()
     network = made(dht, clock)
     dht.found[ALICE.endpoint_id] = DhtLookup(packet(ttl=0), 8)
@@ -96,7 +94,7 @@ async def test_records_of_no_ttl_are_not_looked_up_for_every_query() -> None:
     assert len(dht.gets) == 1
 
 
-async def test_that_nobody_has_a_key_is_remembered_for_a_while() -> None:
+async def test_that_nobody_has_a_key_is_remembered_for_a_while():
     dht, clock = FakeDht(), Clock()
     network = made(dht, clock)
     assert await network.resolve(ALICE.endpoint_id) is None
@@ -109,7 +107,7 @@ async def test_that_nobody_has_a_key_is_remembered_for_a_while() -> None:
     assert await network.resolve(ALICE.endpoint_id) == packet()
 
 
-async def test_who_wants_it_anew_has_a_lookup_that_began_afterwards() -> None:
+async def test_who_wants_it_anew_has_a_lookup_that_began_afterwards():
     dht = FakeDht()
     network = made(dht)
     dht.open.clear()
@@ -127,7 +125,7 @@ async def test_who_wants_it_anew_has_a_lookup_that_began_afterwards() -> None:
     assert len(dht.gets) == 2
 
 
-async def test_a_key_is_looked_up_again_if_few_others_are() -> None:
+async def test_a_key_is_looked_up_again_if_few_others_are():
     dht, told = FakeDht(), asyncio.Queue[SignedPacket]()
     dht.found[ALICE.endpoint_id] = DhtLookup(packet(), 8)
     network = made(dht, store=told.put)
@@ -140,7 +138,7 @@ async def test_a_key_is_looked_up_again_if_few_others_are() -> None:
     await network.close()
 
 
-async def test_a_less_recent_one_does_not_take_the_place_of_what_was_seen() -> None:
+async def test_a_less_recent_one_does_not_take_the_place_of_what_was_seen():
     dht, clock = FakeDht(), Clock()
     network = made(dht, clock)
     dht.found[ALICE.endpoint_id] = DhtLookup(packet(later_us=5), 8)
@@ -153,7 +151,7 @@ async def test_a_less_recent_one_does_not_take_the_place_of_what_was_seen() -> N
     assert await network.resolve(ALICE.endpoint_id) is None
 
 
-async def test_lookups_of_one_key_are_one_and_outlive_those_who_gave_up() -> None:
+async def test_lookups_of_one_key_are_one_and_outlive_those_who_gave_up():
     dht = FakeDht()
     dht.open.clear()
     dht.found[ALICE.endpoint_id] = DhtLookup(packet(), 8)
@@ -167,7 +165,7 @@ async def test_lookups_of_one_key_are_one_and_outlive_those_who_gave_up() -> Non
     assert len(dht.gets) == 1
 
 
-async def test_more_lookups_than_the_bound_are_refused_not_queued() -> None:
+async def test_more_lookups_than_the_bound_are_refused_not_queued():
     dht = FakeDht()
     dht.open.clear()
     network = made(dht)
@@ -182,7 +180,7 @@ async def test_more_lookups_than_the_bound_are_refused_not_queued() -> None:
     assert await network.resolve(keys[-1]) is None
 
 
-async def test_a_client_leaves_as_many_lookups_to_others_as_it_has() -> None:
+async def test_a_client_leaves_as_many_lookups_to_others_as_it_has():
     dht = FakeDht()
     dht.open.clear()
     network = made(dht)
@@ -198,7 +196,7 @@ async def test_a_client_leaves_as_many_lookups_to_others_as_it_has() -> None:
     assert sum(isinstance(each, NetworkError) for each in ended) == DHT_LOOKUPS // 2 - 1
 
 
-async def test_a_dht_that_does_not_answer_is_said_so_and_left_alone_for_a_moment() -> None:
+async def test_a_dht_that_does_not_answer_is_said_so_and_left_alone_for_a_moment():
     dht, clock = FakeDht(), Clock()
     dht.otherwise = DhtLookup(None, 0)
     network = made(dht, clock)
@@ -217,7 +215,7 @@ async def test_a_dht_that_does_not_answer_is_said_so_and_left_alone_for_a_moment
     assert await network.resolve(ALICE.endpoint_id) is None
 
 
-async def test_who_has_published_learns_how_many_nodes_have_the_packet() -> None:
+async def test_who_has_published_learns_how_many_nodes_have_the_packet():
     dht = FakeDht()
     network = made(dht)
     assert await network.stored_nodes(ALICE.endpoint_id) is None
@@ -229,7 +227,7 @@ async def test_who_has_published_learns_how_many_nodes_have_the_packet() -> None
     await network.close()
 
 
-async def test_memory_is_bounded() -> None:
+async def test_memory_is_bounded():
     dht = FakeDht()
     network = made(dht)
     for number in range(DHT_CACHE_ENTRIES + 10):
@@ -237,7 +235,7 @@ async def test_memory_is_bounded() -> None:
     assert len(network._cache) == DHT_CACHE_ENTRIES
 
 
-async def test_what_was_found_is_proposed_if_so_configured_and_served_even_if_that_fails() -> None:
+async def test_what_was_found_is_proposed_if_so_configured_and_served_even_if_that_fails():
     dht, told = FakeDht(), []
     dht.found[ALICE.endpoint_id] = DhtLookup(packet(), 8)
 
@@ -266,7 +264,7 @@ async def published(network: DhtNetwork, dht: FakeDht, *packets: SignedPacket) -
     return dht.puts
 
 
-async def test_of_packets_of_one_key_that_wait_the_most_recent_is_published() -> None:
+async def test_of_packets_of_one_key_that_wait_the_most_recent_is_published():
     dht = FakeDht()
     old, new = packet(), packet(later_us=1)
     network = made(dht)
@@ -274,7 +272,7 @@ async def test_of_packets_of_one_key_that_wait_the_most_recent_is_published() ->
     assert network.published == 1
 
 
-async def test_the_same_packet_is_not_published_again_before_half_the_time() -> None:
+async def test_the_same_packet_is_not_published_again_before_half_the_time():
     dht, clock = FakeDht(), Clock()
     network = made(dht, clock)
     await published(network, dht, packet())
@@ -288,7 +286,7 @@ async def test_the_same_packet_is_not_published_again_before_half_the_time() -> 
     assert network.waiting == 1
 
 
-async def test_no_more_wait_than_the_bound() -> None:
+async def test_no_more_wait_than_the_bound():
     network, waits = made(FakeDht()), packet()
     for number in range(DHT_PUBLISH_WAITING):
         network._to_publish[number.to_bytes(32, "big")] = waits
@@ -297,7 +295,7 @@ async def test_no_more_wait_than_the_bound() -> None:
     assert network.publish_dropped == 1
 
 
-async def test_a_more_recent_packet_in_the_dht_wins_and_is_remembered() -> None:
+async def test_a_more_recent_packet_in_the_dht_wins_and_is_remembered():
     dht = FakeDht()
     newer = packet(later_us=9)
     dht.stored = Stored(0, newer, ())

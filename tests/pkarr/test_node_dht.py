@@ -1,7 +1,5 @@
 """A node and the DHT: what it takes up from there, and which address it says that it can be reached at."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import sys
@@ -58,7 +56,7 @@ class World:
         self.taken.put_nowait(found)
 
 
-async def test_a_more_recent_packet_of_a_key_that_is_served_is_taken_up() -> None:
+async def test_a_more_recent_packet_of_a_key_that_is_served_is_taken_up():
     """Though nothing else that is found there is stored."""
     world: Any = World()
     async with small_dht.running(small_dht.HOST) as (_, (node,)):
@@ -84,17 +82,17 @@ async def test_a_more_recent_packet_of_a_key_that_is_served_is_taken_up() -> Non
         await dht.close()
 
 
-def test_a_bound_address_is_what_is_said() -> None:
+def test_a_bound_address_is_what_is_said():
     for bound in (("192.0.2.1", 7300), ("2001:db8::1", 7300), ("node.example", 7300)):
         assert reachable_addresses(bound) == (bound,)
 
 
-def test_a_name_is_no_address_to_publish() -> None:
+def test_a_name_is_no_address_to_publish():
     assert numeric([("node.example", 7300), ("2001:db8::1", 7300)]) == [("2001:db8::1", 7300)]
 
 
 @pytest.mark.parametrize("wildcard", ["0.0.0.0", "::"])
-def test_for_a_wildcard_it_is_an_address_that_this_machine_sends_from(wildcard: str) -> None:
+def test_for_a_wildcard_it_is_an_address_that_this_machine_sends_from(wildcard):
     for host, port in reachable_addresses((wildcard, 7300)):  # none, where there is no network
         assert port == 7300
         assert not ipaddress.ip_address(host).is_unspecified
@@ -109,9 +107,7 @@ def test_for_a_wildcard_it_is_an_address_that_this_machine_sends_from(wildcard: 
         ({"dns_server": DnsServerConfig(dht_bootstrap_nodes=["router"])}, "dht_bootstrap_nodes"),
     ],
 )
-def test_settings_that_can_not_work_are_named(
-    settings: dict[str, IrohConfig | DnsServerConfig], reason: str, tmp_path: Path
-) -> None:
+def test_settings_that_can_not_work_are_named(settings, reason, tmp_path):
     config = ClusterBootstrapConfig(
         node_id=1,
         data_dir=tmp_path / "node",
@@ -122,7 +118,7 @@ def test_settings_that_can_not_work_are_named(
         config.validate()
 
 
-def test_accepted_packets_go_to_the_dht_if_asked_for_or_if_the_node_itself_does() -> None:
+def test_accepted_packets_go_to_the_dht_if_asked_for_or_if_the_node_itself_does():
     def publishes(asked: bool | None, **iroh: bool) -> bool:
         dns = DnsServerConfig(enable_dht_publish=asked)
         return ClusterBootstrapConfig(dns_server=dns, iroh=IrohConfig(**iroh)).publishes_to_dht

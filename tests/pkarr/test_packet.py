@@ -1,7 +1,5 @@
 """Signed packets: what verifies, what doesn't and why, and which of two is more recent."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -26,7 +24,7 @@ def signed(identity: Identity, message: bytes, timestamp_us: int = NOW_US) -> by
     return signature + timestamp_us.to_bytes(8, "big") + message
 
 
-def test_what_was_signed_verifies() -> None:
+def test_what_was_signed_verifies():
     packet = SignedPacket.parse(ALICE.endpoint_id, PACKET.payload)
     assert packet == PACKET
     assert packet.message == MESSAGE
@@ -36,11 +34,11 @@ def test_what_was_signed_verifies() -> None:
     assert parse_key(packet.z32) == ALICE.endpoint_id
 
 
-def test_the_signed_bytes_are_those_of_bep_44() -> None:
+def test_the_signed_bytes_are_those_of_bep_44():
     assert signable(7, b"Hello World!") == b"3:seqi7e1:v12:Hello World!"
 
 
-def test_the_test_vector_of_bep_44_verifies_as_a_signature() -> None:
+def test_the_test_vector_of_bep_44_verifies_as_a_signature():
     # BEP 44, "Test vectors", test 1 (mutable): the value there is bencoded by its own length prefix.
     key = bytes.fromhex("77ff84905a91936367c01360803104f92432fcd904a43511876df5cdf3e7e548")
     signature = bytes.fromhex(
@@ -89,7 +87,7 @@ def test_the_test_vector_of_bep_44_verifies_as_a_signature() -> None:
         ),
     ],
 )
-def test_each_bad_payload_names_the_check_that_failed(code: str, payload: bytes) -> None:
+def test_each_bad_payload_names_the_check_that_failed(code, payload):
     with pytest.raises(PacketError) as refused:
         SignedPacket.parse(ALICE.endpoint_id, payload)
     assert refused.value.code == code
@@ -99,7 +97,7 @@ def test_each_bad_payload_names_the_check_that_failed(code: str, payload: bytes)
 @pytest.mark.parametrize(
     "public_key", [b"", bytes(31), bytes(33), bytes(32), b"\xff" * 32, b"\x01" + bytes(31)]
 )
-def test_what_is_no_key_is_told_from_a_bad_signature(public_key: bytes) -> None:
+def test_what_is_no_key_is_told_from_a_bad_signature(public_key):
     with pytest.raises(PacketError) as refused:
         SignedPacket.parse(public_key, PACKET.payload)
     assert refused.value.code == "key"
@@ -109,13 +107,13 @@ def test_what_is_no_key_is_told_from_a_bad_signature(public_key: bytes) -> None:
     "text",
     ["", "y" * 51, "y" * 53, ALICE.z32.upper(), ALICE.z32[:-1], ALICE.z32[:-1] + "b", "l" * 52, "é" * 52],
 )
-def test_a_key_has_one_spelling(text: str) -> None:
+def test_a_key_has_one_spelling(text):
     with pytest.raises(PacketError) as refused:
         parse_key(text)
     assert refused.value.code == "key"
 
 
-def test_signing_refuses_what_could_not_be_published() -> None:
+def test_signing_refuses_what_could_not_be_published():
     for message, timestamp_us, code in (
         (bytes(1001), 1, "size"),
         (b"x", 1, "dns"),
@@ -126,14 +124,14 @@ def test_signing_refuses_what_could_not_be_published() -> None:
         assert refused.value.code == code
 
 
-def test_a_message_of_1000_bytes_fits() -> None:
+def test_a_message_of_1000_bytes_fits():
     filler = 1_000 - len(build_message(ALICE.endpoint_id, ["@ TYPE65280 \\# 0"]))
     message = build_message(ALICE.endpoint_id, [f"@ TYPE65280 \\# {filler} {'00' * filler}"])
     assert len(message) == 1_000
     assert len(SignedPacket.sign(ALICE, message, 1).payload) == 1_072
 
 
-def test_more_recent_is_the_later_timestamp_then_the_larger_message() -> None:
+def test_more_recent_is_the_later_timestamp_then_the_larger_message():
     small = build_message(ALICE.endpoint_id, ["@ A 1.2.3.4"])
     large = build_message(ALICE.endpoint_id, ["@ A 1.2.3.5"])
     first, tie, later = (
@@ -150,7 +148,7 @@ def test_more_recent_is_the_later_timestamp_then_the_larger_message() -> None:
     st.tuples(st.integers(1, 2**63 - 1), st.binary(max_size=4)),
     st.tuples(st.integers(1, 2**63 - 1), st.binary(max_size=4)),
 )
-def test_order_compares_timestamp_then_message(one: tuple[int, bytes], two: tuple[int, bytes]) -> None:
+def test_order_compares_timestamp_then_message(one, two):
     def payload(item: tuple[int, bytes]) -> bytes:
         return bytes(64) + item[0].to_bytes(8, "big") + item[1]
 
@@ -159,7 +157,7 @@ def test_order_compares_timestamp_then_message(one: tuple[int, bytes], two: tupl
 
 @given(st.data())
 @settings(max_examples=300)
-def test_no_mutation_verifies(data: st.DataObject) -> None:
+def test_no_mutation_verifies(data):
     payload = bytearray(PACKET.payload)
     position = data.draw(st.integers(0, len(payload) - 1))
     payload[position] ^= data.draw(st.integers(1, 255))
@@ -168,6 +166,6 @@ def test_no_mutation_verifies(data: st.DataObject) -> None:
 
 
 @given(st.binary(max_size=1_100), st.binary(max_size=40))
-def test_garbage_raises_nothing_else(payload: bytes, public_key: bytes) -> None:
+def test_garbage_raises_nothing_else(payload, public_key):
     with pytest.raises(PacketError):
         SignedPacket.parse(public_key, payload)

@@ -1,9 +1,5 @@
 """The section `[pkarr]`: from every source into the parts of the relay."""
 
-from __future__ import annotations
-
-from pathlib import Path
-
 import pytest
 
 from aspen.config import ClusterBootstrapConfig
@@ -18,7 +14,7 @@ from aspen.state.packets.table import PacketLife
 ALICE = Identity.from_seed(b"a" * 32)
 
 
-def test_settings_come_from_toml_and_environment_and_reach_the_relay(tmp_path: Path) -> None:
+def test_settings_come_from_toml_and_environment_and_reach_the_relay(tmp_path):
     file = tmp_path / "aspen.toml"
     file.write_text(
         f"""
@@ -50,7 +46,7 @@ def test_settings_come_from_toml_and_environment_and_reach_the_relay(tmp_path: P
         ({"trusted_proxies": ["10.0.0.1/8"]}, "trusted_proxies"),
     ],
 )
-def test_what_will_not_do_is_named(tmp_path: Path, changes: dict[str, object], named: str) -> None:
+def test_what_will_not_do_is_named(tmp_path, changes, named):
     config = ClusterBootstrapConfig(node_id=1, cookie="a-cookie-of-this-test", data_dir=tmp_path / "n")
     config.validate()
     with pytest.raises(ConfigError) as refused:

@@ -1,10 +1,8 @@
 """Keeping a packet published, and finding packets by several sources, which are fakes here."""
 
-from __future__ import annotations
-
 import asyncio
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import Sequence
 
 import pytest
 from aiohttp import web
@@ -76,7 +74,7 @@ class World:
 # --- publishing -------------------------------------------------------------------------------
 
 
-async def test_it_publishes_at_once_and_again_after_the_delay_the_same_octets() -> None:
+async def test_it_publishes_at_once_and_again_after_the_delay_the_same_octets():
     target = FakeTarget()
     publisher = World().publisher(target, republish_ms=5)
     publisher.start()
@@ -86,7 +84,7 @@ async def test_it_publishes_at_once_and_again_after_the_delay_the_same_octets() 
     assert publisher.progress["fake"].published == signed()
 
 
-async def test_a_change_is_published_now() -> None:
+async def test_a_change_is_published_now():
     world, target = World(), FakeTarget()
     publisher = world.publisher(target)
     publisher.start()
@@ -99,7 +97,7 @@ async def test_a_change_is_published_now() -> None:
     assert target.told == [signed(), signed(NOW_US + 7, "addr=192.0.2.2:7300")]
 
 
-async def test_a_failing_target_is_tried_again_and_holds_up_no_other() -> None:
+async def test_a_failing_target_is_tried_again_and_holds_up_no_other():
     good, bad = FakeTarget("good"), FakeTarget("bad")
     bad.fail = 3
     publisher = World().publisher(good, bad)
@@ -112,7 +110,7 @@ async def test_a_failing_target_is_tried_again_and_holds_up_no_other() -> None:
     assert publisher.progress["bad"].failures == 0
 
 
-async def test_pauses_after_failures_double_up_to_the_delay(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_pauses_after_failures_double_up_to_the_delay(monkeypatch):
     target = FakeTarget()
     target.fail = 6
     publisher = World().publisher(target, republish_ms=10_000, retry_ms=1_000)
@@ -132,7 +130,7 @@ async def test_pauses_after_failures_double_up_to_the_delay(monkeypatch: pytest.
     assert pauses[:7] == [1, 2, 4, 8, 10, 10, 10]
 
 
-async def test_a_more_recent_packet_under_the_key_is_signed_over() -> None:
+async def test_a_more_recent_packet_under_the_key_is_signed_over():
     target = FakeTarget()
     target.newer = signed(NOW_US + HOUR_US, "addr=192.0.2.9:1")
     publisher = World().publisher(target)
@@ -143,7 +141,7 @@ async def test_a_more_recent_packet_under_the_key_is_signed_over() -> None:
     assert target.told[1].message == signed().message
 
 
-async def test_timestamps_only_rise_even_if_the_clock_goes_back() -> None:
+async def test_timestamps_only_rise_even_if_the_clock_goes_back():
     world = World()
     publisher = world.publisher()
     first = publisher.current()
@@ -152,7 +150,7 @@ async def test_timestamps_only_rise_even_if_the_clock_goes_back() -> None:
     assert publisher.current().timestamp_us == first.timestamp_us + 1
 
 
-async def test_an_unchanged_packet_is_signed_anew_after_a_day() -> None:
+async def test_an_unchanged_packet_is_signed_anew_after_a_day():
     world = World()
     publisher = world.publisher()
     first = publisher.current()
@@ -162,7 +160,7 @@ async def test_an_unchanged_packet_is_signed_anew_after_a_day() -> None:
     assert publisher.current().timestamp_us == world.now_us
 
 
-async def test_records_that_make_no_packet_end_nothing() -> None:
+async def test_records_that_make_no_packet_end_nothing():
     world, target = World(), FakeTarget()
     world.records = ["nonsense"]
     publisher = world.publisher(target)
@@ -198,7 +196,7 @@ class FakeRelay:
 
 
 @pytest.fixture
-async def relay() -> AsyncIterator[FakeRelay]:
+async def relay():
     fake = FakeRelay()
     app = web.Application()
     app.router.add_route("*", "/pkarr/{key}", fake.handle)
@@ -211,7 +209,7 @@ async def relay() -> AsyncIterator[FakeRelay]:
     await runner.cleanup()
 
 
-async def test_a_relay_takes_gives_and_keeps_the_most_recent(relay: FakeRelay) -> None:
+async def test_a_relay_takes_gives_and_keeps_the_most_recent(relay):
     async with PkarrRelayClient(relay.url) as client:
         assert await client.find(ALICE.endpoint_id) is None
         newer = signed(NOW_US + 1)
@@ -225,9 +223,7 @@ async def test_a_relay_takes_gives_and_keeps_the_most_recent(relay: FakeRelay) -
     [(400, "relay_refused"), (413, "relay_refused"), (429, "relay_busy"), (500, "relay_unreachable"),
      (302, "relay_unreachable"), (503, "relay_unreachable")],
 )  # fmt: skip
-async def test_what_a_relay_answers_otherwise_is_an_error_that_says_it(
-    relay: FakeRelay, status: int, code: str
-) -> None:
+async def test_what_a_relay_answers_otherwise_is_an_error_that_says_it(relay, status, code):
     relay.status = status
     async with PkarrRelayClient(relay.url) as client:
         for action in (client.publish(signed()), client.find(ALICE.endpoint_id)):
@@ -237,9 +233,7 @@ async def test_what_a_relay_answers_otherwise_is_an_error_that_says_it(
 
 
 @pytest.mark.parametrize("body", [b"", b"x" * 72, bytes(2_000_000), signed(who=BOB).payload])
-async def test_what_is_not_the_keys_packet_is_not_believed_nor_read_whole(
-    relay: FakeRelay, body: bytes
-) -> None:
+async def test_what_is_not_the_keys_packet_is_not_believed_nor_read_whole(relay, body):
     relay.packets[ALICE.z32] = body
     async with PkarrRelayClient(relay.url) as client:
         with pytest.raises(NetworkError) as refused:
@@ -247,7 +241,7 @@ async def test_what_is_not_the_keys_packet_is_not_believed_nor_read_whole(
         assert refused.value.code == "relay_lied"
 
 
-async def test_a_relay_that_is_away_or_silent_is_unreachable() -> None:
+async def test_a_relay_that_is_away_or_silent_is_unreachable():
     async def silent(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await closed.wait()
         writer.close()
@@ -264,7 +258,7 @@ async def test_a_relay_that_is_away_or_silent_is_unreachable() -> None:
     server.close()
 
 
-def test_urls_of_relays() -> None:
+def test_urls_of_relays():
     assert str(parse_relay_url("https://dns.iroh.link/pkarr/") / "key") == "https://dns.iroh.link/pkarr/key"
     assert str(parse_relay_url("https://relay.pkarr.org") / "key") == "https://relay.pkarr.org/key"
     for text in ("relay.pkarr.org", "ftp://x", "http://", "http://x/?q", "http://x/#f", "http://x:notaport"):
@@ -294,14 +288,14 @@ class FakeDns:
         return EndpointInfo((("192.0.2.53", 1),))
 
 
-async def test_the_most_recent_wins_though_it_comes_last() -> None:
+async def test_the_most_recent_wins_though_it_comes_last():
     sources = [FakeSource("quick", signed()), FakeSource("slow", signed(NOW_US + 1), delay_s=0.02)]
     found = await Resolver(sources).resolve(ALICE.endpoint_id)
     assert (found.packet, found.source, found.verified) == (signed(NOW_US + 1), "slow", True)
     assert found.info == EndpointInfo((("192.0.2.1", 7300),))
 
 
-async def test_a_source_that_fails_or_hangs_is_a_line_and_no_obstacle() -> None:
+async def test_a_source_that_fails_or_hangs_is_a_line_and_no_obstacle():
     failing, hanging = FakeSource("failing"), FakeSource("hanging", signed(NOW_US + 9), delay_s=60)
     failing.error = "nobody there"
     started = time.monotonic()
@@ -313,7 +307,7 @@ async def test_a_source_that_fails_or_hangs_is_a_line_and_no_obstacle() -> None:
     assert found.failures == ("failing: nobody there", "hanging: no answer in 0.05 seconds")
 
 
-async def test_dns_counts_only_where_nobody_has_a_packet() -> None:
+async def test_dns_counts_only_where_nobody_has_a_packet():
     dns = FakeDns()
     signed_one = await Resolver([FakeSource("relay", signed())], [dns]).resolve(ALICE.endpoint_id)  # type: ignore[list-item]
     assert signed_one.verified
@@ -333,15 +327,13 @@ addresses = st.tuples(st.ip_addresses().map(str), st.integers(1, 65_535))
     st.lists(st.sampled_from(["https://a.example./", "https://b.example./"]), max_size=2, unique=True),
     st.none() | st.text(st.characters(codec="utf-8", exclude_categories=("Cs",)), max_size=40),
 )
-def test_what_an_endpoint_says_is_read_back(
-    where: list[tuple[str, int]], relays: list[str], user_data: str | None
-) -> None:
+def test_what_an_endpoint_says_is_read_back(where, relays, user_data):
     info = EndpointInfo(tuple(where), tuple(relays), user_data)
     packet = SignedPacket.sign(ALICE, build_message(ALICE.endpoint_id, info.records()), NOW_US)
     assert EndpointInfo.of_packet(packet) == info
 
 
-def test_what_others_write_beside_is_passed_over() -> None:
+def test_what_others_write_beside_is_passed_over():
     texts = ["addr=192.0.2.1:1", "addr=nonsense", "addr=[::1]:2", "new=thing", "", "relay=https://r./"]
     assert EndpointInfo.of_attributes(texts) == EndpointInfo((("192.0.2.1", 1), ("::1", 2)), ("https://r./",))
 
@@ -350,10 +342,10 @@ def test_what_others_write_beside_is_passed_over() -> None:
     "text",
     ["", "192.0.2.1", "192.0.2.1:", "192.0.2.1:0", "192.0.2.1:65536", "::1:80", "host:80", "[::1]", ":1"],
 )
-def test_what_is_no_address(text: str) -> None:
+def test_what_is_no_address(text):
     assert parse_address(text) is None
 
 
-def test_addresses_are_written_as_iroh_does() -> None:
+def test_addresses_are_written_as_iroh_does():
     assert format_address(("::1", 7)) == "[::1]:7"
     assert format_address(("192.0.2.1", 7)) == "192.0.2.1:7"

@@ -1,7 +1,5 @@
 """Record text as dig prints it: read as an independent decoder understands it, printed alike."""
 
-from __future__ import annotations
-
 import dns.message
 import dns.rdatatype
 import pytest
@@ -52,7 +50,7 @@ def canonical(lines: list[str]) -> list[str]:
 
 
 @pytest.mark.parametrize("record", RECORDS)
-def test_dnspython_reads_what_was_meant(record: str) -> None:
+def test_dnspython_reads_what_was_meant(record):
     message = build_message(KEY.endpoint_id, [record])
     (ours,) = format_message(message)
     decoded = dns.message.from_wire(message)
@@ -70,12 +68,12 @@ def test_dnspython_reads_what_was_meant(record: str) -> None:
 
 
 @pytest.mark.parametrize("record", RECORDS)
-def test_what_is_printed_reads_back_to_the_same_message(record: str) -> None:
+def test_what_is_printed_reads_back_to_the_same_message(record):
     message = build_message(KEY.endpoint_id, [record])
     assert build_message(KEY.endpoint_id, format_message(message)) == message
 
 
-def test_a_whole_packet_with_names_compressed() -> None:
+def test_a_whole_packet_with_names_compressed():
     records = RECORDS[:14]
     message = build_message(KEY.endpoint_id, records)
     assert message.count(Z32.encode()) == 3  # once, and where a name must stand whole (SRV, SVCB)
@@ -84,7 +82,7 @@ def test_a_whole_packet_with_names_compressed() -> None:
     dns.message.from_wire(message)
 
 
-def test_owners_are_normalised_under_the_key() -> None:
+def test_owners_are_normalised_under_the_key():
     spellings = {
         "_iroh": f"_iroh.{Z32}.",
         "@": f"{Z32}.",
@@ -99,7 +97,7 @@ def test_owners_are_normalised_under_the_key() -> None:
         assert line == f"{meant}\t30\tIN\tA\t192.0.2.1"
 
 
-def test_ttl_and_class_are_optional_and_stand_in_any_order() -> None:
+def test_ttl_and_class_are_optional_and_stand_in_any_order():
     texts = [
         "@ A 192.0.2.1",
         "@ 30 A 192.0.2.1",
@@ -112,12 +110,12 @@ def test_ttl_and_class_are_optional_and_stand_in_any_order() -> None:
     assert line.split("\t")[1] == "7"
 
 
-def test_a_record_given_twice_is_published_once() -> None:
+def test_a_record_given_twice_is_published_once():
     once = build_message(KEY.endpoint_id, ["@ A 192.0.2.1"])
     assert build_message(KEY.endpoint_id, ["@ A 192.0.2.1", "@ 60 IN A 192.0.2.1"]) == once
 
 
-def test_no_records_make_a_message_without_answers() -> None:
+def test_no_records_make_a_message_without_answers():
     assert format_message(build_message(KEY.endpoint_id, [])) == []
 
 
@@ -158,37 +156,37 @@ def test_no_records_make_a_message_without_answers() -> None:
         ("@ OPENPGPKEY !", "not base64"),
     ],
 )
-def test_a_bad_record_says_what_is_wrong(record: str, reason: str) -> None:
+def test_a_bad_record_says_what_is_wrong(record, reason):
     with pytest.raises(InputError) as refused:
         build_message(KEY.endpoint_id, ["ok A 192.0.2.1", record])
     assert reason in str(refused.value)
     assert repr(record) in str(refused.value)
 
 
-def test_an_alias_stands_alone() -> None:
+def test_an_alias_stands_alone():
     with pytest.raises(InputError, match="an alias stands alone"):
         build_message(KEY.endpoint_id, ["a CNAME b", "a TXT x"])
 
 
-def test_more_than_a_packet_holds_is_refused() -> None:
+def test_more_than_a_packet_holds_is_refused():
     with pytest.raises(InputError, match="at most 1000 fit"):
         build_message(KEY.endpoint_id, [f'n{n} TXT "{"a" * 250}"' for n in range(4)])
 
 
-def test_rdata_that_breaks_its_promise_is_refused() -> None:
+def test_rdata_that_breaks_its_promise_is_refused():
     with pytest.raises(InputError, match="no HTTPS data"):
         build_message(KEY.endpoint_id, ["@ HTTPS 1 . key3=abc"])  # a port of three octets
 
 
 @given(st.lists(st.binary(max_size=255), min_size=1, max_size=3))
-def test_any_string_survives_printing_and_reading(strings: list[bytes]) -> None:
+def test_any_string_survives_printing_and_reading(strings):
     rdata = b"".join(bytes([len(s)]) + s for s in strings)
     message = build_message(KEY.endpoint_id, [f"@ TXT \\# {len(rdata)} {rdata.hex()}"])
     assert build_message(KEY.endpoint_id, format_message(message)) == message
 
 
 @given(st.text(max_size=80))
-def test_no_text_raises_anything_but_input_error(text: str) -> None:
+def test_no_text_raises_anything_but_input_error(text):
     for record in (
         text,
         f"@ {text}",

@@ -1,9 +1,5 @@
 """The leader keeps accepted packets in the DHT: round by round, in the order of keys, at a pace."""
 
-from __future__ import annotations
-
-from pathlib import Path
-
 from aspen.identity import Identity
 from aspen.limits import DHT_PUBLISH_PER_S, DHT_REPUBLISH_MS
 from aspen.pkarr.core.packet import SignedPacket
@@ -41,7 +37,7 @@ class FakeNetwork:
         self.published.append(packet)
 
 
-async def test_every_packet_is_published_once_a_round_at_the_pace_of_publication() -> None:
+async def test_every_packet_is_published_once_a_round_at_the_pace_of_publication():
     stored, network = packets(25), FakeNetwork()
     duty = DhtRepublish(network, FakePackets(stored))
     turns = 0
@@ -57,7 +53,7 @@ async def test_every_packet_is_published_once_a_round_at_the_pace_of_publication
     assert network.published[25:] == stored[:DHT_PUBLISH_PER_S]
 
 
-async def test_what_was_accepted_just_now_goes_first() -> None:
+async def test_what_was_accepted_just_now_goes_first():
     network = FakeNetwork()
     duty = DhtRepublish(network, FakePackets(packets(3)))
     network.waiting = DHT_PUBLISH_PER_S
@@ -68,7 +64,7 @@ async def test_what_was_accepted_just_now_goes_first() -> None:
     assert len(network.published) == 3
 
 
-async def test_a_new_reign_begins_a_new_round() -> None:
+async def test_a_new_reign_begins_a_new_round():
     network = FakeNetwork()
     duty = DhtRepublish(network, FakePackets(packets(3)))
     await duty.run(0, 60_000)
@@ -76,7 +72,7 @@ async def test_a_new_reign_begins_a_new_round() -> None:
     assert len(network.published) == 6
 
 
-async def test_a_packet_that_does_not_verify_is_passed_over() -> None:
+async def test_a_packet_that_does_not_verify_is_passed_over():
     stored, network = packets(3), FakeNetwork()
     source = FakePackets(stored)
     duty = DhtRepublish(network, source)
@@ -90,7 +86,7 @@ async def test_a_packet_that_does_not_verify_is_passed_over() -> None:
     assert network.published == [stored[0], stored[2]]
 
 
-def test_the_scan_pages_through_live_packets_in_the_order_of_keys(tmp_path: Path) -> None:
+def test_the_scan_pages_through_live_packets_in_the_order_of_keys(tmp_path):
     stored = packets(7)
     store = Store.open(tmp_path)
     with store.environment.begin(write=True) as txn:

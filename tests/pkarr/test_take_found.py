@@ -1,7 +1,5 @@
 """What is found elsewhere is replicated by the rules of a PUT, if at all."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
@@ -56,7 +54,7 @@ def relay(packets: FakePackets | None = None, **rules: Any) -> tuple[Relay, Fake
     return made, proposer
 
 
-async def test_a_packet_under_a_new_key_is_proposed() -> None:
+async def test_a_packet_under_a_new_key_is_proposed():
     made, proposer = relay()
     await made.take_found(packet())
     assert [command.payload for command in proposer.proposed] == [packet().payload]
@@ -65,13 +63,13 @@ async def test_a_packet_under_a_new_key_is_proposed() -> None:
 @pytest.mark.parametrize(
     ("stored_at_us", "proposes"), [(NOW_US - 1, True), (NOW_US, False), (NOW_US + 1, False)]
 )
-async def test_only_a_more_recent_one_is_proposed(stored_at_us: int, proposes: bool) -> None:
+async def test_only_a_more_recent_one_is_proposed(stored_at_us, proposes):
     made, proposer = relay(FakePackets(packet(stored_at_us)))
     await made.take_found(packet())
     assert bool(proposer.proposed) is proposes
 
 
-async def test_one_from_the_future_would_pin_its_key_and_is_refused() -> None:
+async def test_one_from_the_future_would_pin_its_key_and_is_refused():
     made, proposer = relay()
     with pytest.raises(PacketError) as refused:
         await made.take_found(packet(NOW_US + PKARR_FUTURE_MS * 1_000 + 1))
@@ -79,7 +77,7 @@ async def test_one_from_the_future_would_pin_its_key_and_is_refused() -> None:
     assert proposer.proposed == []
 
 
-async def test_one_under_a_denied_key_is_refused() -> None:
+async def test_one_under_a_denied_key_is_refused():
     made, proposer = relay(denied=frozenset({ALICE.endpoint_id}))
     with pytest.raises(HttpError) as refused:
         await made.take_found(packet())
@@ -89,7 +87,7 @@ async def test_one_under_a_denied_key_is_refused() -> None:
     assert proposer.proposed == []
 
 
-async def test_where_there_is_no_room_nothing_is_fetched_in() -> None:
+async def test_where_there_is_no_room_nothing_is_fetched_in():
     made, proposer = relay(max_packets=10)
     with pytest.raises(HttpError) as refused:
         await made.take_found(packet())

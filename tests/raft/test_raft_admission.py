@@ -1,9 +1,6 @@
 """Which changes of the membership a leader lets into its log, and how the refused ones are told."""
 
-from __future__ import annotations
-
 import random
-from typing import Any
 
 import pytest
 from raft_memory import MemoryStorage
@@ -109,7 +106,7 @@ def code_of(raw: RawNode, roster: Roster, change: ConfChangeV2 | None) -> Refusa
 # --- what is taken ------------------------------------------------------------------------------
 
 
-def test_what_makes_sense_is_taken() -> None:
+def test_what_makes_sense_is_taken():
     raw, roster = leader((1, 2, 3), (4,)), roster_of((1, 2, 3), (4,))
     for plan in (
         AddLearner(5, key_of(5), ADDRESSES),
@@ -122,7 +119,7 @@ def test_what_makes_sense_is_taken() -> None:
         assert code_of(raw, roster, plan.change(roster)) is None
 
 
-def test_one_change_at_a_time() -> None:
+def test_one_change_at_a_time():
     raw, roster = leader((1, 2, 3), (4,)), roster_of((1, 2, 3), (4,))
     raw.raft.pending_conf_index = raw.raft.log.applied + 1
     assert code_of(raw, roster, Promote(4).change(roster)) is RefusalCode.BUSY
@@ -131,29 +128,29 @@ def test_one_change_at_a_time() -> None:
     assert code_of(raw, roster, Promote(4).change(roster)) is RefusalCode.BUSY
 
 
-def test_a_change_waits_until_a_joint_configuration_is_left() -> None:
+def test_a_change_waits_until_a_joint_configuration_is_left():
     raw, roster = leader((1, 2, 3), (4,)), roster_of((1, 2, 3), (4,))
     raw.apply_conf_change(ConfChangeV2(transition=ConfChangeTransition.JOINT_EXPLICIT))
     assert code_of(raw, roster, Promote(4).change(roster)) is RefusalCode.BUSY
 
 
-def test_removing_a_node_that_is_gone_already_needs_no_key() -> None:
+def test_removing_a_node_that_is_gone_already_needs_no_key():
     assert code_of(leader((1,)), roster_of((1,)), Remove(2).change(roster_of((1,), (2,)))) is None
 
 
 @pytest.mark.parametrize(("key", "code"), [(9, None), (1, None), (2, RefusalCode.INVALID)])
-def test_a_member_may_announce_any_key_but_that_of_another(key: int, code: RefusalCode | None) -> None:
+def test_a_member_may_announce_any_key_but_that_of_another(key, code):
     seen_by_proposer = Roster(CLUSTER, ConfState((1, 2)), (Member(1, key_of(8), (), CLUSTER),))
     change = AnnounceKey(1, key_of(key)).change(seen_by_proposer)
     assert code_of(leader((1, 2)), roster_of((1, 2)), change) is code
 
 
-def test_a_new_node_cannot_be_a_voter_at_once() -> None:
+def test_a_new_node_cannot_be_a_voter_at_once():
     change = change_of(ConfChangeType.ADD_NODE, 2, member(2))
     assert code_of(leader((1,)), roster_of((1,)), change) is RefusalCode.INVALID
 
 
-def test_ids_and_keys_belong_together() -> None:
+def test_ids_and_keys_belong_together():
     raw, roster = leader((1, 2)), roster_of((1, 2))
 
     def add(node_id: int, *members: Member) -> ConfChangeV2:
@@ -172,7 +169,7 @@ def test_ids_and_keys_belong_together() -> None:
     assert code_of(raw, full, add(RAFT_MEMBERS + 1, member(RAFT_MEMBERS + 1))) is RefusalCode.INVALID
 
 
-def test_a_change_of_another_membership_is_stale() -> None:
+def test_a_change_of_another_membership_is_stale():
     raw, roster = leader((1, 2, 3)), roster_of((1, 2, 3))
     seen_by_proposer = roster_of((1, 2))
     change = Remove(2).change(seen_by_proposer)
@@ -180,7 +177,7 @@ def test_a_change_of_another_membership_is_stale() -> None:
 
 
 @pytest.mark.parametrize("state", [ReplicationState.PROBE, ReplicationState.SNAPSHOT, None])
-def test_a_voter_must_have_caught_up(state: ReplicationState | None) -> None:
+def test_a_voter_must_have_caught_up(state):
     raw, roster = leader((1, 2), (3,)), roster_of((1, 2), (3,))
     progress = raw.raft.progress[3]
     if state is None:
@@ -191,14 +188,14 @@ def test_a_voter_must_have_caught_up(state: ReplicationState | None) -> None:
     assert code_of(raw, roster, Remove(2).change(roster)) is None
 
 
-def test_the_voters_to_be_need_a_living_quorum() -> None:
+def test_the_voters_to_be_need_a_living_quorum():
     raw, roster = leader((1, 2, 3)), roster_of((1, 2, 3))
     raw.raft.progress[3].recent_active = False
     assert code_of(raw, roster, Remove(2).change(roster)) is RefusalCode.UNSAFE
     assert code_of(raw, roster, Remove(3).change(roster)) is None
 
 
-def test_learners_may_change_while_the_voters_are_silent() -> None:
+def test_learners_may_change_while_the_voters_are_silent():
     raw, roster = leader((1, 2), (3,)), roster_of((1, 2), (3,))
     raw.raft.progress[2].recent_active = False
     assert code_of(raw, roster, Remove(3).change(roster)) is None
@@ -207,7 +204,7 @@ def test_learners_may_change_while_the_voters_are_silent() -> None:
 @pytest.mark.parametrize(
     ("silent", "says"), [((2,), "node 2 is"), ((1, 2), "nodes 1, 2 are")], ids=["one", "two"]
 )
-def test_only_a_follower_foresees_a_refusal_by_whom_it_hears(silent: tuple[int, ...], says: str) -> None:
+def test_only_a_follower_foresees_a_refusal_by_whom_it_hears(silent, says):
     raw, roster = leader((1, 2, 3)), roster_of((1, 2, 3))
     change = change_of(ConfChangeType.REMOVE_NODE, 3)
     assert foreseen_refusal(raw.raft, roster, change, silent) is None
@@ -227,9 +224,7 @@ def test_only_a_follower_foresees_a_refusal_by_whom_it_hears(silent: tuple[int, 
         pytest.param(9, {}, False, id="stranger"),
     ],
 )
-def test_a_leader_hands_over_only_to_a_voter_that_keeps_up(
-    node_id: int, progress: dict[str, Any], may: bool
-) -> None:
+def test_a_leader_hands_over_only_to_a_voter_that_keeps_up(node_id, progress, may):
     raw = leader((1, 2), (3,))
     for name, value in progress.items():
         setattr(raw.raft.progress[node_id], name, value)
@@ -238,7 +233,7 @@ def test_a_leader_hands_over_only_to_a_voter_that_keeps_up(
     assert may_take_over(raw.raft, node_id), "a follower can't know"
 
 
-def test_what_the_core_cannot_make_and_what_is_no_change_are_invalid() -> None:
+def test_what_the_core_cannot_make_and_what_is_no_change_are_invalid():
     raw, roster = leader((1,)), roster_of((1,))
     gone = ConfChangeV2((ConfChangeSingle(ConfChangeType.REMOVE_NODE, 1),))
     assert code_of(raw, roster, gone) is RefusalCode.INVALID
@@ -252,7 +247,7 @@ def test_what_the_core_cannot_make_and_what_is_no_change_are_invalid() -> None:
 # --- how it is told -----------------------------------------------------------------------------
 
 
-def test_a_change_travels_in_front_of_its_marker() -> None:
+def test_a_change_travels_in_front_of_its_marker():
     change = ConfChangeV2((ConfChangeSingle(ConfChangeType.ADD_NODE, 2),))
     entries = sealed([(b"a" * 16, b"command"), (REQUEST, MARKER)], {REQUEST: change}, 7)
     assert [entry.kind for entry in entries] == [
@@ -263,7 +258,7 @@ def test_a_change_travels_in_front_of_its_marker() -> None:
     assert open_envelope(entries[2].data) == (REQUEST, 7, MARKER)
 
 
-def test_a_refused_change_is_voided_and_its_marker_says_why() -> None:
+def test_a_refused_change_is_voided_and_its_marker_says_why():
     raw, roster = leader((1, 2, 3)), roster_of((1, 2, 3))
     stale = Remove(2).change(roster_of((1, 2)))
     assert stale is not None
@@ -276,7 +271,7 @@ def test_a_refused_change_is_voided_and_its_marker_says_why() -> None:
     assert read_marker(command) == ChangeRefusal(RefusalCode.STALE, "the membership has changed meanwhile")
 
 
-def test_a_follower_and_a_leader_pass_on_what_may_be() -> None:
+def test_a_follower_and_a_leader_pass_on_what_may_be():
     raw, roster = leader((1, 2, 3)), roster_of((1, 2, 3))
     good = Remove(2).change(roster)
     assert good is not None
@@ -295,7 +290,7 @@ def test_a_follower_and_a_leader_pass_on_what_may_be() -> None:
     assert admitted(follower.raft, roster, bad, 8) == bad  # the leader will see to it
 
 
-def test_a_refused_change_without_a_marker_is_voided_all_the_same() -> None:
+def test_a_refused_change_without_a_marker_is_voided_all_the_same():
     raw, roster = leader((1,)), roster_of((1,))
     bad = Entry(kind=EntryKind.CONF_CHANGE_V2, data=b"\xff")
     assert admitted(raw.raft, roster, (bad,), 8) == (Entry(),)
@@ -304,7 +299,7 @@ def test_a_refused_change_without_a_marker_is_voided_all_the_same() -> None:
     assert admitted(raw.raft, roster, (bad, command), 8) == (Entry(), command)
 
 
-def test_a_bare_marker_means_that_the_core_voided_the_change() -> None:
+def test_a_bare_marker_means_that_the_core_voided_the_change():
     refusal = read_marker(MARKER)
     assert refusal.code is RefusalCode.BUSY
     for code in RefusalCode:
@@ -314,7 +309,7 @@ def test_a_bare_marker_means_that_the_core_voided_the_change() -> None:
 # --- plans --------------------------------------------------------------------------------------
 
 
-def test_a_plan_is_done_when_the_goal_is_reached() -> None:
+def test_a_plan_is_done_when_the_goal_is_reached():
     roster = roster_of((1, 2), (3,))
     assert AddLearner(3, key_of(3), ADDRESSES).change(roster) is None
     assert AddLearner(2, key_of(2), ()).change(roster) is None
@@ -323,7 +318,7 @@ def test_a_plan_is_done_when_the_goal_is_reached() -> None:
     assert ChangeVoters({2, 1}).change(roster) is None
 
 
-def test_one_voter_more_is_a_simple_change_and_two_are_joint() -> None:
+def test_one_voter_more_is_a_simple_change_and_two_are_joint():
     roster = roster_of((1, 2), (3, 4))
     simple, joint = ChangeVoters({1, 2, 3}).change(roster), ChangeVoters({1, 3, 4}).change(roster)
     assert simple is not None
@@ -335,7 +330,7 @@ def test_one_voter_more_is_a_simple_change_and_two_are_joint() -> None:
     assert decode_context(joint.context).voters == (1, 3, 4)
 
 
-def test_impossible_plans_say_why() -> None:
+def test_impossible_plans_say_why():
     roster = roster_of((1, 2))
     for plan, why in (
         (AddLearner(2, key_of(9), ()), "bound to another key"),
@@ -355,7 +350,7 @@ def test_impossible_plans_say_why() -> None:
         ChangeVoters(())
 
 
-def test_founders_are_few_and_distinct_and_include_this_node() -> None:
+def test_founders_are_few_and_distinct_and_include_this_node():
     most = [(n, key_of(n), ()) for n in range(1, RAFT_MEMBERS + 1)]
     check_founders(most, 1, key_of(1))
     for founders, why in (
@@ -377,7 +372,7 @@ def change_of(kind: ConfChangeType, node_id: int, *members: Member) -> ConfChang
     return ConfChange(kind, node_id, encode_context(ChangeContext(members))).as_v2()
 
 
-def test_a_roster_remembers_the_keys_it_removed() -> None:
+def test_a_roster_remembers_the_keys_it_removed():
     roster = roster_of((1, 2, 3))
     less = roster.changed(change_of(ConfChangeType.REMOVE_NODE, 3), ConfState((1, 2)))
     assert less.member(3) is None
@@ -392,7 +387,7 @@ def test_a_roster_remembers_the_keys_it_removed() -> None:
     assert decode_roster(encode_roster(anew)) == anew
 
 
-def test_a_voter_is_not_gone_before_the_joint_configuration_is() -> None:
+def test_a_voter_is_not_gone_before_the_joint_configuration_is():
     roster = roster_of((1, 2, 3))
     change = change_of(ConfChangeType.REMOVE_NODE, 3)
     joint = roster.changed(change, ConfState((1, 2), voters_outgoing=(1, 2, 3)))
@@ -405,7 +400,7 @@ def test_a_voter_is_not_gone_before_the_joint_configuration_is() -> None:
     assert left.roles == {"voters": (1, 2)}
 
 
-def test_what_a_roster_remembers_is_bounded() -> None:
+def test_what_a_roster_remembers_is_bounded():
     roster = roster_of((1,))
     for i in range(2 * RAFT_REMOVED_MEMBERS):
         key = i.to_bytes(32, "big")
@@ -416,7 +411,7 @@ def test_what_a_roster_remembers_is_bounded() -> None:
     assert roster.has_removed((2 * RAFT_REMOVED_MEMBERS - 1).to_bytes(32, "big"))
 
 
-def test_contexts_that_are_none_are_refused() -> None:
+def test_contexts_that_are_none_are_refused():
     assert decode_context(b"") == ChangeContext()
     for garbage in (b"\xff", b"\x91\x01", b"{}"):
         with pytest.raises(RaftWireError):

@@ -1,7 +1,5 @@
 """CheckQuorum and leader stickiness (thesis §6.2, §4.2.3)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest
@@ -14,7 +12,7 @@ T = MessageType
 Build = Callable[..., Cluster]
 
 
-def test_a_leader_that_hears_no_quorum_steps_down() -> None:
+def test_a_leader_that_hears_no_quorum_steps_down():
     raw = lone_node(check_quorum=True)
     make_leader(raw)
     for _ in range(2 * ELECTION_TICKS):
@@ -22,7 +20,7 @@ def test_a_leader_that_hears_no_quorum_steps_down() -> None:
     assert (raw.role, raw.leader_id) == (Role.FOLLOWER, 0)
 
 
-def test_a_leader_that_hears_a_quorum_stays() -> None:
+def test_a_leader_that_hears_a_quorum_stays():
     raw = lone_node(check_quorum=True)
     make_leader(raw)
     for _ in range(5 * ELECTION_TICKS):
@@ -31,7 +29,7 @@ def test_a_leader_that_hears_a_quorum_stays() -> None:
     assert raw.role is Role.LEADER
 
 
-def test_learners_do_not_count_for_the_quorum() -> None:
+def test_learners_do_not_count_for_the_quorum():
     raw = lone_node(voters=(1, 2), learners=(3,), check_quorum=True)
     make_leader(raw)
     for _ in range(2 * ELECTION_TICKS):
@@ -40,7 +38,7 @@ def test_learners_do_not_count_for_the_quorum() -> None:
     assert raw.role is Role.FOLLOWER
 
 
-def test_without_check_quorum_a_cut_off_leader_stays() -> None:
+def test_without_check_quorum_a_cut_off_leader_stays():
     raw = lone_node()
     make_leader(raw)
     for _ in range(5 * ELECTION_TICKS):
@@ -48,7 +46,7 @@ def test_without_check_quorum_a_cut_off_leader_stays() -> None:
     assert raw.role is Role.LEADER
 
 
-def test_who_hears_a_leader_ignores_candidates(cluster: Build) -> None:
+def test_who_hears_a_leader_ignores_candidates(cluster):
     """A member that missed the heartbeats can't depose a leader whom the others hear."""
     nodes = cluster(3, check_quorum=True)
     nodes.elect(1)
@@ -59,7 +57,7 @@ def test_who_hears_a_leader_ignores_candidates(cluster: Build) -> None:
     assert nodes[3].role is Role.CANDIDATE
 
 
-def test_a_leader_is_superseded_once_its_followers_have_given_it_up(cluster: Build) -> None:
+def test_a_leader_is_superseded_once_its_followers_have_given_it_up(cluster):
     nodes = cluster(3, check_quorum=True)
     nodes.elect(1)
     nodes.isolate(1)
@@ -72,7 +70,7 @@ def test_a_leader_is_superseded_once_its_followers_have_given_it_up(cluster: Bui
     assert nodes[1].leader_id == leader
 
 
-def test_a_stuck_candidate_is_freed(cluster: Build) -> None:
+def test_a_stuck_candidate_is_freed(cluster):
     """A candidate in a term of its own is ignored by all, and itself ignores the leader of an earlier one:
     its answer to that leader brings everybody to its term."""
     nodes = cluster(3, check_quorum=True)
@@ -88,7 +86,7 @@ def test_a_stuck_candidate_is_freed(cluster: Build) -> None:
     assert len({raw.term for raw in nodes.raws.values()}) == 1
 
 
-def test_a_non_promotable_voter_still_votes(cluster: Build) -> None:
+def test_a_non_promotable_voter_still_votes(cluster):
     """One that can't lead, because it does not know of its own membership, may be needed for the quorum."""
     raw = lone_node(2, voters=(1,), check_quorum=True)
     raw.step(Message(T.VOTE, to=2, sender=1, term=1))
@@ -97,7 +95,7 @@ def test_a_non_promotable_voter_still_votes(cluster: Build) -> None:
 
 
 @pytest.mark.parametrize("pre_vote", [False, True])
-def test_a_disruptive_follower(cluster: Build, pre_vote: bool) -> None:
+def test_a_disruptive_follower(cluster, pre_vote):
     """Thesis §4.2.3: with PreVote a follower that is slow to hear the leader disturbs nobody."""
     nodes = cluster(3, check_quorum=True, pre_vote=pre_vote)
     nodes.elect(1)
@@ -114,7 +112,7 @@ def test_a_disruptive_follower(cluster: Build, pre_vote: bool) -> None:
 @pytest.mark.parametrize(
     "cut", [{(1, 3)}, {(1, 3), (3, 1)}, {(1, 3), (2, 3)}], ids=["one way", "both ways", "deaf"]
 )
-def test_one_asymmetric_link_does_not_end_all_leadership(cluster: Build, cut: set[tuple[int, int]]) -> None:
+def test_one_asymmetric_link_does_not_end_all_leadership(cluster, cut):
     """A member that does not hear the leader, but is heard, and may hear the others (Cloudflare, 2020),
     does not depose leader after leader."""
     nodes = cluster(3, check_quorum=True, pre_vote=True)
@@ -126,7 +124,7 @@ def test_one_asymmetric_link_does_not_end_all_leadership(cluster: Build, cut: se
     assert nodes.data_of(2) == [b"x"]
 
 
-def test_a_leader_that_can_send_but_not_hear_steps_down(cluster: Build) -> None:
+def test_a_leader_that_can_send_but_not_hear_steps_down(cluster):
     nodes = cluster(3, check_quorum=True, pre_vote=True)
     nodes.elect(1)
     nodes.cut = {(2, 1), (3, 1)}

@@ -1,7 +1,5 @@
 """README.md in this folder names tests, scripts and mutations: each of them exists."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 
@@ -21,24 +19,24 @@ def defined(pattern: str, folder: Path) -> set[str]:
     return found
 
 
-def test_every_test_it_names_exists() -> None:
+def test_every_test_it_names_exists():
     named = set(re.findall(r"`(test_\w+)`", DOCUMENT))
     assert len(named) > 100
     assert named <= defined(r"^(?:async )?def (test_\w+)\(", TESTS)
 
 
-def test_it_names_every_script_and_no_other() -> None:
+def test_it_names_every_script_and_no_other():
     named = set(re.findall(r"`(\w+\.txt)`", DOCUMENT))
     assert named == {path.name for path in SCRIPTS.iterdir()}
 
 
-def test_every_name_of_the_checklist_has_a_test_or_a_script() -> None:
+def test_every_name_of_the_checklist_has_a_test_or_a_script():
     checklist = DOCUMENT.split("\n## What is tested, by name\n")[1]
     for row in ROW.findall(checklist):
         assert re.search(r"`(test_\w+|\w+\.txt)`|the same tests", row), row
 
 
-def test_every_real_bug_has_a_mutation() -> None:
+def test_every_real_bug_has_a_mutation():
     named = [re.findall(r"`(\w+)`", row)[-1] for row in ROW.findall(BUGS)]
     assert len(named) == 15
     mutations = TESTS / "sim"

@@ -1,7 +1,5 @@
 """The rules of the driver: what it takes, proposes, stores, sends and says, and in which order."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 from typing import Any
 
@@ -61,7 +59,7 @@ def snapshot(index: int) -> Snapshot:
 # --- founding, time, leaders ------------------------------------------------------------------
 
 
-def test_a_founder_campaigns_once_as_soon_as_it_has_applied_the_members() -> None:
+def test_a_founder_campaigns_once_as_soon_as_it_has_applied_the_members():
     node = Node(Roster())
     node.driver.found(FOUNDERS, CLUSTER)
     node.run()
@@ -74,14 +72,14 @@ def test_a_founder_campaigns_once_as_soon_as_it_has_applied_the_members() -> Non
     assert node.log["membership"] == [{"voters": (1, 2)}]
 
 
-def test_a_node_that_has_found_a_leader_meanwhile_does_not_campaign() -> None:
+def test_a_node_that_has_found_a_leader_meanwhile_does_not_campaign():
     node = follower()
     node.driver.campaign_once_applied(1)
     node.is_sent(Entry(), commit=1)
     assert (node.driver.leader_id, node.sent(M.PRE_VOTE)) == (2, [])
 
 
-def test_a_node_with_a_term_or_a_log_founds_no_cluster() -> None:
+def test_a_node_with_a_term_or_a_log_founds_no_cluster():
     disk = MemoryStorage()
     disk.apply_snapshot(snapshot(5))
     for node in follower(Roster()), Node(disk=disk):
@@ -89,13 +87,13 @@ def test_a_node_with_a_term_or_a_log_founds_no_cluster() -> None:
             node.driver.found(FOUNDERS, CLUSTER)
 
 
-def test_ticks_keep_their_rhythm_and_missed_ones_are_not_repeated() -> None:
+def test_ticks_keep_their_rhythm_and_missed_ones_are_not_repeated():
     node = Node()
     assert node.driver.tick(node.time_s - TICK_S / 2) == node.time_s + TICK_S / 2
     assert node.driver.tick(node.time_s - 10) == node.time_s + TICK_S
 
 
-def test_contact_is_leading_or_being_led() -> None:
+def test_contact_is_leading_or_being_led():
     node = follower()
     node.time_s = 101
     node.heartbeat(2, term=2)
@@ -114,7 +112,7 @@ def test_contact_is_leading_or_being_led() -> None:
     assert (node.driver.role, node.driver.last_contact_ms) == (Role.FOLLOWER, 102_000)
 
 
-def test_the_time_without_a_leader_is_measured_from_the_loss_of_one() -> None:
+def test_the_time_without_a_leader_is_measured_from_the_loss_of_one():
     node = Node()
     times, seen = LeaderTimes(node.now_s), []
     for leader_id in (0, 2, 2, 0, 0, 3):
@@ -125,7 +123,7 @@ def test_the_time_without_a_leader_is_measured_from_the_loss_of_one() -> None:
     assert (times.changes, sum(times.without_seconds.buckets), times.without_seconds.sum) == (2, 1, 2)
 
 
-def test_only_a_leader_measures_how_long_a_commit_takes() -> None:
+def test_only_a_leader_measures_how_long_a_commit_takes():
     node = leader()
     node.propose()
     node.tick(2)
@@ -136,13 +134,13 @@ def test_only_a_leader_measures_how_long_a_commit_takes() -> None:
     assert not any(node.driver.commits.seconds.buckets)
 
 
-def test_the_reason_for_a_refused_vote_is_logged_once() -> None:
+def test_the_reason_for_a_refused_vote_is_logged_once():
     node = follower()
     node.hears(M.PRE_VOTE, 3, 3, term=2)
     assert node.log["vote refused"] == [{"candidate": 3, "term": 2, "reason": "node 2 leads"}]
 
 
-def test_a_stranger_is_followed_only_when_the_leader_is_silent() -> None:
+def test_a_stranger_is_followed_only_when_the_leader_is_silent():
     node = follower(roster((2, 3), learners=(1,)))
     node.tick(LONGEST_TICKS)
     node.heartbeat(9, term=2)
@@ -156,7 +154,7 @@ def test_a_stranger_is_followed_only_when_the_leader_is_silent() -> None:
     assert node.driver.leader_id == 1
 
 
-def test_leadership_goes_only_to_a_voter_that_is_there_and_writes_wait_for_it() -> None:
+def test_leadership_goes_only_to_a_voter_that_is_there_and_writes_wait_for_it():
     node = leader()
     node.tick(ELECTION_TICKS)
     node.hears(M.HEARTBEAT_RESP, 2)
@@ -176,7 +174,7 @@ def test_leadership_goes_only_to_a_voter_that_is_there_and_writes_wait_for_it() 
 
 
 @pytest.mark.parametrize("voters", [(1, 2, 3), (2,)], ids=["member", "joining"])
-def test_an_append_is_acknowledged_once_it_is_durable(voters: tuple[int, ...]) -> None:
+def test_an_append_is_acknowledged_once_it_is_durable(voters):
     node = follower(roster(voters))
     assert node.disk.hard_state == HardState(term=1)
     node.disk_is_slow = True
@@ -188,7 +186,7 @@ def test_an_append_is_acknowledged_once_it_is_durable(voters: tuple[int, ...]) -
     assert "there is room on disk again" not in node.log
 
 
-def test_a_leader_counts_itself_only_for_what_is_on_its_disk() -> None:
+def test_a_leader_counts_itself_only_for_what_is_on_its_disk():
     node = leader()
     node.disk_is_slow = True
     node.propose()
@@ -196,7 +194,7 @@ def test_a_leader_counts_itself_only_for_what_is_on_its_disk() -> None:
     assert node.raw.commit_index == 1
 
 
-def test_a_lone_member_stores_and_applies_a_write_at_once_but_not_its_vote_or_a_change() -> None:
+def test_a_lone_member_stores_and_applies_a_write_at_once_but_not_its_vote_or_a_change():
     node = Node(roster((1,)))
     node.disk_is_slow = True
     node.driver.campaign_once_applied(0)
@@ -212,7 +210,7 @@ def test_a_lone_member_stores_and_applies_a_write_at_once_but_not_its_vote_or_a_
     assert node.raw.commit_index == 2
 
 
-def test_a_slow_disk_gets_a_bounded_number_of_appends_and_no_message_is_lost() -> None:
+def test_a_slow_disk_gets_a_bounded_number_of_appends_and_no_message_is_lost():
     node = follower()
     node.disk_is_slow, node.driver.appends_in_flight_max = True, 2
     for _ in range(4):
@@ -223,7 +221,7 @@ def test_a_slow_disk_gets_a_bounded_number_of_appends_and_no_message_is_lost() -
     assert [message.index for message in node.sent(M.APP_RESP)] == [1, 2, 3, 4]
 
 
-def test_a_leader_whose_disk_is_full_hands_over_to_the_best_voter_or_steps_down() -> None:
+def test_a_leader_whose_disk_is_full_hands_over_to_the_best_voter_or_steps_down():
     node = leader(roster((1, 2, 3, 4), learners=(5,)))
     node.propose()
     node.acknowledged(2, 4, 5)
@@ -239,7 +237,7 @@ def test_a_leader_whose_disk_is_full_hands_over_to_the_best_voter_or_steps_down(
     assert node.driver.role is Role.FOLLOWER
 
 
-def test_a_leader_whose_disk_is_full_and_that_has_no_successor_appends_nothing_and_steps_down() -> None:
+def test_a_leader_whose_disk_is_full_and_that_has_no_successor_appends_nothing_and_steps_down():
     node = leader()
     write = node.propose()
     node.tick(ELECTION_TICKS)
@@ -253,7 +251,7 @@ def test_a_leader_whose_disk_is_full_and_that_has_no_successor_appends_nothing_a
     assert node.driver.role is Role.FOLLOWER
 
 
-def test_a_follower_whose_disk_is_full_answers_heartbeats_and_promises_nothing() -> None:
+def test_a_follower_whose_disk_is_full_answers_heartbeats_and_promises_nothing():
     node = follower()
     node.disk_is_slow = True
     node.is_sent(command())
@@ -278,7 +276,7 @@ def test_a_follower_whose_disk_is_full_answers_heartbeats_and_promises_nothing()
 # --- snapshots --------------------------------------------------------------------------------
 
 
-def test_only_a_snapshot_that_the_core_can_use_is_fetched() -> None:
+def test_only_a_snapshot_that_the_core_can_use_is_fetched():
     node = follower()
     node.is_sent(command(), commit=1)
     node.heartbeat(2, term=2, snapshot=snapshot(5))
@@ -296,9 +294,7 @@ def test_only_a_snapshot_that_the_core_can_use_is_fetched() -> None:
     [(M.HEARTBEAT, 3, [3]), (M.HEARTBEAT, 1, [2]), (M.APP_RESP, 3, [])],
     ids=["newer leader", "older leader", "no leader"],
 )
-def test_a_fetched_snapshot_counts_as_the_newest_leaders(
-    meanwhile: M, term: int, answered: list[int]
-) -> None:
+def test_a_fetched_snapshot_counts_as_the_newest_leaders(meanwhile, term, answered):
     node = Node()
     node.hears(meanwhile, 3, term=term)
     is_needed = node.driver.fetched(Message(M.SNAP, to=1, sender=2, term=2, snapshot=snapshot(5)))
@@ -309,7 +305,7 @@ def test_a_fetched_snapshot_counts_as_the_newest_leaders(
 # --- writes -----------------------------------------------------------------------------------
 
 
-def test_a_write_waits_for_a_leader_and_its_trace_follows_it() -> None:
+def test_a_write_waits_for_a_leader_and_its_trace_follows_it():
     node, trace = Node(), Trace("r1", carried=True, began_s=0)
     write = node.propose(trace=trace)
     assert outcome(write) == WAITS
@@ -321,7 +317,7 @@ def test_a_write_waits_for_a_leader_and_its_trace_follows_it() -> None:
     assert isinstance(trace.written, ApplyJob)
 
 
-def test_a_change_is_made_or_its_marker_says_why_not() -> None:
+def test_a_change_is_made_or_its_marker_says_why_not():
     node = leader()
     add = AddLearner(4, b"key 4", ()).change(roster())
     made = node.propose(MARKER, change=add, trace=Trace("r1", carried=True, began_s=0))
@@ -334,7 +330,7 @@ def test_a_change_is_made_or_its_marker_says_why_not() -> None:
     assert node.driver.proposals.changes == {}
 
 
-def test_a_turn_of_cancelled_writes_proposes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_turn_of_cancelled_writes_proposes_nothing(monkeypatch):
     monkeypatch.setattr("aspen.limits.RAFT_MAX_PROPOSALS_PER_TURN", 1)
     node = Node()
     node.propose().cancel()
@@ -343,7 +339,7 @@ def test_a_turn_of_cancelled_writes_proposes_nothing(monkeypatch: pytest.MonkeyP
     assert [len(message.entries) for message in node.sent(M.PROP)] == [2]
 
 
-def test_a_leader_checks_what_is_forwarded_and_stamps_its_own_time_on_it() -> None:
+def test_a_leader_checks_what_is_forwarded_and_stamps_its_own_time_on_it():
     node = leader()
     node.is_forwarded(command(), Entry(data=b"no envelope"))
     assert node.commands() == []
@@ -358,7 +354,7 @@ def test_a_leader_checks_what_is_forwarded_and_stamps_its_own_time_on_it() -> No
     assert node.log["write forwarded"] == [{"request_id": "r1", "sender": 2, "leads": True}]
 
 
-def test_a_follower_passes_on_unchanged_what_is_forwarded() -> None:
+def test_a_follower_passes_on_unchanged_what_is_forwarded():
     node = follower()
     node.is_forwarded(command(b"\xff"), sender=3)
     assert [message.entries for message in node.sent(M.PROP)] == [(command(b"\xff"),)]
@@ -367,7 +363,7 @@ def test_a_follower_passes_on_unchanged_what_is_forwarded() -> None:
 # --- reads ------------------------------------------------------------------------------------
 
 
-def test_a_read_under_the_lease_needs_all_that_is_committed_applied() -> None:
+def test_a_read_under_the_lease_needs_all_that_is_committed_applied():
     node = leader()
     assert not node.driver.may_read_now()
     node.tick()
@@ -383,7 +379,7 @@ def test_a_read_under_the_lease_needs_all_that_is_committed_applied() -> None:
     assert not node.driver.may_read_now()
 
 
-def test_reads_share_one_round_which_a_new_leader_is_asked_for_at_once() -> None:
+def test_reads_share_one_round_which_a_new_leader_is_asked_for_at_once():
     node = follower()
     reads = node.read(), node.read()
     assert node.sent_to(M.READ_INDEX) == [2]
@@ -393,7 +389,7 @@ def test_reads_share_one_round_which_a_new_leader_is_asked_for_at_once() -> None
     assert [outcome(read) for read in reads] == [None, None]
 
 
-def test_a_read_that_was_confirmed_is_served_although_its_leader_is_deposed_in_the_same_turn() -> None:
+def test_a_read_that_was_confirmed_is_served_although_its_leader_is_deposed_in_the_same_turn():
     node = leader()
     read = node.read()
     context = node.sent(M.HEARTBEAT)[0].context
@@ -405,7 +401,7 @@ def test_a_read_that_was_confirmed_is_served_although_its_leader_is_deposed_in_t
 # --- the end ----------------------------------------------------------------------------------
 
 
-def test_a_node_that_stops_takes_and_sends_nothing_more() -> None:
+def test_a_node_that_stops_takes_and_sends_nothing_more():
     node = follower()
     node.disk_is_slow = True
     node.is_sent(command())
@@ -418,7 +414,7 @@ def test_a_node_that_stops_takes_and_sends_nothing_more() -> None:
         node.read()
 
 
-def test_a_removed_node_answers_what_it_has_received_and_then_neither_serves_nor_campaigns() -> None:
+def test_a_removed_node_answers_what_it_has_received_and_then_neither_serves_nor_campaigns():
     node = follower()
     kept, lost, read = node.propose(), node.propose(), node.read()
     node.is_sent(*node.sent(M.PROP)[0].entries, change(Remove(1).change(roster())))
@@ -430,7 +426,7 @@ def test_a_removed_node_answers_what_it_has_received_and_then_neither_serves_nor
 
 
 @pytest.mark.parametrize("busy_with", [AppendJob, ApplyJob])
-def test_a_node_reported_as_removed_ends_its_requests_once_its_disk_is_done(busy_with: type) -> None:
+def test_a_node_reported_as_removed_ends_its_requests_once_its_disk_is_done(busy_with):
     node = follower()
     node.is_sent(command())
     write = node.propose()
@@ -449,7 +445,7 @@ def test_a_node_reported_as_removed_ends_its_requests_once_its_disk_is_done(busy
     assert node.driver.role is Role.FOLLOWER
 
 
-def test_a_leader_believes_no_report_of_its_removal() -> None:
+def test_a_leader_believes_no_report_of_its_removal():
     node = leader()
     node.driver.removal.reported()
     node.time_s += node.driver.election_timeout_s
@@ -457,7 +453,7 @@ def test_a_leader_believes_no_report_of_its_removal() -> None:
     assert (node.driver.leader_id, node.sent_to(M.HEARTBEAT)) == (1, [2, 3])
 
 
-def test_a_removed_node_votes_for_a_while_and_still_follows_after_that() -> None:
+def test_a_removed_node_votes_for_a_while_and_still_follows_after_that():
     node = Node()
     node.driver.removal.reported()
     node.time_s += node.driver.election_timeout_s

@@ -1,7 +1,5 @@
 """How much is sent before an answer (thesis §10.2.1), and how a stalled follower recovers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest
@@ -31,7 +29,7 @@ def appends(raw: RawNode) -> list[Message]:
     return of_type(take(raw), T.APP)
 
 
-def test_a_batch_of_proposals_is_one_message_to_each_follower() -> None:
+def test_a_batch_of_proposals_is_one_message_to_each_follower():
     raw = lone_node()
     make_leader(raw)
     for peer in (2, 3):
@@ -43,7 +41,7 @@ def test_a_batch_of_proposals_is_one_message_to_each_follower() -> None:
     assert sent[0].entries is sent[1].entries, "prepared once for all that are level"
 
 
-def test_replication_does_not_wait_for_answers_until_the_window_is_full() -> None:
+def test_replication_does_not_wait_for_answers_until_the_window_is_full():
     raw = replicating(max_inflight_messages=3)
     sent = []
     for number in range(5):
@@ -55,7 +53,7 @@ def test_replication_does_not_wait_for_answers_until_the_window_is_full() -> Non
     assert [[entry.index for entry in m.entries] for m in appends(raw) if m.entries] == [[5, 6]]
 
 
-def test_the_window_counts_bytes() -> None:
+def test_the_window_counts_bytes():
     raw = replicating(max_inflight_bytes=1000, max_message_bytes=1000)
     sent = []
     for _ in range(5):
@@ -64,7 +62,7 @@ def test_the_window_counts_bytes() -> None:
     assert len(sent) == 3
 
 
-def test_a_full_window_lets_an_empty_append_out_on_a_heartbeat_answer() -> None:
+def test_a_full_window_lets_an_empty_append_out_on_a_heartbeat_answer():
     """All that filled it may have been lost: the answer to the empty one shows from where to resend."""
     raw = replicating(max_inflight_messages=2)
     for _ in range(4):
@@ -78,7 +76,7 @@ def test_a_full_window_lets_an_empty_append_out_on_a_heartbeat_answer() -> None:
     assert [entry.index for entry in resent.entries] == [2, 3, 4, 5]
 
 
-def test_a_message_is_cut_at_its_size_and_the_rest_follows_at_once() -> None:
+def test_a_message_is_cut_at_its_size_and_the_rest_follows_at_once():
     size = 100 + ENTRY_OVERHEAD_BYTES
     raw = replicating(max_message_bytes=2 * size)
     raw.propose_many([b"x" * 100] * 5)
@@ -88,13 +86,13 @@ def test_a_message_is_cut_at_its_size_and_the_rest_follows_at_once() -> None:
     assert [len(m.entries) for m in appends(raw) if m.entries] == [2, 1]
 
 
-def test_one_entry_goes_even_if_it_is_too_large() -> None:
+def test_one_entry_goes_even_if_it_is_too_large():
     raw = replicating(max_message_bytes=100)
     raw.propose(b"x" * 1000)
     assert [len(m.entries) for m in appends(raw)] == [1]
 
 
-def test_a_probed_follower_is_sent_one_message_a_heartbeat() -> None:
+def test_a_probed_follower_is_sent_one_message_a_heartbeat():
     raw = lone_node(voters=(1, 2))
     make_leader(raw)
     raw.raft.progress[2].become_probe()
@@ -107,7 +105,7 @@ def test_a_probed_follower_is_sent_one_message_a_heartbeat() -> None:
         assert len(appends(raw)) == 1
 
 
-def test_an_unreachable_follower_is_probed() -> None:
+def test_an_unreachable_follower_is_probed():
     raw = replicating()
     raw.propose(b"lost")
     take(raw)
@@ -121,7 +119,7 @@ def test_an_unreachable_follower_is_probed() -> None:
     assert progress.state is ReplicationState.REPLICATE
 
 
-def test_too_much_uncommitted_is_refused_until_it_commits() -> None:
+def test_too_much_uncommitted_is_refused_until_it_commits():
     raw = replicating(max_uncommitted_bytes=3000)
     for _ in range(3):
         raw.propose(b"x" * 1000)
@@ -137,7 +135,7 @@ def test_too_much_uncommitted_is_refused_until_it_commits() -> None:
         raw.propose_many([b"a", b"b"])
 
 
-def test_a_batch_is_taken_whole_or_not_at_all() -> None:
+def test_a_batch_is_taken_whole_or_not_at_all():
     raw = replicating(max_uncommitted_bytes=1000)
     raw.propose(b"x" * 900)
     last = raw.raft.log.last_index
@@ -146,7 +144,7 @@ def test_a_batch_is_taken_whole_or_not_at_all() -> None:
     assert raw.raft.log.last_index == last
 
 
-def test_reordered_messages_never_probe_below_match() -> None:
+def test_reordered_messages_never_probe_below_match():
     raw = replicating()
     raw.propose_many([b"a", b"b"])
     take(raw)
@@ -159,7 +157,7 @@ def test_reordered_messages_never_probe_below_match() -> None:
     assert appends(raw) == []
 
 
-def test_a_reject_hint_is_no_match() -> None:
+def test_a_reject_hint_is_no_match():
     """CCF #5325: a hint says where logs could agree, not that they do."""
     raw = replicating()
     raw.propose_many([b"a", b"b"])
@@ -170,7 +168,7 @@ def test_a_reject_hint_is_no_match() -> None:
     assert raw.commit_index == 1
 
 
-def test_old_messages_are_ignored() -> None:
+def test_old_messages_are_ignored():
     """An append of an earlier term changes nothing, even where it would fit."""
     raw = lone_node(term=3)
     new = (Entry(3, 1), Entry(3, 2))
@@ -180,14 +178,14 @@ def test_old_messages_are_ignored() -> None:
     assert storage(raw).term(1) == 3
 
 
-def test_an_append_with_a_gap_is_ignored() -> None:
+def test_an_append_with_a_gap_is_ignored():
     raw = lone_node(term=1)
     for gap in ((Entry(1, 5),), (Entry(1, 1), Entry(1, 3))):
         raw.step(Message(T.APP, to=1, sender=2, term=1, entries=gap))
     assert raw.raft.log.last_index == 0
 
 
-def test_a_single_slow_follower_does_not_hold_up_the_others(cluster: Build) -> None:
+def test_a_single_slow_follower_does_not_hold_up_the_others(cluster):
     nodes = cluster(3, max_inflight_messages=2)
     nodes.elect(1)
     nodes.isolate(3)

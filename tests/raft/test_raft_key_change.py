@@ -1,7 +1,5 @@
 """A member changes its key: what the roster says at each step, who may ask for what, and old encodings."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 
@@ -27,7 +25,7 @@ def announced() -> Roster:
     return roster().changed(change, VOTERS)
 
 
-def test_an_announced_key_may_be_used_beside_the_own_one() -> None:
+def test_an_announced_key_may_be_used_beside_the_own_one():
     found = announced()
     assert found.next_key(1) == NEW
     member = found.member(1)
@@ -37,7 +35,7 @@ def test_an_announced_key_may_be_used_beside_the_own_one() -> None:
     assert not found.has_removed(OLD)
 
 
-def test_an_adopted_key_takes_the_place_of_the_old_one() -> None:
+def test_an_adopted_key_takes_the_place_of_the_old_one():
     change = AdoptKey(1, NEW).change(announced())
     assert change is not None
     found = announced().changed(change, VOTERS)
@@ -50,7 +48,7 @@ def test_an_adopted_key_takes_the_place_of_the_old_one() -> None:
     assert AnnounceKey(1, NEW).change(found) is None
 
 
-def test_another_announcement_takes_the_place_of_one_not_adopted() -> None:
+def test_another_announcement_takes_the_place_of_one_not_adopted():
     change = AnnounceKey(1, STRANGER).change(announced())
     assert change is not None
     found = announced().changed(change, VOTERS)
@@ -58,7 +56,7 @@ def test_another_announcement_takes_the_place_of_one_not_adopted() -> None:
     assert found.by_endpoint(NEW) is None
 
 
-def test_what_is_announced_already_needs_no_change() -> None:
+def test_what_is_announced_already_needs_no_change():
     assert AnnounceKey(1, NEW).change(announced()) is None
 
 
@@ -74,18 +72,18 @@ def test_what_is_announced_already_needs_no_change() -> None:
         (AddLearner(1, NEW, ()), announced(), "bound to another key"),
     ],
 )
-def test_what_can_not_be(plan: AnnounceKey, before: Roster, says: str) -> None:
+def test_what_can_not_be(plan, before, says):
     with pytest.raises(ControlPlaneError.InvalidRequest, match=says):
         plan.change(before)
 
 
-def test_a_member_that_leaves_takes_its_next_key_with_it() -> None:
+def test_a_member_that_leaves_takes_its_next_key_with_it():
     change = AnnounceKey(1, NEW).change(roster())
     assert change is not None
     assert roster().changed(change, ConfState(voters=(2,))).next_keys == ()
 
 
-def test_rosters_and_contexts_of_before_can_be_read() -> None:
+def test_rosters_and_contexts_of_before_can_be_read():
     """A field more at the end: what was written without it has none."""
     older = msgspec.msgpack.encode(msgspec.msgpack.decode(encode_roster(roster()))[:6])
     assert decode_roster(older) == roster()

@@ -1,7 +1,5 @@
 """What a leader concludes from each answer, and what it must not conclude or send."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
@@ -49,9 +47,7 @@ def progress(*, match: int, next_index: int, learner: bool = False, sent_commit:
     [(False, 5, (5, 6)), (True, 5, (0, 1)), (True, 6, (5, 6))],
     ids=["voter lost it", "learner lost it", "learner never had it"],
 )
-def test_only_a_learner_that_lost_its_log_is_sent_it_again(
-    learner: bool, rejected: int, after: tuple[int, int]
-) -> None:
+def test_only_a_learner_that_lost_its_log_is_sent_it_again(learner, rejected, after):
     member = progress(match=5, next_index=rejected + 1, learner=learner)
     member.maybe_decrease(rejected, 0)
     assert (member.match, member.next) == after
@@ -59,9 +55,7 @@ def test_only_a_learner_that_lost_its_log_is_sent_it_again(
 
 @pytest.mark.parametrize("sent", [3, 8])
 @pytest.mark.parametrize("refused", [False, True], ids=["unreachable", "refused"])
-def test_after_a_loss_a_commit_index_counts_as_sent_only_as_far_as_the_log_matches(
-    sent: int, refused: bool
-) -> None:
+def test_after_a_loss_a_commit_index_counts_as_sent_only_as_far_as_the_log_matches(sent, refused):
     member = progress(match=5, next_index=10, sent_commit=sent)
     if refused:
         member.maybe_decrease(9, 5)
@@ -70,7 +64,7 @@ def test_after_a_loss_a_commit_index_counts_as_sent_only_as_far_as_the_log_match
     assert member.sent_commit == min(sent, 5)
 
 
-def test_an_empty_probe_does_not_delay_the_next_entries() -> None:
+def test_an_empty_probe_does_not_delay_the_next_entries():
     member = progress(match=5, next_index=6)
     member.sent_entries(0, 0)
     assert not member.paused
@@ -79,7 +73,7 @@ def test_an_empty_probe_does_not_delay_the_next_entries() -> None:
 # --- answers to appends -----------------------------------------------------------------------
 
 
-def test_an_old_acknowledgement_does_not_end_probing() -> None:
+def test_an_old_acknowledgement_does_not_end_probing():
     raw = leader(log=entries(1, 1))
     acknowledge(raw, 3)
     raw.report_unreachable(2)
@@ -87,44 +81,44 @@ def test_an_old_acknowledgement_does_not_end_probing() -> None:
     assert raw.followers[2].state is ReplicationState.PROBE
 
 
-def test_an_acknowledgement_releases_all_appends_that_fit_the_window() -> None:
+def test_an_acknowledgement_releases_all_appends_that_fit_the_window():
     raw = leader(voters=FIVE, max_message_bytes=1, max_inflight_messages=3)
     raw.propose_many([b"x"] * 4)
     assert acknowledge(raw, 1) == [Type.APP] * 3
 
 
-def test_an_acknowledgement_that_leaves_the_window_full_is_followed_by_nothing() -> None:
+def test_an_acknowledgement_that_leaves_the_window_full_is_followed_by_nothing():
     raw = leader(voters=FIVE, max_inflight_messages=1)
     raw.propose_many([b"x", b"y"])
     assert [acknowledge(raw, index) for index in (1, 2)] == [[Type.APP], []]
 
 
-def test_a_hint_whose_term_the_follower_does_not_know_is_taken_as_it_is() -> None:
+def test_a_hint_whose_term_the_follower_does_not_know_is_taken_as_it_is():
     (probe,) = tell(leader(log=entries(1, 1, 1, 1)), Type.APP_RESP, reject=True, index=4, reject_hint=2)
     assert probe.index == 2
 
 
-def test_a_heartbeat_never_commits_what_only_its_addressee_has() -> None:
+def test_a_heartbeat_never_commits_what_only_its_addressee_has():
     raw = leader(voters=FIVE)
     acknowledge(raw, 1)
     raw.tick()
     assert {each.commit for each in of_type(take(raw), Type.HEARTBEAT)} == {0}
 
 
-def test_an_heir_is_told_to_take_over_once_and_only_when_it_has_everything() -> None:
+def test_an_heir_is_told_to_take_over_once_and_only_when_it_has_everything():
     raw = leader(log=entries(1))
     raw.transfer_leader(2)
     assert [acknowledge(raw, index).count(Type.TIMEOUT_NOW) for index in (1, 2, 2)] == [0, 1, 0]
 
 
-def test_a_follower_behind_the_log_is_sent_one_snapshot_and_nothing_while_that_is_under_way() -> None:
+def test_a_follower_behind_the_log_is_sent_one_snapshot_and_nothing_while_that_is_under_way():
     raw = leader(log=entries(1, 1, 1, 1), compacted=4)
     assert [acknowledge(raw, index) for index in (1, 2)] == [[Type.SNAP], []]
     raw.report_unreachable(2)
     assert tell(raw, Type.HEARTBEAT_RESP) == []
 
 
-def test_a_leader_halts_rather_than_send_an_empty_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_leader_halts_rather_than_send_an_empty_snapshot(monkeypatch):
     raw = leader(log=entries(1, 1), compacted=2)
     monkeypatch.setattr(storage(raw), "snapshot", Snapshot)
     with pytest.raises(InvariantViolation, match="empty snapshot"):
@@ -134,12 +128,12 @@ def test_a_leader_halts_rather_than_send_an_empty_snapshot(monkeypatch: pytest.M
 # --- proposals --------------------------------------------------------------------------------
 
 
-def test_a_proposal_must_have_entries() -> None:
+def test_a_proposal_must_have_entries():
     with pytest.raises(InvariantViolation, match="without entries"):
         tell(leader(), Type.PROP, term=0)
 
 
-def test_an_empty_entry_is_accepted_above_the_uncommitted_limit() -> None:
+def test_an_empty_entry_is_accepted_above_the_uncommitted_limit():
     raw = leader(max_uncommitted_bytes=4)
     raw.propose(b"too large")
     raw.propose(b"")
@@ -147,7 +141,7 @@ def test_an_empty_entry_is_accepted_above_the_uncommitted_limit() -> None:
 
 
 @pytest.mark.parametrize(("applied", "room"), [(2, 0), (3, 3)], ids=["earlier term", "own term"])
-def test_applying_makes_room_only_for_what_this_leader_has_counted(applied: int, room: int) -> None:
+def test_applying_makes_room_only_for_what_this_leader_has_counted(applied, room):
     raw = leader(log=[Entry(1, 1, data=b"old")], max_uncommitted_bytes=6)
     acknowledge(raw, 2)
     raw.propose_many([b"one", b"two"])
@@ -160,20 +154,20 @@ def test_applying_makes_room_only_for_what_this_leader_has_counted(applied: int,
 # --- members ----------------------------------------------------------------------------------
 
 
-def test_a_joint_configuration_that_changes_nothing_is_not_entered() -> None:
+def test_a_joint_configuration_that_changes_nothing_is_not_entered():
     raw = leader(voters=(1,))
     raw.propose_conf_change(joint(transition=ConfChangeTransition.JOINT_EXPLICIT))
     take(raw)
     assert (raw.commit_index, raw.raft.configuration.joint) == (2, False)
 
 
-def test_a_leader_that_becomes_a_learner_steps_down() -> None:
+def test_a_leader_that_becomes_a_learner_steps_down():
     raw = leader(step_down_on_removal=True)
     raw.apply_conf_change(add_learner(1))
     assert raw.role is Role.FOLLOWER
 
 
-def test_what_a_smaller_quorum_commits_is_announced_at_once() -> None:
+def test_what_a_smaller_quorum_commits_is_announced_at_once():
     raw = leader(voters=(1, 2, 3, 4))
     acknowledge(raw, 1)
     raw.apply_conf_change(remove(4))
@@ -183,7 +177,7 @@ def test_what_a_smaller_quorum_commits_is_announced_at_once() -> None:
 # --- reads and the lease ----------------------------------------------------------------------
 
 
-def test_a_safe_read_waits_for_a_round_although_the_leader_has_its_lease() -> None:
+def test_a_safe_read_waits_for_a_round_although_the_leader_has_its_lease():
     raw = leader(check_quorum=True, leader_lease=True)
     acknowledge(raw, 1)
     raw.tick()
@@ -192,7 +186,7 @@ def test_a_safe_read_waits_for_a_round_although_the_leader_has_its_lease() -> No
     assert [each.type for each in tell(raw, Type.READ_INDEX, term=0)] == [Type.HEARTBEAT]
 
 
-def test_an_answer_that_names_no_round_serves_no_read() -> None:
+def test_an_answer_that_names_no_round_serves_no_read():
     raw = leader(voters=(1, 2))
     acknowledge(raw, 1)
     tell(raw, Type.READ_INDEX, term=0)
@@ -210,9 +204,7 @@ def test_an_answer_that_names_no_round_serves_no_read() -> None:
         pytest.param([b"\x02"], None, id="no round"),
     ],
 )
-def test_the_lease_dates_from_the_tick_of_the_newest_round_that_was_answered(
-    answers: list[bytes], confirmed_at: int | None
-) -> None:
+def test_the_lease_dates_from_the_tick_of_the_newest_round_that_was_answered(answers, confirmed_at):
     reads = ReadQueue()
     for tick in [0] + [1] * 100:
         reads.begin_round(1, tick)

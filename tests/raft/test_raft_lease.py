@@ -1,7 +1,5 @@
 """A lease is counted by the clock, whatever the event loop does (thesis §6.4.1)."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 
@@ -70,12 +68,12 @@ class Leader:
 
 
 @pytest.fixture
-def leader() -> Leader:
+def leader():
     return Leader()
 
 
 @pytest.mark.parametrize("late", [1.0, 1.5, 1.99, 2.5, 7.0])
-def test_it_ends_before_an_election_timeout_however_late_each_tick_is(leader: Leader, late: float) -> None:
+def test_it_ends_before_an_election_timeout_however_late_each_tick_is(leader, late):
     left = leader.confirm_round()
     while leader.now + late * TICK < left + 2 * ELECTION:
         leader.tick(late * TICK)
@@ -83,27 +81,27 @@ def test_it_ends_before_an_election_timeout_however_late_each_tick_is(leader: Le
         assert held is (leader.now - left < ELECTION * 2 / 3 - 1e-6)
 
 
-def test_not_after_a_pause_that_no_tick_has_told_yet(leader: Leader) -> None:
+def test_not_after_a_pause_that_no_tick_has_told_yet(leader):
     """Stopped and continued: the first thing it does may be to answer a read."""
     leader.confirm_round()
     leader.now += ELECTION
     assert leader.lease.read_index() is None
 
 
-def test_not_after_a_pause_that_a_tick_has_told(leader: Leader) -> None:
+def test_not_after_a_pause_that_a_tick_has_told(leader):
     leader.confirm_round()
     leader.tick(ELECTION)
     assert leader.lease.read_index() is None
     assert leader.raw.role is Role.LEADER
 
 
-def test_again_with_the_next_round(leader: Leader) -> None:
+def test_again_with_the_next_round(leader):
     leader.confirm_round()
     leader.tick(10 * ELECTION)
     leader.confirm_round()
 
 
-def test_reads_between_ticks_make_it_no_longer_and_no_shorter(leader: Leader) -> None:
+def test_reads_between_ticks_make_it_no_longer_and_no_shorter(leader):
     """Each of them tells the core the time, and none is to be told twice."""
     left = leader.confirm_round()
     while leader.now < left + ELECTION:

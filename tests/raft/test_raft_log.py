@@ -1,7 +1,5 @@
 """The log and its unstable end (§5.3, §5.4, §7), against the plainest model of each."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
@@ -47,7 +45,7 @@ def snapshot(index: int, term: int) -> Snapshot:
 # --- reading ----------------------------------------------------------------------------------
 
 
-def test_terms_are_known_from_just_before_the_first_entry_to_the_last() -> None:
+def test_terms_are_known_from_just_before_the_first_entry_to_the_last():
     log = make_log(1, 2, 2, unstable=(3, 3), compacted=2)
     assert [log.term(index) for index in (2, 3, 4, 5)] == [2, 2, 3, 3]
     with pytest.raises(LogCompacted):
@@ -61,15 +59,13 @@ def test_terms_are_known_from_just_before_the_first_entry_to_the_last() -> None:
     [(3, 1, True), (2, 3, True), (2, 4, True), (2, 2, False), (1, 9, False)],
     ids=["later term", "same log", "longer", "shorter", "earlier term"],
 )
-def test_which_log_is_up_to_date(term: int, index: int, expected: bool) -> None:
+def test_which_log_is_up_to_date(term, index, expected):
     """§5.4.1: the term of the last entry counts first, then the length."""
     assert make_log(1, unstable=(2, 2)).is_up_to_date(term, index) is expected
 
 
 @given(terms, st.integers(0, 12), st.integers(0, 12), st.integers(0, 200), st.data())
-def test_a_slice_is_the_entries_in_order_within_its_bytes(
-    log_terms: list[int], low: int, high: int, limit: int, data: st.DataObject
-) -> None:
+def test_a_slice_is_the_entries_in_order_within_its_bytes(log_terms, low, high, limit, data):
     split = data.draw(st.integers(0, len(log_terms)))
     log = make_log(*log_terms[:split], unstable=tuple(log_terms[split:]))
     low, high = max(1, min(low, len(log_terms))), min(high, len(log_terms)) + 1
@@ -82,7 +78,7 @@ def test_a_slice_is_the_entries_in_order_within_its_bytes(
 
 
 @pytest.mark.parametrize("large", [2, 3], ids=["on disk", "in memory"])
-def test_a_slice_ends_before_the_entry_that_does_not_fit(large: int) -> None:
+def test_a_slice_ends_before_the_entry_that_does_not_fit(large):
     all_entries = [Entry(1, index, data=bytes(100 * (index == large))) for index in (1, 2, 3)]
     store = MemoryStorage()
     store.append(all_entries[:2])
@@ -91,7 +87,7 @@ def test_a_slice_ends_before_the_entry_that_does_not_fit(large: int) -> None:
     assert log.slice(1, 4, 100) == all_entries[: large - 1]
 
 
-def test_a_slice_may_be_empty_anywhere_but_never_reaches_past_the_end() -> None:
+def test_a_slice_may_be_empty_anywhere_but_never_reaches_past_the_end():
     log = make_log(1, 1, 1, unstable=(1,), compacted=2)
     assert log.slice(1, 1, NO_LIMIT) == []
     with pytest.raises(InvariantViolation):
@@ -100,13 +96,13 @@ def test_a_slice_may_be_empty_anywhere_but_never_reaches_past_the_end() -> None:
         log.unstable.slice(4, 6)
 
 
-def test_what_was_truncated_is_gone_although_the_disk_still_has_it() -> None:
+def test_what_was_truncated_is_gone_although_the_disk_still_has_it():
     log = make_log(1, 1, 1)
     log.append(entries(2, start=2))
     assert not log.matches(3, 1)
 
 
-def test_a_snapshot_hides_the_log_on_disk_before_it_is_written() -> None:
+def test_a_snapshot_hides_the_log_on_disk_before_it_is_written():
     log = make_log(1, 1)
     log.restore(snapshot(5, 2))
     assert (log.first_index, log.snapshot()) == (6, snapshot(5, 2))
@@ -120,9 +116,7 @@ def test_a_snapshot_hides_the_log_on_disk_before_it_is_written() -> None:
 @example([1], 2, 1, 0)  # past the end
 @example([1, 1, 1], 1, 1, 3)  # compacted
 @example([2, 2, 3], 3, 1, 2)  # all known terms are later
-def test_the_conflict_hint_skips_exactly_what_cannot_match(
-    log_terms: list[int], index: int, term: int, compacted: int
-) -> None:
+def test_the_conflict_hint_skips_exactly_what_cannot_match(log_terms, index, term, compacted):
     """§5.3, last paragraph: against the walk, entry by entry, that the bisection stands for."""
     log = make_log(*log_terms, compacted=min(compacted, len(log_terms)))
 
@@ -159,23 +153,21 @@ def test_the_conflict_hint_skips_exactly_what_cannot_match(
         "overlap", "another term before", "a gap before",
     ],
 )  # fmt: skip
-def test_a_follower_takes_what_follows_and_truncates_only_on_conflict(
-    prev: tuple[int, int], new: tuple[int, ...], expected_last: int | None, expected: list[int]
-) -> None:
+def test_a_follower_takes_what_follows_and_truncates_only_on_conflict(prev, new, expected_last, expected):
     log = make_log(1, 2, 3)
     index, term = prev
     assert log.maybe_append(index, term, entries(*new, start=index + 1), 0) == expected_last
     assert terms_of(log) == expected
 
 
-def test_an_append_commits_no_further_than_it_checked() -> None:
+def test_an_append_commits_no_further_than_it_checked():
     """§5.3: the rest of a follower's log may still conflict with the leader's."""
     log = make_log(1, 1, 1)
     log.maybe_append(1, 1, entries(1, start=2), 3)
     assert log.committed == 2
 
 
-def test_a_committed_entry_is_never_overwritten() -> None:
+def test_a_committed_entry_is_never_overwritten():
     log = make_log(1, 1, 1)
     log.commit_to(2)
     with pytest.raises(InvariantViolation, match="an append conflicts"):
@@ -186,7 +178,7 @@ def test_a_committed_entry_is_never_overwritten() -> None:
         log.commit_to(4)
 
 
-def test_only_an_entry_of_the_given_term_is_committed() -> None:
+def test_only_an_entry_of_the_given_term_is_committed():
     """§5.4.2: a leader counts replicas only for entries of its own term."""
     log = make_log(1, 2, 2)
     assert not log.maybe_commit(1, 2)
@@ -196,12 +188,12 @@ def test_only_an_entry_of_the_given_term_is_committed() -> None:
     assert log.committed == 2
 
 
-def test_term_zero_stands_for_none_and_commits_nothing() -> None:
+def test_term_zero_stands_for_none_and_commits_nothing():
     assert not make_log(0).maybe_commit(1, 0)
 
 
 @given(terms, st.lists(st.tuples(st.integers(0, 12), terms), max_size=6))
-def test_a_log_is_what_a_list_would_be(first: list[int], appends: list[tuple[int, list[int]]]) -> None:
+def test_a_log_is_what_a_list_would_be(first, appends):
     """Appends and truncations at any place, with the disk confirming at any time."""
     log, model = make_log(), list(first)
     log.append(entries(*first))
@@ -223,7 +215,7 @@ def test_a_log_is_what_a_list_would_be(first: list[int], appends: list[tuple[int
 # --- the unstable end -------------------------------------------------------------------------
 
 
-def test_what_is_in_progress_is_not_handed_out_again() -> None:
+def test_what_is_in_progress_is_not_handed_out_again():
     unstable = Unstable(1)
     unstable.truncate_and_append(entries(1, 1))
     assert unstable.has_next_entries()
@@ -234,7 +226,7 @@ def test_what_is_in_progress_is_not_handed_out_again() -> None:
     assert unstable.next_entries() == entries(1, start=3)
 
 
-def test_a_truncation_hands_out_what_replaces_entries_in_progress() -> None:
+def test_a_truncation_hands_out_what_replaces_entries_in_progress():
     unstable = Unstable(1)
     unstable.truncate_and_append(entries(1, 1, 1))
     unstable.accept_in_progress()
@@ -243,7 +235,7 @@ def test_a_truncation_hands_out_what_replaces_entries_in_progress() -> None:
     assert [entry.term for entry in unstable.entries] == [1, 2, 2]
 
 
-def test_what_is_neither_handed_out_nor_confirmed_nor_replaced_is_still_to_be_written() -> None:
+def test_what_is_neither_handed_out_nor_confirmed_nor_replaced_is_still_to_be_written():
     unstable = Unstable(1)
     unstable.truncate_and_append(entries(1, 1, 1))
     unstable.truncate_and_append(entries(2, start=3))
@@ -252,7 +244,7 @@ def test_what_is_neither_handed_out_nor_confirmed_nor_replaced_is_still_to_be_wr
     assert unstable.next_entries() == entries(1, 2, start=2)
 
 
-def test_a_late_confirmation_of_a_snapshots_last_entry_takes_nothing_back() -> None:
+def test_a_late_confirmation_of_a_snapshots_last_entry_takes_nothing_back():
     unstable = Unstable(1)
     unstable.restore(snapshot(7, 2))
     unstable.truncate_and_append(entries(2, 2, start=8))
@@ -261,7 +253,7 @@ def test_a_late_confirmation_of_a_snapshots_last_entry_takes_nothing_back() -> N
     assert (unstable.offset, unstable.entries) == (9, entries(2, start=9))
 
 
-def test_a_late_confirmation_of_what_was_overwritten_is_ignored() -> None:
+def test_a_late_confirmation_of_what_was_overwritten_is_ignored():
     """openraft #1964, etcd #22442: only the very entry that was written counts as written."""
     unstable = Unstable(1)
     unstable.truncate_and_append(entries(1, 1))
@@ -276,7 +268,7 @@ def test_a_late_confirmation_of_what_was_overwritten_is_ignored() -> None:
     assert (unstable.offset, len(unstable.entries)) == (2, 1)
 
 
-def test_a_snapshot_replaces_all_unstable_entries() -> None:
+def test_a_snapshot_replaces_all_unstable_entries():
     """§7, and hashicorp/raft #697: no conflicting entry outlives it."""
     unstable = Unstable(1)
     unstable.truncate_and_append(entries(1, 1, 1))
@@ -292,7 +284,7 @@ def test_a_snapshot_replaces_all_unstable_entries() -> None:
         assert unstable.snapshot is None
 
 
-def test_what_was_handed_out_never_changes() -> None:
+def test_what_was_handed_out_never_changes():
     unstable = Unstable(1)
     unstable.truncate_and_append(entries(1, 1))
     handed_out = unstable.next_entries()
@@ -305,7 +297,7 @@ def test_what_was_handed_out_never_changes() -> None:
 # --- applying ---------------------------------------------------------------------------------
 
 
-def test_only_durable_entries_are_applied_when_storage_is_asynchronous() -> None:
+def test_only_durable_entries_are_applied_when_storage_is_asynchronous():
     """etcd #14370: a single node, too, applies nothing that a crash could take back."""
     log = make_log(unstable=(1, 1))
     log.commit_to(2)
@@ -318,7 +310,7 @@ def test_only_durable_entries_are_applied_when_storage_is_asynchronous() -> None
     assert log.next_committed(allow_unstable=False) == entries(1)
 
 
-def test_application_pauses_at_its_limit_and_resumes() -> None:
+def test_application_pauses_at_its_limit_and_resumes():
     size = 100 + ENTRY_OVERHEAD_BYTES
     log = RaftLog(MemoryStorage(), max_applying_bytes=2 * size)
     log.append([Entry(1, index, data=b"x" * 100) for index in range(1, 6)])
@@ -338,19 +330,19 @@ def committed_log(count: int, max_applying_bytes: int) -> RaftLog:
     return log
 
 
-def test_application_pauses_when_the_next_entry_did_not_fit() -> None:
+def test_application_pauses_when_the_next_entry_did_not_fit():
     log = committed_log(2, ENTRY_OVERHEAD_BYTES + 1)
     log.accept_applying(1, ENTRY_OVERHEAD_BYTES, allow_unstable=True)
     assert not log.has_next_committed(allow_unstable=True)
 
 
-def test_more_applied_than_was_handed_out_does_not_raise_the_limit() -> None:
+def test_more_applied_than_was_handed_out_does_not_raise_the_limit():
     log = committed_log(3, ENTRY_OVERHEAD_BYTES)
     log.applied_to(1, ENTRY_OVERHEAD_BYTES)
     assert log.next_committed(allow_unstable=True) == entries(1, start=2)
 
 
-def test_nothing_is_applied_uncommitted_or_backwards_or_without_room() -> None:
+def test_nothing_is_applied_uncommitted_or_backwards_or_without_room():
     log = committed_log(2, 0)
     log.append(entries(1, start=3))
     with pytest.raises(InvariantViolation, match="paused"):
@@ -363,7 +355,7 @@ def test_nothing_is_applied_uncommitted_or_backwards_or_without_room() -> None:
             log.applied_to(index, 0)
 
 
-def test_nothing_is_applied_while_a_snapshot_waits() -> None:
+def test_nothing_is_applied_while_a_snapshot_waits():
     log = make_log(1, 1)
     log.restore(snapshot(5, 2))
     log.append(entries(2, start=6))
@@ -375,7 +367,7 @@ def test_nothing_is_applied_while_a_snapshot_waits() -> None:
 
 
 @given(st.lists(st.integers(0, 50), max_size=10), st.integers(0, 300))
-def test_a_size_limit_lets_one_entry_through_at_least(sizes: list[int], limit: int) -> None:
+def test_a_size_limit_lets_one_entry_through_at_least(sizes, limit):
     all_entries = [Entry(1, index, data=b"x" * size) for index, size in enumerate(sizes, 1)]
     kept = limit_bytes(all_entries, limit)
     assert kept == all_entries[: len(kept)]

@@ -1,7 +1,5 @@
 """Configurations (§6; thesis §4): what may follow what, on copies, with every invariant kept."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest
@@ -42,7 +40,7 @@ def picture(progress: ProgressMap) -> dict[int, tuple[object, ...]]:
 
 
 @given(st.lists(conf_changes, max_size=12))
-def test_any_sequence_of_changes_keeps_the_invariants(sequence: list[ConfChangeV2]) -> None:
+def test_any_sequence_of_changes_keeps_the_invariants(sequence):
     state: tuple[Configuration, ProgressMap] = membership.restore(ConfState(voters=(1,)), DEFAULTS)
     for change in sequence:
         before = (state[0], picture(state[1]))
@@ -64,9 +62,7 @@ def test_any_sequence_of_changes_keeps_the_invariants(sequence: list[ConfChangeV
 
 
 @given(st.lists(conf_changes, max_size=12), st.lists(conf_changes, max_size=3))
-def test_leaving_a_joint_configuration_reaches_the_incoming_one(
-    sequence: list[ConfChangeV2], more: list[ConfChangeV2]
-) -> None:
+def test_leaving_a_joint_configuration_reaches_the_incoming_one(sequence, more):
     state: tuple[Configuration, ProgressMap] = membership.restore(ConfState(voters=(1, 2, 3)), DEFAULTS)
     for change in [*sequence, *more]:
         with contextlib.suppress(ConfigurationRefused):
@@ -78,7 +74,7 @@ def test_leaving_a_joint_configuration_reaches_the_incoming_one(
         assert progress.keys() == left.voters | left.learners
 
 
-def test_what_is_known_of_a_members_log_survives_promotion_and_demotion() -> None:
+def test_what_is_known_of_a_members_log_survives_promotion_and_demotion():
     configuration, progress = membership.restore(ConfState(voters=(1, 2), learners=(3,)), DEFAULTS)
     progress[3].maybe_update(7)
     promote = [ConfChangeSingle(ConfChangeType.ADD_NODE, 3)]
@@ -89,7 +85,7 @@ def test_what_is_known_of_a_members_log_survives_promotion_and_demotion() -> Non
     assert (progress[3].match, progress[3].is_learner) == (7, True)
 
 
-def test_a_configuration_that_contradicts_itself_is_never_accepted() -> None:
+def test_a_configuration_that_contradicts_itself_is_never_accepted():
     for conf_state in (
         ConfState(voters=(1, 2), learners=(2,)),
         ConfState(voters=(1,), learners_next=(2,)),
@@ -105,18 +101,18 @@ def test_a_configuration_that_contradicts_itself_is_never_accepted() -> None:
     [{1: False, 2: False, 3: True, 4: False}, {1: False, 2: True, 3: True}, {1: False, 2: False, 3: False}],
     ids=["a stranger", "demoted early", "a learner that votes"],
 )
-def test_progress_must_agree_with_the_configuration(is_learner: dict[int, bool]) -> None:
+def test_progress_must_agree_with_the_configuration(is_learner):
     configuration, _ = membership.restore(ConfState((1,), (3,), (1, 2), learners_next=(2,)), DEFAULTS)
     with pytest.raises(InvariantViolation):
         membership.check(configuration, {i: DEFAULTS.new(is_learner=each) for i, each in is_learner.items()})
 
 
-def test_an_empty_change_with_a_transition_enters_a_joint_configuration() -> None:
+def test_an_empty_change_with_a_transition_enters_a_joint_configuration():
     change = ConfChangeV2(transition=ConfChangeTransition.JOINT_EXPLICIT)
     assert membership.change(*membership.restore(ConfState((1,)), DEFAULTS), change, DEFAULTS)[0].joint
 
 
-def test_no_data_means_to_leave_a_joint_configuration_but_not_in_a_normal_entry() -> None:
+def test_no_data_means_to_leave_a_joint_configuration_but_not_in_a_normal_entry():
     assert encode_conf_change(ConfChangeV2()) == b""
     assert decode_conf_change(Entry(kind=EntryKind.CONF_CHANGE_V2)).leaves_joint
     with pytest.raises(RaftWireError):
@@ -124,12 +120,12 @@ def test_no_data_means_to_leave_a_joint_configuration_but_not_in_a_normal_entry(
 
 
 @given(conf_changes)
-def test_a_change_survives_its_entry(change: ConfChangeV2) -> None:
+def test_a_change_survives_its_entry(change):
     entry = Entry(1, 1, conf_change_kind(change), encode_conf_change(change))
     assert decode_conf_change(entry) == change
 
 
-def test_a_v1_change_reads_as_one_of_v2() -> None:
+def test_a_v1_change_reads_as_one_of_v2():
     change = ConfChange(ConfChangeType.ADD_LEARNER_NODE, 4, b"who")
     entry = Entry(1, 1, conf_change_kind(change), encode_conf_change(change))
     assert entry.kind is EntryKind.CONF_CHANGE
@@ -138,7 +134,7 @@ def test_a_v1_change_reads_as_one_of_v2() -> None:
 
 
 @pytest.mark.parametrize("data", [b"\xc1", b"\x93\x09\x01\xc4\x00", b"nonsense", b"\x93\x00\xff\xc4\x00"])
-def test_what_is_not_a_change_is_refused(data: bytes) -> None:
+def test_what_is_not_a_change_is_refused(data):
     for kind in EntryKind:
         with pytest.raises(RaftWireError):
             decode_conf_change(Entry(1, 1, kind, data))

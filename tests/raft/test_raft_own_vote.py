@@ -1,7 +1,5 @@
 """A candidate's own vote, while its disk is slow (§5.1, §5.2: a term has at most one leader)."""
 
-from __future__ import annotations
-
 import random
 
 from raft_memory import MemoryStorage
@@ -44,7 +42,7 @@ def _grant(raw: RawNode, voter: int) -> None:
     raw.step(Message(MessageType.VOTE_RESP, to=1, sender=voter, term=2))
 
 
-def test_others_votes_alone_make_no_leader() -> None:
+def test_others_votes_alone_make_no_leader():
     """Else it could lead, crash before its disk hears of the term, and win the same term again."""
     raw, _ = _candidate()
     _grant(raw, 2)
@@ -53,7 +51,7 @@ def test_others_votes_alone_make_no_leader() -> None:
     assert not raw.has_ready()
 
 
-def test_it_leads_as_soon_as_its_disk_has_its_vote() -> None:
+def test_it_leads_as_soon_as_its_disk_has_its_vote():
     raw, append = _candidate()
     _grant(raw, 2)
     _grant(raw, 3)
@@ -62,7 +60,7 @@ def test_it_leads_as_soon_as_its_disk_has_its_vote() -> None:
     assert raw.role is Role.LEADER
 
 
-def test_its_own_vote_counts_as_one_of_the_quorum() -> None:
+def test_its_own_vote_counts_as_one_of_the_quorum():
     raw, append = _candidate()
     _grant(raw, 2)
     assert raw.role is Role.CANDIDATE

@@ -1,7 +1,5 @@
 """The Raft paper, sentence by sentence, on one node whose peers are the test itself."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest
@@ -41,7 +39,7 @@ def in_role(role: Role, **settings: object) -> RawNode:
 
 
 @pytest.mark.parametrize("role", [Role.FOLLOWER, Role.CANDIDATE, Role.LEADER])
-def test_update_term_from_message(role: Role) -> None:
+def test_update_term_from_message(role):
     """§5.1: "If one server's current term is smaller than the other's, then it updates its current term to
     the larger value. If a candidate or leader discovers that its term is out of date, it immediately reverts
     to follower state." """
@@ -52,7 +50,7 @@ def test_update_term_from_message(role: Role) -> None:
     assert storage(raw).hard_state.term == raw.term
 
 
-def test_reject_stale_term_message() -> None:
+def test_reject_stale_term_message():
     """§5.1: "If a server receives a request with a stale term number, it rejects the request." """
     raw = lone_node(term=2)
     raw.step(Message(T.APP, to=1, sender=2, term=1, entries=tuple(entries(1))))
@@ -64,12 +62,12 @@ def test_reject_stale_term_message() -> None:
 # --- §5.2 elections ---------------------------------------------------------------------------
 
 
-def test_start_as_follower() -> None:
+def test_start_as_follower():
     """§5.2: "When servers start up, they begin as followers." """
     assert lone_node().role is Role.FOLLOWER
 
 
-def test_leader_sends_heartbeats_each_interval() -> None:
+def test_leader_sends_heartbeats_each_interval():
     """§5.2: "Leaders send periodic heartbeats to all followers in order to maintain their authority." """
     raw = in_role(Role.LEADER, heartbeat_ticks=2)
     for _ in range(3):
@@ -80,7 +78,7 @@ def test_leader_sends_heartbeats_each_interval() -> None:
 
 
 @pytest.mark.parametrize("role", [Role.FOLLOWER, Role.CANDIDATE])
-def test_a_node_that_hears_nothing_starts_an_election(role: Role) -> None:
+def test_a_node_that_hears_nothing_starts_an_election(role):
     """§5.2: "It then votes for itself and issues RequestVote RPCs in parallel"; "each candidate will time
     out and start a new election by incrementing its term"."""
     raw = in_role(role)
@@ -112,7 +110,7 @@ def test_a_node_that_hears_nothing_starts_an_election(role: Role) -> None:
         (5, {}, Role.CANDIDATE),
     ],
 )
-def test_leader_election_in_one_round(size: int, votes: dict[int, bool], role: Role) -> None:
+def test_leader_election_in_one_round(size, votes, role):
     """§5.2: "A candidate wins an election if it receives votes from a majority of the servers in the full
     cluster for the same term." """
     raw = lone_node(voters=range(1, size + 1))
@@ -126,7 +124,7 @@ def test_leader_election_in_one_round(size: int, votes: dict[int, bool], role: R
 @pytest.mark.parametrize(
     ("vote", "candidate", "granted"), [(0, 2, True), (0, 3, True), (2, 2, True), (2, 3, False), (3, 2, False)]
 )
-def test_follower_votes_once_per_term(vote: int, candidate: int, granted: bool) -> None:
+def test_follower_votes_once_per_term(vote, candidate, granted):
     """§5.2: "each server will vote for at most one candidate in a given term, on a first-come-first-served
     basis"."""
     raw = lone_node(term=1, vote=vote)
@@ -137,7 +135,7 @@ def test_follower_votes_once_per_term(vote: int, candidate: int, granted: bool) 
 
 @pytest.mark.parametrize("newer", [0, 1])
 @pytest.mark.parametrize("kind", [T.APP, T.HEARTBEAT])
-def test_candidate_falls_back_when_a_leader_speaks(kind: MessageType, newer: int) -> None:
+def test_candidate_falls_back_when_a_leader_speaks(kind, newer):
     """§5.2: "If the leader's term is at least as large as the candidate's current term, then the candidate
     recognizes the leader as legitimate and returns to follower state." """
     raw = in_role(Role.CANDIDATE)
@@ -145,7 +143,7 @@ def test_candidate_falls_back_when_a_leader_speaks(kind: MessageType, newer: int
     assert (raw.role, raw.leader_id) == (Role.FOLLOWER, 2)
 
 
-def test_election_timeouts_are_randomized() -> None:
+def test_election_timeouts_are_randomized():
     """§5.2: "election timeouts are chosen randomly from a fixed interval"."""
     raw = lone_node()
     seen = set()
@@ -159,7 +157,7 @@ def test_election_timeouts_are_randomized() -> None:
     assert seen == set(range(ELECTION_TICKS, 2 * ELECTION_TICKS))
 
 
-def test_randomized_timeouts_mostly_do_not_conflict() -> None:
+def test_randomized_timeouts_mostly_do_not_conflict():
     """§5.2: "in most cases only a single server will time out"."""
     raws = [lone_node(i, range(1, 6)) for i in range(1, 6)]
     conflicts = 0
@@ -185,7 +183,7 @@ def ready_leader() -> RawNode:
     return raw
 
 
-def test_leader_starts_replication() -> None:
+def test_leader_starts_replication():
     """§5.3: "The leader appends the command to its log as a new entry, then issues AppendEntries RPCs in
     parallel to each of the other servers"."""
     raw = ready_leader()
@@ -198,7 +196,7 @@ def test_leader_starts_replication() -> None:
     assert raw.commit_index == 1
 
 
-def test_leader_commits_what_is_safely_replicated() -> None:
+def test_leader_commits_what_is_safely_replicated():
     """§5.3: "When the entry has been safely replicated, the leader applies the entry to its state machine
     and returns the result"; it "keeps track of the highest index it knows to be committed, and it includes
     that index in future AppendEntries RPCs"."""
@@ -215,9 +213,7 @@ def test_leader_commits_what_is_safely_replicated() -> None:
     ("size", "acknowledging", "committed"),
     [(1, (), True), (3, (), False), (3, (2,), True), (3, (2, 3), True), (5, (2,), False), (5, (2, 3), True)],
 )
-def test_leader_acknowledges_only_with_a_majority(
-    size: int, acknowledging: tuple[int, ...], committed: bool
-) -> None:
+def test_leader_acknowledges_only_with_a_majority(size, acknowledging, committed):
     """§5.3: "A log entry is committed once the leader that created the entry has replicated it on a majority
     of the servers"."""
     raw = lone_node(voters=range(1, size + 1))
@@ -230,7 +226,7 @@ def test_leader_acknowledges_only_with_a_majority(
 
 
 @pytest.mark.parametrize("before", [(), (2,), (1, 2), (1,)])
-def test_leader_commits_preceding_entries(before: tuple[int, ...]) -> None:
+def test_leader_commits_preceding_entries(before):
     """§5.3: "This also commits all preceding entries in the leader's log, including entries created by
     previous leaders." """
     raw = lone_node(log=entries(*before), term=2)
@@ -249,7 +245,7 @@ def test_leader_commits_preceding_entries(before: tuple[int, ...]) -> None:
 
 
 @pytest.mark.parametrize("commit", [1, 2, 3])
-def test_follower_commits_what_the_leader_says(commit: int) -> None:
+def test_follower_commits_what_the_leader_says(commit):
     """§5.3: "Once a follower learns that a log entry is committed, it applies the entry to its local state
     machine (in log order)." """
     raw = lone_node(term=1)
@@ -262,7 +258,7 @@ def test_follower_commits_what_the_leader_says(commit: int) -> None:
     ("log_term", "index", "refused", "hint"),
     [(0, 0, False, 0), (1, 1, False, 0), (2, 2, False, 0), (1, 2, True, 1), (3, 3, True, 2)],
 )
-def test_follower_checks_the_entry_before(log_term: int, index: int, refused: bool, hint: int) -> None:
+def test_follower_checks_the_entry_before(log_term, index, refused, hint):
     """§5.3: "If the follower does not find an entry in its log with the same index and term, then it refuses
     the new entries." """
     raw = lone_node(log=entries(1, 2), commit=1)
@@ -281,9 +277,7 @@ def test_follower_checks_the_entry_before(log_term: int, index: int, refused: bo
         (1, 1, (2,), [1, 2]),
     ],
 )
-def test_follower_append_entries_truncates_only_on_conflict(
-    index: int, log_term: int, new: tuple[int, ...], result: list[int]
-) -> None:
+def test_follower_append_entries_truncates_only_on_conflict(index, log_term, new, result):
     """§5.3: "if an existing entry conflicts with a new one, delete the existing entry and all that follow
     it"; and figure 2: only then."""
     raw = lone_node(log=entries(1, 2), term=2)
@@ -306,7 +300,7 @@ def test_follower_append_entries_truncates_only_on_conflict(
     ],
     ids="abcdef",
 )
-def test_leader_syncs_the_logs_of_figure_7(cluster: Build, follower: tuple[int, ...]) -> None:
+def test_leader_syncs_the_logs_of_figure_7(cluster, follower):
     """§5.3, figure 7: "the leader's log ... forces followers' logs to duplicate its own". With term hints
     it takes a handful of rounds, not one an entry."""
     leader = entries(1, 1, 1, 4, 4, 5, 5, 6, 6, 6)
@@ -323,7 +317,7 @@ def test_leader_syncs_the_logs_of_figure_7(cluster: Build, follower: tuple[int, 
 # --- §5.4 safety ------------------------------------------------------------------------------
 
 
-def test_a_vote_request_names_the_last_entry() -> None:
+def test_a_vote_request_names_the_last_entry():
     """§5.4.1: "the RPC includes information about the candidate's log"."""
     raw = lone_node(log=entries(1, 2), term=2)
     raw.campaign()
@@ -346,7 +340,7 @@ def test_a_vote_request_names_the_last_entry() -> None:
         ((1, 2), 1, 1, False),
     ],
 )
-def test_a_voter_compares_logs(own: tuple[int, ...], log_term: int, index: int, granted: bool) -> None:
+def test_a_voter_compares_logs(own, log_term, index, granted):
     """§5.4.1: "the voter denies its vote if its own log is more up-to-date than that of the candidate"."""
     raw = lone_node(log=entries(*own), term=2)
     raw.step(Message(T.VOTE, to=1, sender=2, term=3, log_term=log_term, index=index))
@@ -356,7 +350,7 @@ def test_a_voter_compares_logs(own: tuple[int, ...], log_term: int, index: int, 
 
 
 @pytest.mark.parametrize(("index", "commit"), [(1, 0), (2, 0), (3, 3)])
-def test_leader_only_commits_entries_of_its_own_term(index: int, commit: int) -> None:
+def test_leader_only_commits_entries_of_its_own_term(index, commit):
     """§5.4.2, figure 8: "only log entries from the leader's current term are committed by counting
     replicas"."""
     raw = lone_node(log=entries(1, 2), term=2)
@@ -365,7 +359,7 @@ def test_leader_only_commits_entries_of_its_own_term(index: int, commit: int) ->
     assert raw.commit_index == commit
 
 
-def test_figure_8(cluster: Build) -> None:
+def test_figure_8(cluster):
     """§5.4.2, figure 8: an entry on a majority may still be overwritten, so it is not committed until one
     of the leader's own term is."""
     nodes = cluster(5, max_message_bytes=1)  # one entry a message
@@ -403,7 +397,7 @@ def test_figure_8(cluster: Build) -> None:
     assert all(nodes.data_of(i) == [b"two", b"four"] for i in nodes.raws)
 
 
-def test_a_proposal_without_leader_is_dropped() -> None:
+def test_a_proposal_without_leader_is_dropped():
     """§8: clients go to the leader; without one there is nowhere to go."""
     for raw in (in_role(Role.FOLLOWER), in_role(Role.CANDIDATE)):
         with pytest.raises(ProposalDropped):

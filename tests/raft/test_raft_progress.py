@@ -1,7 +1,5 @@
 """Progress and its window (§5.3; thesis §10.2.1)."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -14,7 +12,7 @@ def make(match: int = 3, next_index: int = 5, *, window: int = 4, window_bytes: 
     return Progress(next_index, Inflights(window, window_bytes), is_learner=False, match=match)
 
 
-def test_a_probe_is_one_message_at_a_time() -> None:
+def test_a_probe_is_one_message_at_a_time():
     progress = make()
     progress.sent_entries(2, 20)
     assert progress.paused
@@ -23,7 +21,7 @@ def test_a_probe_is_one_message_at_a_time() -> None:
     assert not progress.paused
 
 
-def test_replication_runs_ahead_until_the_window_is_full() -> None:
+def test_replication_runs_ahead_until_the_window_is_full():
     progress = make()
     progress.become_replicate()
     for _ in range(4):
@@ -38,7 +36,7 @@ def test_replication_runs_ahead_until_the_window_is_full() -> None:
     assert len(progress.inflights) == 2
 
 
-def test_the_window_is_bounded_by_bytes_too() -> None:
+def test_the_window_is_bounded_by_bytes_too():
     progress = make(window_bytes=100)
     progress.become_replicate()
     progress.sent_entries(1, 60)
@@ -49,7 +47,7 @@ def test_the_window_is_bounded_by_bytes_too() -> None:
         progress.inflights.add(9, 1)
 
 
-def test_a_follower_awaiting_a_snapshot_is_sent_nothing() -> None:
+def test_a_follower_awaiting_a_snapshot_is_sent_nothing():
     progress = make()
     progress.become_snapshot(10)
     assert progress.paused
@@ -58,7 +56,7 @@ def test_a_follower_awaiting_a_snapshot_is_sent_nothing() -> None:
         progress.sent_entries(1, 1)
 
 
-def test_a_delivered_snapshot_counts_and_a_failed_one_does_not() -> None:
+def test_a_delivered_snapshot_counts_and_a_failed_one_does_not():
     delivered, failed = make(), make()
     for progress in (delivered, failed):
         progress.become_snapshot(10)
@@ -79,9 +77,7 @@ def test_a_delivered_snapshot_counts_and_a_failed_one_does_not() -> None:
     ],
     ids=["the probe", "a hint past it", "another probe", "at match", "after match"],
 )
-def test_a_refusal_steps_back_but_never_to_match(
-    state: ReplicationState, rejected: int, hint: int, expected: bool, next_index: int
-) -> None:
+def test_a_refusal_steps_back_but_never_to_match(state, rejected, hint, expected, next_index):
     """Reordered refusals never probe below match; a hint is never taken for one (CCF #5325)."""
     progress = make()
     progress.state = state
@@ -89,7 +85,7 @@ def test_a_refusal_steps_back_but_never_to_match(
     assert (progress.match, progress.next) == (3, next_index)
 
 
-def test_the_commit_index_is_sent_once_as_far_as_it_can_go() -> None:
+def test_the_commit_index_is_sent_once_as_far_as_it_can_go():
     progress = make(match=3, next_index=6)
     assert progress.can_bump_commit(4)
     progress.sent_commit = 5
@@ -99,7 +95,7 @@ def test_the_commit_index_is_sent_once_as_far_as_it_can_go() -> None:
 
 
 @given(st.lists(st.tuples(st.sampled_from("suarpnf"), st.integers(0, 20)), max_size=40))
-def test_match_stays_below_next_and_never_falls(steps: list[tuple[str, int]]) -> None:
+def test_match_stays_below_next_and_never_falls(steps):
     """Whatever comes, in whatever order."""
     progress = make()
     for kind, number in steps:
@@ -124,7 +120,7 @@ def test_match_stays_below_next_and_never_falls(steps: list[tuple[str, int]]) ->
 
 
 @given(st.lists(st.tuples(st.integers(1, 3), st.integers(0, 9)), max_size=20), st.integers(0, 30))
-def test_freeing_the_window_is_exact(sent: list[tuple[int, int]], index: int) -> None:
+def test_freeing_the_window_is_exact(sent, index):
     window, at, kept = Inflights(100, NO_LIMIT), 0, []
     for step, size in sent:
         at += step

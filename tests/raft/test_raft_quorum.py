@@ -1,7 +1,5 @@
 """Quorums: Raft paper §5.2, §5.3, §6; the properties hold of any voters and any answers."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -25,9 +23,7 @@ def reached(group: frozenset[int], known: dict[int, int], index: int) -> bool:
 
 
 @given(some_voters, indexes)
-def test_the_committed_index_is_the_largest_on_a_majority(
-    group: frozenset[int], known: dict[int, int]
-) -> None:
+def test_the_committed_index_is_the_largest_on_a_majority(group, known):
     """The definition itself: no mis-sorted progress may commit on less than a majority (openraft #1802)."""
     index = committed_index(group, known)
     assert reached(group, known, index)
@@ -35,24 +31,20 @@ def test_the_committed_index_is_the_largest_on_a_majority(
 
 
 @given(voters, voters, indexes)
-def test_a_joint_configuration_commits_what_both_halves_do(
-    incoming: frozenset[int], outgoing: frozenset[int], known: dict[int, int]
-) -> None:
+def test_a_joint_configuration_commits_what_both_halves_do(incoming, outgoing, known):
     index = joint_committed_index(incoming, outgoing, known)
     assert index == joint_committed_index(outgoing, incoming, known)
     assert index == min(committed_index(incoming, known), committed_index(outgoing, known))
 
 
 @given(voters, indexes, st.integers(1, 9), st.integers(0, 30))
-def test_a_new_answer_never_uncommits(
-    group: frozenset[int], known: dict[int, int], voter: int, more: int
-) -> None:
+def test_a_new_answer_never_uncommits(group, known, voter, more):
     before = committed_index(group, known)
     assert committed_index(group, {**known, voter: max(known.get(voter, 0), more)}) >= before
 
 
 @given(voters, votes)
-def test_a_decided_election_stays_decided(group: frozenset[int], cast: dict[int, bool]) -> None:
+def test_a_decided_election_stays_decided(group, cast):
     result = vote_result(group, cast)
     for rest in (True, False):
         final = vote_result(group, {**dict.fromkeys(group, rest), **cast})
@@ -61,15 +53,13 @@ def test_a_decided_election_stays_decided(group: frozenset[int], cast: dict[int,
 
 
 @given(some_voters, votes)
-def test_pending_means_that_both_ends_are_open(group: frozenset[int], cast: dict[int, bool]) -> None:
+def test_pending_means_that_both_ends_are_open(group, cast):
     ends = {vote_result(group, {**dict.fromkeys(group, rest), **cast}) for rest in (True, False)}
     assert (vote_result(group, cast) is VoteResult.PENDING) == (len(ends) == 2)
 
 
 @given(voters, voters, votes)
-def test_a_joint_election_needs_both_halves(
-    incoming: frozenset[int], outgoing: frozenset[int], cast: dict[int, bool]
-) -> None:
+def test_a_joint_election_needs_both_halves(incoming, outgoing, cast):
     halves = {vote_result(incoming, cast), vote_result(outgoing, cast)}
     result = joint_vote_result(incoming, outgoing, cast)
     assert result is joint_vote_result(outgoing, incoming, cast)
@@ -78,9 +68,7 @@ def test_a_joint_election_needs_both_halves(
 
 
 @given(some_voters, indexes, votes)
-def test_the_empty_half_agrees_with_everything(
-    group: frozenset[int], known: dict[int, int], cast: dict[int, bool]
-) -> None:
+def test_the_empty_half_agrees_with_everything(group, known, cast):
     assert joint_committed_index(group, frozenset(), known) == committed_index(group, known)
     assert joint_vote_result(group, frozenset(), cast) is vote_result(group, cast)
     assert committed_index(frozenset(), known) == INFINITE_INDEX
@@ -88,9 +76,7 @@ def test_the_empty_half_agrees_with_everything(
 
 
 @given(some_voters, votes, votes)
-def test_two_candidates_never_both_win(
-    group: frozenset[int], cast: dict[int, bool], other: dict[int, bool]
-) -> None:
+def test_two_candidates_never_both_win(group, cast, other):
     """Election safety (§5.2): each voter grants at most one of them."""
     against = {voter: granted and not cast.get(voter, False) for voter, granted in other.items()}
     both = {vote_result(group, cast), vote_result(group, against)}

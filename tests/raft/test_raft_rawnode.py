@@ -1,7 +1,5 @@
 """The face of the core: readies in both modes, restarts, founding, and what is ignored."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import pairwise
 
@@ -65,7 +63,7 @@ def finish(raw: RawNode, item: Message) -> list[Message]:
 # --- asynchronous storage ---------------------------------------------------------------------
 
 
-def test_what_promises_durability_waits_for_it() -> None:
+def test_what_promises_durability_waits_for_it():
     """No answer precedes its persist; what promises nothing leaves at once."""
     raw = lone_node(term=1, async_storage_writes=True)
     raw.step(Message(T.APP, to=1, sender=2, term=1, entries=tuple(entries(1))))
@@ -81,7 +79,7 @@ def test_what_promises_durability_waits_for_it() -> None:
     ]
 
 
-def test_the_next_ready_does_not_wait_for_the_disk() -> None:
+def test_the_next_ready_does_not_wait_for_the_disk():
     raw = lone_node(term=1, async_storage_writes=True)
     handed_out: list[Entry] = []
     for index in (1, 2, 3):
@@ -101,7 +99,7 @@ def test_the_next_ready_does_not_wait_for_the_disk() -> None:
     assert not raw.has_ready()
 
 
-def test_a_lone_leader_commits_and_applies_only_what_is_on_its_disk() -> None:
+def test_a_lone_leader_commits_and_applies_only_what_is_on_its_disk():
     """etcd #14370: one node is a quorum, its memory is not."""
     raw = lone_node(voters=(1,), async_storage_writes=True)
     raw.campaign()
@@ -115,7 +113,7 @@ def test_a_lone_leader_commits_and_applies_only_what_is_on_its_disk() -> None:
     assert [entry.index for entry in following[T.STORAGE_APPLY].entries] == [1, 2]
 
 
-def test_entries_committed_before_they_are_on_disk_wait_to_be_applied() -> None:
+def test_entries_committed_before_they_are_on_disk_wait_to_be_applied():
     raw = lone_node(term=1, async_storage_writes=True)
     raw.step(Message(T.APP, to=1, sender=2, term=1, entries=tuple(entries(1, 1)), commit=2))
     first = work(raw)
@@ -124,13 +122,13 @@ def test_entries_committed_before_they_are_on_disk_wait_to_be_applied() -> None:
     assert work(raw)[T.STORAGE_APPLY].entries == tuple(entries(1, 1))
 
 
-def test_a_storage_that_keeps_the_order_gets_entries_to_write_and_to_apply_at_once() -> None:
+def test_a_storage_that_keeps_the_order_gets_entries_to_write_and_to_apply_at_once():
     raw = lone_node(term=1, async_storage_writes=True, apply_in_order=True)
     raw.step(Message(T.APP, to=1, sender=2, term=1, entries=tuple(entries(1)), commit=1))
     assert list(work(raw)) == [T.STORAGE_APPEND, T.STORAGE_APPLY]
 
 
-def test_the_answer_to_a_snapshot_alone_confirms_no_entry() -> None:
+def test_the_answer_to_a_snapshot_alone_confirms_no_entry():
     raw = lone_node(term=1, async_storage_writes=True)
     raw.step(Message(T.SNAP, to=1, sender=2, term=1, snapshot=SNAPSHOT))
     stored = work(raw)[T.STORAGE_APPEND].responses[-1]
@@ -138,7 +136,7 @@ def test_the_answer_to_a_snapshot_alone_confirms_no_entry() -> None:
 
 
 @pytest.mark.parametrize("field", ["term", "vote", "commit", "entries", "snapshot"])
-def test_each_thing_to_be_stored_makes_a_ready_by_itself(field: str) -> None:
+def test_each_thing_to_be_stored_makes_a_ready_by_itself(field):
     raw = lone_node(log=entries(1, 1), commit=1, async_storage_writes=True, max_committed_bytes_per_ready=1)
     raw.ready()  # application is paused now
     if field == "entries":
@@ -154,7 +152,7 @@ def test_each_thing_to_be_stored_makes_a_ready_by_itself(field: str) -> None:
     assert not raw.has_ready()
 
 
-def test_an_entry_that_was_overwritten_and_came_back_is_not_taken_for_the_first() -> None:
+def test_an_entry_that_was_overwritten_and_came_back_is_not_taken_for_the_first():
     """The same (index, term) may be written twice with something else in between: only an answer of the
     current term counts, and the newest one speaks for all that is under way."""
     raw = lone_node(5, voters=range(1, 8), term=1, async_storage_writes=True)
@@ -180,7 +178,7 @@ def test_an_entry_that_was_overwritten_and_came_back_is_not_taken_for_the_first(
 # --- readies ----------------------------------------------------------------------------------
 
 
-def test_synchronous_readies_come_one_at_a_time() -> None:
+def test_synchronous_readies_come_one_at_a_time():
     raw = lone_node()
     with pytest.raises(InvariantViolation):
         raw.advance()
@@ -191,14 +189,14 @@ def test_synchronous_readies_come_one_at_a_time() -> None:
     raw.advance()
 
 
-def test_nothing_to_do_is_not_ready() -> None:
+def test_nothing_to_do_is_not_ready():
     raw = lone_node(term=1)
     assert not raw.has_ready()
     raw.tick()
     assert not raw.has_ready()
 
 
-def test_only_terms_votes_and_entries_need_a_sync() -> None:
+def test_only_terms_votes_and_entries_need_a_sync():
     raw = lone_node(log=entries(1))
     raw.step(Message(T.HEARTBEAT, to=1, sender=2, term=1, commit=1))
     ready = carry_out(raw)
@@ -207,13 +205,13 @@ def test_only_terms_votes_and_entries_need_a_sync() -> None:
     assert carry_out(raw).must_sync
 
 
-def test_a_vote_needs_a_sync_in_a_known_term_too() -> None:
+def test_a_vote_needs_a_sync_in_a_known_term_too():
     raw = lone_node(term=1)
     raw.step(Message(T.VOTE, to=1, sender=2, term=1))
     assert raw.ready().must_sync
 
 
-def test_a_lost_pre_vote_is_reported_although_only_the_role_changes() -> None:
+def test_a_lost_pre_vote_is_reported_although_only_the_role_changes():
     raw = lone_node(term=1, pre_vote=True)
     raw.campaign()
     for request in take(raw):
@@ -222,7 +220,7 @@ def test_a_lost_pre_vote_is_reported_although_only_the_role_changes() -> None:
     assert raw.ready().soft_state == (0, Role.FOLLOWER)
 
 
-def test_a_node_does_not_take_its_answer_to_another_for_its_own_vote() -> None:
+def test_a_node_does_not_take_its_answer_to_another_for_its_own_vote():
     raw = lone_node(log=entries(1), pre_vote=True)
     raw.step(Message(T.PRE_VOTE, to=1, sender=2, term=2))  # refused: its log is shorter
     raw.campaign()
@@ -231,7 +229,7 @@ def test_a_node_does_not_take_its_answer_to_another_for_its_own_vote() -> None:
     assert raw.role is Role.CANDIDATE
 
 
-def test_only_a_leader_steps_down(cluster: Build) -> None:
+def test_only_a_leader_steps_down(cluster):
     nodes = cluster(3)
     nodes.elect(1)
     for node_id in (1, 2):
@@ -239,7 +237,7 @@ def test_only_a_leader_steps_down(cluster: Build) -> None:
     assert (nodes.leaders(), nodes[2].leader_id) == ([], 1)
 
 
-def test_a_lease_serves_no_read_before_an_entry_of_the_term_is_committed() -> None:
+def test_a_lease_serves_no_read_before_an_entry_of_the_term_is_committed():
     """Thesis §6.4: until then an earlier leader may have committed more than this one knows."""
     raw = lone_node(log=entries(1), check_quorum=True, leader_lease=True)
     make_leader(raw)
@@ -251,7 +249,7 @@ def test_a_lease_serves_no_read_before_an_entry_of_the_term_is_committed() -> No
     assert raw.lease_read_index() == 2
 
 
-def test_what_is_handed_out_is_frozen() -> None:
+def test_what_is_handed_out_is_frozen():
     raw = lone_node(term=1)
     raw.step(Message(T.APP, to=1, sender=2, term=1, entries=tuple(entries(1, 1))))
     ready = raw.ready()
@@ -262,7 +260,7 @@ def test_what_is_handed_out_is_frozen() -> None:
         ready.entries[0].term = 7  # type: ignore[misc]  # that is the point
 
 
-def test_only_a_leader_knows_its_followers() -> None:
+def test_only_a_leader_knows_its_followers():
     raw = lone_node()
     assert not raw.followers
     make_leader(raw)
@@ -274,7 +272,7 @@ def test_only_a_leader_knows_its_followers() -> None:
 # --- proposals --------------------------------------------------------------------------------
 
 
-def test_an_empty_batch_is_nothing() -> None:
+def test_an_empty_batch_is_nothing():
     raw = lone_node()
     make_leader(raw)
     raw.propose_many([])
@@ -283,7 +281,7 @@ def test_an_empty_batch_is_nothing() -> None:
         lone_node().propose_many([b"x"])
 
 
-def test_proposals_keep_their_order_from_anywhere(cluster: Build) -> None:
+def test_proposals_keep_their_order_from_anywhere(cluster):
     nodes = cluster(3)
     nodes.elect(1)
     nodes[1].propose(b"a")
@@ -298,9 +296,7 @@ def test_proposals_keep_their_order_from_anywhere(cluster: Build) -> None:
 
 
 @pytest.mark.parametrize(("applied", "again"), [(0, [1, 2, 3]), (2, [3]), (3, [])])
-def test_after_a_restart_what_was_committed_and_not_applied_comes_again(
-    applied: int, again: list[int]
-) -> None:
+def test_after_a_restart_what_was_committed_and_not_applied_comes_again(applied, again):
     store = storage_of((1, 2, 3), log=entries(1, 1, 1, 1), commit=3)
     for is_async in (False, True):
         raw = raw_node(1, store, applied=applied, async_storage_writes=is_async)
@@ -308,18 +304,18 @@ def test_after_a_restart_what_was_committed_and_not_applied_comes_again(
         assert [entry.index for entry in raw.ready().committed_entries] == again
 
 
-def test_a_restart_may_find_more_applied_than_the_commit_index_says() -> None:
+def test_a_restart_may_find_more_applied_than_the_commit_index_says():
     """The commit index need not be synced; what is applied was committed."""
     raw = raw_node(1, storage_of((1, 2, 3), log=entries(1, 1, 1), commit=1), applied=2)
     assert (raw.commit_index, raw.raft.log.applied) == (2, 2)
 
 
-def test_a_log_that_lost_committed_entries_is_not_started_from() -> None:
+def test_a_log_that_lost_committed_entries_is_not_started_from():
     with pytest.raises(StorageSetBack, match="its log ends at entry 1, and it had acknowledged entry 3"):
         raw_node(1, storage_of((1, 2, 3), log=entries(1), commit=3))
 
 
-def test_a_restarted_cluster_goes_on(cluster: Build) -> None:
+def test_a_restarted_cluster_goes_on(cluster):
     nodes = cluster(3)
     nodes.elect(1)
     nodes.propose(1, b"a")
@@ -335,7 +331,7 @@ def test_a_restarted_cluster_goes_on(cluster: Build) -> None:
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_founders_put_themselves_into_the_log(is_async: bool) -> None:
+def test_founders_put_themselves_into_the_log(is_async):
     raw = raw_node(1, MemoryStorage(), async_storage_writes=is_async)
     raw.bootstrap([(1, b"one"), (2, b"two")])
     ready = raw.ready()
@@ -348,7 +344,7 @@ def test_founders_put_themselves_into_the_log(is_async: bool) -> None:
     assert raw.raft.configuration.voters == {1, 2}
 
 
-def test_a_group_is_founded_once() -> None:
+def test_a_group_is_founded_once():
     raw = lone_node(log=entries(1))
     with pytest.raises(InvariantViolation):
         raw.bootstrap([(1, b"")])
@@ -357,14 +353,14 @@ def test_a_group_is_founded_once() -> None:
 
 
 @pytest.mark.parametrize(("term", "log"), [(1, []), (0, entries(1))], ids=["a term", "an entry"])
-def test_a_node_with_any_past_founds_no_group(term: int, log: list[Entry]) -> None:
+def test_a_node_with_any_past_founds_no_group(term, log):
     store = storage_of((), log=log)
     store.hard_state = HardState(term)
     with pytest.raises(InvariantViolation, match="only an empty log"):
         raw_node(1, store).bootstrap([(1, b"")])
 
 
-def test_founders_elect_a_leader_and_newcomers_learn_of_them(cluster: Build) -> None:
+def test_founders_elect_a_leader_and_newcomers_learn_of_them(cluster):
     nodes = cluster(3, joining=(4,))
     nodes.tick_all(40)
     (leader,) = nodes.leaders()
@@ -378,7 +374,7 @@ def test_founders_elect_a_leader_and_newcomers_learn_of_them(cluster: Build) -> 
 
 
 @pytest.mark.parametrize("kind", sorted(LOCAL_TYPES))
-def test_local_messages_from_elsewhere_are_ignored(kind: MessageType) -> None:
+def test_local_messages_from_elsewhere_are_ignored(kind):
     raw = lone_node()
     make_leader(raw)
     message = Message(kind, to=1, sender=2, term=1)
@@ -397,13 +393,13 @@ def test_local_messages_from_elsewhere_are_ignored(kind: MessageType) -> None:
     ],
     ids=["a stranger's answer", "no term", "a term where none belongs", "nor here"],
 )
-def test_messages_that_no_member_sends_are_ignored(message: Message) -> None:
+def test_messages_that_no_member_sends_are_ignored(message):
     raw = lone_node(term=1)
     raw.step(message)
     assert (raw.term, raw.has_ready()) == (1, False)
 
 
-def test_a_removed_leaders_refusal_says_what_is_committed(cluster: Build) -> None:
+def test_a_removed_leaders_refusal_says_what_is_committed(cluster):
     """Two members, the leader removes itself, and the news is lost with it: the other still counts on its
     vote, which its longer log forbids. Knowing of the removal, it needs none."""
     nodes = cluster(2, step_down_on_removal=True)
@@ -423,7 +419,7 @@ def test_a_removed_leaders_refusal_says_what_is_committed(cluster: Build) -> Non
     assert nodes.data_of(2) == [b"goes on"]
 
 
-def test_an_ordinary_refusal_says_nothing_of_it() -> None:
+def test_an_ordinary_refusal_says_nothing_of_it():
     raw = lone_node(log=entries(1, 1), commit=1)
     raw.step(Message(T.VOTE, to=1, sender=2, term=2))
     (refusal,) = take(raw)
@@ -443,18 +439,18 @@ def test_an_ordinary_refusal_says_nothing_of_it() -> None:
         {"max_inflight_bytes": 10, "max_message_bytes": 100},
     ],
 )
-def test_settings_that_contradict_each_other_are_refused(settings: dict[str, int]) -> None:
+def test_settings_that_contradict_each_other_are_refused(settings):
     with pytest.raises(ConfigError):
         lone_node(**settings)  # type: ignore[arg-type]  # forwarded as they are
 
 
 @pytest.mark.parametrize("node_id", [0, -1, LOCAL_APPLY_THREAD])
-def test_a_node_id_is_none_of_the_reserved(node_id: int) -> None:
+def test_a_node_id_is_none_of_the_reserved(node_id):
     with pytest.raises(ConfigError):
         lone_node(node_id)
 
 
-def test_the_same_seed_is_the_same_cluster() -> None:
+def test_the_same_seed_is_the_same_cluster():
     """No clock, no global randomness, no order of sets: a run is its inputs."""
 
     def run() -> list[Message]:
@@ -471,7 +467,7 @@ def test_the_same_seed_is_the_same_cluster() -> None:
     assert len(first) > 100
 
 
-def test_terms_and_commits_never_go_back(cluster: Build) -> None:
+def test_terms_and_commits_never_go_back(cluster):
     nodes = cluster(3, check_quorum=True, pre_vote=True)
     seen: dict[int, list[tuple[int, int]]] = {1: [], 2: [], 3: []}
     for number in range(60):
@@ -489,7 +485,7 @@ def test_terms_and_commits_never_go_back(cluster: Build) -> None:
     assert of_type(nodes.history, T.APP)
 
 
-def test_a_storage_with_a_snapshot_starts_after_it() -> None:
+def test_a_storage_with_a_snapshot_starts_after_it():
     store = storage_of((1, 2), log=entries(1, 1, 2), compacted=2)
     raw = raw_node(1, store, applied=2)
     log = raw.raft.log

@@ -1,7 +1,5 @@
 """Linearizable reads (thesis §6.4): by a round of heartbeats, and by lease."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest
@@ -40,9 +38,7 @@ def leader(**settings: object) -> RawNode:
 
 @pytest.mark.parametrize("settings", [{}, LEASE], ids=["safe", "lease"])
 @pytest.mark.parametrize("reader", [1, 2, 3, 4])
-def test_a_read_sees_all_that_was_committed_before(
-    cluster: Build, settings: dict[str, object], reader: int
-) -> None:
+def test_a_read_sees_all_that_was_committed_before(cluster, settings, reader):
     """On the leader, a follower and a learner alike."""
     nodes = cluster(4, learners=(4,), **settings)
     nodes.elect(1)
@@ -57,7 +53,7 @@ def test_a_read_sees_all_that_was_committed_before(
     assert len(nodes.reads[reader]) == 5
 
 
-def test_a_read_waits_for_a_quorum() -> None:
+def test_a_read_waits_for_a_quorum():
     raw = leader()
     raw.read_index(b"ask")
     round_one = of_type(take(raw), T.HEARTBEAT)
@@ -66,7 +62,7 @@ def test_a_read_waits_for_a_quorum() -> None:
     assert raw.ready().read_states[0].context == b"ask"
 
 
-def test_an_answer_to_an_earlier_round_confirms_nothing() -> None:
+def test_an_answer_to_an_earlier_round_confirms_nothing():
     """What was answered before the read was asked says nothing about who leads now."""
     raw = leader()
     raw.tick()
@@ -78,7 +74,7 @@ def test_an_answer_to_an_earlier_round_confirms_nothing() -> None:
     assert not raw.raft.read_states
 
 
-def test_a_later_round_confirms_earlier_reads_in_their_order() -> None:
+def test_a_later_round_confirms_earlier_reads_in_their_order():
     raw = leader()
     for name in (b"a", b"b", b"c"):
         raw.read_index(name)
@@ -89,7 +85,7 @@ def test_a_later_round_confirms_earlier_reads_in_their_order() -> None:
     assert [read.context for read in raw.raft.read_states] == [b"a", b"b", b"c"]
 
 
-def test_a_reused_context_is_another_read() -> None:
+def test_a_reused_context_is_another_read():
     """etcd #20418: answers to the first ask must not serve the second, which may be of a later index."""
     raw = leader()
     raw.read_index(b"same")
@@ -107,7 +103,7 @@ def test_a_reused_context_is_another_read() -> None:
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_a_new_leader_serves_no_read_before_its_first_commit(size: int) -> None:
+def test_a_new_leader_serves_no_read_before_its_first_commit(size):
     """§6.4 step 1, etcd #7331: until then it may not know of all that was committed. One round then
     serves all that waited. A lone node is no exception: its commit index may lag behind what it applied."""
     raw = lone_node(voters=range(1, size + 1))
@@ -133,7 +129,7 @@ def test_a_new_leader_serves_no_read_before_its_first_commit(size: int) -> None:
     assert [(m.to, m.context, m.index) for m in of_type(ready.messages, T.READ_INDEX_RESP)] == [(3, b"c", 1)]
 
 
-def test_what_a_leader_took_on_dies_with_its_leadership() -> None:
+def test_what_a_leader_took_on_dies_with_its_leadership():
     """Memory is freed, and no late answer revives a read."""
     raw = leader()
     raw.read_index(b"ask")
@@ -145,7 +141,7 @@ def test_what_a_leader_took_on_dies_with_its_leadership() -> None:
     assert not raw.raft.read_states
 
 
-def test_the_queue_of_reads_is_bounded() -> None:
+def test_the_queue_of_reads_is_bounded():
     raw = leader()
     for number in range(RAFT_PENDING_READS + 10):
         raw.raft.messages.clear()
@@ -153,7 +149,7 @@ def test_the_queue_of_reads_is_bounded() -> None:
     assert len(raw.raft.reads) == RAFT_PENDING_READS
 
 
-def test_an_old_leader_serves_no_read(cluster: Build) -> None:
+def test_an_old_leader_serves_no_read(cluster):
     nodes = cluster(3)
     nodes.elect(1)
     nodes.isolate(1)
@@ -166,7 +162,7 @@ def test_an_old_leader_serves_no_read(cluster: Build) -> None:
     assert nodes[1].role is Role.LEADER
 
 
-def test_a_follower_without_leader_asks_nobody() -> None:
+def test_a_follower_without_leader_asks_nobody():
     raw = lone_node()
     raw.read_index(b"ask")
     assert take(raw) == []
@@ -181,7 +177,7 @@ def confirm_round(raw: RawNode) -> None:
     answer(raw, heartbeat, T.HEARTBEAT_RESP, context=heartbeat.context)
 
 
-def test_a_lease_saves_the_round_and_runs_out() -> None:
+def test_a_lease_saves_the_round_and_runs_out():
     raw = leader(**LEASE)
     assert raw.lease_read_index() is None
     confirm_round(raw)
@@ -196,7 +192,7 @@ def test_a_lease_saves_the_round_and_runs_out() -> None:
     assert of_type(take(raw), T.HEARTBEAT)
 
 
-def test_the_lease_counts_from_when_the_round_left_not_from_its_answer() -> None:
+def test_the_lease_counts_from_when_the_round_left_not_from_its_answer():
     raw = leader(**LEASE)
     raw.tick()
     heartbeat = of_type(take(raw), T.HEARTBEAT)[0]
@@ -206,7 +202,7 @@ def test_the_lease_counts_from_when_the_round_left_not_from_its_answer() -> None
     assert raw.lease_read_index() is None
 
 
-def test_a_lease_grows_older_while_its_holder_is_held_up() -> None:
+def test_a_lease_grows_older_while_its_holder_is_held_up():
     """A process that was paused makes no ticks up; what it slept through still counts against the lease."""
     raw = leader(**LEASE)
     confirm_round(raw)
@@ -218,7 +214,7 @@ def test_a_lease_grows_older_while_its_holder_is_held_up() -> None:
     assert raw.lease_read_index() == 1
 
 
-def test_a_leader_that_asks_to_be_deposed_has_no_lease() -> None:
+def test_a_leader_that_asks_to_be_deposed_has_no_lease():
     """§3.10: TIMEOUT_NOW overrides the followers' promise, whenever it arrives."""
     raw = leader(**LEASE)
     confirm_round(raw)
@@ -232,14 +228,14 @@ def test_a_leader_that_asks_to_be_deposed_has_no_lease() -> None:
     assert raw.lease_read_index() is None
 
 
-def test_a_lease_is_of_one_configuration() -> None:
+def test_a_lease_is_of_one_configuration():
     raw = leader(**LEASE)
     confirm_round(raw)
     raw.apply_conf_change(add(4))
     assert raw.lease_read_index() is None
 
 
-def test_a_lone_leader_always_holds_its_lease() -> None:
+def test_a_lone_leader_always_holds_its_lease():
     raw = lone_node(voters=(1,), check_quorum=True, leader_lease=True)
     make_leader(raw)
     take(raw)
@@ -247,13 +243,13 @@ def test_a_lone_leader_always_holds_its_lease() -> None:
     assert raw.lease_read_index() == 1
 
 
-def test_no_lease_without_asking_for_one() -> None:
+def test_no_lease_without_asking_for_one():
     raw = leader(check_quorum=True)
     confirm_round(raw)
     assert raw.lease_read_index() is None
 
 
-def test_a_restarted_node_keeps_the_promise_it_may_have_given() -> None:
+def test_a_restarted_node_keeps_the_promise_it_may_have_given():
     """It can't know whether it answered a heartbeat just before: no vote for an election timeout."""
     raw = lone_node(term=1, check_quorum=True, leader_lease=True)
     request = Message(T.VOTE, to=1, sender=3, term=2, log_term=9, index=9)
@@ -266,7 +262,7 @@ def test_a_restarted_node_keeps_the_promise_it_may_have_given() -> None:
 
 
 @pytest.mark.parametrize("restarted", [False, True], ids=["running", "restarted"])
-def test_a_late_answer_from_a_later_term_does_not_free_a_voter(restarted: bool) -> None:
+def test_a_late_answer_from_a_later_term_does_not_free_a_voter(restarted):
     """Who answered a heartbeat has given a lease. Asked before that, a candidate that nobody else hears may
     answer late: the term is taken over, the promise stays."""
     raw = lone_node(term=1, check_quorum=True, leader_lease=True)
@@ -291,7 +287,7 @@ def test_a_late_answer_from_a_later_term_does_not_free_a_voter(restarted: bool) 
 _ASKED = ((T.VOTE, 4), (T.PRE_VOTE, 5), (T.VOTE, 5))
 
 
-def test_a_follower_does_not_forget_a_leader_that_may_hold_a_lease() -> None:
+def test_a_follower_does_not_forget_a_leader_that_may_hold_a_lease():
     for settings, forgotten in (
         ({}, True),
         (LEASE, False),
@@ -303,7 +299,7 @@ def test_a_follower_does_not_forget_a_leader_that_may_hold_a_lease() -> None:
         assert (raw.leader_id == 0) is forgotten
 
 
-def test_a_lease_needs_check_quorum() -> None:
+def test_a_lease_needs_check_quorum():
     for settings in ({"leader_lease": True}, {"read_only_option": ReadOnlyOption.LEASE_BASED}):
         with pytest.raises(ConfigError, match="check_quorum"):
             lone_node(**settings)

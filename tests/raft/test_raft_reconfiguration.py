@@ -1,7 +1,5 @@
 """Membership changes and learners among whole nodes (§6; thesis §4)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest
@@ -43,7 +41,7 @@ def kinds(nodes: Cluster, node_id: int) -> list[EntryKind]:
 # --- one at a time ----------------------------------------------------------------------------
 
 
-def test_a_member_is_added_and_catches_up(cluster: Build) -> None:
+def test_a_member_is_added_and_catches_up(cluster):
     nodes = cluster(1, joining=(2,))
     nodes.elect(1)
     nodes.propose(1, b"x")
@@ -54,7 +52,7 @@ def test_a_member_is_added_and_catches_up(cluster: Build) -> None:
     nodes.elect(2)
 
 
-def test_a_removed_member_is_sent_nothing_more(cluster: Build) -> None:
+def test_a_removed_member_is_sent_nothing_more(cluster):
     nodes = cluster(3)
     nodes.elect(1)
     nodes.change(1, remove(3))
@@ -65,7 +63,7 @@ def test_a_removed_member_is_sent_nothing_more(cluster: Build) -> None:
     assert not [m for m in nodes.history if m.to == 3 and m.sender == 1]
 
 
-def test_removal_may_commit_what_waited_for_the_removed(cluster: Build) -> None:
+def test_removal_may_commit_what_waited_for_the_removed(cluster):
     """§6: the smaller quorum has more in common."""
     nodes = cluster(2)
     nodes.elect(1)
@@ -77,7 +75,7 @@ def test_removal_may_commit_what_waited_for_the_removed(cluster: Build) -> None:
 
 
 @pytest.mark.parametrize("first", [add(4), add_learner(4), remove(3)])
-def test_no_second_change_before_the_first_is_applied(first: object) -> None:
+def test_no_second_change_before_the_first_is_applied(first):
     """Thesis §4.1: two changes under way could make two majorities that don't meet."""
     raw = lone_node()
     make_leader(raw)
@@ -92,7 +90,7 @@ def test_no_second_change_before_the_first_is_applied(first: object) -> None:
     ]
 
 
-def test_a_new_leader_takes_no_change_before_its_log_is_applied() -> None:
+def test_a_new_leader_takes_no_change_before_its_log_is_applied():
     """It may have inherited one that is not applied yet."""
     raw = lone_node(log=entries(1))
     make_leader(raw)
@@ -110,7 +108,7 @@ def test_a_new_leader_takes_no_change_before_its_log_is_applied() -> None:
     [joint(remove(1), remove(2), remove(3)), ConfChangeV2()],
     ids=["nobody left", "leave what is not joint"],
 )
-def test_a_change_that_could_not_take_effect_is_never_committed(cluster: Build, change: ConfChangeV2) -> None:
+def test_a_change_that_could_not_take_effect_is_never_committed(cluster, change):
     nodes = cluster(3)
     nodes.elect(1)
     nodes.change(1, change)
@@ -119,7 +117,7 @@ def test_a_change_that_could_not_take_effect_is_never_committed(cluster: Build, 
     assert nodes[2].raft.configuration.learners == {9}
 
 
-def test_garbage_from_a_follower_is_no_change(cluster: Build) -> None:
+def test_garbage_from_a_follower_is_no_change(cluster):
     nodes = cluster(3)
     nodes.elect(1)
     garbage = (Entry(kind=EntryKind.CONF_CHANGE, data=b"\xff"), Entry(data=b"kept"))
@@ -129,7 +127,7 @@ def test_garbage_from_a_follower_is_no_change(cluster: Build) -> None:
     assert nodes.data_of(3) == [b"kept"]
 
 
-def test_applying_what_can_not_be_applied_says_so() -> None:
+def test_applying_what_can_not_be_applied_says_so():
     raw = lone_node(voters=(1,))
     with pytest.raises(ConfigurationRefused, match="removed all voters"):
         raw.apply_conf_change(remove(1))
@@ -139,7 +137,7 @@ def test_applying_what_can_not_be_applied_says_so() -> None:
 # --- the leader leaves ------------------------------------------------------------------------
 
 
-def test_a_removed_leader_steps_down_and_falls_silent(cluster: Build) -> None:
+def test_a_removed_leader_steps_down_and_falls_silent(cluster):
     """etcd #11038: it must not go on heartbeating those it no longer leads."""
     nodes = cluster(3, step_down_on_removal=True)
     nodes.elect(1)
@@ -152,7 +150,7 @@ def test_a_removed_leader_steps_down_and_falls_silent(cluster: Build) -> None:
     assert leader in (2, 3)
 
 
-def test_without_step_down_a_removed_leader_leads_on_but_takes_nothing(cluster: Build) -> None:
+def test_without_step_down_a_removed_leader_leads_on_but_takes_nothing(cluster):
     """Thesis §4.2.2: it manages a cluster that it is no part of, and does not count itself."""
     nodes = cluster(3)
     nodes.elect(1)
@@ -162,7 +160,7 @@ def test_without_step_down_a_removed_leader_leads_on_but_takes_nothing(cluster: 
         nodes[1].propose(b"x")
 
 
-def test_a_removed_member_never_campaigns(cluster: Build) -> None:
+def test_a_removed_member_never_campaigns(cluster):
     nodes = cluster(3, step_down_on_removal=True)
     nodes.elect(1)
     nodes.change(1, remove(3))
@@ -178,7 +176,7 @@ def test_a_removed_member_never_campaigns(cluster: Build) -> None:
 @pytest.mark.parametrize(
     "transition", [ConfChangeTransition.AUTO, ConfChangeTransition.JOINT_IMPLICIT], ids=["auto", "implicit"]
 )
-def test_a_joint_change_leaves_by_itself(cluster: Build, transition: ConfChangeTransition) -> None:
+def test_a_joint_change_leaves_by_itself(cluster, transition):
     nodes = cluster(3, joining=(4, 5))
     nodes.elect(1)
     nodes.change(1, joint(add(4), add(5), remove(2), remove(3), transition=transition))
@@ -188,7 +186,7 @@ def test_a_joint_change_leaves_by_itself(cluster: Build, transition: ConfChangeT
     assert nodes.data_of(4) == nodes.data_of(5) == [b"x"]
 
 
-def test_an_explicit_joint_change_waits_to_be_left(cluster: Build) -> None:
+def test_an_explicit_joint_change_waits_to_be_left(cluster):
     nodes = cluster(3, joining=(4,))
     nodes.elect(1)
     nodes.change(1, joint(add(4), transition=EXPLICIT))
@@ -200,7 +198,7 @@ def test_an_explicit_joint_change_waits_to_be_left(cluster: Build) -> None:
     assert nodes[2].raft.configuration.voters == {1, 2, 3, 4}
 
 
-def test_a_joint_configuration_needs_both_majorities(cluster: Build) -> None:
+def test_a_joint_configuration_needs_both_majorities(cluster):
     nodes = cluster(3, joining=(4, 5))
     nodes.elect(1)
     nodes.change(1, joint(add(4), add(5), remove(2), remove(3), transition=EXPLICIT))
@@ -217,7 +215,7 @@ def test_a_joint_configuration_needs_both_majorities(cluster: Build) -> None:
     assert nodes[4].role is Role.CANDIDATE
 
 
-def test_a_demoted_voter_votes_until_the_joint_configuration_is_left(cluster: Build) -> None:
+def test_a_demoted_voter_votes_until_the_joint_configuration_is_left(cluster):
     """`learners_next`: it is still needed for the outgoing majority."""
     nodes = cluster(3)
     nodes.elect(1)
@@ -230,7 +228,7 @@ def test_a_demoted_voter_votes_until_the_joint_configuration_is_left(cluster: Bu
     assert not nodes[3].raft.promotable
 
 
-def test_a_new_leader_leaves_the_joint_configuration(cluster: Build) -> None:
+def test_a_new_leader_leaves_the_joint_configuration(cluster):
     """Auto-leave is in the configuration, so whoever leads carries it out."""
     nodes = cluster(3, joining=(4,))
     nodes.elect(1)
@@ -248,7 +246,7 @@ def test_a_new_leader_leaves_the_joint_configuration(cluster: Build) -> None:
     assert nodes[3].raft.configuration.voters == {1, 2, 3, 4}
 
 
-def test_auto_leave_waits_for_a_transfer_and_is_not_forgotten() -> None:
+def test_auto_leave_waits_for_a_transfer_and_is_not_forgotten():
     raw = lone_node(voters=(1, 2))
     make_leader(raw)
     raw.step(Message(T.APP_RESP, to=1, sender=2, term=1, index=1))
@@ -274,7 +272,7 @@ def test_auto_leave_waits_for_a_transfer_and_is_not_forgotten() -> None:
 # --- learners ---------------------------------------------------------------------------------
 
 
-def test_a_learner_replicates_but_neither_votes_nor_campaigns(cluster: Build) -> None:
+def test_a_learner_replicates_but_neither_votes_nor_campaigns(cluster):
     nodes = cluster(3, learners=(3,))
     nodes.tick(3, 5 * ELECTION_TICKS)
     nodes[3].campaign()
@@ -288,14 +286,14 @@ def test_a_learner_replicates_but_neither_votes_nor_campaigns(cluster: Build) ->
     assert nodes.data_of(1) == [b"x"], "a learner's copy does not count"
 
 
-def test_a_learner_that_is_asked_votes(cluster: Build) -> None:
+def test_a_learner_that_is_asked_votes(cluster):
     """Its own configuration may be behind: the candidate may rightly count it as a voter."""
     raw = lone_node(3, voters=(1, 2), learners=(3,))
     raw.step(Message(T.VOTE, to=3, sender=2, term=2, log_term=11, index=11))
     assert not take(raw)[0].reject
 
 
-def test_a_learner_is_promoted(cluster: Build) -> None:
+def test_a_learner_is_promoted(cluster):
     nodes = cluster(3, learners=(3,))
     nodes.elect(1)
     nodes.change(1, add(3))
@@ -307,7 +305,7 @@ def test_a_learner_is_promoted(cluster: Build) -> None:
     nodes.elect(3)
 
 
-def test_a_learner_catches_up_by_snapshot(cluster: Build) -> None:
+def test_a_learner_catches_up_by_snapshot(cluster):
     nodes = cluster(1, joining=(2,))
     nodes.elect(1)
     nodes.propose(1, b"a", b"b")
@@ -322,7 +320,7 @@ def test_a_learner_catches_up_by_snapshot(cluster: Build) -> None:
     assert of_type(nodes.history, T.SNAP)
 
 
-def test_proposals_are_forwarded_from_learners_and_followers(cluster: Build) -> None:
+def test_proposals_are_forwarded_from_learners_and_followers(cluster):
     nodes = cluster(3, learners=(3,))
     nodes.elect(1)
     nodes.propose(2, b"a")
@@ -330,7 +328,7 @@ def test_proposals_are_forwarded_from_learners_and_followers(cluster: Build) -> 
     assert nodes.data_of(1) == [b"a", b"b", b"c"]
 
 
-def test_forwarding_can_be_refused(cluster: Build) -> None:
+def test_forwarding_can_be_refused(cluster):
     nodes = cluster(3, disable_proposal_forwarding=True)
     nodes.elect(1)
     with pytest.raises(ProposalDropped):

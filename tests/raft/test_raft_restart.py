@@ -1,9 +1,6 @@
 """What a node is after a crash: what its disk has, all of it and nothing else (figure 2)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 from raft_cluster import Cluster, entries, lone_node, raw_node, storage, storage_of, take
@@ -19,7 +16,7 @@ Build = Callable[..., Cluster]
 MAP_BYTES = 16 * 1024**2
 
 
-def test_what_was_overwritten_does_not_come_back_with_a_restart(tmp_path: Path) -> None:
+def test_what_was_overwritten_does_not_come_back_with_a_restart(tmp_path):
     """etcd #22442: a log that was cut shorter by a conflict is that short when it is read again."""
     store = Store.open(tmp_path, map_bytes=MAP_BYTES)
     log = RaftStorage(store)
@@ -33,7 +30,7 @@ def test_what_was_overwritten_does_not_come_back_with_a_restart(tmp_path: Path) 
     store.close()
 
 
-def test_a_follower_that_was_corrected_restarts_corrected() -> None:
+def test_a_follower_that_was_corrected_restarts_corrected():
     """The same in the core: what replaces a tail replaces all of it, in storage too (§5.3)."""
     raw = lone_node(log=entries(1, 1, 1, 1, 1), term=1)
     raw.step(Message(T.APP, to=1, sender=2, term=2, index=2, log_term=1, entries=(Entry(2, 3),)))
@@ -42,7 +39,7 @@ def test_a_follower_that_was_corrected_restarts_corrected() -> None:
     assert (again.last_index, again.raft.log.last_term, again.term) == (3, 2, 2)
 
 
-def test_a_restarted_leader_is_a_follower_of_its_own_term(cluster: Build) -> None:
+def test_a_restarted_leader_is_a_follower_of_its_own_term(cluster):
     """It may have voted, for itself: no other vote, and no leading on, in that term."""
     nodes = cluster(3)
     nodes.elect(1)
@@ -54,7 +51,7 @@ def test_a_restarted_leader_is_a_follower_of_its_own_term(cluster: Build) -> Non
     assert response.reject
 
 
-def test_what_is_committed_outlives_any_minority_of_crashes(cluster: Build) -> None:
+def test_what_is_committed_outlives_any_minority_of_crashes(cluster):
     nodes = cluster(5)
     nodes.elect(1)
     nodes.propose(1, b"a")
@@ -81,7 +78,7 @@ def comes_back_empty(nodes: Cluster, node_id: int) -> None:
 
 
 @pytest.mark.parametrize("compacted", [False, True], ids=["by its log", "by a snapshot"])
-def test_a_learner_that_lost_its_log_is_brought_up_to_date_afresh(cluster: Build, compacted: bool) -> None:
+def test_a_learner_that_lost_its_log_is_brought_up_to_date_afresh(cluster, compacted):
     """It has no vote, so nothing was built on what it had acknowledged."""
     nodes = cluster(3, learners=(3,))
     nodes.elect(1)
@@ -97,7 +94,7 @@ def test_a_learner_that_lost_its_log_is_brought_up_to_date_afresh(cluster: Build
     assert nodes.applied[3][-1].data == b"c"
 
 
-def test_a_learner_that_lost_its_log_in_the_middle_of_a_snapshot_is_sent_another(cluster: Build) -> None:
+def test_a_learner_that_lost_its_log_in_the_middle_of_a_snapshot_is_sent_another(cluster):
     nodes = cluster(3, learners=(3,))
     nodes.elect(1)
     nodes.propose(1, b"a")
@@ -119,7 +116,7 @@ def test_a_learner_that_lost_its_log_in_the_middle_of_a_snapshot_is_sent_another
     assert nodes[3].commit_index == nodes[1].commit_index
 
 
-def test_a_voter_that_lost_its_log_halts(cluster: Build) -> None:
+def test_a_voter_that_lost_its_log_halts(cluster):
     """What it had acknowledged may be committed by its word (§5.1): it must not go on as if it were new."""
     nodes = cluster(3)
     nodes.elect(1)

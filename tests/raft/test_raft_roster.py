@@ -1,7 +1,5 @@
 """Which key belongs to which member, whose messages count, and when a node believes that it was removed."""
 
-from __future__ import annotations
-
 import pytest
 from raft_driven import CLUSTER, Node, member, roster
 
@@ -30,13 +28,13 @@ def changed(before: Roster, kind: str, node_id: int, after: ConfState = ALL, **c
     return before.changed(ConfChangeV2((single,), context=encode_context(ChangeContext(**context))), after)
 
 
-def test_the_first_member_names_the_cluster() -> None:
+def test_the_first_member_names_the_cluster():
     assert Roster().roles == {"voters": ()}
     first = changed(Roster(), "ADD", 1, members=(member(1),))
     assert changed(first, "ADD", 2, members=(member(2, cluster_id=b"other"),)).cluster_id == CLUSTER
 
 
-def test_an_announced_key_counts_beside_the_old_one_until_it_replaces_it_or_its_member_leaves() -> None:
+def test_an_announced_key_counts_beside_the_old_one_until_it_replaces_it_or_its_member_leaves():
     both = changed(roster(), "UPDATE", 2, next_keys=(NextKey(2, b"next"),))
     assert [both.next_key(node_id) for node_id in (1, 2)] == [None, b"next"]
     assert [both.by_endpoint(key) for key in (b"key 2", b"next", b"other")] == [member(2), member(2), None]
@@ -45,7 +43,7 @@ def test_an_announced_key_counts_beside_the_old_one_until_it_replaces_it_or_its_
     assert changed(both, "REMOVE", 2, ConfState((1, 3))).next_keys == ()
 
 
-def test_a_removed_voter_keeps_its_key_while_joint_and_is_remembered_until_it_returns() -> None:
+def test_a_removed_voter_keeps_its_key_while_joint_and_is_remembered_until_it_returns():
     joint = ConfState((1, 2), voters_outgoing=(1, 2, 3))
     leaving = changed(roster(), "REMOVE", 3, joint, members=(member(3, b"other"),))
     assert (leaving.members, leaving.removed) == (roster().members, ())
@@ -54,7 +52,7 @@ def test_a_removed_voter_keeps_its_key_while_joint_and_is_remembered_until_it_re
     assert changed(left, "ADD", 3, members=(member(3),)).removed == ()
 
 
-def test_a_recovered_cluster_has_the_survivor_alone() -> None:
+def test_a_recovered_cluster_has_the_survivor_alone():
     recovered = roster().recovered(2, b"next", b"new")
     assert recovered.members == (member(2, b"next", b"new"),)
     assert FormerMember(3, b"key 3") in recovered.removed
@@ -71,11 +69,11 @@ def test_a_recovered_cluster_has_the_survivor_alone() -> None:
         pytest.param((1, 2), "PROP", 0, False, id="proposal"),
     ],
 )
-def test_whose_message_counts(voters: tuple[int, ...], kind: str, leader_id: int, counts: bool) -> None:
+def test_whose_message_counts(voters, kind, leader_id, counts):
     assert is_named(Message(MessageType[kind], sender=9), roster(voters), leader_id) is counts
 
 
-def test_a_removal_is_believed_an_election_timeout_after_its_first_report_and_logged_once() -> None:
+def test_a_removal_is_believed_an_election_timeout_after_its_first_report_and_logged_once():
     node = Node()
     removal, believed = node.driver.removal, []
     removal.applied(roster())

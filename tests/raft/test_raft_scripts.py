@@ -1,7 +1,5 @@
 """Transcripts: our own always, the reference's where they are at hand."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest
@@ -19,7 +17,7 @@ REFERENCE = Path(__file__).parents[2] / ".." / "shared" / "raft"
 
 
 @pytest.mark.parametrize("path", scripts_in(OWN), ids=lambda path: path.stem)
-def test_own_script(path: Path) -> None:
+def test_own_script(path):
     tally = run_script(path)
     assert tally.cases
     assert not tally.t2, "\n".join(map(str, tally.t2))
@@ -27,7 +25,7 @@ def test_own_script(path: Path) -> None:
 
 @pytest.mark.skipif(not REFERENCE.is_dir(), reason="the reference's scripts are not here")
 @pytest.mark.parametrize("folder", ["quorum", "confchange", "interaction"])
-def test_reference_scripts(folder: str) -> None:
+def test_reference_scripts(folder):
     scripts = scripts_in(REFERENCE / folder)
     assert scripts
     for path in scripts:
@@ -36,7 +34,7 @@ def test_reference_scripts(folder: str) -> None:
         assert not tally.t2, "\n".join(map(str, tally.t2))
 
 
-def test_a_script_is_read(tmp_path: Path) -> None:
+def test_a_script_is_read(tmp_path):
     path = tmp_path / "one.txt"
     path.write_text(
         "# why\nadd-nodes 3 voters=(1, 2,3) index=10\ninput\n----\nok\n\n"
@@ -49,19 +47,19 @@ def test_a_script_is_read(tmp_path: Path) -> None:
     assert second.expected == "a\n\nb"
 
 
-def test_a_script_that_breaks_off_is_refused(tmp_path: Path) -> None:
+def test_a_script_that_breaks_off_is_refused(tmp_path):
     path = tmp_path / "broken.txt"
     path.write_text("campaign 1\n")
     with pytest.raises(ScriptError, match="ends within a command"):
         read_script(path)
 
 
-def test_log_lines_do_not_count() -> None:
+def test_log_lines_do_not_count():
     assert normalise("INFO one\n  DEBUG two\nReady\n") == "Ready"
     assert normalise("WARN only") == normalise("ok (quiet)") == "ok"
 
 
-def test_a_difference_is_found_in_its_tier(tmp_path: Path) -> None:
+def test_a_difference_is_found_in_its_tier(tmp_path):
     path = tmp_path / "differs.txt"
     path.write_text(
         "add-nodes 1 voters=(1) index=2\n----\nok\n\n"
@@ -80,7 +78,7 @@ def output(tmp_path: Path, *commands: str) -> list[str]:
     return [script.handle(case).rstrip("\n") for case in read_script(path)]
 
 
-def test_lines_of_input_are_commands_too(tmp_path: Path) -> None:
+def test_lines_of_input_are_commands_too(tmp_path):
     printed = output(
         tmp_path,
         "log-level none\nadd-nodes 2 voters=(1 2) index=3\ncampaign 1\nstabilize",
@@ -114,11 +112,11 @@ def test_lines_of_input_are_commands_too(tmp_path: Path) -> None:
         ("restart 1", "HardState Term:0 Commit:3 Applied:3 Log:1/3"),
     ],
 )
-def test_what_a_command_says_when_there_is_little_to_say(tmp_path: Path, command: str, printed: str) -> None:
+def test_what_a_command_says_when_there_is_little_to_say(tmp_path, command, printed):
     assert output(tmp_path, "add-nodes 1 voters=(1) index=3", command) == ["ok", printed]
 
 
-def test_an_answer_from_a_stranger_is_refused_aloud(tmp_path: Path) -> None:
+def test_an_answer_from_a_stranger_is_refused_aloud(tmp_path):
     printed = output(
         tmp_path,
         "add-nodes 1 voters=(1) index=3",
@@ -137,16 +135,14 @@ def test_an_answer_from_a_stranger_is_refused_aloud(tmp_path: Path) -> None:
     ]
 
 
-def test_text_is_quoted_as_go_does() -> None:
+def test_text_is_quoted_as_go_does():
     assert describe.quoted('a"b\\ é\n\t\x01\x7f\u200b'.encode()) == '"a\\"b\\\\ é\\n\\t\\x01\\x7f\\u200b"'
     assert describe.quoted(b"\xff\x00") == '"\\xff\\x00"'
     assert describe.message(Message(MessageType.BEAT, to=10, sender=255)) == "ff->a MsgBeat Term:0 Log:0/0"
     assert describe.read_states([ReadState(7, b"x"), ReadState(8, b"")]) == 'ReadStates [{7 "x"} {8 ""}]'
 
 
-def test_the_tally_is_the_last_line_and_differences_are_diffs(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_the_tally_is_the_last_line_and_differences_are_diffs(tmp_path, capsys):
     (tmp_path / "inner").mkdir()
     (tmp_path / "inner" / "good").write_text(
         "committed cfg=(1) idx=(7)\n----\n     idx\n>      7    (id=1)\n7\n"

@@ -1,7 +1,5 @@
 """News of the disk that comes late, out of order, or for what is no longer so (thesis §10.2.1)."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest
@@ -38,7 +36,7 @@ def tell(raw: RawNode, work: Message) -> None:
 
 
 @pytest.mark.parametrize("order", list(itertools.permutations(range(3))))
-def test_writes_confirmed_out_of_order_strand_nothing(order: tuple[int, ...]) -> None:
+def test_writes_confirmed_out_of_order_strand_nothing(order):
     """openraft #1964: whichever of three writes is heard of last, in the end all are known to be on
     disk, and on the way nothing that was known is unlearned."""
     raw = lone_leader()
@@ -55,7 +53,7 @@ def test_writes_confirmed_out_of_order_strand_nothing(order: tuple[int, ...]) ->
     assert raw.raft.log.unstable.offset == 5
 
 
-def test_a_leaders_word_to_itself_is_of_its_term() -> None:
+def test_a_leaders_word_to_itself_is_of_its_term():
     """Its own disk answers after it was deposed and elected again: by then the entry is another one."""
     raw = lone_node(async_storage_writes=True)
     raw.campaign()
@@ -77,7 +75,7 @@ def test_a_leaders_word_to_itself_is_of_its_term() -> None:
     assert raw.raft.progress[1].match == own + 1
 
 
-def test_a_leader_deposed_before_its_ready_is_done_does_not_count_itself() -> None:
+def test_a_leader_deposed_before_its_ready_is_done_does_not_count_itself():
     """The same where core and disk go in step: what comes between a Ready and its `advance` is later."""
     raw = lone_node(log=entries(1), term=1)
     make_leader(raw)

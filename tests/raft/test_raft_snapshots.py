@@ -1,7 +1,5 @@
 """Snapshots in the core (§7): who gets one, what it replaces, how its sending may fail."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest
@@ -57,7 +55,7 @@ def refuse(raw: RawNode, hint: int = 0) -> list[Message]:
 # --- taking one -------------------------------------------------------------------------------
 
 
-def test_a_snapshot_restores_log_commit_and_members() -> None:
+def test_a_snapshot_restores_log_commit_and_members():
     raw = lone_node(term=1)
     (response,) = snap(raw, snapshot(11, 4, (1, 2), learners=(3,)))
     assert (response.type, response.index, raw.leader_id) == (T.APP_RESP, 11, 2)
@@ -67,7 +65,7 @@ def test_a_snapshot_restores_log_commit_and_members() -> None:
     assert storage(raw).last_index() == 11
 
 
-def test_a_snapshot_leaves_no_conflicting_log_behind() -> None:
+def test_a_snapshot_leaves_no_conflicting_log_behind():
     """hashicorp/raft #697: a log that ends beyond the snapshot, with other entries, is gone."""
     raw = lone_node(log=entries(1, 1, 2, 2, 2, 2), commit=2)
     snap(raw, snapshot(4, 3))
@@ -81,14 +79,14 @@ def test_a_snapshot_leaves_no_conflicting_log_behind() -> None:
     assert storage(raw).term(5) == 5
 
 
-def test_a_snapshot_keeps_no_stale_member() -> None:
+def test_a_snapshot_keeps_no_stale_member():
     """openraft #1808: members are the snapshot's and no others."""
     raw = lone_node(voters=(1, 2, 3, 4), term=1)
     snap(raw, snapshot(11, 4, (1, 5)))
     assert set(raw.raft.progress) == {1, 5}
 
 
-def test_a_joint_configuration_survives_a_snapshot() -> None:
+def test_a_joint_configuration_survives_a_snapshot():
     raw = lone_node(term=1)
     members = ConfState((1, 2, 4), (5,), (1, 2, 3), (3,), auto_leave=True)
     snap(raw, Snapshot(b"", SnapshotMetadata(members, 11, 4)))
@@ -104,9 +102,7 @@ def test_a_joint_configuration_survives_a_snapshot() -> None:
     ],
     ids=["being removed", "being demoted", "a learner"],
 )
-def test_a_snapshot_finds_its_taker_in_any_set_of_a_joint_configuration(
-    members: ConfState, promotable: bool
-) -> None:
+def test_a_snapshot_finds_its_taker_in_any_set_of_a_joint_configuration(members, promotable):
     """§6: until a joint configuration is left, one of the outgoing voters is a member like any other."""
     raw = lone_node(term=1)
     snap(raw, Snapshot(b"", SnapshotMetadata(members, 11, 4)))
@@ -122,13 +118,13 @@ def test_a_snapshot_finds_its_taker_in_any_set_of_a_joint_configuration(
     ],
     ids=["old", "stranger's"],
 )
-def test_a_snapshot_that_is_ignored(item: Snapshot, why: str) -> None:
+def test_a_snapshot_that_is_ignored(item, why):
     raw = lone_node(log=entries(1, 1, 1), commit=3)
     (response,) = snap(raw, item)
     assert (response.index, raw.raft.log.last_index) == (3, 3), why
 
 
-def test_a_snapshot_of_what_the_log_has_only_commits() -> None:
+def test_a_snapshot_of_what_the_log_has_only_commits():
     """§7: "If existing log entry has same index and term as snapshot's last included entry, retain log
     entries following it"."""
     raw = lone_node(log=entries(1, 1, 1), commit=1)
@@ -136,7 +132,7 @@ def test_a_snapshot_of_what_the_log_has_only_commits() -> None:
     assert (raw.commit_index, response.index, raw.raft.log.last_index) == (2, 2, 3)
 
 
-def test_a_node_does_not_campaign_while_its_snapshot_is_being_written() -> None:
+def test_a_node_does_not_campaign_while_its_snapshot_is_being_written():
     raw = lone_node(term=1)
     raw.step(Message(T.SNAP, to=1, sender=2, term=5, snapshot=snapshot(11, 4)))
     assert not raw.raft.promotable
@@ -144,7 +140,7 @@ def test_a_node_does_not_campaign_while_its_snapshot_is_being_written() -> None:
     assert raw.raft.promotable
 
 
-def test_a_snapshot_written_in_an_earlier_term_still_counts() -> None:
+def test_a_snapshot_written_in_an_earlier_term_still_counts():
     """Asynchronous writes: entries of an earlier term may be overwritten since, a snapshot never is."""
     raw = lone_node(term=1, async_storage_writes=True)
     raw.step(Message(T.SNAP, to=1, sender=2, term=5, snapshot=snapshot(11, 4)))
@@ -161,7 +157,7 @@ def test_a_snapshot_written_in_an_earlier_term_still_counts() -> None:
 # --- sending one ------------------------------------------------------------------------------
 
 
-def test_who_needs_what_is_compacted_gets_a_snapshot_and_then_nothing() -> None:
+def test_who_needs_what_is_compacted_gets_a_snapshot_and_then_nothing():
     raw = compacted_leader()
     (message,) = refuse(raw)
     assert message.type is T.SNAP
@@ -173,7 +169,7 @@ def test_who_needs_what_is_compacted_gets_a_snapshot_and_then_nothing() -> None:
     assert [m.to for m in of_type(take(raw), T.APP)] == []
 
 
-def test_who_is_silent_gets_no_snapshot() -> None:
+def test_who_is_silent_gets_no_snapshot():
     """It would be much to send in vain."""
     raw = compacted_leader()
     raw.raft.progress[2].recent_active = False
@@ -182,7 +178,7 @@ def test_who_is_silent_gets_no_snapshot() -> None:
     assert of_type(take(raw), T.SNAP) == []
 
 
-def test_a_snapshot_that_can_not_be_had_now_is_tried_again() -> None:
+def test_a_snapshot_that_can_not_be_had_now_is_tried_again():
     raw = compacted_leader()
     store = storage(raw)
     kept, store._snapshot = store._snapshot, Snapshot()
@@ -193,7 +189,7 @@ def test_a_snapshot_that_can_not_be_had_now_is_tried_again() -> None:
 
 
 @pytest.mark.parametrize(("failed", "next_index"), [(False, 4), (True, 1)])
-def test_a_snapshot_reported_is_probed_after_the_next_answer(failed: bool, next_index: int) -> None:
+def test_a_snapshot_reported_is_probed_after_the_next_answer(failed, next_index):
     raw = compacted_leader()
     refuse(raw)
     raw.report_snapshot(2, failed)
@@ -206,7 +202,7 @@ def test_a_snapshot_reported_is_probed_after_the_next_answer(failed: bool, next_
 @pytest.mark.parametrize(
     ("index", "state"), [(4, ReplicationState.REPLICATE), (3, ReplicationState.SNAPSHOT)]
 )
-def test_an_answer_ends_it_if_the_log_can_go_on_from_there(index: int, state: ReplicationState) -> None:
+def test_an_answer_ends_it_if_the_log_can_go_on_from_there(index, state):
     """Whatever snapshot the follower took: the log now starts after 4."""
     raw = compacted_leader()
     refuse(raw)
@@ -217,7 +213,7 @@ def test_an_answer_ends_it_if_the_log_can_go_on_from_there(index: int, state: Re
     assert raw.raft.progress[2].state is state
 
 
-def test_a_slow_node_catches_up_by_snapshot(cluster: Build) -> None:
+def test_a_slow_node_catches_up_by_snapshot(cluster):
     nodes = cluster(3)
     nodes.elect(1)
     nodes.isolate(3)
@@ -232,7 +228,7 @@ def test_a_slow_node_catches_up_by_snapshot(cluster: Build) -> None:
     assert nodes.data_of(3) == [b"y"]
 
 
-def test_a_compaction_to_the_very_tip(cluster: Build) -> None:
+def test_a_compaction_to_the_very_tip(cluster):
     nodes = cluster(3)
     nodes.elect(1)
     nodes.propose(1, b"a")
@@ -243,7 +239,7 @@ def test_a_compaction_to_the_very_tip(cluster: Build) -> None:
     assert all(nodes.data_of(i)[-1] == b"b" for i in nodes.raws)
 
 
-def test_a_snapshot_and_its_answer_share_one_write() -> None:
+def test_a_snapshot_and_its_answer_share_one_write():
     """The answer promises the snapshot, so it leaves with the same persist."""
     raw = lone_node(term=1)
     raw.step(Message(T.SNAP, to=1, sender=2, term=5, snapshot=snapshot(11, 4)))

@@ -1,7 +1,5 @@
 """Leadership transfer (thesis §3.10)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest
@@ -15,7 +13,7 @@ T = MessageType
 Build = Callable[..., Cluster]
 
 
-def test_transfer_to_an_up_to_date_node_and_back(cluster: Build) -> None:
+def test_transfer_to_an_up_to_date_node_and_back(cluster):
     nodes = cluster(3)
     nodes.elect(1)
     for transferee in (2, 1):
@@ -25,7 +23,7 @@ def test_transfer_to_an_up_to_date_node_and_back(cluster: Build) -> None:
 
 
 @pytest.mark.parametrize("settings", [{"check_quorum": True}, {"check_quorum": True, "pre_vote": True}])
-def test_transfer_overrides_leases(cluster: Build, settings: dict[str, bool]) -> None:
+def test_transfer_overrides_leases(cluster, settings):
     """The others hear the old leader, and still vote: it asked for this itself."""
     nodes = cluster(3, **settings)
     nodes.elect(1)
@@ -34,7 +32,7 @@ def test_transfer_overrides_leases(cluster: Build, settings: dict[str, bool]) ->
     assert nodes.leaders() == [3]
 
 
-def test_transfer_asked_of_a_follower(cluster: Build) -> None:
+def test_transfer_asked_of_a_follower(cluster):
     nodes = cluster(3)
     nodes.elect(1)
     nodes[2].transfer_leader(3)
@@ -42,7 +40,7 @@ def test_transfer_asked_of_a_follower(cluster: Build) -> None:
     assert nodes.leaders() == [3]
 
 
-def test_transfer_to_a_slow_node_brings_it_up_to_date_first(cluster: Build) -> None:
+def test_transfer_to_a_slow_node_brings_it_up_to_date_first(cluster):
     nodes = cluster(3)
     nodes.elect(1)
     nodes.isolate(3)
@@ -55,7 +53,7 @@ def test_transfer_to_a_slow_node_brings_it_up_to_date_first(cluster: Build) -> N
     assert nodes.data_of(3) == [b"a", b"b"]
 
 
-def test_transfer_to_a_node_that_needs_a_snapshot(cluster: Build) -> None:
+def test_transfer_to_a_node_that_needs_a_snapshot(cluster):
     nodes = cluster(3)
     nodes.elect(1)
     nodes.isolate(3)
@@ -69,7 +67,7 @@ def test_transfer_to_a_node_that_needs_a_snapshot(cluster: Build) -> None:
 
 
 @pytest.mark.parametrize("transferee", [1, 9, 4], ids=["itself", "a stranger", "a learner"])
-def test_transfer_to_whom_it_makes_no_sense(cluster: Build, transferee: int) -> None:
+def test_transfer_to_whom_it_makes_no_sense(cluster, transferee):
     nodes = cluster(4, learners=(4,))
     nodes.elect(1)
     nodes[1].transfer_leader(transferee)
@@ -79,7 +77,7 @@ def test_transfer_to_whom_it_makes_no_sense(cluster: Build, transferee: int) -> 
     assert nodes.data_of(4) == [b"x"]
 
 
-def test_proposals_are_dropped_during_a_transfer() -> None:
+def test_proposals_are_dropped_during_a_transfer():
     raw = lone_node()
     make_leader(raw)
     raw.transfer_leader(2)
@@ -88,7 +86,7 @@ def test_proposals_are_dropped_during_a_transfer() -> None:
     assert raw.raft.lead_transferee == 2
 
 
-def test_a_transfer_that_fails_is_given_up(cluster: Build) -> None:
+def test_a_transfer_that_fails_is_given_up(cluster):
     """§3.10: after an election timeout the leader goes on."""
     nodes = cluster(3, check_quorum=True)
     nodes.elect(1)
@@ -102,7 +100,7 @@ def test_a_transfer_that_fails_is_given_up(cluster: Build) -> None:
 
 
 @pytest.mark.parametrize("change", [remove(3), add_learner(3)], ids=["removed", "demoted"])
-def test_a_transfer_to_one_who_leaves_is_given_up(change: object) -> None:
+def test_a_transfer_to_one_who_leaves_is_given_up(change):
     raw = lone_node()
     make_leader(raw)
     raw.transfer_leader(3)
@@ -112,7 +110,7 @@ def test_a_transfer_to_one_who_leaves_is_given_up(change: object) -> None:
     raw.propose(b"x")
 
 
-def test_a_second_transfer_replaces_the_first(cluster: Build) -> None:
+def test_a_second_transfer_replaces_the_first(cluster):
     nodes = cluster(3)
     nodes.elect(1)
     nodes.isolate(3)
@@ -123,7 +121,7 @@ def test_a_second_transfer_replaces_the_first(cluster: Build) -> None:
     assert nodes.leaders() == [2]
 
 
-def test_a_transfer_back_to_the_leader_calls_off_the_first(cluster: Build) -> None:
+def test_a_transfer_back_to_the_leader_calls_off_the_first(cluster):
     """Asked to hand over to itself, a leader whose heir is not there yet goes on at once."""
     nodes = cluster(3)
     nodes.elect(1)
@@ -135,7 +133,7 @@ def test_a_transfer_back_to_the_leader_calls_off_the_first(cluster: Build) -> No
     assert (nodes.leaders(), nodes.data_of(2)) == ([1], [b"x"])
 
 
-def test_a_vote_of_a_higher_term_ends_a_transfer() -> None:
+def test_a_vote_of_a_higher_term_ends_a_transfer():
     raw = lone_node()
     make_leader(raw)
     raw.transfer_leader(3)
@@ -143,7 +141,7 @@ def test_a_vote_of_a_higher_term_ends_a_transfer() -> None:
     assert (raw.role, raw.term, raw.raft.lead_transferee) == (Role.FOLLOWER, 5, 0)
 
 
-def test_a_repeated_transfer_does_not_extend_the_first(cluster: Build) -> None:
+def test_a_repeated_transfer_does_not_extend_the_first(cluster):
     raw = lone_node()
     make_leader(raw)
     raw.transfer_leader(2)
@@ -155,7 +153,7 @@ def test_a_repeated_transfer_does_not_extend_the_first(cluster: Build) -> None:
     assert raw.raft.lead_transferee == 0
 
 
-def test_timeout_now_makes_even_a_follower_who_hears_a_leader_campaign() -> None:
+def test_timeout_now_makes_even_a_follower_who_hears_a_leader_campaign():
     raw = lone_node(pre_vote=True, check_quorum=True, term=1)
     raw.step(Message(T.HEARTBEAT, to=1, sender=2, term=1))
     raw.step(Message(T.TIMEOUT_NOW, to=1, sender=2, term=1))
@@ -163,7 +161,7 @@ def test_timeout_now_makes_even_a_follower_who_hears_a_leader_campaign() -> None
     assert all(m.context for m in of_type(take(raw), T.VOTE))
 
 
-def test_timeout_now_means_nothing_to_one_who_can_not_lead() -> None:
+def test_timeout_now_means_nothing_to_one_who_can_not_lead():
     raw = lone_node(3, voters=(1, 2), learners=(3,), term=1)
     raw.step(Message(T.TIMEOUT_NOW, to=3, sender=2, term=1))
     assert raw.role is Role.FOLLOWER

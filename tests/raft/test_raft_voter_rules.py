@@ -1,7 +1,5 @@
 """What a follower or a candidate does with messages that are late, repeated or meant for another role."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any
@@ -44,13 +42,13 @@ FORBIDDEN: dict[str, Callable[[RaftState], None]] = {
 
 
 @pytest.mark.parametrize("complaint", FORBIDDEN)
-def test_a_leader_halts_at_a_step_that_raft_forbids(complaint: str) -> None:
+def test_a_leader_halts_at_a_step_that_raft_forbids(complaint):
     make_leader(raw := lone_node())
     with pytest.raises(InvariantViolation, match=complaint):
         FORBIDDEN[complaint](raw.raft)
 
 
-def test_timeouts_are_drawn_from_the_configured_range() -> None:
+def test_timeouts_are_drawn_from_the_configured_range():
     nodes = [lone_node(election_ticks_max=ELECTION_TICKS + 2, rng=random.Random(seed)) for seed in range(10)]
     assert {raw.raft.randomized_timeout for raw in nodes} == {ELECTION_TICKS, ELECTION_TICKS + 1}
 
@@ -63,7 +61,7 @@ def test_timeouts_are_drawn_from_the_configured_range() -> None:
     [(Role.CANDIDATE, Type.APP_RESP), (Role.PRE_CANDIDATE, Type.VOTE_RESP)],
     ids=["vote", "pre-vote"],
 )
-def test_only_an_answer_to_the_question_asked_counts(role: Role, kind: Type) -> None:
+def test_only_an_answer_to_the_question_asked_counts(role, kind):
     raw = lone_node(term=1, pre_vote=role is Role.PRE_CANDIDATE)
     raw.campaign()
     take(raw)
@@ -81,8 +79,8 @@ def test_only_an_answer_to_the_question_asked_counts(role: Role, kind: Type) -> 
     ],
 )
 def test_a_commit_index_is_learnt_only_from_a_refused_vote_that_names_an_entry_of_this_log(
-    kind: Type, reject: bool, commit: int, log_term: int, learnt: int
-) -> None:
+    kind, reject, commit, log_term, learnt
+):
     raw = lone_node(log=entries(1, 1, 1), term=3)
     tell(raw, kind, 2, reject=reject, commit=commit, log_term=log_term)
     assert raw.commit_index == learnt
@@ -91,17 +89,17 @@ def test_a_commit_index_is_learnt_only_from_a_refused_vote_that_names_an_entry_o
 # --- granting votes ---------------------------------------------------------------------------
 
 
-def test_a_pre_vote_for_this_term_is_refused_after_a_vote_for_another() -> None:
+def test_a_pre_vote_for_this_term_is_refused_after_a_vote_for_another():
     assert grants(lone_node(term=2, vote=2), Type.PRE_VOTE, 3, term=2) == [False]
 
 
-def test_a_repeated_request_is_granted_again_after_its_sender_has_won() -> None:
+def test_a_repeated_request_is_granted_again_after_its_sender_has_won():
     raw = lone_node(term=2, vote=2)
     tell(raw, Type.HEARTBEAT, 2)
     assert grants(raw, Type.VOTE, 2, term=2) == [True]
 
 
-def test_a_node_that_holds_its_vote_still_tells_a_candidate_of_a_later_term() -> None:
+def test_a_node_that_holds_its_vote_still_tells_a_candidate_of_a_later_term():
     raw = lone_node(term=3, check_quorum=True, leader_lease=True)
     assert grants(raw, Type.PRE_VOTE, 2, term=2) == [False]
     assert raw.raft.vote_refusal == (2, 2, "this node is already in term 3")
@@ -119,8 +117,8 @@ def test_a_node_that_holds_its_vote_still_tells_a_candidate_of_a_later_term() ->
     ],
 )
 def test_a_vote_is_held_in_a_new_term_only_while_another_node_may_rely_on_its_lease(
-    leader: int, lease: bool, kind: Type, answers: list[bool]
-) -> None:
+    leader, lease, kind, answers
+):
     raw = lone_node(check_quorum=True, leader_lease=lease)
     if leader == raw.node_id:
         make_leader(raw)
@@ -130,7 +128,7 @@ def test_a_vote_is_held_in_a_new_term_only_while_another_node_may_rely_on_its_le
     assert grants(raw, Type.VOTE, 3, term=2) == answers
 
 
-def test_a_learner_votes_however_long_its_leader_has_been_silent() -> None:
+def test_a_learner_votes_however_long_its_leader_has_been_silent():
     raw = lone_node(voters=(2, 3), learners=(1,), check_quorum=True)
     tell(raw, Type.HEARTBEAT, 2, term=1)
     for silent in range(1, 3 * ELECTION_TICKS):
@@ -141,32 +139,32 @@ def test_a_learner_votes_however_long_its_leader_has_been_silent() -> None:
 # --- following --------------------------------------------------------------------------------
 
 
-def test_with_pre_vote_alone_an_old_leader_is_told_the_later_term() -> None:
+def test_with_pre_vote_alone_an_old_leader_is_told_the_later_term():
     (told,) = tell(lone_node(term=3, pre_vote=True), Type.HEARTBEAT, 2, term=2)
     assert (told.type, told.term) == (Type.APP_RESP, 3)
 
 
-def test_a_request_without_a_sender_is_forwarded_as_this_nodes_own() -> None:
+def test_a_request_without_a_sender_is_forwarded_as_this_nodes_own():
     raw = lone_node(term=1)
     tell(raw, Type.HEARTBEAT, 2)
     assert [(each.to, each.sender) for each in tell(raw, Type.READ_INDEX, 0, term=0)] == [(2, 1)]
 
 
 @pytest.mark.parametrize("kind", [Type.APP, Type.SNAP], ids=["append", "snapshot"])
-def test_what_is_older_than_the_commit_index_is_answered_with_that_index(kind: Type) -> None:
+def test_what_is_older_than_the_commit_index_is_answered_with_that_index(kind):
     raw = lone_node(log=entries(1, 1, 1, 1), compacted=3)
     (told,) = tell(raw, kind, 2, index=1, log_term=1, snapshot=snapshot_at(2))
     assert (told.reject, told.index, raw.commit_index, raw.last_index) == (False, 3, 3, 4)
 
 
-def test_a_snapshot_from_an_old_leader_changes_nothing() -> None:
+def test_a_snapshot_from_an_old_leader_changes_nothing():
     raw = lone_node(term=3)
     assert tell(raw, Type.SNAP, 2, term=2, snapshot=snapshot_at(5)) == []
     assert (raw.raft.log.applied, raw.last_index) == (0, 0)
 
 
 @pytest.mark.parametrize("count", [0, 1])
-def test_a_report_of_entries_applied_before_a_snapshot_leaves_the_applied_index(count: int) -> None:
+def test_a_report_of_entries_applied_before_a_snapshot_leaves_the_applied_index(count):
     raw = lone_node(log=entries(1), commit=1)
     tell(raw, Type.SNAP, 2, snapshot=snapshot_at(5))
     tell(raw, Type.STORAGE_APPLY_RESP, LOCAL_APPLY_THREAD, term=0, entries=tuple(entries(1)[:count]))

@@ -1,7 +1,5 @@
 """Raft messages as bytes: what goes over comes back, what is local or broken does not pass."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import given, settings

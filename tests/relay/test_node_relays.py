@@ -1,7 +1,5 @@
 """Which relays a node uses, by its settings and by what others announce."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 
@@ -41,8 +39,8 @@ def wanted(relays: NodeRelays) -> list[str]:
 
 
 def test_the_relays_given_come_before_those_announced_which_all_nodes_take_in_one_order(
-    tmp_path: Path,
-) -> None:
+    tmp_path,
+):
     others = (
         "https://b.example.com",
         None,
@@ -54,14 +52,14 @@ def test_the_relays_given_come_before_those_announced_which_all_nodes_take_in_on
     assert wanted(relays) == ["given.example.com", "z.example.com", "a.example.com", "b.example.com"]
 
 
-def test_custom_follows_nobody_and_disabled_uses_none(tmp_path: Path) -> None:
+def test_custom_follows_nobody_and_disabled_uses_none(tmp_path):
     announced = "https://a.example.com"
     assert wanted(node(tmp_path, announced, relay_mode="custom", relay_url=GIVEN)) == ["given.example.com"]
     assert wanted(node(tmp_path, announced, relay_mode="disabled", relay_url=GIVEN)) == []
     assert wanted(node(tmp_path)) == []
 
 
-def test_a_peer_is_looked_for_where_it_says_that_it_is(tmp_path: Path) -> None:
+def test_a_peer_is_looked_for_where_it_says_that_it_is(tmp_path):
     relays = node(tmp_path, "https://a.example.com")
     assert relays._announced(bytes(32)) == "wss://a.example.com/relay"
     assert relays._announced(b"1" * 32) is None
@@ -77,7 +75,7 @@ def test_a_peer_is_looked_for_where_it_says_that_it_is(tmp_path: Path) -> None:
         ({"relay_server_url": GIVEN}, "iroh.relay_server is off"),
     ],
 )
-def test_what_cannot_be_is_said_before_a_node_starts(iroh: dict[str, Any], says: str, tmp_path: Path) -> None:
+def test_what_cannot_be_is_said_before_a_node_starts(iroh, says, tmp_path):
     config = ClusterBootstrapConfig(
         node_id=1, cookie=COOKIE, data_dir=str(tmp_path / "n"), iroh=IrohConfig(**iroh)
     )
@@ -93,7 +91,7 @@ def test_what_cannot_be_is_said_before_a_node_starts(iroh: dict[str, Any], says:
         ({"relay_server": True}, "no other node is told of it"),
     ],
 )
-def test_what_is_probably_a_mistake_is_warned_of(iroh: dict[str, Any], says: str, tmp_path: Path) -> None:
+def test_what_is_probably_a_mistake_is_warned_of(iroh, says, tmp_path):
     config = ClusterBootstrapConfig(
         node_id=1, cookie=COOKIE, data_dir=str(tmp_path / "n"), iroh=IrohConfig(**iroh)
     )

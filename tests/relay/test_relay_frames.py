@@ -1,7 +1,5 @@
 """What a relay and its clients say to each other, as bytes; and the heart of a relay without any network."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -13,7 +11,6 @@ from aspen.ratelimit import Rate
 from aspen.relay.core import (
     Datagram,
     DroppingQueue,
-    Frame,
     Gone,
     Hub,
     Observed,
@@ -41,14 +38,14 @@ FRAMES = st.one_of(
 
 
 @given(FRAMES)
-def test_what_is_encoded_decodes_to_the_same(frame: Frame) -> None:
+def test_what_is_encoded_decodes_to_the_same(frame):
     encoded = encode_frame(frame)
     assert len(encoded) <= RELAY_FRAME_BYTES
     assert decode_frame(encoded) == frame
 
 
 @given(st.binary(max_size=RELAY_FRAME_BYTES + 10))
-def test_any_bytes_are_a_frame_or_refused(data: bytes) -> None:
+def test_any_bytes_are_a_frame_or_refused(data):
     try:
         frame = decode_frame(data)
     except RelayError:
@@ -57,7 +54,7 @@ def test_any_bytes_are_a_frame_or_refused(data: bytes) -> None:
 
 
 @given(FRAMES, st.data())
-def test_a_frame_that_is_cut_off_is_never_another_kind(frame: Frame, data: st.DataObject) -> None:
+def test_a_frame_that_is_cut_off_is_never_another_kind(frame, data):
     encoded = encode_frame(frame)
     cut = encoded[: data.draw(st.integers(0, len(encoded) - 1))]
     try:
@@ -80,7 +77,7 @@ def test_a_frame_that_is_cut_off_is_never_another_kind(frame: Frame, data: st.Da
         (b"\x06\x09short", "malformed"),
     ],
 )
-def test_refusals_say_what_is_wrong(data: bytes, code: str) -> None:
+def test_refusals_say_what_is_wrong(data, code):
     with pytest.raises(RelayError) as caught:
         decode_frame(data)
     assert caught.value.code == code
@@ -96,7 +93,7 @@ def test_refusals_say_what_is_wrong(data: bytes, code: str) -> None:
         ("http://[2001:db8::1]:80", "ws://[2001:db8::1]/relay", "[2001:db8::1]"),
     ],
 )
-def test_the_url_of_a_relay(text: str, websocket: str, name: str) -> None:
+def test_the_url_of_a_relay(text, websocket, name):
     url = parse_relay_url("iroh.relay_url", text)
     assert (url.websocket, url.name) == (websocket, name)
 
@@ -104,13 +101,13 @@ def test_the_url_of_a_relay(text: str, websocket: str, name: str) -> None:
 @pytest.mark.parametrize(
     "text", ["", "relay.example.com", "ftp://a", "https://", "https://u:p@a", "https://a?b", "https://a:x"]
 )
-def test_what_is_not_the_url_of_a_relay(text: str) -> None:
+def test_what_is_not_the_url_of_a_relay(text):
     with pytest.raises(ConfigError, match=r"iroh\.relay_url"):
         parse_relay_url("iroh.relay_url", text)
 
 
 @given(st.lists(st.integers(1, 60), max_size=40), st.integers(60, 200))
-def test_a_queue_keeps_the_newest_that_fit(sizes: list[int], max_bytes: int) -> None:
+def test_a_queue_keeps_the_newest_that_fit(sizes, max_bytes):
     queue = DroppingQueue(max_bytes)
     for number, size in enumerate(sizes):
         queue.push(bytes((number,)) * size)
@@ -125,7 +122,7 @@ def _key(number: int) -> bytes:
     return Identity.from_seed(bytes((number,)) * 32).endpoint_id
 
 
-def test_a_client_may_send_at_its_rate_and_no_more() -> None:
+def test_a_client_may_send_at_its_rate_and_no_more():
     hub = Hub(RelayLimits(datagrams=Rate(10, 5), bytes_=Rate(1_000, 2_000)))
     one, two = hub.enter(_key(1), lambda: None), hub.enter(_key(2), lambda: None)
     for _ in range(8):
@@ -140,7 +137,7 @@ def test_a_client_may_send_at_its_rate_and_no_more() -> None:
     assert len(two.queue) == 8
 
 
-def test_who_is_not_there_is_reported_to_the_sender() -> None:
+def test_who_is_not_there_is_reported_to_the_sender():
     hub = Hub(RelayLimits())
     woken: list[int] = []
     one = hub.enter(_key(1), lambda: woken.append(1))
@@ -151,7 +148,7 @@ def test_who_is_not_there_is_reported_to_the_sender() -> None:
     assert (woken, hub.dropped["gone"], hub.forwarded) == ([1], 1, 0)
 
 
-def test_a_newer_connection_with_the_same_key_takes_the_place() -> None:
+def test_a_newer_connection_with_the_same_key_takes_the_place():
     hub = Hub(RelayLimits(clients=1))
     older = hub.enter(_key(1), lambda: None)
     newer = hub.enter(_key(1), lambda: None)
@@ -164,6 +161,6 @@ def test_a_newer_connection_with_the_same_key_takes_the_place() -> None:
     assert caught.value.code == "full"
 
 
-def test_a_refusal_may_quote_what_is_no_text() -> None:
+def test_a_refusal_may_quote_what_is_no_text():
     refused = decode_frame(encode_frame(Refused("wrong_name", "this is caf\udce9")))
     assert refused == Refused("wrong_name", "this is caf?")

@@ -1,11 +1,8 @@
 """A relay's own `/metrics`: what it counts, and who may read it. The page: tests/e2e/test_e2e_metrics.py."""
 
-from __future__ import annotations
-
 import aiohttp
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
-from relay_stations import Lines, Relays
 
 from aspen.errors import ConfigError
 from aspen.relay.core import RelayAccess, RelayLimits
@@ -33,7 +30,7 @@ async def samples(relay: StandaloneRelay) -> dict[tuple[str, str], float]:
     }
 
 
-async def test_clients_datagrams_and_refusals_are_counted(relay: Relays, line: Lines) -> None:
+async def test_clients_datagrams_and_refusals_are_counted(relay, line):
     there = await relay(limits=RelayLimits(clients=7))
     one, other = [await line(there) for _ in range(2)]
     stranger = await line(there, cookie="another cookie than the relay has", wait=False)
@@ -73,12 +70,12 @@ async def test_clients_datagrams_and_refusals_are_counted(relay: Relays, line: L
     ],
 )
 async def test_metrics_are_for_this_machine_or_for_who_holds_a_token(
-    listen: tuple[str, int],
-    admin: tuple[str, int] | None,
-    tokens: tuple[str, ...],
-    here: int,
-    there: int | None,
-) -> None:
+    listen,
+    admin,
+    tokens,
+    here,
+    there,
+):
     relay = StandaloneRelay(RelayAccess(open=True), RelayLimits(), tokens=tokens)
     await relay.start(listen, admin)
     try:
@@ -95,7 +92,7 @@ async def test_metrics_are_for_this_machine_or_for_who_holds_a_token(
         await relay.close()
 
 
-async def test_metrics_are_open_to_nobody_elsewhere_and_without_a_token() -> None:
+async def test_metrics_are_open_to_nobody_elsewhere_and_without_a_token():
     relay = StandaloneRelay(RelayAccess(open=True), RelayLimits())
     with pytest.raises(ConfigError, match="is not loopback: set a token"):
         await relay.start(LOOPBACK, ALL)

@@ -1,14 +1,12 @@
 """A relay on loopback: who is let in, what is forwarded, what is dropped."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from dataclasses import replace
 
 import aiohttp
 import pytest
-from relay_stations import COOKIE, Caller, Callers, Lines, Relays, macs
+from relay_stations import COOKIE, Caller, macs
 
 from aspen.identity import Identity
 from aspen.limits import RELAY_DATAGRAM_BYTES, RELAY_UNPROVEN_PER_ADDRESS
@@ -36,9 +34,7 @@ async def _enters(caller: Caller, identity: Identity, **how: str) -> Caller:
     return caller
 
 
-async def test_datagrams_go_to_whom_they_are_for_and_say_whom_they_are_from(
-    relay: Relays, line: Lines
-) -> None:
+async def test_datagrams_go_to_whom_they_are_for_and_say_whom_they_are_from(relay, line):
     there = await relay()
     one, two, three = await line(there), await line(there), await line(there)
     one.client.send(two.id, b"hello")
@@ -49,7 +45,7 @@ async def test_datagrams_go_to_whom_they_are_for_and_say_whom_they_are_from(
     assert there.server.hub.forwarded == 2
 
 
-async def test_a_client_hears_who_is_not_there(relay: Relays, line: Lines) -> None:
+async def test_a_client_hears_who_is_not_there(relay, line):
     one = await line(await relay())
     one.client.send(TWO.endpoint_id, b"hello")
     async with asyncio.timeout(30):
@@ -59,7 +55,7 @@ async def test_a_client_hears_who_is_not_there(relay: Relays, line: Lines) -> No
 # --- who is let in ----------------------------------------------------------------------------------
 
 
-async def test_a_foreign_cookie_is_refused(relay: Relays, line: Lines) -> None:
+async def test_a_foreign_cookie_is_refused(relay, line):
     there = await relay()
     stranger = await line(there, cookie="the cookie of another cluster", wait=False)
     await stranger.fails("knows none of its secrets")
@@ -67,22 +63,20 @@ async def test_a_foreign_cookie_is_refused(relay: Relays, line: Lines) -> None:
     assert there.server.refusals.counts["not_allowed"] >= 1
 
 
-async def test_while_the_cookie_is_changed_a_relay_takes_both(relay: Relays, line: Lines) -> None:
+async def test_while_the_cookie_is_changed_a_relay_takes_both(relay, line):
     there = await relay(RelayAccess(authenticators=macs("the new cookie of these tests", COOKIE)))
     await line(there)
     await line(there, cookie="the new cookie of these tests")
 
 
-async def test_without_a_cookie_only_those_on_the_list_are_let_in(relay: Relays, line: Lines) -> None:
+async def test_without_a_cookie_only_those_on_the_list_are_let_in(relay, line):
     there = await relay(RelayAccess(endpoint_ids=[ONE.endpoint_id]))
     await line(there, identity=ONE, cookie=None)
     stranger = await line(there, identity=TWO, cookie=None, wait=False)
     await stranger.fails("knows none of its secrets")
 
 
-async def test_an_open_relay_asks_for_no_cookie_and_is_shown_no_proof_of_it(
-    relay: Relays, caller: Callers
-) -> None:
+async def test_an_open_relay_asks_for_no_cookie_and_is_shown_no_proof_of_it(relay, caller):
     talker = await caller(await relay(RelayAccess(open=True)))
     proof = await talker.proof(ONE)
     assert proof.mac == bytes(32)
@@ -90,14 +84,14 @@ async def test_an_open_relay_asks_for_no_cookie_and_is_shown_no_proof_of_it(
     assert isinstance(await talker.hears(), Welcome)
 
 
-async def test_a_removed_node_is_refused_though_it_knows_the_cookie(relay: Relays, line: Lines) -> None:
+async def test_a_removed_node_is_refused_though_it_knows_the_cookie(relay, line):
     there = await relay(RelayAccess(authenticators=macs(COOKIE), refuses=lambda key: key == ONE.endpoint_id))
     gone = await line(there, identity=ONE, wait=False)
     await gone.fails("removed")
     await line(there, identity=TWO)
 
 
-async def test_a_node_that_is_removed_while_it_is_connected_is_sent_away(relay: Relays, line: Lines) -> None:
+async def test_a_node_that_is_removed_while_it_is_connected_is_sent_away(relay, line):
     removed: set[bytes] = set()
     there = await relay(RelayAccess(authenticators=macs(COOKIE), refuses=removed.__contains__))
     one, two = await line(there, identity=ONE), await line(there, identity=TWO)
@@ -108,7 +102,7 @@ async def test_a_node_that_is_removed_while_it_is_connected_is_sent_away(relay: 
     assert two.client.connected
 
 
-async def test_an_endpoint_id_whose_key_the_client_lacks_is_refused(relay: Relays, caller: Callers) -> None:
+async def test_an_endpoint_id_whose_key_the_client_lacks_is_refused(relay, caller):
     for access in (RelayAccess(open=True), RelayAccess(endpoint_ids=[ONE.endpoint_id])):
         talker = await caller(await relay(access))
         proof = await talker.proof(TWO)
@@ -116,7 +110,7 @@ async def test_an_endpoint_id_whose_key_the_client_lacks_is_refused(relay: Relay
         assert await talker.refused() == "wrong_key"
 
 
-async def test_with_a_cookie_a_changed_signature_is_refused(relay: Relays, caller: Callers) -> None:
+async def test_with_a_cookie_a_changed_signature_is_refused(relay, caller):
     there = await relay()
     for change in ({"signature": bytes(64)}, {"endpoint_id": ONE.endpoint_id}, {"mac": bytes(32)}):
         talker = await caller(there)
@@ -124,7 +118,7 @@ async def test_with_a_cookie_a_changed_signature_is_refused(relay: Relays, calle
         assert await talker.refused() == "not_allowed"
 
 
-async def test_a_proof_that_was_overheard_is_worth_nothing(relay: Relays, caller: Callers) -> None:
+async def test_a_proof_that_was_overheard_is_worth_nothing(relay, caller):
     there = await relay()
     first, second = await caller(there), await caller(there)
     proof = await first.proof(ONE)
@@ -134,15 +128,13 @@ async def test_a_proof_that_was_overheard_is_worth_nothing(relay: Relays, caller
     assert await second.refused() == "not_allowed"
 
 
-async def test_a_proof_made_for_another_relay_is_refused(relay: Relays, caller: Callers) -> None:
+async def test_a_proof_made_for_another_relay_is_refused(relay, caller):
     talker = await caller(await relay())
     await talker.says(await talker.proof(ONE, name="relay.example.com"))
     assert await talker.refused() == "wrong_name"
 
 
-async def test_who_poses_as_another_relay_can_not_use_its_clients_proofs_here(
-    relay: Relays, caller: Callers
-) -> None:
+async def test_who_poses_as_another_relay_can_not_use_its_clients_proofs_here(relay, caller):
     """It passes this relay's challenge on to a client of its own, and calls this one by its own name."""
     there = await relay()
     poser = await caller(there, host="evil.example.com")
@@ -151,17 +143,13 @@ async def test_who_poses_as_another_relay_can_not_use_its_clients_proofs_here(
     assert not there.server.hub.sessions
 
 
-async def test_a_relay_that_was_told_nothing_goes_by_the_address_at_which_it_is_reached(
-    relay: Relays, caller: Callers
-) -> None:
+async def test_a_relay_that_was_told_nothing_goes_by_the_address_at_which_it_is_reached(relay, caller):
     there = await relay()
     await _enters(await caller(there), ONE)
     await _enters(await caller(there), ONE, name=f"localhost:{there.address[1]}")
 
 
-async def test_a_relay_by_tls_goes_by_the_names_in_its_certificate_too(
-    relay: Relays, caller: Callers
-) -> None:
+async def test_a_relay_by_tls_goes_by_the_names_in_its_certificate_too(relay, caller):
     there = await relay()
     there.server._certified = lambda: ("relay.example.com", "*.example.org")
     await _enters(await caller(there), ONE, name="relay.example.com")
@@ -196,11 +184,11 @@ async def test_a_relay_by_tls_goes_by_the_names_in_its_certificate_too(
         ("relay.example.com", [], False),
     ],
 )
-def test_what_a_relay_is_called(name: str, names: list[str], meant: bool) -> None:
+def test_what_a_relay_is_called(name, names, meant):
     assert is_called(name, names) is meant
 
 
-async def test_a_host_header_that_is_no_text_is_refused_as_any_wrong_name(relay: Relays) -> None:
+async def test_a_host_header_that_is_no_text_is_refused_as_any_wrong_name(relay):
     there = await relay(RelayAccess(open=True))
     reader, writer = await asyncio.open_connection(*there.address)
     writer.write(
@@ -222,7 +210,7 @@ async def test_a_host_header_that_is_no_text_is_refused_as_any_wrong_name(relay:
     assert refused.code == "wrong_name"
 
 
-async def test_a_relay_behind_a_proxy_goes_by_the_name_it_was_given(relay: Relays, caller: Callers) -> None:
+async def test_a_relay_behind_a_proxy_goes_by_the_name_it_was_given(relay, caller):
     talker = await caller(await relay(RelayAccess(open=True, names=["relay.example.com"])))
     await _enters(talker, ONE, name="relay.example.com")
 
@@ -239,22 +227,20 @@ async def test_a_relay_behind_a_proxy_goes_by_the_name_it_was_given(relay: Relay
         (bytes(range(200)), "malformed"),
     ],
 )
-async def test_who_does_not_begin_with_a_proof_is_refused(
-    relay: Relays, caller: Callers, said: Datagram | bytes, code: str
-) -> None:
+async def test_who_does_not_begin_with_a_proof_is_refused(relay, caller, said, code):
     talker = await caller(await relay())
     await talker.challenged()
     await talker.says(said)
     assert await talker.refused() == code
 
 
-async def test_a_datagram_over_the_limit_ends_the_connection(relay: Relays, caller: Callers) -> None:
+async def test_a_datagram_over_the_limit_ends_the_connection(relay, caller):
     talker = await _enters(await caller(await relay()), ONE)
     await talker.says(b"\x04" + TWO.endpoint_id + bytes(RELAY_DATAGRAM_BYTES + 1))
     assert await talker.refused() == "too_large"
 
 
-async def test_a_message_far_over_the_limit_ends_the_connection(relay: Relays, caller: Callers) -> None:
+async def test_a_message_far_over_the_limit_ends_the_connection(relay, caller):
     talker = await _enters(await caller(await relay()), ONE)
     await talker.says(bytes(100_000))
     async with asyncio.timeout(30):
@@ -262,7 +248,7 @@ async def test_a_message_far_over_the_limit_ends_the_connection(relay: Relays, c
     assert talker.socket.close_code == aiohttp.WSCloseCode.MESSAGE_TOO_BIG
 
 
-async def test_what_is_over_the_rate_is_dropped_and_the_client_stays(relay: Relays, line: Lines) -> None:
+async def test_what_is_over_the_rate_is_dropped_and_the_client_stays(relay, line):
     there = await relay(limits=RelayLimits(datagrams=Rate(0.001, 10)))
     one, two = await line(there), await line(there)
     for number in range(50):
@@ -275,9 +261,7 @@ async def test_what_is_over_the_rate_is_dropped_and_the_client_stays(relay: Rela
     assert await one.hears() == (two.id, b"still there")
 
 
-async def test_one_who_takes_nothing_loses_the_oldest_and_holds_up_nobody(
-    relay: Relays, caller: Callers, line: Lines
-) -> None:
+async def test_one_who_takes_nothing_loses_the_oldest_and_holds_up_nobody(relay, caller, line):
     there = await relay(limits=RelayLimits(queue_bytes=20_000))
     slow = await _enters(await caller(there), ONE)
     transport = slow.socket._response.connection.transport  # type: ignore[union-attr]
@@ -295,14 +279,14 @@ async def test_one_who_takes_nothing_loses_the_oldest_and_holds_up_nobody(
     transport.resume_reading()
 
 
-async def test_a_full_relay_refuses_and_says_so(relay: Relays, line: Lines) -> None:
+async def test_a_full_relay_refuses_and_says_so(relay, line):
     there = await relay(limits=RelayLimits(clients=1))
     await line(there)
     late = await line(there, wait=False)
     await late.fails("this relay has 1 clients already")
 
 
-async def test_one_address_can_not_keep_newcomers_out(relay: Relays, caller: Callers) -> None:
+async def test_one_address_can_not_keep_newcomers_out(relay, caller):
     there = await relay()
     silent = [await caller(there) for _ in range(RELAY_UNPROVEN_PER_ADDRESS)]
     with pytest.raises(aiohttp.WSServerHandshakeError, match="503"):
@@ -316,7 +300,7 @@ async def test_one_address_can_not_keep_newcomers_out(relay: Relays, caller: Cal
     await _enters(await caller(there), TWO)
 
 
-async def test_a_second_connection_with_the_same_key_ends_the_first(relay: Relays, caller: Callers) -> None:
+async def test_a_second_connection_with_the_same_key_ends_the_first(relay, caller):
     there = await relay()
     first = await _enters(await caller(there), ONE)
     second = await _enters(await caller(there), ONE)
@@ -328,7 +312,7 @@ async def test_a_second_connection_with_the_same_key_ends_the_first(relay: Relay
 # --- the relay's own life ------------------------------------------------------------------------------
 
 
-async def test_clients_find_a_relay_that_restarts(relay: Relays, line: Lines) -> None:
+async def test_clients_find_a_relay_that_restarts(relay, line):
     there = await relay()
     one, two = await line(there), await line(there)
     await one.reaches(two)
@@ -342,7 +326,7 @@ async def test_clients_find_a_relay_that_restarts(relay: Relays, line: Lines) ->
     await one.reaches(two)
 
 
-async def test_what_is_not_a_relay_is_told_apart(relay: Relays) -> None:
+async def test_what_is_not_a_relay_is_told_apart(relay):
     there = await relay()
     base = "http://{}:{}".format(*there.address)
     async with aiohttp.ClientSession() as session:
@@ -353,7 +337,7 @@ async def test_what_is_not_a_relay_is_told_apart(relay: Relays) -> None:
             assert (await answer.json())["status"] == "healthy"
 
 
-async def test_a_relay_tells_where_a_clients_datagrams_come_from(relay: Relays, line: Lines) -> None:
+async def test_a_relay_tells_where_a_clients_datagrams_come_from(relay, line):
     one = await line(await relay())
     assert one.client.probe is not None
     address, datagram = one.client.probe

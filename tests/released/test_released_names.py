@@ -6,8 +6,6 @@ parameters, fields, labels, types and defaults. What a caller must give begins w
     python tests/released/test_released_names.py 1.2.3
 """
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import inspect
@@ -41,7 +39,7 @@ Found = Iterator[tuple[str, Iterable[str]]]
 Names = dict[str, set[str]]
 
 
-def test_every_released_name_is_there_with_its_parts() -> None:
+def test_every_released_name_is_there_with_its_parts():
     now = present()
     lost = set()
     for name, parts in read(file for file in FOLDER.glob("*.txt") if file != MISSING).items():

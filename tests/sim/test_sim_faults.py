@@ -1,7 +1,5 @@
 """Each trouble of the simulator does what it says: else the seeds would test less than they seem to."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest
@@ -38,7 +36,7 @@ def _disk(entries: int) -> Disk:
     return disk
 
 
-def test_every_flipped_bit_is_found() -> None:
+def test_every_flipped_bit_is_found():
     disk = _disk(3)
     for bit in range(8 * 60):
         disk.restart()
@@ -51,7 +49,7 @@ def test_every_flipped_bit_is_found() -> None:
     assert disk.entries(1, 4, 1 << 20) == list(_entries(1, 3))
 
 
-def test_what_is_in_memory_is_not_read_from_the_disk() -> None:
+def test_what_is_in_memory_is_not_read_from_the_disk():
     disk = _disk(CACHED_ENTRIES + 5)
     disk.damage(2, 100)
     disk.damage(CACHED_ENTRIES, 100)
@@ -60,7 +58,7 @@ def test_what_is_in_memory_is_not_read_from_the_disk() -> None:
         disk.term(2)
 
 
-def test_damage_goes_with_the_entry() -> None:
+def test_damage_goes_with_the_entry():
     disk = _disk(4)
     disk.damage(2, 100)
     disk.damage(4, 100)
@@ -70,14 +68,14 @@ def test_damage_goes_with_the_entry() -> None:
     assert [entry.term for entry in disk.entries(3, 7, 1 << 20)] == [1, 2, 2, 2]
 
 
-def test_a_disk_that_contradicts_itself_is_not_started_from() -> None:
+def test_a_disk_that_contradicts_itself_is_not_started_from():
     disk = _disk(3)
     disk.hard_state = HardState(1, 1, 2)
     with pytest.raises(DiskError, match="applied 3"):
         disk.restart()
 
 
-def test_a_snapshot_is_the_whole_state_and_says_when_it_is_damaged() -> None:
+def test_a_snapshot_is_the_whole_state_and_says_when_it_is_damaged():
     machine = Machine()
     machine.apply(encode_command(1, WRITE, 3, 1, 0, 0))
     machine.apply(encode_command(2, COMPARE_AND_SWAP, 3, 2, 1, 9))
@@ -107,7 +105,7 @@ def _crashed_with_jobs_in_flight(seed: int) -> tuple[int, int]:
     return handed_over, leader.disk.last_index() - before
 
 
-def test_a_crash_keeps_some_prefix_of_what_was_under_way() -> None:
+def test_a_crash_keeps_some_prefix_of_what_was_under_way():
     kept = set()
     for seed in range(1, 30):
         handed_over, durable = _crashed_with_jobs_in_flight(seed)
@@ -116,7 +114,7 @@ def test_a_crash_keeps_some_prefix_of_what_was_under_way() -> None:
     assert kept == {0, 1, 2, 3}
 
 
-def test_a_failed_fsync_ends_the_process_and_promises_nothing() -> None:
+def test_a_failed_fsync_ends_the_process_and_promises_nothing():
     world, leader = led_world()
     victim = followers(world)[0]
     victim.eio_next = True
@@ -126,7 +124,7 @@ def test_a_failed_fsync_ends_the_process_and_promises_nothing() -> None:
     assert world.run_until(lambda: victim.up, 200 * TICK)
 
 
-def test_a_full_disk_makes_a_leader_hand_over_and_refuse_until_there_is_room() -> None:
+def test_a_full_disk_makes_a_leader_hand_over_and_refuse_until_there_is_room():
     world, leader = led_world()
     leader.disk_full = True
     first = _submit_writes(world, leader, 1)[0]
@@ -140,7 +138,7 @@ def test_a_full_disk_makes_a_leader_hand_over_and_refuse_until_there_is_room() -
     assert world.run_until(lambda: accepted.outcome is Outcome.OK, 50 * TICK)
 
 
-def test_a_slow_fsync_holds_up_one_node_only() -> None:
+def test_a_slow_fsync_holds_up_one_node_only():
     world, leader = led_world()
     slow = followers(world)[0]
     slow.fsync_slowness = 1_000
@@ -149,7 +147,7 @@ def test_a_slow_fsync_holds_up_one_node_only() -> None:
     assert slow.disk.last_index() < leader.disk.last_index()
 
 
-def test_a_crash_happens_at_the_point_it_is_armed_for() -> None:
+def test_a_crash_happens_at_the_point_it_is_armed_for():
     """From the first point on there is always a later one, until nothing is left to do."""
     seen = set()
     for point in range(1, 12):
@@ -206,7 +204,7 @@ class _Wire:
         return len(self.heard(to)) > before
 
 
-def test_without_reordering_messages_arrive_in_order() -> None:
+def test_without_reordering_messages_arrive_in_order():
     wire = _Wire()
     for index in range(50):
         wire.send(1, 2, index)
@@ -214,7 +212,7 @@ def test_without_reordering_messages_arrive_in_order() -> None:
     assert all(delay >= 50 for delay, _ in wire.stations[2].heard)
 
 
-def test_with_reordering_some_overtake_others() -> None:
+def test_with_reordering_some_overtake_others():
     wire = _Wire(reorder=True)
     for index in range(50):
         wire.send(1, 2, index)
@@ -222,7 +220,7 @@ def test_with_reordering_some_overtake_others() -> None:
     assert heard != sorted(heard) == list(range(50))
 
 
-def test_drops_and_duplicates() -> None:
+def test_drops_and_duplicates():
     wire = _Wire(drop=0.3, duplicate=0.3, reorder=True, unreachable_told=1.0)
     for index in range(500):
         wire.send(1, 2, index)
@@ -232,7 +230,7 @@ def test_drops_and_duplicates() -> None:
     assert len(wire.stations[1].unreachable) == 500 - len(set(heard))
 
 
-def test_a_proposal_never_arrives_twice() -> None:
+def test_a_proposal_never_arrives_twice():
     wire = _Wire(duplicate=1.0, remember=1.0)
     wire.send(1, 2, 7, MessageType.PROP)
     assert wire.heard(2) == [7]
@@ -240,7 +238,7 @@ def test_a_proposal_never_arrives_twice() -> None:
     assert wire.heard(2) == [7]
 
 
-def test_replay_brings_back_what_was_said_long_ago() -> None:
+def test_replay_brings_back_what_was_said_long_ago():
     wire = _Wire(remember=1.0)
     wire.send(1, 2, 7)
     assert wire.heard(2) == [7]
@@ -249,7 +247,7 @@ def test_replay_brings_back_what_was_said_long_ago() -> None:
     assert wire.heard(2) == [7, 7]
 
 
-def test_a_cut_is_of_one_direction() -> None:
+def test_a_cut_is_of_one_direction():
     wire = _Wire()
     wire.network.link(1, 2).cut = True
     assert not wire.reaches(1, 2)
@@ -258,7 +256,7 @@ def test_a_cut_is_of_one_direction() -> None:
     assert wire.reaches(1, 2)
 
 
-def test_a_partition_cuts_between_groups() -> None:
+def test_a_partition_cuts_between_groups():
     wire = _Wire(4)
     wire.network.partition(((1, 2), (3, 4)))
     assert wire.reaches(1, 2)
@@ -267,14 +265,14 @@ def test_a_partition_cuts_between_groups() -> None:
     assert not wire.reaches(4, 2)
 
 
-def test_in_a_ring_each_reaches_two() -> None:
+def test_in_a_ring_each_reaches_two():
     wire = _Wire(5)
     wire.network.ring([3, 1, 4, 2, 5])
     reached = {to for to in (2, 3, 4, 5) if wire.reaches(1, to)}
     assert reached == {3, 4}
 
 
-def test_a_clogged_link_keeps_what_it_is_given() -> None:
+def test_a_clogged_link_keeps_what_it_is_given():
     wire = _Wire()
     wire.network.clog(1, 2, until=30 * TICK)
     wire.send(1, 2, 7)
@@ -282,7 +280,7 @@ def test_a_clogged_link_keeps_what_it_is_given() -> None:
     assert wire.stations[2].heard[0][0] >= 30 * TICK
 
 
-def test_calm_ends_all_of_it() -> None:
+def test_calm_ends_all_of_it():
     wire = _Wire(drop=1.0, duplicate=1.0)
     wire.network.link(1, 2).cut = True
     wire.network.calm()
@@ -299,7 +297,7 @@ def _ticks(node: Node, world: World, units: int) -> int:
     return node.raft.ticks - before
 
 
-def test_clocks_run_at_different_rates() -> None:
+def test_clocks_run_at_different_rates():
     world, leader = led_world()
     leader.tick_length = int(TICK / 0.9)
     assert 88 <= _ticks(leader, world, 100 * TICK) <= 92
@@ -312,7 +310,7 @@ def test_clocks_run_at_different_rates() -> None:
     assert max(lengths) - min(lengths) > 190
 
 
-def test_a_step_forward_is_a_burst_of_ticks_and_one_back_is_none() -> None:
+def test_a_step_forward_is_a_burst_of_ticks_and_one_back_is_none():
     world, leader = led_world()
     node = followers(world)[0]
     before = node.raft.ticks
@@ -323,7 +321,7 @@ def test_a_step_forward_is_a_burst_of_ticks_and_one_back_is_none() -> None:
     assert world.leader() is leader
 
 
-def test_a_paused_process_hears_nothing_and_makes_up_no_ticks() -> None:
+def test_a_paused_process_hears_nothing_and_makes_up_no_ticks():
     world, leader = led_world(pre_vote=True)
     node = followers(world)[0]
     node.pause(25 * TICK)
@@ -336,7 +334,7 @@ def test_a_paused_process_hears_nothing_and_makes_up_no_ticks() -> None:
     assert (world.leader(), node.raft.term) == (leader, term)
 
 
-def test_a_leader_that_slept_believes_no_lease() -> None:
+def test_a_leader_that_slept_believes_no_lease():
     from raft_sim.profile import Lease
 
     world, leader = led_world(lease=Lease.LEADER, election_ticks=12)
@@ -347,7 +345,7 @@ def test_a_leader_that_slept_believes_no_lease() -> None:
     assert leader.process.driver.lease.read_index() is None
 
 
-def test_a_member_that_was_removed_is_wiped_and_never_comes_back() -> None:
+def test_a_member_that_was_removed_is_wiped_and_never_comes_back():
     world = calm_world(seed=4, membership_interval=6 * TICK, size=5)
     world.operator.start()
     assert world.run_until(lambda: any(node.retired for node in world.nodes.values()), 2_000 * TICK)
@@ -361,7 +359,7 @@ def test_a_member_that_was_removed_is_wiped_and_never_comes_back() -> None:
 # --- chance -----------------------------------------------------------------------------------
 
 
-def test_a_seed_is_a_run() -> None:
+def test_a_seed_is_a_run():
     hashes = []
     for seed in (5, 5, 6):
         world = World(seed)
@@ -370,7 +368,7 @@ def test_a_seed_is_a_run() -> None:
     assert hashes[0] == hashes[1] != hashes[2]
 
 
-def test_substreams_don_t_depend_on_each_other() -> None:
+def test_substreams_don_t_depend_on_each_other():
     first, second = Kernel(9), Kernel(9)
     first.stream("network").random()
     assert first.stream("clients").random() == second.stream("clients").random()

@@ -1,7 +1,5 @@
 """The judge of histories is judged: known histories, and every small one against brute force."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from random import Random
@@ -102,12 +100,12 @@ REJECTED = {
 
 
 @pytest.mark.parametrize("history", ACCEPTED.values(), ids=ACCEPTED)
-def test_accepts(history: list[Operation]) -> None:
+def test_accepts(history):
     assert check_key(history) is None
 
 
 @pytest.mark.parametrize("history", REJECTED.values(), ids=REJECTED)
-def test_rejects(history: list[Operation]) -> None:
+def test_rejects(history):
     problem = check_key(history)
     assert problem is not None
     assert "undecided" not in problem
@@ -154,7 +152,7 @@ def _small_history(random: Random) -> list[Operation]:
     return sorted(history, key=lambda operation: operation.called)
 
 
-def test_agrees_with_brute_force() -> None:
+def test_agrees_with_brute_force():
     random = Random(7)
     verdicts = []
     for _ in range(8_000):
@@ -189,7 +187,7 @@ def _long_history(random: Random, length: int, clients: int) -> list[Operation]:
     return sorted(history, key=lambda operation: operation.called)
 
 
-def test_judges_two_thousand_operations_of_ten_clients_quickly() -> None:
+def test_judges_two_thousand_operations_of_ten_clients_quickly():
     history = _long_history(Random(3), 2_000, 10)
     began = time.process_time()
     assert check_key(history) is None
@@ -199,19 +197,19 @@ def test_judges_two_thousand_operations_of_ten_clients_quickly() -> None:
     assert time.process_time() - began < 5
 
 
-def test_a_search_that_takes_too_long_is_no_pass() -> None:
+def test_a_search_that_takes_too_long_is_no_pass():
     history = _long_history(Random(3), 200, 10)
     assert "undecided" in str(check_key(history, most_steps=20))
 
 
-def test_values_must_be_unique() -> None:
+def test_values_must_be_unique():
     with pytest.raises(ValueError, match="differ"):
         check_key([write(1, 2, 7), write(3, 4, 7)])
     with pytest.raises(ValueError, match="differ"):
         check_key([write(1, 2, 0)])
 
 
-def test_keys_are_judged_apart() -> None:
+def test_keys_are_judged_apart():
     history = History()
     first, second = Operation(1, Kind.WRITE, 1, value=7), Operation(2, Kind.READ, 2)
     for operation in (first, second):

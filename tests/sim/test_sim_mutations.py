@@ -1,7 +1,5 @@
 """The tools of `make mutants`, and that its records name all mutations. `make mutants` repeats them."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 
@@ -12,7 +10,7 @@ from raft_sim.mutation import Patch, mutated
 from aspen.raft.core import progress, replication, step
 
 
-def test_each_mutation_has_a_record_and_each_record_a_mutation() -> None:
+def test_each_mutation_has_a_record_and_each_record_a_mutation():
     """After a change of the core: `make mutants ARGS=--record`."""
     groups = [path.stem for path in mutants.RECORDS.iterdir()]
     recorded = {(group, name) for group in groups for name in mutants.recorded(group)}
@@ -23,13 +21,13 @@ def test_each_mutation_has_a_record_and_each_record_a_mutation() -> None:
     ("tests", "code", "said"),
     [("test_raft_quorum.py", 0, "0 not found"), ("test_raft_docs.py", 1, "NOT FOUND: progress.py:")],
 )
-def test_a_mutation_that_nothing_finds_fails_the_run(tests: str, code: int, said: str) -> None:
+def test_a_mutation_that_nothing_finds_fails_the_run(tests, code, said):
     options = ["joint_vote_result", "--anew", "--seeds", "0", "--tests", str(mutants.TESTS / "raft" / tests)]
     done = subprocess.run([sys.executable, mutants.__file__, *options], capture_output=True, text=True)
     assert (done.returncode, said in done.stdout) == (code, True), done.stdout + done.stderr
 
 
-def test_a_known_bug_is_in_everywhere_and_goes_without_a_trace() -> None:
+def test_a_known_bug_is_in_everywhere_and_goes_without_a_trace():
     original, handler = progress.joint_committed_index, step._handle_check_quorum
     with mutated("joint_commit_by_one_half"):
         assert replication.joint_committed_index is not original
@@ -40,7 +38,7 @@ def test_a_known_bug_is_in_everywhere_and_goes_without_a_trace() -> None:
     assert handler in step._HANDLERS.values()
 
 
-def test_a_known_bug_in_what_is_gone_is_an_error() -> None:
+def test_a_known_bug_in_what_is_gone_is_an_error():
     patch = Patch()
     with pytest.raises(LookupError):
         patch.function(lambda: None, lambda: None)

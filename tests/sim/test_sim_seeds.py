@@ -1,7 +1,5 @@
 """Worlds without a bug, and the tools that run them. `make sim` runs 200, as part of `.ci/run`."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path
@@ -15,7 +13,7 @@ RUN = Path(__file__).parent / "run.py"
 SEEDS = range(1, 61)
 
 
-def test_all_invariants_hold() -> None:
+def test_all_invariants_hold():
     verdicts = list(run_seeds(SEEDS, processes=2))
     failures = [
         f"seed {verdict.seed}: {verdict.invariant}: {verdict.detail}\n  {replay_command(verdict.seed)}"
@@ -32,11 +30,11 @@ def test_all_invariants_hold() -> None:
     assert seen["operations ok"] > 100 * len(SEEDS)
 
 
-def test_a_run_does_not_depend_on_hash_seeds() -> None:
+def test_a_run_does_not_depend_on_hash_seeds():
     assert unequal_hashes([100]) == []
 
 
-def test_a_failing_seed_prints_the_command_that_replays_it() -> None:
+def test_a_failing_seed_prints_the_command_that_replays_it():
     name = "skips_log_check"  # one that takes a while to show
     seed = recorded(BUGS)[name].removeprefix("seed ")
     options = ["--start", seed, "--mutation", name]
@@ -52,7 +50,7 @@ def test_a_failing_seed_prints_the_command_that_replays_it() -> None:
 
 
 @pytest.mark.parametrize("events", [500, 3_000])
-def test_runs_can_be_shorter(events: int) -> None:
+def test_runs_can_be_shorter(events):
     verdict = run_seed(3, events=events)
     assert not verdict.invariant
     assert events < verdict.events + 500

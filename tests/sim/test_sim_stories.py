@@ -3,8 +3,6 @@
 A story returns the rule that was broken; without the bug, nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 
@@ -134,5 +132,5 @@ STORIES: Final[dict[str, Callable[[], str]]] = {
 
 
 @pytest.mark.parametrize("bug", STORIES)
-def test_story(bug: str) -> None:
+def test_story(bug):
     assert not STORIES[bug]()

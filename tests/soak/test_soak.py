@@ -1,7 +1,5 @@
 """The soak for a short while, and proof that what it judges by bites."""
 
-from __future__ import annotations
-
 import json
 import os
 import random
@@ -29,7 +27,7 @@ from soak_runner.samples import Process
 RUN = Path(__file__).with_name("run.py")
 
 
-def test_a_short_soak_loses_nothing(tmp_path: Path) -> None:
+def test_a_short_soak_loses_nothing(tmp_path):
     """Each kind of upheaval once, all transports, and the table."""
     said = tmp_path / "figures.json"
     load = ["--puts", "150", "--queries", "50", "--kv", "12", "--keys", "100", "--log-keep", "1"]
@@ -61,7 +59,7 @@ def test_a_short_soak_loses_nothing(tmp_path: Path) -> None:
     assert figures["watched"]["changes of packets"] >= figures["operations"]["PUT"]["done"]
 
 
-def test_a_lost_packet_is_found_out(tmp_path: Path) -> None:
+def test_a_lost_packet_is_found_out(tmp_path):
     stored, lost = sign("n=1"), sign("n=2")
     with running(tmp_path, 1, workers=0) as cluster:
         assert cluster.nodes[0].put(stored).status == 204
@@ -86,20 +84,20 @@ def series(per_hour: float, seed: int) -> tuple[list[float], list[float]]:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_leak_shows_through_noise_and_spikes(seed: int) -> None:
+def test_a_leak_shows_through_noise_and_spikes(seed):
     for leak in (0.0, 0.03, 0.08, -0.05):
         found = growth_per_hour(*series(leak, seed))
         assert found is not None
         assert abs(found - leak) < 0.01
 
 
-def test_of_a_short_while_no_growth_is_told() -> None:
+def test_of_a_short_while_no_growth_is_told():
     times, values = series(1.0, 1)
     assert growth_per_hour(times[:50], values[:50]) is None
 
 
 @pytest.mark.parametrize("what", ["memory", "files"])
-def test_a_process_that_leaks_fails_the_run(what: str) -> None:
+def test_a_process_that_leaks_fails_the_run(what):
     def well(leak: float) -> bool:
         level = [100] * 300
         process = Process("node 1", 1, series(0, 1)[0], list(level), list(level), list(level), list(level))
@@ -122,7 +120,7 @@ def test_a_process_that_leaks_fails_the_run(what: str) -> None:
 # --- answers and times ------------------------------------------------------------------------
 
 
-def test_answers_are_judged_by_what_was_acknowledged() -> None:
+def test_answers_are_judged_by_what_was_acknowledged():
     query = question("_iroh.key.aspen.local.", 7)
 
     def answer(number: int | None, rcode: int = 0) -> bytes:
@@ -140,7 +138,7 @@ def test_answers_are_judged_by_what_was_acknowledged() -> None:
     assert wrong(b"\0\0" + answer(5)[2:], query, 5, 6, False)
 
 
-def test_quantiles_are_right_to_two_percent() -> None:
+def test_quantiles_are_right_to_two_percent():
     times = Times()
     for n in range(1, 1_001):
         times.add(n / 1_000)

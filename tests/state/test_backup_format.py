@@ -1,7 +1,5 @@
 """Backup files: what is written is read again, and whatever is wrong with one is found and named."""
 
-from __future__ import annotations
-
 import io
 import random
 import zlib
@@ -58,7 +56,7 @@ def refusal(data: bytes) -> BackupError:
     return caught.value
 
 
-def test_what_was_written_is_read_again_whatever_the_pieces() -> None:
+def test_what_was_written_is_read_again_whatever_the_pieces():
     data, _ = backup()
     for size in (1, 7, 999, len(data)):
         decoder = Decoder()
@@ -73,7 +71,7 @@ def test_what_was_written_is_read_again_whatever_the_pieces() -> None:
         assert decoder.offset == len(data)
 
 
-def test_a_file_cut_short_anywhere_is_refused_and_says_where() -> None:
+def test_a_file_cut_short_anywhere_is_refused_and_says_where():
     data, starts = backup()
     for length in [0, 5, 10, *(start + 20 for start in starts), *starts[1:], len(data) - 1]:
         error = refusal(data[:length])
@@ -82,7 +80,7 @@ def test_a_file_cut_short_anywhere_is_refused_and_says_where() -> None:
     assert f"begins at {starts[2]}" in str(refusal(data[: starts[2] + 60]))
 
 
-def test_every_flipped_bit_is_found_in_the_frame_where_it_is() -> None:
+def test_every_flipped_bit_is_found_in_the_frame_where_it_is():
     data, starts = backup()
     for position in random.Random(3).sample(range(len(data)), 400):
         broken = bytearray(data)
@@ -92,14 +90,14 @@ def test_every_flipped_bit_is_found_in_the_frame_where_it_is() -> None:
         assert error.offset in ((0, 8) if position < 10 else (frame,)), (position, str(error))
 
 
-def test_a_flipped_length_is_not_taken_for_a_file_cut_short() -> None:
+def test_a_flipped_length_is_not_taken_for_a_file_cut_short():
     data, starts = backup()
     broken = bytearray(data)
     broken[starts[3] + 6] ^= 0x10  # more than is left of the file
     assert "the head of chunk 3" in str(refusal(bytes(broken)))
 
 
-def test_chunks_can_be_neither_left_out_nor_exchanged() -> None:
+def test_chunks_can_be_neither_left_out_nor_exchanged():
     data, starts = backup()
     without = data[: starts[2]] + data[starts[3] :]
     assert "frame 3 where frame 2 should be" in str(refusal(without))
@@ -109,26 +107,26 @@ def test_chunks_can_be_neither_left_out_nor_exchanged() -> None:
     assert refusal(exchanged).offset == starts[1]
 
 
-def test_what_follows_the_trailer_is_refused() -> None:
+def test_what_follows_the_trailer_is_refused():
     data, _ = backup()
     assert refusal(data + b"x").offset == len(data)
 
 
-def test_a_header_that_promises_more_is_found_out_at_the_end() -> None:
+def test_a_header_that_promises_more_is_found_out_at_the_end():
     data, starts = backup(header(pairs={"packets": 51, "kv": 200}))
     error = refusal(data)
     assert error.offset == starts[-1]
     assert "chunks are missing" in str(error)
 
 
-def test_other_files_versions_and_tables_are_refused_by_name() -> None:
+def test_other_files_versions_and_tables_are_refused_by_name():
     assert "not a backup" in str(refusal(b"{}" * 100))
     data, _ = backup()
     assert "format 2" in str(refusal(data[:9] + b"\x02" + data[10:]))
     assert "what_is_this" in str(refusal(backup(header(tables=(*STATE_TABLES, "what_is_this")))[0]))
 
 
-def test_a_chunk_that_would_swell_is_not_unpacked() -> None:
+def test_a_chunk_that_would_swell_is_not_unpacked():
     encoder = Encoder()
     opening = encoder.begin(header())
     bomb = encoder._frame(2, zlib.compress(bytes(64 * 1_048_576)))

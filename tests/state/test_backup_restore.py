@@ -1,7 +1,5 @@
 """A backup of many packets: restored whole, refused wherever it is damaged (of a million: bench)."""
 
-from __future__ import annotations
-
 import io
 import os
 import random
@@ -42,7 +40,7 @@ def fill(store: Store) -> None:
 
 
 @pytest.fixture(scope="module")
-def source(tmp_path_factory: pytest.TempPathFactory) -> tuple[bytes, dict[str, list[tuple[bytes, bytes]]]]:
+def source(tmp_path_factory):
     """A backup, and what it is of."""
     store = Store.open(tmp_path_factory.mktemp("source"))
     fill(store)
@@ -82,9 +80,7 @@ def refused(data: bytes, target: Path) -> BackupError:
     return by_restore.value
 
 
-def test_all_of_many_frames_is_restored(
-    tmp_path: Path, source: tuple[bytes, dict[str, list[tuple[bytes, bytes]]]]
-) -> None:
+def test_all_of_many_frames_is_restored(tmp_path, source):
     data, held = source
     assert len(frames(data)) > 20
     done = restore.restore(io.BytesIO(data), tmp_path / "new", 3, tmp_path / "new" / "identity.key")
@@ -96,9 +92,7 @@ def test_all_of_many_frames_is_restored(
     store.close()
 
 
-def test_a_flipped_bit_anywhere_names_its_frame(
-    tmp_path: Path, source: tuple[bytes, dict[str, list[tuple[bytes, bytes]]]]
-) -> None:
+def test_a_flipped_bit_anywhere_names_its_frame(tmp_path, source):
     data, _ = source
     starts, rng = frames(data), random.Random(5)
     for part in range(PLACES):
@@ -111,9 +105,7 @@ def test_a_flipped_bit_anywhere_names_its_frame(
         assert f"chunk {number}" in str(error)
 
 
-def test_a_file_cut_short_anywhere_names_its_end_and_the_frame(
-    tmp_path: Path, source: tuple[bytes, dict[str, list[tuple[bytes, bytes]]]]
-) -> None:
+def test_a_file_cut_short_anywhere_names_its_end_and_the_frame(tmp_path, source):
     data, _ = source
     starts = frames(data)
     inside = [len(data) * (part + 1) // PLACES - 1 for part in range(PLACES - 3)]
@@ -124,9 +116,7 @@ def test_a_file_cut_short_anywhere_names_its_end_and_the_frame(
         assert f"chunk {number} or the trailer which begins at {starts[number]}" in str(error)
 
 
-def test_a_directory_that_was_there_keeps_what_was_in_it(
-    tmp_path: Path, source: tuple[bytes, dict[str, list[tuple[bytes, bytes]]]]
-) -> None:
+def test_a_directory_that_was_there_keeps_what_was_in_it(tmp_path, source):
     data, _ = source
     key = tmp_path / "identity.key"
     Identity.from_seed(bytes(32)).save(key)
@@ -145,8 +135,8 @@ def test_a_directory_that_was_there_keeps_what_was_in_it(
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
 def test_what_root_writes_belongs_to_the_owner_of_the_directory(
-    source: tuple[bytes, dict[str, list[tuple[bytes, bytes]]]],
-) -> None:
+    source,
+):
     data, _ = source
     nobody = 65_534
     with tempfile.TemporaryDirectory() as name:  # others can't enter those of pytest

@@ -1,7 +1,5 @@
 """Zones that follow primaries, in the state machine."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
@@ -32,7 +30,7 @@ PRIMARY = "192.0.2.1#transfer.example"
 
 
 @pytest.fixture
-def world() -> World:
+def world():
     return World(MemoryStore())
 
 
@@ -56,7 +54,7 @@ def refresh(world: World, serial: int, notices: int = 0, **what: Any) -> Any:
     return world.do(ZoneRefresh(APEX, world.zone(ZONE).zone_id, serial, notices, **what))
 
 
-def test_a_copy_keeps_the_serial_of_its_primary(world: World) -> None:
+def test_a_copy_keeps_the_serial_of_its_primary(world):
     world.create(ZONE, a("old.example.com.", "192.0.2.9"), serial=100, settings=ZoneSettings(default_ttl_s=5))
     assert follow(world, a("www.example.com.", "192.0.2.1")).status is ZoneStatus.EXISTS
     done = follow(world, a("www.example.com.", "192.0.2.1"), replace=True)
@@ -71,7 +69,7 @@ def test_a_copy_keeps_the_serial_of_its_primary(world: World) -> None:
     assert (timers, followed.state.refreshed_at_ms) == ((7_200, 900, 1_209_600), world.time_ms)
 
 
-def test_a_difference_is_applied_exactly_or_not_at_all(world: World) -> None:
+def test_a_difference_is_applied_exactly_or_not_at_all(world):
     www, new = a("www.example.com.", "192.0.2.1"), a("new.example.com.", "192.0.2.2")
     follow(world, www)
     removed, added = (soa(ZONE, 7), www), (soa(ZONE, 9), new)
@@ -89,7 +87,7 @@ def test_a_difference_is_applied_exactly_or_not_at_all(world: World) -> None:
     assert (difference.removed, difference.added) == (removed, added), "it is passed on as it came"
 
 
-def test_a_whole_zone_replaces_the_copy_and_leaves_a_difference(world: World) -> None:
+def test_a_whole_zone_replaces_the_copy_and_leaves_a_difference(world):
     www, new = a("www.example.com.", "192.0.2.1"), a("new.example.com.", "192.0.2.2")
     follow(world, www)
     assert refresh(world, 7, content=staged(world, *basics(ZONE, 12), new)).serial == 12
@@ -98,7 +96,7 @@ def test_a_whole_zone_replaces_the_copy_and_leaves_a_difference(world: World) ->
     assert set(difference.added) == {soa(ZONE, 12), new}
 
 
-def test_nobody_else_changes_a_copy(world: World) -> None:
+def test_nobody_else_changes_a_copy(world):
     follow(world)
     zone_id = world.zone(ZONE).zone_id
     www = a("www.example.com.", "192.0.2.1")
@@ -124,7 +122,7 @@ def test_nobody_else_changes_a_copy(world: World) -> None:
     assert refresh(world, 8).status is ZoneStatus.CONFLICT, "a transfer that was under way counts no more"
 
 
-def test_an_expired_zone_comes_back_by_a_refresh(world: World) -> None:
+def test_an_expired_zone_comes_back_by_a_refresh(world):
     follow(world)
     zone_id = world.zone(ZONE).zone_id
     assert world.do(ZoneNotice(APEX, zone_id + 1, expired=True)).status is ZoneStatus.NO_ZONE
@@ -151,7 +149,7 @@ def test_an_expired_zone_comes_back_by_a_refresh(world: World) -> None:
     assert world.zone(ZONE).followed is None
 
 
-def test_a_zone_is_signed_once_its_chain_is_complete(world: World) -> None:
+def test_a_zone_is_signed_once_its_chain_is_complete(world):
     dnskey = ZoneRecord(APEX, 48, 300, bytes(4) + b"key")
     nsec = ZoneRecord(APEX, 47, 300, APEX + b"\x00\x01\x40")
     param = ZoneRecord(APEX, 51, 0, bytes(5))

@@ -1,9 +1,5 @@
 """The key-value table: revisions, transactions, ranges; reads of earlier revisions; a history that ends."""
 
-from __future__ import annotations
-
-from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -41,7 +37,7 @@ EVERY = KvRange()
 
 
 @pytest.fixture
-def store(tmp_path: Path) -> Iterator[Store]:
+def store(tmp_path):
     store = Store.open(tmp_path, map_bytes=MAP_BYTES)
     yield store
     store.close()
@@ -66,7 +62,7 @@ def all_of(
     return {entry.key: entry.value for entry in page.entries}
 
 
-def test_revisions_move_once_a_command(store: Store) -> None:
+def test_revisions_move_once_a_command(store):
     put(store, a="1", b="2")
     put(store, a="3")
     kv = LmdbKv(store)
@@ -75,13 +71,13 @@ def test_revisions_move_once_a_command(store: Store) -> None:
     assert kv.revision() == 2
 
 
-def test_a_key_set_twice_in_one_command_takes_the_last_value_and_one_version(store: Store) -> None:
+def test_a_key_set_twice_in_one_command_takes_the_last_value_and_one_version(store):
     result = do(store, KvSet(((b"k", b"first"), (b"k", b"last"))))
     assert result.changed == 1
     assert LmdbKv(store).get(b"k") == KvEntry(b"k", b"last", 1, 1, 1)
 
 
-def test_a_deleted_key_starts_over(store: Store) -> None:
+def test_a_deleted_key_starts_over(store):
     put(store, a="1")
     assert do(store, KvDelete((b"a", b"missing"))).changed == 1
     assert LmdbKv(store).get(b"a") is None
@@ -89,7 +85,7 @@ def test_a_deleted_key_starts_over(store: Store) -> None:
     assert LmdbKv(store).get(b"a") == KvEntry(b"a", b"2", 3, 3, 1)
 
 
-def test_deleting_nothing_leaves_the_revision(store: Store) -> None:
+def test_deleting_nothing_leaves_the_revision(store):
     put(store, a="1")
     result = do(store, KvDelete((b"missing",)))
     assert (result.changed, result.revision) == (0, 1)
@@ -99,14 +95,14 @@ def test_deleting_nothing_leaves_the_revision(store: Store) -> None:
 # --- ranges -------------------------------------------------------------------------------------
 
 
-def test_a_range_is_deleted_and_nothing_beside_it(store: Store) -> None:
+def test_a_range_is_deleted_and_nothing_beside_it(store):
     put(store, a="", ab="", abc="", ac="", b="")
     assert do(store, KvDeleteRange(b"ab", end_of_prefix(b"ab"))) == KvResult(2, 2)
     assert sorted(all_of(store)) == [b"a", b"ac", b"b"]
     assert do(store, KvDeleteRange(b"", None)).changed == 3
 
 
-def test_one_command_deletes_no_more_than_it_may(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_command_deletes_no_more_than_it_may(store, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_DELETE_RANGE_KEYS", 2)
     put(store, a="", b="", c="", d="")
     assert do(store, KvDeleteRange(b"", None)) == KvResult(2, 2, more=True)
@@ -121,11 +117,11 @@ def test_one_command_deletes_no_more_than_it_may(store: Store, monkeypatch: pyte
     ("prefix", "end"),
     [(b"a", b"b"), (b"a\xff", b"b"), (b"\xff", None), (b"", None), (b"a\x00", b"a\x01"), (b"\xff\xff", None)],
 )
-def test_the_end_of_a_prefix(prefix: bytes, end: bytes | None) -> None:
+def test_the_end_of_a_prefix(prefix, end):
     assert end_of_prefix(prefix) == end
 
 
-def test_a_page_ends_at_its_byte_bound_but_is_never_empty(store: Store) -> None:
+def test_a_page_ends_at_its_byte_bound_but_is_never_empty(store):
     put(store, a="x" * 50, b="y" * 50)
     page = LmdbKv(store).scan(KvRange(), limit=10, max_bytes=10)
     assert [entry.key for entry in page.entries] == [b"a"]
@@ -142,9 +138,7 @@ keys = st.binary(min_size=1, max_size=4)
     limit=st.integers(1, 5),
     descending=st.booleans(),
 )
-def test_pages_joined_are_the_sorted_prefix(
-    contents: dict[bytes, bytes], prefix: bytes, limit: int, descending: bool
-) -> None:
+def test_pages_joined_are_the_sorted_prefix(contents, prefix, limit, descending):
     store = MemoryStore()
     if contents:
         do(store, KvSet(tuple(contents.items())))
@@ -159,7 +153,7 @@ def test_pages_joined_are_the_sorted_prefix(
     assert seen == sorted((i for i in contents.items() if i[0].startswith(prefix)), reverse=descending)
 
 
-def test_keys_alone_come_without_values_but_with_their_numbers(store: Store) -> None:
+def test_keys_alone_come_without_values_but_with_their_numbers(store):
     put(store, a="value")
     page = LmdbKv(store).scan(KvRange(), 10, 1_000, keys_only=True)
     assert page.entries == (KvEntry(b"a", b"", 1, 1, 1),)
@@ -168,7 +162,7 @@ def test_keys_alone_come_without_values_but_with_their_numbers(store: Store) -> 
 # --- increments and transactions ----------------------------------------------------------------
 
 
-def test_increments_count_from_nothing_and_keep_to_64_bits(store: Store) -> None:
+def test_increments_count_from_nothing_and_keep_to_64_bits(store):
     assert do(store, KvIncrement(b"n", 5)) == KvIncrementResult(1, 5)
     assert do(store, KvIncrement(b"n", -7)) == KvIncrementResult(2, -2)
     put(store, n=str(2**63 - 1), text="12 apples", empty="")
@@ -196,7 +190,7 @@ def test_increments_count_from_nothing_and_keep_to_64_bits(store: Store) -> None
         (Compare(b"none", CompareTarget.VALUE, Comparison.EQUAL, value=b""), False),
     ],
 )
-def test_comparisons(store: Store, compare: Compare, holds: bool) -> None:
+def test_comparisons(store, compare, holds):
     put(store, k="a")
     put(store, k="m")
     result = do(store, KvTxn((compare,), (TxnPut(b"yes", b""),), (TxnPut(b"no", b""),)))
@@ -205,7 +199,7 @@ def test_comparisons(store: Store, compare: Compare, holds: bool) -> None:
     assert (LmdbKv(store).get(b"yes") is not None) is holds
 
 
-def test_a_transaction_is_one_revision_and_its_gets_see_what_is_before_them(store: Store) -> None:
+def test_a_transaction_is_one_revision_and_its_gets_see_what_is_before_them(store):
     put(store, a="1", b="2")
     result = do(
         store,
@@ -223,9 +217,7 @@ def test_a_transaction_is_one_revision_and_its_gets_see_what_is_before_them(stor
     assert do(store, KvTxn((), (TxnGet(b"a"),))).revision == 2, "only looking moves nothing"
 
 
-def test_a_transaction_that_would_get_too_much_does_nothing(
-    store: Store, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_transaction_that_would_get_too_much_does_nothing(store, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_SCAN_BYTES", 100)
     put(store, a="x" * 80)
     refused = do(store, KvTxn((), (TxnDelete(b"b"), TxnPut(b"c", b"x" * 80), TxnGet(b"a"), TxnGet(b"c"))))
@@ -258,9 +250,7 @@ def command_of(step: Any) -> Any:
 
 @settings(max_examples=80, deadline=None)
 @given(steps=steps, kept=st.integers(1, 12), descending=st.booleans())
-def test_every_kept_revision_reads_as_it_was_and_its_events_lead_there(
-    steps: list[Any], kept: int, descending: bool
-) -> None:
+def test_every_kept_revision_reads_as_it_was_and_its_events_lead_there(steps, kept, descending):
     """A model of plain dictionaries against the tables, with a history that is cut off all the time."""
     store, model = MemoryStore(), {0: {}}
     kv = LmdbKv(store)
@@ -300,7 +290,7 @@ def test_every_kept_revision_reads_as_it_was_and_its_events_lead_there(
 
 @settings(max_examples=40, deadline=None)
 @given(steps=steps, kept=st.integers(1, 12))
-def test_a_history_cut_off_leaves_nothing_behind(steps: list[Any], kept: int) -> None:
+def test_a_history_cut_off_leaves_nothing_behind(steps, kept):
     store = MemoryStore()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("aspen.limits.KV_HISTORY_EVENTS", kept)
@@ -316,9 +306,7 @@ def test_a_history_cut_off_leaves_nothing_behind(steps: list[Any], kept: int) ->
         LmdbKv(store).events(state.compacted - 1, lambda _: True, 10, 10)
 
 
-def test_the_history_is_bounded_in_bytes_and_says_so_exactly(
-    store: Store, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_history_is_bounded_in_bytes_and_says_so_exactly(store, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_HISTORY_BYTES", 1_000)
     for n in range(20):
         put(store, a="x" * 100 + str(n))
@@ -333,7 +321,7 @@ def test_the_history_is_bounded_in_bytes_and_says_so_exactly(
     assert (state.events, state.compacted) == (1, state.revision - 1), "what is newest is told however large"
 
 
-def test_an_early_revision_is_found_in_few_steps_whichever_key_changes_most(store: Store) -> None:
+def test_an_early_revision_is_found_in_few_steps_whichever_key_changes_most(store):
     put(store, cold="1", hot="1")
     for number in range(600):
         put(store, hot=str(number))
@@ -355,7 +343,7 @@ def test_an_early_revision_is_found_in_few_steps_whichever_key_changes_most(stor
     assert len(steps) < 10
 
 
-def test_events_of_one_revision_are_never_parted_and_pages_of_them_fit(store: Store) -> None:
+def test_events_of_one_revision_are_never_parted_and_pages_of_them_fit(store):
     for n in range(5):
         do(store, KvSet(tuple((b"%d" % key, b"%d" % n) for key in range(10))))
     kv, after, seen = LmdbKv(store), 0, []
@@ -371,7 +359,7 @@ def test_events_of_one_revision_are_never_parted_and_pages_of_them_fit(store: St
 
 @settings(max_examples=8, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(steps=steps)
-def test_memory_and_disk_hold_the_same(tmp_path_factory: pytest.TempPathFactory, steps: list[Any]) -> None:
+def test_memory_and_disk_hold_the_same(tmp_path_factory, steps):
     disk = Store.open(tmp_path_factory.mktemp("kv"), map_bytes=MAP_BYTES)
     memory = MemoryStore()
     try:

@@ -1,7 +1,5 @@
 """Leases in the tables, the leader's count of time, and answers that are remembered."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
@@ -57,11 +55,11 @@ class Log:
 
 
 @pytest.fixture
-def log() -> Log:
+def log():
     return Log()
 
 
-def test_a_lease_takes_its_keys_along_at_one_revision(log: Log) -> None:
+def test_a_lease_takes_its_keys_along_at_one_revision(log):
     lease = log.do(LeaseGrant(5_000)).lease
     assert lease == log.index
     log.do(KvSet(((b"a", b""), (b"b", b"")), lease=lease))
@@ -81,7 +79,7 @@ def test_a_lease_takes_its_keys_along_at_one_revision(log: Log) -> None:
     assert (refused.code, refused.revision) == ("lease_not_found", 3)
 
 
-def test_a_key_leaves_its_lease_when_it_is_set_deleted_or_given_another(log: Log) -> None:
+def test_a_key_leaves_its_lease_when_it_is_set_deleted_or_given_another(log):
     one, two = log.do(LeaseGrant(5_000)).lease, log.do(LeaseGrant(5_000)).lease
     log.do(KvSet(((b"a", b""), (b"b", b""), (b"c", b""), (b"d", b"1")), lease=one))
     log.do(KvSet(((b"a", b""),)))
@@ -94,7 +92,7 @@ def test_a_key_leaves_its_lease_when_it_is_set_deleted_or_given_another(log: Log
     assert log.keys() == [b"a", b"c"]
 
 
-def test_nothing_is_attached_to_a_lease_that_is_not_there(log: Log) -> None:
+def test_nothing_is_attached_to_a_lease_that_is_not_there(log):
     for command in (KvSet(((b"a", b""),), lease=9), KvTxn((), (TxnPut(b"b", b""), TxnPut(b"a", b"", 9)))):
         refused = log.do(command)
         assert isinstance(refused, KvRefused)
@@ -103,7 +101,7 @@ def test_nothing_is_attached_to_a_lease_that_is_not_there(log: Log) -> None:
     assert log.do(LeaseKeepAlive((9,))).code == "lease_not_found"
 
 
-def test_a_time_to_live_goes_with_the_last_of_its_keys(log: Log) -> None:
+def test_a_time_to_live_goes_with_the_last_of_its_keys(log):
     first = log.do(KvSet(((b"a", b""), (b"b", b"")), ttl_ms=5_000))
     assert isinstance(first, KvResult)
     assert first.lease == log.index
@@ -116,7 +114,7 @@ def test_a_time_to_live_goes_with_the_last_of_its_keys(log: Log) -> None:
     assert log.sizes() == (1, 1, 1), "set again, its time begins anew"
 
 
-def test_a_renewal_that_comes_first_wins(log: Log) -> None:
+def test_a_renewal_that_comes_first_wins(log):
     lease = log.do(LeaseGrant(5_000)).lease
     log.do(KvSet(((b"a", b""),), lease=lease))
     log.do(LeaseKeepAlive((lease, 77)))
@@ -126,9 +124,7 @@ def test_a_renewal_that_comes_first_wins(log: Log) -> None:
     assert log.sizes() == (0, 0, 0)
 
 
-def test_many_keys_go_in_several_commands_and_nobody_joins_or_renews_meanwhile(
-    log: Log, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_many_keys_go_in_several_commands_and_nobody_joins_or_renews_meanwhile(log, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_DELETE_RANGE_KEYS", 2)
     lease = log.do(LeaseGrant(5_000)).lease
     log.do(KvSet(tuple((b"%d" % n, b"") for n in range(5)), lease=lease))
@@ -144,7 +140,7 @@ def test_many_keys_go_in_several_commands_and_nobody_joins_or_renews_meanwhile(
     assert (ended, log.keys(), log.sizes()) == (5, [], (0, 0, 0))
 
 
-def test_too_many_leases_are_refused(log: Log, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_too_many_leases_are_refused(log, monkeypatch):
     monkeypatch.setattr("aspen.limits.LEASES", 1)
     log.do(LeaseGrant(5_000))
     assert log.do(LeaseGrant(5_000)).code == "too_many"
@@ -155,7 +151,7 @@ def test_too_many_leases_are_refused(log: Log, monkeypatch: pytest.MonkeyPatch) 
 # --- the leader's count -------------------------------------------------------------------------
 
 
-def test_the_count_begins_when_a_renewal_is_seen(log: Log) -> None:
+def test_the_count_begins_when_a_renewal_is_seen(log):
     lease = log.do(LeaseGrant(1_000)).lease
     clock = LeaseClock(log.leases)
     assert clock.due(0) == (None, False)
@@ -167,7 +163,7 @@ def test_the_count_begins_when_a_renewal_is_seen(log: Log) -> None:
     assert command == LeaseExpire(((lease, 2),))
 
 
-def test_an_expiry_that_did_not_come_about_is_proposed_again(log: Log) -> None:
+def test_an_expiry_that_did_not_come_about_is_proposed_again(log):
     log.do(LeaseGrant(1_000))
     clock = LeaseClock(log.leases)
     clock.due(0)
@@ -180,7 +176,7 @@ def test_an_expiry_that_did_not_come_about_is_proposed_again(log: Log) -> None:
     assert clock.due(1_000 + 2 * LEASE_RETRY_MS)[0] is None
 
 
-def test_a_new_leadership_gives_every_lease_its_full_time(log: Log) -> None:
+def test_a_new_leadership_gives_every_lease_its_full_time(log):
     log.do(LeaseGrant(1_000))
     clock = LeaseClock(log.leases)
     clock.due(0)
@@ -190,9 +186,7 @@ def test_a_new_leadership_gives_every_lease_its_full_time(log: Log) -> None:
     assert clock.due(1_050)[0] is not None
 
 
-def test_more_renewals_than_one_turn_takes_in_are_taken_in_turns(
-    log: Log, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_more_renewals_than_one_turn_takes_in_are_taken_in_turns(log, monkeypatch):
     monkeypatch.setattr("aspen.state.lease_expiry.LEASE_READ", 3)
     monkeypatch.setattr("aspen.state.lease_expiry.LEASE_BATCH", 4)
     for _ in range(10):
@@ -214,7 +208,7 @@ def test_more_renewals_than_one_turn_takes_in_are_taken_in_turns(
 # --- once ---------------------------------------------------------------------------------------
 
 
-def test_a_request_sent_again_is_answered_as_before(log: Log) -> None:
+def test_a_request_sent_again_is_answered_as_before(log):
     once = KvOnce(b"id", KvIncrement(b"n", 1))
     first = log.do(once)
     assert first == KvIncrementResult(1, 1)
@@ -227,7 +221,7 @@ def test_a_request_sent_again_is_answered_as_before(log: Log) -> None:
     assert entry.value == b"11"
 
 
-def test_refusals_and_failed_comparisons_are_remembered_too(log: Log) -> None:
+def test_refusals_and_failed_comparisons_are_remembered_too(log):
     refused = log.do(KvOnce(b"1", KvSet(((b"a", b""),), lease=9)))
     found = log.do(KvOnce(b"2", KvTxn((), (TxnGet(b"a"),))))
     assert isinstance(found, KvTxnResult)
@@ -237,7 +231,7 @@ def test_refusals_and_failed_comparisons_are_remembered_too(log: Log) -> None:
     assert log.do(KvOnce(b"2", KvTxn((), (TxnGet(b"a"),)))) == KvReplayed(found)
 
 
-def test_answers_are_forgotten_after_ten_minutes_and_not_before(log: Log) -> None:
+def test_answers_are_forgotten_after_ten_minutes_and_not_before(log):
     for n in range(50):
         log.do(KvOnce(b"%d" % n, KvIncrement(b"n", 1)))
     log.time_ms += KV_REQUEST_MS - 1
@@ -250,7 +244,7 @@ def test_answers_are_forgotten_after_ten_minutes_and_not_before(log: Log) -> Non
     assert len(tables["requests"].keys) == len(tables["requests_by_time"].keys) == 11
 
 
-def test_an_answer_too_long_to_keep_is_owned_up_to(log: Log) -> None:
+def test_an_answer_too_long_to_keep_is_owned_up_to(log):
     log.do(KvSet(((b"a", bytes(10_000)),)))
     once = KvOnce(b"id", KvTxn((), (TxnGet(b"a"), TxnPut(b"b", b""))))
     assert isinstance(log.do(once), KvTxnResult)
@@ -261,9 +255,7 @@ def test_an_answer_too_long_to_keep_is_owned_up_to(log: Log) -> None:
     assert log.kv.revision() == 2
 
 
-def test_when_too_much_is_remembered_what_is_new_is_refused(
-    log: Log, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_when_too_much_is_remembered_what_is_new_is_refused(log, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_REQUESTS", 1)
     log.do(KvOnce(b"1", KvIncrement(b"n", 1)))
     assert log.do(KvOnce(b"2", KvIncrement(b"n", 1))).code == "too_many"

@@ -1,9 +1,6 @@
 """Commands of versions to come: never passed over, never taken for something else."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any, get_args
 
 import msgspec
@@ -26,7 +23,7 @@ NEWER = {
 
 
 @pytest.fixture
-def store(tmp_path: Path) -> Iterator[Store]:
+def store(tmp_path):
     store = Store.open(tmp_path, map_bytes=16 * 1_048_576)
     yield store
     store.close()
@@ -47,7 +44,7 @@ def apply(store: Store, *commands: bytes) -> None:
 
 
 @pytest.mark.parametrize("what", NEWER)
-def test_a_newer_version_s_command_stops_this_one(what: str, store: Store) -> None:
+def test_a_newer_version_s_command_stops_this_one(what, store):
     before = state_of(store)
     with pytest.raises(StorageError, match=r"log index 9 holds a command .* start the newer version"):
         apply(store, encode_command(KvSet(((b"before", b"it"),))), msgspec.msgpack.encode(NEWER[what]))
@@ -64,14 +61,14 @@ def parts(kind: Any) -> Iterator[type]:
             yield from parts(field.type)
 
 
-def test_no_structure_in_a_command_passes_over_what_it_does_not_know() -> None:
+def test_no_structure_in_a_command_passes_over_what_it_does_not_know():
     found = set(parts(Command))
     assert {KvTxn, TxnPut, SettingPut} <= found
     lax = sorted(kind.__name__ for kind in found if not kind.__struct_config__.forbid_unknown_fields)
     assert lax == []
 
 
-def test_a_version_too_old_for_the_state_refuses_it(store: Store) -> None:
+def test_a_version_too_old_for_the_state_refuses_it(store):
     settings = LmdbSettings(store)
     check_level(settings)
     with store.write() as txn:
@@ -82,5 +79,5 @@ def test_a_version_too_old_for_the_state_refuses_it(store: Store) -> None:
         check_level(settings, own=2)
 
 
-def test_levels_are_those_of_commands() -> None:
+def test_levels_are_those_of_commands():
     assert set(LEVELS) <= set(get_args(Command))

@@ -1,7 +1,5 @@
 """The log after a power cut: whatever the disk has of the unsynced writes, nothing acknowledged is lost."""
 
-from __future__ import annotations
-
 import errno
 import os
 import random
@@ -133,7 +131,7 @@ def holds(log: LogFiles, expected: Log) -> bool:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_power_cuts_at_every_write(seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_power_cuts_at_every_write(seed, tmp_path, monkeypatch):
     dice = random.Random(seed)
     model = [Log(HardState(), ())]
     acknowledged = 0
@@ -178,9 +176,7 @@ def test_power_cuts_at_every_write(seed: int, tmp_path: Path, monkeypatch: pytes
         assert holds(again, Log(HardState(99, 1, last), (*possible[0].entries, Entry(99, last + 1))))
 
 
-def test_what_the_kernel_drops_at_a_failed_sync_is_written_again(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_what_the_kernel_drops_at_a_failed_sync_is_written_again(tmp_path, monkeypatch):
     log, sync, tries = LogFiles(tmp_path), os.fdatasync, []
     log.write(HardState(1, 1, 0), [Entry(1, 1)])
 

@@ -1,9 +1,6 @@
 """The state machine: the same commands give the same bytes, whatever the batching or the clocks."""
 
-from __future__ import annotations
-
 import tempfile
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -54,13 +51,13 @@ def apply_all(store: Store, commands: list[tuple[int, Command]], batch: int) -> 
 
 
 @pytest.fixture
-def store(tmp_path: Path) -> Iterator[Store]:
+def store(tmp_path):
     store = Store.open(tmp_path, map_bytes=MAP_BYTES)
     yield store
     store.close()
 
 
-def test_the_most_recent_packet_wins(store: Store) -> None:
+def test_the_most_recent_packet_wins(store):
     results = apply_all(store, [(1, packet(20, b"b")), (2, packet(10, b"z")), (3, packet(20, b"b"))], 1)
     assert results == [
         PacketResult(PacketOutcome.STORED, 20),
@@ -72,25 +69,25 @@ def test_the_most_recent_packet_wins(store: Store) -> None:
     assert (record.timestamp_us, record.received_at_ms) == (20, 3)
 
 
-def test_of_equal_timestamps_the_larger_message_wins(store: Store) -> None:
+def test_of_equal_timestamps_the_larger_message_wins(store):
     results = apply_all(store, [(1, packet(5, b"m")), (2, packet(5, b"a")), (3, packet(5, b"z"))], 3)
     outcomes = [result.outcome for result in results if isinstance(result, PacketResult)]
     assert outcomes == [PacketOutcome.STORED, PacketOutcome.OLDER, PacketOutcome.STORED]
 
 
-def test_each_packet_has_one_place_in_the_order_of_age(store: Store) -> None:
+def test_each_packet_has_one_place_in_the_order_of_age(store):
     apply_all(store, [(time, packet(time)) for time in (10, 20, 30)] + [(40, packet(30))], 1)
     assert [key[1:9] for key, _ in dump(store)["packets_by_age"]] == [(40).to_bytes(8, "big")]
 
 
-def test_dns_sees_a_packet_once_it_is_stored(store: Store) -> None:
+def test_dns_sees_a_packet_once_it_is_stored(store):
     records = LmdbRecords(store, wall_ms=lambda: 1)
     assert records.packet_answers(ALICE.endpoint_id) is None
     apply_all(store, [(1, packet(1))], 1)
     assert records.packet_answers(ALICE.endpoint_id)
 
 
-def test_only_what_dns_can_see_moves_its_generation(store: Store) -> None:
+def test_only_what_dns_can_see_moves_its_generation(store):
     machine, changed = Machine(store), []
     for command in (packet(5), packet(5), packet(4), KvSet(((b"k", b"v"),)), packet(6)):
         with store.write() as txn:
@@ -100,14 +97,14 @@ def test_only_what_dns_can_see_moves_its_generation(store: Store) -> None:
     assert changed == [True, False, False, False, True]
 
 
-def test_time_never_goes_back(store: Store) -> None:
+def test_time_never_goes_back(store):
     apply_all(store, [(1_000, packet(1)), (400, packet(2))], 1)
     record = LmdbPackets(store).get(ALICE.endpoint_id)
     assert record is not None
     assert record.received_at_ms == 1_000
 
 
-def test_a_committed_command_that_makes_no_sense_is_rejected_and_changes_nothing(store: Store) -> None:
+def test_a_committed_command_that_makes_no_sense_is_rejected_and_changes_nothing(store):
     before, machine = dump(store), Machine(store)
     with store.write() as txn:
         machine.begin(txn)
@@ -132,9 +129,7 @@ commands = st.one_of(
     script=st.lists(st.tuples(st.integers(0, 50), commands), max_size=25),
     batches=st.tuples(st.integers(1, 6), st.integers(1, 6)),
 )
-def test_equal_logs_give_equal_state_however_they_are_batched(
-    script: list[tuple[int, Command]], batches: tuple[int, int]
-) -> None:
+def test_equal_logs_give_equal_state_however_they_are_batched(script, batches):
     dumps, results = [], []
     for batch in batches:
         with tempfile.TemporaryDirectory() as folder:

@@ -1,7 +1,5 @@
 """Lists of zones that are read after every change: a change of one zone makes one entry anew."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -27,7 +25,7 @@ SECONDARY = ZoneSettings(notify=("192.0.2.7",))
 
 
 @pytest.fixture
-def world() -> World:
+def world():
     return World(MemoryStore())
 
 
@@ -38,7 +36,7 @@ def kept(read: Callable[[], Sequence[Any]], change: Callable[[], object]) -> int
     return sum(id(each) in before for each in read())
 
 
-def test_zones_to_notify(world: World) -> None:
+def test_zones_to_notify(world):
     for name in NAMES:
         world.create(name, settings=SECONDARY)
     read, first = world.zones.announced, NAMES[0]
@@ -50,7 +48,7 @@ def test_zones_to_notify(world: World) -> None:
     assert {(each.targets, each.serial) for each in read()} == {(("192.0.2.7",), 1), (("192.0.2.8",), 1)}
 
 
-def test_followed_zones(world: World) -> None:
+def test_followed_zones(world):
     for number, name in enumerate(NAMES):
         stage_id = bytes([number]) * 16
         world.do(ZoneStage(stage_id, n(name), 0, tuple(basics(name))))

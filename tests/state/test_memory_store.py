@@ -1,7 +1,5 @@
 """The state in memory is the state on disk: the same commands make the same tables and answers."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 
@@ -42,9 +40,7 @@ def apply(store: TableStore, commands: list[Command]) -> list[object]:
 
 @settings(max_examples=40, deadline=None)
 @given(commands=st.lists(COMMANDS, max_size=12), scans=st.lists(SCANS, max_size=5))
-def test_memory_and_lmdb_agree(
-    commands: list[Command], scans: list[tuple[bytes, bytes | None, int, int]]
-) -> None:
+def test_memory_and_lmdb_agree(commands, scans):
     with tempfile.TemporaryDirectory() as folder:
         disk, memory = Store.open(Path(folder), map_bytes=1 << 20), MemoryStore()
         try:
@@ -63,7 +59,7 @@ def test_memory_and_lmdb_agree(
             disk.close()
 
 
-def test_a_cursor_stands_where_lmdbs_does() -> None:
+def test_a_cursor_stands_where_lmdbs_does():
     store = MemoryStore()
     table = store.tables["kv"]
     with store.write() as txn:

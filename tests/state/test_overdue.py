@@ -1,7 +1,5 @@
 """Which packets are to be looked for elsewhere: those served after their TTL, once in that time."""
 
-from __future__ import annotations
-
 import pytest
 
 from aspen.identity import Identity
@@ -35,7 +33,7 @@ class Packets:
         (("@ 604800 A 192.0.2.1",), PKARR_CACHE_MAX_MS),
     ],
 )
-def test_a_packet_is_due_once_in_its_ttl(records: tuple[str, ...], ttl_ms: int) -> None:
+def test_a_packet_is_due_once_in_its_ttl(records, ttl_ms):
     now_ms = SEEN_MS
     packets = Packets(*records)
     overdue = OverduePackets(packets, lambda: now_ms)
@@ -47,7 +45,7 @@ def test_a_packet_is_due_once_in_its_ttl(records: tuple[str, ...], ttl_ms: int) 
     assert packets.reads == 4
 
 
-def test_what_is_not_served_is_never_due() -> None:
+def test_what_is_not_served_is_never_due():
     packets = Packets()
     overdue = OverduePackets(packets, lambda: SEEN_MS + 2 * PKARR_CACHE_MAX_MS)
     assert not overdue.is_due(ALICE.endpoint_id)
@@ -55,7 +53,7 @@ def test_what_is_not_served_is_never_due() -> None:
     assert not overdue.is_due(ALICE.endpoint_id)
 
 
-def test_memory_is_bounded() -> None:
+def test_memory_is_bounded():
     overdue = OverduePackets(Packets("@ A 192.0.2.1"), lambda: SEEN_MS)
     for number in range(DHT_CACHE_ENTRIES + 10):
         overdue.is_due(number.to_bytes(32, "big"))

@@ -1,9 +1,5 @@
 """Packets in the state: unpublishing, deleting, expiring, how long they are served, and what is told."""
 
-from __future__ import annotations
-
-from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -78,7 +74,7 @@ class State(OneMember):
 
 
 @pytest.fixture(params=["lmdb", "memory"])
-def state(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[State]:
+def state(request, tmp_path):
     if request.param == "memory":
         yield State(MemoryStore())
         return
@@ -90,7 +86,7 @@ def state(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[State]:
 # --- unpublishing and deleting ----------------------------------------------------------------
 
 
-def test_a_packet_without_answers_is_a_tombstone_that_keeps_older_ones_off(state: State) -> None:
+def test_a_packet_without_answers_is_a_tombstone_that_keeps_older_ones_off(state):
     assert state.outcome(put(5, A)) is PacketOutcome.STORED
     assert state.records.packet_answers(ALICE.endpoint_id)
     assert state.outcome(put(6)) is PacketOutcome.STORED
@@ -107,7 +103,7 @@ def test_a_packet_without_answers_is_a_tombstone_that_keeps_older_ones_off(state
     assert state.ages == 1
 
 
-def test_a_deleted_packet_is_gone_and_neither_it_nor_an_older_one_returns(state: State) -> None:
+def test_a_deleted_packet_is_gone_and_neither_it_nor_an_older_one_returns(state):
     assert state.outcome(put(5, A)) is PacketOutcome.STORED
     assert state.do(PacketDelete(ALICE.endpoint_id)) == PacketResult(PacketOutcome.DELETED, 5)
     assert state.dns_changed
@@ -122,19 +118,19 @@ def test_a_deleted_packet_is_gone_and_neither_it_nor_an_older_one_returns(state:
     assert state.ages == 1
 
 
-def test_there_is_nothing_to_delete(state: State) -> None:
+def test_there_is_nothing_to_delete(state):
     assert state.do(PacketDelete(ALICE.endpoint_id)) == PacketResult(PacketOutcome.ABSENT, 0)
     assert state.packets.count() == state.ages == 0
     assert state.told() == []
 
 
-def test_deleting_takes_away_what_was_unpublished_too(state: State) -> None:
+def test_deleting_takes_away_what_was_unpublished_too(state):
     state.do(put(5))
     assert state.outcome(PacketDelete(ALICE.endpoint_id)) is PacketOutcome.DELETED
     assert not state.dns_changed  # there was nothing to see already
 
 
-def test_compare_and_swap_is_decided_in_log_order(state: State) -> None:
+def test_compare_and_swap_is_decided_in_log_order(state):
     base, mine, yours = put(5, A), put(7, A), put(8, A)
     assert state.outcome(msgspec.structs.replace(base, unless_after_us=0)) is PacketOutcome.STORED
     assert state.outcome(msgspec.structs.replace(mine, unless_after_us=5)) is PacketOutcome.STORED
@@ -156,7 +152,7 @@ def replace(timestamp_us: int, replaced: int | None, *records: str) -> PacketRep
     )
 
 
-def test_a_packet_takes_the_place_of_the_one_named_and_of_no_other(state: State) -> None:
+def test_a_packet_takes_the_place_of_the_one_named_and_of_no_other(state):
     assert state.do(replace(5, 4, A)) == PacketResult(PacketOutcome.MODIFIED, 0)
     assert state.do(replace(5, None, A)) == PacketResult(PacketOutcome.STORED, 5)
     assert state.do(replace(7, None, A)) == PacketResult(PacketOutcome.MODIFIED, 5)
@@ -173,7 +169,7 @@ def test_a_packet_takes_the_place_of_the_one_named_and_of_no_other(state: State)
     assert len(state.told()) == 6
 
 
-def test_what_was_not_seen_for_long_expires_the_oldest_first(state: State) -> None:
+def test_what_was_not_seen_for_long_expires_the_oldest_first(state):
     state.do(put(1, A), 100)
     state.do(put(1, A, identity=BOB), 200)
     state.do(put(1, A, identity=CAROL), 300)
@@ -187,13 +183,13 @@ def test_what_was_not_seen_for_long_expires_the_oldest_first(state: State) -> No
     assert state.packets.count() == state.ages == 1
 
 
-def test_a_packet_seen_again_meanwhile_does_not_expire(state: State) -> None:
+def test_a_packet_seen_again_meanwhile_does_not_expire(state):
     state.do(put(1, A), 100)
     state.do(put(1, A), 200)  # the leader looked before this was applied
     assert state.do(PacketsExpire(150, 0), 300) == ExpireResult(0, False)
 
 
-def test_a_tombstone_has_an_age_of_its_own_and_outlives_its_timestamp(state: State) -> None:
+def test_a_tombstone_has_an_age_of_its_own_and_outlives_its_timestamp(state):
     state.do(put(900_000, A), 100)  # signed at 900 ms, by a clock that is ahead
     state.do(PacketDelete(ALICE.endpoint_id), 200)
     state.do(put(1_000, identity=BOB), 200)
@@ -206,7 +202,7 @@ def test_a_tombstone_has_an_age_of_its_own_and_outlives_its_timestamp(state: Sta
     assert [kind for _, kind, _ in state.told()][-1] is not PacketEventKind.EXPIRED  # nobody saw it go
 
 
-def test_expiring_is_bounded(state: State) -> None:
+def test_expiring_is_bounded(state):
     for limit in (0, PKARR_EXPIRE_BATCH + 1):
         with pytest.raises(CommandError):
             validate_command(PacketsExpire(1, 1, limit))
@@ -225,14 +221,14 @@ def test_expiring_is_bounded(state: State) -> None:
 # --- how long a packet is served --------------------------------------------------------------
 
 
-def test_dns_hides_what_is_over_by_its_own_clock(state: State) -> None:
+def test_dns_hides_what_is_over_by_its_own_clock(state):
     records = LmdbRecords(state.store, PacketLife(retention_ms=1_000), lambda: state.now_ms)
     state.do(put(1, A), 5_000)
     for state.now_ms, there in ((4_000, True), (6_000, True), (6_001, False)):
         assert (records.packet_answers(ALICE.endpoint_id) is not None) is there
 
 
-def test_a_moment_is_read_until_it_is_released(tmp_path: Path) -> None:
+def test_a_moment_is_read_until_it_is_released(tmp_path):
     state = State(Store.open(tmp_path, map_bytes=64 * 1024**2))
     records = SnapshotRecords(state.store, PacketLife(retention_ms=1_000), lambda: state.now_ms)
     once = LmdbRecords(state.store, PacketLife(retention_ms=1_000), lambda: state.now_ms)
@@ -259,7 +255,7 @@ def test_a_moment_is_read_until_it_is_released(tmp_path: Path) -> None:
     state.store.close()
 
 
-def test_strict_each_record_is_served_for_its_own_ttl(state: State) -> None:
+def test_strict_each_record_is_served_for_its_own_ttl(state):
     life = PacketLife(retention_ms=1_000_000, strict_ttl=True)
     records = LmdbRecords(state.store, life, lambda: state.now_ms)
     state.do(put(1, "@ 10 A 192.0.2.1", "long 20 A 192.0.2.2", "never 0 A 192.0.2.3"), 0)
@@ -287,7 +283,7 @@ def test_strict_each_record_is_served_for_its_own_ttl(state: State) -> None:
 # --- what is told -----------------------------------------------------------------------------
 
 
-def test_every_change_is_told_once_and_what_is_no_change_is_not(state: State) -> None:
+def test_every_change_is_told_once_and_what_is_no_change_is_not(state):
     state.do(put(5, A))
     state.do(put(5, A))  # seen again
     state.do(put(4, A))  # refused
@@ -317,7 +313,7 @@ def test_every_change_is_told_once_and_what_is_no_change_is_not(state: State) ->
     assert state.events.page(99, 2) == EventPage((), False)
 
 
-def test_packets_put_together_are_as_if_put_one_after_the_other(state: State) -> None:
+def test_packets_put_together_are_as_if_put_one_after_the_other(state):
     puts = [put(5, A), put(1, A, identity=BOB), put(5, A), put(4, A), put(6), put(1, A, identity=CAROL)]
     apart = State(MemoryStore())
     results = [apart.do(each) for each in puts]
@@ -338,9 +334,7 @@ def test_packets_put_together_are_as_if_put_one_after_the_other(state: State) ->
     assert len(state.told()) == 5
 
 
-def test_what_is_forgotten_is_not_passed_over_in_silence(
-    state: State, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_what_is_forgotten_is_not_passed_over_in_silence(state, monkeypatch):
     monkeypatch.setattr(packet_events, "PKARR_EVENTS", 3)
     for timestamp_us in range(1, 4):
         state.do(put(timestamp_us, A))
@@ -353,7 +347,7 @@ def test_what_is_forgotten_is_not_passed_over_in_silence(
 # --- what republishing and expiring cost ------------------------------------------------------
 
 
-def test_thirty_thousand_clients_that_republish_cost_half_a_log_entry_a_second() -> None:
+def test_thirty_thousand_clients_that_republish_cost_half_a_log_entry_a_second():
     """Simulated: a part of them, for a week, each the same packet every five minutes."""
     clients, scale, every_ms, days_ms = 100, 300, 300_000, 7 * 86_400_000
     state, life = State(MemoryStore()), PacketLife()
@@ -390,7 +384,7 @@ class Led(State):
         return result
 
 
-async def test_the_leader_expires_what_is_due_in_batches_and_is_silent_otherwise() -> None:
+async def test_the_leader_expires_what_is_due_in_batches_and_is_silent_otherwise():
     state = Led(MemoryStore())
     duty = PacketExpiry(state, state.packets, packets_ms=1_000, tombstones_ms=5_000)
     for number in range(600):
@@ -406,7 +400,7 @@ async def test_the_leader_expires_what_is_due_in_batches_and_is_silent_otherwise
 @pytest.mark.parametrize(
     ("packets_ms", "interval_ms"), [(100, 100), (10_000, 1_000), (7 * 86_400_000, 60_000)]
 )
-def test_the_leader_looks_often_enough(packets_ms: int, interval_ms: int) -> None:
+def test_the_leader_looks_often_enough(packets_ms, interval_ms):
     state = Led(MemoryStore())
     duty = PacketExpiry(state, state.packets, packets_ms, tombstones_ms=7 * 86_400_000)
     assert duty.interval_ms == interval_ms

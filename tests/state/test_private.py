@@ -1,10 +1,7 @@
 """What a node keeps on disk is for its own user alone."""
 
-from __future__ import annotations
-
 import os
 import stat
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -17,7 +14,7 @@ MAP_BYTES = 16 * 1024**2
 
 
 @pytest.fixture(autouse=True)
-def _careless_umask() -> Iterator[None]:
+def _careless_umask():
     before = os.umask(0)
     yield
     os.umask(before)
@@ -35,7 +32,7 @@ def start(data_dir: Path) -> None:
     lock.release()
 
 
-def test_others_can_read_nothing_of_a_store(tmp_path: Path) -> None:
+def test_others_can_read_nothing_of_a_store(tmp_path):
     start(tmp_path / "data")
     state = tmp_path / "data" / "state-1"
     assert [mode(path) for path in (tmp_path / "data", state)] == [0o700, 0o700]
@@ -43,7 +40,7 @@ def test_others_can_read_nothing_of_a_store(tmp_path: Path) -> None:
     assert [mode(path) for path in files] == [0o600] * 3
 
 
-def test_a_directory_that_others_could_read_is_tightened_at_the_start(tmp_path: Path) -> None:
+def test_a_directory_that_others_could_read_is_tightened_at_the_start(tmp_path):
     start(tmp_path / "data")
     state = tmp_path / "data" / "state-1"
     for path in (tmp_path / "data", state):
@@ -52,13 +49,13 @@ def test_a_directory_that_others_could_read_is_tightened_at_the_start(tmp_path: 
     assert [mode(path) for path in (tmp_path / "data", state)] == [0o700, 0o700]
 
 
-def test_a_folder_that_a_key_is_written_into_is_private(tmp_path: Path) -> None:
+def test_a_folder_that_a_key_is_written_into_is_private(tmp_path):
     Identity.load_or_create(tmp_path / "data" / "identity.key")
     assert mode(tmp_path / "data") == 0o700
 
 
 @pytest.mark.parametrize("of", ["other files", "the sticky bit"])
-def test_a_folder_that_is_not_a_nodes_alone_stays_as_it_is(tmp_path: Path, of: str) -> None:
+def test_a_folder_that_is_not_a_nodes_alone_stays_as_it_is(tmp_path, of):
     shared = tmp_path / "shared"
     shared.mkdir()
     if of == "other files":

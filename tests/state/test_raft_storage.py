@@ -1,7 +1,5 @@
 """The Raft log on disk: what was durable is read back, conflicts are cut, damage is found."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -29,7 +27,7 @@ def append(log: RaftStorage, batch: Sequence[Entry]) -> None:
     log.durable(batch)
 
 
-def test_a_new_log_is_empty(tmp_path: Path) -> None:
+def test_a_new_log_is_empty(tmp_path):
     store = Store.open(tmp_path, map_bytes=MAP_BYTES)
     log = RaftStorage(store)
     assert (log.first_index(), log.last_index(), log.term(0)) == (1, 0, 0)
@@ -38,7 +36,7 @@ def test_a_new_log_is_empty(tmp_path: Path) -> None:
     store.close()
 
 
-def test_everything_survives_a_restart(tmp_path: Path) -> None:
+def test_everything_survives_a_restart(tmp_path):
     store = Store.open(tmp_path, map_bytes=MAP_BYTES)
     log = RaftStorage(store)
     log.claim(3, b"k" * 32)
@@ -61,7 +59,7 @@ def test_everything_survives_a_restart(tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_conflicting_suffix_is_replaced(tmp_path: Path) -> None:
+def test_a_conflicting_suffix_is_replaced(tmp_path):
     """Raft §5.3: an entry that conflicts is deleted, and all that follow it."""
     store = Store.open(tmp_path, map_bytes=MAP_BYTES)
     log = RaftStorage(store)
@@ -72,7 +70,7 @@ def test_a_conflicting_suffix_is_replaced(tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_page_of_entries_is_cut_but_never_to_nothing(tmp_path: Path) -> None:
+def test_a_page_of_entries_is_cut_but_never_to_nothing(tmp_path):
     store = Store.open(tmp_path, map_bytes=MAP_BYTES)
     log = RaftStorage(store)
     append(log, entries(1, 1, 1, 1))
@@ -91,7 +89,7 @@ def flip(path: Path, at: int) -> None:
 
 
 @pytest.mark.parametrize("record", range(4))
-def test_damage_before_the_last_record_is_refused(tmp_path: Path, record: int) -> None:
+def test_damage_before_the_last_record_is_refused(tmp_path, record):
     """Wherever it is: in the head of a record, its entries or its end."""
     for position, within in enumerate((2, 17, 60, 90, 511)):
         store = Store.open(tmp_path / str(position), map_bytes=MAP_BYTES)
@@ -108,7 +106,7 @@ def test_damage_before_the_last_record_is_refused(tmp_path: Path, record: int) -
         store.close()
 
 
-def test_damage_is_told_from_a_write_that_was_cut_short(tmp_path: Path) -> None:
+def test_damage_is_told_from_a_write_that_was_cut_short(tmp_path):
     """Of the last record: what is whole but for some bits was acknowledged."""
     store = Store.open(tmp_path, map_bytes=MAP_BYTES)
     append(RaftStorage(store), entries(1, 1))
@@ -129,9 +127,7 @@ def test_damage_is_told_from_a_write_that_was_cut_short(tmp_path: Path) -> None:
     store.close()
 
 
-def test_damage_in_an_earlier_file_is_found_when_it_is_read(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_damage_in_an_earlier_file_is_found_when_it_is_read(tmp_path, monkeypatch):
     monkeypatch.setattr("aspen.limits.RAFT_COMPACT_ENTRIES", 4)
     store = Store.open(tmp_path, map_bytes=MAP_BYTES)
     log = RaftStorage(store)
@@ -148,7 +144,7 @@ def test_damage_in_an_earlier_file_is_found_when_it_is_read(
     store.close()
 
 
-def test_a_log_without_some_of_its_files_is_refused(tmp_path: Path) -> None:
+def test_a_log_without_some_of_its_files_is_refused(tmp_path):
     store = Store.open(tmp_path, map_bytes=MAP_BYTES)
     log = RaftStorage(store)
     append(log, entries(1, 1, 1, 1))
@@ -166,9 +162,7 @@ batches = st.lists(st.tuples(st.integers(0, 4), st.integers(1, 4)), max_size=12)
 
 @settings(max_examples=40, deadline=None)
 @given(script=batches)
-def test_memory_and_disk_agree(
-    script: list[tuple[int, int]], tmp_path_factory: pytest.TempPathFactory
-) -> None:
+def test_memory_and_disk_agree(script, tmp_path_factory):
     """Whatever is appended over whatever, the in-memory tail reads as the disk does."""
     store = Store.open(tmp_path_factory.mktemp("log"), map_bytes=MAP_BYTES)
     log, term = RaftStorage(store), 0

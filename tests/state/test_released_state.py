@@ -4,8 +4,6 @@ Members of two versions apply the same entries, and a node applies again what it
 digests below, made by the released version, must never change: whoever sees one differ has changed `apply`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import random
 from collections.abc import Iterator, Sequence
@@ -226,7 +224,7 @@ def told(result: Any) -> str:
         (6, "a9fe619cd15d56c88b4db4459905392c", "0f8f5a6034cd8459f1d6b33e6c9a29f3"),
     ],
 )
-def test_a_log_gives_the_state_of_the_released_version(seed: int, state: str, results: str) -> None:
+def test_a_log_gives_the_state_of_the_released_version(seed, state, results):
     dice, world, outcomes = Dice(seed), World(MemoryStore()), hashlib.sha256()
     for index in range(1, COMMANDS + 1):
         make = (zone_command, zone_command, key_command, other_command)[dice.below(4)]
@@ -237,7 +235,7 @@ def test_a_log_gives_the_state_of_the_released_version(seed: int, state: str, re
     assert (digest.hex()[:32], outcomes.hexdigest()[:32]) == (state, results)
 
 
-def test_the_table_of_record_types_is_that_of_the_released_version() -> None:
+def test_the_table_of_record_types_is_that_of_the_released_version():
     """`apply` uses it for every type, and the commands above have only some of them."""
     table = repr(sorted(rdata_table._FORMS.items())).encode()
     assert hashlib.blake2b(table, digest_size=8).hexdigest() == "07488b44d3af95c0"

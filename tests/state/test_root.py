@@ -1,7 +1,5 @@
 """The store after a power cut: whole, and no older than what was synced last."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil
@@ -91,7 +89,7 @@ def open_image(image: Path) -> Store:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_power_cuts_at_any_time(seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_power_cuts_at_any_time(seed, tmp_path, monkeypatch):
     dice, disk = random.Random(seed), Disk(tmp_path / "node" / "state-1")
     monkeypatch.setattr("aspen.limits.STORE_SYNC_MS", 1e9)  # the test says when
     with monkeypatch.context() as patch:
@@ -128,7 +126,7 @@ def test_power_cuts_at_any_time(seed: int, tmp_path: Path, monkeypatch: pytest.M
         store.close()
 
 
-def test_power_cuts_while_the_log_is_moved_from_lmdb(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_power_cuts_while_the_log_is_moved_from_lmdb(tmp_path, monkeypatch):
     dice, pairs = random.Random(1), Pairs()
     store = Store.open(tmp_path / "node", map_bytes=MAP_BYTES)
     RaftStorage(store).write(HardState(3, 1, 0), [Entry(3, 1, data=b"written")])
@@ -178,7 +176,7 @@ sys.stdin.read()
 """
 
 
-def test_a_killed_node_s_workers_are_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_killed_node_s_workers_are_waited_for(tmp_path, monkeypatch):
     """While they read, the pages of the moment that they read at must not be used again."""
     store = Store.open(tmp_path, map_bytes=MAP_BYTES)
     before = (store.path / "data.mdb").read_bytes()[: 2 * PAGE]
@@ -207,7 +205,7 @@ def test_a_killed_node_s_workers_are_waited_for(tmp_path: Path, monkeypatch: pyt
     store.close()
 
 
-def test_a_sync_that_fails_ends_all_writing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_sync_that_fails_ends_all_writing(tmp_path, monkeypatch):
     monkeypatch.setattr("aspen.limits.STORE_SYNC_MS", 1)
     store = Store.open(tmp_path, map_bytes=MAP_BYTES)
 
@@ -225,9 +223,7 @@ def test_a_sync_that_fails_ends_all_writing(tmp_path: Path, monkeypatch: pytest.
     store.close()
 
 
-def test_the_thread_ends_if_the_store_is_closed_as_it_begins_to_sync(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_thread_ends_if_the_store_is_closed_as_it_begins_to_sync(tmp_path, monkeypatch):
     monkeypatch.setattr("aspen.limits.STORE_SYNC_MS", 1)
     store = Store.open(tmp_path, map_bytes=MAP_BYTES)
     saved = store._root

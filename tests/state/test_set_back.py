@@ -1,7 +1,5 @@
 """A state that was set back gives no revision and no log index a second time, and knows which it lost."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 
@@ -51,7 +49,7 @@ class State:
 
 
 @pytest.fixture
-def state() -> State:
+def state():
     """Set back to its third revision, and written to since."""
     state = State()
     for value in (b"1", b"2", b"3"):
@@ -64,7 +62,7 @@ def state() -> State:
 NEW = 3 + SET_BACK_GAP + 1
 
 
-def test_who_has_seen_no_more_than_there_is_goes_on(state: State) -> None:
+def test_who_has_seen_no_more_than_there_is_goes_on(state):
     assert state.seen(2) == [3, NEW]
     assert state.seen(3) == [NEW]
     assert state.seen(NEW - 1) == [NEW]
@@ -72,7 +70,7 @@ def test_who_has_seen_no_more_than_there_is_goes_on(state: State) -> None:
 
 
 @pytest.mark.parametrize("lost", [4, 1_000, NEW - 2])
-def test_who_has_seen_what_was_lost_is_told_from_where_all_is_known(state: State, lost: int) -> None:
+def test_who_has_seen_what_was_lost_is_told_from_where_all_is_known(state, lost):
     for ask in (state.seen, lambda revision: state.kv.get(b"k", revision)):
         with pytest.raises(KeyValueStoreError.Compacted, match=f"revision {lost} was lost") as told:
             ask(lost)
@@ -82,7 +80,7 @@ def test_who_has_seen_what_was_lost_is_told_from_where_all_is_known(state: State
     assert entry.value == b"3"
 
 
-def test_it_is_told_too_when_the_history_has_moved_on(state: State, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_it_is_told_too_when_the_history_has_moved_on(state, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_HISTORY_EVENTS", 1)
     state.put(b"newer")
     for lost in (4, NEW - 2):
@@ -91,14 +89,14 @@ def test_it_is_told_too_when_the_history_has_moved_on(state: State, monkeypatch:
     assert state.seen(NEW) == [NEW + 1]
 
 
-def test_leases_grow_on() -> None:
+def test_leases_grow_on():
     state = State()
     seen = [state.do(LeaseGrant(1_000)).lease for _ in range(3)]
     state.set_back()
     assert state.do(LeaseGrant(1_000)).lease > max(seen) + 1_000_000
 
 
-def test_who_watched_packets_is_told() -> None:
+def test_who_watched_packets_is_told():
     state = State()
     last = state.publish()
     state.set_back()
@@ -112,7 +110,7 @@ def test_who_watched_packets_is_told() -> None:
     assert events.page(new, 10) is not None
 
 
-def test_each_time_is_remembered_up_to_a_number(state: State) -> None:
+def test_each_time_is_remembered_up_to_a_number(state):
     for _ in range(SET_BACKS):
         state.set_back()
     with state.store.read() as txn:

@@ -1,12 +1,9 @@
 """The store and the status page: one owner, a schema, shared words."""
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 import lmdb
 import pytest
@@ -20,7 +17,7 @@ from aspen.state.store.status_page import GENERATION, StatusPage
 MAP_BYTES = 16 * 1024**2
 
 
-def test_a_second_process_is_told_who_holds_the_directory(tmp_path: Path) -> None:
+def test_a_second_process_is_told_who_holds_the_directory(tmp_path):
     lock = DataDirectoryLock(tmp_path)
     script = (
         "import sys; from pathlib import Path; from aspen.state.store.environment import DataDirectoryLock\n"
@@ -36,7 +33,7 @@ def test_a_second_process_is_told_who_holds_the_directory(tmp_path: Path) -> Non
     DataDirectoryLock(tmp_path).release()
 
 
-def test_what_a_write_did_is_gone_if_it_failed(tmp_path: Path) -> None:
+def test_what_a_write_did_is_gone_if_it_failed(tmp_path):
     store = Store.open(tmp_path, map_bytes=MAP_BYTES)
 
     def fail_half_way() -> None:
@@ -51,7 +48,7 @@ def test_what_a_write_did_is_gone_if_it_failed(tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_full_map_changes_nothing_and_what_fits_is_still_taken(tmp_path: Path) -> None:
+def test_a_full_map_changes_nothing_and_what_fits_is_still_taken(tmp_path):
     store = Store.open(tmp_path, map_bytes=256 * 1024)
     kv = store.tables["kv"]
 
@@ -83,7 +80,7 @@ def fill(store: Store, mark: bytes) -> int:
     raise AssertionError("it is never full")
 
 
-def test_a_store_that_has_filled_its_map_has_room_again_when_it_is_opened_anew(tmp_path: Path) -> None:
+def test_a_store_that_has_filled_its_map_has_room_again_when_it_is_opened_anew(tmp_path):
     store = Store.open(tmp_path, map_bytes=256 * 1024)
     before = fill(store, b"before")
     with pytest.raises(StorageFull, match="start the node again"):
@@ -113,12 +110,12 @@ def full_disk(store: Store, monkeypatch: pytest.MonkeyPatch, code: int) -> None:
     ],
 )
 def test_a_full_disk_is_told_from_a_broken_one(
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    failure: lmdb.Error,
-    probe: int | None,
-    kind: type[StorageError],
-) -> None:
+    tmp_path,
+    monkeypatch,
+    failure,
+    probe,
+    kind,
+):
     store = Store.open(tmp_path, map_bytes=MAP_BYTES)
     if probe is not None:
         full_disk(store, monkeypatch, probe)
@@ -133,14 +130,14 @@ def test_a_full_disk_is_told_from_a_broken_one(
     store.close()
 
 
-def test_lmdb_keeps_its_readers_in_a_file_of_the_size_we_give_it(tmp_path: Path) -> None:
+def test_lmdb_keeps_its_readers_in_a_file_of_the_size_we_give_it(tmp_path):
     store = Store.open(tmp_path, map_bytes=MAP_BYTES)
     assert store.environment.info()["max_readers"] == LMDB_READERS
     assert (tmp_path / store.folder / "lock.mdb").stat().st_size == LMDB_READERS_BYTES
     store.close()
 
 
-def test_no_room_for_a_new_store_is_an_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_room_for_a_new_store_is_an_error(tmp_path, monkeypatch):
     """LMDB alone would map a file without room for its pages, and die of it."""
 
     def refuse(descriptor: int, size: int) -> None:
@@ -151,7 +148,7 @@ def test_no_room_for_a_new_store_is_an_error(tmp_path: Path, monkeypatch: pytest
         Store.open(tmp_path, map_bytes=MAP_BYTES)
 
 
-def test_what_is_mapped_has_its_room_on_disk_from_the_start(tmp_path: Path) -> None:
+def test_what_is_mapped_has_its_room_on_disk_from_the_start(tmp_path):
     """A store to a mapped page that the disk has no room for would kill the process."""
     store = Store.open(tmp_path, map_bytes=MAP_BYTES)
     StatusPage.create(tmp_path / "page", workers=64).close()
@@ -161,9 +158,7 @@ def test_what_is_mapped_has_its_room_on_disk_from_the_start(tmp_path: Path) -> N
     store.close()
 
 
-def test_a_full_disk_gives_a_new_page_the_old_ones_place(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_full_disk_gives_a_new_page_the_old_ones_place(tmp_path, monkeypatch):
     StatusPage.create(tmp_path / "page", workers=1).close()
 
     def room_for_one(descriptor: int, size: int) -> None:
@@ -176,7 +171,7 @@ def test_a_full_disk_gives_a_new_page_the_old_ones_place(
     StatusPage.open(tmp_path / "page").close()
 
 
-def test_a_store_that_failed_says_so_to_readers(tmp_path: Path) -> None:
+def test_a_store_that_failed_says_so_to_readers(tmp_path):
     store = Store.open(tmp_path, map_bytes=MAP_BYTES)
     packets = LmdbPackets(store)
     store.close()
@@ -186,7 +181,7 @@ def test_a_store_that_failed_says_so_to_readers(tmp_path: Path) -> None:
         pass
 
 
-def test_another_schema_is_refused(tmp_path: Path) -> None:
+def test_another_schema_is_refused(tmp_path):
     store = Store.open(tmp_path, map_bytes=MAP_BYTES)
     with store.write() as txn:
         txn.put(b"schema", b"99", db=store.tables["meta"])
@@ -196,19 +191,19 @@ def test_another_schema_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("size", [0, 10, 200, 9_000])
-def test_a_file_that_is_no_store_is_refused(size: int, tmp_path: Path) -> None:
+def test_a_file_that_is_no_store_is_refused(size, tmp_path):
     Store.open(tmp_path, map_bytes=MAP_BYTES).close()
     (tmp_path / "state-1" / "data.mdb").write_bytes(b"\x90" * size)
     with pytest.raises(StorageError, match="can't open the store"):
         Store.open(tmp_path, map_bytes=MAP_BYTES)
 
 
-def test_a_reader_process_needs_an_existing_store(tmp_path: Path) -> None:
+def test_a_reader_process_needs_an_existing_store(tmp_path):
     with pytest.raises(StorageError, match="can't open the store"):
         Store.open(tmp_path, read_only=True)
 
 
-def test_the_page_is_shared_between_its_openers(tmp_path: Path) -> None:
+def test_the_page_is_shared_between_its_openers(tmp_path):
     path = tmp_path / "status.page"
     node = StatusPage.create(path, workers=2)
     worker = StatusPage.open(path)
@@ -224,7 +219,7 @@ def test_the_page_is_shared_between_its_openers(tmp_path: Path) -> None:
     worker.close()
 
 
-def test_a_new_run_replaces_the_page_of_the_last(tmp_path: Path) -> None:
+def test_a_new_run_replaces_the_page_of_the_last(tmp_path):
     path = tmp_path / "status.page"
     old = StatusPage.create(path, workers=1)
     old.generation = 99
@@ -235,7 +230,7 @@ def test_a_new_run_replaces_the_page_of_the_last(tmp_path: Path) -> None:
     new.close()
 
 
-def test_a_file_that_is_no_page_is_refused(tmp_path: Path) -> None:
+def test_a_file_that_is_no_page_is_refused(tmp_path):
     path = tmp_path / "status.page"
     path.write_bytes(bytes(2**20))
     with pytest.raises(StorageError, match="not a status page"):

@@ -1,9 +1,6 @@
 """Text that isn't UTF-8, wherever octets of others are decoded: the module's own error, nothing else."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -98,17 +95,17 @@ _DECODERS: dict[str, tuple[Callable[[], Any], type[AspenError]]] = {
 
 
 @pytest.mark.parametrize("name", _DECODERS)
-def test_text_that_is_not_utf8_is_the_sender_s_fault(name: str) -> None:
+def test_text_that_is_not_utf8_is_the_sender_s_fault(name):
     decode, kind = _DECODERS[name]
     with pytest.raises(kind):
         decode()
 
 
-def test_a_refusal_that_is_not_utf8_is_one_all_the_same() -> None:
+def test_a_refusal_that_is_not_utf8_is_one_all_the_same():
     assert refusal(500, b'{"error": "\xff", "reason": ""}', writes=False).code == "http_500"
 
 
-def test_files_of_a_node_that_are_not_utf8(tmp_path: Path) -> None:
+def test_files_of_a_node_that_are_not_utf8(tmp_path):
     (tmp_path / JOINED_FILE).write_bytes(b'x = "\xff"')
     with pytest.raises(ConfigError):
         read_joined(tmp_path)
@@ -123,18 +120,18 @@ def test_files_of_a_node_that_are_not_utf8(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("data", [b"\xc1", b"\xa1\xff", b"\x91" * 100_000 + b"\xc0"])
-def test_all_that_a_decoder_raises_has_one_name(data: bytes) -> None:
+def test_all_that_a_decoder_raises_has_one_name(data):
     with pytest.raises(UNDECODABLE):
         msgspec.msgpack.decode(data)
 
 
-def test_a_newer_version_s_command_halts_whatever_its_fields_are() -> None:
+def test_a_newer_version_s_command_halts_whatever_its_fields_are():
     """Rejecting it here would make this member's state another than a newer one's."""
     with pytest.raises(StorageError, match="kind 250"):
         decode_command(packed([250, _MARK]))
 
 
-def test_commands_with_bad_text_are_refused_alike_whether_or_not_they_are_cut() -> None:
+def test_commands_with_bad_text_are_refused_alike_whether_or_not_they_are_cut():
     for command in (SettingPut(_MARK, b"x"), SettingDelete(_MARK)):
         data = packed(command)
         with pytest.raises(CommandError):

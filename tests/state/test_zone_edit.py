@@ -1,9 +1,5 @@
 """What authors write, by commands of level 2; and what stands in for them while a cluster is at level 1."""
 
-from __future__ import annotations
-
-from collections.abc import Sequence
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -36,7 +32,7 @@ DELETE_WWW = RecordUpdate(ChangeKind.DELETE_RRSET, n(WWW), A)
 
 
 @pytest.fixture
-def world() -> World:
+def world():
     """`www` has two addresses with a TTL of 30."""
     world = World(MemoryStore())
     world.create(
@@ -72,24 +68,24 @@ def ttl(world: World, owner: str, rrtype: int = A) -> int:
         ([remove(a(WWW, "192.0.2.1")), add(a(WWW, "192.0.2.3", OPEN_TTL))], 30),
     ],
 )
-def test_an_author_s_ttl_may_be_any_or_open(world: World, changes: Sequence[RecordUpdate], www: int) -> None:
+def test_an_author_s_ttl_may_be_any_or_open(world, changes, www):
     assert edit(world, *changes).status is ZoneStatus.DONE
     assert ttl(world, WWW) == www
 
 
-def test_a_new_rrset_with_an_open_ttl_takes_the_zone_s_default(world: World) -> None:
+def test_a_new_rrset_with_an_open_ttl_takes_the_zone_s_default(world):
     edit(world, add(txt(WWW, "x", OPEN_TTL)), add(a(NEW, "192.0.2.3", OPEN_TTL)))
     assert (ttl(world, WWW, TXT), ttl(world, NEW), ttl(world, WWW)) == (7, 7, 30)
 
 
 @pytest.mark.parametrize("seconds", [-2, TTL_MAX_S + 1])
-def test_a_ttl_that_is_none_is_refused(world: World, seconds: int) -> None:
+def test_a_ttl_that_is_none_is_refused(world, seconds):
     refused = edit(world, add(a(NEW, "192.0.2.3")), add(a(WWW, "192.0.2.3", seconds)))
     assert (refused.status, refused.at, refused.rule) == (ZoneStatus.REFUSED, 1, "ttl")
     assert world.zone(ZONE).serial == 1
 
 
-def test_a_record_that_breaks_a_rule_is_refused_not_ignored(world: World) -> None:
+def test_a_record_that_breaks_a_rule_is_refused_not_ignored(world):
     refused = edit(world, add(ZoneRecord(n(WWW), 5, 300, n(NEW))))
     assert (refused.status, refused.rule) == (ZoneStatus.REFUSED, "cname-alone")
 
@@ -102,7 +98,7 @@ def other_soa(serial: int = 1, seconds: int = 3_600) -> ZoneRecord:
     return record._replace(rdata=record.rdata[:-4] + (60).to_bytes(4, "big"))
 
 
-def test_a_changed_soa_is_one_change(world: World) -> None:
+def test_a_changed_soa_is_one_change(world):
     assert edit(world, add(other_soa())).changed == 1
     assert edit(world, add(other_soa(serial=9))).changed == 1
     assert world.zone(ZONE).serial == 9
@@ -112,7 +108,7 @@ def test_a_changed_soa_is_one_change(world: World) -> None:
     assert edit(world, add(a(NEW, "192.0.2.4"))).changed == 1
 
 
-def test_at_level_1_a_changed_soa_is_one_change_unless_only_its_serial_is_another(world: World) -> None:
+def test_at_level_1_a_changed_soa_is_one_change_unless_only_its_serial_is_another(world):
     assert world.update(ZONE, add(other_soa())).changed == 1
     assert world.update(ZONE, add(other_soa(serial=9))).changed == 0
     assert world.update(ZONE, add(a(NEW, "192.0.2.4"))).changed == 1
@@ -127,7 +123,7 @@ def chunk(world: World, sequence: int, *records: ZoneRecord) -> ZoneResult:
     return result
 
 
-def test_an_rrset_of_different_ttls_takes_the_lowest_also_over_chunks(world: World) -> None:
+def test_an_rrset_of_different_ttls_takes_the_lowest_also_over_chunks(world):
     one, two, three, four = (a(WWW, f"192.0.2.{i}", seconds) for i, seconds in enumerate((300, 1, 300, 0), 1))
     first = chunk(world, 0, *basics(ZONE), one, two, txt(WWW, "x", 60))
     assert (first.status, first.changed, first.other_ttls) == (ZoneStatus.DONE, 6, (4,))
@@ -140,7 +136,7 @@ def test_an_rrset_of_different_ttls_takes_the_lowest_also_over_chunks(world: Wor
     assert len(world.records(ZONE)) == 9
 
 
-def test_chunks_of_both_levels_make_one_import(world: World) -> None:
+def test_chunks_of_both_levels_make_one_import(world):
     assert world.do(ZoneStage(STAGE, n(ZONE), 0, tuple(basics(ZONE)))).status is ZoneStatus.DONE
     assert chunk(world, 1, a(WWW, "192.0.2.1", 300)).status is ZoneStatus.DONE
     refused = world.do(ZoneStage(STAGE, n(ZONE), 2, (a(WWW, "192.0.2.2", 60),)))
@@ -149,7 +145,7 @@ def test_chunks_of_both_levels_make_one_import(world: World) -> None:
     assert world.do(ZoneActivate(STAGE, 3)).changed == 5
 
 
-def test_the_work_of_the_newer_commands_is_bounded_as_that_of_the_older(world: World) -> None:
+def test_the_work_of_the_newer_commands_is_bounded_as_that_of_the_older(world):
     per_name = ZONE_RRSET_BYTES // 2
     owners = [f"n{number}.{ZONE}" for number in range(ZONE_REWRITTEN_BYTES // per_name + 2)]
     for owner in owners:
@@ -187,7 +183,7 @@ def changes() -> st.SearchStrategy[RecordUpdate]:
 
 @given(st.lists(changes(), min_size=1, max_size=8))
 @settings(deadline=None)
-def test_what_stands_in_for_an_edit_does_the_same(steps: list[RecordUpdate]) -> None:
+def test_what_stands_in_for_an_edit_does_the_same(steps):
     worlds = [World(MemoryStore()), World(MemoryStore())]
     for world in worlds:
         world.create(ZONE, txt(WWW, "a", 90), txt(WWW, "b", 90), settings=ZoneSettings(default_ttl_s=77))
@@ -199,7 +195,7 @@ def test_what_stands_in_for_an_edit_does_the_same(steps: list[RecordUpdate]) -> 
 
 
 @pytest.mark.parametrize("seconds", [OPEN_TTL, 0, 59, 604_801])
-def test_a_ttl_that_level_1_has_no_command_for_has_no_stand_in(world: World, seconds: int) -> None:
+def test_a_ttl_that_level_1_has_no_command_for_has_no_stand_in(world, seconds):
     """The open one is 30, as `www` has it."""
     assert as_update(ZoneEdit(n(ZONE), (add(a(WWW, "192.0.2.3", seconds)),)), world.zone(ZONE)) is None
     deletion = ZoneEdit(n(ZONE), (remove(a(WWW, "192.0.2.1")),))
@@ -208,7 +204,7 @@ def test_a_ttl_that_level_1_has_no_command_for_has_no_stand_in(world: World, sec
 
 @given(st.lists(st.tuples(st.sampled_from([WWW, NEW]), st.sampled_from([1, 60, 300])), max_size=9))
 @settings(deadline=None)
-def test_a_chunk_with_the_lowest_ttls_is_staged_as_one_of_level_2_is(given: list[tuple[str, int]]) -> None:
+def test_a_chunk_with_the_lowest_ttls_is_staged_as_one_of_level_2_is(given):
     records = [*basics(ZONE), *(a(owner, f"192.0.2.{i}", ttl) for i, (owner, ttl) in enumerate(given))]
     lowered, other_ttls = with_lowest_ttls(records)
     worlds = [World(MemoryStore()), World(MemoryStore())]
@@ -219,6 +215,6 @@ def test_a_chunk_with_the_lowest_ttls_is_staged_as_one_of_level_2_is(given: list
     assert worlds[0].records(ZONE) == worlds[1].records(ZONE)
 
 
-def test_an_soa_with_an_open_ttl_keeps_its_own(world: World) -> None:
+def test_an_soa_with_an_open_ttl_keeps_its_own(world):
     edit(world, add(other_soa(seconds=OPEN_TTL)))
     assert world.zone(ZONE).node(n(ZONE))[SOA] == RRset(3_600, (other_soa(serial=2).rdata,))  # type: ignore[index]

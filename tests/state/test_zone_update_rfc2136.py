@@ -1,7 +1,5 @@
 """Updates of a zone: RFC 2136's prerequisites and changes, and the rules that no change may break."""
 
-from __future__ import annotations
-
 import pytest
 from zone_world import (
     CNAME,
@@ -41,7 +39,7 @@ NOERROR, FORMERR, NXDOMAIN, REFUSED, YXDOMAIN, YXRRSET, NXRRSET, NOTZONE = 0, 1,
 
 
 @pytest.fixture
-def world() -> World:
+def world():
     world = World(MemoryStore())
     world.create(ZONE, a(WWW, "192.0.2.1"), a(WWW, "192.0.2.2"), txt("a.b.example.com.", "x"))
     return world
@@ -82,9 +80,7 @@ K = PrerequisiteKind
         (Prerequisite(K.NAME_IN_USE, n("example.org.")), NOTZONE),
     ],
 )
-def test_a_change_happens_only_if_its_prerequisites_hold(
-    world: World, prerequisite: Prerequisite, rcode: int
-) -> None:
+def test_a_change_happens_only_if_its_prerequisites_hold(world, prerequisite, rcode):
     before = world.records(ZONE)
     first = Prerequisite(K.NAME_IN_USE, n(ZONE))
     result = world.update(
@@ -100,7 +96,7 @@ def test_a_change_happens_only_if_its_prerequisites_hold(
         assert len(world.records(ZONE)) == len(before) + 1
 
 
-def test_prerequisites_look_at_the_zone_before_the_changes(world: World) -> None:
+def test_prerequisites_look_at_the_zone_before_the_changes(world):
     absent = Prerequisite(K.NAME_NOT_IN_USE, n("t.example.com."))
     assert world.update(ZONE, add(txt("t.example.com.", "t")), prerequisites=[absent]).serial == 2
     assert world.update(ZONE, delete_name("t.example.com."), prerequisites=[absent]).rcode == YXDOMAIN
@@ -109,7 +105,7 @@ def test_prerequisites_look_at_the_zone_before_the_changes(world: World) -> None
 # --- changes (§2.5, §3.4) ---------------------------------------------------------------------------
 
 
-def test_records_rrsets_and_names_are_deleted(world: World) -> None:
+def test_records_rrsets_and_names_are_deleted(world):
     assert world.update(ZONE, remove(a(WWW, "192.0.2.1", ttl=0)), strict=False).changed == 1
     assert world.update(ZONE, add(txt(WWW, "t")), delete_rrset(WWW, A), strict=False).changed == 2
     node = world.zone(ZONE).node(n(WWW))
@@ -120,7 +116,7 @@ def test_records_rrsets_and_names_are_deleted(world: World) -> None:
         assert world.zone(ZONE).node(n(gone)) is None
 
 
-def test_deleting_names_in_rdata_ignores_their_case_and_adding_takes_the_new_spelling(world: World) -> None:
+def test_deleting_names_in_rdata_ignores_their_case_and_adding_takes_the_new_spelling(world):
     world.update(ZONE, add(named(WWW, NS, "Ns.Example.com.")), strict=False)
     world.update(ZONE, add(named(WWW, NS, "NS.example.com.")), strict=False)
     node = world.zone(ZONE).node(n(WWW))
@@ -129,7 +125,7 @@ def test_deleting_names_in_rdata_ignores_their_case_and_adding_takes_the_new_spe
     assert world.update(ZONE, remove(named(WWW, NS, "ns.EXAMPLE.com.")), strict=False).changed == 1
 
 
-def test_an_added_record_gives_its_ttl_to_the_whole_rrset(world: World) -> None:
+def test_an_added_record_gives_its_ttl_to_the_whole_rrset(world):
     world.update(ZONE, add(a(WWW, "192.0.2.3", ttl=77)), strict=False)
     node = world.zone(ZONE).node(n(WWW))
     assert node is not None
@@ -137,7 +133,7 @@ def test_an_added_record_gives_its_ttl_to_the_whole_rrset(world: World) -> None:
     assert len(node[A].rdatas) == 3
 
 
-def test_what_rfc_2136_says_to_ignore_is_ignored(world: World) -> None:
+def test_what_rfc_2136_says_to_ignore_is_ignored(world):
     """§3.4.2.2 to §3.4.2.4: never an alias beside data, never a zone without SOA and NS."""
     before = world.records(ZONE)
     ignored = [
@@ -161,13 +157,13 @@ def test_what_rfc_2136_says_to_ignore_is_ignored(world: World) -> None:
     assert world.update(ZONE, add(soa(ZONE, serial=100)), strict=False).serial == 100
 
 
-def test_a_new_soa_moves_the_serial_to_its_own_or_by_one(world: World) -> None:
+def test_a_new_soa_moves_the_serial_to_its_own_or_by_one(world):
     assert world.update(ZONE, add(soa(ZONE, serial=50))).serial == 50
     assert world.update(ZONE, add(soa(ZONE, serial=50, ttl=60))).serial == 51
     assert world.zone(ZONE).serial == 51
 
 
-def test_changes_of_one_command_are_judged_by_what_they_come_to(world: World) -> None:
+def test_changes_of_one_command_are_judged_by_what_they_come_to(world):
     swapped = world.update(ZONE, add(named(WWW, CNAME, ZONE)), delete_rrset(WWW, A))
     assert swapped.status is ZoneStatus.DONE
     both = world.update(ZONE, add(a(WWW, "192.0.2.1")), delete_rrset(WWW, CNAME))
@@ -209,9 +205,7 @@ BROKEN = [
 @pytest.mark.parametrize(
     ("rule", "records"), BROKEN, ids=[f"{rule}-{i}" for i, (rule, _) in enumerate(BROKEN)]
 )
-def test_what_breaks_a_rule_is_refused_with_its_name_and_changes_nothing(
-    world: World, rule: str, records: list[ZoneRecord]
-) -> None:
+def test_what_breaks_a_rule_is_refused_with_its_name_and_changes_nothing(world, rule, records):
     before = world.records(ZONE)
     fine = add(txt("fine.example.com.", "t"))
     result = world.update(ZONE, fine, *map(add, records))
@@ -231,7 +225,7 @@ def test_what_breaks_a_rule_is_refused_with_its_name_and_changes_nothing(
         ("ns", remove(named(ZONE, NS, "ns1." + ZONE))),
     ],
 )
-def test_an_author_cannot_take_soa_or_the_last_ns_away(world: World, rule: str, change: RecordUpdate) -> None:
+def test_an_author_cannot_take_soa_or_the_last_ns_away(world, rule, change):
     result = world.update(ZONE, change)
     assert (result.status, result.rule) == (ZoneStatus.REFUSED, rule)
 
@@ -241,9 +235,7 @@ IMPORT_RULES = [(rule, records) for rule, records in BROKEN if not (rule == "ttl
 
 @pytest.mark.parametrize("split", [False, True])
 @pytest.mark.parametrize(("rule", "records"), IMPORT_RULES)
-def test_an_import_keeps_the_same_rules_across_its_chunks(
-    rule: str, records: list[ZoneRecord], split: bool
-) -> None:
+def test_an_import_keeps_the_same_rules_across_its_chunks(rule, records, split):
     world = World(MemoryStore())
     everything = [*basics(ZONE), a(WWW, "192.0.2.1"), txt("a.b.example.com.", "x"), *records]
     chunks = [[record] for record in everything] if split else [everything]
@@ -257,14 +249,14 @@ def test_an_import_keeps_the_same_rules_across_its_chunks(
     assert refused.rule == rule
 
 
-def test_an_import_with_different_ttls_in_one_rrset_is_refused() -> None:
+def test_an_import_with_different_ttls_in_one_rrset_is_refused():
     world = World(MemoryStore())
     records = (*basics(ZONE), a(WWW, "192.0.2.1", ttl=60), a(WWW, "192.0.2.2", ttl=61))
     refused = world.do(ZoneStage(b"s" * 16, n(ZONE), 0, records))
     assert (refused.rule, refused.at) == ("rrset-ttl", 4)
 
 
-def test_targets_that_only_look_like_addresses_are_names(world: World) -> None:
+def test_targets_that_only_look_like_addresses_are_names(world):
     fine = [
         named(WWW, MX, "1.2.3.4.in-addr.arpa.", before=MX_HEAD),
         named(WWW, MX, ".", before=MX_HEAD),  # RFC 7505

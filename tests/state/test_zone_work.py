@@ -1,10 +1,8 @@
 """What a change of records costs: it grows with the change, not with what is there (counted, not timed)."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -41,7 +39,7 @@ def addresses(owner: str, first: int, count: int) -> list[Any]:
 
 
 @pytest.fixture
-def world() -> World:
+def world():
     """A zone with `MANY` addresses at `big`."""
     world = World(MemoryStore())
     world.create(ZONE)
@@ -50,7 +48,7 @@ def world() -> World:
 
 
 @pytest.fixture
-def counted(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
+def counted(monkeypatch):
     """How often records were looked at, and nodes read from the store."""
     counts: Counter[str] = Counter()
 
@@ -68,18 +66,14 @@ def counted(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
 
 
 @pytest.mark.parametrize("change", [add, remove])
-def test_changing_records_of_a_large_rrset_looks_at_few_of_them(
-    world: World, counted: Counter[str], change: Callable[..., Any]
-) -> None:
+def test_changing_records_of_a_large_rrset_looks_at_few_of_them(world, counted, change):
     first = MANY if change is add else 100
     result = world.update(ZONE, *map(change, addresses("big." + ZONE, first, CHANGES)))
     assert (result.status, result.changed) == (ZoneStatus.DONE, CHANGES)
     assert counted["records"] <= CHANGES * (math.log2(MANY + CHANGES) + 4)
 
 
-def test_a_chunk_of_an_import_looks_at_few_records_of_a_large_rrset(
-    world: World, counted: Counter[str]
-) -> None:
+def test_a_chunk_of_an_import_looks_at_few_records_of_a_large_rrset(world, counted):
     there, more = addresses("big." + ZONE, 0, MANY), addresses("big." + ZONE, MANY - 1, CHANGES)
     chunks = world.stage(b"i" * 16, ZONE, [there[at : at + 1_000] for at in range(0, MANY, 1_000)])
     assert chunks[-1].changed == MANY
@@ -88,17 +82,13 @@ def test_a_chunk_of_an_import_looks_at_few_records_of_a_large_rrset(
     assert 0 < counted["records"] <= CHANGES * (math.log2(MANY + CHANGES) + 4)
 
 
-def test_a_prerequisite_with_fewer_records_than_there_are_looks_at_none_of_them(
-    world: World, counted: Counter[str]
-) -> None:
+def test_a_prerequisite_with_fewer_records_than_there_are_looks_at_none_of_them(world, counted):
     wanted = Prerequisite(PrerequisiteKind.RRSET_IS, n("big." + ZONE), A, (b"\x0a\x00\x00\x01",))
     assert world.update(ZONE, prerequisites=[wanted]).status == ZoneStatus.PREREQUISITE
     assert counted["records"] == 1
 
 
-def test_many_dnames_and_deep_names_in_one_command_are_checked_once_each(
-    world: World, counted: Counter[str]
-) -> None:
+def test_many_dnames_and_deep_names_in_one_command_are_checked_once_each(world, counted):
     dnames = [named(f"d{number}.{ZONE}", DNAME, "target.example.") for number in range(300)]
     deep = [txt(f"t{number}." + "x." * 40 + ZONE, "x") for number in range(300)]
     result = world.update(ZONE, *map(add, dnames + deep))
@@ -107,7 +97,7 @@ def test_many_dnames_and_deep_names_in_one_command_are_checked_once_each(
     assert counted["names"] < 600 * 8
 
 
-def test_a_name_below_a_dname_of_the_same_command_is_found(world: World) -> None:
+def test_a_name_below_a_dname_of_the_same_command_is_found(world):
     dname = named("d." + ZONE, DNAME, "target.example.")
     for others in ((), tuple(txt(f"{letter}.{ZONE}", "x") for letter in "ace")):
         for below in (a("x.d." + ZONE, "192.0.2.1"), a("y.x.d." + ZONE, "192.0.2.1")):
@@ -127,9 +117,7 @@ def mail(number: int, shout: bool) -> bytes:
     steps=st.lists(st.tuples(st.booleans(), st.integers(0, 30), st.booleans()), max_size=20),
 )
 @settings(deadline=None)
-def test_an_edited_rrset_is_what_making_it_anew_gives(
-    there: Sequence[int], steps: Sequence[tuple[bool, int, bool]]
-) -> None:
+def test_an_edited_rrset_is_what_making_it_anew_gives(there, steps):
     begun = make_rrset(MX, 300, [mail(number, False) for number in there])
     model: RRset | None = begun
     edit = NodeEdit({MX: begun})
@@ -152,16 +140,14 @@ def test_an_edited_rrset_is_what_making_it_anew_gives(
     new=st.lists(st.tuples(st.integers(0, 30), st.booleans()), max_size=12),
 )
 @settings(deadline=None)
-def test_an_rrset_with_more_records_is_what_making_it_anew_gives(
-    there: Sequence[tuple[int, bool]], new: Sequence[tuple[int, bool]]
-) -> None:
+def test_an_rrset_with_more_records_is_what_making_it_anew_gives(there, new):
     before = make_rrset(MX, 300, [mail(*each) for each in there]) if there else None
     added = [mail(*each) for each in new]
     anew = make_rrset(MX, 60, [*(before.rdatas if before else ()), *added])
     assert with_records(MX, 60, before, added) == anew
 
 
-def test_a_difference_of_many_records_is_refused_where_it_enters(world: World) -> None:
+def test_a_difference_of_many_records_is_refused_where_it_enters(world):
     zone, apex = world.zone(ZONE), n(ZONE)
     many = tuple(addresses("more." + ZONE, 0, ZONE_STEP_RECORDS // 10)) * 10
     for command in (

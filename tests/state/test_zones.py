@@ -1,11 +1,7 @@
 """Authored zones in the state machine: what commands do, and what readers then see."""
 
-from __future__ import annotations
-
 import itertools
 import random
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from hypothesis import given, settings
@@ -42,7 +38,7 @@ ZONE = "example.com."
 
 
 @pytest.fixture(params=["lmdb", "memory"])
-def world(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[World]:
+def world(request, tmp_path):
     if request.param == "memory":
         yield World(MemoryStore())
         return
@@ -54,7 +50,7 @@ def world(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[World]:
 # --- zones ----------------------------------------------------------------------------------------
 
 
-def test_a_zone_is_created_with_its_records_and_found_by_the_longest_apex(world: World) -> None:
+def test_a_zone_is_created_with_its_records_and_found_by_the_longest_apex(world):
     created = world.create(ZONE, a("www.example.com.", "192.0.2.1"), serial=7)
     assert (created.status, created.serial, created.changed) == (ZoneStatus.DONE, 7, 4)
     assert world.dns_changed
@@ -76,7 +72,7 @@ def test_a_zone_is_created_with_its_records_and_found_by_the_longest_apex(world:
     assert world.zone(ZONE).numbers().records == 4
 
 
-def test_a_node_says_what_is_at_a_name_and_what_only_lies_above_one(world: World) -> None:
+def test_a_node_says_what_is_at_a_name_and_what_only_lies_above_one(world):
     world.create(ZONE, a("a.b.example.com.", "192.0.2.1"), a("ab.example.com.", "192.0.2.2"))
     zone = world.zone(ZONE)
     node = zone.node(n("a.b.example.com."))
@@ -92,7 +88,7 @@ def test_a_node_says_what_is_at_a_name_and_what_only_lies_above_one(world: World
     assert zone.serial == 1
 
 
-def test_deleting_a_zone_touches_no_other(world: World) -> None:
+def test_deleting_a_zone_touches_no_other(world):
     others = ["notexample.com.", "sub.example.com.", "com.", "example.com.au.", "xexample.com."]
     for apex in [ZONE, *others]:
         world.create(apex, txt("www." + apex, apex))
@@ -114,7 +110,7 @@ def test_deleting_a_zone_touches_no_other(world: World) -> None:
     assert world.create(ZONE, serial=1).status is ZoneStatus.DONE
 
 
-def test_a_disabled_zone_is_not_found_but_can_be_configured(world: World) -> None:
+def test_a_disabled_zone_is_not_found_but_can_be_configured(world):
     world.create(ZONE)
     off = ZoneSettings(enabled=False, transfer_acl=("192.0.2.0/24",), notify=("192.0.2.1:53",))
     assert world.do(ZoneConfigure(n(ZONE), off)).status is ZoneStatus.DONE
@@ -126,7 +122,7 @@ def test_a_disabled_zone_is_not_found_but_can_be_configured(world: World) -> Non
     assert world.do(ZoneConfigure(n("none."), off)).status is ZoneStatus.NO_ZONE
 
 
-def test_a_reader_sees_one_moment(tmp_path: Path) -> None:
+def test_a_reader_sees_one_moment(tmp_path):
     store = Store.open(tmp_path, map_bytes=MAP_BYTES)
     world = World(store)
     world.create(ZONE, a("www.example.com.", "192.0.2.1"))
@@ -145,7 +141,7 @@ def test_a_reader_sees_one_moment(tmp_path: Path) -> None:
     store.close()
 
 
-def test_the_index_is_read_again_only_when_a_zone_changes(world: World) -> None:
+def test_the_index_is_read_again_only_when_a_zone_changes(world):
     world.create(ZONE)
     assert world.zone(ZONE).serial == 1
     index = world.zones._index
@@ -158,7 +154,7 @@ def test_the_index_is_read_again_only_when_a_zone_changes(world: World) -> None:
     assert index[n(ZONE)] is info
 
 
-def test_zones_of_a_moment_stay_as_they_are_until_it_is_released(tmp_path: Path) -> None:
+def test_zones_of_a_moment_stay_as_they_are_until_it_is_released(tmp_path):
     store = Store.open(tmp_path, map_bytes=MAP_BYTES)
     world = World(store)
     world.create(ZONE)
@@ -180,7 +176,7 @@ def test_zones_of_a_moment_stay_as_they_are_until_it_is_released(tmp_path: Path)
     store.close()
 
 
-def test_the_edition_of_a_zone_is_another_after_each_change_of_it_and_no_other(world: World) -> None:
+def test_the_edition_of_a_zone_is_another_after_each_change_of_it_and_no_other(world):
     record = a("www.example.com.", "192.0.2.1")
     world.create(ZONE)
     editions = [world.zone(ZONE).edition]
@@ -206,7 +202,7 @@ def test_the_edition_of_a_zone_is_another_after_each_change_of_it_and_no_other(w
 # --- imports --------------------------------------------------------------------------------------
 
 
-def test_an_import_is_seen_whole_or_not_at_all(world: World) -> None:
+def test_an_import_is_seen_whole_or_not_at_all(world):
     world.create(ZONE, a("old.example.com.", "192.0.2.1"), serial=10)
     chunks = [basics(ZONE, 5), [a(f"h{i}.example.com.", "192.0.2.2") for i in range(50)]]
     stage = b"s" * 16
@@ -224,15 +220,13 @@ def test_an_import_is_seen_whole_or_not_at_all(world: World) -> None:
 
 
 @pytest.mark.parametrize(("has", "given_", "gets"), [(5, 9, 9), (9, 5, 10), (5, 5, 6), (2**32 - 1, 3, 3)])
-def test_an_imports_serial_is_the_given_one_if_that_is_newer(
-    world: World, has: int, given_: int, gets: int
-) -> None:
+def test_an_imports_serial_is_the_given_one_if_that_is_newer(world, has, given_, gets):
     world.create(ZONE, serial=has)
     assert world.bring_in(ZONE, *basics(ZONE, given_)).serial == gets
     assert world.zone(ZONE).serial == gets
 
 
-def test_a_chunk_that_comes_twice_counts_once_and_one_that_is_missing_is_noticed(world: World) -> None:
+def test_a_chunk_that_comes_twice_counts_once_and_one_that_is_missing_is_noticed(world):
     stage = b"s" * 16
     first, second = tuple(basics(ZONE)), (a("x.example.com.", "192.0.2.1"),)
     assert world.do(ZoneStage(stage, n(ZONE), 1, second)).status is ZoneStatus.NO_STAGE
@@ -244,7 +238,7 @@ def test_a_chunk_that_comes_twice_counts_once_and_one_that_is_missing_is_noticed
     assert world.do(ZoneActivate(stage, 2)).status is ZoneStatus.DONE
 
 
-def test_what_is_out_of_use_goes_in_batches_and_abandoned_imports_with_it(world: World) -> None:
+def test_what_is_out_of_use_goes_in_batches_and_abandoned_imports_with_it(world):
     world.create(ZONE, *(a(f"h{i}.example.com.", "192.0.2.2") for i in range(30)))
     world.stage(b"1" * 16, "example.org.", [basics("example.org.")])
     world.stage(b"2" * 16, "example.net.", [basics("example.net.")])
@@ -269,7 +263,7 @@ def test_what_is_out_of_use_goes_in_batches_and_abandoned_imports_with_it(world:
     assert world.do(ZoneActivate(b"1" * 16, 1)).status is ZoneStatus.NO_STAGE
 
 
-def test_an_import_without_soa_or_ns_or_into_a_zone_that_must_not_exist_changes_nothing(world: World) -> None:
+def test_an_import_without_soa_or_ns_or_into_a_zone_that_must_not_exist_changes_nothing(world):
     world.create(ZONE)
     before = world.records(ZONE)
     world.stage(b"1" * 16, ZONE, [[a("x.example.com.", "192.0.2.1")]])
@@ -284,7 +278,7 @@ def test_an_import_without_soa_or_ns_or_into_a_zone_that_must_not_exist_changes_
 # --- serials and differences ----------------------------------------------------------------------
 
 
-def test_serials_count_as_rfc_1982_says() -> None:
+def test_serials_count_as_rfc_1982_says():
     assert next_serial(2**32 - 1) == 1
     assert is_newer(1, 2**32 - 1)
     assert is_newer(2**31, 1)
@@ -292,7 +286,7 @@ def test_serials_count_as_rfc_1982_says() -> None:
     assert not is_newer(7, 7)
 
 
-def test_the_serial_moves_with_every_change_and_with_nothing_else(world: World) -> None:
+def test_the_serial_moves_with_every_change_and_with_nothing_else(world):
     world.create(ZONE, serial=2**32 - 1)
     www = a("www.example.com.", "192.0.2.1")
     assert world.update(ZONE, add(www)).serial == 1
@@ -308,7 +302,7 @@ def test_the_serial_moves_with_every_change_and_with_nothing_else(world: World) 
     assert node[SOA].rdatas[0][-20:-16] == (2).to_bytes(4, "big")
 
 
-def test_differences_lead_from_any_serial_that_is_kept_to_the_current_one(world: World) -> None:
+def test_differences_lead_from_any_serial_that_is_kept_to_the_current_one(world):
     world.create(ZONE)
     for i in range(5):
         world.update(
@@ -328,7 +322,7 @@ def test_differences_lead_from_any_serial_that_is_kept_to_the_current_one(world:
     assert {tuple(r) for r in state if r.rrtype != SOA} <= world.records(ZONE)
 
 
-def test_an_import_of_a_small_zone_is_a_difference_too_and_old_ones_go(world: World) -> None:
+def test_an_import_of_a_small_zone_is_a_difference_too_and_old_ones_go(world):
     world.create(ZONE, a("www.example.com.", "192.0.2.1"))
     world.bring_in(ZONE, *basics(ZONE), a("www.example.com.", "192.0.2.2"))
     (step,) = world.zone(ZONE).differences(1) or []
@@ -376,9 +370,7 @@ COMMANDS = st.one_of(
 
 @settings(max_examples=25, deadline=None)
 @given(st.lists(COMMANDS, max_size=20))
-def test_members_agree_and_every_zone_keeps_the_rules(
-    tmp_path_factory: pytest.TempPathFactory, commands: list[object]
-) -> None:
+def test_members_agree_and_every_zone_keeps_the_rules(tmp_path_factory, commands):
     """Whatever comes: both stores hold the same bytes, numbers tell what is there, and the differences
     lead from one state to the next."""
     store = Store.open(tmp_path_factory.mktemp("zones"), map_bytes=MAP_BYTES)
@@ -436,7 +428,7 @@ def _check_zone(world: World, before: tuple[int, int, set[tuple[bytes, int, int,
 
 
 @given(st.lists(st.binary(min_size=1, max_size=63), max_size=8))
-def test_keys_of_names_keep_canonical_order_and_turn_back(labels: list[bytes]) -> None:
+def test_keys_of_names_keep_canonical_order_and_turn_back(labels):
     relative = b"".join(bytes((len(label),)) + label for label in labels)[:250]
     if sum(1 + len(label) for label in labels) > 250:
         return
@@ -448,14 +440,14 @@ def test_keys_of_names_keep_canonical_order_and_turn_back(labels: list[bytes]) -
     assert (name_key(relative) > name_key(shorter)) == (order[0] > order[1])
 
 
-def test_the_longest_name_of_the_worst_octets_fits_a_key() -> None:
+def test_the_longest_name_of_the_worst_octets_fits_a_key():
     label = b"\x3f" + bytes(63)
     name = label * 3 + b"\x3d" + bytes(61)
     assert len(name) == 254
     assert len(name_key(name)) + 8 <= LMDB_KEY_BYTES
 
 
-def test_many_zones_have_their_own_records(world: World) -> None:
+def test_many_zones_have_their_own_records(world):
     apexes = [f"{left}{right}." for left, right in itertools.product("abc", "abc")]
     for apex in apexes:
         world.create(apex, a("www." + apex, "192.0.2.1"))
@@ -463,7 +455,7 @@ def test_many_zones_have_their_own_records(world: World) -> None:
     assert [s.apex for s in world.zones.summaries(n("ab."), 2)] == [n("ac."), n("ba.")]
 
 
-def test_zones_below_a_name(world: World) -> None:
+def test_zones_below_a_name(world):
     below = ["a.example.", "x.a.example.", "z.example."]
     for apex in ("example.", *below, "example2.", "an.example2.", "com."):
         world.create(apex)
@@ -473,7 +465,7 @@ def test_zones_below_a_name(world: World) -> None:
     assert len(world.zones.below(n("."))) == 7
 
 
-def test_an_index_that_follows_is_the_index_that_is_read_anew(world: World) -> None:
+def test_an_index_that_follows_is_the_index_that_is_read_anew(world):
     rng = random.Random(5)
     follows = LmdbZones(world.store)
     apexes = [f"z{i}.example." for i in range(6)]
@@ -497,7 +489,7 @@ def test_an_index_that_follows_is_the_index_that_is_read_anew(world: World) -> N
     assert follows.enabled() == LmdbZones(world.store).enabled()
 
 
-def test_names_that_are_no_names_are_refused(world: World) -> None:
+def test_names_that_are_no_names_are_refused(world):
     for apex in (b"", b"\x03com", b"\x40" + b"a" * 64 + b"\0", b"\x03COM\0", b"\xc0\x0c"):
         result = world.do(ZoneCreate(apex, ZoneSettings(), ()))
         assert (result.status, result.rule) == (ZoneStatus.REFUSED, "name")
@@ -511,7 +503,7 @@ def test_names_that_are_no_names_are_refused(world: World) -> None:
         )
 
 
-async def test_the_leaders_duty_collects_batch_by_batch_and_only_what_is_due(world: World) -> None:
+async def test_the_leaders_duty_collects_batch_by_batch_and_only_what_is_due(world):
     class Direct:
         async def propose(self, command: ZoneCollect) -> object:
             return world.do(command)

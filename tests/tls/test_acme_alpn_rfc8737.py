@@ -1,12 +1,9 @@
 """Names proved on the HTTPS port (RFC 8737), to a Pebble that wants external account binding."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl
 import sys
-from collections.abc import AsyncIterator
 from pathlib import Path
 
 import dns.message
@@ -46,7 +43,7 @@ class Names(asyncio.DatagramProtocol):
 
 
 @pytest.fixture
-async def names() -> AsyncIterator[int]:
+async def names():
     """Its port."""
     transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(Names, ("127.0.0.1", 0))
     yield transport.get_extra_info("sockname")[1]
@@ -77,7 +74,7 @@ class Node:
 
 
 @pytest.fixture
-async def node(tmp_path: Path) -> AsyncIterator[Node]:
+async def node(tmp_path):
     node = Node(tmp_path / "tls")
     await node.http.start()
     yield node
@@ -86,12 +83,12 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
 
 @needs_pebble
 async def test_names_are_proved_on_the_https_port(
-    node: Node,
-    names: int,
-    tmp_path: Path,
-    capsys: pytest.CaptureFixture[str],
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+    node,
+    names,
+    tmp_path,
+    capsys,
+    monkeypatch,
+):
     monkeypatch.setattr("aspen.limits.ACME_POLL_MS", 50)
     assert node.http.https_address is not None
     port = node.http.https_address[1]
@@ -118,7 +115,7 @@ async def test_names_are_proved_on_the_https_port(
         assert set(node.certificates.bundle.names) == set(good)
 
 
-async def test_only_an_authority_is_shown_the_answer(node: Node) -> None:
+async def test_only_an_authority_is_shown_the_answer(node):
     await node.cluster.propose(answer("tls-alpn-01", "a.example", "token", "token.thumbprint"))
     own = ssl.PEM_cert_to_DER_cert(node.certificates.bundle.chain_pem.decode())
     assert await node.shown("a.example", "http/1.1") == ("http/1.1", own)
@@ -131,7 +128,7 @@ async def test_only_an_authority_is_shown_the_answer(node: Node) -> None:
         await node.shown("b.example", ALPN)
 
 
-async def test_a_hello_in_pieces_is_seen_whole_and_stays() -> None:
+async def test_a_hello_in_pieces_is_seen_whole_and_stays():
     loop = asyncio.get_running_loop()
     with (
         socket.create_server(("127.0.0.1", 0)) as server,

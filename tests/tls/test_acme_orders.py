@@ -1,11 +1,8 @@
 """One order at a time whatever fails, renewal when the authority suggests it (RFC 9773), profiles."""
 
-from __future__ import annotations
-
 import datetime
 import sys
 import time
-from collections.abc import AsyncIterator
 from email.utils import format_datetime
 from pathlib import Path
 
@@ -29,7 +26,7 @@ DAY_S = 86_400
 
 
 @pytest.fixture
-async def authority(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[FakeAuthority]:
+async def authority(monkeypatch):
     monkeypatch.setattr("aspen.limits.ACME_POLL_MS", 1)
     async with fake_authority() as running:
         yield running
@@ -39,7 +36,7 @@ def served(cluster: Cluster) -> SharedCertificate:
     return opened(BOX, cluster.values[CERTIFICATE])
 
 
-async def test_any_number_of_names(authority: FakeAuthority) -> None:
+async def test_any_number_of_names(authority):
     cluster = Cluster()
     names = [f"n{i}.example" for i in range(100)]
     await duty(cluster, authority, *names).run(now_ms(), 0)
@@ -48,7 +45,7 @@ async def test_any_number_of_names(authority: FakeAuthority) -> None:
     assert len(authority.orders) == 1
 
 
-async def test_a_certificate_that_could_not_be_stored_is_not_ordered_again(authority: FakeAuthority) -> None:
+async def test_a_certificate_that_could_not_be_stored_is_not_ordered_again(authority):
     cluster = Cluster()
     cluster.unstorable.add(CERTIFICATE)
     first, at_ms = duty(cluster, authority, "a.example"), now_ms()
@@ -70,8 +67,8 @@ async def test_a_certificate_that_could_not_be_stored_is_not_ordered_again(autho
 
 
 async def test_a_certificate_that_is_due_when_it_comes_is_not_ordered_all_the_time(
-    authority: FakeAuthority,
-) -> None:
+    authority,
+):
     authority.life = datetime.timedelta(seconds=1)
     cluster, at_ms = Cluster(), now_ms() + 60_000
     leader = duty(cluster, authority, "a.example")
@@ -84,7 +81,7 @@ async def test_a_certificate_that_is_due_when_it_comes_is_not_ordered_all_the_ti
     assert len(authority.orders) == 3
 
 
-async def test_rfc9773_4_2_the_authority_suggests_when_to_renew(authority: FakeAuthority) -> None:
+async def test_rfc9773_4_2_the_authority_suggests_when_to_renew(authority):
     def window(*days: int) -> tuple[datetime.datetime, datetime.datetime]:
         start, end = (datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=day) for day in days)
         return start, end
@@ -113,7 +110,7 @@ async def test_rfc9773_4_2_the_authority_suggests_when_to_renew(authority: FakeA
 @pytest.mark.parametrize(
     ("status", "kind"), [(429, "rateLimited"), (503, "serverInternal"), (400, "rateLimited")]
 )
-async def test_rfc8555_6_6_a_rate_limit_is_obeyed(authority: FakeAuthority, status: int, kind: str) -> None:
+async def test_rfc8555_6_6_a_rate_limit_is_obeyed(authority, status, kind):
     cluster, at_ms = Cluster(), now_ms()
     wait_ms = 3 * ACME_RETRY_MIN_MS
     then = datetime.datetime.now(datetime.UTC) + datetime.timedelta(milliseconds=wait_ms)
@@ -148,8 +145,8 @@ class Secondaries(Cluster):
 
 
 async def test_rfc8555_8_4_the_authority_is_told_when_all_name_servers_have_the_record(
-    authority: FakeAuthority, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+    authority, monkeypatch, capsys
+):
     monkeypatch.setattr("aspen.limits.ACME_DNS_MS", 1)
     cluster = Secondaries(authority, asked=3)
     await duty(cluster, authority, "a.example", acme_challenge="dns-01").run(now_ms(), 0)
@@ -165,7 +162,7 @@ async def test_rfc8555_8_4_the_authority_is_told_when_all_name_servers_have_the_
     assert not authority.proved
 
 
-async def test_profiles(authority: FakeAuthority, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_profiles(authority, capsys):
     authority.profiles = {"classic": "90 days", "shortlived": "6 days"}
     cluster = Cluster()
     await duty(cluster, authority, "a.example").run(now_ms(), 0)
@@ -176,7 +173,7 @@ async def test_profiles(authority: FakeAuthority, capsys: pytest.CaptureFixture[
     assert served(cluster).profile == "shortlived"
 
 
-async def test_what_the_first_version_stored_goes_on_being_used(authority: FakeAuthority) -> None:
+async def test_what_the_first_version_stored_goes_on_being_used(authority):
     key = ec.generate_private_key(ec.SECP256R1())
     bundle = Bundle((make_self_signed(key, ["a.example"], time.time()),), key)
     cluster = Cluster()
@@ -191,7 +188,7 @@ async def test_what_the_first_version_stored_goes_on_being_used(authority: FakeA
     ("life_days", "suggested_day", "renewed_day"),
     [(90, None, 60), (45, None, 30), (6, None, 3), (90, 10, 10), (90, 62, 62), (90, 89, 63)],
 )
-def test_when_a_certificate_is_renewed(life_days: int, suggested_day: int | None, renewed_day: int) -> None:
+def test_when_a_certificate_is_renewed(life_days, suggested_day, renewed_day):
     key = ec.generate_private_key(ec.SECP256R1())
     now = datetime.datetime.now(datetime.UTC).replace(microsecond=0)
     builder = x509.CertificateBuilder().subject_name(x509.Name([])).issuer_name(x509.Name([]))
@@ -202,7 +199,7 @@ def test_when_a_certificate_is_renewed(life_days: int, suggested_day: int | None
     assert at_s == pytest.approx(now.timestamp() + renewed_day * DAY_S)
 
 
-def test_rfc9773_a_the_id_of_a_certificate() -> None:
+def test_rfc9773_a_the_id_of_a_certificate():
     pem = """-----BEGIN CERTIFICATE-----
 MIIBQzCB66ADAgECAgUAh2VDITAKBggqhkjOPQQDAjAVMRMwEQYDVQQDEwpFeGFt
 cGxlIENBMCIYDzAwMDEwMTAxMDAwMDAwWhgPMDAwMTAxMDEwMDAwMDBaMBYxFDAS

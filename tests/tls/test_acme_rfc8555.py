@@ -1,10 +1,8 @@
 """Certificates by ACME (RFC 8555), from Pebble, over settings in memory."""
 
-from __future__ import annotations
-
 import sys
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
 
@@ -57,12 +55,12 @@ Node = Callable[[Follower], Awaitable[int]]
 
 
 @pytest.fixture(autouse=True)
-def in_a_hurry(monkeypatch: pytest.MonkeyPatch) -> None:
+def in_a_hurry(monkeypatch):
     monkeypatch.setattr("aspen.limits.ACME_POLL_MS", 50)
 
 
 @pytest.fixture
-async def answering() -> AsyncIterator[Node]:
+async def answering():
     """Starts the HTTP listener of a node; its port."""
     async with AsyncExitStack() as stack:
 
@@ -77,7 +75,7 @@ async def answering() -> AsyncIterator[Node]:
 
 
 @needs_pebble
-async def test_8_3_the_leader_orders_and_another_node_answers(answering: Node, tmp_path: Path) -> None:
+async def test_8_3_the_leader_orders_and_another_node_answers(answering, tmp_path):
     cluster = Cluster()
     follower = Follower(cluster)
     fallback = SelfSigned(tmp_path / "tls", ["localhost"])
@@ -115,9 +113,7 @@ async def test_8_3_the_leader_orders_and_another_node_answers(answering: Node, t
 
 
 @needs_pebble
-async def test_what_the_authority_finds_wrong_is_tried_again_later_and_later(
-    answering: Node, tmp_path: Path
-) -> None:
+async def test_what_the_authority_finds_wrong_is_tried_again_later_and_later(answering, tmp_path):
     cluster = Cluster()
     nobody = Follower(Cluster())  # a node of another cluster answers at the name
     with running_pebble(tmp_path, await answering(nobody)) as pebble:
@@ -135,7 +131,7 @@ async def test_what_the_authority_finds_wrong_is_tried_again_later_and_later(
         assert failing.failures == 2
 
 
-async def test_an_authority_that_is_not_there(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_an_authority_that_is_not_there(tmp_path, capsys):
     absent = Pebble("https://127.0.0.1:1/dir", tmp_path / "none.pem", tmp_path / "log")
     (tmp_path / "none.pem").write_bytes(b"")
     failing = duty(Cluster(), absent)
@@ -147,7 +143,7 @@ async def test_an_authority_that_is_not_there(tmp_path: Path, capsys: pytest.Cap
     assert "no certificate" in capsys.readouterr().out
 
 
-async def test_a_challenge_nobody_set_is_not_found(answering: Node) -> None:
+async def test_a_challenge_nobody_set_is_not_found(answering):
     import aiohttp
 
     follower = Follower(Cluster())
@@ -167,7 +163,7 @@ async def test_a_challenge_nobody_set_is_not_found(answering: Node) -> None:
             assert (response.status, await response.read()) == (200, b"answer")
 
 
-def test_what_is_sealed_opens_under_its_cookie_and_name_only() -> None:
+def test_what_is_sealed_opens_under_its_cookie_and_name_only():
     sealed = BOX.seal("a", b"secret")
     assert BOX.open("a", sealed) == b"secret"
     assert sealed != BOX.seal("a", b"secret")
@@ -184,7 +180,7 @@ def test_what_is_sealed_opens_under_its_cookie_and_name_only() -> None:
             box.open(name, value)
 
 
-def test_a_certificate_sealed_by_strangers_changes_nothing(tmp_path: Path) -> None:
+def test_a_certificate_sealed_by_strangers_changes_nothing(tmp_path):
     cluster = Cluster()
     cluster.values[CERTIFICATE] = Box(ClusterSecrets(ClusterSecret("another cookie"))).seal(CERTIFICATE, b"x")
     certificates = Certificates(Shared(cluster, BOX, SelfSigned(tmp_path, ["localhost"])))
@@ -194,7 +190,7 @@ def test_a_certificate_sealed_by_strangers_changes_nothing(tmp_path: Path) -> No
     assert certificates.bundle.names == ("localhost",)
 
 
-async def test_while_the_cookie_is_changed_what_the_old_one_sealed_is_sealed_anew() -> None:
+async def test_while_the_cookie_is_changed_what_the_old_one_sealed_is_sealed_anew():
     """The certificate is good for long: no authority is asked."""
     private_key = ec.generate_private_key(ec.SECP256R1())
     chain = make_self_signed(private_key, ["localhost"], time.time())

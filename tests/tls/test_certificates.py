@@ -1,13 +1,9 @@
 """Certificates: made by the node, read from files and read again, never replaced by what is broken."""
 
-from __future__ import annotations
-
 import datetime
 import os
 import ssl
 import stat
-from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 from cryptography.hazmat.primitives import serialization
@@ -54,7 +50,7 @@ def der(bundle: Bundle) -> bytes:
 # --- made by the node -------------------------------------------------------------------------
 
 
-def test_a_self_signed_certificate_outlives_restarts(tmp_path: Path) -> None:
+def test_a_self_signed_certificate_outlives_restarts(tmp_path):
     directory = tmp_path / "tls"
     names = ["Node.Example.", "192.0.2.1", "2001:db8::1"]
     first = SelfSigned(directory, names).load(NOW_S)
@@ -67,7 +63,7 @@ def test_a_self_signed_certificate_outlives_restarts(tmp_path: Path) -> None:
     assert stat.S_IMODE(directory.stat().st_mode) == 0o700
 
 
-def test_it_is_renewed_in_time_and_keeps_its_key(tmp_path: Path) -> None:
+def test_it_is_renewed_in_time_and_keeps_its_key(tmp_path):
     source = SelfSigned(tmp_path, ["a.example"])
     first = source.load(NOW_S)
     assert first is not None
@@ -80,7 +76,7 @@ def test_it_is_renewed_in_time_and_keeps_its_key(tmp_path: Path) -> None:
     assert second.chain[0].public_key() == first.chain[0].public_key()  # for those who pin it
 
 
-def test_other_names_are_another_certificate_with_the_same_key(tmp_path: Path) -> None:
+def test_other_names_are_another_certificate_with_the_same_key(tmp_path):
     first = SelfSigned(tmp_path, ["a.example"]).load(NOW_S)
     second = SelfSigned(tmp_path, ["b.example"]).load(NOW_S)
     assert first is not None
@@ -89,7 +85,7 @@ def test_other_names_are_another_certificate_with_the_same_key(tmp_path: Path) -
     assert second.chain[0].public_key() == first.chain[0].public_key()
 
 
-def test_a_broken_self_signed_file_is_made_anew(tmp_path: Path) -> None:
+def test_a_broken_self_signed_file_is_made_anew(tmp_path):
     SelfSigned(tmp_path, ["a.example"]).load(NOW_S)
     (tmp_path / "self-signed.pem").write_bytes(b"not PEM")
     assert SelfSigned(tmp_path, ["a.example"]).load(NOW_S) is not None
@@ -97,7 +93,7 @@ def test_a_broken_self_signed_file_is_made_anew(tmp_path: Path) -> None:
     assert SelfSigned(tmp_path, ["a.example"]).load(NOW_S) is not None
 
 
-def test_a_data_directory_that_can_not_be_written_says_so(tmp_path: Path) -> None:
+def test_a_data_directory_that_can_not_be_written_says_so(tmp_path):
     (tmp_path / "file").write_text("")
     with pytest.raises(CertificateError, match="file"):
         SelfSigned(tmp_path / "file" / "tls", ["a.example"]).load(NOW_S)
@@ -107,7 +103,7 @@ def test_a_data_directory_that_can_not_be_written_says_so(tmp_path: Path) -> Non
 
 
 @pytest.fixture
-def write(tmp_path: Path) -> Callable[..., Files]:
+def write(tmp_path):
     """Writes the two files; each time they are others, as far as `stat` can tell."""
     certificate_file, key_file = tmp_path / "chain.pem", tmp_path / "key.pem"
     count = iter(range(1, 1_000))
@@ -122,7 +118,7 @@ def write(tmp_path: Path) -> Callable[..., Files]:
     return write
 
 
-def test_files_are_read_again_when_they_change(write: Callable[..., Files]) -> None:
+def test_files_are_read_again_when_they_change(write):
     first, second = made("a.example"), made("b.example")
     source = write(first.chain_pem + made("ca.example").chain_pem, first.key_pem)
     certificates = Certificates(source, wall_s=lambda: NOW_S)
@@ -136,7 +132,7 @@ def test_files_are_read_again_when_they_change(write: Callable[..., Files]) -> N
     assert (certificates.loads, certificates.failures) == (2, 0)
 
 
-def test_what_can_not_be_used_changes_nothing(write: Callable[..., Files]) -> None:
+def test_what_can_not_be_used_changes_nothing(write):
     first, second = made("a.example"), made("b.example")
     certificates = Certificates(write(first.chain_pem, first.key_pem), wall_s=lambda: NOW_S)
     write(chain=second.chain_pem)  # the key comes a moment later
@@ -150,7 +146,7 @@ def test_what_can_not_be_used_changes_nothing(write: Callable[..., Files]) -> No
     assert served(certificates) == der(second)
 
 
-def test_a_file_that_vanishes_changes_nothing(write: Callable[..., Files], tmp_path: Path) -> None:
+def test_a_file_that_vanishes_changes_nothing(write, tmp_path):
     first = made()
     certificates = Certificates(write(first.chain_pem, first.key_pem), wall_s=lambda: NOW_S)
     (tmp_path / "chain.pem").unlink()
@@ -158,7 +154,7 @@ def test_a_file_that_vanishes_changes_nothing(write: Callable[..., Files], tmp_p
     assert served(certificates) == der(first)
 
 
-def test_at_the_start_there_must_be_a_certificate(write: Callable[..., Files], tmp_path: Path) -> None:
+def test_at_the_start_there_must_be_a_certificate(write, tmp_path):
     with pytest.raises(CertificateError, match=r"missing\.pem: No such file"):
         Certificates(Files(tmp_path / "missing.pem", tmp_path / "missing.key"))
     one, other = made(), made()
@@ -179,7 +175,7 @@ def test_at_the_start_there_must_be_a_certificate(write: Callable[..., Files], t
             Certificates(write(chain, key))
 
 
-def test_a_key_openssl_finds_too_weak_is_refused(write: Callable[..., Files]) -> None:
+def test_a_key_openssl_finds_too_weak_is_refused(write):
     import warnings
 
     with warnings.catch_warnings():
@@ -191,7 +187,7 @@ def test_a_key_openssl_finds_too_weak_is_refused(write: Callable[..., Files]) ->
         Certificates(source).context("dot")
 
 
-def test_old_versions_of_tls_are_not_spoken(write: Callable[..., Files]) -> None:
+def test_old_versions_of_tls_are_not_spoken(write):
     bundle = made(now_s=datetime.datetime.now(datetime.UTC).timestamp())
     context = Certificates(write(bundle.chain_pem, bundle.key_pem)).context("http/1.1")
     assert context.minimum_version is ssl.TLSVersion.TLSv1_2

@@ -1,7 +1,5 @@
 """A certificate that changes under a running server: new connections get it, the others go on."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import ssl
@@ -59,7 +57,7 @@ async def ask(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> Non
         assert (await reader.readexactly(size))[7] == 1  # one answer
 
 
-async def test_connections_stand_and_new_ones_see_the_new_certificate(tmp_path: Path) -> None:
+async def test_connections_stand_and_new_ones_see_the_new_certificate(tmp_path):
     first = write(tmp_path, "first.example")
     certificates = Certificates(Files(tmp_path / "chain.pem", tmp_path / "key.pem"))
     view = View.build(NoRecords(), DnsSettings())
