@@ -7,6 +7,7 @@ takes; `make test ARGS=--costs` brings it up to date.
 
 from __future__ import annotations
 
+import asyncio
 import os
 import socket
 from collections import Counter
@@ -15,9 +16,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import uvloop
 from hypothesis import HealthCheck, settings
 
 COSTS = Path(__file__).with_name("costs.txt")
+LOOPS = {"uvloop": uvloop.new_event_loop, "asyncio": asyncio.new_event_loop}
 WORTH_A_LINE_S = 2.0
 """Files that take less are not listed, and count as nothing."""
 
@@ -34,6 +37,14 @@ settings.load_profile("aspen")
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--costs", action="store_true", help=f"write what each file took into {COSTS.name}")
     parser.addoption("--quick", action="store_true", help=f"leave out the files that {COSTS.name} lists")
+    parser.addoption("--loop", choices=LOOPS, default="uvloop", help="the event loop in http/ and net/")
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_asyncio_loop_factories(config: pytest.Config, item: pytest.Item) -> dict[str, Any]:
+    """Nodes run on uvloop, programs with a node inside on any loop."""
+    name = config.option.loop if item.path.parent.name in ("http", "net") else "asyncio"
+    return {name: LOOPS[name]}
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

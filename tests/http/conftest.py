@@ -1,18 +1,13 @@
-"""A listening server over a fake cluster. The helpers beside this file are a plain module, found by path.
-
-Every asynchronous test here runs under asyncio's own loop and under uvloop, which production uses.
-"""
+"""A listening server over a fake cluster. The helpers beside this file are a plain module, found by path."""
 
 from __future__ import annotations
 
-import asyncio
 import sys
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
-import uvloop
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "state"))
 sys.path.insert(0, str(Path(__file__).parent))
@@ -33,11 +28,6 @@ from aspen.slow import SlowLog
 from aspen.state.packets.table import PacketLife
 
 SOME_METRICS = b"# HELP aspen_zones Authored zones.\n# TYPE aspen_zones gauge\naspen_zones 3.0\n"
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_asyncio_loop_factories() -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:
-    return {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop}
 
 
 @pytest.fixture

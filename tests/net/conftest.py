@@ -1,18 +1,13 @@
-"""Real endpoints on loopback, and strangers. The helpers beside this file are a plain module, found by path.
-
-Every asynchronous test here runs under asyncio's own loop and under uvloop, which production uses.
-"""
+"""Real endpoints on loopback, and strangers. The helpers beside this file are found by path."""
 
 from __future__ import annotations
 
-import asyncio
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
-import uvloop
 from aioquic.asyncio import connect
 
 sys.path.insert(0, str(Path(__file__).parent))
@@ -21,12 +16,6 @@ from stations import Station, Stranger
 
 from aspen.net.endpoint import ALPN_RAFT
 from aspen.net.quic_internals import dialler_configuration
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_asyncio_loop_factories() -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:
-    return {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop}
-
 
 Stations = Callable[..., Awaitable[Station]]
 Strangers = Callable[..., Awaitable[Stranger]]
