@@ -24,7 +24,6 @@ from raft_sim.machine import request_id_of
 
 from aspen.raft.core.log import LogCompacted, LogUnavailable
 from aspen.raft.core.messages import ConfState, Entry, EntryKind, Message, MessageType, SnapshotMetadata
-from aspen.raft.core.ports import HEAD_BYTES, MARKER
 from aspen.raft.core.rawnode import Role
 from aspen.raft.core.roster import NO_CLUSTER, Roster
 
@@ -236,12 +235,8 @@ class Invariants:
         for entry in raft.log.slice(low, high + 1, 1 << 40):
             self.committed.append(entry)
             self._commit_terms.append(raft.term)
-            if (
-                entry.kind is EntryKind.NORMAL
-                and entry.data
-                and not entry.data.startswith(MARKER, HEAD_BYTES)
-            ):
-                self._request_committed(request_id_of(entry.data), entry.index)
+            if entry.kind is EntryKind.NORMAL and (request_id := request_id_of(entry.data)):
+                self._request_committed(request_id, entry.index)
         leader = self._last_leader
         if (
             leader is not None
@@ -358,7 +353,7 @@ class Invariants:
 
     def roster_applied(self, node: Node, index: int, roster: Roster) -> None:
         """The roster has the key of each member of the configuration, and knows who was removed."""
-        conf, nodes = roster.conf_state, node.world.nodes
+        conf = roster.conf_state
         members = {*conf.voters, *conf.learners, *conf.voters_outgoing, *conf.learners_next}
         former = {each.node_id for at, past in self.rosters.items() if at < index for each in past.members}
         first = self.rosters.setdefault(index, roster)
@@ -368,8 +363,9 @@ class Invariants:
             raise Violation("equal configurations", f"at {index} node {node.node_id} has {roster}")
         if (
             {each.node_id for each in roster.members} != members
-            or any(roster.by_endpoint(nodes[each].key) != roster.member(each) for each in nodes)
-            or {each for each in nodes if roster.has_removed(nodes[each].key)} != former - members
+            or any(roster.by_endpoint(each.endpoint_id) != each for each in roster.members)
+            or {each.node_id for each in roster.removed} - members != former - members
+            or any(roster.has_removed(each.endpoint_id) for each in roster.members)
             or roster.cluster_id == NO_CLUSTER
         ):
             raise Violation("the roster names members and former ones", f"at {index}: {roster}")

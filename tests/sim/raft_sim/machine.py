@@ -13,7 +13,7 @@ from zlib import crc32
 
 import msgspec
 
-from aspen.raft.core.ports import HEAD_BYTES
+from aspen.raft.core.ports import HEAD_BYTES, MARKER
 
 _COMMAND: Final = struct.Struct(">IBBII")
 _SUM_MASK: Final = 2**64 - 1
@@ -38,7 +38,9 @@ def encode_command(request_id: int, kind: int, key: int, value: int, expected: i
 
 
 def request_id_of(data: bytes) -> int:
-    """Of the command in a normal entry's data."""
+    """Of the command in a normal entry's data; 0 if it has a marker, or nothing."""
+    if not data or data.startswith(MARKER, HEAD_BYTES):
+        return 0
     request_id: int = _COMMAND.unpack_from(data, HEAD_BYTES)[0]
     return request_id
 

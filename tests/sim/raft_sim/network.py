@@ -11,13 +11,14 @@ is two proposals.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from typing import Final, Protocol
 
 from raft_sim.kernel import TICK, Kernel
 from raft_sim.profile import Profile
 
-from aspen.raft.core.messages import Message, MessageType
+from aspen.raft.core.messages import Message, MessageType, decode_message, encode_message
 
 _NEVER_TWICE: Final = frozenset({MessageType.PROP})
 _REMEMBERED: Final = 200
@@ -59,8 +60,10 @@ class Network:
     def __init__(self, kernel: Kernel, profile: Profile) -> None:
         self.nodes: dict[int, Receiver] = {}
         self.sent = 0
-        self.kinds: set[MessageType] = set()
-        """Of the messages that were sent."""
+        self.kinds: Counter[MessageType] = Counter()
+        """How many messages of each type were sent."""
+        self.encodes = False
+        """Whether messages become bytes and messages again, which takes time."""
         self._kernel = kernel
         self._profile = profile
         self._random = kernel.stream("network")
@@ -81,7 +84,9 @@ class Network:
         if target is None:
             return
         self.sent += 1
-        self.kinds.add(message.type)
+        self.kinds[message.type] += 1
+        if self.encodes:
+            message = decode_message(encode_message(message))
         link = self._links.get((sender, to)) or self.link(sender, to)
         profile = self._profile
         chance = self._random.random

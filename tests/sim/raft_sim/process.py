@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from raft_sim.conduct import Before, check_step
 from raft_sim.config import raft_config
 from raft_sim.disk import Compaction
 from raft_sim.history import Kind, Operation, Outcome, ReadMode
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from raft_sim.node import Node
 
 APPENDS_IN_FLIGHT: Final = 8
+_TICK: Final = Message(MessageType.HUP)
 CLUSTER_ID: Final = b"a simulated one."
 
 
@@ -41,10 +43,18 @@ class ObservedNode(RawNode):
         self._process = process
 
     def step(self, message: Message) -> None:
+        before = Before.of(self.raft, message.sender)
         super().step(message)
+        check_step(self._process.world.profile, self.raft, message, before)
         self._process.observe()
         if message.type is MessageType.PROP:
             self._process.took_proposal(len(message.entries))
+
+    def tick(self, passed: int = 1) -> None:
+        before = Before.of(self.raft, 0)
+        super().tick(passed)
+        check_step(self._process.world.profile, self.raft, _TICK, before)
+        self._process.observe()
 
     def _propose(self, entries: tuple[Entry, ...]) -> None:
         super()._propose(entries)
@@ -63,7 +73,7 @@ def _observed(name: str) -> Callable[..., Any]:
 
 for _name in ("apply_conf_change", "bootstrap", "campaign", "forget_leader", "read_index", "step_down"):
     setattr(ObservedNode, _name, _observed(_name))
-for _name in ("report_snapshot", "report_unreachable", "tick", "transfer_leader"):
+for _name in ("report_snapshot", "report_unreachable", "transfer_leader"):
     setattr(ObservedNode, _name, _observed(_name))
 
 
