@@ -1,7 +1,5 @@
 """What talks to a node in these tests: a plain HTTP client, dnspython, and a maker of signed packets."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import socket
@@ -58,10 +56,8 @@ def dns_query(
     port: int, name: str, rtype: str, *, tcp: bool = False, timeout_s: float = 2.0, host: str = HOST
 ) -> dns.message.Message:
     """Ask, and have dnspython, an independent decoder, read the answer whole (it refuses trailing bytes)."""
-    query = dns.message.make_query(name, rtype)
-    if tcp:
-        return dns.query.tcp(query, host, timeout=timeout_s, port=port)
-    return dns.query.udp(query, host, timeout=timeout_s, port=port)
+    ask = dns.query.tcp if tcp else dns.query.udp
+    return ask(dns.message.make_query(name, rtype), host, timeout=timeout_s, port=port)
 
 
 def texts(message: dns.message.Message, rtype: str = "TXT") -> list[str]:

@@ -6,15 +6,14 @@ killed finds its own still free. Each node runs in a session of its own: whateve
 and, at the end, ended.
 """
 
-from __future__ import annotations
-
+import json
 import os
 import secrets
 import signal
 import subprocess
-import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from functools import partial
 from http.client import HTTPException
 from pathlib import Path
 from typing import Any
@@ -22,7 +21,7 @@ from typing import Any
 import dns.exception
 import dns.message
 from clients import HOST, Answer, Published, dns_query, http_request, texts
-from forked import ASPEN, ForkedAspen, can_fork
+from forked import ASPEN, ForkedAspen, can_fork, run_aspen
 from ports import free_port
 from processes import children, dns_workers, end_with_parent, resident_kib, session_members, wait_until
 
@@ -48,12 +47,8 @@ class NodeProcess:
         identity: Identity | None = None,
         host: str = HOST,
     ) -> None:
-        self.node_id = node_id
-        self.host = host
-        self.data_dir = data_dir
-        self.cookie = cookie
-        self.profile = profile
-        self.workers = workers
+        self.node_id, self.host, self.data_dir = node_id, host, data_dir
+        self.cookie, self.profile, self.workers = cookie, profile, workers
         self.own_session = True
         """Whether all it starts can be found by its session. On a busy machine that has a price: the kernel
         schedules each session as a group of its own (sched(7), "autogroup")."""
@@ -69,12 +64,9 @@ class NodeProcess:
         self.log_path = data_dir.with_name(data_dir.name + ".log")
         self.process: subprocess.Popen[bytes] | ForkedAspen | None = None
         data_dir.mkdir(parents=True, exist_ok=True)
-        key_file = data_dir / "identity.key"
-        if identity is None:
-            self.identity = Identity.load_or_create(key_file)
-        else:
-            identity.save(key_file)
-            self.identity = identity
+        if identity is not None:
+            identity.save(data_dir / "identity.key")
+        self.identity = identity or Identity.load_or_create(data_dir / "identity.key")
 
     def __repr__(self) -> str:
         return f"node {self.node_id}"
@@ -91,16 +83,16 @@ class NodeProcess:
 
     def command(self) -> list[str]:
         arguments = ["node", "run", "--node-id", str(self.node_id), "--data-dir", str(self.data_dir)]
+        arguments += ["--dns-port", str(self.dns_port), "--quic-port", str(self.quic_port)]
         arguments += [
             "--host",
             self.host,
-            "--dns-port",
-            str(self.dns_port),
-            "--quic-port",
-            str(self.quic_port),
+            "--http-addr",
+            f"{self.host}:{self.http_port}",
+            "--log-format",
+            "json",
         ]
-        arguments += ["--http-addr", f"{self.host}:{self.http_port}", "--log-format", "json"]
-        return [sys.executable, "-m", "aspen.cli.main", *arguments, *(["--init"] if self.init else [])]
+        return [*ASPEN, *arguments, *(["--init"] if self.init else [])]
 
     def environment(self) -> dict[str, str]:
         inherited = {name: text for name, text in os.environ.items() if not name.startswith("ASPEN_")}
@@ -124,11 +116,12 @@ class NodeProcess:
         assert not self.alive, f"{self} runs already"
         command, environment = self.command(), self.environment()
         if self.tree is None and can_fork(command, environment):
+            arguments, log = command[len(ASPEN) :], self.log_path
             self.process = ForkedAspen(
-                command[len(ASPEN) :],
+                arguments,
                 environment,
-                stdout=self.log_path,
-                stderr=self.log_path,
+                stdout=log,
+                stderr=log,
                 start_new_session=self.own_session,
                 enter=self.enter,
             )
@@ -149,7 +142,6 @@ class NodeProcess:
 
     @property
     def pid(self) -> int:
-        assert self.process is not None
         return self.process.pid
 
     @property
@@ -158,15 +150,22 @@ class NodeProcess:
 
     def kill(self) -> None:
         """kill -9 of the node process; its workers must notice by themselves."""
-        assert self.process is not None
         self.process.kill()
         self.process.wait()
 
     def stop(self, timeout_s: float = 30.0) -> int:
         """SIGTERM; returns the exit code."""
-        assert self.process is not None
         self.process.terminate()
         return self.process.wait(timeout_s)
+
+    @contextmanager
+    def paused(self, pid: int = 0) -> Iterator[None]:
+        """The node's own process stands still, or that of one of its workers."""
+        os.kill(pid or self.pid, signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            os.kill(pid or self.pid, signal.SIGCONT)
 
     def end_whatever_is_left(self) -> None:
         if self.process is None:
@@ -174,10 +173,8 @@ class NodeProcess:
         if self.alive:
             self.kill()
         for pid in session_members(self.process.pid):
-            try:
+            with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-            except ProcessLookupError:
-                pass
 
     def workers_alive(self) -> set[int]:
         return dns_workers(self.pid)
@@ -193,11 +190,8 @@ class NodeProcess:
         store = Store.open(self.data_dir, read_only=True)
         try:
             with store.read() as txn:
-                return {
-                    name: dict(txn.cursor(db=table))
-                    for name, table in store.tables.items()
-                    if name not in ("meta", "log")
-                }
+                names = store.tables.keys() - {"meta", "log"}
+                return {name: dict(txn.cursor(db=store.tables[name])) for name in sorted(names)}
         finally:
             store.close()
 
@@ -231,39 +225,50 @@ class NodeProcess:
         except dns.exception.Timeout:
             return False
 
+    def read(self, key: str, consistency: str = "consistent") -> tuple[int, bytes]:
+        """The status, and the key's value."""
+        octets = {"Accept": "application/octet-stream"}
+        answer = self.request("GET", f"/v1/kv/{key}?consistency={consistency}", headers=octets)
+        return answer.status, answer.body
+
+    def told(self, *arguments: str, code: int = 0) -> Any:
+        """The JSON that a command prints which asks this node, and ends with that code."""
+        done = run_aspen(*arguments, "--addr", self.addr, "--json")
+        assert done.returncode == code, done
+        return json.loads(done.stdout or done.stderr)
+
+    def probe(self, path: str) -> Answer:
+        """A GET; the status is 0 while the node doesn't answer."""
+        try:
+            return self.request("GET", path, timeout_s=2.0)
+        except (OSError, HTTPException):
+            return Answer(0, {}, b"")
+
     def status(self) -> dict[str, Any] | None:
         """The cluster as this node sees it; `None` while it doesn't answer."""
-        try:
-            answer = self.request("GET", "/v1/cluster/status", timeout_s=2.0)
-        except (OSError, HTTPException):
-            return None
+        answer = self.probe("/v1/cluster/status")
         return answer.json if answer.status == 200 else None
 
+    def says(self, field: str, default: Any = None) -> Any:
+        """One field of the status."""
+        return (self.status() or {}).get(field, default)
+
+    def roles(self) -> dict[int, str]:
+        return {member["node_id"]: member["role"] for member in self.says("members", ())}
+
     def ready(self) -> bool:
-        try:
-            return self.request("GET", "/readyz", timeout_s=2.0).status == 200
-        except (OSError, HTTPException):
-            return False
+        return self.probe("/readyz").status == 200
 
     def wait_answers(self, timeout_s: float = 60.0) -> None:
         """It is up, ready or not."""
-
-        def answers() -> bool:
-            try:
-                return self.request("GET", "/healthz", timeout_s=2.0).status > 0
-            except (OSError, HTTPException):
-                return False
-
-        wait_until(answers, f"{self} answers", timeout_s)
+        wait_until(lambda: self.probe("/healthz").status, f"{self} answers", timeout_s)
 
     def wait_ready(self, timeout_s: float = 60.0) -> None:
-        def ready_or_dead() -> bool:
-            assert self.alive, (
-                f"{self} ended with {self.process and self.process.returncode}:\n{self.log()[-2_000:]}"
-            )
-            return self.ready()
+        wait_until(lambda: not self.alive or self.ready(), f"{self} is ready", timeout_s)
+        assert self.alive, f"{self} ended with {self.process and self.process.poll()}:\n{self.log()[-2_000:]}"
 
-        wait_until(ready_or_dead, f"{self} is ready", timeout_s)
+    def wait_removed(self, timeout_s: float = 60.0) -> None:
+        wait_until(lambda: self.says("role") == "removed", f"{self} knows that it was removed", timeout_s)
 
 
 def https_settings(node: NodeProcess, **more: str) -> dict[str, str]:
@@ -289,13 +294,13 @@ class Cluster:
         own_sessions: bool = True,
         found: bool = True,
         settings: dict[str, str] | None = None,
+        enter: Callable[[], None] | None = None,
     ) -> None:
         self.nodes = [
             NodeProcess(i, base / f"node-{i}", profile=profile, workers=workers) for i in range(1, size + 1)
         ]
         for node in self.nodes:
-            node.own_session = own_sessions
-            node.settings = dict(settings or {})
+            node.own_session, node.settings, node.enter = own_sessions, dict(settings or {}), enter
             node.peers = [other.as_peer for other in self.nodes if other is not node]
         self.nodes[0].init = found
 
@@ -335,10 +340,8 @@ class Cluster:
         """The living leader that all living nodes agree on."""
 
         def agreed() -> NodeProcess | None:
-            seen = {(status or {}).get("leader_id") for status in (node.status() for node in self.living)}
-            if len(seen) != 1:
-                return None
-            return next((node for node in self.living if node.node_id in seen), None)
+            seen = {node.says("leader_id") for node in self.living}
+            return next((node for node in self.living if seen == {node.node_id}), None)
 
         return wait_until(agreed, "the living nodes agree on a leader", timeout_s)
 
@@ -348,25 +351,17 @@ class Cluster:
 
     def wait_caught_up(self, timeout_s: float = 30.0) -> int:
         """Every living node has applied what is committed now; returns that index."""
-        target = max((node.status() or {}).get("commit_index", 0) for node in self.living)
+        target = max(node.says("commit_index", 0) for node in self.living)
         for node in self.living:
-            wait_until(
-                lambda node=node: (node.status() or {}).get("applied_index", -1) >= target,
-                f"{node} has applied up to {target}",
-                timeout_s,
-            )
+            what = f"{node} has applied up to {target}"
+            wait_until(lambda node=node: node.says("applied_index", -1) >= target, what, timeout_s)
         return target
 
     def wait_stored(self, packets: Sequence[Published], timeout_s: float = 30.0) -> None:
         """Every living node's replica holds every packet."""
         for node in self.living:
-            missing = list(packets)
-
-            def all_there(node: NodeProcess = node, missing: list[Published] = missing) -> bool:
-                missing[:] = [packet for packet in missing if not node.stored(packet)]
-                return not missing
-
-            wait_until(all_there, f"{node} holds {len(packets)} packets", timeout_s)
+            for packet in packets:
+                wait_until(partial(node.stored, packet), f"{node} holds {packet.z32}", timeout_s)
 
     def wait_same_state(self) -> None:
         """Every node's tables are the same, byte for byte (nothing may be in flight)."""
@@ -378,13 +373,12 @@ class Cluster:
 
     def end(self) -> None:
         for node in self.living:
-            node.process.terminate() if node.process else None
+            if node.process is not None:
+                node.process.terminate()
         for node in self.nodes:
-            try:
-                if node.process is not None:
+            if node.process is not None:
+                with suppress(subprocess.TimeoutExpired):
                     node.process.wait(5)
-            except subprocess.TimeoutExpired:
-                pass
             node.end_whatever_is_left()
 
 
@@ -393,26 +387,9 @@ RUNNING: list[Cluster] = []
 
 
 @contextmanager
-def running(
-    base: Path,
-    size: int,
-    *,
-    profile: str = "lan",
-    workers: int = 1,
-    own_sessions: bool = True,
-    found: bool = True,
-    settings: dict[str, str] | None = None,
-) -> Iterator[Cluster]:
-    """A cluster for the length of a `with`; unless `found`, nodes that belong to none yet."""
-    cluster = Cluster(
-        base,
-        size,
-        profile=profile,
-        workers=workers,
-        own_sessions=own_sessions,
-        found=found,
-        settings=settings,
-    )
+def running(base: Path, size: int, **options: Any) -> Iterator[Cluster]:
+    """A `Cluster` for the length of a `with`; with `found=False`, nodes that belong to none yet."""
+    cluster = Cluster(base, size, **options)
     with started(cluster):
         yield cluster
 

@@ -1,20 +1,17 @@
 """Fixtures of the process-level tests. The helpers beside this file are plain modules, found by path."""
 
-from __future__ import annotations
-
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 sys.path.insert(0, str(Path(__file__).parent))
 
-from cluster import LOG_TAIL_BYTES, RUNNING, Cluster, running
+from cluster import LOG_TAIL_BYTES, RUNNING, running
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]):  # type: ignore[no-untyped-def]
+def pytest_runtest_makereport():
     """A failure shows the end of each node's log."""
     report = yield
     if report.failed:
@@ -25,13 +22,13 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]):  
 
 
 @pytest.fixture(scope="module")
-def _three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def _three(tmp_path_factory):
     with running(tmp_path_factory.mktemp("three"), 3) as cluster:
         yield cluster
 
 
 @pytest.fixture
-def cluster(_three: Cluster) -> Iterator[Cluster]:
+def cluster(_three):
     """Three nodes, shared by the tests of a file; whatever a test kills is started again after it."""
     _three.restore()
     yield _three
@@ -39,13 +36,13 @@ def cluster(_three: Cluster) -> Iterator[Cluster]:
 
 
 @pytest.fixture(scope="module")
-def _one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def _one(tmp_path_factory):
     with running(tmp_path_factory.mktemp("one"), 1) as cluster:
         yield cluster
 
 
 @pytest.fixture
-def single(_one: Cluster) -> Iterator[Cluster]:
+def single(_one):
     """One node that is a cluster of its own, shared likewise."""
     _one.restore()
     yield _one

@@ -1,14 +1,11 @@
 """Earlier builds of Aspen, from this repository's history."""
 
-from __future__ import annotations
-
 import io
 import os
 import subprocess
 import tarfile
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -57,6 +54,6 @@ def tree_of(into: Path, find: Callable[[], str] = earlier) -> tuple[str, Path]:
         said = error.stderr.decode().strip() if isinstance(error, subprocess.CalledProcessError) else error
         pytest.skip(f"no earlier build to upgrade from: {said}")
     with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
-        safely: Any = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}  # not in Python 3.11.2
+        safely = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}  # not in Python 3.11.2
         tar.extractall(into, **safely)
     return commit, into

@@ -16,6 +16,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from multiprocessing import forkserver
 from pathlib import Path
 
@@ -58,7 +59,6 @@ class ForkedAspen:
         given = (list(arguments), dict(environment), streams, start_new_session, enter)
         self._process = _server.Process(target=_run, args=given, daemon=True)
         self._process.start()
-        assert self._process.pid is not None
         self.pid = self._process.pid
 
     @property
@@ -110,6 +110,17 @@ def run_aspen(
     if check:
         assert code == 0, f"{done.args}: exit code {code}: {done.stderr}"
     return done
+
+
+def with_limits(**limits: float) -> Callable[[], None]:
+    """For `enter`: the process has other values than those of `aspen.limits`, except in compiled modules."""
+    return partial(_set_limits, limits)
+
+
+def _set_limits(limits: Mapping[str, float]) -> None:
+    for name, module in sys.modules.items():
+        if name.startswith("aspen."):
+            vars(module).update({limit: value for limit, value in limits.items() if limit in vars(module)})
 
 
 _CLONE_NEWNS, _CLONE_NEWNET = 0x2_0000, 0x4000_0000

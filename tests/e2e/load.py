@@ -1,14 +1,15 @@
-"""An asyncio load client that remembers exactly what was acknowledged."""
-
-from __future__ import annotations
+"""Load on nodes: bursts of PUTs that remember what was acknowledged, and clients in the background."""
 
 import asyncio
-import time
-from collections.abc import Callable, Sequence
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from http.client import HTTPException
 
 import aiohttp
-from clients import HOST, Published
+from clients import Published, sign
 from cluster import NodeProcess
 
 
@@ -19,10 +20,6 @@ class Outcome:
     acknowledged: list[Published] = field(default_factory=list)
     refused: list[tuple[int, str]] = field(default_factory=list)
     """Status and JSON `error` of what was answered, but not with 204."""
-    broken: int = 0
-    """Connections that ended without an answer: the node died under them."""
-    slowest_s: float = 0.0
-    in_flight_at_kill: int = 0
 
 
 async def put_all(
@@ -34,38 +31,23 @@ async def put_all(
 ) -> Outcome:
     """PUT every packet at once, spread over the nodes; call `kill` when `kill_after` are acknowledged."""
     outcome = Outcome()
-    unanswered = len(packets)
 
     async def put(session: aiohttp.ClientSession, packet: Published, node: NodeProcess) -> None:
-        nonlocal unanswered
-        url = f"http://{HOST}:{node.http_port}{packet.path}"
-        began = time.monotonic()
-        try:
-            async with session.put(url, data=packet.payload) as response:
-                await response.read()
-        except (aiohttp.ClientError, OSError):
-            outcome.broken += 1
-            return
-        finally:
-            unanswered -= 1
-            outcome.slowest_s = max(outcome.slowest_s, time.monotonic() - began)
-        if response.status != 204:
-            reason = (
-                "" if response.content_type != "application/json" else str((await response.json())["error"])
-            )
-            outcome.refused.append((response.status, reason))
-            return
-        outcome.acknowledged.append(packet)
-        if len(outcome.acknowledged) == kill_after:
-            outcome.in_flight_at_kill = unanswered
-            kill()
+        with suppress(aiohttp.ClientError, ConnectionError):  # the node died under it
+            async with session.put(node.addr + packet.path, data=packet.payload) as response:
+                if response.status != 204:
+                    is_json = response.content_type == "application/json"
+                    outcome.refused.append(
+                        (response.status, (await response.json())["error"] if is_json else "")
+                    )
+                    return
+            outcome.acknowledged.append(packet)
+            if len(outcome.acknowledged) == kill_after:
+                kill()
 
-    connector = aiohttp.TCPConnector(limit=0)
-    timeout = aiohttp.ClientTimeout(total=15)
+    connector, timeout = aiohttp.TCPConnector(limit=0), aiohttp.ClientTimeout(total=15)
     async with aiohttp.ClientSession(connector=connector, timeout=timeout) as session:
-        await asyncio.gather(
-            *(put(session, packet, nodes[i % len(nodes)]) for i, packet in enumerate(packets))
-        )
+        await asyncio.gather(*(put(session, each, nodes[i % len(nodes)]) for i, each in enumerate(packets)))
     return outcome
 
 
@@ -74,11 +56,36 @@ async def missing_at(node: NodeProcess, packets: Sequence[Published]) -> list[Pu
     found: list[Published] = []
 
     async def check(session: aiohttp.ClientSession, packet: Published) -> None:
-        async with session.get(f"http://{HOST}:{node.http_port}{packet.path}") as response:
+        async with session.get(node.addr + packet.path) as response:
             if response.status != 200 or await response.read() != packet.payload:
                 found.append(packet)
 
-    connector = aiohttp.TCPConnector(limit=32)
-    async with aiohttp.ClientSession(connector=connector) as session:
+    async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=32)) as session:
         await asyncio.gather(*(check(session, packet) for packet in packets))
     return found
+
+
+@contextmanager
+def meanwhile(*jobs: Callable[[], object], pause_s: float = 0.0) -> Iterator[None]:
+    """Call each job again and again, in a thread of its own. A node that doesn't answer is no failure."""
+    ended = threading.Event()
+
+    def repeat(job: Callable[[], object]) -> None:
+        while not ended.wait(pause_s):
+            with suppress(OSError, HTTPException):
+                job()
+
+    with ThreadPoolExecutor(len(jobs)) as threads:
+        results = threads.map(repeat, jobs)
+        try:
+            yield
+        finally:
+            ended.set()
+            list(results)
+
+
+def publish(node: NodeProcess, acknowledged: list[Published]) -> None:
+    """PUT a packet under a new key."""
+    packet = sign(f"number={len(acknowledged)}")
+    if node.put(packet).status == 204:
+        acknowledged.append(packet)

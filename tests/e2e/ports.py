@@ -3,8 +3,6 @@
 They lie below those that the kernel gives away itself, and each worker of a run has a range of its own.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

@@ -1,7 +1,5 @@
 """What the kernel knows about processes: who belongs to whom, and how much memory they hold (Linux /proc)."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal
@@ -89,8 +87,5 @@ def open_files(pid: int) -> int:
 
 def resident_kib(pid: int) -> int:
     """VmRSS less what is merely mapped from files: LMDB's map grows with the data, and is no leak."""
-    kib = 0
-    for line in Path(f"/proc/{pid}/status").read_text().splitlines():
-        if line.startswith(("RssAnon:", "RssShmem:")):
-            kib += int(line.split()[1])
-    return kib
+    lines = Path(f"/proc/{pid}/status").read_text().splitlines()
+    return sum(int(line.split()[1]) for line in lines if line.startswith(("RssAnon:", "RssShmem:")))

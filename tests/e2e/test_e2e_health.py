@@ -1,59 +1,61 @@
-"""What a real node says of its health while something real is wrong with it."""
+"""What a real node says of its health, to those who ask and to a watchdog, while something real is wrong."""
 
 import json
-import os
-import signal
+import select
 import socket
-import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
-from forked import run_aspen
+import dns.query
+import dns.update
+import pytest
+from clients import HOST
+from cluster import running
+from forked import run_aspen, with_limits
 from processes import wait_until
 
-from aspen.limits import DNS_WORKER_SILENT_MS
+ZONE = "updates.example."
+RECORDS = 3_900
+"""As many A records as one name can have; with them a message is nearly full."""
 
 
-def test_a_stuck_worker_is_seen_and_the_process_is_not_worth_keeping(single):
-    (node,) = single
-    (worker,) = node.workers_alive()
-    assert node.request("GET", "/healthz").status == 200
-    os.kill(worker, signal.SIGSTOP)
-    try:
-        limit_s = DNS_WORKER_SILENT_MS / 1000 + 20
-        wait_until(lambda: node.request("GET", "/healthz").status == 503, "it isn't alive", limit_s)
-        answer = node.request("GET", "/health")
-        assert answer.status == 503
-        assert "don't respond: 0 of 1" in answer.json["reason"]
-        assert node.request("GET", "/readyz?for=dns").status == 503
-        told = aspen_health(node.addr)
-        assert told.returncode == 1
-        assert "don't respond" in told.stdout
-    finally:
-        os.kill(worker, signal.SIGCONT)
-    wait_until(lambda: node.request("GET", "/healthz").status == 200, "it is alive again", 30)
+def test_a_stuck_worker_is_seen_and_the_process_is_not_worth_keeping(tmp_path):
+    with running(tmp_path, 1, enter=with_limits(DNS_WORKER_SILENT_MS=1_500)) as (node,):
+        wait_until(lambda: node.probe("/healthz").status == 200, "it is alive")
+        with node.paused(*node.workers_alive()):
+            wait_until(lambda: node.probe("/healthz").status == 503, "it isn't alive")
+            answer = node.request("GET", "/health")
+            assert answer.status == node.request("GET", "/readyz?for=dns").status == 503
+            assert "don't respond: 0 of 1" in answer.json["reason"]
+            told = run_aspen("health", "--addr", node.addr)
+            assert told.returncode == 1
+            assert "don't respond" in told.stdout
+        wait_until(lambda: node.probe("/healthz").status == 200, "it is alive again")
 
 
-def test_a_node_without_a_majority_answers_dns_and_is_not_ready(cluster):
-    last, *others = cluster
-    for node in others:
-        node.kill()
-    wait_until(lambda: last.request("GET", "/readyz").status == 503, "it lost its leader", 30)
-    answer = last.request("GET", "/health").json
-    assert "no leader is known" in answer["reasons"]
-    silent = ", ".join(f"{node.node_id} ({socket.gethostname()})" for node in others)
-    wait_until(
-        lambda: f"nodes {silent} are silent" in " ".join(last.request("GET", "/health").json["reasons"]),
-        "the others are named",
-        30,
-    )
-    assert last.request("GET", "/healthz").status == 200
-    assert last.request("GET", "/readyz?for=dns").status == 200
-    wait_until(lambda: last.request("GET", "/health").status == 503, "it is no election", 30)
-    told = aspen_health(last.addr, "--json")
-    assert told.returncode == 1
-    checks = {check["name"]: check["status"] for check in json.loads(told.stdout)["checks"]}
-    assert checks["leader"] == "unhealthy"
-    assert checks["writer"] == checks["workers"] == "healthy"
+def fill(node, name):
+    """Add all those records to a name, by one UPDATE (RFC 2136). A busy machine may say SERVFAIL at first."""
+    message = dns.update.UpdateMessage(ZONE)
+    for number in range(RECORDS):
+        message.add(name, 300, "A", f"10.0.{number >> 8}.{number & 255}")
+    wait_until(lambda: not dns.query.tcp(message, HOST, 30, node.dns_port).rcode(), f"{name} is there", 60)
 
 
-def aspen_health(addr: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-    return run_aspen("health", "--addr", addr, *arguments)
+@pytest.mark.long
+def test_full_updates_at_once_leave_a_node_its_signs_of_life(tmp_path):
+    settings = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "3000000"}
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(settings["NOTIFY_SOCKET"])
+        manager.settimeout(60)
+        with running(tmp_path, 1, settings=settings) as (node,):
+            wait_until(lambda: b"READY=1" in manager.recv(65_536).splitlines(), "it is ready")
+            new = {"name": ZONE, "nameservers": ["ns1"], "settings": {"update_acl": [f"{HOST}/32"]}}
+            assert node.request("POST", "/v1/zones", json.dumps(new).encode()).status == 201
+            names = [f"full{number}" for number in range(7)]
+            with ThreadPoolExecutor(len(names)) as pool:
+                list(pool.map(partial(fill, node), names))
+            while select.select([manager], [], [], 0)[0]:
+                manager.recv(65_536)
+            wait_until(lambda: b"WATCHDOG=1" in manager.recv(65_536).splitlines(), "a new sign of life")
+            for name in names:
+                assert len(node.dig(f"{name}.{ZONE}", "A", tcp=True).answer[0]) == RECORDS

@@ -1,277 +1,209 @@
 """Members come and go while real nodes serve; whoever is gone says so; a replica that lies is found."""
 
-from __future__ import annotations
-
 import itertools
-import json
 import os
 import shutil
 import signal
-import subprocess
-import threading
 import time
-from http.client import HTTPException
+from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import Any
 
-from cluster import Cluster, NodeProcess, running, started
-from forked import run_aspen
+import pytest
+from cluster import NodeProcess, running
+from forked import with_limits
+from load import meanwhile
 from processes import wait_until
 
-from aspen import limits
+from aspen.cli.common import Exit
+from aspen.limits import RAFT_PROPOSE_MS
 from aspen.state.store.environment import Store
 
-ELECTION_MIN_S = 1.5
-"""Of the default profile: long enough that a busy machine is not mistaken for an election."""
+THREE_VOTERS = dict.fromkeys((1, 2, 3), "voter")
+learns_soon = with_limits(NODE_REMOVED_MS=200)
+"""The node's process doesn't wait a minute for somebody to add it again."""
 
 
-def aspen(node: NodeProcess, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """`aspen cluster …` asked of one node."""
-    return run_aspen("cluster", *arguments, "--addr", node.addr, "--json")
+def change(node, *arguments):
+    """The members' roles after `aspen cluster …`."""
+    return {each["node_id"]: each["role"] for each in node.told("cluster", *map(str, arguments))["members"]}
 
 
-def done(node: NodeProcess, *arguments: str) -> Any:
-    """The JSON answer of a command that must succeed."""
-    result = aspen(node, *arguments)
-    assert result.returncode == 0, f"{arguments}: {result.stderr}"
-    return json.loads(result.stdout)
+@pytest.fixture
+def stranger(tmp_path):
+    """Starts a node that knows the cookie, and nobody; it is configured like another one."""
+
+    def start(node_id, like):
+        node = NodeProcess(node_id, tmp_path / f"stranger-{node_id}", profile=like.profile, workers=0)
+        node.settings = like.settings
+        node.start()
+        stack.callback(node.end_whatever_is_left)
+        wait_until(node.status, f"{node} runs")
+        return node
+
+    with ExitStack() as stack:
+        yield start
 
 
-def stranger(base: Path, node_id: int, *, profile: str = "default") -> NodeProcess:
-    """A running node that knows the cookie, and nobody."""
-    node = NodeProcess(node_id, base / f"node-{node_id}", profile=profile, workers=0)
-    node.start()
-    wait_until(lambda: node.status(), f"{node} runs", timeout_s=20)
-    return node
+@pytest.mark.long
+def test_one_three_five_three_under_load(tmp_path, stranger):
+    """Nothing acknowledged is lost, and no write waits for an election, which would take a minute."""
+    settings = {"ASPEN_ELECTION_TIMEOUT_MIN_MS": "50000", "ASPEN_ELECTION_TIMEOUT_MAX_MS": "60000"}
+    acknowledged, numbers = set(), itertools.count()
 
+    def write():
+        number, began, through = next(numbers), time.monotonic(), serving
+        status = through[number % len(through)].request("PUT", f"/v1/kv/load-{number}", b"v").status
+        if status == 200:
+            acknowledged.add(b"load-%d" % number)
+        assert status == 200 or time.monotonic() - began < RAFT_PROPOSE_MS / 1_000, "a write was forgotten"
 
-def roles(status: dict[str, Any]) -> dict[int, str]:
-    return {member["node_id"]: member["role"] for member in status["members"]}
+    def wait_written():
+        goal = len(acknowledged) + 20
+        wait_until(lambda: len(acknowledged) >= goal, "writes go on")
 
-
-class Writers:
-    """Keys put one by one, through the nodes in turn; what was acknowledged, and how long it took."""
-
-    PAUSE_S = 0.03
-
-    def __init__(self, nodes: list[NodeProcess], count: int = 3) -> None:
-        self.nodes = nodes
-        self.acknowledged: list[str] = []
-        self.gaps_s: list[float] = []
-        self._stopping = threading.Event()
-        self._threads = [threading.Thread(target=self._write, args=(n,)) for n in range(count)]
-
-    def __enter__(self) -> Writers:
-        for thread in self._threads:
-            thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._stopping.set()
-        for thread in self._threads:
-            thread.join()
-
-    def more(self, count: int = 30) -> None:
-        goal = len(self.acknowledged) + count
-        wait_until(lambda: len(self.acknowledged) >= goal, f"{count} more writes")
-
-    def _write(self, writer: int) -> None:
-        last = time.monotonic()
-        for i in itertools.count():
-            if self._stopping.wait(self.PAUSE_S):
-                return
-            nodes = list(self.nodes)
-            key = f"load-{writer}-{i}"
-            try:
-                answer = nodes[(writer + i) % len(nodes)].request("PUT", f"/v1/kv/{key}", b"v")
-            except (OSError, HTTPException):
-                continue
-            if answer.status == 200:
-                self.acknowledged.append(key)
-                self.gaps_s.append(time.monotonic() - last)
-                last = time.monotonic()
-
-
-def test_one_three_five_three_under_load(tmp_path):
-    """Nothing acknowledged is lost, and no write waits as long as an election would take."""
-    with running(tmp_path, 1, profile="default", workers=0) as cluster:
-        nodes = cluster.nodes
-        serving = [nodes[0]]
-        with Writers(serving) as writers:
+    with running(tmp_path, 1, profile="default", workers=0, settings=settings) as cluster:
+        nodes, serving = cluster.nodes, list(cluster)
+        with meanwhile(write, write, write, pause_s=0.03):
             for size in (3, 5):
-                for n in range(size - 1, size + 1):
-                    nodes.append(stranger(tmp_path, n))
-                    through = nodes[-2]
-                    assert roles(done(through, "add-learner", nodes[-1].as_peer))[n] == "learner"
-                voters = [str(n) for n in range(1, size + 1)]
-                answer = done(nodes[1], "change-membership", *voters)
-                assert roles(answer) == {n: "voter" for n in range(1, size + 1)}
-                serving[:] = nodes
+                for n in (size - 1, size):
+                    nodes.append(stranger(n, nodes[0]))
+                    assert change(nodes[-2], "add-learner", nodes[-1].as_peer)[n] == "learner"
+                voters = range(1, size + 1)
+                assert change(nodes[1], "change-membership", *voters) == dict.fromkeys(voters, "voter")
+                serving = list(nodes)
                 cluster.wait_ready()
-                writers.more()
+                wait_written()
             assert cluster.leader() is nodes[0]
-            serving[:] = nodes[2:]  # no new writes go to those who leave
-            answer = done(nodes[3], "change-membership", "3", "4", "5")
-            assert roles(answer) == {3: "voter", 4: "voter", 5: "voter"}
-            writers.more()
-        assert max(writers.gaps_s) < ELECTION_MIN_S
-        gone, nodes[:] = nodes[:2], nodes[2:]
-        try:
-            cluster.wait_caught_up()
-            for node in nodes:
-                kept = node.tables()["kv"].keys()
-                assert {key.encode() for key in writers.acknowledged} <= kept
-            for node in gone:
-                wait_until(lambda node=node: (node.status() or {}).get("role") == "removed", f"{node} knows")
-                for path in ("/readyz", "/readyz?for=dns", "/health"):
-                    assert node.request("GET", path).status == 503
-                assert "removed from the cluster" in node.log()
-                assert node.request("PUT", "/v1/kv/k", b"v").status == 503
-            assert done(nodes[0], "check")["alike"] is True
-        finally:
-            for node in gone:
-                node.end_whatever_is_left()
+            gone, serving = nodes[:2], nodes[2:]  # no new writes go to those who leave
+            assert change(nodes[3], "change-membership", 3, 4, 5) == dict.fromkeys((3, 4, 5), "voter")
+            wait_written()
+        assert nodes[2].told("cluster", "check")["alike"] is True
+        for node in serving:
+            assert acknowledged <= node.tables()["kv"].keys()
+        for node in gone:
+            node.wait_removed()
+            for path in ("/readyz", "/readyz?for=dns", "/health"):
+                assert node.request("GET", path).status == 503
+            assert "removed from the cluster" in node.log()
+            assert node.request("PUT", "/v1/kv/k", b"v").status == 503
 
 
-def test_a_node_removed_while_it_was_down_is_told_and_comes_back_as_another(tmp_path):
-    with running(tmp_path, 3, workers=0) as cluster:
-        gone = cluster.followers()[0]
-        others = [node for node in cluster if node is not gone]
-        gone.kill()
-        answer = done(others[0], "remove", str(gone.node_id))
-        assert gone.node_id not in roles(answer)
-        gone.start()
-        wait_until(lambda: (gone.status() or {}).get("role") == "removed", "the others told it", timeout_s=20)
-        assert "another member" in gone.log()
-        assert (others[0].status() or {})["refusals"]["removed"] >= 1
-        term = (others[0].status() or {})["term"]
+@pytest.mark.long
+def test_a_member_whose_data_is_set_back_is_removed_told_so_and_comes_back_as_another(tmp_path, stranger):
+    settings = {"ASPEN_ELECTION_TIMEOUT_MIN_MS": "1000", "ASPEN_ELECTION_TIMEOUT_MAX_MS": "1200"}
+    with running(tmp_path, 3, workers=0, settings=settings) as cluster:
+        leader, (other, gone) = cluster.leader(), cluster.followers()
         gone.stop()
-        # Its machine, wiped: another key under the same node id.
+        shutil.copytree(gone.data_dir, tmp_path / "copy")
+        cluster.restore()
+        for _ in range(5):
+            assert gone.request("PUT", "/v1/kv/k", b"v").status == 200
+        gone.stop()
         shutil.rmtree(gone.data_dir)
-        anew = stranger(tmp_path, gone.node_id, profile="lan")
-        cluster.nodes[cluster.nodes.index(gone)] = anew
-        done(others[0], "add-learner", anew.as_peer)
-        answer = done(anew, "promote", str(anew.node_id))
-        assert roles(answer) == {1: "voter", 2: "voter", 3: "voter"}
+        (tmp_path / "copy").rename(gone.data_dir)
+        gone.start()
+        assert gone.process.wait(60) == Exit.NO_MEMBER
+        assert "data was set back" in gone.log()
+        assert "delete its data directory" in gone.log()
+        assert "Traceback" not in gone.log()
+
+        assert gone.node_id not in change(other, "remove", gone.node_id)
+        gone.start()
+        gone.wait_removed()
+        assert "another member" in gone.log()
+        wait_until(lambda: leader.says("refusals").get("removed"), "the refusal is counted")
+        term = leader.says("term")
+        gone.stop()
+        gone.enter = learns_soon
+        gone.start()
+        assert gone.process.wait(60) == Exit.NO_MEMBER
+        assert "this node was removed from its cluster. To use this machine again" in gone.log()
+
+        # Its machine, wiped: another key under the same node id.
+        anew = cluster.nodes[cluster.nodes.index(gone)] = stranger(gone.node_id, leader)
+        change(other, "add-learner", anew.as_peer)
+        assert change(anew, "promote", anew.node_id) == THREE_VOTERS
         assert anew.request("PUT", "/v1/kv/k", b"v").status == 200
-        assert (others[0].status() or {})["term"] == term
+        assert leader.says("term") == term
+
         # A learner never stands for election: it finds out when it knocks.
-        learner = stranger(tmp_path, 4, profile="lan")
-        try:
-            done(others[0], "add-learner", learner.as_peer)
-            wait_until(
-                lambda: 4 in roles(learner.status() or {"members": []}), "the learner has the membership"
-            )
-            learner.kill()
-            done(others[0], "remove", "4")
-            learner.start()
-            wait_until(lambda: (learner.status() or {}).get("role") == "removed", "it knows", timeout_s=20)
-        finally:
-            learner.end_whatever_is_left()
-        done(others[1], "transfer-leader", str(anew.node_id))
+        learner = stranger(4, leader)
+        change(leader, "add-learner", learner.as_peer)
+        wait_until(lambda: 4 in learner.roles(), "the learner has the membership")
+        learner.kill()
+        change(leader, "remove", 4)
+        learner.start()
+        learner.wait_removed()
+        change(other, "transfer-leader", anew.node_id)
         assert cluster.leader() is anew
-        assert others[0].request("PUT", "/v1/kv/k", b"w").status == 200
+        assert leader.request("PUT", "/v1/kv/k", b"w").status == 200
 
 
-def test_a_cluster_is_founded_from_the_outside(tmp_path):
+def test_a_cluster_is_founded_from_the_outside_and_finds_a_replica_that_differs(tmp_path):
     with running(tmp_path, 3, workers=0, found=False) as cluster:
         one, two, three = cluster
-        refused = aspen(one, "promote", "2")
-        assert refused.returncode == 1
-        assert json.loads(refused.stderr)["error"] == "not_initialized"
-        answer = done(one, "init", "--member", two.as_peer, "--member", three.as_peer)
-        assert roles(answer) == {1: "voter", 2: "voter", 3: "voter"}
+        assert one.told("cluster", "promote", "2", code=1)["error"] == "not_initialized"
+        assert change(one, "init", "--member", two.as_peer, "--member", three.as_peer) == THREE_VOTERS
         cluster.wait_ready()
-        again = aspen(two, "init")
-        assert json.loads(again.stderr)["error"] == "invalid_request"
-        assert three.request("PUT", "/v1/kv/k", b"v").status == 200
-        snapshot = done(two, "snapshot")
-        assert snapshot["node_id"] == 2
-        wrong = aspen(two, "remove", "9")
-        assert (wrong.returncode, json.loads(wrong.stderr)["error"]) == (3, "unknown_node")
-
-
-def test_a_replica_that_differs_is_found(tmp_path):
-    with running(tmp_path, 3, workers=0) as cluster:
-        for i in range(50):
-            assert cluster.nodes[i % 3].request("PUT", f"/v1/kv/key-{i}", b"true").status == 200
-        answer = done(cluster.nodes[1], "check")
+        assert two.told("cluster", "init", code=1)["error"] == "invalid_request"
+        for node in cluster:
+            assert node.request("PUT", f"/v1/kv/key-{node.node_id}", b"true").status == 200
+        assert two.told("cluster", "snapshot")["node_id"] == 2
+        assert two.told("cluster", "remove", "9", code=3)["error"] == "unknown_node"
+        answer = two.told("cluster", "check")
         assert answer["alike"] is True
         assert len({member["hash"] for member in answer["members"]}) == 1
+
         liar = cluster.followers()[0]
         liar.stop()
-        tamper(liar.data_dir)
-        silent = aspen(cluster.leader(), "check", "--timeout", "1")
-        assert silent.returncode == 4
+        with closing(Store.open(liar.data_dir)) as store, store.write() as txn:  # as a broken disk might
+            value = txn.get(b"key-2", db=store.tables["kv"])
+            txn.put(b"key-2", value[:-1] + bytes([value[-1] ^ 1]), db=store.tables["kv"])
+        cluster.leader().told("cluster", "check", "--timeout", "1", code=4)
         cluster.restore()
         for node in cluster:
-            found = aspen(node, "check")
-            assert found.returncode == 1
-            members = json.loads(found.stdout)["members"]
-            assert [m["node_id"] for m in members if m["state"] == "differs"] == [liar.node_id]
+            members = node.told("cluster", "check", code=1)["members"]
+            assert [each["node_id"] for each in members if each["state"] == "differs"] == [liar.node_id]
 
 
-def tamper(data_dir: Path) -> None:
-    """One bit of one value, as a broken disk might."""
-    store = Store.open(data_dir)
-    with store.write() as txn:
-        value = bytearray(txn.get(b"key-7", db=store.tables["kv"]))
-        value[-1] ^= 1
-        txn.put(b"key-7", bytes(value), db=store.tables["kv"])
-    store.close()
-
-
-def learns_soon() -> None:
-    """The node's process doesn't wait a minute for somebody to add it again."""
-    limits.NODE_REMOVED_MS = 500  # type: ignore[misc]
-
-
-def dies_in_the_move() -> None:
+def dies_in_the_move():
     learns_soon()
     replace = os.replace
 
-    def killed(source: Path, target: Path) -> None:
+    def killed(source, target):
         if Path(target).parent.name.startswith("removed-") and Path(source).is_dir():
             os.kill(os.getpid(), signal.SIGKILL)
         replace(source, target)
 
-    os.replace = killed  # type: ignore[assignment]
+    os.replace = killed
 
 
+@pytest.mark.long
 def test_a_voter_that_was_removed_while_it_was_away_joins_anew(tmp_path):
     settings = {"ASPEN_AUTO_CLUSTER": "3", "ASPEN_REPLACE_AFTER_SECS": "1800"}
-    cluster = Cluster(tmp_path, 3, found=False, settings=settings)
-    with started(cluster):
+    with running(tmp_path, 3, workers=0, found=False, settings=settings) as cluster:
         cluster.wait_ready()
         member, _, away = cluster
-        for enter in (dies_in_the_move, learns_soon):
+        for name, away.enter in (("killed", dies_in_the_move), ("whole", learns_soon)):
             key = (away.data_dir / "identity.key").read_text()
-            assert member.request("PUT", f"/v1/kv/{enter.__name__}", b"v").status == 200
+            assert member.request("PUT", f"/v1/kv/{name}", b"v").status == 200
             cluster.wait_caught_up()
             away.kill()
-            done(member, "remove", "3")
-            away.enter = enter
+            change(member, "remove", 3)
             away.start()
-            if enter is dies_in_the_move:
-                wait_until(lambda: not away.alive, "it is killed while it moves its data", 30)
+            if name == "killed":
+                assert away.process.wait(60) == -signal.SIGKILL
                 assert not (away.data_dir / "joined.toml").exists()
                 assert list(away.data_dir.glob("state-*"))
                 away.enter = None
                 away.start()
-            wait_until(
-                lambda: roles(member.status() or {"members": []}) == dict.fromkeys((1, 2, 3), "voter"),
-                "it votes again",
-                60,
-            )
+            wait_until(lambda: member.roles() == THREE_VOTERS, "it votes again", 60)
             away.wait_ready()
             (folder,) = away.data_dir.glob("removed-*")
-            assert (away.status() or {})["former_data"] == str(folder)
-            assert (folder / "identity.key").read_text() == key
-            assert (away.data_dir / "identity.key").read_text() != key
-            former = Store.open(folder, read_only=True)
-            with former.read() as txn:
-                assert enter.__name__.encode() in b"".join(
-                    txn.cursor(db=former.tables["kv"]).iternext(values=False)
-                )
-            former.close()
+            assert away.says("former_data") == str(folder)
+            assert (
+                (folder / "identity.key").read_text() == key != (away.data_dir / "identity.key").read_text()
+            )
+            with closing(Store.open(folder, read_only=True)) as former, former.read() as txn:
+                assert txn.get(name.encode(), db=former.tables["kv"])
             (folder / "identity.key").unlink()  # nobody needs it, and the node starts again without it

@@ -1,13 +1,12 @@
 """A store of version 0.1.0, which has the Raft log in LMDB, is taken over whole."""
 
+import itertools
 import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable
+from contextlib import closing, suppress
 from functools import partial
-from pathlib import Path
-from typing import Any
 
 import pytest
 from earlier_builds import REPOSITORY, WITH_ROOT, released, tree_of
@@ -26,9 +25,8 @@ from aspen.state.store.environment import Store
 
 KEY, START, APPLIED, LAST = b"k" * 32, 511, 700, 720
 
+# Programs for `run`, in the words of the version that runs them.
 WRITE = f"""
-import sys
-from pathlib import Path
 from aspen.raft.envelope import seal
 from aspen.raft.messages import ConfState, Entry, EntryKind, HardState
 from aspen.raft.roster import Member, Roster
@@ -42,7 +40,7 @@ def entry(index):
     data = encode_command(KvSet(((b"k%d" % index, b"v" * index),)))
     return Entry(1 + index // 300, index, EntryKind.NORMAL, seal(index.to_bytes(16, "big"), index, data))
 
-store = Store.open(Path(sys.argv[1]))
+store = Store.open(data_dir)
 log, machine = LmdbLog(store), Machine(store)
 log.claim(1, {KEY!r})
 entries = [entry(index) for index in range(1, {LAST} + 1)]
@@ -58,195 +56,143 @@ with store.write() as txn:
     assert log.compact(txn, 0, 1 << 40)[0] == {START}
 store.close()
 """
-
-
-def entry(index: int) -> Entry:
-    data = encode_command(KvSet(((b"k%d" % index, b"v" * index),)))
-    return Entry(1 + index // 300, index, EntryKind.NORMAL, seal(index.to_bytes(16, "big"), index, data))
-
-
-@pytest.fixture(scope="module")
-def released_tree(tmp_path_factory):
-    return tree_of(tmp_path_factory.mktemp("released"), released)[1]
-
-
-def run(tree: Path, program: str, data_dir: Path) -> subprocess.CompletedProcess[str]:
-    """Run a program with the modules of another version."""
-    environment = {**os.environ, "PYTHONPATH": str(tree)}
-    command = [sys.executable, "-P", "-c", program, str(data_dir)]
-    return subprocess.run(
-        command, env=environment, cwd=tree, capture_output=True, text=True, timeout=60, check=False
-    )
-
-
-@pytest.fixture(scope="module")
-def old_store(released_tree, tmp_path_factory):
-    """A data directory that version 0.1.0 has written."""
-    data_dir = tmp_path_factory.mktemp("data") / "node"
-    done = run(released_tree, WRITE, data_dir)
-    assert done.returncode == 0, done.stderr
-    return data_dir
-
-
-def check(data_dir: Path) -> None:
-    store = Store.open(data_dir)
-    log = RaftStorage(store)
-    assert (log.first_index(), log.last_index(), log.term(START)) == (START + 1, LAST, entry(START).term)
-    assert log.entries(START + 1, LAST + 1, 1 << 40) == [entry(i) for i in range(START + 1, LAST + 1)]
-    assert log.hard_state == HardState(5, 3, APPLIED + 5)
-    assert (log.applied_index, log.applied_term, log.node) == (APPLIED, 3, NodeRecord(1, KEY))
-    assert log.roster == Roster(b"c" * 16, ConfState((1,)), (Member(1, KEY, (), b"c" * 16),), version=1)
-    found = LmdbKv(store).get(b"k%d" % APPLIED)
-    assert found is not None
-    assert found.value == b"v" * APPLIED
-    with store.read() as txn:
-        assert txn.stat(store.tables["log"])["entries"] == 0
-    store.close()
-
-
-def test_the_log_is_moved_to_files(old_store, tmp_path):
-    shutil.copytree(old_store, tmp_path / "node")
-    check(tmp_path / "node")
-    check(tmp_path / "node")
-
-
-def test_a_stopped_node_that_was_never_upgraded_can_be_recovered(old_store, tmp_path):
-    shutil.copytree(old_store, tmp_path / "node")
-    with StoppedNode(tmp_path / "node") as node:
-        assert (node.survivor.last_index, node.survivor.applied_index) == (LAST, APPLIED)
-        node.recover()
-    store = Store.open(tmp_path / "node")
-    assert LmdbKv(store).get(b"k%d" % LAST) is not None
-    assert RaftStorage(store).applied_index > LAST
-    store.close()
-
-
 READ = """
-import sys
-from pathlib import Path
 from aspen.raft.storage import LmdbLog
 from aspen.state.kv_reader import LmdbKv
 from aspen.state.store import Store
 
-store = Store.open(Path(sys.argv[1]))
+store = Store.open(data_dir)
 log = LmdbLog(store)
 newest = log.entries(701, 721, 1 << 40)[-1]
 print(log.first_index(), log.last_index(), log.applied_index, newest.data.count(b"v"))
 assert LmdbKv(store).get(b"k700").value == b"v" * 700
 """
-
-
-def test_a_store_made_smaller_can_be_given_back_to_the_released_version(old_store, released_tree, tmp_path):
-    shutil.copytree(old_store, tmp_path / "node")
-    check(tmp_path / "node")
-    refused = run(released_tree, READ, tmp_path / "node")
-    assert "has schema 3; this version reads 2" in refused.stderr
-    compact_store(tmp_path / "node")
-    read = run(released_tree, READ, tmp_path / "node")
-    assert read.stdout.split() == [str(n) for n in (APPLIED + 1, LAST, APPLIED, LAST)]
-
-
-COMPACT = """
-import sys
-from pathlib import Path
-from aspen.services.offline import compact_store
-compact_store(Path(sys.argv[1]))
-"""
-
-BREAK_OFF = """
-import os, sys
-from pathlib import Path
-from aspen.raft.node import storage
-from aspen.state.store.environment import Store
-
-storage.write_to = lambda *_: os._exit(0)
-storage.RaftStorage(Store.open(Path(sys.argv[1])))
-"""
-
 WRITE_ON = """
-import sys
-from pathlib import Path
 from aspen.state.store import Store
 
-store = Store.open(Path(sys.argv[1]))
+store = Store.open(data_dir)
 for number in range(60):
     with store.write() as txn:
         txn.put(b"%d" % (number % 7), b"%d" % number * 2_000, db=store.tables["settings"])
 """
+COMPACT = "from aspen.services.offline import compact_store; compact_store(data_dir)"
+BREAK_OFF = """
+from aspen.raft.node import storage
+from aspen.state.store.environment import Store
+
+storage.write_to = lambda *_: os._exit(0)
+storage.RaftStorage(Store.open(data_dir))
+"""
 
 
-@pytest.mark.parametrize("newer", ["this version", WITH_ROOT])
-def test_what_the_released_version_writes_after_a_return_is_kept(old_store, released_tree, tmp_path, newer):
-    """Twice there and back. `WITH_ROOT` leaves a file `root` that refers to pages which are then reused."""
-    shutil.copytree(old_store, tmp_path / "node")
-    tree = REPOSITORY
-    if newer == WITH_ROOT:
-        _, tree = tree_of(tmp_path / "tree", partial(released, newer))
-    for leave in (BREAK_OFF, COMPACT):
-        for version, program in ((tree, leave), (released_tree, WRITE_ON)):
-            done = run(version, program, tmp_path / "node")
-            assert done.returncode == 0, done.stderr
-        store = Store.open(tmp_path / "node")
-        assert RaftStorage(store).last_index() == LAST
+def entry(index):
+    data = encode_command(KvSet(((b"k%d" % index, b"v" * index),)))
+    return Entry(1 + index // 300, index, EntryKind.NORMAL, seal(index.to_bytes(16, "big"), index, data))
+
+
+def run(tree, program, data_dir, code=0):
+    """Run a program with the modules of another version."""
+    program = f"import os, pathlib; data_dir = pathlib.Path({str(data_dir)!r})\n{program}"
+    command, environment = [sys.executable, "-P", "-c", program], os.environ | {"PYTHONPATH": str(tree)}
+    done = subprocess.run(command, env=environment, cwd=tree, capture_output=True, text=True, timeout=60)
+    assert done.returncode == code, done.stderr
+    return done
+
+
+@pytest.fixture(scope="module")
+def release(tmp_path_factory):
+    """The program of version 0.1.0; its folder `node` is a data directory that it has written."""
+    _, tree = tree_of(tmp_path_factory.mktemp("released"), released)
+    run(tree, WRITE, tree / "node")
+    return tree
+
+
+@pytest.fixture
+def data_dir(release, tmp_path):
+    return shutil.copytree(release / "node", tmp_path / "node")
+
+
+def check(data_dir):
+    with closing(Store.open(data_dir)) as store:
+        log = RaftStorage(store)
+        assert (log.first_index(), log.last_index(), log.term(START)) == (START + 1, LAST, entry(START).term)
+        assert log.entries(START + 1, LAST + 1, 1 << 40) == [entry(i) for i in range(START + 1, LAST + 1)]
+        assert log.hard_state == HardState(5, 3, APPLIED + 5)
+        assert (log.applied_index, log.applied_term, log.node) == (APPLIED, 3, NodeRecord(1, KEY))
+        assert log.roster == Roster(b"c" * 16, ConfState((1,)), (Member(1, KEY, (), b"c" * 16),), version=1)
+        assert LmdbKv(store).get(b"k%d" % APPLIED).value == b"v" * APPLIED
         with store.read() as txn:
-            found = dict(txn.cursor(db=store.tables["settings"]))
-        assert sorted(found.values()) == [b"%d" % number * 2_000 for number in range(53, 60)]
-        assert LmdbKv(store).get(b"k%d" % APPLIED) is not None
-        store.close()
+            assert txn.stat(store.tables["log"])["entries"] == 0
+
+
+def test_the_log_is_moved_to_files_and_can_be_given_back_to_the_released_version(release, data_dir):
+    check(data_dir)
+    check(data_dir)
+    assert "has schema 3; this version reads 2" in run(release, READ, data_dir, code=1).stderr
+    compact_store(data_dir)
+    assert run(release, READ, data_dir).stdout == f"{APPLIED + 1} {LAST} {APPLIED} {LAST}\n"
+
+
+def test_a_stopped_node_that_was_never_upgraded_can_be_recovered(data_dir):
+    with StoppedNode(data_dir) as node:
+        assert (node.survivor.last_index, node.survivor.applied_index) == (LAST, APPLIED)
+        node.recover()
+    with closing(Store.open(data_dir)) as store:
+        assert LmdbKv(store).get(b"k%d" % LAST) is not None
+        assert RaftStorage(store).applied_index > LAST
+
+
+@pytest.mark.parametrize("newer", ["this version", pytest.param(WITH_ROOT, marks=pytest.mark.long)])
+def test_what_the_released_version_writes_after_a_return_is_kept(release, data_dir, tmp_path, newer):
+    """Twice there and back. `WITH_ROOT` leaves a file `root` that refers to pages which are then reused."""
+    tree = tree_of(tmp_path / "tree", partial(released, newer))[1] if newer == WITH_ROOT else REPOSITORY
+    for leave in (BREAK_OFF, COMPACT):
+        run(tree, leave, data_dir)
+        run(release, WRITE_ON, data_dir)
+        with closing(Store.open(data_dir)) as store:
+            assert RaftStorage(store).last_index() == LAST
+            with store.read() as txn:
+                found = dict(txn.cursor(db=store.tables["settings"]))
+            assert sorted(found.values()) == [b"%d" % number * 2_000 for number in range(53, 60)]
+            assert LmdbKv(store).get(b"k%d" % APPLIED) is not None
 
 
 class Interrupted(Exception):
     pass
 
 
-def test_who_is_interrupted_begins_again(old_store, tmp_path, monkeypatch):
+def test_who_is_interrupted_begins_again(release, tmp_path, monkeypatch):
     """Ended before each call that changes something."""
 
-    def ending(call: Callable[..., Any]) -> Callable[..., Any]:
-        def wrapped(*arguments: Any, **more: Any) -> Any:
-            nonlocal left
-            left -= 1
-            if left == 0:
-                raise Interrupted
-            return call(*arguments, **more)
+    def ending(call, *arguments, **more):
+        if next(calls) == step:
+            raise Interrupted
+        return call(*arguments, **more)
 
-        return wrapped
-
-    steps = 0
-    while True:
-        steps += 1
-        left, data_dir = steps, tmp_path / str(steps)
-        shutil.copytree(old_store, data_dir)
-        store = Store.open(data_dir)
-        with monkeypatch.context() as patch:
+    changing = {log_files: ("_write", "sync_directory"), storage: ("write_to", "put_schema")}
+    for step in itertools.count(1):
+        calls, data_dir = itertools.count(1), shutil.copytree(release / "node", tmp_path / str(step))
+        with closing(Store.open(data_dir)) as store, monkeypatch.context() as patch, suppress(Interrupted):
             patch.setattr("aspen.limits.RAFT_LOG_RECORD_BYTES", 20_000)
             patch.setattr(storage, "RAFT_LOG_RECORD_BYTES", 20_000)
-            for name in ("_write", "sync_directory"):
-                patch.setattr(log_files, name, ending(getattr(log_files, name)))
-            patch.setattr(storage, "write_to", ending(storage.write_to))
-            patch.setattr(storage, "put_schema", ending(storage.put_schema))
-            try:
-                RaftStorage(store)
-            except Interrupted:
-                store.close()
-                check(data_dir)
-                continue
-        store.close()
+            for module, names in changing.items():
+                for name in names:
+                    patch.setattr(module, name, partial(ending, getattr(module, name)))
+            RaftStorage(store)
         check(data_dir)
-        break
-    assert steps > 8
+        if next(calls) <= step:  # it came to its end
+            break
+    assert step > 8
 
 
-def test_a_damaged_entry_stops_the_move_and_the_store_stays_as_it_was(old_store, tmp_path):
-    shutil.copytree(old_store, tmp_path / "node")
-    store = Store.open(tmp_path / "node")
-    key = (LAST).to_bytes(8, "big")
-    with store.write() as txn:
-        whole = txn.get(key, db=store.tables["log"])
-        txn.put(key, whole[:-1] + b"x", db=store.tables["log"])
-    with pytest.raises(StorageError, match=f"log entry {LAST} is corrupt"):
-        RaftStorage(store)
-    with store.write() as txn:
-        txn.put(key, whole, db=store.tables["log"])
-    store.close()
-    check(tmp_path / "node")
+def test_a_damaged_entry_stops_the_move_and_the_store_stays_as_it_was(data_dir):
+    key = LAST.to_bytes(8, "big")
+    with closing(Store.open(data_dir)) as store:
+        with store.write() as txn:
+            whole = txn.get(key, db=store.tables["log"])
+            txn.put(key, whole[:-1] + b"x", db=store.tables["log"])
+        with pytest.raises(StorageError, match=f"log entry {LAST} is corrupt"):
+            RaftStorage(store)
+        with store.write() as txn:
+            txn.put(key, whole, db=store.tables["log"])
+    check(data_dir)
