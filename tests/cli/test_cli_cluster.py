@@ -2,48 +2,40 @@
 
 import json
 import sys
-from collections.abc import Callable
+from pathlib import Path
 
 import pytest
-from typer.testing import Result
 
 from aspen.cli.common import exit_code, print_table
+from aspen.cli.node import start_line
 from aspen.errors import JoinError
 from aspen.identity import Identity
 from aspen.limits import CONTROL_LOOK_MS, CONTROL_MS
 
-Aspen = Callable[..., Result]
 IDENTITY = Identity.from_seed(b"\2" * 32)
 KEY = IDENTITY.endpoint_id.hex()
 FOUR = f"4@{IDENTITY.z32}@192.0.2.4:7300"
 MEMBER = {"node_id": 4, "endpoint_id": KEY, "addresses": ["192.0.2.4:7300"]}
+V6, LOOK = "[2001:db8::4]:7300", {"timeout_ms": CONTROL_LOOK_MS}
 
 
 @pytest.mark.parametrize(
-    ("arguments", "action", "body"),
+    ("line", "body"),
     [
-        (["init"], "init", {"members": []}),
-        (["init", "--member", FOUR], "init", {"members": [MEMBER]}),
-        (["add-learner", FOUR], "add-learner", {**MEMBER, "timeout_ms": CONTROL_LOOK_MS}),
-        (
-            ["add-learner", f"4@{KEY}@[2001:db8::4]:7300", "--timeout", "0.5"],
-            "add-learner",
-            {**MEMBER, "addresses": ["[2001:db8::4]:7300"], "timeout_ms": 500},
-        ),
-        (["promote", "4"], "promote", {"node_id": 4, "timeout_ms": CONTROL_LOOK_MS}),
-        (["remove", "DB-3", "--timeout", "0"], "remove", {"node_id": 3, "timeout_ms": 0}),
-        (
-            ["change-membership", "1", "192.0.2.2", "192.0.2.3:7300", "4"],
-            "change-membership",
-            {"members": [1, 2, 3, 4], "timeout_ms": CONTROL_LOOK_MS},
-        ),
-        (["transfer-leader", "db-2"], "transfer-leader", {"node_id": 2, "timeout_ms": CONTROL_LOOK_MS}),
+        ("init", {"members": []}),
+        (f"init --member {FOUR}", {"members": [MEMBER]}),
+        (f"add-learner {FOUR}", MEMBER | LOOK),
+        (f"add-learner 4@{KEY}@{V6} --timeout 0.5", MEMBER | {"addresses": [V6], "timeout_ms": 500}),
+        ("promote 4", {"node_id": 4} | LOOK),
+        ("remove DB-3 --timeout 0", {"node_id": 3, "timeout_ms": 0}),
+        ("change-membership 1 192.0.2.2 192.0.2.3:7300 4", {"members": [1, 2, 3, 4]} | LOOK),
+        ("transfer-leader db-2", {"node_id": 2} | LOOK),
     ],
 )
-def test_changes_reach_the_node_and_its_status_is_shown(arguments, action, body, aspen, node):
+def test_changes_reach_the_node_and_its_status_is_shown(line, body, aspen, node):
+    arguments = line.split()
     result = aspen("cluster", *arguments, "--addr", node.url)
-    assert result.exit_code == 0, result.stderr
-    assert node.changes == [(action, body)]
+    assert (result.exit_code, node.changes) == (0, [(arguments[0], body)]), result.stderr
     assert "leader is node 1" in result.stdout
     assert "voter, leader" in result.stdout
     as_json = json.loads(aspen("cluster", *arguments, "--json", "--addr", node.url).stdout)
@@ -100,43 +92,26 @@ def test_a_change_tells_what_it_waits_for(aspen, node):
     assert f"aspen: the members are unchanged: node 2 (db-2) is silent; {leads}\n" in result.stderr
 
 
-@pytest.mark.parametrize(
-    "arguments",
-    [
-        ["add-learner"],
-        ["add-learner", "4"],
-        ["add-learner", "four@key"],
-        ["add-learner", "4@not-a-key@h:1"],
-        ["init", "--member", "4@"],
-        ["promote", "0"],
-        ["promote"],
-        ["change-membership"],
-        ["remove", "1", "--timeout", "-1"],
-    ],
-)
-def test_wrong_usage_changes_nothing(arguments, aspen, node):
-    assert aspen("cluster", *arguments, "--addr", node.url).exit_code == 2
-    assert node.changes == []
+def test_wrong_usage_changes_nothing(aspen, node):
+    members = ["add-learner", "add-learner 4", "add-learner four@key", "add-learner 4@not-a-key@h:1"]
+    others = ["init --member 4@", "promote 0", "promote", "change-membership", "remove 1 --timeout -1"]
+    for line in members + others:
+        assert (aspen("cluster", *line.split(), "--addr", node.url).exit_code, node.changes) == (2, []), line
 
 
 @pytest.mark.parametrize(
-    ("status", "code", "exit_code"),
+    ("exit_code", "problems"),
     [
-        (400, "invalid_request", 1),
-        (409, "not_initialized", 1),
-        (409, "failed", 1),
-        (503, "timeout", 4),
-        (503, "not_leader", 4),
-        (503, "outcome_unknown", 5),
-        (500, "internal", 5),
-        (0, "", 5),
+        (1, [(400, "invalid_request"), (409, "not_initialized"), (409, "failed")]),
+        (4, [(503, "timeout"), (503, "not_leader")]),
+        (5, [(503, "outcome_unknown"), (500, "internal"), (0, "")]),
     ],
 )
-def test_exit_codes_say_whether_it_was_changed(status, code, exit_code, aspen, node):
-    node.problem = (status, {"error": code, "reason": "so it is"} if status else "")
-    result = aspen("cluster", "promote", "4", "--addr", node.url)
-    assert result.exit_code == exit_code
-    assert result.stdout == ""
+def test_exit_codes_say_whether_it_was_changed(exit_code, problems, aspen, node):
+    for status, code in problems:
+        node.problem = (status, {"error": code, "reason": "so it is"} if status else "")
+        result = aspen("cluster", "promote", "4", "--addr", node.url)
+        assert (result.exit_code, result.stdout) == (exit_code, ""), code
 
 
 def test_snapshot(aspen, node):
@@ -161,22 +136,15 @@ def test_an_endpoint_id_is_whole_in_any_terminal(columns, monkeypatch, capsys):
 
 @pytest.mark.parametrize(
     ("states", "exit_code"),
-    [
-        (["alike", "alike"], 0),
-        (["alike", "differs", "silent"], 1),
-        (["alike", "silent"], 4),
-    ],
+    [(["alike", "alike"], 0), (["alike", "differs", "silent"], 1), (["alike", "silent"], 4)],
 )
 def test_check_tells_who_differs(states, exit_code, aspen, node, monkeypatch):
     monkeypatch.setattr("aspen.limits.CHECKPOINT_LOOK_MS", 50)
     monkeypatch.setattr("aspen.limits.CHECKPOINT_UNREACHED_MS", 90)
     members = [
-        {
-            "node_id": n,
-            "state": state,
-            "hash": None if state == "silent" else f"{n:064x}",
-            "reached": state != "silent",
-        }
+        {"node_id": n, "state": state, "hash": None, "reached": False}
+        if state == "silent"
+        else {"node_id": n, "state": state, "hash": f"{n:064x}", "reached": True}
         for n, state in enumerate(states, 1)
     ]
     node.check = {"index": 77, "alike": set(states) == {"alike"}, "members": members}
@@ -186,8 +154,7 @@ def test_check_tells_who_differs(states, exit_code, aspen, node, monkeypatch):
     for state in states:
         assert state in result.stdout
     as_json = aspen("cluster", "check", "--timeout", "2", "--json", "--addr", node.url)
-    assert as_json.exit_code == exit_code
-    assert json.loads(as_json.stdout) == node.check
+    assert (as_json.exit_code, json.loads(as_json.stdout)) == (exit_code, node.check)
     bodies = [body for _, body in node.changes]
     assert max(body["timeout_ms"] for body in bodies) == 50
     if "silent" in states:  # it is asked for again for a moment, and who has answered is told
@@ -195,24 +162,47 @@ def test_check_tells_who_differs(states, exit_code, aspen, node, monkeypatch):
         assert "node 1 (db-1) has hashed its state" in result.stderr
         assert f"waiting for node {len(states)} (db-{len(states)}), not reached" in result.stderr
     else:
-        assert len(bodies) == 2
-        assert result.stderr == ""
+        assert (len(bodies), result.stderr) == (2, "")
+
+
+def test_a_node_that_is_not_let_in_ends_with_a_code():
+    refusals = ("forged", "expired", "not_yet", "foreign", "node_id_taken", "removed", "wrong_cookie", "full")
+    expected = {"malformed": 2, "unreachable": 4} | dict.fromkeys(refusals, 1)
+    assert {code: exit_code(JoinError(code, "")) for code in expected} == expected
 
 
 @pytest.mark.parametrize(
-    ("code", "exit_"),
+    ("answer", "code", "reason"),
     [
-        ("malformed", 2),
-        ("forged", 1),
-        ("expired", 1),
-        ("not_yet", 1),
-        ("foreign", 1),
-        ("node_id_taken", 1),
-        ("removed", 1),
-        ("wrong_cookie", 1),
-        ("full", 1),
-        ("unreachable", 4),
+        ((200, "no backup at all"), 1, "not a backup of Aspen"),
+        ((200, ""), 1, "too short"),
+        ((0, ""), 4, "no answer"),
+        ((503, {"error": "overloaded", "reason": "one is being made"}), 4, "one is being made"),
+        ((409, {"error": "not_initialized", "reason": "no cluster"}), 1, "no cluster"),
     ],
 )
-def test_a_node_that_is_not_let_in_ends_with_a_code(code, exit_):
-    assert exit_code(JoinError(code, "")) == exit_
+def test_a_backup_that_is_not_whole_does_not_replace_the_last(aspen, node, tmp_path, answer, code, reason):
+    node.problem = answer
+    file = tmp_path / "aspen.backup"
+    file.write_bytes(b"yesterday's")
+    done = aspen("cluster", "backup", str(file), "--addr", node.url)
+    assert done.exit_code == code, done.stderr
+    assert reason in done.stderr
+    assert file.read_bytes() == b"yesterday's"
+    assert [path.name for path in tmp_path.iterdir()] == ["aspen.backup"]
+
+
+def test_the_line_that_starts_a_restored_node_fits_this_machine(monkeypatch, tmp_path):
+    taken = {5300, 5301, 8080}
+    in_use = OSError("in use")
+    monkeypatch.setattr(
+        start_line, "bind_error", lambda _host, number, _kind: in_use if number in taken else None
+    )
+    line = start_line.start_line(4, tmp_path / "a b", [("127.0.0.1", 7304)])
+    assert line == (
+        f"aspen node run --node-id 4 --data-dir '{tmp_path}/a b' --host 127.0.0.1 --quic-port 7304 "
+        "--dns-port 5302 --http-addr 127.0.0.1:8081"
+    )
+    monkeypatch.setattr(start_line, "bind_error", lambda host, *_: in_use if host == "192.0.2.1" else None)
+    behind_nat = start_line.start_line(1, Path("d"), [("192.0.2.1", 7300)])
+    assert behind_nat == "aspen node run --node-id 1 --data-dir d"

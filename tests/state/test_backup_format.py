@@ -1,133 +1,172 @@
-"""Backup files: what is written is read again, and whatever is wrong with one is found and named."""
+"""Backup files: what is written is read and restored, and whatever is wrong with one is found and named."""
 
 import io
+import itertools
+import os
 import random
-import zlib
+import tempfile
+from pathlib import Path
 
-import msgspec
 import pytest
+from one_member import OneMember
+from stores import opened, rows
 
-from aspen.errors import BackupError
-from aspen.services import offline as restore
-from aspen.state.store.backup_format import Chunk, Decoder, Encoder, Header
+from aspen.errors import BackupError, ConfigError, IdentityError
+from aspen.identity import Identity
+from aspen.pkarr.core.records import build_message
+from aspen.services import offline
+from aspen.state.kv.commands import KvSet
+from aspen.state.packets.commands import PacketPut
+from aspen.state.store.backup_format import Chunk, Decoder, Encoder, Header, Position, read_chunk
 from aspen.state.store.environment import STATE_SCHEMA, STATE_TABLES
 
-KV = STATE_TABLES.index("kv")
-PACKETS = STATE_TABLES.index("packets")
+NOISE = random.Random(7).randbytes
+PACKETS = tuple((bytes([n]) * 32, NOISE(300)) for n in range(50))
+CHUNKS = [
+    Chunk(0, STATE_TABLES.index("packets"), PACKETS[:25]),
+    Chunk(1, STATE_TABLES.index("packets"), PACKETS[25:]),
+    Chunk(2, STATE_TABLES.index("kv"), tuple((b"key/%03d" % n, NOISE(20)) for n in range(200))),
+]
 
 
-def chunks() -> list[Chunk]:
-    rng = random.Random(7)
-    packets = tuple((bytes([n]) * 32, rng.randbytes(300)) for n in range(50))
-    kv = tuple((f"key/{n:03}".encode(), rng.randbytes(20)) for n in range(200))
-    return [Chunk(0, PACKETS, packets[:25]), Chunk(1, PACKETS, packets[25:]), Chunk(2, KV, kv)]
+def header(tables=STATE_TABLES, **pairs):
+    return Header(STATE_SCHEMA, b"c" * 16, 2, 70, 3, 12, 1_700_000_000_000, "0.1.0", (), tables, pairs)
 
 
-def header(**changes: object) -> Header:
-    made = Header(
-        STATE_SCHEMA,
-        b"c" * 16,
-        2,
-        70,
-        3,
-        12,
-        1_700_000_000_000,
-        "0.1.0",
-        (),
-        STATE_TABLES,
-        {"packets": 50, "kv": 200},
-    )
-    return msgspec.structs.replace(made, **changes)
-
-
-def backup(head: Header | None = None) -> tuple[bytes, list[int]]:
-    """A backup, and where its frames begin: header, three chunks, trailer."""
+def frames(head, chunks=CHUNKS):
     encoder = Encoder()
-    parts = [encoder.begin(head or header()), *map(encoder.chunk, chunks()), encoder.end()]
-    starts = [10]
-    for part in parts[:-1]:
-        starts.append(starts[-1] + len(part) - (10 if len(starts) == 1 else 0))
-    return b"".join(parts), starts
+    return [encoder.begin(head), *map(encoder.chunk, chunks), encoder.end()]
 
 
-def refusal(data: bytes) -> BackupError:
-    with pytest.raises(BackupError) as caught:
-        restore.verify(io.BytesIO(data))
-    return caught.value
+HEADER = header(packets=50, kv=200)
+FRAMES = frames(HEADER)
+DATA = b"".join(FRAMES)
+STARTS = [10, *itertools.accumulate(map(len, FRAMES[:-1]))]
+"""Where the header, three chunks and the trailer begin."""
 
 
-def test_what_was_written_is_read_again_whatever_the_pieces():
-    data, _ = backup()
-    for size in (1, 7, 999, len(data)):
-        decoder = Decoder()
-        read = [
-            one.chunk
-            for start in range(0, len(data), size)
-            for one in decoder.feed(data[start : start + size])
-        ]
-        assert decoder.finish().pairs == 250
-        assert read == chunks()
-        assert decoder.header == header()
-        assert decoder.offset == len(data)
+def restore(data, data_dir):
+    return offline.restore(io.BytesIO(data), data_dir, 3, data_dir / "identity.key")
 
 
-def test_a_file_cut_short_anywhere_is_refused_and_says_where():
-    data, starts = backup()
-    for length in [0, 5, 10, *(start + 20 for start in starts), *starts[1:], len(data) - 1]:
-        error = refusal(data[:length])
-        assert error.offset == length, length
-    assert "chunk 2" in str(refusal(data[: starts[2] + 60]))
-    assert f"begins at {starts[2]}" in str(refusal(data[: starts[2] + 60]))
+def refusal(data, data_dir=None):
+    """What `verify` says; with a folder `restore` says the same, and leaves nothing."""
+    with pytest.raises(BackupError) as by_verify:
+        offline.verify(io.BytesIO(data))
+    if data_dir is not None:
+        with pytest.raises(BackupError) as by_restore:
+            restore(data, data_dir)
+        assert (str(by_restore.value), by_restore.value.offset) == (
+            str(by_verify.value),
+            by_verify.value.offset,
+        )
+        assert not data_dir.exists()
+    return by_verify.value
 
 
-def test_every_flipped_bit_is_found_in_the_frame_where_it_is():
-    data, starts = backup()
-    for position in random.Random(3).sample(range(len(data)), 400):
-        broken = bytearray(data)
-        broken[position] ^= 1 << (position % 8)
-        error = refusal(bytes(broken))
-        frame = max((start for start in starts if start <= position), default=0)
-        assert error.offset in ((0, 8) if position < 10 else (frame,)), (position, str(error))
+def flipped(at, bits):
+    return DATA[:at] + bytes([DATA[at] ^ bits]) + DATA[at + 1 :]
 
 
-def test_a_flipped_length_is_not_taken_for_a_file_cut_short():
-    data, starts = backup()
-    broken = bytearray(data)
-    broken[starts[3] + 6] ^= 0x10  # more than is left of the file
-    assert "the head of chunk 3" in str(refusal(bytes(broken)))
+@pytest.mark.parametrize("size", [1, 7, 999, len(DATA)])
+def test_what_was_written_is_read_again_whatever_the_pieces(size):
+    decoder = Decoder()
+    read = [one for start in range(0, len(DATA), size) for one in decoder.feed(DATA[start : start + size])]
+    assert [(one.chunk, one.offset) for one in read] == list(zip(CHUNKS, STARTS[1:4], strict=True))
+    assert (decoder.finish().pairs, decoder.header, decoder.offset) == (250, HEADER, len(DATA))
 
 
-def test_chunks_can_be_neither_left_out_nor_exchanged():
-    data, starts = backup()
-    without = data[: starts[2]] + data[starts[3] :]
-    assert "frame 3 where frame 2 should be" in str(refusal(without))
-    exchanged = (
-        data[: starts[1]] + data[starts[2] : starts[3]] + data[starts[1] : starts[2]] + data[starts[3] :]
-    )
-    assert refusal(exchanged).offset == starts[1]
+def test_a_file_cut_short_anywhere_names_its_end_and_the_frame(tmp_path):
+    for length in (0, 5, 10, 30):
+        assert refusal(DATA[:length]).offset == length
+    for number, start in enumerate(STARTS[1:], 1):
+        for length in (start, start + 20, start + 60, start + len(FRAMES[number]) - 1):
+            error = refusal(DATA[:length], tmp_path / "new")
+            assert error.offset == length
+            assert f"chunk {number} or the trailer which begins at {start}" in str(error)
 
 
-def test_what_follows_the_trailer_is_refused():
-    data, _ = backup()
-    assert refusal(data + b"x").offset == len(data)
+def test_every_flipped_bit_is_found_in_the_frame_where_it_is(tmp_path):
+    for turn, at in enumerate(random.Random(3).sample(range(len(DATA)), 400)):
+        error = refusal(flipped(at, 1 << at % 8), tmp_path / "new" if turn < 10 else None)
+        number = sum(start <= at for start in STARTS) - 1
+        assert error.offset in ((0, 8) if at < 10 else (STARTS[number],)), (at, str(error))
+        assert number not in (1, 2, 3) or f"chunk {number}" in str(error)
 
 
-def test_a_header_that_promises_more_is_found_out_at_the_end():
-    data, starts = backup(header(pairs={"packets": 51, "kv": 200}))
+DAMAGES = {  # what is said: the file, and the byte that is named
+    "the head of chunk 3": (flipped(STARTS[3] + 6, 0x10), STARTS[3]),  # a length: not a file cut short
+    "frame 3 where frame 2 should be": (b"".join(FRAMES[n] for n in (0, 1, 3, 4)), STARTS[2]),
+    "frame 2 where frame 1 should be": (b"".join(FRAMES[n] for n in (0, 2, 1, 3, 4)), STARTS[1]),
+    "behind the trailer": (DATA + b"x", len(DATA)),
+    "chunks are missing": (b"".join(frames(header(packets=51, kv=200))), STARTS[-1]),
+    "not a backup": (b"{}" * 100, 0),
+    "format 2": (flipped(9, 3), 8),
+    "what_is_this": (b"".join(frames(header((*STATE_TABLES, "what_is_this")))), STARTS[0]),
+}
+
+
+@pytest.mark.parametrize("said", DAMAGES)
+def test_what_is_wrong_is_named(said):
+    data, offset = DAMAGES[said]
     error = refusal(data)
-    assert error.offset == starts[-1]
-    assert "chunks are missing" in str(error)
-
-
-def test_other_files_versions_and_tables_are_refused_by_name():
-    assert "not a backup" in str(refusal(b"{}" * 100))
-    data, _ = backup()
-    assert "format 2" in str(refusal(data[:9] + b"\x02" + data[10:]))
-    assert "what_is_this" in str(refusal(backup(header(tables=(*STATE_TABLES, "what_is_this")))[0]))
+    assert said in str(error)
+    assert error.offset == offset
 
 
 def test_a_chunk_that_would_swell_is_not_unpacked():
-    encoder = Encoder()
-    opening = encoder.begin(header())
-    bomb = encoder._frame(2, zlib.compress(bytes(64 * 1_048_576)))
-    assert "larger than" in str(refusal(opening + bomb))
+    swelling = Chunk(0, 0, ((b"k", bytes(16 * 1_048_576)),))
+    assert "larger than" in str(refusal(b"".join(frames(HEADER, [swelling]))))
+
+
+@pytest.fixture(scope="module")
+def source():
+    """A backup of many frames (of a million packets: bench), and what it is of."""
+    member, chunks = OneMember(), []
+    message = build_message(bytes(32), ["@ A 192.0.2.1", "@ TXT found"])
+    member.apply(*(PacketPut(NOISE(32), NOISE(64) + (1).to_bytes(8, "big") + message) for _ in range(2_000)))
+    member.apply(*(KvSet(((b"k%d" % n, NOISE(50_000)),)) for n in range(120)))
+    with member.store.read() as txn:
+        while chunk := read_chunk(txn, member.store.tables, chunks[-1].end if chunks else Position()):
+            chunks.append(chunk)
+    held = rows(member.store)
+    assert (len(held["packets"]), len(chunks) > 20) == (2_000, True)
+    return b"".join(frames(header(**{name: len(pairs) for name, pairs in held.items()}), chunks)), held
+
+
+def test_all_of_many_frames_is_restored(tmp_path, source, monkeypatch):
+    monkeypatch.setattr("aspen.limits.BACKUP_COMMIT_CHUNKS", 8)
+    data, held = source
+    assert restore(data, tmp_path / "new").header.pairs_total == sum(map(len, held.values()))
+    with opened(tmp_path / "new", read_only=True) as store:
+        assert [name for name, pairs in rows(store).items() if pairs != held[name]] == ["machine"]
+
+
+def test_a_directory_that_was_there_keeps_what_was_in_it(tmp_path, source):
+    data, key, identity = source[0], tmp_path / "identity.key", Identity.generate()
+    identity.save(key)
+    for broken in (data[: len(data) // 2], data[:-1]):
+        with pytest.raises(BackupError):
+            restore(broken, tmp_path)
+        assert {path.name for path in tmp_path.iterdir()} == {"identity.key", "lock"}
+    assert Identity.load(key).endpoint_id == identity.endpoint_id
+    key.write_text("no key")
+    with pytest.raises(IdentityError):
+        restore(data, tmp_path)
+    (tmp_path / "notes").touch()
+    with pytest.raises(ConfigError, match="not empty"):
+        restore(data, tmp_path)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+def test_what_root_writes_belongs_to_the_owner_of_the_directory(source):
+    nobody = (65_534, 65_534)
+    with tempfile.TemporaryDirectory() as name:  # others can't enter those of pytest
+        os.chown(name, *nobody)
+        data_dir = Path(name, "aspen")
+        restore(source[0], data_dir)
+        with offline.StoppedNode(data_dir) as node:
+            node.recover()
+        offline.compact_store(data_dir)
+        assert {(path.stat().st_uid, path.stat().st_gid) for path in Path(name).rglob("*")} == {nobody}
+    assert os.geteuid() == os.getegid() == 0

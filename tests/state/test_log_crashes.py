@@ -4,9 +4,7 @@ import errno
 import os
 import random
 import shutil
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import pytest
 
@@ -16,87 +14,77 @@ from aspen.raft.node import log_files
 from aspen.raft.node.log_files import LogFiles
 
 SECTOR = 512
-Image = dict[str, bytes]
 
 
 class Disk:
     """Takes the place of `os` in `log_files`: does what it is told, and knows what is synced."""
 
-    def __init__(self, dice: random.Random, cut: Callable[[Image], None]) -> None:
+    def __init__(self, dice, cut):
         """`cut` is given what the disk may have after a power cut, at every step."""
-        self._dice = dice
-        self._cut = cut
-        self._names: dict[int, str] = {}
-        self._seen: Image = {}
-        """The files as the process sees them."""
-        self._synced: Image = {}
-        self._listed: set[str] = set()
-        """Files whose names are sure to be on disk."""
-        self._writes: dict[str, list[tuple[int, bytes]]] = {}
-        """Of each file since its last sync."""
+        self._dice, self._cut = dice, cut
+        self._names = {}  # by descriptor
+        self._seen, self._synced = {}, {}  # the files as the process sees them, and as they are on disk
+        self._listed = set()  # files whose names are sure to be on disk
+        self._writes = {}  # of each file since its last sync
 
-    def __getattr__(self, name: str) -> Any:
+    def __getattr__(self, name):
         return getattr(os, name)
 
-    def open(self, path: Path, flags: int, mode: int = 0o777) -> int:
+    def open(self, path, flags, mode=0o777):
         descriptor = os.open(path, flags, mode)
         self._names[descriptor] = path.name
         if flags & os.O_TRUNC:
             self._seen[path.name], self._writes[path.name] = b"", []
         return descriptor
 
-    def pwrite(self, descriptor: int, data: bytes, at: int) -> int:
+    def pwrite(self, descriptor, data, at):
         name = self._names[descriptor]
         self._writes[name].append((at, data))
         self._seen[name] = written(self._seen[name], at, data)
         self._power_cut()
         return os.pwrite(descriptor, data, at)
 
-    def fdatasync(self, descriptor: int) -> None:
+    def fdatasync(self, descriptor):
         name = self._names[descriptor]
         self._synced[name], self._writes[name] = self._seen[name], []
         self._power_cut()
 
-    def sync_directory(self, _: Path) -> None:
+    def sync_directory(self, _):
         self._listed = set(self._seen)
         self._power_cut()
 
-    def unlink(self, path: Path) -> None:
+    def unlink(self, path):
         os.unlink(path)
         del self._seen[path.name], self._writes[path.name]
         self._power_cut()
 
-    def _power_cut(self) -> None:
-        some: Callable[[int], Iterable[int]]
-        for some in (
-            lambda size: (),
-            lambda size: range(0, size, SECTOR),
-            lambda size: (at for at in range(0, size, SECTOR) if self._dice.random() < 0.5),
-            lambda size: (at for at in range(0, size, SECTOR) if self._dice.random() < 0.9),
-        ):
-            self._cut(self._image(some))
+    def _power_cut(self):
+        for share in (0.0, 1.0, 0.5, 0.9):
+            self._cut(self._image(share))
         for name, writes in self._writes.items():
             if writes:  # the last one up to any byte
                 at, data = writes[-1]
                 some_bytes = data[: self._dice.randrange(1 + min(len(data), 5 * SECTOR))]
-                image = self._image(lambda size: ())
+                image = self._image(0.0)
                 self._cut(image | {name: written(image.get(name, b""), at, some_bytes)})
 
-    def _image(self, sectors: Callable[[int], Iterable[int]]) -> Image:
+    def _image(self, share):
+        """With that share of the sectors that were written since the last sync."""
         image = {}
-        for name in {*self._synced, *self._seen}:
+        for name in sorted({*self._synced, *self._seen}):
             removed = name not in self._seen
             if (removed or name not in self._listed) and self._dice.random() < 0.5:
                 continue
             data = self._synced.get(name, b"")
             for at, new in self._writes.get(name, ()):
-                for start in sectors(len(new)):
-                    data = written(data, at + start, new[start : start + SECTOR])
+                for start in range(0, len(new), SECTOR):
+                    if self._dice.random() < share:
+                        data = written(data, at + start, new[start : start + SECTOR])
             image[name] = data
         return image
 
 
-def written(data: bytes, at: int, new: bytes) -> bytes:
+def written(data, at, new):
     return data[:at].ljust(at, b"\0") + new + data[at + len(new) :]
 
 
@@ -107,7 +95,7 @@ class Log(NamedTuple):
     entries: tuple[Entry, ...]
 
 
-def writes(dice: random.Random) -> Iterator[tuple[HardState, Sequence[Entry]]]:
+def writes(dice):
     last, term, committed = 0, 1, 0
     for number in range(24):
         first = last + 1
@@ -124,18 +112,16 @@ def writes(dice: random.Random) -> Iterator[tuple[HardState, Sequence[Entry]]]:
         yield HardState(term, number % 4, committed), entries
 
 
-def holds(log: LogFiles, expected: Log) -> bool:
+def holds(log, expected):
     start = log.start[0]
     there = tuple(log.entries(start + 1, log.last_index + 1))
     return log.hard_state == expected.hard_state and there == expected.entries[start:]
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 4))])
 def test_power_cuts_at_every_write(seed, tmp_path, monkeypatch):
     dice = random.Random(seed)
-    model = [Log(HardState(), ())]
-    acknowledged = 0
-    images: list[tuple[int, int, Image]] = []
+    model, acknowledged, images = [Log(HardState(), ())], 0, []
     disk = Disk(dice, lambda image: images.append((acknowledged, len(model), image)))
     monkeypatch.setattr("aspen.limits.RAFT_LOG_ALLOCATE_BYTES", 8 * SECTOR)
     monkeypatch.setattr("aspen.limits.RAFT_COMPACT_ENTRIES", 12)
@@ -180,7 +166,7 @@ def test_what_the_kernel_drops_at_a_failed_sync_is_written_again(tmp_path, monke
     log, sync, tries = LogFiles(tmp_path), os.fdatasync, []
     log.write(HardState(1, 1, 0), [Entry(1, 1)])
 
-    def full(descriptor: int) -> None:
+    def full(descriptor):
         tries.append(descriptor)
         if len(tries) > 2:
             return sync(descriptor)

@@ -1,141 +1,190 @@
-"""The state machine: the same commands give the same bytes, whatever the batching or the clocks."""
+"""The state machine: the same commands give the same bytes, whatever the batching, the clocks or the store.
 
-import tempfile
-from pathlib import Path
+Commands of versions to come are never passed over, and never taken for something else.
+"""
 
+from typing import get_args
+
+import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from one_member import OneMember
+from stores import opened, put, rows
 
+from aspen.errors import StorageError
 from aspen.identity import Identity
+from aspen.pkarr.core.records import build_message
+from aspen.state.checkpoint import hash_state
 from aspen.state.commands import Command, Rejected, encode_command
-from aspen.state.kv.commands import KvDelete, KvSet
+from aspen.state.kv.commands import KvDelete, KvSet, KvTxn, TxnPut
+from aspen.state.kv.reader import LmdbKv, under
+from aspen.state.level import CLUSTER_SETTING, LEVELS, check_level, cluster_level
 from aspen.state.machine import Machine
 from aspen.state.packets.commands import PacketOutcome, PacketPut, PacketResult
 from aspen.state.packets.table import LmdbPackets, LmdbRecords
-from aspen.state.store.environment import TABLES, Store
+from aspen.state.settings import LmdbSettings, SettingPut
+from aspen.state.store.environment import TABLES
+from aspen.state.store.memory import MemoryStore
 
-MAP_BYTES = 64 * 1024**2
-ALICE = Identity.from_seed(b"a" * 32)
-
-# One TXT record at the key itself: header, owner <z32>., TYPE, CLASS, TTL, RDATA.
-_HEADER = bytes.fromhex("000084000000000100000000")
-
-
-def txt_message(identity: Identity, text: bytes) -> bytes:
-    owner = b"\x34" + identity.z32.encode() + b"\0"
-    rdata = bytes([len(text)]) + text
-    return _HEADER + owner + bytes.fromhex("001000010000001e") + len(rdata).to_bytes(2, "big") + rdata
+ALICE = Identity.from_seed(b"a" * 32).endpoint_id
+SET = KvSet(((b"k", b"v"),))
 
 
-def packet(timestamp_us: int, text: bytes = b"x", identity: Identity = ALICE) -> PacketPut:
+def packet(timestamp_us, text="x"):
     """A `PacketPut` as the relay proposes it; the machine trusts its signature was verified."""
-    payload = bytes(64) + timestamp_us.to_bytes(8, "big") + txt_message(identity, text)
-    return PacketPut(identity.endpoint_id, payload)
+    return PacketPut(
+        ALICE, bytes(64) + timestamp_us.to_bytes(8, "big") + build_message(ALICE, [f"@ TXT {text}"])
+    )
 
 
-def dump(store: Store) -> dict[str, list[tuple[bytes, bytes]]]:
-    with store.read() as txn:
-        return {name: list(txn.cursor(db=store.tables[name])) for name in TABLES}
-
-
-def apply_all(store: Store, commands: list[tuple[int, Command]], batch: int) -> list[object]:
+def apply_all(store, script, batch=100):
+    """The results of (time, command or its octets), so many in a transaction."""
     machine, results = Machine(store), []
-    for start in range(0, len(commands), batch):
+    for start in range(0, len(script), batch):
         with store.write() as txn:
             machine.begin(txn)
-            for offset, (time_ms, command) in enumerate(commands[start : start + batch]):
-                results.append(machine.apply(txn, start + offset + 1, time_ms, encode_command(command)))
+            for index, (time_ms, command) in enumerate(script[start : start + batch], start + 1):
+                data = command if isinstance(command, bytes) else encode_command(command)
+                results.append(machine.apply(txn, index, time_ms, data))
             machine.end(txn)
     return results
 
 
 @pytest.fixture
 def store(tmp_path):
-    store = Store.open(tmp_path, map_bytes=MAP_BYTES)
-    yield store
-    store.close()
+    with opened(tmp_path) as store:
+        yield store
 
 
-def test_the_most_recent_packet_wins(store):
-    results = apply_all(store, [(1, packet(20, b"b")), (2, packet(10, b"z")), (3, packet(20, b"b"))], 1)
-    assert results == [
-        PacketResult(PacketOutcome.STORED, 20),
-        PacketResult(PacketOutcome.OLDER, 20),
-        PacketResult(PacketOutcome.IDENTICAL, 20),
+@pytest.mark.parametrize("batch", [1, 5])
+def test_the_most_recent_packet_wins_and_of_equal_timestamps_the_larger_message(store, batch):
+    packets = [packet(20, "m"), packet(10, "z"), packet(20, "a"), packet(20, "z"), packet(20, "z")]
+    outcomes = [PacketOutcome[name] for name in ("STORED", "OLDER", "OLDER", "STORED", "IDENTICAL")]
+    assert apply_all(store, list(enumerate(packets, 1)), batch) == [
+        PacketResult(each, 20) for each in outcomes
     ]
-    record = LmdbPackets(store).get(ALICE.endpoint_id)
-    assert record is not None
-    assert (record.timestamp_us, record.received_at_ms) == (20, 3)
+    record = LmdbPackets(store).get(ALICE)
+    assert (record.timestamp_us, record.received_at_ms) == (20, 5)
+    assert [key[1:9] for key in rows(store)["packets_by_age"]] == [(5).to_bytes(8, "big")]
 
 
-def test_of_equal_timestamps_the_larger_message_wins(store):
-    results = apply_all(store, [(1, packet(5, b"m")), (2, packet(5, b"a")), (3, packet(5, b"z"))], 3)
-    outcomes = [result.outcome for result in results if isinstance(result, PacketResult)]
-    assert outcomes == [PacketOutcome.STORED, PacketOutcome.OLDER, PacketOutcome.STORED]
-
-
-def test_each_packet_has_one_place_in_the_order_of_age(store):
-    apply_all(store, [(time, packet(time)) for time in (10, 20, 30)] + [(40, packet(30))], 1)
-    assert [key[1:9] for key, _ in dump(store)["packets_by_age"]] == [(40).to_bytes(8, "big")]
-
-
-def test_dns_sees_a_packet_once_it_is_stored(store):
-    records = LmdbRecords(store, wall_ms=lambda: 1)
-    assert records.packet_answers(ALICE.endpoint_id) is None
-    apply_all(store, [(1, packet(1))], 1)
-    assert records.packet_answers(ALICE.endpoint_id)
-
-
-def test_only_what_dns_can_see_moves_its_generation(store):
-    machine, changed = Machine(store), []
-    for command in (packet(5), packet(5), packet(4), KvSet(((b"k", b"v"),)), packet(6)):
-        with store.write() as txn:
-            machine.begin(txn)
-            machine.apply(txn, 1, 1, encode_command(command))
-            changed.append(machine.end(txn))
-    assert changed == [True, False, False, False, True]
+def test_dns_sees_a_packet_once_it_is_stored_and_only_what_it_can_see_moves_its_generation(store):
+    member, records = OneMember(store), LmdbRecords(store, wall_ms=lambda: 1_000_000)
+    assert records.packet_answers(ALICE) is None
+    for command, seen in (
+        (packet(5), True),
+        (packet(5), False),
+        (packet(4), False),
+        (SET, False),
+        (packet(6), True),
+    ):
+        member.apply(command)
+        assert member.dns_changed == seen
+        assert records.packet_answers(ALICE)
 
 
 def test_time_never_goes_back(store):
     apply_all(store, [(1_000, packet(1)), (400, packet(2))], 1)
-    record = LmdbPackets(store).get(ALICE.endpoint_id)
-    assert record is not None
-    assert record.received_at_ms == 1_000
+    assert LmdbPackets(store).get(ALICE).received_at_ms == 1_000
 
 
 def test_a_committed_command_that_makes_no_sense_is_rejected_and_changes_nothing(store):
-    before, machine = dump(store), Machine(store)
-    with store.write() as txn:
-        machine.begin(txn)
-        for data in (b"", b"\xc1", encode_command(KvSet(())), encode_command(KvDelete((b"",)))):
-            assert isinstance(machine.apply(txn, 9, 0, data), Rejected)
-        machine.end(txn)
-    assert dump(store) == before
+    before = rows(store, TABLES)
+    results = apply_all(store, [(0, b""), (0, b"\xc1"), (0, KvSet(())), (0, KvDelete((b"",)))])
+    assert all(isinstance(result, Rejected) for result in results)
+    assert rows(store, TABLES) == before
 
 
-small_keys = st.sampled_from([b"a", b"b", b"c"])
-commands = st.one_of(
-    st.builds(packet, st.integers(1, 5), st.sampled_from([b"x", b"y"])),
-    st.builds(
-        KvSet, st.lists(st.tuples(small_keys, st.binary(max_size=3)), min_size=1, max_size=3).map(tuple)
-    ),
-    st.builds(KvDelete, st.lists(small_keys, min_size=1, max_size=3).map(tuple)),
+NEWER = {
+    "a kind of its own": [79, b"x"],
+    "one more field": [*msgspec.msgpack.decode(encode_command(SET)), 0, 0, 0, 0, 0],
+    "a new operation inside": [21, [], [[99, b"k"]], []],
+    "one more field inside": [21, [], [[2, b"k", b"v", 0, 0, 0, 0]], []],
+}
+
+
+@pytest.mark.parametrize("what", NEWER)
+def test_a_newer_version_s_command_stops_this_one(what, store):
+    before = rows(store)
+    with pytest.raises(StorageError, match=r"log index 2 holds a command .* start the newer version"):
+        apply_all(store, [(0, SET), (0, msgspec.msgpack.encode(NEWER[what]))])
+    assert rows(store) == before  # of the whole transaction, nothing happened
+
+
+def parts(kind):
+    """All structures that stand in commands."""
+    for argument in get_args(kind):
+        yield from parts(argument)
+    if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
+        yield kind
+        for field in msgspec.structs.fields(kind):
+            yield from parts(field.type)
+
+
+def test_no_structure_in_a_command_passes_over_what_it_does_not_know():
+    found = set(parts(Command))
+    assert {KvTxn, TxnPut, SettingPut} <= found
+    assert [kind for kind in found if not kind.__struct_config__.forbid_unknown_fields] == []
+    assert set(LEVELS) <= set(get_args(Command))
+
+
+def test_a_version_too_old_for_the_state_refuses_it(store):
+    stored = LmdbSettings(store)
+    check_level(stored)
+    put(store, CLUSTER_SETTING.encode(), b"3", "settings")
+    assert cluster_level(stored) == 3
+    check_level(stored, own=3)
+    with pytest.raises(StorageError, match="commands of level 3, and this version of Aspen knows level 2"):
+        check_level(stored, own=2)
+
+
+KEYS = st.sampled_from([b"a", b"ab", b"b", b"b\x00", b"\xff", b"_system:no", b""])
+COMMANDS = st.one_of(
+    st.builds(packet, st.integers(1, 5), st.sampled_from("xy")),
+    st.builds(KvSet, st.lists(st.tuples(KEYS, st.binary(max_size=3)), min_size=1, max_size=3).map(tuple)),
+    st.builds(KvDelete, st.lists(KEYS, min_size=1, max_size=3).map(tuple)),
 )
+PREFIXES = st.sampled_from([b"", b"a", b"b", b"\xff"])
+RANGES = st.builds(under, PREFIXES, after=st.sampled_from([None, b"a", b"ab", b"\xff"]))
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=60)
 @given(
-    script=st.lists(st.tuples(st.integers(0, 50), commands), max_size=25),
-    batches=st.tuples(st.integers(1, 6), st.integers(1, 6)),
+    script=st.lists(st.tuples(st.integers(0, 50), COMMANDS), max_size=25),
+    batches=st.tuples(st.integers(1, 6), st.integers(1, 25)),
+    scans=st.lists(st.tuples(RANGES, st.integers(1, 4), st.integers(1, 8)), max_size=5),
 )
-def test_equal_logs_give_equal_state_however_they_are_batched(script, batches):
-    dumps, results = [], []
-    for batch in batches:
-        with tempfile.TemporaryDirectory() as folder:
-            store = Store.open(Path(folder), map_bytes=MAP_BYTES)
-            results.append(apply_all(store, script, batch))
-            dumps.append(dump(store))
-            store.close()
-    assert dumps[0] == dumps[1]
-    assert results[0] == results[1]
+def test_equal_logs_give_equal_state_in_memory_and_on_disk_in_any_batches(
+    tmp_path_factory, script, batches, scans
+):
+    def outcome(store, batch):
+        results = apply_all(store, script, batch)
+        with store.read() as txn:
+            digest = hash_state(txn, store.tables)
+        return results, digest, rows(store), [LmdbKv(store).scan(*scan) for scan in scans]
+
+    with opened(tmp_path_factory.mktemp("state")) as disk:
+        assert outcome(disk, batches[0]) == outcome(MemoryStore(), batches[1])
+
+
+def test_a_cursor_stands_where_lmdbs_does():
+    store = MemoryStore()
+    table = store.tables["kv"]
+    with store.write() as txn:
+        cursor = txn.cursor(db=table)
+        assert not cursor.first()
+        assert not cursor.last()
+        assert cursor.item() == (b"", b"")
+        for key in (b"b", b"a", b"c"):
+            txn.put(key, key * 2, db=table)
+        assert cursor.last()
+        assert cursor.item() == (b"c", b"cc")
+        assert cursor.set_range(b"aa")
+        assert cursor.key() == b"b"
+        assert cursor.next()
+        assert not cursor.next()
+        assert txn.delete(b"b", db=table)
+        assert not txn.delete(b"b", db=table)
+        assert txn.stat(table)["entries"] == 2
+        assert [key for key, _ in txn.cursor(db=table)] == [b"a", b"c"]

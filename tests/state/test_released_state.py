@@ -6,8 +6,6 @@ digests below, made by the released version, must never change: whoever sees one
 
 import hashlib
 import random
-from collections.abc import Iterator, Sequence
-from typing import Any, TypeVar
 
 import pytest
 from zone_world import CNAME, DNAME, MX, NS, SOA, TXT, A, World, basics, n, soa
@@ -17,45 +15,12 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.identity import Identity
 from aspen.state.checkpoint import hash_state
-from aspen.state.commands import Command
-from aspen.state.kv.commands import (
-    Compare,
-    CompareTarget,
-    Comparison,
-    KvDelete,
-    KvDeleteRange,
-    KvIncrement,
-    KvOnce,
-    KvSet,
-    KvTxn,
-    LeaseExpire,
-    LeaseGrant,
-    LeaseKeepAlive,
-    LeaseRevoke,
-    TxnDelete,
-    TxnGet,
-    TxnPut,
-)
+from aspen.state.kv import commands as kv
 from aspen.state.packets.commands import PacketDelete, PacketPut, PacketsExpire
 from aspen.state.settings import SettingDelete, SettingPut
 from aspen.state.store.memory import MemoryStore
-from aspen.state.zones.commands import (
-    ChangeKind,
-    Prerequisite,
-    PrerequisiteKind,
-    RecordUpdate,
-    ZoneAbandon,
-    ZoneActivate,
-    ZoneCollect,
-    ZoneConfigure,
-    ZoneCreate,
-    ZoneDelete,
-    ZoneResult,
-    ZoneStage,
-    ZoneUpdate,
-)
+from aspen.state.zones import commands as zones
 
-T = TypeVar("T")
 COMMANDS = 1_500
 APEXES = ("example.com.", "sub.example.com.", "example.net.")
 LABELS = ("", "a.", "b.", "a.b.", "*.", "x.a.b.", "host.", "\\000z.")
@@ -65,133 +30,123 @@ SRV, NSEC, HTTPS = 33, 47, 65
 class Dice:
     """Choices that depend on the seed alone: `random()` is the one method whose values are promised."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed):
         self._random = random.Random(seed).random
 
-    def below(self, end: int) -> int:
+    def below(self, end):
         return int(self._random() * end)
 
-    def one_of(self, things: Sequence[T]) -> T:
+    def one_of(self, things):
         return things[self.below(len(things))]
 
 
-def rdata(dice: Dice, rrtype: int, apex: str) -> bytes:
+def rdata(dice, rrtype, apex):
     target = n(dice.one_of(LABELS[1:4]) + apex)
     if dice.below(3) == 0:
         target = target.upper()  # another spelling of the same record, but for types that keep their case
     number = dice.below(12)
-    match rrtype:
-        case 1:
-            return bytes((192, 0, 2, number)) if dice.below(30) else b"\x01"
-        case 15:
-            return bytes((0, number % 3)) + target
-        case 16:
-            return bytes((2, 97 + number, 65 + number))
-        case 33:
-            return bytes((0, 1, 0, 1, 0, number)) + target
-        case 47:
-            return target + b"\x00\x01\x40"
-        case 65:
-            return bytes((0, 1)) + target
-        case 6:
-            return soa(apex, 1 + dice.below(40)).rdata
-        case 2 | 5 | 39:
-            return target
-    return bytes((number,)) * (number % 4)
+    if rrtype == A:
+        return bytes((192, 0, 2, number)) if dice.below(30) else b"\x01"
+    if rrtype == SOA:
+        return soa(apex, 1 + dice.below(40)).rdata
+    forms = dict.fromkeys((NS, CNAME, DNAME), target) | {
+        MX: bytes((0, number % 3)) + target,
+        TXT: bytes((2, 97 + number, 65 + number)),
+        SRV: bytes((0, 1, 0, 1, 0, number)) + target,
+        NSEC: target + b"\x00\x01\x40",
+        HTTPS: bytes((0, 1)) + target,
+    }
+    return forms.get(rrtype, bytes((number,)) * (number % 4))
 
 
-def record(dice: Dice, apex: str) -> ZoneRecord:
+def record(dice, apex):
     owner = n(dice.one_of(LABELS) + (apex if dice.below(40) else "example.org."))
     rrtype = dice.one_of((A, A, A, TXT, TXT, MX, NS, CNAME, DNAME, SOA, SRV, NSEC, HTTPS, 28, 1_000, 65_280))
     return ZoneRecord(owner, rrtype, dice.one_of((0, 60, 300, 300, 300, 3_600)), rdata(dice, rrtype, apex))
 
 
-def changes(dice: Dice, apex: str) -> Iterator[RecordUpdate]:
+def changes(dice, apex):
     for _ in range(1 + dice.below(12)):
         one = record(dice, apex)
         match dice.below(8):
             case 0:
-                yield RecordUpdate(ChangeKind.DELETE_RRSET, one.owner, one.rrtype)
+                yield zones.RecordUpdate(zones.ChangeKind.DELETE_RRSET, one.owner, one.rrtype)
             case 1:
-                yield RecordUpdate(ChangeKind.DELETE_NAME, one.owner)
+                yield zones.RecordUpdate(zones.ChangeKind.DELETE_NAME, one.owner)
             case 2 | 3:
-                yield RecordUpdate(ChangeKind.DELETE_RECORD, one.owner, one.rrtype, 0, one.rdata)
+                yield zones.RecordUpdate(zones.ChangeKind.DELETE_RECORD, one.owner, one.rrtype, 0, one.rdata)
             case _:
-                yield RecordUpdate(ChangeKind.ADD, *one)
+                yield zones.RecordUpdate(zones.ChangeKind.ADD, *one)
 
 
-def prerequisite(dice: Dice, apex: str) -> Prerequisite:
+def prerequisite(dice, apex):
     one = record(dice, apex)
-    kind = dice.one_of(tuple(PrerequisiteKind))
-    return Prerequisite(
-        kind, one.owner, one.rrtype, (one.rdata,) if kind == PrerequisiteKind.RRSET_IS else ()
-    )
+    kind = dice.one_of(tuple(zones.PrerequisiteKind))
+    rdatas = (one.rdata,) if kind == zones.PrerequisiteKind.RRSET_IS else ()
+    return zones.Prerequisite(kind, one.owner, one.rrtype, rdatas)
 
 
-def zone_command(dice: Dice, index: int) -> Command:
+def zone_command(dice, index):
     apex = dice.one_of(APEXES)
     settings = ZoneSettings(default_ttl_s=300 + dice.below(3), notify=("192.0.2.1",) * dice.below(2))
     stage = bytes((dice.below(3),)) * 16
     match dice.below(36):
         case 0 | 1:
             more = tuple(record(dice, apex) for _ in range(dice.below(3)))
-            return ZoneCreate(n(apex), settings, (*basics(apex), *more))
+            return zones.ZoneCreate(n(apex), settings, (*basics(apex), *more))
         case 2:
-            return ZoneDelete(n(apex)) if dice.below(6) == 0 else ZoneConfigure(n(apex), settings)
+            return zones.ZoneDelete(n(apex)) if dice.below(6) == 0 else zones.ZoneConfigure(n(apex), settings)
         case 3 | 4:
             first = tuple(basics(apex, index)) if dice.below(4) else ()
             more = tuple(record(dice, apex) for _ in range(dice.below(4)))
-            return ZoneStage(stage, n(apex), dice.below(2), (*first, *more))
+            return zones.ZoneStage(stage, n(apex), dice.below(2), (*first, *more))
         case 5 | 6:
-            return ZoneActivate(
-                stage, 1 + dice.below(2), settings if dice.below(2) else None, dice.below(4) > 0
-            )
+            parts, given = 1 + dice.below(2), settings if dice.below(2) else None
+            return zones.ZoneActivate(stage, parts, given, dice.below(4) > 0)
         case 7:
-            return ZoneAbandon(stage) if dice.below(3) == 0 else ZoneCollect(1 + dice.below(5))
+            return zones.ZoneAbandon(stage) if dice.below(3) == 0 else zones.ZoneCollect(1 + dice.below(5))
     wanted = (prerequisite(dice, apex),) if dice.below(5) == 0 else ()
-    return ZoneUpdate(n(apex), wanted, tuple(changes(dice, apex)), dice.below(2) == 0)
+    return zones.ZoneUpdate(n(apex), wanted, tuple(changes(dice, apex)), dice.below(2) == 0)
 
 
-def key_command(dice: Dice, index: int) -> Command:
+def key_command(dice, index):
     keys = tuple(b"k%d" % dice.below(20) for _ in range(1 + dice.below(4)))
     lease, value = max(1, index - dice.below(12)), b"%d" % dice.below(1_000)
     match dice.below(12):
         case 0 | 1:
-            return KvSet(tuple((key, value) for key in keys), ttl_ms=5_000 * dice.below(2))
+            return kv.KvSet(tuple((key, value) for key in keys), ttl_ms=5_000 * dice.below(2))
         case 2:
-            return KvSet(((keys[0], value),), lease=lease)
+            return kv.KvSet(((keys[0], value),), lease=lease)
         case 3:
-            return KvDelete(keys)
+            return kv.KvDelete(keys)
         case 4:
-            return KvDeleteRange(min(keys), max(keys) if dice.below(2) else None)
+            return kv.KvDeleteRange(min(keys), max(keys) if dice.below(2) else None)
         case 5:
-            compare = Compare(
-                keys[0], dice.one_of(tuple(CompareTarget)), dice.one_of(tuple(Comparison)), index, value
-            )
-            put, delete = TxnPut(b"t1", value, lease * dice.below(2)), TxnDelete(b"k1")
-            return KvTxn((compare,), (put, TxnGet(keys[0])), (delete, put))
+            target, comparison = dice.one_of(tuple(kv.CompareTarget)), dice.one_of(tuple(kv.Comparison))
+            compare = kv.Compare(keys[0], target, comparison, index, value)
+            put, delete = kv.TxnPut(b"t1", value, lease * dice.below(2)), kv.TxnDelete(b"k1")
+            return kv.KvTxn((compare,), (put, kv.TxnGet(keys[0])), (delete, put))
         case 6:
-            return KvIncrement(keys[0], dice.below(9) - 4)
+            return kv.KvIncrement(keys[0], dice.below(9) - 4)
         case 7:
-            return LeaseGrant(5_000)
+            return kv.LeaseGrant(5_000)
         case 8:
-            return LeaseKeepAlive((lease,))
+            return kv.LeaseKeepAlive((lease,))
         case 9:
-            return LeaseRevoke(lease)
+            return kv.LeaseRevoke(lease)
         case 10:
-            return LeaseExpire(((lease, lease),))
-    return KvOnce(b"once%d" % dice.below(30), KvSet(((keys[0], value),)))
+            return kv.LeaseExpire(((lease, lease),))
+    return kv.KvOnce(b"once%d" % dice.below(30), kv.KvSet(((keys[0], value),)))
 
 
-def other_command(dice: Dice, index: int) -> Command:
+def other_command(dice, index):
     identity = Identity.from_seed(bytes((dice.below(6),)) * 32)
     match dice.below(8):
         case 0:
             return PacketDelete(identity.endpoint_id)
         case 1:
-            return PacketsExpire(
-                1_000_000 + dice.below(index), 1_000_000 + dice.below(index), 1 + dice.below(3)
-            )
+            times = 1_000_000 + dice.below(index), 1_000_000 + dice.below(index)
+            return PacketsExpire(*times, 1 + dice.below(3))
         case 2:
             return SettingPut(f"s{dice.below(4)}", b"%d" % dice.below(9), dice.below(2) == 0)
         case 3:
@@ -204,13 +159,11 @@ def other_command(dice: Dice, index: int) -> Command:
     return PacketPut(identity.endpoint_id, bytes(64) + timestamp_us.to_bytes(8, "big") + message)
 
 
-def told(result: Any) -> str:
+def told(result):
     """What became of a command, without the words for people."""
-    if isinstance(result, ZoneResult):
-        return repr(
-            (result.status.value, result.serial, result.changed, result.at, result.rule, result.rcode)
-        )
-    return type(result).__name__
+    if not isinstance(result, zones.ZoneResult):
+        return type(result).__name__
+    return repr((result.status.value, result.serial, result.changed, result.at, result.rule, result.rcode))
 
 
 @pytest.mark.parametrize(
@@ -231,7 +184,6 @@ def test_a_log_gives_the_state_of_the_released_version(seed, state, results):
         outcomes.update(told(world.do(make(dice, index))).encode())
     with world.store.read() as txn:
         digest = hash_state(txn, world.store.tables)
-    assert digest is not None
     assert (digest.hex()[:32], outcomes.hexdigest()[:32]) == (state, results)
 
 

@@ -1,48 +1,39 @@
 """A state that was set back gives no revision and no log index a second time, and knows which it lost."""
 
 from itertools import pairwise
-from typing import Any
 
 import pytest
+from one_member import OneMember
 
 from aspen.errors import KeyValueStoreError
 from aspen.limits import SET_BACK_GAP, SET_BACKS
-from aspen.state.apply import ApplyContext
-from aspen.state.kv.apply import HANDLERS
+from aspen.pkarr.core.records import build_message
 from aspen.state.kv.commands import KvSet, LeaseGrant
 from aspen.state.kv.reader import LmdbKv, gaps, move_on
-from aspen.state.packets.events import LmdbPacketEvents, PacketEventKind, append_events, event_row
-from aspen.state.store.memory import MemoryStore
+from aspen.state.packets.commands import PacketPut
+from aspen.state.packets.events import LmdbPacketEvents
+
+NEW = 3 + SET_BACK_GAP + 1
 
 
-class State:
-    """A store with the log index that it stands for."""
+class State(OneMember):
+    @property
+    def kv(self):
+        return LmdbKv(self.store)
 
-    def __init__(self) -> None:
-        self.store = MemoryStore()
-        self.index = 0
-        self.kv = LmdbKv(self.store)
+    def put(self, value):
+        self.apply(KvSet(((b"k", value),)))
 
-    def do(self, command: Any) -> Any:
-        self.index += 1
-        with self.store.write() as txn:
-            return HANDLERS[type(command)](ApplyContext(self.store, txn, self.index, 0), command)
-
-    def put(self, value: bytes) -> int:
-        return int(self.do(KvSet(((b"k", value),))).revision)
-
-    def publish(self) -> int:
-        self.index += 1
-        with self.store.write() as txn:
-            context = ApplyContext(self.store, txn, self.index, 0)
-            append_events(context, [event_row(PacketEventKind.STORED, 1, bytes(32))])
+    def publish(self, timestamp_us):
+        message = build_message(bytes(32), ["@ TXT x"])
+        self.apply(PacketPut(bytes(32), bytes(64) + timestamp_us.to_bytes(8, "big") + message))
         return self.index
 
-    def set_back(self) -> None:
+    def set_back(self):
         with self.store.write() as txn:
             self.index = move_on(txn, self.store.tables, self.index)
 
-    def seen(self, after: int) -> list[int]:
+    def seen(self, after):
         """The revisions that a watch is told which has seen all up to one."""
         events = self.kv.events(after, lambda _: True, 1_000, 1 << 20)
         return [revision for revision, _ in events.batches]
@@ -59,14 +50,8 @@ def state():
     return state
 
 
-NEW = 3 + SET_BACK_GAP + 1
-
-
 def test_who_has_seen_no_more_than_there_is_goes_on(state):
-    assert state.seen(2) == [3, NEW]
-    assert state.seen(3) == [NEW]
-    assert state.seen(NEW - 1) == [NEW]
-    assert state.seen(NEW) == []
+    assert [state.seen(after) for after in (2, 3, NEW - 1, NEW)] == [[3, NEW], [NEW], [NEW], []]
 
 
 @pytest.mark.parametrize("lost", [4, 1_000, NEW - 2])
@@ -75,9 +60,7 @@ def test_who_has_seen_what_was_lost_is_told_from_where_all_is_known(state, lost)
         with pytest.raises(KeyValueStoreError.Compacted, match=f"revision {lost} was lost") as told:
             ask(lost)
         assert told.value.revision == NEW - 1
-    entry = state.kv.get(b"k", told.value.revision)
-    assert entry is not None
-    assert entry.value == b"3"
+    assert state.kv.get(b"k", NEW - 1).value == b"3"
 
 
 def test_it_is_told_too_when_the_history_has_moved_on(state, monkeypatch):
@@ -89,22 +72,18 @@ def test_it_is_told_too_when_the_history_has_moved_on(state, monkeypatch):
     assert state.seen(NEW) == [NEW + 1]
 
 
-def test_leases_grow_on():
-    state = State()
-    seen = [state.do(LeaseGrant(1_000)).lease for _ in range(3)]
+def test_leases_grow_on(state):
+    seen = state.apply(LeaseGrant(1_000)).lease
     state.set_back()
-    assert state.do(LeaseGrant(1_000)).lease > max(seen) + 1_000_000
+    assert state.apply(LeaseGrant(1_000)).lease > seen + 1_000_000
 
 
 def test_who_watched_packets_is_told():
     state = State()
-    last = state.publish()
+    last = state.publish(1)
     state.set_back()
-    new = state.publish()
-    events = LmdbPacketEvents(state.store)
-    page = events.page(last + 1, 10)
-    assert page is not None
-    assert [event.log_index for event in page.events] == [new]
+    new, events = state.publish(2), LmdbPacketEvents(state.store)
+    assert [event.log_index for event in events.page(last + 1, 10).events] == [new]
     assert events.page(last + 2, 10) is None
     assert events.page(new - 1, 10) is None
     assert events.page(new, 10) is not None

@@ -1,101 +1,71 @@
-"""The store and the status page: one owner, a schema, shared words."""
+"""The store and the status page: one owner, a schema, shared words, and nothing for other users to read."""
 
 import errno
 import os
-import subprocess
-import sys
+import stat
+from contextlib import closing
 
 import lmdb
 import pytest
+from stores import opened, put, rows
 
 from aspen.errors import InvariantViolation, StorageError, StorageFull
+from aspen.identity import Identity
 from aspen.limits import LMDB_READERS, LMDB_READERS_BYTES
 from aspen.state.packets.table import LmdbPackets
-from aspen.state.store.environment import DataDirectoryLock, Store, allocate
-from aspen.state.store.status_page import GENERATION, StatusPage
+from aspen.state.store.environment import DataDirectoryLock, Store
+from aspen.state.store.status_page import GENERATION, STATUS_PAGE_FILE, StatusPage
 
-MAP_BYTES = 16 * 1024**2
+SMALL = 256 * 1024
 
 
-def test_a_second_process_is_told_who_holds_the_directory(tmp_path):
+def test_a_second_owner_is_told_who_holds_the_directory(tmp_path):
     lock = DataDirectoryLock(tmp_path)
-    script = (
-        "import sys; from pathlib import Path; from aspen.state.store.environment import DataDirectoryLock\n"
-        "from aspen.errors import StorageError\n"
-        "try: DataDirectoryLock(Path(sys.argv[1]))\n"
-        "except StorageError as error: print(error)\n"
-    )
-    second = subprocess.run(
-        [sys.executable, "-c", script, str(tmp_path)], capture_output=True, text=True, check=True
-    )
-    assert f"in use by process {os.getpid()}" in second.stdout
+    with pytest.raises(StorageError, match=f"in use by process {os.getpid()}"):
+        DataDirectoryLock(tmp_path)
     lock.release()
     DataDirectoryLock(tmp_path).release()
 
 
-def test_what_a_write_did_is_gone_if_it_failed(tmp_path):
-    store = Store.open(tmp_path, map_bytes=MAP_BYTES)
-
-    def fail_half_way() -> None:
+@pytest.mark.parametrize(
+    ("value", "error"), [("no octets", TypeError), (bytes(4 * SMALL), StorageFull)], ids=["fails", "full"]
+)
+def test_a_write_that_fails_or_fills_the_map_changes_nothing_and_the_next_is_taken(tmp_path, value, error):
+    def write_both():
         with store.write() as txn:
-            txn.put(b"k", b"v", db=store.tables["kv"])
-            raise RuntimeError("half way")
+            txn.put(b"small", b"v", db=store.tables["kv"])
+            txn.put(b"other", value, db=store.tables["kv"])
 
-    with pytest.raises(RuntimeError):
-        fail_half_way()
-    with store.read() as txn:
-        assert txn.get(b"k", db=store.tables["kv"]) is None
-    store.close()
-
-
-def test_a_full_map_changes_nothing_and_what_fits_is_still_taken(tmp_path):
-    store = Store.open(tmp_path, map_bytes=256 * 1024)
-    kv = store.tables["kv"]
-
-    def write_both() -> None:
-        with store.write() as txn:
-            txn.put(b"small", b"v", db=kv)
-            txn.put(b"large", bytes(1024 * 1024), db=kv)
-
-    with pytest.raises(StorageFull):
-        write_both()
-    with store.write() as txn:
-        assert txn.get(b"small", db=kv) is None
-        txn.put(b"small", b"w", db=kv)
-    store.close()
-
-
-def put(store: Store, key: bytes) -> None:
-    with store.write() as txn:
-        txn.put(key, bytes(8_192), db=store.tables["kv"])
-
-
-def fill(store: Store, mark: bytes) -> int:
-    """How many values went in before there was no room."""
-    for number in range(10_000):
-        try:
-            put(store, b"%s%d" % (mark, number))
-        except StorageFull:
-            return number
-    raise AssertionError("it is never full")
+    with opened(tmp_path, SMALL) as store:
+        with pytest.raises(error):
+            write_both()
+        put(store, b"next", b"w")
+        assert rows(store)["kv"] == {b"next": b"w"}
 
 
 def test_a_store_that_has_filled_its_map_has_room_again_when_it_is_opened_anew(tmp_path):
-    store = Store.open(tmp_path, map_bytes=256 * 1024)
-    before = fill(store, b"before")
-    with pytest.raises(StorageFull, match="start the node again"):
-        put(store, b"another")
-    store.close()
-    store = Store.open(tmp_path, map_bytes=256 * 1024)
-    assert fill(store, b"after") > before / 2
-    store.close()
+    def fill(mark):
+        for number in range(10_000):
+            put(store, b"%s%d" % (mark, number), bytes(8_192))
+
+    counts = []
+    for mark in (b"before", b"after"):
+        with opened(tmp_path, SMALL) as store:
+            with pytest.raises(StorageFull, match="start the node again"):
+                fill(mark)
+            counts.append(len(rows(store)["kv"]))
+    assert counts[1] > 1.5 * counts[0]
 
 
-def full_disk(store: Store, monkeypatch: pytest.MonkeyPatch, code: int) -> None:
-    def refuse(descriptor: int, size: int) -> None:
-        raise OSError(code, os.strerror(code))
+def refuse_room(monkeypatch, code, when=lambda: True):
+    allocate = os.posix_fallocate
 
-    monkeypatch.setattr("aspen.state.store.environment.allocate", refuse)
+    def refuse(*arguments):
+        if when():
+            raise OSError(code, os.strerror(code))
+        allocate(*arguments)
+
+    monkeypatch.setattr(os, "posix_fallocate", refuse)
 
 
 @pytest.mark.parametrize(
@@ -109,93 +79,55 @@ def full_disk(store: Store, monkeypatch: pytest.MonkeyPatch, code: int) -> None:
         (lmdb.PanicError("the root could not be written"), errno.ENOSPC, StorageError),
     ],
 )
-def test_a_full_disk_is_told_from_a_broken_one(
-    tmp_path,
-    monkeypatch,
-    failure,
-    probe,
-    kind,
-):
-    store = Store.open(tmp_path, map_bytes=MAP_BYTES)
-    if probe is not None:
-        full_disk(store, monkeypatch, probe)
-    with pytest.raises(StorageError) as caught, store.write():
-        raise failure
-    assert type(caught.value) is kind
-    assert sorted(path.name for path in (tmp_path / store.folder).iterdir()) == [
-        "data.mdb",
-        "lock.mdb",
-        "root",
-    ]
-    store.close()
+def test_a_full_disk_is_told_from_a_broken_one(tmp_path, monkeypatch, failure, probe, kind):
+    with opened(tmp_path) as store:
+        refuse_room(monkeypatch, probe, lambda: probe)
+        with pytest.raises(StorageError) as caught, store.write():
+            raise failure
+        assert type(caught.value) is kind
+        assert sorted(os.listdir(tmp_path / store.folder)) == ["data.mdb", "lock.mdb", "root"]
 
 
-def test_lmdb_keeps_its_readers_in_a_file_of_the_size_we_give_it(tmp_path):
-    store = Store.open(tmp_path, map_bytes=MAP_BYTES)
-    assert store.environment.info()["max_readers"] == LMDB_READERS
-    assert (tmp_path / store.folder / "lock.mdb").stat().st_size == LMDB_READERS_BYTES
-    store.close()
-
-
-def test_no_room_for_a_new_store_is_an_error(tmp_path, monkeypatch):
-    """LMDB alone would map a file without room for its pages, and die of it."""
-
-    def refuse(descriptor: int, size: int) -> None:
-        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-
-    monkeypatch.setattr("aspen.state.store.environment.allocate", refuse)
-    with pytest.raises(StorageFull):
-        Store.open(tmp_path, map_bytes=MAP_BYTES)
-
-
-def test_what_is_mapped_has_its_room_on_disk_from_the_start(tmp_path):
+def test_what_is_mapped_has_its_room_on_disk_from_the_start_or_is_an_error(tmp_path, monkeypatch):
     """A store to a mapped page that the disk has no room for would kill the process."""
-    store = Store.open(tmp_path, map_bytes=MAP_BYTES)
     StatusPage.create(tmp_path / "page", workers=64).close()
-    for path in (tmp_path / store.folder / "lock.mdb", tmp_path / "page"):
-        found = path.stat()
+    with opened(tmp_path) as store:
+        assert store.environment.info()["max_readers"] == LMDB_READERS
+        readers = (tmp_path / store.folder / "lock.mdb").stat()
+    assert readers.st_size == LMDB_READERS_BYTES
+    for found in (readers, (tmp_path / "page").stat()):
         assert found.st_blocks * 512 >= found.st_size
-    store.close()
+    refuse_room(monkeypatch, errno.ENOSPC)
+    with pytest.raises(StorageFull):
+        opened(tmp_path / "another")
 
 
 def test_a_full_disk_gives_a_new_page_the_old_ones_place(tmp_path, monkeypatch):
-    StatusPage.create(tmp_path / "page", workers=1).close()
-
-    def room_for_one(descriptor: int, size: int) -> None:
-        if (tmp_path / "page").exists():
-            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        allocate(descriptor, size)
-
-    monkeypatch.setattr("aspen.state.store.status_page.allocate", room_for_one)
-    StatusPage.create(tmp_path / "page", workers=1).close()
+    refuse_room(monkeypatch, errno.ENOSPC, (tmp_path / "page").exists)
+    for _ in range(2):
+        StatusPage.create(tmp_path / "page", workers=1).close()
     StatusPage.open(tmp_path / "page").close()
 
 
-def test_a_store_that_failed_says_so_to_readers(tmp_path):
-    store = Store.open(tmp_path, map_bytes=MAP_BYTES)
-    packets = LmdbPackets(store)
-    store.close()
+def test_a_closed_store_says_so_to_readers_and_another_schema_is_refused(tmp_path):
+    with opened(tmp_path) as store:
+        packets = LmdbPackets(store)
+        put(store, b"schema", b"99", "meta")
     with pytest.raises(StorageError):
         packets.get(bytes(32))
     with pytest.raises(StorageError), store.read():
         pass
-
-
-def test_another_schema_is_refused(tmp_path):
-    store = Store.open(tmp_path, map_bytes=MAP_BYTES)
-    with store.write() as txn:
-        txn.put(b"schema", b"99", db=store.tables["meta"])
-    store.close()
     with pytest.raises(StorageError, match="schema 99"):
-        Store.open(tmp_path, map_bytes=MAP_BYTES)
+        opened(tmp_path)
 
 
 @pytest.mark.parametrize("size", [0, 10, 200, 9_000])
 def test_a_file_that_is_no_store_is_refused(size, tmp_path):
-    Store.open(tmp_path, map_bytes=MAP_BYTES).close()
+    with opened(tmp_path):
+        pass
     (tmp_path / "state-1" / "data.mdb").write_bytes(b"\x90" * size)
     with pytest.raises(StorageError, match="can't open the store"):
-        Store.open(tmp_path, map_bytes=MAP_BYTES)
+        opened(tmp_path)
 
 
 def test_a_reader_process_needs_an_existing_store(tmp_path):
@@ -203,38 +135,62 @@ def test_a_reader_process_needs_an_existing_store(tmp_path):
         Store.open(tmp_path, read_only=True)
 
 
-def test_the_page_is_shared_between_its_openers(tmp_path):
+def test_the_page_is_shared_between_its_openers_until_a_new_run_replaces_it(tmp_path):
     path = tmp_path / "status.page"
-    node = StatusPage.create(path, workers=2)
-    worker = StatusPage.open(path)
-    node.generation = 7
-    worker.worker(1).add(3, 5)
-    worker.worker(1).add(3, 1)
-    assert worker.words[GENERATION] == 7
-    assert node.worker(1).get(3) == 6
-    assert node.worker(0).get(3) == 0
-    with pytest.raises(InvariantViolation):
-        worker.worker(2)
-    node.close()
-    worker.close()
+    with closing(StatusPage.create(path, workers=2)) as node, closing(StatusPage.open(path)) as worker:
+        node.generation = 7
+        worker.worker(1).add(3, 5)
+        worker.worker(1).add(3, 1)
+        assert (worker.words[GENERATION], node.worker(1).get(3), node.worker(0).get(3)) == (7, 6, 0)
+        with pytest.raises(InvariantViolation):
+            worker.worker(2)
+        with closing(StatusPage.create(path, workers=1)) as new:
+            node.worker(0).add(0, 1)
+            assert (new.generation, new.worker(0).get(0)) == (0, 0)
 
 
-def test_a_new_run_replaces_the_page_of_the_last(tmp_path):
-    path = tmp_path / "status.page"
-    old = StatusPage.create(path, workers=1)
-    old.generation = 99
-    new = StatusPage.create(path, workers=1)
-    old.worker(0).add(0, 1)
-    assert (new.generation, new.worker(0).get(0)) == (0, 0)
-    old.close()
-    new.close()
+@pytest.mark.parametrize(("size", "said"), [(2**20, "not a status page"), (5, "too short")])
+def test_a_file_that_is_no_page_is_refused(tmp_path, size, said):
+    (tmp_path / "page").write_bytes(bytes(size))
+    with pytest.raises(StorageError, match=said):
+        StatusPage.open(tmp_path / "page")
 
 
-def test_a_file_that_is_no_page_is_refused(tmp_path):
-    path = tmp_path / "status.page"
-    path.write_bytes(bytes(2**20))
-    with pytest.raises(StorageError, match="not a status page"):
-        StatusPage.open(path)
-    path.write_bytes(b"short")
-    with pytest.raises(StorageError, match="too short"):
-        StatusPage.open(path)
+@pytest.fixture
+def careless_umask():
+    before = os.umask(0)
+    yield
+    os.umask(before)
+
+
+def modes(folder, *names):
+    return [stat.S_IMODE((folder / name).stat().st_mode) for name in names]
+
+
+def start(data_dir):
+    """What a node does with its directory."""
+    lock = DataDirectoryLock(data_dir)
+    with opened(data_dir):
+        StatusPage.create(data_dir / STATUS_PAGE_FILE, 1).close()
+    lock.release()
+
+
+def test_others_can_read_nothing_and_folders_that_they_could_are_tightened(tmp_path, careless_umask):
+    data = tmp_path / "data"
+    for _ in range(2):
+        start(data)
+        assert modes(data, ".", "state-1") == [0o700] * 2
+        assert modes(data, "state-1/data.mdb", "state-1/lock.mdb", STATUS_PAGE_FILE) == [0o600] * 3
+        for folder in (data, data / "state-1"):
+            folder.chmod(0o755)
+    Identity.load_or_create(tmp_path / "keys" / "identity.key")
+    assert modes(tmp_path, "keys") == [0o700]
+
+
+@pytest.mark.parametrize(("mode", "files"), [(0o755, ["somebody's"]), (0o1777, [])])
+def test_a_folder_that_is_not_a_nodes_alone_stays_as_it_is(tmp_path, careless_umask, mode, files):
+    for name in files:
+        (tmp_path / name).touch()
+    tmp_path.chmod(mode)
+    start(tmp_path)
+    assert modes(tmp_path, ".", "state-1") == [mode, 0o700]

@@ -1,0 +1,20 @@
+"""Stores on disk for tests: small ones, closed again, and what is in them."""
+
+from contextlib import closing
+
+from aspen.state.store.environment import STATE_TABLES, Store
+
+
+def opened(data_dir, map_bytes=64 * 1024**2, **options):
+    """For a `with`."""
+    return closing(Store.open(data_dir, map_bytes=map_bytes, **options))
+
+
+def rows(store, names=STATE_TABLES):
+    with store.read() as txn:
+        return {name: dict(txn.cursor(db=store.tables[name])) for name in names}
+
+
+def put(store, key, value, table="kv"):
+    with store.write() as txn:
+        txn.put(key, value, db=store.tables[table])
