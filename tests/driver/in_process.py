@@ -24,7 +24,8 @@ from aspen.state.machine import Machine
 from aspen.state.store.environment import STATE_TABLES, Store
 
 MAP_BYTES = 64 * 1024**2
-TIMING = Timing(heartbeat_ms=30, election_min_ms=120, election_max_ms=240)
+TIMING = Timing(heartbeat_ms=30, election_min_ms=3_000, election_max_ms=4_500)
+"""A busy machine causes no election, so node 1 leads. Tests that want one call `Member.time_out`."""
 CLOCK = Clock(lambda: time.monotonic_ns() // 1_000_000, lambda: time.time_ns() // 1_000_000)
 
 
@@ -159,6 +160,13 @@ class Member:
                 self.progress.clear()
                 await self.progress.wait()
 
+    def time_out(self) -> None:
+        """Give the core the ticks of two election timeouts at once."""
+        raw = self.consensus.driver.raw
+        for _ in range(2 * raw.raft.config.election_ticks):
+            raw.tick()
+        self.consensus.shell.wake()
+
     async def stop(self) -> None:
         del self.network.members[self.node_id]
         await self.consensus.stop()
@@ -180,7 +188,8 @@ async def cluster(tmp_path: Path, size: int = 3, timing: Timing = TIMING) -> Asy
     if not members[1].consensus.initialised:
         members[1].consensus.initialise(founders(*members))
     for member in members.values():
-        await member.until(lambda member=member: member.consensus.driver.leader_id != 0)  # type: ignore[misc]
+        await member.until(lambda member=member: member.consensus.driver.leader_id != 0)
+        await member.consensus.read_barrier()
     try:
         yield members
     finally:
@@ -192,10 +201,6 @@ async def put(member: Member, key: bytes, value: bytes) -> KvResult:
     result = await member.proposer.propose(KvSet(((key, value),)))
     assert isinstance(result, KvResult)
     return result
-
-
-def leader_of(members: dict[int, Member]) -> Member:
-    return next(m for m in members.values() if m.consensus.is_leader)
 
 
 def state_of(member: Member) -> dict[str, list[tuple[bytes, bytes]]]:

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from in_process import MAP_BYTES, Member, cluster, leader_of, put, state_of
+from in_process import MAP_BYTES, Member, cluster, put, state_of
 
 from aspen.errors import ControlPlaneError
 from aspen.limits import CHECKPOINTS_KEPT, RAFT_MEMBERS
@@ -27,7 +27,6 @@ async def checking(members: dict[int, Member]) -> dict[int, ClusterCheck]:
         check = checks[n] = ClusterCheck(member.store)
         check.start(member.consensus, member.proposer)
         member.machine._checkpoints = check.checkpoints
-        await member.consensus.read_barrier()
     return checks
 
 
@@ -84,8 +83,7 @@ async def test_a_replica_that_differs_is_named_and_one_that_is_away_too(tmp_path
     async with cluster(tmp_path) as members:
         checks = await checking(members)
         await put(members[1], b"k", b"v")
-        leader = leader_of(members)
-        liar, away = (m for m in members.values() if m is not leader)
+        leader, liar, away = members.values()
         await liar.consensus.read_barrier()
         with liar.store.write() as txn:
             txn.put(b"k", bytes(24) + b"w", db=liar.store.tables["kv"])

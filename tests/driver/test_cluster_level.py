@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from in_process import Member, cluster, leader_of, put
+from in_process import Member, cluster, put
 
 from aspen.errors import ProposalError, StorageError
 from aspen.pkarr.core.records import build_message
@@ -33,8 +33,7 @@ def level_of(member: Member, own: int) -> ClusterLevel:
 
 async def test_the_cluster_s_level_is_the_least_of_its_members(tmp_path):
     async with cluster(tmp_path) as members:
-        leader = leader_of(members)
-        old = next(member for member in members.values() if member is not leader)
+        leader, old = members[1], members[2]
         newer = [level_of(member, 2) for member in members.values() if member is not old]
         for _ in range(2):
             for level in newer:
@@ -53,7 +52,7 @@ async def test_the_cluster_s_level_is_the_least_of_its_members(tmp_path):
 
 async def test_members_of_the_first_level_need_say_nothing(tmp_path):
     async with cluster(tmp_path) as members:
-        leader = leader_of(members)
+        leader = members[1]
         before = leader.consensus.driver.raw.commit_index
         for member in members.values():
             await level_of(member, 1).look()
@@ -115,9 +114,7 @@ async def test_a_member_that_meets_a_newer_command_halts_and_the_log_goes_no_fur
 
 async def test_members_tell_each_other_about_themselves_until_they_are_removed(tmp_path):
     async with cluster(tmp_path) as members:
-        leader = leader_of(members)
-        other = next(member for member in members.values() if member is not leader)
-        await other.consensus.read_barrier()  # it knows the members
+        leader, other = members[1], members[2]
         settings = LmdbSettings(leader.store)
         process = Process("db-1", "0.2.0", "ab")
         told = {DASHBOARD_SETTING: b"0.0.0.0:8080", PROCESS_SETTING: msgspec.json.encode(process)}

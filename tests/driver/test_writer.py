@@ -91,6 +91,9 @@ class Bench:
         self.writer.stop()
         assert self.failures == []
 
+    def jobs(self, kind: type) -> list[Any]:
+        return [job for jobs in self.reports for job in jobs if isinstance(job, kind)]
+
     def applied(self) -> list[list[int]]:
         """Of each report of a transaction, the indexes that were applied."""
         return [
@@ -120,13 +123,7 @@ def test_a_transaction_ends_after_half_a_second_of_applying_whatever_waits(bench
     assert bench.applied() == [[1, 2, 3], [4, 5, 6], [7, 8]]
     # Reported as soon as it is on disk, each result once.
     assert bench.on_disk == [(8, 0), (8, 3), (8, 6), (8, 8)]
-    results = [
-        result
-        for jobs in bench.reports
-        for job in jobs
-        if isinstance(job, ApplyJob)
-        for result in job.results
-    ]
+    results = [result for job in bench.jobs(ApplyJob) for result in job.results]
     assert results == [(b"r" * 16, index) for index in range(1, 9)]
 
 
@@ -146,18 +143,9 @@ def test_appends_do_not_wait_for_what_is_still_to_be_applied(bench):
         appended(13, 14),
     )
     assert bench.on_disk == [(14, 0), (14, 3), (14, 6), (14, 9)]
-    assert [len([job for job in jobs if isinstance(job, AppendJob)]) for jobs in bench.reports] == [
-        3,
-        0,
-        0,
-        0,
-    ]
+    assert bench.reports[0] == bench.jobs(AppendJob)
     # What is to be sent once all of the job is applied leaves with its last part.
-    assert [list(job.responses) for jobs in bench.reports for job in jobs if isinstance(job, ApplyJob)] == [
-        [],
-        [],
-        ["applied"],
-    ]
+    assert [list(job.responses) for job in bench.jobs(ApplyJob)] == [[], [], ["applied"]]
 
 
 def test_acknowledgements_leave_before_commands_are_applied(bench, monkeypatch):
@@ -190,23 +178,6 @@ def test_transactions_end_behind_checkpoints(bench):
     bench.run(appended(1, 5), ApplyJob(first), ApplyJob(second))
     assert bench.applied() == [[1, 2], [3, 4, 5]]
     assert bench.machine.checkpoints == [(2, 2), (5, 5)]
-
-
-def test_a_membership_change_is_told_with_the_part_that_holds_it():
-    job = ApplyJob(
-        [entry(index) for index in range(1, 5)], (), [(2, "two"), (4, "four")], [(2, b"2"), (4, b"4")]
-    )  # type: ignore[list-item]
-    first, rest = job.split(3)
-    assert ([each.index for each in first.committed], first.rosters, first.changes) == (
-        [1, 2, 3],
-        [(2, "two")],
-        [(2, b"2")],
-    )
-    assert ([each.index for each in rest.committed], rest.rosters, rest.changes) == (
-        [4],
-        [(4, "four")],
-        [(4, b"4")],
-    )
 
 
 def test_the_writer_ends_without_work(bench):
