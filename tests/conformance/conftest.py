@@ -1,20 +1,90 @@
-"""Each test of the kit runs once over each backend."""
+"""Each test of the kit runs once over each backend: the deterministic cluster, and real nodes."""
 
-from __future__ import annotations
-
-import sys
-from collections.abc import AsyncIterator
+import asyncio
+import secrets
+from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
+from aspen.api import ClusterNode, InitRequest, RaftControlClient
+from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig, Profile
+from aspen.deterministic import DeterministicCluster
+from aspen.identity import Identity
+from aspen.node import bootstrap_node
 
-from backends import Backend, Deterministic, Raft
+
+class Deterministic:
+    def __init__(self) -> None:
+        self.cluster = DeterministicCluster([], seed=7)
+        self.nodes: list[Any] = []
+
+    async def start(self) -> Any:
+        """A node more, which belongs to no cluster."""
+        self.nodes.append(self.cluster.add(len(self.nodes) + 1))
+        return self.nodes[-1]
+
+    def named(self, node: Any) -> ClusterNode:
+        return ClusterNode(node.node_id, node.address, node.identity.z32)
+
+    async def crash(self, node: Any) -> None:
+        self.cluster.crash(node.node_id)
+
+    async def until(self, condition: Callable[[], bool]) -> None:
+        assert self.cluster.time.run_until(condition, self.cluster.time.now_ms() + 10_000)
+
+
+class Raft:
+    """Nodes as `bootstrap_node` makes them, with disks and QUIC between them."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder, self._cookie = folder, secrets.token_urlsafe(24)
+        self.nodes: list[Any] = []
+
+    async def start(self) -> Any:
+        node_id, key = len(self.nodes) + 1, Identity.generate().seed.hex()
+        config = ClusterBootstrapConfig(
+            node_id=node_id,
+            data_dir=self._folder / f"node-{node_id}",
+            cookie=self._cookie,
+            http_addr="127.0.0.1:0",
+            host="127.0.0.1",
+            quic_port=0,
+            profile=Profile.LAN,
+            dns_server=DnsServerConfig(enable=False),
+            iroh=IrohConfig(secret_key=key, enable_gossip=False, enable_mdns=False),
+        )
+        self.nodes.append(await bootstrap_node(config))
+        return self.nodes[-1]
+
+    def named(self, node: Any) -> ClusterNode:
+        return ClusterNode(node.node_id, "{}:{}".format(*node.quic_address), node.identity.z32)
+
+    async def crash(self, node: Any) -> None:
+        await node.shutdown()
+
+    async def until(self, condition: Callable[[], bool]) -> None:
+        async with asyncio.timeout(30):
+            while not condition():  # noqa: ASYNC110  no event announces all that is waited for
+                await asyncio.sleep(0.01)
 
 
 @pytest.fixture(params=["deterministic", "raft"])
-async def backend(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Backend]:
-    chosen: Backend = Deterministic() if request.param == "deterministic" else Raft(tmp_path)
+async def backend(request, tmp_path):
+    chosen = Deterministic() if request.param == "deterministic" else Raft(tmp_path)
     yield chosen
-    await chosen.close()
+    if request.param == "raft":
+        await asyncio.gather(*(node.shutdown() for node in chosen.nodes))
+
+
+@pytest.fixture
+def found(backend):
+    """`await found(3, KvClient)`: a cluster of so many nodes, and such a client of each."""
+
+    async def found(count: int, client: Callable[[Any], Any] = lambda node: node) -> list[Any]:
+        nodes = [await backend.start() for _ in range(count)]
+        await RaftControlClient(nodes[0]).init(InitRequest([backend.named(node) for node in nodes]))
+        return [client(node) for node in nodes]
+
+    return found

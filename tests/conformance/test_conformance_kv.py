@@ -1,125 +1,126 @@
-"""What `KeyValueStore` promises beyond single keys, held to by every backend alike."""
+"""What `KeyValueStore` promises, held to by every backend alike."""
 
 import asyncio
-from typing import Any
 
 import pytest
-from backends import Backend
 
-from aspen.api import (
-    Compare,
-    CompareTarget,
-    Comparison,
-    InitRequest,
-    KvChange,
-    KvClient,
-    RaftControlClient,
-    TxnDelete,
-    TxnGet,
-    TxnPut,
-    WriteCommand,
-)
-from aspen.errors import KeyValueStoreError
-from aspen.limits import LEASE_TTL_MIN_MS
+from aspen.api import Compare, CompareTarget, Comparison, KvChange, KvClient, TxnDelete, TxnGet, TxnPut
+from aspen.api import WriteCommand as Write
+from aspen.errors import KeyValueStoreError as Error
+from aspen.limits import KV_BATCH_KEYS, KV_KEY_BYTES, KV_SCAN_MAX, KV_VALUE_BYTES, LEASE_TTL_MIN_MS
 
 
-async def stores(backend: Backend, count: int) -> list[KvClient]:
-    nodes: list[Any] = await backend.start(count)
-    await RaftControlClient(nodes[0]).init(InitRequest([backend.named(node) for node in nodes]))
-    return [KvClient(node) for node in nodes]
+@pytest.fixture
+async def kv(found):
+    return (await found(1, KvClient))[0]
 
 
-async def test_compare_and_swap_and_delete(backend):
-    (kv,) = await stores(backend, 1)
-    swapped = await kv.write(WriteCommand.CompareAndSwap("k", None, "1"))
-    assert (swapped.revision, swapped.changed) == (1, 1)
-    for wrong in (None, "2"):
-        with pytest.raises(KeyValueStoreError.CompareFailed) as failed:
-            await kv.write(WriteCommand.CompareAndSwap("k", wrong, "3"))
-        assert failed.value.revision == 1
-    await kv.write(WriteCommand.CompareAndSwap("k", "1", "2"))
-    with pytest.raises(KeyValueStoreError.CompareFailed):
-        await kv.write(WriteCommand.CompareAndDelete("k", "1"))
-    await kv.write(WriteCommand.CompareAndDelete("k", "2"))
-    with pytest.raises(KeyValueStoreError.NotFound):
-        await kv.read("k")
+async def write(kv: KvClient, command) -> tuple[int, int]:
+    """The revision, and how many keys were changed."""
+    written = await kv.write(command)
+    return written.revision, written.changed
 
 
-async def test_batches_prefixes_and_numbers(backend):
-    (kv,) = await stores(backend, 1)
-    await kv.write(WriteCommand.Set("old", ""))
-    batch = await kv.write(WriteCommand.Batch({"p/1": "", "p/2": "", "q": ""}, ("old",)))
-    assert (batch.revision, batch.changed) == (2, 4)
-    with pytest.raises(KeyValueStoreError.InvalidRequest):
-        await kv.write(WriteCommand.Batch({"a": ""}, ("a",)))
-    assert (await kv.write(WriteCommand.DeletePrefix("p/"))).changed == 2
-    assert [entry.key for entry in (await kv.scan()).entries] == [b"q"]
+async def keys(kv: KvClient, *prefix: str, **options) -> tuple[list[bytes], bool]:
+    page = await kv.scan(*prefix, **options)
+    return [entry.key for entry in page.entries], page.more
+
+
+async def test_keys_have_values_and_a_history_and_change_together(kv):
+    assert await write(kv, Write.SetMulti({"a": "1", "b": ""})) == (1, 2)
+    assert await write(kv, Write.SetMulti((("a", "3"), ("c", "4"), (b"a", b"\x00\xff")))) == (2, 2)
+    assert await kv.read("a") == (b"a", b"\x00\xff", 1, 2, 2, 0), "the last value, and one version"
+    assert await kv.read("b") == (b"b", b"", 1, 1, 1, 0)
+    assert await write(kv, Write.DeleteMulti(("a", "a", "c", "absent"))) == (3, 2)
+    assert await write(kv, Write.DeleteMulti(("a", "c"))) == await write(kv, Write.Delete("a")) == (3, 0)
+    assert await write(kv, Write.Set("a", "anew")) == (4, 1)
+    assert await kv.read("a") == (b"a", b"anew", 4, 4, 1, 0)
+    assert await write(kv, Write.Delete("a")) == (5, 1)
+    assert await write(kv, Write.Batch({"p/1": "", "p/2": "", "q": ""}, ("b",))) == (6, 4)
+    assert await write(kv, Write.DeletePrefix("p/")) == (7, 2)
+    assert await keys(kv) == ([b"q"], False)
     assert [await kv.increment("n"), await kv.increment("n", 9), await kv.increment("n", -20)] == [1, 10, -10]
-    with pytest.raises(KeyValueStoreError.NotANumber):
-        await kv.increment("q")
 
 
-async def test_transactions(backend):
-    (kv,) = await stores(backend, 1)
-    absent = Compare(b"a", CompareTarget.VERSION, Comparison.EQUAL, 0)
-    done = await kv.txn([absent], [TxnPut(b"a", b"1"), TxnGet(b"a")], [TxnDelete(b"a")])
-    assert done.succeeded
-    entry = done.outcomes[1].entry
-    assert entry is not None
-    assert entry.value == b"1"
-    done = await kv.txn([absent], [TxnPut(b"a", b"2")], [TxnDelete(b"a")])
-    assert (done.succeeded, done.revision, done.changed) == (False, 2, 1)
+async def test_refusals_are_told_apart_and_change_nothing(kv):
+    longest, many = "k" * KV_KEY_BYTES, {f"k{i}": "v" for i in range(KV_BATCH_KEYS + 1)}
+    await kv.write(Write.Set(longest, b"v" * KV_VALUE_BYTES))
+    for error, *attempts in (
+        (Error.EmptyKey, kv.write(Write.Set("", "v")), kv.write(Write.Delete("")), kv.read("")),
+        (Error.KeyTooLarge, kv.write(Write.Set(longest + "k", "v")), kv.read(longest + "k")),
+        (Error.ValueTooLarge, kv.write(Write.Set("k", b"v" * (KV_VALUE_BYTES + 1)))),
+        (Error.BatchTooLarge, kv.write(Write.SetMulti(many)), kv.write(Write.SetMulti({}))),
+        (Error.BatchTooLarge, kv.write(Write.DeleteMulti(tuple(many)))),
+        (Error.ReservedKey, kv.write(Write.Set("_system:k", "v"))),
+        (Error.InvalidRequest, kv.write(Write.Batch({"a": ""}, ("a",)))),
+        (Error.InvalidRequest, kv.grant(LEASE_TTL_MIN_MS - 1), kv.grant(-1)),
+        (Error.Failed, kv.scan(limit=0), kv.scan(limit=KV_SCAN_MAX + 1)),
+        (Error.NotFound, kv.read("k")),
+        (Error.NotANumber, kv.increment(longest)),
+        (Error.FutureRevision, kv.read("k", revision=99)),
+        (Error.CompareFailed, kv.write(Write.CompareAndDelete(longest, "other"))),
+    ):
+        for attempt in attempts:
+            with pytest.raises(error):
+                await attempt
+    assert (await kv.scan()).revision == 1
 
 
-async def test_earlier_revisions_and_other_orders(backend):
-    (kv,) = await stores(backend, 1)
-    for n in range(4):
-        await kv.write(WriteCommand.Set(f"k{n}", "old"))
-    page = await kv.scan(limit=2)
-    await kv.write(WriteCommand.Batch({"k3": "new", "k9": "new"}, ("k2",)))
-    rest = await kv.scan(after=page.entries[-1].key, revision=page.revision)
-    assert [(entry.key, entry.value) for entry in rest.entries] == [(b"k2", b"old"), (b"k3", b"old")]
-    assert (await kv.read("k2", revision=4)).value == b"old"
-    key, value, *numbers = await kv.read("k9")  # as in 0.1.0
-    assert (key, value, numbers) == (b"k9", b"new", [5, 5, 1, 0])
-    with pytest.raises(KeyValueStoreError.FutureRevision):
-        await kv.read("k2", revision=99)
-    keys = await kv.scan(descending=True, keys_only=True, limit=2)
-    assert [(entry.key, entry.value) for entry in keys.entries] == [(b"k9", b""), (b"k3", b"")]
+async def test_a_scan_is_in_order_and_goes_on_at_its_revision(kv):
+    await kv.write(Write.SetMulti({key: "old" for key in ("p/2", "p/10", "p/1", "q", "p", b"p/\xff")}))
+    assert await keys(kv, "p/") == ([b"p/1", b"p/10", b"p/2", b"p/\xff"], False)
+    assert await keys(kv, "p", limit=2) == ([b"p", b"p/1"], True)
+    assert await keys(kv, "p", after=b"p/1", limit=2) == ([b"p/10", b"p/2"], True)
+    assert await keys(kv, "p", after="p/2") == ([b"p/\xff"], False)
+    assert await keys(kv, "nobody") == ([], False)
+    await kv.write(Write.Batch({"q": "new", "r": "new"}, (b"p/\xff",)))
+    rest = await kv.scan(after="p/2", revision=1)
+    assert [entry[:2] for entry in rest.entries] == [(b"p/\xff", b"old"), (b"q", b"old")]
+    assert (await kv.read(b"p/\xff", revision=1)).value == b"old"
+    last = await kv.scan(descending=True, keys_only=True, limit=2)
+    assert last.entries == ((b"r", b"", 2, 2, 1, 0), (b"q", b"", 1, 2, 2, 0))
 
 
-async def test_once_through_whichever_member(backend):
-    one, two, three = await stores(backend, 3)
-    assert await one.increment("n", idempotency_key="id") == 1
-    assert await two.increment("n", idempotency_key="id") == 1
+async def test_conditions_and_transactions(kv):
+    assert await write(kv, Write.CompareAndSwap("k", None, "1")) == (1, 1)
+    for wrong in (None, "2"):
+        with pytest.raises(Error.CompareFailed) as failed:
+            await kv.write(Write.CompareAndSwap("k", wrong, "3"))
+        assert failed.value.revision == 1
+    await kv.write(Write.CompareAndSwap("k", "1", "2"))
+    await kv.write(Write.CompareAndDelete("k", "2"))
+    absent = Compare(b"k", CompareTarget.VERSION, Comparison.EQUAL, 0)
+    done = await kv.txn([absent], [TxnPut(b"k", b"1"), TxnGet(b"k")], [TxnDelete(b"k")])
+    assert (done.succeeded, done.outcomes[1].entry.value) == (True, b"1")
+    done = await kv.txn([absent], [TxnPut(b"k", b"2")], [TxnDelete(b"k")])
+    assert (done.succeeded, done.revision, done.changed) == (False, 5, 1)
+
+
+async def test_reads_idempotency_keys_and_leases_hold_through_any_member(backend, found):
+    one, two, three = stores = await found(3, KvClient)
+    for i in range(9):
+        await stores[i % 3].write(Write.Set("k", str(i)))
+        assert (await stores[(i + 1) % 3].read("k")).value == b"%d" % i
+    assert [await store.increment("n", idempotency_key="id") for store in (one, two)] == [1, 1]
     assert await three.increment("n") == 2
-    with pytest.raises(KeyValueStoreError.RequestReused):
+    with pytest.raises(Error.RequestReused):
         await three.increment("n", 5, idempotency_key="id")
-
-
-async def test_leases_end_and_are_renewed_through_any_member(backend):
-    one, two, three = await stores(backend, 3)
-    lease = (await one.grant(LEASE_TTL_MIN_MS)).lease
-    await two.write(WriteCommand.Set("k", "v", lease=lease))
+    lease = (await one.grant(60_000)).lease
+    await two.write(Write.Set("k", "v", lease=lease))
     assert (await three.read("k")).lease == lease
     await three.keep_alive(lease)
-    revoked = await one.revoke(lease)
-    assert revoked.changed == 1
-    for refused in (one.keep_alive(lease), two.write(WriteCommand.Set("k", "v", lease=lease))):
-        with pytest.raises(KeyValueStoreError.LeaseNotFound):
+    assert (await one.revoke(lease)).changed == 1
+    for refused in (one.keep_alive(lease), two.write(Write.Set("k", "v", lease=lease))):
+        with pytest.raises(Error.LeaseNotFound):
             await refused
-    await two.write(WriteCommand.Set("short", "v", ttl_ms=LEASE_TTL_MIN_MS))
-    node: Any = two._node
-    await backend.until(lambda: node.kv.get(b"short") is None)
-    for ttl_ms in (LEASE_TTL_MIN_MS - 1, -1):
-        with pytest.raises(KeyValueStoreError.InvalidRequest):
-            await one.grant(ttl_ms)
+    await two.write(Write.Set("short", "v", ttl_ms=LEASE_TTL_MIN_MS))
+    await backend.until(lambda: backend.nodes[1].kv.get(b"short") is None)
 
 
-async def test_a_watch_sees_all_that_is_written_through_any_member(backend):
-    one, two, three = await stores(backend, 3)
-    await one.write(WriteCommand.Set("a/0", ""))
-    seen: list[tuple[int, KvChange, bytes]] = []
+async def test_a_watch_sees_all_that_is_written_through_any_member(found):
+    one, two, three = await found(3, KvClient)
+    await one.write(Write.Set("a/0", ""))
+    seen = []
 
     async def watch() -> None:
         async for revision, changes in three.watch("a/", after=0):
@@ -129,16 +130,11 @@ async def test_a_watch_sees_all_that_is_written_through_any_member(backend):
 
     watching = asyncio.create_task(watch())
     await asyncio.sleep(0)
-    await one.write(WriteCommand.Set("b", ""))
-    await two.write(WriteCommand.SetMulti({"a/1": "", "b": "", "a/2": ""}))
-    await one.write(WriteCommand.DeletePrefix("a/1"))
-    await two.write(WriteCommand.Set("a/0", "last"))
-    async with asyncio.timeout(30):
-        await watching
-    assert seen == [
-        (1, KvChange.PUT, b"a/0"),
-        (3, KvChange.PUT, b"a/1"),
-        (3, KvChange.PUT, b"a/2"),
-        (4, KvChange.DELETE, b"a/1"),
-        (5, KvChange.PUT, b"a/0"),
-    ]
+    await one.write(Write.Set("b", ""))
+    await two.write(Write.SetMulti({"a/1": "", "b": "", "a/2": ""}))
+    await one.write(Write.DeletePrefix("a/1"))
+    await two.write(Write.Set("a/0", "last"))
+    await asyncio.wait_for(watching, 30)
+    put, delete = KvChange.PUT, KvChange.DELETE
+    assert seen[:3] == [(1, put, b"a/0"), (3, put, b"a/1"), (3, put, b"a/2")]
+    assert seen[3:] == [(4, delete, b"a/1"), (5, put, b"a/0")]

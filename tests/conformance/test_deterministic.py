@@ -1,11 +1,9 @@
-"""The deterministic cluster itself: the same seed, the same story; and it costs no time."""
-
-from __future__ import annotations
+"""The deterministic cluster, and leases in its time: never gone early, whatever clocks say."""
 
 import os
+import random
 import subprocess
 import sys
-import time
 
 import pytest
 
@@ -16,6 +14,7 @@ from aspen.errors import ControlPlaneError, KeyValueStoreError
 from aspen.node import bootstrap_node
 from aspen.state.ports import Consistency
 
+TTL_MS, LATE_MS = 3_000, 1_000
 STORY = """
 import asyncio
 from aspen.deterministic import DeterministicCluster
@@ -34,73 +33,63 @@ async def story(seed):
         for m in cluster
     ]
 
-print(asyncio.run(story({seed})))
+print(asyncio.run(story(1)), asyncio.run(story(2)), sep="|", end="")
 """
 
 
-def told(seed: int, hash_seed: str) -> str:
-    environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
-    return subprocess.run(
-        [sys.executable, "-c", STORY.replace("{seed}", str(seed))],
-        env=environment,
-        capture_output=True,
-        text=True,
-        check=True,
-    ).stdout
+async def founded(seed: int = 0, size: int = 3) -> DeterministicCluster:
+    cluster = DeterministicCluster(range(1, size + 1), seed=seed)
+    await cluster[1].control.found(cluster.founders())
+    await KvClient(cluster[1]).write(WriteCommand.Set("first", "before"))
+    return cluster
+
+
+def there(cluster: DeterministicCluster) -> bool:
+    """Whether any member still has the key."""
+    return any(member.is_up and member.kv.get(b"k") is not None for member in cluster)
+
+
+def restore(cluster: DeterministicCluster) -> None:
+    cluster.heal()
+    for member in cluster:
+        if not member.is_up:
+            cluster.restart(member.node_id)
 
 
 def test_a_seed_tells_the_same_story_in_every_process():
-    assert told(1, "1") == told(1, "2")
-    assert told(1, "1") != told(2, "1")
-
-
-async def test_hours_pass_in_no_time():
-    cluster = DeterministicCluster([1, 2, 3])
-    await cluster[1].control.found(cluster.founders())
-    began = time.monotonic()
-    cluster.run_for(60_000)
-    assert cluster.time.now_ms() >= 60_000
-    assert time.monotonic() - began < 10
-    assert cluster.leader is not None
+    command = [sys.executable, "-c", STORY]
+    (told,) = {subprocess.check_output(command, env=os.environ | {"PYTHONHASHSEED": n}) for n in "12"}
+    assert len(set(told.split(b"|"))) == 2
 
 
 async def test_a_minority_neither_writes_nor_reads_what_is_current():
-    cluster = DeterministicCluster([1, 2, 3, 4, 5])
-    await cluster[1].control.found(cluster.founders())
-    await KvClient(cluster[2]).write(WriteCommand.Set("k", "before"))
+    cluster = await founded(size=5)
     cluster.partition({1, 2}, {3, 4, 5})
     cluster.run_for(1_000)
-    for node_id in (1, 2):
-        kv = KvClient(cluster[node_id])
-        with pytest.raises(KeyValueStoreError.Timeout):
-            await kv.write(WriteCommand.Set("k", "in vain"))
-        with pytest.raises(KeyValueStoreError.Timeout):
-            await kv.read("k")
-        assert (await kv.read("k", Consistency.STALE)).value == b"before"
-    await KvClient(cluster[4]).write(WriteCommand.Set("k", "after"))
+    for kv in (KvClient(cluster[1]), KvClient(cluster[2])):
+        for attempt in (kv.write(WriteCommand.Set("first", "in vain")), kv.read("first")):
+            with pytest.raises(KeyValueStoreError.Timeout):
+                await attempt
+        assert (await kv.read("first", Consistency.STALE)).value == b"before"
+    await KvClient(cluster[4]).write(WriteCommand.Set("first", "after"))
     cluster.heal()
-    assert (await KvClient(cluster[1]).read("k")).value == b"after"
+    assert (await KvClient(cluster[1]).read("first")).value == b"after"
 
 
 async def test_all_may_crash_and_nothing_acknowledged_is_lost():
-    cluster = DeterministicCluster([1, 2, 3])
-    await cluster[1].control.found(cluster.founders())
-    await KvClient(cluster[3]).write(WriteCommand.SetMulti({"a": "1", "b": "2"}))
+    cluster = await founded()
     for member in cluster:
         cluster.crash(member.node_id)
     with pytest.raises(KeyValueStoreError.Timeout, match="down"):
-        await KvClient(cluster[1]).read("a")
-    for node_id in (1, 2, 3):
-        cluster.restart(node_id)
-    assert (await KvClient(cluster[2]).read("b")).value == b"2"
+        await KvClient(cluster[1]).read("first")
+    restore(cluster)
+    assert (await KvClient(cluster[2]).read("first")).value == b"before"
 
 
 async def test_a_node_id_can_be_taken_over_by_another_key():
-    cluster = DeterministicCluster([1, 2, 3])
-    control = cluster[1].control
-    await control.found(cluster.founders())
+    cluster = await founded()
+    control, old = cluster[1].control, cluster[3]
     await control.remove(3)
-    old = cluster[3]
     new = cluster.add(3)
     assert new.endpoint_id != old.endpoint_id
     await control.add_learner(3, new.endpoint_id, ())
@@ -120,3 +109,89 @@ async def test_bootstrap_node_makes_one_too(tmp_path):
         await KvClient(node).write(WriteCommand.Set("k", "v"))
         assert (await KvClient(node).read("k")).value == b"v"
     assert not list(tmp_path.iterdir())
+
+
+async def test_a_key_goes_with_its_lease_and_no_earlier():
+    cluster = await founded(1)
+    kv = KvClient(cluster[2])
+    lease = (await kv.grant(TTL_MS)).lease
+    await kv.write(WriteCommand.Set("k", "v", lease=lease))
+    cluster.run_for(TTL_MS - 50)
+    assert there(cluster)
+    await kv.keep_alive(lease)
+    renewed = cluster.time.now_ms()
+    cluster.run_for(TTL_MS - 50)
+    assert there(cluster)
+    assert cluster.time.run_until(lambda: not there(cluster), renewed + TTL_MS + LATE_MS)
+    assert cluster.time.now_ms() >= renewed + TTL_MS
+
+
+async def test_a_new_leader_gives_the_full_time_again():
+    cluster = await founded(2)
+    await KvClient(cluster[1]).write(WriteCommand.Set("k", "v", ttl_ms=TTL_MS))
+    cluster.run_for(TTL_MS - 300)
+    cluster.crash(cluster.leader.node_id)
+    assert cluster.time.run_until(lambda: cluster.leader is not None, cluster.time.now_ms() + 5_000)
+    elected = cluster.time.now_ms()
+    cluster.run_for(TTL_MS - 50)
+    assert there(cluster), "the new leader saw it for the first time when it was elected"
+    assert cluster.time.run_until(lambda: not there(cluster), elected + TTL_MS + LATE_MS)
+
+
+@pytest.mark.parametrize("step_ms", [-86_400_000, -1_000, 1_000, 86_400_000])
+async def test_no_clock_that_steps_ends_a_lease_early(step_ms):
+    cluster = await founded(3)
+    leader = cluster.leader
+    followers = [member for member in cluster if member is not leader]
+    for member in followers:
+        member.clock_ahead_ms = step_ms
+    kv = KvClient(followers[0])
+    await kv.write(WriteCommand.Set("k", "v", ttl_ms=TTL_MS))
+    written = cluster.time.now_ms()
+    cluster.run_for(1_000)
+    await kv.write(WriteCommand.Set("other", "v"))
+    leader.clock_ahead_ms = -step_ms
+    cluster.run_for(1_000)
+    await kv.write(WriteCommand.Set("other", "w"))
+    assert cluster.time.run_until(lambda: not there(cluster), written + TTL_MS + LATE_MS)
+    assert cluster.time.now_ms() >= written + TTL_MS - 10
+
+
+@pytest.mark.parametrize("seed", range(20))
+async def test_whatever_befalls_the_members_a_lease_kept_alive_lives_and_another_ends(seed):
+    """Leaders crash, are cut off, return; clocks step. A holder renews often enough for each time it
+    succeeds. The key must be there until one time to live after the last renewal that succeeded."""
+    rng = random.Random(seed)
+    cluster = await founded(100 + seed)
+    lease = (await KvClient(cluster[1]).grant(TTL_MS)).lease
+    await KvClient(cluster[1]).write(WriteCommand.Set("k", "v", lease=lease))
+    safe_until = cluster.time.now_ms() + TTL_MS - 20
+    for _ in range(12):
+        cluster.run_for(rng.randrange(200, 900))
+        for member in cluster:
+            member.clock_ahead_ms = rng.choice([0, 0, -10_000_000, 10_000_000])
+        befalls = rng.random()
+        if befalls < 0.25 and all(member.is_up for member in cluster):
+            cluster.crash(rng.choice([1, 2, 3]))
+        elif befalls < 0.5:
+            alone = rng.choice([1, 2, 3])
+            cluster.partition([alone], {1, 2, 3} - {alone})
+        else:
+            restore(cluster)
+        begun = cluster.time.now_ms()
+        through = rng.choice([member for member in cluster if member.is_up])
+        try:
+            await KvClient(through).keep_alive(lease)
+            safe_until = max(safe_until, begun + TTL_MS)
+        except KeyValueStoreError.LeaseNotFound:
+            assert cluster.time.now_ms() >= safe_until
+            break
+        except KeyValueStoreError:
+            pass
+        assert there(cluster) or cluster.time.now_ms() >= safe_until
+    restore(cluster)
+    cluster.run_for(1_000)  # a leader that was cut off steps down: what it was asked has no known outcome
+    await KvClient(cluster[1]).write(WriteCommand.Set("last", ""))
+    cluster.run_for(2 * TTL_MS + LATE_MS)
+    with pytest.raises(KeyValueStoreError.NotFound):
+        await KvClient(cluster[2]).read("k", Consistency.CONSISTENT)

@@ -9,8 +9,6 @@ import random
 from collections.abc import Awaitable
 from typing import Any
 
-import pytest
-
 from aspen.api import KvClient, WriteCommand
 from aspen.deterministic import DeterministicCluster, DeterministicMember
 from aspen.errors import ControlPlaneError, KeyValueStoreError, NoLeader, OutcomeUnknown
@@ -37,7 +35,6 @@ class Story:
         """Keys that ever were in a membership."""
         self.written: dict[str, str] = {}
         """Keys of the store whose last write was acknowledged, and it."""
-        self.doubtful: set[str] = set()
         self._next_id = 10
         for member in self.cluster:
             self._watch(member)
@@ -56,14 +53,15 @@ class Story:
         up = [member for member in self.cluster if member.is_up and member.node_id in FOUNDERS]
         return self.rng.choice(up)
 
-    # --- what befalls them --------------------------------------------------------------------
+    def _stranger(self) -> tuple[int, bytes]:
+        self._next_id += 1
+        return self._next_id, Identity.from_seed(self.rng.randbytes(32)).endpoint_id
 
     def trouble(self) -> None:
         """Something happens soon, in the midst of what is asked next."""
         delay = self.rng.uniform(0, self.rng.choice([0.01, 0.4]))
-        troubles = [*2 * [self._crash], self._cut, *2 * [self._heal], *3 * [self._rival]]
-        befalls = self.rng.choice(troubles)
-        self.cluster.time.call_later(delay, befalls)
+        troubles = [*2 * [self._crash], self._cut, *2 * [self.cluster.heal], *3 * [self._rival]]
+        self.cluster.time.call_later(delay, self.rng.choice(troubles))
 
     def _crash(self) -> None:
         up = [n for n in FOUNDERS if self.cluster[n].is_up]
@@ -80,28 +78,24 @@ class Story:
         alone = self.rng.choice(FOUNDERS)
         self.cluster.partition({alone}, {member.node_id for member in self.cluster} - {alone})
 
-    def _heal(self) -> None:
-        self.cluster.heal()
-
     def _rival(self) -> None:
         """Another change, from another member, at the same time."""
         member = self.somebody()
-        key = Identity.from_seed(self.rng.randbytes(32)).endpoint_id
-        self._next_id += 1
+        node_id, key = self._stranger()
         try:
-            change = AddLearner(self._next_id, key, ()).change(member.roster)
+            change = AddLearner(node_id, key, ()).change(member.roster)
         except ControlPlaneError:
             return
         if member.roster.members and not member.removed and change is not None:
             self.rivals[key] = member.time.create_future()
             member.driver.propose(MARKER, self.rivals[key], change=change)
 
-    # --- what is asked ------------------------------------------------------------------------
-
     async def ask(self) -> None:
         match self.rng.randrange(6):
             case 0 | 1:
-                await self._add()
+                node_id, key = self._stranger()
+                adding = self.somebody().control.add_learner(node_id, key, (), timeout_ms=800)
+                self.told[key] = await self._fate(adding)
             case 2:
                 await self._fate(self.somebody().control.transfer_leader(self.rng.choice(FOUNDERS), 800))
             case 3:
@@ -110,12 +104,6 @@ class Story:
                     await self._fate(self.somebody().control.remove(self.rng.choice(learners), 800))
             case _:
                 await self._write()
-
-    async def _add(self) -> None:
-        key = Identity.from_seed(self.rng.randbytes(32)).endpoint_id
-        self._next_id += 1
-        control = self.somebody().control
-        self.told[key] = await self._fate(control.add_learner(self._next_id, key, (), timeout_ms=800))
 
     async def _fate(self, attempt: Awaitable[None]) -> str:
         try:
@@ -133,13 +121,9 @@ class Story:
         except KeyValueStoreError.Timeout:
             return  # certainly not written
         except KeyValueStoreError:
-            self.doubtful.add(key)
             self.written.pop(key, None)
             return
         self.written[key] = value
-        self.doubtful.discard(key)
-
-    # --- the end ------------------------------------------------------------------------------
 
     async def end(self) -> None:
         """All is well again: everybody up, nobody cut off, and time to agree."""
@@ -152,59 +136,38 @@ class Story:
         for node_id in FOUNDERS:
             await cluster[node_id].read_barrier()
         for key, future in self.rivals.items():
-            assert future.done()
-            match future.exception():
-                case None:
-                    self.told[key] = DONE if future.result() is True else REFUSED
-                case NoLeader():
-                    self.told[key] = REFUSED
-                case OutcomeUnknown():
-                    self.told[key] = UNKNOWN
-                case error:
-                    raise AssertionError(f"not a fate: {error!r}")
+            if future.exception() is None:
+                self.told[key] = DONE if future.result() is True else REFUSED
+            else:
+                self.told[key] = {NoLeader: REFUSED, OutcomeUnknown: UNKNOWN}[type(future.exception())]
 
     def check(self) -> None:
         members = [self.cluster[node_id] for node_id in FOUNDERS]
         for key, told in self.told.items():
-            if told == DONE:
-                assert key in self.seen
-            elif told == REFUSED:
-                assert key not in self.seen
+            assert told == UNKNOWN or (key in self.seen) == (told == DONE)
         assert len({member.roster for member in members}) == 1
         assert members[0].roster.conf_state.voters == FOUNDERS
         tables = [member._store.tables for member in members]
         for name in STATE_TABLES:
             assert tables[0][name].pairs == tables[1][name].pairs == tables[2][name].pairs
         for key, value in self.written.items():
-            entry = members[0].kv.get(key.encode())
-            assert entry is not None
-            assert entry.value == value.encode()
+            assert members[0].kv.get(key.encode()).value == value.encode()
 
 
-async def play(seed: int, steps: int = 40) -> Story:
-    story = Story(seed)
-    cluster = story.cluster
-    await cluster[1].control.found(cluster.founders())
-    for _ in range(steps):
-        if story.rng.random() < 0.5:
-            story.trouble()
-        await story.ask()
-        cluster.run_for(story.rng.randrange(200))
-    await story.end()
-    return story
-
-
-@pytest.mark.parametrize("seed", range(25))
-async def test_no_fate_is_a_lie(seed, monkeypatch):
+async def test_no_fate_is_a_lie(monkeypatch):
     monkeypatch.setattr("aspen.limits.RAFT_PROPOSE_MS", 600)
     monkeypatch.setattr("aspen.limits.RAFT_READ_MS", 600)
-    story = await play(seed)
-    story.check()
-
-
-async def test_the_stories_are_eventful(monkeypatch):
-    """Every outcome occurs, or the test above would prove little."""
-    monkeypatch.setattr("aspen.limits.RAFT_PROPOSE_MS", 600)
-    monkeypatch.setattr("aspen.limits.RAFT_READ_MS", 600)
-    outcomes = {told for seed in range(12) for told in (await play(seed)).told.values()}
-    assert outcomes == {DONE, REFUSED, UNKNOWN}
+    outcomes = set()
+    for seed in range(25):
+        print("seed", seed)
+        story = Story(seed)
+        await story.cluster[1].control.found(story.cluster.founders())
+        for _ in range(40):
+            if story.rng.random() < 0.5:
+                story.trouble()
+            await story.ask()
+            story.cluster.run_for(story.rng.randrange(200))
+        await story.end()
+        story.check()
+        outcomes.update(story.told.values())
+    assert outcomes == {DONE, REFUSED, UNKNOWN}, "every outcome occurs, or the stories would prove little"

@@ -1,20 +1,10 @@
 """What `ZoneStore` promises, held to by every backend alike."""
 
 from collections.abc import AsyncIterator
-from typing import Any
 
 import pytest
-from backends import Backend
 
-from aspen.api import (
-    InitRequest,
-    NewZone,
-    RaftControlClient,
-    RecordChange,
-    RecordSet,
-    ZoneClient,
-    ZoneStore,
-)
+from aspen.api import NewZone, RecordChange, RecordSet, ZoneClient
 from aspen.errors import ZoneError
 from aspen.state.ports import Consistency
 
@@ -27,30 +17,16 @@ www 30 A 192.0.2.1
 """
 
 
-async def founded(backend: Backend, count: int) -> list[Any]:
-    nodes = await backend.start(count)
-    await RaftControlClient(nodes[0]).init(InitRequest([backend.named(node) for node in nodes]))
-    return nodes
-
-
-async def one(backend: Backend) -> ZoneStore:
-    (node,) = await founded(backend, 1)
-    return ZoneClient(node)
-
-
-async def test_what_is_written_through_one_member_is_read_through_all(backend):
-    stores = [ZoneClient(node) for node in await founded(backend, 3)]
+async def test_what_is_written_through_one_member_is_read_through_all(found):
+    stores = await found(3, ZoneClient)
     made = await stores[0].create(NEW)
     assert (made.serial, made.changed) == (1, 3)
-    changed = await stores[1].change(
-        "example.com.",
-        [RecordChange("set", "www", "A", ("192.0.2.1",), 300), RecordChange("add", "@", "MX", ("10 www",))],
-    )
+    address = RecordChange("set", "www", "A", ("192.0.2.1",), 300)
+    changed = await stores[1].change("example.com.", [address, RecordChange("add", "@", "MX", ("10 www",))])
     assert (changed.serial, changed.changed) == (2, 2)
+    www = RecordSet("www.example.com.", "A", 300, ("192.0.2.1",))
     for store in stores:
-        assert await store.records("example.com", "www") == [
-            RecordSet("www.example.com.", "A", 300, ("192.0.2.1",))
-        ]
+        assert await store.records("example.com", "www") == [www]
         assert [summary.serial for summary in await store.list_zones()] == [2]
     settings = await stores[2].configure("example.com", consistency="leader", update_keys=("Key.",))
     assert (settings.consistency, settings.update_keys, settings.enabled) == ("leader", ("key.",), True)
@@ -60,35 +36,32 @@ async def test_what_is_written_through_one_member_is_read_through_all(backend):
         await stores[1].records("example.com")
 
 
-async def test_refusals_say_what_and_why_and_change_nothing(backend):
-    store = await one(backend)
+async def test_refusals_say_what_and_why_and_change_nothing(found):
+    (store,) = await found(1, ZoneClient)
     await store.create(NEW)
-    with pytest.raises(ZoneError.Exists):
-        await store.create(NEW)
     with pytest.raises(ZoneError.RuleBroken) as caught:
         await store.change("example.com", [RecordChange("add", "ns1", "CNAME", ("www",))])
     assert caught.value.rule == "cname-alone"
     assert caught.value.record == "ns1.example.com. IN CNAME www.example.com."
-    with pytest.raises(ZoneError.RuleBroken, match="`www IN A nonsense`"):
-        await store.change("example.com", [RecordChange("add", "www", "A", ("nonsense",))])
-    with pytest.raises(ZoneError.RuleBroken, match="not a setting"):
-        await store.configure("example.com", nonsense=True)
-    with pytest.raises(ZoneError.RuleBroken):
-        await store.records("example.com", rrtype="NOPE")
-    with pytest.raises(ZoneError.Limit):
-        await store.change("example.com", [])
-    for attempt in (
-        store.delete("example.org"),
-        store.configure("example.org"),
-        store.export_zone("example.org"),
+    nonsense = RecordChange("add", "www", "A", ("nonsense",))
+    for attempt, error, says in (
+        (store.create(NEW), ZoneError.Exists, None),
+        (store.import_zone("example.com", FILE, replace=False), ZoneError.Exists, None),
+        (store.change("example.com", [nonsense]), ZoneError.RuleBroken, "`www IN A nonsense`"),
+        (store.configure("example.com", nonsense=True), ZoneError.RuleBroken, "not a setting"),
+        (store.records("example.com", rrtype="NOPE"), ZoneError.RuleBroken, None),
+        (store.change("example.com", []), ZoneError.Limit, None),
+        (store.delete("example.org"), ZoneError.NotFound, None),
+        (store.configure("example.org"), ZoneError.NotFound, None),
+        (store.export_zone("example.org"), ZoneError.NotFound, None),
     ):
-        with pytest.raises(ZoneError.NotFound):
+        with pytest.raises(error, match=says):
             await attempt
     assert [summary.serial for summary in await store.list_zones(Consistency.STALE)] == [1]
 
 
-async def test_master_files_go_in_and_come_out(backend):
-    store = await one(backend)
+async def test_master_files_go_in_and_come_out(found):
+    (store,) = await found(1, ZoneClient)
 
     async def pieces() -> AsyncIterator[bytes]:
         for start in range(0, len(FILE), 7):
@@ -99,12 +72,8 @@ async def test_master_files_go_in_and_come_out(backend):
     text = await store.export_zone("example.com")
     assert (await store.import_zone("example.com", text.encode())).serial == 41
     assert await store.export_zone("example.com") == text.replace(" 40 7200", " 41 7200")
-    with pytest.raises(ZoneError.Exists):
-        await store.import_zone("example.com", FILE, replace=False)
-    with pytest.raises(ZoneError.RuleBroken) as caught:
-        await store.import_zone("example.com", FILE + b"www CNAME ns1\n")
-    assert (caught.value.line, caught.value.rule) == (6, "cname-alone")
-    with pytest.raises(ZoneError.RuleBroken) as caught:
-        await store.import_zone("example.com", b"$INCLUDE x\n")
-    assert (caught.value.line, caught.value.rule) == (1, "syntax")
+    for wrong, line, rule in ((FILE + b"www CNAME ns1\n", 6, "cname-alone"), (b"$INCLUDE x\n", 1, "syntax")):
+        with pytest.raises(ZoneError.RuleBroken) as caught:
+            await store.import_zone("example.com", wrong)
+        assert (caught.value.line, caught.value.rule) == (line, rule)
     assert len(await store.records("example.com")) == 4

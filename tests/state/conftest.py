@@ -1,7 +1,5 @@
 """The helpers beside this file are plain modules, found by path."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

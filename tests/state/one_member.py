@@ -1,7 +1,5 @@
 """A cluster of one member without consensus."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from aspen.state.commands import Command, Result, encode_command, validate_command

@@ -3,10 +3,11 @@
 from typing import Any
 
 import pytest
+from one_member import OneMember
 
+from aspen.api import TxnGet, TxnPut
 from aspen.limits import KV_REQUEST_MS, LEASE_RETRY_MS
-from aspen.state.apply import ApplyContext
-from aspen.state.kv.apply import HANDLERS, LmdbLeases
+from aspen.state.kv.apply import LmdbLeases
 from aspen.state.kv.commands import (
     KvDelete,
     KvIncrement,
@@ -14,44 +15,35 @@ from aspen.state.kv.commands import (
     KvOnce,
     KvRefused,
     KvReplayed,
-    KvResult,
     KvSet,
     KvTxn,
-    KvTxnResult,
     LeaseExpire,
     LeaseGrant,
     LeaseKeepAlive,
     LeaseRevoke,
-    TxnGet,
-    TxnPut,
 )
 from aspen.state.kv.reader import KvRange, LmdbKv
 from aspen.state.lease_expiry import LeaseClock
-from aspen.state.store.memory import MemoryStore
 
 
-class Log:
-    """Commands, applied one after the other."""
-
+class Log(OneMember):
     def __init__(self) -> None:
-        self.store = MemoryStore()
+        super().__init__()
         self.kv, self.leases = LmdbKv(self.store), LmdbLeases(self.store)
-        self.index = 0
-        self.time_ms = 1_000
 
-    def do(self, command: Any) -> Any:
-        self.index += 1
-        with self.store.write() as txn:
-            context = ApplyContext(self.store, txn, self.index, self.time_ms)
-            return HANDLERS[type(command)](context, command)
+    def set(self, keys: str, **options: int) -> Any:
+        """Set keys of one letter each."""
+        return self.apply(KvSet(tuple((key.encode(), b"1") for key in keys), **options))
+
+    def count_once(self, request: int, delta: int = 1) -> Any:
+        return self.apply(KvOnce(b"%d" % request, KvIncrement(b"n", delta)))
 
     def keys(self) -> list[bytes]:
         return [entry.key for entry in self.kv.scan(KvRange(), 10_000, 10**9).entries]
 
-    def sizes(self) -> tuple[int, int, int]:
-        """Leases, attached keys, renewals."""
-        tables = self.store.tables
-        return tuple(len(tables[name].keys) for name in ("leases", "lease_keys", "leases_by_renewal"))  # type: ignore[return-value]
+    def sizes(self, *tables: str) -> tuple[int, ...]:
+        tables = tables or ("leases", "lease_keys", "leases_by_renewal")
+        return tuple(len(self.store.tables[name].keys) for name in tables)
 
 
 @pytest.fixture
@@ -59,204 +51,122 @@ def log():
     return Log()
 
 
-def test_a_lease_takes_its_keys_along_at_one_revision(log):
-    lease = log.do(LeaseGrant(5_000)).lease
-    assert lease == log.index
-    log.do(KvSet(((b"a", b""), (b"b", b"")), lease=lease))
-    log.do(KvTxn((), (TxnPut(b"c", b"", lease), TxnPut(b"d", b""))))
-    entry = log.kv.get(b"a")
-    assert entry is not None
-    assert entry.lease == lease
-    found = log.leases.get(lease)
-    assert found is not None
-    assert found.keys == 3
+def test_a_lease_takes_its_keys_along_at_one_revision_and_nothing_is_attached_after(log):
+    lease = log.apply(LeaseGrant(5_000)).lease
+    log.set("ab", lease=lease)
+    attach = KvTxn((), (TxnPut(b"d", b""), TxnPut(b"c", b"", lease)))
+    log.apply(attach)
+    assert (lease, log.kv.get(b"a").lease, log.leases.get(lease).keys) == (1, 1, 3)
     assert log.leases.keys(lease, 10) == [b"a", b"b", b"c"]
-    ended = log.do(LeaseRevoke(lease))
+    ended = log.apply(LeaseRevoke(lease))
     assert (ended.changed, ended.revision) == (3, 3)
-    assert log.keys() == [b"d"]
-    assert log.sizes() == (0, 0, 0)
-    refused = log.do(LeaseRevoke(lease))
-    assert (refused.code, refused.revision) == ("lease_not_found", 3)
+    for refused in (*map(log.apply, (LeaseRevoke(1), LeaseKeepAlive((1,)), attach)), log.set("a", lease=1)):
+        assert (refused.code, refused.revision) == ("lease_not_found", 3)
+    assert (log.keys(), log.kv.get(b"d").version, log.sizes()) == ([b"d"], 1, (0, 0, 0))
 
 
 def test_a_key_leaves_its_lease_when_it_is_set_deleted_or_given_another(log):
-    one, two = log.do(LeaseGrant(5_000)).lease, log.do(LeaseGrant(5_000)).lease
-    log.do(KvSet(((b"a", b""), (b"b", b""), (b"c", b""), (b"d", b"1")), lease=one))
-    log.do(KvSet(((b"a", b""),)))
-    log.do(KvDelete((b"b",)))
-    log.do(KvSet(((b"c", b""),), lease=two))
-    log.do(KvIncrement(b"d", 1))
-    assert log.leases.keys(one, 10) == [b"d"], "counting up keeps the lease"
-    assert log.leases.keys(two, 10) == [b"c"]
-    log.do(LeaseRevoke(one))
+    one, two = log.apply(LeaseGrant(5_000)).lease, log.apply(LeaseGrant(5_000)).lease
+    log.set("abcd", lease=one)
+    log.set("a")
+    log.set("c", lease=two)
+    log.apply(KvDelete((b"b",)), KvIncrement(b"d", 1))
+    assert (log.leases.keys(one, 10), log.leases.keys(two, 10)) == ([b"d"], [b"c"]), "counting up keeps it"
+    log.apply(LeaseRevoke(one))
     assert log.keys() == [b"a", b"c"]
 
 
-def test_nothing_is_attached_to_a_lease_that_is_not_there(log):
-    for command in (KvSet(((b"a", b""),), lease=9), KvTxn((), (TxnPut(b"b", b""), TxnPut(b"a", b"", 9)))):
-        refused = log.do(command)
-        assert isinstance(refused, KvRefused)
-        assert refused.code == "lease_not_found"
-    assert log.keys() == []
-    assert log.do(LeaseKeepAlive((9,))).code == "lease_not_found"
-
-
 def test_a_time_to_live_goes_with_the_last_of_its_keys(log):
-    first = log.do(KvSet(((b"a", b""), (b"b", b"")), ttl_ms=5_000))
-    assert isinstance(first, KvResult)
-    assert first.lease == log.index
-    log.do(KvSet(((b"a", b""),)))
-    assert log.leases.get(first.lease) is not None
-    log.do(KvDelete((b"b",)))
+    assert log.set("ab", ttl_ms=5_000).lease == log.index == 1
+    log.set("a")
+    assert log.leases.get(1) is not None
+    log.apply(KvDelete((b"b",)))
     assert log.sizes() == (0, 0, 0)
-    log.do(KvSet(((b"a", b""),), ttl_ms=5_000))
-    log.do(KvSet(((b"a", b""),), ttl_ms=5_000))
+    log.set("a", ttl_ms=5_000)
+    log.set("a", ttl_ms=5_000)
     assert log.sizes() == (1, 1, 1), "set again, its time begins anew"
 
 
 def test_a_renewal_that_comes_first_wins(log):
-    lease = log.do(LeaseGrant(5_000)).lease
-    log.do(KvSet(((b"a", b""),), lease=lease))
-    log.do(LeaseKeepAlive((lease, 77)))
-    assert log.do(LeaseExpire(((lease, lease),))).changed == 0
-    assert log.keys() == [b"a"]
-    assert log.do(LeaseExpire(((lease, 3), (77, 3)))).changed == 1
-    assert log.sizes() == (0, 0, 0)
+    lease = log.apply(LeaseGrant(5_000)).lease
+    log.set("a", lease=lease)
+    log.apply(LeaseKeepAlive((lease, 77)))
+    assert (log.apply(LeaseExpire(((lease, lease),))).changed, log.keys()) == (0, [b"a"])
+    assert (log.apply(LeaseExpire(((lease, 3), (77, 3)))).changed, log.sizes()) == (1, (0, 0, 0))
 
 
 def test_many_keys_go_in_several_commands_and_nobody_joins_or_renews_meanwhile(log, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_DELETE_RANGE_KEYS", 2)
-    lease = log.do(LeaseGrant(5_000)).lease
-    log.do(KvSet(tuple((b"%d" % n, b"") for n in range(5)), lease=lease))
-    assert log.do(LeaseRevoke(lease)).changed == 2
-    assert log.do(LeaseKeepAlive((lease,))).code == "lease_not_found"
-    assert log.do(KvSet(((b"x", b""),), lease=lease)).code == "lease_not_found"
-    clock = LeaseClock(log.leases)
-    ended = 2
-    for now_ms in range(0, 1_000, 200):
-        command, _ = clock.due(now_ms)
-        if command is not None:
-            ended += log.do(command).changed
-    assert (ended, log.keys(), log.sizes()) == (5, [], (0, 0, 0))
+    lease, clock = log.apply(LeaseGrant(5_000)).lease, LeaseClock(log.leases)
+    log.set("abcde", lease=lease)
+    assert log.apply(LeaseRevoke(lease)).changed == 2
+    assert log.apply(LeaseKeepAlive((lease,))).code == log.set("x", lease=lease).code == "lease_not_found"
+    due = (clock.due(now_ms)[0] for now_ms in range(0, 1_000, 200))
+    assert sum(log.apply(command).changed for command in due if command is not None) == 3
+    assert (log.keys(), log.sizes()) == ([], (0, 0, 0))
 
 
-def test_too_many_leases_are_refused(log, monkeypatch):
+def test_too_many_leases_and_too_many_remembered_answers_are_refused(log, monkeypatch):
     monkeypatch.setattr("aspen.limits.LEASES", 1)
-    log.do(LeaseGrant(5_000))
-    assert log.do(LeaseGrant(5_000)).code == "too_many"
-    assert log.do(KvSet(((b"a", b""),), ttl_ms=5_000)).code == "too_many"
+    monkeypatch.setattr("aspen.limits.KV_REQUESTS", 1)
+    assert log.apply(LeaseGrant(5_000)).lease == 1
+    assert log.apply(LeaseGrant(5_000)).code == log.set("a", ttl_ms=5_000).code == "too_many"
     assert log.keys() == []
+    first = log.count_once(1)
+    assert (log.count_once(2).code, log.count_once(1)) == ("too_many", KvReplayed(first))
 
 
-# --- the leader's count -------------------------------------------------------------------------
-
-
-def test_the_count_begins_when_a_renewal_is_seen(log):
-    lease = log.do(LeaseGrant(1_000)).lease
-    clock = LeaseClock(log.leases)
-    assert clock.due(0) == (None, False)
-    assert clock.due(999) == (None, False)
-    log.do(LeaseKeepAlive((lease,)))
-    assert clock.due(1_200) == (None, False), "renewed just in time"
-    assert clock.due(2_199) == (None, False)
-    command, _ = clock.due(2_200)
-    assert command == LeaseExpire(((lease, 2),))
-
-
-def test_an_expiry_that_did_not_come_about_is_proposed_again(log):
-    log.do(LeaseGrant(1_000))
-    clock = LeaseClock(log.leases)
-    clock.due(0)
-    first, _ = clock.due(1_000)
-    assert first is not None
-    assert clock.due(1_200)[0] is None
-    again, _ = clock.due(1_000 + LEASE_RETRY_MS)
-    assert again == first
-    log.do(first)
-    assert clock.due(1_000 + 2 * LEASE_RETRY_MS)[0] is None
+def test_the_count_begins_when_a_renewal_is_seen_and_an_expiry_is_proposed_until_it_comes_about(log):
+    lease, clock = log.apply(LeaseGrant(1_000)).lease, LeaseClock(log.leases)
+    assert clock.due(0) == clock.due(999) == (None, False)
+    log.apply(LeaseKeepAlive((lease,)))
+    assert clock.due(1_200) == clock.due(2_199) == (None, False), "renewed just in time"
+    expiry = LeaseExpire(((lease, 2),))
+    assert [clock.due(2_200 + ms)[0] for ms in (0, 200, LEASE_RETRY_MS)] == [expiry, None, expiry]
+    log.apply(expiry)
+    assert clock.due(2_200 + 2 * LEASE_RETRY_MS)[0] is None
 
 
 def test_a_new_leadership_gives_every_lease_its_full_time(log):
-    log.do(LeaseGrant(1_000))
-    clock = LeaseClock(log.leases)
-    clock.due(0)
-    assert clock.due(900)[0] is None
-    assert clock.due(50)[0] is None, "another leadership has begun"
-    assert clock.due(1_049)[0] is None
-    assert clock.due(1_050)[0] is not None
+    log.apply(LeaseGrant(1_000))
+    clock, times_ms = LeaseClock(log.leases), (0, 900, 50, 1_049, 1_050)  # each leadership counts from 0
+    assert [now_ms for now_ms in times_ms if clock.due(now_ms)[0] is not None] == [1_050]
 
 
 def test_more_renewals_than_one_turn_takes_in_are_taken_in_turns(log, monkeypatch):
     monkeypatch.setattr("aspen.state.lease_expiry.LEASE_READ", 3)
     monkeypatch.setattr("aspen.state.lease_expiry.LEASE_BATCH", 4)
-    for _ in range(10):
-        log.do(LeaseGrant(1_000))
-    clock = LeaseClock(log.leases)
-    turns = 1
-    while clock.due(0 if turns == 1 else 1)[1]:
-        turns += 1
-    assert turns == 4
-    ended: list[int] = []
-    more = True
+    log.apply(*10 * [LeaseGrant(1_000)])
+    clock, ended, more = LeaseClock(log.leases), [], True
+    assert [clock.due(now_ms)[1] for now_ms in (0, 1, 1, 1)] == [True, True, True, False]
     while more:
         command, more = clock.due(1_001)
-        if command is not None:
-            ended += [lease for lease, _ in command.leases]
+        ended += [] if command is None else [lease for lease, _ in command.leases]
     assert sorted(ended) == list(range(1, 11))
 
 
-# --- once ---------------------------------------------------------------------------------------
-
-
-def test_a_request_sent_again_is_answered_as_before(log):
-    once = KvOnce(b"id", KvIncrement(b"n", 1))
-    first = log.do(once)
-    assert first == KvIncrementResult(1, 1)
-    log.do(KvIncrement(b"n", 10))
-    assert log.do(once) == KvReplayed(first)
-    refused = log.do(KvOnce(b"id", KvIncrement(b"n", 2)))
-    assert refused == KvRefused("request_reused", "the idempotency key stood for another request", 2)
-    entry = log.kv.get(b"n")
-    assert entry is not None
-    assert entry.value == b"11"
-
-
-def test_refusals_and_failed_comparisons_are_remembered_too(log):
-    refused = log.do(KvOnce(b"1", KvSet(((b"a", b""),), lease=9)))
-    found = log.do(KvOnce(b"2", KvTxn((), (TxnGet(b"a"),))))
-    assert isinstance(found, KvTxnResult)
-    log.do(LeaseGrant(1_000))
-    log.do(KvSet(((b"a", b""),)))
-    assert log.do(KvOnce(b"1", KvSet(((b"a", b""),), lease=9))) == KvReplayed(refused)
-    assert log.do(KvOnce(b"2", KvTxn((), (TxnGet(b"a"),)))) == KvReplayed(found)
+def test_a_request_sent_again_is_answered_as_before_also_if_it_was_refused(log):
+    requests = KvIncrement(b"n", 1), KvSet(((b"a", b""),), lease=4), KvTxn((), (TxnGet(b"a"),))
+    once = [KvOnce(b"%d" % number, request) for number, request in enumerate(requests)]
+    first = [log.apply(request) for request in once]
+    assert (first[0], first[1].code, first[2].succeeded) == (KvIncrementResult(1, 1), "lease_not_found", True)
+    log.apply(LeaseGrant(1_000), KvIncrement(b"n", 10), KvSet(((b"a", b""),)))
+    assert [log.apply(request) for request in once] == [KvReplayed(answer) for answer in first]
+    reused = KvRefused("request_reused", "the idempotency key stood for another request", 3)
+    assert (log.count_once(0, delta=2), log.kv.get(b"n").value) == (reused, b"11")
 
 
 def test_answers_are_forgotten_after_ten_minutes_and_not_before(log):
-    for n in range(50):
-        log.do(KvOnce(b"%d" % n, KvIncrement(b"n", 1)))
+    answers = [log.count_once(n) for n in range(50)]
     log.time_ms += KV_REQUEST_MS - 1
-    assert isinstance(log.do(KvOnce(b"7", KvIncrement(b"n", 1))), KvReplayed)
+    assert log.count_once(7) == KvReplayed(answers[7])
     log.time_ms += 1
-    assert log.do(KvOnce(b"7", KvIncrement(b"n", 1))).value == 51
-    for n in range(100, 110):
-        log.do(KvOnce(b"%d" % n, KvIncrement(b"n", 1)))
-    tables = log.store.tables
-    assert len(tables["requests"].keys) == len(tables["requests_by_time"].keys) == 11
+    assert [log.count_once(n).value for n in (7, *range(100, 110))] == list(range(51, 62))
+    assert log.sizes("requests", "requests_by_time") == (11, 11)
 
 
 def test_an_answer_too_long_to_keep_is_owned_up_to(log):
-    log.do(KvSet(((b"a", bytes(10_000)),)))
+    log.apply(KvSet(((b"a", bytes(10_000)),)))
     once = KvOnce(b"id", KvTxn((), (TxnGet(b"a"), TxnPut(b"b", b""))))
-    assert isinstance(log.do(once), KvTxnResult)
-    again = log.do(once)
-    assert isinstance(again, KvReplayed)
-    assert isinstance(again.result, KvRefused)
-    assert again.result.code == "result_too_large"
-    assert log.kv.revision() == 2
-
-
-def test_when_too_much_is_remembered_what_is_new_is_refused(log, monkeypatch):
-    monkeypatch.setattr("aspen.limits.KV_REQUESTS", 1)
-    log.do(KvOnce(b"1", KvIncrement(b"n", 1)))
-    assert log.do(KvOnce(b"2", KvIncrement(b"n", 1))).code == "too_many"
-    assert isinstance(log.do(KvOnce(b"1", KvIncrement(b"n", 1))), KvReplayed)
+    assert log.apply(once).succeeded
+    assert (log.apply(once).result.code, log.kv.revision()) == ("result_too_large", 2)

@@ -34,15 +34,12 @@ class Packets:
     ],
 )
 def test_a_packet_is_due_once_in_its_ttl(records, ttl_ms):
-    now_ms = SEEN_MS
-    packets = Packets(*records)
+    packets, due_ms = Packets(*records), []
     overdue = OverduePackets(packets, lambda: now_ms)
-    due_ms = []
     for now_ms in range(SEEN_MS, SEEN_MS + 3 * ttl_ms + 2, ttl_ms // 10):
         if overdue.is_due(ALICE.endpoint_id):
             due_ms.append(now_ms - SEEN_MS)
-    assert due_ms == [ttl_ms, 2 * ttl_ms, 3 * ttl_ms]
-    assert packets.reads == 4
+    assert (due_ms, packets.reads) == ([ttl_ms, 2 * ttl_ms, 3 * ttl_ms], 4)
 
 
 def test_what_is_not_served_is_never_due():
@@ -54,7 +51,8 @@ def test_what_is_not_served_is_never_due():
 
 
 def test_memory_is_bounded():
-    overdue = OverduePackets(Packets("@ A 192.0.2.1"), lambda: SEEN_MS)
-    for number in range(DHT_CACHE_ENTRIES + 10):
+    packets = Packets("@ A 192.0.2.1")
+    overdue = OverduePackets(packets, lambda: SEEN_MS)
+    for number in (*range(DHT_CACHE_ENTRIES + 1), 1, 0):
         overdue.is_due(number.to_bytes(32, "big"))
-    assert len(overdue._next_ms) == DHT_CACHE_ENTRIES
+    assert packets.reads == DHT_CACHE_ENTRIES + 2, "only the oldest is read again"
