@@ -1,4 +1,4 @@
-"""A cluster of nothing but dictionaries, and a client that sends exactly the bytes it is told."""
+"""One member that tells what it was asked, and a client that sends exactly the bytes it is told."""
 
 from __future__ import annotations
 
@@ -7,11 +7,16 @@ import json
 import os
 import socket
 import time
+from collections import UserDict
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+from contextlib import suppress
+from functools import partialmethod
+from types import SimpleNamespace
 from typing import Any, ClassVar, NamedTuple
+from unittest.mock import ANY
 
-from aspen.errors import AspenError
+from one_member import OneMember
+
 from aspen.http.admin.cluster import CheckReport, ClusterStatus, Founder, MemberCheck, MemberStatus
 from aspen.http.admin.health import Health
 from aspen.http.server.listeners import HttpServer
@@ -19,23 +24,14 @@ from aspen.kv_types import KvEntry
 from aspen.profiler import Profile
 from aspen.raft.core.ports import Clock
 from aspen.services.kv_service import KvService
-from aspen.state.apply import ApplyContext
 from aspen.state.commands import Command, Result, validate_command
-from aspen.state.kv.apply import HANDLERS
 from aspen.state.kv.commands import KvSet
 from aspen.state.kv.reader import KvRange
-from aspen.state.packets.commands import (
-    PacketDelete,
-    PacketOutcome,
-    PacketPut,
-    PacketReplace,
-    PacketResult,
-)
+from aspen.state.packets.commands import PacketOutcome, PacketPut, PacketResult
 from aspen.state.packets.events import LmdbPacketEvents
-from aspen.state.packets.table import PacketRecord, PacketUsage
+from aspen.state.packets.table import LmdbPackets, PacketRecord, PacketUsage, decode_record, encode_record
 from aspen.state.ports import Consistency, Freshness
-from aspen.state.settings import SettingDelete, SettingPut, SettingResult
-from aspen.state.store.memory import MemoryStore
+from aspen.state.settings import LmdbSettings
 
 Serve = Callable[..., Awaitable[HttpServer]]
 """The fixture that starts a server."""
@@ -44,34 +40,31 @@ NODE_MS = 1_700_000_000_000
 """What the fake cluster's clock says."""
 
 
-@dataclass
-class FakeCluster:
-    """Proposer, readers and cluster view in one; `commands` and `barriers` tell what was asked."""
+class FakeCluster(OneMember):
+    """Proposer, readers and cluster view in one."""
 
-    packets: dict[bytes, PacketRecord] = field(default_factory=dict)
-    settings: dict[str, bytes] = field(default_factory=dict)
-    kv_store: MemoryStore = field(default_factory=MemoryStore)
-    applied: int = 0
-    time_ms: int = NODE_MS
-    """The leader's clock."""
-    ahead_ms: int = 0
-    """The clock of this node against it."""
-    commands: list[Command] = field(default_factory=list)
-    barriers: list[Consistency] = field(default_factory=list)
-    changes: list[tuple[Any, ...]] = field(default_factory=list)
-    """What was asked of the cluster's control."""
-    failure: AspenError | Exception | None = None
-    """Raised by every proposal and barrier."""
-    held: asyncio.Event | None = None
-    """Proposals wait for it."""
-    answer: Result | None = None
-    """Given instead of what applying would say."""
-    health_now: Health = field(default_factory=Health)
-
-    def __post_init__(self) -> None:
-        self.kv = KvService(
-            self.kv_store, self, Clock(lambda: self.time_ms - NODE_MS, lambda: self.time_ms + self.ahead_ms)
-        )
+    def __init__(self) -> None:
+        super().__init__()
+        self.time_ms = NODE_MS
+        self.ahead_ms = 0
+        """The clock of this node against the leader's."""
+        self.packets = Packets(self.store)
+        self.packet_events, reader = LmdbPacketEvents(self.store), LmdbPackets(self.store)
+        self.packet_reader = SimpleNamespace(get=reader.get, get_all=reader.get_all, usage=self.packets.usage)
+        self.settings = LmdbSettings(self.store)
+        self.commands: list[Command] = []
+        self.barriers: list[Consistency] = []
+        self.changes: list[tuple[Any, ...]] = []
+        """What was asked of the cluster's control."""
+        self.failure: Exception | None = None
+        """Raised by every proposal and barrier."""
+        self.held: asyncio.Event | None = None
+        """Proposals wait for it."""
+        self.answer: Result | None = None
+        """Given instead of what applying would say."""
+        self.health_now = Health()
+        clock = Clock(lambda: self.time_ms - NODE_MS, lambda: self.time_ms + self.ahead_ms)
+        self.kv = KvService(self.store, self, clock)
 
     async def profile(self, _node_id: int | None, seconds: float) -> Profile:
         await asyncio.sleep(seconds)
@@ -84,36 +77,14 @@ class FakeCluster:
             await self.held.wait()
         if self.failure is not None:
             raise self.failure
-        if self.answer is not None:
-            return self.answer
-        match command:
-            case PacketPut():
-                return self._put(command)
-            case PacketReplace():
-                stored = self.packets.get(command.public_key)
-                if (b"" if stored is None else stored.payload[:64]) != command.replaced:
-                    return PacketResult(PacketOutcome.MODIFIED, 0 if stored is None else stored.timestamp_us)
-                return self._put(command)
-            case PacketDelete(public_key=key):
-                packet = self.packets.get(key)
-                if packet is None or not packet.payload:
-                    return PacketResult(PacketOutcome.ABSENT, 0)
-                self.packets[key] = packet._replace(tombstone=True, payload=b"")
-                return PacketResult(PacketOutcome.DELETED, packet.timestamp_us)
-            case SettingPut(name=name, value=value):
-                self.settings[name] = value
-                return SettingResult(True)
-            case SettingDelete(name=name):
-                return SettingResult(self.settings.pop(name, None) is not None)
-            case _:
-                return self.apply(command)
+        result = self.apply(command) if self.answer is None else self.answer
+        if isinstance(command, PacketPut) and result == PacketResult(PacketOutcome.STORED, ANY):
+            # Also one without records is served, which a node takes for a tombstone.
+            self.packets[command.public_key] = self.packets[command.public_key]._replace(tombstone=False)
+        return result
 
-    def apply(self, command: Any) -> Any:
-        """Apply a key-value command, as a machine would."""
-        self.applied += 1
-        with self.kv_store.write() as txn:
-            context = ApplyContext(self.kv_store, txn, self.applied, self.time_ms)
-            result = HANDLERS[type(command)](context, command)
+    def apply(self, *commands: Command) -> Any:
+        result = super().apply(*commands)
         self.kv.wake()
         return result
 
@@ -125,20 +96,6 @@ class FakeCluster:
     def entries(self) -> dict[bytes, KvEntry]:
         return {entry.key: entry for entry in self.kv.reader.scan(KvRange(), 10**6, 10**9).entries}
 
-    def _put(self, command: PacketPut | PacketReplace) -> PacketResult:
-        timestamp_us = int.from_bytes(command.payload[64:72], "big")
-        old = self.packets.get(command.public_key)
-        limit_us = command.unless_after_us if isinstance(command, PacketPut) else None
-        if old is not None and limit_us is not None and old.timestamp_us > limit_us:
-            return PacketResult(PacketOutcome.MODIFIED, old.timestamp_us)
-        if old is not None and command.payload[64:] < old.payload[64:]:
-            return PacketResult(PacketOutcome.OLDER, old.timestamp_us)
-        identical = old is not None and command.payload[64:] == old.payload[64:]
-        self.packets[command.public_key] = PacketRecord(
-            command.public_key, timestamp_us, NODE_MS, False, b"", command.payload
-        )
-        return PacketResult(PacketOutcome.IDENTICAL if identical else PacketOutcome.STORED, timestamp_us)
-
     async def barrier(self, consistency: Consistency) -> None:
         self.barriers.append(consistency)
         if self.failure is not None:
@@ -147,38 +104,14 @@ class FakeCluster:
     def freshness(self) -> Freshness:
         return Freshness(applied_index=42, leader_id=1, last_contact_ms=7)
 
-    # --- readers ------------------------------------------------------------------------------
-
-    @property
-    def packet_reader(self) -> PacketView:
-        return PacketView(self.packets)
-
-    @property
-    def packet_events(self) -> LmdbPacketEvents:
-        """Of an empty replica."""
-        return LmdbPacketEvents(MemoryStore())
-
     def status(self) -> ClusterStatus:
         member = MemberStatus(1, "y" * 52, "voter", ("127.0.0.1:7300",))
-        return ClusterStatus(
-            node_id=1,
-            endpoint_id="y" * 52,
-            cluster_id="00" * 16,
-            role="leader",
-            leader_id=1,
-            term=3,
-            commit_index=42,
-            applied_index=42,
-            last_contact_ms=0,
-            version="0.1.0",
-            members=(member,),
-            refusals={},
-        )
+        node = {"node_id": 1, "endpoint_id": "y" * 52, "cluster_id": "00" * 16, "version": "0.1.0"}
+        raft = {"role": "leader", "leader_id": 1, "term": 3, "commit_index": 42, "applied_index": 42}
+        return ClusterStatus(**node, **raft, last_contact_ms=0, members=(member,), refusals={})
 
     def health(self) -> Health:
         return self.health_now
-
-    # --- control --------------------------------------------------------------------------------
 
     def founder(self) -> Founder:
         return 1, b"k" * 32, (("127.0.0.1", 7300),)
@@ -193,58 +126,39 @@ class FakeCluster:
     async def found(self, members: Sequence[Founder]) -> None:
         await self._changed("found", list(members))
 
-    async def add_learner(
-        self, node_id: int, endpoint_id: bytes, addresses: tuple[tuple[str, int], ...], timeout_ms: int = 0
-    ) -> None:
-        await self._changed("add_learner", node_id, endpoint_id, addresses, timeout_ms)
-
-    async def promote(self, node_id: int, timeout_ms: int = 0) -> None:
-        await self._changed("promote", node_id, timeout_ms)
-
-    async def remove(self, node_id: int, timeout_ms: int = 0) -> None:
-        await self._changed("remove", node_id, timeout_ms)
-
-    async def change_membership(self, voters: frozenset[int], timeout_ms: int = 0) -> None:
-        await self._changed("change_membership", voters, timeout_ms)
-
-    async def transfer_leader(self, to: int, timeout_ms: int = 0) -> None:
-        await self._changed("transfer_leader", to, timeout_ms)
-
-    async def _changed(self, *what: Any) -> None:
-        self.changes.append(what)
+    async def _changed(self, *what: Any, **options: Any) -> None:
+        self.changes.append((*what, *options.values()))
         if self.failure is not None:
             raise self.failure
 
+    add_learner = partialmethod(_changed, "add_learner")
+    promote = partialmethod(_changed, "promote")
+    remove = partialmethod(_changed, "remove")
+    change_membership = partialmethod(_changed, "change_membership")
+    transfer_leader = partialmethod(_changed, "transfer_leader")
 
-class PacketView:
-    def __init__(self, packets: dict[bytes, PacketRecord]) -> None:
-        self.get: Callable[[bytes], PacketRecord | None] = packets.get
-        self._packets = packets
 
-    def get_all(self, public_keys: Sequence[bytes]) -> list[PacketRecord | None]:
-        return [self.get(public_key) for public_key in public_keys]
+class Packets(UserDict):
+    """The table of packets, to be read and changed behind the server's back."""
+
+    def __init__(self, store: Any) -> None:
+        self._store, self._table = store, store.tables["packets"]
+        self.data = self._table.pairs
+
+    def __getitem__(self, key: bytes) -> PacketRecord:
+        return decode_record(key, self.data[key])
+
+    def __setitem__(self, key: bytes, record: PacketRecord) -> None:
+        with self._store.write() as txn:
+            txn.put(key, encode_record(record), db=self._table)
+
+    def __delitem__(self, key: bytes) -> None:
+        with self._store.write() as txn:
+            txn.delete(key, db=self._table)
 
     def usage(self) -> PacketUsage:
-        return PacketUsage(len(self._packets), len(self._packets) * 4_096)
-
-
-class SettingView:
-    """The cluster's settings, in a dict."""
-
-    def __init__(self, settings: dict[str, bytes]) -> None:
-        self._settings = settings
-
-    def get(self, name: str) -> bytes | None:
-        return self._settings.get(name)
-
-    def any_under(self, prefix: str) -> bool:
-        return bool(self.under(prefix))
-
-    def under(self, prefix: str) -> dict[str, bytes]:
-        return {name: value for name, value in sorted(self._settings.items()) if name.startswith(prefix)}
-
-
-# --- a client ---------------------------------------------------------------------------------
+        """A store in memory has no pages: one is counted for each packet."""
+        return PacketUsage(len(self), len(self) * 4_096)
 
 
 class Answer(NamedTuple):
@@ -291,21 +205,16 @@ class Line:
         """Read one answer (to `method`: an answer to HEAD has no body)."""
         head = await self.reader.readuntil(b"\r\n\r\n")
         status_line, *lines = head.decode().rstrip().split("\r\n")
-        headers = {}
-        for line in lines:
-            name, _, value = line.partition(":")
-            headers[name.lower()] = value.strip()
-        status = int(status_line.split()[1])
+        headers = {name.lower(): value.strip() for name, _, value in (line.partition(":") for line in lines)}
+        status, media_type = int(status_line.split()[1]), headers.get("content-type", "")
         body = b""
-        if method != "HEAD" and status not in (204, 304) and status >= 200 and "content-length" in headers:
+        if method != "HEAD" and "content-length" in headers and status not in (204, 304) and status >= 200:
             body = await self.reader.readexactly(int(headers["content-length"]))
-        elif (
-            method != "HEAD" and "dns" in headers.get("content-type", "") and "content-length" not in headers
-        ):
-            body = await self._chunks()
+        elif method != "HEAD" and "content-length" not in headers and "dns" in media_type:
+            body = await self.chunks()
         return Answer(status, headers, body)
 
-    async def _chunks(self) -> bytes:
+    async def chunks(self) -> bytes:
         """The rest of an answer of unknown length (RFC 9112 §7.1)."""
         body = b""
         while size := int(await self.reader.readline(), 16):
@@ -323,10 +232,8 @@ class Line:
 
     async def close(self) -> None:
         self.writer.transport.abort()
-        try:
+        with suppress(OSError):
             await self.writer.wait_closed()
-        except OSError:
-            pass
 
 
 class Told(NamedTuple):
@@ -420,6 +327,11 @@ class Client:
 
     async def get(self, target: str, **headers: str) -> Answer:
         return await self.request("GET", target, **headers)
+
+    async def post(self, target: str, value: Any, **headers: str) -> Answer:
+        """Bytes as they are, everything else as JSON."""
+        body = value if isinstance(value, bytes) else json.dumps(value).encode()
+        return await self.request("POST", target, body, **headers)
 
     async def put(self, target: str, body: bytes, **headers: str) -> Answer:
         return await self.request("PUT", target, body, **headers)

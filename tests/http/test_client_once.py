@@ -4,32 +4,30 @@ broke is for the caller to find out."""
 import asyncio
 import re
 import socket
-import ssl
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import ExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Callable
+from contextlib import ExitStack, aclosing, asynccontextmanager, closing, suppress
+from operator import methodcaller
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
 import pytest
+from http_fakes import within
 
-from aspen.client import NodeClient, parse_addr
-from aspen.client.calls import KvCalls, NodeCalls, parse_url, refusal
+from aspen import errors
+from aspen.client import Client, NodeClient, NodeZones, Session, parse_addr
+from aspen.client.calls import HttpAnswer, NodeCalls, parse_url, refusal
 from aspen.client.plain import PlainNode, finish
-from aspen.errors import (
-    ClientCompareFailed,
-    ClientError,
-    ClientNotFound,
-    ClientOutcomeUnknown,
-    ClientUnavailable,
-    ConfigError,
-    OutcomeUnknown,
-    ProposalError,
-)
+from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, ConfigError
+from aspen.limits import CLIENT_CONNECT_MS
 from aspen.tls.certificates import Certificates, SelfSigned
 
+OK = b"HTTP/1.1 200 OK\r\n"
+CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"
 Action = Callable[[NodeCalls], Any]
-Way = Callable[..., Awaitable[Any]]
+get, delete = methodcaller("kv_get", b"k"), methodcaller("kv_delete", b"k")
+put = methodcaller("kv_put", b"k", b"v")
 
 
 async def with_a_loop(address: str, action: Action, **options: Any) -> Any:
@@ -43,117 +41,73 @@ async def without(address: str, action: Action, **options: Any) -> Any:
 
 @pytest.fixture(params=[with_a_loop, without])
 def way(request):
-    chosen: Way = request.param
-    return chosen
-
-
-def get(client: KvCalls) -> Any:
-    return client.kv_get(b"k")
-
-
-def put(client: KvCalls) -> Any:
-    return client.kv_put(b"k", b"v")
-
-
-def delete(client: KvCalls) -> Any:
-    return client.kv_delete(b"k")
-
-
-class Node:
-    """Takes requests and says the same to each. Without an answer it hangs up; with `b""` it is silent."""
-
-    def __init__(self, answer: bytes | None) -> None:
-        self.answer = answer
-        self.address = ""
-        self.received: list[bytes] = []
-        self.serving: list[asyncio.Task[Any] | None] = []
-
-    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.serving.append(asyncio.current_task())
-        head = await reader.readuntil(b"\r\n\r\n")
-        self.received.append(head)
-        # What is left unread when the connection is closed resets it, and the answer may be lost.
-        length = re.search(rb"content-length: (\d+)", head.lower())
-        await reader.readexactly(int(length[1]) if length else 0)
-        if self.answer is None:
-            writer.transport.abort()
-            return
-        writer.write(self.answer)
-        if not self.answer:
-            await reader.read()
-        writer.close()
-        await writer.wait_closed()
+    return request.param
 
 
 @asynccontextmanager
-async def answering(answer: bytes | None, tls: ssl.SSLContext | None = None) -> AsyncIterator[Node]:
-    node = Node(answer)
-    server = await asyncio.start_server(node.serve, "127.0.0.1", 0, ssl=tls)
-    port = server.sockets[0].getsockname()[1]
-    node.address = f"https://127.0.0.1:{port}" if tls else f"http://127.0.0.1:{port}"
-    async with server:
-        yield node
-        await asyncio.gather(*filter(None, node.serving), return_exceptions=True)
+async def answering(*parts: Any, stays: bool = False, tls: Any = None) -> AsyncIterator[Any]:
+    """A node that says the same to each request, and hangs up unless it `stays`."""
+    received, serving = [], []
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        serving.append(asyncio.current_task())
+        with closing(writer), suppress(OSError, asyncio.IncompleteReadError):
+            received.append(head := await reader.readuntil(b"\r\n\r\n"))
+            # What is left unread when the connection is closed resets it, and the answer may be lost.
+            length = re.search(rb"content-length: (\d+)", head.lower())
+            await reader.readexactly(int(length[1]) if length else 0)
+            for part in parts:
+                writer.write(part if isinstance(part, bytes) else await part)
+            await reader.read(-1 if stays else 0)
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=tls) as server:
+        address = f"{'https' if tls else 'http'}://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        yield SimpleNamespace(address=address, received=received)
+        await asyncio.gather(*serving)
 
 
 def said(status: int, body: bytes, headers: str = "") -> bytes:
     return f"HTTP/1.1 {status} So\r\nContent-Length: {len(body)}\r\n{headers}\r\n".encode() + body
 
 
-@pytest.mark.asyncio(loop_factories=["asyncio"])  # uvloop would look the name up itself
-async def test_rfc8305_an_address_that_does_not_answer_is_not_waited_for(way, two_addresses):
-    async with answering(said(200, b"{}")) as node:
-        port = int(node.address.rpartition(":")[2])
-        with socket.socket(socket.AF_INET6) as full, ExitStack() as waiting:
-            full.bind(("::1", port))
-            full.listen(0)
+def test_rfc8305_an_address_that_does_not_answer_is_not_waited_for(way, two_addresses):
+    async def ask(stack: ExitStack) -> None:
+        async with answering(said(200, b"{}")) as node:
+            port = int(node.address.rpartition(":")[2])
+            stack.enter_context(socket.create_server(("::1", port), family=socket.AF_INET6, backlog=0))
             for _ in range(3):  # the queue takes fewer; the kernel ignores whoever comes next
-                client = waiting.enter_context(socket.socket(socket.AF_INET6))
+                client = stack.enter_context(socket.socket(socket.AF_INET6))
                 client.setblocking(False)
-                client.connect_ex(full.getsockname())
+                client.connect_ex(("::1", port))
             began = time.monotonic()
             answer = await way(f"http://{two_addresses}:{port}", lambda client: client.ask("GET", "/"))
-            assert answer.body == b"{}"
-            assert time.monotonic() - began < 1
+            assert (answer.body, time.monotonic() - began < CLIENT_CONNECT_MS / 1_000) == (b"{}", True)
 
-
-async def test_a_write_without_an_answer_is_not_sent_again(way):
-    async with answering(None) as node:
-        for write in (put, delete):
-            with pytest.raises(ClientOutcomeUnknown):
-                await way(node.address, write)
-        assert [request.split(b" ")[0] for request in node.received] == [b"PUT", b"DELETE"]
-        with pytest.raises(ClientUnavailable):
-            await way(node.address, get)
-        assert len(node.received) == 3
-
-
-async def test_what_takes_too_long_ends(way):
-    async with answering(b"") as node:
-        with pytest.raises(ClientOutcomeUnknown, match="gave no answer: it took too long"):
-            await way(node.address, put, timeout_ms=100)
-        with pytest.raises(ClientUnavailable, match="gave no answer: it took too long"):
-            await way(node.address, get, timeout_ms=100)
+    with ExitStack() as stack:
+        asyncio.run(ask(stack))  # uvloop would look the name up itself
 
 
 @pytest.mark.parametrize(
     "part",
-    [
-        b"HTTP/1.1 200 OK\r\nContent-Len",
-        b'HTTP/1.1 200 OK\r\nContent-Length: 99\r\n\r\n{"revision": 1}',
-        b'HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nf\r\n{"revision": 1}',
-    ],
+    [b"", OK + b"Content-Len", OK + b'Content-Length: 99\r\n\r\n{"revision": 1}', CHUNKED + b"2\r\n{}"],
 )
-async def test_half_an_answer_is_none(way, part):
+async def test_half_an_answer_is_none_and_a_request_without_one_is_not_sent_again(way, part):
     async with answering(part) as node:
-        with pytest.raises(ClientOutcomeUnknown):
-            await way(node.address, put)
-        with pytest.raises(ClientUnavailable):
-            await way(node.address, get)
+        for action in (put, delete, get):
+            with pytest.raises(ClientUnavailable if action is get else ClientOutcomeUnknown):
+                await way(node.address, action)
+    assert [request.split()[0] for request in node.received] == [b"PUT", b"DELETE", b"GET"]
+
+
+async def test_what_takes_too_long_ends(way):
+    async with answering(stays=True) as node:
+        for action, error in ((put, ClientOutcomeUnknown), (get, ClientUnavailable)):
+            with pytest.raises(error, match="gave no answer: it took too long"):
+                await way(node.address, action, timeout_ms=200)
 
 
 async def test_without_a_node_nothing_was_sent(way):
-    async with answering(None) as node:
+    async with answering() as node:
         pass
     with pytest.raises(ClientUnavailable) as caught:
         await way(node.address, put)
@@ -163,7 +117,7 @@ async def test_without_a_node_nothing_was_sent(way):
 
 async def test_no_tls_with_who_is_not_trusted(way, tmp_path):
     tls = Certificates(SelfSigned(tmp_path, ["localhost"])).context("http/1.1")
-    async with answering(None, tls) as node:
+    async with answering(tls=tls) as node:
         with pytest.raises(ClientUnavailable) as caught:
             await way(node.address, put)
     assert caught.value.code == "certificate"
@@ -171,22 +125,19 @@ async def test_no_tls_with_who_is_not_trusted(way, tmp_path):
     assert node.received == []
 
 
-@pytest.mark.parametrize(
-    ("status", "code", "kind"),
-    [
-        (404, "not_found", ClientNotFound),
-        (412, "compare_failed", ClientCompareFailed),
-        (503, "no_leader", ClientUnavailable),
-        (503, "outcome_unknown", ClientOutcomeUnknown),
-        (500, "internal", ClientOutcomeUnknown),
-        (307, "elsewhere", ClientError),
-    ],
-)
-async def test_refusals_have_their_kinds(way, status, code, kind):
-    async with answering(said(status, b'{"error": "%s", "reason": "why"}' % code.encode())) as node:
-        with pytest.raises(ClientError) as caught:
-            await way(node.address, put)
-    assert (type(caught.value), caught.value.status, str(caught.value)) == (kind, status, "why")
+async def test_refusals_have_their_kinds(way):
+    for status, code, kind in (
+        (404, b"not_found", errors.ClientNotFound),
+        (412, b"compare_failed", errors.ClientCompareFailed),
+        (503, b"no_leader", ClientUnavailable),
+        (503, b"outcome_unknown", ClientOutcomeUnknown),
+        (500, b"internal", ClientOutcomeUnknown),
+        (307, b"elsewhere", ClientError),
+    ):
+        async with answering(said(status, b'{"error": "%s", "reason": "why"}' % code)) as node:
+            with pytest.raises(ClientError) as caught:
+                await way(node.address, put)
+        assert (type(caught.value), caught.value.status, str(caught.value)) == (kind, status, "why")
 
 
 async def test_what_else_a_node_is_asked(way):
@@ -195,11 +146,7 @@ async def test_what_else_a_node_is_asked(way):
         assert await way(node.address, lambda client: client.ready()) is False
         with pytest.raises(ClientOutcomeUnknown):
             await way(node.address, lambda client: client.control("snapshot", {}))
-    assert [request.split(b" ")[1] for request in node.received] == [
-        b"/health",
-        b"/readyz",
-        b"/v1/cluster/snapshot",
-    ]
+    assert [head.split()[1] for head in node.received] == [b"/health", b"/readyz", b"/v1/cluster/snapshot"]
 
 
 async def test_an_answer_without_a_length_and_one_that_is_too_large(way, monkeypatch):
@@ -229,34 +176,116 @@ async def test_token_and_headers_are_sent(way):
     assert b"idempotency-key: a-key\r\n" in second
 
 
-@pytest.mark.parametrize(
-    ("address", "url"),
-    [
-        ("http://127.0.0.1:8080", "http://127.0.0.1:8080"),
-        ("https://Node-1.example:8443/path", "https://node-1.example:8443"),
-        ("127.0.0.1:8080", "http://127.0.0.1:8080"),
-        ("http://node", "http://node"),
-        ("http://user@node:8080", "http://node:8080"),
-        ("[::1]:8080", "http://[::1]:8080"),
-        ("http://[fe80::1%eth0]:8080", "http://[fe80::1%eth0]:8080"),
-        ("http://node:70000", None),
-        (f"http://{'a' * 64}:8080", None),
-        ("http://a..b:8080", None),
-        ("http://a b:8080", None),
-        ("ftp://node", None),
-        ("", None),
-    ],
-)
-def test_addresses_of_nodes(address, url):
-    for read in (parse_url, parse_addr):
-        if url is None:
-            with pytest.raises(ConfigError, match="not the address of a node"):
-                read(address)
-        else:
-            assert str(read(address)) == url
+@pytest.mark.parametrize("read", [parse_url, parse_addr])
+def test_addresses_of_nodes(read):
+    for url in ("http://127.0.0.1:8080", "http://node", "http://[fe80::1%eth0]:8080"):
+        assert str(read(url)) == url
+    for address in ("127.0.0.1:8080", "[::1]:8080"):
+        assert str(read(address)) == f"http://{address}"
+    assert str(read("https://Node-1.example:8443/path")) == "https://node-1.example:8443"
+    assert str(read("http://user@node:8080")) == "http://node:8080"
+    for wrong in ("http://a:70000", f"http://{'a' * 64}:1", "http://a..b:1", "http://a b:1", "ftp://a", ""):
+        with pytest.raises(ConfigError, match="not the address of a node"):
+            read(wrong)
 
 
-@pytest.mark.parametrize("kind", ProposalError.__subclasses__())
+@pytest.mark.parametrize("kind", errors.ProposalError.__subclasses__())
 def test_a_write_that_was_not_proposed_has_a_known_outcome(kind):
     error = refusal(kind.status, msgspec.json.encode({"error": kind.code, "reason": "…"}), writes=True)
-    assert isinstance(error, ClientOutcomeUnknown if kind is OutcomeUnknown else ClientUnavailable)
+    assert isinstance(error, ClientOutcomeUnknown if kind is errors.OutcomeUnknown else ClientUnavailable)
+
+
+async def test_an_export_may_take_longer_than_any_request_and_ends_for_silence(monkeypatch):
+    half, rest = CHUNKED + b"4\r\nhalf\r\n", asyncio.get_running_loop().create_future()
+    async with answering(half, rest) as node, NodeClient(node.address, timeout_ms=200) as client:
+        parts = NodeZones(client).export_parts("example.com")
+        assert await anext(parts) == b"half"
+        with pytest.raises(ClientUnavailable, match="took too long"):
+            await client.ask("GET", "/")
+        rest.set_result(b"4\r\nrest\r\n0\r\n\r\n")
+        assert [part async for part in parts] == [b"rest"]
+    monkeypatch.setattr("aspen.client.node.CLIENT_SILENCE_MS", 100)
+    async with answering(half, stays=True) as node, NodeClient(node.address) as client:
+        with pytest.raises(ClientUnavailable, match="took too long"):
+            _ = [part async for part in NodeZones(client).export_parts("example.com")]
+
+
+class Importing(NodeCalls):
+    """A client whose node takes a file at once, and then works on it for so many looks."""
+
+    base = "http://node"
+
+    def __init__(self, steps: int) -> None:
+        self.steps, self.looks, self.done = steps, 0, asyncio.Event()
+
+    async def ask(self, method: str, *_: object, body: Any = None, timeout_ms: int = 1) -> HttpAnswer:
+        if method == "POST":
+            assert timeout_ms == 0
+            assert [piece async for piece in body] == [b"a zone"]
+            await self.done.wait()
+            return HttpAnswer(b'{"serial": 2}', 0)
+        self.looks += 1
+        if self.looks == self.steps:
+            self.done.set()
+        step = min(self.looks, self.steps)
+        return HttpAnswer(b'{"imports": [{"records": 3, "steps": %d}]}' % step, 0)
+
+
+async def a_zone() -> AsyncIterator[bytes]:
+    yield b"a zone"
+
+
+async def test_an_import_lasts_as_long_as_it_gets_on(monkeypatch):
+    monkeypatch.setattr("aspen.client.zones.CLIENT_SILENCE_MS", 1)
+    client = Importing(steps=20)
+    assert await NodeZones(client).bring_in("example.com", a_zone()) == {"serial": 2}
+    assert client.looks == 20
+    with pytest.raises(ClientOutcomeUnknown, match="makes no progress"):
+        await NodeZones(Importing(steps=0)).bring_in("example.com", a_zone())
+
+
+async def test_a_client_leaves_a_node_that_falls_silent(client, monkeypatch):
+    monkeypatch.setattr("aspen.limits.CLIENT_WATCH_SILENCE_MS", 200)
+    async with answering(stays=True) as hung:
+        addrs = [hung.address, f"127.0.0.1:{client.address[1]}"]
+        async with Client(addrs, timeout_ms=1_000) as many:  # all that fail at once go to the other node
+            lost = await asyncio.gather(put(many), put(many), return_exceptions=True)
+            assert [type(error) for error in lost] == [ClientOutcomeUnknown] * 2
+            assert (await put(many)).changed == 1
+        async with Client(addrs) as impatient:  # whoever gives up on a node leaves it, too
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(put(impatient), 0.1)
+            assert (await put(impatient)).changed == 1
+        async with Client(addrs, timeout_ms=1_000) as one, Client(addrs, timeout_ms=1_000) as other:
+            asked = one.lease_grant(9_000, once="silent"), other.lease_keep_alive(3)
+            await client.post("/v1/leases", {"ttl_ms": 9_000})
+            assert [lease.ttl_ms for lease in await asyncio.gather(*asked)] == [9_000, 9_000]
+        async with Client(addrs) as watching, aclosing(watching.kv_watch()) as watch:
+            assert (await anext(watch)).changes == ()
+            await put(watching)
+            assert (await anext(told async for told in watch if told.changes)).changes[0].key == b"k"
+
+
+async def test_the_watches_at_a_node_end_when_a_request_finds_it_silent(serve, cluster):
+    addrs = [f"127.0.0.1:{(await serve()).address[1]}" for _ in range(2)]
+    async with Client(addrs) as client, aclosing(client.kv_watch()) as watch:
+        await anext(watch)
+        hearing, cluster.held = asyncio.ensure_future(anext(watch)), asyncio.Event()
+        with pytest.raises(ClientOutcomeUnknown):
+            await client.call("PUT", "/v1/kv/k", body=b"", timeout_ms=200)
+        assert (await asyncio.wait_for(hearing, 10)).changes == (), "it begins anew at the other node"
+        cluster.held.set()
+
+
+@pytest.mark.long
+async def test_a_session_outlives_nodes_that_fall_silent_at_its_grant_and_at_a_renewal(serve, cluster):
+    addrs = [f"127.0.0.1:{(await serve()).address[1]}" for _ in range(2)]
+    async with answering(stays=True) as hung, Client([hung.address, *addrs], timeout_ms=2_400) as client:
+        async with Session(client, 3_000) as session:
+            assert len(cluster.commands) == 2, "after a slow grant it is renewed at once"
+            cluster.held = held = asyncio.Event()
+            await within(30, lambda: len(cluster.commands) == 3)
+            cluster.held = None
+            await within(30, lambda: len(cluster.commands) == 5)
+            assert session.valid
+        held.set()

@@ -1,237 +1,231 @@
-"""Who gets at the admin routes, from where, and what a node says of its health."""
+"""The admin routes: who gets at them and from where; health; changes of the cluster; backups."""
+
+from contextlib import suppress
+from itertools import product
 
 import pytest
-from http_fakes import Client
+from http_fakes import Client, within
 
-from aspen.errors import ConfigError
+from aspen.errors import ConfigError, ControlPlaneError, HttpError, StorageError
+from aspen.http.admin.cluster import add_backup
 from aspen.http.admin.health import Check, Health, HealthState
 from aspen.http.server.admin_access import names_loopback
 from aspen.http.server.listeners import HttpServer
+from aspen.http.server.service import HttpLimits
+from aspen.limits import CHECKPOINT_MS, CONTROL_MAX_MS, CONTROL_MS, HTTP_CONTROL_BYTES
+from aspen.z32 import encode_key
 
-STATUS = "/v1/cluster/status"
-TOKEN = "correct horse battery staple"
-EVERYWHERE = ("0.0.0.0", 0)
+STATUS, TOKEN = "/v1/cluster/status", "correct horse battery staple"
+LOOPBACK, EVERYWHERE = ("127.0.0.1", 0), ("0.0.0.0", 0)
 
 
-def local(address: tuple[str, int]) -> Client:
-    """A client on this machine of a server that listens on every address."""
-    return Client(("127.0.0.1", address[1]))
+def local(server: HttpServer) -> Client:
+    return Client(("127.0.0.1", server.address[1]))
 
 
 async def test_a_loopback_listener_serves_all(client):
     answer = await client.get(STATUS)
-    assert answer.status == 200
-    assert answer.json["leader_id"] == 1
-    assert answer.json["members"] == [
-        {
-            "node_id": 1,
-            "endpoint_id": "y" * 52,
-            "role": "voter",
-            "addresses": ["127.0.0.1:7300"],
-            "heard": True,
-            "dashboard": "",
-            "name": "",
-            "version": "",
-        }
-    ]
+    assert (answer.status, answer.json["leader_id"]) == (200, 1)
+    member = {"node_id": 1, "endpoint_id": "y" * 52, "role": "voter", "addresses": ["127.0.0.1:7300"]}
+    assert answer.json["members"] == [member | {"heard": True, "dashboard": "", "name": "", "version": ""}]
     assert "access-control-allow-origin" not in answer.headers
     assert (await client.get(f"{STATUS}?verbose=1")).error == (400, "bad_query")
 
 
 async def test_a_listener_open_to_the_network_serves_no_admin_routes(serve):
     server = await serve(listen=EVERYWHERE)
-    assert server.admin_address is None
-    client = local(server.address)
-    assert (await client.get(STATUS)).error == (404, "not_found")
-    for answer in (
-        await client.get("/v1/kv/a"),
-        await client.put("/v1/kv/a", b"x"),
-        await client.get("/ui/"),
-    ):
-        assert answer.error == (404, "not_found")
-        assert "admin_addr" in answer.json["reason"]
+    client = local(server)
+    for request in (("GET", STATUS), ("GET", "/v1/kv/a"), ("PUT", "/v1/kv/a", b"x"), ("GET", "/ui/")):
+        answer = await client.request(*request)
+        assert (answer.error, "admin_addr" in answer.json["reason"]) == ((404, "not_found"), True)
+    assert (await client.post("/v1/cluster/init", b"")).status in (404, 405)
     assert "admin_addr" not in (await client.get("/v2")).json["reason"]
-    assert (await client.get("/healthz")).status == 200
+    assert ((await client.get("/healthz")).status, server.admin_address) == (200, None)
 
 
-async def test_unless_a_token_guards_them(serve):
-    server = await serve(listen=EVERYWHERE, admin_token=TOKEN)
-    client = local(server.address)
-    for authorization in (
-        None,
-        "Bearer wrong",
-        f"Basic {TOKEN}",
-        TOKEN,
-        "Bearer",
-        "Bearer \xff",
-        f"Bearer {TOKEN}x",
-    ):
-        headers = {} if authorization is None else {"Authorization": authorization}
-        answer = await client.get(STATUS, **headers)
-        assert answer.error == (401, "unauthorized")
-        assert answer.headers["www-authenticate"].startswith("Bearer")
+@pytest.mark.parametrize("listen", [LOOPBACK, EVERYWHERE])
+async def test_a_token_guards_them_wherever_they_are(serve, listen):
+    client, bearer = local(await serve(listen=listen, admin_token=TOKEN)), f"Bearer {TOKEN}"
+    for wrong in (None, "Bearer wrong", f"Basic {TOKEN}", TOKEN, "Bearer", "Bearer \xff", f"{bearer}x"):
+        answer = await client.get(STATUS, **({"Authorization": wrong} if wrong else {}))
+        assert (answer.error, answer.headers["www-authenticate"][:6]) == ((401, "unauthorized"), "Bearer")
         assert TOKEN.encode() not in answer.body
-    for authorization in (f"Bearer {TOKEN}", f"bearer  {TOKEN}"):
-        assert (await client.get(STATUS, Authorization=authorization)).status == 200
-    assert (await client.get(STATUS, Authorization=f"Bearer {TOKEN}", Host="aspen.example")).status == 200
+    assert (await client.post("/v1/cluster/remove", {"node_id": 1})).error == (401, "unauthorized")
+    assert (await client.get(STATUS, Authorization=f"bearer  {TOKEN}")).status == 200
+    assert (await client.get(STATUS, Authorization=bearer, Host="aspen.example")).status == 200
+    answer = await client.get(STATUS, Authorization=bearer, Origin="https://example.org")
+    assert answer.error == (403, "cross_origin")
     assert (await client.get("/healthz")).status == 200
 
 
-async def test_a_token_guards_loopback_too_once_it_is_set(serve):
-    server = await serve(admin_token=TOKEN)
-    client = Client(server.address)
-    assert (await client.get(STATUS)).error == (401, "unauthorized")
+@pytest.mark.parametrize("listen", [LOOPBACK, EVERYWHERE])
+async def test_with_a_listener_of_their_own_they_leave_the_public_one(serve, listen):
+    server = await serve(listen=listen, admin_listen=LOOPBACK)
+    assert (await local(server).get(STATUS)).error == (404, "not_found")
+    for path in (STATUS, "/healthz"):
+        assert (await Client(server.admin_address).get(path)).status == 200
 
 
-async def test_a_listener_of_their_own(serve):
-    server = await serve(listen=EVERYWHERE, admin_listen=("127.0.0.1", 0))
-    public, admin = local(server.address), Client(server.admin_address)
-    assert server.admin_address != server.address
-    assert (await public.get(STATUS)).error == (404, "not_found")
-    assert (await admin.get(STATUS)).status == 200
-    assert (await admin.get("/healthz")).status == 200
-
-
-async def test_even_on_loopback_admin_routes_leave_the_public_listener_if_they_have_their_own(
-    serve,
-):
-    server = await serve(admin_listen=("127.0.0.1", 0))
-    assert (await Client(server.address).get(STATUS)).error == (404, "not_found")
-
-
-def test_an_open_admin_listener_needs_a_token():
+async def test_an_open_admin_listener_without_a_token_and_a_port_in_use_are_errors(serve, client):
     with pytest.raises(ConfigError, match="admin_token"):
-        HttpServer(listen=("127.0.0.1", 0), admin_listen=EVERYWHERE)
-    HttpServer(listen=("127.0.0.1", 0), admin_listen=EVERYWHERE, admin_token=TOKEN)
-
-
-async def test_a_port_in_use_is_a_configuration_error(serve):
-    server = await serve()
+        HttpServer(listen=LOOPBACK, admin_listen=EVERYWHERE)
+    HttpServer(listen=LOOPBACK, admin_listen=EVERYWHERE, admin_token=TOKEN)
     with pytest.raises(ConfigError, match="can't listen"):
-        await serve(listen=server.address)
+        await serve(listen=client.address)
 
 
-@pytest.mark.parametrize(
-    ("headers", "code"),
-    [
-        ({"Host": "aspen.example"}, "forbidden_host"),  # DNS rebinding
-        ({"Host": "127.0.0.1.example.org:8080"}, "forbidden_host"),
-        ({"Host": ""}, "forbidden_host"),
-        ({"Origin": "https://example.org"}, "cross_origin"),
-        ({"Origin": "null"}, "cross_origin"),
-        ({"Origin": "http://localhost:1"}, "cross_origin"),
-        ({"Sec_Fetch_Site": "cross-site"}, "cross_origin"),
-        ({"Sec_Fetch_Site": "same-site"}, "cross_origin"),
-    ],
-)
-async def test_web_pages_of_others_are_kept_out(client, cluster, headers, code):
-    for method, target, body in (("GET", STATUS, None), ("PUT", "/v1/kv/a", b"x"), ("POST", "/v1/kv", b"{}")):
-        answer = await client.request(method, target, body, **headers)
-        assert answer.error == (403, code)
-        assert "access-control-allow-origin" not in answer.headers
-    assert cluster.commands == []
-
-
-async def test_the_target_outweighs_the_host_header(client):
-    assert (await client.get(f"http://aspen.example{STATUS}", Host="localhost")).error == (
-        403,
-        "forbidden_host",
-    )
+async def test_web_pages_of_others_are_kept_out(client, cluster):
+    writes = ("PUT", "/v1/kv/a", b"x"), ("POST", "/v1/kv", b"{}"), ("POST", "/v1/cluster/init", b"")
+    for code, header, *values in (
+        ("forbidden_host", "Host", "aspen.example", "127.0.0.1.example.org:8080", ""),  # DNS rebinding
+        ("cross_origin", "Origin", "https://example.org", "null", "http://localhost:1"),
+        ("cross_origin", "Sec-Fetch-Site", "cross-site", "same-site"),
+    ):
+        for value, request in product(values, (("GET", STATUS), *writes)):
+            answer = await client.request(*request, **{header: value})
+            assert (answer.error, answer.headers.get("access-control-allow-origin")) == ((403, code), None)
+    assert cluster.commands == cluster.changes == []
+    answer = await client.get(f"http://aspen.example{STATUS}", Host="localhost")
+    assert answer.error == (403, "forbidden_host"), "the target outweighs the header"
 
 
 async def test_pages_of_this_very_origin_and_tools_are_let_in(client):
-    host = f"localhost:{client.address[1]}"
-    assert (
-        await client.get(STATUS, Host=host, Origin=f"http://{host}", Sec_Fetch_Site="same-origin")
-    ).status == 200
-    assert (await client.get(STATUS, Host=host, Sec_Fetch_Site="none")).status == 200
-    for host, origin in (
-        ("localhost:443", "https://localhost"),
-        ("localhost", "https://localhost:443"),
-        ("localhost:80", "http://localhost"),
+    for status, host, headers in (
+        (200, "localhost:81", {"Origin": "http://localhost:81", "Sec_Fetch_Site": "same-origin"}),
+        (200, "[::1]:80", {"Sec_Fetch_Site": "none"}),
+        (200, "localhost:443", {"Origin": "https://localhost"}),
+        (200, "localhost", {"Origin": "https://localhost:443"}),
+        (200, "localhost:80", {"Origin": "http://localhost"}),
+        (403, "localhost:443", {"Origin": "http://localhost"}),
     ):
-        assert (await client.get(STATUS, Host=host, Origin=origin)).status == 200
-    assert (await client.get(STATUS, Host="localhost:443", Origin="http://localhost")).status == 403
-    assert (await client.get(STATUS, Host="[::1]:80")).status == 200
+        assert (await client.get(STATUS, Host=host, **headers)).status == status, (host, headers)
 
 
-async def test_with_a_token_other_origins_are_refused_all_the_same(serve):
-    client = Client((await serve(admin_token=TOKEN)).address)
-    answer = await client.get(STATUS, Authorization=f"Bearer {TOKEN}", Origin="https://example.org")
-    assert answer.error == (403, "cross_origin")
+def test_names_of_this_machine():
+    names = "localhost", "LOCALHOST:8080", "localhost.:1"
+    loopback = [*names, "127.0.0.1", "127.1.2.3:99", "[::1]", "[::1]:8080", "::1"]
+    others = "", ":8080", "[]", "0.0.0.0:80", "::", "192.168.0.1", "localhost.example", "127.0.0.1.nip.io"
+    disguised = "127.0.0.1@example.org", "[::1]@example.org", "[::1].example.org:80"
+    assert list(filter(names_loopback, (*loopback, *others, *disguised))) == loopback
 
 
-@pytest.mark.parametrize(
-    ("host", "loopback"),
-    [
-        ("localhost", True),
-        ("LOCALHOST:8080", True),
-        ("localhost.:1", True),
-        ("127.0.0.1", True),
-        ("127.1.2.3:99", True),
-        ("[::1]", True),
-        ("[::1]:8080", True),
-        ("::1", True),
-        ("", False),
-        (":8080", False),
-        ("[]", False),
-        ("0.0.0.0:80", False),
-        ("::", False),
-        ("192.168.0.1", False),
-        ("localhost.example", False),
-        ("127.0.0.1.nip.io", False),
-        ("127.0.0.1@example.org", False),
-        ("[::1]@example.org", False),
-        ("[::1].example.org:80", False),
-    ],
-)
-def test_names_of_this_machine(host, loopback):
-    assert names_loopback(host) is loopback
-
-
-# --- health -----------------------------------------------------------------------------------
-
-
-_FILLING = Check("disk", HealthState.DEGRADED, "the disk is filling")
-_NO_LEADER = Check("leader", HealthState.DEGRADED, "no leader is known")
-_FULL = Check("disk", HealthState.UNHEALTHY, "the disk is full")
-
-
-@pytest.mark.parametrize(
-    ("health", "healthz", "readyz", "dns", "whole"),
-    [
-        (Health((Check("disk"),)), 200, 200, 200, 200),
-        (Health((Check("writer"), _FILLING)), 200, 200, 200, 200),
-        (Health((_NO_LEADER,), ready=False), 200, 503, 200, 200),
-        (Health((_FULL, _NO_LEADER), ready=False), 200, 503, 200, 503),
-        (Health((_FULL,), alive=False, answers=False, ready=False), 503, 503, 503, 503),
-    ],
-)
-async def test_health_for_those_who_watch(client, cluster, health, healthz, readyz, dns, whole):
-    cluster.health_now = health
-    for path, status, code in (
-        ("/healthz", healthz, "unhealthy"),
-        ("/readyz", readyz, "not_ready"),
-        ("/readyz?for=dns", dns, "not_ready"),
-        ("/health", whole, "unhealthy"),
+async def test_health_for_those_who_watch(client, cluster):
+    no_leader = Check("leader", HealthState.DEGRADED, "no leader is known")
+    full = Check("disk", HealthState.UNHEALTHY, "the disk is full")
+    paths = "/healthz", "/readyz", "/readyz?for=dns", "/health"
+    for health, state, *statuses in (
+        (Health((Check("disk"),)), "healthy", 200, 200, 200, 200),
+        (Health((no_leader,), ready=False), "degraded", 200, 503, 200, 200),
+        (Health((full, no_leader), ready=False), "unhealthy", 200, 503, 200, 503),
+        (Health((full,), alive=False, answers=False, ready=False), "unhealthy", 503, 503, 503, 503),
+        (Health((Check("writer"), no_leader)), "degraded", 200, 200, 200, 200),
     ):
-        answer = await client.get(path)
-        assert answer.status == status, path
-        assert answer.json["status"] == health.state
-        assert answer.json["reasons"] == list(health.reasons)
-        if status == 503:
-            assert answer.error == (503, code)
-            assert answer.json["reason"] == "; ".join(health.reasons)
-    assert health.state is max((check.status for check in health.checks), key=list(HealthState).index)
-
-
-async def test_every_check_is_told(client, cluster):
-    cluster.health_now = Health((Check("writer"), _FILLING))
-    assert (await client.get("/health")).json["checks"] == [
+        cluster.health_now, reasons = health, list(health.reasons)
+        for path, status in zip(paths, statuses, strict=True):
+            answer, code = await client.get(path), "not_ready" if "ready" in path else "unhealthy"
+            assert (answer.status, answer.json["status"], answer.json["reasons"]) == (status, state, reasons)
+            assert status == 200 or (answer.error[1], answer.json["reason"]) == (code, "; ".join(reasons))
+    assert answer.json["checks"] == [
         {"name": "writer", "status": "healthy", "reason": ""},
-        {"name": "disk", "status": "degraded", "reason": "the disk is filling"},
+        {"name": "leader", "status": "degraded", "reason": "no leader is known"},
     ]
-
-
-async def test_ready_for_something_unknown(client):
     assert (await client.get("/readyz?for=mail")).error == (400, "bad_query")
+
+
+# --- changes of the cluster ---------------------------------------------------------------------
+
+KEY = bytes(range(32))
+OWN = (1, b"k" * 32, (("127.0.0.1", 7300),))
+MEMBER = {"node_id": 4, "endpoint_id": encode_key(KEY), "addresses": ["192.0.2.4:7300", "[2001:db8::4]:7300"]}
+ADDRESSES = (("192.0.2.4", 7300), ("2001:db8::4", 7300))
+
+
+async def test_what_is_asked_is_done_and_the_status_comes_back(client, cluster):
+    own = {"node_id": 1, "endpoint_id": OWN[1].hex(), "addresses": ["127.0.0.1:9"]}
+    for action, body, *asked in (
+        ("init", b"", [OWN]),
+        ("init", {"members": [own]}, [OWN]),  # not named twice
+        ("init", {"members": [MEMBER]}, [OWN, (4, KEY, ADDRESSES)]),
+        ("add-learner", MEMBER, 4, KEY, ADDRESSES, CONTROL_MS),
+        ("add-learner", {"node_id": 4, "endpoint_id": KEY.hex(), "timeout_ms": 7}, 4, KEY, (), 7),
+        ("promote", {"node_id": 4}, 4, CONTROL_MS),
+        ("remove", {"node_id": 4, "timeout_ms": 0}, 4, 0),
+        ("change-membership", {"members": [3, 1, 2]}, frozenset({1, 2, 3}), CONTROL_MS),
+        ("transfer-leader", {"node_id": 2}, 2, CONTROL_MS),
+    ):
+        answer = await client.post(f"/v1/cluster/{action}", body)
+        assert (answer.status, answer.json["members"][0]["node_id"]) == (200, 1)
+        assert cluster.changes.pop() == ("found" if action == "init" else action.replace("-", "_"), *asked)
+    snapshot = await client.post("/v1/cluster/snapshot", b"")
+    assert snapshot.json == {"node_id": 1, "applied_index": 42, "first_index": 40}
+    for body in ({"timeout_ms": 5}, b""):
+        report = (await client.post("/v1/cluster/check", body)).json
+        assert (report["index"], report["alike"]) == (42, False)
+        assert report["members"][1] == {"node_id": 2, "state": "silent", "hash": None, "reached": True}
+    assert cluster.changes == [("check", 5), ("check", CHECKPOINT_MS)]
+
+
+async def test_errors_say_what_became_of_it(client, cluster):
+    for cluster.failure, status, code in (
+        (ControlPlaneError.InvalidRequest("no"), 400, "invalid_request"),
+        (ControlPlaneError.NotInitialized("not yet"), 409, "not_initialized"),
+        (ControlPlaneError.Failed("busy"), 409, "failed"),
+        (ControlPlaneError.NotLeader("elsewhere"), 503, "not_leader"),
+        (ControlPlaneError.OutcomeUnknown("who knows"), 503, "outcome_unknown"),
+        (ControlPlaneError.Timeout("late"), 503, "timeout"),
+    ):
+        answer = await client.post("/v1/cluster/promote", {"node_id": 2})
+        assert (answer.error, answer.json["reason"]) == ((status, code), str(cluster.failure))
+        assert ("retry-after" in answer.headers) is (status == 503)
+    waits = await client.post("/v1/cluster/init", b"")
+    assert waits.error == (503, "outcome_unknown"), "founded and without a leader is not unchanged"
+
+
+async def test_what_makes_no_sense_never_reaches_the_control(client, cluster):
+    one = {"node_id": 1}
+    for status, code, action, *bodies in (
+        (400, "bad_json", "promote", b"", b"{", b"\xff", {"node_id": 0}, {"node_id": 2**53}),
+        (400, "bad_json", "promote", one | {"why": "not"}, one | {"timeout_ms": CONTROL_MAX_MS + 1}),
+        (400, "bad_json", "change-membership", {"members": "1"}),
+        (400, "bad_query", "promote?node_id=1", one),
+        (400, "invalid_request", "add-learner", MEMBER | {"endpoint_id": "no key"}),
+        (400, "invalid_request", "add-learner", *(MEMBER | {"addresses": [a]} for a in ("h", "h:65536"))),
+        (413, "too_large", "promote", b" " * (HTTP_CONTROL_BYTES + 1)),
+    ):
+        for body in bodies:
+            assert (await client.post(f"/v1/cluster/{action}", body)).error == (status, code), body
+    assert (await client.get("/v1/cluster/promote")).error == (405, "method_not_allowed")
+    assert cluster.changes == []
+
+
+async def test_a_backup_is_sent_piece_by_piece_refused_before_its_first_byte_or_cut(serve):
+    pieces, closed, path = [], [], "/v1/cluster/backup"
+
+    async def stream():
+        try:
+            for piece in pieces:
+                if isinstance(piece, Exception):
+                    raise piece
+                yield piece
+        finally:
+            closed.append(True)
+
+    server = await serve(lambda server: add_backup(server.admin, stream), limits=HttpLimits(heartbeat_ms=50))
+    client, leaving = local(server), local(server)
+    pieces[:] = [b"one", b"two"]
+    for _ in range(2):  # the connection goes on
+        answer = await client.get(path)
+        assert (answer.status, answer.headers["content-type"]) == (200, "application/octet-stream")
+        assert await client.line.chunks() == b"onetwo"
+    pieces[:] = [b"x" * 65_536] * 10_000
+    await leaving.get(path)
+    await leaving.close()
+    await within(30, lambda: len(closed) == 3)
+    pieces[:] = [HttpError(503, "overloaded", "a backup of this node is being made already")]
+    assert (await client.get(path)).error == (503, "overloaded")
+    assert (await client.get(f"{path}?x=1")).status == 400
+    assert (await client.request("HEAD", path)).status == 200
+    pieces[:] = [b"one", StorageError("the store has been replaced")]
+    assert (await client.get(path)).status == 200
+    with suppress(ConnectionError):
+        assert b"0\r\n\r\n" not in await client.line.reader.read(), "no last chunk"

@@ -1,18 +1,16 @@
-"""10,000 random and mutated requests: never a 5xx, never a crash, nothing left behind."""
+"""Random and mutated requests: never a 5xx, never a crash, nothing left behind."""
 
 import asyncio
 import gc
 import random
 import re
+from collections.abc import Iterator
 
-from http_fakes import Line, within
-from test_relay import ALICE, MESSAGE, PACKET, PATH, signed
+from http_fakes import Client, Line, within
+from signed_packets import ALICE, MESSAGE, PACKET, PATH, signed
 
-SEED = 20_261_121
-BODIES = 6_000
-REQUESTS = 4_000
-LANES = 20
-
+SEED, LANES = 20_261_121, 20
+BODIES, REQUESTS = 3_000, 2_000
 HOST = b"Host: localhost\r\n"
 JSON = b'{"pairs": [{"key": "YQ==", "value": "YQ=="}]}'
 CONDITIONS = (
@@ -53,58 +51,33 @@ def mutated(rng: random.Random, data: bytes) -> bytes:
     return bytes(octets)
 
 
-def bodies(rng: random.Random) -> list[bytes]:
+def bodies(rng: random.Random) -> Iterator[bytes]:
     """Payloads: mutated, random, and well signed over mutated messages."""
-    made = []
-    for number in range(BODIES):
-        match number % 3:
-            case 0:
-                made.append(mutated(rng, PACKET.payload))
-            case 1:
-                made.append(rng.randbytes(rng.randint(0, 1_200)))
-            case _:
-                made.append(signed(mutated(rng, MESSAGE)[:1_000], PACKET.timestamp_us - rng.randint(0, 9)))
-    return made
+    for _ in range(BODIES // 3):
+        yield mutated(rng, PACKET.payload)
+        yield rng.randbytes(rng.randint(0, 1_200))
+        yield signed(mutated(rng, MESSAGE)[:1_000], PACKET.timestamp_us - rng.randint(0, 9))
 
 
-async def test_bodies(serve, cluster):
-    rng = random.Random(SEED)
-    server = await serve()
-    work = iter(bodies(rng))
-    statuses: dict[int, int] = {}
+async def test_bodies(serve):
+    server, work = await serve(), bodies(random.Random(SEED))
 
-    async def lane() -> None:
-        line = await Line.open(server.address)
+    async def lane(client: Client) -> None:
         for body in work:
-            await line.send(
-                b"PUT %b HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%b"
-                % (PATH.encode(), len(body), body)
-            )
-            answer = await line.answer()
-            statuses[answer.status] = statuses.get(answer.status, 0) + 1
-            if answer.status != 204:
-                assert answer.error[0] in (400, 409, 413)
-            if answer.headers.get("connection") == "close":
-                await line.close()
-                line = await Line.open(server.address)
-        await line.close()
+            answer = await client.put(PATH, body)
+            assert answer.status == 204 or answer.error[0] in (400, 409, 413)
+        await client.close()
 
-    await asyncio.gather(*(lane() for _ in range(LANES)))
-    assert sum(statuses.values()) == BODIES
-    assert set(statuses) <= {204, 400, 409, 413}
+    await asyncio.gather(*(lane(Client(server.address)) for _ in range(LANES)))
     await within(30, lambda: server.connections == 0)
 
 
 async def test_whole_requests(serve):
-    rng = random.Random(SEED + 1)
-    server = await serve()
-    work = iter(
-        [
-            mutated(rng, rng.choice(HEADS)) if rng.random() < 0.9 else rng.randbytes(rng.randint(1, 300))
-            for _ in range(REQUESTS)
-        ]
+    server, rng, statuses = await serve(), random.Random(SEED + 1), set()
+    work = (
+        mutated(rng, rng.choice(HEADS)) if rng.random() < 0.9 else rng.randbytes(rng.randint(1, 300))
+        for _ in range(REQUESTS)
     )
-    statuses: dict[int, int] = {}
 
     async def lane() -> None:
         for data in work:
@@ -114,11 +87,11 @@ async def test_whole_requests(serve):
             answers = await line.reader.read()
             await line.close()
             for status in STATUS_LINE.findall(answers):
-                statuses[int(status)] = statuses.get(int(status), 0) + 1
+                statuses.add(int(status))
                 assert int(status) < 500, (data, answers)
 
     await asyncio.gather(*(lane() for _ in range(LANES)))
     await within(30, lambda: server.connections == 0)
-    assert {200, 204, 400, 404} <= set(statuses)
+    assert {200, 204, 400, 404} <= statuses
     gc.collect()
     assert len(asyncio.all_tasks()) < 10

@@ -1,227 +1,318 @@
-"""The key-value routes: any bytes as keys, limits, consistency, errors."""
+"""The key-value routes: answers as released, any bytes as keys, conditions, pages, consistency, errors."""
 
 import base64
 import json
+from contextlib import suppress
+from functools import partial
 from urllib.parse import quote
 
 import pytest
+from http_fakes import EventLine
 from hypothesis import given
 from hypothesis import strategies as st
 
-from aspen.errors import HttpError, NoLeader, NotLeader, OutcomeUnknown, Overloaded
+from aspen import limits
+from aspen.client import Client, Services
+from aspen.errors import ClientCompacted, HttpError, NoLeader, NotLeader, OutcomeUnknown, Overloaded
 from aspen.http.server.request import unquote
-from aspen.limits import HTTP_BODY_BYTES, KV_BATCH_KEYS, KV_KEY_BYTES, KV_SCAN_MAX, KV_VALUE_BYTES
 from aspen.state.kv.commands import KvSet
 from aspen.state.ports import Consistency
 
 OCTETS = "application/octet-stream"
+A = "YQ=="
 
-
-def path(key: bytes) -> str:
-    return "/v1/kv/" + quote(key, safe="")
+# Requests and answers, byte for byte as the released version (commit 2ed70e5) gave them in this order.
+TRANSCRIPT = """\
+PUT /v1/kv/a 1 → 200 {"revision":1,"changed":1}
+PUT /v1/kv/e → 200 {"revision":2,"changed":1}
+GET /v1/kv/a → 200 {"key":"YQ==","value":"MQ==","create_revision":1,"mod_revision":1,"version":1,"lease":0}
+GET /v1/kv/e → 200 {"key":"ZQ==","value":"","create_revision":2,"mod_revision":2,"version":1,"lease":0}
+GET /v1/kv/x → 404 {"error":"not_found","reason":"there is no such key"}
+PUT /v1/kv/x?if_value=0 2 → 409 {"error":"compare_failed","reason":"the key is not as expected",\
+"revision":2,"current":null}
+DELETE /v1/kv/a?if_value=9 → 409 {"error":"compare_failed","reason":"the key is not as expected",\
+"revision":2,"current":{"key":"YQ==","value":"MQ==","create_revision":1,"mod_revision":1,"version":1,"lease":0}}
+PUT /v1/kv/a?if_value=1 2 → 200 {"revision":3,"changed":1}
+POST /v1/kv/n {"delta":-5} → 200 {"revision":4,"value":-5}
+DELETE /v1/kv/x → 200 {"revision":4,"changed":0}
+POST /v1/kv {"pairs":[{"key":"cA==","value":""}],"deletes":["eA=="]} → 200 {"revision":5,"changed":1}
+POST /v1/kv {"pairs":[{"key":"Yg==","value":"Yg=="}],"ttl_ms":5000} → 200 {"revision":6,"changed":1,"lease":9}
+GET /v1/kv?prefix=b → 200 {"entries":[{"key":"Yg==","value":"Yg==","create_revision":6,"mod_revision":6,\
+"version":1,"lease":9}],"more":false,"revision":6,"cursor":null}
+GET /v1/kv?keys_only=true&limit=1 → 200 {"entries":[{"key":"YQ==","create_revision":1,"mod_revision":3,\
+"version":2,"lease":0}],"more":true,"revision":6,"cursor":"lgbEAWLAwsPC"}
+GET /v1/kv?count_only=true → 200 {"count":5,"more":false,"revision":6,"cursor":null}
+POST /v1/txn {"compare":[{"key":"YQ==","exists":true}],"success":[{"op":"get","key":"YQ=="},\
+{"op":"get","key":"eA=="},{"op":"put","key":"YQ==","value":""},{"op":"delete","key":"Yg=="}]} → 200 \
+{"revision":7,"succeeded":true,"results":[{"op":"get","entry":{"key":"YQ==","value":"Mg==","create_revision":1,\
+"mod_revision":3,"version":2,"lease":0}},{"op":"get","entry":null},{"op":"put","changed":1},{"op":"delete","changed":1}]}
+DELETE /v1/kv?prefix=p → 200 {"revision":8,"changed":1,"more":false}
+POST /v1/leases {"ttl_ms":5000} → 200 {"lease":12,"ttl_ms":5000,"revision":8}
+POST /v1/leases/12 → 200 {"lease":12,"ttl_ms":5000,"revision":8}
+POST /v1/leases/keepalive {"leases":[12,99]} → 200 {"renewed":[12],"revision":8}
+GET /v1/leases → 200 {"leases":[{"lease":12,"ttl_ms":5000,"remaining_ms":5000,"keys":0}],"more":false}
+GET /v1/leases/12 → 200 {"lease":12,"ttl_ms":5000,"remaining_ms":5000,"keys":0,"attached":[]}
+DELETE /v1/leases/12 → 200 {"lease":12,"changed":0,"revision":8}
+GET /v1/leases/12 → 404 {"error":"lease_not_found","reason":"there is no lease 12"}
+GET /v1/kv/a?revision=99 → 409 {"error":"future_revision",\
+"reason":"revision 99 is not known here yet; the newest is 8","revision":8}
+"""
+CHANGES = """\
+{"revision":7,"changes":[{"type":"put","key":"YQ==","value":"","create_revision":1,"mod_revision":7,"version":3,\
+"lease":0},{"type":"delete","key":"Yg==","mod_revision":7}]}"""
+KEYS = """\
+{"revision":7,"changes":[{"type":"put","key":"YQ==","create_revision":1,"mod_revision":7,"version":3,"lease":0},\
+{"type":"delete","key":"Yg==","mod_revision":7}]}"""
 
 
 def b64(octets: bytes) -> str:
     return base64.b64encode(octets).decode()
 
 
-async def test_a_value_goes_in_and_comes_out(client):
-    answer = await client.put("/v1/kv/greeting", b"hello")
-    assert (answer.status, answer.json) == (200, {"revision": 1, "changed": 1})
-    answer = await client.get("/v1/kv/greeting")
-    assert answer.status == 200
-    assert answer.json == {
-        "key": b64(b"greeting"),
-        "value": b64(b"hello"),
-        "create_revision": 1,
-        "mod_revision": 1,
-        "version": 1,
-        "lease": 0,
-    }
-    assert answer.headers["aspen-revision"] == "1"
-    assert answer.headers["aspen-applied-index"] == "42"
-    assert answer.headers["aspen-last-contact-ms"] == "7"
-    assert answer.headers["aspen-known-leader"] == "1"
-    assert answer.headers["cache-control"] == "no-store"
-    assert "access-control-allow-origin" not in answer.headers
-    raw = await client.get("/v1/kv/greeting", Accept=OCTETS)
-    assert (raw.body, raw.headers["content-type"]) == (b"hello", OCTETS)
-    head = await client.request("HEAD", "/v1/kv/greeting", Accept=OCTETS)
-    assert (head.status, head.headers["content-length"]) == (200, "5")
-    assert (await client.request("DELETE", "/v1/kv/greeting")).json == {"revision": 2, "changed": 1}
-    assert (await client.request("DELETE", "/v1/kv/greeting")).json == {"revision": 2, "changed": 0}
-    missing = await client.get("/v1/kv/greeting")
-    assert missing.error == (404, "not_found")
-    assert missing.headers["aspen-revision"] == "2"
+async def ask(client, request: str):
+    """`METHOD target body`."""
+    method, target, *body = request.split(" ", 2)
+    return await client.request(method, target, body[0].encode() if body else None)
 
 
-@pytest.mark.parametrize(
-    "key",
-    [
-        b"/",
-        b"a/b/c",
-        b"//",
-        b"%2F",
-        b"%",
-        b"\0",
-        bytes(range(256)),
-        b"\xff\xfe",
-        "grüße".encode(),
-        b" ",
-        b"+",
-        b"a+b c",
-        b"?x=1#y",
-        b".",
-        b"..",
-        b"a/../b",
-        b"\r\nHost: evil",
-        b"k" * KV_KEY_BYTES,
-    ],
-)
-async def test_any_bytes_are_a_key(client, cluster, key):
-    assert (await client.put(path(key), key)).status == 200
-    assert list(cluster.entries) == [key]
-    answer = await client.get(path(key))
-    assert base64.b64decode(answer.json["key"]) == key
-    assert base64.b64decode(answer.json["value"]) == key
-    page = await client.get(f"/v1/kv?prefix={quote(key[:3], safe='')}")
-    assert [base64.b64decode(entry["key"]) for entry in page.json["entries"]] == [key]
-    assert (await client.request("DELETE", path(key))).json["changed"] == 1
+async def converse(client, transcript: str) -> None:
+    """Each line is a request, and the status and the body of its answer; `…` stands for the rest."""
+    for line in transcript.strip().splitlines():
+        request, expected = line.strip().split(" → ")
+        answer = await ask(client, request)
+        told = f"{answer.status} {answer.body.decode()}"
+        assert (told[: len(expected) - 1] + "…" if expected.endswith("…") else told) == expected, request
 
 
-async def test_what_need_not_be_escaped_may_be_or_not(client):
-    await client.put("/v1/kv/a/b", b"x")
-    for spelling in ("a/b", "a%2Fb", "a%2fb", "%61/%62"):
-        assert (await client.get(f"/v1/kv/{spelling}")).status == 200
-    assert (await client.get("/v1/kv//a/b")).status == 404
+async def keys(client, query: str) -> list[bytes]:
+    return [base64.b64decode(entry["key"]) for entry in (await client.get(f"/v1/kv?{query}")).json["entries"]]
 
 
-@given(st.binary(max_size=40))
-def test_unquoting_undoes_quoting(key):
-    assert unquote(quote(key, safe="")) == key
-    assert unquote(quote(key)) == key
+async def test_every_answer_is_that_of_the_released_version(client):
+    await converse(client, TRANSCRIPT)
+    for query, changes in (("from=7", CHANGES), ("from=7&keys_only=true", KEYS)):
+        watch = await EventLine.open(client.address, f"/v1/watch?{query}")
+        assert await watch.block() == b"retry: 1000"
+        assert await watch.block() == f"id: 7\nevent: changes\ndata: {changes}".encode()
 
 
-@given(st.text(max_size=20))
-def test_unquoting_raises_nothing_else(text):
-    try:
+CONDITIONS = """
+PUT /v1/kv/a?if_mod_revision=0 1 → 200 {"revision":1,"changed":1}
+PUT /v1/kv/a?if_mod_revision=0 2 → 409 {"error":"compare_failed","reason":"the key is not as expected",\
+"revision":1,"current":{"key":"YQ==","value":"MQ==",…
+PUT /v1/kv/a?if_value=1 2 → 200 …
+PUT /v1/kv/a?if_mod_revision=1 3 → 409 {"error":"compare_failed"…
+DELETE /v1/kv/a?if_mod_revision=2 → 200 {"revision":3,"changed":1}
+POST /v1/txn {"compare":[{"key":"YQ==","exists":false}],"success":[{"op":"put","key":"YQ==","value":"eA=="}]}\
+ → 200 {"revision":4,"succeeded":true,"results":[{"op":"put","changed":1}]}
+POST /v1/txn {"compare":[{"key":"YQ==","exists":false}],"failure":[{"op":"delete","key":"Yg=="},\
+{"op":"get","key":"YQ=="}]} → 200 {"revision":4,"succeeded":false,"results":[{"op":"delete","changed":0},\
+{"op":"get","entry":{"key":"YQ==","value":"eA==",…
+POST /v1/kv/b {} → 200 {"revision":5,"value":1}
+POST /v1/kv/b {"delta":-5} → 200 {"revision":6,"value":-4}
+POST /v1/kv/a {} → 409 {"error":"not_a_number"…
+POST /v1/kv {"pairs":[{"key":"YQ==","value":""}],"deletes":["Yg=="]} → 200 {"revision":7,"changed":2}
+POST /v1/kv {"deletes":["YQ=="]} → 200 {"revision":8,"changed":1}
+PUT /v1/kv/a/b x → 200 …
+GET /v1/kv/a%2fb → 200 …
+GET /v1/kv/%61/%62 → 200 …
+GET /v1/kv//a/b → 404 …
+DELETE /v1/kv?start=a&end=z → 200 {"revision":10,"changed":1,"more":false}
+GET /v1/kv/a?consistency=stale&min_revision=10 → 404 …
+GET /v1/kv/a?consistency=stale&min_revision=11 → 409 {"error":"future_revision"…
+GET /v1/kv/a?min_revision=11 → 409 {"error":"future_revision"…
+GET /v1/kv/a?revision=11 → 409 {"error":"future_revision"…
+"""
+
+
+async def test_conditions_transactions_and_numbers(client, monkeypatch):
+    monkeypatch.setattr("aspen.limits.KV_MIN_REVISION_MS", 20)
+    await converse(client, CONDITIONS)
+
+
+LEASE = """
+GET /v1/leases/1 → 200 {"lease":1,"ttl_ms":5000,"remaining_ms":4000,"keys":1,"attached":["YQ=="]}
+POST /v1/leases/1 {} → 200 {"lease":1,"ttl_ms":5000,"revision":1}
+PUT /v1/kv/b?ttl_ms=9000 → 200 {"revision":2,"changed":1,"lease":4}
+GET /v1/leases?limit=1 → 200 {"leases":[{"lease":1,"ttl_ms":5000,"remaining_ms":5000,"keys":1}],"more":true}
+GET /v1/leases?after=1 → 200 {"leases":[{"lease":4,"ttl_ms":9000,"remaining_ms":9000,"keys":1}],"more":false}
+DELETE /v1/leases/1 → 200 {"lease":1,"changed":1,"revision":3}
+GET /v1/kv/a → 404 …
+"""
+
+
+async def test_the_life_of_a_lease(client, cluster):
+    await converse(client, 'POST /v1/leases {"ttl_ms":5000} → 200 …\nPUT /v1/kv/a?lease=1 → 200 …')
+    cluster.time_ms += 1_000
+    await converse(client, LEASE)
+
+
+async def test_headers_tell_how_new_an_answer_is_and_a_value_comes_raw_if_asked(client):
+    for value in (b"", bytes(range(256)) * (limits.KV_VALUE_BYTES // 256)):
+        assert (await client.put("/v1/kv/k", value)).status == 200
+        raw = await client.get("/v1/kv/k", Accept=OCTETS)
+        assert (raw.body, raw.headers["content-type"]) == (value, OCTETS)
+    head = await client.request("HEAD", "/v1/kv/k", Accept=OCTETS)
+    assert (head.status, head.headers["content-length"]) == (200, str(len(value)))
+    headers = (await client.get("/v1/kv/k")).headers
+    names = ("revision", "applied-index", "last-contact-ms", "known-leader")
+    assert [headers[f"aspen-{name}"] for name in names] == ["2", "42", "7", "1"]
+    assert (headers["cache-control"], headers.get("access-control-allow-origin")) == ("no-store", None)
+    for target in ("/v1/kv/missing", "/v1/kv"):
+        assert (await client.get(target)).headers["aspen-revision"] == "2"
+
+
+async def test_any_bytes_are_a_key_and_bound_a_range(client, cluster):
+    of_urls = b"/", b"a/b/c", b"//", b"%2F", b"%", b" ", b"+", b"a+b c", b"?x=1#y", b".", b"..", b"a/../b"
+    binary = b"\0", bytes(range(256)), b"\xff\xfe", "grüße".encode(), b"\r\nHost: evil"
+    for key in (*of_urls, *binary, b"k" * limits.KV_KEY_BYTES):
+        path = "/v1/kv/" + quote(key, safe="")
+        await client.put(path, key)
+        entry = (await client.get(path)).json
+        assert entry["key"] == entry["value"] == b64(key)
+        assert await keys(client, f"prefix={quote(key[:3], safe='')}") == list(cluster.entries) == [key]
+        assert (await client.request("DELETE", path)).json["changed"] == 1
+    cluster.apply(KvSet(((binary[1], b""), (b"\xff\xff", b""))))
+    assert await keys(client, f"start={quote(binary[1])}&end=%FF") == [binary[1]]
+    assert await keys(client, "prefix=%FF") == [b"\xff\xff"]
+
+
+@given(st.binary(max_size=40), st.text(max_size=20))
+def test_unquoting_undoes_quoting_and_raises_nothing_but_its_error(key, text):
+    assert unquote(quote(key, safe="")) == unquote(quote(key)) == key
+    with suppress(HttpError):
         unquote(text)
-    except HttpError:
-        pass
 
 
-@pytest.mark.parametrize(
-    ("method", "target", "body", "status", "code"),
-    [
-        ("PUT", "/v1/kv/", b"x", 400, "empty_key"),
-        ("GET", "/v1/kv/", None, 400, "empty_key"),
-        ("DELETE", "/v1/kv/", None, 400, "empty_key"),
-        ("PUT", path(b"k" * (KV_KEY_BYTES + 1)), b"x", 400, "key_too_large"),
-        ("GET", path(b"k" * (KV_KEY_BYTES + 1)), None, 400, "key_too_large"),
-        ("PUT", "/v1/kv/_system:x", b"x", 403, "reserved_key"),
-        ("DELETE", "/v1/kv/%5Fsystem:x", None, 403, "reserved_key"),
-        ("PUT", "/v1/kv/k", bytes(KV_VALUE_BYTES + 1), 413, "value_too_large"),
-        ("PUT", "/v1/kv/a%2", b"x", 400, "bad_escape"),
-        ("PUT", "/v1/kv/a%zz", b"x", 400, "bad_escape"),
-        ("PUT", "/v1/kv/a?ttl=5", b"x", 400, "bad_query"),
-        ("GET", "/v1/kv/a?consistency=perhaps", None, 400, "bad_query"),
-        ("GET", "/v1/kv/a?consistancy=stale", None, 400, "bad_query"),
-        ("GET", "/v1/kv/a?consistency=stale&consistency=stale", None, 400, "bad_query"),
-        ("GET", "/v1/kv?limit=0", None, 400, "bad_query"),
-        ("GET", f"/v1/kv?limit={KV_SCAN_MAX + 1}", None, 400, "bad_query"),
-        ("GET", "/v1/kv?limit=many", None, 400, "bad_query"),
-        ("GET", "/v1/kv?limit=-1", None, 400, "bad_query"),
-        ("GET", "/v1/kv?limit=" + "9" * 5_000, None, 400, "bad_query"),
-        ("GET", "/v1/kv?" + "&" * 5_000, None, 400, "bad_query"),
-        ("GET", "/v1/kv?%ff=1", None, 400, "bad_query"),
-        ("POST", "/v1/kv", b"", 413, "batch_too_large"),
-        ("POST", "/v1/kv", b"[]", 400, "bad_json"),
-        ("POST", "/v1/kv", b"\xff", 400, "bad_json"),
-        ("POST", "/v1/kv", b"[" * 100_000, 400, "bad_json"),
-        ("POST", "/v1/kv", b'{"pairs": [{"key": "not base64!", "value": ""}]}', 400, "bad_json"),
-        ("POST", "/v1/kv", b'{"pairs": [{"key": "YQ==", "value": "", "ttl": 5}]}', 400, "bad_json"),
-        ("POST", "/v1/kv", b'{"pairs": []}', 413, "batch_too_large"),
-        ("POST", "/v1/kv", b'{"pairs": [{"key": "", "value": ""}]}', 400, "empty_key"),
-        ("POST", "/v1/kv", bytes(HTTP_BODY_BYTES + 1), 413, "too_large"),
-        ("PATCH", "/v1/kv/a", b"x", 405, "method_not_allowed"),
-        ("DELETE", "/v1/kv", None, 400, "bad_query"),
-        ("OPTIONS", "/v1/kv/a", None, 405, "method_not_allowed"),
-        ("GET", "/v1/kvs", None, 404, "not_found"),
-        ("GET", "/v1/", None, 404, "not_found"),
-    ],
-)
-async def test_each_bad_request_says_what_is_wrong(client, cluster, method, target, body, status, code):
-    answer = await client.request(method, target, body)
-    assert answer.error == (status, code)
+async def test_each_bad_request_says_what_is_wrong_and_is_not_proposed(client, cluster):
+    async def refused(status: int, code: str, start: str, *ends: str | dict) -> None:
+        for end in ends or [""]:
+            request = start + (end if isinstance(end, str) else f" {json.dumps(end)}")
+            assert (await ask(client, request)).error == (status, code), request[:200]
+
+    query, invalid, unread = (partial(refused, 400, c) for c in ("bad_query", "invalid_request", "bad_json"))
+    pair, put, get = {"key": A, "value": ""}, {"op": "put", "key": A, "value": ""}, {"op": "get", "key": A}
+    too_long, too_many = "/v1/kv/" + "k" * (limits.KV_KEY_BYTES + 1), limits.KV_BATCH_KEYS + 1
+    await refused(400, "empty_key", "", "PUT /v1/kv/", "GET /v1/kv/", "DELETE /v1/kv/", "GET /v1/watch?key=")
+    await refused(400, "empty_key", "POST /v1/kv", {"pairs": [pair | {"key": ""}]})
+    await refused(400, "empty_key", "POST /v1/txn", {"success": [get | {"key": ""}]})
+    await refused(400, "key_too_large", "", f"PUT {too_long} x", f"GET {too_long}")
+    await refused(400, "bad_escape", "PUT /v1/kv/a", "%2 x", "%zz x")
+    await refused(403, "reserved_key", "", "PUT /v1/kv/_system:x x", "DELETE /v1/kv/%5Fsystem:x")
+    await refused(404, "not_found", "GET /v1/", "kvs", "")
+    await refused(405, "method_not_allowed", "", "PATCH /v1/kv/a x", "OPTIONS /v1/kv/a")
+    await refused(413, "value_too_large", "PUT /v1/kv/k ", "x" * (limits.KV_VALUE_BYTES + 1))
+    await refused(413, "too_large", "POST /v1/kv ", "x" * (limits.HTTP_BODY_BYTES + 1))
+    await refused(413, "batch_too_large", "POST /v1/kv", " ", {"pairs": []}, {"pairs": [pair] * too_many})
+    await refused(413, "batch_too_large", "POST /v1/txn", {"success": [get] * 101})
+    await refused(413, "batch_too_large", "POST /v1/leases/keepalive", {"leases": []})
+    await query("PUT /v1/kv/a?", "ttl=5", "if_value=1&ttl_ms=5000", "if_mod_revision=x", f"ttl_ms={10**14}")
+    await query("GET /v1/kv/a?consist", "ency=perhaps", "ancy=stale", "ency=stale&consistency=stale")
+    await query("GET /v1/kv?limit=", "0", str(limits.KV_SCAN_MAX + 1), "many", "-1", "9" * 5_000)
+    await query("GET /v1/kv?", "&" * 5_000, "%ff=1", "prefix=a&start=b", "order=up", "keys_only=1")
+    await query("GET /v1/kv?", "prefix=" + "a" * 501, f"count_only=true&limit={limits.KV_COUNT_MAX + 1}")
+    await query("GET /v1/kv?cursor=", "nonsense", "", "lgHEAMDCwsI&prefix=a")
+    await query("DELETE /v1/kv", "", "?prefix=a&start=b")
+    await query("GET /v1/watch?", "from=x", "key=a&prefix=b")
+    await unread("POST /v1/kv ", "[]", "[" * 100_000)
+    await unread("POST /v1/kv", {"pairs": [pair | {"key": "no base64!"}]}, {"pairs": [pair | {"ttl": 5}]})
+    await unread("POST /v1/kv/a", {"delta": 1.5}, {"delta": 1, "x": 1})
+    await unread("POST /v1/txn", {"success": [get | {"op": "steal"}]})
+    await unread("POST /v1/leases", {})
+    assert (await client.post("/v1/kv", b"\xff")).error == (400, "bad_json")
+    await invalid("PUT /v1/kv/a?", "if_value=1&if_mod_revision=1", "ttl_ms=1", "ttl_ms=5000&lease=1")
+    await invalid("POST /v1/kv/a", {"delta": 2**63})
+    await invalid("POST /v1/kv", {"pairs": [pair], "deletes": [A]}, {"deletes": [A], "ttl_ms": 5_000})
+    for success in ([], [put, put], [get | {"op": "put"}], [put | {"op": "get"}]):
+        await invalid("POST /v1/txn", {"success": success} if success else {})
+    for compare in ({}, {"version": 1, "lease": 1}, {"is": "<", "exists": True}, {"version": -1}):
+        await invalid("POST /v1/txn", {"compare": [{"key": A, **compare}], "success": [put]})
+    await invalid("POST /v1/leases", {"ttl_ms": limits.LEASE_TTL_MIN_MS - 1})
+    await invalid("POST /v1/leases/keepalive", {"leases": [0]})
+    await invalid("GET /v1/leases/", "0", "x")
     assert cluster.commands == []
+    await refused(404, "lease_not_found", "", "PUT /v1/kv/a?lease=7", "POST /v1/leases/1")
+    await refused(404, "lease_not_found", "DELETE /v1/leases/5")
+    pairs = [{"key": b64(b"%d" % n), "value": ""} for n in range(100)]
+    assert (await client.post("/v1/kv", {"pairs": pairs})).json == {"revision": 1, "changed": 100}
+    assert isinstance(cluster.commands[-1], KvSet)
 
 
-async def test_the_largest_value_fits(client, cluster):
-    value = bytes(range(256)) * (KV_VALUE_BYTES // 256)
-    assert (await client.put("/v1/kv/large", value)).status == 200
-    assert (await client.get("/v1/kv/large", Accept=OCTETS)).body == value
-    assert (await client.put("/v1/kv/empty", b"")).status == 200
-    assert (await client.get("/v1/kv/empty", Accept=OCTETS)).body == b""
+async def test_a_write_under_an_idempotency_key_is_done_once(client, cluster):
+    first, again = [await client.post("/v1/kv/n", {}, Idempotency_Key="x") for _ in range(2)]
+    assert first.json == again.json == {"revision": 1, "value": 1}
+    assert ("aspen-replayed" in first.headers, again.headers["aspen-replayed"]) == (False, "true")
+    assert (await client.put("/v1/kv/n", b"9", Idempotency_Key="x")).error == (409, "request_reused")
+    assert (await client.put("/v1/kv/n", b"9", Idempotency_Key="y" * 129)).error == (400, "invalid_request")
+    assert cluster.kv.reader.revision() == 1
 
 
-async def test_several_keys_all_or_none(client, cluster):
-    pairs = [{"key": b64(b"%d" % n), "value": b64(bytes([n]))} for n in range(KV_BATCH_KEYS)]
-    answer = await client.request("POST", "/v1/kv", json.dumps({"pairs": pairs}).encode())
-    assert (answer.status, answer.json) == (200, {"revision": 1, "changed": KV_BATCH_KEYS})
-    (command,) = cluster.commands
-    assert isinstance(command, KvSet)
-    pairs.append({"key": b64(b"one more"), "value": ""})
-    answer = await client.request("POST", "/v1/kv", json.dumps({"pairs": pairs}).encode())
-    assert answer.error == (413, "batch_too_large")
+async def test_scans_of_all_shapes(client, cluster):
+    cluster.set(**dict.fromkeys(("k0", "k1", "k2", "k3", "k4", "k5", "z"), b"v"))
+    assert await keys(client, "prefix=k&limit=2&after=k1") == [b"k2", b"k3"]
+    assert await keys(client, "prefix=k&limit=2&after=k4") == [b"k5"]
+    assert await keys(client, "start=k2&end=k5") == [b"k2", b"k3", b"k4"]
+    assert await keys(client, "start=k2&end=k5&after=k2") == [b"k3", b"k4"]
+    assert await keys(client, "prefix=k&order=desc&limit=2") == [b"k5", b"k4"]
+    assert await keys(client, "prefix=k&order=desc&after=k2") == [b"k1", b"k0"]
+    assert await keys(client, "start=k1&end=k4&order=desc&after=k3") == [b"k2", b"k1"]
+    counted = (await client.get("/v1/kv?count_only=true&limit=3")).json
+    assert (counted["count"], counted["more"]) == (3, True)
+    assert (await client.get(f"/v1/kv?cursor={counted['cursor']}")).json["count"] == 4
 
 
-async def test_a_scan_goes_page_by_page(client, cluster):
-    cluster.apply(KvSet(tuple((b"p/%d" % n, b"v") for n in range(5))))
-    cluster.set(q=b"")
-    seen, after = [], ""
-    for _ in range(3):
-        page = await client.get(f"/v1/kv?prefix=p/&limit=2{after}")
-        assert (page.status, page.json["revision"], page.headers["aspen-revision"]) == (200, 2, "2")
-        seen += [base64.b64decode(entry["key"]) for entry in page.json["entries"]]
-        after = "&after=" + quote(seen[-1], safe="")
-        more = page.json["more"]
-    assert seen == [b"p/%d" % n for n in range(5)]
-    assert more is False
-    assert len((await client.get("/v1/kv")).json["entries"]) == 6
+async def test_pages_are_of_one_moment_and_a_range_is_deleted_command_by_command(client, monkeypatch):
+    monkeypatch.setattr("aspen.limits.KV_DELETE_RANGE_KEYS", 2)
+    old = [(b"p%d" % n, b"old") for n in range(10)]
+    async with Client([f"127.0.0.1:{client.address[1]}"]) as kv:
+        await kv.kv_batch([*old, (b"q", b"")])
+        pages = [await kv.kv_scan(b"p", limit=3)]
+        while pages[-1].cursor is not None:
+            await kv.kv_batch([(b"p9", b"new"), (b"p7x%d" % len(pages), b"new")], [b"p4"])
+            pages.append(await kv.kv_scan(cursor=pages[-1].cursor, limit=3))
+        assert [(page.revision, page.more) for page in pages] == [*3 * [(1, True)], (1, False)]
+        for read in (pages, [await kv.kv_scan(b"p", revision=1)]):
+            assert [(entry.key, entry.value) for page in read for entry in page.entries] == old
+        await converse(client, 'DELETE /v1/kv?prefix=p → 200 {"revision":5,"changed":2,"more":true}')
+        assert ((await kv.kv_delete_prefix(b"p")).changed, await keys(client, "")) == (10, [b"q"])
 
 
-async def test_reads_are_linearizable_unless_asked_otherwise(client, cluster):
+async def test_a_cursor_too_old_says_so(client, cluster, monkeypatch):
+    monkeypatch.setattr("aspen.limits.KV_HISTORY_EVENTS", 2)
+    cluster.set(a=b"", b=b"", c=b"")
+    cursor = (await client.get("/v1/kv?limit=1")).json["cursor"]
+    for n in range(5):
+        cluster.set(a=b"%d" % n)
+    answer = await client.get(f"/v1/kv?cursor={cursor}")
+    assert (answer.error, answer.json["revision"]) == ((410, "compacted"), 4)
+    assert (await client.get("/v1/kv/a?revision=1")).error == (410, "compacted")
+    assert (await client.get("/v1/kv/a?revision=4")).json["value"] == b64(b"2")
+
+
+@pytest.mark.parametrize("consistency", ["consistent", "stale"])
+async def test_a_client_reads_on_after_a_node_of_another_history(client, cluster, monkeypatch, consistency):
+    """Such as one that was started with a restored backup by mistake."""
+    monkeypatch.setattr("aspen.limits.KV_MIN_REVISION_MS", 20)
+    cluster.set(a=b"1")
+    async with Client([f"127.0.0.1:{client.address[1]}"], monotonic=True) as long_lived:
+        long_lived.revision = limits.SET_BACK_GAP + 1  # from the foreign node
+        assert ((await long_lived.kv_get(b"a", consistency)).value, long_lived.revision) == (b"1", 1)
+        with pytest.raises(ClientCompacted):
+            await anext(long_lived.kv_watch(start=limits.SET_BACK_GAP + 2))
+        assert (await Services(long_lived).instances("web")).revision == 1  # takes no `min_revision`
+
+
+@pytest.mark.parametrize("target", ["/v1/kv/k", "/v1/kv"])
+async def test_reads_are_linearizable_unless_asked_otherwise_or_else_503(client, cluster, target):
     cluster.set(k=b"")
-    for target in ("/v1/kv/k", "/v1/kv"):
-        cluster.barriers.clear()
-        await client.get(target)
-        assert cluster.barriers == [Consistency.CONSISTENT]
-        for name in ("consistent", "leader"):
-            await client.get(f"{target}?consistency={name}")
-        assert cluster.barriers[1:] == [Consistency.CONSISTENT, Consistency.LEADER]
-        cluster.failure = NoLeader("no leader is known")
-        assert (await client.get(target)).error == (503, "no_leader")
-        assert (await client.get(f"{target}?consistency=stale")).status == 200
-        cluster.failure = None
-
-
-@pytest.mark.parametrize(
-    ("failure", "code"),
-    [
-        (NoLeader("no leader is known"), "no_leader"),
-        (Overloaded("too much"), "overloaded"),
-        (OutcomeUnknown("who knows"), "outcome_unknown"),
-        (NotLeader(3), "not_leader"),
-    ],
-)
-async def test_what_the_cluster_cannot_do_now_is_503(client, cluster, failure, code):
-    cluster.failure = failure
-    for method, target, body in (
-        ("PUT", "/v1/kv/k", b"x"),
-        ("DELETE", "/v1/kv/k", None),
-        ("GET", "/v1/kv/k", None),
-    ):
-        answer = await client.request(method, target, body)
-        assert answer.error == (503, code)
-        assert "retry-after" in answer.headers
-        assert answer.json.get("leader_id") == (3 if code == "not_leader" else None)
+    for query in ("", "?consistency=consistent", "?consistency=leader"):
+        await client.get(target + query)
+    assert cluster.barriers == [Consistency.CONSISTENT, Consistency.CONSISTENT, Consistency.LEADER]
+    failures = NoLeader("none"), Overloaded("too much"), OutcomeUnknown("who knows"), NotLeader(3)
+    codes = "no_leader", "overloaded", "outcome_unknown", "not_leader"
+    for cluster.failure, code in zip(failures, codes, strict=True):
+        for request in ("PUT /v1/kv/k x", "DELETE /v1/kv/k", f"GET {target}"):
+            answer = await ask(client, request)
+            assert (answer.error, "retry-after" in answer.headers) == ((503, code), True)
+            assert answer.json.get("leader_id") == (3 if code == "not_leader" else None)
+    assert (await client.get(f"{target}?consistency=stale")).status == 200

@@ -18,8 +18,7 @@ def test_only_what_looks_like_an_id_is_taken():
     assert ids.of("a.B-9:/x=") == ("a.B-9:/x=", True)
     for other in (None, "", "a b", "a\r\nX: y", "é", "x" * 65):
         made, given = ids.of(other)
-        assert not given
-        assert made.startswith("p-")
+        assert (made[:2], given) == ("p-", False)
     assert len({ids.of(None)[0] for _ in range(100)}) == 100
 
 
@@ -35,43 +34,28 @@ def test_stages_add_up_to_the_whole():
     assert trace.stages_ms(10.5) == {"answer": 500.0}
     trace.received_s, trace.verified_s, trace.queued_s = 10.25, 10.5, 10.75
     trace.written = ApplyJob((), handed_s=11.0, begun_s=11.125, applied_s=11.25, durable_s=12.0)
-    assert trace.stages_ms(12.25) == {
-        "receive": 250.0,
-        "verify": 250.0,
-        "queue": 250.0,
-        "commit": 250.0,
-        "writer": 125.0,
-        "apply": 125.0,
-        "sync": 750.0,
-        "answer": 250.0,
-    }
+    quarters = dict.fromkeys(("receive", "verify", "queue", "commit", "answer"), 250.0)
+    assert trace.stages_ms(12.25) == quarters | {"writer": 125.0, "apply": 125.0, "sync": 750.0}
 
 
 def test_slow_operations_are_logged_within_bounds():
     slow = SlowLog(100)
     with structlog.testing.capture_logs() as told:
         slow.note("http", 0.099)
+        SlowLog(0).note("http", 1e9)
         assert not told
         for _ in range(2 * SLOW_LINES):
             slow.note("http", 0.25, path="/x")
     assert SLOW_LINES <= len(told) < 2 * SLOW_LINES
-    assert told[0] == {
-        "event": "slow operation",
-        "operation": "http",
-        "ms": 250.0,
-        "path": "/x",
-        "log_level": "warning",
-    }
-    with structlog.testing.capture_logs() as nothing:
-        SlowLog(0).note("http", 1e9)
-    assert not nothing
+    fields = {"event": "slow operation", "operation": "http", "ms": 250.0, "path": "/x"}
+    assert told[0] == fields | {"log_level": "warning"}
 
 
 def test_a_followed_or_slow_request_says_what_it_was():
-    tracing = Tracing(SlowLog(1))
+    tracing = Tracing(SlowLog(60_000))
     with structlog.testing.capture_logs() as told:
         trace = tracing.begin("one")
-        trace.began_s -= 0.002
+        trace.began_s -= 61
         tracing.answered(trace, "PUT", "/v1/kv/" + "k" * 500, 200)
         tracing.answered(tracing.begin(None), "GET", "/quick", 200)
     assert [line["event"] for line in told] == ["request answered", "slow operation"]
@@ -79,11 +63,11 @@ def test_a_followed_or_slow_request_says_what_it_was():
 
 
 async def test_who_waits_as_long_as_asked_is_not_slow(serve):
-    server = await serve(slow=SlowLog(300))
+    server = await serve(slow=SlowLog(900))
     with structlog.testing.capture_logs() as told:
         answers = await asyncio.gather(
-            Client(server.address).get("/v1/services/web?after=0&wait_ms=400"),
-            Client(server.address).request("POST", PROFILE_PATH, b'{"seconds": 0.4}'),
+            Client(server.address).get("/v1/services/web?after=0&wait_ms=1000"),
+            Client(server.address).request("POST", PROFILE_PATH, b'{"seconds": 1}'),
         )
     assert [answer.status for answer in answers] == [200, 200]
     assert not told

@@ -4,21 +4,24 @@ import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
+from http_fakes import EventLine
 
 from aspen.client import Changes, Client, NodeClient
 from aspen.errors import ClientCompacted, ClientUnavailable, KeyValueStoreError
-from aspen.http.kv.watches import WatchHub
 from aspen.state.kv.commands import KvDelete, KvSet
 from aspen.state.kv.reader import KvRange, under
 from aspen.state.ports import Consistency
 
 
 @pytest.fixture
-async def node(serve):
-    server = await serve()
-    host, port = server.address
-    async with NodeClient(f"http://{host}:{port}") as client:
-        yield client
+async def node(client):
+    async with NodeClient(f"127.0.0.1:{client.address[1]}") as node:
+        yield node
+
+
+def write(cluster, *numbers: int) -> None:
+    for number in numbers:
+        cluster.set(k=b"%d" % number)
 
 
 async def take(changes: AsyncIterator[Changes], count: int) -> list[Changes]:
@@ -40,21 +43,13 @@ async def test_changes_come_as_they_happen(node, cluster):
     cluster.set(a=b"1", ab=b"2", b=b"not this one")
     cluster.set(b=b"nor this")
     cluster.apply(KvDelete((b"a", b"b")))
-    put, deleted = await take(changes, 2)
-    assert put.revision == 2
-    assert [(c.type, c.key, c.value, c.version) for c in put.changes] == [
-        ("put", b"a", b"1", 2),
-        ("put", b"ab", b"2", 1),
-    ]
-    assert (deleted.revision, [(c.type, c.key, c.value) for c in deleted.changes]) == (
-        4,
-        [("delete", b"a", b"")],
-    )
+    batches = await take(changes, 2)
+    found = [(told.revision, c.type, c.key, c.value, c.version) for told in batches for c in told.changes]
+    assert found == [(2, "put", b"a", b"1", 2), (2, "put", b"ab", b"2", 1), (4, "delete", b"a", b"", 0)]
 
 
-async def test_a_watch_goes_on_from_a_revision(node, cluster):
-    for n in range(50):
-        cluster.set(k=b"%d" % n)
+async def test_a_watch_goes_on_from_a_revision(node, client, cluster):
+    write(cluster, *range(50))
     changes = node.kv_watch(key=b"k", start=21)
     found = await take(changes, 30)
     assert [told.revision for told in found] == list(range(21, 51))
@@ -64,6 +59,8 @@ async def test_a_watch_goes_on_from_a_revision(node, cluster):
     assert (await anext(soon)).revision == 51
     cluster.set(k=b"51")
     assert (await take(soon, 1))[0].revision == 52
+    resumed = await EventLine.open(client.address, "/v1/watch?prefix=k", Last_Event_ID="50")
+    assert (await resumed.event())[::2] == ("changes", 51)
 
 
 async def test_who_has_seen_more_than_the_whole_cluster_has_is_told(node, cluster):
@@ -74,8 +71,7 @@ async def test_who_has_seen_more_than_the_whole_cluster_has_is_told(node, cluste
     assert (refused.value.status, refused.value.code) == (409, "future_revision")
 
     async def caught_up(_consistency: Consistency) -> None:
-        for n in range(2, 5):
-            cluster.set(k=b"%d" % n)
+        write(cluster, *range(2, 5))
 
     cluster.barrier = caught_up  # type: ignore[method-assign]
     assert (await take(node.kv_watch(start=4), 1))[0].revision == 4
@@ -83,26 +79,11 @@ async def test_who_has_seen_more_than_the_whole_cluster_has_is_told(node, cluste
 
 async def test_a_watch_that_starts_too_early_is_refused(node, cluster, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_HISTORY_EVENTS", 3)
-    for n in range(10):
-        cluster.set(k=b"%d" % n)
+    write(cluster, *range(10))
     with pytest.raises(ClientCompacted) as refused:
         await anext(node.kv_watch(start=5))
     assert refused.value.revision == 7
     assert [told.revision for told in await take(node.kv_watch(start=8), 3)] == [8, 9, 10]
-
-
-async def test_the_wire_is_server_sent_events_with_ids(client, cluster, serve):
-    cluster.set(k=b"1")
-    cluster.set(k=b"2")
-    server = await serve()
-    reader, writer = await asyncio.open_connection(*server.address)
-    host = f"{server.address[0]}:{server.address[1]}"
-    writer.write(f"GET /v1/watch?prefix=k HTTP/1.1\r\nHost: {host}\r\nLast-Event-ID: 1\r\n\r\n".encode())
-    head = await reader.readuntil(b"\r\n\r\n")
-    assert b"text/event-stream" in head
-    event = await reader.readuntil(b'"revision":2')
-    assert b"id: 2\nevent: changes\ndata: {" in event
-    writer.close()
 
 
 async def test_many_watch_the_same_and_each_sees_its_part(node, cluster):
@@ -124,46 +105,28 @@ async def test_a_client_of_two_nodes_goes_on_when_one_ends(serve, cluster):
     async with Client(addrs) as client:
         changes = client.kv_watch()
         await anext(changes)
-        for n in range(5):
-            cluster.set(k=b"%d" % n)
+        write(cluster, *range(5))
         before = await take(changes, 5)
         await one.close()
-        for n in range(5, 10):
-            cluster.set(k=b"%d" % n)
+        write(cluster, *range(5, 10))
         after = await take(changes, 5)
         assert [told.changes[0].value for told in before + after] == [b"%d" % n for n in range(10)]
 
 
-# --- the hub ------------------------------------------------------------------------------------
-
-
-async def test_a_watch_far_behind_reads_the_history_and_misses_nothing(cluster, monkeypatch):
+async def test_a_watch_far_behind_reads_the_history_or_is_told_that_it_is_gone(cluster, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_WATCH_RECENT", 4)
-    hub = cluster.kv.hub
-    slow, quick = hub.watch(under(b"k")), hub.watch(KvRange())
-    seen: list[int] = []
+    slow, too_slow, quick = (cluster.kv.hub.watch(keys) for keys in (under(b"k"), KvRange(), KvRange()))
+    seen, late = [], []
     for n in range(30):
-        cluster.set(k=b"%d" % n)
+        write(cluster, n)
         seen += [batch.revision for batch in await quick.next()]
-    assert seen == list(range(1, 31))
-    late: list[int] = []
     while len(late) < 30:
         late += [batch.revision for batch in await slow.next()]
-    assert late == seen
-    quick.close()
-    slow.close()
-
-
-async def test_a_watch_left_behind_by_the_history_is_told(cluster, monkeypatch):
-    monkeypatch.setattr("aspen.limits.KV_WATCH_RECENT", 2)
+    assert late == seen == list(range(1, 31))
     monkeypatch.setattr("aspen.limits.KV_HISTORY_EVENTS", 5)
-    hub = cluster.kv.hub
-    slow, quick = hub.watch(KvRange()), hub.watch(KvRange())
-    for n in range(20):
-        cluster.set(k=b"%d" % n)
-        await quick.next()
+    write(cluster, 30)
     with pytest.raises(KeyValueStoreError.Compacted):
-        await slow.next()
+        await too_slow.next()
 
 
 async def test_a_watch_of_other_keys_is_not_woken_but_moves_on(cluster):
@@ -173,17 +136,15 @@ async def test_a_watch_of_other_keys_is_not_woken_but_moves_on(cluster):
     for n in range(5):
         cluster.set(other=b"%d" % n)
         await all_keys.next()
-    assert not waiting.done()
-    assert watch.position == 5
+    assert (waiting.done(), watch.position) == (False, 5)
     cluster.set(mine=b"")
     (batch,) = await waiting
-    assert batch.revision == 6
-    assert hub.since(watch) == []
+    assert (batch.revision, hub.since(watch)) == (6, [])
 
 
 async def test_watches_are_bounded(cluster, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_WATCHES", 1)
-    hub: WatchHub = cluster.kv.hub
+    hub = cluster.kv.hub
     watch = hub.watch(KvRange())
     with pytest.raises(KeyValueStoreError.TooMany):
         hub.watch(KvRange())

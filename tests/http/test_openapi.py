@@ -1,13 +1,9 @@
 """The OpenAPI document: whole, true to the routes, and served."""
 
-from typing import Any
-
 import msgspec
 from http_fakes import Client
 
 from aspen.http.server.openapi import JSON, Answer, Body, Described, Operation, Parameter, document
-
-UNDESCRIBED: set[str] = set()
 
 
 class Thing(msgspec.Struct):
@@ -18,13 +14,9 @@ class Thing(msgspec.Struct):
 
 
 def test_types_become_schemas_and_common_errors_are_added():
-    operation = Operation(
-        "Put a thing",
-        {200: Answer("Put.", {JSON: Thing}, {"ETag": "Its tag."})},
-        {409: "It is there."},
-        (Parameter("force", "Whether to.", {"type": "boolean"}),),
-        Body({JSON: Thing}),
-    )
+    answers = {200: Answer("Put.", {JSON: Thing}, {"ETag": "Its tag."})}
+    force = Parameter("force", "Whether to.", {"type": "boolean"})
+    operation = Operation("Put a thing", answers, {409: "It is there."}, (force,), Body({JSON: Thing}))
     path = Parameter("name", "Its name.", where="path")
     made = document([Described("/things/{name}", {"PUT": operation}, False, path)], version="1")
     put = made["paths"]["/things/{name}"]["put"]
@@ -38,25 +30,14 @@ def test_types_become_schemas_and_common_errors_are_added():
     assert made["paths"]["/things/{name}"]["parameters"][0]["required"] is True
 
 
-async def test_every_route_is_described(serve):
-    server = await serve()
-    router = server.public.joined(server.admin)
-    shown = {route.path.partition("{")[0] for route in router.described}
-    assert set(router.paths) - shown - UNDESCRIBED == set()
-
-
-async def test_the_document_is_that_of_the_listener(serve):
-    paths: dict[bool, dict[str, Any]] = {}
-    for alone in (False, True):
-        server = await serve(admin_listen=("127.0.0.1", 0) if alone else None)
-        client = Client(server.address)
-        answer = await client.get("/openapi.json")
-        assert (answer.status, answer.headers["content-type"]) == (200, JSON)
-        assert answer.headers["access-control-allow-origin"] == "*"
-        assert answer.json["openapi"] == "3.1.0"
-        paths[alone] = answer.json["paths"]
-        await client.close()
-    assert set(paths[True]) >= {"/pkarr/{key}", "/{key}", "/healthz", "/openapi.json"}
-    assert "/v1/cluster/status" not in paths[True]  # admin routes have a listener of their own there
-    assert set(paths[False]) > set(paths[True])
-    assert set(paths[False]["/pkarr/{key}"]) == {"get", "head", "put", "options", "parameters"}
+async def test_the_document_is_that_of_the_listener_and_has_every_route(serve):
+    both, alone = await serve(), await serve(admin_listen=("127.0.0.1", 0))
+    router = both.public.joined(both.admin)
+    assert set(router.paths) <= {route.path.partition("{")[0] for route in router.described}
+    answer = await Client(both.address).get("/openapi.json")
+    assert (answer.status, answer.headers["content-type"], answer.json["openapi"]) == (200, JSON, "3.1.0")
+    assert answer.headers["access-control-allow-origin"] == "*"
+    paths, public = answer.json["paths"], (await Client(alone.address).get("/openapi.json")).json["paths"]
+    assert set(paths) > set(public) >= {"/pkarr/{key}", "/{key}", "/healthz", "/openapi.json"}
+    assert "/v1/cluster/status" not in public
+    assert set(paths["/pkarr/{key}"]) == {"get", "head", "put", "options", "parameters"}
