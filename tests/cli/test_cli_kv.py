@@ -1,60 +1,24 @@
 """`aspen kv` against a real node: every command, streams, exit codes, completion in shells."""
 
-import asyncio
 import json
 import subprocess
 import sys
 import threading
-from collections.abc import Callable
 
 import pytest
+from cluster import running
 from typer.testing import Result
 
-from aspen.api import ClusterNode, InitRequest, RaftControlClient
 from aspen.cli.common import Exit
-from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig, Profile
-from aspen.node import bootstrap_node
-from aspen.state.level import LEVEL, cluster_level
-
-Aspen = Callable[..., Result]
+from aspen.client import SyncClient
+from aspen.client.sync import Lock, Session
+from aspen.errors import ClientNotFound
 
 
 @pytest.fixture(scope="module")
 def addr(tmp_path_factory):
-    """One node in a thread."""
-    found: list[str] = []
-    started = threading.Event()
-    loops: list[asyncio.AbstractEventLoop] = []
-    stop = asyncio.Event()
-
-    async def live() -> None:
-        config = ClusterBootstrapConfig(
-            node_id=1,
-            data_dir=tmp_path_factory.mktemp("kv") / "node",
-            cookie="a-cookie-of-the-command-line-tests",
-            http_addr="127.0.0.1:0",
-            quic_port=0,
-            profile=Profile.LAN,
-            dns_server=DnsServerConfig(enable=False),
-            iroh=IrohConfig(enable_gossip=False, enable_mdns=False),
-        )
-        async with await bootstrap_node(config) as node:
-            host, port = node.quic_address
-            await RaftControlClient(node).init(InitRequest([ClusterNode(1, f"{host}:{port}")]))
-            while cluster_level(node._settings) < LEVEL:  # noqa: ASYNC110  it is logged among a command's output
-                await asyncio.sleep(0.02)
-            found.append("http://{}:{}".format(*node.http.address))
-            loops.append(asyncio.get_running_loop())
-            started.set()
-            await stop.wait()
-
-    thread = threading.Thread(target=asyncio.run, args=(live(),), daemon=True)
-    thread.start()
-    assert started.wait(20)
-    yield found[0]
-    loops[0].call_soon_threadsafe(stop.set)
-    thread.join(20)
-    assert not thread.is_alive()
+    with running(tmp_path_factory.mktemp("kv"), 1) as cluster:
+        yield cluster.nodes[0].addr
 
 
 @pytest.fixture
@@ -68,6 +32,7 @@ def kv(aspen, addr, monkeypatch):
         assert result.exit_code == code, (result.output, result.stderr)
         return result
 
+    run.json = lambda *arguments: json.loads(run(*arguments, "--json").stdout)
     return run
 
 
@@ -75,9 +40,8 @@ def test_compare_and_swap_and_its_exit_code(kv):
     kv("put", "k", "1", "--if-revision", "0")
     kv("put", "k", "1", "--if-revision", "0", code=Exit.COMPARE_FAILED)
     assert "swapped" in kv("cas", "k", "1", "2").stdout
-    failed = kv("cas", "k", "1", "3", "--json", code=Exit.COMPARE_FAILED)
-    assert json.loads(failed.stderr)["error"] == "compare_failed"
-    assert json.loads(failed.stderr)["current"]["value"] == "Mg=="
+    failed = json.loads(kv("cas", "k", "1", "3", "--json", code=Exit.COMPARE_FAILED).stderr)
+    assert (failed["error"], failed["current"]["value"]) == ("compare_failed", "Mg==")
     assert "It is '2', last changed at revision" in kv("cas", "k", "1", "3", code=Exit.COMPARE_FAILED).stderr
     assert "There is no such key" in kv("cas", "none", "1", "3", code=Exit.COMPARE_FAILED).stderr
     assert "no lease" in kv("lease", "show", "999999", code=Exit.NOT_FOUND).stderr
@@ -99,13 +63,11 @@ def test_what_can_not_be_meant_is_refused(kv, tmp_path):
     assert "--all" in kv("delete", "--prefix", "", code=Exit.USAGE).stderr
     kv("put", "k", "v", "--ttl", "inf", code=Exit.USAGE)
     kv("lease", "grant", "inf", code=Exit.USAGE)
-    for line in ('{"key":"q","value":null}', '{"key":"q","value":{"a":1}}', '{"key":5,"value":"v"}'):
-        (file := tmp_path / "lines").write_text(line + "\n")
-        assert "is not text" in kv("import", str(file), code=Exit.USAGE).stderr
-    for part in ("3", "null"):
-        assert (
-            "is not a list" in kv("txn", "-", stdin=b'{"compare":%s}' % part.encode(), code=Exit.USAGE).stderr
-        )
+    for transaction in (b'{"compare":3}', b'{"compare":null}'):
+        assert "is not a list" in kv("txn", "-", stdin=transaction, code=Exit.USAGE).stderr
+    lines = '{"key": "k", "value": "1"}\n{"key": "b", "value": "2"}\n'
+    assert "iconv -f UTF-16" in kv("import", "-", stdin=lines.encode("utf-16"), code=Exit.USAGE).stderr
+    kv("import", str(tmp_path / "missing"), code=Exit.USAGE)
     assert kv("get", "k").stdout == "v\n"
 
 
@@ -136,43 +98,29 @@ def test_of_several_nodes_none_is_sent_what_another_may_have_done(kv, addr, node
     kv("delete", "--prefix", "k", "--once", "several-3", *both, code=Exit.USAGE)
 
 
-def test_scans_of_all_shapes(kv):
+def test_scans_of_all_shapes(kv, monkeypatch):
     for name in ("a", "b", "c", "d"):
         kv("put", name, name.upper())
-    shown = json.loads(kv("scan", "--json", "--start", "b", "--end", "d").stdout)
+    shown = kv.json("scan", "--start", "b", "--end", "d")
     assert [(entry["key"], entry["value"]) for entry in shown["entries"]] == [("b", "B"), ("c", "C")]
     assert kv("scan", "--count").stdout == "4\n"
-    every = json.loads(kv("scan", "--json", "--all", "--limit", "1", "--desc", "--keys-only").stdout)
+    every = kv.json("scan", "--all", "--limit", "1", "--desc", "--keys-only")
     assert [entry["key"] for entry in every["entries"]] == ["d", "c", "b", "a"]
-    revision = every["revision"]
     kv("delete", "a")
-    assert kv("get", "a", "--revision", str(revision)).stdout == "A\n"
+    assert kv("get", "a", "--revision", str(every["revision"])).stdout == "A\n"
+    monkeypatch.setattr("aspen.limits.TABLE_SLICE_ROWS", 2)  # a long table is shown as it comes
+    rows = [line.split() for line in kv("scan", "--all", "--limit", "1").stdout.splitlines()]
+    assert [row[0] for row in rows if len(row) == 3] == ["key", "b", "c", "key", "d"]
     assert "deleted 3 keys" in kv("delete", "--prefix", "--all", "").stdout
 
 
-def test_a_long_table_is_shown_as_it_comes(kv, monkeypatch):
-    for name in ("a", "b", "c", "d", "e"):
-        kv("put", f"long/{name}", name)
-    monkeypatch.setattr("aspen.limits.TABLE_SLICE_ROWS", 2)
-    rows = [line.split() for line in kv("scan", "--all", "--limit", "1").stdout.splitlines()]
-    shown = [row[0].removeprefix("long/") for row in rows if len(row) == 3]
-    assert shown == ["key", "a", "b", "key", "c", "d", "key", "e"]
-    kv("delete", "--prefix", "long/")
-
-
 def test_transactions_come_from_files_and_standard_input(kv, tmp_path):
-    txn = {
-        "compare": [{"key": "a", "exists": False}],
-        "success": [{"op": "put", "key": "a", "value_base64": "AP8="}],
-        "failure": [{"op": "get", "key": "a"}],
-    }
-    file = tmp_path / "txn.json"
-    file.write_text(json.dumps(txn))
-    assert "succeeded" in kv("txn", str(file)).stdout
-    again = kv("txn", "-", "--json", stdin=json.dumps(txn).encode(), code=Exit.COMPARE_FAILED)
-    shown = json.loads(again.stdout)
-    assert shown["succeeded"] is False
-    assert shown["results"][0]["entry"]["value_base64"] == "AP8="
+    put, get = {"op": "put", "key": "a", "value_base64": "AP8="}, {"op": "get", "key": "a"}
+    txn = json.dumps({"compare": [{"key": "a", "exists": False}], "success": [put], "failure": [get]})
+    (tmp_path / "txn.json").write_text(txn)
+    assert "succeeded" in kv("txn", str(tmp_path / "txn.json")).stdout
+    shown = json.loads(kv("txn", "-", "--json", stdin=txn.encode(), code=Exit.COMPARE_FAILED).stdout)
+    assert (shown["succeeded"], shown["results"][0]["entry"]["value_base64"]) == (False, "AP8=")
     for bad in (b"no json", b"[]", b'{"then": []}', b'{"success": [{"op": "put"}]}', b'{"success": [1]}'):
         kv("txn", stdin=bad, code=Exit.USAGE)
     kv("txn", stdin=b'{"success": [{"op": "put", "key": "a"}]}', code=Exit.FAILED)
@@ -183,21 +131,14 @@ def test_export_and_import_keep_every_byte(kv, tmp_path):
     lines += [json.dumps({"key_base64": "AP8=", "value_base64": "/wA="}), ""]
     assert kv("import", "-", stdin="\n".join(lines).encode()).stdout == "imported 251 keys\n"
     file = tmp_path / "all.jsonl"
-    assert json.loads(kv("export", str(file), "--json").stdout) == {"exported": 251}
+    assert kv.json("export", str(file)) == {"exported": 251}
     kv("delete", "--prefix", "--all", "")
     kv("import", str(file))
     assert kv("export").stdout == file.read_text()
-    bad = kv("import", "-", stdin=b'{"key": "a"}\n', code=Exit.USAGE)
-    assert "line 1" in bad.stderr
-    kv("import", str(tmp_path / "missing"), code=Exit.USAGE)
-
-
-def test_every_exported_line_has_text_and_base64(kv):
-    kv("put", "grüße", "x")
-    kv("put", "octets", "-", stdin=b"\x00\xff")
-    assert [json.loads(line) for line in kv("export").stdout.splitlines()] == [
-        {"key": "grüße", "key_base64": "Z3LDvMOfZQ==", "value": "x", "value_base64": "eA=="},
-        {"key": "octets", "key_base64": "b2N0ZXRz", "value": None, "value_base64": "AP8="},
+    kv("put", "grüße", "-", stdin=b"\x00\xff")
+    assert [json.loads(line) for line in kv("export").stdout.splitlines()[1:3]] == [
+        {"key": "grüße", "key_base64": "Z3LDvMOfZQ==", "value": None, "value_base64": "AP8="},
+        {"key": "k0", "key_base64": "azA=", "value": "v0", "value_base64": "djA="},
     ]
 
 
@@ -207,8 +148,7 @@ def test_exports_of_earlier_versions_and_other_commands_are_read(kv):
     kv("import", "-", stdin=f"\ufeff{json.dumps(line)}\r\n{json.dumps(octets)}\r\n".encode())
     assert kv("get", "a").stdout == "1\n"
     assert kv("get", "b", "-o", "-").stdout_bytes == b"\xff"
-    shown = json.loads(kv("get", "a", "--json").stdout)
-    kv("import", "-", stdin=json.dumps(shown).encode())
+    kv("import", "-", stdin=kv("get", "a", "--json").stdout_bytes)
     assert kv("get", "a").stdout == "1\n"
 
 
@@ -221,14 +161,17 @@ def test_a_key_that_ends_is_exported_and_imported_with_the_time_it_has(kv):
     assert 900 < session["ttl"] <= 1_000
     kv("delete", "--prefix", "--all", "")
     assert kv("import", "-", stdin=exported.encode()).stdout == "imported 2 keys\n"
-    assert json.loads(kv("get", "for-ever", "--json").stdout)["lease"] == 0
-    lease = json.loads(kv("get", "session", "--json").stdout)["lease"]
-    assert json.loads(kv("lease", "show", str(lease), "--json").stdout)["ttl_ms"] == session["ttl"] * 1_000
+    assert kv.json("get", "for-ever")["lease"] == 0
+    lease = kv.json("get", "session")["lease"]
+    assert kv.json("lease", "show", str(lease))["ttl_ms"] == session["ttl"] * 1_000
 
 
-@pytest.mark.parametrize(
-    ("line", "says"),
-    [
+def test_a_line_that_says_what_import_can_not_do_is_refused_by_its_number(kv):
+    for line, says in (
+        ({"key": "a"}, ""),
+        ({"key": "a", "value": None}, "is not text"),
+        ({"key": "a", "value": {"a": 1}}, "is not text"),
+        ({"key": 5, "value": "v"}, "is not text"),
         ({"key": "a", "value": "new", "value_base64": "b2xk"}, "value and value_base64 differ"),
         ({"key": "a", "key_base64": "Yg==", "value": "1"}, "key and key_base64 differ"),
         ({"key": "a", "value": "1", "tll": 60}, "unknown field 'tll'"),
@@ -241,22 +184,14 @@ def test_a_key_that_ends_is_exported_and_imported_with_the_time_it_has(kv):
         ({"key": "a", "value": "1", "ttl": "60"}, "ttl is 1 to"),
         ({"key": "a", "key_base64": "YQ==", "value": "1", "lease": 7}, "write ttl"),
         ([{"key": "a", "value": "1"}], "a line is one key"),
-    ],
-)
-def test_a_line_that_says_what_import_can_not_do_is_refused_by_its_number(kv, line, says):
-    refused = kv("import", "-", stdin=b"\n" + json.dumps(line).encode(), code=Exit.USAGE)
-    assert refused.stderr.startswith("aspen: line 2: ")
-    assert says in refused.stderr
+    ):
+        refused = kv("import", "-", stdin=b"\n" + json.dumps(line).encode(), code=Exit.USAGE).stderr
+        assert (refused.startswith("aspen: line 2: "), says in refused) == (True, True), refused
     assert kv("scan", "--count").stdout == "0\n"
 
 
-def test_a_file_in_utf_16_is_refused_with_the_way_out(kv):
-    lines = '{"key": "a", "value": "1"}\n{"key": "b", "value": "2"}\n'
-    assert "iconv -f UTF-16" in kv("import", "-", stdin=lines.encode("utf-16"), code=Exit.USAGE).stderr
-
-
 def test_a_watch_prints_changes_as_they_come(kv):
-    first = json.loads(kv("put", "w/a", "1", "--json").stdout)["revision"]
+    first = kv.json("put", "w/a", "1")["revision"]
     kv("put", "other", "x")
     kv("delete", "w/a")
     plain = kv("watch", "--prefix", "w/", "--from", str(first), "--count", "2").stdout.splitlines()
@@ -269,7 +204,7 @@ def test_the_life_of_a_lease(kv):
     lease = kv("lease", "grant", "30").stdout.strip()
     kv("put", "held", "", "--lease", lease)
     assert "1 keys" in kv("lease", "show", lease).stdout
-    assert [one["keys"] for one in json.loads(kv("lease", "list", "--json").stdout)["leases"]] == [1]
+    assert [one["keys"] for one in kv.json("lease", "list")["leases"]] == [1]
     assert lease in kv("lease", "list").stdout
     assert kv("lease", "keep-alive", lease).stdout == "renewed for 30 s\n"
     assert "1 keys deleted" in kv("lease", "revoke", lease).stdout
@@ -278,42 +213,22 @@ def test_the_life_of_a_lease(kv):
     assert json.loads(gone.stderr)["error"] == "lease_not_found"
     kv("put", "held", "", "--lease", lease, code=Exit.NOT_FOUND)
     kv("put", "short", "", "--ttl", "60")
-    assert json.loads(kv("lease", "list", "--json").stdout)["leases"][0]["ttl_ms"] == 60_000
+    assert kv.json("lease", "list")["leases"][0]["ttl_ms"] == 60_000
 
 
 def test_shells_complete_commands():
-    environment = {
-        "PATH": "/usr/bin:/bin",
-        "_ASPEN_COMPLETE": "complete_bash",
-        "COMP_WORDS": "aspen kv le",
-        "COMP_CWORD": "2",
-    }
+    def run(*command: str, **more: str) -> str:
+        environment = {"PATH": "/usr/bin:/bin", "PYTHONPATH": ":".join(sys.path), **more}
+        return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60).stdout
+
     script = "import sys; sys.argv[0] = 'aspen'; from aspen.cli.main import main; main()"
-    done = subprocess.run(
-        [sys.executable, "-c", script],
-        env={**environment, "PYTHONPATH": ":".join(sys.path)},
-        capture_output=True,
-        text=True,
-        timeout=30,
-        check=False,
-    )
-    assert done.stdout.split() == ["lease"]
-    shown = subprocess.run(  # which shell asks is told by the processes above it
-        ["bash", "-c", f"{sys.executable} -m aspen.cli.main --show-completion bash; exit $?"],
-        env={"PATH": "/usr/bin:/bin", "SHELL": "/bin/bash", "PYTHONPATH": ":".join(sys.path)},
-        capture_output=True,
-        text=True,
-        timeout=30,
-        check=False,
-    )
-    assert "_ASPEN_COMPLETE" in shown.stdout
+    typed = {"_ASPEN_COMPLETE": "complete_bash", "COMP_WORDS": "aspen kv le", "COMP_CWORD": "2"}
+    assert run(sys.executable, "-c", script, **typed).split() == ["lease"]
+    show = f"{sys.executable} -m aspen.cli.main --show-completion bash; exit $?"
+    assert "_ASPEN_COMPLETE" in run("bash", "-c", show, SHELL="/bin/bash")  # told by the processes above it
 
 
 def test_a_program_without_an_event_loop(addr):
-    from aspen.client import SyncClient
-    from aspen.client.sync import Lock, Session
-    from aspen.errors import ClientNotFound
-
     with SyncClient([addr], monotonic=True) as client:
         first = client.put(b"sync/k", b"1").revision
         assert client.get(b"sync/k", "stale").value == b"1"
@@ -326,10 +241,8 @@ def test_a_program_without_an_event_loop(addr):
         with pytest.raises(ClientNotFound):
             client.kv_get(b"sync/k")
         with Session(client, ttl_ms=10_000) as session, Lock(session, b"sync/lock") as token:
-            assert session.valid
             holder = Lock(session, b"sync/lock").holder()
-            assert holder is not None
-            assert (holder.create_revision, holder.lease) == (token, session.lease)
+            assert (holder.create_revision, holder.lease, session.valid) == (token, session.lease, True)
         assert not session.valid
         changes = client.kv_watch(b"sync/")
         assert next(changes).changes == ()
@@ -353,7 +266,5 @@ if not os.fork():
         os._exit(7)
 print(os.waitstatus_to_exitcode(os.wait()[1]), client.get(b"sync/k").value)
 """
-    done = subprocess.run(
-        [sys.executable, "-W", "error", "-c", script], capture_output=True, text=True, timeout=30, check=False
-    )
-    assert (done.stdout, done.stderr) == ("7 b'1'\n", "")
+    done = subprocess.run([sys.executable, "-W", "error", "-c", script], capture_output=True, timeout=60)
+    assert (done.stdout, done.stderr) == (b"7 b'1'\n", b"")

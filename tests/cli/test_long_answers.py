@@ -7,14 +7,12 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from typer.testing import Result
 
 from aspen.cli.common import Exit
 from aspen.client import NodeClient
 from aspen.client.plain import PlainNode
 from aspen.limits import KV_JSON_BYTES, TICKET_CHARS
 
-Aspen = Callable[..., Result]
 NO_LEADER = (503, {"error": "no_leader", "reason": "no leader is known"})
 LISTS = (("kv", "scan", "--all"), ("zone", "list"), ("record", "list", "a.test"))
 
@@ -28,19 +26,6 @@ def full(node):
     return node
 
 
-@pytest.fixture
-def written(monkeypatch):
-    """How much there was on standard output each time that the node was asked."""
-    sizes: list[int] = []
-
-    def note() -> None:
-        sys.stdout.flush()
-        sizes.append(sys.stdout.buffer.tell())
-
-    before_each_request(note, monkeypatch)
-    return sizes
-
-
 def before_each_request(action: Callable[[], None], monkeypatch: pytest.MonkeyPatch) -> None:
     for client in (NodeClient, PlainNode):
 
@@ -52,31 +37,21 @@ def before_each_request(action: Callable[[], None], monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.parametrize("command", LISTS)
-def test_a_list_is_written_as_it_is_read(command, aspen, full, written):
+def test_a_list_is_written_as_it_is_read_and_left_open_if_the_node_is_lost(command, aspen, full, monkeypatch):
+    written = []  # how much there was on standard output each time that the node was asked
+    before_each_request(lambda: written.append(sys.stdout.flush() or sys.stdout.buffer.tell()), monkeypatch)
     told = aspen(*command, "--json", "--addr", full.url)
-    assert told.exit_code == 0, told.stderr
     document = json.loads(told.stdout)
-    assert told.stdout == json.dumps(document, ensure_ascii=False) + "\n"
-    assert len(next(iter(document.values()))) == 10
-    assert len(written) == 5
-    assert written[0] == 0
+    assert (told.exit_code, told.stdout) == (0, json.dumps(document, ensure_ascii=False) + "\n")
+    assert (len(next(iter(document.values()))), len(written), written[0]) == (10, 5, 0)
     assert written == sorted(set(written))
-
-
-@pytest.mark.parametrize("command", LISTS)
-def test_an_empty_list_is_a_document_too(command, aspen, node):
-    document = json.loads(aspen(*command, "--json", "--addr", node.url).stdout)
-    assert next(iter(document.values())) == []
-
-
-@pytest.mark.parametrize("command", LISTS)
-def test_if_the_node_is_lost_midway_the_exit_code_says_so(command, aspen, full, monkeypatch):
     lose_after(full, 3, monkeypatch)
     told = aspen(*command, "--json", "--addr", full.url)
-    assert told.exit_code == Exit.UNAVAILABLE
-    assert json.loads(told.stderr)["error"] == "no_leader"
+    assert (told.exit_code, json.loads(told.stderr)["error"]) == (Exit.UNAVAILABLE, "no_leader")
     with pytest.raises(json.JSONDecodeError):
         json.loads(told.stdout)
+    full.reset()
+    assert next(iter(json.loads(aspen(*command, "--json", "--addr", full.url).stdout).values())) == []
 
 
 @pytest.mark.parametrize("command", LISTS[1:])
@@ -109,45 +84,25 @@ def test_a_reader_that_has_gone_ends_the_command_without_a_word(arguments, node)
     node.kv.update({b"k%d" % n: b"v" * 1_000 for n in range(1_000)})  # more than a pipe holds
     command = [sys.executable, "-m", "aspen.cli.main", *arguments, "--addr", node.url]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
-        assert process.stdout is not None
-        assert process.stderr is not None
         process.stdout.read(1)
         process.stdout.close()
-        assert process.stderr.read() == b""
-        assert process.wait() == Exit.FAILED
+        assert (process.stderr.read(), process.wait()) == (b"", Exit.FAILED)
 
 
-@pytest.mark.parametrize(
-    ("arguments", "stdin", "says"),
-    [
-        (
-            ("kv", "import", "-"),
-            b"\n" + b" " * KV_JSON_BYTES + b"{}",
-            f"line 2: longer than {KV_JSON_BYTES} bytes",
-        ),
-        (("kv", "import", "-"), b"[" * 100_000, "line 1: nested too deeply"),
-        (("kv", "import", "-"), b'{"key": ' + b"9" * 5_000 + b"}", "line 1: "),
-        (
-            ("kv", "import", "-"),
-            b'{"value": "", "key": [' + b"1," * 100_000 + b"1]}",
-            "key is not text: [1, 1",
-        ),
-        (
-            ("kv", "txn", "-"),
-            b" " * KV_JSON_BYTES + b"{}",
-            f"the transaction is longer than {KV_JSON_BYTES} bytes",
-        ),
-        (("kv", "txn", "-"), b"[" * 100_000, "nested too deeply"),
-        (("kv", "txn", "-"), b'{"success": [{"key": [[1]]}]}', "holds a list or an object"),
-        (("cluster", "join", "-"), b"a" * (TICKET_CHARS + 1), f"longer than {TICKET_CHARS} bytes"),
-        (("cluster", "join", "-"), b"\xff", "not UTF-8"),
-        (("zone", "key", "add", "k", "--secret-stdin"), b"a" * 1_000_000, "standard input is longer than"),
-    ],
-)
-def test_what_nobody_writes_is_refused_in_a_line(arguments, stdin, says, aspen, node):
-    to = () if arguments[0] == "cluster" else ("--addr", node.url)
-    told = aspen(*arguments, *to, stdin=stdin)
-    assert told.exit_code == Exit.USAGE, told.exception
-    assert says in told.stderr
-    assert len(told.stderr) < 500
+def test_what_nobody_writes_is_refused_in_a_line(aspen, node):
+    too_long, longer = b" " * KV_JSON_BYTES + b"{}", f"longer than {KV_JSON_BYTES} bytes"
+    for command, stdin, says in (
+        ("kv import -", b"\n" + too_long, f"line 2: {longer}"),
+        ("kv import -", b"[" * 100_000, "line 1: nested too deeply"),
+        ("kv import -", b'{"key": ' + b"9" * 5_000 + b"}", "line 1: "),
+        ("kv import -", b'{"value": "", "key": [' + b"1," * 100_000 + b"1]}", "key is not text: [1, 1"),
+        ("kv txn -", too_long, f"the transaction is {longer}"),
+        ("kv txn -", b"[" * 100_000, "nested too deeply"),
+        ("kv txn -", b'{"success": [{"key": [[1]]}]}', "holds a list or an object"),
+        ("cluster join -", b"a" * (TICKET_CHARS + 1), f"longer than {TICKET_CHARS} bytes"),
+        ("cluster join -", b"\xff", "not UTF-8"),
+        ("zone key add k --secret-stdin", b"a" * 1_000_000, "standard input is longer than"),
+    ):
+        told = aspen(*command.split(), *(() if "join" in command else ("--addr", node.url)), stdin=stdin)
+        assert (told.exit_code, says in told.stderr, len(told.stderr) < 500) == (Exit.USAGE, True, True), says
     assert not node.requests

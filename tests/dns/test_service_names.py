@@ -3,45 +3,55 @@
 from collections import Counter
 from typing import Any
 
+import dns.message
 import dns.rcode
 import pytest
 from dns_zones import MemoryZones, zone_from_text
 
 from aspen.dns.answer.cluster_records import LiveNodes, PublishedNode
 from aspen.dns.answer.lookup import DnsSettings, View
-from aspen.dns.answer.service_names import Instances, ServiceNames, prepared
+from aspen.dns.answer.service_names import ServiceNames
 from aspen.dns.answer.templates import Templates
 from aspen.dns.server.registry_reader import RegistryReader
 from aspen.dns.wire.message import A
 from aspen.limits import SERVICE_ANSWERS, SERVICE_CACHE_INSTANCES
-from aspen.registry import OwnedInstance, ServiceInstance, read_instances
+from aspen.registry import OwnedInstance, read_instances
 from aspen.state.kv.reader import LmdbTexts
 
+WEB, INSTANCE = b"aspen/services/web/", b'{"addresses":["192.0.2.7"]}'
 
-class Registry:
+
+class Replica(LmdbTexts):
+    """Nothing but these pairs, and a reader of them with a clock."""
+
     def __init__(self) -> None:
-        self.services: dict[bytes, Instances] = {}
+        self.pairs, self.now_s = {}, 0.0
+        self.reader = RegistryReader(self, lambda: self.now_s)
 
-    def instances(self, service: bytes) -> Instances:
-        return self.services.get(service, Instances())
+    def first_under(self, prefix: bytes, limit: int) -> list[tuple[bytes, bytes]]:
+        return sorted(pair for pair in self.pairs.items() if pair[0].startswith(prefix))[:limit]
 
-    def any(self) -> bool:
-        return bool(self.services)
+    def any_under(self, prefix: bytes) -> bool:
+        return bool(self.first_under(prefix, 1))
+
+    def register(self, count: int) -> None:
+        for n in range(count):
+            self.pairs[WEB + b"i%03d" % n] = b'{"addresses":["192.0.2.%d"],"port":80}' % n
+        self.now_s += 1
 
 
 @pytest.fixture
-def registry():
-    return Registry()
+def replica():
+    return Replica()
 
 
 @pytest.fixture
-def served(serve, registry):
-    served = serve()
-    live = LiveNodes()
+def served(serve, replica):
+    served, live = serve(), LiveNodes()
     live.replace([PublishedNode(1, bytes(range(32)), (("192.0.2.1", 7300),))])
     authored = zone_from_text("authored.", "* A 192.0.2.99")
     settings = DnsSettings(origins=("aspen.test", "authored"))
-    served.view = View.build(served.records, settings, MemoryZones([authored]), live, registry=registry)
+    served.view = View.build(served.records, settings, MemoryZones([authored]), live, registry=replica.reader)
     return served
 
 
@@ -49,31 +59,26 @@ def addresses(served: Any, name: str) -> list[str]:
     return [record.address for rrset in served.ask(name, "A").answer for record in rrset]
 
 
-@pytest.mark.parametrize("label", [r"x\007service", r"\007service", r"web\003foo\007service"])
-def test_a_label_that_ends_like_the_name_is_another(served, registry, label):
-    registry.services[b"web"] = Instances([prepared("a", ServiceInstance(("192.0.2.7",)))])
-    assert served.ask(f"{label}.aspen.test.", "A").rcode() == dns.rcode.NXDOMAIN
-
-
-def test_a_wildcard_has_the_names_while_there_are_no_services(served, registry):
+def test_a_wildcard_has_the_names_while_there_are_no_services(served, replica):
     """As in version 0.1.0, which knew no services."""
-    for name in ("service.authored.", "web.service.authored."):
-        assert addresses(served, name) == ["192.0.2.99"]
-    registry.services[b"web"] = Instances([prepared("a", ServiceInstance(("192.0.2.7",)))])
-    assert addresses(served, "web.service.authored.") == ["192.0.2.7"]
-    assert addresses(served, "service.authored.") == []
-    assert addresses(served, "db.service.authored.") == []
-    assert addresses(served, "else.authored.") == ["192.0.2.99"]
+    names = [f"{name}.authored." for name in ("service", "web.service", "db.service", "else")]
+    assert [addresses(served, name) for name in names] == 4 * [["192.0.2.99"]]
+    replica.register(1)
+    assert [addresses(served, name) for name in names] == [[], ["192.0.2.0"], [], ["192.0.2.99"]]
 
 
-def test_many_instances_take_turns(served, registry):
-    count = 2 * SERVICE_ANSWERS + 1
-    found = [
-        prepared(f"i{number:02}", ServiceInstance((f"192.0.2.{number}",), 80)) for number in range(count)
-    ]
-    registry.services[b"web"] = Instances(found)
-    seen = Counter[str]()
-    first = Counter[str]()
+def test_labels_that_end_like_the_name_are_others_and_templates_leave_it_alone(served, replica):
+    templates = Templates(served.view)
+    for name in ("nope.aspen.test.", "service.aspen.test.", "web.service.aspen.test.", "service.authored."):
+        assert (templates.answer(dns.message.make_query(name, "A").to_wire()) is None) == ("service" in name)
+    replica.register(1)
+    for label in (r"x\007service", r"\007service", r"web\003foo\007service", "i99.id.web.service"):
+        assert served.ask(f"{label}.aspen.test.", "A").rcode() == dns.rcode.NXDOMAIN
+
+
+def test_many_instances_take_turns(served, replica):
+    replica.register(count := 2 * SERVICE_ANSWERS + 1)
+    seen, first = Counter(), Counter()
     for _ in range(1_000):
         answered = addresses(served, "web.service.aspen.test.")
         assert SERVICE_ANSWERS - 7 <= len(answered) <= SERVICE_ANSWERS
@@ -87,80 +92,50 @@ def test_many_instances_take_turns(served, registry):
     for record in reply.answer[0]:
         number = int(record.target.labels[0][1:])
         assert addresses(served, record.target.to_text()) == [f"192.0.2.{number}"]
-    assert served.ask("i99.id.web.service.aspen.test.", "A").rcode() == dns.rcode.NXDOMAIN
 
 
-def test_without_turns_all_answers_are_alike(registry):
+def test_without_turns_all_answers_are_alike(replica):
     """An ALIAS would change its zone with each turn."""
-    found = [prepared(f"i{number:03}", ServiceInstance((f"192.0.2.{number}",))) for number in range(100)]
-    registry.services[b"web"] = Instances(found)
-    names, owner = ServiceNames(registry).without_turns(), b"\x03web\x07service\x00"
+    replica.register(100)
+    names, owner = ServiceNames(replica.reader).without_turns(), b"\x03web\x07service\x00"
     node = names.node(owner, b"\x00")
-    assert node is not None
     assert [rdata[3] for rdata in node[A].rdatas] == list(range(SERVICE_ANSWERS))
     assert all(names.node(owner, b"\x00") == node for _ in range(20))
 
 
-def test_templates_leave_the_names_to_the_pipeline(served):
-    import dns.message
-
-    templates = Templates(served.view)
-    assert templates.answer(dns.message.make_query("nope.aspen.test.", "A").to_wire()) is not None
-    for name in ("service.aspen.test.", "web.service.aspen.test.", "service.authored."):
-        assert templates.answer(dns.message.make_query(name, "A").to_wire()) is None
-
-
 def test_keys_of_another_form_are_no_instances():
-    value = b'{"addresses":["192.0.2.7"]}'
     names = ("web/a", "web/a/b", "web/" + "x" * 64, "web/A", "web/", "web", "Web/a", "web/\xe9")
-    pairs = [(b"aspen/services/" + name.encode(), value) for name in names]
-    assert read_instances(pairs) == [("a", OwnedInstance(("192.0.2.7",)))]
+    pairs = [(b"aspen/services/" + name.encode(), INSTANCE) for name in names]
+    assert read_instances([*pairs, (WEB + b"b", b"{}")]) == [("a", OwnedInstance(("192.0.2.7",)))]
 
 
-class Texts(LmdbTexts):
-    """A replica that has nothing but these pairs."""
-
-    def __init__(self, pairs: dict[bytes, bytes]) -> None:
-        self.pairs = pairs
-
-    def first_under(self, prefix: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-        return [pair for pair in sorted(self.pairs.items()) if pair[0].startswith(prefix)][:limit]
-
-
-def test_a_change_of_one_instance_is_one_instance_to_read():
-    value = b'{"addresses":["192.0.2.7"]}'
-    texts, now = Texts({b"aspen/services/web/i%03d" % number: value for number in range(200)}), [0.0]
-    reader = RegistryReader(texts, lambda: now[0])
-    first = reader.instances(b"web")
-    now[0] += 1
-    assert reader.instances(b"web") is first
-    texts.pairs[b"aspen/services/web/i007"] = b'{"addresses":["192.0.2.8"],"passing":false}'
-    del texts.pairs[b"aspen/services/web/i199"]
-    assert reader.instances(b"web") is first, "it is read again after a while only"
-    now[0] += 1
-    second = reader.instances(b"web")
-    assert [each.name for each in second.passing()] == [f"i{at:03}" for at in range(199) if at != 7]
+def test_a_change_of_one_instance_is_one_instance_to_read(replica):
+    replica.register(10)
+    first = replica.reader.instances(b"web")
+    replica.now_s += 1
+    assert replica.reader.instances(b"web") is first
+    replica.pairs |= {WEB + b"i007": b'{"addresses":["192.0.2.8"],"passing":false}', WEB + b"odd": b"no json"}
+    del replica.pairs[WEB + b"i009"]
+    assert replica.reader.instances(b"web") is first, "it is read again after a while only"
+    replica.now_s += 1
+    second = replica.reader.instances(b"web")
+    assert [each.name for each in second.passing()] == [f"i{at:03}" for at in range(9) if at != 7]
     assert {id(each) for each in second.passing()} < {id(each) for each in first.passing()}
 
 
-def test_a_drained_instance_has_no_records():
-    key, value = b"aspen/services/web/", b'{"addresses":["192.0.2.7"]}'
-    texts, now = Texts({key + name: value for name in (b"a", b"a-b", b"drained")}), [0.0]
-    reader = RegistryReader(texts, lambda: now[0])
-    for drained, left in ((b"a", ["a-b", "drained"]), (b"drained", ["a-b"])):
-        texts.pairs[key + drained + b"/drained"] = b""
-        now[0] += 1
-        assert [each.name for each in reader.instances(b"web").passing()] == left
-    texts.pairs.pop(key + b"a/drained")
-    now[0] += 1
-    assert [each.name for each in reader.instances(b"web").passing()] == ["a", "a-b"]
+def test_a_drained_instance_has_no_records(replica):
+    names = ["a", "a-b", "drained"]
+    for drained in ([], ["a"], ["a", "drained"], ["drained"]):
+        replica.pairs = {WEB + name.encode(): INSTANCE for name in names}
+        replica.pairs |= {WEB + f"{name}/drained".encode(): b"" for name in drained}
+        replica.now_s += 1
+        passing = replica.reader.instances(b"web").passing()
+        assert [each.name for each in passing] == [name for name in names if name not in drained]
 
 
-def test_the_instances_of_many_services_are_remembered_up_to_a_bound():
-    value, services = b'{"addresses":["192.0.2.7"]}', 40
-    names = (f"aspen/services/s{number % services}/i{number:05}" for number in range(services * 500))
-    reader = RegistryReader(Texts({name.encode(): value for name in names}), lambda: 0.0)
-    found = [reader.instances(b"s%d" % number) for number in range(services)]
-    assert all(len(each.passing()) == 500 for each in found)
-    kept = sum(reader.instances(b"s%d" % number) is found[number] for number in range(services - 1, -1, -1))
-    assert 0 < kept <= SERVICE_CACHE_INSTANCES // 500
+def test_the_instances_of_many_services_are_remembered_up_to_a_bound(replica):
+    services = [b"s%d" % number for number in range(SERVICE_CACHE_INSTANCES // 500 + 1)]
+    replica.pairs = {b"aspen/services/%b/i%d" % (name, n): INSTANCE for name in services for n in range(500)}
+    found = [replica.reader.instances(name) for name in services]
+    assert {len(each.passing()) for each in found} == {500}
+    assert [replica.reader.instances(services[at]) is found[at] for at in (-1, -2)] == [True, False]

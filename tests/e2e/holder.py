@@ -4,8 +4,6 @@
 the question whether the session still holds: so each line is true, wherever the process is stopped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

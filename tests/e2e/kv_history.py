@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import random
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
 
 from aspen.client import Changes, KvScan, NodeClient, compare, op_get, op_put
@@ -64,10 +65,8 @@ class HistoryOfKeys:
     ) -> None:
         """With `reads="stale"`, consistent reads are asked for as stale ones: that must be found out.
         Each client rests for `pause_s` between two operations."""
-        self._addrs = addrs
-        self._token = token
+        self._addrs, self._token, self._pause_s = addrs, token, pause_s
         self._asked = READS | {"read": reads}
-        self._pause_s = pause_s
         self._rng = random.Random(seed)
         self._values = itertools.count(1)
         self._newest: dict[int, int] = {}
@@ -77,16 +76,13 @@ class HistoryOfKeys:
     async def client(self, number: int, until: asyncio.Event) -> None:
         """One operation after the other, each through whichever node, sent once."""
         nodes = [NodeClient(addr, token=self._token, timeout_ms=2_500) for addr in self._addrs]
-        for node in nodes:
-            await node.__aenter__()
-        try:
+        async with AsyncExitStack() as stack:
+            for node in nodes:
+                await stack.enter_async_context(node)
             while not until.is_set():
                 at = self._rng.randrange(len(nodes))
                 done = await self._operate(number, at, nodes[at])
                 await asyncio.sleep(max(self._pause_s, 0.0 if done else 0.02))
-        finally:
-            for node in nodes:
-                await node.__aexit__(None, None, None)
 
     async def _operate(self, number: int, at: int, node: NodeClient) -> bool:
         rng = self._rng
@@ -96,7 +92,7 @@ class HistoryOfKeys:
             told.floor = self._newest.get(number, 0)
         self.told.append(told)
         try:
-            await self._call(told, node)
+            await (self._read if kind in READS else self._write)(told, node)
             told.outcome = "ok"
             self._newest[number] = max(self._newest.get(number, 0), told.revision)
         except ClientOutcomeUnknown:
@@ -106,12 +102,8 @@ class HistoryOfKeys:
         told.ended = asyncio.get_running_loop().time()
         return told.outcome == "ok"
 
-    async def _call(self, told: Told, node: NodeClient) -> None:
-        key = told.key
-        if told.kind in READS:
-            await self._read(told, node)
-            return
-        told.wrote = b"%d" % next(self._values)
+    async def _write(self, told: Told, node: NodeClient) -> None:
+        key, told.wrote = told.key, b"%d" % next(self._values)
         if told.kind == "put":
             told.revision = (await node.kv_put(key, told.wrote)).revision
         elif told.kind == "delete":
@@ -145,7 +137,6 @@ class HistoryOfKeys:
     async def _compare_and_swap(self, told: Told, node: NodeClient) -> None:
         guess = [other.wrote for other in self.told[-30:] if other.key == told.key and other.wrote]
         expected = self._rng.choice(guess) if guess else b"none"
-        assert told.wrote is not None
         told.before = expected
         try:
             told.revision = (await node.kv_put(told.key, told.wrote, if_value=expected)).revision

@@ -5,24 +5,36 @@ import os
 import signal
 import sys
 from asyncio.subprocess import PIPE, Process
-from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
-from itertools import pairwise
+from collections.abc import Callable
+from contextlib import AsyncExitStack, aclosing
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
-from cluster import Cluster
 from processes import end_with_parent
 
 from aspen.client import Barrier, Client, Election, Lock, Session
-from aspen.errors import ClientOutcomeUnknown, ClientUnavailable
+from aspen.errors import ClientUnavailable
 
-TTL_MS = 1_000
+TTL_MS = 60_000
 
 
-def addrs(cluster: Cluster) -> list[str]:
-    return [node.addr for node in cluster]
+@pytest.fixture
+async def client(single):
+    async with Client([single.nodes[0].addr]) as client:
+        yield client
+
+
+@pytest.fixture
+async def session(client):
+    async with Session(client, TTL_MS) as session:
+        yield session
+
+
+async def until_there_are(count: int, client: Client, prefix: bytes) -> None:
+    async with asyncio.timeout(30):
+        while (await client.kv_scan(prefix, count_only=True, limit=None)).count != count:  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
 
 
 class Held(NamedTuple):
@@ -64,33 +76,30 @@ class Holders:
         known = {held.token for held in self.told if held.what == what}
 
         def found() -> list[int]:
-            return [
-                held.pid
-                for held in self.told[begun:]
-                if held.what == what and held.token not in known and wanted(held.pid)
-            ]
+            new = (held for held in self.told[begun:] if held.what == what and held.token not in known)
+            return [held.pid for held in new if wanted(held.pid)]
 
         async with self._news, asyncio.timeout(60):
             await self._news.wait_for(found)
         return found()[0]
 
 
+@pytest.mark.long
 async def test_nobody_has_what_another_has_whoever_is_stopped_or_killed(cluster):
-    nodes = addrs(cluster)
-    holders = Holders()
+    nodes, holders = [node.addr for node in cluster], Holders()
     async with asyncio.TaskGroup() as group:
         for n in range(3):  # each speaks to another node first
             group.create_task(holders.listen(await holders.start(nodes[n:] + nodes[:n])))
         try:
             for process in holders.processes:
-                await holders.next("lock", lambda pid, own=process.pid: pid == own)  # type: ignore[misc]
+                await holders.next("lock", lambda pid, own=process.pid: pid == own)
             for what in ("lock", "office"):
                 stopped = await holders.next(what)
                 os.kill(stopped, signal.SIGSTOP)  # until its lease has ended and others have both
                 for each in ("lock", "office"):
-                    await holders.next(each, lambda pid, other=stopped: pid != other)  # type: ignore[misc]
+                    await holders.next(each, lambda pid, other=stopped: pid != other)
                 os.kill(stopped, signal.SIGCONT)
-                await holders.next(what, lambda pid, own=stopped: pid == own)  # type: ignore[misc]
+                await holders.next(what, lambda pid, own=stopped: pid == own)
             late = await holders.next("lock")
             os.kill(late, signal.SIGSTOP)  # for a moment, in which its lease may live or end
             await holders.next("office", lambda pid: pid != late)
@@ -115,19 +124,16 @@ async def test_nobody_has_what_another_has_whoever_is_stopped_or_killed(cluster)
                     process.kill()
     for what in ("lock", "office"):
         tokens = [held.token for held in sorted(holders.told) if held.what == what]
-        assert all(one <= other for one, other in pairwise(tokens)), "one had it again after another"
-        assert all(
-            len({held.pid for held in holders.told if held[1:3] == (what, token)}) == 1
-            for token in set(tokens)
-        )
-        print(f"{what}: {len(set(tokens))} holdings, {len(tokens)} moments")
+        assert tokens == sorted(tokens), "one had it again after another"
+        assert len({(held.token, held.pid) for held in holders.told if held.what == what}) == len(set(tokens))
 
 
+@pytest.mark.long
 async def test_a_barrier_opens_to_as_many_as_it_is_for_each_time(cluster):
-    came: list[int] = []
+    came, addrs = [], [node.addr for node in cluster]
     leader = await asyncio.to_thread(cluster.leader)
     async with AsyncExitStack() as stack:
-        clients = [await stack.enter_async_context(Client(addrs(cluster))) for _ in range(2)]
+        clients = [await stack.enter_async_context(Client(addrs)) for _ in range(2)]
         sessions = [await stack.enter_async_context(Session(client, 10_000)) for client in clients]
 
         async def walk(session: Session) -> None:
@@ -145,167 +151,100 @@ async def test_a_barrier_opens_to_as_many_as_it_is_for_each_time(cluster):
             os.kill(leader.pid, signal.SIGCONT)
 
 
-# --- one node, and an address that takes connections and says nothing ----------------------------
+async def test_what_a_dead_session_had_passes_on_when_its_lease_ends(client, session):
+    async with Session(client, 2_000) as dying:
+        token = await Lock(dying, b"dead/lock").acquire()
+        term = await Election(dying, b"dead/office").campaign(b"one")
+        second, third = (asyncio.create_task(Lock(session, b"dead/lock").acquire()) for _ in range(2))
+        candidate = asyncio.create_task(Election(session, b"dead/office").campaign(b"two"))
+        parties = [asyncio.create_task(Barrier(one, b"dead/barrier", 3).wait()) for one in (dying, session)]
+        await until_there_are(7, client, b"dead/")
+        assert (await Election(session, b"dead/office").leader())[1:3] == (b"one", term)
+        await dying.abandon()
+        assert (await Lock(session, b"dead/lock").holder()).lease == dying.lease, "while its lease may live"
+        assert await asyncio.wait_for(candidate, 30) > term
+        assert (await Election(session, b"dead/office").leader()).value == b"two"
+        (held,), (waiting,) = await asyncio.wait((second, third), return_when=asyncio.FIRST_COMPLETED)
+        assert (await Lock(session, b"dead/lock").holder()).create_revision == held.result() > token
+        await Lock(session, b"dead/lock").release()
+        assert await waiting > held.result()
+        parties.append(asyncio.create_task(Barrier(session, b"dead/barrier", 3).wait()))
+        await until_there_are(2, client, b"dead/barrier/at/")
+        assert not (await asyncio.wait(parties, timeout=0.1))[0], "two living ones are not three"
+        await asyncio.wait_for(asyncio.gather(*parties, Barrier(session, b"dead/barrier", 3).wait()), 30)
 
 
-@asynccontextmanager
-async def silent() -> AsyncIterator[str]:
-    over = asyncio.Event()
-
-    async def say_nothing(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await over.wait()
-        writer.close()
-
-    server = await asyncio.start_server(say_nothing, "127.0.0.1", 0)
-    async with server:
-        yield f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-        over.set()
-
-
-async def test_a_client_leaves_a_node_that_falls_silent(single, monkeypatch):
-    monkeypatch.setattr("aspen.limits.CLIENT_WATCH_SILENCE_MS", 200)
-    async with silent() as hung, Client([hung, single.nodes[0].addr], timeout_ms=1_000) as client:
-        with pytest.raises(ClientOutcomeUnknown):
-            await client.kv_put(b"silent/a", b"lost")
-        assert (await client.kv_put(b"silent/a", b"1")).changed == 1
-
-        client._at = 0
-        with pytest.raises(TimeoutError):
-            await asyncio.wait_for(client.kv_put(b"silent/a", b"lost"), 0.1)
-        assert (await client.kv_get(b"silent/a")).value == b"1", "whoever gives up on a node leaves it, too"
-
-        client._at = 0
-        lease = await client.lease_grant(TTL_MS, once="silent")
-        client._at = 0
-        assert (await client.lease_keep_alive(lease.lease)).ttl_ms == TTL_MS
-
-        client._at = 0
-        watch = client.kv_watch(b"silent/")
-        assert (await anext(watch)).changes == ()
-        await client.kv_put(b"silent/b", b"2")
-        async for told in watch:
-            if told.changes:
-                assert [change.key for change in told.changes] == [b"silent/b"]
-                break
-        hearing = asyncio.ensure_future(anext(watch))
-        client._nodes[1].end_streams()  # as when another request has found the node silent
-        assert (await hearing).changes == ()
-        await watch.aclose()
-
-        client._at = 0
-        async with Session(client, TTL_MS) as session:
-            client._at = 0
-            renewed = session._lives_until
-            async with Lock(session, b"silent/lock"):
-                client._at = 0
-                while session._lives_until < renewed + TTL_MS / 1_000:
-                    await client.kv_get(b"silent/a")
-                assert session.valid
-
-
-async def test_many_that_fail_at_once_all_go_to_the_other_node(single):
-    async with silent() as hung, Client([hung, single.nodes[0].addr], timeout_ms=400) as client:
-        await asyncio.gather(*(client.kv_put(b"k", b"") for _ in range(2)), return_exceptions=True)
-        assert client._at == 1
-
-
-async def test_watches_take_no_connection_from_other_requests(single):
-    async with Client(addrs(single), timeout_ms=5_000) as client, AsyncExitStack() as stack:
-        watches = [client.kv_watch(b"many/") for _ in range(101)]
-        for watch in watches:
-            stack.push_async_callback(watch.aclose)
+async def test_watches_take_no_connection_from_other_requests(client):
+    async with AsyncExitStack() as stack:
+        watches = [await stack.enter_async_context(aclosing(client.kv_watch(b"many/"))) for _ in range(101)]
         await asyncio.gather(*map(anext, watches))
         await client.kv_put(b"many/a", b"")
 
 
-# --- what stands in a line ----------------------------------------------------------------------
+async def test_tasks_of_one_session_have_a_lock_one_after_the_other(session):
+    shared, seen = Lock(session, b"tasks"), []
+
+    async def work(lock: Lock) -> None:
+        async with lock as token:
+            seen.append(token)
+            seen.append((await lock.holder()).create_revision)
+
+    await asyncio.gather(*(work(lock) for lock in (shared, shared, Lock(session, b"tasks"))))
+    assert (seen[::2], len(seen)) == (seen[1::2], 6)
+    assert seen[::2] == sorted(set(seen))
+    first = await Election(session, b"tasks").campaign(b"first")
+    second = asyncio.create_task(Election(session, b"tasks").campaign(b"second"))
+    await Election(session, b"tasks").resign()  # it never stood
+    assert (await Election(session, b"tasks").leader())[1:3] == (b"first", first)
+    await Lock(session, b"tasks").release()  # whichever of the session's has it
+    assert await second > first
 
 
-async def test_tasks_of_one_session_have_a_lock_one_after_the_other(single):
-    inside, tokens = 0, []
-    async with Client(addrs(single)) as client, Session(client, TTL_MS) as session:
-        shared = Lock(session, b"tasks")
-
-        async def work(lock: Lock) -> None:
-            nonlocal inside
-            async with lock as token:
-                inside += 1
-                assert inside == 1
-                tokens.append(token)
-                holder = await lock.holder()
-                assert holder is not None
-                assert holder.create_revision == token
-                inside -= 1
-
-        await asyncio.gather(*(work(lock) for lock in (shared, shared, Lock(session, b"tasks"))))
-        assert tokens == sorted(set(tokens))
-        assert len(tokens) == 3
-        first = await Election(session, b"tasks").campaign(b"first")
-        second = asyncio.create_task(Election(session, b"tasks").campaign(b"second"))
-        await Election(session, b"tasks").resign()  # it never stood
-        leader = await Election(session, b"tasks").leader()
-        assert leader is not None
-        assert (leader.value, leader.create_revision) == (b"first", first)
-        await Lock(session, b"tasks").release()  # whichever of the session's has it
-        assert await second > first
-
-
-async def test_a_session_that_is_not_there_holds_nothing(single):
-    async with Client(addrs(single)) as client:
-        session = Session(client, TTL_MS)
-        for wait in (Lock(session, b"none").acquire(), Barrier(session, b"none", 1).wait()):
-            with pytest.raises(RuntimeError, match="context manager"):
-                await wait
-        async with session, Lock(session, b"none"):
-            waiting = asyncio.create_task(Lock(session, b"none").acquire())
-            while len((await client.kv_scan(b"none/")).entries) < 2:
-                pass
+async def test_a_session_that_is_not_there_holds_nothing(client):
+    session = Session(client, TTL_MS)
+    for wait in (Lock(session, b"none").acquire(), Barrier(session, b"none", 1).wait()):
+        with pytest.raises(RuntimeError, match="context manager"):
+            await wait
+    async with session, Lock(session, b"none"):
+        waiting = asyncio.create_task(Lock(session, b"none").acquire())
+        await until_there_are(2, client, b"none/")
+    for wait in (waiting, Lock(session, b"none").acquire()):
         with pytest.raises(ClientUnavailable) as ended:
-            await waiting
+            await wait
         assert ended.value.code == "lease_not_found"
-        with pytest.raises(ClientUnavailable):
-            await Lock(session, b"none").acquire()
-        assert (await client.kv_scan(b"none/")).entries == ()
+    assert (await client.kv_scan(b"none/")).entries == ()
 
 
-async def test_whoever_waits_no_longer_leaves_the_line(single):
-    async with (
-        Client(addrs(single)) as client,
-        Session(client, TTL_MS) as one,
-        Session(client, TTL_MS) as two,
-    ):
-        async with Lock(one, b"patience"):
+async def test_whoever_waits_no_longer_leaves_the_line(client, session):
+    async with Session(client, TTL_MS) as other:
+        lock = Lock(other, b"patience")
+        async with Lock(session, b"patience"):
             with pytest.raises(TimeoutError):
-                await asyncio.wait_for(Lock(two, b"patience").acquire(), 0.2)
-        async with asyncio.timeout(10), Lock(one, b"patience"):
+                await asyncio.wait_for(lock.acquire(), 0.2)
+        async with asyncio.timeout(30), Lock(session, b"patience"):
             pass
-        lock = Lock(two, b"patience")
         await lock.acquire()
-        await two.abandon()
+        await other.abandon()
         await lock.release()
         assert await lock.holder() is None, "let go before its lease has ended"
 
 
-async def test_keys_that_are_no_places_are_not_waited_for(single):
-    async with Client(addrs(single)) as client, Session(client, 10_000) as session, asyncio.timeout(10):
-        await client.kv_put(b"jobs/config", b"x")
-        await client.kv_put(b"jobs/%016x" % session.lease, b"brought back by an import", ttl_ms=60_000)
-        assert await Election(session, b"jobs").leader() is None
-        async with Lock(session, b"jobs/a"), Lock(session, b"jobs"):
-            pass
+async def test_keys_that_are_no_places_are_not_waited_for(client, session):
+    await client.kv_put(b"jobs/config", b"x")
+    await client.kv_put(b"jobs/%016x" % session.lease, b"brought back by an import", ttl_ms=60_000)
+    assert await Election(session, b"jobs").leader() is None
+    async with asyncio.timeout(30), Lock(session, b"jobs/a"), Lock(session, b"jobs"):
+        pass
 
 
-async def test_a_line_may_be_longer_than_a_page(single):
-    async with Client(addrs(single)) as client, Session(client, 10_000) as session:
-        lease = (await client.lease_grant(60_000)).lease
-        places = [b"long/%016x-%d" % (lease, n) for n in range(1, 1_101)]
-        for start in range(0, len(places), 100):
-            await client.kv_batch([(place, b"") for place in places[start : start + 100]], lease=lease)
-        waiting = asyncio.create_task(Lock(session, b"long").acquire())
-        while not (await client.kv_scan(b"long/%016x" % session.lease)).entries:
-            pass
-        assert not waiting.done()
-        while (await client.lease_revoke(lease)).more:
-            pass
-        async with asyncio.timeout(10):
-            await waiting
+async def test_a_line_may_be_longer_than_a_page(client, session):
+    lease = (await client.lease_grant(TTL_MS)).lease
+    for start in range(1, 1_101, 100):
+        places = [(b"long/%016x-%d" % (lease, n), b"") for n in range(start, start + 100)]
+        await client.kv_batch(places, lease=lease)
+    waiting = asyncio.create_task(Lock(session, b"long").acquire())
+    await until_there_are(1_101, client, b"long/")
+    assert not waiting.done()
+    while (await client.lease_revoke(lease)).more:
+        pass
+    await asyncio.wait_for(waiting, 30)

@@ -4,8 +4,9 @@ import base64
 import http.client
 import json
 import os
-import threading
-from contextlib import suppress
+import secrets
+from collections.abc import Callable
+from contextlib import closing, suppress
 from typing import Any
 
 import dns.query
@@ -29,7 +30,7 @@ def node(tmp_path_factory):
         node.settings["ASPEN_ADMIN_TOKEN"] = ADMIN
         node.start()
         wait_until(node.ready, "the node is ready", 30)
-        for zone in ("one.test", "two.test"):
+        for zone in ("one.test", "sub.one.test", "KK.test", "two.test"):
             created = ask(node, ADMIN, "POST", "/v1/zones", {"name": zone, "nameservers": ["ns.example."]})
             assert created.status == 201, created.body
         yield node
@@ -46,73 +47,87 @@ def create(node: NodeProcess, name: str, **rights: Any) -> str:
     return str(created.json["token"])
 
 
-def encoded(text: str) -> str:
-    return base64.b64encode(text.encode()).decode()
-
-
-def batch(key: str) -> dict[str, Any]:
-    return {"pairs": [{"key": encoded(key), "value": ""}]}
-
-
-def txn(key: str, op: str = "put") -> dict[str, Any]:
-    value = {"value": ""} if op == "put" else {}
-    return {"success": [{"op": op, "key": encoded(key), **value}]}
-
-
 RECORD = {"changes": [{"op": "set", "name": "www", "type": "A", "data": ["192.0.2.1"], "ttl": 60}]}
-CASES = [
-    # rights, method, path, body, whether it is allowed
-    ({"write": ["zone:one.test"]}, "POST", "/v1/zones/one.test/import?from=127.0.0.1:1", None, False),
-    ({"write": ["zone:one.test"]}, "POST", "/v1/zones/one.test/primaries", {"primaries": []}, False),
-    ({"write": ["zone:one.test"]}, "POST", "/v1/zones/one.test/catalog", None, False),
-    ({"write": ["keys:app/"]}, "PUT", "/v1/kv/app%2Fa", b"1", True),
-    ({"write": ["keys:app/"]}, "PUT", "/v1/kv/other", b"1", False),
-    ({"read": ["keys:app/"]}, "PUT", "/v1/kv/app%2Fa", b"1", False),
-    ({"read": ["keys:app/"]}, "GET", "/v1/kv?prefix=app%2F", None, True),
-    ({"read": ["keys:app/"]}, "GET", "/v1/kv?prefix=app", None, False),
-    ({"read": ["keys:app/"]}, "GET", "/v1/kv?start=app%2Fa&end=app%2Fz", None, True),
-    ({"read": ["keys:app/"]}, "GET", "/v1/kv?start=app%2Fa", None, False),
-    ({"read": ["keys:app/"]}, "GET", "/v1/kv", None, False),
-    ({"write": ["keys:app/"]}, "DELETE", "/v1/kv?prefix=app%2Fx", None, True),
-    ({"write": ["keys:app/"]}, "DELETE", "/v1/kv?prefix=", None, False),
-    ({"write": ["keys:app/"]}, "POST", "/v1/kv", batch("app/b"), True),
-    ({"write": ["keys:app/"]}, "POST", "/v1/kv", batch("b"), False),
-    ({"write": ["keys:app/"]}, "POST", "/v1/txn", txn("app/b"), True),
-    ({"write": ["keys:app/"]}, "POST", "/v1/txn", txn("b"), False),
-    ({"write": ["keys:app/"]}, "POST", "/v1/txn", txn("b", "get"), False),
-    ({"write": ["keys:app/"], "read": ["keys:"]}, "POST", "/v1/txn", txn("b", "get"), True),
-    ({"write": ["keys:"]}, "GET", "/v1/kv", None, True),
-    ({"write": ["keys:"]}, "GET", "/v1/zones", None, False),
-    ({"write": ["zone:one.test"]}, "POST", "/v1/zones/one.test/records", RECORD, True),
-    ({"write": ["zone:One.Test."]}, "POST", "/v1/zones/ONE.test./records", RECORD, True),
-    ({"write": ["zone:one.test"]}, "POST", "/v1/zones/two.test/records", RECORD, False),
-    ({"read": ["zone:one.test"]}, "POST", "/v1/zones/one.test/records", RECORD, False),
-    ({"read": ["zone:one.test"]}, "GET", "/v1/zones/one.test/export", None, True),
-    ({"read": ["zone:one.test"]}, "GET", "/v1/zones?for=www.one.test", None, True),
-    ({"read": ["zone:one.test"]}, "GET", "/v1/zones?for=www.two.test", None, False),
-    ({"read": ["zone:one.test"]}, "GET", "/v1/zones", None, False),
-    ({"read": ["zone:*"]}, "GET", "/v1/zones", None, True),
-    ({"write": ["zone:*"]}, "GET", "/v1/tsig-keys", None, False),
-    ({"read": ["packets"]}, "GET", "/v1/packets/denied", None, True),
-    ({"read": ["cluster"]}, "GET", "/v1/cluster/status", None, True),
-    ({"read": ["cluster"]}, "GET", "/metrics", None, True),
-    ({"write": ["cluster"]}, "GET", "/v1/cluster/backup", None, False),
-    ({"write": ["cluster"]}, "GET", "/cluster-ticket", None, False),
-    ({"write": ["cluster", "packets", "zone:*", "keys:"]}, "GET", "/v1/tokens", None, False),
-    ({"write": ["keys:aspen/services/web/"]}, "GET", "/v1/services/web", None, True),
-    ({"write": ["keys:aspen/services/web/"]}, "GET", "/v1/services/db", None, False),
-    ({"write": ["keys:aspen/services/web/"]}, "GET", "/v1/services", None, False),
-    ({"write": ["zone:one.test"]}, "GET", "/v1/zones/one.test/dnssec/keys", None, True),
-    ({"write": ["zone:one.test"]}, "GET", "/v1/zones/one.test/dnssec/keys?private=true", None, False),
-]
+INSIDE, OUTSIDE = ({"key": base64.b64encode(key).decode(), "value": ""} for key in (b"app/b", b"b"))
+ONE, ALL_ZONES, REFUSED = "/zones/one.test", ["zone:*"], (403, "no_right")
 
 
-def test_a_token_allows_what_it_names(node):
-    for number, (rights, method, path, body, allowed) in enumerate(CASES):
-        token = create(node, f"case-{number}", **rights)
-        answer = ask(node, token, method, path, body)
-        expected = range(200, 300) if allowed else range(403, 404)
-        assert answer.status in expected, (rights, method, path, answer.status, answer.body)
+@pytest.fixture
+def holding(node):
+    """A token with these rights, as a function that tells which of some requests it allows."""
+
+    def holding(**rights: list[str]) -> Callable[..., list[bool]]:
+        token = create(node, secrets.token_hex(4), **rights)
+
+        def allows(method: str, start: str, *ends: Any) -> list[bool]:
+            """Each of `ends` is the rest of the path, or a body."""
+            asked = [(start + end, None) if isinstance(end, str) else (start, end) for end in ends or [""]]
+            answers = [ask(node, token, method, f"/v1{path}", body) for path, body in asked]
+            assert {(one.status, one.json["error"]) for one in answers if one.status >= 300} <= {REFUSED}
+            return [answer.status < 300 for answer in answers]
+
+        return allows
+
+    return holding
+
+
+def test_rights_to_keys(holding):
+    reader, writer = holding(read=["keys:app/"]), holding(write=["keys:app/"])
+    assert writer("PUT", "/kv/", "app%2Fa", "other") + reader("PUT", "/kv/app%2Fa") == [True, False, False]
+    assert reader("GET", "/kv", "?prefix=app%2F", "?prefix=app", "") == [True, False, False]
+    assert reader("GET", "/kv?start=app%2Fa", "&end=app%2Fz", "") == [True, False]
+    assert writer("DELETE", "/kv?prefix=", "app%2Fx", "") == [True, False]
+    assert writer("POST", "/kv", {"pairs": [INSIDE]}, {"pairs": [OUTSIDE]}) == [True, False]
+    steps = INSIDE | {"op": "put"}, OUTSIDE | {"op": "put"}, {"op": "get", "key": OUTSIDE["key"]}
+    assert writer("POST", "/txn", *({"success": [step]} for step in steps)) == [True, False, False]
+    assert holding(write=["keys:app/"], read=["keys:"])("POST", "/txn", {"success": [steps[2]]}) == [True]
+    assert holding(write=["keys:"])("GET", "/", "kv", "zones") == [True, False]
+    web = holding(write=["keys:aspen/services/web/"])
+    assert web("GET", "/services", "/web", "/db", "") == [True, False, False]
+
+
+def test_rights_to_zones(node, holding):
+    reader, writer = holding(read=["zone:one.test"]), holding(write=["zone:One.Test."])
+    for zone, allowed in (("one.test", True), ("ONE.test.", True), ("two.test", False)):
+        assert writer("POST", f"/zones/{zone}/records", RECORD) == [allowed]
+    assert reader("POST", f"{ONE}/records", RECORD) == [False]
+    assert writer("POST", ONE, "/import?from=127.0.0.1:1", "/catalog") == [False, False]
+    assert writer("POST", f"{ONE}/primaries", {"primaries": []}) == [False]
+    assert writer("GET", f"{ONE}/dnssec/keys", "", "?private=true") == [True, False]
+    assert reader("GET", "/zones", "/one.test/export", "", "?for=www.two.test") == [True, False, False]
+    assert holding(read=ALL_ZONES)("GET", "/zones") == [True]
+    same = "KK.test", "kk.test.", r"\107\107.test", "%6Bk.test"
+    kelvin = "%E2%84%AAk.test", "k%E2%84%AA.test"  # a KELVIN SIGN is no k in DNS
+    assert holding(read=["zone:kk.TEST."])("GET", "/zones/", *same, *kelvin) == 4 * [True] + 2 * [False]
+    token = create(node, "one", read=["zone:one.test"])
+    names = "one", "nowhere", "sub.one"
+    found, nowhere, below = (ask(node, token, "GET", f"/v1/zones?for=www.{name}.test").json for name in names)
+    assert ([zone["name"] for zone in found["zones"]], nowhere["zones"]) == (["one.test."], [])
+    assert (below["error"], "zone:sub.one.test" in below["reason"]) == ("no_right", True)
+
+
+def test_only_all_zones_allow_notify_and_changes_of_the_catalog(node, holding):
+    """A NOTIFY goes to any address, signed with any key. The catalog's settings hold for zones without their
+    own, and secondaries drop the zones that it doesn't list."""
+    some, every = holding(write=["zone:two.test", "zone:catalog.test"]), holding(write=ALL_ZONES)
+    notify, other = {"settings": {"notify": ["127.0.0.1:9#some-key"]}}, {"settings": {"default_ttl_s": 60}}
+    assert some("PATCH", "/zones/two.test", notify, other) == [False, True]
+    assert every("PATCH", "/zones/two.test", notify) == [True]
+    assert ask(node, ADMIN, "POST", "/v1/zones/catalog.test/catalog", {"settings": {}}).status == 201
+    record = {"op": "add", "name": "x.zones", "type": "PTR", "data": ["x.test."]}
+    for request in (
+        ("PATCH", "/zones/Catalog.test", {"settings": {"transfer_acl": ["127.0.0.0/8"]}}),
+        ("POST", "/zones/Catalog.test/records", {"changes": [record]}),
+        ("DELETE", "/zones/Catalog.test"),
+    ):
+        assert some(*request) + some("GET", "/zones/catalog.test") + every(*request) == [False, True, True]
+
+
+def test_rights_to_the_rest_and_what_no_token_allows(holding):
+    assert holding(read=["packets"])("GET", "/packets/denied") == [True]
+    assert holding(read=["cluster"])("GET", "/cluster/status") == [True]
+    everything = holding(write=["cluster", "packets", "zone:*", "keys:"])
+    assert not any(everything("GET", "/", "tokens", "tsig-keys", "cluster/backup"))
 
 
 def test_zones_of_tokens_are_read_as_typed_names(node):
@@ -120,50 +135,38 @@ def test_zones_of_tokens_are_read_as_typed_names(node):
     typed = ("zone:Bücher.test", "zone:192.0.2.0/24", "zone:*", "keys:app/")
     options = [word for each in typed for word in ("--write", each)]
     run_aspen("token", "create", "typed", *options, environment=environment, check=True)
-    (shown,) = [
-        each for each in ask(node, ADMIN, "GET", "/v1/tokens").json["tokens"] if each["name"] == "typed"
-    ]
+    shown = {each["name"]: each for each in ask(node, ADMIN, "GET", "/v1/tokens").json["tokens"]}["typed"]
     assert shown["write"] == ["zone:xn--bcher-kva.test", "zone:2.0.192.in-addr.arpa", "zone:*", "keys:app/"]
     for wrong in ("zone:*.one.test", "zone:one.test,two.test", "keys:app/*"):
         refused = run_aspen("token", "create", "wrong", "--write", wrong, environment=environment)
         assert (refused.returncode, "Invalid value for '--write'" in refused.stderr) == (2, True), wrong
 
 
-def read_to_end(stream: http.client.HTTPResponse) -> None:
-    with suppress(http.client.HTTPException, ConnectionError):
-        while stream.readline():
-            pass
-
-
 def test_a_revoked_token_ends_its_watch(node):
     token = create(node, "watcher", read=["keys:w/"])
-    connection = http.client.HTTPConnection(HOST, node.http_port, timeout=10)
-    connection.request("GET", "/v1/watch?prefix=w%2F", headers={"Authorization": f"Bearer {token}"})
-    stream = connection.getresponse()
-    assert stream.status == 200
-    assert stream.readline()
-    assert ask(node, ADMIN, "DELETE", "/v1/tokens/watcher").status == 200
-    rest = threading.Thread(target=read_to_end, args=[stream])
-    rest.start()
-    rest.join(5)
-    assert not rest.is_alive()
-    stream.close()
-    connection.close()
+    with closing(http.client.HTTPConnection(HOST, node.http_port, timeout=10)) as connection:
+        connection.request("GET", "/v1/watch?prefix=w%2F", headers={"Authorization": f"Bearer {token}"})
+        with connection.getresponse() as stream:
+            assert (stream.status, ask(node, ADMIN, "DELETE", "/v1/tokens/watcher").status) == (200, 200)
+            with suppress(http.client.HTTPException, ConnectionError):
+                stream.read()  # it ends, or else times out before the next heartbeat
     assert ask(node, token, "GET", "/v1/kv?prefix=w%2F").status == 401
     assert ask(node, ADMIN, "DELETE", "/v1/tokens/watcher").status == 404
 
 
 def test_tokens_are_listed_without_their_secrets(node):
-    token = create(node, "listed", read=["cluster"], expires_in_s=60)
+    token = create(node, "listed", write=["cluster"], read=["packets"], expires_in_s=60)
     listed = ask(node, ADMIN, "GET", "/v1/tokens")
     (shown,) = [each for each in listed.json["tokens"] if each["name"] == "listed"]
-    assert shown["read"] == ["cluster"]
-    assert shown["expires_s"] == shown["created_s"] + 60
+    assert (shown["read"], shown["expires_s"]) == (["packets"], shown["created_s"] + 60)
     assert token.partition(".")[2].encode() not in listed.body
     assert ask(node, ADMIN, "PUT", "/v1/tokens/listed", {"read": ["cluster"]}).status == 409
     assert ask(node, token[:-1] + "x" * 2, "GET", "/metrics").status == 401
-    for wrong in ({"read": ["zones:x"]}, {}, {"reads": ["cluster"]}):
-        assert ask(node, ADMIN, "PUT", "/v1/tokens/wrong", wrong).status == 400
+    assert ask(node, create(node, "metrics", read=["cluster"]), "GET", "/metrics").status == 200
+    assert ask(node, token, "GET", "/cluster-ticket").status == 403
+    for wrong in ({"read": ["zones:x"]}, {}, {"reads": ["cluster"]}, {"read": ["zone:a..b"]}):
+        assert (refused := ask(node, ADMIN, "PUT", "/v1/tokens/wrong", wrong)).status == 400
+    assert "a..b" in refused.json["reason"]
 
 
 def test_a_tsig_key_changes_only_what_its_rules_name(node):
@@ -180,16 +183,11 @@ def test_a_tsig_key_changes_only_what_its_rules_name(node):
         message.delete(*change) if delete else message.add(*change)
         return dns.query.udp(message, HOST, port=node.dns_port, timeout=5).rcode()
 
-    wait_until(lambda: update("_acme-challenge", 60, "TXT", "a") == dns.rcode.NOERROR, "the key is known", 5)
+    wait_until(lambda: update("_acme-challenge", 60, "TXT", "a") == dns.rcode.NOERROR, "the key is known")
     assert update("_acme-challenge.www", 60, "TXT", "a") == dns.rcode.NOERROR
     assert update("_acme-challenge", "TXT", delete=True) == dns.rcode.NOERROR
     assert update("a.dyn", 60, "A", "192.0.2.1") == dns.rcode.NOERROR
-    for refused in (
-        ("_acme-challenge", 60, "A", "192.0.2.1"),
-        ("www", 60, "TXT", "a"),
-        ("dyn", 60, "A", "192.0.2.1"),
-        ("x_acme-challenge", 60, "TXT", "a"),
-    ):
-        assert update(*refused) == dns.rcode.REFUSED, refused
+    for name, rtype in (("_acme-challenge", "A"), ("www", "TXT"), ("dyn", "A"), ("x_acme-challenge", "TXT")):
+        assert update(name, 60, rtype, "192.0.2.1") == dns.rcode.REFUSED, name
     assert update("_acme-challenge.www", delete=True) == dns.rcode.REFUSED  # all types
     assert update("www", "A", delete=True) == dns.rcode.REFUSED

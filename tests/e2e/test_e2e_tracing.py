@@ -2,6 +2,7 @@
 
 import json
 import re
+from functools import partial
 from typing import Any
 
 import pytest
@@ -27,10 +28,9 @@ def test_a_clients_id_is_followed_to_every_node(slow_cluster):
     leader, follower = slow_cluster.leader(), slow_cluster.followers()[0]
     packet, request_id = sign("traced"), "order-66/a:b"
     answer = follower.request("PUT", packet.path, packet.payload, {"X-Request-Id": request_id})
-    assert answer.status == 204
-    assert answer.headers["x-request-id"] == request_id
+    assert (answer.status, answer.headers["x-request-id"]) == (204, request_id)
     slow_cluster.wait_caught_up()
-    (answered,) = lines(follower, event="request answered")
+    (answered,) = wait_until(lambda: lines(follower, event="request answered"), "it is logged")
     assert (answered["request_id"], answered["method"], answered["status"]) == (request_id, "PUT", 204)
     stages = answered["stages_ms"]
     assert list(stages) == ["receive", "verify", "queue", "commit", "writer", "apply", "sync", "answer"]
@@ -40,15 +40,10 @@ def test_a_clients_id_is_followed_to_every_node(slow_cluster):
     assert proposed["leader"] == leader.node_id
     (forwarded,) = lines(leader, event="write forwarded", request_id=request_id)
     assert forwarded["sender"] == follower.node_id
-    for node in slow_cluster:
-        wait_until(
-            lambda node=node: lines(node, event="write applied", request_id=request_id), "it is applied"
-        )
-    applied = [lines(node, event="write applied", request_id=request_id) for node in slow_cluster]
-    assert {(len(each), each[0]["index"], each[0]["term"]) for each in applied} == {
-        (1, applied[0][0]["index"], applied[0][0]["term"])
-    }
-    assert applied[0][0]["result"] == "PacketResult"
+    applied = [partial(lines, node, event="write applied", request_id=request_id) for node in slow_cluster]
+    applied = [line for found in applied for line in wait_until(found, "it is applied")]
+    told = [(line["index"], line["term"], line["result"]) for line in applied]
+    assert told == 3 * [(*told[0][:2], "PacketResult")]
     # The leader's own client, too: nobody forwards that one.
     assert leader.request("PUT", "/v1/kv/k", b"v", {"X-Request-Id": "second"}).status == 200
     assert lines(leader, event="write proposed", request_id="second")
@@ -64,11 +59,8 @@ def test_everyone_else_gets_an_id_that_costs_nothing(slow_cluster):
         assert re.fullmatch(r"[0-9a-f]{8}-[0-9a-f]+", answer.headers["x-request-id"])
     assert (node.status() or {})["applied_index"] == before + 3
     slow_cluster.wait_caught_up()
-    assert all(
-        line["request_id"] in ("order-66/a:b", "second")
-        for node in slow_cluster
-        for line in lines(node, event="write applied")
-    )
+    followed = {line["request_id"] for one in slow_cluster for line in lines(one, event="write applied")}
+    assert followed <= {"order-66/a:b", "second"}
     assert node.request("GET", "/nothing/here").headers["x-request-id"]
     assert node.request("GET", "/v1/kv/none").headers["x-request-id"]
 
@@ -84,7 +76,5 @@ def test_what_is_slow_is_logged_with_its_stages(slow_cluster):
     slow = wait_until(put_is_slow, "a PUT that takes a millisecond", 20)
     assert (slow["path"], slow["level"]) == ("/v1/kv/slow", "warning")
     assert {"queue", "commit", "sync"} <= slow["stages_ms"].keys()
-    commits = [
-        line for node in slow_cluster for line in lines(node, event="slow operation", operation="commit")
-    ]
+    commits = [line for one in slow_cluster for line in lines(one, operation="commit")]
     assert all(line["ms"] >= line["sync_ms"] >= 0 for line in commits)
