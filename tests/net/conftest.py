@@ -1,9 +1,6 @@
 """Real endpoints on loopback, and strangers. The helpers beside this file are found by path."""
 
-from __future__ import annotations
-
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
 
@@ -12,40 +9,44 @@ from aioquic.asyncio import connect
 
 sys.path.insert(0, str(Path(__file__).parent))
 
-from stations import Station, Stranger
+from stations import Station, Stranger, no_such_host, nowhere  # noqa: F401  fixtures
 
 from aspen.net.endpoint import ALPN_RAFT
 from aspen.net.quic_internals import dialler_configuration
 
-Stations = Callable[..., Awaitable[Station]]
-Strangers = Callable[..., Awaitable[Stranger]]
+
+@pytest.fixture
+async def station(monkeypatch):
+    """Starts a `Station`. No dial and no idle connection is given up before a test's own time is."""
+    monkeypatch.setattr("aspen.limits.NET_DIAL_MS", 120_000)
+    async with AsyncExitStack() as stack:
+
+        async def start(node_id: int, *, host: str = "127.0.0.1", port: int = 0, **settings) -> Station:
+            new = Station(node_id, **settings)
+            new.address = await new.endpoint.start(host, port)
+            stack.push_async_callback(new.endpoint.close)
+            return new
+
+        yield start
 
 
 @pytest.fixture
-async def station() -> AsyncIterator[Stations]:
-    """Starts a `Station`; arguments as its constructor, `host` and `port`."""
-    started: list[Station] = []
-
-    async def start(node_id: int, *, host: str = "127.0.0.1", port: int = 0, **settings: object) -> Station:
-        new = Station(node_id, **settings)  # type: ignore[arg-type]
-        await new.start(host, port)
-        started.append(new)
-        return new
-
-    yield start
-    for each in started:
-        await each.endpoint.close()
+async def a(station):
+    return await station(1)
 
 
 @pytest.fixture
-async def stranger() -> AsyncIterator[Strangers]:
+async def b(station):
+    return await station(2)
+
+
+@pytest.fixture
+async def stranger():
     """Connects a `Stranger` to a station; TLS is finished, nothing else."""
     async with AsyncExitStack() as stack:
 
-        async def dial(target: Station, alpn: str = ALPN_RAFT, idle_s: float = 5) -> Stranger:
-            protocol = await stack.enter_async_context(
-                connect(*target.address, configuration=dialler_configuration(alpn, idle_s, 1200))
-            )
-            return Stranger(protocol)
+        async def dial(target: Station, alpn: str = ALPN_RAFT) -> Stranger:
+            connecting = connect(*target.address, configuration=dialler_configuration(alpn, 60, 1200))
+            return Stranger(await stack.enter_async_context(connecting), target)
 
         yield dial

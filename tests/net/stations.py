@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable, Sequence
+import socket
+from collections.abc import Callable
+from functools import partial
+from types import SimpleNamespace
 from unittest.mock import patch
 
-from aioquic.asyncio.protocol import QuicConnectionProtocol
+import pytest
 from aioquic.quic.events import StreamReset
 
 from aspen import limits
@@ -15,144 +18,153 @@ from aspen.identity import ClusterSecret, ClusterSecrets, Identity
 from aspen.net.address_book import AddressBook
 from aspen.net.channel import Service
 from aspen.net.endpoint import ALPN_RAFT, Endpoint
-from aspen.net.handshake import AuthenticatedPeer, Credentials, DiallerHandshake, Hello
-from aspen.net.refusals import Refusals
-from aspen.net.streams import FrameStream
+from aspen.net.handshake import Credentials, DiallerHandshake, Hello
 
 COOKIE = "a cookie for tests only"
 CLUSTER_ID = b"C" * 16
+FRAMES = 2  # the dialler's first unidirectional stream
+
+
+async def soon(awaitable):
+    async with asyncio.timeout(30):
+        return await awaitable
+
+
+async def until(condition: Callable[[], object], what: str = "") -> None:
+    """For counters and flags, which can't be awaited."""
+    for _ in range(6_000):
+        if condition():
+            return
+        await asyncio.sleep(0.01)
+    raise AssertionError(f"not within a minute: {what}")
+
+
+@pytest.fixture
+def nowhere():
+    """An address that takes datagrams and answers none."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as silent:
+        silent.bind(("127.0.0.1", 0))
+        yield silent.getsockname()
+
+
+@pytest.fixture
+def no_such_host(monkeypatch):
+    """A name without addresses, for which no resolver is asked."""
+    resolve = socket.getaddrinfo
+
+    def refuse(host, *arguments, **options):
+        if host == "absent.invalid":
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return resolve(host, *arguments, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", refuse)
+    return "absent.invalid"
 
 
 class Station:
     """An endpoint and everything it has heard."""
 
-    def __init__(
-        self,
-        node_id: int,
-        *,
-        identity: Identity | None = None,
-        cookie: str = COOKIE,
-        cluster_id: bytes = CLUSTER_ID,
-        version: int = 1,
-        admit: Callable[[AuthenticatedPeer], str | None] | None = None,
-        idle_ms: int = 10_000,
-        max_datagram_bytes: int = limits.NET_LOOPBACK_DATAGRAM_BYTES,
-        refusals: Refusals | None = None,
-        on_stream: Callable[[AuthenticatedPeer, FrameStream], Awaitable[None]] | None = None,
-        on_refused: Callable[[bytes, str], None] | None = None,
-        services: Sequence[Service] = (),
-        relay: Carrier | None = None,
-        tcp_silence_ms: int = 0,
-    ) -> None:
-        self.identity = identity or Identity.generate()
+    def __init__(self, node_id: int, *, cookie=COOKIE, cluster_id=CLUSTER_ID, version=1, **given) -> None:
+        """`given`: `identity`, `relay`, `idle_ms`, `datagram_bytes`, arguments of endpoint and service."""
+        self.identity = given.pop("identity", None) or Identity.generate()
         self.id = self.identity.endpoint_id
         self.hello = Hello(version, cluster_id, node_id, os.urandom(8))
-        self.heard: asyncio.Queue[tuple[AuthenticatedPeer, bytes]] = asyncio.Queue()
-        self.unreachable: asyncio.Queue[bytes] = asyncio.Queue()
-        self.opened: asyncio.Queue[tuple[AuthenticatedPeer, FrameStream]] = asyncio.Queue()
-        """Streams that peers opened; each lives until it is closed or the station is."""
+        self.heard, self.unreachable, self.opened = asyncio.Queue(), asyncio.Queue(), asyncio.Queue()
+        self.refused_by: list[tuple[bytes, str]] = []
         self.book = AddressBook()
         self.address = ("", 0)
-        raft = Service(
-            alpn=ALPN_RAFT,
-            hello=lambda: self.hello,
-            admit=admit or self.same_cluster,
-            uses_tcp=True,
-            may_repeat=lambda frame: frame.startswith(b"again"),
-            on_frame=lambda peer, frame: self.heard.put_nowait((peer, frame)),
-            on_unreachable=self.unreachable.put_nowait,
-            on_stream=on_stream or self._hold,
-            on_refused=on_refused or (lambda endpoint_id, code: None),
-        )
-        with patch.multiple(limits, NET_IDLE_MS=idle_ms, NET_LOOPBACK_DATAGRAM_BYTES=max_datagram_bytes):
+        relay, datagram_bytes = given.pop("relay", None), given.pop("datagram_bytes", None)
+        shorter = {"NET_IDLE_MS": given.pop("idle_ms", 120_000)}
+        shorter["NET_LOOPBACK_DATAGRAM_BYTES"] = datagram_bytes or limits.NET_LOOPBACK_DATAGRAM_BYTES
+        own = {name: given.pop(name) for name in ("refusals", "tcp_silence_ms") if name in given}
+        usual = {
+            "admit": lambda peer: None if peer.cluster_id == cluster_id else "foreign_cluster",
+            "may_repeat": lambda frame: frame.startswith(b"again"),
+            "on_frame": lambda peer, frame: self.heard.put_nowait((peer, frame)),
+            "on_unreachable": self.unreachable.put_nowait,
+            "on_stream": self._hold,
+            "on_refused": lambda *refusal: self.refused_by.append(refusal),
+        }
+        with patch.multiple(limits, **shorter):
             self.endpoint = Endpoint(
                 identity=self.identity,
                 cookies=ClusterSecrets(ClusterSecret(cookie)),
-                services=[raft, *services],
+                services=[Service(alpn=ALPN_RAFT, hello=lambda: self.hello, uses_tcp=True, **usual | given)],
                 address_book=self.book,
-                refusals=refusals,
-                relays=None if relay is None else relay.serve(self),
-                tcp_silence_ms=tcp_silence_ms,
+                relays=relay and relay.serve(self),
+                **own,
             )
         self.channel = self.endpoint.channel(ALPN_RAFT)
+        self.transceiver = self.endpoint._transceiver
+        """For what can't be seen from outside: unproven connections, and the wire."""
 
-    def same_cluster(self, peer: AuthenticatedPeer) -> str | None:
-        return None if peer.cluster_id == self.hello.cluster_id else "foreign_cluster"
-
-    async def start(self, host: str, port: int) -> Station:
-        self.address = await self.endpoint.start(host, port)
-        return self
-
-    async def _hold(self, peer: AuthenticatedPeer, stream: FrameStream) -> None:
+    async def _hold(self, peer, stream) -> None:
         self.opened.put_nowait((peer, stream))
         await asyncio.Event().wait()
 
-    async def opens(self, other: Station, within_s: float = 10) -> tuple[FrameStream, FrameStream]:
+    async def opens(self, other: Station):
         """A stream to `other`: this end and that."""
-        async with asyncio.timeout(within_s):
-            ours = await self.channel.open_stream(other.id)
-            return ours, (await other.opened.get())[1]
+        ours = await soon(self.channel.open_stream(other.id))
+        peer, theirs = await soon(other.opened.get())
+        assert (peer.node_id, peer.endpoint_id) == (self.hello.node_id, self.id)
+        return ours, theirs
 
-    def streams(self) -> list[FrameStream]:
+    @property
+    def connection(self):
+        """The only one."""
+        (connection,) = self.transceiver.connections
+        return connection
+
+    def streams(self) -> list:
         """What is left of streams, on all connections."""
-        connections = self.endpoint._transceiver.connections
-        return [s for connection in connections for s in connection.streams._streams.values()]
+        return [s for each in self.transceiver.connections for s in each.streams._streams.values()]
 
-    def knows(self, *others: Station) -> Station:
-        for other in others:
-            self.book.add(other.id, other.address, "manual")
+    def tap(self, carry) -> None:
+        """From now on its datagrams go to `carry(wire, datagram, address)`."""
+        self.transceiver._put_on_wire = partial(carry, self.transceiver._put_on_wire)
+
+    def kill(self) -> None:
+        """End without a word, as a killed process does: the port is free, nobody was told."""
+        asyncio.get_running_loop().remove_reader(self.transceiver._socket.fileno())
+        self.transceiver._socket.close()
+        self.transceiver._socket = None
+
+    def knows(self, other: Station) -> Station:
+        self.book.add(other.id, other.address, "manual")
         return self
 
     def send(self, other: Station, *frames: bytes) -> bool:
         return self.channel.send(other.id, frames)
 
-    async def hears(self, within_s: float = 10) -> bytes:
-        """The next frame."""
-        async with asyncio.timeout(within_s):
-            return (await self.heard.get())[1]
+    async def hears(self) -> bytes:
+        return (await soon(self.heard.get()))[1]
 
-    async def loses(self, other: Station, within_s: float = 10) -> None:
-        """Returns once `other` was reported unreachable."""
-        async with asyncio.timeout(within_s):
-            while await self.unreachable.get() != other.id:
-                pass
+    async def tells(self, other: Station, *frames: bytes) -> None:
+        """The frames are taken, and are the next that `other` hears."""
+        frames = frames or (b"hello",)
+        for frame in frames:
+            assert self.send(other, frame)
+        assert tuple([await other.hears() for _ in frames]) == frames
 
-    async def refuses(self, code: str, times: int = 1, within_s: float = 10) -> None:
-        """Returns once `code` was counted so many times."""
-        async with asyncio.timeout(within_s):
-            while self.endpoint.refusals[code] < times:  # noqa: ASYNC110  a counter can't be awaited
-                await asyncio.sleep(0.005)
-
-    async def gets_through(self, other: Station, frame: bytes, within_s: float = 10) -> None:
+    async def gets_through(self, other: Station) -> None:
         """Sends again and again, as Raft would, until there is a way."""
-        async with asyncio.timeout(within_s):
-            while not self.send(other, frame):  # noqa: ASYNC110  the wait between dials is what we wait for
-                await asyncio.sleep(0.001)
+        await until(lambda: self.send(other, b"there?"))
+        assert await other.hears() == b"there?"
 
-    async def uses_tcp(self, expected: bool = True, within_s: float = 10) -> None:
-        """Returns once its frames go by TCP, or not any more."""
-        async with asyncio.timeout(within_s):
-            while any(each.uses_tcp for each in self.endpoint.connections()) != expected:  # noqa: ASYNC110
-                await asyncio.sleep(0.005)
+    async def loses(self, other: Station) -> None:
+        """Returns once `other` was reported unreachable."""
+        while await soon(self.unreachable.get()) != other.id:
+            pass
+
+    async def refuses(self, code: str, times: int = 1) -> None:
+        await until(lambda: self.endpoint.refusals[code] >= times, code)
+
+    async def uses_tcp(self, expected: bool = True) -> None:
+        await until(lambda: any(each.uses_tcp for each in self.endpoint.connections()) == expected)
 
     def paths(self) -> set[str]:
         """Of all proven connections: `direct`, or the relay's URL."""
         return {status.relay or "direct" for status in self.endpoint.connections()}
-
-    async def moves(self, to: str, within_s: float = 30) -> None:
-        """Returns once all connections go that way."""
-        async with asyncio.timeout(within_s):
-            while self.paths() != {to}:  # noqa: ASYNC110  connections can't be awaited from outside
-                await asyncio.sleep(0.01)
-
-    def kill(self) -> None:
-        """End without a word, as a killed process does: the port is free, nobody was told."""
-        transceiver = self.endpoint._transceiver
-        assert transceiver._socket is not None
-        assert transceiver._loop is not None
-        transceiver._loop.remove_reader(transceiver._socket.fileno())
-        transceiver._socket.close()
-        transceiver._socket = None
 
 
 class Carrier:
@@ -163,75 +175,59 @@ class Carrier:
     def __init__(self) -> None:
         self.carried: list[bytes] = []
         self.works = True
-        self._stations: dict[bytes, Station] = {}
+        self.stations: dict[bytes, Station] = {}
 
-    def serve(self, station: Station) -> CarrierSide:
-        self._stations[station.id] = station
-        return CarrierSide(self, station.id)
+    def serve(self, station: Station, as_id: bytes = b""):
+        sender = as_id or station.id
+        self.stations[sender] = station
 
-    def carry(self, sender: bytes, to: bytes, datagram: bytes) -> None:
-        self.carried.append(datagram)
-        if self.works and to in self._stations:
-            endpoint = self._stations[to].endpoint
-            asyncio.get_running_loop().call_soon(endpoint.relayed, self.URL, sender, datagram)
+        def send(relay: str, to: bytes, datagram: bytes) -> None:
+            assert relay == self.URL
+            self.carried.append(datagram)
+            if self.works and to in self.stations:
+                deliver = self.stations[to].endpoint.relayed
+                asyncio.get_running_loop().call_soon(deliver, relay, sender, datagram)
 
-
-class CarrierSide:
-    """What one station has of a `Carrier`."""
-
-    def __init__(self, carrier: Carrier, own_id: bytes) -> None:
-        self._carrier = carrier
-        self._own_id = own_id
-
-    def ways_to(self, endpoint_id: bytes) -> Sequence[str]:
-        return [Carrier.URL] if self._carrier.works else []
-
-    def send(self, relay: str, endpoint_id: bytes, datagram: bytes) -> None:
-        assert relay == Carrier.URL
-        self._carrier.carry(self._own_id, endpoint_id, datagram)
+        return SimpleNamespace(send=send, ways_to=lambda _: [self.URL] if self.works else [])
 
 
 class Stranger:
     """A QUIC client that sends whatever a test wants, on any stream."""
 
-    def __init__(self, protocol: QuicConnectionProtocol) -> None:
-        self.protocol = protocol
-        self.received: asyncio.Queue[bytes] = asyncio.Queue()
-        self.resets: asyncio.Queue[int] = asyncio.Queue()
-        """Streams that the other side cut."""
+    def __init__(self, protocol, target: Station) -> None:
+        self.protocol, self.quic, self.target = protocol, protocol._quic, target
+        self.received, self.resets = asyncio.Queue(), asyncio.Queue()
+        protocol.quic_event_received = self._note
 
-        def event_received(event: object) -> None:
-            if isinstance(event, StreamReset):
-                self.resets.put_nowait(event.stream_id)
-            data = getattr(event, "data", None)
-            if data:
-                self.received.put_nowait(data)
+    def _note(self, event) -> None:
+        if isinstance(event, StreamReset):
+            self.resets.put_nowait(event.stream_id)
+        if getattr(event, "data", None):
+            self.received.put_nowait(event.data)
 
-        protocol.quic_event_received = event_received
+    def handshake(self, cookie: str = COOKIE) -> DiallerHandshake:
+        hello, cookies = Hello(1, CLUSTER_ID, 9, os.urandom(8)), ClusterSecrets(ClusterSecret(cookie))
+        credentials = Credentials(Identity.generate(), cookies, lambda: hello, lambda peer: None)
+        return DiallerHandshake(credentials, ALPN_RAFT, os.urandom(32), self.target.id)
 
-    async def joins(self, target: Station) -> None:
-        """Prove to be a member of the cluster."""
-        hello = Hello(1, CLUSTER_ID, 9, os.urandom(8))
-        credentials = Credentials(
-            Identity.generate(), ClusterSecrets(ClusterSecret(COOKIE)), lambda: hello, lambda peer: None
-        )
-        handshake = DiallerHandshake(credentials, "aspen-raft/1", os.urandom(32), target.id)
-        self.write(0, handshake.start())
-        self.write(0, handshake.receive(await self.reads()))
-        handshake.receive(await self.reads())
+    async def joins(self) -> Stranger:
+        """Prove to be a member of the cluster; `said` is what it took."""
+        handshake = self.handshake()
+        first = handshake.start()
+        self.said = first, handshake.receive(await self.asks(first))
+        handshake.receive(await self.asks(self.said[1]))
+        assert handshake.peer is not None
+        return self
 
-    def write(self, stream_id: int, data: bytes) -> None:
-        self.protocol._quic.send_stream_data(stream_id, data)
+    def write(self, stream_id: int, data: bytes, *, ends: bool = False) -> None:
+        self.quic.send_stream_data(stream_id, data, ends)
         self.protocol.transmit()
 
-    async def reads(self, within_s: float = 10) -> bytes:
-        async with asyncio.timeout(within_s):
-            return await self.received.get()
+    async def asks(self, data: bytes) -> bytes:
+        self.write(0, data)
+        return await soon(self.received.get())
 
-    async def closed_by_peer(self, within_s: float = 10) -> str:
+    async def closed_by_peer(self) -> str:
         """Why the other side closed the connection."""
-        async with asyncio.timeout(within_s):
-            await self.protocol.wait_closed()
-        event = self.protocol._quic._close_event
-        assert event is not None
-        return event.reason_phrase
+        await soon(self.protocol.wait_closed())
+        return self.quic._close_event.reason_phrase

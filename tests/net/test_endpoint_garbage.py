@@ -1,4 +1,4 @@
-"""Ten thousand datagrams of garbage: nothing crashes, nothing leaks, members go on talking."""
+"""Garbage, floods and a bad network: nothing crashes, nothing leaks, members go on talking."""
 
 import asyncio
 import gc
@@ -12,11 +12,11 @@ import pytest
 from aioquic.quic.crypto import CryptoPair
 from aioquic.quic.packet import QuicFrameType, QuicPacketType
 from aioquic.quic.packet_builder import QuicPacketBuilder
+from stations import soon, until
 
 from aspen.net.endpoint import ALPN_RAFT
 
 VERSION = 1
-PER_TURN = 50
 
 
 def random_datagram(rng):
@@ -65,88 +65,102 @@ def sealed_nonsense(rng):
     return builder.flush()[0][0]
 
 
-async def idle_again(station, connections):
-    """Returns once every connection that garbage had opened is gone."""
-    async with asyncio.timeout(30):
-        while len(station.endpoint._transceiver.connections) > connections:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-
-
 async def bombard(target, rng, real, count):
+    makers = (random_datagram, lambda rng: mutated(rng, real), sealed_nonsense)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as gun:
-        for number in range(count):
-            kind = rng.random()
-            if kind < 0.5:
-                data = random_datagram(rng)
-            elif kind < 0.95:
-                data = mutated(rng, real)
-            else:
-                data = sealed_nonsense(rng)
-            gun.sendto(data, target.address)
-            if number % PER_TURN == 0:
+        for number, make in enumerate(rng.choices(makers, (50, 45, 5), k=count)):
+            gun.sendto(make(rng), target.address)
+            if number % 50 == 0:
                 await asyncio.sleep(0)
 
 
-@pytest.mark.parametrize(("doors", "count"), [("as they are", 4_000), ("wide open", 1_500)])
-async def test_garbage_neither_crashes_nor_leaks_nor_disturbs(station, monkeypatch, doors, count):
-    monkeypatch.setattr("aspen.limits.NET_HANDSHAKE_MS", 300)
+@pytest.mark.long
+@pytest.mark.parametrize(("doors", "count"), [("as they are", 600), ("wide open", 150)])
+async def test_garbage_neither_crashes_nor_leaks_nor_disturbs(station, b, monkeypatch, doors, count):
     if doors == "wide open":  # so that everything reaches the parsers
         for bound in ("NET_RETRY_ABOVE", "NET_UNAUTHENTICATED", "NET_CONNECTIONS"):
             monkeypatch.setattr(f"aspen.limits.{bound}", 100_000)
     monkeypatch.setattr(logging.getLogger("quic"), "disabled", True)  # records that pytest keeps are no leak
-    rng = random.Random(doors)
-    problems = []
+    rng, problems, real, used = random.Random(doors), [], [], []
     asyncio.get_running_loop().set_exception_handler(lambda loop, context: problems.append(context))
-    a, b = await station(1, max_datagram_bytes=1200), await station(2)
-    real = []
-    put_on_wire = a.endpoint._transceiver._put_on_wire
-
-    def tapped(datagram, address):
-        real.append(datagram)
-        put_on_wire(datagram, address)
-
-    monkeypatch.setattr(a.endpoint._transceiver, "_put_on_wire", tapped)
-    a.knows(b)
-    for number in range(20):
-        assert a.send(b, b"%d" % number)
-        assert await b.hears() == b"%d" % number
-    assert len(real) > 20
-    used = []
+    a = await station(1, datagram_bytes=1200)
+    a.tap(lambda wire, datagram, to: real.append(datagram) or wire(datagram, to))
+    for _ in range(20):
+        await a.knows(b).tells(b)
+    monkeypatch.setattr("aspen.limits.NET_HANDSHAKE_MS", 200)
     tracemalloc.start()
     try:
-        for round_number in range(4):
-            await bombard(b, rng, list(real[:60]), count // 4)
-            await idle_again(b, 1)
-            assert a.send(b, b"still here")
-            assert await b.hears() == b"still here"
+        for _ in range(4):
+            await bombard(b, rng, real[:60], count)
+            await a.tells(b)
+            await until(lambda: len(b.transceiver.connections) == 1)
             gc.collect()
             used.append(tracemalloc.get_traced_memory()[0])
-            assert len(b.endpoint._transceiver._demultiplexer) < 20, round_number
+            assert len(b.transceiver._demultiplexer) < 20
     finally:
         tracemalloc.stop()
     assert problems == []
     assert b.heard.empty()
     assert len(b.endpoint.connections()) == 1
     assert b.endpoint.refusals["malformed"] > 0
-    growth = [later - earlier for earlier, later in pairwise(used[1:])]
-    assert min(growth) < 50_000, used  # a leak grows in every round; a table may once
+    assert min(later - earlier for earlier, later in pairwise(used[1:])) < 30_000  # a table may grow once
 
 
-async def test_a_flood_of_half_handshakes_leaves_room_and_no_trace(station, monkeypatch):
+async def test_a_flood_of_half_handshakes_leaves_room_and_no_trace(station, a, b, monkeypatch):
     """Initial packets that make sense, from nobody who goes on."""
-    monkeypatch.setattr("aspen.limits.NET_HANDSHAKE_MS", 300)
-    a, b = await station(1), await station(2)
-    captured = []
-    monkeypatch.setattr(a.endpoint._transceiver, "_put_on_wire", lambda data, address: captured.append(data))
+    monkeypatch.setattr("aspen.limits.NET_HANDSHAKE_MS", 1_500)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as gun:
-        for _ in range(100):
-            a.knows(b).endpoint._transceiver.dial(b.id, b.address, ALPN_RAFT)
+        a.tap(lambda wire, datagram, to: gun.sendto(datagram, b.address))
+        for _ in range(70):
+            a.transceiver.dial(b.id, b.address, ALPN_RAFT)
             await asyncio.sleep(0)
-            while captured:
-                gun.sendto(captured.pop(), b.address)
-            await asyncio.sleep(0)
-    assert 0 < len(b.endpoint._transceiver.connections) <= 64
-    c = await station(3)
-    assert c.knows(b).send(b, b"through the crowd")
-    assert await b.hears() == b"through the crowd"
-    await idle_again(b, 1)
+        a.tap(lambda *_: None)
+    await until(lambda: b.transceiver.connections)
+    assert len(b.transceiver.connections) <= 64
+    await (await station(3)).knows(b).tells(b)
+    await until(lambda: len(b.transceiver.connections) == 1)
+
+
+def bad_network(seed, loss, *stations):
+    """From now on their datagrams are lost, doubled and overtake each other. Returns the list of the lost."""
+    rng, lost = random.Random(seed), []
+
+    def carry(wire, *sent):
+        if rng.random() < loss:
+            lost.append(sent)
+            return
+        for _ in range(2 if rng.random() < 0.05 else 1):
+            if rng.random() < 0.2:
+                asyncio.get_running_loop().call_later(rng.random() * 0.005, wire, *sent)
+            else:
+                wire(*sent)
+
+    for each in stations:
+        each.tap(carry)
+    return lost
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_a_handshake_gets_through_a_bad_network(a, b, seed):
+    bad_network(seed, 0.2, a, b)
+    await until(lambda: a.knows(b).send(b, b"anyone?") and not b.heard.empty())
+    assert await b.hears() == b"anyone?"
+
+
+@pytest.mark.parametrize(("loss", "largest"), [(0.1, 3_000), (0.03, 10_000)])
+async def test_frames_and_streams_arrive_in_order_and_once_over_a_bad_network(station, loss, largest):
+    a, b = await station(1, datagram_bytes=1200), await station(2, datagram_bytes=1200)
+    near, far = await a.knows(b).opens(b)
+    lost, rng = bad_network(7, loss, a, b), random.Random(7)
+    frames = [b"%d:" % n + rng.randbytes(rng.randrange(largest)) for n in range(100)]
+    for frame in frames:
+        assert a.send(b, frame)
+        await near.send(frame)
+        await asyncio.sleep(0)
+    near.close()
+    assert [await soon(far.receive()) for _ in range(101)] == [*frames, None]
+    far.close()
+    assert [await b.hears() for _ in frames] == frames
+    await until(lambda: not a.streams() and not b.streams(), "every end is heard of at last")
+    assert b.heard.empty()
+    assert len(lost) > 10

@@ -1,7 +1,9 @@
-"""The handshake as an in-memory pair: who is let in, and that nothing else is."""
+"""The handshake as an in-memory pair: who is let in, and that nothing else is; also while cookies change."""
 
 import dataclasses
 import os
+from contextlib import suppress
+from itertools import pairwise, product
 
 import pytest
 from hypothesis import given, settings
@@ -11,250 +13,161 @@ from aspen.errors import HandshakeError
 from aspen.identity import ClusterSecret, ClusterSecrets, Identity
 from aspen.net.handshake import AuthenticatedPeer, Credentials, DiallerHandshake, Hello, ListenerHandshake
 
-ALPN = "aspen-raft/1"
+ALPN, CLUSTER = "aspen-raft/1", b"C" * 16
 ALICE, BOB, MALLORY = (Identity.from_seed(bytes([n]) * 32) for n in (1, 2, 3))
-CLUSTER = b"C" * 16
+FORGED = dataclasses.replace(MALLORY, endpoint_id=ALICE.endpoint_id)
+OLD, NEW, OTHER = map(ClusterSecret, ("the cookie of old", "the cookie to come", "some other cookie"))
+NO_COOKIE = {"cookies": None}
 
 
-def credentials(identity, node_id=1, *, cookie="the right cookie", cluster=CLUSTER, version=1, admit=None):
-    hello = Hello(version, cluster, node_id, bytes([node_id]) * 8)
-    return Credentials(
-        identity, ClusterSecrets(ClusterSecret(cookie)), lambda: hello, admit or (lambda peer: None)
-    )
+def knowing(*cookies):
+    return {"cookies": ClusterSecrets(*cookies)}
 
 
-def dialler(mine=None, listener_id=BOB.endpoint_id, alpn=ALPN):
-    return DiallerHandshake(mine or credentials(ALICE, 1), alpn, os.urandom(32), listener_id)
+def credentials(node_id, identity, cookies=ClusterSecrets(OLD), version=1, admit=lambda peer: None):  # noqa: B008
+    hello = Hello(version, CLUSTER, node_id, bytes([node_id]) * 8)
+    return Credentials(identity, cookies, lambda: hello, admit)
 
 
-def listener(mine=None, alpn=ALPN):
-    return ListenerHandshake(mine or credentials(BOB, 2), alpn, os.urandom(32))
+def dialler(identity=ALICE, to=BOB, alpn=ALPN, **given):
+    return DiallerHandshake(credentials(1, identity, **given), alpn, os.urandom(32), to.endpoint_id)
 
 
-def meet(d, h):
-    """Carry bytes between the two until neither has more to say."""
-    to_listener = d.start()
-    while to_listener:
-        to_dialler = h.receive(to_listener)
-        to_listener = d.receive(to_dialler) if to_dialler else b""
+def listener(nonce=b"", kind=ListenerHandshake, **given):
+    return kind(credentials(2, BOB, **given), ALPN, nonce or os.urandom(32))
 
 
-def code_of(*handshakes):
+def meet(d, h, size=999):
+    """Carry bytes between the two in pieces, until neither has more to say. Returns all messages."""
+    sides, said = [h, d], [d.start()]
+    while data := said[-1]:
+        said.append(b"".join(sides[0].receive(data[at : at + size]) for at in range(0, len(data), size)))
+        sides.reverse()
+    assert d.peer == AuthenticatedPeer(BOB.endpoint_id, 2, CLUSTER, b"\x02" * 8)
+    assert h.peer == AuthenticatedPeer(ALICE.endpoint_id, 1, CLUSTER, b"\x01" * 8)
+    return said
+
+
+def refusal(action, *arguments):
     with pytest.raises(HandshakeError) as caught:
-        meet(*handshakes)
+        action(*arguments)
     return caught.value.code
 
 
-def test_both_sides_learn_who_the_other_is():
-    d, h = dialler(), listener()
-    meet(d, h)
-    assert d.peer == AuthenticatedPeer(BOB.endpoint_id, 2, CLUSTER, b"\x02" * 8)
-    assert h.peer == AuthenticatedPeer(ALICE.endpoint_id, 1, CLUSTER, b"\x01" * 8)
+@pytest.mark.parametrize("given", [{}, NO_COOKIE])
+def test_both_learn_who_the_other_is_however_messages_are_cut_and_a_capture_proves_nothing(given):
+    for size in range(1, 10):
+        h = listener(**given)
+        first, challenge, proof, welcome, _ = meet(dialler(**given), h, size)
+    assert refusal(h.receive, b"\x00\x01\x01") == "malformed"  # words after the handshake
+    h, d = listener(**given), dialler(**given)
+    h.receive(first)
+    d.start()
+    d.receive(challenge)
+    assert refusal(h.receive, proof) == refusal(d.receive, welcome) == "wrong_cookie"
+    assert h.peer is d.peer is None
 
 
-def test_nobody_is_proven_before_the_last_message():
-    d, h = dialler(), listener()
+def test_nobody_is_proven_before_the_last_message_and_a_cookie_changed_meanwhile_does_no_harm():
+    mine = knowing(OLD, NEW)
+    d, h = dialler(**mine), listener(**knowing(OLD, NEW))
     challenge = h.receive(d.start())
+    mine["cookies"].change(NEW, OLD)
     proof = d.receive(challenge)
-    assert d.peer is None
-    assert h.peer is None
+    assert d.peer is h.peer is None
     welcome = h.receive(proof)
-    assert h.peer is not None
-    assert d.peer is None
+    assert (bool(h.peer), d.peer) == (True, None)
     assert d.receive(welcome) == b""
     assert d.peer is not None
 
 
-@given(st.integers(1, 9))
-def test_messages_may_be_cut_anywhere(size):
-    d, h = dialler(), listener()
-    sides, data = [h, d], d.start()
-    while data:
-        side = sides[0]
-        data = b"".join(side.receive(data[at : at + size]) for at in range(0, len(data), size))
-        sides.reverse()
-    assert d.peer is not None
-    assert h.peer is not None
+@pytest.mark.parametrize(
+    ("dialling", "listening", "code"),
+    [
+        (knowing(OTHER), {}, "wrong_cookie"),
+        (knowing(OTHER), knowing(NEW, OLD), "wrong_cookie"),
+        (knowing(NEW, OLD), knowing(OLD), "wrong_cookie"),  # an accepted cookie is never used to dial
+        (NO_COOKIE, {}, "wrong_cookie"),
+        ({}, NO_COOKIE, "wrong_cookie"),
+        ({"to": MALLORY}, {}, "wrong_cookie"),  # who is dialled can't pass the proof on to a third
+        ({"alpn": "aspen-client/1"}, {}, "wrong_cookie"),
+        ({"identity": FORGED}, {}, "wrong_key"),
+        ({"identity": FORGED} | NO_COOKIE, NO_COOKIE, "wrong_key"),
+        ({"identity": BOB}, {}, "wrong_key"),  # this node's own
+        ({"version": 2}, {}, "version"),
+    ],
+)
+def test_who_is_not_proven_is_refused_and_nobody_is_asked_to_admit_it(dialling, listening, code):
+    asked = []
+    h = listener(admit=asked.append, **listening)
+    assert refusal(meet, dialler(**dialling), h) == code
+    assert (h.peer, asked) == (None, [])
 
 
-def test_a_dialler_with_another_cookie_is_refused():
-    d, h = dialler(credentials(ALICE, cookie="another cookie")), listener()
-    assert code_of(d, h) == "wrong_cookie"
-    assert h.peer is None
+@pytest.mark.parametrize("reason", ["node_id_claimed", "foreign_cluster", "just because"])
+def test_either_side_may_decline_a_proven_peer(reason):
+    code, asked = "not_admitted" if reason == "just because" else reason, []
+    declining = {"admit": lambda peer: asked.append(peer.endpoint_id) or reason}
+    assert refusal(meet, dialler(), listener(**declining)) == code
+    assert refusal(meet, dialler(**declining), listener()) == code
+    assert asked == [ALICE.endpoint_id, BOB.endpoint_id]
 
 
-def test_a_listener_with_another_cookie_is_refused():
-    """It may wave everyone through, but it can't make the welcome."""
+class Gullible(ListenerHandshake):
+    """Waves everyone through."""
 
-    class Gullible(ListenerHandshake):
-        def _check_mac(self, known, role, proven, mac_untrusted):
-            return next(iter(known))
+    def _check_mac(self, known, role, proven, mac_untrusted):
+        return next(iter(known))
 
+    def _check_version(self, message, kind):
+        return message[3:]
+
+
+def test_a_dialler_checks_the_listener_too_and_its_own_proof_is_no_welcome():
+    for given_, code in ((knowing(OTHER), "wrong_cookie"), ({"version": 2}, "version")):
+        d = dialler()
+        assert refusal(meet, d, listener(kind=Gullible, **given_)) == code
+        assert d.peer is None
     d = dialler()
-    h = Gullible(credentials(BOB, 2, cookie="another cookie"), ALPN, os.urandom(32))
-    assert code_of(d, h) == "wrong_cookie"
-    assert d.peer is None
+    proof = d.receive(listener().receive(d.start()))
+    assert refusal(d.receive, b"\x00\x21\x04" + proof[-32:]) == "wrong_cookie"
 
 
 def test_a_stranger_hears_nothing_that_depends_on_the_cookie():
-    """A listener's only words before the dialler's proof are the same under any cookie."""
     first = dialler().start()
-    replies = []
-    for cookie in ("the right cookie", "another cookie"):
-        h = ListenerHandshake(credentials(BOB, 2, cookie=cookie), ALPN, b"N" * 32)
-        replies.append(h.receive(first))
-    assert replies[0] == replies[1]
+    assert listener(b"N" * 32).receive(first) == listener(b"N" * 32, **knowing(OTHER)).receive(first)
 
 
-def test_naming_a_key_one_does_not_hold_is_refused():
-    forged = dataclasses.replace(MALLORY, endpoint_id=ALICE.endpoint_id)
-    assert code_of(dialler(credentials(forged)), listener()) == "wrong_key"
-
-
-def test_this_nodes_own_key_at_the_other_end_is_refused():
-    assert code_of(dialler(credentials(BOB, 2)), listener()) == "wrong_key"
-
-
-@pytest.mark.parametrize("code", ["node_id_claimed", "foreign_cluster"])
-def test_either_side_may_decline_a_proven_peer(code):
-    assert code_of(dialler(), listener(credentials(BOB, 2, admit=lambda peer: code))) == code
-    assert code_of(dialler(credentials(ALICE, 1, admit=lambda peer: code)), listener()) == code
-
-
-def test_an_unknown_reason_is_counted_under_one_code():
-    assert (
-        code_of(dialler(), listener(credentials(BOB, 2, admit=lambda peer: "just because"))) == "not_admitted"
-    )
-
-
-def test_admit_sees_only_proven_peers():
-    asked = []
-    mine = credentials(BOB, 2, admit=asked.append)
-    assert code_of(dialler(credentials(ALICE, cookie="another cookie")), listener(mine)) == "wrong_cookie"
-    assert asked == []
-    meet(dialler(), listener(mine))
-    assert [peer.endpoint_id for peer in asked] == [ALICE.endpoint_id]
-
-
-def test_another_protocol_version_is_refused_by_whoever_reads_it_first():
-    assert code_of(dialler(credentials(ALICE, version=2)), listener()) == "version"
-    d = dialler()
-    newer = listener(credentials(BOB, 2, version=2))
-    newer._check_version = lambda message, kind: message[3:]
-    assert code_of(d, newer) == "version"
-
-
-def test_a_captured_handshake_proves_nothing_to_a_new_connection():
-    d, h = dialler(), listener()
-    first = d.start()
-    proof = d.receive(h.receive(first))
-    again = listener()
-    again.receive(first)
-    with pytest.raises(HandshakeError) as caught:
-        again.receive(proof)
-    assert caught.value.code == "wrong_cookie"
-    assert again.peer is None
-
-
-def test_a_captured_welcome_proves_nothing_either():
-    d, h = dialler(), listener()
-    challenge = h.receive(d.start())
-    welcome = h.receive(d.receive(challenge))
-    later = dialler()
-    later.start()
-    later.receive(challenge)
-    with pytest.raises(HandshakeError):
-        later.receive(welcome)
-    assert later.peer is None
-
-
-def test_a_proof_meant_for_one_listener_does_not_serve_with_another():
-    """A member that is dialled can't pass the dialler's proof on to a third node."""
-    d = dialler(listener_id=MALLORY.endpoint_id)
-    assert code_of(d, listener()) == "wrong_cookie"
-
-
-def test_a_proof_made_for_one_protocol_does_not_serve_for_another():
-    assert code_of(dialler(alpn="aspen-client/1"), listener()) == "wrong_cookie"
-
-
-def test_a_diallers_own_proof_is_no_welcome():
-    d, h = dialler(), listener()
-    proof = d.receive(h.receive(d.start()))
-    mac = proof[-32:]
-    with pytest.raises(HandshakeError) as caught:
-        d.receive(b"\x00\x21\x04" + mac)
-    assert caught.value.code == "wrong_cookie"
-
-
-def test_words_after_the_handshake_are_refused():
-    d, h = dialler(), listener()
-    meet(d, h)
-    with pytest.raises(HandshakeError) as caught:
-        h.receive(b"\x00\x01\x01")
-    assert caught.value.code == "malformed"
+def test_nodes_one_step_of_a_change_apart_admit_each_other_and_a_retired_cookie_is_refused():
+    for steps in pairwise(((OLD,), (OLD, NEW), (NEW, OLD), (NEW,))):
+        for one, other in product(steps, steps):
+            meet(dialler(**knowing(*one)), listener(**knowing(*other)))
+    mine = knowing(NEW, OLD)
+    h = listener(**mine)
+    mine["cookies"].change(NEW)
+    with pytest.raises(HandshakeError, match="secret"):
+        meet(dialler(), h)
+    meet(dialler(**knowing(NEW)), listener(**mine))
 
 
 @settings(max_examples=200)
 @given(st.binary(max_size=300))
 def test_random_bytes_prove_nobody(data):
     for side in (listener(), dialler()):
-        try:
+        with suppress(HandshakeError):
             side.receive(data)
-        except HandshakeError:
-            pass
         assert side.peer is None
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=200)
 @given(st.integers(0, 2), st.data())
 def test_a_changed_bit_anywhere_proves_nobody(message, data):
     d, h = dialler(), listener()
-    steps = [h.receive, d.receive, h.receive]
-    sent = d.start()
-    for number, step in enumerate(steps):
-        if number == message:
-            bit = data.draw(st.integers(16, len(sent) * 8 - 1))  # the length is only framing
-            changed = bytearray(sent)
-            changed[bit // 8] ^= 1 << bit % 8
-            sent = bytes(changed)
-        try:
-            sent = step(sent)
-        except HandshakeError:
-            break
-    assert h.peer is None
-    assert d.peer is None
-
-
-# --- without a cookie -----------------------------------------------------------------------------
-
-
-def stranger(identity, node_id=0):
-    hello = Hello(1, bytes(16), node_id, b"\x07" * 8)
-    return Credentials(identity, None, lambda: hello, lambda peer: None)
-
-
-def test_strangers_prove_their_keys_where_they_may_come_in():
-    d, h = dialler(stranger(ALICE)), listener(stranger(BOB, 2))
-    meet(d, h)
-    assert (d.peer.endpoint_id, h.peer.endpoint_id) == (BOB.endpoint_id, ALICE.endpoint_id)
-    forged = dataclasses.replace(MALLORY, endpoint_id=ALICE.endpoint_id)
-    assert code_of(dialler(stranger(forged)), listener(stranger(BOB, 2))) == "wrong_key"
-
-
-def test_a_strangers_captured_handshake_proves_nothing_to_a_new_connection():
-    d, h = dialler(stranger(ALICE)), listener(stranger(BOB, 2))
-    hello = d.start()
-    proof = d.receive(h.receive(hello))
-    again = listener(stranger(BOB, 2))
-    again.receive(hello)
-    with pytest.raises(HandshakeError) as caught:
-        again.receive(proof)
-    assert caught.value.code == "wrong_cookie"  # the MAC is over both nonces, secret or not
-    assert again.peer is None
-
-
-def test_no_cookie_is_not_a_cookie():
-    """What opens a protocol for strangers opens no other."""
-    assert code_of(dialler(stranger(ALICE)), listener()) == "wrong_cookie"
-    assert code_of(dialler(), listener(stranger(BOB, 2))) == "wrong_cookie"
+    sent = bytearray(d.start())
+    with suppress(HandshakeError):
+        for number, side in enumerate((h, d, h)):
+            if number == message:
+                bit = data.draw(st.integers(16, len(sent) * 8 - 1))  # the length is only framing
+                sent[bit // 8] ^= 1 << bit % 8
+            sent = bytearray(side.receive(bytes(sent)))
+    assert h.peer is d.peer is None

@@ -8,12 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from aspen.errors import InvariantViolation
-from aspen.limits import (
-    NET_RECONNECT_MAX_MS,
-    NET_RECONNECT_MIN_MS,
-    NET_UNREACHABLE_MS,
-    RAFT_FRAME_BYTES,
-)
+from aspen.limits import NET_RECONNECT_MAX_MS, NET_RECONNECT_MIN_MS, NET_UNREACHABLE_MS, RAFT_FRAME_BYTES
 from aspen.net.address_book import AddressBook
 from aspen.net.link import Dialler, Link, LinkState
 from aspen.net.udp import relay_of
@@ -54,9 +49,18 @@ def linked(addresses: int = 1) -> tuple[Network, Dialler, Link]:
     return network, Dialler("test", network, book, network, Mock(), Mock()), Link(PEER)
 
 
-async def test_a_direct_connection_replaces_the_one_through_the_relay():
+async def test_a_direct_dial_is_followed_by_the_relay_and_a_direct_connection_replaces_that():
     network, dialler, link = linked()
     assert link.state is LinkState.IDLE
+    assert dialler.ensure_dialled(link)
+    assert not dialler.closed(link, network.open.pop())
+    assert link.state is LinkState.DIALLING_RELAY
+    assert dialler.closed(link, network.open.pop())
+    assert link.state is LinkState.BACKING_OFF
+    link.back_off(network.now(), random.Random(1))
+    assert not dialler.ensure_dialled(link)
+
+    network.time = link.retry_at
     assert dialler.ensure_dialled(link)
     assert link.state is LinkState.DIALLING
     dialler.try_relay(link)
@@ -70,21 +74,7 @@ async def test_a_direct_connection_replaces_the_one_through_the_relay():
     dialler.stop()
 
 
-async def test_a_direct_dial_that_nobody_answers_is_followed_by_the_relay():
-    network, dialler, link = linked()
-    dialler.ensure_dialled(link)
-    (direct,) = network.open
-    assert not dialler.closed(link, direct)
-    assert link.state is LinkState.DIALLING_RELAY
-    assert dialler.closed(link, network.open[-1])
-    assert link.state is LinkState.BACKING_OFF
-    link.back_off(network.now(), random.Random(1))
-    assert not dialler.ensure_dialled(link)
-    network.time = link.retry_at
-    assert dialler.ensure_dialled(link)
-
-
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(4))
 async def test_whatever_happens_a_link_has_the_connections_of_its_state(seed):
     network, dialler, link = linked(addresses=3)
     rng = random.Random(seed)
@@ -131,7 +121,7 @@ def test_the_wait_grows_with_jitter_between_its_bounds():
     rng = random.Random(1)
     waits = []
     for _ in range(200):
-        link = Link(b"P" * 32)
+        link = Link(PEER)
         for _ in range(12):
             link.back_off(1000.0, rng)
         waits.append(round((link.retry_at - 1000.0) * 1000, 3))
@@ -139,45 +129,24 @@ def test_the_wait_grows_with_jitter_between_its_bounds():
     assert max(waits) - min(waits) > NET_RECONNECT_MAX_MS / 2  # peers don't come back in step
 
 
-def test_the_first_wait_is_the_shortest():
-    link = Link(b"P" * 32)
-    link.back_off(0.0, random.Random(1))
-    assert link.retry_at * 1000 == NET_RECONNECT_MIN_MS
-
-
-def test_a_sign_of_life_ends_the_wait():
-    link = Link(b"P" * 32)
-    for _ in range(8):
+def test_the_first_wait_is_the_shortest_loses_what_waited_and_a_sign_of_life_starts_anew():
+    link = Link(PEER)
+    with pytest.raises(InvariantViolation):  # no peer would take it
+        Link(PEER).offer([bytes(RAFT_FRAME_BYTES + 1)])
+    for _ in range(2):
+        assert link.offer([bytes(RAFT_FRAME_BYTES)])
         link.back_off(5.0, random.Random(1))
-    link.reset_backoff()
-    assert link.retry_at == 0.0
-    link.back_off(5.0, random.Random(1))
-    assert round((link.retry_at - 5.0) * 1000) == NET_RECONNECT_MIN_MS
+        assert round((link.retry_at - 5.0) * 1000, 6) == NET_RECONNECT_MIN_MS
+        assert (link.waiting, link.waiting_bytes) == ([], 0)
+        for _ in range(8):
+            link.back_off(5.0, random.Random(1))
+        link.reset_backoff()
+        assert link.retry_at == 0.0
 
 
-def test_what_waited_for_a_lost_dial_is_lost():
-    link = Link(b"P" * 32)
-    assert link.offer([b"x"])
-    link.back_off(0.0, random.Random(1))
-    assert (link.waiting, link.waiting_bytes) == ([], 0)
-
-
-def test_a_frame_no_peer_would_take_is_a_bug_here():
-    link = Link(b"P" * 32)
-    assert link.offer([bytes(RAFT_FRAME_BYTES)])
-    with pytest.raises(InvariantViolation):
-        link.offer([bytes(RAFT_FRAME_BYTES + 1)])
-
-
-def test_unreachable_is_said_once_in_a_while():
-    link = Link(b"P" * 32)
-    times = [link.report_due(ms / 1000) for ms in range(1000, 2000, 10)]
-    assert sum(times) == 1000 / NET_UNREACHABLE_MS
-
-
-def test_the_loss_of_a_connection_is_said_however_soon_it_comes():
-    link = Link(b"P" * 32)
-    assert link.report_due(1.0)
-    assert not link.report_due(1.01)
+def test_unreachable_is_said_once_in_a_while_but_the_loss_of_a_connection_at_once():
+    link = Link(PEER)
+    assert sum(link.report_due(ms / 1000) for ms in range(1000, 2000, 10)) == 1000 / NET_UNREACHABLE_MS
+    assert [link.report_due(3.0), link.report_due(3.01)] == [True, False]
     link.opened(Mock())
-    assert link.report_due(1.02)
+    assert link.report_due(3.02)

@@ -9,23 +9,13 @@ from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.connection import QuicConnection
 from aioquic.quic.events import HandshakeCompleted, StopSendingReceived, StreamDataReceived, StreamReset
 from aioquic.tls import Epoch
+from cryptography.hazmat.primitives.asymmetric import ec
 
+from aspen import limits
 from aspen.identity import Identity
-from aspen.limits import (
-    NET_ACK_EVERY,
-    NET_BARE_ACKS,
-    NET_RECEIVE_WINDOW_BYTES,
-    NET_STREAM_WINDOW_BYTES,
-    NET_STREAMS,
-    NET_UNAUTHENTICATED_BYTES,
-)
-from aspen.net.quic_internals import (
-    QuicPipe,
-    ReceiveWindow,
-    ResetTokens,
-    dialler_configuration,
-    listener_configuration,
-)
+from aspen.net import quic_internals
+from aspen.net.quic_internals import QuicPipe, ReceiveWindow, ResetTokens, certified_key, make_certificate
+from aspen.tls.certificates import make_self_signed
 
 ADDRESS = ("127.0.0.1", 7300)
 
@@ -33,16 +23,13 @@ ADDRESS = ("127.0.0.1", 7300)
 class Pair:
     """A dialler and a listener in memory."""
 
-    def __init__(self, datagram_bytes=1200):
-        self.identity = Identity.generate()
-        self.now = 100.0
-        self.tokens = ResetTokens(self.identity)
-        self.dialler = QuicPipe(
-            dialler_configuration("x/1", 5, datagram_bytes), reset_tokens=ResetTokens(Identity.generate())
-        )
+    def __init__(self):
+        self.identity, self.now = Identity.generate(), 100.0
+        dialling = quic_internals.dialler_configuration("x/1", 5, 1200)
+        self.dialler = QuicPipe(dialling, reset_tokens=ResetTokens(Identity.generate()))
         self.listener = QuicPipe(
-            listener_configuration(self.identity, ["x/1"], 5, datagram_bytes),
-            reset_tokens=self.tokens,
+            quic_internals.listener_configuration(self.identity, ["x/1"], 5, 1200),
+            reset_tokens=ResetTokens(self.identity),
             original_destination_connection_id=self.dialler.original_destination_connection_id,
         )
         self.dialler.connect(ADDRESS, self.now)
@@ -53,15 +40,17 @@ class Pair:
             other.receive_datagram(datagram, ADDRESS, self.now)
         return len(datagrams)
 
-    def settle(self):
-        while self.carry(self.dialler, self.listener) + self.carry(self.listener, self.dialler):
-            self.now += 0.0001
+    def settle(self, times=1, after_s=0.0):
+        for _ in range(times):
+            self.now += after_s
+            while self.carry(self.dialler, self.listener) + self.carry(self.listener, self.dialler):
+                self.now += 0.0001
 
     def events(self, side):
-        found = []
-        while (event := side.next_event()) is not None:
-            found.append(event)
-        return found
+        return list(iter(side.next_event, None))
+
+    def received_bytes(self):
+        return sum(len(e.data) for e in self.events(self.listener) if isinstance(e, StreamDataReceived))
 
 
 @pytest.fixture
@@ -71,49 +60,36 @@ def pair():
     return pair
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
-        "_ack_delay",
-        "_close_event",
-        "_close_pending",
-        "_handshake_done_pending",
-        "_host_cids",
-        "_local_max_data",
-        "_local_max_stream_data_bidi_local",
-        "_local_max_stream_data_bidi_remote",
-        "_local_max_streams_bidi",
-        "_loss",
-        "_on_max_stream_data_delivery",
-        "_peer_cid",
-        "_ping_pending",
-        "_probe_pending",
-        "_replenish_connection_ids",
-        "_retire_connection_ids",
-        "_spaces",
-        "_state",
-        "_streams",
-        "_write_stream_limits",
-    ],
-)
-def test_the_attribute_exists(name):
+def test_the_attributes_exist():
+    used = """_ack_delay _close_event _close_pending _handshake_done_pending _host_cids _local_max_data _loss
+        _local_max_stream_data_bidi_local _local_max_stream_data_bidi_remote _local_max_streams_bidi _peer_cid
+        _on_max_stream_data_delivery _ping_pending _probe_pending _replenish_connection_ids _spaces _state
+        _retire_connection_ids _streams _write_stream_limits"""
     plain = QuicConnection(configuration=QuicConfiguration())
-    assert hasattr(plain, name), f"aioquic's QuicConnection.{name} is gone: see quic_internals.py"
+    assert [name for name in used.split() if not hasattr(plain, name)] == []
 
 
-def test_the_verified_key_is_the_listeners(pair):
-    assert pair.dialler.certified_key == pair.identity.endpoint_id
-    completed = [e for e in pair.events(pair.dialler) if isinstance(e, HandshakeCompleted)]
-    assert [e.alpn_protocol for e in completed] == ["x/1"]
+def test_the_certificate_says_which_identity_key_answers_and_is_the_same_each_time():
+    identity = Identity.generate()
+    certificate, private_key = make_certificate(identity)
+    assert certified_key(certificate) == identity.endpoint_id
+    assert private_key.private_bytes_raw() == identity.seed
+    certificate.verify_directly_issued_by(certificate)
+    assert make_certificate(identity)[0] == certificate
+    assert certified_key(make_self_signed(ec.generate_private_key(ec.SECP256R1()), ["a"], 1e9)) is None
 
 
-def test_a_connection_has_started_once_a_valid_packet_came():
+def test_a_connection_starts_with_a_valid_packet_and_the_verified_key_is_the_listeners():
     pair = Pair()
     assert pair.listener.is_unstarted
     pair.listener.receive_datagram(b"\xc0" + bytes(1199), ADDRESS, pair.now)
     assert pair.listener.is_unstarted
     pair.carry(pair.dialler, pair.listener)
     assert not pair.listener.is_unstarted
+    pair.settle()
+    assert pair.dialler.certified_key == pair.identity.endpoint_id
+    (completed,) = (each for each in pair.events(pair.dialler) if isinstance(each, HandshakeCompleted))
+    assert completed.alpn_protocol == "x/1"
 
 
 def test_closing_shows_at_once_on_both_sides(pair):
@@ -121,7 +97,6 @@ def test_closing_shows_at_once_on_both_sides(pair):
     pair.dialler.close(error_code=7, reason_phrase="enough")
     assert pair.dialler.closed_here
     pair.carry(pair.dialler, pair.listener)
-    assert pair.listener.closing is not None
     assert (pair.listener.closing.error_code, pair.listener.closing.reason_phrase) == (7, "enough")
     assert not pair.listener.closed_here
 
@@ -130,21 +105,18 @@ def test_unacknowledged_bytes_are_those_the_peer_has_not_confirmed(pair):
     assert pair.dialler.unacknowledged_bytes(2) == 0
     pair.dialler.send_stream_data(2, bytes(5000))
     assert pair.dialler.unacknowledged_bytes(2) == 5000
-    pair.now += 1
-    pair.settle()
-    pair.now += 1
-    pair.settle()
+    pair.settle(2, after_s=1)
     assert pair.dialler.unacknowledged_bytes(2) == 0
 
 
 def test_who_only_receives_does_not_remember_its_acknowledgements_for_ever(pair):
     remembered = []
-    for _ in range(20 * NET_BARE_ACKS):
+    for _ in range(20 * limits.NET_BARE_ACKS):
         pair.now += 1  # so that each is acknowledged alone
         pair.dialler.send_stream_data(2, b"x")
         pair.settle()
         remembered.append(len(pair.listener._spaces[Epoch.ONE_RTT].sent_packets))
-    assert NET_BARE_ACKS <= max(remembered) <= 2 * NET_BARE_ACKS
+    assert limits.NET_BARE_ACKS <= max(remembered) <= 2 * limits.NET_BARE_ACKS
     assert remembered.count(max(remembered)) > 1  # it comes to that again and again
 
 
@@ -159,62 +131,43 @@ def test_the_receive_window_slides_and_does_not_grow():
         assert window.value == used + 1000
 
 
-def test_aioquic_announces_the_window_as_set(pair):
-    assert pair.dialler._remote_max_data == NET_UNAUTHENTICATED_BYTES
+def test_a_peer_is_stopped_by_a_small_window_until_it_is_trusted_and_only_the_listener_takes_streams(pair):
+    assert pair.dialler._remote_max_streams_bidi == 1 + 2 * limits.NET_STREAMS
+    assert pair.listener._remote_max_streams_bidi == 0
+    pair.dialler.send_stream_data(2, bytes(2 * limits.NET_UNAUTHENTICATED_BYTES))
+    pair.settle(1_000, after_s=0.01)
+    assert pair.received_bytes() == limits.NET_UNAUTHENTICATED_BYTES
     pair.listener.trust()
-    pair.settle()
-    assert pair.dialler._remote_max_data == NET_RECEIVE_WINDOW_BYTES
-
-
-def test_a_peer_that_is_not_handled_is_stopped_by_the_window(pair):
-    pair.dialler.send_stream_data(2, bytes(2 * NET_UNAUTHENTICATED_BYTES))
-    for _ in range(2000):
-        pair.now += 0.01
-        pair.settle()
-    got = sum(len(e.data) for e in pair.events(pair.listener) if isinstance(e, StreamDataReceived))
-    assert got == NET_UNAUTHENTICATED_BYTES
-    pair.listener.handled(got)
-    pair.listener.trust()
-    for _ in range(2000):
-        pair.now += 0.01
-        pair.settle()
-    got += sum(len(e.data) for e in pair.events(pair.listener) if isinstance(e, StreamDataReceived))
-    assert got == 2 * NET_UNAUTHENTICATED_BYTES
+    pair.settle(1_000, after_s=0.01)
+    assert pair.dialler._remote_max_data == limits.NET_RECEIVE_WINDOW_BYTES
+    assert pair.received_bytes() == limits.NET_UNAUTHENTICATED_BYTES
 
 
 def test_a_bidirectional_stream_is_stopped_by_its_own_window_until_it_is_read(pair):
     pair.listener.trust()
-    pair.dialler.send_stream_data(0, bytes(3 * NET_STREAM_WINDOW_BYTES))
+    pair.dialler.send_stream_data(0, bytes(3 * limits.NET_STREAM_WINDOW_BYTES))
     got = 0
-    for read in (0, 1, NET_STREAM_WINDOW_BYTES, 2 * NET_STREAM_WINDOW_BYTES):
+    for read in (0, 1, limits.NET_STREAM_WINDOW_BYTES, 2 * limits.NET_STREAM_WINDOW_BYTES):
         # A window moves in quarters, so that not each byte read costs a frame.
         assert pair.listener.stream_read(0, read) == (read > 1)
         for _ in range(3000):
             pair.now += 0.01
             if not pair.carry(pair.dialler, pair.listener) + pair.carry(pair.listener, pair.dialler):
                 break
-        data = [e.data for e in pair.events(pair.listener) if isinstance(e, StreamDataReceived)]
-        pair.listener.handled(sum(map(len, data)))
-        got += sum(map(len, data))
-        assert got == NET_STREAM_WINDOW_BYTES + (read if read > 1 else 0)
-
-
-def test_the_listener_takes_few_streams_and_the_dialler_none(pair):
-    assert pair.dialler._remote_max_streams_bidi == 1 + 2 * NET_STREAMS
-    assert pair.listener._remote_max_streams_bidi == 0
+        arrived = pair.received_bytes()
+        pair.listener.handled(arrived)
+        got += arrived
+        assert got == limits.NET_STREAM_WINDOW_BYTES + (read if read > 1 else 0)
 
 
 def test_a_stream_is_finished_when_both_ends_are_and_makes_room_for_another(pair):
-    for stream_id in range(0, 4 * 20 * NET_STREAMS, 4):
+    for stream_id in range(0, 4 * 20 * limits.NET_STREAMS, 4):
         pair.dialler.send_stream_data(stream_id, b"x", end_stream=True)
         pair.settle()
         assert not pair.dialler.is_stream_finished(stream_id)
         pair.listener.stop_receiving(stream_id)  # it has ended: nothing to stop
         pair.listener.send_stream_data(stream_id, b"y", end_stream=True)
-        pair.now += 1
-        pair.settle()
-        pair.now += 1
-        pair.settle()
+        pair.settle(2, after_s=1)
         assert pair.dialler.is_stream_finished(stream_id)
         assert pair.listener.is_stream_finished(stream_id)
     assert all(len(side._streams) <= 1 for side in (pair.dialler, pair.listener))
@@ -222,35 +175,26 @@ def test_a_stream_is_finished_when_both_ends_are_and_makes_room_for_another(pair
 
 def test_a_stream_cut_on_both_ways_is_not_quiet_until_the_peer_knows(pair):
     pair.dialler.send_stream_data(4, bytes(5000))
-    pair.now += 1
-    pair.settle()
+    pair.settle(2, after_s=1)
     assert pair.listener.received_end(4) == 5000
-    pair.now += 1
-    pair.settle()
-    for cut in (
-        lambda: pair.dialler.reset_stream(4, 1),
-        lambda: pair.dialler.stop_receiving(4),
-    ):
+    for cut in (lambda: pair.dialler.reset_stream(4, 1), lambda: pair.dialler.stop_receiving(4)):
         assert pair.dialler.is_quiet(pair.now)
         cut()
         assert not pair.dialler.is_quiet(pair.now)
-        pair.now += 1
-        pair.settle()
-        pair.now += 1
-        pair.settle()
+        pair.settle(2, after_s=1)
     kinds = {type(e) for e in pair.events(pair.listener)}
     assert {StreamReset, StopSendingReceived} <= kinds
 
 
 def test_acknowledgements_wait_for_company(pair):
     pair.listener.trust()
-    for number in range(NET_ACK_EVERY):
+    for number in range(limits.NET_ACK_EVERY):
         pair.dialler.send_stream_data(2, b"x")
         pair.now += 0.0001
         assert pair.carry(pair.dialler, pair.listener) == 1
         pair.listener.pace_acknowledgements(pair.now)
         space = pair.listener._spaces[Epoch.ONE_RTT]
-        assert (space.ack_at == pair.now) == (number == NET_ACK_EVERY - 1)
+        assert (space.ack_at == pair.now) == (number == limits.NET_ACK_EVERY - 1)
     assert pair.carry(pair.listener, pair.dialler) == 1
     assert pair.dialler.unacknowledged_bytes(2) == 0
 
@@ -260,16 +204,14 @@ def test_the_dialler_learns_a_reset_token_that_the_listener_can_compute_again(pa
     assert pair.dialler.peer_reset_token == token
     issued = pair.dialler._peer_cid_available
     assert issued
-    assert all(each.stateless_reset_token == pair.tokens.token(each.cid) for each in issued)
+    assert all(each.stateless_reset_token == ResetTokens(pair.identity).token(each.cid) for each in issued)
     assert ResetTokens(Identity.generate()).token(pair.listener.host_cid) != token
 
 
 def test_an_open_connection_is_quiet_until_it_has_something_to_send(pair):
     pair.listener.trust()
     assert not pair.listener.is_quiet(pair.now)  # the wider window is to be announced
-    for _ in range(3):
-        pair.now += 1
-        pair.settle()
+    pair.settle(3, after_s=1)
     assert pair.dialler.is_quiet(pair.now)
     assert pair.dialler.datagrams_to_send(pair.now) == []
     pair.dialler.send_stream_data(2, b"x")

@@ -1,10 +1,13 @@
-"""Encrypted records: they carry a stream of bytes, and accept nothing else."""
+"""Frames and encrypted records: they carry a stream of bytes however it is cut, and accept nothing else."""
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from aspen.errors import HandshakeError
 from aspen.limits import NET_TCP_RECORD_BYTES
 from aspen.net.records import EMPTY_BYTES, OPENING_BYTES, TOKEN_BYTES, Offer, Opener, Sealer
+from aspen.net.streams import FrameReader, encode_frames
 
 KEY = b"k" * 32
 
@@ -17,11 +20,27 @@ def test_what_was_sealed_is_opened_however_it_is_cut():
         opener = Opener(KEY)
         pieces = [opener.open(wire[at : at + step]) for at in range(0, len(wire), step)]
         assert b"".join(pieces) == b"".join(sent)
-
-
-def test_the_same_bytes_are_never_sealed_alike():
-    sealer = Sealer(KEY)
     assert sealer.seal(b"vote") != sealer.seal(b"vote")
+
+
+@given(st.lists(st.binary(max_size=40)), st.lists(st.integers(1, 30), min_size=1))
+def test_frames_survive_any_cuts(frames, sizes):
+    data = encode_frames(frames)
+    reader = FrameReader(40)
+    got, at, turn = [], 0, 0
+    while at < len(data):
+        size = sizes[turn % len(sizes)]
+        got += reader.feed(data[at : at + size])
+        at, turn = at + size, turn + 1
+    assert got == frames
+
+
+def test_a_frame_over_the_limit_is_refused_on_sight_of_its_length():
+    reader = FrameReader(10)
+    assert reader.feed(encode_frames([b"0123456789"])) == [b"0123456789"]
+    with pytest.raises(HandshakeError) as caught:
+        reader.feed((11).to_bytes(4, "big"))
+    assert caught.value.code == "malformed"
 
 
 @pytest.mark.parametrize(
