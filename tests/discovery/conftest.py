@@ -1,9 +1,9 @@
-"""The simulated network beside this file is a plain module, found by path, and so are the ports of e2e."""
-
-from __future__ import annotations
+"""The simulated networks beside this file are plain modules, found by path, as are helpers of e2e and net."""
 
 import sys
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "e2e"))
-sys.path.insert(0, str(Path(__file__).parent))
+sys.path.extend(str(Path(__file__).parents[1] / folder) for folder in ("discovery", "e2e", "net"))
+
+from stations import no_such_host, nowhere  # noqa: F401  fixtures
+from whole_nodes import nodes  # noqa: F401

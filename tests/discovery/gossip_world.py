@@ -45,12 +45,8 @@ def released(folder: Path) -> Version:
     """The gossip of version 0.1.0, beside today's."""
     package = f"aspen_{RELEASED}"
     for name in RELEASED_MODULES:
-        shown = subprocess.run(
-            ["git", "-C", str(Path(__file__).parent), "show", f"{RELEASED}:aspen/{name}.py"],
-            capture_output=True,
-            text=True,
-            check=False,
-        )
+        show = ["git", "-C", str(Path(__file__).parent), "show", f"{RELEASED}:aspen/{name}.py"]
+        shown = subprocess.run(show, capture_output=True, text=True, check=False)
         if shown.returncode:
             pytest.skip(f"the released version isn't in this clone: {shown.stderr.strip()}")
         file = folder / package / f"{name}.py"
@@ -83,7 +79,6 @@ class SimNode:
         self.sent: Counter[str] = Counter()
         self.alive = True
         self.since_ms = world.now_ms
-        self.events: list[Any] = []
         self.address_book: dict[EndpointId, tuple[Address, ...]] = {}
         ports = version.gossip.GossipPorts(
             own_id=self.endpoint_id,
@@ -114,23 +109,17 @@ class SimNode:
                     self.address_book[event.announcement.endpoint_id] = event.announcement.addresses
                 case "Told":
                     self.address_book[event.peer.endpoint_id] = event.peer.addresses
-                case _:
-                    self.events.append(event)
 
 
 class World:
-    def __init__(self, seed: int, loss: float = 0.0, delay_ms: tuple[int, int] = (5, 80)) -> None:
-        self.rng = Random(seed)
-        self.now_ms = START_MS
-        self.loss = loss
-        self.delay_ms = delay_ms
+    def __init__(self, seed: int, loss: float = 0.0) -> None:
+        self.rng, self.now_ms, self.loss = Random(seed), START_MS, loss
         self.nodes: dict[bytes, SimNode] = {}
         self.cut: set[tuple[bytes, bytes]] = set()
         self._heap: list[tuple[int, int, bytes, bytes, bytes]] = []
         self._arrives_ms: dict[tuple[bytes, bytes], int] = {}
         """Of the last message between two nodes: a stream keeps their order."""
         self._sequence = 0
-        self._numbers = 0
 
     @property
     def alive(self) -> list[SimNode]:
@@ -138,17 +127,13 @@ class World:
 
     def add(self, contacts: int = 3, version: Version = CURRENT) -> SimNode:
         """A new node, told of some of those that live."""
-        self._numbers += 1
-        node = SimNode(self, self._numbers, version)
+        node = SimNode(self, len(self.nodes) + 1, version)
         others = self.alive
         self.nodes[node.endpoint_id] = node
         told = self.rng.sample(others, min(contacts, len(others)))
         node.address_book = {other.endpoint_id: other.addresses for other in told}
         self._push(self.rng.randrange(TICK_MS), node.endpoint_id, b"", b"")
         return node
-
-    def kill(self, node: SimNode) -> None:
-        node.alive = False
 
     def upgrade(self, node: SimNode) -> None:
         """Start a node again as one of this version, under its key and with the addresses it knew."""
@@ -189,7 +174,7 @@ class World:
             if self.rng.random() < self.loss:
                 continue
             frame = node.version.messages.encode_message(message)
-            self._push(self.rng.randint(*self.delay_ms), to, node.endpoint_id, frame)
+            self._push(self.rng.randint(5, 80), to, node.endpoint_id, frame)
 
     def _push(self, delay_ms: int, to: bytes, sender: bytes, frame: bytes) -> None:
         self._sequence += 1

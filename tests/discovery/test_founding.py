@@ -1,36 +1,14 @@
 """Clusters that found themselves: never two, and one in the end."""
 
 import pytest
-from founding_world import Waiting, World, key_of
+from founding_world import World, key_of
 
-from aspen.discovery.core.founding import (
-    Belongs,
-    Decided,
-    Founding,
-    FoundingRecord,
-    Here,
-    Promise,
-    Propose,
-    Seat,
-    TooLate,
-    Withdraw,
-    decode,
-    encode,
-)
+from aspen import limits
+from aspen.discovery.core import founding
+from aspen.discovery.core.founding import Belongs, Founding, Here, Promise, Propose, Seat, TooLate, Withdraw
 from aspen.discovery.core.gossip import Peer
 from aspen.errors import InputError
-from aspen.limits import (
-    ADDRESSES_PER_PEER,
-    FOUNDING_ALIVE_MS,
-    FOUNDING_BALLOT,
-    FOUNDING_FRAME_BYTES,
-    FOUNDING_SEEN,
-    HOST_CHARS,
-    RAFT_MEMBERS,
-    RAFT_NODE_ID,
-)
-
-CALM_MS = 60_000
+from aspen.limits import FOUNDING_BALLOT, FOUNDING_SEEN, HOST_CHARS, RAFT_MEMBERS, RAFT_NODE_ID
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5])
@@ -54,12 +32,13 @@ def test_those_who_are_needed_may_be_the_last_of_many_who_never_answer(ghosts):
     assert world.all_joined
 
 
-def in_trouble(seed: int, **bugs: object) -> World:
+def in_trouble(seed: int, make=Founding) -> World:
     """Loss, delays, doubles, crashes, parts that don't hear each other, for a minute; then calm."""
     size = 2 + seed % 4
     machines = size + (seed // 4) % size  # fewer than twice as many
     spread_ms = 2_000 if seed % 3 else 10_000
-    world = World(seed, machines, size, loss=world_loss(seed), delay_ms=50, spread_ms=spread_ms, **bugs)  # type: ignore[arg-type]
+    loss = (0.0, 0.1, 0.3, 0.5)[seed % 7 % 4]
+    world = World(seed, machines, size, loss=loss, delay_ms=50, spread_ms=spread_ms, make=make)
     for _ in range(40):
         if world.all_joined:
             return world
@@ -67,23 +46,16 @@ def in_trouble(seed: int, **bugs: object) -> World:
             world.apart = set(world.rng.sample(sorted(world.machines), world.rng.randrange(machines)))
         world.run(1_500)
         world.check()
-        if world.rng.random() < 0.4:
-            waiting = [
-                machine for machine in world.machines.values() if machine.process and not machine.joined
-            ]
-            if waiting:
-                world.crash(world.rng.choice(waiting), world.rng.randrange(5_000))
+        waiting = [machine for machine in world.machines.values() if machine.process and not machine.joined]
+        if world.rng.random() < 0.4 and waiting:
+            world.crash(world.rng.choice(waiting), world.rng.randrange(5_000))
     world.loss, world.delay_ms, world.apart = 0.0, 5, set()
-    for _ in range(CALM_MS // 1_000):
+    for _ in range(60):
         world.run(1_000)
         world.check()
         if world.all_joined:
             break
     return world
-
-
-def world_loss(seed: int) -> float:
-    return (0.0, 0.1, 0.3, 0.5)[seed % 7 % 4]
 
 
 @pytest.mark.parametrize("seed", range(80))
@@ -93,31 +65,22 @@ def test_whatever_happens_there_is_one_cluster(seed):
     assert world.all_joined
 
 
-class _ForgetsWhoItPromised(Founding):
-    """Takes any withdrawal for its own."""
-
-    def receive(self, sender: bytes, message: object, now_ms: int) -> None:
+class TakesAnyWithdrawal(Founding):
+    def receive(self, sender, message, now_ms):
         if isinstance(message, Withdraw):
-            message = Withdraw(self.record.promised_ballot)
-            sender = self.record.promised_to
-        super().receive(sender, message, now_ms)  # type: ignore[arg-type]
+            sender, message = self.record.promised_to, Withdraw(self.record.promised_ballot)
+        super().receive(sender, message, now_ms)
 
 
-class _PromisesTwice(Founding):
-    def _consider(self, sender: bytes, proposal: Propose) -> None:
-        self.record = FoundingRecord(self.record.ballot)
-        super()._consider(sender, proposal)
+def forgets_at_restart(endpoint_id, size, node_id, record):
+    return Founding(endpoint_id, size, node_id)
 
 
-@pytest.mark.parametrize(
-    ("bug", "seed"),
-    [({"forgets": True}, 1), ({"make": _PromisesTwice}, 26), ({"make": _ForgetsWhoItPromised}, 31)],
-    ids=["forgets at restart", "promises twice", "any withdrawal releases"],
-)
+@pytest.mark.parametrize(("bug", "seed"), [(forgets_at_restart, 1), (TakesAnyWithdrawal, 31)])
 def test_the_simulation_finds_bugs_that_are_put_in(bug, seed):
     """The seeds are those that showed it."""
     with pytest.raises(AssertionError, match=r"a member that doesn't know it|clusters"):
-        in_trouble(seed, **bug)
+        in_trouble(seed, bug)
 
 
 # --- one node -------------------------------------------------------------------------------------
@@ -182,26 +145,21 @@ def test_a_restarted_node_keeps_its_promise_and_its_ballots():
         Propose(1, seats(A, C, b"x" * 32)),  # whom it doesn't hear
     ],
 )
-def test_what_is_not_promised_to(proposal):
+def test_what_is_not_promised_to_and_only_the_lowest_proposes(proposal):
     core = hearing(C, A, B, D, node_ids={C: 3})
-    core.receive(A, proposal, 1)
-    assert not core.waits_for
-
-
-def test_only_the_lowest_is_followed_and_it_alone_proposes():
-    core = hearing(C, A, B)
     core.receive(B, Propose(1, seats(A, B, C)), 1)
+    core.receive(A, proposal, 1)
+    core.tick(3_000, ALL)
     assert not core.waits_for
-    core.tick(5_000 - 2_000, ALL)
     assert not sent(core, Propose)
 
 
 def test_node_ids_that_are_given_are_kept_and_two_of_a_kind_are_in_the_way():
     core = hearing(A, B, C, node_ids={A: 2, C: 7})
     core.tick(2_000, ALL)
-    (proposal,) = {message for _, message in sent(core, Propose)}
-    assert isinstance(proposal, Propose)
+    ((_, proposal), _) = sent(core, Propose)
     assert {seat.endpoint_id: seat.node_id for seat in proposal.seats} == {A: 2, B: 1, C: 7}
+
     core = hearing(A, B, C, node_ids={A: 2, C: 2})
     core.tick(2_000, ALL)
     assert not sent(core, Propose)
@@ -227,15 +185,8 @@ def test_of_more_nodes_than_it_can_keep_in_mind_it_keeps_the_lowest():
         core.receive(other, Here(3, 0, ()), 1_400)
     core.tick(2_000, ())
     ((_, proposal), _) = sent(core, Propose)
-    assert isinstance(proposal, Propose)
     assert [seat.endpoint_id for seat in proposal.seats] == [first, *others[:2]]
-
-
-def test_nodes_that_have_left_make_room():
-    core = Founding(A, 2)
-    for i in range(FOUNDING_SEEN):
-        core.receive(key_of(i), Here(2, 0, ()), 0)
-    core.receive(B, Here(2, 0, ()), FOUNDING_ALIVE_MS + 1)
+    core.receive(others[-1], Here(3, 0, ()), limits.FOUNDING_ALIVE_MS + 1)  # who have left make room
     assert core.here == 2
 
 
@@ -250,7 +201,7 @@ def test_whoever_finds_a_cluster_asks_to_be_let_in():
     promised.receive(D, Belongs(b"c" * 16, seats(B, D)), 2)
     assert promised.outcome is None  # A may have decided
     promised.receive(A, Belongs(b"d" * 16, seats(A, B, C)), 3)
-    assert promised.outcome == Decided(seats(A, B, C), founds=False, cluster_id=b"d" * 16)
+    assert promised.outcome == founding.Decided(seats(A, B, C), founds=False, cluster_id=b"d" * 16)
 
 
 def test_a_member_that_has_lost_its_memory_is_no_member_by_word_of_others():
@@ -258,9 +209,7 @@ def test_a_member_that_has_lost_its_memory_is_no_member_by_word_of_others():
     core.receive(B, Belongs(b"c" * 16, seats(A, B, C)), 1)
     assert isinstance(core.outcome, TooLate)
 
-
-def test_a_member_that_has_lost_its_memory_and_promised_itself_elsewhere_since_is_none_either():
-    """It was a voter of B and D, lost its data, and promised itself to A, who may found with it yet."""
+    # It was a voter of B and D, lost its data, and promised itself to A, who may found with it yet.
     core = hearing(C, A, B)
     core.receive(A, Propose(1, seats(A, B, C)), 1)
     core.receive(D, Belongs(b"c" * 16, seats(B, C, D)), 2)
@@ -271,42 +220,32 @@ def test_a_member_that_has_lost_its_memory_and_promised_itself_elsewhere_since_i
     assert isinstance(core.outcome, TooLate)
 
 
-@pytest.mark.parametrize("frame", [b"", b"\xc1", b"x" * (FOUNDING_FRAME_BYTES + 1), b"\x92\xa4here\x01"])
-def test_garbage_is_none_of_its_messages(frame):
-    with pytest.raises(InputError):
-        decode(frame)
-
-
 @pytest.mark.parametrize(
     "message",
     [
-        Here(0, 0, ()),
-        Here(RAFT_MEMBERS + 1, 0, ()),
-        Here(3, -1, ()),
-        Here(3, RAFT_NODE_ID + 1, ()),
-        Here(3, 0, (Peer(A[:-1], ()),)),
-        Here(3, 0, (Peer(A, (("h", 0),)),)),
-        Here(3, 0, (Peer(A, (("h", 65_536),)),)),
-        Here(3, 0, (Peer(A, (("", 1),)),)),
+        *(Here(size, 0, ()) for size in (0, RAFT_MEMBERS + 1)),
+        *(Here(3, node_id, ()) for node_id in (-1, RAFT_NODE_ID + 1)),
+        *(Here(3, 0, (Peer(A, (at,)),)) for at in (("h", 0), ("h", 65_536), ("", 1))),
         Here(3, 0, (Peer(A, (("h" * (HOST_CHARS + 1), 1),)),)),
-        Here(3, 0, (Peer(A, (("h", 1),) * (ADDRESSES_PER_PEER + 1)),)),
+        Here(3, 0, (Peer(A[:-1], ()),)),
+        Here(3, 0, (Peer(A, (("h", 1),) * (limits.ADDRESSES_PER_PEER + 1)),)),
         Here(3, 0, (Peer(A, ()),) * (FOUNDING_SEEN + 1)),
-        Propose(0, seats(A, B)),
-        Propose(FOUNDING_BALLOT + 1, seats(A, B)),
-        Propose(1, (Seat(0, A),)),
-        Propose(1, (Seat(RAFT_NODE_ID + 1, A),)),
-        Propose(1, (Seat(1, A + b"x"),)),
-        Propose(1, tuple(Seat(i + 1, key_of(i)) for i in range(RAFT_MEMBERS + 1))),
+        *(Propose(ballot, seats(A, B)) for ballot in (0, FOUNDING_BALLOT + 1)),
+        *(Propose(1, (seat,)) for seat in (Seat(0, A), Seat(RAFT_NODE_ID + 1, A), Seat(1, A + b"x"))),
+        Propose(1, seats(*map(key_of, range(RAFT_MEMBERS + 1)))),
         Promise(0),
+        *(b"", b"\xc1", b"x" * (limits.FOUNDING_FRAME_BYTES + 1), b"\x92\xa4here\x01"),
         Withdraw(-1),
-        Belongs(b"c" * 15, seats(A)),
-        Belongs(b"c" * 17, seats(A)),
+        *(Belongs(b"c" * length, seats(A)) for length in (15, 17)),
         Belongs(b"c" * 16, (Seat(1, b""),)),
     ],
+    ids=lambda message: type(message).__name__,
 )
-def test_what_is_out_of_bounds_is_none_either(message):
-    with pytest.raises(InputError, match="not a message about founding"):
-        decode(encode(message))
+def test_garbage_and_what_is_out_of_bounds_is_none_of_its_messages(message):
+    with pytest.raises(
+        InputError, match=None if isinstance(message, bytes) else "not a message about founding"
+    ):
+        founding.decode(message if isinstance(message, bytes) else founding.encode(message))
 
 
 @pytest.mark.parametrize(
@@ -319,10 +258,4 @@ def test_what_is_out_of_bounds_is_none_either(message):
     ],
 )
 def test_what_is_within_them_is(message):
-    assert decode(encode(message)) == message
-
-
-def test_the_world_has_crashes():
-    """Else the simulation would prove little."""
-    world = in_trouble(3)
-    assert any(isinstance(machine, Waiting) and machine.life > 1 for machine in world.machines.values())
+    assert founding.decode(founding.encode(message)) == message

@@ -8,48 +8,17 @@ import msgspec
 import pytest
 from gossip_world import START_MS, TOPIC, endpoint_id_of, sign_as, verify
 
-from aspen.discovery.core.gossip import (
-    KINDS,
-    Announcement,
-    Behind,
-    Disconnect,
-    Gossip,
-    GossipCore,
-    GossipMessage,
-    GossipPorts,
-    Graft,
-    Heard,
-    IHave,
-    Join,
-    Neighbour,
-    Peer,
-    Prune,
-    Sealed,
-    SelfDescription,
-    Topology,
-    decode_message,
-    encode_message,
-    message_id,
-    seal,
-)
+from aspen import limits
+from aspen.discovery.core import gossip
+from aspen.discovery.core.gossip import Behind, Disconnect, Gossip, Graft, IHave, Join, Neighbour, Peer
 from aspen.errors import GossipError
-from aspen.limits import (
-    GOSSIP_ALL_A_MINUTE,
-    GOSSIP_FUTURE_MS,
-    GOSSIP_INVALID_A_MINUTE,
-    GOSSIP_KNOWN_MS,
-    GOSSIP_MESSAGE_BYTES,
-    GOSSIP_PAST_MS,
-    GOSSIP_PEER_A_MINUTE,
-    GOSSIP_RECENT_MS,
-)
 
 OWN, SENDER, AUTHOR = endpoint_id_of(1), endpoint_id_of(2), endpoint_id_of(3)
 NOW_US = START_MS * 1_000
 
 
-def announcement(**changes: Any) -> Announcement:
-    told = Announcement(TOPIC, AUTHOR, 3, (("10.0.0.3", 7_300),), None, NOW_US, 5, b"h" * 32)
+def announcement(**changes: Any) -> gossip.Announcement:
+    told = gossip.Announcement(TOPIC, AUTHOR, 3, (("10.0.0.3", 7_300),), None, NOW_US, 5, b"h" * 32)
     return msgspec.structs.replace(told, **changes)
 
 
@@ -58,12 +27,12 @@ class Node:
 
     def __init__(self) -> None:
         self.topics = [TOPIC]
-        self.core = GossipCore(
-            GossipPorts(
+        self.core = gossip.GossipCore(
+            gossip.GossipPorts(
                 own_id=OWN,
                 topics=lambda: self.topics,
-                describe=lambda: SelfDescription(1, (("10.0.0.1", 7_300),), None),
-                topology=lambda: Topology(5, b"h" * 32),
+                describe=lambda: gossip.SelfDescription(1, (("10.0.0.1", 7_300),), None),
+                topology=lambda: gossip.Topology(5, b"h" * 32),
                 sign=lambda message: sign_as(OWN, message),
                 verify=verify,
                 bound_to=lambda node_id: endpoint_id_of(node_id) if node_id < 10 else None,
@@ -76,19 +45,21 @@ class Node:
         self.core.drain()
         self.core.events()
 
-    def hears(self, payload: bytes, at_ms: int = START_MS) -> list[tuple[bytes, GossipMessage]]:
-        self.core.receive(SENDER, Gossip(message_id(payload), payload), at_ms)
-        return self.core.drain()
+    def hears(self, payload: bytes, at_ms: int = START_MS) -> list:
+        return self.asked(Gossip(gossip.message_id(payload), payload), at_ms)
 
-    def hears_of(self, told: Announcement, at_ms: int = START_MS) -> list[tuple[bytes, GossipMessage]]:
-        return self.hears(seal(told, lambda message: sign_as(told.endpoint_id, message)), at_ms)
+    def hears_of(self, at_ms: int = START_MS, signer: bytes = b"", **changes: Any) -> list:
+        told = announcement(**changes)
+        return self.hears(
+            gossip.seal(told, lambda message: sign_as(signer or told.endpoint_id, message)), at_ms
+        )
 
-    def asked(self, message: GossipMessage, at_ms: int = START_MS) -> list[tuple[bytes, GossipMessage]]:
+    def asked(self, message: gossip.GossipMessage, at_ms: int = START_MS) -> list:
         """What it answers to a peer's message."""
         self.core.receive(SENDER, message, at_ms)
         return self.core.drain()
 
-    def offers(self, at_ms: int = START_MS) -> set[Announcement]:
+    def offers(self, at_ms: int = START_MS) -> set[gossip.Announcement]:
         """What a new peer gets from it."""
         newcomer = endpoint_id_of(5)
         self.core.receive(newcomer, Neighbour(Peer(newcomer), urgent=True), at_ms)
@@ -96,49 +67,37 @@ class Node:
             if isinstance(message, IHave):
                 self.core.receive(newcomer, Graft(message.message_ids), at_ms)
         sent = [message for _, message in self.core.drain() if isinstance(message, Gossip)]
-        return {Sealed(message.payload).open(verify) for message in sent}
+        return {gossip.Sealed(message.payload).open(verify) for message in sent}
 
 
-def test_messages_are_counted_by_kind():
-    node = Node()
+@pytest.fixture
+def node():
+    return Node()
+
+
+def test_messages_are_counted_by_kind(node):
     sent = node.core.sent.copy()
-    node.hears_of(announcement())
+    node.hears_of()
     answers = node.asked(IHave((b"i" * 16,)))
     assert node.core.received == {Neighbour: 2, Gossip: 1, IHave: 1}
     assert node.core.sent - sent == Counter(type(message) for _, message in answers) == {Graft: 1}
-    assert set(KINDS) == set(get_args(GossipMessage))
+    assert set(gossip.KINDS) == set(get_args(gossip.GossipMessage))
 
 
-def test_an_accepted_announcement_is_known_reported_and_passed_on_when_asked_for():
-    node = Node()
-    node.hears_of(announcement())
+def test_an_accepted_announcement_is_known_reported_and_passed_on_while_it_is_recent(node):
+    node.hears_of()
     assert node.core.known[AUTHOR].announcement == announcement()
-    assert Heard(announcement()) in node.core.events()
-    assert node.offers() == {announcement()}
-
-
-def test_announcements_of_nodes_that_may_be_gone_are_not_passed_on():
-    node = Node()
-    node.hears_of(announcement())
-    assert node.offers(START_MS + GOSSIP_RECENT_MS) == {announcement()}
-    assert node.offers(START_MS + GOSSIP_RECENT_MS + 1) == set()
+    assert gossip.Heard(announcement()) in node.core.events()
+    assert node.offers(START_MS + limits.GOSSIP_RECENT_MS) == {announcement()}
+    assert node.offers(START_MS + limits.GOSSIP_RECENT_MS + 1) == set()
     assert AUTHOR in node.core.known
 
 
-def test_only_what_was_not_seen_is_asked_for():
-    node = Node()
+def test_only_what_was_not_seen_is_asked_for(node):
     node.hears(b"not an announcement")
-    seen, other = message_id(b"not an announcement"), b"i" * 16
+    seen, other = gossip.message_id(b"not an announcement"), b"i" * 16
     assert node.asked(IHave((seen, other))) == [(SENDER, Graft((other,)))]
     assert node.asked(IHave((seen,))) == []
-
-
-def test_a_node_that_is_no_peer_is_told_so():
-    node = Node()
-    stranger = endpoint_id_of(9)
-    node.core.receive(stranger, IHave((b"i" * 16,)), START_MS)
-    assert node.core.drain() == [(stranger, Disconnect())]
-    assert node.asked(Prune()) == []
 
 
 @pytest.mark.parametrize(
@@ -146,14 +105,14 @@ def test_a_node_that_is_no_peer_is_told_so():
     [
         ({"topic": b"x" * 32}, "topic"),
         ({"endpoint_id": OWN}, "own"),
-        ({"timestamp_us": NOW_US - (GOSSIP_PAST_MS + 1) * 1_000}, "stale"),
-        ({"timestamp_us": NOW_US + (GOSSIP_FUTURE_MS + 1) * 1_000}, "future"),
+        ({"timestamp_us": NOW_US - (limits.GOSSIP_PAST_MS + 1) * 1_000}, "stale"),
+        ({"timestamp_us": NOW_US + (limits.GOSSIP_FUTURE_MS + 1) * 1_000}, "future"),
         ({"node_id": 4}, "node_id"),
+        ({"signer": SENDER}, "signature"),
     ],
 )
-def test_what_is_not_believed_goes_no_further(changes, reason):
-    node = Node()
-    node.hears_of(announcement(**changes))
+def test_what_is_not_believed_goes_no_further(node, changes, reason):
+    node.hears_of(**changes)
     assert node.core.refused == {reason: 1}
     assert not node.core.known
     assert not node.core.events()
@@ -163,132 +122,102 @@ def test_what_is_not_believed_goes_no_further(changes, reason):
 def test_while_the_cookie_is_changed_announcements_of_both_are_believed():
     node, to_come = Node(), b"y" * 32
     node.topics = [TOPIC, to_come]
-    node.hears_of(announcement(topic=to_come))
-    node.hears_of(announcement(timestamp_us=NOW_US + 1))
+    node.hears_of(topic=to_come)
+    node.hears_of(timestamp_us=NOW_US + 1)
     assert not node.core.refused
     assert node.core.known[AUTHOR].announcement.topic == TOPIC
     node.topics = [to_come]
-    node.hears_of(announcement(timestamp_us=NOW_US + 2))
+    node.hears_of(timestamp_us=NOW_US + 2)
     assert node.core.refused == {"topic": 1}
 
 
 @pytest.mark.parametrize("off_ms", [30_000, -30_000, 3_600_000, -3_600_000])
-def test_a_clock_is_compared_however_far_it_is_off(off_ms):
-    node = Node()
-    for number in (3, 5):
-        told = announcement(
-            endpoint_id=endpoint_id_of(number), node_id=number, timestamp_us=NOW_US - off_ms * 1_000
-        )
-        node.hears_of(told)
+def test_a_clock_is_compared_however_far_it_is_off_but_one_wrong_of_three_makes_no_other_wrong(node, off_ms):
+    node.hears_of(timestamp_us=NOW_US - off_ms * 1_000)
+    node.hears_of(endpoint_id=endpoint_id_of(5), node_id=5, timestamp_us=NOW_US - off_ms * 1_000)
     assert node.core.clocks.ahead_ms() == off_ms
-
-
-def test_one_wrong_clock_of_three_makes_no_other_wrong():
-    node = Node()
-    node.hears_of(announcement())
-    node.hears_of(announcement(endpoint_id=endpoint_id_of(5), node_id=5, timestamp_us=NOW_US + 3_600_000_000))
-    assert node.core.clocks.ahead_ms() == 0
+    other = Node()
+    other.hears_of()
+    other.hears_of(endpoint_id=endpoint_id_of(5), node_id=5, timestamp_us=NOW_US + 3_600_000_000)
+    assert other.core.clocks.ahead_ms() == 0
 
 
 @pytest.mark.parametrize(
     "changes", [{"node_id": 0}, {"node_id": 12}, {"timestamp_us": NOW_US - 3_600_000_000}]
 )
-def test_neither_strangers_nor_old_announcements_say_what_time_it_is(changes):
-    node = Node()
-    node.hears_of(announcement())
-    node.hears_of(announcement(**{"timestamp_us": NOW_US + 3_600_000_000, **changes}))
+def test_neither_strangers_nor_old_announcements_say_what_time_it_is(node, changes):
+    node.hears_of()
+    node.hears_of(**{"timestamp_us": NOW_US + 3_600_000_000, **changes})
     assert node.core.clocks.ahead_ms() == 0
 
 
-def test_what_a_clock_was_once_is_forgotten():
-    node = Node()
-    node.hears_of(announcement(timestamp_us=NOW_US - 3_600_000_000))
-    node.core.tick(START_MS + GOSSIP_KNOWN_MS)
+def test_what_a_clock_was_once_is_forgotten(node):
+    node.hears_of(timestamp_us=NOW_US - 3_600_000_000)
+    node.core.tick(START_MS + limits.GOSSIP_KNOWN_MS)
     assert node.core.clocks.ahead_ms() == 3_600_000
-    node.core.tick(START_MS + GOSSIP_KNOWN_MS + 1)
+    node.core.tick(START_MS + limits.GOSSIP_KNOWN_MS + 1)
     assert node.core.clocks.ahead_ms() == 0
 
 
-def test_only_its_key_speaks_for_a_node():
-    node = Node()
-    forged = seal(announcement(), lambda message: sign_as(SENDER, message))
-    node.hears(forged)
-    assert node.core.refused == {"signature": 1}
-    assert not node.offers()
-
-
-def test_a_replayed_announcement_changes_nothing():
-    node = Node()
-    node.hears_of(announcement(timestamp_us=NOW_US + 2))
+def test_a_free_node_id_may_be_anyones_and_a_replayed_announcement_changes_nothing(node):
+    node.hears_of(timestamp_us=NOW_US + 2, node_id=12)
+    node.hears_of(endpoint_id=endpoint_id_of(8), node_id=0)
+    assert set(node.core.known) == {AUTHOR, endpoint_id_of(8)}
     for older in (NOW_US + 2, NOW_US + 1):
-        node.hears_of(announcement(timestamp_us=older, addresses=(("203.0.113.1", 1),)))
+        node.hears_of(timestamp_us=older, addresses=(("203.0.113.1", 1),))
     assert node.core.refused == {"replayed": 2}
     assert node.core.known[AUTHOR].announcement.addresses == (("10.0.0.3", 7_300),)
 
 
-def test_a_free_node_id_may_be_anyones():
-    node = Node()
-    node.hears_of(announcement(node_id=12))
-    node.hears_of(announcement(endpoint_id=endpoint_id_of(8), node_id=0))
-    assert set(node.core.known) == {AUTHOR, endpoint_id_of(8)}
-
-
-def test_a_flooding_author_drains_its_own_budget_first():
-    node = Node()
-    for count in range(3 * GOSSIP_PEER_A_MINUTE):
-        node.hears_of(announcement(timestamp_us=NOW_US + count))
-    assert node.core.refused == {"peer_rate": 2 * GOSSIP_PEER_A_MINUTE}
-    node.hears_of(announcement(endpoint_id=endpoint_id_of(8), node_id=8))
+def test_a_flooding_author_drains_its_own_budget_first(node):
+    for count in range(3 * limits.GOSSIP_PEER_A_MINUTE):
+        node.hears_of(timestamp_us=NOW_US + count)
+    assert node.core.refused == {"peer_rate": 2 * limits.GOSSIP_PEER_A_MINUTE}
+    node.hears_of(endpoint_id=endpoint_id_of(8), node_id=8)
     assert endpoint_id_of(8) in node.core.known
 
 
-def test_all_authors_together_have_a_limit():
-    node = Node()
-    node.hears_of(announcement())
-    for count in range(GOSSIP_ALL_A_MINUTE + 9):
-        node.hears_of(announcement(endpoint_id=endpoint_id_of(100 + count), node_id=0))
+def test_all_authors_together_have_a_limit(node):
+    node.hears_of()
+    for count in range(limits.GOSSIP_ALL_A_MINUTE + 9):
+        node.hears_of(endpoint_id=endpoint_id_of(100 + count), node_id=0)
     assert node.core.refused == {"rate": 10}
     assert AUTHOR in node.core.known
-    node.hears_of(announcement(timestamp_us=NOW_US + 1), START_MS + 1_000)
+    node.hears_of(START_MS + 1_000, timestamp_us=NOW_US + 1)
     assert node.core.refused == {"rate": 10}
 
 
-def test_a_neighbour_that_lies_is_cut_off():
-    node = Node()
-    for count in range(GOSSIP_INVALID_A_MINUTE + 1):
+def test_a_neighbour_that_lies_is_cut_off(node):
+    for count in range(limits.GOSSIP_INVALID_A_MINUTE + 1):
         assert SENDER in node.core.peers
         said = node.hears(b"not an announcement %d" % count)
     assert SENDER not in node.core.peers
     assert (SENDER, Disconnect()) in said
 
 
-def test_a_newer_or_another_topology_is_noticed():
-    node = Node()
-    node.hears_of(announcement(topology_version=4))
-    node.hears_of(announcement(endpoint_id=endpoint_id_of(5), node_id=5))
+def test_a_newer_or_another_topology_is_noticed(node):
+    node.hears_of(topology_version=4)
+    node.hears_of(endpoint_id=endpoint_id_of(5), node_id=5)
     assert not [event for event in node.core.events() if isinstance(event, Behind)]
-    node.hears_of(announcement(timestamp_us=NOW_US + 1, topology_version=6))
-    node.hears_of(announcement(endpoint_id=endpoint_id_of(6), node_id=6, topology_hash=b"x" * 32))
+    node.hears_of(timestamp_us=NOW_US + 1, topology_version=6)
+    node.hears_of(endpoint_id=endpoint_id_of(6), node_id=6, topology_hash=b"x" * 32)
     behind = [event for event in node.core.events() if isinstance(event, Behind)]
     assert behind == [Behind(AUTHOR, 6), Behind(endpoint_id_of(6), 5)]
 
 
-def test_a_join_speaks_for_the_sender_only():
-    node = Node()
+def test_a_join_speaks_for_the_sender_only_and_who_is_no_peer_is_told_so(node):
     node.core.receive(endpoint_id_of(7), Join(Peer(endpoint_id_of(8))), START_MS)
     assert endpoint_id_of(8) not in node.core.peers
     assert not node.core.drain()
+    node.core.receive(endpoint_id_of(9), IHave((b"i" * 16,)), START_MS)
+    assert node.core.drain() == [(endpoint_id_of(9), Disconnect())]
+    assert node.asked(gossip.Prune()) == []
 
 
-@pytest.mark.parametrize(
-    "data", [b"", b"\xc1", b"\x92\x10\x00", b"\x00" * 10, b"x" * (GOSSIP_MESSAGE_BYTES + 1)]
-)
-def test_what_is_no_message_says_so(data):
-    with pytest.raises(GossipError):
-        decode_message(data)
-
-
-def test_messages_survive_the_wire():
+def test_messages_survive_the_wire_and_what_is_none_says_so():
     peer = Peer(AUTHOR, (("node.example", 7_300), ("::1", 1)))
     for message in (Join(peer), Neighbour(peer, urgent=False), Gossip(b"i" * 16, b"payload"), Disconnect()):
-        assert decode_message(encode_message(message)) == message
+        assert gossip.decode_message(gossip.encode_message(message)) == message
+    for data in (b"", b"\xc1", b"\x92\x10\x00", bytes(10), b"x" * (limits.GOSSIP_MESSAGE_BYTES + 1)):
+        with pytest.raises(GossipError):
+            gossip.decode_message(data)

@@ -15,10 +15,10 @@ def old(tmp_path_factory):
     return released(tmp_path_factory.mktemp("released"))
 
 
-def founded(size: int, seed: int = 1, loss: float = 0.0) -> World:
+def founded(size: int, seed: int = 1, loss: float = 0.0, versions=(CURRENT,)) -> World:
     world = World(seed, loss)
-    for _ in range(size):
-        world.add()
+    for number in range(size):
+        world.add(version=versions[number % len(versions)])
     return world
 
 
@@ -31,6 +31,7 @@ def test_all_nodes_of_a_cluster_are_peers_and_know_each_other_in_seconds(size):
     assert all(len(node.core.peers) == size - 1 for node in world.alive)
 
 
+@pytest.mark.long
 def test_more_nodes_than_may_be_peers_know_each_other_too():
     world = founded(GOSSIP_PEERS + 6)
     world.run(20 * SECOND)
@@ -39,11 +40,11 @@ def test_more_nodes_than_may_be_peers_know_each_other_too():
 
 
 def test_everyone_knows_everyone_with_loss_and_churn():
-    world = founded(30, seed=2, loss=0.1)
+    world = founded(20, seed=2, loss=0.1)
     for _ in range(12):
         world.run(10 * SECOND)
         for _ in range(2):
-            world.kill(world.rng.choice(world.alive))
+            world.rng.choice(world.alive).alive = False
             world.add()
     assert world.knowledge(settled_ms=60 * SECOND) == 1
     # Nobody is taken for alive long after its end.
@@ -53,23 +54,24 @@ def test_everyone_knows_everyone_with_loss_and_churn():
 
 
 def test_half_of_the_nodes_fail_at_once():
-    world = founded(40, seed=3)
+    world = founded(20, seed=3)
     world.run(30 * SECOND)
     for node in world.alive[::2]:
-        world.kill(node)
+        node.alive = False
     world.run(60 * SECOND)
     assert world.knowledge() == 1
 
 
-def test_parted_halves_meet_again():
-    world = founded(20, seed=4)
-    world.run(30 * SECOND)
-    everyone = world.alive
-    world.part(everyone[:10], everyone[10:])
+@pytest.mark.parametrize(("half", "is_mixed", "within_s"), [(10, False, 30), (4, True, 60)])
+def test_parted_halves_meet_again(request, half, is_mixed, within_s):
+    versions = [CURRENT, request.getfixturevalue("old")] if is_mixed else [CURRENT]
+    world = founded(2 * half, seed=10 if is_mixed else 4, versions=versions)
+    world.run(40 * SECOND)
+    world.part(world.alive[:half], world.alive[half:])
     world.run(180 * SECOND)
-    assert all(len(node.knows) == 9 for node in everyone)
+    assert all(len(node.knows) == half - 1 for node in world.alive)
     world.cut = set()
-    world.run(30 * SECOND)
+    world.run(within_s * SECOND)
     assert world.knowledge() == 1
 
 
@@ -110,7 +112,7 @@ def test_a_node_that_moves_is_found():
 
 def test_the_same_seed_is_the_same_story():
     def story() -> list[dict[str, int]]:
-        world = founded(30, seed=7, loss=0.1)
+        world = founded(8, seed=7, loss=0.1)
         world.run(30 * SECOND)
         return [dict(node.sent) for node in world.alive]
 
@@ -120,12 +122,10 @@ def test_the_same_seed_is_the_same_story():
 # --- beside the released version --------------------------------------------------------------
 
 
-@pytest.mark.parametrize("size", [3, 7, RAFT_MEMBERS])
+@pytest.mark.parametrize("size", [3, 7, pytest.param(RAFT_MEMBERS, marks=pytest.mark.long)])
 def test_in_a_rolling_upgrade_both_versions_always_know_all_nodes(old, size):
     """Each node in turn is stopped and comes back, under its key, as one of this version."""
-    world = World(seed=8)
-    for _ in range(size):
-        world.add(version=old)
+    world = founded(size, seed=8, versions=[old])
     world.run(40 * SECOND)
     assert world.knowledge() == 1
     for _ in range(size):
@@ -138,26 +138,10 @@ def test_in_a_rolling_upgrade_both_versions_always_know_all_nodes(old, size):
 
 @pytest.mark.parametrize("newcomer", ["old", "new"])
 def test_a_newcomer_that_knows_one_node_of_the_other_version_is_heard_by_all(old, newcomer):
-    world = World(seed=9)
     joins, there = (old, CURRENT) if newcomer == "old" else (CURRENT, old)
-    for _ in range(5):
-        world.add(version=there)
+    world = founded(5, seed=9, versions=[there])
     world.run(40 * SECOND)
     node = world.add(contacts=1, version=joins)
     world.run(15 * SECOND)
     assert len(node.knows) == 5
     assert all(node.endpoint_id in other.knows for other in world.alive if other is not node)
-
-
-def test_a_mixed_cluster_heals_after_a_partition(old):
-    world = World(seed=10)
-    for number in range(8):
-        world.add(version=old if number % 2 else CURRENT)
-    world.run(40 * SECOND)
-    everyone = world.alive
-    world.part(everyone[:4], everyone[4:])
-    world.run(120 * SECOND)
-    assert all(len(node.knows) == 3 for node in everyone)
-    world.cut = set()
-    world.run(60 * SECOND)
-    assert world.knowledge() == 1

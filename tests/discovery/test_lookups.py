@@ -1,29 +1,31 @@
 """The sources that are asked where nodes are: DNS, bootstrap hosts; and that a dead one holds up nobody."""
 
 import asyncio
+import re
 import socket
-from collections.abc import Sequence
 from pathlib import Path
+from unittest.mock import ANY, AsyncMock, Mock
 
 import dns.message
 import dns.rrset
 import pytest
+from stations import until
 
-from aspen.config import ClusterBootstrapConfig, IrohConfig
+from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig
 from aspen.config.sections import DnsUrl
-from aspen.discovery.lookups import Bootstrap, DnsDiscovery, Lookups, read_nodes, read_places
+from aspen.config.sources import load_config
+from aspen.discovery.lookups import FILE, Bootstrap, DnsDiscovery, Lookups, Remembered, read_nodes
 from aspen.dns.client import DohDns, PlainDns
 from aspen.dns.wire.message import TXT
 from aspen.errors import ConfigError, NetworkError
 from aspen.identity import Identity
 from aspen.net.endpoint import ALPN_GOSSIP, ALPN_RAFT
 from aspen.net.probe_key import probe_key
-from aspen.node import Node, bootstrap_node
 from aspen.pkarr.client import DnsSource
 
-KEYS = [Identity.generate() for _ in range(3)]
+KEYS = [Identity.generate() for _ in range(2)]
 ORIGIN = "cluster.test"
-Found = dict[tuple[bytes, tuple[str, int]], str]
+UNREACHABLE = NetworkError("dns_unreachable", "no answer")
 
 
 def answer(*records: tuple[str, str]) -> bytes:
@@ -34,13 +36,13 @@ def answer(*records: tuple[str, str]) -> bytes:
     return message.to_wire()
 
 
-def learning(found: Found):  # type: ignore[no-untyped-def]
-    def learn(endpoint_id: bytes, address: tuple[str, int], source: str) -> bool:
-        is_new = (endpoint_id, address) not in found
-        found[endpoint_id, address] = source
-        return is_new
+class Found(dict):
+    """Who told of a node's address."""
 
-    return learn
+    def learn(self, endpoint_id: bytes, address: tuple[str, int], source: str) -> bool:
+        is_new = (endpoint_id, address) not in self
+        self[endpoint_id, address] = source
+        return is_new
 
 
 # --- records ----------------------------------------------------------------------------------
@@ -48,10 +50,7 @@ def learning(found: Found):  # type: ignore[no-untyped-def]
 
 def test_the_txt_records_of_the_service_tell_of_nodes_and_nonsense_is_passed_over():
     message = answer(
-        (
-            "TXT",
-            f'"node=1" "id={KEYS[0].z32}" "addr=192.0.2.1:7300" "addr=[2001:db8::1]:7300" "shoe-size=44"',
-        ),
+        ("TXT", f'"node=1" "id={KEYS[0].z32}" "addr=192.0.2.1:7300" "addr=[2001:db8::1]:7300" "shoe=44"'),
         ("TXT", f'"node=2" "id={KEYS[1].z32}" "addr=not-an-address"'),
         ("TXT", '"node=3" "id=nonsense" "addr=192.0.2.3:7300"'),
         ("TXT", '"addr=192.0.2.4:7300"'),
@@ -61,9 +60,47 @@ def test_the_txt_records_of_the_service_tell_of_nodes_and_nonsense_is_passed_ove
     assert node.addresses == (("192.0.2.1", 7300), ("2001:db8::1", 7300))
 
 
-def test_srv_records_kept_by_hand_are_places_and_the_root_is_none():
-    message = answer(("SRV", "0 0 7300 one.example."), ("SRV", "0 0 7301 two.example."), ("SRV", "0 0 0 ."))
-    assert read_places(message) == [("one.example", 7300), ("two.example", 7301)]
+async def test_where_only_srv_records_are_the_hosts_are_asked_for_their_keys_and_the_root_is_none():
+    records = answer(("SRV", "0 0 7300 one.example."), ("SRV", "0 0 7301 two.example."), ("SRV", "0 0 0 ."))
+    server, probe = AsyncMock(host="ns.test"), AsyncMock(return_value=True)
+    server.ask.side_effect = lambda name, rrtype: {16: answer(), 33: records}[rrtype]
+    discovery = DnsDiscovery(server, [ORIGIN], list, Found().learn, probe)
+    assert await discovery.look()
+    probe.assert_awaited_once_with([("one.example", 7300), ("two.example", 7301)], ANY)
+    server.ask.side_effect, probe.return_value = UNREACHABLE, False
+    with pytest.raises(NetworkError):
+        await discovery.look()
+
+
+def test_addresses_of_members_outlive_a_restart_in_a_file_that_nothing_depends_on(tmp_path):
+    one, two = (key.endpoint_id for key in KEYS)
+    first, second, third = (((f"192.0.2.{n}", 7300),) for n in (1, 2, 3))
+    assert Remembered(tmp_path).read() == {}
+    Remembered(tmp_path).write([(one, first), (two, second)])
+    again = Remembered(tmp_path)
+    assert again.read() == {one: first, two: second}
+    again.write([(one, third), (two, ())])  # what is not known now stays
+    assert Remembered(tmp_path).read() == {one: third, two: second}
+    again.write([(one, ())])
+    assert Remembered(tmp_path).read() == {one: third}
+    for nonsense in (b"{", b'{"key":[["192.0.2.1",7300]]}', b"[]", b"\xff"):
+        (tmp_path / FILE).write_bytes(nonsense)
+        assert Remembered(tmp_path).read() == {}
+    Remembered(tmp_path / "absent").write([(one, first)])  # no folder: no error
+
+
+# --- settings ---------------------------------------------------------------------------------
+
+
+def test_the_settings_in_the_page_on_clusters_load_as_they_stand_and_all_have_an_effect(tmp_path):
+    page = (Path(__file__).parents[2] / "docs" / "cluster.md").read_text("utf-8")
+    blocks = re.findall(r"```toml\n(.*?)```", page, re.DOTALL)
+    assert len(blocks) >= 4
+    flags = {"node_id": 1, "cookie": "only-for-this-test-4711", "data_dir": str(tmp_path / "node")}
+    for block in blocks:
+        (tmp_path / "aspen.toml").write_text(block)
+        loaded = load_config(config_file=tmp_path / "aspen.toml", environment={}, flags=flags)
+        assert not [text for text in loaded.validate() if "no effect" in text], block
 
 
 @pytest.mark.parametrize(
@@ -83,10 +120,7 @@ def test_the_urls_of_dns_servers(text, url):
 @pytest.mark.parametrize(
     ("settings", "says"),
     [
-        (
-            {"dns_discovery_url": "ns.example"},
-            "'ns.example' is not dns://host:port or https://host/dns-query",
-        ),
+        ({"dns_discovery_url": "ns.test"}, "'ns.test' is not dns://host:port or https://host/dns-query"),
         ({"dns_discovery_url": "dns://a/b"}, "'dns://a/b' is not dns://host:port or https://host/dns-query"),
         ({"dns_discovery_url": "dns://a:99999"}, "is not dns://host:port or https://host/dns-query"),
         ({"dns_discovery_origin": "a..b"}, "iroh.dns_discovery_origin: 'a..b' is not a domain name"),
@@ -96,184 +130,74 @@ def test_the_urls_of_dns_servers(text, url):
     ],
 )
 def test_settings_that_can_not_work_are_named(settings, says, tmp_path):
-    iroh = IrohConfig(**settings)  # type: ignore[arg-type]
-    config = ClusterBootstrapConfig(
-        node_id=1, cookie="only-for-this-test", data_dir=tmp_path / "n", iroh=iroh
-    )
-    with pytest.raises(ConfigError) as refused:
-        config.validate()
-    assert says in str(refused.value)
+    usual = {"node_id": 1, "cookie": "only-for-this-test", "data_dir": tmp_path / "n"}
+    with pytest.raises(ConfigError, match=re.escape(says)):
+        ClusterBootstrapConfig(**usual, iroh=IrohConfig(**settings)).validate()
 
 
 def test_bootstrap_hosts_with_and_without_a_port():
     hosts = ["one.example", "two.example:7400", "192.0.2.1", "2001:db8::1", "[2001:db8::2]:7500"]
     config = ClusterBootstrapConfig(quic_port=7301, iroh=IrohConfig(bootstrap_nodes=hosts))
-    assert config.bootstrap_places == (
-        ("one.example", 7301),
-        ("two.example", 7400),
-        ("192.0.2.1", 7301),
-        ("2001:db8::1", 7301),
-        ("2001:db8::2", 7500),
-    )
+    named = [("one.example", 7301), ("two.example", 7400)]
+    numeric = [("192.0.2.1", 7301), ("2001:db8::1", 7301), ("2001:db8::2", 7500)]
+    assert config.bootstrap_places == (*named, *numeric)
 
 
 # --- asking -----------------------------------------------------------------------------------
 
 
-class Asked:
-    """A source that counts, and then does as it is told."""
-
-    def __init__(self, name: str, does: Exception | None = None, *, hangs: bool = False) -> None:
-        self.name = name
-        self.times = 0
-        self.again = asyncio.Event()
-        self._does = does
-        self._hangs = hangs
-
-    async def look(self) -> bool:
-        self.times += 1
-        if self.times > 1:
-            self.again.set()
-        if self._hangs:
-            await asyncio.Event().wait()
-        if self._does is not None:
-            raise self._does
-        return True
-
-
 async def test_a_dead_source_and_a_broken_one_hold_up_nobody(monkeypatch):
     monkeypatch.setattr("aspen.limits.LOOKUP_MIN_MS", 5)
-    dead, broken = Asked("dead", hangs=True), Asked("broken", RuntimeError("a bug"))
-    refusing, well = Asked("refusing", NetworkError("dns_unreachable", "no answer")), Asked("well")
-    found: list[bool] = []
-    lookups = Lookups([dead, broken, refusing, well], lambda: True, lambda: found.append(True))
+    effects = (asyncio.Event().wait, RuntimeError("a bug"), UNREACHABLE, lambda: True)
+    dead, *others = (AsyncMock(**{"look.side_effect": effect}) for effect in effects)
+    lookups = Lookups([dead, *others], lambda: True, found := Mock())
     lookups.start()
-    async with asyncio.timeout(20):
-        for source in (broken, refusing, well):
-            await source.again.wait()
+    await until(lambda: all(source.look.call_count > 1 for source in others))
     await lookups.stop()
-    assert dead.times == 1
-    assert found
+    assert (dead.look.call_count, found.called) == (1, True)
 
 
-async def test_while_nobody_is_missing_sources_are_left_alone():
-    missing = False
-    source = Asked("well")
-    lookups = Lookups([source], lambda: missing, lambda: None)
+async def test_while_nobody_is_missing_sources_are_left_alone(monkeypatch):
+    monkeypatch.setattr("aspen.limits.LOOKUP_MIN_MS", 5)
+    source, is_missing = AsyncMock(), Mock(return_value=False)
+    lookups = Lookups([source], is_missing, Mock())
     lookups.start()
-    await asyncio.sleep(0.05)
-    assert source.times == 1
-    missing = True
-    async with asyncio.timeout(20):
-        await source.again.wait()
+    await until(lambda: is_missing.call_count > 1)
+    assert source.look.call_count == 1
+    is_missing.return_value = True
+    await until(lambda: source.look.call_count > 1)
     await lookups.stop()
 
 
-class Told:
-    """A DNS server that knows what it was given."""
-
-    host = "ns.test"
-
-    def __init__(self, **answers: bytes | NetworkError) -> None:
-        self._answers = answers
-
-    async def ask(self, name: bytes, rrtype: int) -> bytes:
-        given = self._answers[{16: "txt", 33: "srv"}[rrtype]]
-        if isinstance(given, NetworkError):
-            raise given
-        return given
-
-    async def close(self) -> None:
-        pass
-
-
-async def test_where_only_srv_records_are_the_hosts_are_asked_for_their_keys():
-    probed: list[Sequence[tuple[str, int]]] = []
-
-    async def probe(places: Sequence[tuple[str, int]], source: str) -> bool:
-        probed.append(places)
-        return True
-
-    told = Told(txt=answer(), srv=answer(("SRV", "0 0 7300 one.example.")))
-    assert await DnsDiscovery(told, [ORIGIN], list, learning({}), probe).look()
-    assert probed == [[("one.example", 7300)]]
-
-
-async def test_a_server_that_answers_nothing_is_an_error():
-    async def probe(places: Sequence[tuple[str, int]], source: str) -> bool:
-        return False
-
-    told = Told(txt=NetworkError("dns_unreachable", "no answer"))
-    with pytest.raises(NetworkError):
-        await DnsDiscovery(told, [ORIGIN], list, learning({}), probe).look()
-
-
-async def test_no_name_that_resolves_is_an_error():
-    async def nobody(address: tuple[str, int]) -> bytes | None:
-        raise AssertionError(address)
-
-    bootstrap = Bootstrap([("absent.invalid", 7300)], nobody, set, b"", learning({}))
+async def test_no_name_that_resolves_is_an_error(no_such_host):
     with pytest.raises(NetworkError, match="no address for absent"):
-        await bootstrap.look()
+        await Bootstrap([(no_such_host, 7300)], pytest.fail, set, b"", Found().learn).look()
 
 
-# --- against a real node ----------------------------------------------------------------------
+async def test_a_node_tells_where_it_is_by_dns_and_its_key_to_whoever_asks(nodes, host_name):
+    node = await nodes.found("node", dns_port=0, dns_server=DnsServerConfig())
+    key, address = node.identity.endpoint_id, node.quic_address
+    for client in (PlainDns([node.dns_address]), DohDns("http://{}:{}/dns-query".format(*node.http.address))):
+        found = Found()
+        discovery = DnsDiscovery(client, ["aspen.local"], list, found.learn, AsyncMock(return_value=False))
+        async with asyncio.timeout(30):
+            while not found:
+                await discovery.look()
+        assert found == {(key, address): "dns"}
+        assert (await DnsSource("aspen.local", client).find_info(key)).addresses == (address,)  # by key alone
+        await client.close()
+
+    assert await probe_key(address, ALPN_RAFT) == key
+    found, places = Found(), [(host_name, address[1])]
+    bootstrap = Bootstrap(places, lambda at: probe_key(at, ALPN_GOSSIP), set, b"other", found.learn)
+    assert [await bootstrap.look() for _ in range(2)] == [True, False]  # whether there is something new
+    assert found == {(key, address): "bootstrap"}
+    assert not node.view.status().refusals  # to ask for a key is no offence
 
 
-def config(tmp_path: Path) -> ClusterBootstrapConfig:
-    return ClusterBootstrapConfig(
-        node_id=1,
-        data_dir=tmp_path / "node",
-        cookie="only-for-this-test",
-        host="127.0.0.1",
-        dns_port=0,
-        http_addr="127.0.0.1:0",
-        quic_port=0,
-        profile="lan",
-        init=True,
-        iroh=IrohConfig(enable_mdns=False),
-    )
-
-
-async def is_told(discovery: DnsDiscovery, found: Found, node: Node) -> None:
-    async with asyncio.timeout(20):
-        while (node.identity.endpoint_id, node.quic_address) not in found:
-            await discovery.look()
-            await asyncio.sleep(0.05)
-
-
-async def test_a_nodes_own_dns_tells_where_it_is_by_udp_and_by_https(tmp_path):
-    async def probe(places: Sequence[tuple[str, int]], source: str) -> bool:
-        return False
-
-    async with await bootstrap_node(config(tmp_path)) as node:
-        assert node.dns_address is not None
-        host, port = node.http.address
-        for client in (PlainDns([node.dns_address]), DohDns(f"http://{host}:{port}/dns-query")):
-            found: Found = {}
-            await is_told(DnsDiscovery(client, ["aspen.local"], list, learning(found), probe), found, node)
-            assert set(found.values()) == {"dns"}
-            info = await DnsSource("aspen.local", client).find_info(
-                node.identity.endpoint_id
-            )  # by its key alone
-            assert info is not None
-            assert info.addresses == (node.quic_address,)
-            await client.close()
-
-
-async def test_a_node_is_asked_for_its_key_and_nobody_answers_where_nobody_is(tmp_path, host_name):
-    async with await bootstrap_node(config(tmp_path)) as node:
-        for alpn in (ALPN_GOSSIP, ALPN_RAFT):
-            assert await probe_key(node.quic_address, alpn) == node.identity.endpoint_id
-        free = (node.quic_address[0], 1)
-        assert await probe_key(free, ALPN_GOSSIP) is None
-        found: Found = {}
-        places = [(host_name, node.quic_address[1])]
-        bootstrap = Bootstrap(places, lambda a: probe_key(a, ALPN_GOSSIP), set, b"other", learning(found))
-        assert await bootstrap.look()
-        assert found == {(node.identity.endpoint_id, node.quic_address): "bootstrap"}
-        assert not await bootstrap.look()  # nothing new
-        assert node._endpoint.refusals.total() == 0  # to ask for a key is no offence
+async def test_nobody_answers_where_nobody_is(nowhere, monkeypatch):
+    monkeypatch.setattr("aspen.net.probe_key.NET_DIAL_MS", 100)
+    assert await probe_key(nowhere, ALPN_GOSSIP) is None
 
 
 async def test_rfc8305_a_dns_server_is_asked_at_whichever_address_answers(two_addresses):

@@ -1,123 +1,78 @@
-"""Tickets: each kind survives its text, and each way to be wrong is told by name."""
+"""Tickets and requests to join: each survives its text, and each way to be wrong is told by name."""
 
 import base64
+from contextlib import suppress
+from dataclasses import replace
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from aspen import limits
+from aspen.discovery.core import join
 from aspen.discovery.core.gossip import Peer
-from aspen.discovery.core.join import SignedTicket, Ticket, parse_ticket
-from aspen.errors import TicketError
+from aspen.discovery.core.join import JoinRequest, SignedTicket, Ticket, parse_ticket
+from aspen.errors import InputError, TicketError
 from aspen.identity import Identity, verify
-from aspen.limits import TICKET_CHARS, TICKET_LIFE_MAX_S, TICKET_LIFE_S, TICKET_NODES, TICKET_SKEW_S
+from aspen.limits import RAFT_NODE_ID, TICKET_LIFE_MAX_S, TICKET_SKEW_S
 
 ISSUER = Identity.from_seed(b"i" * 32)
 NOW_S = 1_700_000_000
-
-hosts = st.sampled_from(["10.0.0.1", "node.example", "2001:db8::1", "x" * 255])
-nodes = st.lists(
-    st.builds(
-        Peer,
-        st.binary(min_size=32, max_size=32),
-        st.lists(st.tuples(hosts, st.integers(1, 65_535)), max_size=3).map(tuple),
-    ),
-    min_size=1,
-    max_size=TICKET_NODES,
-    unique_by=lambda node: node.endpoint_id,
-).map(lambda found: tuple(sorted(found, key=lambda node: node.endpoint_id)))
-tickets = st.builds(Ticket, st.binary(min_size=32, max_size=32), st.binary(min_size=16, max_size=16), nodes)
-
 PLAIN = Ticket(b"t" * 32, b"c" * 16, (Peer(ISSUER.endpoint_id, (("10.0.0.1", 7_300),)),))
 
-
-def signed(ticket: Ticket = PLAIN, now_s: int = NOW_S) -> SignedTicket:
-    return ticket.sign(ISSUER.endpoint_id, ISSUER.sign, now_s, b"n" * 16)
-
-
-@given(tickets)
-def test_a_ticket_survives_its_text(ticket):
-    assert parse_ticket(ticket.encode()) == ticket
+keys = st.binary(min_size=32, max_size=32)
+hosts = st.sampled_from(["10.0.0.1", "node.example", "2001:db8::1", "x" * 255])
+addresses = st.lists(st.tuples(hosts, st.integers(1, 65_535)), max_size=3).map(tuple)
+nodes = st.dictionaries(keys, addresses, min_size=1, max_size=limits.TICKET_NODES)
 
 
-@given(tickets)
-def test_a_signed_ticket_survives_its_text_and_holds(ticket):
+def signed(ticket: Ticket = PLAIN, **term) -> SignedTicket:
+    return ticket.sign(ISSUER.endpoint_id, ISSUER.sign, NOW_S, b"n" * 16, **term)
+
+
+def octets_of(body: str) -> bytearray:
+    return bytearray(base64.b32decode(body.upper() + "=" * (-len(body) % 8)))
+
+
+def text_of(octets: bytes, kind: str = "aspen") -> str:
+    return kind + base64.b32encode(octets).decode().lower().rstrip("=")
+
+
+@given(keys, nodes)
+def test_a_ticket_survives_its_text_also_with_line_breaks_and_capitals(key, nodes):
+    ticket = Ticket(key, key[:15:-1], tuple(Peer(*node) for node in sorted(nodes.items())))
+    text = ticket.encode()
+    assert parse_ticket(text) == parse_ticket(f" {text[:20]}\n  {text[20:].upper()}\n") == ticket
     read = parse_ticket(signed(ticket).encode())
-    assert isinstance(read, SignedTicket)
     assert read == signed(ticket)
     read.check(verify, NOW_S)
 
 
-def test_line_breaks_and_capitals_of_those_who_paste_do_no_harm():
-    text = PLAIN.encode()
-    assert parse_ticket(f" {text[:20]}\n  {text[20:].upper()}\n") == PLAIN
+@pytest.mark.parametrize(("term", "life_s"), [({}, limits.TICKET_LIFE_S), ({"life_s": 60}, 60)])
+def test_a_signed_ticket_holds_for_its_time(term, life_s):
+    for at_s, step, code in ((life_s + TICKET_SKEW_S, 1, "expired"), (-TICKET_SKEW_S, -1, "not_yet")):
+        signed(**term).check(verify, NOW_S + at_s)
+        with pytest.raises(TicketError) as caught:
+            signed(**term).check(verify, NOW_S + at_s + step)
+        assert caught.value.code == code
 
 
-@pytest.mark.parametrize(
-    ("at_s", "code"),
-    [
-        (NOW_S + TICKET_LIFE_S + TICKET_SKEW_S, None),
-        (NOW_S + TICKET_LIFE_S + TICKET_SKEW_S + 1, "expired"),
-        (NOW_S - TICKET_SKEW_S, None),
-        (NOW_S - TICKET_SKEW_S - 1, "not_yet"),
-    ],
-)
-def test_a_signed_ticket_holds_for_its_time(at_s, code):
-    if code is None:
-        signed().check(verify, at_s)
-        return
-    with pytest.raises(TicketError) as caught:
-        signed().check(verify, at_s)
-    assert caught.value.code == code
+def test_an_issuer_can_not_stretch_its_life():
+    signed(life_s=1).check(verify, NOW_S)
+    for life_s in (0, TICKET_LIFE_MAX_S + 1):
+        with pytest.raises(TicketError, match="a ticket lives"):
+            signed(life_s=life_s)
+    with pytest.raises(TicketError, match="longer life"):
+        replace(signed(), expires_at_s=NOW_S + TICKET_LIFE_MAX_S + 1).check(lambda *_: True, NOW_S)
 
 
 @given(st.integers(0, 10_000), st.integers(0, 7))
 def test_a_flipped_bit_is_never_let_in(position, bit):
-    text = signed().encode()
-    body = text.removeprefix("aspensigned").upper()
-    octets = bytearray(base64.b32decode(body + "=" * (-len(body) % 8)))
+    octets = octets_of(signed().encode().removeprefix("aspensigned"))
     octets[position % len(octets)] ^= 1 << bit
-    forged = "aspensigned" + base64.b32encode(bytes(octets)).decode().lower().rstrip("=")
-
-    def enter() -> None:
-        read = parse_ticket(forged)
-        assert isinstance(read, SignedTicket)
-        read.check(verify, NOW_S)
-
     with pytest.raises(TicketError) as caught:
-        enter()
+        parse_ticket(text_of(octets, "aspensigned")).check(verify, NOW_S)
     assert caught.value.code in ("forged", "malformed")
-
-
-def test_an_issuer_can_not_stretch_its_life():
-    stretched = SignedTicket(PLAIN, NOW_S, NOW_S + TICKET_LIFE_MAX_S + 1, b"n" * 16, ISSUER.endpoint_id, b"")
-    stretched = SignedTicket(
-        PLAIN,
-        stretched.issued_at_s,
-        stretched.expires_at_s,
-        b"n" * 16,
-        ISSUER.endpoint_id,
-        ISSUER.sign(stretched._signed()),
-    )
-    with pytest.raises(TicketError, match="longer life"):
-        stretched.check(verify, NOW_S)
-
-
-def test_its_issuer_says_how_long_it_lives():
-    brief = PLAIN.sign(ISSUER.endpoint_id, ISSUER.sign, NOW_S, b"n" * 16, life_s=60)
-    brief.check(verify, NOW_S + 60 + TICKET_SKEW_S)
-    with pytest.raises(TicketError, match="expired"):
-        brief.check(verify, NOW_S + 61 + TICKET_SKEW_S)
-    for life_s in (0, TICKET_LIFE_MAX_S + 1):
-        with pytest.raises(TicketError, match="a ticket lives"):
-            PLAIN.sign(ISSUER.endpoint_id, ISSUER.sign, NOW_S, b"n" * 16, life_s=life_s)
-
-
-def _text(text: str, end: int) -> str:
-    """A ticket's text with its octets cut."""
-    body = text.removeprefix("aspen").upper()
-    octets = base64.b32decode(body + "=" * (-len(body) % 8))[:end]
-    return "aspen" + base64.b32encode(octets).decode().lower().rstrip("=")
 
 
 @pytest.mark.parametrize(
@@ -127,11 +82,11 @@ def _text(text: str, end: int) -> str:
         ("consul-join-token", "begins with"),
         ("aspen", "ends inside its version"),
         ("aspen!!!", "isn't base32"),
-        (_text(PLAIN.encode(), -2), "cut off"),
+        (text_of(octets_of(PLAIN.encode()[5:])[:-2]), "cut off"),
         (PLAIN.encode() + "aaaaaaaa", "too many"),
         (PLAIN.encode()[:-1] + "z", "copied whole"),
-        ("aspen" + base64.b32encode(b"\x07" + b"x" * 60).decode().lower().rstrip("="), "version 7"),
-        ("aspen" + "a" * TICKET_CHARS, "at most"),
+        (text_of(b"\x07" + b"x" * 60), "version 7"),
+        ("aspen" + "a" * limits.TICKET_CHARS, "at most"),
         ("aspensigned" + PLAIN.encode()[5:], "ends inside the ticket's term"),
     ],
 )
@@ -141,12 +96,24 @@ def test_what_is_no_ticket_is_told_why(text, reason):
     assert caught.value.code == "malformed"
 
 
-@given(
-    st.text(max_size=200)
-    | st.binary(max_size=300).map(lambda octets: "aspen" + base64.b32encode(octets).decode())
-)
-def test_no_text_is_too_odd(text):
-    try:
-        parse_ticket(text)
-    except TicketError:
-        pass
+@given(st.text(max_size=200), st.binary(max_size=400))
+def test_nothing_is_too_odd(text, octets):
+    for odd in (text, text_of(octets)):
+        with suppress(TicketError):
+            parse_ticket(odd)
+    for read in (join.decode_request, join.decode_answer):
+        with suppress(InputError):
+            read(octets)
+
+
+def test_requests_are_bounded():
+    wrong = [JoinRequest("", -1, ()), JoinRequest("", RAFT_NODE_ID + 1, ()), JoinRequest("x" * 9_000, 0, ())]
+    wrong += [JoinRequest("", 0, told) for told in ((("", 1),), (("h", 0),), (("h", 1),) * 17)]
+    for request in wrong:
+        with pytest.raises(InputError, match="not a request to join"):
+            join.decode_request(join.encode(request))
+
+
+def test_a_newcomer_gets_the_node_id_after_all_others():
+    taken = ([], [1, 2], [7], [RAFT_NODE_ID - 1], [RAFT_NODE_ID], [1, 2, RAFT_NODE_ID])
+    assert list(map(join.free_node_id, taken)) == [1, 3, 8, RAFT_NODE_ID, 1, 3]
