@@ -23,15 +23,14 @@ import os
 import shutil
 import socket
 import subprocess
-import threading
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
-import dns.message
-import dns.query
 import pytest
 from clients import Answer
 from cluster import NodeProcess
@@ -57,44 +56,29 @@ class NotGranted(pytest.skip.Exception):
     """What this machine doesn't allow, or doesn't have installed: the test is skipped, with this line."""
 
 
+def _in_a_thread(enter: Callable[[], int], action: Callable[[], T]) -> T:
+    """A thread has a network namespace of its own; this one ends afterwards."""
+
+    def run() -> T:
+        if enter():
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        return action()
+
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(run).result()
+
+
 def in_namespace(namespace: int, action: Callable[[], T]) -> T:
-    """Do something in a network namespace, by a thread that ends afterwards: a thread has one of its own."""
-    done: list[T | BaseException] = []
-
-    def enter() -> None:
-        try:
-            if _libc.setns(namespace, _CLONE_NEWNET):
-                code = ctypes.get_errno()
-                raise OSError(code, os.strerror(code))
-            done.append(action())
-        except BaseException as error:
-            done.append(error)
-
-    thread = threading.Thread(target=enter)
-    thread.start()
-    thread.join()
-    if isinstance(done[0], BaseException):
-        raise done[0]
-    return done[0]
+    return _in_a_thread(partial(_libc.setns, namespace, _CLONE_NEWNET), action)
 
 
 def _new_namespace() -> int:
     """A network namespace that lives while the descriptor is open (and while a process is in it)."""
-    made: list[int | OSError] = []
-
-    def unshare() -> None:
-        if _libc.unshare(_CLONE_NEWNET):
-            code = ctypes.get_errno()
-            made.append(OSError(code, os.strerror(code)))
-        else:
-            made.append(os.open("/proc/thread-self/ns/net", os.O_RDONLY))
-
-    thread = threading.Thread(target=unshare)
-    thread.start()
-    thread.join()
-    if isinstance(made[0], OSError):
-        raise NotGranted(f"no network namespaces: {made[0].strerror} (root may, or `unshare -Urmn pytest …`)")
-    return made[0]
+    opens = partial(os.open, "/proc/thread-self/ns/net", os.O_RDONLY)
+    try:
+        return _in_a_thread(partial(_libc.unshare, _CLONE_NEWNET), opens)
+    except OSError as error:
+        raise NotGranted(f"no network namespaces: {error} (root may, or `unshare -Urmn pytest …`)") from None
 
 
 @dataclass(frozen=True)
@@ -247,15 +231,8 @@ class Host:
     def run_unchecked(
         self, *command: str, given: str | None = None, timeout_s: float = 30.0
     ) -> subprocess.CompletedProcess[str]:
-        return subprocess.run(
-            [*self.enter, *command],
-            input=given,
-            capture_output=True,
-            text=True,
-            timeout=timeout_s,
-            check=False,
-            env=_environment(),
-        )
+        how = {"input": given, "timeout": timeout_s, "env": _environment()}
+        return subprocess.run([*self.enter, *command], capture_output=True, text=True, check=False, **how)
 
     def aspen(self, *arguments: str, timeout_s: float = 30.0) -> subprocess.CompletedProcess[str]:
         """The command line, here."""
@@ -264,15 +241,9 @@ class Host:
     def start(self, *command: str, log: Path) -> subprocess.Popen[bytes]:
         """A program that runs until the lab ends."""
         with open(log, "ab") as log_file:
-            process = subprocess.Popen(
-                [*self.enter, *command],
-                env=_environment(),
-                stdin=subprocess.DEVNULL,
-                stdout=log_file,
-                stderr=log_file,
-                start_new_session=True,
-                preexec_fn=end_with_parent,
-            )
+            how = {"stdin": subprocess.DEVNULL, "stdout": log_file, "stderr": log_file, "env": _environment()}
+            how |= {"start_new_session": True, "preexec_fn": end_with_parent}
+            process = subprocess.Popen([*self.enter, *command], **how)
         self.processes.append(process)
         return process
 
@@ -282,15 +253,7 @@ class Host:
         """A socket of this host, for this process: what it connects to is reached from here."""
         return in_namespace(self.namespace, lambda: socket.socket(family, kind, protocol))
 
-    def http(
-        self,
-        port: int,
-        method: str,
-        path: str,
-        body: bytes | None = None,
-        headers: dict[str, str] | None = None,
-        timeout_s: float = 10.0,
-    ) -> Answer:
+    def http(self, port: int, method: str, path: str, body=None, headers=None, timeout_s=10.0) -> Answer:
         """One request from here to here."""
         connection = http.client.HTTPConnection("127.0.0.1", port)
         connection.sock = self.open_socket()
@@ -314,10 +277,8 @@ class Host:
     def close(self) -> None:
         for process in self.processes:
             for pid in {process.pid, *session_members(process.pid)} if process.poll() is None else ():
-                try:
+                with suppress(ProcessLookupError):
                     os.kill(pid, 9)
-                except ProcessLookupError:
-                    pass
             process.wait()
         os.close(self.namespace)
 
@@ -357,25 +318,9 @@ class HostNode(NodeProcess):
         given = {"ASPEN_COOKIE": self.cookie, "ASPEN_PEERS": ",".join(self.peers)}
         return _environment() | {name: text for name, text in given.items() if text} | self.settings
 
-    def request(
-        self,
-        method: str,
-        path: str,
-        body: bytes | None = None,
-        headers: dict[str, str] | None = None,
-        timeout_s: float = 10.0,
-    ) -> Answer:
+    def request(self, method: str, path: str, body=None, headers=None, timeout_s=10.0) -> Answer:
         """One request from its own host."""
         return self.on.http(self.http_port, method, path, body, headers, timeout_s)
-
-    def dig(self, name: str, rtype: str = "TXT", *, tcp: bool = False) -> dns.message.Message:
-        """Ask it by UDP, from its own host."""
-        assert not tcp, "ask by UDP"
-        with self.on.open_socket(socket.SOCK_DGRAM) as sock:
-            sock.setblocking(False)
-            return dns.query.udp(
-                dns.message.make_query(name, rtype), "127.0.0.1", timeout=3, port=self.dns_port, sock=sock
-            )
 
     def known_peers(self) -> dict[str, dict[str, Any]]:
         """What it knows of others, by endpoint id."""
@@ -386,15 +331,10 @@ class HostNode(NodeProcess):
         known = self.known_peers().get(other.identity.z32, {"addresses": []})
         return {source for address in known["addresses"] for source in address["sources"]}
 
-    def connected_at(self, other: NodeProcess) -> set[str]:
+    def connected_at(self, other: HostNode) -> set[str]:
         """Where another node is connected with this one, as the other sees it."""
-        known = other.request("GET", "/v1/peers").json["peers"]
-        return {
-            connection["address"]
-            for peer in known
-            if peer["endpoint_id"] == self.identity.z32
-            for connection in peer["connections"]
-        }
+        known = other.known_peers().get(self.identity.z32, {"connections": []})
+        return {connection["address"] for connection in known["connections"]}
 
     def hears(self, *others: NodeProcess) -> bool:
         """Whether announcements of all of them have come."""
@@ -418,7 +358,6 @@ class Lab:
         self.base = base
         self.hosts: list[Host] = []
         self.nodes: list[HostNode] = []
-        self._networks: list[Network] = []
         self._ports = 0
         self._room = _new_namespace()  # where the switches stand
         self._path = f"/proc/{os.getpid()}/fd/{self._room}"
@@ -435,50 +374,29 @@ class Lab:
             self.ip(self._path, [f"link add {name} type bridge mcast_snooping 0", f"link set {name} up"])
         except AssertionError as error:
             raise NotGranted(f"no bridges: {error}") from None
-        self._networks.append(Network(name))
-        return self._networks[-1]
+        return Network(name)
 
     def host(self, name: str) -> Host:
         self.hosts.append(Host(self, name, self.base / "hosts" / name))
         return self.hosts[-1]
 
-    def nat(
-        self,
-        name: str,
-        inside: Network,
-        inner: str,
-        outside: Network,
-        outer: str,
-        *,
-        random_ports: bool = False,
-    ) -> Host:
+    def nat(self, name: str, inside: Network, inner: str, outside: Network, outer: str, **how: bool) -> Host:
         """A host that hides a network behind its own outer address."""
-        host = self.host(name).plug(inside, inner).plug(outside, outer)
-        return host.masquerade(outside, random_ports=random_ports)
+        return self.host(name).plug(inside, inner).plug(outside, outer).masquerade(outside, **how)
 
     def wire(self, host: Host, network: Network) -> None:
         """From a host to a switch."""
         self._ports += 1
         port = f"port{self._ports}"
+        pair = f"link add {port} type veth peer name {network.name} netns {host.path}"
         try:
-            self.ip(
-                self._path,
-                [
-                    f"link add {port} type veth peer name {network.name} netns {host.path}",
-                    f"link set {port} master {network.name} up",
-                ],
-            )
+            self.ip(self._path, [pair, f"link set {port} master {network.name} up"])
         except AssertionError as error:
             raise NotGranted(f"no wires (veth): {error}") from None
 
     def ip(self, namespace: str, commands: list[str] | tuple[str, ...]) -> None:
-        done = subprocess.run(
-            ["nsenter", f"--net={namespace}", "ip", "-batch", "-"],
-            input="\n".join(commands) + "\n",
-            capture_output=True,
-            text=True,
-            check=False,
-        )
+        batch, lines = ["nsenter", f"--net={namespace}", "ip", "-batch", "-"], "\n".join(commands) + "\n"
+        done = subprocess.run(batch, input=lines, capture_output=True, text=True, check=False)
         if done.returncode:
             raise AssertionError(f"ip {'; '.join(commands)}: {done.stderr.strip()}")
 
@@ -487,11 +405,9 @@ class Lab:
             if node.alive and node.process is not None:
                 node.process.terminate()
         for node in self.nodes:
-            try:
-                if node.process is not None:
+            if node.process is not None:
+                with suppress(subprocess.TimeoutExpired):
                     node.process.wait(5)
-            except subprocess.TimeoutExpired:
-                pass
             node.end_whatever_is_left()
         for host in self.hosts:
             host.close()

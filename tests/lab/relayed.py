@@ -1,69 +1,102 @@
-"""A relay in the lab, NATs to be behind, and what nodes there say and hold."""
-
-from __future__ import annotations
+"""Clusters in the lab: on one LAN, or behind NATs and with a relay; and what nodes there say and hold."""
 
 import base64
-import sys
-from pathlib import Path
-from subprocess import Popen
+import socket
+from contextlib import contextmanager, suppress
 
-from lab import Host, HostNode, Lab, Network
+from forked import ASPEN
+from lab import Host, HostNode, Lab, Network, agreed
+from meanwhile import meanwhile
 from processes import wait_until
 
-RELAY_PORT = 3340
-RELAY_ADDRESS = "203.0.113.10"
-RELAYED = {
-    "ASPEN_IROH_RELAY_URL": f"http://{RELAY_ADDRESS}:{RELAY_PORT}",
-    "ASPEN_IROH_ENABLE_MDNS": "false",
-}
-"""Settings of a node that knows the relay and nothing else."""
+NO_MDNS = {"ASPEN_IROH_ENABLE_MDNS": "false"}
+QUIET = NO_MDNS | {"ASPEN_IROH_ENABLE_GOSSIP": "false"}
+RELAYED = NO_MDNS | {"ASPEN_IROH_RELAY_URL": "http://203.0.113.10:3340"}
+_ETH_P_ALL = 0x0003
 
 
-def start_relay(host: Host, cookie: str, folder: Path) -> Popen[bytes]:
-    cookie_file = folder / "cookie"
-    if not cookie_file.exists():
-        cookie_file.touch(0o600)
-        cookie_file.write_text(cookie)
-    relay = host.start(
-        *(sys.executable, "-m", "aspen.cli.main", "relay", "--listen", f"0.0.0.0:{RELAY_PORT}"),
-        *("--cookie-file", str(cookie_file), "--log-format", "json"),
-        log=folder / "relay.log",
-    )
-
-    def listens() -> bool:
-        assert relay.poll() is None, (folder / "relay.log").read_text()
-        with host.open_socket() as probe:
-            return probe.connect_ex((host.address, RELAY_PORT)) == 0
-
-    wait_until(listens, "the relay listens", 30.0)
-    return relay
+def on_lan(lab: Lab, lan: Network, size: int, gateway: str | None = None, **settings: str) -> list[HostNode]:
+    hosts = {i: lab.host(f"host{i}").plug(lan, f"10.9.0.{i}/24", gateway=gateway) for i in range(1, size + 1)}
+    return [host.node(i, **settings) for i, host in hosts.items()]
 
 
 def behind_nat(lab: Lab, number: int, internet: Network, *, random_ports: bool = True) -> Host:
     """A host in a private network of its own; all of them have the same addresses inside."""
     inside = lab.network(f"in{number}")
-    nat = lab.host(f"nat{number}").plug(internet, f"203.0.113.{number}/24").plug(inside, "10.0.0.1/24")
-    nat.masquerade(internet, random_ports=random_ports)
+    lab.nat(
+        f"nat{number}", inside, "10.0.0.1/24", internet, f"203.0.113.{number}/24", random_ports=random_ports
+    )
     return lab.host(f"host{number}").plug(inside, "10.0.0.2/24", gateway="10.0.0.1")
 
 
-def put(node: HostNode, key: str, value: str, within_s: float = 60.0) -> None:
-    def done() -> bool:
-        try:
-            return node.request("PUT", f"/v1/kv/{key}", value.encode(), timeout_s=5.0).status == 200
-        except OSError:
-            return False
-
-    wait_until(done, f"{node} stores {key}", within_s)
-
-
-def holds(node: HostNode, key: str, value: str, within_s: float = 60.0) -> None:
-    def there() -> bool:
-        answer = node.request("GET", f"/v1/kv/{key}?consistency=stale")
-        return answer.status == 200 and base64.b64decode(answer.json["value"]) == value.encode()
-
-    wait_until(there, f"{node} holds {key}", within_s)
+def found(nodes: list[HostNode], *, located: list[HostNode] | None = None) -> None:
+    """Each is told of the others' keys, and where all are, or those `located`; the first founds."""
+    told = {n: n.as_peer if located is None or n in located else n.as_peer.rpartition("@")[0] for n in nodes}
+    for node in nodes:
+        node.peers, node.init = [told[other] for other in nodes if other is not node], node is nodes[0]
+        node.start()
+    all_is_well(nodes)
 
 
-def path(node: HostNode, other: HostNode) -> str:
-    return str(node.known_peers().get(other.identity.z32, {}).get("path"))
+def all_is_well(nodes: list[HostNode]) -> None:
+    for node in nodes:
+        node.wait_ready(60)
+    wait_until(lambda: agreed(nodes), "all follow one leader", 60)
+    put(nodes[-1], "greeting", nodes[0])
+
+
+def put(node: HostNode, text: str, *others: HostNode) -> None:
+    """The node stores the text under itself as key, and the others come to hold it."""
+
+    def is_stored() -> bool:
+        with suppress(OSError):
+            return node.request("PUT", f"/v1/kv/{text}", text.encode(), timeout_s=5.0).status == 200
+        return False
+
+    wait_until(is_stored, f"{node} stores {text}", 60)
+    wait_until(lambda: all(holds(other, text) for other in others), f"{others} hold {text}", 60)
+
+
+def holds(node: HostNode, text: str) -> bool:
+    answer = node.request("GET", f"/v1/kv/{text}?consistency=stale")
+    return answer.status == 200 and base64.b64decode(answer.json["value"]) == text.encode()
+
+
+def meet(one: HostNode, other: HostNode, path: str) -> None:
+    def paths() -> set:
+        return {a.known_peers().get(b.identity.z32, {}).get("path") for a, b in ((one, other), (other, one))}
+
+    wait_until(lambda: paths() == {path}, f"the path between {one} and {other} is {path}", 90)
+
+
+def start_relay(host: Host, cookie: str):
+    cookie_file, log = host.folder / "cookie", host.folder / "relay.log"
+    cookie_file.touch(0o600)
+    cookie_file.write_text(cookie)
+    relay = host.start(
+        *ASPEN, "relay", "--listen", "0.0.0.0:3340", "--cookie-file", str(cookie_file), log=log
+    )
+
+    def listens() -> bool:
+        assert relay.poll() is None, log.read_text()
+        with host.open_socket() as probe:
+            return probe.connect_ex((host.address, 3340)) == 0
+
+    wait_until(listens, "the relay listens")
+    return relay
+
+
+@contextmanager
+def captured(host: Host):
+    """Every packet at a host's wire, as its operator may see it."""
+
+    def receive(_: int) -> bytes:
+        with suppress(TimeoutError):
+            return wire.recv(65_536)
+        return b""
+
+    with host.open_socket(socket.SOCK_RAW, socket.AF_PACKET, socket.htons(_ETH_P_ALL)) as wire:
+        wire.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 16 * 1_048_576)
+        wire.settimeout(0.1)
+        with meanwhile(receive, pause_s=0) as packets:
+            yield packets
