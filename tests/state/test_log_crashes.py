@@ -118,7 +118,7 @@ def holds(log, expected):
     return log.hard_state == expected.hard_state and there == expected.entries[start:]
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 4))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 5))])
 def test_power_cuts_at_every_write(seed, tmp_path, monkeypatch):
     dice = random.Random(seed)
     model, acknowledged, images = [Log(HardState(), ())], 0, []
@@ -184,3 +184,20 @@ def test_what_the_kernel_drops_at_a_failed_sync_is_written_again(tmp_path, monke
     assert len(tries) == 3
     log.close()
     assert holds(LogFiles(tmp_path), Log(HardState(1, 1, 1), (Entry(1, 1), Entry(1, 2))))
+
+
+def test_a_file_grows_until_there_is_room_for_another(tmp_path, monkeypatch):
+    def full(*_):
+        raise OSError(errno.ENOSPC, "no space")
+
+    log, entries = LogFiles(tmp_path), tuple(Entry(1, index) for index in (1, 2, 3))
+    monkeypatch.setattr("aspen.limits.RAFT_COMPACT_ENTRIES", 2)
+    log.write(HardState(1, 1, 2), entries[:2])
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "pwrite", full)
+        assert not log.compact(2, 0, 1 << 30, lambda: None)
+    log.write(HardState(1, 1, 3), entries[2:])
+    assert holds(LogFiles(tmp_path), Log(HardState(1, 1, 3), entries))
+    assert log.compact(3, 0, 1 << 30, lambda: None)
+    assert log.start == (3, 1)
+    log.close()

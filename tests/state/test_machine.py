@@ -14,6 +14,7 @@ from stores import opened, put, rows
 
 from aspen.errors import StorageError
 from aspen.identity import Identity
+from aspen.limits import DNS_CHANGES
 from aspen.pkarr.core.records import build_message
 from aspen.state.checkpoint import hash_state
 from aspen.state.commands import Command, Rejected, encode_command
@@ -82,6 +83,15 @@ def test_dns_sees_a_packet_once_it_is_stored_and_only_what_it_can_see_moves_its_
         member.apply(command)
         assert member.dns_changed == seen
         assert records.packet_answers(ALICE)
+
+
+@pytest.mark.parametrize("count", [DNS_CHANGES, DNS_CHANGES + 1])
+def test_changed_packets_are_told_one_by_one_up_to_a_number(count):
+    member, payload = OneMember(), packet(1).payload
+    keys = {number.to_bytes(32, "big") for number in range(count)}
+    member.apply(*(PacketPut(key, payload) for key in keys))
+    assert member.machine.take_dns_changes() == (keys if count == DNS_CHANGES else None)
+    assert member.machine.take_dns_changes() == set()
 
 
 def test_time_never_goes_back(store):

@@ -71,7 +71,7 @@ def change(store, dice, pairs):
                 txn.put(key, pairs[key], db=store.tables["kv"])
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 4))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 6))])
 def test_power_cuts_at_any_time(seed, tmp_path, monkeypatch):
     dice, disk = random.Random(seed), Disk(tmp_path / "node" / "state-1")
     pairs, history, synced, cuts = {}, [{}], 0, []
