@@ -9,170 +9,138 @@ what the memory and the open files of the node that lived all through have grown
 not as it must be.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json
-import random
-import shutil
 import sys
-import tempfile
 import time
 from collections import Counter
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parent))
 sys.path.insert(0, str(Path(__file__).parents[1] / "e2e"))
 sys.path.insert(0, str(Path(__file__).parents[1] / "faults"))
 
 from cluster import Cluster, https_settings, started
-from fault_runner.judge import converges, packets_everywhere, same_state
+from fault_runner import judge
 from fault_runner.key_history import KeyHistory
 from kv_history import READS
-from soak_runner.measures import Measures
-from soak_runner.packets import Publishers
-from soak_runner.places import Places
-from soak_runner.questions import ask_all
-from soak_runner.report import figures, show
-from soak_runner.samples import Samples
+from soak_runner.growth import Samples, growth_verdicts
+from soak_runner.packets import Key, PacketWatch, publish
+from soak_runner.questions import CLIENTS, Questioner
+from soak_runner.shared import Shared
 from soak_runner.upheaval import Upheaval
-from soak_runner.watching import PacketWatch
 
-KEY_CLIENTS: Final = 4
-PUBLISHERS: Final = 4
-GAP_S: Final = 80.0
+KEY_CLIENTS = PUBLISHERS = 4
+GAP_S = 80.0
 """Between two acts of the upheaval in a run of an hour; shorter runs have shorter ones."""
-SAMPLE_S: Final = 10.0
-WARM_UP: Final = 0.2
+SAMPLE_S, LINE_S = 10.0, 60.0
+WARM_UP = 0.2
 """Of the run, after which growth is looked at; ten minutes at most."""
-LINE_S: Final = 60.0
+PROBLEMS_KEPT, PROBLEMS_SHOWN = 50, 10
 
 
 class Soak:
     """One run. Use on one event loop."""
 
-    def __init__(self, cluster: Cluster, options: argparse.Namespace, base: Path) -> None:
-        rng = random.Random(options.seed)
-        self._cluster = cluster
-        self._options = options
-        self._rng = rng
-        self.measures = Measures()
-        self._places = Places(list(cluster), rng)
-        self._publishers = Publishers(self._places, self.measures, options.keys, PUBLISHERS, options.puts)
-        pause_s = KEY_CLIENTS / options.kv
-        self._history = KeyHistory(cluster, options.seed, KEY_CLIENTS, pause_s=pause_s)
-        self._watch = PacketWatch(self._places, self.measures)
-        self._upheaval = Upheaval(cluster, self._places, self.measures, base, random.Random(rng.random()))
-        self._samples = Samples(lambda: self._cluster.nodes)
-        self._until = asyncio.Event()
+    def __init__(self, cluster: Cluster, options: argparse.Namespace) -> None:
+        self._cluster, self._options = cluster, options
+        self._shared = Shared(list(cluster), options.seed)
+        self._keys = [Key() for _ in range(options.keys)]
+        self._history = KeyHistory(cluster, options.seed, KEY_CLIENTS, pause_s=KEY_CLIENTS / options.kv)
+        self._watch, self._samples = PacketWatch(self._shared), Samples()
+        self._upheaval = Upheaval(cluster, self._shared, min(GAP_S, options.seconds / 30))
         self._began = time.monotonic()
 
     async def run(self) -> dict[str, Any]:
-        options, until = self._options, self._until
-        await self._history.start()
-        watching = asyncio.create_task(self._watch.run())
-        try:
-            async with asyncio.TaskGroup() as group:
-                group.create_task(self._publishers.run(until))
-                keys = self._publishers.keys
-                group.create_task(
-                    ask_all(options.queries, self._places, keys, self.measures, self._rng, until)
-                )
-                group.create_task(self._look())
-                group.create_task(self._say())
-                await self._upheaval.run(options.seconds, min(GAP_S, options.seconds / 30))
-                until.set()
+        """All there is to say of it, as JSON can hold it."""
+        asyncio.get_running_loop().set_exception_handler(_unretrieved)
+        async with self._history.running(), asyncio.TaskGroup() as background:
+            watching = background.create_task(self._watch.run())
+            await self._load()
             seconds = time.monotonic() - self._began
             verdicts = await self._verdicts()
-            if watching.done():
-                watching.result()  # it never ends by itself: this raises
-        finally:
             watching.cancel()
-            await asyncio.gather(watching, return_exceptions=True)
-            await self._history.close()
-        self._count_keys()
         return self._figures(seconds, verdicts)
 
-    async def _verdicts(self) -> dict[str, str | None]:
-        """Once the clients rest: are all nodes level, and is everything there that was acknowledged?"""
-        print("\nthe clients rest; judging", flush=True)
-        await self._history.stop()
-        problem = await asyncio.to_thread(converges, self._cluster)
-        if problem is not None:
-            return {"converges": problem}
-        index = await asyncio.to_thread(self._cluster.wait_caught_up, 60.0)
-        packets = self._publishers.published()
-        return {
-            "converges": None,
-            "no acknowledged packet is lost": await asyncio.to_thread(
-                packets_everywhere, self._cluster, packets
-            ),
-            "the watch of packets told all": await self._watch.missed(packets, index),
-            **await self._history.verdicts(),
-            "same state": await asyncio.to_thread(same_state, self._cluster),
-        }
-
-    def _count_keys(self) -> None:
-        for told in self._history.told:
-            kind = "KV read" if told.kind in READS else "KV write"
-            if told.outcome == "ok":
-                self.measures.done(kind, told.ended - told.called)
-            else:
-                self.measures.failed(kind, told.outcome)
-
-    def _figures(self, seconds: float, verdicts: dict[str, str | None]) -> dict[str, Any]:
-        warm_up_s = min(600.0, WARM_UP * seconds)
-        immortal = self._samples.longest_lived(self._cluster.nodes[:1])
-        return figures(
-            seconds=seconds,
-            measures=self.measures,
-            verdicts=verdicts | {"all upheaval was got over": "; ".join(self._upheaval.failures) or None},
-            acts=self._upheaval.log,
-            snapshots=self._snapshots(),
-            watched={"changes of packets": self._watch.events, "changes of keys": self._history.watched},
-            processes=[process.after(warm_up_s) for process in immortal],
-        )
-
-    def _snapshots(self) -> int:
-        """That were sent and installed, by the nodes' logs."""
-        folder = self._cluster.nodes[0].log_path.parent
-        return sum(log.read_bytes().count(b'"snapshot received"') for log in folder.glob("node-*.log"))
+    async def _load(self) -> None:
+        options, shared = self._options, self._shared
+        async with asyncio.TaskGroup() as group:
+            for client in range(PUBLISHERS):
+                group.create_task(publish(shared, self._keys[client::PUBLISHERS], options.puts / PUBLISHERS))
+            for transport, share in CLIENTS:
+                group.create_task(Questioner(transport, shared, self._keys).run(options.queries * share))
+            group.create_task(self._look())
+            group.create_task(self._say())
+            try:
+                await asyncio.to_thread(self._upheaval.run, options.seconds)
+            finally:
+                shared.ending = True
 
     async def _look(self) -> None:
-        pause_s = min(SAMPLE_S, self._options.seconds / 20)
-        while not self._until.is_set():
-            await asyncio.to_thread(self._samples.take)
-            await _pause(self._until, pause_s)
+        async for _ in self._shared.turns(1 / min(SAMPLE_S, max(1.0, self._options.seconds / 20))):
+            await asyncio.to_thread(self._samples.take, self._cluster.nodes[0])
 
     async def _say(self) -> None:
         """A line now and then of how it goes."""
-        while not self._until.is_set():
-            await _pause(self._until, min(LINE_S, max(2.0, self._options.seconds / 5)))
-            print(self._line(), flush=True)
+        shared, log = self._shared, self._upheaval.log
+        async for _ in shared.turns(1 / min(LINE_S, max(2.0, self._options.seconds / 5))):
+            minutes, done = (time.monotonic() - self._began) / 60, sum(map(len, shared.times_s.values()))
+            failed = sum(map(Counter.total, list(shared.failures.values())))
+            print(
+                f"{minutes:5.1f} min  {done} PUT and DNS ({failed} failed), {len(self._history.told)} KV  "
+                f"node 1 {self._cluster.nodes[0].memory_kib() / 1_024:.0f} MiB  "
+                f"problems {len(shared.problems)}  last: {log[-1]['what'] if log else 'nothing yet'}",
+                flush=True,
+            )
 
-    def _line(self) -> str:
-        measures, node = self.measures, self._cluster.nodes[0]
-        seconds = time.monotonic() - self._began
-        outcomes = Counter(told.outcome for told in self._history.told)
-        counts = [
-            f"{measures.operations('PUT')} PUT ({measures.failures_of('PUT')} failed)",
-            f"{measures.operations('DNS')} DNS ({measures.failures_of('DNS')})",
-            f"{outcomes['ok']} KV ({outcomes['refused'] + outcomes['unknown']})",
-        ]
-        last = self._upheaval.log[-1][2] if self._upheaval.log else "nothing yet"
-        return (
-            f"{seconds / 60:5.1f} min  {', '.join(counts)}  node 1 {node.memory_kib() / 1_024:.0f} MiB  "
-            f"problems {measures.problem_count}  last: {last}"
-        )
+    async def _verdicts(self) -> judge.Verdicts:
+        """Once the clients rest: are all nodes level, and is everything there that was acknowledged?"""
+        print("\nthe clients rest; judging", flush=True)
+        await self._history.stop()
+        cluster, packets = self._cluster, {key.identity.z32: key for key in self._keys if key.tried}
+        if problem := await asyncio.to_thread(judge.converges, cluster):
+            return {"converges": problem}
+        index = await asyncio.to_thread(cluster.wait_caught_up, 60.0)
+        return {
+            "converges": None,
+            "no acknowledged packet is lost": await asyncio.to_thread(
+                judge.packets_everywhere, cluster, packets
+            ),
+            "the watch of packets told all": await self._watch.missed(packets, index),
+            **await self._history.verdicts(),
+            "same state": await asyncio.to_thread(judge.same_state, cluster),
+        }
 
-
-async def _pause(until: asyncio.Event, seconds: float) -> None:
-    try:
-        await asyncio.wait_for(until.wait(), seconds)
-    except TimeoutError:
-        pass
+    def _figures(self, seconds: float, verdicts: judge.Verdicts) -> dict[str, Any]:
+        shared, problems = self._shared, self._shared.problems
+        for told in self._history.told:
+            kind = "KV read" if told.kind in READS else "KV write"
+            if told.outcome == "ok":
+                shared.times_s[kind].append(told.ended - told.called)
+            else:
+                shared.failed(kind, told.outcome)
+        processes = self._samples.figures(min(600.0, WARM_UP * seconds))
+        verdicts["no answer was wrong"] = f"{len(problems)} times, first: {problems[0]}" if problems else None
+        verdicts["all upheaval was got over"] = "; ".join(self._upheaval.failures) or None
+        verdicts |= growth_verdicts(processes)
+        logs = self._cluster.nodes[0].log_path.parent.glob("node-*.log")
+        return {
+            "seconds": round(seconds, 1),
+            "operations": shared.operations(seconds),
+            "watched": {
+                "changes of packets": self._watch.events,
+                "changes of keys": len(self._history.watched),
+            },
+            "upheaval": self._upheaval.log,
+            "snapshots": sum(log.read_bytes().count(b'"snapshot received"') for log in logs),
+            "processes": processes,
+            "problems": problems[:PROBLEMS_KEPT],
+            "verdicts": verdicts,
+            "well": not any(verdicts.values()),
+        }
 
 
 def _unretrieved(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
@@ -181,56 +149,63 @@ def _unretrieved(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> No
         loop.default_exception_handler(context)
 
 
+def show(said: dict[str, Any]) -> None:
+    print(f"\n{'operation':<18}{'done':>10}{'a second':>10}{'p50':>10}{'p99':>10}{'slowest':>11}  failures")
+    for kind, row in said["operations"].items():
+        failures = ", ".join(f"{name} {count}" for name, count in row["failures"].items()) or "none"
+        print(
+            f"{kind:<18}{row['done']:>10}{row['per_s']:>10}{row['p50_ms']:>7} ms{row['p99_ms']:>7} ms"
+            f"{row['slowest_ms']:>8} ms  {failures}"
+        )
+    print("watched: " + ", ".join(f"{count} {what}" for what, count in said["watched"].items()))
+    counts = Counter(act["what"].partition(":")[0] for act in said["upheaval"])
+    acts = ", ".join(f"{name} {count}" for name, count in sorted(counts.items()))
+    print(f"upheaval: {acts or 'none'}; snapshots installed: {said['snapshots']}")
+    print(f"\n{'process':<22}{'seen for':>9}{'memory':>12}{'an hour':>9}{'files':>7}{'an hour':>9}", end="")
+    print(f"{'threads':>9}{'store':>12}{'an hour':>9}")
+    for row in said["processes"]:
+        print(
+            f"{row['process']:<22}{row['seconds']:>7} s{row['memory'] / 1_024:>8.1f} MiB"
+            f"{_part(row['memory_growth_per_hour'])}{row['files']:>7.0f}{_part(row['files_growth_per_hour'])}"
+            f"{row['threads']:>9.0f}{row['store'] / 1_024:>8.1f} MiB{_part(row['store_growth_per_hour'])}"
+        )
+    print()
+    for problem in said["problems"][1:PROBLEMS_SHOWN]:
+        print(f"  wrong: {problem}")
+
+
+def _part(growth: float | None) -> str:
+    return f"{'–':>9}" if growth is None else f"{growth:>+9.1%}"
+
+
 def run(options: argparse.Namespace, base: Path) -> bool:
-    settings = {
-        "ASPEN_LOG_KEEP_ENTRIES": str(options.log_keep),
-        "ASPEN_IROH_ENABLE_MDNS": "false",  # others on this machine are not to be heard of
-    }
+    print(f"soak: seed {options.seed}, {options.seconds:g} s", flush=True)
+    # Others on this machine are not to be heard of.
+    settings = {"ASPEN_LOG_KEEP_ENTRIES": str(options.log_keep), "ASPEN_IROH_ENABLE_MDNS": "false"}
     cluster = Cluster(base, 3, settings=settings)
     for node in cluster:
-        https_settings(node, host="127.0.0.1")
+        https_settings(node, host=node.host)
     with started(cluster):
-
-        async def soak() -> dict[str, Any]:
-            asyncio.get_running_loop().set_exception_handler(_unretrieved)
-            return await Soak(cluster, options, base).run()
-
-        said = asyncio.run(soak())
-    show(said)
+        said = asyncio.run(Soak(cluster, options).run())
     if options.json is not None:
         options.json.write_text(json.dumps(said, indent=2) + "\n")
-    return bool(said["well"])
+    show(said)
+    return judge.show(said["verdicts"])
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--seconds", type=float, default=3_600)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--puts", type=float, default=100, help="packets a second")
     parser.add_argument("--queries", type=float, default=300, help="DNS queries a second, on all transports")
     parser.add_argument("--kv", type=float, default=20, help="key-value operations a second")
     parser.add_argument("--keys", type=int, default=2_000, help="under which packets are published")
-    parser.add_argument(
-        "--log-keep", type=int, default=1_000, help="entries: so few that snapshots are needed"
-    )
+    parser.add_argument("--log-keep", type=int, default=1_000, help="entries; few, for snapshots")
     parser.add_argument("--json", type=Path, metavar="FILE", help="the figures, for machines")
     parser.add_argument("--keep", metavar="FOLDER", type=Path, help="leave data and logs here")
     options = parser.parse_args()
-    base = options.keep or Path(tempfile.mkdtemp(prefix="aspen-soak-"))
-    base.mkdir(parents=True, exist_ok=True)
-    print(f"soak: seed {options.seed}, {options.seconds:g} s, data in {base}", flush=True)
-    well = False
-    try:
-        well = run(options, base)
-    finally:
-        if not well:
-            print(f"data and logs are left in {base}")
-        elif options.keep is None:
-            shutil.rmtree(base, ignore_errors=True)
-    print(f"verdict: {'ok' if well else 'FAILED'}")
-    return 0 if well else 1
+    return judge.exit_code(partial(run, options), options.keep)
 
 
 if __name__ == "__main__":

@@ -1,26 +1,23 @@
 """The verdict: what must hold of the histories and of the nodes once all is healed."""
 
-from __future__ import annotations
-
 import base64
 import http.client
-import sys
+import shutil
+import tempfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import Final
-
-sys.path.insert(0, str(Path(__file__).parents[2] / "sim"))
-sys.path.insert(0, str(Path(__file__).parents[2] / "e2e"))
 
 from cluster import Cluster, NodeProcess
-from fault_runner.nemesis import Nemesis, NoSync
-from fault_runner.testbed import Testbed
-from fault_runner.workload import PublishedKey, Told, Workload
-from raft_sim.history import Kind, Operation, Outcome
+from raft_sim.history import Kind, Operation
 from raft_sim.linearizability import check_key
 
-CONVERGE_S: Final = 40.0
+from fault_runner.nemesis import NoSync
+from fault_runner.workload import PublishedKey, Told
+
+CONVERGE_S = 40.0
+Verdicts = dict[str, str | None]
+"""Each demand, and what is wrong with it if anything is."""
 
 
 def linearizable(operations: Sequence[Operation]) -> str | None:
@@ -29,10 +26,8 @@ def linearizable(operations: Sequence[Operation]) -> str | None:
     for operation in operations:
         by_key.setdefault(operation.key, []).append(operation)
     for key, history in by_key.items():
-        problem = check_key(history)
-        if problem is not None:
-            lines = "\n".join(map(str, history))
-            return f"key {key} is not linearizable: {problem}\n{lines}"
+        if problem := check_key(history):
+            return "\n".join([f"key {key} is not linearizable: {problem}", *map(str, history)])
     return None
 
 
@@ -41,41 +36,23 @@ def revisions_in_order(told: Sequence[Told]) -> str | None:
 
     This says more than linearizability of each key: all keys are one store.
     """
-    moments = sorted(
-        [(entry.called_s, 1, entry) for entry in told] + [(entry.ended_s, 0, entry) for entry in told],
-        key=lambda moment: moment[:2],
-    )
-    newest: Told | None = None
-    floors: dict[int, Told | None] = {}
-    for _, is_call, entry in moments:
-        if is_call:
-            floors[id(entry)] = newest
-            continue
-        floor = floors[id(entry)]
-        if floor is not None:
-            writes = entry.operation.kind is Kind.WRITE and entry.changed
-            if entry.revision < floor.revision or (writes and entry.revision == floor.revision):
-                return f"{_spelled(entry)} began after the end of {_spelled(floor)}"
-        if newest is None or entry.revision > newest.revision:
-            newest = entry
+    ends, newest = sorted(told, key=lambda entry: entry.ended_s, reverse=True), None
+    for entry in sorted(told, key=lambda entry: entry.called_s):
+        while ends and ends[-1].ended_s <= entry.called_s:
+            newest = max(newest or ends[-1], ends.pop(), key=lambda ended: ended.revision)
+        writes = entry.operation.kind is Kind.WRITE and entry.changed > 0
+        if newest and entry.revision < newest.revision + writes:
+            return f"{entry} began after the end of {newest}"
     return None
 
 
-def _spelled(entry: Told) -> str:
-    return f"revision {entry.revision}, {entry.operation}, through node {entry.node_id},"
-
-
 def silent_without_sync(told: Sequence[Told], periods: Sequence[NoSync]) -> str | None:
-    """`None` if no node acknowledged a write that came to it while its syncs failed, and all had halted."""
-    for period in periods:
+    """`None` if no node acknowledged a write that came to it while its syncs failed."""
+    for node_id, began_s, ended_s in periods:
         for entry in told:
-            if (
-                entry.node_id == period.node_id
-                and entry.operation.kind is Kind.WRITE
-                and entry.called_s > period.began_s
-                and entry.ended_s < period.ended_s
-            ):
-                return f"node {period.node_id} acknowledged {entry.operation} although its syncs failed"
+            within = entry.node_id == node_id and began_s < entry.called_s and entry.ended_s < ended_s
+            if within and entry.operation.kind is Kind.WRITE:
+                return f"node {node_id} acknowledged {entry.operation} although its syncs failed"
     return None
 
 
@@ -88,11 +65,8 @@ def packets_everywhere(bed: Iterable[NodeProcess], packets: dict[str, PublishedK
                 connection.request("GET", f"/pkarr/{z32}")
                 answer = connection.getresponse()
                 body = answer.read()
-                possible = {packet.payload for packet in key.open}
-                if key.acknowledged is not None:
-                    possible.add(key.acknowledged.payload)
-                found = body if answer.status == 200 else None
-                if found not in possible and (key.acknowledged is not None or found is not None):
+                possible = {packet and packet.payload for packet in (key.acknowledged, *key.open)}
+                if (body if answer.status == 200 else None) not in possible:
                     return f"{node} has lost a packet that was acknowledged: {z32}, status {answer.status}"
     return None
 
@@ -118,8 +92,7 @@ def same_state(bed: Cluster) -> str | None:
 def _scan(node: NodeProcess) -> Iterator[tuple[bytes, tuple[bytes, int]]]:
     after = ""
     while True:
-        answer = node.request("GET", f"/v1/kv?limit=500&consistency=stale{after}")
-        page = answer.json
+        page = node.request("GET", f"/v1/kv?limit=500&consistency=stale{after}").json
         for entry in page["entries"]:
             key = base64.b64decode(entry["key"])
             yield key, (base64.b64decode(entry["value"]), entry["mod_revision"])
@@ -138,20 +111,20 @@ def converges(bed: Cluster) -> str | None:
     return None
 
 
-def verdicts(bed: Testbed, workload: Workload, nemesis: Nemesis) -> dict[str, str | None]:
-    """Each demand, and what is wrong with it if anything is."""
-    operations = workload.history.operations
-    checks: dict[str, Callable[[], str | None]] = {
-        "linearizable": lambda: linearizable(operations),
-        "revisions follow time": lambda: revisions_in_order(workload.told),
-        "silent without sync": lambda: silent_without_sync(workload.told, nemesis.without_sync),
-        "no node ended by itself": lambda: "; ".join(nemesis.ended_alone) or None,
-        "packets everywhere": lambda: packets_everywhere(bed, workload.packets),
-        "same state": lambda: same_state(bed),
-        "writes got through": lambda: None if _written(operations) else "no write was ever acknowledged",
-    }
-    return {name: check() for name, check in checks.items()}
+def show(verdicts: Verdicts) -> bool:
+    """Print them. Returns whether all was well."""
+    for name, problem in verdicts.items():
+        print(f"  FAILED {name}: {problem}" if problem else f"  ok     {name}")
+    return not any(verdicts.values())
 
 
-def _written(operations: Sequence[Operation]) -> int:
-    return sum(1 for o in operations if o.kind is Kind.WRITE and o.outcome is Outcome.OK)
+def exit_code(run: Callable[[Path], bool], keep: Path | None = None) -> int:
+    """Of a run, which gets a folder. That is left if it is to be kept, or if not all was well."""
+    base = keep or Path(tempfile.mkdtemp(prefix="aspen-run-"))
+    base.mkdir(parents=True, exist_ok=True)
+    print(f"data and logs are in {base}", flush=True)
+    well = run(base)
+    if well and keep is None:
+        shutil.rmtree(base, ignore_errors=True)
+    print("verdict: ok" if well else f"the logs are left in {base}\nverdict: FAILED")
+    return 0 if well else 1

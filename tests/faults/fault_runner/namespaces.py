@@ -8,8 +8,6 @@ Each node gets a network namespace with one interface, a TUN device: every packe
 another comes out of a file descriptor, and goes into another one if the switch lets it (`switch`).
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import os
@@ -18,7 +16,8 @@ import socket
 import struct
 import subprocess
 import sys
-import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -31,34 +30,20 @@ _UP, _RUNNING, _LOOPBACK = 0x1, 0x40, 0x8
 _INTERFACE = b"aspen"
 NETMASK = "255.255.255.0"
 
-_libc = ctypes.CDLL(None, use_errno=True)
 
-
-@dataclass(frozen=True)
-class NotGranted:
-    """Why a kind of fault can't be had here."""
-
-    reason: str
-
-
-def move_inside() -> NotGranted | None:
-    """Start this program again in namespaces of its own; return if it is there, or can't get there."""
+def move_inside() -> str | None:
+    """Start this program again in namespaces of its own; return if it is there, or say why it can't be."""
     if os.environ.get(_INSIDE):
         return None
     if shutil.which("unshare") is None or shutil.which("nsenter") is None:
-        return NotGranted("unshare and nsenter (util-linux) are not installed")
-    reason = ""
+        return "unshare and nsenter (util-linux) are not installed"
     for user in ([], ["--user", "--map-root-user"]):
         command = ["unshare", *user, "--mount", "--net", "--propagation", "private"]
         done = subprocess.run([*command, "true"], capture_output=True, text=True, check=False)
         if done.returncode == 0:
             os.environ[_INSIDE] = "1"
             os.execvp(command[0], [*command, sys.executable, *sys.argv])
-        reason = done.stderr.strip()
-    return NotGranted(f"no namespaces: {reason}")
-
-
-# --- mounts -----------------------------------------------------------------------------------
+    return f"no namespaces: {done.stderr.strip()}"
 
 
 class SmallDisk:
@@ -73,8 +58,7 @@ class SmallDisk:
         self._mount("-t", "tmpfs", "-o", f"size={self.ROOM_BYTES}", "none")
 
     def _mount(self, *arguments: str) -> None:
-        command = ["mount", *arguments, str(self.path)]
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        done = subprocess.run(["mount", *arguments, self.path], capture_output=True, text=True, check=False)
         if done.returncode:
             raise PermissionError(done.stderr.strip())
 
@@ -83,11 +67,8 @@ class SmallDisk:
         for spare_pages in (0, 4, 16, 64):  # it may grow while we look
             found = os.statvfs(self.path)
             used = (found.f_blocks - found.f_bfree + spare_pages) * found.f_frsize
-            try:
-                self._mount("-o", f"remount,size={used}")
-                return
-            except PermissionError:
-                continue
+            with suppress(PermissionError):
+                return self._mount("-o", f"remount,size={used}")
         raise RuntimeError(f"{self.path} can't be made full")
 
     def make_room(self) -> None:
@@ -96,9 +77,6 @@ class SmallDisk:
     def give_up(self) -> None:
         """With all that is on it. A folder that something is mounted on can't be deleted."""
         subprocess.run(["umount", "--lazy", str(self.path)], capture_output=True, check=False)
-
-
-# --- networks ---------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True)
@@ -117,30 +95,20 @@ class Network:
 
 
 def own_network(address: str) -> Network:
-    """Join the runner's own namespace to the wires. Raises `OSError`."""
-    return Network(address, os.open("/proc/self/ns/net", os.O_RDONLY), _wire(address))
+    """Join this thread's namespace to the wires. Raises `OSError`."""
+    return Network(address, os.open("/proc/thread-self/ns/net", os.O_RDONLY), _wire(address))
 
 
 def new_network(address: str) -> Network:
     """A network namespace for a node. Raises `OSError`."""
-    made: list[Network | OSError] = []
 
-    def make() -> None:  # in a thread, since a namespace is entered by a thread
-        try:
-            if _libc.unshare(_CLONE_NEWNET):
-                code = ctypes.get_errno()
-                raise OSError(code, os.strerror(code))
-            namespace = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
-            made.append(Network(address, namespace, _wire(address)))
-        except OSError as error:
-            made.append(error)
+    def make() -> Network:
+        if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWNET):
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        return own_network(address)
 
-    thread = threading.Thread(target=make)
-    thread.start()
-    thread.join()
-    if isinstance(made[0], OSError):
-        raise made[0]
-    return made[0]
+    with ThreadPoolExecutor(1) as thread:  # a namespace is entered by a thread
+        return thread.submit(make).result()
 
 
 def _wire(address: str) -> int:

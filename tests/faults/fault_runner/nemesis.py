@@ -1,84 +1,67 @@
 """What harms the cluster: one fault after the other from each of two sides, processes and network.
 
-Each fault picks its victims, does its harm, holds it for a while and takes it back; `Injected` says what
+Each fault picks its victims, does its harm, holds it for a while and takes it back; it returns what
 was done. Half the time the leader is among the victims, for that is where it hurts.
 """
-
-from __future__ import annotations
 
 import asyncio
 import json
 import random
 import time
-from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
+from contextlib import suppress
 from http.client import HTTPException
 from itertools import permutations
-from typing import Final
+from subprocess import TimeoutExpired
+from typing import NamedTuple
 
-from fault_runner.shim import FailingSyncs
 from fault_runner.switch import Conditions
-from fault_runner.testbed import NEEDS_NETWORK, FaultyNode, Testbed
+from fault_runner.testbed import NEEDS_NETWORK, FailingSyncs, FaultyNode, Testbed
 
-BETWEEN_S: Final = (0.2, 1.2)
-HALT_S: Final = 6.0
-CLOCK_S: Final = (0.05, 0.5, 5.0, 60.0, 290.0)
+BETWEEN_S = (0.2, 1.2)
+HALT_S = 6.0
+CLOCK_S = (0.05, 0.5, 5.0, 60.0, 290.0)
 """How far clocks step, either way. Packets signed more than 300 s ahead of a node's clock are refused."""
 
-CUT: Final = Conditions(cut=True)
+PARTITIONS = {
+    "one alone": lambda source, target, size: 0 in (source, target),
+    "one deaf": lambda source, target, size: target == 0,
+    "one mute": lambda source, target, size: source == 0,
+    "one link": lambda source, target, size: {source, target} == {0, 1},
+    "one link one way": lambda source, target, size: (source, target) == (0, 1),
+    "halves": lambda source, target, size: (source < size / 2) != (target < size / 2),
+    # Each hears its neighbours only; of three, each hears the next only.
+    "a ring": lambda source, target, size: (target - source) % size not in (1, size - 1 if size > 3 else 1),
+    "all alone": lambda source, target, size: True,
+}
+"""Whether the link from one place to another is cut; the victim has place 0."""
 
 
-@dataclass(frozen=True)
-class Injected:
-    fault: str
-    what: str
-    began_s: float
-    """Since the run began."""
-    held_s: float
-
-
-@dataclass(frozen=True)
-class NoSync:
-    """A node could make nothing durable between these moments (of the loop's clock)."""
+class NoSync(NamedTuple):
+    """A node could make nothing durable between these moments."""
 
     node_id: int
     began_s: float
     ended_s: float
-    halted: bool
 
 
 class Nemesis:
     """Injects faults until it is cancelled. Use on one event loop."""
 
     def __init__(self, bed: Testbed, rng: random.Random, faults: Sequence[str]) -> None:
-        self._bed = bed
-        self._nodes = list(bed)
-        self._rng = rng
+        self._bed, self._nodes, self._rng, self._faults = bed, list(bed), rng, faults
         self._began = time.monotonic()
-        self.injected: list[Injected] = []
+        self.injected: list[tuple[float, str, float, str]] = []
+        """When each fault began, its name, how long it was held, and what was done."""
         self.without_sync: list[NoSync] = []
         self.ended_alone: list[str] = []
-        acts: dict[str, Callable[[], Awaitable[str]]] = {
-            "kill": self.kill,
-            "stop": self.stop,
-            "transfer": self.transfer,
-            "disk": self.disk,
-            "fsync": self.fsync,
-            "clock": self.clock,
-            "partition": self.partition,
-            "delay": self.delay,
-            "loss": self.loss,
-        }
-        self._of_processes = [(name, acts[name]) for name in faults if name not in NEEDS_NETWORK]
-        self._of_network = [(name, acts[name]) for name in faults if name in NEEDS_NETWORK]
 
     async def run(self) -> None:
         """Until cancelled. What is being injected then is for `Testbed.heal` to take back."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._watch())
-            for side in (self._of_processes, self._of_network):
-                if side:
-                    tasks.create_task(self._inject(side))
+            tasks.create_task(self._inject([name for name in self._faults if name in NEEDS_NETWORK]))
+            tasks.create_task(self._inject([name for name in self._faults if name not in NEEDS_NETWORK]))
 
     async def _watch(self) -> None:
         """Notice nodes that end by themselves; start them again, lest the run be about nothing else."""
@@ -86,62 +69,51 @@ class Nemesis:
             await asyncio.sleep(0.1)
             for node in self._nodes:
                 if not node.alive and not node.may_end:
-                    code = node.process and node.process.returncode
+                    code = node.process.returncode
                     self.ended_alone.append(f"{node} ended by itself with {code}: {node.log()[-600:]}")
                     node.start()
 
-    async def _inject(self, faults: Sequence[tuple[str, Callable[[], Awaitable[str]]]]) -> None:
-        waiting: list[tuple[str, Callable[[], Awaitable[str]]]] = []
-        while True:
-            await asyncio.sleep(self._rng.uniform(*BETWEEN_S))
-            if not waiting:  # each of them once, in any order, then again
-                waiting = self._rng.sample(faults, len(faults))
-            name, act = waiting.pop()
-            began = time.monotonic()
-            what = await act()
-            held = time.monotonic() - began
-            self.injected.append(Injected(name, what, began - self._began, held))
-
-    # --- victims ------------------------------------------------------------------------------
-
-    async def _leader(self) -> FaultyNode | None:
-        return await asyncio.to_thread(self._bed.leading)
+    async def _inject(self, faults: list[str]) -> None:
+        while faults:
+            for name in self._rng.sample(faults, len(faults)):
+                await self._hold(*BETWEEN_S)
+                began = time.monotonic()
+                what = await getattr(self, name)()
+                self.injected.append((began - self._began, name, time.monotonic() - began, what))
 
     async def _victim(self) -> FaultyNode:
-        leader = await self._leader() if self._rng.random() < 0.5 else None
+        leader = await asyncio.to_thread(self._bed.leading) if self._rng.random() < 0.5 else None
         return leader or self._rng.choice(self._nodes)
 
     async def _victims(self) -> list[FaultyNode]:
         """Mostly one; now and then several, or all."""
         count = self._rng.choice([1, 1, 1, 1, 2, len(self._nodes)])
-        if count == 1:
-            return [await self._victim()]
-        return self._rng.sample(self._nodes, count)
+        victims = [await self._victim()] if count == 1 else self._rng.sample(self._nodes, count)
+        return [node for node in victims if node.alive]
 
     async def _hold(self, shortest_s: float, longest_s: float) -> None:
         await asyncio.sleep(self._rng.uniform(shortest_s, longest_s))
 
-    # --- processes ----------------------------------------------------------------------------
-
     async def kill(self) -> str:
-        victims = [node for node in await self._victims() if node.alive]
+        victims = await self._victims()
         for node in victims:
-            node.shoot()  # all of them, before anyone is waited for
+            node.may_end = True
+            node.process.kill()  # all of them, before anyone is waited for
         for node in victims:
             await asyncio.to_thread(node.kill)
         await self._hold(0.1, 1.5)
         for node in victims:
             node.start()
-        return _names(victims)
+        return str(victims)
 
     async def stop(self) -> str:
-        victims = [node for node in await self._victims() if node.alive]
+        victims = await self._victims()
         for node in victims:
-            node.pause()
+            node.pause(True)
         await self._hold(0.05, 2.0)
         for node in victims:
-            node.resume()
-        return _names(victims)
+            node.pause(False)
+        return str(victims)
 
     async def transfer(self) -> str:
         """Not a fault, but the same upset on request: another is to lead."""
@@ -149,7 +121,7 @@ class Nemesis:
         body = json.dumps({"node_id": wanted.node_id, "timeout_ms": 1_000}).encode()
         try:
             answer = await asyncio.to_thread(
-                asked.request, "POST", "/v1/cluster/transfer-leader", body, timeout_s=2.0
+                asked.request, "POST", "/v1/cluster/transfer-leader", body, {}, 2.0
             )
         except (OSError, HTTPException):
             return f"to {wanted}: {asked} does not answer"
@@ -157,7 +129,6 @@ class Nemesis:
 
     async def disk(self) -> str:
         node = await self._victim()
-        assert node.disk is not None
         await asyncio.to_thread(node.disk.fill)
         await self._hold(1.0, 3.0)
         await asyncio.to_thread(node.disk.make_room)
@@ -169,12 +140,12 @@ class Nemesis:
         if not node.alive:
             return f"{node} (was down)"
         failing = self._rng.choice([FailingSyncs.ALL, FailingSyncs.STATE])
-        loop = asyncio.get_running_loop()
-        began = loop.time()
+        began = time.monotonic()
         node.fail_syncs(failing)
-        await asyncio.to_thread(node.ended_within, HALT_S)
+        with suppress(TimeoutExpired):
+            await asyncio.to_thread(node.process.wait, HALT_S)
         if failing is FailingSyncs.ALL:  # else the log still takes writes
-            self.without_sync.append(NoSync(node.node_id, began, loop.time(), not node.alive))
+            self.without_sync.append(NoSync(node.node_id, began, time.monotonic()))
         if node.alive:  # no write came its way
             node.fail_syncs(FailingSyncs.NONE)
             return f"{node} (nothing to sync)"
@@ -186,77 +157,36 @@ class Nemesis:
     async def clock(self) -> str:
         """A step that stays until the next one."""
         node = await self._victim()
-        assert node.page is not None
         offset_s = self._rng.choice(CLOCK_S) * self._rng.choice([-1, 1])
-        node.page.step_clock(offset_s)
+        node.step_clock(offset_s)
         return f"{node} to {offset_s:+g} s"
 
-    # --- network ------------------------------------------------------------------------------
-
-    async def _conditions(self, conditions: dict[tuple[int, int], Conditions]) -> None:
-        assert self._bed.switch is not None
-        self._bed.switch.set(conditions)
+    async def _conditions(self, links: list[tuple[int, int]], conditions: Conditions) -> None:
+        self._bed.switch.set(dict.fromkeys(links, conditions))
         await self._hold(0.3, 3.0)
-        self._bed.switch.heal()
-
-    def _links(self) -> list[tuple[int, int]]:
-        return list(permutations([node.node_id for node in self._nodes], 2))
+        self._bed.switch.set({})
 
     async def partition(self) -> str:
-        name, cut = self._rng.choice(PARTITIONS)
-        first = (await self._victim()).node_id
+        name, first = self._rng.choice(list(PARTITIONS)), (await self._victim()).node_id
         rest = [node.node_id for node in self._nodes if node.node_id != first]
-        self._rng.shuffle(rest)
-        ids = [first, *rest]
-        await self._conditions({link: CUT for link in self._links() if cut(ids, *link)})
+        ids = [first, *self._rng.sample(rest, len(rest))]
+        links = [link for link in permutations(ids, 2) if PARTITIONS[name](*map(ids.index, link), len(ids))]
+        await self._conditions(links, Conditions(cut=True))
         return f"{name}, {ids}"
 
     async def delay(self) -> str:
         delay_ms = self._rng.choice([2, 20, 60, 150])
         jitter_ms = self._rng.choice([0, delay_ms, 4 * delay_ms])
-        where, links = await self._somewhere()
-        await self._conditions(dict.fromkeys(links, Conditions(delay_ms=delay_ms, jitter_ms=jitter_ms)))
+        where = await self._somewhere(Conditions(delay_ms=delay_ms, jitter_ms=jitter_ms))
         return f"{where}: {delay_ms} ms and up to {jitter_ms} ms more"
 
     async def loss(self) -> str:
-        loss = self._rng.choice([0.02, 0.1, 0.3, 0.6])
-        duplicate = self._rng.choice([0.0, 0.2])
-        where, links = await self._somewhere()
-        await self._conditions(dict.fromkeys(links, Conditions(loss=loss, duplicate=duplicate)))
+        loss, duplicate = self._rng.choice([0.02, 0.1, 0.3, 0.6]), self._rng.choice([0.0, 0.2])
+        where = await self._somewhere(Conditions(loss=loss, duplicate=duplicate))
         return f"{where}: {loss:.0%} lost, {duplicate:.0%} twice"
 
-    async def _somewhere(self) -> tuple[str, list[tuple[int, int]]]:
-        if self._rng.random() < 0.5:
-            return "everywhere", self._links()
-        victim = await self._victim()
-        return f"around {victim}", [link for link in self._links() if victim.node_id in link]
-
-
-Cuts = Callable[[list[int], int, int], bool]
-"""Whether a link from one node to another is cut, given all ids with the victim first."""
-
-PARTITIONS: Final[tuple[tuple[str, Cuts], ...]] = (
-    ("one alone", lambda ids, source, target: ids[0] in (source, target)),
-    ("one deaf", lambda ids, source, target: target == ids[0]),
-    ("one mute", lambda ids, source, target: source == ids[0]),
-    ("one link", lambda ids, source, target: {source, target} == set(ids[:2])),
-    ("one link one way", lambda ids, source, target: (source, target) == (ids[0], ids[1])),
-    (
-        "halves",
-        lambda ids, source, target: (
-            (ids.index(source) < len(ids) / 2) is not (ids.index(target) < len(ids) / 2)
-        ),
-    ),
-    (
-        "a ring",  # each hears its neighbours only; of three, each hears the next only
-        lambda ids, source, target: (
-            (ids.index(target) - ids.index(source)) % len(ids)
-            not in ((1, len(ids) - 1) if len(ids) > 3 else (1,))
-        ),
-    ),
-    ("all alone", lambda ids, source, target: True),
-)
-
-
-def _names(nodes: Sequence[FaultyNode]) -> str:
-    return ", ".join(map(str, nodes)) or "nobody was there"
+    async def _somewhere(self, conditions: Conditions) -> str:
+        victim = await self._victim() if self._rng.random() < 0.5 else None
+        links = permutations([node.node_id for node in self._nodes], 2)
+        await self._conditions([link for link in links if not victim or victim.node_id in link], conditions)
+        return f"around {victim}" if victim else "everywhere"

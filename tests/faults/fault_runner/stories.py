@@ -1,24 +1,18 @@
 """Faults told as stories, each with what must be seen at each step; a random run asks less, but of more."""
 
-from __future__ import annotations
-
-import sys
+import json
 import time
-from collections.abc import Callable
-from pathlib import Path
-from typing import Final
-
-sys.path.insert(0, str(Path(__file__).parents[2] / "e2e"))
+from contextlib import suppress
+from http.client import HTTPException
 
 from clients import sign
-from fault_runner.lease_story import stepping_clocks
-from fault_runner.shim import FailingSyncs
-from fault_runner.switch import Conditions
-from fault_runner.testbed import FaultyNode, Testbed
 from processes import wait_until
 
-OCTETS: Final = {"Accept": "application/octet-stream"}
-FILLER: Final = b"x" * 50_000
+from fault_runner.switch import Conditions
+from fault_runner.testbed import FailingSyncs, FaultyNode, Testbed
+
+FILLER = b"x" * 50_000
+TTL_S, LATE_S, STEP_S = 2.0, 5.0, 3_600.0
 
 
 def _write(node: FaultyNode, key: str, value: bytes) -> tuple[int, str]:
@@ -27,20 +21,9 @@ def _write(node: FaultyNode, key: str, value: bytes) -> tuple[int, str]:
     return answer.status, "" if answer.status == 200 else answer.json["error"]
 
 
-def _read(node: FaultyNode, key: str, consistency: str) -> tuple[int, bytes]:
-    answer = node.request("GET", f"/v1/kv/{key}?consistency={consistency}", headers=OCTETS)
-    return answer.status, answer.body
-
-
-def _leader(bed: Testbed) -> FaultyNode:
-    return next(node for node in bed if node is bed.leader())
-
-
 def full_disk(bed: Testbed) -> None:
     """A leader whose disk is full hands over, says why, answers reads, and comes back when there is room."""
-    full = _leader(bed)
-    assert full.disk is not None
-    others = [node for node in bed if node is not full]
+    full, others = bed.leader(), bed.followers()
     known = sign("known=before")
     assert full.put(known).status == 204
     assert _write(full, "before", b"v") == (200, "")
@@ -52,13 +35,13 @@ def full_disk(bed: Testbed) -> None:
         assert error in ("", "no_room", "outcome_unknown"), error
         return error == "no_room"
 
-    wait_until(refused, "the leader says that it has no room", timeout_s=15)
-    wait_until(lambda: others[0].status()["leader_id"] not in (0, full.node_id), "another leads")
-    wait_until(lambda: full.status()["role"] == "follower", "it has stepped down")
+    wait_until(refused, "the leader says that it has no room")
+    wait_until(lambda: others[0].says("leader_id", 0) not in (0, full.node_id), "another leads")
+    wait_until(lambda: full.says("role") == "follower", "it has stepped down")
     assert all(_write(node, f"by-{node.node_id}", b"w") == (200, "") for node in others)
     assert not full.ready()
     assert full.alive
-    assert _read(full, "before", "stale") == (200, b"v")
+    assert full.read("before", "stale") == (200, b"v")
     assert full.resolves(known)
     assert full.stored(known)
     assert _write(full, "during", b"v") == (503, "no_room")
@@ -66,43 +49,37 @@ def full_disk(bed: Testbed) -> None:
 
     full.kill()
     full.start()  # on a full disk: it serves what it has, as before
-    wait_until(lambda: full.status() is not None, "it has started", timeout_s=20)
-    assert _read(full, "before", "stale") == (200, b"v")
-    answers = "/readyz?for=dns"  # its UDP worker may take longer to start
-    wait_until(lambda: full.request("GET", answers).status == 200, "DNS answers", timeout_s=30)
+    wait_until(full.status, "it has started")
+    assert full.read("before", "stale") == (200, b"v")
+    wait_until(lambda: full.probe("/readyz?for=dns").status == 200, "its UDP worker has started")
     assert full.resolves(known)
 
     full.disk.make_room()
     wait_until(full.ready, "it serves again")
-    wait_until(lambda: _read(full, f"by-{others[1].node_id}", "stale") == (200, b"w"), "it has caught up")
+    wait_until(lambda: full.read(f"by-{others[1].node_id}", "stale") == (200, b"w"), "it has caught up")
     wait_until(lambda: _write(full, "after", b"v") == (200, ""), "it takes writes")
-    assert _read(others[0], "during", "consistent")[0] == 404
+    assert others[0].read("during")[0] == 404
+    bed.wait_ready()
     bed.wait_same_state()
 
 
 def _halts(bed: Testbed, failing: FailingSyncs) -> None:
-    victim = _leader(bed)
-    others = [node for node in bed if node is not victim]
-    key = f"sync-{failing.name.lower()}"
+    victim, other, key = bed.leader(), bed.followers()[0], f"sync-{failing.name.lower()}"
     assert _write(victim, key, b"before") == (200, "")
     victim.fail_syncs(failing)
 
     def has_halted() -> bool:
-        try:
+        with suppress(OSError, HTTPException, ValueError):  # it was gone before it could answer
             status, _ = _write(victim, key, b"during")
             assert status != 200 or failing is FailingSyncs.STATE  # the log has it
-        except (OSError, ValueError):
-            pass  # it was gone before it could answer
         return not victim.alive
 
-    wait_until(has_halted, "it halts", timeout_s=10)
-    assert victim.process is not None
+    wait_until(has_halted, "it halts")
     assert victim.process.returncode not in (0, -9, -11), victim.process.returncode
-    wait_until(lambda: _write(others[0], key, b"after") == (200, ""), "the others take writes")
+    wait_until(lambda: _write(other, key, b"after") == (200, ""), "the others take writes")
     victim.fail_syncs(FailingSyncs.NONE)
-    victim.start()
-    victim.wait_ready()
-    assert _read(victim, key, "consistent") == (200, b"after")
+    bed.restore()
+    assert victim.read(key) == (200, b"after")
     bed.wait_same_state()
 
 
@@ -114,31 +91,78 @@ def failing_fsync(bed: Testbed) -> None:
 
 def one_way_link(bed: Testbed) -> None:
     """A follower that the leader can't reach, but that reaches everyone, does not depose it."""
-    assert bed.switch is not None
-    leader = _leader(bed)
-    deaf = next(node for node in bed if node is not leader)
-    term = leader.status()["term"]
+    leader, deaf = bed.leader(), bed.followers()[0]
+    term, until = leader.says("term"), time.monotonic() + 3.0
     bed.switch.set({(leader.node_id, deaf.node_id): Conditions(cut=True)})
-    until = time.monotonic() + 3.0
-    written = 0
     while time.monotonic() < until:
-        assert _write(leader, "one-way", str(written).encode()) == (200, "")
-        written += 1
+        value = b"%d" % time.monotonic_ns()
+        assert _write(leader, "one-way", value) == (200, "")
         time.sleep(0.01)
-    assert leader.status()["term"] == term, "there was an election"
-    bed.switch.heal()
+    assert leader.says("term") == term, "there was an election"
+    bed.switch.set({})
     wait_until(deaf.ready, "it hears the leader again")
-    wait_until(
-        lambda: _read(deaf, "one-way", "consistent") == (200, str(written - 1).encode()), "it has caught up"
-    )
+    wait_until(lambda: deaf.read("one-way") == (200, value), "it has caught up")
 
 
-Story = Callable[[Testbed], None]
+class Leased:
+    """A key under a lease of its own."""
 
-STORIES: Final[dict[str, tuple[Story, tuple[str, ...]]]] = {
-    "full_disk": (full_disk, ("disk",)),
-    "failing_fsync": (failing_fsync, ("fsync",)),
-    "stepping_clocks": (stepping_clocks, ("clock",)),
-    "one_way_link": (one_way_link, ("partition",)),
+    def __init__(self, node: FaultyNode, key: str) -> None:
+        self._node, self._key = node, key
+        self._lease = self._ask("/v1/leases", json.dumps({"ttl_ms": int(TTL_S * 1_000)}).encode())["lease"]
+        assert _write(node, f"{key}?lease={self._lease}", b"held") == (200, "")
+
+    def _ask(self, path: str, body: bytes) -> dict[str, int]:
+        self._asked = time.monotonic()
+        answer = self._node.request("POST", path, body)
+        self._answered = time.monotonic()
+        assert answer.status in (200, 201), answer.body
+        return answer.json
+
+    def renew(self) -> None:
+        self._ask(f"/v1/leases/{self._lease}", b"")
+
+    def is_gone(self) -> bool:
+        """It must not be so early, nor be there late."""
+        late_s = time.monotonic() - self._answered
+        status, _ = self._node.read(self._key, "stale")
+        if status == 200:
+            assert late_s <= TTL_S + LATE_S, f"{self._key} was there {late_s:.3f} s after its last renewal"
+            return False
+        lived_s = time.monotonic() - self._asked
+        assert status == 404, status
+        assert lived_s >= TTL_S, f"{self._key} ended {lived_s:.3f} s after its last renewal"
+        return True
+
+
+def stepping_clocks(bed: Testbed) -> None:
+    """An hour's step of a follower's or the leader's clock ends no lease early, and keeps none alive."""
+    leader = bed.leader()
+    term = leader.says("term")
+    for victim in (bed.followers()[0], leader):
+        for offset_s in (STEP_S, -STEP_S):
+            both = [
+                Leased(leader, f"clock-{victim.node_id}-{offset_s:g}-{which}") for which in ("left", "kept")
+            ]
+            victim.step_clock(offset_s)
+            # Packets signed now are far ahead of a clock that was set back: it was, then.
+            assert (victim.put(sign("clock=stepped")).status == 204) == (offset_s > 0), (
+                f"{victim} has not stepped"
+            )
+            time.sleep(TTL_S / 10)
+            both[1].renew()
+            wait_until(lambda both=both: sum(leased.is_gone() for leased in both) == 2, "the leases end")
+        victim.step_clock(0)
+    assert leader.says("term") == term, "there was an election"
+    bed.wait_caught_up()
+    for node in bed:
+        assert not node.request("GET", "/v1/kv?prefix=clock-&consistency=stale").json["entries"]
+
+
+STORIES = {
+    "full_disk": (full_disk, "disk"),
+    "failing_fsync": (failing_fsync, "fsync"),
+    "stepping_clocks": (stepping_clocks, "clock"),
+    "one_way_link": (one_way_link, "partition"),
 }
-"""Name → the story, and the faults that it needs."""
+"""Name → the story, and the fault that it needs."""

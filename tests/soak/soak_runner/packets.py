@@ -2,111 +2,120 @@
 
 The number makes every answer judgeable: a node that said 204 to number 7 may answer DNS with 7 or more, never
 less, and nobody may answer with one that was never published. Each key belongs to one publisher, which knows
-what was acknowledged last and what it tried since.
+what was acknowledged last and what it tried since. One watcher follows all packets from node to node, and
+must be told of every change once and in order.
 """
 
-from __future__ import annotations
-
 import asyncio
+import itertools
+import json
 import re
-from typing import Final
+import time
+from contextlib import closing
 
 from clients import Published, now_us, sign
 from cluster import NodeProcess
-from fault_runner.requests import Connection, NoAnswer, NotSent
 from fault_runner.testbed import TOKEN
-from fault_runner.workload import NOTHING_DONE, PublishedKey
-from soak_runner.measures import Measures
-from soak_runner.places import Pace, Places
+from fault_runner.workload import NOTHING_DONE, Connections, PublishedKey
+from soak_runner.shared import Shared
 
-from aspen.identity import Identity
+from aspen.client import NodeClient
+from aspen.errors import ClientError
 from aspen.pkarr.core.packet import SignedPacket
 
-PUT_S: Final = 6.0
+PUT_S = 6.0
 """More than a node takes to say that it doesn't know (RAFT_PROPOSE_MS)."""
-REFUSALS: Final = NOTHING_DONE | {"outcome_unknown"}
-NUMBER: Final = re.compile(rb"number=(\d{9})")
+REFUSALS = NOTHING_DONE | {"outcome_unknown"}
+NUMBER = re.compile(rb"number=(\d{9})")
+WATCH, PAUSE_S, CAUGHT_UP_S = "watch of packets", 0.2, 30.0
 
 
-class Key:
+class Key(PublishedKey):
     """One key and its packets."""
 
     def __init__(self) -> None:
+        super().__init__()
         first = sign("number=000000000")
-        self.identity: Identity = first.identity
-        self.z32 = first.z32
-        self.name = first.name()
+        self.identity, self.name, self.tried = first.identity, first.name(), 0
         self._message = SignedPacket.parse(first.identity.endpoint_id, first.payload).message
-        self._at = self._message.index(b"000000000")
-        self.tried = 0
-        self.known = PublishedKey()
         self.floors: dict[NodeProcess, int] = {}
         """Node → the highest number that it acknowledged."""
 
-    def next(self) -> tuple[int, Published]:
+    def next(self) -> Published:
         self.tried += 1
-        text = b"%09d" % self.tried
-        message = self._message[: self._at] + text + self._message[self._at + len(text) :]
-        packet = SignedPacket.sign(self.identity, message, now_us())
-        return self.tried, Published(self.identity, packet.payload, (f'"number={text.decode()}"',))
+        message = NUMBER.sub(b"number=%09d" % self.tried, self._message)
+        return Published(self.identity, SignedPacket.sign(self.identity, message, now_us()).payload, ())
 
 
-class Publishers:
-    """Some clients that publish, each keys of its own."""
+async def publish(shared: Shared, keys: list[Key], per_s: float) -> None:
+    """One client, with keys of its own."""
+    in_turn = itertools.cycle(keys)
+    with closing(Connections(PUT_S)) as connections:
+        async for _ in shared.turns(per_s):
+            key, node = next(in_turn), shared.pick()
+            packet, began = key.next(), time.monotonic()
+            answer = await key.put(packet, connections, node)
+            if answer.status == 204:
+                shared.times_s["PUT"].append(time.monotonic() - began)
+                key.floors[node] = key.tried
+                continue
+            shared.failed("PUT", answer.json["error"], None if answer.status else node)
+            if answer.status and (answer.status != 503 or answer.json["error"] not in REFUSALS):
+                shared.problems.append(f"{node} answers a PUT with {answer.status} {answer.body[:200]!r}")
 
-    def __init__(self, places: Places, measures: Measures, keys: int, clients: int, per_s: float) -> None:
-        self._places = places
-        self._measures = measures
-        self.keys = [Key() for _ in range(keys)]
-        self._clients = clients
-        self._per_s = per_s / clients
 
-    async def run(self, until: asyncio.Event) -> None:
-        async with asyncio.TaskGroup() as group:
-            for client in range(self._clients):
-                group.create_task(self._publish(self.keys[client :: self._clients], until))
+class PacketWatch:
+    """Use on one event loop."""
 
-    async def _publish(self, keys: list[Key], until: asyncio.Event) -> None:
-        connections: dict[NodeProcess, Connection] = {}
-        pace = Pace(self._per_s)
-        try:
-            while not until.is_set():
-                for key in keys:
-                    await pace.turn()
-                    if until.is_set():
-                        break
-                    node = self._places.pick()
-                    if node not in connections:
-                        connections[node] = Connection(node.host, node.http_port, TOKEN)
-                    await self._put(key, node, connections[node])
-        finally:
-            for connection in connections.values():
-                connection.close()
+    def __init__(self, shared: Shared) -> None:
+        self._shared, self.events = shared, 0
+        self._index = 0
+        """Of the newest event, or of what the newest `progress` says has been told."""
+        self._newest_us: dict[str, int] = {}
 
-    async def _put(self, key: Key, node: NodeProcess, connection: Connection) -> None:
-        number, packet = key.next()
-        key.known.open.append(packet)  # until we hear better
-        loop = asyncio.get_running_loop()
-        began = loop.time()
-        try:
-            answer = await connection.request("PUT", packet.path, packet.payload, timeout_s=PUT_S)
-        except (NotSent, NoAnswer) as error:
-            sent = isinstance(error, NoAnswer)
-            self._measures.failed("PUT", "no answer" if sent else "no connection")
-            self._places.avoid(node)
+    async def run(self) -> None:
+        """Until cancelled."""
+        while True:
+            node, query = self._shared.pick(), {"from": str(self._index + 1)} if self._index else {}
+            try:
+                async with NodeClient(node.addr, token=TOKEN) as client:
+                    async for line in client.stream("/v1/packets/watch/all", query):
+                        if line.startswith(b"event: "):
+                            name = line[7:].decode()
+                        elif line.startswith(b"data: "):
+                            self._take(name, json.loads(line[6:]))
+            except ClientError as error:
+                self._shared.failed(WATCH, error.code, node)
+                if error.code == "compacted":
+                    self._shared.problems.append(f"{node} has forgotten what came after {self._index}")
+            await asyncio.sleep(PAUSE_S)
+
+    def _take(self, name: str, told: dict) -> None:
+        if name == "end":
+            self._shared.failed(WATCH, told["error"])
             return
-        if answer.status == 204:
-            self._measures.done("PUT", loop.time() - began)
-            key.known.acknowledged, key.known.open = packet, []
-            key.floors[node] = number
-            return
-        code = re.search(rb'"error":\s*"(\w+)"', answer.body)
-        name = code[1].decode() if code else str(answer.status)
-        self._measures.failed("PUT", name)
-        if name in NOTHING_DONE:
-            key.known.open.remove(packet)
-        if answer.status != 503 or name not in REFUSALS:
-            self._measures.problem(f"{node} answers a PUT with {answer.status} {answer.body[:200]!r}")
+        if name != "progress":
+            if told["index"] <= self._index:
+                self._shared.problems.append(f"the {WATCH} tells {told['index']} after {self._index}")
+            for z32, stamp in zip(
+                told["keys"], told.get("timestamps_us", [told["timestamp_us"]]), strict=True
+            ):
+                if stamp <= self._newest_us.get(z32, 0):
+                    self._shared.problems.append(f"the {WATCH} tells an older packet of {z32} after a newer")
+                self._newest_us[z32] = stamp
+                self.events += 1
+        self._index = max(self._index, told["index"])
 
-    def published(self) -> dict[str, PublishedKey]:
-        return {key.z32: key.known for key in self.keys if key.tried}
+    async def missed(self, packets: dict[str, PublishedKey], index: int) -> str | None:
+        """Once all nodes have applied `index`: which acknowledged packet it was not told of, if any."""
+        try:
+            async with asyncio.timeout(CAUGHT_UP_S):
+                while self._index < index:  # noqa: ASYNC110  as it comes
+                    await asyncio.sleep(0.05)
+        except TimeoutError:
+            return f"it has come to {self._index}, not to {index}"
+        for z32, key in packets.items():
+            stamp = int.from_bytes(key.acknowledged.payload[64:72], "big") if key.acknowledged else 0
+            if self._newest_us.get(z32, 0) < stamp:
+                return f"it was not told of the packet of {z32} of {stamp}"
+        return None
