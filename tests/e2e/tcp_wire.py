@@ -1,10 +1,9 @@
 """A wire that the TCP connections between members lead through, so that a test can cut it."""
 
-from __future__ import annotations
-
-import selectors
 import socket
 import threading
+from contextlib import suppress
+from select import select
 
 from clients import HOST
 
@@ -14,7 +13,7 @@ from aspen.net.records import Offer
 def offers_lead_to(port: int) -> None:
     """Run in a node's process: its peers dial this port instead of its own."""
     new = Offer.new
-    Offer.new = lambda _: new(port)  # type: ignore[method-assign]
+    Offer.new = lambda _: new(port)
 
 
 class TcpWire(threading.Thread):
@@ -22,23 +21,20 @@ class TcpWire(threading.Thread):
 
     def __init__(self, to: int) -> None:
         super().__init__(daemon=True)
-        self._to = to
-        self._listener = socket.create_server((HOST, 0))
-        self.port = int(self._listener.getsockname()[1])
-        self._lock = threading.Lock()
+        self._to, self._listener = to, socket.create_server((HOST, 0))
+        self.port = self._listener.getsockname()[1]
+        self._lock, self._ended = threading.Lock(), threading.Event()
         self._ends: dict[socket.socket, socket.socket] = {}
-        self._selector = selectors.DefaultSelector()
-        self._selector.register(self._listener, selectors.EVENT_READ)
-        self._ended = threading.Event()
+        self.start()
 
     def run(self) -> None:
         while not self._ended.is_set():
-            for key, _ in self._selector.select(0.05):
+            for end in select([self._listener, *self._ends], [], [], 0.05)[0]:
                 with self._lock:
-                    if key.fileobj is self._listener:
+                    if end is self._listener:
                         self._accept()
-                    else:
-                        self._carry(key.fileobj)  # type: ignore[arg-type]
+                    elif end in self._ends:
+                        self._carry(end, self._ends[end])
 
     def _accept(self) -> None:
         near, _ = self._listener.accept()
@@ -50,35 +46,25 @@ class TcpWire(threading.Thread):
         for one, other in ((near, far), (far, near)):
             one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self._ends[one] = other
-            self._selector.register(one, selectors.EVENT_READ)
 
-    def _carry(self, end: socket.socket) -> None:
-        if end not in self._ends:
-            return
-        try:
-            data = end.recv(65_536)
-            self._ends[end].sendall(data)
-        except OSError:
-            data = b""
-        if not data:
-            self._close(end, self._ends[end])
-
-    def _close(self, *ends: socket.socket) -> None:
-        for end in ends:
-            del self._ends[end]
-            self._selector.unregister(end)
-            end.close()
+    def _carry(self, one: socket.socket, other: socket.socket) -> None:
+        with suppress(OSError):
+            if data := one.recv(65_536):
+                other.sendall(data)
+                return
+        self._ends.pop(one).close()
+        self._ends.pop(other).close()
 
     def cut(self) -> int:
         """End all connections. Returns how many there were."""
         with self._lock:
-            count = len(self._ends) // 2
-            self._close(*list(self._ends))
-        return count
+            for end in self._ends:
+                with suppress(OSError):
+                    end.shutdown(socket.SHUT_RDWR)
+            return len(self._ends) // 2
 
-    def end(self) -> None:
+    def close(self) -> None:
         self._ended.set()
-        self.join(10)
-        self.cut()
-        self._listener.close()
-        self._selector.close()
+        self.join()
+        for end in (self._listener, *self._ends):
+            end.close()

@@ -1,16 +1,17 @@
 """`aspen cluster join`: one command on a new machine, killed at will, turned away with a code."""
 
 import socket
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 from clients import sign
 from cluster import COOKIE, Cluster, NodeProcess, running
+from forked import ASPEN, run_aspen
 from processes import wait_until
 
 from aspen.limits import RAFT_COMPACT_ENTRIES
+
+pytestmark = pytest.mark.long
 
 
 class Newcomer(NodeProcess):
@@ -18,23 +19,20 @@ class Newcomer(NodeProcess):
 
     def __init__(self, data_dir: Path, ticket: str, *arguments: str) -> None:
         super().__init__(0, data_dir)
-        self.ticket = ticket
-        self.arguments = arguments
-        self.joins = True
+        self.ticket, self.arguments, self.joins = ticket, arguments, True
 
     def command(self) -> list[str]:
         ports = ["--dns-port", str(self.dns_port), "--quic-port", str(self.quic_port)]
         ports += ["--http-addr", f"{self.host}:{self.http_port}", "--host", self.host]
         command = ["cluster", "join", self.ticket] if self.joins else ["node", "run"]
-        started = [sys.executable, "-m", "aspen.cli.main", *command]
-        return [*started, "--data-dir", str(self.data_dir), *ports, *self.arguments]
+        return [*ASPEN, *command, "--data-dir", str(self.data_dir), *ports, *self.arguments]
 
     def environment(self) -> dict[str, str]:
-        return {
-            name: value
-            for name, value in super().environment().items()
-            if name not in ("ASPEN_COOKIE", "ASPEN_PEERS")
-        }
+        return {k: v for k, v in super().environment().items() if k not in ("ASPEN_COOKIE", "ASPEN_PEERS")}
+
+    def gives_up(self, says: str) -> None:
+        done = run_aspen(*self.command()[len(ASPEN) :], environment=self.environment())
+        assert (done.returncode, says in done.stderr, "Traceback" in done.stderr) == (2, True, False), done
 
     def says(self, line: str, since: int = 0) -> None:
         wait_until(lambda: line in self.log()[since:] or not self.alive, f"it says {line!r}", 60)
@@ -54,8 +52,7 @@ def home(tmp_path_factory):
 
 
 def ticket_of(home: Cluster, query: str = "?signed=true") -> str:
-    ticket: str = home.node(1).request("GET", f"/cluster-ticket{query}").json["ticket"]
-    return ticket
+    return home.node(1).request("GET", f"/cluster-ticket{query}").json["ticket"]
 
 
 def members(home: Cluster) -> dict[int, str]:
@@ -107,55 +104,29 @@ def test_a_learner_is_a_read_replica_for_dns(home, tmp_path):
         newcomer.end_whatever_is_left()
 
 
-@pytest.mark.parametrize(
-    ("query", "ruin", "code", "says"),
-    [
-        ("?signed=true", slice(0, -9), 2, "copied whole"),
-        ("", slice(None), 2, "a plain ticket only tells where the cluster is"),
-    ],
-)
-def test_turned_away_it_ends_with_a_message_and_a_code(home, tmp_path, query, ruin, code, says):
-    newcomer = Newcomer(tmp_path / "new", ticket_of(home, query)[ruin])
+def test_turned_away_it_ends_with_a_message_and_a_code(home, tmp_path):
+    for query in ("?ttl=5", "?signed=true&ttl=0", "?signed=yes", "?signed=true&ttl=604801"):
+        assert home.node(1).request("GET", f"/cluster-ticket{query}").status == 400
+    newcomer = Newcomer(tmp_path / "new", ticket_of(home)[:-9])
     newcomer.data_dir = tmp_path / "not there yet"
-    done = subprocess.run(
-        newcomer.command(), env=newcomer.environment(), capture_output=True, timeout=60, check=False
-    )
-    assert done.returncode == code
-    assert says in done.stderr.decode()
-    assert "Traceback" not in done.stderr.decode()
+    newcomer.gives_up("copied whole")
+    newcomer.ticket = ticket_of(home, "")
+    newcomer.gives_up("a plain ticket only tells where the cluster is")
     assert not newcomer.data_dir.exists()  # nothing is left lying about
+
+    stranger = NodeProcess(9, tmp_path / "stranger", cookie="e2e-another-cookie-entirely")
+    environment = stranger.environment() | {"ASPEN_TICKET": newcomer.ticket}
+    assert "another secret" in run_aspen(*stranger.command()[len(ASPEN) :], environment=environment).stderr
 
 
 def test_a_node_that_was_let_in_and_cannot_start_keeps_what_it_was_told(home, tmp_path):
     newcomer = Newcomer(tmp_path / "new", ticket_of(home), "--node-id", "8", "--learner")
     newcomer.data_dir = tmp_path / "not there yet"
-    with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as taken:
-        taken.bind((newcomer.host, newcomer.dns_port))
-        taken.listen()
-        early = subprocess.run(
-            newcomer.command(), env=newcomer.environment(), capture_output=True, timeout=60, check=False
-        )
-        assert early.returncode == 2
-        assert f"TCP {newcomer.host}:{newcomer.dns_port}: taken by" in early.stderr.decode()
+    with socket.create_server((newcomer.host, newcomer.dns_port)):
+        newcomer.gives_up(f"TCP {newcomer.host}:{newcomer.dns_port}: taken by")
         assert 8 not in members(home)  # it has not even asked
-        newcomer.joins = (
-            False  # `node run` doesn't look first: what listens there may be a moment from its end
-        )
-        done = subprocess.run(
-            [*newcomer.command(), "--ticket", newcomer.ticket],
-            env=newcomer.environment(),
-            capture_output=True,
-            timeout=60,
-            check=False,
-        )
-    try:
-        assert done.returncode == 2, done.stderr.decode()
-        assert (newcomer.data_dir / "joined.toml").exists()
-        assert (newcomer.data_dir / "identity.key").exists()
-    finally:
-        home.node(1).request("POST", "/v1/cluster/remove", b'{"node_id": 8}')
-
-
-@pytest.mark.parametrize("query", ["?ttl=5", "?signed=true&ttl=0", "?signed=yes", "?signed=true&ttl=604801"])
-def test_what_no_ticket_is_issued_for(home, query):
-    assert home.node(1).request("GET", f"/cluster-ticket{query}").status == 400
+        newcomer.joins = False  # `node run` doesn't look first: what listens may be a moment from its end
+        newcomer.arguments += ("--ticket", newcomer.ticket)
+        newcomer.gives_up(str(newcomer.dns_port))
+    home.node(1).request("POST", "/v1/cluster/remove", b'{"node_id": 8}')
+    assert {"joined.toml", "identity.key"} <= {file.name for file in newcomer.data_dir.iterdir()}
