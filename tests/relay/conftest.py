@@ -1,39 +1,35 @@
-"""Relays on loopback. The helpers beside this file are a plain module, found by path."""
-
-from __future__ import annotations
+"""Relays on loopback, a node's client of them, and a caller that says what it likes."""
 
 import sys
-from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from pathlib import Path
 
+import aiohttp
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
+sys.path.extend(str(Path(__file__).parents[1] / folder) for folder in ("relay", "net"))
 
-from relay_stations import COOKIE, Caller, Callers, Line, Lines, Relays, macs
+from relay_stations import COOKIE, Caller, Line, macs
+from stations import until
 
 from aspen.identity import Identity
-from aspen.relay.client import RelayClient
-from aspen.relay.core import RelayAccess, RelayLimits, parse_relay_url
+from aspen.relay.core import RelayAccess, RelayLimits
 from aspen.relay.server import StandaloneRelay
 
 
 @pytest.fixture
-async def stack() -> AsyncIterator[AsyncExitStack]:
+async def stack():
     async with AsyncExitStack() as opened:
         yield opened
 
 
 @pytest.fixture
-def relay(stack: AsyncExitStack) -> Relays:
-    """Starts a relay for those who know the cookie."""
+def relay(stack):
+    """Starts a relay; without `access`, for those who know the cookie."""
 
-    async def start(
-        access: RelayAccess | None = None, limits: RelayLimits | None = None, port: int = 0
-    ) -> StandaloneRelay:
-        access = access or RelayAccess(authenticators=macs(COOKIE))
-        started = StandaloneRelay(access, limits or RelayLimits(), None)
+    async def start(port: int = 0, limits=None, **access) -> StandaloneRelay:
+        access = RelayAccess(**access or {"authenticators": macs(COOKIE)})
+        started = StandaloneRelay(access, limits or RelayLimits())
         await started.start(("127.0.0.1", port))
         stack.push_async_callback(started.close)
         return started
@@ -42,30 +38,23 @@ def relay(stack: AsyncExitStack) -> Relays:
 
 
 @pytest.fixture
-def caller(stack: AsyncExitStack) -> Callers:
-    """A WebSocket to a relay, which says whatever a test wants."""
-
-    async def connect(to: StandaloneRelay, host: str = "") -> Caller:
-        return await stack.enter_async_context(Caller.connected(to.address, host))
+def caller(stack):
+    async def connect(to: StandaloneRelay, host: str = "", source: str = "127.0.0.1") -> Caller:
+        """`host` is what the request calls the relay, if that isn't its address."""
+        name, connector = "{}:{}".format(*to.address), aiohttp.TCPConnector(local_addr=(source, 0))
+        session = await stack.enter_async_context(aiohttp.ClientSession(connector=connector))
+        connecting = session.ws_connect(f"ws://{name}/relay", headers={"Host": host or name})
+        return Caller(await stack.enter_async_context(connecting), host or name)
 
     return connect
 
 
 @pytest.fixture
-def line(stack: AsyncExitStack) -> Lines:
-    """A node's client of a relay, connected unless told otherwise."""
-
-    async def start(
-        to: StandaloneRelay, identity: Identity | None = None, cookie: str | None = COOKIE, wait: bool = True
-    ) -> Line:
-        made = Line(identity or Identity.generate())
-        url = parse_relay_url("relay_url", "http://{}:{}".format(*to.address))
-        mac = () if cookie is None else macs(cookie)
-        made.client = RelayClient(url, made.identity, mac, made.receive, made.gone.put_nowait, lambda: None)
-        made.client.start()
+def line(stack):
+    async def start(to, identity=None, cookie: str | None = COOKIE, fails: str = "") -> Line:
+        made = Line("http://{}:{}".format(*to.address), identity or Identity.generate(), cookie)
         stack.push_async_callback(made.client.stop)
-        if wait:
-            await made.connects()
+        await (made.fails(fails) if fails else until(lambda: made.client.connected))
         return made
 
     return start

@@ -1,118 +1,67 @@
 """What tests of relays are made with: a well-behaved client, and one that says what it likes."""
 
-from __future__ import annotations
-
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
 
 import aiohttp
+from stations import soon, until
 
-from aspen.identity import Authenticator, ClusterSecrets, Identity
+from aspen.identity import ClusterSecrets, Identity
+from aspen.relay import core
 from aspen.relay.client import RelayClient
-from aspen.relay.core import (
-    COOKIE_CONTEXT,
-    Frame,
-    Proof,
-    Refused,
-    RelayChallenge,
-    decode_frame,
-    encode_frame,
-    prove,
-)
-from aspen.relay.server import StandaloneRelay
 
 COOKIE = "a cookie for tests of relays"
 
 
-def macs(*cookies: str) -> Sequence[Authenticator]:
+def macs(*cookies: str):
     """Of cookies, the one in use first."""
-    return ClusterSecrets.of(cookies).authenticators(COOKIE_CONTEXT)
+    return ClusterSecrets.of(cookies).authenticators(core.COOKIE_CONTEXT)
 
 
 class Line:
     """A node's client of a relay, and what came by it."""
 
-    client: RelayClient
+    def __init__(self, url: str, identity: Identity, cookie: str | None) -> None:
+        self.id, self.heard, self.gone = identity.endpoint_id, asyncio.Queue(), asyncio.Queue()
+        told = (lambda *came: self.heard.put_nowait(came), self.gone.put_nowait, lambda: None)
+        self.client = RelayClient(
+            core.parse_relay_url("url", url), identity, macs(cookie) if cookie else (), *told
+        )
+        self.client.start()
 
-    def __init__(self, identity: Identity) -> None:
-        self.identity = identity
-        self.id = identity.endpoint_id
-        self.heard: asyncio.Queue[tuple[bytes, bytes]] = asyncio.Queue()
-        self.gone: asyncio.Queue[bytes] = asyncio.Queue()
+    async def fails(self, because: str) -> None:
+        await until(lambda: because in self.client.problem, because)
 
-    def receive(self, peer: bytes, datagram: bytes) -> None:
-        self.heard.put_nowait((peer, datagram))
-
-    async def connects(self, within_s: float = 30) -> None:
-        async with asyncio.timeout(within_s):
-            while not self.client.connected:  # noqa: ASYNC110  a flag can't be awaited
-                await asyncio.sleep(0.005)
-
-    async def fails(self, because: str, within_s: float = 30) -> None:
-        async with asyncio.timeout(within_s):
-            while because not in self.client.problem:  # noqa: ASYNC110  a text can't be awaited
-                await asyncio.sleep(0.005)
-
-    async def hears(self, within_s: float = 30) -> tuple[bytes, bytes]:
-        async with asyncio.timeout(within_s):
-            return await self.heard.get()
-
-    async def reaches(self, other: Line, within_s: float = 30) -> None:
-        """Sends until something arrives."""
-        async with asyncio.timeout(within_s):
-            while other.heard.empty():
-                self.client.send(other.id, b"there?")
-                await asyncio.sleep(0.02)
+    async def tells(self, other, datagram: bytes = b"hello") -> None:
+        self.client.send(other.id, datagram)
+        assert await soon(other.heard.get()) == (self.id, datagram)
 
 
 class Caller:
     """A WebSocket with a relay at the other end."""
 
     def __init__(self, socket: aiohttp.ClientWebSocketResponse, name: str) -> None:
-        self.socket = socket
-        self.name = name
+        self.socket, self.name = socket, name
 
-    @classmethod
-    @asynccontextmanager
-    async def connected(cls, address: tuple[str, int], host: str = "") -> AsyncIterator[Caller]:
-        """`host` is what the request calls the relay, if that isn't its address."""
-        name = "{}:{}".format(*address)
-        async with (
-            aiohttp.ClientSession(headers={"Host": host or name}) as session,
-            session.ws_connect(f"ws://{name}/relay") as socket,
-        ):
-            yield cls(socket, host or name)
+    async def says(self, frame: core.Frame | bytes) -> None:
+        await self.socket.send_bytes(frame if isinstance(frame, bytes) else core.encode_frame(frame))
 
-    async def says(self, frame: Frame | bytes) -> None:
-        await self.socket.send_bytes(frame if isinstance(frame, bytes) else encode_frame(frame))
+    async def hears(self) -> core.Frame:
+        return core.decode_frame(await soon(self.socket.receive_bytes()))
 
-    async def hears(self, within_s: float = 30) -> Frame:
-        async with asyncio.timeout(within_s):
-            message = await self.socket.receive()
-        assert message.type is aiohttp.WSMsgType.BINARY, message
-        return decode_frame(message.data)
-
-    async def challenged(self) -> RelayChallenge:
-        frame = await self.hears()
-        assert isinstance(frame, RelayChallenge)
-        return frame
-
-    async def proof(self, identity: Identity, cookie: str = COOKIE, name: str | None = None) -> Proof:
+    async def proof(self, identity: Identity, name: str = "") -> core.Proof:
         """The proof that the relay asks for; it isn't sent yet."""
-        challenge = await self.challenged()
-        return prove(identity, challenge, name or self.name, macs(cookie))
+        return core.prove(identity, await self.hears(), name or self.name, macs(COOKIE))
 
-    async def refused(self) -> str:
+    async def enters(self, identity: Identity, name: str = ""):
+        self.shown = await self.proof(identity, name)
+        await self.says(self.shown)
+        assert isinstance(await self.hears(), core.Welcome)
+        return self
+
+    async def refused(self, said: core.Frame | bytes | None = None) -> str:
         """The code; the relay has closed the connection then."""
+        if said is not None:
+            await self.says(said)
         frame = await self.hears()
-        assert isinstance(frame, Refused), frame
-        async with asyncio.timeout(30):
-            assert (await self.socket.receive()).type is aiohttp.WSMsgType.CLOSE
+        assert (await soon(self.socket.receive())).type is aiohttp.WSMsgType.CLOSE
         return frame.code
-
-
-Relays = Callable[..., Awaitable[StandaloneRelay]]
-Callers = Callable[..., Awaitable[Caller]]
-Lines = Callable[..., Awaitable[Line]]
-"""The fixtures `relay`, `caller` and `line`."""

@@ -1,47 +1,37 @@
 """What a relay and its clients say to each other, as bytes; and the heart of a relay without any network."""
 
+from contextlib import suppress
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from aspen.errors import ConfigError, RelayError
-from aspen.identity import Identity
 from aspen.limits import RELAY_DATAGRAM_BYTES, RELAY_FRAME_BYTES
 from aspen.ratelimit import Rate
-from aspen.relay.core import (
-    Datagram,
-    DroppingQueue,
-    Gone,
-    Hub,
-    Observed,
-    Proof,
-    Refused,
-    RelayChallenge,
-    RelayLimits,
-    Welcome,
-    decode_frame,
-    encode_frame,
-    parse_relay_url,
-)
+from aspen.relay import core
+from aspen.relay.core import Datagram, Gone, Hub, Refused, RelayLimits, decode_frame, encode_frame
 
 _KEY = st.binary(min_size=32, max_size=32)
 _NAME = st.text("abcdefghijklmnopqrstuvwxyz0123456789.-:[]", max_size=261)
 FRAMES = st.one_of(
-    st.builds(RelayChallenge, _KEY, st.booleans()),
-    st.builds(Proof, _KEY, st.binary(min_size=64, max_size=64), _KEY, _NAME),
-    st.builds(Welcome, st.integers(0, 65_535), st.binary(min_size=16, max_size=16)),
-    st.builds(Observed, st.ip_addresses().map(str), st.integers(0, 65_535)),
+    st.builds(core.RelayChallenge, _KEY, st.booleans()),
+    st.builds(core.Proof, _KEY, st.binary(min_size=64, max_size=64), _KEY, _NAME),
+    st.builds(core.Welcome, st.integers(0, 65_535), st.binary(min_size=16, max_size=16)),
+    st.builds(core.Observed, st.ip_addresses().map(str), st.integers(0, 65_535)),
     st.builds(Datagram, _KEY, st.binary(min_size=1, max_size=RELAY_DATAGRAM_BYTES)),
     st.builds(Gone, _KEY),
     st.builds(Refused, st.text("abcdefghij_", max_size=32), st.text(max_size=200)),
 )
 
 
-@given(FRAMES)
-def test_what_is_encoded_decodes_to_the_same(frame):
+@given(FRAMES, st.data())
+def test_what_is_encoded_decodes_to_the_same_and_cut_off_never_to_another_kind(frame, data):
     encoded = encode_frame(frame)
     assert len(encoded) <= RELAY_FRAME_BYTES
     assert decode_frame(encoded) == frame
+    with suppress(RelayError):
+        assert type(decode_frame(encoded[: data.draw(st.integers(0, len(encoded) - 1))])) is type(frame)
 
 
 @given(st.binary(max_size=RELAY_FRAME_BYTES + 10))
@@ -51,16 +41,6 @@ def test_any_bytes_are_a_frame_or_refused(data):
     except RelayError:
         return
     assert decode_frame(encode_frame(frame)) == frame
-
-
-@given(FRAMES, st.data())
-def test_a_frame_that_is_cut_off_is_never_another_kind(frame, data):
-    encoded = encode_frame(frame)
-    cut = encoded[: data.draw(st.integers(0, len(encoded) - 1))]
-    try:
-        assert type(decode_frame(cut)) is type(frame)
-    except RelayError:
-        pass
 
 
 @pytest.mark.parametrize(
@@ -94,7 +74,7 @@ def test_refusals_say_what_is_wrong(data, code):
     ],
 )
 def test_the_url_of_a_relay(text, websocket, name):
-    url = parse_relay_url("iroh.relay_url", text)
+    url = core.parse_relay_url("iroh.relay_url", text)
     assert (url.websocket, url.name) == (websocket, name)
 
 
@@ -103,12 +83,12 @@ def test_the_url_of_a_relay(text, websocket, name):
 )
 def test_what_is_not_the_url_of_a_relay(text):
     with pytest.raises(ConfigError, match=r"iroh\.relay_url"):
-        parse_relay_url("iroh.relay_url", text)
+        core.parse_relay_url("iroh.relay_url", text)
 
 
 @given(st.lists(st.integers(1, 60), max_size=40), st.integers(60, 200))
 def test_a_queue_keeps_the_newest_that_fit(sizes, max_bytes):
-    queue = DroppingQueue(max_bytes)
+    queue = core.DroppingQueue(max_bytes)
     for number, size in enumerate(sizes):
         queue.push(bytes((number,)) * size)
     kept = [frame for frame in iter(queue.pop, None)]
@@ -118,13 +98,9 @@ def test_a_queue_keeps_the_newest_that_fit(sizes, max_bytes):
     assert queue.dropped == len(sizes) - len(kept)
 
 
-def _key(number: int) -> bytes:
-    return Identity.from_seed(bytes((number,)) * 32).endpoint_id
-
-
 def test_a_client_may_send_at_its_rate_and_no_more():
     hub = Hub(RelayLimits(datagrams=Rate(10, 5), bytes_=Rate(1_000, 2_000)))
-    one, two = hub.enter(_key(1), lambda: None), hub.enter(_key(2), lambda: None)
+    one, two = hub.enter(b"1" * 32, lambda: None), hub.enter(b"2" * 32, lambda: None)
     for _ in range(8):
         hub.forward(one, Datagram(two.endpoint_id, b"x"), now_s=0.0)
     assert (len(two.queue), hub.dropped["rate"]) == (5, 3)
@@ -140,27 +116,44 @@ def test_a_client_may_send_at_its_rate_and_no_more():
 def test_who_is_not_there_is_reported_to_the_sender():
     hub = Hub(RelayLimits())
     woken: list[int] = []
-    one = hub.enter(_key(1), lambda: woken.append(1))
-    hub.forward(one, Datagram(_key(9), b"x"), now_s=0.0)
+    one = hub.enter(b"1" * 32, lambda: woken.append(1))
+    hub.forward(one, Datagram(b"9" * 32, b"x"), now_s=0.0)
     frame = one.queue.pop()
-    assert frame is not None
-    assert decode_frame(frame) == Gone(_key(9))
+    assert decode_frame(frame) == Gone(b"9" * 32)
     assert (woken, hub.dropped["gone"], hub.forwarded) == ([1], 1, 0)
 
 
 def test_a_newer_connection_with_the_same_key_takes_the_place():
     hub = Hub(RelayLimits(clients=1))
-    older = hub.enter(_key(1), lambda: None)
-    newer = hub.enter(_key(1), lambda: None)
-    assert older.ended is not None
+    older = hub.enter(b"1" * 32, lambda: None)
+    newer = hub.enter(b"1" * 32, lambda: None)
     assert older.ended.code == "replaced"
     hub.leave(older)
     assert hub.sessions == [newer]
     with pytest.raises(RelayError) as caught:
-        hub.enter(_key(2), lambda: None)
+        hub.enter(b"2" * 32, lambda: None)
     assert caught.value.code == "full"
 
 
 def test_a_refusal_may_quote_what_is_no_text():
     refused = decode_frame(encode_frame(Refused("wrong_name", "this is caf\udce9")))
     assert refused == Refused("wrong_name", "this is caf?")
+
+
+@pytest.mark.parametrize(
+    ("names", "meant", "not_meant"),
+    [
+        (["R.example"], ["r.example", "r.example:8443", "r.example."], [""]),
+        (["r.example:8443"], ["r.example:8443", "r.example.:8443"], ["r.example"]),
+        (["r.example:443"], ["r.example"], ["r.example:3340"]),
+        (["192.0.2.1"], ["192.0.2.1:3340"], []),
+        (["::ffff:192.0.2.1"], ["192.0.2.1:3340"], []),
+        (["2001:db8::1"], ["[2001:db8:0:0::1]:3340"], ["[2001:db8::2]"]),
+        (["[2001:db8::1]"], ["[2001:db8::1]:3340"], []),
+        (["[2001:db8:0:0::1]:3340"], ["[2001:db8::1]:3340"], ["[2001:db8::1]", "[2001:db8::1]:3341"]),
+        (["*.example.com", "[", ":1"], [], ["m.example.com", "]:1"]),
+        ([], [], ["r.example"]),
+    ],
+)
+def test_what_a_relay_is_called(names, meant, not_meant):
+    assert [name for name in meant + not_meant if core.is_called(name, names)] == meant

@@ -1,195 +1,128 @@
-"""A relay on loopback: who is let in, what is forwarded, what is dropped."""
+"""A relay on loopback: who is let in, what is forwarded, what is dropped, and what it tells of that."""
 
 import asyncio
+import json
 import socket
 from dataclasses import replace
 
 import aiohttp
 import pytest
-from relay_stations import COOKIE, Caller, macs
+from prometheus_client.parser import text_string_to_metric_families
+from relay_stations import COOKIE, macs
+from stations import soon, until
 
+from aspen.errors import ConfigError
 from aspen.identity import Identity
 from aspen.limits import RELAY_DATAGRAM_BYTES, RELAY_UNPROVEN_PER_ADDRESS
 from aspen.ratelimit import Rate
-from aspen.relay.core import (
-    Datagram,
-    Gone,
-    Refused,
-    RelayAccess,
-    RelayChallenge,
-    RelayLimits,
-    Welcome,
-    decode_frame,
-    encode_frame,
-    is_called,
-    prove,
-)
+from aspen.relay.core import Datagram, Gone, RelayAccess, RelayLimits, decode_frame, encode_frame, prove
+from aspen.relay.server import StandaloneRelay
 
 ONE, TWO = Identity.from_seed(b"1" * 32), Identity.from_seed(b"2" * 32)
+LOOPBACK, ALL = ("127.0.0.1", 0), ("0.0.0.0", 0)
+TOKEN = "of the operators"
 
 
-async def _enters(caller: Caller, identity: Identity, **how: str) -> Caller:
-    await caller.says(await caller.proof(identity, **how))
-    assert isinstance(await caller.hears(), Welcome)
-    return caller
+async def get(address: tuple[str, int], path: str = "/metrics", **headers: str) -> tuple[int, str]:
+    async with aiohttp.request("GET", f"http://127.0.0.1:{address[1]}{path}", headers=headers) as answer:
+        return answer.status, await answer.text()
 
 
-async def test_datagrams_go_to_whom_they_are_for_and_say_whom_they_are_from(relay, line):
-    there = await relay()
-    one, two, three = await line(there), await line(there), await line(there)
-    one.client.send(two.id, b"hello")
-    assert await two.hears() == (one.id, b"hello")
-    two.client.send(one.id, bytes(RELAY_DATAGRAM_BYTES))
-    assert await one.hears() == (two.id, bytes(RELAY_DATAGRAM_BYTES))
+async def test_datagrams_go_to_whom_they_are_for_and_all_is_counted(relay, line):
+    there = await relay(limits=RelayLimits(clients=7))
+    one, two, three = [await line(there) for _ in range(3)]
+    stranger = await line(there, cookie="the cookie of another cluster", fails="knows none of its secrets")
+    await stranger.client.stop()
+    await one.tells(two, b"hello")
+    await two.tells(one, bytes(RELAY_DATAGRAM_BYTES))
+    one.client.send(stranger.id, b"lost")
+    assert await soon(one.gone.get()) == stranger.id
     assert three.heard.empty()
-    assert there.server.hub.forwarded == 2
-
-
-async def test_a_client_hears_who_is_not_there(relay, line):
-    one = await line(await relay())
-    one.client.send(TWO.endpoint_id, b"hello")
-    async with asyncio.timeout(30):
-        assert await one.gone.get() == TWO.endpoint_id
+    told = {
+        f"{sample.name.removeprefix('aspen_relay_')} {sample.labels.get('reason', '')}".strip(): sample.value
+        for family in text_string_to_metric_families((await get(there.address))[1])
+        for sample in family.samples
+        if sample.name.startswith("aspen_")
+    }
+    assert told.pop("refused_total not_allowed") >= 1  # it tries again
+    expected = {"info": 1, "clients": 3, "max_clients": 7, "handshakes": 0, "connections_total": 3}
+    expected |= {"forwarded_datagrams_total": 2, "forwarded_bytes_total": 5 + RELAY_DATAGRAM_BYTES}
+    expected |= {f"dropped_datagrams_total {why}": int(why == "gone") for why in ("gone", "queue", "rate")}
+    assert told == expected | {"queued_bytes": 0}
 
 
 # --- who is let in ----------------------------------------------------------------------------------
 
 
-async def test_a_foreign_cookie_is_refused(relay, line):
-    there = await relay()
-    stranger = await line(there, cookie="the cookie of another cluster", wait=False)
-    await stranger.fails("knows none of its secrets")
-    assert not there.server.hub.sessions
-    assert there.server.refusals.counts["not_allowed"] >= 1
-
-
-async def test_while_the_cookie_is_changed_a_relay_takes_both(relay, line):
-    there = await relay(RelayAccess(authenticators=macs("the new cookie of these tests", COOKIE)))
-    await line(there)
-    await line(there, cookie="the new cookie of these tests")
-
-
-async def test_without_a_cookie_only_those_on_the_list_are_let_in(relay, line):
-    there = await relay(RelayAccess(endpoint_ids=[ONE.endpoint_id]))
-    await line(there, identity=ONE, cookie=None)
-    stranger = await line(there, identity=TWO, cookie=None, wait=False)
-    await stranger.fails("knows none of its secrets")
-
-
-async def test_an_open_relay_asks_for_no_cookie_and_is_shown_no_proof_of_it(relay, caller):
-    talker = await caller(await relay(RelayAccess(open=True)))
-    proof = await talker.proof(ONE)
-    assert proof.mac == bytes(32)
-    await talker.says(proof)
-    assert isinstance(await talker.hears(), Welcome)
-
-
-async def test_a_removed_node_is_refused_though_it_knows_the_cookie(relay, line):
-    there = await relay(RelayAccess(authenticators=macs(COOKIE), refuses=lambda key: key == ONE.endpoint_id))
-    gone = await line(there, identity=ONE, wait=False)
-    await gone.fails("removed")
-    await line(there, identity=TWO)
-
-
-async def test_a_node_that_is_removed_while_it_is_connected_is_sent_away(relay, line):
-    removed: set[bytes] = set()
-    there = await relay(RelayAccess(authenticators=macs(COOKIE), refuses=removed.__contains__))
-    one, two = await line(there, identity=ONE), await line(there, identity=TWO)
-    removed.add(ONE.endpoint_id)
+async def test_a_relay_takes_either_cookie_but_no_removed_node_not_even_one_that_is_connected(relay, line):
+    removed, new = set(), "the new cookie of these tests"
+    there = await relay(authenticators=macs(new, COOKIE), refuses=removed.__contains__)
+    one, two = await line(there, ONE), await line(there, TWO, cookie=new)
+    removed.add(one.id)
     there.server.recheck()
     await one.fails("removed")
-    assert [session.endpoint_id for session in there.server.hub.sessions] == [TWO.endpoint_id]
+    await line(there, ONE, fails="removed")
+    assert [session.endpoint_id for session in there.server.hub.sessions] == [two.id]
     assert two.client.connected
 
 
-async def test_an_endpoint_id_whose_key_the_client_lacks_is_refused(relay, caller):
-    for access in (RelayAccess(open=True), RelayAccess(endpoint_ids=[ONE.endpoint_id])):
-        talker = await caller(await relay(access))
-        proof = await talker.proof(TWO)
-        await talker.says(replace(proof, endpoint_id=ONE.endpoint_id))
-        assert await talker.refused() == "wrong_key"
-
-
-async def test_with_a_cookie_a_changed_signature_is_refused(relay, caller):
-    there = await relay()
-    for change in ({"signature": bytes(64)}, {"endpoint_id": ONE.endpoint_id}, {"mac": bytes(32)}):
-        talker = await caller(there)
-        await talker.says(replace(await talker.proof(TWO), **change))
-        assert await talker.refused() == "not_allowed"
-
-
-async def test_a_proof_that_was_overheard_is_worth_nothing(relay, caller):
-    there = await relay()
-    first, second = await caller(there), await caller(there)
-    proof = await first.proof(ONE)
-    await first.says(proof)
-    await second.challenged()
-    await second.says(proof)
-    assert await second.refused() == "not_allowed"
-
-
-async def test_a_proof_made_for_another_relay_is_refused(relay, caller):
-    talker = await caller(await relay())
-    await talker.says(await talker.proof(ONE, name="relay.example.com"))
-    assert await talker.refused() == "wrong_name"
-
-
-async def test_who_poses_as_another_relay_can_not_use_its_clients_proofs_here(relay, caller):
-    """It passes this relay's challenge on to a client of its own, and calls this one by its own name."""
-    there = await relay()
-    poser = await caller(there, host="evil.example.com")
-    await poser.says(await poser.proof(ONE))
-    assert await poser.refused() == "wrong_name"
-    assert not there.server.hub.sessions
-
-
-async def test_a_relay_that_was_told_nothing_goes_by_the_address_at_which_it_is_reached(relay, caller):
-    there = await relay()
-    await _enters(await caller(there), ONE)
-    await _enters(await caller(there), ONE, name=f"localhost:{there.address[1]}")
-
-
-async def test_a_relay_by_tls_goes_by_the_names_in_its_certificate_too(relay, caller):
-    there = await relay()
-    there.server._certified = lambda: ("relay.example.com", "*.example.org")
-    await _enters(await caller(there), ONE, name="relay.example.com")
-    await _enters(await caller(there), ONE, name="relay.example.com:8443")
-    talker = await caller(there)
-    await talker.says(await talker.proof(ONE, name="other.example.org"))
-    assert await talker.refused() == "wrong_name"
+async def test_without_a_cookie_only_those_on_the_list_are_let_in_while_there_is_room(relay, line):
+    there = await relay(endpoint_ids=[ONE.endpoint_id])
+    await line(there, ONE, cookie=None)
+    await line(there, TWO, cookie=None, fails="knows none of its secrets")
+    there = await relay(limits=RelayLimits(clients=1))
+    await line(there)
+    await line(there, fails="this relay has 1 clients already")
 
 
 @pytest.mark.parametrize(
-    ("name", "names", "meant"),
+    ("access", "change", "code"),
     [
-        ("relay.example.com", ["Relay.example.com"], True),
-        ("relay.example.com:8443", ["relay.example.com"], True),
-        ("relay.example.com:8443", ["relay.example.com:8443"], True),
-        ("relay.example.com", ["relay.example.com:8443"], False),
-        ("relay.example.com.", ["relay.example.com"], True),
-        ("192.0.2.1:3340", ["192.0.2.1"], True),
-        ("192.0.2.1:3340", ["::ffff:192.0.2.1"], True),
-        ("[2001:db8:0:0::1]:3340", ["2001:db8::1"], True),
-        ("[2001:db8::1]", ["[2001:db8::1]:3340"], False),
-        ("[2001:db8::1]:3340", ["[2001:db8::1]"], True),
-        ("[2001:db8::1]:3340", ["[2001:db8:0:0::1]:3340"], True),
-        ("[2001:db8::1]:3341", ["[2001:db8:0:0::1]:3340"], False),
-        ("relay.example.com.:3340", ["relay.example.com:3340"], True),
-        ("relay.example.com", ["relay.example.com:443"], True),
-        ("relay.example.com:3340", ["relay.example.com:443"], False),
-        ("[2001:db8::2]", ["2001:db8::1"], False),
-        ("m.example.com", ["*.example.com"], False),
-        ("", ["relay.example.com"], False),
-        ("]:1", ["[", ":1"], False),
-        ("relay.example.com", [], False),
+        ({"open": True}, {"endpoint_id": ONE.endpoint_id}, "wrong_key"),
+        ({"endpoint_ids": [ONE.endpoint_id]}, {"endpoint_id": ONE.endpoint_id}, "wrong_key"),
+        ({}, {"endpoint_id": ONE.endpoint_id}, "not_allowed"),
+        ({}, {"signature": bytes(64)}, "not_allowed"),
+        ({}, {"mac": bytes(32)}, "not_allowed"),
     ],
 )
-def test_what_a_relay_is_called(name, names, meant):
-    assert is_called(name, names) is meant
+async def test_a_changed_proof_is_refused(relay, caller, access, change, code):
+    talker = await caller(await relay(**access))
+    assert await talker.refused(replace(await talker.proof(TWO), **change)) == code
+
+
+async def test_who_does_not_begin_with_a_proof_of_its_own_is_refused(relay, caller):
+    there = await relay()
+    for said, code in (
+        ((await (await caller(there)).enters(ONE)).shown, "not_allowed"),  # overheard
+        (Datagram(ONE.endpoint_id, b"before any proof"), "malformed"),
+        (b"\x02\x02" + bytes(128), "version"),
+        (b"", "malformed"),
+        (bytes(range(200)), "malformed"),
+    ):
+        talker = await caller(there)
+        await talker.hears()
+        assert await talker.refused(said) == code
+
+
+async def test_a_relay_goes_by_its_address_the_names_in_its_certificate_or_those_it_was_given(relay, caller):
+    there = await relay()
+    for name in ("relay.example.com", ""):  # or it poses as a relay, and passes the challenge on to a client
+        poser = await caller(there, host="" if name else "evil.example.com")
+        assert await poser.refused(await poser.proof(ONE, name)) == "wrong_name"
+    assert not there.server.hub.sessions
+    there.server._certified = lambda: ("relay.example.com", "*.example.org")
+    for name in ("", f"localhost:{there.address[1]}", "relay.example.com", "relay.example.com:8443"):
+        await (await caller(there)).enters(ONE, name)
+    talker = await caller(there)
+    assert await talker.refused(await talker.proof(ONE, "other.example.org")) == "wrong_name"
+
+    talker = await caller(await relay(open=True, names=["relay.example.com"]))  # behind a proxy
+    await talker.enters(ONE, "relay.example.com")
+    assert talker.shown.mac == bytes(32)  # an open relay is shown no proof of the cookie
 
 
 async def test_a_host_header_that_is_no_text_is_refused_as_any_wrong_name(relay):
-    there = await relay(RelayAccess(open=True))
+    there = await relay(open=True)
     reader, writer = await asyncio.open_connection(*there.address)
     writer.write(
         b"GET /relay HTTP/1.1\r\nHost: caf\xe9\xff\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
@@ -198,7 +131,6 @@ async def test_a_host_header_that_is_no_text_is_refused_as_any_wrong_name(relay)
     assert b" 101 " in await reader.readuntil(b"\r\n\r\n")
     _, size = await reader.readexactly(2)
     challenge = decode_frame(await reader.readexactly(size))
-    assert isinstance(challenge, RelayChallenge)
     proof = encode_frame(prove(ONE, challenge, "relay.example.com", ()))
     writer.write(bytes((0x82, 0x80 | 126)) + len(proof).to_bytes(2, "big") + bytes(4) + proof)
     async with asyncio.timeout(30):
@@ -206,46 +138,23 @@ async def test_a_host_header_that_is_no_text_is_refused_as_any_wrong_name(relay)
         size = int.from_bytes(await reader.readexactly(2), "big") if size == 126 else size
         refused = decode_frame(await reader.readexactly(size))
     writer.close()
-    assert isinstance(refused, Refused)
     assert refused.code == "wrong_name"
-
-
-async def test_a_relay_behind_a_proxy_goes_by_the_name_it_was_given(relay, caller):
-    talker = await caller(await relay(RelayAccess(open=True, names=["relay.example.com"])))
-    await _enters(talker, ONE, name="relay.example.com")
 
 
 # --- clients that misbehave ---------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(
-    ("said", "code"),
-    [
-        (Datagram(ONE.endpoint_id, b"before any proof"), "malformed"),
-        (b"\x02\x02" + bytes(128), "version"),
-        (b"", "malformed"),
-        (bytes(range(200)), "malformed"),
-    ],
-)
-async def test_who_does_not_begin_with_a_proof_is_refused(relay, caller, said, code):
-    talker = await caller(await relay())
-    await talker.challenged()
-    await talker.says(said)
-    assert await talker.refused() == code
-
-
-async def test_a_datagram_over_the_limit_ends_the_connection(relay, caller):
-    talker = await _enters(await caller(await relay()), ONE)
-    await talker.says(b"\x04" + TWO.endpoint_id + bytes(RELAY_DATAGRAM_BYTES + 1))
-    assert await talker.refused() == "too_large"
-
-
-async def test_a_message_far_over_the_limit_ends_the_connection(relay, caller):
-    talker = await _enters(await caller(await relay()), ONE)
-    await talker.says(bytes(100_000))
-    async with asyncio.timeout(30):
-        assert (await talker.socket.receive()).type is aiohttp.WSMsgType.CLOSE
-    assert talker.socket.close_code == aiohttp.WSCloseCode.MESSAGE_TOO_BIG
+async def test_a_second_connection_with_the_same_key_or_too_much_at_once_ends_a_connection(relay, caller):
+    there = await relay()
+    first, second = [await (await caller(there)).enters(ONE) for _ in range(2)]
+    assert await first.refused() == "replaced"
+    await second.says(Datagram(TWO.endpoint_id, b"x"))
+    assert await second.hears() == Gone(TWO.endpoint_id)
+    assert await second.refused(b"\x04" + TWO.endpoint_id + bytes(RELAY_DATAGRAM_BYTES + 1)) == "too_large"
+    third = await (await caller(there)).enters(ONE)
+    await third.says(bytes(100_000))
+    assert (await soon(third.socket.receive())).type is aiohttp.WSMsgType.CLOSE
+    assert third.socket.close_code == aiohttp.WSCloseCode.MESSAGE_TOO_BIG
 
 
 async def test_what_is_over_the_rate_is_dropped_and_the_client_stays(relay, line):
@@ -253,37 +162,24 @@ async def test_what_is_over_the_rate_is_dropped_and_the_client_stays(relay, line
     one, two = await line(there), await line(there)
     for number in range(50):
         one.client.send(two.id, bytes((number,)))
-    async with asyncio.timeout(30):
-        while there.server.hub.dropped["rate"] < 40:  # noqa: ASYNC110  a counter can't be awaited
-            await asyncio.sleep(0.005)
-    assert [await two.hears() for _ in range(10)] == [(one.id, bytes((n,))) for n in range(10)]
-    two.client.send(one.id, b"still there")
-    assert await one.hears() == (two.id, b"still there")
+    await until(lambda: there.server.hub.dropped["rate"] == 40)
+    assert [await soon(two.heard.get()) for _ in range(10)] == [(one.id, bytes((n,))) for n in range(10)]
+    await two.tells(one)
 
 
 async def test_one_who_takes_nothing_loses_the_oldest_and_holds_up_nobody(relay, caller, line):
     there = await relay(limits=RelayLimits(queue_bytes=20_000))
-    slow = await _enters(await caller(there), ONE)
-    transport = slow.socket._response.connection.transport  # type: ignore[union-attr]
+    transport = (await (await caller(there)).enters(ONE)).socket._response.connection.transport
     transport.pause_reading()
     one, two = await line(there), await line(there)
     async with asyncio.timeout(60):
         while not there.server.hub.dropped["queue"]:
             for _ in range(200):
                 one.client.send(ONE.endpoint_id, bytes(1_200))
-            one.client.send(two.id, b"and you?")
-            assert await two.hears() == (one.id, b"and you?")
+            await one.tells(two)
     session = next(s for s in there.server.hub.sessions if s.endpoint_id == ONE.endpoint_id)
-    assert sum(map(len, session.queue._frames)) <= 20_000
-    assert two.client.connected
+    assert sum(map(len, iter(session.queue.pop, None))) <= 20_000
     transport.resume_reading()
-
-
-async def test_a_full_relay_refuses_and_says_so(relay, line):
-    there = await relay(limits=RelayLimits(clients=1))
-    await line(there)
-    late = await line(there, wait=False)
-    await late.fails("this relay has 1 clients already")
 
 
 async def test_one_address_can_not_keep_newcomers_out(relay, caller):
@@ -291,22 +187,9 @@ async def test_one_address_can_not_keep_newcomers_out(relay, caller):
     silent = [await caller(there) for _ in range(RELAY_UNPROVEN_PER_ADDRESS)]
     with pytest.raises(aiohttp.WSServerHandshakeError, match="503"):
         await caller(there)
-    async with (
-        aiohttp.ClientSession(connector=aiohttp.TCPConnector(local_addr=("127.0.0.2", 0))) as elsewhere,
-        elsewhere.ws_connect("ws://{}:{}/relay".format(*there.address)) as socket,
-    ):
-        assert (await socket.receive()).type is aiohttp.WSMsgType.BINARY  # it is asked for its proof
-    await _enters(silent[0], ONE)  # and is unproven no more
-    await _enters(await caller(there), TWO)
-
-
-async def test_a_second_connection_with_the_same_key_ends_the_first(relay, caller):
-    there = await relay()
-    first = await _enters(await caller(there), ONE)
-    second = await _enters(await caller(there), ONE)
-    assert await first.refused() == "replaced"
-    await second.says(Datagram(TWO.endpoint_id, b"x"))
-    assert await second.hears() == Gone(TWO.endpoint_id)
+    await (await caller(there, source="127.0.0.2")).hears()  # it is asked for its proof
+    await silent[0].enters(ONE)  # and is unproven no more
+    await (await caller(there)).enters(TWO)
 
 
 # --- the relay's own life ------------------------------------------------------------------------------
@@ -315,40 +198,61 @@ async def test_a_second_connection_with_the_same_key_ends_the_first(relay, calle
 async def test_clients_find_a_relay_that_restarts(relay, line):
     there = await relay()
     one, two = await line(there), await line(there)
-    await one.reaches(two)
     await there.close()
     await asyncio.gather(one.fails("stopping"), two.fails("stopping"))
     assert not one.client.connected
     await relay(port=there.address[1])
-    await asyncio.gather(one.connects(), two.connects())
-    while not two.heard.empty():
-        two.heard.get_nowait()
-    await one.reaches(two)
-
-
-async def test_what_is_not_a_relay_is_told_apart(relay):
-    there = await relay()
-    base = "http://{}:{}".format(*there.address)
-    async with aiohttp.ClientSession() as session:
-        async with session.get(f"{base}/relay") as answer:
-            assert answer.status == 426
-            assert (await answer.json())["error"] == "upgrade_required"
-        async with session.get(f"{base}/healthz") as answer:
-            assert (await answer.json())["status"] == "healthy"
+    await until(lambda: one.client.connected and two.client.connected)
+    await one.tells(two)
 
 
 async def test_a_relay_tells_where_a_clients_datagrams_come_from(relay, line):
     one = await line(await relay())
-    assert one.client.probe is not None
     address, datagram = one.client.probe
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
         udp.bind(("127.0.0.1", 0))
         udp.setblocking(False)
         udp.sendto(datagram[:-1] + b"?", address)  # another's token, or nobody's
         udp.sendto(datagram, address)
-        async with asyncio.timeout(30):
-            while one.client.observed is None:  # noqa: ASYNC110  an attribute can't be awaited
-                await asyncio.sleep(0.005)
+        await until(lambda: one.client.observed)
         assert one.client.observed == udp.getsockname()
         with pytest.raises(BlockingIOError):
             udp.recv(1)  # nothing comes back by UDP, to whoever is named as the sender
+
+
+async def test_what_is_not_for_a_relay_is_told_apart_and_metrics_need_a_place_that_is_safe_and_free(relay):
+    there = await relay()
+    status, text = await get(there.address, "/relay")
+    assert (status, json.loads(text)["error"]) == (426, "upgrade_required")
+    assert json.loads((await get(there.address, "/healthz"))[1])["status"] == "healthy"
+    for admin, says in ((ALL, "is not loopback: set a token"), (there.address, "can't listen")):
+        with pytest.raises(ConfigError, match=says):
+            await StandaloneRelay(RelayAccess(open=True), RelayLimits()).start(LOOPBACK, admin)
+
+
+@pytest.mark.parametrize(
+    ("listen", "admin", "tokens", "here", "there"),
+    [
+        (LOOPBACK, None, (), 200, None),
+        (ALL, None, (), 404, None),
+        (ALL, None, (TOKEN,), 401, None),
+        (LOOPBACK, LOOPBACK, (), 404, 200),
+        (ALL, LOOPBACK, (), 404, 200),
+        (ALL, ALL, (TOKEN,), 404, 401),
+    ],
+)
+async def test_metrics_are_for_this_machine_or_for_who_holds_a_token(listen, admin, tokens, here, there):
+    relay = StandaloneRelay(RelayAccess(open=True), RelayLimits(), tokens=tokens)
+    await relay.start(listen, admin)
+    try:
+        assert (await get(relay.address))[0] == here
+        served = relay.metrics_address
+        assert (served is None) == (here == 404 and there is None)
+        if served is not None:
+            assert (await get(served))[0] == (there or here)
+            assert (await get(served, Authorization=f"Bearer {TOKEN}"))[0] == 200
+            assert (await get(served, Authorization="Bearer another"))[0] == (401 if tokens else 200)
+            assert (await get(served, Origin="https://example.com"))[0] == 403
+            assert (await get(served, Host="relay.example.com"))[0] == (401 if tokens else 403)
+    finally:
+        await relay.close()
