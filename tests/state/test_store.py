@@ -183,7 +183,8 @@ def test_others_can_read_nothing_and_folders_that_they_could_are_tightened(tmp_p
         assert modes(data, "state-1/data.mdb", "state-1/lock.mdb", STATUS_PAGE_FILE) == [0o600] * 3
         for folder in (data, data / "state-1"):
             folder.chmod(0o755)
-    Identity.load_or_create(tmp_path / "keys" / "identity.key")
+    identity = Identity.load_or_create(tmp_path / "keys" / "identity.key")
+    assert repr(identity) == f"Identity({identity.z32})"  # nothing secret
     assert modes(tmp_path, "keys") == [0o700]
 
 
