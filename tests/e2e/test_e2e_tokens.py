@@ -167,6 +167,7 @@ def test_tokens_are_listed_without_their_secrets(node):
     for wrong in ({"read": ["zones:x"]}, {}, {"reads": ["cluster"]}, {"read": ["zone:a..b"]}):
         assert (refused := ask(node, ADMIN, "PUT", "/v1/tokens/wrong", wrong)).status == 400
     assert "a..b" in refused.json["reason"]
+    assert ask(node, ADMIN, "PUT", "/v1/tokens/No.Name", {"read": ["cluster"]}).status == 400
 
 
 def test_a_tsig_key_changes_only_what_its_rules_name(node):

@@ -1,6 +1,7 @@
 """A write whose client is gone isn't begun; one whose client only sends no more is, and answered."""
 
 import asyncio
+import io
 import socket
 import struct
 from typing import Any
@@ -9,6 +10,7 @@ import pytest
 import structlog
 from http_fakes import within
 
+from aspen.http.server.presence import _Begun
 from aspen.tracing import check_client
 
 TOKEN = "whose socket it was, nobody knows once it is closed"
@@ -60,3 +62,11 @@ async def test_who_sends_no_more_is_served_and_reads_a_whole_answer(serve, clust
     assert answer.startswith(f"HTTP/{version} 200 OK\r\n".encode())
     assert answer.endswith(b'{"revision":1,"changed":1}')
     assert len(asked) == len(cluster.commands) == 1
+
+
+def test_only_the_first_byte_was_sent_ahead():
+    """Whether aiohttp writes an answer in parts depends on the version of Python."""
+    begun = _Begun(io.BytesIO())
+    begun.writelines([b"HTTP", b"/1.1"])
+    begun.write(b" 200")
+    assert begun.getvalue() == b"TTP/1.1 200"
