@@ -157,7 +157,11 @@ async def test_a_member_that_can_not_say_may_have_let_it_in(nodes, member, monke
     """The key is kept then: it is a member's."""
     add_learner = member.consensus.control.add_learner
 
+    overtaken = [ControlPlaneError.InvalidRequest("another node has got that id")]
+
     async def goes_unheard(*arguments) -> None:
+        if overtaken:  # then it looks again
+            raise overtaken.pop()
         await add_learner(*arguments)
         raise ControlPlaneError.OutcomeUnknown("no majority has answered in time")
 
@@ -321,6 +325,8 @@ async def test_strangers_are_few_and_each_has_its_own_time(member, stranger, mon
     silent = await stranger()
     await until(lambda: silent.endpoint.refusals["timeout"], "who asks nothing is sent away")
     assert all(each.endpoint.reaches(each.there) for each in patient)
+    mute = await patient[0].channel.open_stream(silent.there)
+    assert "could not handle the request in time" in decode_answer(await soon(mute.receive())).reason
     assert (await patient[0].asks()).code == "malformed"
     await patient[0].is_there(False)  # it was answered, and stays too long
     assert len(member.join_server._ticket_clients) == len(patient) - 1

@@ -75,7 +75,7 @@ async def bombard(target, rng, real, count):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("doors", "count"), [("as they are", 600), ("wide open", 150)])
+@pytest.mark.parametrize(("doors", "count"), [("as they are", 1_000), ("wide open", 150)])
 async def test_garbage_neither_crashes_nor_leaks_nor_disturbs(station, b, monkeypatch, doors, count):
     if doors == "wide open":  # so that everything reaches the parsers
         for bound in ("NET_RETRY_ABOVE", "NET_UNAUTHENTICATED", "NET_CONNECTIONS"):
@@ -164,3 +164,12 @@ async def test_frames_and_streams_arrive_in_order_and_once_over_a_bad_network(st
     await until(lambda: not a.streams() and not b.streams(), "every end is heard of at last")
     assert b.heard.empty()
     assert len(lost) > 10
+
+
+async def test_rfc9000_6_1_an_unknown_version_is_answered_and_a_version_negotiation_is_not(b):
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
+        client.setblocking(False)
+        for version, ids in ((0, b"negotiat"), (0x0A0A0A0A, b"unknown!")):
+            client.sendto(b"\xc0" + version.to_bytes(4, "big") + (b"\x08" + ids) * 2 + bytes(1200), b.address)
+        answer = await soon(asyncio.get_running_loop().sock_recv(client, 2_000))
+    assert answer[1:14] == bytes(4) + b"\x08unknown!"
