@@ -1,14 +1,11 @@
 """A primary over zones in memory, with a proposer that remembers; used by tests of transfer and update."""
 
-from __future__ import annotations
-
 import asyncio
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-import dns.name
-import dns.rdataclass
 import dns.zone
 from dns_zones import MemoryZones
 
@@ -117,15 +114,18 @@ def make_primary(
     now_s: Callable[[], float] | None = None,
     **options: Any,
 ) -> Primary:
-    import time
-
     held = MemoryZones(zones)
     view = View.build(NoRecords(), DnsSettings(), held)
-    return Primary(
-        held,  # type: ignore[arg-type]  # the zones in it remember
-        {key.name: key for key in keys},
-        proposer or RecordingProposer(),
-        lambda: view,
-        now_s or time.time,
-        **options,
-    )
+    named = {key.name: key for key in keys}
+    return Primary(held, named, proposer or RecordingProposer(), lambda: view, now_s or time.time, **options)
+
+
+async def streamed(primary: Primary, query: bytes) -> list[bytes]:
+    """The messages with which it answers by TCP."""
+    sent: list[bytes] = []
+
+    async def send(message: bytes) -> None:
+        sent.append(message)
+
+    await primary.stream(query, ("127.0.0.1", 1), send)
+    return sent

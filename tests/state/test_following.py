@@ -8,25 +8,13 @@ from zone_world import SOA, World, a, add, basics, n, remove, soa
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.state.store.memory import MemoryStore
-from aspen.state.zones.commands import (
-    StagedContent,
-    StagedZone,
-    ZoneActivate,
-    ZoneConfigure,
-    ZoneDelete,
-    ZoneEdit,
-    ZoneFollow,
-    ZoneNotice,
-    ZonePresigned,
-    ZoneRefresh,
-    ZoneSign,
-    ZoneStatus,
-    ZoneUnsign,
-)
+from aspen.state.zones import commands
+from aspen.state.zones.commands import StagedContent, StagedZone, ZoneFollow, ZoneNotice, ZoneStatus
 
 ZONE = "example.com."
 APEX = n(ZONE)
 PRIMARY = "192.0.2.1#transfer.example"
+WWW, NEW = a("www.example.com.", "192.0.2.1"), a("new.example.com.", "192.0.2.2")
 
 
 @pytest.fixture
@@ -51,30 +39,28 @@ def follow(world: World, *records: ZoneRecord, serial: int = 7, replace: bool = 
 
 
 def refresh(world: World, serial: int, notices: int = 0, **what: Any) -> Any:
-    return world.do(ZoneRefresh(APEX, world.zone(ZONE).zone_id, serial, notices, **what))
+    return world.do(commands.ZoneRefresh(APEX, world.zone(ZONE).zone_id, serial, notices, **what))
 
 
 def test_a_copy_keeps_the_serial_of_its_primary(world):
     world.create(ZONE, a("old.example.com.", "192.0.2.9"), serial=100, settings=ZoneSettings(default_ttl_s=5))
-    assert follow(world, a("www.example.com.", "192.0.2.1")).status is ZoneStatus.EXISTS
-    done = follow(world, a("www.example.com.", "192.0.2.1"), replace=True)
+    assert follow(world, WWW).status is ZoneStatus.EXISTS
+    done = follow(world, WWW, replace=True)
     assert (done.status, done.serial, done.changed) == (ZoneStatus.DONE, 7, 4)
     zone = world.zone(ZONE)
     assert (zone.serial, zone.primaries, zone.settings.default_ttl_s) == (7, (PRIMARY,), 5)
     assert zone.differences(100) is None, "secondaries of the old zone can't go back by a difference"
     assert zone.node(n("old.example.com.")) is None
     followed = zone.followed
-    assert followed is not None
     timers = followed.state.refresh_s, followed.state.retry_s, followed.state.expire_s
     assert (timers, followed.state.refreshed_at_ms) == ((7_200, 900, 1_209_600), world.time_ms)
 
 
 def test_a_difference_is_applied_exactly_or_not_at_all(world):
-    www, new = a("www.example.com.", "192.0.2.1"), a("new.example.com.", "192.0.2.2")
-    follow(world, www)
-    removed, added = (soa(ZONE, 7), www), (soa(ZONE, 9), new)
+    follow(world, WWW)
+    removed, added = (soa(ZONE, 7), WWW), (soa(ZONE, 9), NEW)
     assert refresh(world, 6, removed=removed, added=added).status is ZoneStatus.CONFLICT
-    wrong = refresh(world, 7, removed=(soa(ZONE, 7), new), added=added)
+    wrong = refresh(world, 7, removed=(soa(ZONE, 7), NEW), added=added)
     assert (wrong.status, wrong.rule) == (ZoneStatus.REFUSED, "not-exact")
     assert refresh(world, 7, removed=(soa(ZONE, 7),), added=(soa(ZONE, 7),)).rule == "serial"
     signature = ZoneRecord(APEX, 46, 300, bytes(18) + APEX + b"x")
@@ -82,42 +68,40 @@ def test_a_difference_is_applied_exactly_or_not_at_all(world):
     assert world.zone(ZONE).serial == 7
     done = refresh(world, 7, removed=removed, added=added)
     assert (done.status, done.serial) == (ZoneStatus.DONE, 9)
-    assert world.records(ZONE) == {record for record in (*basics(ZONE), new) if record.rrtype != SOA}
+    assert world.records(ZONE) == {record for record in (*basics(ZONE), NEW) if record.rrtype != SOA}
     (difference,) = world.zone(ZONE).differences(7) or ()
     assert (difference.removed, difference.added) == (removed, added), "it is passed on as it came"
 
 
 def test_a_whole_zone_replaces_the_copy_and_leaves_a_difference(world):
-    www, new = a("www.example.com.", "192.0.2.1"), a("new.example.com.", "192.0.2.2")
-    follow(world, www)
-    assert refresh(world, 7, content=staged(world, *basics(ZONE, 12), new)).serial == 12
+    follow(world, WWW)
+    assert refresh(world, 7, content=staged(world, *basics(ZONE, 12), NEW)).serial == 12
     (difference,) = world.zone(ZONE).differences(7) or ()
-    assert set(difference.removed) == {soa(ZONE, 7), www}
-    assert set(difference.added) == {soa(ZONE, 12), new}
+    assert set(difference.removed) == {soa(ZONE, 7), WWW}
+    assert set(difference.added) == {soa(ZONE, 12), NEW}
 
 
 def test_nobody_else_changes_a_copy(world):
     follow(world)
     zone_id = world.zone(ZONE).zone_id
-    www = a("www.example.com.", "192.0.2.1")
     content = staged_content(world, *basics(ZONE, 20))
     for command in (
-        ZoneEdit(APEX, (add(www),)),
-        ZoneActivate(content.stage_id, 1),
-        ZoneSign(APEX, zone_id, 7, content, (), ()),
-        ZonePresigned(APEX, content, content),
-        ZoneUnsign(APEX),
+        commands.ZoneEdit(APEX, (add(WWW),)),
+        commands.ZoneActivate(content.stage_id, 1),
+        commands.ZoneSign(APEX, zone_id, 7, content, (), ()),
+        commands.ZonePresigned(APEX, content, content),
+        commands.ZoneUnsign(APEX),
     ):
         refused = world.do(command)
         assert (refused.status, refused.rule) == (ZoneStatus.REFUSED, "copy")
         assert "192.0.2.1: change it there" in refused.reason
         assert "transfer.example" not in refused.reason
-    assert world.update(ZONE, add(www), strict=False).rcode == 5
-    assert world.do(ZoneConfigure(APEX, ZoneSettings(notify=("192.0.2.9",)))).status is ZoneStatus.DONE
+    assert world.update(ZONE, add(WWW), strict=False).rcode == 5
+    assert world.do(commands.ZoneConfigure(APEX, ZoneSettings(notify=("192.0.2.9",)))).status == "done"
     assert world.zone(ZONE).primaries == (PRIMARY,)
     assert world.do(ZoneFollow(APEX, ())).status is ZoneStatus.DONE
     assert world.do(ZoneFollow(APEX, ())).rule == "not-followed"
-    assert world.update(ZONE, add(www), remove(www), add(www)).serial == 8
+    assert world.update(ZONE, add(WWW), remove(WWW), add(WWW)).serial == 8
     assert world.zone(ZONE).followed is None
     assert refresh(world, 8).status is ZoneStatus.CONFLICT, "a transfer that was under way counts no more"
 
@@ -132,7 +116,6 @@ def test_an_expired_zone_comes_back_by_a_refresh(world):
     world.do(ZoneNotice(APEX, zone_id, expired=True))
     assert world.dns_changed
     followed = world.zone(ZONE).followed
-    assert followed is not None
     assert (followed.expired, followed.state.notices, followed.state.handled) == (True, 1, 0)
     assert (followed.state.error, followed.state.failed_at_ms) == ("no answer", world.time_ms - 1)
     before = world.zone(ZONE).edition
@@ -140,11 +123,10 @@ def test_an_expired_zone_comes_back_by_a_refresh(world):
     assert world.dns_changed
     assert world.zone(ZONE).edition != before
     followed = world.zone(ZONE).followed
-    assert followed is not None
     assert (followed.expired, followed.state.error, followed.state.handled) == (False, "", 1)
     refresh(world, 7)
     assert not world.dns_changed
-    world.do(ZoneDelete(APEX))
+    world.do(commands.ZoneDelete(APEX))
     world.create(ZONE)
     assert world.zone(ZONE).followed is None
 
