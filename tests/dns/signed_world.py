@@ -1,25 +1,26 @@
 """A node's zones with signing, over a store in a folder, and what others' programs say of them."""
 
-from __future__ import annotations
-
 import asyncio
 import random
+import re
 import shutil
 import subprocess
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-import dns.name
 import dns.rdata
-import dns.rdataclass
+import pytest
 from one_member import OneMember
+from packets import MemoryRecords
 
+from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.answer.zone_check import check_signatures
 from aspen.dns.client import Server
 from aspen.dns.dnssec.records import DS, RRSIG, original_ttl
+from aspen.dns.primary.authoring import ZoneAuthor
 from aspen.dns.primary.other_servers import ServerAnswer
 from aspen.dns.primary.security import ZoneSecurity
 from aspen.dns.primary.signing import Drafts, KeyStore
@@ -29,26 +30,30 @@ from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import A
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.authored_text import SOA_TIMES
+from aspen.dns.zones.authored_text import SOA_TIMES, NewZone, RecordChange, RecordSet
 from aspen.dns.zones.rules import NS, ZoneRecord
 from aspen.dns.zones.zone import make_rrset
-from aspen.errors import ProposalError
+from aspen.errors import ProposalError, ZoneError
 from aspen.identity import ClusterSecrets
 from aspen.limits import DNSSEC_CLOCKS_S, DNSSEC_DNSKEY_TTL_S, DNSSEC_REFRESH_S
 from aspen.state.commands import Command, Result
 from aspen.state.level import CLUSTER_SETTING, LEVEL
 from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.state.store.environment import Store
-from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneResult
+from aspen.state.zones.commands import ChangeKind, RecordUpdate
 from aspen.state.zones.reader import LmdbZone
 from aspen.tls.certificates import Box
 
 ZONE = "example.com"
+APEX = name_from_text(ZONE)
+HOUR_S, DAY_S = 3_600, 86_400
 COOKIE = "a cookie for signing zones, long enough"
 SPREAD_S = sum(SOA_TIMES[:2]) + DNSSEC_CLOCKS_S
 """Until secondaries that miss NOTIFY have a change."""
 PUBLISHED_S = SPREAD_S + DNSSEC_DNSKEY_TTL_S
-_LABELS = ["a", "b", "*", "a.a", "b.a", "a.b", "x.a.b", "*.b", "c.x.a.b", "z"]
+FILE_HEAD = "@ 300 SOA ns1 hostmaster 7 3600 600 86400 300\n@ 300 NS ns1\nns1 300 A 192.0.2.53\n"
+_RECORD = re.compile(r"(\S+)(?: (\d+))?(?: (\S+))?(?: (.*))?")
+LABELS = ["a", "b", "*", "a.a", "b.a", "a.b", "x.a.b", "*.b", "c.x.a.b", "z"]
 
 
 class ParentZone:
@@ -82,10 +87,12 @@ class ParentZone:
 
 
 class SignedWorld(OneMember):
-    """One member's state machine as a `Proposer`, and what a node puts around it. `now_s` is its clock."""
+    """One member, and what a node puts around it. `now_s` is its clock. Records are given as
+    `name [TTL] type data [| data]`."""
 
     def __init__(self, folder: Path, origins: Sequence[bytes] = (), now_s: float | None = None) -> None:
         super().__init__(Store.open(folder, map_bytes=256 * 1_048_576))
+        self.folder = folder
         self.settings = LmdbSettings(self.store)
         self.now_s = time.time() if now_s is None else now_s
         self.leader_s = 0.0
@@ -96,17 +103,11 @@ class SignedWorld(OneMember):
         self.keys = KeyStore(self.settings, Box(ClusterSecrets.of([COOKIE])))
         self.drafts = Drafts(self.store, self.keys, lambda: self.now_s)
         self.proposer = SigningProposer(self, self.store, self.drafts)
+        self.author = ZoneAuthor(self.proposer, self.zones)
         self.parent = ParentZone()
         self.lead_anew()
-        self.security = ZoneSecurity(
-            self.proposer,
-            self.zones,
-            self.settings,
-            self.keys,
-            self.rollovers,
-            origins,
-            lambda: self.now_s,
-        )
+        parts = self.proposer, self.zones, self.settings, self.keys, self.rollovers
+        self.security = ZoneSecurity(*parts, origins, lambda: self.now_s)
         self.apply(SettingPut(CLUSTER_SETTING, str(LEVEL).encode()))
 
     def lead_anew(self) -> None:
@@ -119,33 +120,60 @@ class SignedWorld(OneMember):
         self.time_ms = int((self.now_s + self.leader_s) * 1_000)
         return super().apply(*commands)
 
-    def try_out(self, command: bytes) -> str:
-        """What a command would come to. Nothing is changed."""
-        txn = self.store.environment.begin(write=True)
-        try:
-            self.machine.begin(txn)
-            result = self.machine.apply(txn, self.index + 1, int(self.now_s * 1_000), command)
-        finally:
-            txn.abort()
-        return result.status if isinstance(result, ZoneResult) else type(result).__name__.lower()
-
     async def propose(self, command: Command) -> Result:
         if self.delay:
             await asyncio.sleep(self.delay)
         return await super().propose(command)
 
-    async def renew(self) -> None:
+    async def renew(self, after_s: float = 0, times: int = 1) -> None:
         """What the leader does from time to time."""
-        for duty in (self.renewal, self.rollovers):
-            with suppress(ProposalError):  # as the housekeeper
-                await duty.run(int(self.now_s * 1_000), 0)
+        for _ in range(times):
+            self.now_s += after_s
+            for duty in (self.renewal, self.rollovers):
+                with suppress(ProposalError):  # as the housekeeper
+                    await duty.run(int(self.now_s * 1_000), 0)
 
-    def zone(self, apex: str) -> LmdbZone:
-        zone = self.zones.get(name_from_text(apex))
-        assert zone is not None
-        return zone
+    async def create(self, *records: str, zone: str = ZONE, servers: tuple[str, ...] = ("ns1",)) -> None:
+        fields = [_RECORD.findall(line)[0] for line in ("ns1 A 192.0.2.53", *records)]
+        sets = tuple(RecordSet(name, rrtype, int(ttl or 300), (data,)) for name, ttl, rrtype, data in fields)
+        await self.author.create(NewZone(zone, servers, records=sets))
 
-    def served(self, apex: str) -> list[ZoneRecord]:
+    async def signed(self, *records: str, zone: str = ZONE) -> Any:
+        await self.create(*records, zone=zone)
+        status = await self.security.secure(name_from_text(zone))
+        assert status.signed
+        return status
+
+    async def change(self, *lines: str, zone: str = ZONE) -> Any:
+        """Each line is `set`, `add` or `delete`, and a record."""
+        changes = []
+        for op, record in (line.split(" ", 1) for line in lines):
+            name, ttl, rrtype, data = _RECORD.findall(record)[0]
+            given = rrtype, data and tuple(data.split(" | ")), ttl and int(ttl)
+            changes.append(RecordChange(op, name, *filter(None, given)))
+        return await self.author.change(name_from_text(zone), changes)
+
+    async def bring_in(self, file: str, zone: str = ZONE, *, presigned: bool = False) -> Any:
+        async def pieces() -> AsyncIterator[bytes]:
+            yield file.encode()
+
+        return await self.author.bring_in(name_from_text(zone), pieces(), presigned=presigned)
+
+    async def status(self, zone: str = ZONE) -> Any:
+        return await self.security.status(name_from_text(zone))
+
+    async def told(self, after_s: float = 0, times: int = 1) -> str:
+        """What the operator hears of the next step when this time has passed."""
+        await self.renew(after_s, times)
+        return (await self.status()).next
+
+    def zone(self, apex: str = ZONE) -> LmdbZone:
+        return self.zones.existing(name_from_text(apex))
+
+    def node(self, name: str, zone: str = ZONE) -> dict[int, RRset]:
+        return dict(self.zone(zone).node(name_from_text(name)) or {})
+
+    def served(self, apex: str = ZONE) -> list[ZoneRecord]:
         """All records that a transfer has."""
         return [
             ZoneRecord(owner, rrtype, original_ttl(rdata) if rrtype == RRSIG else rrset.ttl, rdata)
@@ -154,11 +182,65 @@ class SignedWorld(OneMember):
             for rdata in rrset.rdatas
         ]
 
+    def published(self, rrtype: int) -> set[bytes]:
+        return {record.rdata for record in self.served() if record.rrtype == rrtype}
+
+    def view(self, now_s: float | None = None) -> View:
+        view = View.build(MemoryRecords(), DnsSettings(), self.zones)
+        view.touch.now_s = int(now_s or self.now_s)
+        return view
+
+    def verify(self, program: str, *options: str) -> None:
+        """Have a program of another maker verify the whole zone, if it is installed."""
+        (self.folder / "served").write_text(master_file(self.served()))
+        if found(program):
+            run(self.folder, program, *options, "served")
+
+    def check(self) -> None:
+        """The zone is valid at the world's time, for us and for others."""
+        assert not list(filter(None, check_signatures(self.zone(), int(self.now_s), renewed=True)))
+        self.verify("ldns-verify-zone", "-t", time.strftime("%Y%m%d%H%M%S", time.gmtime(self.now_s)))
+        self.verify("kzonecheck", "-d", "on", "-t", str(int(self.now_s)), "-o", ZONE)
+        # It goes by the real time, at which signatures of the last days are valid, too.
+        if -60 < time.time() - self.now_s < DNSSEC_REFRESH_S:
+            self.verify("dnssec-verify", "-z", "-o", ZONE)
+
+
+@pytest.fixture
+def world(tmp_path):
+    world = SignedWorld(tmp_path / "store")
+    yield world
+    world.store.close()
+
+
+class Copy:
+    """A secondary that follows by IXFR (RFC 1995 §4): nothing may be removed that isn't there."""
+
+    def __init__(self, world: SignedWorld) -> None:
+        self._world, self._serial, self._records = world, world.zone().serial, set(world.served())
+
+    def follow(self) -> None:
+        for step in self._world.zone().differences(self._serial) or ():
+            assert self._records >= set(step.removed)
+            self._records -= set(step.removed)
+            assert self._records.isdisjoint(step.added)
+            self._records |= set(step.added)
+        self._serial = self._world.zone().serial
+        assert self._records == set(self._world.served())
+
+
+def refused(reason: str | None = None) -> Any:
+    return pytest.raises(ZoneError.RuleBroken, match=reason)
+
+
+def hosts(count: int, ttl_s: int = 300) -> list[str]:
+    return [f"h{number} {ttl_s} A 192.0.2.1" for number in range(count)]
+
 
 def random_changes(rng: random.Random, apex: str) -> tuple[RecordUpdate, ...]:
     """Changes of hosts, wildcards and delegations of a zone, at a few names below each other."""
     changes = []
-    for label in rng.sample(_LABELS, rng.randint(1, 3)):
+    for label in rng.sample(LABELS, rng.randint(1, 3)):
         owner = name_from_text(f"{label}.{apex}")
         kind = rng.randrange(6)
         if kind == 0 and "*" not in label:
@@ -175,38 +257,18 @@ def master_file(records: Sequence[ZoneRecord]) -> str:
     """By dnspython, which knows nothing of how we write."""
     lines = []
     for owner, rrtype, ttl, rdata in records:
-        data = dns.rdata.from_wire(dns.rdataclass.IN, rrtype, rdata, 0, len(rdata))
+        data = dns.rdata.from_wire("IN", rrtype, rdata, 0, len(rdata))
         lines.append(f"{name_to_text(owner)} {ttl} IN {type_name(rrtype)} {data.to_text()}\n")
     return "".join(lines)
-
-
-VERIFIERS = {
-    "dnssec-verify": lambda file, apex, _: ["dnssec-verify", "-z", "-o", apex, file],
-    "ldns-verify-zone": lambda file, _, at: ["ldns-verify-zone", "-t", at, file],
-    "kzonecheck": lambda file, apex, at: ["kzonecheck", "-d", "on", "-t", at, "-o", apex, file],
-}
 
 
 def found(program: str) -> str | None:
     return shutil.which(program, path="/usr/local/sbin:/usr/sbin:/usr/local/bin:/usr/bin")
 
 
-def verify(program: str, apex: str, records: Sequence[ZoneRecord], folder: Path, now_s: float) -> None:
-    """Have a program of another maker verify a whole zone."""
-    file = folder / f"{program}.zone"
-    file.write_text(master_file(records))
-    at = time.strftime("%Y%m%d%H%M%S", time.gmtime(now_s))
-    command = VERIFIERS[program](str(file), apex, str(int(now_s)) if program == "kzonecheck" else at)
-    command[0] = found(command[0]) or command[0]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+def run(folder: Path, program: str, *arguments: str) -> str:
+    """What a program prints, which must succeed. Without the program, the test is skipped."""
+    command = [found(program) or pytest.skip(f"{program} is not installed"), *arguments]
+    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, f"{command}\n{done.stdout[-3_000:]}\n{done.stderr[-3_000:]}"
-
-
-def check(world: SignedWorld, folder: Path, zone: str = ZONE) -> None:
-    """Have whoever is installed verify the zone at the world's time."""
-    assert not list(filter(None, check_signatures(world.zone(zone), int(world.now_s), renewed=True)))
-    for program in VERIFIERS:
-        # It goes by the real time, at which signatures of the last days are valid, too.
-        is_valid_now = -60 < time.time() - world.now_s < DNSSEC_REFRESH_S
-        if found(program) and (program != "dnssec-verify" or is_valid_now):
-            verify(program, zone, world.served(zone), folder, world.now_s)
+    return done.stdout.strip()

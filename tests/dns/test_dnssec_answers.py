@@ -1,37 +1,43 @@
-"""Answers from signed zones (RFC 4035 §3.1): section by section, and as delv and Unbound validate them."""
+"""Answers from zones that Aspen or BIND has signed (RFC 4035 §3.1, RFC 5155 §7.2): section by section, beside
+Knot's, and as validators see them. Zones of other signers are verified, and their keys can move in."""
 
 import asyncio
+import functools
+import itertools
+import sqlite3
 import subprocess
-from typing import Any
+from contextlib import closing
+from pathlib import Path
 
 import dns.dnssec
-import dns.edns
 import dns.flags
-import dns.message
-import dns.name
 import dns.rcode
 import dns.rdatatype
 import dns.rrset
+import dns.zone
 import pytest
 from dns_zones import MemoryZones, records_in
+from knot_peer import KNOTD, knot_serving, sections_of
 from loopback import serving
 from primaries import NoRecords
-from signed_world import SignedWorld, found
-from test_dns_unbound import ask, unbound
+from signed_world import APEX, DAY_S, ZONE, SignedWorld, found, master_file, refused, run
+from signed_world import world as world
+from validators import delv, outline, query_of, reply_of, resolved, strict_unbound, stub
 
 from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.answer.respond import DnsTransport, respond
 from aspen.dns.answer.templates import Templates
-from aspen.dns.primary.authoring import ZoneAuthor
+from aspen.dns.answer.zone_check import check_signatures
+from aspen.dns.dnssec.key_files import private_file, read_key
+from aspen.dns.dnssec.keys import Role, StoredKey, ZoneKey, ds_of
+from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.text.presentation import format_rdata
-from aspen.dns.wire.name import name_from_text
-from aspen.dns.zones.authored_text import NewZone, RecordChange, RecordSet
 from aspen.dns.zones.zone import MemoryZone
+from aspen.errors import ZoneError
 from aspen.limits import DNSSEC_SIGNATURE_S
+from aspen.state.zones.commands import ZoneStatus, ZoneStep
 
-ZONE = "ours.test"
 RECORDS = """
-ns1 A 192.0.2.53
 a A 192.0.2.1
 a TXT text
 b.c.d A 192.0.2.2
@@ -72,214 +78,407 @@ QUESTIONS = {
     "no DS": ("sub", "DS", "NOERROR", "/SOA RRSIG NSEC RRSIG", "sub"),
     "NSEC": ("a", "NSEC", "NOERROR", "NSEC RRSIG/", "a"),
 }
-
-
-@pytest.fixture
-async def world(tmp_path):
-    world = SignedWorld(tmp_path / "store")
-    author = ZoneAuthor(world.proposer, world.zones)
-    lines = [line.split(None, 2) for line in RECORDS.strip().splitlines()]
-    records = tuple(RecordSet(name, rrtype, 300, (data,)) for name, rrtype, data in lines)
-    await author.create(NewZone(ZONE, ("ns1",), records=records))
-    await world.security.secure(name_from_text(ZONE))
-    yield world
-    world.store.close()
-
-
-def view_of(world: SignedWorld) -> View:
-    view = View.build(NoRecords(), DnsSettings(), world.zones)
-    view.touch.now_s = int(world.now_s)
-    return view
+CHAINS = {"NSEC": "", "NSEC3": "-3 -", "salt and iterations": "-3 ab12 -H 5", "opt-out": "-3 - -A"}
+# The zones below aren't there.
+RESOLVABLE = {kind: each for kind, each in QUESTIONS.items() if "delegation" not in kind and kind != "NSEC"}
+each_signer = pytest.mark.parametrize("signer", ["Aspen", *CHAINS])
+POWERDNS_SCHEMA = Path("/usr/share/pdns-backend-sqlite3/schema/schema.sqlite3.sql")
+LATER = RECORDS.replace("z A", "y A") + "new A 192.0.2.8\n*.new.a MX 1 a"
 
 
 def name_of(relative: str) -> str:
     return f"{ZONE}." if relative == "@" else f"{relative}.{ZONE}."
 
 
-def types(section: list[Any]) -> str:
-    return " ".join(dns.rdatatype.to_text(rrset.rdtype) for rrset in section)
+def text_of(serial: int = 7, records: str = RECORDS) -> str:
+    soa = f"@ SOA ns1 hostmaster {serial} 7200 900 1209600 300"
+    return f"$TTL 300\n{soa}\n@ NS ns1\nns1 A 192.0.2.53\n{records}\n"
 
 
-@pytest.mark.parametrize("kind", QUESTIONS)
-async def test_sections_with_do(kind, world):
-    name, rrtype, rcode, sections, links = QUESTIONS[kind]
-    query = dns.message.make_query(name_of(name), rrtype, want_dnssec=True)
-    message = respond(query.to_wire(), view_of(world), DnsTransport.TCP)
-    assert message is not None
-    reply = dns.message.from_wire(message)
-    assert dns.rcode.to_text(reply.rcode()) == rcode
-    assert f"{types(reply.answer)}/{types(reply.authority)}" == sections, reply.to_text()
-    nsec = [rrset for rrset in (*reply.answer, *reply.authority) if rrset.rdtype == dns.rdatatype.NSEC]
-    assert [rrset.name.to_text() for rrset in nsec] == [name_of(link) for link in links.split()]
-    assert reply.ednsflags & dns.flags.DO
-    assert not reply.flags & dns.flags.AD
+class BindSigner:
+    """`dnssec-signzone` with the keys in a folder. If there are none, with a new KSK and ZSK."""
+
+    def __init__(self, folder: Path, algorithm: str = "") -> None:
+        self.folder = folder
+        self.sign = functools.cache(self._sign)
+        for role in () if any(folder.glob("K*")) else (("-f", "KSK"), ()):
+            run(folder, "dnssec-keygen", "-a", algorithm, *role, ZONE)
+        public = [file.read_text().splitlines()[-1].split(None, 3)[3] for file in folder.glob("K*.key")]
+        self.ksk = max(public)
+
+    def _sign(self, chain: str = "NSEC", serial: int = 7, records: str = RECORDS) -> str:
+        (self.folder / "zone").write_text(text_of(serial, records))
+        run(self.folder, "dnssec-signzone", "-S", "-o", ZONE, "-f", "signed", *CHAINS[chain].split(), "zone")
+        return (self.folder / "signed").read_text()
+
+    def stored_keys(self) -> list[StoredKey]:
+        files = self.folder.glob("*.private")
+        return [read_key(file.read_text(), file.with_suffix(".key").read_text()) for file in files]
 
 
-async def test_answers_without_do_are_those_of_an_unsigned_zone(world):
-    zone = world.zone(ZONE)
-    unsigned = View.build(NoRecords(), DnsSettings(), MemoryZones([MemoryZone(zone.apex, records_in(zone))]))
-    for name, rrtype, *_ in QUESTIONS.values():
-        if rrtype in ("DNSKEY", "NSEC"):
-            continue
-        for options in ({}, {"use_edns": 0}):
-            query = dns.message.make_query(name_of(name), rrtype, **options).to_wire()
-            for transport in DnsTransport:
-                assert respond(query, view_of(world), transport) == respond(query, unsigned, transport)
-
-
-@pytest.mark.parametrize("dnssec_ok", [False, True])
-async def test_signatures_can_be_asked_for(dnssec_ok, world):
-    query = dns.message.make_query(name_of("a"), "RRSIG", want_dnssec=dnssec_ok).to_wire()
-    message = respond(query, view_of(world), DnsTransport.TCP)
-    assert message is not None
-    found = dns.message.from_wire(message).answer
-    assert {(dns.rdatatype.to_text(rrset.covers), rrset.ttl) for rrset in found} == {
-        ("A", 300),
-        ("TXT", 300),
-        ("NSEC", 3),
-    }
-
-
-async def test_an_additional_address_from_a_wildcard_has_its_signature(world):
-    query = dns.message.make_query(name_of("mail"), "MX", want_dnssec=True)
-    message = respond(query.to_wire(), view_of(world), DnsTransport.TCP)
-    assert message is not None
-    address, signature = dns.message.from_wire(message).additional
-    keys = world.zone(ZONE).made(name_from_text(ZONE))[dns.rdatatype.DNSKEY]
-    ring = dns.rrset.from_text_list(
-        f"{ZONE}.", 300, "IN", "DNSKEY", [format_rdata(48, key) for key in keys.rdatas]
-    )
-    dns.dnssec.validate(address, signature, {ring.name: ring}, now=world.now_s)
-
-
-async def test_templates_answer_as_the_pipeline_does(world):
-    check_templates(world)
+@pytest.fixture(scope="module")
+def bind(tmp_path_factory):
+    """The signer with keys of an algorithm."""
+    return functools.cache(lambda algorithm="13": BindSigner(tmp_path_factory.mktemp("keys"), algorithm))
 
 
 def check_templates(world: SignedWorld) -> None:
+    """Templates answer as the pipeline does, and not with signatures that have expired."""
     names = [name_of(name) for name, *_ in QUESTIONS.values()]
     names += [f"{label}.{above}" for above in names for label in ("x", "Y", "nope", "longer-than-that")]
-    names += [
-        name_of(name) for name in ("ns1", "hostmaster", "NS1", "aB", "z", "zzz", "mail", "0", "c.d", "d")
-    ]
+    names += map(name_of, ("ns1", "hostmaster", "NS1", "aB", "z", "zzz", "mail", "0", "c.d", "d"))
     names += [name.upper() for name in names[:8]]
-    view = view_of(world)
+    kinds = [(rrtype, payload) for rrtype in ("A", "AAAA", "TXT", "CAA") for payload in (512, 1232)]
+    queries = [query_of(name, rrtype, payload=size) for name in names for rrtype, size in kinds]
+    view = world.view()
     templates, by_template = Templates(view), 0
     for _ in range(2):  # the second time, from what was kept
-        for name in names:
-            for rrtype in ("A", "AAAA", "TXT", "CAA"):
-                for payload in (512, 1232):
-                    query = dns.message.make_query(name, rrtype, want_dnssec=True, payload=payload).to_wire()
-                    answer = templates.answer(query)
-                    if answer is not None:
-                        by_template += 1
-                        assert query[:2] + answer == respond(query, view, DnsTransport.UDP), (name, rrtype)
-        world.now_s += 60
+        for query in queries:
+            if (answer := templates.answer(query)) is not None:
+                by_template += 1
+                assert query[:2] + answer == respond(query, view, DnsTransport.UDP), query
         view.touch.now_s += 60
     assert by_template > 300
     view.touch.now_s += 2 * DNSSEC_SIGNATURE_S
-    for name in ("a", "nope"):
-        assert (
-            templates.answer(dns.message.make_query(name_of(name), "A", want_dnssec=True).to_wire()) is None
-        )
-
-
-async def test_a_signature_that_doesn_t_fit_is_asked_for_by_tcp(world):
-    query = dns.message.make_query(name_of("lost"), "A", want_dnssec=True, payload=512).to_wire()
-    message = respond(query, view_of(world), DnsTransport.UDP)
-    assert message is not None
-    reply = dns.message.from_wire(message)
-    assert reply.flags & dns.flags.TC
-    assert len(message) <= 512
-
-
-async def test_expired_signatures_are_not_sent(world):
-    """A node that was cut off for long: the resolver is to ask another one (RFC 8914 §4.8)."""
-    query = dns.message.make_query(name_of("a"), "A", want_dnssec=True).to_wire()
-    plain = dns.message.make_query(name_of("a"), "A").to_wire()
-    before = respond(plain, view_of(world), DnsTransport.UDP)
-    world.now_s += 9 * 86_400
-    message = respond(query, view_of(world), DnsTransport.UDP)
-    assert message is not None
-    assert dns.message.from_wire(message).rcode() == dns.rcode.NOERROR
-    world.now_s += DNSSEC_SIGNATURE_S
-    message = respond(query, view_of(world), DnsTransport.UDP)
-    assert message is not None
-    reply = dns.message.from_wire(message)
-    assert reply.rcode() == dns.rcode.SERVFAIL
-    assert [option.code for option in reply.options if isinstance(option, dns.edns.EDEOption)] == [7]
-    assert respond(plain, view_of(world), DnsTransport.UDP) == before
-
-
-async def test_an_alias_into_another_signed_zone(world):
-    """Each record is signed by its own zone's key, not by that of the alias."""
-    author = ZoneAuthor(world.proposer, world.zones)
-    records = (RecordSet("q", "A", 300, ("192.0.2.7",)),)
-    await author.create(NewZone("other.test", ("ns.elsewhere.",), records=records))
-    await world.security.secure(name_from_text("other.test"))
-    query = dns.message.make_query(name_of("far"), "A", want_dnssec=True).to_wire()
-    message = respond(query, view_of(world), DnsTransport.TCP)
-    assert message is not None
-    alias, its_rrsig, address, rrsig = dns.message.from_wire(message).answer
-    for rrset, signature, zone in ((alias, its_rrsig, ZONE), (address, rrsig, "other.test")):
-        apex, dnskey = dns.name.from_text(zone), (await world.security.status(name_from_text(zone))).dnskey
-        keys = dns.rrset.from_text(apex, 300, "IN", "DNSKEY", dnskey)
-        dns.dnssec.validate(rrset, signature, {apex: keys})
-
-
-# --- validators -------------------------------------------------------------------------------------
+    assert [templates.answer(query_of(name_of(name), "A")) for name in ("a", "nope")] == [None, None]
 
 
 @pytest.fixture
-async def port(world):
-    async with serving(view_of(world)) as port:
-        yield port
+def signer():
+    return "Aspen"
 
 
-async def dnskey(world: SignedWorld) -> str:
-    return (await world.security.status(name_from_text(ZONE))).dnskey
+@pytest.fixture
+async def dnskey(signer, world, bind):
+    """The world has the zone, with this key."""
+    if signer == "Aspen":
+        return (await world.signed(*RECORDS.strip().splitlines())).dnskey
+    await world.bring_in(bind().sign(signer), presigned=True)
+    return bind().ksk
 
 
-@pytest.mark.skipif(found("delv") is None, reason="delv is not installed")
-async def test_delv_validates_every_answer(world, port, tmp_path):
-    flags, protocol, algorithm, key = (await dnskey(world)).split(None, 3)
-    anchor = f'"{ZONE}." static-key {flags} {protocol} {algorithm} "{key}";'
-    (tmp_path / "anchor").write_text(f"trust-anchors {{ {anchor} }};\n")
-    for kind, (name, rrtype, rcode, *_) in QUESTIONS.items():
-        if "delegation" in kind:
-            continue  # the zone below isn't there
-        command = ["delv", "-a", tmp_path / "anchor", "@127.0.0.1", "-p", str(port), f"+root={ZONE}"]
-        done = await asyncio.to_thread(
-            subprocess.run, [*command, name_of(name), rrtype], capture_output=True, text=True, timeout=30
-        )
-        assert "fully validated" in done.stdout, f"{kind}: {rcode}\n{done.stdout}\n{done.stderr}"
+def validate(rrset, signature, zone: str, dnskey: str) -> None:
+    keys = dns.rrset.from_text(f"{zone}.", 300, "IN", "DNSKEY", dnskey)
+    dns.dnssec.validate(rrset, signature, {keys.name: keys})
 
 
-@pytest.mark.skipif(found("unbound") is None, reason="unbound is not installed")
-async def test_unbound_validates_every_answer(world, port, tmp_path):
-    (tmp_path / "anchor.key").write_text(f"{ZONE}. IN DNSKEY {await dnskey(world)}\n")
-    lines = [
-        '  module-config: "validator iterator"',
-        f'  trust-anchor-file: "{tmp_path}/anchor.key"',
-        "  aggressive-nsec: yes",
-        *("stub-zone:", f'  name: "{ZONE}."', f"  stub-addr: 127.0.0.1@{port}"),
-    ]
-    with unbound(tmp_path, *lines) as resolver:
-        for kind, (name, rrtype, rcode, *_) in QUESTIONS.items():
-            if "delegation" in kind or rrtype == "NSEC":
-                continue
-            reply = await ask(resolver, name_of(name), rrtype, want_dnssec=True)
-            assert dns.rcode.to_text(reply.rcode()) == rcode, f"{kind}\n{reply.to_text()}"
-            assert reply.flags & dns.flags.AD, f"{kind}\n{reply.to_text()}"
+@pytest.mark.parametrize("signer", ["Aspen", "NSEC"])
+def test_sections_with_do(world, dnskey):
+    for kind, (name, rrtype, rcode, sections, links) in QUESTIONS.items():
+        reply = reply_of(world.view(), name_of(name), rrtype)
+        assert (dns.rcode.to_text(reply.rcode()), outline(reply)) == (rcode, sections), kind
+        nsec = [rrset for rrset in (*reply.answer, *reply.authority) if rrset.rdtype == dns.rdatatype.NSEC]
+        assert [rrset.name.to_text() for rrset in nsec] == [name_of(link) for link in links.split()], kind
+        assert reply.ednsflags & dns.flags.DO
+        assert not reply.flags & dns.flags.AD
 
 
-async def test_a_change_is_answered_with_its_signatures(world):
-    author = ZoneAuthor(world.proposer, world.zones)
-    await author.change(name_from_text(ZONE), [RecordChange("delete", "a")])
-    await author.change(name_from_text(ZONE), [RecordChange("set", "a", "TXT", ("anew",))])
-    query = dns.message.make_query(name_of("a"), "A", want_dnssec=True).to_wire()
-    message = respond(query, view_of(world), DnsTransport.TCP)
-    assert message is not None
-    reply = dns.message.from_wire(message)
-    (nsec,) = (rrset for rrset in reply.authority if rrset.rdtype == dns.rdatatype.NSEC)
+def test_answers_without_do_are_those_of_an_unsigned_zone(world, dnskey):
+    zones = MemoryZones([MemoryZone(APEX, records_in(world.zone()))])
+    unsigned = View.build(NoRecords(), DnsSettings(), zones)
+    for (name, rrtype, *_), edns, by in itertools.product(QUESTIONS.values(), (None, 0), DnsTransport):
+        if rrtype not in ("DNSKEY", "NSEC"):
+            query = query_of(name_of(name), rrtype, want_dnssec=False, use_edns=edns)
+            assert respond(query, world.view(), by) == respond(query, unsigned, by)
+
+
+def test_signatures_can_be_asked_for(world, dnskey):
+    for dnssec_ok in (False, True):
+        found = reply_of(world.view(), name_of("a"), "RRSIG", want_dnssec=dnssec_ok).answer
+        assert {each.covers.name: each.ttl for each in found} == {"A": 300, "TXT": 300, "NSEC": 3}
+
+
+def test_an_additional_address_from_a_wildcard_has_its_signature(world, dnskey):
+    validate(*reply_of(world.view(), name_of("mail"), "MX").additional, ZONE, dnskey)
+
+
+async def test_an_alias_into_another_signed_zone(world, dnskey):
+    """Each record is signed by its own zone's key, not by that of the alias."""
+    other = await world.signed("q A 192.0.2.7", zone="other.test")
+    alias, its_rrsig, address, rrsig = reply_of(world.view(), name_of("far"), "A").answer
+    validate(alias, its_rrsig, ZONE, dnskey)
+    validate(address, rrsig, "other.test", other.dnskey)
+
+
+async def test_a_change_is_answered_with_its_proof(world, dnskey):
+    await world.change("delete a")
+    await world.change("set a TXT anew")
+    _, _, nsec, _ = reply_of(world.view(), name_of("a"), "A").authority
     assert nsec[0].to_text() == f"alias.{ZONE}. TXT RRSIG NSEC"
+
+
+def test_a_signature_that_doesn_t_fit_is_asked_for_by_tcp(world, dnskey):
+    message = respond(query_of(name_of("lost"), "A", payload=512), world.view(), DnsTransport.UDP)
+    assert int.from_bytes(message[2:4]) & dns.flags.TC
+    assert len(message) <= 512
+
+
+def test_expired_signatures_are_not_sent(world, dnskey):
+    """A node that was cut off for long: the resolver is to ask another one (RFC 8914 §4.8)."""
+    plain = query_of(name_of("a"), "A", want_dnssec=False)
+    before = respond(plain, world.view(), DnsTransport.UDP)
+    for away_s, rcode, errors in ((9 * DAY_S, 0, []), (DNSSEC_SIGNATURE_S, dns.rcode.SERVFAIL, [7])):
+        world.now_s += away_s
+        reply = reply_of(world.view(), name_of("a"), "A", DnsTransport.UDP)
+        assert (reply.rcode(), [option.code for option in reply.options]) == (rcode, errors)
+    assert respond(plain, world.view(), DnsTransport.UDP) == before
+
+
+@each_signer
+def test_templates_answer_as_the_pipeline_does(world, dnskey):
+    check_templates(world)
+
+
+@pytest.mark.skipif(KNOTD is None, reason="knotd is not installed")
+@pytest.mark.parametrize("signer", CHAINS)
+def test_proofs_are_those_of_knot(signer, world, dnskey, bind, tmp_path):
+    names = {name for name, *_ in QUESTIONS.values()}
+    names |= {f"{label}.{name}" for name in names - {"@"} for label in ("q", "0", "zz")}
+    view = world.view()
+    with knot_serving(tmp_path / "knot", [(f"{ZONE}.", bind().sign(signer))]) as knot:
+        for name, rrtype in itertools.product(sorted(names), ("A", "TXT", "DS", "CNAME", "NSEC3PARAM")):
+            query = query_of(name_of(name), rrtype, payload=4096)
+            both = map(sections_of, (respond(query, view, DnsTransport.TCP), knot.ask(query)))
+            ours, theirs = ((each.rcode, each.answer, each.authority) for each in both)
+            assert ours == theirs, (name, rrtype)
+
+
+@pytest.mark.long
+@each_signer
+async def test_delv_validates_every_answer(signer, world, dnskey, tmp_path):
+    async with serving(world.view()) as port:
+        for name, rrtype, *_ in [*RESOLVABLE.values(), *[QUESTIONS["NSEC"]] * (signer == "Aspen")]:
+            said = await delv(tmp_path, port, ZONE, [f"DNSKEY {dnskey}"], name_of(name), rrtype)
+            assert "fully validated" in said or (signer == "opt-out" and "unsigned answer" in said), name
+
+
+@each_signer
+async def test_unbound_validates_every_answer(signer, world, dnskey, tmp_path):
+    async with serving(world.view()) as port:
+        with strict_unbound(tmp_path, ZONE, [f"DNSKEY {dnskey}"], stub(ZONE, port)) as resolver:
+            for kind, (name, rrtype, expected, *_) in RESOLVABLE.items():
+                rcode, is_secure, _ = await resolved(resolver, name_of(name), rrtype)
+                assert rcode == expected, kind
+                # With opt-out, there may be an unsigned delegation instead of no name (RFC 5155 §9.2).
+                assert is_secure or signer == "opt-out", kind
+
+
+# --- zones of other signers -------------------------------------------------------------------------
+
+
+def lines_of(file: str) -> list[str]:
+    """Its records as dnspython reads them."""
+    records = dns.zone.from_text(file, ZONE, relativize=False).iterate_rdatas()
+    return [f"{str(owner).lower()} {ttl} IN {data.rdtype.name} {data}\n" for owner, ttl, data in records]
+
+
+async def bring(world: SignedWorld, file: str) -> int:
+    """Import a file, of which every record is served as it came. Its serial."""
+    done = await world.bring_in(file, presigned=True)
+    assert set(lines_of(master_file(world.served()))) == set(lines_of(file))
+    return done.serial
+
+
+@pytest.mark.parametrize("algorithm", ["RSASHA1", "RSASHA256", "ECDSAP384SHA384", "ED25519", "ED448"])
+async def test_each_algorithm_can_be_verified(algorithm, world, bind):
+    assert await bring(world, bind(algorithm).sign()) == 7
+
+
+async def test_a_zone_that_knot_signed(world, tmp_path):
+    (tmp_path / "zone").write_text(text_of())
+    for folder in ("db", "out"):
+        (tmp_path / folder).mkdir()
+    (tmp_path / "conf").write_text(
+        f"database:\n  storage: {tmp_path}/db\n"
+        "policy:\n  - id: ours\n    nsec3: on\n    nsec3-iterations: 0\n"
+        f"zone:\n  - domain: {ZONE}\n    file: {tmp_path}/zone\n    dnssec-policy: ours\n"
+    )
+    run(tmp_path, "kzonesign", "-c", "conf", "-o", "out", ZONE)
+    (signed,) = (tmp_path / "out").iterdir()
+    await bring(world, signed.read_text())
+
+
+@pytest.mark.parametrize("chain", CHAINS)
+async def test_a_zone_and_its_next_version_pass_on_to_a_secondary(chain, world, bind, tmp_path):
+    """First whole, then as an exact difference."""
+    primary = SignedWorld(tmp_path / "primary")
+    assert await bring(primary, bind().sign(chain)) == 7
+    primary.verify("dnssec-verify", "-z", "-o", ZONE)
+
+    async def batches():
+        yield primary.served()
+
+    assert (await world.author.transfer(APEX, batches(), presigned=True)).serial == 7
+    had = set(primary.served())
+    assert set(world.served()) == had
+    await bring(primary, bind().sign(chain, 8, LATER))
+    has = set(primary.served())
+    (step,) = primary.zone().differences(7)
+    assert (set(step.removed), set(step.added)) == (had - has, has - had)
+    primary.store.close()
+    result = world.apply(ZoneStep(APEX, world.zone().zone_id, 7, tuple(had - has), tuple(has - had)))
+    assert (result.status, result.serial) == (ZoneStatus.DONE, 8)
+    assert set(world.served()) == has
+    check_templates(world)
+
+
+async def faults_of(world: SignedWorld, file: str) -> list[str]:
+    with refused() as refusal:
+        await world.bring_in(file, presigned=True)
+    assert (refusal.value.rule, world.zones.get(APEX)) == ("presigned", None)
+    return [mistake.reason for mistake in refusal.value.mistakes]
+
+
+@pytest.mark.parametrize("chain", ["NSEC", "NSEC3"])
+async def test_what_was_changed_after_signing(chain, world, bind):
+    file = "".join(lines_of(bind().sign(chain)))
+    assert await faults_of(world, file.replace("192.0.2.1\n", "192.0.2.7\n")) == [
+        "a.example.com. A: its signature doesn't fit its data, or none of the zone's keys made it"
+    ]
+    shown = await faults_of(world, file + "newer 300 A 192.0.2.1\n")
+    assert "newer.example.com. A: its signature is missing" in shown
+    assert f"newer.example.com. {chain}: it is missing" in shown
+    shown = await faults_of(world, file.replace("300 IN A 192.0.2.1\n", "200 IN A 192.0.2.1\n"))
+    assert shown == ["a.example.com. A: its TTL is 200, and 300 was signed"]
+    shown = await faults_of(world, f"{file}sub 300 DS 1 13 2 {32 * '00'}\n")
+    assert f"sub.example.com. {chain}: it has other types than its name" in shown
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("chain", ["NSEC", "NSEC3"])
+async def test_a_lost_record_is_noticed_if_dnssec_verify_notices_it(chain, world, bind):
+    lines = lines_of(bind().sign(chain))
+    for lost in (line for line in lines[::6] if " SOA " not in line):
+        text = "".join(line for line in lines if line != lost)
+        (world.folder / "lost").write_text(text)
+        command = [found("dnssec-verify"), "-o", ZONE, "lost"]
+        done = await asyncio.to_thread(subprocess.run, command, cwd=world.folder, capture_output=True)
+        try:
+            await world.bring_in(text, presigned=True)
+        except ZoneError.RuleBroken:
+            assert done.returncode, lost
+        else:
+            assert not done.returncode, lost
+            await world.author.delete(APEX)
+
+
+async def test_files_that_aren_t_signed_zones_now(world, bind, monkeypatch):
+    assert "it has no DNSKEY" in (await faults_of(world, text_of()))[0]
+    monkeypatch.setattr("aspen.dns.dnssec.verify.DNSSEC_ITERATIONS", 4)
+    many = bind().sign("salt and iterations")
+    assert "NSEC3PARAM: names are hashed by SHA-1, at most" in (await faults_of(world, many))[0]
+    for days, reason in ((-1, "isn't valid yet"), (32, "has expired")):
+        world.now_s += days * DAY_S
+        assert await faults_of(world, bind().sign("NSEC")) == [f"example.com. DNSKEY: its signature {reason}"]
+
+
+async def test_only_the_signer_s_next_version_changes_it(world, bind):
+    """Aspen doesn't renew it, and tells when it ends."""
+    await bring(world, bind().sign("NSEC3"))
+    with refused("another server signs this zone") as refusal:
+        await world.change("set a A 192.0.2.2")
+    assert refusal.value.rule == "presigned"
+    changes = [world.bring_in(text_of(8)), world.security.roll_over(APEX)]
+    for change in (*changes, world.security.unsecure(APEX, force=False)):
+        with refused("another server signs this zone"):
+            await change
+    with refused("its serial 7 isn't newer"):
+        await bring(world, bind().sign("NSEC3"))
+    await bring(world, bind().sign("NSEC3", 8, LATER))
+    assert (await world.told()).startswith("Another server signs this zone: import it again before 20")
+    assert world.renewal.failed == 0
+    assert (await world.status()).dnskey.replace(" ", "") == bind().ksk.replace(" ", "")
+    expires_s = world.zones.presigned()[APEX].expires_s
+    assert abs(expires_s - world.now_s - 30 * DAY_S) < 5_000
+    for days, expected in (
+        (-4, []),
+        (-2, ["warning example.com. the first signature expires in 2.0 days: import the zone again"]),
+        (1, ["problem example.com. its signature has expired"]),
+    ):
+        findings = check_signatures(world.zone(), expires_s + days * DAY_S, renewed=False)
+        assert [f"{each.level} {each.name} {each.reason}" for each in findings if each] == expected
+    assert reply_of(world.view(expires_s + DAY_S), name_of("a"), "A").rcode() == dns.rcode.SERVFAIL
+
+
+@pytest.mark.parametrize("chain", ["NSEC", "NSEC3"])
+async def test_a_broken_chain_breaks_no_answer(chain, world, bind):
+    """A followed zone isn't verified."""
+    await bring(world, bind().sign(chain))
+    links = [each for each in world.served() if each.rrtype == dns.rdatatype.from_text(chain)]
+    (soa,) = (each for each in world.served() if each.rrtype == dns.rdatatype.SOA)
+    newer = soa._replace(rdata=soa.rdata[:-20] + (8).to_bytes(4) + soa.rdata[-16:])
+    lost = [each for each in links if each.owner != APEX][1::2]
+    assert world.apply(ZoneStep(APEX, world.zone().zone_id, 7, (soa, *lost), (newer,))).status == "done"
+    for name, rrtype, rcode, *_ in QUESTIONS.values():
+        assert dns.rcode.to_text(reply_of(world.view(), name_of(name), rrtype).rcode()) == rcode
+
+
+@pytest.mark.parametrize("algorithm", ["RSASHA256", "13", "ED25519"])
+async def test_aspen_goes_on_with_the_keys_of_bind_and_bind_with_ours(algorithm, world, bind, tmp_path):
+    """Without a gap: validators may have cached the DNSKEY RRset, and signatures, of either side."""
+    signer = bind(algorithm)
+    await bring(world, signer.sign("NSEC3"))
+    before = world.published(DNSKEY)
+    with refused("Import its keys first"):
+        await world.security.secure(APEX)
+    await world.security.stored_keys.bring_in(APEX, signer.stored_keys())
+    assert (await world.security.secure(APEX)).dnskey.replace(" ", "") == signer.ksk.replace(" ", "")
+    assert world.published(DNSKEY) == before
+    await world.change("set a 60 A 192.0.2.2")
+    world.verify("dnssec-verify", "-z", "-o", ZONE)
+    assert not world.zones.presigned()
+    with refused("signs the zone already"):
+        await world.security.stored_keys.bring_in(APEX, signer.stored_keys())
+    for key in signer.stored_keys():
+        stem = f"K{ZONE}.+{key.algorithm:03}+{ZoneKey(key).tag:05}"
+        assert (signer.folder / f"{stem}.key").exists()
+        (tmp_path / f"{stem}.private").write_text(private_file(key))
+        public = format_rdata(DNSKEY, ZoneKey(key).dnskey)
+        (tmp_path / f"{stem}.key").write_text(f"{ZONE}. IN DNSKEY {public}\n")
+    again = BindSigner(tmp_path).sign()
+    assert all(f" {ZoneKey(key).tag} " in again for key in signer.stored_keys())
+
+
+async def test_a_validator_that_cached_the_old_server_s_data_stays_content(world, bind, tmp_path):
+    await bring(world, bind().sign("NSEC3"))
+    async with serving(world.view()) as port:
+        with strict_unbound(tmp_path, ZONE, [f"DNSKEY {bind().ksk}"], stub(ZONE, port)) as resolver:
+            for name in ("a", "nope"):
+                assert (await resolved(resolver, name_of(name), "A"))[1], name
+            await world.security.unsecure(APEX, force=True)  # as after an import with --drop-dnssec
+            await world.security.stored_keys.bring_in(APEX, bind().stored_keys())
+            await world.security.secure(APEX)
+            for name in ("a", "nope", "z", "nothing", "b.c.d"):
+                assert (await resolved(resolver, name_of(name), "A"))[1], name
+
+
+@pytest.mark.parametrize("algorithm", ["8", "13", "15"])
+def test_keys_of_knot_s(algorithm, tmp_path):
+    keymgr = functools.partial(run, tmp_path, "keymgr", "-D", str(tmp_path), ZONE)
+    for _ in range(1 if algorithm == "8" else 4):
+        keymgr("generate", f"algorithm={algorithm}", "ksk=yes")
+    shown = keymgr("ds").replace(" ", "").lower()
+    for pem in tmp_path.glob("keys/*.pem"):
+        assert ds_of(APEX, ZoneKey(read_key(pem.read_text())).dnskey)[4:].hex() in shown
+
+
+@pytest.mark.skipif(not POWERDNS_SCHEMA.exists(), reason="PowerDNS with SQLite is not installed")
+@pytest.mark.parametrize(
+    ("algorithm", "roles"), [("rsasha256 2048", "ksk"), ("ecdsa256", "ksk zsk"), ("ed25519", "ksk zsk")]
+)
+async def test_a_zone_of_powerdns_keeps_its_ds(algorithm, roles, world, tmp_path):
+    (tmp_path / "pdns.conf").write_text("launch=gsqlite3\ngsqlite3-database=database\ngsqlite3-dnssec=yes\n")
+    with closing(sqlite3.connect(tmp_path / "database")) as database:
+        database.executescript("PRAGMA synchronous = OFF;" + POWERDNS_SCHEMA.read_text())  # noqa: ASYNC240
+    powerdns = functools.partial(run, tmp_path, "pdnsutil", "--config-dir=.")
+    powerdns("create-zone", ZONE, f"ns1.{ZONE}")
+    powerdns("add-record", ZONE, "ns1", "A", "192.0.2.53")
+    keys, dnskeys = [], set()
+    for number, role in enumerate(roles.split(), 1):
+        powerdns("add-zone-key", ZONE, role, "active", *algorithm.split())
+        keys.append(read_key(powerdns("export-zone-key", ZONE, str(number)), role=Role[role.upper()]))
+        dnskeys.add(powerdns("export-zone-dnskey", ZONE, str(number)).partition(" DNSKEY ")[2])
+    await world.bring_in(powerdns("list-zone", ZONE))
+    await world.security.stored_keys.bring_in(APEX, keys)
+    assert f" DS {(await world.security.secure(APEX)).ds.lower()} ;" in powerdns("export-zone-ds", ZONE)
+    assert {format_rdata(DNSKEY, rdata) for rdata in world.published(DNSKEY)} == dnskeys

@@ -2,10 +2,10 @@
 
 import asyncio
 import shlex
-from collections.abc import Awaitable, Callable
 
 import pytest
-from signed_world import ZONE, SignedWorld
+from signed_world import DAY_S, ZONE
+from signed_world import world as world
 from typer.testing import CliRunner
 
 from aspen.cli.main import app
@@ -13,27 +13,15 @@ from aspen.dns.dnssec.records import CDS
 from aspen.dns.dnssec.rollover import KeyPolicy
 from aspen.dns.secondary.transfer_client import TransferClient
 from aspen.dns.text.presentation import format_rdata
-from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.tsig_keys import TsigKeys
 from aspen.dns.zones.zone import SOA
 from aspen.http.server.listeners import HttpServer
 from aspen.http.zones.routes import ZoneRoutes
 
-DAY_S = 86_400
-Aspen = Callable[..., Awaitable[tuple[int, str, str]]]
-
-
-@pytest.fixture
-async def world(tmp_path):
-    world = SignedWorld(tmp_path / "store")
-    yield world
-    world.store.close()
-
 
 @pytest.fixture
 async def aspen(world, monkeypatch):
-    """Run a command of `aspen zone`, or `record …`, beside a node with these zones. Returns its exit code and
-    what it prints."""
+    """Runs `aspen zone …` or `aspen record …` beside a node with a zone: its exit code and output."""
     server, keys = HttpServer(listen=("127.0.0.1", 0)), TsigKeys(world.settings)
     transfers = TransferClient(keys, lambda: world.now_s)
     ZoneRoutes(world.proposer, world.zones, keys, transfers, world.security).add_routes(server.admin)
@@ -45,6 +33,7 @@ async def aspen(world, monkeypatch):
         done = await asyncio.to_thread(CliRunner().invoke, app, [*group, *arguments], prog_name="aspen")
         return done.exit_code, done.stdout, done.stderr
 
+    await run("create", ZONE, "--ns", "ns1", "--record", "ns1 300 A 192.0.2.53")
     yield run
     await server.close()
 
@@ -53,9 +42,8 @@ async def test_a_secondary_stops_before_its_signatures_expire(world, aspen):
     """SOA EXPIRE is set for a zone whose author left it to Aspen, and warned of in others."""
 
     def soa() -> str:
-        return format_rdata(SOA, (world.zone(ZONE).node(name_from_text(ZONE)) or {})[SOA].rdatas[0])
+        return format_rdata(SOA, world.node(ZONE)[SOA].rdatas[0])
 
-    await aspen("create", ZONE, "--ns", "ns1", "--record", "ns1 300 A 192.0.2.53")
     assert soa().endswith(" 7200 900 1209600 3")
     _, _, warned = await aspen("secure", ZONE)
     assert (soa().split(" ", 3)[3], warned) == ("7200 900 777600 3", "")
@@ -70,17 +58,20 @@ async def test_a_secondary_stops_before_its_signatures_expire(world, aspen):
     assert command[:3] == ["aspen", "record", "set"]
     assert (await aspen(*command[1:]))[0] == 0
     assert soa().split(" ")[3:] == ["7200", "900", "777600", "60"]
-    assert (world.zone(ZONE).node(name_from_text(ZONE)) or {})[SOA].ttl == 600
+    assert world.node(ZONE)[SOA].ttl == 600
     assert (await aspen("dnssec", ZONE))[2] == ""
 
 
 async def test_the_life_of_a_signed_zone(world, aspen):
-    await aspen("create", ZONE, "--ns", "ns1", "--record", "ns1 300 A 192.0.2.53")
-    assert await aspen("ds", ZONE) == (
-        1,
-        "",
-        "example.com. is not signed, and stays so until you run `aspen zone secure example.com.`.\n",
-    )
+    unsigned = "example.com. is not signed, and stays so until you run `aspen zone secure example.com.`.\n"
+    assert await aspen("ds", ZONE) == (1, "", unsigned)
+    for option, reason in (
+        ("--zsk-lifetime=3", "a key lives at least 14 days, or for ever (0)"),
+        ("--parent=ns.example:x", "not the address of a DNS server: 'ns.example:x' (as in 192.0.2.1:53)"),
+    ):
+        assert await aspen("secure", ZONE, option) == (1, "", f"aspen: {reason}\n")
+        assert (await aspen("rollover", ZONE))[2] == "aspen: example.com. is not signed\n"
+
     options = ("--no-single-type-signing", "--algorithm", "ed25519", "--zsk-lifetime", "30")
     code, said, _ = await aspen("secure", ZONE, *options, "--parent", "192.0.2.1:53")
     assert code == 0
@@ -92,8 +83,7 @@ async def test_the_life_of_a_signed_zone(world, aspen):
     assert "when no cache has unsigned answers any more" in warned  # it is too early
 
     assert (await aspen("ds-seen", ZONE))[2].startswith("aspen: caches aren't ready for a new DS before ")
-    world.now_s += DAY_S
-    await world.renew()
+    await world.renew(DAY_S)
     assert "Validators trust the zone once its parent zone has" in (await aspen("dnssec", ZONE))[1]
     assert (await aspen("ds-seen", ZONE))[0] == 0
     assert "nothing is left to do" in (await aspen("dnssec", ZONE))[1]
@@ -102,25 +92,9 @@ async def test_the_life_of_a_signed_zone(world, aspen):
     assert (await aspen("rollover", ZONE))[2] == "aspen: the key is being exchanged already\n"
     assert (await aspen("rollover", ZONE, "ksk"))[0] == 0
 
-    world.parent.put(*world.zone(ZONE).made(name_from_text(ZONE))[CDS].rdatas)
+    world.parent.put(*world.published(CDS))
     assert "(ns1.parent. still has that of key" in (await aspen("unsecure", ZONE))[1]
     code, said, next_step = await aspen("ds", ZONE)  # a script must not hand it over again
     assert (code, said) == (1, "")
     assert "once its parent zone has removed the DS" in next_step
     assert "example.com. is not signed" in (await aspen("unsecure", ZONE, "--force"))[1]
-
-
-@pytest.mark.parametrize(
-    ("options", "reason"),
-    [
-        (("--zsk-lifetime", "3"), "a key lives at least 14 days, or for ever (0)"),
-        (
-            ("--parent", "ns.example:x"),
-            "not the address of a DNS server: 'ns.example:x' (as in 192.0.2.1:53)",
-        ),
-    ],
-)
-async def test_what_can_t_be_wanted(options, reason, aspen):
-    await aspen("create", ZONE, "--ns", "ns1")
-    assert await aspen("secure", ZONE, *options) == (1, "", f"aspen: {reason}\n")
-    assert (await aspen("rollover", ZONE))[2] == "aspen: example.com. is not signed\n"

@@ -1,22 +1,21 @@
 """Origins that are signed while answering (RFC 9824): section by section, and as validators see them."""
 
-from collections.abc import Sequence
-from typing import Any
+import asyncio
+import itertools
+import time
 
 import dns.dnssec
-import dns.edns
 import dns.flags
 import dns.message
-import dns.name
 import dns.rcode
-import dns.rdata
-import dns.rdataclass
 import dns.rdatatype
 import dns.rrset
 import pytest
 from dns_zones import MemoryZones, zone_from_text
+from loopback import serving
 from packets import KEY, MemoryRecords, make_packet
 from test_dns_key_texts import Keys
+from validators import delv, outline, query_of, reply_of, resolved, strict_unbound, stub
 
 from aspen.dns.answer.cluster_records import LiveNodes, PublishedNode, split
 from aspen.dns.answer.lookup import DnsSettings, View
@@ -25,6 +24,7 @@ from aspen.dns.answer.templates import Templates
 from aspen.dns.dnssec.keys import StoredKey
 from aspen.dns.dnssec.online import OnlineSigning, next_name, next_sibling
 from aspen.dns.dnssec.rollover import KeyRing, ZoneKeys, with_rollover
+from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.zone import canonical_order
 from aspen.limits import DNSSEC_ONLINE_STEP_S
@@ -61,7 +61,9 @@ h.new A 192.0.2.4
 mail MX 10 www
 """
 RING = KeyRing((StoredKey(bytes(31) + b"\x07"),))
+ANCHORS = [f"DNSKEY {format_rdata(dns.rdatatype.DNSKEY, ZoneKeys(RING).published[0].dnskey)}"]
 NOW_S = 1_800_000_000
+UDP, TCP = DnsTransport.UDP, DnsTransport.TCP
 
 # Name, type, the types of each section, and what the NSEC says. Signed answers have NXDOMAIN for no name.
 QUESTIONS = {
@@ -116,14 +118,12 @@ IN_A_ZONE = {
     "a key of the store": ("port.web.kv", "TXT", "TXT RRSIG/", ""),
 }
 
+# For validators
+RESOLVED = [each[:3] for each in QUESTIONS.values() if each[1] not in ("NSEC", "RRSIG", "DS")]
+RESOLVED += [(Z32, "A", "A RRSIG/"), ("@", "NS", "NS RRSIG/"), ("kv", "NS", "/")]
 
-def make_view(
-    *,
-    authored: bool = False,
-    ring: KeyRing | None = RING,
-    now_s: int = NOW_S,
-    online: OnlineSigning | None = None,
-) -> View:
+
+def make_view(authored: bool = False, ring: KeyRing | None = RING, now_s: int = NOW_S, online=None) -> View:
     """An origin, signed with this key; None for a process that doesn't have it."""
     packets = MemoryRecords()
     packets.put(make_packet(PACKET))
@@ -138,52 +138,31 @@ def make_view(
     return view
 
 
-def packets_of(view: View) -> MemoryRecords:
-    packets, _ = split(view.records)
-    assert isinstance(packets, MemoryRecords)
-    return packets
+def publish(view: View, records: str, key: bytes = KEY) -> None:
+    split(view.records)[0].put(make_packet(records, encode_key(key)), key)
 
 
 def name_of(relative: str) -> str:
     return ORIGIN if relative == "@" else f"{relative}.{ORIGIN}"
 
 
-def ask(
-    view: View, name: str, rrtype: str, transport: DnsTransport = DnsTransport.TCP, **options: Any
-) -> dns.message.Message:
-    query = dns.message.make_query(name, rrtype, **{"want_dnssec": True, **options})
-    reply = respond(query.to_wire(), view, transport)
-    assert reply is not None
-    return dns.message.from_wire(reply)
+def ask(view: View, relative: str, rrtype: str = "TXT", by: DnsTransport = TCP, **options):
+    return reply_of(view, name_of(relative), rrtype, by, **options)
 
 
-def types(section: Sequence[dns.rrset.RRset]) -> str:
-    return " ".join(dns.rdatatype.to_text(rrset.rdtype) for rrset in section)
-
-
-def anchor(ring: KeyRing = RING) -> dict[dns.name.Name, dns.rrset.RRset]:
-    keys = [
-        dns.rdata.from_wire(dns.rdataclass.IN, dns.rdatatype.DNSKEY, key.dnskey, 0, len(key.dnskey))
-        for key in ZoneKeys(ring).published
-    ]
-    return {dns.name.from_text(ORIGIN): dns.rrset.from_rdata(ORIGIN, 3600, *keys)}
-
-
-def validate(reply: dns.message.Message, now_s: int = NOW_S) -> None:
+def validate(reply: dns.message.Message, now_s: int = NOW_S, ring: KeyRing = RING) -> None:
     """Validate every signature by dnspython; each RRset that must have one has it."""
-    for section in (reply.answer, reply.authority, reply.additional):
-        signatures = {
-            (each.name, each.covers): each for each in section if each.rdtype == dns.rdatatype.RRSIG
-        }
+    dnskeys = [format_rdata(dns.rdatatype.DNSKEY, key.dnskey) for key in ZoneKeys(ring).published]
+    keys = dns.rrset.from_text_list(ORIGIN, 3_600, "IN", "DNSKEY", dnskeys)
+    for section in (reply.answer, reply.authority):
+        signatures = {(each.name, each.covers): each for each in section if each.covers}
         dnames = [each.name for each in section if each.rdtype == dns.rdatatype.DNAME]
         for rrset in section:
             is_cut = rrset.rdtype == dns.rdatatype.NS and section is reply.authority
-            is_made = rrset.rdtype == dns.rdatatype.CNAME and any(
-                rrset.name != dname and rrset.name.is_subdomain(dname) for dname in dnames
-            )
-            if rrset.rdtype == dns.rdatatype.RRSIG or is_cut or is_made or section is reply.additional:
-                continue
-            dns.dnssec.validate(rrset, signatures[(rrset.name, rrset.rdtype)], anchor(), now=now_s)
+            is_made = rrset.rdtype == dns.rdatatype.CNAME and any(map(rrset.name.is_subdomain, dnames))
+            if not (rrset.covers or is_cut or is_made):
+                for signature in signatures[rrset.name, rrset.rdtype]:
+                    dns.dnssec.validate_rrsig(rrset, signature, {keys.name: keys}, now=now_s)
 
 
 def nsec_types(reply: dns.message.Message) -> str:
@@ -194,56 +173,38 @@ def nsec_types(reply: dns.message.Message) -> str:
     (nsec,) = found
     following, _, bitmap = nsec[0].to_text().partition(" ")
     label, _, above = nsec.name.to_text().partition(".")
-    is_cut = bitmap.startswith("NS ") and nsec.name != dns.name.from_text(ORIGIN)
+    is_cut = bitmap.startswith("NS ") and nsec.name.to_text().lower() != ORIGIN
     assert following == (f"{label}\\000.{above}" if is_cut else f"\\000.{label}.{above}").lower()
     return bitmap.replace("TYPE128", "NXNAME")
 
 
 @pytest.mark.parametrize("case", [str.lower, str.upper, str.title])
-@pytest.mark.parametrize("kind", QUESTIONS)
-def test_rfc9824_3_sections_of_an_origin(kind, case):
-    relative, rrtype, sections, bitmap = QUESTIONS[kind]
-    reply = ask(make_view(), case(name_of(relative)), rrtype)
-    assert (reply.rcode(), f"{types(reply.answer)}/{types(reply.authority)}") == (0, sections), (
-        reply.to_text()
-    )
-    assert nsec_types(reply) == bitmap
-    if rrtype != "RRSIG":
+@pytest.mark.parametrize("authored", [False, True], ids=["an origin", "a zone with its name"])
+def test_rfc9824_3_sections(authored, case):
+    for kind, (relative, rrtype, sections, bitmap) in (IN_A_ZONE if authored else QUESTIONS).items():
+        reply = reply_of(make_view(authored), case(name_of(relative)), rrtype)
+        assert (reply.rcode(), outline(reply), nsec_types(reply)) == (0, sections, bitmap), kind
         validate(reply)
-
-
-@pytest.mark.parametrize("kind", IN_A_ZONE)
-def test_rfc9824_3_sections_of_a_zone_with_an_origin_s_name(kind):
-    relative, rrtype, sections, bitmap = IN_A_ZONE[kind]
-    reply = ask(make_view(authored=True), name_of(relative), rrtype)
-    assert (reply.rcode(), f"{types(reply.answer)}/{types(reply.authority)}") == (0, sections), (
-        reply.to_text()
-    )
-    assert nsec_types(reply) == bitmap
-    validate(reply)
 
 
 def test_rfc9824_5_1_the_response_code_for_those_who_want_it():
-    view = make_view()
-    compact = dns.flags.DO | 0x4000
+    view, compact = make_view(), dns.flags.DO | 0x4000
     for name, rcode in ((OTHER, dns.rcode.NXDOMAIN), (Z32, dns.rcode.NOERROR)):
-        reply = ask(view, name_of(name), "TXT", ednsflags=compact)
+        reply = ask(view, name, ednsflags=compact)
         assert (reply.rcode(), reply.ednsflags & 0xFFFF) == (rcode, compact)
         validate(reply)
-    assert not ask(view, name_of(OTHER), "TXT").ednsflags & 0x4000
+    assert not ask(view, OTHER).ednsflags & 0x4000
 
 
-@pytest.mark.parametrize("transport", DnsTransport)
-def test_rfc9824_3_5_nxname_is_no_question(transport):
-    for name in (name_of(Z32), name_of("www")):
-        reply = ask(make_view(), name, "TYPE128", transport)
-        assert reply.rcode() == dns.rcode.FORMERR
-        assert [each.code for each in reply.options if isinstance(each, dns.edns.EDEOption)] == [30]
+def test_rfc9824_3_5_nxname_is_no_question():
+    for name, by in itertools.product((Z32, "www"), DnsTransport):
+        reply = ask(make_view(), name, "TYPE128", by)
+        assert (reply.rcode(), [each.code for each in reply.options]) == (dns.rcode.FORMERR, [30])
 
 
 def test_what_may_be_published_soon_is_denied_for_three_seconds():
     for name in (f"_iroh.{OTHER}", OTHER, f"nope.{Z32}", Z32, "nope"):
-        reply = ask(make_view(), name_of(name), "TXT")
+        reply = ask(make_view(), name)
         assert {rrset.ttl for rrset in reply.authority} == {3}
         validate(reply)
 
@@ -251,117 +212,134 @@ def test_what_may_be_published_soon_is_denied_for_three_seconds():
 def test_answers_without_do_are_those_of_an_unsigned_origin():
     signed, unsigned = make_view(), make_view()
     unsigned.online.replace({})
-    for relative, rrtype, sections, _ in QUESTIONS.values():
-        if rrtype in ("DNSKEY", "CDS") or (relative.endswith("kv") and sections[0] == "/"):
-            continue  # the SOA there is the origin's
-        for options in ({}, {"use_edns": 0}):
-            query = dns.message.make_query(name_of(relative), rrtype, **options).to_wire()
-            for transport in DnsTransport:
-                assert respond(query, signed, transport) == respond(query, unsigned, transport)
-    assert types(ask(signed, ORIGIN, "DNSKEY", want_dnssec=False).answer) == "DNSKEY"
+    for (name, rrtype, sections, _), edns, by in itertools.product(QUESTIONS.values(), (None, 0), (UDP, TCP)):
+        if rrtype not in ("DNSKEY", "CDS") and not (name.endswith("kv") and sections[0] == "/"):
+            query = query_of(name_of(name), rrtype, want_dnssec=False, use_edns=edns)
+            assert respond(query, signed, by) == respond(query, unsigned, by)
+    assert outline(ask(signed, "@", "DNSKEY", want_dnssec=False)) == "DNSKEY/"
     # No part of it is a zone of its own, whoever asks.
-    assert ask(signed, name_of("kv"), "SOA", want_dnssec=False).authority[0].name.to_text() == ORIGIN
+    assert ask(signed, "kv", "SOA", want_dnssec=False).authority[0].name.to_text() == ORIGIN
 
 
-def test_templates_answer_as_the_pipeline_does():
-    for authored in (False, True):
-        view = make_view(authored=authored)
-        templates, by_template = Templates(view), 0
+@pytest.mark.parametrize("authored", [False, True])
+def test_templates_answer_as_the_pipeline_does(authored):
+    view = make_view(authored)
+    templates = Templates(view)
+    queries = [
+        query_of(case(name_of(relative)), rrtype, **options)
+        for relative, rrtype, *_ in (*QUESTIONS.values(), *IN_A_ZONE.values())
+        for case in (str.lower, str.upper)
+        for options in ({"want_dnssec": False}, {}, {"payload": 512})
+    ]
 
-        def ask_all(view: View = view, templates: Templates = templates) -> int:
-            answered = 0
-            for relative, rrtype, *_ in (*QUESTIONS.values(), *IN_A_ZONE.values()):
-                for name in (name_of(relative), name_of(relative).upper()):
-                    for options in ({}, {"want_dnssec": True}, {"want_dnssec": True, "payload": 512}):
-                        query = dns.message.make_query(name, rrtype, **options).to_wire()
-                        answer = templates.answer(query)
-                        if answer is not None:
-                            answered += 1
-                            assert query[:2] + answer == respond(query, view, DnsTransport.UDP), (
-                                name,
-                                rrtype,
-                            )
-            return answered
+    def ask_all() -> int:
+        answered = 0
+        for query in queries:
+            if (answer := templates.answer(query)) is not None:
+                answered += 1
+                assert query[:2] + answer == respond(query, view, UDP), query
+        return answered
 
-        for _ in range(2):  # the second time, from what was kept
-            by_template += ask_all()
-        packets_of(view).put(make_packet("_iroh 60 TXT changed\n@ 60 AAAA 2001:db8::1"))
-        by_template += ask_all()
-        view.touch.now_s += DNSSEC_ONLINE_STEP_S // 2
-        by_template += ask_all()
-        assert by_template > 200
-
-
-# --- signatures -------------------------------------------------------------------------------------
+    by_template = ask_all() + ask_all()  # the second time, from what was kept
+    publish(view, "_iroh 60 TXT changed\n@ 60 AAAA 2001:db8::1")
+    by_template += ask_all()
+    view.touch.now_s += DNSSEC_ONLINE_STEP_S // 2
+    assert by_template + ask_all() > 200
 
 
 def test_every_node_sends_the_same_signatures_all_day():
-    query = dns.message.make_query(name_of(OTHER), "TXT", want_dnssec=True).to_wire()
-    first = respond(query, make_view(), DnsTransport.UDP)
-    changes = 0
-    view = make_view()
+    query, view, changes = query_of(name_of(OTHER), "TXT"), make_view(), 0
+    first = respond(query, make_view(), UDP)
     for now_s in range(NOW_S, NOW_S + 2 * DNSSEC_ONLINE_STEP_S, 600):
         view.touch.now_s = now_s
-        reply = respond(query, view, DnsTransport.UDP)
-        assert reply is not None
+        reply = respond(query, view, UDP)
         validate(dns.message.from_wire(reply), now_s)
         if reply != first:
             changes += 1
-            first = respond(query, make_view(now_s=now_s), DnsTransport.UDP)
+            first = respond(query, make_view(now_s=now_s), UDP)
         assert reply == first
     assert 2 <= changes <= 4  # the SOA and the NSEC, each at its own time of day
 
 
-def test_signatures_are_made_once_and_bounded():
+def test_signatures_are_made_once_in_whatever_letters():
     view = make_view()
-    for _ in range(3):
-        for name in (name_of(f"_iroh.{Z32}"), name_of(f"_IROH.{Z32}").title()):
-            ask(view, name, "TXT")
-            ask(view, name_of(f"mail.{Z32}".upper()), "MX")
+    for case in 2 * (str.lower, str.upper, str.title):
+        reply_of(view, case(name_of(f"_iroh.{Z32}")), "TXT")
+        ask(view, f"mail.{Z32}".upper(), "MX")
     assert view.online.made == 2
 
 
 def test_the_cache_is_bounded_and_keeps_what_is_used():
     view = make_view(online=OnlineSigning(cache=20))
     for number in range(100):
-        ask(view, name_of(f"n{number}"), "TXT")
+        ask(view, f"n{number}")
     assert view.online.made == 101  # an NSEC each, and the SOA once
-    assert len(view.online._recent) + len(view.online._earlier) <= 20
+    ask(view, "n80")
+    assert view.online.made == 102
 
 
 def test_too_many_new_signatures_send_clients_to_tcp():
     view = make_view(online=OnlineSigning(per_s=10))
-    replies = [ask(view, name_of(f"n{number}"), "TXT", DnsTransport.UDP) for number in range(12)]
+    replies = [ask(view, f"n{number}", by=UDP) for number in range(12)]
     assert [bool(reply.flags & dns.flags.TC) for reply in replies] == [False] * 9 + [True] * 3
-    assert not replies[-1].authority
-    assert view.online.delayed == 3
-    validate(ask(view, name_of("n0"), "TXT", DnsTransport.UDP))  # known
-    validate(ask(view, name_of("n11"), "TXT", DnsTransport.TCP))
-    assert not ask(view, name_of("n12"), "TXT", DnsTransport.UDP, want_dnssec=False).flags & dns.flags.TC
-    view.touch.now_s += 1
-    validate(ask(view, name_of("n12"), "TXT", DnsTransport.UDP))
+    assert (replies[-1].authority, view.online.delayed) == ([], 3)
+    assert not ask(view, "n12", by=UDP, want_dnssec=False).flags & dns.flags.TC
+    for name, by, later_s in (("n0", UDP, 0), ("n11", TCP, 0), ("n12", UDP, 1)):
+        view.touch.now_s += later_s
+        reply = ask(view, name, by=by)
+        assert reply.authority
+        validate(reply)
 
 
 def test_a_process_without_the_key_sends_nothing_unsigned():
     for view in (make_view(ring=None), make_view(now_s=0)):
         for relative, rrtype, *_ in QUESTIONS.values():
-            if relative == "@" and rrtype in ("DNSKEY", "CDS") and view.touch.now_s:
-                continue
-            reply = ask(view, name_of(relative), rrtype, DnsTransport.UDP)
-            assert reply.flags & dns.flags.TC
-            assert not reply.answer
-            reply = ask(view, name_of(relative), rrtype, DnsTransport.TCP)
-            assert reply.rcode() == dns.rcode.SERVFAIL
+            if rrtype not in ("DNSKEY", "CDS") or not view.touch.now_s:
+                reply = ask(view, relative, rrtype, UDP)
+                assert (reply.flags & dns.flags.TC, reply.answer) == (dns.flags.TC, [])
+                assert ask(view, relative, rrtype).rcode() == dns.rcode.SERVFAIL
 
 
 def test_both_keys_are_published_while_one_follows_the_other():
     ring = with_rollover(RING, (StoredKey(bytes(31) + b"\x08"),), NOW_S, online=True)
-    reply = ask(make_view(ring=ring), ORIGIN, "DNSKEY")
+    reply = ask(make_view(ring=ring), "@", "DNSKEY")
     assert [len(rrset) for rrset in reply.answer] == [2, 2]
-    for each in reply.answer[1]:
-        signature = dns.rrset.from_rdata(ORIGIN, 3600, each)
-        dns.dnssec.validate(reply.answer[0], signature, anchor(ring), now=NOW_S)
-    validate(ask(make_view(ring=ring), ORIGIN, "SOA"))
+    validate(reply, ring=ring)
+    validate(ask(make_view(ring=ring), "@", "SOA"))
+
+
+def mixed_case(name: str) -> str:
+    return "".join(each.upper() if place % 3 else each for place, each in enumerate(name))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("authored", [False, True])
+async def test_delv_validates_every_answer(authored, tmp_path):
+    async with serving(make_view(authored, now_s=int(time.time()))) as port:
+        for name, rrtype, _ in RESOLVED:
+            asked = mixed_case(name_of(name)), rrtype
+            assert "fully validated" in await delv(tmp_path, port, ORIGIN, ANCHORS, *asked), asked
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("authored", [False, True])
+async def test_unbound_validates_every_answer_and_finds_new_keys(authored, tmp_path):
+    view = make_view(authored, now_s=int(time.time()))
+    async with serving(view) as port, asyncio.timeout(60):
+        with strict_unbound(tmp_path, ORIGIN, ANCHORS, stub(ORIGIN, port)) as resolver:
+            for (name, rrtype, sections), case in itertools.product(RESOLVED, (str.lower, mixed_case)):
+                rrsets = sum(each != "RRSIG" for each in sections.partition("/")[0].split())
+                assert await resolved(resolver, case(name_of(name)), rrtype) == ("NOERROR", True, rrsets)
+            # Keys next to one that was denied: first another name was asked for, then the same.
+            keys = [bytes(31) + bytes((last,)) for last in (1, 2)]
+            first, second = (name_of(f"_iroh.{encode_key(key)}") for key in keys)
+            for denied in (first.removeprefix("_iroh."), second):
+                assert await resolved(resolver, denied, "TXT") == ("NOERROR", True, 0)
+            for key in keys:
+                publish(view, '_iroh 30 TXT "relay=https://relay.example./"', key)
+            assert await resolved(resolver, first, "TXT") == ("NOERROR", True, 1)
+            while await resolved(resolver, second, "TXT") != ("NOERROR", True, 1):  # noqa: ASYNC110
+                await asyncio.sleep(0.1)  # Unbound keeps the denial for its TTL
 
 
 @pytest.mark.parametrize(

@@ -2,492 +2,267 @@
 
 import asyncio
 import random
-from collections.abc import AsyncIterator
 
+import dns.message
+import dns.rrset
 import msgspec
 import pytest
-from signed_world import (
-    COOKIE,
-    PUBLISHED_S,
-    SPREAD_S,
-    VERIFIERS,
-    ZONE,
-    SignedWorld,
-    check,
-    found,
-    random_changes,
-    verify,
-)
+import signed_world
+from primaries import streamed
+from signed_world import APEX, COOKIE, DAY_S, FILE_HEAD, PUBLISHED_S, SPREAD_S, ZONE, Copy, hosts, refused
+from signed_world import world as world
 
-from aspen.dns.dnssec.keys import RANDOM_BYTES, Role, StoredKey, ZoneKey, ds_of, key_tag, new_secret
-from aspen.dns.dnssec.records import (
-    CDNSKEY,
-    CDS,
-    DNSKEY,
-    DS,
-    GENERATED_TYPES,
-    KEY_TYPES,
-    NSEC,
-    RRSIG,
-    covered,
-    seconds_left,
-    signing_tag,
-)
-from aspen.dns.primary.authoring import ZoneAuthor
-from aspen.dns.primary.signing import Draft, KeyStore
+from aspen import limits
+from aspen.dns.dnssec import records as fields
+from aspen.dns.dnssec.keys import Role, StoredKey, ZoneKey, ds_of, key_tag
+from aspen.dns.dnssec.records import CDNSKEY, CDS, DNSKEY, DS, GENERATED_TYPES, NSEC, RRSIG, covered
+from aspen.dns.dnssec.signer import ZoneSigner, sign_zone
+from aspen.dns.primary.primary import Primary
+from aspen.dns.primary.signing import KeyStore
 from aspen.dns.primary.signing_duties import KeySealing
+from aspen.dns.primary.signing_proposer import SigningProposer
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.authored_text import NewZone, RecordChange, RecordSet, new_zone_records
+from aspen.dns.zones.authored_text import NewZone, RecordSet, new_zone_records
 from aspen.dns.zones.entry_checks import ZONEMD
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import LevelTooLow, SigningKeyUnusable, ZoneError
 from aspen.http.zones.routes import checked
 from aspen.identity import ClusterSecrets
-from aspen.limits import (
-    DNSSEC_CLOCKS_S,
-    DNSSEC_DS_TTL_S,
-    DNSSEC_REFRESH_S,
-    DNSSEC_SIGNATURE_S,
-)
 from aspen.state.commands import encode_command
 from aspen.state.level import CLUSTER_SETTING
 from aspen.state.settings import SettingPut
+from aspen.state.zones import commands
 from aspen.state.zones.apply import SIGNING_KEY
-from aspen.state.zones.commands import (
-    ChangeKind,
-    Prerequisite,
-    PrerequisiteKind,
-    RecordUpdate,
-    ZoneChunk,
-    ZoneCreate,
-    ZoneEdit,
-    ZoneResult,
-    ZoneSign,
-    ZoneStatus,
-    ZoneStep,
-    ZoneUpdate,
-)
+from aspen.state.zones.commands import ZoneCreate, ZoneEdit, ZoneResult, ZoneStep
 from aspen.tls.certificates import Box
 
-A, NS, SOA = 1, 2, 6
-APEX = name_from_text(ZONE)
-DAY_S = 86_400
+A, NS, SOA, TXT = 1, 2, 6, 16
+DS_DATA = f"1 13 2 {32 * '00'}"
+SUB, NS1 = f"sub.{ZONE}", f"ns1.{ZONE}."
 
 
-@pytest.fixture
-def world(tmp_path):
-    world = SignedWorld(tmp_path / "store")
-    yield world
-    world.store.close()
+def add(owner: str, last: int = 1) -> commands.RecordUpdate:
+    name = name_from_text(f"{owner}.{ZONE}")
+    return commands.RecordUpdate(commands.ChangeKind.ADD, name, A, 300, bytes((192, 0, 2, last)))
 
 
-async def signed(world: SignedWorld, *records: str, name: str = ZONE) -> ZoneAuthor:
-    """A zone with these records, signed."""
-    author = ZoneAuthor(world.proposer, world.zones)
-    sets = [
-        RecordSet(owner, rrtype, 300, (data,))
-        for owner, rrtype, data in (each.split(None, 2) for each in records)
-    ]
-    await author.create(NewZone(name, ("ns1",), records=(RecordSet("ns1", "A", 300, ("192.0.2.53",)), *sets)))
-    status = await world.security.secure(name_from_text(name))
-    assert status.signed
-    return author
+def update_if_in_use(owner: str) -> commands.ZoneUpdate:
+    in_use = commands.Prerequisite(commands.PrerequisiteKind.NAME_IN_USE, name_from_text(f"{owner}.{ZONE}"))
+    return commands.ZoneUpdate(APEX, (in_use,), (add("c"),))
 
 
-def add(owner: str, last: int = 1) -> RecordUpdate:
-    return RecordUpdate(ChangeKind.ADD, name_from_text(f"{owner}.{ZONE}"), A, 300, bytes((192, 0, 2, last)))
+def without(records, *rrtypes: int) -> tuple[ZoneRecord, ...]:
+    return tuple(record for record in records if record.rrtype not in rrtypes)
 
 
-@pytest.mark.parametrize("program", VERIFIERS)
-async def test_a_signed_zone_is_valid_for(program, world, tmp_path):
-    if not found(program):
-        pytest.skip(f"{program} is not installed")
-    await signed(
-        world,
-        *("a.b A 192.0.2.1", "*.w TXT wild", "sub NS ns.sub", "ns.sub A 192.0.2.2", "alias CNAME a.b"),
-        "_signal CDS 0 0 0 00",  # of another zone (RFC 9615)
-        "_signal CDNSKEY 0 3 0 AA==",
+def made(world) -> dict[bytes, dict]:
+    """What the signer has made, by name."""
+    return {owner: dict(node) for owner, _ in world.zone().walk() if (node := world.zone().made(owner))}
+
+
+async def signed_anew(world, *changes: str) -> set[tuple[bytes, int]]:
+    """Make changes. The first labels and types of what gets a new signature."""
+    before = set(world.served())
+    await world.change(*changes)
+    new = (each for each in set(world.served()) - before if each.rrtype == RRSIG)
+    return {(each.owner[1 : 1 + each.owner[0]], covered(each.rdata)) for each in new}
+
+
+async def trusted(world) -> None:
+    """Let time pass until the parent can have the zone's DS, and has it."""
+    await world.renew(2 * PUBLISHED_S)
+    await world.security.ds_seen(APEX)
+
+
+# --- changes ----------------------------------------------------------------------------------------
+
+
+async def test_a_zone_is_signed_unsigned_and_signed_with_the_same_key(world):
+    signals = "_signal CDS 0 0 0 00", "_signal CDNSKEY 0 3 0 AA=="  # of another zone (RFC 9615)
+    cuts = "sub NS ns.sub", "sub A 192.0.2.9", "ns.sub A 192.0.2.2", "safe NS ns1", f"safe DS {DS_DATA}"
+    signed = await world.signed(
+        *signals, *cuts, "a.b.c TXT x", "*.w A 192.0.2.1", "@ 3600 NS NS.Example.NET."
     )
-    verify(program, ZONE, world.served(ZONE), tmp_path, world.now_s)
+    world.check()
+    # RFC 4035 §2.2, §2.3: neither glue nor empty non-terminals are in the chain, delegations are not signed
+    chain = {"": {NS, SOA, DNSKEY}, "_signal.": {CDS, CDNSKEY}, "a.b.c.": {TXT}, "ns1.": {A}}
+    chain |= {"safe.": {NS, DS}, "sub.": {NS}, "*.w.": {A}}
+    names = [name_from_text(name + ZONE) for name in chain]
+    assert list(made(world)) == names
+    for name, following, types in zip(names, [*names[1:], APEX], chain.values(), strict=True):
+        node = made(world)[name]
+        assert set(map(covered, node[RRSIG].rdatas)) == {NSEC, *(types if name == APEX else types - {NS})}
+        assert node[NSEC].rdatas == (fields.nsec_rdata(following, types | {RRSIG, NSEC}),)
+    (dnskey,) = world.published(DNSKEY)
+    assert signed.ds.lower() == f"{signed.key_tag} 13 2 {ds_of(APEX, dnskey)[4:].hex()}"
+    assert "the parent zone can get the DS record of `aspen zone ds example.com.`" in signed.next
+    plain = without(world.served(), RRSIG, NSEC, DNSKEY, SOA)
+    status = await world.security.unsecure(APEX, force=True)
+    assert (status.signed, status.serial) == (False, signed.serial + 1)
+    assert without(world.served(), SOA) == plain
+    await world.change("set b 60 A 192.0.2.2")
+    assert (await world.security.secure(APEX)).ds == signed.ds  # the parent's DS holds again
+    world.check()
 
 
-async def test_each_way_of_changing_a_zone_signs_in_the_same_command(world, tmp_path):
-    author = await signed(world, "a A 192.0.2.1")
-    before = len(world.commands)
-    done = await author.change(APEX, [RecordChange("set", "b", "A", ("192.0.2.2",), 60)])
+async def test_each_way_of_changing_a_zone_signs_in_the_same_command(world):
+    await world.signed("a A 192.0.2.1")
+    world.commands.clear()
+    done = await world.change("set b 60 A 192.0.2.2")
     assert done.changed == 1  # as for an unsigned zone
-    update = ZoneUpdate(
-        APEX, (Prerequisite(PrerequisiteKind.NAME_IN_USE, name_from_text("b." + ZONE)),), (add("c"),)
-    )
-    result = await world.proposer.propose(update)
-    assert isinstance(result, ZoneResult)
-    assert (result.status, result.serial) == (ZoneStatus.DONE, done.serial + 1)
-    assert [type(command) for command in world.commands[before:]] == [ZoneStep, ZoneStep]
-    check(world, tmp_path)
+    result = await world.proposer.propose(update_if_in_use("b"))
+    assert (result.status, result.serial) == ("done", done.serial + 1)
+    assert [type(command) for command in world.commands] == [ZoneStep, ZoneStep]
+    world.check()
+    imported = await world.bring_in(FILE_HEAD + "new 300 A 192.0.2.9\nc 300 A 192.0.2.1\n")
+    assert (imported.changed, type(world.commands[-1])) == (5, commands.ZoneSign)
+    assert world.zone().serial == imported.serial == 7
+    assert not world.node(f"a.{ZONE}")
+    world.check()
 
-    async def master_file() -> AsyncIterator[bytes]:
-        yield b"@ 300 SOA ns1 hostmaster 7 3600 600 86400 300\n@ 300 NS ns1\nns1 300 A 192.0.2.53\n"
-        yield b"new 300 A 192.0.2.9\nc 300 A 192.0.2.1\n"
 
-    imported = await author.bring_in(APEX, master_file())
-    assert imported.changed == 5
-    assert type(world.commands[-1]) is ZoneSign
-    assert world.zone(ZONE).serial == imported.serial == 7
-    assert world.zone(ZONE).node(name_from_text("a." + ZONE)) is None
-    check(world, tmp_path)
+async def test_a_change_signs_what_it_must_and_what_is_due_and_no_more(world):
+    await world.signed(*hosts(20))
+    # The serial; the link to the new name; the name
+    fresh = {(b"example", SOA), (b"h9", NSEC), (b"i", A), (b"i", NSEC)}
+    assert await signed_anew(world, "set i A 192.0.2.7") == fresh
+    begun_s, names = int(world.now_s), [f"h{number}" for number in range(20)]
+    first_s, *_, last_s = sorted(fields.seconds_left(each, begun_s) for each in world.published(RRSIG))
+    assert limits.DNSSEC_SIGNATURE_S - limits.DNSSEC_SPREAD_S < first_s < last_s <= limits.DNSSEC_SIGNATURE_S
+    for later_s, renewed in ((first_s - limits.DNSSEC_AHEAD_S, 0), (last_s + 1, 20)):
+        world.now_s = begun_s + later_s - limits.DNSSEC_REFRESH_S
+        fresh = await signed_anew(world, *(f"set {name} TXT {later_s}" for name in names))
+        assert [rrtype for _, rrtype in fresh].count(A) == renewed
+
+
+@pytest.mark.parametrize("seed", range(8))
+async def test_random_changes_leave_the_chain_that_signing_anew_makes(seed, world):
+    await world.signed()
+    rng, keys = random.Random(seed), world.keys.of(world.zone().zone_id)
+    kinds = [[], [], ["60 A 192.0.2.1"], ["300 A 192.0.2.2"], ["NS ns1"], ["NS ns1", f"DS {DS_DATA}"]]
+    for _ in range(58):
+        changes = []
+        for name in rng.sample(signed_world.LABELS, rng.randint(1, 4)):
+            records = rng.choice(kinds[:4] if "*" in name else kinds)
+            changes += [f"delete {name}", *(f"add {name} {record}" for record in records)]
+        await world.change(*changes)
+        anew = sign_zone(APEX, world.zone().walk(), ZoneSigner(APEX, keys, int(world.now_s)))
+        assert made(world) == dict(anew), changes
+    world.check()
 
 
 async def test_a_refusal_is_that_of_an_unsigned_zone(world):
-    author = await signed(world, "a CNAME b")
-    serial = world.zone(ZONE).serial
-    with pytest.raises(ZoneError.RuleBroken, match="is an alias") as refused:
-        await author.change(APEX, [RecordChange("add", "a", "A", ("192.0.2.2",), 60)])
-    assert refused.value.rule == "cname-alone"
-    update = ZoneUpdate(
-        APEX, (Prerequisite(PrerequisiteKind.NAME_IN_USE, name_from_text("x." + ZONE)),), (add("c"),)
-    )
-    result = await world.proposer.propose(update)
-    assert isinstance(result, ZoneResult)
-    assert (result.status, result.rcode) == (ZoneStatus.PREREQUISITE, 3)
-    assert world.zone(ZONE).serial == serial
+    serial = (await world.signed("a CNAME b")).serial
+    with refused("is an alias") as refusal:
+        await world.change("add a 60 A 192.0.2.2")
+    assert refusal.value.rule == "cname-alone"
+    result = await world.proposer.propose(update_if_in_use("x"))
+    assert (result.status, result.rcode, world.zone().serial) == (commands.ZoneStatus.PREREQUISITE, 3, serial)
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_random_changes_leave_a_valid_zone_and_exact_differences(seed, world, tmp_path):
-    rng = random.Random(seed)
-    await signed(world)
-    copy = set(world.served(ZONE))
-    for number in range(250):
-        serial = world.zone(ZONE).serial
-        if number % 50 == 49:
-            world.now_s += 5 * DAY_S
-            await world.renew()
-        result = await world.proposer.propose(ZoneEdit(APEX, random_changes(rng, ZONE)))
-        assert isinstance(result, ZoneResult)
-        assert result.status is ZoneStatus.DONE, result
-        # What a secondary does with an IXFR (RFC 1995 §4), where nothing may be removed that isn't there.
-        for step in world.zone(ZONE).differences(serial) or ():
-            assert copy >= set(step.removed)
-            copy -= set(step.removed)
-            assert copy.isdisjoint(step.added)
-            copy |= set(step.added)
-        assert copy == set(world.served(ZONE))
-        if number % 125 == 124:
-            check(world, tmp_path)
+async def test_random_changes_leave_a_valid_zone_and_exact_differences(seed, world):
+    await world.signed()
+    rng, copy = random.Random(seed), Copy(world)
+    for number in range(1, 251):
+        if not number % 50:
+            await world.renew(5 * DAY_S)
+        changes = signed_world.random_changes(rng, ZONE)
+        assert (await world.proposer.propose(ZoneEdit(APEX, changes))).status == "done"
+        copy.follow()
+        if not number % 125:
+            world.check()
 
 
-async def test_writers_on_several_nodes_try_again(world, tmp_path):
-    await signed(world)
-    other = type(world.proposer)(world, world.store, world.drafts)  # another node's
-    edits = [ZoneEdit(APEX, (add(f"h{number}", number),)) for number in range(24)]
+async def test_writers_on_several_nodes_try_again(world):
+    await world.signed()
+    nodes = world.proposer, SigningProposer(world, world.store, world.drafts)
     world.delay = 0.001
-    results = await asyncio.gather(
-        *((world.proposer, other)[number % 2].propose(edit) for number, edit in enumerate(edits))
-    )
-    assert {result.status for result in results if isinstance(result, ZoneResult)} == {ZoneStatus.DONE}
-    assert {result.changed for result in results if isinstance(result, ZoneResult)} == {1}
-    assert all(world.zone(ZONE).node(edit.changes[0].owner) for edit in edits)
-    check(world, tmp_path)
+    writes = [nodes[i % 2].propose(ZoneEdit(APEX, (add(f"h{i}", i),))) for i in range(24)]
+    assert {(result.status, result.changed) for result in await asyncio.gather(*writes)} == {("done", 1)}
+    assert all(world.node(f"h{i}.{ZONE}") for i in range(24))
+    world.check()
 
 
-async def test_changes_that_wait_go_out_together(world, tmp_path):
-    await signed(world, "alias CNAME a")
-    serial, before = world.zone(ZONE).serial, len(world.commands)
+async def test_changes_that_wait_go_out_together(world):
+    serial = (await world.signed("alias CNAME a")).serial
+    world.commands.clear()
+    world.delay = 0.001
     edits = [ZoneEdit(APEX, (add(f"h{number}"), add(f"h{number}", 2))) for number in range(30)]
-    world.delay = 0.001
-    results = await asyncio.gather(*map(world.proposer.propose, edits))
-    assert {(type(result), getattr(result, "changed", 0)) for result in results} == {(ZoneResult, 2)}
-    assert len(world.commands) - before == world.zone(ZONE).serial - serial == 1
+    assert {result.changed for result in await asyncio.gather(*map(world.proposer.propose, edits))} == {2}
+    assert len(world.commands) == world.zone().serial - serial == 1
     # One that breaks a rule is told so, and doesn't hold up the rest.
     edits = [ZoneEdit(APEX, (add(name, 3),)) for name in ("h1", "h2", "alias", "h3", "h3")]
     results = await asyncio.gather(*map(world.proposer.propose, edits))
-    statuses = [getattr(result, "status", None) for result in results]
-    assert statuses == [
-        ZoneStatus.DONE,
-        ZoneStatus.DONE,
-        ZoneStatus.REFUSED,
-        ZoneStatus.DONE,
-        ZoneStatus.DONE,
-    ]
-    check(world, tmp_path)
+    assert [result.status for result in results] == ["done", "done", "rule_broken", "done", "done"]
+    world.check()
 
 
-async def test_a_zone_that_changes_while_it_is_being_signed(world, tmp_path):
-    author = ZoneAuthor(world.proposer, world.zones)
-    records = tuple(RecordSet(f"h{number}", "A", 300, ("192.0.2.1",)) for number in range(300))
-    await author.create(
-        NewZone(ZONE, ("ns1",), records=(RecordSet("ns1", "A", 300, ("192.0.2.53",)), *records))
-    )
-    world.delay = 0.001
-    signing = asyncio.ensure_future(world.security.secure(APEX))
-    number = 0
-    while not signing.done():
-        number += 1
-        await author.change(
-            APEX, [RecordChange("set", f"new{number % 7}", "A", (f"192.0.2.{number % 200}",), 300)]
-        )
-        await author.change(APEX, [RecordChange("delete", f"h{number % 300}", "A")])
-        await asyncio.sleep(0.003)
-    assert (await signing).signed
-    assert number > 3
-    await author.change(APEX, [RecordChange("set", "last", "A", ("192.0.2.1",), 300)])
-    check(world, tmp_path)
+@pytest.mark.parametrize("conflicts", [0, 1, limits.DNSSEC_TRIES])
+async def test_a_zone_that_changes_while_it_is_being_signed(conflicts, world):
+    """Before each chunk of signatures, and before so many tries to put them to use."""
+    await world.create(*hosts(300))
+    propose, tries = world.propose, []
 
+    async def change_and_propose(command):
+        if isinstance(command, commands.ZoneSign):
+            tries.append(command)
+        if len(tries) <= conflicts:
+            gone = commands.RecordUpdate(commands.ChangeKind.DELETE_NAME, add(f"h{world.index}").owner)
+            world.apply(ZoneEdit(APEX, (gone, add(f"new{world.index % 7}", world.index))))
+        return await propose(command)
 
-@pytest.mark.parametrize("hosts", [0, 30])
-async def test_signatures_renew_by_themselves_and_the_serial_moves(hosts, world, tmp_path):
-    await signed(world, *(f"h{number} A 192.0.2.1" for number in range(hosts)))
-    for _ in range(80):
-        world.now_s += DAY_S / 2
-        serial, served = world.zone(ZONE).serial, world.served(ZONE)
-        await world.renew()
-        moved = world.zone(ZONE).serial - serial
-        assert (moved > 0) == (served != world.served(ZONE))
-        left = min(
-            seconds_left(each.rdata, int(world.now_s)) for each in world.served(ZONE) if each.rrtype == RRSIG
-        )
-        assert left >= DNSSEC_REFRESH_S - DAY_S / 2
-    check(world, tmp_path)
-
-
-async def test_the_work_of_renewal_is_the_same_every_day(world, monkeypatch):
-    """And a secondary that was away for three days receives only what has changed."""
-    hosts = 600
-    monkeypatch.setattr("aspen.state.zones.tables.ZONE_CHANGES_BYTES", 4_096)  # enough without signatures
-    await signed(world)
-
-    async def master_file() -> AsyncIterator[bytes]:
-        yield b"@ 300 SOA ns1 hostmaster 7 3600 600 86400 300\n@ 300 NS ns1\nns1 300 A 192.0.2.53\n"
-        yield b"".join(b"h%d 300 A 192.0.2.1\n" % number for number in range(hosts))
-
-    await ZoneAuthor(world.proposer, world.zones).bring_in(APEX, master_file())
-    renewed, serials = [], []
-    for _ in range(24):
-        serials.append(world.zone(ZONE).serial)
-        before = {record for record in world.served(ZONE) if record.rrtype == RRSIG}
-        for _ in range(4):
-            world.now_s += DAY_S / 4
-            await world.renew()
-        now = {record for record in world.served(ZONE) if record.rrtype == RRSIG}
-        renewed.append(len({record.owner for record in now - before}))
-    assert sum(renewed) == pytest.approx(2.4 * hosts, rel=0.1)
-    assert max(renewed) < 1.5 * hosts / 10
-    assert world.zone(ZONE).differences(serials[-3]) is not None
-    assert world.zone(ZONE).differences(serials[0]) is None
-
-
-async def test_a_new_minimum_reaches_every_nsec(world, tmp_path):
-    """RFC 9077: the TTL of an NSEC is that of a negative answer."""
-    author = await signed(world, "a A 192.0.2.1", "b A 192.0.2.1")
-    soa = f"ns1 hostmaster {world.zone(ZONE).serial + 1} 7200 900 777600 60"
-    await author.change(APEX, [RecordChange("set", "@", "SOA", (soa,), 3600)])
-    await world.renew()
-    assert {record.ttl for record in world.served(ZONE) if record.rrtype == NSEC} == {60}
-    check(world, tmp_path)
+    world.propose = change_and_propose
+    assert (await world.security.secure(APEX)).signed
+    assert len(tries) == conflicts + 1
+    assert not world.zones.imports(APEX)
+    await world.change("set last 300 A 192.0.2.1")
+    world.check()
 
 
 async def test_a_signer_with_a_wrong_clock_is_refused(world):
-    author = await signed(world)
-    before = world.served(ZONE)
-    for leader_s in (2 * DNSSEC_SIGNATURE_S, -DAY_S):
+    await world.signed()
+    before = world.served()
+    for leader_s in (2 * limits.DNSSEC_SIGNATURE_S, -DAY_S):
         world.leader_s = leader_s
-        with pytest.raises(ZoneError.RuleBroken, match="the clock of the node that signed"):
-            await author.change(APEX, [RecordChange("set", "a", "A", ("192.0.2.2",), 60)])
-    assert world.served(ZONE) == before
+        with refused("the clock of the node that signed"):
+            await world.change("set a A 192.0.2.2")
+    assert world.served() == before
 
 
-async def test_keys_are_sealed_and_sealed_anew(world):
-    author = await signed(world)
-    name = SIGNING_KEY.format(world.zone(ZONE).zone_id)
-    sealed, before = world.settings.get(name), world.drafts.keys
-    assert sealed is not None
-    cookies = ClusterSecrets.of(["the cookie that follows the first one", COOKIE])
-    world.drafts.keys = KeyStore(world.settings, Box(cookies))
-    await KeySealing(world.proposer, world.zones, world.drafts).run(0, 0)
-    assert isinstance(world.commands[-1], ZoneStep)  # of one serial: no exchange of the key is undone
-    assert world.settings.get(name) not in (None, sealed)
-    await author.change(APEX, [RecordChange("set", "a", "A", ("192.0.2.1",), 60)])
-    world.drafts.keys = before
-    with pytest.raises(SigningKeyUnusable, match="another cluster secret"):
-        await author.change(APEX, [RecordChange("set", "a", "A", ("192.0.2.2",), 60)])
-    await author.delete(APEX)
-    assert world.settings.get(name) is None
-
-
-async def test_signing_anew_replaces_a_key_that_nobody_can_open(
-    world,
-):
-    author = await signed(world)
-    before = (await world.security.status(APEX)).ds
-    world.drafts.keys = KeyStore(world.settings, Box(ClusterSecrets.of(["all that is left is this cookie"])))
-    with pytest.raises(SigningKeyUnusable):
-        await author.change(APEX, [RecordChange("set", "a", "A", ("192.0.2.2",), 60)])
-    await world.security.unsecure(APEX, force=True)
-    assert (await world.security.secure(APEX)).ds != before
-    await author.change(APEX, [RecordChange("set", "a", "A", ("192.0.2.2",), 60)])
-
-
-async def secured(world: SignedWorld) -> None:
-    """Let time pass until the parent can have the zone's DS, and has it."""
-    world.now_s += 2 * PUBLISHED_S
-    await world.renew()
-    await world.security.ds_seen(APEX)
-
-
-async def test_a_key_is_exchanged_without_a_bogus_moment(world, tmp_path):
-    """RFC 6781 §4.1.3. At each moment, the DS that the parent has (or a cache still has) leads to a key that
-    signs the DNSKEY RRset; and what caches may hold was signed by a key of it."""
-    world.now_s -= 5 * DAY_S  # see `check`
-    author = await signed(world, *(f"h{number} A 192.0.2.1" for number in range(20)))
-    old = (await world.security.status(APEX)).key_tag
-
-    def tags() -> tuple[set[int], set[int], set[int]]:
-        """Of the keys there are, of those that sign them, of those that sign everything else."""
-        records = world.served(ZONE)
-        rrsigs = [record.rdata for record in records if record.rrtype == RRSIG]
-        return (
-            {key_tag(record.rdata) for record in records if record.rrtype == DNSKEY},
-            {signing_tag(rrsig) for rrsig in rrsigs if covered(rrsig) in KEY_TYPES},
-            {signing_tag(rrsig) for rrsig in rrsigs if covered(rrsig) not in KEY_TYPES},
-        )
-
-    await secured(world)
-    status = await world.security.roll_over(APEX)
-    assert status.key_tag == old  # the parent's DS stays for now
-    assert "its DS can replace the old one" in status.next
-    with pytest.raises(ZoneError.RuleBroken, match="being exchanged already"):
-        await world.security.roll_over(APEX)
-    with pytest.raises(ZoneError.RuleBroken, match="caches aren't ready for a new DS before"):
-        await world.security.ds_seen(APEX)
-    world.now_s += PUBLISHED_S
-    await world.renew()
-    status = await world.security.status(APEX)
-    new = status.key_tag
-    (zsk,) = [key.tag for key in status.keys if key.role == "zsk"]
-    assert "once the parent zone has the DS record of `aspen zone ds example.com.`" in status.next
-    assert tags() == ({old, new, zsk}, {old, new}, {old, zsk})
-    await author.change(APEX, [RecordChange("set", "a", "A", ("192.0.2.2",), 60)])
-    assert tags() == ({old, new, zsk}, {old, new}, {old, zsk})
-    check(world, tmp_path)
-    await world.security.ds_seen(APEX)
-    world.now_s += DNSSEC_DS_TTL_S + DNSSEC_CLOCKS_S - 60
-    await world.renew()
-    assert tags() == ({old, new, zsk}, {old, new}, {old, zsk})
-    world.now_s += 60
-    await world.renew()
-    check(world, tmp_path)
-    await world.renew()
-    assert tags() == ({old, new, zsk}, {old, new}, {new, zsk})
-    assert "no cache has signatures of the old key" in (await world.security.status(APEX)).next
-    world.now_s += PUBLISHED_S - 60  # the longest TTL is that of a DNSKEY, too
-    await world.renew()
-    assert tags() == ({old, new, zsk}, {old, new}, {new, zsk})
-    world.now_s += 60
-    await world.renew()
-    assert tags() == ({new}, {new}, {new, zsk})
-    await world.renew()
-    assert tags() == ({new}, {new}, {new})
-    assert (await world.security.status(APEX)).key_tag == new
-    await author.change(APEX, [RecordChange("set", "a", "A", ("192.0.2.3",), 60)])
-    check(world, tmp_path)
-
-
-async def test_cds_and_cdnskey_ask_the_parent_at_the_right_moments(world, tmp_path):
-    """RFC 7344 §4, §5; none before caches have lost what wasn't signed."""
-    world.now_s -= 5 * DAY_S  # see `check`
-
-    def asked() -> tuple[set[str], set[str]]:
-        apex = world.zone(ZONE).made(APEX)
-        cds, cdnskey = (apex.get(rrtype, RRset(0, ())).rdatas for rrtype in (CDS, CDNSKEY))
-        return {format_rdata(CDS, rdata) for rdata in cds}, {format_rdata(DNSKEY, rdata) for rdata in cdnskey}
-
-    author = ZoneAuthor(world.proposer, world.zones)
-    lately = RecordSet("ns1", "A", DAY_S, ("192.0.2.53",))
-    await author.create(NewZone(ZONE, ("ns1",), records=(lately,)))
-    await author.change(APEX, [RecordChange("set", "ns1", "A", ("192.0.2.53",), 60)])
-    await world.security.secure(APEX)
-    world.now_s += DAY_S  # as long as caches may have the address with its former TTL
-    await world.renew()
-    assert asked() == (set(), set())
-    world.now_s += SPREAD_S
-    await world.renew()
-    status = await world.security.status(APEX)
-    assert asked() == ({status.ds}, {status.dnskey})
-    check(world, tmp_path)
-    await world.security.ds_seen(APEX)
-    await world.security.roll_over(APEX)
-    assert asked() == ({status.ds}, {status.dnskey})
-    world.now_s += PUBLISHED_S
-    await world.renew()
-    new = await world.security.status(APEX)
-    assert asked() == ({new.ds}, {new.dnskey})
-    assert new.ds != status.ds
-    for rrtype, data in (("CDS", new.ds), ("CDNSKEY", new.dnskey)):
-        await author.change(APEX, [RecordChange("set", "@", rrtype, (data,), 60)])  # it is there already
-        await author.change(APEX, [RecordChange("delete", "@", rrtype)])
-    assert asked() == ({new.ds}, {new.dnskey})
-
-
-async def test_an_import_while_the_key_is_being_exchanged(world, tmp_path, monkeypatch):
-    monkeypatch.setattr("aspen.limits.ZONE_STAGE_KEEP_MS", 1)  # as if it took long
-    world.now_s -= DAY_S  # see `check`
-    author = await signed(world)
-    await secured(world)
-    world.delay = 0.002
-
-    async def master_file() -> AsyncIterator[bytes]:
-        yield b"@ 300 SOA ns1 hostmaster 7 3600 600 86400 300\n@ 300 NS ns1\nns1 300 A 192.0.2.53\n"
-        yield b"".join(b"h%d 300 A 192.0.2.1\n" % number for number in range(400))
-
-    importing = asyncio.ensure_future(author.bring_in(APEX, master_file()))
-    while len(world.zones.imports(APEX)) < 2:  # noqa: ASYNC110  until its signatures are being staged, too
-        await asyncio.sleep(0.001)
-    await world.security.roll_over(APEX)
-    assert not importing.done()
-    await importing
-    await author.change(APEX, [RecordChange("set", "a", "A", ("192.0.2.2",), 60)])
-    assert len([record for record in world.served(ZONE) if record.rrtype == DNSKEY]) == 3
-    check(world, tmp_path)
-
-
-async def test_a_key_of_one_s_own(world, tmp_path):
-    author = ZoneAuthor(world.proposer, world.zones)
-    await author.create(NewZone(ZONE, ("ns1",), records=(RecordSet("ns1", "A", 300, ("192.0.2.53",)),)))
-    key = StoredKey(new_secret(bytes(RANDOM_BYTES)))
-    await world.security.stored_keys.bring_in(APEX, [key])
-    assert (await world.security.secure(APEX)).key_tag == ZoneKey(key).tag
-    with pytest.raises(ZoneError.RuleBroken, match="signs the zone already"):
-        await world.security.stored_keys.bring_in(APEX, [key])
-    check(world, tmp_path)
-
-
-async def test_a_zone_that_can_t_be_signed_holds_up_no_other(world):
-    await signed(world)
-    await signed(world, name="example.net")
-    world.apply(SettingPut(SIGNING_KEY.format(world.zone(ZONE).zone_id), b"not a key"))
-    before = world.served("example.net")
-    world.now_s += 12 * DAY_S
-    await world.renew()
-    assert world.renewal.failed == 1
-    assert world.served("example.net") != before
+async def test_ill_formed_steps_change_nothing(world):
+    """Whatever a later version's signer does wrong, what is served stays valid."""
+    await world.signed("a A 192.0.2.1", "b A 192.0.2.1")
+    edit, before = ZoneEdit(APEX, (add("a", 2),)), world.served()
+    step = world.drafts.update(edit).command
+    for removed, added, rule in (
+        (step.removed, without(step.added, RRSIG), "signature"),
+        (without(step.removed, RRSIG), without(step.added, RRSIG), "signature"),
+        (without(step.removed, SOA), without(step.added, SOA), "serial"),
+        (step.removed + step.removed[:1], step.added, "not-exact"),
+        (step.removed, step.added + step.added[:1], "not-exact"),
+    ):
+        result = world.apply(ZoneStep(APEX, step.zone_id, step.serial, removed, added))
+        assert (result.status, result.rule) == ("rule_broken", rule)
+    stale = [(step.zone_id + 1, step.serial), (step.zone_id, step.serial + 1)]
+    # The edit is of a node that doesn't know yet that the zone is signed.
+    for command in (edit, *(ZoneStep(APEX, *each, step.removed, step.added) for each in stale)):
+        assert world.apply(command).status is commands.ZoneStatus.CONFLICT
+    assert world.served() == before
+    assert world.apply(step).status == "done"
 
 
 async def test_no_command_whatever_stops_a_member(world):
     """What is committed must be applied, and what is wrong with it told."""
-    await signed(world, "a A 192.0.2.1", "b MX 10 a", "sub NS ns1")
-    draft = world.drafts.update(ZoneEdit(APEX, (add("a", 2), add("new.b", 3))))
-    assert isinstance(draft, Draft)
-    rng = random.Random(1)
-    results: set[str] = set()
-    encoded = encode_command(draft.command)
+    await world.signed("a A 192.0.2.1", "b MX 10 a", "sub NS ns1")
+    encoded = encode_command(world.drafts.update(ZoneEdit(APEX, (add("a", 2), add("new.b", 3)))).command)
+    rng, results = random.Random(1), set()
     for _ in range(3_000):
         parts = msgspec.msgpack.decode(encoded)
         records = parts[rng.choice((4, 5))]
-        record = rng.choice(records)
-        kind = rng.randrange(6)
+        record, kind = rng.choice(records), rng.randrange(6)
         if kind == 0:
             records.remove(record)
         elif kind == 1:
@@ -501,162 +276,31 @@ async def test_no_command_whatever_stops_a_member(world):
                 at = rng.randrange(len(data) + 1)
                 data[at : at + rng.randrange(3)] = rng.randbytes(rng.randrange(3))
             record[field] = bytes(data)
-        results.add(world.try_out(msgspec.msgpack.encode(parts)))
+        txn = world.store.environment.begin(write=True)
+        world.machine.begin(txn)
+        result = world.machine.apply(txn, world.index + 1, world.time_ms, msgspec.msgpack.encode(parts))
+        txn.abort()
+        results.add(result.status if isinstance(result, ZoneResult) else repr(result))
     assert results == {"done", "rule_broken"}
 
 
-async def test_switching_off(world, tmp_path):
-    author = await signed(world, "a A 192.0.2.1")
-    plain = [record for record in world.served(ZONE) if record.rrtype not in (RRSIG, NSEC, DNSKEY, SOA)]
-    ds = (await world.security.status(APEX)).ds
-    serial = world.zone(ZONE).serial
-    status = await world.security.unsecure(APEX, force=True)
-    assert (status.signed, status.serial) == (False, serial + 1)
-    assert [record for record in world.served(ZONE) if record.rrtype != SOA] == plain
-    await author.change(APEX, [RecordChange("set", "b", "A", ("192.0.2.2",), 60)])
-    assert (await world.security.secure(APEX)).ds == ds  # the parent's DS holds again
-    check(world, tmp_path)
-
-
-async def test_what_the_parent_needs(world):
-    await signed(world)
-    status = await world.security.status(APEX)
-    (dnskey,) = (record.rdata for record in world.served(ZONE) if record.rrtype == DNSKEY)
-    tag, algorithm, digest_type, digest = status.ds.split(None, 3)
-    assert ds_of(APEX, dnskey)[4:].hex() == digest.replace(" ", "").lower()
-    assert (int(tag), algorithm, digest_type) == (status.key_tag, "13", "2")
-    assert "the parent zone can get the DS record of `aspen zone ds example.com.`" in status.next
-
-
-async def test_a_signed_parent_here_delegates_by_itself(world, tmp_path):
-    """Creating and deleting a zone changes its parent in the same command; its DS follows."""
-    author = await signed(world, "old.sub A 192.0.2.1")
-    sub, before = name_from_text("sub." + ZONE), world.served(ZONE)
-
-    async def created(*servers: str) -> None:
-        glue = (RecordSet("ns1", "A", 300, ("192.0.2.53",)),)
-        await author.create(NewZone("sub." + ZONE, servers, records=glue))
-        step = world.commands[-1]
-        assert isinstance(step, ZoneStep)
-        assert isinstance(step.child, ZoneCreate)
-
-    await created("ns1", f"ns1.{ZONE}.")
-    parent = world.zone(ZONE)
-    servers = {name_from_text(f"ns1.sub.{ZONE}"), name_from_text(f"ns1.{ZONE}")}
-    assert set((parent.node(sub) or {})[NS].rdatas) == servers
-    assert A in (parent.node(name_from_text(f"ns1.sub.{ZONE}")) or {})
-    check(world, tmp_path)
-    await world.security.secure(sub)
-    world.now_s += PUBLISHED_S
-    await world.renew()
-    status = await world.security.status(sub)
-    assert status.next.endswith("nothing is left to do.")
-    (ds,) = (world.zone(ZONE).node(sub) or {})[DS].rdatas
-    assert format_rdata(DS, ds) == status.ds
-    check(world, tmp_path)
-    await author.delete(sub)
-    assert isinstance(world.commands[-1], ZoneStep)
-    types = {SOA, *GENERATED_TYPES}
-    assert [each for each in world.served(ZONE) if each.rrtype not in types] == [
-        each for each in before if each.rrtype not in types
-    ]
-    check(world, tmp_path)
-
-    async def master_file() -> AsyncIterator[bytes]:
-        yield b"@ 300 SOA ns1 hostmaster 7 3600 600 86400 300\n@ 300 NS ns1\nns1 300 A 192.0.2.53\n"
-
-    await author.bring_in(sub, master_file())
-    assert A in (world.zone(ZONE).node(name_from_text(f"ns1.sub.{ZONE}")) or {})
-    await author.delete(sub)
-    assert not world.zone(ZONE).node(sub)
-    # A zone that has moved to other servers stays delegated.
-    await created(f"ns1.{ZONE}.")
-    await author.change(APEX, [RecordChange("set", "sub", "NS", ("ns.example.net.",), 300)])
-    await author.delete(sub)
-    assert NS in (world.zone(ZONE).node(sub) or {})
-
-
-async def test_a_parent_that_can_t_delegate_a_zone_refuses_it(world):
-    author = await signed(world, "sub CNAME ns1")
-    before = world.served(ZONE)
-    with pytest.raises(ZoneError.RuleBroken, match=r"can't delegate the zone: .* is an alias"):
-        await author.create(NewZone("sub." + ZONE, (f"ns1.{ZONE}.",)))
-    with pytest.raises(ZoneError.Exists):
-        await author.create(NewZone(ZONE, ("ns1",)))
-    assert world.served(ZONE) == before
-
-
-async def test_a_parent_that_is_signed_later(world, tmp_path):
-    author, sub = ZoneAuthor(world.proposer, world.zones), name_from_text("sub." + ZONE)
-    await author.create(NewZone(ZONE, ("ns1",), records=(RecordSet("ns1", "A", 300, ("192.0.2.53",)),)))
-    for name in ("sub." + ZONE, "deep.sub." + ZONE):
-        await author.create(NewZone(name, (f"ns1.{ZONE}.",)))
-    assert world.zone(ZONE).node(sub) is None  # as ever
-    await world.security.secure(sub)
-    assert NS in (world.zone("sub." + ZONE).node(name_from_text("deep.sub." + ZONE)) or {})
-    world.now_s += PUBLISHED_S
-    await world.renew()
-    assert "once you run `aspen zone secure example.com.`" in (await world.security.status(sub)).next
-    await world.security.secure(APEX)
-    await world.renew()
-    assert {NS, DS} == set(world.zone(ZONE).node(sub) or {})
-    check(world, tmp_path)
-
-
-async def test_a_parent_delegates_many_zones_by_few_commands(world):
-    """One that it can't delegate doesn't keep it from delegating the others."""
-    author, names = ZoneAuthor(world.proposer, world.zones), [f"s{number}.{ZONE}" for number in range(120)]
-    alias = RecordSet("s7", "CNAME", 300, ("ns1",))
-    await author.create(NewZone(ZONE, ("ns1",), records=(alias,)))
-    for name in names:
-        await author.create(NewZone(name, (f"ns1.{ZONE}.",)))
-    world.commands.clear()
-    with pytest.raises(ZoneError.RuleBroken, match=r"^s7\.example\.com\. can't be delegated: .* is an alias"):
-        await world.security.secure(APEX)
-    assert len(world.commands) < 20
-    delegated = {name for name in names if NS in (world.zone(ZONE).node(name_from_text(name)) or {})}
-    assert set(names) - delegated == {names[7]}
-    await author.change(APEX, [RecordChange("delete", "s7", "CNAME")])
-    assert (await world.security.secure(APEX)).signed
-    assert NS in (world.zone(ZONE).node(name_from_text(names[7])) or {})
-
-
-async def test_an_unsigned_parent_that_delegates_a_zone_gets_its_ds(world):
-    """It may be an origin, which is signed while answering."""
-    author, sub = ZoneAuthor(world.proposer, world.zones), name_from_text("sub." + ZONE)
-    await author.create(NewZone(ZONE, ("ns1",), records=(RecordSet("sub", "NS", 300, ("ns1",)),)))
-    await signed(world, name="sub." + ZONE)
-    world.now_s += PUBLISHED_S
-    await world.renew()
-    assert set(world.zone(ZONE).node(sub) or {}) == {NS, DS}
-    assert "once you run `aspen zone secure example.com.`" in (await world.security.status(sub)).next
-
-
-async def test_a_zone_that_is_created_while_its_parent_is_being_signed(world):
-    await signed(world)
-    sub = name_from_text("sub." + ZONE)
-    new = NewZone("sub." + ZONE, (f"ns1.{ZONE}.",))
-    world.apply(ZoneCreate(sub, ZoneSettings(), tuple(new_zone_records(new, sub, 1))))
-    assert world.zone(ZONE).node(sub) is None
-    await world.renew()
-    assert NS in (world.zone(ZONE).node(sub) or {})
-
-
 async def test_what_can_t_be_signed(tmp_path, monkeypatch):
-    world = SignedWorld(tmp_path / "store", [name_from_text("keys." + ZONE), name_from_text("aspen.test")])
-    author = ZoneAuthor(world.proposer, world.zones)
+    world = signed_world.SignedWorld(
+        tmp_path / "store", [name_from_text("keys." + ZONE), name_from_text("aspen.test")]
+    )
     with pytest.raises(ZoneError.NotFound):
         await world.security.secure(APEX)
-    await author.create(NewZone(ZONE, ("ns1",)))
-    with pytest.raises(ZoneError.RuleBroken, match=r"keys\.example\.com\. is answered here, too"):
+    await world.create()
+    with refused(r"keys\.example\.com\. is answered here, too"):
         await world.security.secure(APEX)
-    await author.change(APEX, [RecordChange("set", "keys", "NS", ("ns1",), 300)])
+    await world.change("set keys 300 NS ns1")
     world.apply(SettingPut(CLUSTER_SETTING, b"2"))
-    monkeypatch.setattr("aspen.limits.CLUSTER_LEVEL_RISE_MS", 10)
-    monkeypatch.setattr("aspen.limits.CLUSTER_LEVEL_WAIT_MS", 20)
-    with pytest.raises(LevelTooLow, match="upgrade all first"):
-        await world.security.secure(APEX)
-    assert (await world.security.status(APEX)).signed is False
+    with monkeypatch.context() as patch:
+        patch.setattr("aspen.limits.CLUSTER_LEVEL_RISE_MS", 10)
+        patch.setattr("aspen.limits.CLUSTER_LEVEL_WAIT_MS", 20)
+        with pytest.raises(LevelTooLow, match="upgrade all first"):
+            await world.security.secure(APEX)
+    assert (await world.status()).signed is False
     signing = asyncio.ensure_future(world.security.secure(APEX))
     await asyncio.sleep(0)
     world.apply(SettingPut(CLUSTER_SETTING, b"3"))  # as in a new cluster
@@ -664,126 +308,376 @@ async def test_what_can_t_be_signed(tmp_path, monkeypatch):
     world.store.close()
 
 
-async def test_ill_formed_steps_change_nothing(world):
-    """Whatever a later version's signer does wrong, what is served stays valid."""
-    await signed(world, "a A 192.0.2.1", "b A 192.0.2.1")
-    draft = world.drafts.update(ZoneEdit(APEX, (add("a", 2),)))
-    assert not isinstance(draft, ZoneResult)
-    assert draft is not None
-    step = draft.command
-    before = world.served(ZONE)
-
-    def without(records: tuple[ZoneRecord, ...], rrtype: int) -> tuple[ZoneRecord, ...]:
-        return tuple(record for record in records if record.rrtype != rrtype)
-
-    for removed, added, rule in (
-        (step.removed, without(step.added, RRSIG), "signature"),
-        (without(step.removed, RRSIG), without(step.added, RRSIG), "signature"),
-        (without(step.removed, SOA), without(step.added, SOA), "serial"),
-        (step.removed + step.removed[:1], step.added, "not-exact"),
-        (step.removed, step.added + step.added[:1], "not-exact"),
-    ):
-        result = world.apply(ZoneStep(APEX, step.zone_id, step.serial, removed, added))
-        assert isinstance(result, ZoneResult)
-        assert (result.status, result.rule) == (ZoneStatus.REFUSED, rule)
-    for zone_id, serial in ((step.zone_id + 1, step.serial), (step.zone_id, step.serial + 1)):
-        result = world.apply(ZoneStep(APEX, zone_id, serial, step.removed, step.added))
-        assert isinstance(result, ZoneResult)
-        assert result.status is ZoneStatus.CONFLICT
-    result = world.apply(
-        ZoneEdit(APEX, (add("a", 2),))
-    )  # by a node that doesn't know yet that the zone is signed
-    assert isinstance(result, ZoneResult)
-    assert result.status is ZoneStatus.CONFLICT
-    assert world.served(ZONE) == before
-    result = world.apply(step)
-    assert isinstance(result, ZoneResult)
-    assert result.status is ZoneStatus.DONE
-
-
-async def test_keys_of_another_provider_stand_next_to_ours(world, tmp_path):
-    """RFC 8901 §2.1.2: each provider signs with its own keys, and publishes those of all."""
-    ksk = ZoneKey(StoredKey(bytes(31) + b"k", role=Role.KSK))
-    zsk = ZoneKey(StoredKey(bytes(31) + b"z", role=Role.ZSK))
-    shown = tuple(format_rdata(DNSKEY, key.dnskey) for key in (ksk, zsk))
-    ds = format_rdata(CDS, ds_of(APEX, ksk.dnskey))
-
-    def published(rrtype: int) -> set[bytes]:
-        return {record.rdata for record in world.served(ZONE) if record.rrtype == rrtype}
-
-    author = ZoneAuthor(world.proposer, world.zones)
-    await author.create(NewZone(ZONE, ("ns1",), records=(RecordSet("ns1", "A", 300, ("192.0.2.53",)),)))
-    adding = [RecordChange("add", "@", "DNSKEY", shown), RecordChange("add", "@", "CDS", (ds,))]
-    with pytest.raises(ZoneError.RuleBroken, match="`aspen zone secure` first"):
-        await author.change(APEX, adding)
-    await world.security.secure(APEX)
-    (ours,) = published(DNSKEY)
-    assert (await author.change(APEX, adding)).changed == 3
-    theirs = {ksk.dnskey, zsk.dnskey}
-    assert published(DNSKEY) == {ours, *theirs}
-    assert ds_of(APEX, ksk.dnskey) in published(CDS)
-    signatures = {each for each in published(RRSIG) if covered(each) == DNSKEY}
-    await author.change(APEX, [RecordChange("set", "a", "A", ("192.0.2.2",), 60)])
-    assert signatures == {each for each in published(RRSIG) if covered(each) == DNSKEY}
-
-    # They outlast a rollover of ours and an import.
-    await secured(world)
-    await world.security.roll_over(APEX)
-    assert len(published(DNSKEY)) == 5
-
-    async def master_file() -> AsyncIterator[bytes]:
-        yield b"@ 300 SOA ns1 hostmaster 99 3600 600 86400 300\n@ 300 NS ns1\nns1 300 A 192.0.2.53\n"
-
-    await author.bring_in(APEX, master_file())
-    assert published(DNSKEY) > {ours, *theirs}
-    await author.change(APEX, [RecordChange("delete", "@", "DNSKEY", (shown[0],))])
-    assert theirs & published(DNSKEY) == {zsk.dnskey}
-    await author.change(APEX, [RecordChange("delete", "@", each) for each in ("DNSKEY", "CDS")])  # ours stay
-    assert ours in published(DNSKEY)
-    assert not theirs & published(DNSKEY)
-    check(world, tmp_path)
-
-
-async def test_rfc8976_the_digest_of_a_zone_that_is_changed_or_signed_here_goes(world):
-    def has_digest(zone: str) -> bool:
-        return ZONEMD in world.zones.existing(name_from_text(zone)).node(name_from_text(zone))
-
-    digest = RecordSet("@", "ZONEMD", 300, ("1 1 1 " + "ab" * 48,))
-    author = ZoneAuthor(world.proposer, world.zones)
-    for zone in ("edited.test.", "signed.test."):
-        await author.create(NewZone(zone, ("ns.example.",), records=(digest,)))
-        assert has_digest(zone)
-    await author.change(name_from_text("edited.test."), [RecordChange("set", "a", "A", ("192.0.2.1",), 60)])
-    await world.security.secure(name_from_text("signed.test."))
-    assert not has_digest("edited.test.")
-    assert not has_digest("signed.test.")
-    again = RecordChange("set", "@", "ZONEMD", digest.data, 300)
-    with pytest.raises(ZoneError.RuleBroken, match="would soon be wrong"):
-        await author.change(name_from_text("edited.test."), [again])
-
-    async def master_file() -> AsyncIterator[bytes]:
-        yield b"@ 300 SOA ns1 h 7 3600 600 86400 300\n@ 300 NS ns.example.\n@ ZONEMD 7 1 1 " + b"ab" * 48
-
-    done = await author.bring_in(name_from_text("edited.test."), master_file())
-    assert "the digest was left out" in done.warnings[0].reason
-    assert not has_digest("edited.test.")
-
-
 async def test_signing_that_fails_leaves_nothing_staged(world):
     names = tuple(RecordSet(f"h{number}", "A", 300, ("192.0.2.1",)) for number in range(200))
     records = new_zone_records(NewZone(ZONE, ("ns.example.",), records=names), APEX, 1)
-    nsec = ZoneRecord(b"\x01z" + APEX, 47, 300, APEX + b"\x00\x01\x40")  # as older versions accepted it
+    nsec = ZoneRecord(b"\x01z" + APEX, NSEC, 300, APEX + b"\x00\x01\x40")  # as older versions accepted it
     world.apply(ZoneCreate(APEX, ZoneSettings(), (*records, nsec)))
-    with pytest.raises(ZoneError.RuleBroken, match="records of another signer"):
+    with refused("records of another signer"):
         await world.security.secure(APEX)
-    assert any(isinstance(command, ZoneChunk) for command in world.commands)
+    assert any(isinstance(command, commands.ZoneChunk) for command in world.commands)
     assert not world.zones.imports(APEX)
 
 
+async def test_rfc8976_the_digest_of_a_zone_that_is_changed_or_signed_here_goes(world):
+    digest = "@ 300 ZONEMD 7 1 1 " + "ab" * 48
+    await world.signed(digest, zone="signed.test")
+    assert ZONEMD not in world.node("signed.test", "signed.test")
+    await world.create(digest)
+    assert ZONEMD in world.node(ZONE)
+    await world.change("set a A 192.0.2.1")
+    assert ZONEMD not in world.node(ZONE)
+    with refused("would soon be wrong"):
+        await world.change(f"set {digest}")
+    assert "the digest was left out" in (await world.bring_in(FILE_HEAD + digest)).warnings[0].reason
+    assert ZONEMD not in world.node(ZONE)
+
+
+# --- renewal ----------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("count", [0, 30])
+async def test_signatures_renew_by_themselves_and_the_serial_moves(count, world):
+    await world.signed(*hosts(count))
+    for _ in range(80):
+        serial, served = world.zone().serial, world.served()
+        await world.renew(DAY_S / 2)
+        assert (world.zone().serial > serial) == (served != world.served())
+        left_s = min(fields.seconds_left(each, int(world.now_s)) for each in world.published(RRSIG))
+        assert left_s >= limits.DNSSEC_REFRESH_S - DAY_S / 2
+    world.check()
+
+
+async def test_the_work_of_renewal_is_the_same_every_day(world, monkeypatch):
+    """And a secondary that was away for three days receives only what has changed."""
+    monkeypatch.setattr("aspen.state.zones.tables.ZONE_CHANGES_BYTES", 4_096)  # enough without signatures
+    await world.signed()
+    await world.bring_in(FILE_HEAD + "\n".join(hosts(600)))
+    renewed, serials, before = [], [], set(world.served())
+    for _ in range(24):
+        serials.append(world.zone().serial)
+        await world.renew(DAY_S / 4, 4)
+        now = set(world.served())
+        renewed.append(len({record.owner for record in now - before if record.rrtype == RRSIG}))
+        before = now
+    assert sum(renewed) == pytest.approx(2.4 * 600, rel=0.1)
+    assert max(renewed) < 1.5 * 600 / 10
+    assert world.zone().differences(serials[-3]) is not None
+    assert world.zone().differences(serials[0]) is None
+
+
+async def test_rfc9077_a_new_minimum_reaches_every_nsec(world):
+    serial = (await world.signed(*hosts(2))).serial
+    await world.change(f"set @ 3600 SOA ns1 hostmaster {serial + 1} 7200 900 777600 60")
+    await world.renew()
+    assert {record.ttl for record in world.served() if record.rrtype == NSEC} == {60}
+    world.check()
+
+
+async def test_a_zone_that_can_t_be_signed_holds_up_no_other(world):
+    await world.signed()
+    await world.signed(zone="example.net")
+    world.apply(SettingPut(SIGNING_KEY.format(world.zone().zone_id), b"not a key"))
+    before = world.served("example.net")
+    await world.renew(12 * DAY_S)
+    assert world.renewal.failed == 1
+    assert world.served("example.net") != before
+
+
 async def test_a_check_may_leave_out_the_signatures(world, monkeypatch):
-    await signed(world)
-    expired_s = world.now_s + 90 * DAY_S
-    monkeypatch.setattr("time.time", lambda: expired_s)
-    zone = world.zones.existing(APEX)
-    assert (await checked(zone)).problems
-    assert not (await checked(zone, signatures=False)).problems
+    await world.signed()
+    monkeypatch.setattr("time.time", lambda: world.now_s + 90 * DAY_S)
+    assert (await checked(world.zone())).problems
+    assert not (await checked(world.zone(), signatures=False)).problems
+
+
+# --- keys -------------------------------------------------------------------------------------------
+
+
+async def test_keys_are_sealed_and_sealed_anew(world):
+    await world.signed()
+    name = SIGNING_KEY.format(world.zone().zone_id)
+    sealed, cookies = world.settings.get(name), ["the cookie that follows the first one", COOKIE]
+    assert sealed is not None
+    world.drafts.keys = KeyStore(world.settings, Box(ClusterSecrets.of(cookies)))
+    await KeySealing(world.proposer, world.zones, world.drafts).run(0, 0)
+    assert isinstance(world.commands[-1], ZoneStep)  # of one serial: no exchange of the key is undone
+    assert world.settings.get(name) not in (None, sealed)
+    await world.change("set a A 192.0.2.1")
+    world.drafts.keys = world.keys
+    with pytest.raises(SigningKeyUnusable, match="another cluster secret"):
+        await world.change("set a A 192.0.2.2")
+    await world.author.delete(APEX)
+    assert world.settings.get(name) is None
+
+
+async def test_signing_anew_replaces_a_key_that_nobody_can_open(world):
+    before = (await world.signed()).ds
+    world.drafts.keys = KeyStore(world.settings, Box(ClusterSecrets.of(["all that is left is this cookie"])))
+    with pytest.raises(SigningKeyUnusable):
+        await world.change("set a A 192.0.2.2")
+    await world.security.unsecure(APEX, force=True)
+    assert (await world.security.secure(APEX)).ds != before
+    await world.change("set a A 192.0.2.2")
+
+
+async def test_rfc6781_4_1_3_each_step_of_a_rollover_comes_at_its_moment(world):
+    """At each moment, the DS that the parent has (or a cache still has) leads to a key that signs the DNSKEY
+    RRset; and what caches may hold was signed by a key of it."""
+    world.now_s -= 5 * DAY_S  # see `check`
+    old = (await world.signed(*hosts(20))).key_tag
+
+    async def tags(after_s: int = 0) -> tuple[set[int], ...]:
+        """Of the keys there are, of those that sign them, of those that sign everything else."""
+        await world.renew(after_s)
+        signers = {
+            (fields.signing_tag(each), covered(each) in fields.KEY_TYPES) for each in world.published(RRSIG)
+        }
+        of_keys, of_data = ({tag for tag, is_key in signers if is_key is kind} for kind in (True, False))
+        return set(map(key_tag, world.published(DNSKEY))), of_keys, of_data
+
+    await trusted(world)
+    status = await world.security.roll_over(APEX)
+    assert status.key_tag == old  # the parent's DS stays for now
+    assert "its DS can replace the old one" in status.next
+    with refused("being exchanged already"):
+        await world.security.roll_over(APEX)
+    with refused("caches aren't ready for a new DS before"):
+        await world.security.ds_seen(APEX)
+    at_first = await tags(PUBLISHED_S)
+    status = await world.status()
+    new, (zsk,) = status.key_tag, [key.tag for key in status.keys if key.role == "zsk"]
+    assert "once the parent zone has the DS record of `aspen zone ds example.com.`" in status.next
+    all_three = {old, new, zsk}, {old, new}
+    await world.change("set a 60 A 192.0.2.2")
+    assert at_first == await tags() == (*all_three, {old, zsk})
+    world.check()
+    await world.security.ds_seen(APEX)
+    assert await tags(limits.DNSSEC_DS_TTL_S + limits.DNSSEC_CLOCKS_S - 60) == at_first
+    await world.renew(60)
+    world.check()
+    assert await tags() == (*all_three, {new, zsk})
+    assert "no cache has signatures of the old key" in (await world.status()).next
+    assert await tags(PUBLISHED_S - 60) == (*all_three, {new, zsk})  # no TTL is longer than a DNSKEY's
+    assert await tags(60) == ({new}, {new}, {new, zsk})
+    assert await tags() == ({new}, {new}, {new})
+    assert (await world.status()).key_tag == new
+    await world.change("set a 60 A 192.0.2.3")
+    world.check()
+
+
+async def test_cds_and_cdnskey_ask_the_parent_at_the_right_moments(world):
+    """RFC 7344 §4, §5; none before caches have lost what wasn't signed."""
+
+    def asked() -> list[str]:
+        return [format_rdata(rrtype, each) for rrtype in (CDS, CDNSKEY) for each in world.published(rrtype)]
+
+    world.now_s -= 5 * DAY_S  # see `check`
+    await world.create(*hosts(1, DAY_S))
+    await world.change("set h0 60 A 192.0.2.1")
+    old = await world.security.secure(APEX)
+    await world.renew(DAY_S)  # as long as caches may have the address with its former TTL
+    assert asked() == []
+    await world.renew(SPREAD_S)
+    assert asked() == [old.ds, old.dnskey]
+    world.check()
+    await world.security.ds_seen(APEX)
+    await world.security.roll_over(APEX)
+    assert asked() == [old.ds, old.dnskey]
+    await world.renew(PUBLISHED_S)
+    new = await world.status()
+    assert asked() == [new.ds, new.dnskey] != [old.ds, old.dnskey]
+    for rrtype, data in (("CDS", new.ds), ("CDNSKEY", new.dnskey)):
+        await world.change(f"set @ 60 {rrtype} {data}")  # it is there already
+        await world.change(f"delete @ {rrtype}")
+    assert asked() == [new.ds, new.dnskey]
+
+
+async def test_an_import_while_the_key_is_being_exchanged(world, monkeypatch):
+    monkeypatch.setattr("aspen.limits.ZONE_STAGE_KEEP_MS", 1)  # as if it took long
+    world.now_s -= DAY_S  # see `check`
+    await world.signed()
+    await trusted(world)
+    world.delay = 0.002
+    importing = asyncio.ensure_future(world.bring_in(FILE_HEAD + "\n".join(hosts(400))))
+    while len(world.zones.imports(APEX)) < 2:  # until its signatures are being staged, too
+        assert not importing.done()
+        await asyncio.sleep(0)
+    await world.security.roll_over(APEX)
+    assert not importing.done()
+    await importing
+    await world.change("set a 60 A 192.0.2.2")
+    assert len(world.published(DNSKEY)) == 3
+    world.check()
+
+
+async def test_keys_of_another_provider_stand_next_to_ours(world):
+    """RFC 8901 §2.1.2: each provider signs with its own keys, and publishes those of all."""
+    ksk = ZoneKey(StoredKey(bytes(31) + b"k", role=Role.KSK)).dnskey
+    zsk = ZoneKey(StoredKey(bytes(31) + b"z", role=Role.ZSK)).dnskey
+    adding = [f"add @ DNSKEY {format_rdata(DNSKEY, ksk)} | {format_rdata(DNSKEY, zsk)}"]
+    adding += [f"add @ CDS {format_rdata(CDS, ds_of(APEX, ksk))}"]
+    await world.create()
+    with refused("`aspen zone secure` first"):
+        await world.change(*adding)
+    await world.security.secure(APEX)
+    (ours,) = world.published(DNSKEY)
+    assert (await world.change(*adding)).changed == 3
+    assert world.published(DNSKEY) == {ours, ksk, zsk}
+    assert ds_of(APEX, ksk) in world.published(CDS)
+    signatures = {each for each in world.published(RRSIG) if covered(each) == DNSKEY}
+    await world.change("set a 60 A 192.0.2.2")
+    assert signatures == {each for each in world.published(RRSIG) if covered(each) == DNSKEY}
+    # They outlast a rollover of ours and an import.
+    await trusted(world)
+    await world.security.roll_over(APEX)
+    assert len(world.published(DNSKEY)) == 5
+    await world.bring_in(FILE_HEAD.replace(" 7 ", " 99 "))
+    assert world.published(DNSKEY) > {ours, ksk, zsk}
+    await world.change(f"delete @ DNSKEY {format_rdata(DNSKEY, ksk)}")
+    assert world.published(DNSKEY) & {ksk, zsk} == {zsk}
+    await world.change("delete @ DNSKEY", "delete @ CDS")
+    assert world.published(DNSKEY) & {ours, ksk, zsk} == {ours}
+    world.check()
+
+
+# --- parent zones -----------------------------------------------------------------------------------
+
+
+async def test_a_signed_parent_here_delegates_by_itself(world):
+    """Creating and deleting a zone changes its parent in the same command; its DS follows."""
+    await world.signed("old.sub A 192.0.2.1")
+    sub, before = name_from_text(SUB), without(world.served(), SOA, *GENERATED_TYPES)
+    await world.create(zone=SUB, servers=("ns1", NS1))
+    assert isinstance(world.commands[-1].child, ZoneCreate)
+    assert set(world.node(SUB)[NS].rdatas) == {name_from_text(f"ns1.{SUB}"), name_from_text(NS1)}
+    assert A in world.node(f"ns1.{SUB}")
+    world.check()
+    await world.security.secure(sub)
+    await world.renew(PUBLISHED_S)
+    status = await world.status(SUB)
+    assert status.next.endswith("nothing is left to do.")
+    assert [format_rdata(DS, ds) for ds in world.published(DS)] == [status.ds]
+    world.check()
+    await world.author.delete(sub)
+    assert isinstance(world.commands[-1], ZoneStep)
+    assert without(world.served(), SOA, *GENERATED_TYPES) == before
+    world.check()
+    await world.bring_in(FILE_HEAD, SUB)
+    assert A in world.node(f"ns1.{SUB}")
+    await world.author.delete(sub)
+    assert not world.node(SUB)
+    # A zone that has moved to other servers stays delegated.
+    await world.create(zone=SUB, servers=(NS1,))
+    assert isinstance(world.commands[-1].child, ZoneCreate)
+    await world.change("set sub 300 NS ns.example.net.")
+    await world.author.delete(sub)
+    assert NS in world.node(SUB)
+
+
+async def test_a_parent_that_can_t_delegate_a_zone_refuses_it(world):
+    await world.signed("sub CNAME ns1")
+    before = world.served()
+    with refused(r"can't delegate the zone: .* is an alias"):
+        await world.create(zone=SUB, servers=(NS1,))
+    with pytest.raises(ZoneError.Exists):
+        await world.create()
+    assert world.served() == before
+
+
+async def test_a_parent_that_is_signed_later(world):
+    for zone in (ZONE, SUB, f"deep.{SUB}"):
+        await world.create(zone=zone, servers=(NS1,))
+    assert not world.node(SUB)  # as ever
+    await world.security.secure(name_from_text(SUB))
+    assert NS in world.node(f"deep.{SUB}", SUB)
+    await world.renew(PUBLISHED_S)
+    assert "once you run `aspen zone secure example.com.`" in (await world.status(SUB)).next
+    await world.security.secure(APEX)
+    await world.renew()
+    assert set(world.node(SUB)) == {NS, DS}
+    world.check()
+
+
+async def test_a_parent_delegates_many_zones_by_few_commands(world):
+    """One that it can't delegate doesn't keep it from delegating the others."""
+    names = [f"s{number}.{ZONE}" for number in range(120)]
+    await world.create("s7 CNAME ns1")
+    for name in names:
+        await world.create(zone=name, servers=(NS1,))
+    world.commands.clear()
+    with refused(r"^s7\.example\.com\. can't be delegated: .* is an alias"):
+        await world.security.secure(APEX)
+    assert len(world.commands) < 20
+    assert [name for name in names if NS not in world.node(name)] == [names[7]]
+    await world.change("delete s7 CNAME")
+    assert (await world.security.secure(APEX)).signed
+    assert NS in world.node(names[7])
+
+
+async def test_an_unsigned_parent_that_delegates_a_zone_gets_its_ds(world):
+    """It may be an origin, which is signed while answering."""
+    await world.create("sub NS ns1")
+    await world.signed(zone=SUB)
+    await world.renew(PUBLISHED_S)
+    assert set(world.node(SUB)) == {NS, DS}
+    assert "once you run `aspen zone secure example.com.`" in (await world.status(SUB)).next
+
+
+async def test_a_zone_that_is_created_while_its_parent_is_being_signed(world):
+    await world.signed()
+    sub = name_from_text(SUB)
+    world.apply(ZoneCreate(sub, ZoneSettings(), tuple(new_zone_records(NewZone(SUB, (NS1,)), sub, 1))))
+    assert not world.node(SUB)
+    await world.renew()
+    assert NS in world.node(SUB)
+
+
+# --- secondaries ------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+async def primary(world):
+    await world.create(*hosts(500))
+    world.apply(commands.ZoneConfigure(APEX, ZoneSettings(transfer_acl=("127.0.0.1",))))
+    return Primary(world.zones, {}, world.proposer, world.view, lambda: world.now_s)
+
+
+def records_in(messages: list[bytes]) -> list[dns.rrset.RRset]:
+    read = (dns.message.from_wire(message, xfr=True, one_rr_per_rrset=True) for message in messages)
+    return [record for message in read for record in message.answer]
+
+
+async def test_a_transfer_begins_and_ends_with_the_same_serial(world, primary):
+    """RFC 5936 §2.2, though the zone changes and its key is exchanged in between."""
+    serial, sent = (await world.security.secure(APEX)).serial, []
+
+    async def send(message: bytes) -> None:
+        sent.append(message)
+        await world.change(f"set h499 300 A 192.0.2.{len(sent)}")
+        if len(sent) == 1:
+            await world.security.roll_over(APEX)
+
+    await primary.stream(dns.message.make_query(ZONE, "AXFR").to_wire(), ("127.0.0.1", 1), send)
+    assert len(sent) > 2
+    assert world.zone().serial > serial + len(sent)
+    records = records_in(sent)
+    assert [each[0].serial for each in records if each.rdtype == SOA] == [serial, serial]
+    assert [each.rdtype for each in records].count(DNSKEY) == 1
+
+
+async def test_secondaries_hear_that_a_zone_is_signed_and_unsigned(world, primary):
+    """The serial moves, and who has the old one doesn't hear that it is up to date."""
+
+    async def types_since(serial: int) -> set[int]:
+        query = dns.message.make_query(ZONE, "IXFR")
+        query.authority.append(dns.rrset.from_text(f"{ZONE}.", 0, "IN", "SOA", f". . {serial} 0 0 0 0"))
+        return {each.rdtype for each in records_in(await streamed(primary, query.to_wire()))}
+
+    serial = world.zone().serial
+    assert await types_since(serial) == {SOA}
+    signed = (await world.security.secure(APEX)).serial
+    assert signed > serial
+    assert await types_since(serial) >= {DNSKEY, RRSIG, NSEC}
+    assert (await world.security.unsecure(APEX, force=True)).serial > signed
+    assert await types_since(signed) > {SOA}

@@ -1,49 +1,42 @@
 """The keys of signed origins: exchanged without a bogus moment, and by one node at a time."""
 
 import asyncio
-from typing import NamedTuple
+import time
 
 import msgspec
 import pytest
-from signed_world import SignedWorld
+from loopback import serving
+from packets import Z32, MemoryRecords, make_packet
+from rollover_model import NONE, Caches, ds_answers
+from signed_world import DAY_S, HOUR_S, ZONE, SignedWorld, refused
+from signed_world import world as world
+from validators import resolved, strict_unbound, stub
 
+from aspen.dns.answer.lookup import View
 from aspen.dns.answer.origin import compile_origins
 from aspen.dns.answer.settings import DnsSettings
 from aspen.dns.dnssec.keys import ds_of
 from aspen.dns.dnssec.online import OnlineSigning
 from aspen.dns.dnssec.records import CDS, DNSKEY, DS, signing_tag
 from aspen.dns.dnssec.rollover import KeyRing, PolicyChange, Stage, ZoneKeys
-from aspen.dns.primary.authoring import ZoneAuthor
 from aspen.dns.primary.origin_rings import OriginRings, OriginRollovers
 from aspen.dns.primary.origin_security import OriginSecurity
 from aspen.dns.server.origin_keys import OriginKeys
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.writer import Records
-from aspen.dns.zones.authored_text import NewZone, RecordChange, RecordSet
 from aspen.dns.zones.rules import SOA
-from aspen.errors import ZoneError
 from aspen.limits import DNSSEC_DNSKEY_TTL_S
+from aspen.z32 import encode_key
 
 ORIGIN = "keys.example.com"
 APEX = name_from_text(ORIGIN)
-HOUR_S, DAY_S = 3_600, 86_400
-
-
-class Moment(NamedTuple):
-    """What a resolver could learn then."""
-
-    at_s: float
-    ds: frozenset[bytes]
-    keys: frozenset[bytes]
-    key_signers: frozenset[bytes]
-    signers: frozenset[bytes]
 
 
 class SignedOrigin:
     """A node's part for one origin."""
 
     def __init__(self, world: SignedWorld) -> None:
-        self.world = world
+        self.world, self.caches = world, Caches(APEX)
         self.rings = OriginRings(world, world.settings, world.keys)
         self.rollovers = OriginRollovers(world.proposer, world.zones, world.drafts, world.parent, self.rings)
         settings = DnsSettings(origins=(ORIGIN, "other.test"))
@@ -54,52 +47,38 @@ class SignedOrigin:
         )
         self.online = OnlineSigning()
         self.keys = OriginKeys(self.online, world.settings, zones, self.rings.of)
-        self.moments: list[Moment] = []
+
+    async def pass_hours(self, hours: int) -> None:
+        for _ in range(hours):
+            self.world.now_s += HOUR_S
+            await self.rollovers.run(int(self.world.now_s * 1_000), 0)
 
     def look(self) -> None:
         keys = self.rings.of(APEX)
-        served = keys.apex_records(APEX)[DNSKEY].rdatas
-        signers = [frozenset(key.dnskey for key in keys.signers(rrtype)) for rrtype in (DNSKEY, SOA)]
-        ds = frozenset(each for server in self.world.parent.servers.values() for each in server)
-        self.moments.append(Moment(self.world.now_s, ds, frozenset(served), *signers))
-
-    def check(self) -> None:
-        """Whatever caches may have fits together."""
-
-        def cached(ttl_s: int) -> list[Moment]:
-            return [each for each in self.moments if each.at_s + ttl_s > self.world.now_s]
-
-        for parent in cached(DAY_S):
-            for zone in cached(DNSSEC_DNSKEY_TTL_S):
-                anchors = {key for key in zone.keys if ds_of(APEX, key) in parent.ds}
-                assert not parent.ds or anchors & zone.key_signers
-                assert all(zone.keys & data.signers for data in cached(DAY_S))
+        served = frozenset(keys.apex_records(APEX)[DNSKEY].rdatas)
+        of_keys, of_data = (frozenset(key.tag for key in keys.signers(rrtype)) for rrtype in (DNSKEY, SOA))
+        answers = {("keys", served, of_keys): DNSSEC_DNSKEY_TTL_S, ("data", NONE, of_data): DAY_S}
+        self.caches.learn(self.world.now_s, answers, ds_answers(self.world))
 
     async def live(self, until: Stage | None = None) -> None:
-        """Let time pass until the only rollover is at this stage, or until there is none. The parent zone
-        reads CDS."""
+        """Until the only rollover is at this stage, or until there is none. The parent zone reads CDS."""
         for _ in range(24 * 14):
             self.look()
-            self.check()
             ring = self.rings.of(APEX).ring
             if [each.stage for each in ring.rollovers] == ([] if until is None else [until]):
                 return
-            self.world.now_s += HOUR_S
-            await self.rollovers.run(int(self.world.now_s * 1_000), 0)
+            await self.pass_hours(1)
             if CDS in (records := self.rings.of(APEX).apex_records(APEX)):
                 self.world.parent.put(*records[CDS].rdatas)
         raise AssertionError(f"it doesn't go on: {ring.rollovers}")
 
 
 @pytest.fixture
-def world(tmp_path):
-    world = SignedWorld(tmp_path / "store")
-    yield world
-    world.store.close()
+def origin(world):
+    return SignedOrigin(world)
 
 
-async def test_a_key_is_exchanged_without_a_bogus_moment(world):
-    origin = SignedOrigin(world)
+async def test_a_key_is_exchanged_without_a_bogus_moment(world, origin):
     status = await origin.security.secure(APEX)
     assert status.signed
     assert "when no cache has unsigned answers any more" in status.next
@@ -120,8 +99,7 @@ async def test_a_key_is_exchanged_without_a_bogus_moment(world):
     assert len(world.settings.under("dnssec/key/")) == 1
 
 
-async def test_of_two_changes_at_the_same_time_none_is_lost(world):
-    origin = SignedOrigin(world)
+async def test_of_two_changes_at_the_same_time_none_is_lost(world, origin):
     await origin.security.secure(APEX)
     world.delay = 0.001
 
@@ -137,8 +115,7 @@ async def test_of_two_changes_at_the_same_time_none_is_lost(world):
     assert sorted(origin.rings.of(APEX).ring.policy.parents) == [f"ns{number}.test" for number in range(5)]
 
 
-async def test_unsigning_waits_for_the_parent_and_keeps_the_key(world):
-    origin = SignedOrigin(world)
+async def test_unsigning_waits_for_the_parent_and_keeps_the_key(world, origin):
     ds = (await origin.security.secure(APEX)).ds
     await origin.live()
     assert (await origin.security.unsecure(APEX, force=False)).signed
@@ -146,58 +123,49 @@ async def test_unsigning_waits_for_the_parent_and_keeps_the_key(world):
     await origin.live()
     await origin.security.unsecure(APEX, force=False)
     world.parent.put()
-    for _ in range(72):
-        world.now_s += HOUR_S
-        await origin.rollovers.run(int(world.now_s * 1_000), 0)
+    await origin.pass_hours(72)
     assert not (await origin.security.status(APEX)).signed
     assert origin.keys.look() is False
     assert not origin.online.zones
     assert (await origin.security.secure(APEX)).ds == ds
 
 
-async def test_a_zone_above_must_delegate_the_origin_and_gets_its_ds(world):
-    origin, author = SignedOrigin(world), ZoneAuthor(world.proposer, world.zones)
-    address = RecordSet("ns1", "A", 300, ("192.0.2.53",))
-    await author.create(NewZone("example.com", ("ns1",), records=(address,)))
-    with pytest.raises(
-        ZoneError.RuleBroken, match=r"`aspen record set --zone example.com. keys.example.com. NS"
-    ):
+async def test_a_zone_above_must_delegate_the_origin_and_gets_its_ds(world, origin, tmp_path):
+    """Unbound follows the chain from the parent, which is signed in advance, to the origin."""
+    world.now_s -= 2 * DAY_S
+    await world.create()
+    with refused(r"`aspen record set --zone example.com. keys.example.com. NS"):
         await origin.security.secure(APEX)
-    above = name_from_text("example.com")
-    await author.change(above, [RecordChange("set", "keys", "NS", ("ns1",), 300)])
-    await origin.security.secure(above)
-    status = await origin.security.secure(APEX)
-    for _ in range(48):
-        world.now_s += HOUR_S
-        await origin.rollovers.run(int(world.now_s * 1_000), 0)
-    assert (world.zone("example.com").node(APEX) or {})[DS].rdatas == (
-        ds_of(APEX, origin.rings.of(APEX).submitted[0].dnskey),
-    )
-    assert status.warnings == ()
+    await world.change("set keys 300 NS ns1")
+    anchor = (await origin.security.secure(name_from_text(ZONE))).dnskey
+    assert (await origin.security.secure(APEX)).warnings == ()
+    await origin.pass_hours(48)
+    assert world.published(DS) == {ds_of(APEX, origin.rings.of(APEX).submitted[0].dnskey)}
+    packets = MemoryRecords()
+    packets.put(make_packet('_iroh 30 TXT "relay=https://relay.example./"'))
+    view = View.build(packets, DnsSettings(origins=(ORIGIN,)), world.zones, online=origin.online)
+    view.touch.now_s = int(time.time())
+    origin.keys.look()
+    async with serving(view) as port:
+        with strict_unbound(tmp_path, ZONE, [f"DNSKEY {anchor}"], stub(ZONE, port), stub(ORIGIN, port)) as at:
+            for key, rrsets in ((Z32, 1), (encode_key(bytes(32)), 0)):
+                assert await resolved(at, f"_iroh.{key}.{ORIGIN}", "TXT") == ("NOERROR", True, rrsets)
 
 
-async def test_a_zone_below_must_be_delegated(world):
-    origin, author = SignedOrigin(world), ZoneAuthor(world.proposer, world.zones)
-    below = NewZone(f"sub.{ORIGIN}", ("ns1",), records=(RecordSet("ns1", "A", 300, ("192.0.2.53",)),))
-    await author.create(below)
-    with pytest.raises(
-        ZoneError.RuleBroken, match=r"`aspen zone create keys.example.com. --ns <server>`, then"
-    ):
+async def test_a_zone_below_must_be_delegated(world, origin):
+    await world.create(zone=f"sub.{ORIGIN}")
+    with refused(r"`aspen zone create keys.example.com. --ns <server>`, then"):
         await origin.security.secure(APEX)
 
 
-async def test_a_signed_zone_that_became_an_origin_keeps_its_ds(world):
-    origin, author = SignedOrigin(world), ZoneAuthor(world.proposer, world.zones)
-    address = RecordSet("ns1", "A", 300, ("192.0.2.53",))
-    await author.create(NewZone(ORIGIN, ("ns1",), records=(address,)))
-    ds = (await world.security.secure(APEX)).ds  # on a node that doesn't have the origin
+async def test_a_signed_zone_that_became_an_origin_keeps_its_ds(world, origin):
+    ds = (await world.signed(zone=ORIGIN)).ds  # on a node that doesn't have the origin
     assert not (await origin.security.status(APEX)).signed
     assert (await origin.security.secure(APEX)).ds == ds
     assert world.zone(ORIGIN).signed is None
 
 
-async def test_other_kinds_of_keys(world):
-    origin = SignedOrigin(world)
+async def test_other_kinds_of_keys(world, origin):
     wanted = PolicyChange(algorithm=15, single_type_signing=False)
     status = await origin.security.secure(APEX, wanted)
     assert {(key.algorithm, key.role) for key in status.keys} == {(15, "ksk"), (15, "zsk")}

@@ -1,33 +1,49 @@
-"""Knot, NSD and BIND as secondaries of a zone, each a process with its own folder and port."""
-
-from __future__ import annotations
+"""Knot, NSD, BIND and PowerDNS as secondaries and primaries of a zone, each a process with its own folder
+and port; and a node as their primary."""
 
 import base64
 import os
 import shutil
 import signal
-import socket
 import sqlite3
 import subprocess
 import sys
-import threading
-from collections.abc import Callable
+from collections.abc import Iterable, Sequence
+from contextlib import closing
 from pathlib import Path
-from typing import ClassVar
+from typing import Any, Self
 
 import dns.exception
 import dns.message
 import dns.query
 import dns.rcode
 import dns.tsig
+import pytest
 from ports import free_port
 from processes import end_with_parent, wait_until
 from zone_primary import KEY_NAME, SECRET, ZONE
 
-HOST = "127.0.0.1"
+HOST, CATALOG = "127.0.0.1", "catalog.example."
 _SECRET = base64.b64encode(SECRET).decode()
 KEYRING = dns.tsig.Key(KEY_NAME, SECRET, "hmac-sha256.")
 KEY_ARGUMENT = f"hmac-sha256:{KEY_NAME}:{_SECRET}"
+BIND_KEY = f'key "{KEY_NAME}" {{ algorithm hmac-sha256; secret "{_SECRET}"; }};'
+
+
+def run(*command: str, **options: Any) -> str:
+    """What a program prints, which must succeed. Without the program, the test is skipped."""
+    if shutil.which(command[0]) is None:
+        pytest.skip(f"{command[0]} is not installed")
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120, **options)
+    assert done.returncode == 0, (command, done.stdout, done.stderr)
+    return done.stdout
+
+
+def spawn(command: Sequence[str], log: Path, mode: str = "ab", **environment: str) -> subprocess.Popen[bytes]:
+    with open(log, mode) as file:
+        streams = {"stdin": subprocess.DEVNULL, "stdout": file, "stderr": file}
+        options = {"cwd": log.parent, "env": os.environ | environment, "preexec_fn": end_with_parent}
+        return subprocess.Popen(command, **streams, **options)
 
 
 def serial_at(port: int, zone: str = ZONE) -> int | None:
@@ -46,22 +62,8 @@ def contents_at(port: int, *, signed: bool = False, zone: str = ZONE) -> set[str
     """Every record of the zone as a server transfers it to dig: folded, for servers may compress a name
     into other letters."""
     signing = ("-y", KEY_ARGUMENT) if signed else ()
-    command = [
-        "dig",
-        *signing,
-        f"@{HOST}",
-        "-p",
-        str(port),
-        zone,
-        "AXFR",
-        "+noall",
-        "+answer",
-        "+onesoa",
-        "+nosplit",
-    ]
-    lines = subprocess.run(
-        command, capture_output=True, text=True, timeout=30, check=True
-    ).stdout.splitlines()
+    options = "+noall", "+answer", "+onesoa", "+nosplit"
+    lines = run("dig", *signing, f"@{HOST}", "-p", str(port), zone, "AXFR", *options).splitlines()
     return {" ".join(line.lower().split()) for line in lines if line and not line.startswith(";")}
 
 
@@ -79,17 +81,10 @@ class ZonePrimary:
     def start(self, *notify: str, clock_shift_s: int = 0) -> None:
         script = Path(__file__).with_name("zone_primary.py")
         ports = (self.port, self._count, self._http, self._quic)
-        with open(self._log, "wb") as log_file:
-            self.process = subprocess.Popen(
-                [sys.executable, str(script), str(self._folder), *map(str, ports), *notify],
-                stdin=subprocess.DEVNULL,
-                stdout=log_file,
-                stderr=log_file,
-                env={**os.environ, "PYTHONUNBUFFERED": "1", "CLOCK_SHIFT_S": str(clock_shift_s)},
-                preexec_fn=end_with_parent,
-            )
-        process = self.process
-        wait_until(lambda: "ready\n" in self.log() or process.poll() is not None, "the primary is ready", 30)
+        command = [sys.executable, str(script), str(self._folder), *map(str, ports), *notify]
+        environment = {"PYTHONUNBUFFERED": "1", "CLOCK_SHIFT_S": str(clock_shift_s)}
+        process = self.process = spawn(command, self._log, "wb", **environment)
+        wait_until(lambda: "ready\n" in self.log() or process.poll() is not None, "the primary is ready", 60)
         assert process.poll() is None, self.log()[-3_000:]
 
     def log(self) -> str:
@@ -98,7 +93,7 @@ class ZonePrimary:
     def stop(self, number: int = signal.SIGTERM) -> None:
         if self.process is not None and self.process.poll() is None:
             self.process.send_signal(number)
-            self.process.wait(10)
+            self.process.wait(30)
 
 
 def nsupdate(
@@ -111,79 +106,51 @@ def nsupdate(
     return subprocess.run(command, input=text, capture_output=True, text=True, timeout=20, check=False)
 
 
-class Secondary:
-    """One server. It transfers the zone at once and follows it."""
+class Server:
+    """A secondary of the primary at a port. Without that port, a primary that sends NOTIFY to the ports
+    `notified`. It is stopped at the end of a `with`."""
 
-    program: ClassVar[str]
-    zone: ClassVar[str] = ZONE
-    files: ClassVar[dict[str, str]]
-    arguments: ClassVar[tuple[str, ...]]
+    command: str
+    """It runs in the folder, where `conf` is what `configuration` returns."""
+    more = ""
+    """Further settings of the zone."""
 
-    def __init__(self, folder: Path, primary_port: int, *, key: bool = True) -> None:
-        self.folder = folder
-        self.port = free_port()
-        self.primary_port = primary_port
-        self.key = key
-        self._process: subprocess.Popen[bytes] | None = None
-        folder.mkdir(parents=True, exist_ok=True)
+    def __init__(self, base: Path, primary=0, *, key=True, zone=ZONE, notified=()) -> None:
+        if shutil.which(program := self.command.split()[0]) is None:
+            pytest.skip(f"{program} is not installed")
+        self.port, self.primary, self.key, self.zone = free_port(), primary, key, zone
+        self.peers = [primary] if primary else notified
+        self.address = f"{HOST}:{self.port}" + (f"#{KEY_NAME}" if key else "")
+        """As a zone's settings name it."""
+        self.folder = base / str(self.port)
+        self.folder.mkdir()
+        self.processes: list[subprocess.Popen[bytes]] = []
 
-    @classmethod
-    def installed(cls) -> bool:
-        return shutil.which(cls.program) is not None
+    def __enter__(self) -> Self:
+        return self
 
-    @property
-    def target(self) -> str:
-        """As a zone's NOTIFY setting names it."""
-        return f"{HOST}:{self.port}" + (f"#{KEY_NAME}" if self.key else "")
+    def __exit__(self, *_: object) -> None:
+        for process in reversed(self.processes):
+            process.terminate()
+            try:
+                process.wait(10)
+            except subprocess.TimeoutExpired:
+                process.kill()
+                process.wait()
 
     def start(self) -> None:
-        values = {
-            "folder": str(self.folder),
-            "port": str(self.port),
-            "primary": str(self.primary_port),
-            "zone": self.zone,
-            "key": KEY_NAME,
-            "secret": _SECRET,
-        }
-        for name, text in self.files.items():
-            for old, new in values.items():
-                text = text.replace(f"@{old}@", new)
-            (self.folder / name).write_text("\n".join(self._kept(text.splitlines())) + "\n")
-        self.prepare()
-        with open(self.folder / "log", "ab") as log_file:
-            self._process = subprocess.Popen(
-                [
-                    self.program,
-                    *(argument.replace("@folder@", str(self.folder)) for argument in self.arguments),
-                ],
-                cwd=self.folder,
-                stdin=subprocess.DEVNULL,
-                stdout=log_file,
-                stderr=log_file,
-                preexec_fn=end_with_parent,
-            )
+        (self.folder / "conf").write_text(self.configuration())
+        self.processes.append(spawn(self.command.format(self.folder).split(), self.folder / "log"))
 
-    def prepare(self) -> None:
-        """What is to be done before it starts, beside writing its files."""
-
-    def _kept(self, lines: list[str]) -> list[str]:
-        """Lines marked `+key` or `-key` stay with or without one."""
-        kept = []
-        for line in lines:
-            text, _, mark = line.partition("%%")
-            if not mark or mark.strip() == ("+key" if self.key else "-key"):
-                kept.append(text.rstrip())
-        return kept
-
-    def stop(self) -> None:
-        if self._process is not None:
-            self._process.terminate()
-            try:
-                self._process.wait(10)
-            except subprocess.TimeoutExpired:
-                self._process.kill()
-                self._process.wait()
-            self._process = None
+    def publish(self, serial: int, records: Iterable[str]) -> None:
+        """Serve these records from now on. All make differences for IXFR when they read their file again."""
+        head = f"$ORIGIN {ZONE}\n$TTL 300\n@ SOA ns1 hostmaster {serial} 3600 600 86400 300\n@ NS ns1"
+        (self.folder / "new").write_text("\n".join((head, "ns1 A 192.0.2.1", *records, "")))
+        (self.folder / "new").replace(self.folder / "zone")
+        if self.processes:
+            self.processes[0].send_signal(signal.SIGHUP)
+        else:
+            self.start()
 
     def log(self) -> str:
         return (self.folder / "log").read_text(errors="replace")
@@ -191,19 +158,23 @@ class Secondary:
     def serial(self) -> int | None:
         return serial_at(self.port, self.zone)
 
-    def wait_serial(self, serial: int, timeout_s: float = 30.0) -> None:
-        wait_until(
-            lambda: self.serial() == serial,
-            f"{type(self).__name__} has serial {serial}",
-            timeout_s,
-            poll_s=0.05,
-        )
+    def wait_serial(self, serial: int) -> None:
+        wait_until(lambda: self.serial() == serial, f"{type(self).__name__} has serial {serial}", 60)
 
 
-KNOT_HEAD = """
+class Knot(Server):
+    command = "knotd -c {}/conf"
+    loading = "zonefile-load: difference\n    journal-content: changes"
+
+    def configuration(self) -> str:
+        key = f"key: {KEY_NAME}" if self.key else ""
+        remotes = "".join(f"  - id: at{port}\n    address: {HOST}@{port}\n    {key}\n" for port in self.peers)
+        notify = "".join(f"\n    notify: at{port}" for port in self.peers)
+        role = f"master: at{self.primary}" if self.primary else self.loading + notify
+        return f"""
 server:
-  listen: 127.0.0.1@@port@
-  rundir: "@folder@"
+  listen: {HOST}@{self.port}
+  rundir: "{self.folder}"
   udp-workers: 1
   tcp-workers: 1
   background-workers: 1
@@ -211,286 +182,177 @@ log:
   - target: stderr
     any: info
 database:
-  storage: "@folder@"
+  storage: "{self.folder}"
 key:
-  - id: @key@
+  - id: {KEY_NAME}
     algorithm: hmac-sha256
-    secret: @secret@
+    secret: {_SECRET}
+remote:
+{remotes}
+acl:
+  - id: peer
+    address: {HOST}
+    action: {"notify" if self.primary else "transfer"}
+    {key}
+  - id: compare
+    address: {HOST}
+    action: transfer
+policy:
+  - id: hashed
+    nsec3: on
+    nsec3-iterations: 0
+template:
+  - id: usual
+    zonefile-sync: -1
+    storage: "{self.folder}"
+    acl: [{"peer, compare" if self.primary else "peer"}]
+    {role}
+zone:
+  - domain: {self.zone}
+    template: usual
+    file: zone
+    {self.more}
 """
 
-NSD_HEAD = """
+
+class ValidatingKnot(Knot):
+    more = "dnssec-validation: on"
+
+
+class CatalogKnot(Knot):
+    more = "catalog-role: interpret\n    catalog-template: usual"
+
+
+class SigningKnot(Knot):
+    loading = "zonefile-load: difference-no-serial\n    journal-content: all\n    dnssec-signing: on"
+
+
+class HashingKnot(SigningKnot):
+    more = "dnssec-policy: hashed"
+
+
+class Nsd(Server):
+    command = "nsd -d -c {}/conf"
+
+    def configuration(self) -> str:
+        key = KEY_NAME if self.key else "NOKEY"
+        role = [f"request-xfr: {HOST}@{self.primary} {key}", f"allow-notify: {HOST} {key}"]
+        if not self.primary:
+            notify = (f"notify: {HOST}@{port} {key}" for port in self.peers)
+            role = ["store-ixfr: yes", "create-ixfr: yes", *notify]
+        lines = "\n  ".join(role)
+        return f"""
 server:
-  ip-address: 127.0.0.1@@port@
+  ip-address: {HOST}@{self.port}
   username: ""
   chroot: ""
   database: ""
-  zonesdir: "@folder@"
-  pidfile: "@folder@/nsd.pid"
-  xfrdfile: "@folder@/xfrd.state"
-  xfrdir: "@folder@"
-  zonelistfile: "@folder@/zone.list"
+  zonesdir: "{self.folder}"
+  pidfile: "{self.folder}/nsd.pid"
+  xfrdfile: "{self.folder}/xfrd.state"
+  xfrdir: "{self.folder}"
+  zonelistfile: "{self.folder}/zone.list"
   server-count: 1
   xfrd-reload-timeout: 0
   verbosity: 2
 remote-control:
   control-enable: no
 key:
-  name: @key@
+  name: {KEY_NAME}
   algorithm: hmac-sha256
-  secret: "@secret@"
-"""
-
-
-class Knot(Secondary):
-    program = "knotd"
-    arguments = ("-c", "@folder@/knot.conf")
-    files: ClassVar[dict[str, str]] = {
-        "knot.conf": KNOT_HEAD
-        + """remote:
-  - id: primary
-    address: 127.0.0.1@@primary@
-    key: @key@ %%+key
-acl:
-  - id: told
-    address: 127.0.0.1
-    action: notify
-    key: @key@ %%+key
-  - id: compare
-    address: 127.0.0.1
-    action: transfer
+  secret: "{_SECRET}"
 zone:
-  - domain: @zone@
-    storage: "@folder@"
-    file: zone
-    master: primary
-    acl: [told, compare]
-"""
-    }
-
-
-class ValidatingKnot(Knot):
-    files: ClassVar[dict[str, str]] = {
-        name: text.replace("    master: primary\n", "    master: primary\n    dnssec-validation: on\n")
-        for name, text in Knot.files.items()
-    }
-
-
-class Nsd(Secondary):
-    program = "nsd"
-    arguments = ("-d", "-c", "@folder@/nsd.conf")
-    files: ClassVar[dict[str, str]] = {
-        "nsd.conf": NSD_HEAD
-        + """zone:
-  name: @zone@
+  name: {self.zone}
   zonefile: "zone"
-  request-xfr: 127.0.0.1@@primary@ @key@ %%+key
-  request-xfr: 127.0.0.1@@primary@ NOKEY %%-key
-  allow-notify: 127.0.0.1 @key@ %%+key
-  allow-notify: 127.0.0.1 NOKEY %%-key
-  provide-xfr: 127.0.0.1 NOKEY
+  provide-xfr: {HOST} {"NOKEY" if self.primary else key}
+  {lines}
 """
-    }
-
-
-class Bind(Secondary):
-    program = "named"
-    arguments = ("-g", "-n", "1", "-c", "@folder@/named.conf")
-    files: ClassVar[dict[str, str]] = {
-        "named.conf": """
-options {
-  directory "@folder@";
-  listen-on port @port@ { 127.0.0.1; };
-  listen-on-v6 { none; };
-  pid-file "@folder@/named.pid";
-  session-keyfile "@folder@/session.key";
-  recursion no;
-  notify no;
-  dnssec-validation no;
-  allow-transfer { 127.0.0.1; };
-};
-controls { };
-key "@key@" { algorithm hmac-sha256; secret "@secret@"; };
-zone "@zone@" {
-  type secondary;
-  file "zone";
-  masterfile-format text;
-  primaries { 127.0.0.1 port @primary@ key "@key@"; }; %%+key
-  primaries { 127.0.0.1 port @primary@; }; %%-key
-};
-"""
-    }
-
-
-SECONDARIES = (Knot, Nsd, Bind)
-
-
-CATALOG = "catalog.example."
-
-
-class CatalogKnot(Knot):
-    """Transfers the zones of the catalog."""
-
-    files: ClassVar[dict[str, str]] = {
-        "knot.conf": Knot.files["knot.conf"].partition("zone:\n")[0]
-        + f"""
-template:
-  - id: member
-    storage: "@folder@"
-    master: primary
-    acl: [told, compare]
-zone:
-  - domain: {CATALOG}
-    storage: "@folder@"
-    master: primary
-    acl: [told, compare]
-    catalog-role: interpret
-    catalog-template: member
-"""
-    }
-
-
-class CatalogBind(Bind):
-    """Transfers the zones of the catalog."""
-
-    files: ClassVar[dict[str, str]] = {
-        "named.conf": Bind.files["named.conf"]
-        .replace("@zone@", CATALOG)
-        .replace(
-            "  recursion no;",
-            f"""  recursion no;
-  catalog-zones {{
-    zone "{CATALOG}" default-primaries {{ 127.0.0.1 port @primary@ key "@key@"; }}
-      in-memory yes min-update-interval 1;
-  }};""",
-        )
-    }
 
 
 class CatalogNsd(Nsd):
     """Has a script add and remove the zones of the catalog: NSD itself does it from version 4.9 on."""
 
-    files: ClassVar[dict[str, str]] = {
-        "nsd.conf": Nsd.files["nsd.conf"]
-        .replace("control-enable: no", "control-enable: yes\n  control-interface: @folder@/control")
-        .replace(
-            'zone:\n  name: @zone@\n  zonefile: "zone"', 'pattern:\n  name: members\n  zonefile: "%s.zone"'
-        ),
-        "transfer.key": 'key "@key@" { algorithm hmac-sha256; secret "@secret@"; };',
-        "follow": f"""
-set -- {CATALOG} {HOST} @primary@ @folder@/transfer.key members
-while sleep 0.5; do {Path(__file__).parents[2]}/examples/nsd-catalog.sh "$@"; done
-""",
-    }
+    def configuration(self) -> str:
+        control = f"control-enable: yes\n  control-interface: {self.folder}/control"
+        text = super().configuration().replace("control-enable: no", control).replace('"zone"', '"%s.zone"')
+        return text.replace(f"zone:\n  name: {CATALOG}", "pattern:\n  name: members")
 
     def start(self) -> None:
         super().start()
-        with open(self.folder / "follow.log", "wb") as log_file:
-            self._following = subprocess.Popen(
-                ["sh", "follow"],
-                cwd=self.folder,
-                stdin=subprocess.DEVNULL,
-                stdout=log_file,
-                stderr=log_file,
-                env={**os.environ, "NSD_CONF": "nsd.conf", "STATE_DIRECTORY": str(self.folder)},
-                preexec_fn=end_with_parent,
-            )
-
-    def stop(self) -> None:
-        self._following.kill()
-        self._following.wait()
-        super().stop()
+        (self.folder / "key").write_text(BIND_KEY)
+        script = Path(__file__).parents[2] / "examples/nsd-catalog.sh"
+        loop = f"while sleep 0.5; do {script} {CATALOG} {HOST} {self.primary} {self.folder}/key members; done"
+        environment = {"NSD_CONF": "conf", "STATE_DIRECTORY": str(self.folder)}
+        self.processes.append(spawn(["sh", "-c", loop], self.folder / "script.log", **environment))
 
 
-class CatalogPowerDns(Secondary):
+class Bind(Server):
+    command = "named -g -n 1 -c {}/conf"
+
+    def configuration(self) -> str:
+        key = f'key "{KEY_NAME}"' if self.key else ""
+        peers = "{ " + "".join(f"{HOST} port {port} {key}; " for port in self.peers) + "}"
+        role = f"type secondary; primaries {peers}; allow-transfer {{ {HOST}; }};"
+        if not self.primary:
+            role = f"type primary; also-notify {peers}; allow-transfer {{ {key}; }};"
+            role += " ixfr-from-differences yes;"
+        catalog = f'zone "{CATALOG}" default-primaries {peers} in-memory yes min-update-interval 1;'
+        return f"""
+options {{
+  directory "{self.folder}";
+  listen-on port {self.port} {{ {HOST}; }};
+  listen-on-v6 {{ none; }};
+  pid-file "{self.folder}/named.pid";
+  session-keyfile "{self.folder}/session.key";
+  recursion no;
+  dnssec-validation no;
+  notify explicit;
+  notify-delay 0;
+  startup-notify-rate 1000;
+  {f"catalog-zones {{ {catalog} }};" if self.zone == CATALOG else ""}
+}};
+controls {{ }};
+{BIND_KEY}
+zone "{self.zone}" {{ file "zone"; {role} {self.more} }};
+"""
+
+
+class SigningBind(Bind):
+    more = "dnssec-policy default; inline-signing yes;"
+
+
+class CatalogPowerDns(Server):
     """Transfers the zones of the catalog into a database of SQLite, without the key of the catalog."""
 
-    program = "pdns_server"
+    command = "pdns_server --config-dir={}"
     schema = Path("/usr/share/pdns-backend-sqlite3/schema/schema.sqlite3.sql")
-    arguments = ("--config-dir=@folder@",)
-    files: ClassVar[dict[str, str]] = {
-        "pdns.conf": """
+
+    def configuration(self) -> str:
+        return f"""
 launch=gsqlite3
-gsqlite3-database=@folder@/database
+gsqlite3-database={self.folder}/database
 gsqlite3-dnssec=yes
-local-address=127.0.0.1
-local-port=@port@
+local-address={HOST}
+local-port={self.port}
 secondary=yes
 xfr-cycle-interval=1
-allow-axfr-ips=127.0.0.1
-socket-dir=@folder@
+allow-axfr-ips={HOST}
+socket-dir={self.folder}
 receiver-threads=1
-loglevel=6
-""",
-        "set-up": f"""
-pdnsutil="pdnsutil --config-dir=@folder@"
-$pdnsutil import-tsig-key @key@ hmac-sha256 @secret@
-$pdnsutil create-secondary-zone {CATALOG} {HOST}:@primary@
-$pdnsutil set-kind {CATALOG} consumer
-$pdnsutil activate-tsig-key {CATALOG} @key@ consumer
-""",
-    }
+security-poll-suffix=
+"""
 
-    @classmethod
-    def installed(cls) -> bool:
-        return super().installed() and cls.schema.exists()
-
-    def prepare(self) -> None:
-        with sqlite3.connect(self.folder / "database") as database:
+    def start(self) -> None:
+        if not self.schema.exists():
+            pytest.skip("PowerDNS with SQLite is not installed")
+        (self.folder / "pdns.conf").write_text(self.configuration())
+        with closing(sqlite3.connect(self.folder / "database")) as database:
             database.executescript(self.schema.read_text())
-        subprocess.run(["sh", "-e", "set-up"], cwd=self.folder, check=True, capture_output=True, timeout=30)
-
-
-class CuttingProxy:
-    """A TCP connection to the primary that can be cut in the middle of an answer."""
-
-    def __init__(self, primary_port: int) -> None:
-        self._primary_port = primary_port
-        self._listener = socket.create_server((HOST, 0))
-        self.port: int = self._listener.getsockname()[1]
-        self._left: int | None = None
-        self._on_cut: Callable[[], None] = lambda: None
-        self.was_cut = threading.Event()
-        threading.Thread(target=self._accept, daemon=True).start()
-
-    def cut_after(self, octets: int, on_cut: Callable[[], None]) -> None:
-        """Let so much more of answers pass, then do something, then end the connection."""
-        self._left, self._on_cut = octets, on_cut
-
-    def close(self) -> None:
-        self._listener.shutdown(socket.SHUT_RDWR)
-        self._listener.close()
-
-    def _accept(self) -> None:
-        while True:
-            try:
-                client, _ = self._listener.accept()
-            except OSError:
-                return
-            try:
-                server = socket.create_connection((HOST, self._primary_port), timeout=10)
-            except OSError:
-                client.close()
-                continue
-            threading.Thread(target=self._pass, args=(client, server, False), daemon=True).start()
-            threading.Thread(target=self._pass, args=(server, client, True), daemon=True).start()
-
-    def _pass(self, source: socket.socket, sink: socket.socket, answers: bool) -> None:
-        try:
-            while data := source.recv(4_096):
-                if answers and self._left is not None:
-                    data = data[: self._left]
-                    self._left -= len(data)
-                sink.sendall(data)
-                if answers and self._left == 0:
-                    self._left = None
-                    self._on_cut()
-                    self.was_cut.set()
-                    break
-        except OSError:
-            pass
-        for end in (source, sink):
-            try:
-                end.shutdown(socket.SHUT_RDWR)
-            except OSError:
-                pass
-        source.close()  # the other thread closes the sink
+        for arguments in (
+            f"import-tsig-key {KEY_NAME} hmac-sha256 {_SECRET}",
+            f"create-secondary-zone {CATALOG} {HOST}:{self.primary}",
+            f"set-kind {CATALOG} consumer",
+            f"activate-tsig-key {CATALOG} {KEY_NAME} consumer",
+        ):
+            run("pdnsutil", f"--config-dir={self.folder}", *arguments.split())
+        super().start()

@@ -1,139 +1,215 @@
-"""Knot, which validates what it takes, NSD and BIND follow a signed zone by IXFR."""
+"""DNSSEC on real nodes: origins that are signed while answering, and a rollover whose leaders are killed."""
 
+import asyncio
 import json
-import shutil
-import subprocess
-import sys
-import time
-import urllib.request
+import os
+import signal
+import socketserver
+import ssl
+import threading
+from functools import partial
 from typing import Any
 
+import dns.asyncquery
+import dns.flags
+import dns.message
+import dns.query
+import dns.rcode
+import dns.rrset
 import pytest
+from clients import HOST, sign
+from cluster import COOKIE, Cluster, NodeProcess, https_settings, running, started
 from processes import wait_until
-from secondaries import Bind, Nsd, Secondary, ValidatingKnot, ZonePrimary, contents_at, nsupdate, serial_at
-from zone_primary import ZONE
+from secondaries import run
+from test_e2e_rotation import NEW_COOKIE, give_file, reload, write
+from zone_primary import shift_clock
+
+from aspen.state.zones.apply import SIGNING_KEY
+from aspen.z32 import encode_key
+
+ORIGIN, ZONE, HOUR_S = "example.test", "zone.example", 3_600
+DOH = {"Content-Type": "application/dns-message"}
+MISSING = encode_key(bytes(32))
 
 
-def dnssec(primary: ZonePrimary, method: str, body: object = None) -> Any:
-    data = None if body is None else json.dumps(body).encode()
-    request = urllib.request.Request(f"{primary.http}/v1/zones/{ZONE}/dnssec", data, method=method)
-    with urllib.request.urlopen(request, timeout=60) as answer:
-        return json.load(answer)
+def secure(node: NodeProcess) -> Any:
+    status = node.request("POST", f"/v1/zones/{ORIGIN}/dnssec", timeout_s=30).json
+    assert status["signed"], status
+    return status
 
 
-@pytest.fixture(params=(ValidatingKnot, Nsd, Bind), ids=lambda kind: kind.__name__)
-def secondary(request, tmp_path):
-    kind: type[Secondary] = request.param
-    if not kind.installed():
-        pytest.skip(f"{kind.program} is not installed")
-    primary = ZonePrimary(tmp_path / "node", 100)
-    secondary = kind(tmp_path / "secondary", primary.port)
-    try:
-        primary.start(secondary.target)
-        yield primary, secondary
-    finally:
-        secondary.stop()
-        primary.stop()
+def query_of(name: str, rrtype: str) -> dns.message.Message:
+    return dns.message.make_query(f"{name}.{ORIGIN}".lstrip("."), rrtype, want_dnssec=True)
 
 
-def test_a_secondary_follows_a_signed_zone(secondary):
-    primary, follower = secondary
-    unsigned = contents_at(primary.port, signed=True)
-    serial = dnssec(primary, "POST")["serial"]
-    follower.start()
-    follower.wait_serial(serial)
-    ours = contents_at(primary.port, signed=True)
-    assert len(ours) > 3 * len(unsigned)
-    assert contents_at(follower.port) == ours
-    changes = (
-        "add new.a.b A 192.0.2.1",
-        "add new-host.sub2 A 192.0.2.1\nadd *.sub2 TXT wild",
-        f"add sub2 NS ns1\nadd sub2 DS 1 13 2 {'0f' * 32}",
-        "delete sub2 NS",
-        "delete sub2 DS\ndelete *.sub2\ndelete new.a.b",
-        "add new.a.b A 192.0.2.1\ndelete *",
-    )
-    for text in changes:
-        lines = (line.split(" ", 2) for line in text.splitlines())
-        commands = "\n".join(
-            f"update {' '.join((verb, f'{name}.{ZONE}', *rest))}" for verb, name, *rest in lines
-        )
-        done = nsupdate(primary.port, commands)
-        assert done.returncode == 0, done.stderr + done.stdout
-        serial += 1
-        assert serial_at(primary.port) == serial
-        follower.wait_serial(serial, 15)
-    assert contents_at(follower.port) == contents_at(primary.port, signed=True)
-    wait_until(lambda: primary.log().count("form=IXFR") == len(changes), "each change goes out by IXFR", 5)
-    assert dnssec(primary, "GET")["signed"]
-    with urllib.request.urlopen(f"{primary.http}/v1/zones", timeout=60) as answer:
-        assert [zone["signed"] for zone in json.load(answer)["zones"]] == [True]
-    if isinstance(follower, ValidatingKnot):
-        assert follower.log().count("incremental validation successful") == len(changes)
+def ask(node: NodeProcess, name: str, rrtype: str = "TXT") -> dns.message.Message:
+    """By UDP, until the worker has the key."""
+
+    def answered() -> dns.message.Message | None:
+        reply = dns.query.udp(query_of(name, rrtype), HOST, timeout=20, port=node.dns_port)
+        return None if reply.flags & dns.flags.TC else reply
+
+    return wait_until(answered, f"{node} signs by UDP")
 
 
-def test_signatures_that_expired_while_all_was_down_are_renewed_at_once(tmp_path):
-    primary, away_s = ZonePrimary(tmp_path / "node", 5), 30 * 86_400
-    try:
-        primary.start()
-        before = dnssec(primary, "POST")
-        assert before["expires_at_ms"] < (time.time() + away_s) * 1_000
-        primary.stop()
-        primary.start(clock_shift_s=away_s)
-        wait_until(lambda: dnssec(primary, "GET")["serial"] > before["serial"], "signatures are renewed", 30)
-        after = dnssec(primary, "GET")
-        assert after["renews_at_ms"] > (time.time() + away_s) * 1_000
-        assert after["ds"] == before["ds"]
-    finally:
-        primary.stop()
+def test_every_node_and_transport_sends_the_same(tmp_path):
+    cluster = Cluster(tmp_path, 3, settings={"ASPEN_DNS_SERVER_KV_PREFIX": "dns/"})
+    first, packet = cluster.nodes[0], sign("relay=https://relay.example./")
+    ports, context = https_settings(first), ssl.create_default_context()
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    with started(cluster):
+        secure(first)
+        assert first.put(packet).status == 204
+        assert first.request("PUT", "/v1/kv/dns/web/port", b"8080").status == 200
+        cluster.wait_caught_up()
+        names = f"_iroh.{packet.z32}", MISSING, f"_iroh.{first.identity.z32}", "port.web.kv", "nope.kv"
+        for question in [(name, "TXT") for name in names] + [(names[0], "A"), ("", "SOA"), ("", "DNSKEY")]:
+            query = query_of(*question)
+            doh = first.request("POST", "/dns-query", query.to_wire(), DOH)
+            replies = [
+                *(ask(node, *question) for node in cluster),
+                *(dns.query.tcp(query, HOST, 20, node.dns_port) for node in cluster),
+                dns.query.tls(query, HOST, 20, int(ports["dot_port"]), ssl_context=context),
+                dns.message.from_wire(doh.body),
+                asyncio.run(dns.asyncquery.quic(query, HOST, 20, int(ports["doq_port"]), verify=False)),
+            ]
+            sections = {(str(reply.answer), str(reply.authority), reply.rcode()) for reply in replies}
+            assert len(sections) == 1, (question, sections)
+            assert "RRSIG" in str(replies[0])
 
 
-@pytest.mark.skipif(
-    not ValidatingKnot.installed() or shutil.which("dnssec-signzone") is None,
-    reason="Knot or dnssec-signzone is not installed",
-)
-def test_a_zone_signed_by_bind_moves_in(tmp_path):
-    """First as it is, then with its keys. Knot follows and validates all of it."""
-    primary, keys = ZonePrimary(tmp_path / "node", 20), tmp_path / "keys"
-    follower = ValidatingKnot(tmp_path / "secondary", primary.port)
-    keys.mkdir()
+@pytest.mark.long
+def test_keys_outlive_a_worker_a_new_cluster_secret_and_a_restart(tmp_path):
+    cluster = Cluster(tmp_path, 1)
+    (node,) = cluster
+    file = give_file(node, "cookie_file", COOKIE)
 
-    def run(*command: str) -> str:
-        done = subprocess.run(command, cwd=keys, capture_output=True, text=True, timeout=60)
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
+    def stored_keys() -> dict[bytes, bytes]:
+        settings, prefix = node.tables()["settings"], SIGNING_KEY.format("").encode()
+        return {name: value for name, value in settings.items() if name.startswith(prefix)}
 
-    def aspen(*arguments: str) -> str:
-        return run(sys.executable, "-m", "aspen.cli.main", "zone", *arguments, "--addr", primary.http)
+    def served_keys() -> list[str]:
+        return [key.to_text().replace(" ", "") for key in ask(node, "", "DNSKEY").answer[0]]
 
-    def sign(*, host: str) -> None:
-        text = (keys / "zone").read_text() + f"{host}.{ZONE} 300 IN A 192.0.2.1\n"
-        (keys / "zone").write_text(text)
-        run("dnssec-signzone", "-S", "-3", "-", "-N", "increment", "-o", ZONE, "-f", "signed", "zone")
-        aspen("import", ZONE, "signed", "--presigned")
+    with started(cluster):
+        dnskey = secure(node)["dnskey"].replace(" ", "")
+        assert served_keys() == [dnskey]
+        (worker,) = node.workers_alive()
+        os.kill(worker, signal.SIGKILL)
+        wait_until(lambda: node.workers_alive() - {worker}, "another worker has started")
+        assert "RRSIG" in str(ask(node, MISSING).authority)
+        before = stored_keys()
+        write(file, NEW_COOKIE, COOKIE)
+        reload(node)
+        wait_until(lambda: stored_keys() != before, "the key is encrypted anew")
+        write(file, NEW_COOKIE)
+        node.stop()
+        cluster.restore()
+        assert served_keys() == [dnskey]
+        assert not any(text in node.log() for text in (COOKIE, NEW_COOKIE))
 
-    try:
-        primary.start(follower.target)
-        (keys / "zone").write_text(aspen("export", ZONE))
-        for role in (("-f", "KSK"), ()):
-            run("dnssec-keygen", "-a", "13", *role, ZONE)
-        sign(host="new-1")
-        follower.start()
-        follower.wait_serial(2)
-        (keys / "zone").write_text((keys / "zone").read_text().replace(" 1 3600 600 ", " 2 3600 600 "))
-        sign(host="new-2")
-        follower.wait_serial(3)
-        aspen("dnssec-key", "import", ZONE, *map(str, keys.glob("K*.private")))
-        aspen("secure", ZONE)
-        serial = dnssec(primary, "GET")["serial"]
-        assert serial > 3
-        follower.wait_serial(serial)
-        assert contents_at(follower.port) == contents_at(primary.port, signed=True)
-        wait_until(lambda: primary.log().count("form=IXFR") >= 2, "changes go out by IXFR", 5)
-        assert "validation failed" not in follower.log()
-        (keys / "out").mkdir()
-        aspen("dnssec-key", "export", ZONE, "--to", "out")
-        assert {each.name for each in keys.glob("out/K*")} == {each.name for each in keys.glob("K*")}
-    finally:
-        follower.stop()
-        primary.stop()
+
+def test_a_zone_becomes_signed_while_answering_and_unsigned_again(single):
+    node, www = single.leader(), {"name": "www", "type": "A", "ttl": 60, "data": ["192.0.2.1"]}
+    new = {"name": ORIGIN, "nameservers": ["ns1"], "records": [www], "settings": {"transfer_acl": [HOST]}}
+
+    def transfer() -> dns.message.Message:
+        return dns.query.tcp(dns.message.make_query(ORIGIN, "AXFR", use_edns=0), HOST, 20, node.dns_port)
+
+    def metrics() -> str:
+        return node.request("GET", "/metrics").body.decode()
+
+    assert node.request("POST", "/v1/zones", json.dumps(new).encode()).status == 201
+    assert transfer().answer
+    assert not ask(node, "www", "A").authority
+    secure(node)
+    assert "RRSIG" in str(ask(node, "www", "A").answer)
+    assert transfer().rcode() == dns.rcode.REFUSED
+    assert "signed while answering" in transfer().options[0].to_text()
+    assert "\naspen_zones_signed 1.0\n" in metrics()
+    wait_until(lambda: "aspen_dns_signatures_total 0.0" not in metrics(), "signatures count")
+    assert node.request("DELETE", f"/v1/zones/{ORIGIN}/dnssec?force=true").json["signed"] is False
+    wait_until(lambda: "RRSIG" not in str(ask(node, "www", "A").answer), "it is unsigned")
+    assert transfer().answer
+
+
+class Parent(socketserver.ThreadingUDPServer):
+    """The server of the parent zone: it has these DS records for the zone."""
+
+    ds: tuple[str, ...] = ()
+
+    def finish_request(self, request: Any, client_address: Any) -> None:
+        data, socket = request
+        reply = dns.message.make_response(dns.message.from_wire(data))
+        if self.ds:
+            reply.answer.append(dns.rrset.from_text(f"{ZONE}.", HOUR_S, "IN", "DS", *self.ds))
+        else:
+            soa = "ns.example. h.example. 1 60 60 600 60"
+            reply.authority.append(dns.rrset.from_text("example.", 60, "IN", "SOA", soa))
+        socket.sendto(reply.to_wire(), client_address)
+
+
+@pytest.fixture
+def parent():
+    with Parent(("127.0.0.1", 0), socketserver.BaseRequestHandler) as server:
+        thread = threading.Thread(target=server.serve_forever, args=(0.05,))
+        thread.start()
+        yield server
+        server.shutdown()
+        thread.join()
+
+
+@pytest.mark.long
+def test_whoever_leads_goes_on_with_a_rollover(tmp_path, parent):
+    """The leader is killed at every stage. Clocks are turned."""
+
+    def ask(method: str, body: Any = None, path: str = f"/{ZONE}/dnssec") -> Any:
+        data = body and json.dumps(body).encode()
+        answer = cluster.leader().request(method, f"/v1/zones{path}", data, timeout_s=60)
+        assert answer.status < 300, answer.body
+        return answer.json
+
+    def wait(sentence: str, *valid_for: str) -> None:
+        """Until this happens next. Each node's answers are valid for these DS records then."""
+        wait_until(lambda: sentence in ask("GET")["next"], sentence, 60)
+        cluster.wait_caught_up()
+        for tag, algorithm, digest_type, digest in (ds.split(None, 3) for ds in valid_for):
+            anchor = f'"{ZONE}" static-ds {tag} {algorithm} {digest_type} "{digest}";'
+            (tmp_path / "anchor").write_text(f"trust-anchors {{ {anchor} }};\n")
+            for node in cluster:
+                command = f"delv -a anchor @127.0.0.1 -p {node.dns_port} +root={ZONE} ns1.{ZONE} A"
+                assert "fully validated" in run(*command.split(), cwd=tmp_path)
+
+    def kill_the_leader() -> None:
+        cluster.leader().kill()
+        cluster.restore()
+
+    def turn_clocks(hours: int) -> None:
+        """Kill all nodes. They start again at so many hours from now."""
+        for node in cluster:
+            node.kill()
+            node.enter = partial(shift_clock, hours * HOUR_S)
+        cluster.restore()
+
+    with running(tmp_path, 3, workers=0) as cluster:
+        turn_clocks(-14)  # validators go by the real time
+        address = {"name": "ns1", "type": "A", "ttl": 300, "data": ["192.0.2.53"]}
+        ask("POST", {"name": ZONE, "nameservers": ["ns1"], "records": [address]}, "")
+        old = ask("POST", {"policy": {"parents": [f"127.0.0.1:{parent.server_address[1]}"]}})["ds"]
+        parent.ds = (old,)
+        turn_clocks(-10)
+        wait("nothing is left to do", old)
+        ask("POST", {"step": "rollover"})
+        turn_clocks(-6)
+        wait("doesn't have it")
+        parent.ds = (new := ask("GET")["ds"],)
+        kill_the_leader()  # the next one asks at once
+        wait("when the TTL of the old DS has passed", old, new)
+        turn_clocks(-4)
+        wait("The leader is signing everything with the new key")
+        kill_the_leader()
+        wait("when no cache has signatures of the old key", old, new)
+        turn_clocks(0)
+        wait_until(lambda: len(ask("GET")["keys"]) == 1, "the old key is removed", 60)
+        wait("nothing is left to do", new)
+        cluster.wait_same_state()

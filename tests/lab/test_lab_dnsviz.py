@@ -23,48 +23,38 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "state"))
 sys.path.insert(0, str(Path(__file__).parents[1] / "dns"))
 
 from packets import MemoryRecords
-from signed_world import SignedWorld, random_changes
+from signed_world import DAY_S, HOUR_S, SignedWorld, random_changes
 
 from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.dnssec.rollover import Stage
-from aspen.dns.primary.authoring import ZoneAuthor
 from aspen.dns.server.sockets import bind_udp_and_tcp
 from aspen.dns.server.stream import TcpServer
 from aspen.dns.server.udp import InProcessUdp
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.authored_text import NewZone, RecordSet
 from aspen.dns.zones.rules import NS
-from aspen.state.zones.commands import ZoneEdit, ZoneResult, ZoneStatus
+from aspen.state.zones.commands import ZoneEdit, ZoneStatus
 
 ZONE = "example.test."
 APEX = name_from_text(ZONE)
 SERVER = "ns1.test."
-DAY_S = 86_400
-HOUR_S = 3_600
-
-
-async def pass_days(world: SignedWorld, days: int) -> None:
-    for _ in range(days * 8):
-        world.now_s += DAY_S / 8
-        await world.renew()
 
 
 async def changed_zone(world: SignedWorld) -> None:
     """The zone and those above it, signed; then 1,000 changes of the zone in 39 days."""
-    author, rng = ZoneAuthor(world.proposer, world.zones), random.Random(1)
+    rng = random.Random(1)
     address = RecordSet(SERVER, "A", 300, ("127.0.0.1",))
     for name, records in ((".", ()), ("test.", (address,)), (ZONE, ())):
-        await author.create(NewZone(name, (SERVER,), records=records))
+        await world.author.create(NewZone(name, (SERVER,), records=records))
         await world.security.secure(name_from_text(name))
-    await pass_days(world, 3)
+    await world.renew(DAY_S / 8, 3 * 8)
     first = (await world.security.status(APEX)).key_tag
     await world.security.roll_over(APEX)
     for number in range(1_000):
         result = await world.proposer.propose(ZoneEdit(APEX, random_changes(rng, ZONE)))
-        assert isinstance(result, ZoneResult)
         assert result.status is ZoneStatus.DONE, result
         if number % 28 == 27:
-            await pass_days(world, 1)
+            await world.renew(DAY_S / 8, 8)
     status = await world.security.status(APEX)
     assert first not in {key.tag for key in status.keys}
 
@@ -111,13 +101,11 @@ def values_of(said: Any, name: str) -> Iterator[Any]:
         yield from values_of(value, name)
 
 
+@pytest.mark.long
 @pytest.mark.skipif(shutil.which("dnsviz") is None, reason="dnsviz is not installed")
 async def test_dnsviz_finds_no_error_after_a_thousand_changes(lab, tmp_path):
-    world, host, anchor = (
-        SignedWorld(tmp_path / "store", now_s=time.time() - 40 * DAY_S),
-        lab.host("alone"),
-        tmp_path / "anchor",
-    )
+    world = SignedWorld(tmp_path / "store", now_s=time.time() - 40 * DAY_S)
+    host, anchor = lab.host("alone"), tmp_path / "anchor"
     await changed_zone(world)
     # dnsviz goes by the real time, at which signatures of the last days are valid, too.
     assert 0 < time.time() - world.now_s < 3 * DAY_S
@@ -136,8 +124,7 @@ async def test_dnsviz_finds_no_error_after_a_thousand_changes(lab, tmp_path):
             if rollovers[0].stage not in judged:
                 await judge(world, host, anchor)
                 judged.append(rollovers[0].stage)
-            world.now_s += HOUR_S
-            await world.renew()
+            await world.renew(HOUR_S)
         assert judged == [Stage.PUBLISH, Stage.SUBMIT, Stage.RESIGN]
         await world.renew()  # removes the old keys' last signatures
         await judge(world, host, anchor)
