@@ -1,46 +1,34 @@
 """Long work gives the event loop back: how often, and to whom; counted, not timed."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
-from typing import Any
+import itertools
+from collections.abc import AsyncIterator
+from unittest.mock import patch
 
 import pytest
-from aiohttp import web
 from http_fakes import EventLine
+from zone_server import ZONE, serving
 
-from aspen.dns.primary import importing
-from aspen.dns.primary.authoring import ZoneAuthor
 from aspen.http.server import sse
 from aspen.http.server.listeners import HttpServer
-from aspen.http.server.routing import Request
 from aspen.http.server.sse import ServerSentEvent, Waker, event_stream
-from aspen.http.zones import routes as zones
-from aspen.limits import (
-    MASTER_PIECE_BYTES,
-    PACE_REST_MS,
-    WATCHERS_WOKEN,
-    ZONE_EXPORT_LINES,
-)
+from aspen.limits import MASTER_PIECE_BYTES, PACE_REST_MS, WATCHERS_WOKEN, ZONE_CHECK_NAMES, ZONE_EXPORT_LINES
+from aspen.state.kv.reader import KvRange, under
 from aspen.tasks import Pace
 
 
-class Counted:
-    """Makes paces by whose clock every step takes a millisecond, and counts their rests."""
+@pytest.fixture
+def rests(monkeypatch):
+    """The rests of paces by whose clock every step takes two milliseconds."""
+    rests, now = [], itertools.count(0, 0.002)
 
-    def __init__(self) -> None:
-        self.now = 0.0
-        self.rests: list[float] = []
-
-    def __call__(self) -> Pace:
-        return Pace(self.clock, self.sleep)
-
-    def clock(self) -> float:
-        self.now += 0.001
-        return self.now
-
-    async def sleep(self, seconds: float) -> None:
-        self.rests.append(seconds)
+    async def sleep(seconds: float) -> None:
+        rests.append(seconds)
         await asyncio.sleep(0)
+
+    for module in ("dns.primary.importing", "http.zones.routes", "http.server.sse"):
+        monkeypatch.setattr(f"aspen.{module}.Pace", lambda: Pace(lambda: next(now), sleep))
+    return rests
 
 
 async def test_work_rests_as_long_as_it_took_within_bounds():
@@ -58,89 +46,49 @@ async def test_work_rests_as_long_as_it_took_within_bounds():
     assert rests == [0.0012, 0.005, PACE_REST_MS / 1_000]
 
 
-@pytest.mark.parametrize(
-    "waste", [b"; a comment that says nothing\n", b"\n", b" \t \n"], ids=["comments", "empty", "blank"]
-)
-async def test_an_import_rests_though_there_are_no_records(monkeypatch, waste):
-    paces = Counted()
-    monkeypatch.setattr(importing, "Pace", paces)
-    much = waste * (100 * MASTER_PIECE_BYTES // len(waste))
-
-    async def pieces() -> AsyncIterator[bytes]:
-        yield much
-
-    class Proposer:
-        async def barrier(self, _consistency: Any) -> None: ...
-
-        async def propose(self, _command: Any) -> Any:
-            raise AssertionError("nothing to propose before the end")
-
-    class Nothing:
-        def get(self, _apex: bytes) -> None: ...
-
-    with pytest.raises(AssertionError):
-        await ZoneAuthor(Proposer(), Nothing()).bring_in(b"\0", pieces())  # type: ignore[arg-type]
-    assert len(paces.rests) >= 99
+@pytest.mark.parametrize("waste", [b"; a comment that says nothing\n", b"\n", b" \t \n"])
+async def test_an_import_rests_though_there_are_no_records(rests, waste):
+    async with serving() as node:
+        await node.send("POST", ZONE + "/import", waste * (20 * MASTER_PIECE_BYTES // len(waste)))
+    assert len(rests) >= 20
 
 
-async def test_an_export_rests_between_its_pieces(monkeypatch):
-    paces = Counted()
-    monkeypatch.setattr(zones, "Pace", paces)
-    monkeypatch.setattr(zones, "write_master_file", lambda *_: iter(["line\n"] * 20 * ZONE_EXPORT_LINES))
-    written: list[bytes] = []
-
-    class Response:
-        async def write(self, data: bytes) -> None:
-            written.append(data)
-
-    class Zone:
-        apex = b"\0"
-
-        def walk(self) -> None: ...
-
-    await zones._write(Response(), Zone())  # type: ignore[arg-type]
-    assert len(written) == len(paces.rests) == 20
-    assert b"".join(written) == b"line\n" * 20 * ZONE_EXPORT_LINES
+async def test_an_export_and_a_check_rest_between_their_pieces(rests):
+    names = 4 * ZONE_EXPORT_LINES - 2  # with $ORIGIN and two records at the apex, four pieces
+    file = b"@ SOA n. h. 1 2 3 4 5\n@ NS n.\n" + b"".join(b"h%d TXT x\n" % i for i in range(names - 1))
+    async with serving() as node:
+        await node.send("POST", ZONE + "/import", file)
+        rests.clear()
+        assert (await node.send("GET", ZONE + "/export")).body.count(b"\n") == 4 * ZONE_EXPORT_LINES
+        assert len(rests) == 4
+        assert (await node.get(ZONE + "/check"))["problems"] == 0
+        assert len(rests) == 4 + -(-names // ZONE_CHECK_NAMES)
 
 
-# --- watchers -----------------------------------------------------------------------------------
+async def test_watchers_are_woken_some_at_a_time_in_order(rests):
+    events, woken, waker = [asyncio.Event() for _ in range(20 * WATCHERS_WOKEN)], [], Waker()
 
-
-async def test_watchers_are_woken_some_at_a_time_in_order(monkeypatch):
-    paces = Counted()
-    monkeypatch.setattr(sse, "Pace", paces)
-    events = [asyncio.Event() for _ in range(20 * WATCHERS_WOKEN)]
-    woken: list[int] = []
-
-    async def watch(number: int) -> None:
-        await events[number].wait()
-        woken.append(number)
+    async def watch(event: asyncio.Event) -> None:
+        await event.wait()
+        woken.append(event)
 
     async with asyncio.TaskGroup() as tasks:
-        for number in range(len(events)):
-            tasks.create_task(watch(number))
+        for event in events:
+            tasks.create_task(watch(event))
         await asyncio.sleep(0)
-        waker = Waker()
         waker.wake(events[: len(events) // 2])
         waker.wake(events[len(events) // 2 :])  # another change, before all have heard of the first
-        seen = 0
-        while seen < len(events):
+        while (seen := len(woken)) < len(events):
             await asyncio.sleep(0)
             assert len(woken) - seen <= WATCHERS_WOKEN
-            seen = len(woken)
-    assert woken == list(range(len(events)))
-    assert len(paces.rests) == 20
+    assert (woken, len(rests)) == (events, 20)
 
 
 async def test_a_watch_that_is_due_keeps_its_place(cluster, monkeypatch):
     """A change that isn't for it must not carry it past one that is, and that it hasn't been told."""
-    from aspen.state.kv.reader import KvRange, under
-
     monkeypatch.setattr(sse, "WATCHERS_WOKEN", 1)
-    hub = cluster.kv.hub
-    watches = [hub.watch(under(b"a")) for _ in range(10)]
-    every = hub.watch(KvRange())
-    waiting = [asyncio.create_task(watch.next()) for watch in watches]
+    waiting = [asyncio.create_task(cluster.kv.hub.watch(under(b"a")).next()) for _ in range(10)]
+    every = cluster.kv.hub.watch(KvRange())
     await asyncio.sleep(0)
     cluster.set(a=b"1")
     for n in range(5):
@@ -151,44 +99,24 @@ async def test_a_watch_that_is_due_keeps_its_place(cluster, monkeypatch):
 
 
 async def test_an_event_makes_neither_a_task_nor_a_timer():
-    news: asyncio.Queue[int] = asyncio.Queue()
+    news, loop, server = asyncio.Queue(), asyncio.get_running_loop(), HttpServer(listen=("127.0.0.1", 0))
 
     async def batches() -> AsyncIterator[tuple[ServerSentEvent, ...]]:
         while True:
             yield (ServerSentEvent(await news.get()),)
 
-    async def handle(request: Request, _rest: str) -> web.StreamResponse:
-        return await event_stream(request, batches())  # type: ignore[arg-type]
-
-    server = HttpServer(listen=("127.0.0.1", 0))
-    server.public.add("/stream", {"GET": handle})
+    server.public.add("/stream", {"GET": lambda request, _rest: event_stream(request, batches())})
     await server.start()
     line = await EventLine.open(server.address, "/stream")
     news.put_nowait(0)
     assert (await line.event()) is not None
-    loop = asyncio.get_running_loop()
-    made: list[str] = []
-
-    def counting(loop: asyncio.AbstractEventLoop, coro: Any, **options: Any) -> asyncio.Task[Any]:
-        made.append(coro.__qualname__)
-        return asyncio.Task(coro, loop=loop, **options)
-
-    call_at: Callable[..., Any] = loop.call_at
-
-    def timing(when: float, callback: Any, *args: Any, **options: Any) -> asyncio.TimerHandle:
-        made.append(getattr(callback, "__qualname__", repr(callback)))
-        return call_at(when, callback, *args, **options)  # type: ignore[no-any-return]
-
-    loop.set_task_factory(counting)
-    loop.call_at = timing  # type: ignore[method-assign]
-    try:
+    with (
+        patch.object(loop, "create_task", wraps=loop.create_task) as tasks,
+        patch.object(loop, "call_at", wraps=loop.call_at) as timers,
+    ):
         for number in range(1, 51):
             news.put_nowait(number)
-            data = await line.line.reader.readuntil(b"\n\n")
-            assert b"data: %d\n" % number in data
-    finally:
-        loop.set_task_factory(None)
-        loop.call_at = call_at  # type: ignore[method-assign]
-    assert not [name for name in made if "_sweep" not in name]
+            assert b"data: %d\n" % number in await line.line.reader.readuntil(b"\n\n")
+    assert not [call for call in tasks.call_args_list + timers.call_args_list if "_sweep" not in str(call)]
     await line.close()
     await server.close()

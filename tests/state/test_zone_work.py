@@ -7,43 +7,30 @@ from typing import Any
 
 import msgspec
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
-from zone_world import DNAME, MX, A, World, a, add, n, named, remove, txt
+from zone_world import DNAME, MX, STAGE, WWW, ZONE, A, World, a, add, n, named, remove, txt
 
-from aspen.dns.wire.rrset import RRset
+from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import canonical_rdata, make_rrset
 from aspen.errors import CommandTooLarge
-from aspen.limits import ZONE_STEP_RECORDS
-from aspen.state.store.memory import MemoryStore
+from aspen.limits import ZONE_REWRITTEN_BYTES, ZONE_RRSET_BYTES, ZONE_STEP_RECORDS
 from aspen.state.zone_work import check_work
-from aspen.state.zones import edit as zone_edit
-from aspen.state.zones import update as zone_update
-from aspen.state.zones.commands import (
-    Prerequisite,
-    PrerequisiteKind,
-    ZoneRefresh,
-    ZoneStage,
-    ZoneStatus,
-    ZoneStep,
-)
+from aspen.state.zones import commands as c
 from aspen.state.zones.content import Content
 from aspen.state.zones.edit import NodeEdit, with_records
 
-ZONE = "example.com."
 MANY, CHANGES = 3_000, 60
 
 
-def addresses(owner: str, first: int, count: int) -> list[Any]:
-    return [a(owner, f"10.{number >> 8 & 255}.{number & 255}.1") for number in range(first, first + count)]
+def addresses(first: int, count: int) -> list[Any]:
+    return [a(WWW, f"10.{number >> 8}.{number & 255}.1") for number in range(first, first + count)]
 
 
 @pytest.fixture
 def world():
-    """A zone with `MANY` addresses at `big`."""
-    world = World(MemoryStore())
+    world = World()
     world.create(ZONE)
-    assert world.update(ZONE, *map(add, addresses("big." + ZONE, 0, MANY))).status == ZoneStatus.DONE
     return world
 
 
@@ -53,58 +40,38 @@ def counted(monkeypatch):
     counts: Counter[str] = Counter()
 
     def counting(name: str, function: Callable[..., Any]) -> Callable[..., Any]:
-        def count(*arguments: Any) -> Any:
-            counts[name] += 1
-            return function(*arguments)
+        return lambda *arguments: counts.update([name]) or function(*arguments)
 
-        return count
-
-    for module in (zone_edit, zone_update):
-        monkeypatch.setattr(module, "canonical_rdata", counting("records", canonical_rdata))
+    for module in ("edit", "update"):
+        monkeypatch.setattr(
+            f"aspen.state.zones.{module}.canonical_rdata", counting("records", canonical_rdata)
+        )
     monkeypatch.setattr(Content, "get", counting("names", Content.get))
     return counts
 
 
-@pytest.mark.parametrize("change", [add, remove])
-def test_changing_records_of_a_large_rrset_looks_at_few_of_them(world, counted, change):
-    first = MANY if change is add else 100
-    result = world.update(ZONE, *map(change, addresses("big." + ZONE, first, CHANGES)))
-    assert (result.status, result.changed) == (ZoneStatus.DONE, CHANGES)
-    assert counted["records"] <= CHANGES * (math.log2(MANY + CHANGES) + 4)
-
-
-def test_a_chunk_of_an_import_looks_at_few_records_of_a_large_rrset(world, counted):
-    there, more = addresses("big." + ZONE, 0, MANY), addresses("big." + ZONE, MANY - 1, CHANGES)
-    chunks = world.stage(b"i" * 16, ZONE, [there[at : at + 1_000] for at in range(0, MANY, 1_000)])
-    assert chunks[-1].changed == MANY
+def test_a_change_of_a_large_rrset_looks_at_few_of_its_records(world, counted):
+    world.update(ZONE, *map(add, addresses(0, MANY)))
+    chunks = world.stage(STAGE, ZONE, [addresses(first, 1_000) for first in range(0, MANY, 1_000)])
+    for command, changed in (
+        (c.ZoneUpdate(n(ZONE), (), tuple(map(add, addresses(MANY, CHANGES))), True), CHANGES),
+        (c.ZoneUpdate(n(ZONE), (), tuple(map(remove, addresses(100, CHANGES))), True), CHANGES),
+        (c.ZoneStage(STAGE, n(ZONE), len(chunks), tuple(addresses(MANY - 1, CHANGES))), MANY + CHANGES - 1),
+    ):
+        counted.clear()
+        assert world.do(command).changed == changed
+        assert 0 < counted["records"] <= CHANGES * (math.log2(MANY + CHANGES) + 4)
     counted.clear()
-    assert world.do(ZoneStage(b"i" * 16, n(ZONE), len(chunks), tuple(more))).changed == MANY + CHANGES - 1
-    assert 0 < counted["records"] <= CHANGES * (math.log2(MANY + CHANGES) + 4)
-
-
-def test_a_prerequisite_with_fewer_records_than_there_are_looks_at_none_of_them(world, counted):
-    wanted = Prerequisite(PrerequisiteKind.RRSET_IS, n("big." + ZONE), A, (b"\x0a\x00\x00\x01",))
-    assert world.update(ZONE, prerequisites=[wanted]).status == ZoneStatus.PREREQUISITE
+    fewer = c.Prerequisite(c.PrerequisiteKind.RRSET_IS, n(WWW), A, (b"\x0a\x00\x00\x01",))
+    assert world.update(ZONE, prerequisites=[fewer]).status is c.ZoneStatus.PREREQUISITE
     assert counted["records"] == 1
 
 
 def test_many_dnames_and_deep_names_in_one_command_are_checked_once_each(world, counted):
     dnames = [named(f"d{number}.{ZONE}", DNAME, "target.example.") for number in range(300)]
     deep = [txt(f"t{number}." + "x." * 40 + ZONE, "x") for number in range(300)]
-    result = world.update(ZONE, *map(add, dnames + deep))
-    assert (result.status, result.changed) == (ZoneStatus.DONE, 600)
-    # Each name a few times, and the 40 names above the deep ones once, not 300 times.
-    assert counted["names"] < 600 * 8
-
-
-def test_a_name_below_a_dname_of_the_same_command_is_found(world):
-    dname = named("d." + ZONE, DNAME, "target.example.")
-    for others in ((), tuple(txt(f"{letter}.{ZONE}", "x") for letter in "ace")):
-        for below in (a("x.d." + ZONE, "192.0.2.1"), a("y.x.d." + ZONE, "192.0.2.1")):
-            result = world.update(ZONE, *map(add, (dname, *others, below)))
-            assert (result.status, result.rule) == (ZoneStatus.REFUSED, "below-dname")
-    at_apex = world.update(ZONE, add(named(ZONE, DNAME, "target.example.")))
-    assert at_apex.rule == "below-dname"
+    assert world.update(ZONE, *map(add, dnames + deep)).changed == 600
+    assert counted["names"] < 600 * 8, "the 40 names above the deep ones once, not 300 times"
 
 
 def mail(number: int, shout: bool) -> bytes:
@@ -112,48 +79,53 @@ def mail(number: int, shout: bool) -> bytes:
     return bytes((0, number % 3)) + (name.upper() if shout else name)
 
 
-@given(
-    there=st.lists(st.integers(0, 30), min_size=1, max_size=12),
-    steps=st.lists(st.tuples(st.booleans(), st.integers(0, 30), st.booleans()), max_size=20),
-)
-@settings(deadline=None)
+MAIL = st.builds(mail, st.integers(0, 30), st.booleans())
+
+
+@given(st.lists(MAIL, min_size=1, max_size=12), st.lists(st.tuples(st.booleans(), MAIL), max_size=20))
 def test_an_edited_rrset_is_what_making_it_anew_gives(there, steps):
-    begun = make_rrset(MX, 300, [mail(number, False) for number in there])
-    model: RRset | None = begun
+    begun = model = make_rrset(MX, 300, there)
     edit = NodeEdit({MX: begun})
-    for adds, number, shout in steps:
-        rdata = mail(number, shout)
+    for ttl, (adds, rdata) in enumerate(steps):
         if adds:
-            edit.add(MX, 60 + number, rdata)
-            model = make_rrset(MX, 60 + number, (rdata, *(model.rdatas if model else ())))
-        elif model is not None:
-            wanted = canonical_rdata(MX, rdata)
-            edit.delete_record(MX, wanted)
-            rest = tuple(each for each in model.rdatas if canonical_rdata(MX, each) != wanted)
-            model = RRset(model.ttl, rest) if rest else None
-    assert edit.node() == ({} if model is None else {MX: model})
-    assert begun == make_rrset(MX, 300, [mail(number, False) for number in there])
+            edit.add(MX, ttl, rdata)
+            model = make_rrset(MX, ttl, (rdata, *model.rdatas))
+        elif model.rdatas:
+            edit.delete_record(MX, wanted := canonical_rdata(MX, rdata))
+            model = make_rrset(MX, model.ttl, [r for r in model.rdatas if canonical_rdata(MX, r) != wanted])
+    assert edit.node() == ({MX: model} if model.rdatas else {})
+    assert begun == make_rrset(MX, 300, there)
 
 
-@given(
-    there=st.lists(st.tuples(st.integers(0, 30), st.booleans()), max_size=12),
-    new=st.lists(st.tuples(st.integers(0, 30), st.booleans()), max_size=12),
-)
-@settings(deadline=None)
-def test_an_rrset_with_more_records_is_what_making_it_anew_gives(there, new):
-    before = make_rrset(MX, 300, [mail(*each) for each in there]) if there else None
-    added = [mail(*each) for each in new]
-    anew = make_rrset(MX, 60, [*(before.rdatas if before else ()), *added])
-    assert with_records(MX, 60, before, added) == anew
+@given(st.lists(MAIL, max_size=12), st.lists(MAIL, max_size=12))
+def test_an_rrset_with_more_records_is_what_making_it_anew_gives(there, added):
+    before = make_rrset(MX, 300, there)
+    assert with_records(MX, 60, before if there else None, added) == make_rrset(
+        MX, 60, [*before.rdatas, *added]
+    )
 
 
 def test_a_difference_of_many_records_is_refused_where_it_enters(world):
-    zone, apex = world.zone(ZONE), n(ZONE)
-    many = tuple(addresses("more." + ZONE, 0, ZONE_STEP_RECORDS // 10)) * 10
+    zone_id, many = world.zone(ZONE).zone_id, tuple(addresses(0, ZONE_STEP_RECORDS // 10)) * 10
     for command in (
-        ZoneRefresh(apex, zone.zone_id, 1, 0, removed=many[:-1], added=many[:1]),
-        ZoneStep(apex, zone.zone_id, 1, many[:1], many[:-1]),
+        c.ZoneRefresh(n(ZONE), zone_id, 1, 0, removed=many[:-1], added=many[:1]),
+        c.ZoneStep(n(ZONE), zone_id, 1, many[:1], many[:-1]),
     ):
         check_work(world.store, command)
         with pytest.raises(CommandTooLarge, match="change fewer at a time"):
             check_work(world.store, msgspec.structs.replace(command, added=many))
+
+
+def test_edits_and_chunks_of_many_large_names_are_refused_where_they_enter(world):
+    size = ZONE_RRSET_BYTES // 2
+    owners = [f"n{number}.{ZONE}" for number in range(ZONE_REWRITTEN_BYTES // size + 2)]
+    large = [ZoneRecord(n(owner), 65_280, 300, bytes(size)) for owner in owners]
+    for sequence, record in enumerate(large):
+        assert world.do(c.ZoneEdit(n(ZONE), (add(record),))).changed == 1
+        world.do(c.ZoneChunk(STAGE, n(ZONE), sequence, (record,)))
+    small = tuple(txt(owner, "more") for owner in owners)
+    check_work(world.store, c.ZoneEdit(n(ZONE), tuple(map(add, small[:10]))))
+    check_work(world.store, c.ZoneChunk(STAGE, n(ZONE), 99, small[:1]))
+    for command in (c.ZoneEdit(n(ZONE), tuple(map(add, small))), c.ZoneChunk(STAGE, n(ZONE), 99, small)):
+        with pytest.raises(CommandTooLarge, match="change fewer names at a time"):
+            check_work(world.store, command)

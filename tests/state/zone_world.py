@@ -1,7 +1,5 @@
 """A state machine with zones, over either store, and records in short."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable
 from typing import Any
@@ -17,20 +15,21 @@ from aspen.state.zones.commands import (
     RecordUpdate,
     ZoneActivate,
     ZoneCreate,
-    ZoneResult,
     ZoneStage,
     ZoneUpdate,
 )
 from aspen.state.zones.reader import LmdbZone
 
 A, NS, CNAME, SOA, MX, TXT, SRV, DNAME = 1, 2, 5, 6, 15, 16, 33, 39
+ZONE, WWW, NEW = "example.com.", "www.example.com.", "new.example.com."
+STAGE = b"s" * 16
 
 
 def n(text: str) -> bytes:
     return name_from_text(text).lower()
 
 
-def a(owner: str, address: str, ttl: int = 300) -> ZoneRecord:
+def a(owner: str, address: str = "192.0.2.1", ttl: int = 300) -> ZoneRecord:
     return ZoneRecord(n(owner), A, ttl, ipaddress.IPv4Address(address).packed)
 
 
@@ -59,6 +58,11 @@ def remove(record: ZoneRecord) -> RecordUpdate:
     return RecordUpdate(ChangeKind.DELETE_RECORD, record.owner, record.rrtype, 0, record.rdata)
 
 
+def delete(owner: str, rrtype: int = 0) -> RecordUpdate:
+    """Of an RRset, or without a type of all that the name has."""
+    return RecordUpdate(ChangeKind.DELETE_RRSET if rrtype else ChangeKind.DELETE_NAME, n(owner), rrtype)
+
+
 class World(OneMember):
     """One member's machine and its readers."""
 
@@ -67,45 +71,29 @@ class World(OneMember):
         self.time_ms += 1
         return self.apply(command)
 
-    def create(
-        self, apex: str, *records: ZoneRecord, serial: int = 1, settings: ZoneSettings | None = None
-    ) -> ZoneResult:
-        all_records = (*basics(apex, serial), *records)
-        result = self.do(ZoneCreate(n(apex), settings or ZoneSettings(), all_records))
-        assert isinstance(result, ZoneResult)
-        return result
+    def create(self, apex: str, *records: ZoneRecord, serial: int = 1, settings: Any = None) -> Any:
+        return self.do(ZoneCreate(n(apex), settings or ZoneSettings(), (*basics(apex, serial), *records)))
 
-    def update(
-        self, apex: str, *changes: RecordUpdate, strict: bool = True, prerequisites: Any = ()
-    ) -> ZoneResult:
-        result = self.do(ZoneUpdate(n(apex), tuple(prerequisites), changes, strict))
-        assert isinstance(result, ZoneResult), result
-        return result
+    def update(self, apex: str, *changes: RecordUpdate, strict: bool = True, prerequisites: Any = ()) -> Any:
+        return self.do(ZoneUpdate(n(apex), tuple(prerequisites), changes, strict))
 
-    def stage(self, stage_id: bytes, apex: str, chunks: Iterable[Iterable[ZoneRecord]]) -> list[ZoneResult]:
-        return [
-            self.do(ZoneStage(stage_id, n(apex), sequence, tuple(chunk)))
-            for sequence, chunk in enumerate(chunks)
-        ]
+    def stage(self, stage_id: bytes, apex: str, chunks: Iterable[Iterable[ZoneRecord]]) -> list[Any]:
+        return [self.do(ZoneStage(stage_id, n(apex), at, tuple(chunk))) for at, chunk in enumerate(chunks)]
 
-    def bring_in(self, apex: str, *records: ZoneRecord, stage_id: bytes = b"i" * 16) -> ZoneResult:
-        for result in self.stage(stage_id, apex, [records]):
-            assert result.status == "done", result
-        result = self.do(ZoneActivate(stage_id, 1))
-        assert isinstance(result, ZoneResult)
-        return result
+    def bring_in(self, apex: str, *records: ZoneRecord) -> Any:
+        assert self.stage(b"i" * 16, apex, [records])[0].status == "done"
+        return self.do(ZoneActivate(b"i" * 16, 1))
 
     def zone(self, apex: str) -> LmdbZone:
         zone = self.zones.get(n(apex))
         assert zone is not None
         return zone
 
+    def node(self, owner: str) -> Any:
+        """What `ZONE` has at a name."""
+        return self.zone(ZONE).node(n(owner))
+
     def records(self, apex: str) -> set[tuple[bytes, int, int, bytes]]:
         """All records but the SOA."""
-        return {
-            (owner, rrtype, rrset.ttl, rdata)
-            for owner, node in self.zone(apex).walk()
-            for rrtype, rrset in node.items()
-            for rdata in rrset.rdatas
-            if rrtype != SOA
-        }
+        rrsets = [(owner, *typed) for owner, node in self.zone(apex).walk() for typed in node.items()]
+        return {(owner, t, ttl, rdata) for owner, t, (ttl, rdatas) in rrsets if t != SOA for rdata in rdatas}

@@ -1,0 +1,306 @@
+"""Changes of a zone: RFC 2136's updates, the edits of authors, and the rules that no change may break."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from zone_world import (
+    CNAME,
+    DNAME,
+    MX,
+    NEW,
+    NS,
+    SOA,
+    SRV,
+    STAGE,
+    TXT,
+    WWW,
+    ZONE,
+    A,
+    World,
+    a,
+    add,
+    basics,
+    delete,
+    n,
+    named,
+    remove,
+    soa,
+    txt,
+)
+
+from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.zone import ZoneSettings
+from aspen.limits import TTL_MAX_S
+from aspen.state.zones import commands as c
+from aspen.state.zones.commands import OPEN_TTL, Prerequisite, ZoneResult, ZoneStatus
+from aspen.state.zones.first_level import as_update, with_lowest_ttls
+
+NOERROR, FORMERR, NXDOMAIN, REFUSED, YXDOMAIN, YXRRSET, NXRRSET, NOTZONE = 0, 1, 3, 5, 6, 7, 8, 10
+ONE, TWO, THREE = (bytes((192, 0, 2, i)) for i in (1, 2, 3))
+APEX, D, K = n(ZONE), f"d.{ZONE}", c.PrerequisiteKind
+RECORDS = (a(WWW, "192.0.2.1", 30), a(WWW, "192.0.2.2", 30), txt(f"a.b.{ZONE}", "x"))
+
+
+@pytest.fixture
+def world():
+    world = World()
+    world.create(ZONE, *RECORDS, settings=ZoneSettings(default_ttl_s=7))
+    return world
+
+
+def edit(world: World, *changes: c.RecordUpdate) -> ZoneResult:
+    return world.do(c.ZoneEdit(APEX, changes))
+
+
+# --- RFC 2136 -------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("prerequisite", "rcode"),
+    [
+        (Prerequisite(K.RRSET_EXISTS, n(WWW), A), NOERROR),
+        (Prerequisite(K.RRSET_EXISTS, n(WWW), TXT), NXRRSET),
+        (Prerequisite(K.RRSET_EXISTS, n("none.example.com."), A), NXRRSET),
+        (Prerequisite(K.RRSET_IS, n(WWW), A, (TWO, ONE)), NOERROR),
+        (Prerequisite(K.RRSET_IS, n(WWW), A, (ONE,)), NXRRSET),
+        (Prerequisite(K.RRSET_IS, n(WWW), A, (ONE, TWO, THREE)), NXRRSET),
+        (Prerequisite(K.RRSET_IS, n(ZONE), NS, (b"\x03NS1\x07Example\x03com\0",)), NOERROR),
+        (Prerequisite(K.RRSET_IS, n(WWW), A, (b"short",)), FORMERR),
+        (Prerequisite(K.RRSET_ABSENT, n(WWW), TXT), NOERROR),
+        (Prerequisite(K.RRSET_ABSENT, n(WWW), A), YXRRSET),
+        (Prerequisite(K.NAME_IN_USE, n(WWW)), NOERROR),
+        (Prerequisite(K.NAME_IN_USE, n("none.example.com.")), NXDOMAIN),
+        (Prerequisite(K.NAME_IN_USE, n("b.example.com.")), NXDOMAIN),  # an empty non-terminal
+        (Prerequisite(K.NAME_NOT_IN_USE, n("b.example.com.")), NOERROR),
+        (Prerequisite(K.NAME_NOT_IN_USE, n(WWW)), YXDOMAIN),
+        (Prerequisite(K.NAME_IN_USE, n("example.org.")), NOTZONE),
+    ],
+)
+def test_a_change_happens_only_if_its_prerequisites_hold(world, prerequisite, rcode):
+    before = world.records(ZONE)
+    first = Prerequisite(K.NAME_IN_USE, n(ZONE))
+    result = world.update(
+        ZONE, add(txt("t.example.com.", "t")), strict=False, prerequisites=(first, prerequisite)
+    )
+    assert result.rcode == rcode
+    if rcode:
+        assert (result.status, result.at) == (ZoneStatus.PREREQUISITE, 1)
+        assert world.records(ZONE) == before
+        assert not world.dns_changed
+    else:
+        assert result.status is ZoneStatus.DONE
+        assert len(world.records(ZONE)) == len(before) + 1
+
+
+def test_prerequisites_look_at_the_zone_before_the_changes(world):
+    absent = [Prerequisite(K.NAME_NOT_IN_USE, n(NEW))]
+    assert world.update(ZONE, add(a(NEW)), prerequisites=absent).serial == 2
+    assert world.update(ZONE, delete(NEW), prerequisites=absent).rcode == YXDOMAIN
+
+
+def test_records_are_added_and_records_rrsets_and_names_deleted_section_3_4_2(world):
+    def update(*changes: c.RecordUpdate) -> int:
+        return world.update(ZONE, *changes, strict=False).changed
+
+    update(add(a(WWW, "192.0.2.3", ttl=77)))
+    assert world.node(WWW)[A] == (77, (ONE, TWO, THREE)), "the whole RRset takes the TTL"
+    assert update(remove(a(WWW))) == 1
+    assert update(add(txt(WWW, "t")), delete(WWW, A)) == 3
+    assert set(world.node(WWW)) == {TXT}
+    update(delete(f"a.b.{ZONE}"), delete(WWW))
+    assert [world.node(gone) for gone in (WWW, f"a.b.{ZONE}", f"b.{ZONE}")] == [None] * 3
+    update(add(named(WWW, NS, "Ns.Example.com.")))
+    update(add(named(WWW, NS, "NS.example.com.")))
+    assert world.node(WWW)[NS].rdatas == (b"\x02NS" + APEX,), "the new spelling"
+    assert update(remove(named(WWW, NS, "ns.EXAMPLE.com."))) == 1
+
+
+def test_what_rfc_2136_says_to_ignore_is_ignored(world):
+    """§3.4.2.2 to §3.4.2.4: never an alias beside data, never a zone without SOA and NS."""
+    before = world.records(ZONE)
+    of_authors = [("soa", delete(ZONE, SOA)), ("ns", delete(ZONE, NS)), ("ns", remove(basics(ZONE)[1]))]
+    for rule, change in of_authors:
+        refused = world.update(ZONE, change)
+        assert (refused.status, refused.rule) == (ZoneStatus.REFUSED, rule), "an author is told"
+    ignored = [add(named(WWW, CNAME, NEW)), delete(ZONE), remove(soa(ZONE)), add(soa(ZONE, 1))]
+    for change in (*ignored, add(soa(ZONE, 2**32 - 1)), *(change for _, change in of_authors)):
+        result = world.update(ZONE, change, strict=False)
+        assert (result.status, result.changed, result.serial) == (ZoneStatus.DONE, 0, 1), change
+    assert world.records(ZONE) == before
+    for record, changed in ((named(NEW, CNAME, WWW), 1), (txt(NEW, "t"), 0), (named(NEW, CNAME, ZONE), 2)):
+        assert world.update(ZONE, add(record), strict=False).changed == changed
+    assert world.update(ZONE, add(soa(ZONE, 100)), strict=False).serial == 100
+
+
+def test_a_new_soa_moves_the_serial_to_its_own_or_by_one(world):
+    assert world.update(ZONE, add(soa(ZONE, 50))).serial == 50
+    assert world.update(ZONE, add(soa(ZONE, 50, ttl=60))).serial == world.zone(ZONE).serial == 51
+
+
+def test_changes_of_one_command_are_judged_by_what_they_come_to(world):
+    assert world.update(ZONE, add(named(WWW, CNAME, ZONE)), delete(WWW, A)).status is ZoneStatus.DONE
+    assert world.update(ZONE, add(a(WWW)), delete(WWW, CNAME)).status is ZoneStatus.DONE
+
+
+# --- rules ----------------------------------------------------------------------------------------
+
+SRV_HEAD, MX_HEAD = bytes(6), bytes(2)
+BROKEN = [
+    ("cname-alone", [named(WWW, CNAME, ZONE)]),
+    ("cname-at-apex", [named(ZONE, CNAME, WWW)]),
+    ("one-cname", [named(D, CNAME, WWW), named(D, CNAME, ZONE)]),
+    ("one-dname", [named(D, DNAME, WWW), named(D, DNAME, ZONE)]),
+    *(("below-dname", [named(above, DNAME, "example.org.")]) for above in (f"b.{ZONE}", ZONE)),
+    *(
+        ("below-dname", [named(D, DNAME, "example.org."), *others, a(below)])
+        for others in ((), [txt(f"{letter}.{ZONE}", "x") for letter in "ace"])
+        for below in (f"x.{D}", f"x.y.{D}")
+    ),
+    ("dname-and-ns", [named(D, DNAME, WWW), named(D, NS, WWW)]),
+    *(("target-address", [named(WWW, MX, f"192.0.2.1.{end}", before=MX_HEAD)]) for end in ("", ZONE)),
+    ("target-address", [named(WWW, SRV, "2001:db8::1.", before=SRV_HEAD)]),
+    ("target-address", [named(WWW, NS, "192.0.2.1.")]),
+    *(("ttl", [a(NEW, ttl=seconds)]) for seconds in (59, 604_801, 2**31)),
+    *(("out-of-zone", [a(owner)]) for owner in (f"www.not{ZONE}", "com.")),
+    ("soa", [soa(WWW)]),
+    ("rdata", [ZoneRecord(n(WWW), A, 300, bytes(5))]),
+    ("rdata", [ZoneRecord(n(WWW), TXT, 300, b"\x05four")]),
+    ("rdata", [ZoneRecord(n(WWW), MX, 300, b"\0\0\xc0\x0c")]),
+    ("rdata", [ZoneRecord(n(WWW), MX, 300, b"\0\0\1a\0" + bytes(10) + b"\xc0\x0c")]),
+    *(("type", [ZoneRecord(n(WWW), meta, 300, b"")]) for meta in (255, 41)),
+    ("rrset-size", [txt(WWW, f"{i:03}" + "x" * 250) for i in range(260)]),
+]
+
+
+@pytest.mark.parametrize(("rule", "records"), BROKEN)
+def test_what_breaks_a_rule_is_refused_in_an_update_and_across_the_chunks_of_an_import(world, rule, records):
+    before = world.records(ZONE)
+    result = world.update(ZONE, add(txt(f"fine.{ZONE}", "t")), *map(add, records))
+    assert (result.status, result.rule) == (ZoneStatus.REFUSED, rule)
+    assert result.reason
+    assert result.at >= 0
+    assert (world.records(ZONE), world.zone(ZONE).serial, bool(world.dns_changed)) == (before, 1, False)
+    if rule != "ttl" or records[0].ttl > TTL_MAX_S:
+        everything = [*basics(ZONE), *RECORDS, *records]
+        for chunks in ([everything], [[record] for record in everything]):
+            refused = next(each for each in World().stage(STAGE, ZONE, chunks) if each.status != "done")
+            assert (refused.status, refused.rule) == (ZoneStatus.REFUSED, rule)
+
+
+def test_targets_that_only_look_like_addresses_are_names(world):
+    """`.` is that of RFC 7505 and RFC 2782."""
+    fine = [named(WWW, MX, host, before=MX_HEAD) for host in ("1.2.3.4.in-addr.arpa.", ".", "256.0.2.1.")]
+    fine += [named(WWW, SRV, ".", before=SRV_HEAD), named(NEW, NS, f"192.0.2.{ZONE}")]
+    assert world.update(ZONE, *map(add, fine)).changed == 5
+
+
+# --- what authors write, by commands of level 2 ---------------------------------------------------
+
+OPEN = add(a(WWW, "192.0.2.3", OPEN_TTL))
+
+
+@pytest.mark.parametrize(
+    ("changes", "www"),
+    [
+        *(([add(a(WWW, "192.0.2.3", seconds))], seconds) for seconds in (0, TTL_MAX_S)),
+        ([OPEN], 30),
+        ([add(a(WWW, "192.0.2.4", 40)), OPEN], 40),
+        ([delete(WWW, A), OPEN], 7),
+        ([delete(WWW), OPEN], 7),
+        ([remove(a(WWW)), OPEN], 30),
+    ],
+)
+def test_an_author_s_ttl_may_be_any_or_open_which_is_the_default_in_a_new_rrset(world, changes, www):
+    assert edit(world, *changes).status is ZoneStatus.DONE
+    edit(world, add(txt(WWW, "x", OPEN_TTL)), add(a(NEW, ttl=OPEN_TTL)))
+    assert (world.node(WWW)[A].ttl, world.node(WWW)[TXT].ttl, world.node(NEW)[A].ttl) == (www, 7, 7)
+
+
+def test_what_an_author_may_not_write_is_refused_not_ignored(world):
+    for seconds in (-2, TTL_MAX_S + 1):
+        refused = edit(world, add(a(NEW)), add(a(WWW, "192.0.2.3", seconds)))
+        assert (refused.status, refused.at, refused.rule) == (ZoneStatus.REFUSED, 1, "ttl")
+    refused = edit(world, add(named(WWW, CNAME, NEW)))
+    assert (refused.status, refused.rule, world.zone(ZONE).serial) == (ZoneStatus.REFUSED, "cname-alone", 1)
+
+
+def other_soa(serial: int = 1, seconds: int = 3_600) -> ZoneRecord:
+    record = soa(ZONE, serial, seconds)
+    return record._replace(rdata=record.rdata[:-4] + (60).to_bytes(4, "big"))
+
+
+def test_a_changed_soa_is_one_change(world):
+    assert edit(world, add(other_soa(seconds=OPEN_TTL))).changed == 1
+    assert world.node(ZONE)[SOA] == (3_600, (other_soa(serial=2).rdata,)), "it keeps its TTL"
+    assert [edit(world, add(other_soa(serial=9))).changed for _ in range(2)] == [1, 0]
+    assert world.zone(ZONE).serial == 9
+    assert edit(world, add(other_soa(serial=9, seconds=5))).changed == 1
+    assert edit(world, add(other_soa(serial=20, seconds=5)), add(a(NEW))).changed == 2
+    assert edit(world, add(a(NEW, "192.0.2.4"))).changed == 1
+
+
+def test_at_level_1_a_changed_soa_is_one_change_unless_only_its_serial_is_another(world):
+    records = (other_soa(), other_soa(serial=9), a(NEW))
+    assert [world.update(ZONE, add(record)).changed for record in records] == [1, 0, 1]
+
+
+def chunk(world: World, sequence: int, *records: ZoneRecord) -> ZoneResult:
+    return world.do(c.ZoneChunk(STAGE, APEX, sequence, records))
+
+
+def test_an_rrset_of_different_ttls_takes_the_lowest_also_over_chunks(world):
+    one, two, three, four = (a(WWW, f"192.0.2.{i}", seconds) for i, seconds in enumerate((300, 1, 300, 0), 1))
+    for other_ttls in ((4,), ()):
+        first = chunk(world, 0, *basics(ZONE), one, two, txt(WWW, "x", 60))
+        assert (first.status, first.changed, first.other_ttls) == (ZoneStatus.DONE, 6, other_ttls)
+    assert chunk(world, 1, a(NEW, ttl=9), three).other_ttls == (1,)
+    assert chunk(world, 2, four, a(WWW, "192.0.2.5", 0)).other_ttls == (0,)
+    assert world.do(c.ZoneActivate(STAGE, 3)).status is ZoneStatus.DONE
+    assert (world.node(WWW)[A].ttl, world.node(WWW)[TXT].ttl, world.node(NEW)[A].ttl) == (0, 60, 9)
+    assert len(world.records(ZONE)) == 9
+
+
+def test_chunks_of_both_levels_make_one_import_and_those_of_level_1_have_one_ttl_an_rrset(world):
+    one, other = a(WWW, "192.0.2.1", 61), a(WWW, "192.0.2.2", 60)
+    (refused,) = World().stage(STAGE, ZONE, [[*basics(ZONE), other, one]])
+    assert (refused.rule, refused.at) == ("rrset-ttl", 4)
+    assert (
+        world.stage(STAGE, ZONE, [basics(ZONE)])[0].status is chunk(world, 1, one).status is ZoneStatus.DONE
+    )
+    refused = world.do(c.ZoneStage(STAGE, APEX, 2, (other,)))
+    assert (refused.status, refused.rule) == (ZoneStatus.REFUSED, "rrset-ttl")
+    assert chunk(world, 2, other).other_ttls == (0,)
+    assert world.do(c.ZoneActivate(STAGE, 3)).changed == 5
+
+
+# --- what stands in for them while the cluster is at level 1 --------------------------------------
+
+OWNERS, TTLS = st.sampled_from([ZONE, WWW, NEW]), st.sampled_from([OPEN_TTL, OPEN_TTL, 60, 604_800])
+ADDITIONS = st.builds(txt, OWNERS, st.sampled_from("ab"), TTLS).map(add)
+DELETIONS = st.builds(delete, OWNERS, st.just(TXT)) | st.sampled_from([WWW, NEW]).map(delete)
+
+
+@given(st.lists(ADDITIONS | DELETIONS, min_size=1, max_size=8))
+def test_what_stands_in_for_an_edit_does_the_same(steps):
+    newer, older, command = World(), World(), c.ZoneEdit(APEX, tuple(steps))
+    for world in (newer, older):
+        world.create(ZONE, txt(WWW, "a", 90), txt(WWW, "b", 90), settings=ZoneSettings(default_ttl_s=77))
+    assert newer.do(command) == older.do(as_update(command, older.zone(ZONE)))
+    assert newer.records(ZONE) == older.records(ZONE)
+
+
+def test_a_ttl_that_level_1_has_no_command_for_has_no_stand_in(world):
+    for seconds in (OPEN_TTL, 0, 59, 604_801):  # the open one is 30, as `www` has it
+        assert as_update(c.ZoneEdit(APEX, (add(a(WWW, "192.0.2.3", seconds)),)), world.zone(ZONE)) is None
+    assert as_update(c.ZoneEdit(APEX, (remove(a(WWW)),)), world.zone(ZONE)) is not None
+
+
+@given(st.lists(st.tuples(st.sampled_from([WWW, NEW]), st.sampled_from([1, 60, 300])), max_size=9))
+def test_a_chunk_with_the_lowest_ttls_is_staged_as_one_of_level_2_is(given):
+    records = [*basics(ZONE), *(a(owner, f"192.0.2.{i}", ttl) for i, (owner, ttl) in enumerate(given))]
+    lowered, other_ttls = with_lowest_ttls(records)
+    newer, older = World(), World()
+    assert chunk(newer, 0, *records).other_ttls == other_ttls
+    newer.do(c.ZoneActivate(STAGE, 1))
+    older.bring_in(ZONE, *lowered)
+    assert newer.records(ZONE) == older.records(ZONE)
