@@ -1,9 +1,11 @@
 """AXFR (RFC 5936) and IXFR (RFC 1995) over real connections, taken in by dnspython."""
 
 import asyncio
+import itertools
 import random
-from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Any
+from unittest.mock import AsyncMock
 
 import dns.asyncquery
 import dns.message
@@ -15,7 +17,10 @@ import dns.tsig
 import dns.xfr
 import dns.zone
 import pytest
+from dns.rcode import FORMERR, NOERROR, NOTAUTH, REFUSED, SERVFAIL
+from dns.rdatatype import SOA
 from dns_zones import records_in
+from encrypted import SECONDS
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from loopback import eventually
@@ -33,8 +38,7 @@ from aspen.errors import DnsWireError, NoLeader
 from aspen.limits import DNS_TRANSFER_MESSAGE_BYTES, DNS_TRANSFER_RECORDS
 from aspen.tasks import Pace
 
-SECONDS = 30.0
-Serve = Callable[..., Awaitable[tuple[TcpServer, tuple[str, int]]]]
+ZONE, APEX, CLIENT = "zone.example.", b"\4zone\7example\0", ("127.0.0.1", 5_300)
 KEYRING = dns.tsig.Key("transfer.example.", KEY.secret, "hmac-sha256.")
 ODD_TYPES = r"""
 alias 60 CNAME www.zone.example.
@@ -55,452 +59,262 @@ ns.sub 60 A 192.0.2.53
 * 60 TXT "wild" "card"
 ptr 60 PTR WWW.Zone.Example.
 """
+AXFR = dns.message.make_query(ZONE, "AXFR", id=1)
+
+
+def hosts(count: int, rrtype: int = 16, rdata: bytes = b"\xc8" + bytes(200)) -> list[Record]:
+    return [Record(b"\x06%06d" % i + APEX, rrtype, 300, rdata) for i in range(count)]
 
 
 @pytest.fixture
 async def serve():
     servers = []
 
-    async def start(*zones: MemoryZone, primary: Primary | None = None, **options: Any) -> Any:
-        primary = primary or make_primary(*zones)
-        server = TcpServer(View.build(None, DnsSettings()), defer=primary.stream, **options)  # type: ignore[arg-type]
-        servers.append(server)
-        return server, await server.start("127.0.0.1", 0)
+    async def start(*zones: MemoryZone, primary: Primary | None = None, **options: Any) -> tuple[str, int]:
+        defer = (primary or make_primary(*zones)).stream
+        servers.append(TcpServer(View.build(None, DnsSettings()), defer=defer, **options))
+        return await servers[-1].start("127.0.0.1", 0)
 
+    start.servers = servers
     yield start
     for server in servers:
         await server.close()
 
 
-async def take(
-    address: tuple[str, int],
-    held: dns.zone.Zone | None = None,
-    *,
-    origin: str = "zone.example.",
-    **signing: Any,
-) -> dns.zone.Zone:
+async def take(address: tuple[str, int], held: dns.zone.Zone | None = None, **signing: Any) -> dns.zone.Zone:
     """Transfer a zone into one that dnspython holds: AXFR into none, else IXFR."""
-    zone = held if held is not None else dns.zone.Zone(origin, relativize=False)
+    zone = held if held is not None else dns.zone.Zone(ZONE, relativize=False)
     query, _ = dns.xfr.make_query(zone, **signing)
-    await asyncio.wait_for(
-        dns.asyncquery.inbound_xfr(address[0], zone, query, port=address[1], timeout=SECONDS), SECONDS
-    )
+    await dns.asyncquery.inbound_xfr(address[0], zone, query, port=address[1], lifetime=SECONDS)
     return zone
 
 
-def contents(zone: dns.zone.Zone) -> set[tuple[bytes, int, int, bytes]]:
-    return {
-        (name.to_wire(), rdataset.rdtype, rdataset.ttl, rdata.to_wire())
-        for name, rdataset in zone.iterate_rdatasets()
-        for rdata in rdataset
-    }
+def same(taken: dns.zone.Zone, zone: MemoryZone) -> bool:
+    found = {(name.to_wire(), r.rdtype, ttl, r.to_wire()) for name, ttl, r in taken.iterate_rdatas()}
+    return found == set(records_in(zone))
 
 
-def expected(zone: MemoryZone) -> set[tuple[bytes, int, int, bytes]]:
-    return set(records_in(zone))
+def parsed(wire: bytes, **signing: Any) -> dns.message.Message:
+    return dns.message.from_wire(wire, xfr=True, one_rr_per_rrset=True, **signing)
 
 
-async def raw(address: tuple[str, int], query: bytes, count: int | None = None) -> list[bytes]:
-    """Messages sent back for a query: `count`, or all until the server closes."""
+async def raw(address: tuple[str, int], *queries: dns.message.Message) -> list[bytes]:
+    """The messages that are sent back until the server closes."""
     reader, writer = await asyncio.open_connection(*address)
-    writer.write(len(query).to_bytes(2, "big") + query)
-    if count is None:
-        writer.write_eof()
+    writer.write(b"".join(query.to_wire(prepend_length=True) for query in queries))
+    writer.write_eof()
     messages = []
     async with asyncio.timeout(SECONDS):
-        while count is None or len(messages) < count:
-            try:
-                size = int.from_bytes(await reader.readexactly(2), "big")
-            except asyncio.IncompleteReadError:
-                break
-            messages.append(await reader.readexactly(size))
+        while first := await reader.read(1):
+            messages.append(await reader.readexactly(int.from_bytes(first + await reader.readexactly(1))))
     writer.close()
     return messages
+
+
+async def reply(address: tuple[str, int], query: dns.message.Message) -> dns.message.Message:
+    (only,) = await raw(address, query)
+    return parsed(only)
+
+
+def ixfr(serial: int, name: str = ZONE, **options: Any) -> dns.message.Message:
+    query = dns.message.make_query(name, "IXFR", **options)
+    query.authority.append(dns.rrset.from_text(name, 0, "IN", "SOA", f"ns1.{ZONE} h.{ZONE} {serial} 1 1 1 1"))
+    return query
 
 
 # --- AXFR ---------------------------------------------------------------------------------------
 
 
-async def test_a_zone_of_odd_types_arrives_as_it_is(serve):
-    zone = RememberingZone(ODD_TYPES)
-    _, address = await serve(zone)
-    assert contents(await take(address)) == expected(zone)
-
-
-async def test_spelling_of_names_in_rdata_survives_compression(serve):
-    _, address = await serve(RememberingZone(ODD_TYPES))
-    taken = await take(address)
-    mx = taken.get_rdataset("zone.example.", "MX")
-    assert mx is not None
-    assert mx[0].exchange.labels[0] == b"Mail"
+async def test_odd_types_and_records_larger_than_a_usual_message_arrive_as_they_are(serve):
+    string = f' "{"x" * 250}"'
+    zone = RememberingZone(f"{ODD_TYPES}big 60 TXT{string * 200}\nbigger 60 TXT{string * 254}")
+    address = await serve(zone)
+    for signing in ({}, {"keyring": KEYRING}):
+        assert same(taken := await take(address, **signing), zone)
+        assert taken.get_rdataset(ZONE, "MX")[0].exchange.labels[0] == b"Mail", "in spite of compression"
 
 
 async def test_a_large_zone_comes_in_many_messages_each_signed_section_2_2(serve):
-    text = "\n".join(f"host-{i} 300 A 192.0.{i // 256 % 256}.{i % 256}" for i in range(3_000))
-    zone = RememberingZone(text)
-    _, address = await serve(zone)
-    taken = await take(address, keyring=KEYRING)
-    assert contents(taken) == expected(zone)
-    query = dns.message.make_query("zone.example.", "AXFR")
-    messages = await raw(address, query.to_wire())
-    assert len(messages) > 4
-    assert all(len(message) <= DNS_TRANSFER_MESSAGE_BYTES for message in messages)
-    parsed = [dns.message.from_wire(message, xfr=True) for message in messages]
-    assert parsed[0].question
-    assert not any(message.question for message in parsed[1:])
-    assert parsed[0].answer[0].rdtype == dns.rdatatype.SOA
-    assert parsed[-1].answer[-1].rdtype == dns.rdatatype.SOA
-    assert all(message.id == query.id and message.flags & 0x8400 == 0x8400 for message in parsed)
-
-
-async def test_records_larger_than_a_usual_message_come_alone(serve):
-    chunks = " ".join(f'"{"x" * 250}"' for _ in range(200))
-    most = " ".join(f'"{"y" * 250}"' for _ in range(254))
-    zone = RememberingZone(f"big 60 TXT {chunks}\nafter 60 A 192.0.2.1\nbigger 60 TXT {most}")
-    _, address = await serve(zone)
-    assert contents(await take(address, keyring=KEYRING)) == expected(zone)
+    address = await serve(zone := RememberingZone("", more=hosts(400)))
+    assert same(await take(address, keyring=KEYRING), zone)
+    wires = await raw(address, AXFR, dns.message.make_query("other.example.", "A", id=2))
+    assert max(map(len, wires)) <= DNS_TRANSFER_MESSAGE_BYTES
+    first, *others = messages = [message for message in map(parsed, wires) if message.id == 1]
+    assert len(wires) - 1 == len(messages) > 4
+    assert parsed(wires[-1]).id == 1, "another query doesn't wait for its end (RFC 7766 §6.2.1.1)"
+    assert [bool(message.question) for message in messages] == [True] + [False] * len(others)
+    assert first.answer[0].rdtype == others[-1].answer[-1].rdtype == SOA
+    assert all(message.flags & 0x8400 == 0x8400 for message in messages)
 
 
 async def test_opt_answers_opt_in_the_first_message_section_2_2_5(serve):
-    _, address = await serve(RememberingZone(""))
-    query = dns.message.make_query("zone.example.", "AXFR", use_edns=0)
-    (message,) = await raw(address, query.to_wire())
-    assert dns.message.from_wire(message, xfr=True).edns == 0
-    (message,) = await raw(address, dns.message.make_query("zone.example.", "AXFR").to_wire())
-    assert dns.message.from_wire(message, xfr=True).edns == -1
+    address = await serve(RememberingZone(""))
+    for edns in (0, -1):
+        assert (await reply(address, dns.message.make_query(ZONE, "AXFR", use_edns=edns))).edns == edns
 
 
 @pytest.mark.parametrize(
     ("name", "zone_settings", "rcode", "ede"),
     [
-        ("zone.example.", ZoneSettings(), dns.rcode.REFUSED, 18),
-        ("zone.example.", ZoneSettings(transfer_acl=("192.0.2.0/24",)), dns.rcode.REFUSED, 18),
-        ("zone.example.", ZoneSettings(transfer_keys=("transfer.example",)), dns.rcode.REFUSED, 18),
-        ("zone.example.", ZoneSettings(enabled=False, transfer_acl=("0.0.0.0/0",)), dns.rcode.NOTAUTH, 20),
-        ("www.zone.example.", OPEN, dns.rcode.NOTAUTH, 20),
-        ("example.", OPEN, dns.rcode.NOTAUTH, 20),
-        ("notzone.example.", OPEN, dns.rcode.NOTAUTH, 20),
+        (ZONE, ZoneSettings(), REFUSED, 18),
+        (ZONE, ZoneSettings(transfer_acl=("192.0.2.0/24",)), REFUSED, 18),
+        (ZONE, ZoneSettings(transfer_keys=("transfer.example",)), REFUSED, 18),
+        (ZONE, ZoneSettings(enabled=False, transfer_acl=("0.0.0.0/0",)), NOTAUTH, 20),
+        *((name, OPEN, NOTAUTH, 20) for name in (f"www.{ZONE}", "example.", f"not{ZONE}")),
     ],
 )
 async def test_who_may_not_transfer_hears_why_section_2_2_1(serve, name, zone_settings, rcode, ede):
-    _, address = await serve(RememberingZone("", settings=zone_settings))
-    for rrtype in ("AXFR", "IXFR"):
-        query = dns.message.make_query(name, rrtype, use_edns=0)
-        if rrtype == "IXFR":
-            query.authority.append(dns.rrset.from_text(name, 0, "IN", "SOA", ". . 1 0 0 0 0"))
-        (message,) = await raw(address, query.to_wire())
-        reply = dns.message.from_wire(message)
-        assert reply.rcode() == rcode
-        assert [option.code for option in reply.options if option.otype == 15] == [ede]
-        assert not reply.answer
+    address = await serve(RememberingZone("", settings=zone_settings))
+    for query in (dns.message.make_query(name, "AXFR", use_edns=0), ixfr(1, name, use_edns=0)):
+        told = await reply(address, query)
+        assert (told.rcode(), [error.code for error in told.extended_errors()], told.answer) == (
+            rcode,
+            [ede],
+            [],
+        )
 
 
 async def test_a_key_that_the_zone_names_opens_it_and_no_other(serve):
-    named = ZoneSettings(transfer_keys=("Transfer.Example",))
-    other = KEY._replace(name=b"\x05other\x00")
-    zone = RememberingZone("", settings=named)
-    _, address = await serve(primary=make_primary(zone, keys=(KEY, other)))
-    assert contents(await take(address, keyring=KEYRING)) == expected(zone)
-    with pytest.raises(dns.xfr.TransferError) as caught:
-        await take(address, keyring=dns.tsig.Key("other.", other.secret, "hmac-sha256."))
-    assert caught.value.rcode == dns.rcode.REFUSED
-    wrong = dns.tsig.Key("transfer.example.", b"not the secret", "hmac-sha256.")
-    with pytest.raises(dns.tsig.PeerBadSignature):
-        await take(address, keyring=wrong)
-    with pytest.raises(dns.tsig.PeerBadKey):
-        await take(address, keyring=dns.tsig.Key("unknown.", b"x", "hmac-sha256."))
+    zone = RememberingZone("", settings=ZoneSettings(transfer_keys=("Transfer.Example",)))
+    address = await serve(primary=make_primary(zone, keys=(KEY, KEY._replace(name=b"\x05other\x00"))))
+    assert same(await take(address, keyring=KEYRING), zone)
+    for name, secret, error, says in (
+        ("other.", KEY.secret, dns.xfr.TransferError, "REFUSED"),
+        ("transfer.example.", b"not the secret", dns.tsig.PeerBadSignature, None),
+        ("unknown.", b"x", dns.tsig.PeerBadKey, None),
+    ):
+        with pytest.raises(error, match=says):
+            await take(address, keyring=dns.tsig.Key(name, secret))
 
 
-async def test_ordinary_queries_are_answered_beside_a_transfer_rfc7766_6_2_1_1(serve):
-    text = "\n".join(f"host-{i} 300 A 192.0.2.1" for i in range(3_000))
-    _, address = await serve(RememberingZone(text))
-    axfr = dns.message.make_query("zone.example.", "AXFR", id=1).to_wire()
-    plain = dns.message.make_query("other.example.", "A", id=2).to_wire()
-    both = axfr + len(plain).to_bytes(2, "big") + plain
-    reader, writer = await asyncio.open_connection(*address)
-    writer.write(len(axfr).to_bytes(2, "big") + both)
-    writer.write_eof()
-    received = await asyncio.wait_for(reader.read(), SECONDS)
-    ids = []
-    while received:
-        size = int.from_bytes(received[:2], "big")
-        ids.append(int.from_bytes(received[2:4], "big"))
-        received = received[2 + size :]
-    assert ids.count(2) == 1
-    assert ids.count(1) > 2
-    assert ids[-1] == 1, "the query did not wait for the transfer's end"
-    writer.close()
+async def test_a_secondary_that_takes_nothing_holds_its_slot_until_it_is_cut_off_and_no_memory(
+    serve, monkeypatch
+):
+    monkeypatch.setattr("aspen.limits.DNS_TRANSFER_WAIT_MS", 10)
+    walked = []
 
-
-async def test_a_secondary_that_takes_nothing_is_cut_off_and_holds_no_memory(serve):
-    label = b"\x04zone\x07example\x00"
-    many = [Record(b"\x06%06d" % i + label, 16, 300, b"\xc8" + bytes(200)) for i in range(40_000)]
-    zone = RememberingZone("", more=many)
-    taken = 0
-    walk = zone.walk_served
-
-    class Counting:
-        def __getattr__(self, name: str) -> Any:
-            return getattr(zone, name)
-
+    class Counting(RememberingZone):
         def walk_served(self) -> Any:
-            nonlocal taken
-            for item in walk():
-                taken += 1
-                yield item
+            return (walked.append(each) or each for each in super().walk_served())
 
-    primary = make_primary(zone)
-    primary._zones = type("Held", (), {"get": lambda self, apex: Counting()})()  # type: ignore[assignment]
-    server, address = await serve(primary=primary, write_ms=300)
-    reader, writer = await asyncio.open_connection(*address, limit=1_024)
-    query = dns.message.make_query("zone.example.", "AXFR").to_wire()
-    writer.write(len(query).to_bytes(2, "big") + query)
-    await eventually(lambda: server.connection_count)
-    await eventually(lambda: not server.connection_count)
-    assert 0 < taken < 39_000, "it went only as far as the buffers"
-    assert not primary.transfers
-    assert primary._slots._value > 0
+    primary = make_primary(Counting("", more=hosts(1_000, 65_280, bytes(15_000))), transfers_max=1)
+    address = await serve(primary=primary, write_ms=100)
+    _, writer = await asyncio.open_connection(*address, limit=1_024)
+    writer.write(AXFR.to_wire(prepend_length=True))
+    await eventually(lambda: walked and not serve.servers[0].connection_count)
     writer.close()
-    del reader
-
-
-async def test_too_many_transfers_wait_and_then_hear_servfail(serve, monkeypatch):
-    monkeypatch.setattr("aspen.limits.DNS_TRANSFER_WAIT_MS", 50)
-    primary = make_primary(RememberingZone(""), transfers_max=1)
-    _, address = await serve(primary=primary)
-    await primary._slots.acquire()
-    query = dns.message.make_query("zone.example.", "AXFR").to_wire()
-    (message,) = await raw(address, query)
-    assert dns.message.from_wire(message).rcode() == dns.rcode.SERVFAIL
-    primary._slots.release()
-    (message,) = await raw(address, query)
-    assert dns.message.from_wire(message, xfr=True).rcode() == dns.rcode.NOERROR
+    assert len(walked) < 900, "it went only as far as the buffers"
+    assert not primary.transfers
+    assert (await reply(address, ixfr(1))).rcode() == NOERROR
+    sending = asyncio.Event()
+    stuck = primary.stream(AXFR.to_wire(), CLIENT, lambda _: sending.set() or asyncio.Future())
+    stuck = asyncio.create_task(stuck)
+    await asyncio.wait_for(sending.wait(), SECONDS)
+    assert (await reply(address, AXFR)).rcode() == SERVFAIL, "too many transfers"
+    stuck.cancel()
 
 
 async def test_a_zone_that_is_to_be_fresh_waits_for_the_barrier_before_it_goes_out(serve):
-    fresh = ZoneSettings(transfer_acl=("127.0.0.0/8",), consistency="consistent")
-    proposer = RecordingProposer()
-    _, address = await serve(primary=make_primary(RememberingZone("", settings=fresh), proposer=proposer))
+    fresh = RememberingZone(
+        "", settings=ZoneSettings(transfer_acl=("127.0.0.0/8",), consistency="consistent")
+    )
+    address = await serve(primary=make_primary(fresh, proposer=(proposer := RecordingProposer())))
     await take(address)
     assert proposer.barriers == ["consistent"]
     proposer.barrier_error = NoLeader("none is known")
-    with pytest.raises(dns.xfr.TransferError) as caught:
-        await take(address)
-    assert caught.value.rcode == dns.rcode.SERVFAIL
+    assert (await reply(address, AXFR)).rcode() == SERVFAIL
 
 
-async def test_axfr_by_datagram_is_formerr_section_4_2():
-    reply = await make_primary(RememberingZone("")).datagram(
-        dns.message.make_query("zone.example.", "AXFR").to_wire(), ("127.0.0.1", 1)
+async def test_a_transfer_leaves_others_alone_inside_its_messages(monkeypatch):
+    """Counted by a clock that moves a second with every step."""
+    rest, send = AsyncMock(), AsyncMock()
+    monkeypatch.setattr("aspen.dns.primary.primary.Pace", lambda: Pace(itertools.count().__next__, rest))
+    await make_primary(RememberingZone("", more=hosts(2_000, 1, bytes(4)))).stream(
+        AXFR.to_wire(), CLIENT, send
     )
-    assert reply is not None
-    assert dns.message.from_wire(reply).rcode() == dns.rcode.FORMERR
+    assert sum(int.from_bytes(call.args[0][6:8]) for call in send.await_args_list) == 2_005
+    assert rest.await_count >= 2_000 // DNS_TRANSFER_RECORDS > 5 * send.await_count
 
 
 # --- IXFR ---------------------------------------------------------------------------------------
 
 
-def changed_zone() -> tuple[RememberingZone, RememberingZone]:
-    """A zone at serial 10, and what became of it at serial 12, in two steps."""
-    before = RememberingZone("a 60 A 192.0.2.1\nb 60 A 192.0.2.2\nb 60 A 192.0.2.3\n", serial=10)
-    soa = {n: records_of(HEAD.format(serial=n), "zone.example.")[0] for n in (10, 11, 12)}
-    for record in soa.values():
-        assert record.rrtype == dns.rdatatype.SOA
-
-    def one(line: str) -> Record:
-        return records_of(line, "zone.example.")[0]
-
-    steps = [
-        Step([one("a 60 A 192.0.2.1"), soa[10]], [one("c 60 MX 5 a.zone.example."), soa[11]]),
-        Step([soa[11], one("b 60 A 192.0.2.2")], [soa[12], one("a 90 AAAA ::1")]),
-    ]
-    after = RememberingZone(
-        "b 60 A 192.0.2.3\nc 60 MX 5 a.zone.example.\na 90 AAAA ::1",
-        serial=12,
-        history={10: steps, 11: steps[1:], 12: []},
-    )
-    return before, after
-
-
-def ixfr(serial: int, **options: Any) -> dns.message.Message:
-    query = dns.message.make_query("zone.example.", "IXFR", **options)
-    soa = f"ns1.zone.example. hostmaster.zone.example. {serial} 1 1 1 1"
-    query.authority.append(dns.rrset.from_text("zone.example.", 0, "IN", "SOA", soa))
-    return query
-
-
-async def test_ixfr_makes_the_old_zone_the_new_one_rfc1995_4(serve):
-    before, after = changed_zone()
-    _, old_address = await serve(before)
-    _, new_address = await serve(after)
+async def test_ixfr_is_the_differences_or_the_whole_zone_or_the_soa_alone_rfc1995(serve):
+    soa = {n: records_of(HEAD.format(serial=n), ZONE)[0] for n in (10, 11, 12)}
+    a, b, c, aaaa = records_of("a 60 A 192.0.2.1\nb 60 A 192.0.2.2\nc 60 MX 5 a\nd 90 AAAA ::1", ZONE)
+    steps = [Step([a, soa[10]], [c, soa[11]]), Step([soa[11], b], [soa[12], aaaa])]
+    before = RememberingZone("b 60 A 192.0.2.3", serial=10, more=[a, b])
+    after = RememberingZone("b 60 A 192.0.2.3", serial=12, history={10: steps, 12: []}, more=[c, aaaa])
+    old, new = await serve(before), await serve(after)
     for signing in ({}, {"keyring": KEYRING}):
-        held = await take(old_address)
-        await take(new_address, held, **signing)
-        assert contents(held) == expected(after)
-    messages = await raw(new_address, ixfr(10).to_wire())
-    answer = dns.message.from_wire(messages[0], xfr=True, one_rr_per_rrset=True).answer
-    serials = [rrset[0].serial for rrset in answer if rrset.rdtype == dns.rdatatype.SOA]
-    assert serials == [12, 10, 11, 11, 12, 12]
-    assert len(answer) == 10
+        assert same(await take(new, await take(old), **signing), after)
+    for held, serials, count in (
+        (10, [12, 10, 11, 11, 12, 12], 10),
+        (9, [12, 12], len(records_in(after)) + 1),  # §4: a serial that isn't known
+        *((newest, [12], 1) for newest in (12, 13, 2**31 + 11)),  # §2
+    ):
+        answer = (await reply(new, ixfr(held))).answer
+        assert ([rrset[0].serial for rrset in answer if rrset.rdtype == SOA], len(answer)) == (serials, count)
+    (by_datagram,) = parsed(await make_primary(after).datagram(ixfr(10).to_wire(), CLIENT)).answer
+    assert by_datagram[0].serial == 12, "§2"
+    assert (await reply(new, dns.message.make_query(ZONE, "IXFR"))).rcode() == FORMERR, "§3: without an SOA"
 
 
-async def test_ixfr_from_an_unknown_serial_is_the_whole_zone_rfc1995_4(serve):
-    _, after = changed_zone()
-    _, address = await serve(after)
-    messages = await raw(address, ixfr(9).to_wire())
-    answer = dns.message.from_wire(messages[0], xfr=True, one_rr_per_rrset=True).answer
-    assert [rrset.rdtype for rrset in answer].count(dns.rdatatype.SOA) == 2
-    assert len(answer) == len(expected(after)) + 1
-
-
-@pytest.mark.parametrize("serial", [12, 13, 2**31 + 11])
-async def test_ixfr_of_who_is_up_to_date_is_the_soa_alone_rfc1995_2(serve, serial):
-    _, after = changed_zone()
-    _, address = await serve(after)
-    messages = await raw(address, ixfr(serial).to_wire())
-    answer = dns.message.from_wire(messages[0], xfr=True).answer
-    assert len(messages) == 1
-    assert [rrset.rdtype for rrset in answer] == [dns.rdatatype.SOA]
-
-
-async def test_ixfr_by_datagram_is_the_soa_alone_rfc1995_2():
-    _, after = changed_zone()
-    reply = await make_primary(after).datagram(ixfr(10).to_wire(), ("127.0.0.1", 1))
-    assert reply is not None
-    message = dns.message.from_wire(reply)
-    assert [rrset.rdtype for rrset in message.answer] == [dns.rdatatype.SOA]
-    assert message.answer[0][0].serial == 12
-
-
-async def test_ixfr_without_its_senders_soa_is_formerr_rfc1995_3(serve):
-    _, address = await serve(RememberingZone(""))
-    (message,) = await raw(address, dns.message.make_query("zone.example.", "IXFR").to_wire())
-    assert dns.message.from_wire(message).rcode() == dns.rcode.FORMERR
-
-
-@pytest.mark.parametrize(
-    ("serial", "than", "newer"),
-    [
-        (1, 0, True),
-        (0, 1, False),
-        (5, 5, False),
-        (0, 2**32 - 1, True),
-        (2**31 - 1, 0, True),
-        (2**31 + 1, 0, False),
-    ],
-)
-def test_serials_are_compared_on_a_circle_rfc1982_3_2(serial, than, newer):
-    assert is_newer(serial, than) is newer
-
-
-# --- the signed rest ----------------------------------------------------------------------------
-
-
-async def test_a_signed_soa_query_is_answered_signed_over_udp_and_tcp(serve):
-    primary = make_primary(RememberingZone(""))
-    _, address = await serve(primary=primary)
-    query = dns.message.make_query("zone.example.", "SOA", use_edns=0)
-    query.use_tsig(KEYRING)
-    wire = query.to_wire()
-    datagram = await primary.datagram(wire, ("127.0.0.1", 53))
-    (streamed,) = await raw(address, wire)
-    for reply in (datagram, streamed):
-        assert reply is not None
-        message = dns.message.from_wire(reply, keyring=KEYRING, request_mac=query.mac)
-        assert message.had_tsig
-        assert message.answer[0].rdtype == dns.rdatatype.SOA
-
-
-async def test_a_signed_answer_that_does_not_fit_sends_to_tcp_rfc8945_5_3():
-    zone = RememberingZone("\n".join(f"many 60 A 192.0.2.{i}" for i in range(25)))
-    query = dns.message.make_query("many.zone.example.", "A")
-    query.use_tsig(KEYRING)
-    wire = query.to_wire()
-    reply = await make_primary(zone).datagram(wire, ("127.0.0.1", 53))
-    assert reply is not None
-    assert len(reply) <= 512
-    message = dns.message.from_wire(reply, keyring=KEYRING, request_mac=query.mac)
-    assert message.flags & dns.flags.TC
-    assert not message.answer
-
-
-@pytest.mark.parametrize(
-    ("name", "rcode"), [("zone.example.", dns.rcode.REFUSED), ("a.example.", dns.rcode.NOTAUTH)]
-)
-async def test_notify_to_a_primary_is_turned_down_rfc1996_3_10(name, rcode):
-    query = dns.message.make_query(name, "SOA")
-    query.set_opcode(dns.opcode.NOTIFY)
-    reply = await make_primary(RememberingZone("")).datagram(query.to_wire(), ("127.0.0.1", 53))
-    assert reply is not None
-    message = dns.message.from_wire(reply)
-    assert message.rcode() == rcode
-    assert message.opcode() == dns.opcode.NOTIFY
-    assert query.is_response(message)
-
-
-# --- any zone, any cut --------------------------------------------------------------------------
-
-LABELS = st.text("abcdefghij-0123456789", min_size=1, max_size=20).map(lambda t: t.strip("-") or "x")
-
-
-@settings(max_examples=60, deadline=None)
-@given(
-    names=st.lists(st.lists(LABELS, min_size=1, max_size=4).map(".".join), max_size=60, unique=True),
-    seed=st.integers(0, 2**32),
-    room=st.integers(0, 400),
-)
-def test_any_zone_survives_the_codec(names, seed, room):
-    rng = random.Random(seed)
-    lines = [
-        f"{name} 60 "
-        + rng.choice(
-            ["A 192.0.2.1", "MX 1 " + rng.choice(names), f'TXT "{"y" * rng.randrange(200)}"', "NS ns1"]
-        )
-        for name in names
-    ]
-    zone = RememberingZone("\n".join(lines))
-    query = dns.message.make_query("zone.example.", "AXFR", use_edns=rng.choice([False, 0])).to_wire()
-    parsed = parse_query(query)
-    records = plan_transfer(zone, parsed, None, DnsTransport.TCP).records
-    messages = list(filter(None, transfer_steps(query, parsed, records, room)))
-    found: list[tuple[bytes, int, int, bytes]] = []
-    for wire in messages:
-        assert len(wire) + room <= 65_535
-        for rrset in dns.message.from_wire(wire, xfr=True, one_rr_per_rrset=True).answer:
-            found += [(rrset.name.to_wire(), rrset.rdtype, rrset.ttl, rdata.to_wire()) for rdata in rrset]
-    assert found[0] == found[-1]
-    assert set(found) == expected(zone)
-    assert len(found) == len(expected(zone)) + 1
+def test_serials_are_compared_on_a_circle_rfc1982_3_2():
+    assert all(is_newer(*pair) for pair in ((1, 0), (0, 2**32 - 1), (2**31 - 1, 0)))
+    assert not any(is_newer(*pair) for pair in ((0, 1), (5, 5), (2**31 + 1, 0)))
 
 
 @given(st.binary(max_size=120))
 def test_garbage_after_an_ixfr_question_is_formerr_or_a_serial(garbage):
     wire = ixfr(7).to_wire()
-    question_end = 12 + len(dns.name.from_text("zone.example.").to_wire()) + 4
-    message = wire[:question_end] + garbage
-    try:
-        query = parse_query(wire)
-        assert 0 <= ixfr_serial(message, query) < 2**32
-    except DnsWireError:
-        pass
+    with suppress(DnsWireError):
+        assert 0 <= ixfr_serial(wire[: 12 + len(APEX) + 4] + garbage, parse_query(wire)) < 2**32
 
 
-async def test_a_transfer_leaves_others_alone_inside_its_messages(monkeypatch):
-    """Counted by a clock that moves a millisecond with every step."""
-    now = iter(range(10**9))
-    rests: list[float] = []
+# --- the rest that a primary answers ------------------------------------------------------------
 
-    async def sleep(seconds: float) -> None:
-        rests.append(seconds)
 
-    monkeypatch.setattr("aspen.dns.primary.primary.Pace", lambda: Pace(lambda: next(now) / 1_000, sleep))
-    zone = RememberingZone("".join(f"h{n} 300 A 192.0.2.1\n" for n in range(5_000)))
-    query = dns.message.make_query("zone.example.", "AXFR").to_wire()
-    sent: list[bytes] = []
+@pytest.mark.parametrize(("name", "rrtype", "fits"), [(ZONE, "SOA", True), (f"many.{ZONE}", "A", False)])
+async def test_a_signed_query_is_answered_signed_or_sent_to_tcp_rfc8945_5_3(serve, name, rrtype, fits):
+    primary = make_primary(RememberingZone("\n".join(f"many 60 A 192.0.2.{i}" for i in range(25))))
+    query = dns.message.make_query(name, rrtype, use_edns=0 if fits else -1)
+    query.use_tsig(KEYRING)
+    datagram = await primary.datagram(query.to_wire(), CLIENT)
+    message = parsed(datagram, keyring=KEYRING, request_mac=query.mac)
+    assert len(datagram) <= 512
+    assert (message.had_tsig, bool(message.answer), not message.flags & dns.flags.TC) == (True, fits, fits)
+    (streamed,) = await raw(await serve(primary=primary), query)
+    message = parsed(streamed, keyring=KEYRING, request_mac=query.mac)
+    assert (message.had_tsig, message.answer[0].rdtype) == (True, query.question[0].rdtype)
 
-    async def send(message: bytes) -> None:
-        sent.append(message)
 
-    await make_primary(zone).stream(query, ("127.0.0.1", 5_300), send)
-    assert sum(int.from_bytes(message[6:8], "big") for message in sent) == 5_005
-    assert len(rests) >= 5_000 // DNS_TRANSFER_RECORDS > 5 * len(sent)
+async def test_axfr_by_datagram_section_4_2_and_notify_rfc1996_3_10_are_turned_down():
+    primary = make_primary(RememberingZone(""))
+    assert parsed(await primary.datagram(AXFR.to_wire(), CLIENT)).rcode() == FORMERR
+    for name, rcode in ((ZONE, REFUSED), ("a.example.", NOTAUTH)):
+        query = dns.message.make_query(name, "SOA")
+        query.set_opcode(dns.opcode.NOTIFY)
+        message = parsed(await primary.datagram(query.to_wire(), CLIENT))
+        assert (message.rcode(), query.is_response(message)) == (rcode, True)
+
+
+LABELS = st.text("abcdefghij-0123456789", min_size=1, max_size=20).map(lambda t: t.strip("-") or "x")
+NAMES = st.lists(st.lists(LABELS, min_size=1, max_size=4).map(".".join), max_size=60, unique=True)
+
+
+@settings(max_examples=60)
+@given(names=NAMES, seed=st.integers(0, 2**32), room=st.integers(0, 400))
+def test_any_zone_survives_the_codec(names, seed, room):
+    rng = random.Random(seed)
+    data = ["A 192.0.2.1", "MX 1 {}", f'TXT "{"y" * rng.randrange(200)}"', "NS ns1"]
+    zone = RememberingZone(
+        "\n".join(f"{name} 60 {rng.choice(data).format(rng.choice(names))}" for name in names)
+    )
+    query = dns.message.make_query(ZONE, "AXFR", use_edns=rng.choice([-1, 0])).to_wire()
+    records = plan_transfer(zone, parse_query(query), None, DnsTransport.TCP).records
+    found = []
+    for wire in filter(None, transfer_steps(query, parse_query(query), records, room)):
+        assert len(wire) + room <= 65_535
+        found += [(r.name.to_wire(), r.rdtype, r.ttl, r[0].to_wire()) for r in parsed(wire).answer]
+    assert (found[0], sorted(found[1:])) == (found[-1], sorted(records_in(zone)))

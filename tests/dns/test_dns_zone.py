@@ -1,35 +1,37 @@
-"""Zones in memory: canonical order, empty non-terminals, longest zone (RFC 4034 §6, RFC 4592 §2.2.2)."""
+"""Zones in memory (RFC 4034 §6, RFC 4592 §2.2.2), and that those in the replica answer the same."""
+
+from contextlib import closing
 
 import pytest
-from dns_zones import MemoryZones
+from differential import NoRecords, generate, query_bytes
+from dns_zones import MemoryZones, records_in, zone_from_text
+from one_member import OneMember
+from zone_world import n, soa
 
+from aspen.dns.answer.lookup import DnsSettings, View
+from aspen.dns.answer.respond import DnsTransport, respond
+from aspen.dns.server.udp_answers import UdpAnswers
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.zones.zone import MemoryZone, ZoneReader, Zones, ZoneSettings, make_rrset
+from aspen.dns.wire.networks import UNKNOWN
+from aspen.dns.zones.zone import MemoryZone, ZoneSettings, make_rrset
 from aspen.errors import DnsWireError
-
-SOA_RDATA = name_from_text("ns.example.") + name_from_text("h.example.") + bytes((0, 0, 0, 7)) + bytes(16)
-
-
-def zone(apex: str = "Example.", *owners: str, enabled: bool = True) -> MemoryZone:
-    records = [(name_from_text(apex), 6, 60, SOA_RDATA)]
-    records += [(name_from_text(owner), 1, 60, b"\x01\x02\x03\x04") for owner in owners]
-    return MemoryZone(name_from_text(apex), records, ZoneSettings(enabled=enabled))
+from aspen.state.store.environment import Store
+from aspen.state.zones.commands import ZoneCreate
 
 
-def test_names_are_folded_and_empty_non_terminals_exist():
-    reader: ZoneReader = zone("Example.", "a.b.C.example.")
-    assert reader.apex == name_from_text("example.")
-    assert reader.serial == 7
-    assert reader.node(name_from_text("b.c.example.")) == {}
-    assert reader.node(name_from_text("c.example.")) == {}
-    assert reader.node(name_from_text("d.c.example.")) is None
-    assert reader.node(name_from_text("a.b.c.example.")) == {1: (60, (b"\x01\x02\x03\x04",))}
+def zone(apex: str, *owners: str) -> MemoryZone:
+    addresses = [(name_from_text(owner), 1, 60, b"\1\2\3\4") for owner in owners]
+    return MemoryZone(
+        name_from_text(apex), [soa("example.", 7)._replace(owner=name_from_text(apex)), *addresses]
+    )
 
 
-def test_the_root_can_be_a_zone():
-    reader = zone(".", "a.b.")
-    assert reader.node(b"\x00") is not None
-    assert reader.node(name_from_text("b.")) == {}
+def test_names_are_folded_and_empty_non_terminals_exist_also_below_the_root():
+    reader, root = zone("Example.", "a.b.C.example."), zone(".", "a.b.")
+    assert (reader.apex, reader.serial) == (n("example."), 7)
+    nodes = [reader.node(n(f"{name}.example.")) for name in ("b.c", "c", "d.c", "a.b.c")]
+    assert nodes == [{}, {}, None, {1: (60, (b"\1\2\3\4",))}]
+    assert (set(root.node(b"\0")), root.node(n("b."))) == ({6}, {})
 
 
 def test_walking_is_in_canonical_order_rfc4034_6_1():
@@ -56,17 +58,21 @@ def test_what_is_no_zone_is_refused():
         make_rrset(1, 60, [b"\x01"])
 
 
-def test_the_longest_enabled_zone_is_found():
-    zones: Zones = MemoryZones([zone("example."), zone("b.example."), zone("c.example.", enabled=False)])
-    for name, apex in (
-        ("a.b.example.", "b.example."),
-        ("a.c.example.", "example."),
-        ("example.", "example."),
-    ):
-        found = zones.find(name_from_text(name))
-        assert found is not None
-        assert found.apex == name_from_text(apex)
-    assert zones.find(name_from_text("notexample.")) is None
-    disabled = zones.get(name_from_text("c.example."))
-    assert disabled is not None
-    assert not disabled.settings.enabled
+def test_generated_zones_answer_alike_in_memory_and_in_the_replica_and_by_the_shortcuts(tmp_path):
+    generated, seen = generate(60, seed=5), set()
+    kept = [zone_from_text(each.apex, each.text()) for each in generated]
+    with closing(Store.open(tmp_path)) as store:
+        member = OneMember(store)
+        member.apply(*(ZoneCreate(each.apex, ZoneSettings(), records_in(each)) for each in kept))
+        replica, memory = (
+            View.build(NoRecords(), DnsSettings(), z) for z in (member.zones, MemoryZones(kept))
+        )
+        fast = UdpAnswers(replica, caching=False)
+        for name, rrtype in (question for each in generated for question in each.questions(20)):
+            query = query_bytes(name, rrtype, 1232, 1)
+            reply = respond(query, memory, DnsTransport.UDP)
+            assert respond(query, replica, DnsTransport.UDP) == reply, (name, rrtype)
+            for _ in range(2):  # the second time with a plan at hand
+                assert fast.reply_to(query, UNKNOWN) == reply[2:], (name, rrtype)
+            seen.add(reply[3] & 15)
+    assert {0, 3} <= seen

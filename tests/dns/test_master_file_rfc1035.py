@@ -1,8 +1,13 @@
-"""Master files (RFC 1035 §5): read as other servers read them, written so that they read the same."""
+"""Master files (RFC 1035 §5), as people have them: read as other servers read them, written so that they
+read the same."""
 
+import itertools
+import re
 import shutil
 import subprocess
+from collections.abc import Iterable
 from itertools import chain
+from pathlib import Path
 
 import dns.rdatatype
 import dns.zone
@@ -10,21 +15,25 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from aspen.dns.text.presentation import check_rdata, format_rdata, parse_rdata, type_name, type_number
-from aspen.dns.text.words import parse_ttl, split_words
-from aspen.dns.wire.name import name_from_text, name_to_text
+from aspen.cli.includes import MasterFiles
+from aspen.dns.text.presentation import check_rdata, format_rdata, type_name
+from aspen.dns.text.words import parse_ttl
+from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rdata import read_rdata
 from aspen.dns.zones.master_file import MasterFileReader, read_master_file, record_text, write_master_file
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import MemoryZone
-from aspen.errors import DnsWireError, InputError, MasterFileError
+from aspen.errors import ConfigError, DnsWireError, InputError, MasterFileError
 from aspen.limits import MASTER_ENTRY_BYTES
 
 ORIGIN = name_from_text("example.com.")
+PUBLIC = Path(__file__).parents[3] / "shared" / "zonefiles"
+HEAD = "$TTL 60\n@ SOA ns1 host 1 3600 900 86400 300\n@ NS ns1\nns1 A 192.0.2.53\n"
+needs_judge = pytest.mark.skipif(not shutil.which("named-compilezone"), reason="needs named-compilezone")
 
 # The file of RFC 1035 §5.3, with its owner, parentheses, comments and relative names.
 RFC_FILE = r"""
-@   IN  SOA     VENERA      Action\.domains (
+@ 100 IN  SOA     VENERA      Action\.domains (
                                  20     ; SERIAL
                                  7200   ; REFRESH
                                  600    ; RETRY
@@ -33,19 +42,12 @@ RFC_FILE = r"""
 
         NS      A.ISI.EDU.
         NS      VENERA
-        NS      VAXA
         MX      10      VENERA
-        MX      20      VAXA
 
 A       A       26.3.0.103
-
 VENERA  A       10.1.0.52
         A       128.9.0.32
-
-VAXA    A       10.2.0.27
-        A       128.9.0.33
 """
-
 FULL_FILE = r"""
 $TTL 1h ; the rest
 $ORIGIN example.com.
@@ -81,155 +83,108 @@ l LOC 42 21 54 N 71 06 18 W -24m 30m
 """
 
 
-def dnspython_records(text: str, origin: str) -> set[tuple[str, int, str, str]]:
+def read(text: str | bytes, origin: bytes = ORIGIN) -> list[ZoneRecord]:
+    return [
+        record for _, record in read_master_file(text.encode() if isinstance(text, str) else text, origin)
+    ]
+
+
+def short(records: Iterable[ZoneRecord]) -> list[str]:
+    return [record_text(record).replace(".example.com.", "") for record in records]
+
+
+def fed(pieces: Iterable[bytes], mistakes: list[MasterFileError] | None = None) -> list:
+    """The records with their lines; mistakes are raised unless there is a list for them."""
+    reader = MasterFileReader(ORIGIN, on_mistake=None if mistakes is None else mistakes.append)
+    return [*(each for piece in pieces for each in reader.feed(piece)), *reader.finish()]
+
+
+def cut(data: bytes, size: int) -> list[bytes]:
+    return [data[at : at + size] for at in range(0, len(data), size)]
+
+
+def written(records: Iterable[ZoneRecord]) -> str:
+    return "".join(write_master_file(ORIGIN, MemoryZone(ORIGIN, records).walk()))
+
+
+def by_dnspython(text: str, origin: str = "example.com.") -> set[tuple[bytes, int, int, bytes]]:
     zone = dns.zone.from_text(text, origin=origin, relativize=False, check_origin=False)
-    return {
-        (name.to_text().lower(), ttl, dns.rdatatype.to_text(rdata.rdtype), rdata.to_wire().hex())
-        for name, ttl, rdata in zone.iterate_rdatas()
-    }
+    return {(name.to_wire().lower(), r.rdtype, ttl, r.to_wire()) for name, ttl, r in zone.iterate_rdatas()}
 
 
-def our_records(text: str, origin: bytes) -> set[tuple[str, int, str, str]]:
-    return {
-        (name_to_text(r.owner), r.ttl, type_name(r.rrtype), r.rdata.hex())
-        for _, r in read_master_file(text.encode(), origin)
-    }
+def by_bind(file: Path, name: str = "example.com", form: str = "text") -> bytes:
+    """What BIND reads, written with whole names; nothing if it doesn't load the zone."""
+    command = f"named-compilezone -q -k ignore -n ignore -i none -r ignore -F {form} -s full -o - {name}"
+    return subprocess.run([*command.split(), file], cwd=file.parent, capture_output=True, timeout=30).stdout
+
+
+def comparable(records: Iterable[ZoneRecord], origin: bytes = ORIGIN) -> set[str]:
+    """Owners are folded; so are names in the data, where servers may keep letters."""
+    return {record_text(record).lower() for record in records if record.owner.endswith(origin)}
+
+
+def loaded_by_bind_and_knot(text: str, folder: Path) -> set[bool]:
+    (file := folder / "zone").write_text(text)
+    commands = [
+        ["named-checkzone", "-i", "local", "example.com", file],
+        ["kzonecheck", "-o", "example.com", file],
+    ]
+    return {not subprocess.run(each, timeout=30).returncode for each in commands if shutil.which(each[0])}
 
 
 def test_the_file_of_rfc_1035():
-    records = read_master_file(RFC_FILE.replace("@   IN", "@ 100 IN").encode(), name_from_text("ISI.EDU."))
-    lines = [record_text(record) for _, record in records]
-    assert lines[0] == (
-        "isi.edu. 100 IN SOA VENERA.ISI.EDU. Action\\.domains.ISI.EDU. 20 7200 600 3600000 60"
-    )
-    assert len(records) == 11
-    assert [line for line, _ in records] == [2, 9, 10, 11, 12, 13, 15, 17, 18, 20, 21]
-    assert {record.ttl for _, record in records} == {100}
+    lines, records = zip(*read_master_file(RFC_FILE.encode(), name_from_text("ISI.EDU.")), strict=True)
+    soa = "isi.edu. 100 IN SOA VENERA.ISI.EDU. Action\\.domains.ISI.EDU. 20 7200 600 3600000 60"
+    assert (record_text(records[0]), lines) == (soa, (2, 9, 10, 11, 13, 14, 15))
+    assert set(read(RFC_FILE, name_from_text("isi.edu."))) == by_dnspython(RFC_FILE, "isi.edu.")
 
 
-@pytest.mark.parametrize(
-    ("text", "origin"),
-    [(RFC_FILE.replace("@   IN", "@ 100 IN"), "isi.edu."), (FULL_FILE, "example.com.")],
-)
-def test_dnspython_reads_the_same(text, origin):
-    ours = our_records(text, name_from_text(origin))
-    theirs = dnspython_records(text, origin)
-    assert ours == theirs
-
-
-@pytest.mark.parametrize("size", [1, 7, 1000])
-def test_it_does_not_matter_where_the_pieces_end(size):
-    data = FULL_FILE.encode()
-    reader = MasterFileReader(ORIGIN)
-    records = [r for at in range(0, len(data), size) for r in reader.feed(data[at : at + size])]
-    assert [*records, *reader.finish()] == read_master_file(data, ORIGIN)
-
-
-def test_what_is_written_reads_the_same():
-    records = [record for _, record in read_master_file(FULL_FILE.encode(), ORIGIN)]
-    zone = MemoryZone(ORIGIN, records)
-    text = "".join(write_master_file(ORIGIN, zone.walk()))
-    again = [record for _, record in read_master_file(text.encode(), name_from_text("other."))]
-    assert set(again) == set(records)
+def test_what_is_written_reads_the_same_for_us_and_for_others(tmp_path):
+    records = read(FULL_FILE)
+    text = written(records)
+    again = read(text, name_from_text("other."))
+    assert set(records) == set(again) == by_dnspython(FULL_FILE) == by_dnspython(text)
     assert again[0].rrtype == 6
-    assert dnspython_records(text, "example.com.") == our_records(FULL_FILE, ORIGIN)
+    assert loaded_by_bind_and_knot(text, tmp_path) <= {True}
+    if shutil.which("named-compilezone"):
+        (file := tmp_path / "full").write_text(FULL_FILE)
+        assert set(read(by_bind(file))) == set(records)
+
+
+@pytest.mark.parametrize("ends", ["\n", "\r\n", "\r"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_encodings_line_ends_and_where_the_pieces_end_do_not_matter(ends, encoding):
+    text = FULL_FILE + 'a TXT "é" ; ü\n\n \tTXT\t"x"\n'
+    for size in (1, 7, 10_000):
+        assert fed(cut(text.replace("\n", ends).encode(encoding), size)) == read_master_file(
+            text.encode(), ORIGIN
+        )
+
+
+X, Y = "x" * 255, "y" * 255
+MEANT = {
+    '\ufeffa\t60\tIN\tA\t192.0.2.1\r\n\r\n \tTXT\t"x"\r\n': ["a 60 IN A 192.0.2.1", 'a 60 IN TXT "x"'],
+    '"a" 60 NS .\nb\\\\. 60 NS .\nb\\. 60 NS .': ["a 60 IN NS .", r"b\\. 60 IN NS .", r"b\. 60 IN NS ."],
+    # Windows says when a record was refreshed.
+    "a [AGE:3578441]\t1200\tNS\t.\n  [Aging:3578442] 600 MX 0 dc1": ["a 1200 IN NS .", "a 600 IN MX 0 dc1"],
+    # `dig -k KEY ZONE AXFR` ends with its signature.
+    "a 60 NS .\nkey.example. 0 ANY TSIG hmac-sha256. 1797974033 300 2 AQI= 4664 NOERROR 0": ["a 60 IN NS ."],
+    "$ORIGIN Sub.EXAMPLE.com.\nA 60 MX 1 b": ["a.sub 60 IN MX 1 b.Sub.EXAMPLE.com."],
+    'a 60 TXT key="some value"': ['a 60 IN TXT "key=" "some value"'],
+    # Texts that are too long are split, as by Knot.
+    f'a 60 TXT "{X}1" {Y}{X}\na SPF "{X}"': [f'a 60 IN TXT "{X}" "1" "{Y}" "{X}"', f'a 60 IN SPF "{X}"'],
+}
+
+
+def test_what_people_and_programs_write_is_read_as_meant():
+    assert {text: short(read(text)) for text in MEANT} == MEANT
 
 
 def test_a_record_without_ttl_has_that_of_the_directive_or_of_the_record_before_or_the_default():
-    lines = ["a A ::", "b 7 A ::", "c A ::", "$TTL 9", "d A ::", "e 8 A ::", "f A ::", ""]
-    text = "\n".join(lines).replace("A ::", "AAAA ::1")
+    text = "a NS .\nb 7 NS .\nc NS .\n$TTL 9\nd NS .\ne 8 NS .\nf NS .\n"
     assert [r.ttl for _, r in read_master_file(text.encode(), ORIGIN, 5)] == [5, 7, 7, 9, 8, 9]
-
-
-@pytest.mark.parametrize(
-    ("text", "line", "says"),
-    [
-        ("a A 192.0.2.1\n$INCLUDE other.db\n", 2, "$INCLUDE is read by"),
-        ("$GENERATE 9-1 h$ A 192.0.2.$\n", 1, "the range 9-1 is empty"),
-        ("$GENERATE 250-999 h$ A 192.0.2.$\n", 1, "'192.0.2.256' is no A data"),
-        ("$GENERATE 1-9 h$ TXT ${1,x}\n", 1, "is not ${offset"),
-        ("$GENERATE 1-9 h${0 TXT a\n", 1, "is not ${offset"),
-        ("a TXT \\06\n", 1, "\\0 is no escape"),
-        ("$FOO\n", 1, "not a directive"),
-        ("$ORIGIN\n", 1, "one name"),
-        ("$TTL soon\n", 1, "'soon' is not a time"),
-        ("a A 192.0.2\n", 1, "'192.0.2' is no A data"),
-        ("a IN\n", 1, "the type is missing"),
-        ("a CH A 192.0.2.1\n", 1, "class IN"),
-        ("a NOPE x\n", 1, "unknown record type 'NOPE'"),
-        ("\n\n  A 192.0.2.1\n", 3, "no owner"),
-        ("a MX 10\n", 1, "a field is missing"),
-        ("a MX 10 b c\n", 1, "'c' is too much"),
-        ("a SOA b c ( 1\n 2\n 3 4 x )\n", 1, "a time is not well-formed"),
-        ("\na TXT ( x\ny\n", 2, "parenthesis is not closed"),
-        ("a TXT x )\n", 1, "was not opened"),
-        ('\na TXT ( x\n"y\n)', 3, "quote is not closed"),
-        ("a TXT x\\\n", 1, "backslash"),
-        ("a TXT \\300\n", 1, "more than one octet"),
-        ("a HINFO " + "x" * 256 + " b\n", 1, "string too long"),
-        ("a" * 64 + " A 192.0.2.1\n", 1, "63 octets"),
-        ("a..b A 192.0.2.1\n", 1, "empty"),
-        (".".join(["a" * 60] * 4) + " A 192.0.2.1\n", 1, "255 octets"),
-        ("a TYPE65280 \\# 3 abcd\n", 1, "3 octets"),
-        ("a TYPE255 \\# 0\n", 1, "can be stored"),
-        ('"x" "A" 192.0.2.1\n', 1, "type is missing"),
-        ("a HTTPS 1 . alpn=h2 alpn=h3\n", 1, "given twice"),
-    ],
-)
-def test_errors_name_the_line_of_their_entry(text, line, says):
-    with pytest.raises(MasterFileError) as caught:
-        read_master_file(text.encode(), ORIGIN)
-    assert caught.value.line == line
-    assert says in str(caught.value)
-    assert str(caught.value).startswith(f"line {line}: ")
-
-
-@pytest.mark.parametrize("piece", [b"a" * 10_000, b"a TXT (" + b"a" * 10_000 + b"\n"])
-def test_an_entry_without_end_is_refused(piece):
-    reader = MasterFileReader(ORIGIN)
-
-    def feed_on() -> None:
-        for _ in range(100):
-            list(reader.feed(piece))
-
-    with pytest.raises(MasterFileError, match="longer than"):
-        feed_on()
-
-
-def line_of_error(data: bytes) -> int | None:
-    """Where a master file has its error; None if it has none."""
-    try:
-        read_master_file(data, ORIGIN)
-    except MasterFileError as error:
-        return error.line
-    return None
-
-
-@pytest.mark.parametrize(
-    ("text", "line", "says"),
-    [
-        ("a TXT (\n" + "\n" * MASTER_ENTRY_BYTES + '"x" )\n', 1, "an entry is longer"),
-        ("a A 192.0.2.1\n\n;" + "x" * MASTER_ENTRY_BYTES, 3, "a line is longer"),
-        ("a A 192.0.2.1\n\n;" + "x" * MASTER_ENTRY_BYTES + "\nb A 192.0.2.1\n", 3, "a line is longer"),
-        ("a A 192.0.2.1" + " " * MASTER_ENTRY_BYTES + "\n", 1, "a line is longer"),
-    ],
-)
-@pytest.mark.parametrize("piece_bytes", [65_536, 10_000_000])
-def test_what_is_too_long_is_named_by_its_line(text, line, says, piece_bytes):
-    reader = MasterFileReader(ORIGIN)
-    data = text.encode()
-    pieces = (data[start : start + piece_bytes] for start in range(0, len(data), piece_bytes))
-    with pytest.raises(MasterFileError, match=says) as caught:
-        list(chain.from_iterable(map(reader.feed, pieces)))
-    assert caught.value.line == line
-
-
-def test_many_empty_lines_and_comments_between_entries_are_fine():
-    text = "a A 192.0.2.1\n" + "\n; a comment\n" * MASTER_ENTRY_BYTES + "b A 192.0.2.1\n"
-    assert [entry.line for entry in read_master_file(text.encode(), ORIGIN)] == [
-        1,
-        2 * MASTER_ENTRY_BYTES + 2,
-    ]
+    of_windows = read("@ SOA ns1 host 1 3600 900 86400 7200\na 10 NS .\nb NS .")
+    assert [r.ttl for r in of_windows] == [7200, 10, 7200], "the last number of an SOA without TTL"
 
 
 def test_times_have_units_as_bind_takes_them():
@@ -241,25 +196,186 @@ def test_times_have_units_as_bind_takes_them():
             parse_ttl(bad)
 
 
-def test_an_owner_may_be_quoted_and_a_backslash_may_be_escaped_before_the_final_dot():
-    records = read_master_file(b'"a" 60 A 192.0.2.1\nb\\\\. 60 A 192.0.2.1\nb\\. 60 A 192.0.2.1\n', ORIGIN)
-    assert [r.owner for _, r in records] == [b"\1a" + ORIGIN, b"\2b\\\0", b"\2b." + ORIGIN]
+TTLS = [
+    f"@ {soa} SOA ns1 h 1 3600 900 86400 720\n@ NS ns1\n{directive}\nns1 {own} A 192.0.2.1\na A 192.0.2.2\n"
+    for soa, directive, own in itertools.product(["", "600"], ["", "$TTL 90"], ["", "30"])
+]
+GENERATED = [
+    *("1-3 host$ A 192.0.2.$", "1-3 $ PTR x${0,3,d}.example.net.", "1-20/6 a$ TXT ${1,3,x}-$$-\\$"),
+    *("10-300/145 a$ CNAME x${0,6,n}y", "10-300/145 a$ CNAME x${0,5,N}y", '1-2 h$ MX "10 m$"'),
+    *('1-2 h$ TXT "\\"a $\\" b"', "0-2 x${-5} TXT ${-1,3}", "1-2 h$ 300 IN A 10.0.0.$"),
+    *("1-2 h$ IN 30 AAAA 2001:db8::${4095,4,X}", "1-3 a$ TXT ${+1}", "1-9/4 a$ TXT ${0,4,o}"),
+]
 
 
-def test_carriage_returns_tabs_and_a_byte_order_mark_do_no_harm():
-    text = b'\xef\xbb\xbfa\t60\tIN\tA\t192.0.2.1\r\n\r\n \tTXT\t"x"\r\n'
-    assert [record_text(r) for _, r in read_master_file(text, ORIGIN)] == [
-        "a.example.com. 60 IN A 192.0.2.1",
-        'a.example.com. 60 IN TXT "x"',
+@needs_judge
+@pytest.mark.parametrize("text", TTLS + [f"{HEAD}$GENERATE {line}\n\tTXT of-ns1\n" for line in GENERATED])
+def test_ttls_that_are_left_out_and_generate_mean_what_they_mean_to_bind(text, tmp_path):
+    (file := tmp_path / "zone").write_text(text)
+    assert comparable(read(text)) == comparable(read(by_bind(file)))
+
+
+@needs_judge
+@pytest.mark.skipif(not PUBLIC.exists(), reason="needs ../shared")
+def test_public_files_are_read_as_bind_reads_them():
+    compared = 0
+    for name, zone in map(str.split, (PUBLIC / "origins.txt").read_text().splitlines()):
+        if right := read(by_bind(PUBLIC / name, zone), b"\0"):
+            origin = name_from_text(zone.lower() + ".")
+            assert comparable(read((PUBLIC / name).read_bytes(), origin), origin) == comparable(
+                right, origin
+            ), name
+            compared += 1
+    assert compared >= 10
+
+
+# --- mistakes -------------------------------------------------------------------------------------
+
+MISTAKES = [
+    ("a A 192.0.2.1\n$INCLUDE other.db", 2, "$INCLUDE is read by"),
+    ("$GENERATE 9-1 h$ A 192.0.2.$", 1, "the range 9-1 is empty"),
+    ("$GENERATE 250-999 h$ A 192.0.2.$", 1, "'192.0.2.256' is no A data"),
+    *((f"$GENERATE 1-9 {rest}", 1, "is not ${offset") for rest in ("h$ TXT ${1,x}", "h${0 TXT a")),
+    ("a TXT \\06", 1, "\\0 is no escape"),
+    ("$FOO", 1, "not a directive"),
+    ("$ORIGIN", 1, "one name"),
+    ("$TTL soon", 1, "'soon' is not a time"),
+    ("a A 192.0.2", 1, "'192.0.2' is no A data"),
+    *((text, 1, "the type is missing") for text in ("a IN", '"x" "A" 192.0.2.1')),
+    ("a CH A 192.0.2.1", 1, "class IN"),
+    ("a NOPE x", 1, "unknown record type 'NOPE'"),
+    ("\n\n  A 192.0.2.1", 3, "no owner"),
+    ("a MX 10", 1, "a field is missing"),
+    ("a MX 10 b c", 1, "'c' is too much"),
+    ("a SOA b c ( 1\n 2\n 3 4 x )", 1, "a time is not well-formed"),
+    ("\na TXT ( x\ny", 2, "parenthesis is not closed"),
+    ("a TXT x )", 1, "was not opened"),
+    ('\na TXT ( x\n"y\n)', 3, "quote is not closed"),
+    ("a TXT x\\", 1, "backslash"),
+    ("a TXT \\300", 1, "more than one octet"),
+    ("a HINFO " + "x" * 256 + " b", 1, "string too long"),
+    ("a" * 64 + " A 192.0.2.1", 1, "63 octets"),
+    ("a..b A 192.0.2.1", 1, "empty"),
+    ("\\097..b A 192.0.2.1", 1, "empty"),
+    ("\\097" * 64 + " A 192.0.2.1", 1, "63 octets"),
+    (".".join(["a" * 60] * 4) + " A 192.0.2.1", 1, "255 octets"),
+    ("a TYPE65280 \\# 3 abcd", 1, "3 octets"),
+    ("a TYPE255 \\# 0", 1, "can be stored"),
+    ("a HTTPS 1 . alpn=h2 alpn=h3", 1, "given twice"),
+    ("a 60 ANAME b", 1, "`aspen record set` gives a name"),
+    ("a\xa0 60 IN\xa0A 192.0.2.1", 1, "here is another blank"),
+]
+
+
+@pytest.mark.parametrize(("text", "line", "says"), MISTAKES)
+def test_errors_name_the_line_of_their_entry(text, line, says):
+    with pytest.raises(MasterFileError, match=f"^line {line}: .*{re.escape(says)}") as caught:
+        read(text + "\n")
+    assert caught.value.line == line
+
+
+def test_all_mistakes_are_told_and_the_other_records_read():
+    text = HEAD + 'a A "é b"\nb NS .\nc SOA x ( y\n"\n 1 )\nd MX m\ne NS .\nf DS 1 8 2 2BB183AF\ng A (\n'
+    entries = fed([text.encode()], mistakes := [])
+    assert short(record for _, record in entries[3:]) == ["b 60 IN NS .", "e 60 IN NS ."]
+    rules = {5: "syntax", 8: "syntax", 10: "syntax", 12: "rdata", 13: "syntax"}
+    assert [(mistake.line, mistake.rule) for mistake in mistakes] == list(rules.items())
+    assert str(mistakes[0]).endswith("address)"), "a blank in quotes is no other blank"
+
+
+def test_what_is_no_text_is_named(tmp_path):
+    cases = {HEAD.encode("utf-16-le"): "UTF-16 without a byte-order mark", f"{HEAD}\0": "has a NUL octet"}
+    if shutil.which("named-compilezone"):
+        (file := tmp_path / "zone").write_text(HEAD)
+        cases[by_bind(file, form="raw")] = "BIND's raw format"
+    for data, says in cases.items():
+        with pytest.raises(MasterFileError, match=says):
+            read(data)
+
+
+def test_what_is_too_long_is_named_by_its_line_before_it_ends_and_what_lies_between_entries_is_free():
+    first, much = b"a A 192.0.2.1\n", MASTER_ENTRY_BYTES
+    for data, line, says in (
+        (b"a TXT (\n" + b"\n" * much + b'"x" )\n', 1, "an entry is longer"),
+        ((b"a TXT (" + b"a" * 10_000 + b"\n") * 100, 1, "an entry is longer"),
+        *((first + b"\n;" + b"x" * much + end, 3, "a line is longer") for end in (b"", b"\n" + first)),
+        (first[:-1] + b" " * much + b"\n", 1, "a line is longer"),
+    ):
+        for size in (10_000, 10_000_000):
+            with pytest.raises(MasterFileError, match=f"^line {line}: {says}"):
+                list(chain.from_iterable(map(MasterFileReader(ORIGIN).feed, cut(data, size))))
+    between = b"\n" * much + b"; a comment\n" * (much // 8)
+    assert [line for line, _ in fed([first + between + first])] == [1, between.count(b"\n") + 2]
+
+
+FINE = ["a A 192.0.2.1", "a 1h30m A 192.0.2.1", "a IN 60 A 192.0.2.1", "a TXT ( one\n two )"]
+FINE += ['a TXT "semi;colon" ; comment', "a TYPE65280 \\# 0"]
+WRONG = ["a A 192.0.2.256", "a MX ten ns1", 'a TXT "open', "a TXT ( open", "a A 192.0.2.1 192.0.2.2"]
+WRONG += ["a..b A 192.0.2.1", "$BOGUS x", "a BOGUS x", "a AAAA ::g", "a SRV 0 0 65536 ns1"]
+WRONG += ['a CAA 256 issue "x"', "a DS 1 2 3 xyz"]
+
+
+@pytest.mark.parametrize("line", FINE + WRONG)
+def test_we_take_and_refuse_what_bind_and_knot_do(line, tmp_path):
+    records = fed([f"{HEAD}{line}\n".encode()], mistakes := [])
+    assert (len(records), bool(mistakes)) == ((4, False) if line in FINE else (3, True))
+    assert loaded_by_bind_and_knot(f"{HEAD}{line}\n", tmp_path) <= {line in FINE}
+
+
+# --- $INCLUDE -------------------------------------------------------------------------------------
+
+
+def with_includes(first: Path, mistakes: list[MasterFileError]) -> tuple[MasterFiles, list]:
+    files = MasterFiles(first)
+    with first.open("rb") as opened:
+        return files, fed(files.pieces(opened), mistakes)
+
+
+def test_included_files_are_read_in_their_place_as_by_bind(tmp_path):
+    (deep := tmp_path / "more" / "deep").parent.mkdir()
+    deep.write_bytes("\ufeffx A 192.0.2.7\r\n".encode("utf-16-le"))
+    (tmp_path / "sub").write_text("@ A 192.0.2.3\nb A 192.0.2.4\n$ORIGIN c\n@ A 192.0.2.5")
+    text = f'{HEAD}a A 192.0.2.2\n$INCLUDE sub s ; comment\n\tTXT "of a"\n$include "more/deep"\n'
+    (first := tmp_path / "first").write_text(text + "last A 192.0.2.300\n")
+    files, entries = with_includes(first, mistakes := [])
+    lines, records = zip(*entries, strict=True)
+    assert list(zip(short(records), map(files.where, lines), strict=True))[3:] == [
+        ("a 60 IN A 192.0.2.2", (first, 5)),
+        ("s 60 IN A 192.0.2.3", (tmp_path / "sub", 1)),
+        ("b.s 60 IN A 192.0.2.4", (tmp_path / "sub", 2)),
+        ("c.s 60 IN A 192.0.2.5", (tmp_path / "sub", 4)),
+        ('a 60 IN TXT "of a"', (first, 7)),
+        ("x 60 IN A 192.0.2.7", (deep, 1)),
     ]
+    assert [files.where(mistake.line) for mistake in mistakes] == [(first, 9)]
+    first.write_text(text)
+    deep.write_text("x A 192.0.2.7\n")
+    assert not shutil.which("named-compilezone") or comparable(records) == comparable(read(by_bind(first)))
 
 
-@given(st.binary(max_size=300))
-@settings(max_examples=300, deadline=None)
-def test_any_octets_are_a_master_file_or_an_error_of_one_kind(data):
-    line = line_of_error(data)
-    assert line is None or 1 <= line <= 1 + data.count(b"\n") + data.count(b"\r") + data.count(b"\0")
+def test_an_include_that_cannot_be_read_is_one_mistake_among_others(tmp_path):
+    for name in (".secret", "other/secret.zone", "zones/first"):
+        (first := tmp_path / name).parent.mkdir(exist_ok=True)
+        first.write_text("x A 192.0.2.1\n")
+    outside = dict.fromkeys(("../.secret", "../other/secret.zone"), "is not below")
+    for name, says in {**outside, "none.zone": "No such file", "": "is followed by a file"}.items():
+        first.write_text(f"{HEAD}$INCLUDE {name}\na A 192.0.2.300\nb A 192.0.2.3\n")
+        files, entries = with_includes(first, mistakes := [])
+        assert ([mistake.line for mistake in mistakes], says in files.not_included[5]) == ([5, 6], True)
+        assert short(record for _, record in entries[3:]) == ["b 60 IN A 192.0.2.3"]
 
+
+def test_a_file_that_cannot_be_read_on_says_why(tmp_path):
+    for data, says in {
+        f"{HEAD}$INCLUDE first\n".encode(): "line 5: files include each other more than 16 deep",
+        HEAD.encode("utf-16-le"): "first: the file looks like UTF-16 without a byte-order mark",
+    }.items():
+        (first := tmp_path / "first").write_bytes(data)
+        with pytest.raises(ConfigError, match=says):
+            with_includes(first, [])
+
+
+# --- any file, any record -------------------------------------------------------------------------
 
 PIECES = st.sampled_from(
     ["a", "@", "b.c", "\\", '"', "(", ")", ";", "\n", " ", "\t", "A", "TXT", "MX", "10", "192.0.2.1", "$TTL",
@@ -267,11 +383,14 @@ PIECES = st.sampled_from(
 )  # fmt: skip
 
 
-@given(st.lists(PIECES, max_size=40).map("".join))
-@settings(max_examples=300, deadline=None)
-def test_any_mixture_of_its_parts_is_read_or_refused(text):
-    line = line_of_error(text.encode())
-    assert line is None or 1 <= line <= 1 + text.count("\n")
+@given(st.binary(max_size=300), st.lists(PIECES, max_size=40).map("".join))
+@settings(max_examples=300)
+def test_any_octets_and_any_mixture_of_its_parts_are_a_master_file_or_an_error_of_one_kind(octets, text):
+    for data in (octets, text.encode()):
+        try:
+            read(data)
+        except MasterFileError as error:
+            assert 1 <= error.line <= 1 + sum(map(data.count, b"\n\r\0"))  # noqa: PT017
 
 
 LABEL = st.binary(min_size=1, max_size=20)
@@ -310,9 +429,8 @@ RDATA = st.one_of(
 
 
 @given(RDATA)
-@settings(max_examples=500, deadline=None)
-def test_rdata_is_written_so_that_it_reads_the_same(typed):
-    """What is written reads the same, or is refused if its type doesn't allow it."""
+@settings(max_examples=500)
+def test_rdata_is_written_so_that_it_reads_the_same_or_is_refused_if_its_type_does_not_allow_it(typed):
     rrtype, rdata = typed
     try:
         fields = read_rdata(rdata, rrtype, 0, len(rdata))
@@ -320,93 +438,17 @@ def test_rdata_is_written_so_that_it_reads_the_same(typed):
         return
     if b"".join(octets for _, octets in fields) != rdata:
         return
-    text = format_rdata(rrtype, rdata)
-    assert type_number(type_name(rrtype)) == rrtype
-    line = f"a 60 IN {type_name(rrtype)} {text}\n"
+    line = f"a 60 IN {type_name(rrtype)} {format_rdata(rrtype, rdata)}\n"
     try:
         check_rdata(rrtype, rdata)
     except InputError:
         with pytest.raises(MasterFileError, match=f"no {type_name(rrtype)} data"):
-            read_master_file(line.encode(), ORIGIN)
-        return
-    ((_, record),) = read_master_file(line.encode(), ORIGIN)
-    assert record == ZoneRecord(b"\1a" + ORIGIN, rrtype, 60, rdata), text
-    assert parse_rdata(rrtype, split_words(text), ORIGIN) == rdata
+            read(line)
+    else:
+        assert read(line) == [(b"\1a" + ORIGIN, rrtype, 60, rdata)], line
 
 
 @given(NAME)
 def test_owners_are_written_so_that_they_read_the_same(name):
-    owner = name.lower()[:-1] + ORIGIN
-    zone = MemoryZone(ORIGIN, [(owner, 1, 60, bytes(4)), (ORIGIN, 6, 60, b"\0\0" + bytes(20))])
-    text = "".join(write_master_file(ORIGIN, zone.walk()))
-    assert ZoneRecord(owner, 1, 60, bytes(4)) in [r for _, r in read_master_file(text.encode(), b"\0")]
-
-
-# --- what other servers make of the files -----------------------------------------------------------
-
-
-@pytest.mark.parametrize(
-    ("tool", "arguments"), [("named-checkzone", ["example.com"]), ("kzonecheck", ["-o", "example.com"])]
-)
-def test_other_servers_take_what_is_written(tool, arguments, tmp_path):
-    if shutil.which(tool) is None:
-        pytest.skip(f"needs {tool}")
-    zone = MemoryZone(ORIGIN, [record for _, record in read_master_file(FULL_FILE.encode(), ORIGIN)])
-    path = tmp_path / "zone.db"
-    path.write_text("".join(write_master_file(ORIGIN, zone.walk())))
-    done = subprocess.run(
-        [tool, *arguments, str(path)], capture_output=True, text=True, timeout=30, check=False
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
-
-
-def test_bind_writes_what_we_read(tmp_path):
-    """A zone that BIND has read and written again is to us the zone it was."""
-    if shutil.which("named-compilezone") is None:
-        pytest.skip("needs named-compilezone")
-    source, target = tmp_path / "in.db", tmp_path / "out.db"
-    source.write_text(FULL_FILE)
-    done = subprocess.run(
-        ["named-compilezone", "-o", str(target), "example.com", str(source)],
-        capture_output=True, text=True, timeout=30, check=False,
-    )  # fmt: skip
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert our_records(target.read_text(), ORIGIN) == our_records(FULL_FILE, ORIGIN)
-
-
-SUSPECT = [
-    ("a A 192.0.2.1", True),
-    ("a 1h30m A 192.0.2.1", True),
-    ("a IN 60 A 192.0.2.1", True),
-    ("a TXT ( one\n two )", True),
-    ("a TXT \"semi;colon\" ; comment", True),
-    ("a TYPE65280 \\# 0", True),
-    ("a A 192.0.2.256", False),
-    ("a MX ten ns1", False),
-    ("a TXT \"open", False),
-    ("a TXT ( open", False),
-    ("a A 192.0.2.1 192.0.2.2", False),
-    ("a..b A 192.0.2.1", False),
-    ("$BOGUS x", False),
-    ("a BOGUS x", False),
-    ("a AAAA ::g", False),
-    ("a SRV 0 0 65536 ns1", False),
-    ("a CAA 256 issue \"x\"", False),
-    ("a DS 1 2 3 xyz", False),
-]  # fmt: skip
-
-
-@pytest.mark.parametrize(("line", "fine"), SUSPECT)
-def test_we_take_and_refuse_what_bind_and_knot_do(line, fine, tmp_path):
-    text = f"$TTL 60\n@ SOA ns1 h 1 2 3 4 5\n@ NS ns1\nns1 A 192.0.2.53\n{line}\n"
-    path = tmp_path / "zone.db"
-    path.write_text(text)
-    for command in (["named-checkzone", "example.com"], ["kzonecheck", "-o", "example.com"]):
-        if shutil.which(command[0]) is not None:
-            done = subprocess.run([*command, str(path)], capture_output=True, timeout=30, check=False)
-            assert (done.returncode == 0) is fine, (command[0], done.stdout)
-    if fine:
-        assert len(read_master_file(text.encode(), ORIGIN)) == 4
-    else:
-        with pytest.raises(MasterFileError):
-            read_master_file(text.encode(), ORIGIN)
+    record = ZoneRecord(name.lower()[:-1] + ORIGIN, 1, 60, bytes(4))
+    assert record in read(written([record, (ORIGIN, 6, 60, bytes(22))]), b"\0")

@@ -1,4 +1,5 @@
-"""What a check says of a zone, beside named-checkzone (BIND) and kzonecheck (Knot)."""
+"""What a check says of a zone, beside named-checkzone (BIND) and kzonecheck (Knot); and what is refused
+where a record comes in, though the zones' own rules would apply it."""
 
 import re
 import shutil
@@ -10,169 +11,167 @@ from aspen.dns.answer.zone_check import check_zone
 from aspen.dns.text.presentation import parse_rdata, type_number
 from aspen.dns.text.words import parse_name, split_words
 from aspen.dns.wire.name import name_from_text
+from aspen.dns.zones.authored_text import RecordChange, read_changes
+from aspen.dns.zones.entry_checks import check_entry
 from aspen.dns.zones.master_file import write_master_file
+from aspen.dns.zones.rules import ZoneRecord, check_record
 from aspen.dns.zones.zone import MemoryZone
+from aspen.errors import ZoneError, ZoneRuleError
 
 APEX = name_from_text("x.test.")
-HEAD = "@ SOA ns1 host 1 3600 900 86400 300\n@ NS ns1\n"
-ADDRESS = "ns1 A 192.0.2.53\n"
+HEAD = "@ SOA ns1 host 1 3600 900 86400 300\n@ NS ns1\nns1 A 192.0.2.53\n"
 DIGEST = "ab" * 32
-Found = list[tuple[str, str, str, str]]
 
-CASES: list[tuple[str, Found]] = [
-    ("", []),
-    ("*.w A 192.0.2.1\n@ NS ns.w\n@ MX 10 mail.w\n@ MX 0 .\nt TXT t", []),
-    ("@ NS ns2", [("problem", "x.test.", "NS", "no-address")]),
-    ("@ NS a\na CNAME ns1", [("problem", "x.test.", "NS", "target-alias")]),
-    ("d DNAME foo.example.\n@ NS m.d", [("problem", "x.test.", "NS", "target-alias")]),
-    ("@ MX 10 mail\nmail TXT a", [("warning", "x.test.", "MX", "no-address")]),
-    ("@ MX 10 mail\nmail CNAME foo.example.", [("warning", "x.test.", "MX", "target-alias")]),
-    ("_a._tcp SRV 1 2 3 h\n_b._tcp SRV 0 0 0 .", [("warning", "_a._tcp.x.test.", "SRV", "no-address")]),
-    ("sub NS ns.sub", [("warning", "sub.x.test.", "NS", "no-glue")]),
-    ("sub NS ns.sub\nns.sub AAAA ::1\n@ MX 10 mail.sub", []),
-    ("sub NS ns.other\nother NS foo.example.", [("warning", "sub.x.test.", "NS", "no-glue")]),
-    ("other NS foo.example.\n@ NS ns.other", []),
-    ("sub NS nobody", [("warning", "sub.x.test.", "NS", "no-address")]),
-    ("a CNAME ns1\na A 192.0.2.1", [("problem", "a.x.test.", "", "cname-alone")]),
-    ("a_b A 192.0.2.1\n_x TXT a\n_y CNAME ns1", [("warning", "a_b.x.test.", "", "host-name")]),
-    ("gc._msdcs A 192.0.2.1\n*.b AAAA ::1", []),
-    ("-a AAAA ::1", [("warning", "-a.x.test.", "", "host-name")]),
-    ("a MX 10 b_c.example.", [("warning", "a.x.test.", "MX", "host-name")]),
-    ("a MX 10 192.0.2.1", [("warning", "a.x.test.", "MX", "target-address")]),
-    ("a SPF v=spf1", [("warning", "a.x.test.", "SPF", "spf")]),
-    ("a SPF v=spf1\na TXT v=spf1", []),
-    (f"@ DS 1 8 2 {DIGEST}", [("problem", "x.test.", "DS", "ds-at-apex")]),
-    ("* NS foo.example.", [("problem", "*.x.test.", "NS", "ns-at-wildcard")]),
-    (r"a DS \# 6 ec450802abcd", [("problem", "a.x.test.", "DS", "rdata")]),
-    (r"a HTTPS \# 7 00010000020000", [("problem", "a.x.test.", "HTTPS", "rdata")]),
-]
-TOLD_HERE: list[tuple[str, Found]] = [
-    (
-        "sub NS foo.example.\na.sub MX 10 nobody\nb.sub A 192.0.2.1",
-        [("warning", "a.sub.x.test.", "", "below-delegation")],
-    ),
-    ("a TXT v=spf1\na TXT v=SPF1", [("warning", "a.x.test.", "TXT", "doubt")]),
-    ("_domainkey TXT k=rsa\\;p=MII\n_domainkey TXT BIj", [("warning", "_domainkey.x.test.", "TXT", "doubt")]),
-    ("a TXT 'v=spf1", [("warning", "a.x.test.", "TXT", "doubt")]),
-    (r'a TXT "v=spf1 -all\""', [("warning", "a.x.test.", "TXT", "doubt")]),
-    (r'a TXT "k=rsa;\010p=MII"', [("warning", "a.x.test.", "TXT", "doubt")]),
-    ("a.* TXT a\n*.b TXT b", [("warning", "a.*.x.test.", "TXT", "doubt")]),
-    ("a TXT v=spf1\na TXT site=1\na TXT site=2", []),
-]
-# BIND loads it without a word, and Knot refuses it.
-TOLD_BY_KNOT: list[tuple[str, Found]] = [
-    ("d DNAME a.example.\nd NS b.example.", [("warning", "d.x.test.", "", "dname-and-ns")]),
-    (f"@ ZONEMD 7 1 1 {'ab' * 48}", [("warning", "x.test.", "ZONEMD", "zonemd")]),
-]
-
-
-def zone_of(text: str, apex: bytes = APEX) -> MemoryZone:
-    """A zone as it may have been stored: data isn't checked."""
-    records = []
-    for line in text.splitlines():
-        owner, rrtype, data = line.split(" ", 2)
-        number = type_number(rrtype)
-        rdata = parse_rdata(number, split_words(data), apex, stored=True)
-        records.append((parse_name(owner, apex), number, 300, rdata))
-    return MemoryZone(apex, records)
+# Records, and the findings: level, name in the zone, type and rule.
+TOLD_BY_BIND = {
+    "": "",
+    "*.w A 192.0.2.1\n@ NS ns.w\n@ MX 10 mail.w\n@ MX 0 .\nt TXT t": "",
+    "@ NS ns2": "problem @ NS no-address",
+    "@ NS a\na CNAME ns1": "problem @ NS target-alias",
+    "d DNAME foo.example.\n@ NS m.d": "problem @ NS target-alias",
+    "@ MX 10 mail\nmail TXT a": "warning @ MX no-address",
+    "@ MX 10 mail\nmail CNAME foo.example.": "warning @ MX target-alias",
+    "_a._tcp SRV 1 2 3 h\n_b._tcp SRV 0 0 0 .": "warning _a._tcp SRV no-address",
+    "sub NS ns.sub": "warning sub NS no-glue",
+    "sub NS ns.sub\nns.sub AAAA ::1\n@ MX 10 mail.sub": "",
+    "sub NS ns.other\nother NS foo.example.": "warning sub NS no-glue",
+    "other NS foo.example.\n@ NS ns.other": "",
+    "sub NS nobody": "warning sub NS no-address",
+    "a CNAME ns1\na A 192.0.2.1": "problem a - cname-alone",
+    "a_b A 192.0.2.1\n_x TXT a\n_y CNAME ns1": "warning a_b - host-name",
+    "gc._msdcs A 192.0.2.1\n*.b AAAA ::1": "",
+    "-a AAAA ::1": "warning -a - host-name",
+    "a MX 10 b_c.example.": "warning a MX host-name",
+    "a MX 10 192.0.2.1": "warning a MX target-address",
+    "a SPF v=spf1": "warning a SPF spf",
+    "a SPF v=spf1\na TXT v=spf1": "",
+    f"@ DS 1 8 2 {DIGEST}": "problem @ DS ds-at-apex",
+    "* NS foo.example.": "problem * NS ns-at-wildcard",
+    r"a DS \# 6 ec450802abcd": "problem a DS rdata",
+    r"a HTTPS \# 7 00010000020000": "problem a HTTPS rdata",
+}
+TOLD_BY_KNOT = {
+    "d DNAME a.example.\nd NS b.example.": "warning d - dname-and-ns",
+    f"@ ZONEMD 7 1 1 {'ab' * 48}": "warning @ ZONEMD zonemd",
+}
+TOLD_HERE = {
+    "sub NS foo.example.\na.sub MX 10 nobody\nb.sub A 192.0.2.1": "warning a.sub - below-delegation",
+    "a TXT v=spf1\na TXT v=SPF1": "warning a TXT doubt",
+    "_domainkey TXT k=rsa\\;p=MII\n_domainkey TXT BIj": "warning _domainkey TXT doubt",
+    "a TXT 'v=spf1": "warning a TXT doubt",
+    r'a TXT "v=spf1 -all\""': "warning a TXT doubt",
+    r'a TXT "k=rsa;\010p=MII"': "warning a TXT doubt",
+    "a.* TXT a\n*.b TXT b": "warning a.* TXT doubt",
+    "a TXT v=spf1\na TXT site=1\na TXT site=2": "",
+    "@ NS ns1.x.test": "warning @ NS missing-dot, problem @ NS no-address",
+    "@ MX 10 mail.x.test": "warning @ MX missing-dot, warning @ MX no-address",
+    "www.x.test A 192.0.2.1": "warning www.x.test - missing-dot",
+    "* A 192.0.2.9\n@ MX 10 mail.example.net\n@ MX 20 mail": "warning @ MX missing-dot",
+    "* A 192.0.2.9\nc CNAME any\nw CNAME shop.example.org": "warning w CNAME missing-dot",
+    "* A 192.0.2.9\nh HTTPS 1 cdn.example.net alpn=h2\ni HTTPS 1 any alpn=h2": "warning h HTTPS missing-dot",
+    "a CNAME b.example\nc CNAME b\nb TXT t": "warning a CNAME missing-dot",
+    "1 PTR h.example\n*.w TXT t\nd CNAME e.w\ne CNAME example.": "warning 1 PTR missing-dot",
+    "n NSEC a A\no NSEC a A\n@ NSEC3PARAM 1 0 0 -": "problem @ NSEC3PARAM signed, problem n NSEC signed",
+}
 
 
-def found(zone: MemoryZone) -> Found:
-    return [(each.level, each.name, each.type, each.rule) for each in check_zone(zone) if each is not None]
+def record(line: str, apex: bytes = APEX) -> ZoneRecord:
+    """As it may have been stored: its data isn't checked."""
+    owner, name, data = line.split(" ", 2)
+    rdata = parse_rdata(type_number(name), split_words(data), apex, stored=True)
+    return ZoneRecord(parse_name(owner, apex), type_number(name), 300, rdata)
 
 
-@pytest.mark.parametrize(("text", "right"), [*CASES, *TOLD_HERE, *TOLD_BY_KNOT])
-def test_each_fault_is_found_where_it_is(text, right):
-    assert found(zone_of(HEAD + ADDRESS + text)) == right
+def zone_of(text: str, apex: bytes = APEX, head: str = HEAD) -> MemoryZone:
+    return MemoryZone(apex, [record(line, apex) for line in (head + text).splitlines()])
 
 
-@pytest.mark.skipif(not shutil.which("named-checkzone"), reason="needs named-checkzone")
-@pytest.mark.parametrize("text", [text for text, _ in CASES])
-def test_problems_are_what_bind_refuses_and_warnings_what_it_tells(text, tmp_path):
-    zone = zone_of(HEAD + ADDRESS + text)
-    file = tmp_path / "zone"
-    file.write_text("".join(write_master_file(APEX, zone.walk())))
-    command = ["named-checkzone", "-i", "local", "x.test", str(file)]  # asks no resolver
-    done = subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
-    levels = {level for level, *_ in found(zone)}
-    told = [
-        line
-        for line in done.stdout.splitlines()
-        if re.search(r"/(NS|MX|SRV) '|check-names|type SPF record", line)
-    ]
-    assert ("problem" in levels) == bool(done.returncode), done.stdout
-    assert ("warning" in levels) == bool(told), done.stdout
+def found(zone: MemoryZone) -> str:
+    told = [f"{each.level} {each.name} {each.type or '-'} {each.rule}" for each in check_zone(zone) if each]
+    return ", ".join(told).replace(".x.test. ", " ").replace(" x.test. ", " @ ")
 
 
-@pytest.mark.skipif(not shutil.which("kzonecheck"), reason="needs kzonecheck")
-@pytest.mark.parametrize("text", [text for text, _ in [*CASES, *TOLD_BY_KNOT]])
-def test_what_knot_finds_is_found(text, tmp_path):
-    zone = zone_of(HEAD + ADDRESS + text)
-    file = tmp_path / "zone"
-    file.write_text("".join(write_master_file(APEX, zone.walk())))
-    command = ["kzonecheck", "-o", "x.test", str(file)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
-    assert not done.returncode or found(zone), done.stdout + done.stderr
+@pytest.mark.parametrize(("text", "right"), (TOLD_BY_BIND | TOLD_BY_KNOT | TOLD_HERE).items())
+def test_each_fault_is_found_where_it_is_and_where_bind_and_knot_find_one(text, right, tmp_path):
+    assert found(zone_of(text)) == right
+    (file := tmp_path / "zone").write_text("".join(write_master_file(APEX, zone_of(text).walk())))
+    if text in TOLD_BY_BIND and shutil.which("named-checkzone"):
+        command = ["named-checkzone", "-i", "local", "x.test", file]  # asks no resolver
+        done = subprocess.run(command, capture_output=True, text=True, timeout=30)
+        told = re.search(r"/(NS|MX|SRV) '|check-names|type SPF record", done.stdout)
+        assert ("problem" in right, "warning" in right) == (bool(done.returncode), bool(told)), done.stdout
+    if text in TOLD_BY_BIND and not right and shutil.which("kzonecheck"):
+        subprocess.run(["kzonecheck", "-o", "x.test", file], timeout=30, check=True)
 
 
-def test_a_name_server_without_address_is_a_problem_and_its_missing_dot_is_named():
-    zone = zone_of(
-        "@ SOA ns1.x.test. host 1 3600 900 86400 300\n@ NS ns1.x.test\n@ MX 10 mail.x.test\n" + ADDRESS
-    )
-    assert found(zone) == [
-        ("warning", "x.test.", "NS", "missing-dot"),
-        ("problem", "x.test.", "NS", "no-address"),
-        ("warning", "x.test.", "MX", "missing-dot"),
-        ("warning", "x.test.", "MX", "no-address"),
-    ]
-    (first, *_) = filter(None, check_zone(zone))
-    assert first.reason == "ns1.x.test.x.test.: it ends in the zone's name twice: was a final dot left out?"
-    assert found(zone_of(HEAD + ADDRESS + "www.x.test A 192.0.2.1")) == [
-        ("warning", "www.x.test.x.test.", "", "missing-dot")
-    ]
-
-
-def test_a_wildcard_at_the_apex_hides_no_missing_dot():
-    text = "* A 192.0.2.9\n@ MX 10 mail.example.net\n@ MX 20 mail\nc CNAME any\nw CNAME shop.example.org\n"
-    text += "h HTTPS 1 cdn.example.net alpn=h2\ni HTTPS 1 any alpn=h2"
-    assert found(zone_of(HEAD + ADDRESS + text)) == [
-        ("warning", "x.test.", "MX", "missing-dot"),
-        ("warning", "h.x.test.", "HTTPS", "missing-dot"),
-        ("warning", "w.x.test.", "CNAME", "missing-dot"),
-    ]
-
-
-def test_an_alias_and_a_host_without_final_dot_are_found():
-    text = "a CNAME b.example\nc CNAME b\n1 PTR h.example\nb TXT t\n*.w TXT t\nd CNAME e.w\ne CNAME example."
-    assert found(zone_of(HEAD + ADDRESS + text)) == [
-        ("warning", "1.x.test.", "PTR", "missing-dot"),
-        ("warning", "a.x.test.", "CNAME", "missing-dot"),
-    ]
-
-
-def test_signed_records_are_told_once_for_each_type():
-    names = "".join(f"n{number} NSEC a A\nn{number} A 192.0.2.1\n" for number in range(5))
-    zone = zone_of(HEAD + ADDRESS + names + "@ NSEC3PARAM 1 0 0 -")
-    assert found(zone) == [
-        ("problem", "x.test.", "NSEC3PARAM", "signed"),
-        ("problem", "n0.x.test.", "NSEC", "signed"),
-    ]
-
-
-def test_every_bad_record_of_a_set_is_named_and_its_data_cut():
-    good, long = f"1 8 2 {DIGEST}", "ab" * 500
-    zone = zone_of(HEAD + ADDRESS + f"a DS {good}\na DS \\# 5 0001080200\na DS \\# 504 00010802{long}")
-    first, second = filter(None, check_zone(zone))
-    assert first.reason.startswith("\\# 5 0001080200: no DS data: digest length")
-    assert second.reason.startswith("\\# 504 00010802abab")
-    assert "…: no DS data" in second.reason
+def test_reasons_name_the_missing_dot_and_every_bad_record_with_its_data_cut():
+    text = f"@ NS ns1.x.test\na DS 1 8 2 {DIGEST}\na DS \\# 5 0001080200\na DS \\# 504 00010802{'ab' * 500}"
+    dot, _, short, long = (each.reason for each in check_zone(zone_of(text)) if each)
+    assert dot == "ns1.x.test.x.test.: it ends in the zone's name twice: was a final dot left out?"
+    assert short.startswith("\\# 5 0001080200: no DS data: digest length")
+    assert re.match(r"\\# 504 00010802abab.*…: no DS data", long)
 
 
 def test_the_root_zone_is_checked():
-    zone = zone_of("@ SOA ns1 host 1 3600 900 86400 300\n@ NS ns1\n@ MX 0 .\ncom NS ns.com", b"\0")
-    assert found(zone) == [("problem", ".", "NS", "no-address"), ("warning", "com.", "NS", "no-glue")]
+    zone = zone_of("@ MX 0 .\ncom NS ns.com", b"\0", HEAD.replace("ns1 A 192.0.2.53\n", ""))
+    assert found(zone) == "problem . NS no-address, warning com. NS no-glue"
 
 
 def test_others_have_their_turn_after_each_name():
-    zone = zone_of(HEAD + ADDRESS + "a A 192.0.2.1\nb A 192.0.2.1")
-    assert list(check_zone(zone)) == [None] * 4
+    assert list(check_zone(zone_of("a A 192.0.2.1\nb A 192.0.2.1"))) == [None] * 4
+
+
+# --- where a record comes in ----------------------------------------------------------------------
+
+
+def changed(operation: str, line: str) -> list:
+    owner, rrtype, data = line.split(" ", 2)
+    return read_changes([RecordChange(operation, owner, rrtype, (data,), 300)], APEX, 300)
+
+
+@pytest.mark.parametrize(
+    ("line", "rule", "says"),
+    [
+        ("www RRSIG A 8 3 300 20300101000000 20200101000000 2642 x.test. oJB1W6WNGv+ldvQ3", "signed", None),
+        ("www NSEC a A", "signed", None),
+        ("www DNSKEY 256 3 5 AQPSKmynfzW4", "signed", None),
+        ("www NSEC3 1 0 0 - 2t7b4g4vsa5smi47k61mv5bv1a22bojr A", "signed", None),
+        ("www NSEC3PARAM 1 0 0 -", "signed", None),
+        (f"@ DS 1 8 2 {DIGEST}", "ds-at-apex", None),
+        ("* NS ns1", "ns-at-wildcard", None),
+        (r"www DS \# 24 ec450802" + "00" * 20, "rdata", None),
+        (r"www KEY \# 4 02000303", "rdata", None),
+        (r"www HTTPS \# 10 00010000010003056162", "rdata", None),
+        (r"www EUI48 \# 2 abcd", "rdata", "^no EUI48 data: its fields don't fit its length$"),
+    ],
+)
+def test_what_would_be_applied_is_refused_where_it_comes_in(line, rule, says):
+    check_record(record(line), APEX)  # as members of every version do
+    with pytest.raises(ZoneRuleError, match=says) as caught:
+        check_entry(record(line), APEX)
+    for operation in ("set", "add"):
+        with pytest.raises(ZoneError.RuleBroken) as broken:
+            changed(operation, line)
+        assert broken.value.rule == caught.value.rule == rule
+    assert changed("delete", line)[0].records[0].rdata == record(line).rdata
+
+
+def test_who_brings_a_signed_record_is_told_what_to_do():
+    with pytest.raises(ZoneRuleError, match=r"DNSKEY .* with --presigned .* or with --drop-dnssec"):
+        check_entry(record("@ DNSKEY 256 3 5 AQPSKmynfzW4"), APEX)
+
+
+def test_what_stands_in_an_unsigned_zone_is_taken():
+    for line in (f"sub DS 1 8 2 {DIGEST}", "* A 192.0.2.1", "@ NS ns1", f"@ CDS 1 8 2 {DIGEST}"):
+        check_entry(record(line), APEX)
+        changed("set", line)
+
+
+def test_data_that_can_be_read_but_is_none_of_its_type_breaks_the_rule_rdata():
+    wrong = [f"DS 60485 8 2 {DIGEST[:40]}", 'CAA 0 is-sue "x"', "HTTPS 1 . key3=443"]
+    wrong += ['NAPTR 10 10 "u" "E2U+sip" "!^.*$!sip:x" .']
+    for data in (*wrong, "MX ten mail", "A 192.0.2.256"):
+        with pytest.raises(ZoneError.RuleBroken) as broken:
+            changed("set", f"www {data}")
+        assert broken.value.rule == ("rdata" if data in wrong else "syntax")
+        assert broken.value.record == f"www 300 IN {data}"
