@@ -2,112 +2,139 @@
 
 import json
 import shlex
-import sys
+import socket
+from base64 import b64encode
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
-from typer.testing import Result
-
-sys.path.insert(0, str(Path(__file__).parent))
-
+import pytest
 from documented import blocks_for
+from typer.testing import Result
+from zone_world import STAGE, basics, n
 
 from aspen.dns.primary.catalog import CatalogDuty
-from aspen.dns.wire.name import name_from_text, name_to_text
+from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.master_file import read_master_file
-from aspen.dns.zones.rules import ZoneRecord
 from aspen.state.zones.commands import StagedContent, StagedZone, ZoneChunk, ZoneFollow, ZoneNotice
 
-Aspen = Callable[..., Result]
-CREATE = ("zone", "create", "example.com", "--ns", "ns1", "--record", "ns1 300 A 192.0.2.53")
+CREATE = "zone create example.com --ns ns1 --record 'ns1 300 A 192.0.2.53'"
+HEAD = "$TTL 300\n@ SOA ns1 hostmaster 1 7200 900 1209600 300\n@ NS ns1\nns1 A 192.0.2.1\n"
+SHARED = Path(__file__).parents[3] / "shared" / "inputs"
 
 
-def test_a_zone_is_created_configured_and_deleted(one, aspen):
-    assert "created example.com." in aspen(*CREATE, "--transfer-acl", "192.0.2.0/24").stdout
-    again = aspen(*CREATE)
-    assert again.exit_code == 1
-    assert "there is a zone of this name already" in again.stderr
-    aspen("zone", "configure", "example.com", "--disable", "--transfer-acl", "", "--notify", "192.0.2.9")
-    shown = json.loads(aspen("zone", "show", "example.com", "--json").stdout)
-    assert shown["settings"]["enabled"] is False
-    assert (shown["settings"]["transfer_acl"], shown["settings"]["notify"]) == ([], ["192.0.2.9"])
-    assert "disabled" in aspen("zone", "list").stdout
-    aspen("zone", "create", "com", "--ns", "ns1.example.net.")
-    assert "example.com. changed" in aspen("record", "set", "ns1.example.com", "A", "192.0.2.54").stdout
-    of_parent = aspen("record", "set", "example.com", "DS", "1", "13", "2", "ab" * 32)
-    assert of_parent.stdout.startswith("com. changed"), of_parent.stderr
-    aspen("zone", "delete", "com")
-    refused = aspen("zone", "configure", "example.com", "--update-acl", "nonsense", "--json")
+class Shell:
+    """Runs what follows `aspen` in a line, which must end with `code`, and have `says` among its errors."""
+
+    def __init__(self, aspen: Callable[..., Result]) -> None:
+        self.aspen = aspen
+
+    def __call__(self, line: str, code: int = 0, says: str = "", stdin: str = "") -> Result:
+        done = self.aspen(*shlex.split(line), stdin=stdin.encode())
+        assert (done.exit_code, says in done.stderr) == (code, True), f"{line}: {done.output}"
+        return done
+
+    def json(self, line: str, code: int = 0) -> Any:
+        return json.loads(self(f"{line} --json", code).stdout)
+
+    def records(self, zone: str, rrtype: str) -> list[str]:
+        listed = self.json(f"record list {zone} --type {rrtype}")["records"]
+        return [f"{each['name']} {data}" for each in listed for data in each["data"]]
+
+    def bring(self, text: str, code: int = 0, says: str = "", to: str = "example") -> Result:
+        """Import a text; `to` is the zone, and options."""
+        Path("a.zone").write_text(text)
+        return self(f"zone import {to} a.zone", code, says)
+
+
+@pytest.fixture
+def sh(one, aspen, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    return Shell(aspen)
+
+
+@pytest.fixture
+def nobody():
+    """An address at which no server listens."""
+    with socket.socket() as held:
+        held.bind(("127.0.0.1", 0))
+        yield "{}:{}".format(*held.getsockname())
+
+
+def test_what_the_documentation_shows_works(request, sh):
+    lines = [line for block in blocks_for(request)["zones.md"] for line in block.splitlines()]
+    assert len(lines) > 15
+    for line in lines:
+        sh(line.removeprefix("aspen "))
+
+
+# --- zones ----------------------------------------------------------------------------------------
+
+
+def test_a_zone_is_created_configured_and_deleted(sh):
+    created = sh(f"{CREATE} --transfer-acl 192.0.2.0/24")
+    assert ("created example.com." in created.stdout, "TSIG" in created.stderr) == (True, False)
+    sh(CREATE, 1, "there is a zone of this name already")
+    sh("zone configure example.com --disable --transfer-acl '' --notify 192.0.2.9")
+    settings = sh.json("zone show example.com")["settings"]
+    assert (settings["enabled"], settings["transfer_acl"], settings["notify"]) == (False, [], ["192.0.2.9"])
+    assert "disabled" in sh("zone list").stdout
+    missing = "warning: zone example.com. names the TSIG key nobody., which is not there"
+    sh("zone configure example.com --update-key nobody", says=missing)
+    sh("zone show example.com", says="nobody.")
+    sh("zone create com --ns ns1.example.net.")
+    assert "example.com. changed" in sh("record set ns1.example.com A 192.0.2.54").stdout
+    assert sh(f"record set example.com DS 1 13 2 {'ab' * 32}").stdout.startswith("com. changed")
+    sh("zone delete com")
+    refused = sh("zone configure example.com --update-acl nonsense --json", 1)
     assert json.loads(refused.stderr)["error"] == "rule_broken"
-    assert "deleted example.com. and its 3 records" in aspen("zone", "delete", "example.com").stdout
-    for command in (("zone", "show"), ("zone", "delete"), ("zone", "export"), ("record", "list")):
-        assert aspen(*command, "example.com").exit_code == 3
-    assert json.loads(aspen("zone", "list", "--json").stdout) == {"zones": []}
+    assert "deleted example.com. and its 3 records" in sh("zone delete example.com").stdout
+    for command in ("zone show", "zone delete", "zone export", "zone check", "zone unfollow", "record list"):
+        sh(f"{command} example.com", 3)
+    assert sh.json("zone list") == {"zones": []}
 
 
-def test_a_followed_zone_says_how_it_stands(one, aspen, tmp_path):
-    failed = aspen("zone", "follow", "example.com", "--primary", "127.0.0.1:1")
-    assert (failed.exit_code, "no server answers at 127.0.0.1:1" in failed.stderr) == (1, True), failed.stderr
-    assert aspen("zone", "unfollow", "example.com").exit_code == 3
-    aspen(*CREATE)
-    refused = aspen("zone", "follow", "example.com", "--primary", "127.0.0.1:1")
-    assert "--replace replaces its records" in refused.stderr
-    assert "follows no other server" in aspen("zone", "unfollow", "example.com").stderr
-    apex = name_from_text("example.com.")
-    records = tuple(
-        ZoneRecord(owner, rrtype, rrset.ttl, rdata)
-        for owner, node in one.zones.get(apex).walk()  # type: ignore[union-attr]
-        for rrtype, rrset in node.items()
-        for rdata in rrset.rdatas
-    )
-    one.do(ZoneChunk(bytes(16), apex, 0, records))
-    content = StagedZone(StagedContent(bytes(16), 1))
-    assert one.do(ZoneFollow(apex, ("192.0.2.1:53",), content, replace=True)).serial == 1
-    one.do(ZoneNotice(apex, one.zones.get(apex).zone_id, error="no answer"))  # type: ignore[union-attr]
-    row = next(line for line in aspen("zone", "list").stdout.splitlines() if "example.com." in line)
-    assert "follows 192.0.2.1:53, refreshed" in row
-    assert "last error no answer" in row
-    shown = aspen("zone", "show", "example.com").stdout
+def test_a_followed_zone_says_how_it_stands(one, sh, nobody):
+    sh(f"zone follow example.com --primary {nobody}", 1, f"no server answers at {nobody}")
+    sh(CREATE)
+    sh(f"zone follow example.com --primary {nobody}", 1, "--replace replaces its records")
+    sh("zone unfollow example.com", 1, "follows no other server")
+    one.do(ZoneChunk(STAGE, apex := n("example.com."), 0, tuple(basics("example.com."))))
+    assert one.do(ZoneFollow(apex, ("192.0.2.1:53",), StagedZone(StagedContent(STAGE, 1)), True)).serial == 1
+    one.do(ZoneNotice(apex, one.zones.get(apex).zone_id, error="no answer"))
+    (row,) = (line for line in sh("zone list").stdout.splitlines() if "example.com." in line)
+    assert all(each in row for each in ("follows 192.0.2.1:53, refreshed", "last error no answer")), row
+    shown = sh("zone show example.com").stdout
     assert all(each in shown for each in ("192.0.2.1:53", " s ago", "no answer")), shown
-    refused = aspen("record", "set", "www.example.com", "A", "192.0.2.1")
-    assert "this zone is a copy of that at 192.0.2.1:53: change it there" in refused.stderr
-    (tmp_path / "zone").write_text("@ TXT x\n")
-    assert aspen("zone", "import", "example.com", str(tmp_path / "zone")).stderr == refused.stderr
-    assert "follows no other server any more" in aspen("zone", "unfollow", "example.com").stdout
-    assert aspen("record", "set", "www.example.com", "A", "192.0.2.1").exit_code == 0
+    refused = sh("record set example.com TXT x", 1, "is a copy of that at 192.0.2.1:53: change it there")
+    assert sh.bring("@ TXT x\n", 1, to="example.com").stderr == refused.stderr
+    assert "follows no other server any more" in sh("zone unfollow example.com").stdout
+    sh("record set example.com TXT x")
 
 
-def test_the_catalog_lists_the_enabled_zones(one, aspen):
-    aspen(*CREATE)
-    aspen(
-        "zone", "create", "own.example", "--ns", "ns1", "--transfer-acl", "192.0.2.7", "--notify", "192.0.2.7"
-    )
-    aspen("zone", "create", "off.example", "--ns", "ns1")
-    aspen("zone", "configure", "off.example", "--disable")
-    options = ("--transfer-acl", "192.0.2.8", "--notify", "192.0.2.8")
-    assert "created catalog.example." in aspen("zone", "catalog", "catalog.example", *options).stdout
-    assert "the catalog is catalog.example." in aspen("zone", "catalog", "other.example").stderr
+def test_the_catalog_lists_the_enabled_zones_and_its_settings_hold_for_those_without(one, sh):
     duty = CatalogDuty(one, one.zones, lambda: ())
 
     def members() -> dict[str, str]:
         one.run(duty.run(0, 0))
-        shown = json.loads(aspen("record", "list", "catalog.example", "--json").stdout)["records"]
-        return {each["name"]: each["data"][0] for each in shown if each["type"] == "PTR"}
+        return dict(record.split() for record in sh.records("catalog.example", "PTR"))
 
-    before = members()
+    sh(CREATE)
+    sh("zone create own.example --ns ns1 --transfer-acl 192.0.2.7 --notify 192.0.2.7")
+    sh("zone create off.example --ns ns1")
+    sh("zone configure off.example --disable")
+    created = sh("zone catalog catalog.example --transfer-acl 192.0.2.8 --notify 192.0.2.8")
+    assert "created catalog.example." in created.stdout
+    sh("zone catalog other.example", 1, "the catalog is catalog.example.")
+    before, soa = members(), sh.records("catalog.example", "SOA")
     assert set(before.values()) == {"example.com.", "own.example."}
     assert all(name.endswith(".zones.catalog.example.") for name in before)
-    serial = json.loads(aspen("zone", "show", "catalog.example", "--json").stdout)["serial"]
-    assert members() == before
-    assert json.loads(aspen("zone", "show", "catalog.example", "--json").stdout)["serial"] == serial
-    aspen("zone", "delete", "example.com")
-    aspen(*CREATE)
-    aspen("zone", "configure", "off.example", "--enable")
+    assert (members(), sh.records("catalog.example", "SOA")) == (before, soa)
+    for line in ("zone delete example.com", CREATE, "zone configure off.example --enable"):
+        sh(line)
     after = members()
-    assert set(after.values()) == {"example.com.", "own.example.", "off.example."}
     assert len(set(before) & set(after)) == 1, "a zone that was created anew has another label"
-    # The settings of the catalog hold for zones that have none.
-    acls = {name: one.zones.transfer_settings(name_from_text(name)).transfer_acl for name in after.values()}
+    acls = {name: one.zones.transfer_settings(n(name)).transfer_acl for name in after.values()}
     assert acls == {
         "example.com.": ("192.0.2.8",),
         "own.example.": ("192.0.2.7",),
@@ -115,100 +142,141 @@ def test_the_catalog_lists_the_enabled_zones(one, aspen):
     }
     notified = {name_to_text(zone.apex): zone.targets for zone in one.zones.announced()}
     assert notified == {**acls, "catalog.example.": ("192.0.2.8",)}
-    aspen("zone", "delete", "catalog.example")
+    sh("zone delete catalog.example")
     one.run(duty.run(0, 0))
-    assert one.zones.transfer_settings(name_from_text("example.com.")).transfer_acl == ()
+    assert one.zones.transfer_settings(n("example.com.")).transfer_acl == ()
     assert one.zones.catalog(existing=False) is None
 
 
-def test_a_key_that_is_not_there_is_warned_of(one, aspen):
-    assert "TSIG" not in aspen(*CREATE).stderr
-    told = aspen("zone", "configure", "example.com", "--update-key", "nobody")
-    assert told.exit_code == 0
-    assert "warning: zone example.com. names the TSIG key nobody., which is not there" in told.stderr
-    assert "nobody." in aspen("zone", "show", "example.com").stderr
+def test_a_check_lists_what_is_wrong_and_exits_by_it(sh):
+    sh(CREATE)
+    assert sh("zone check example.com").stdout == "0 problems, 0 warnings\n"
+    sh("record set --zone example.com @ MX '10 mail.example.com.example.com.'")
+    warned = sh("zone check example.com").stdout
+    assert "mail.example.com.example.com.: it ends in the zone's name twice" in warned
+    assert warned.endswith("0 problems, 2 warnings\n")
+    sh("record set --zone example.com @ NS ns2")
+    found = sh.json("zone check example.com", 1)
+    assert (found["problems"], found["warnings"], found["more"]) == (1, 2, 0)
+    first = {"level": "problem", "name": "example.com.", "type": "NS", "rule": "no-address"}
+    reason = "ns2.example.com.: the name is in this zone and has no A or AAAA"
+    assert found["findings"][0] == {**first, "reason": reason}
 
 
-def test_international_names_become_a_labels(one, aspen):
-    created = aspen(
-        "zone", "create", "Bücher.test", "--ns", "ns1", "--record", "größe 60 CNAME ns1.bücher.test."
-    )
-    assert created.exit_code == 0, created.stderr
+def test_names_of_zones_are_read_as_meant_or_refused(sh):
+    options = "--ns ns1.example.net. --responsible jane.doe@a.example"
+    for typed, zone in {
+        "192.0.2.0/24": "2.0.192.in-addr.arpa.",
+        "2001:db8::/32": "8.b.d.0.1.0.0.2.ip6.arpa.",
+        "https://c.example/": "c.example.",
+        "d.example ": "d.example.",
+        "0/26.2.0.192.in-addr.arpa": "0/26.2.0.192.in-addr.arpa.",
+    }.items():
+        done = sh(f"zone create '{typed}' {options}")
+        assert (f"created {zone}" in done.stdout, typed in done.stderr) == (True, typed != zone[:-1])
+        assert r" jane\.doe.a.example. " in sh(f"record get {zone} SOA").stdout
+    wrong = {"192.0.2.0/26": "(RFC 2317)", "192.0.2.1/24": "has host bits set", "192.0.2.1": "'192.0.2.1'"}
+    wrong |= {
+        "a.example,b.example": "','",
+        "me@a.example": "'@'",
+        "my zone.example": "' '",
+        "a.example/": "'/'",
+    }
+    for typed, why in {**wrong, "☃.test": "can't be a name in DNS"}.items():
+        sh(f"zone create '{typed}' {options}", 2, why)
+    sh("zone create e.example --ns ns1;ns2", 2)
+    for responsible in ("a.b,c", "<a@b.example>", "hostmaster@"):
+        sh(f"zone create e.example --ns ns1 --responsible {responsible}", 2)
+
+
+# --- records --------------------------------------------------------------------------------------
+
+
+def test_records_are_set_got_listed_and_deleted(sh):
+    sh(CREATE)
+    done = sh.json("record set www.example.com A 192.0.2.1 192.0.2.2 --ttl 5400")
+    assert done == {"zone": "example.com.", "serial": 2, "changed": 2}
+    sh("record set --add www.example.com A 192.0.2.3 --ttl 1h30m")
+    sh("record set --zone example.com @ MX '10 mail'")
+    got = sh("record get www.example.com A").stdout
+    assert got.splitlines() == [f"www.example.com. 5400 IN A 192.0.2.{i}" for i in (1, 2, 3)]
+    assert sh("record get www.example.com").stdout == got
+    assert "example.com. 3600 IN MX 10 mail.example.com." in sh("record list example.com").stdout
+    for what, code in (("A 192.0.2.3", 0), ("A 192.0.2.3", 3), ("A ''", 1), ("", 0)):
+        sh(f"record delete www.example.com {what}", code)
+    sh("record get www.example.com", 3)
+    sh("record get www.example.org", 3)
+    refused = sh("record set example.com CNAME www", 1, "the apex has SOA and NS")
+    assert "`example.com. 3600 IN CNAME www.example.com.`" in refused.stderr
+    sh("record set example.com TXT a --tll 5m", 2, "No such option: --tll")
+    sh("record set example.com TXT a --ttl soon", 2)
+    sh("record set example.com TXT 'a – b'", says="en dash")
+
+
+def test_international_names_become_a_labels(one, sh):
+    told = "Bücher.test is written xn--bcher-kva.test in DNS"
+    created = sh("zone create Bücher.test --ns ns1 --record 'größe 60 CNAME ns1.bücher.test.'", says=told)
     assert "created xn--bcher-kva.test." in created.stdout
-    assert "Bücher.test is written xn--bcher-kva.test in DNS" in created.stderr
-    aspen("record", "set", "*.bücher.test", "MX", "10 post。bücher.test.")
-    listed = aspen("record", "list", "bücher.test").stdout
+    sh("record set *.bücher.test MX '10 post。bücher.test.'")
+    listed = sh("record list bücher.test").stdout
     assert "xn--gre-6ka8i.xn--bcher-kva.test. 60 IN CNAME ns1.xn--bcher-kva.test." in listed
     assert "*.xn--bcher-kva.test. 3600 IN MX 10 post.xn--bcher-kva.test." in listed
-    assert aspen("record", "set", "t.bücher.test", "TXT", '"ü"').exit_code == 0
-    assert '"\\195\\188"' in aspen("record", "get", "t.bücher.test", "TXT").stdout
-    asked = aspen("dig", "größe.bücher.test", "CNAME", "--short", "--server", one.dns)
-    assert asked.stdout == "ns1.xn--bcher-kva.test.\n"
-    none = aspen("zone", "create", "☃.test", "--ns", "ns1")
-    assert none.exit_code == 2
-    assert "can't be a name in DNS" in none.stderr
+    sh("""record set t.bücher.test TXT '"ü"'""")
+    assert '"\\195\\188"' in sh("record get t.bücher.test TXT").stdout
+    assert sh(f"dig größe.bücher.test CNAME --short --server {one.dns}").stdout == "ns1.xn--bcher-kva.test.\n"
 
 
-def records_of(aspen: Aspen, zone: str, rrtype: str) -> list[str]:
-    listed = json.loads(aspen("record", "list", zone, "--type", rrtype, "--json").stdout)["records"]
-    return [f"{each['name']} {data}" for each in listed for data in each["data"]]
-
-
-def test_names_without_final_dot_are_what_people_mean(one, aspen):
-    created = aspen(
-        *("zone", "create", "x.test", "--ns", "ns1,ns.example.net", "--ns", "ns2.dc"),
-        *("--record", "ns1 A 192.0.2.1", "--record", "ns2.dc A 192.0.2.2", "--record", "*.apps A 192.0.2.3"),
-        *("--record", "web.x.test 1h IN CNAME host.example.com"),
+def test_names_without_final_dot_are_what_people_mean(sh):
+    records = (
+        "ns1 A 192.0.2.1",
+        "ns2.dc A 192.0.2.2",
+        "*.apps A 192.0.2.3",
+        "web.x.test 1h IN CNAME h.a.com",
     )
-    assert created.exit_code == 0, created.stderr
-    assert "ns.example.net is read as ns.example.net.\n" in created.stderr
-    assert records_of(aspen, "x.test", "NS") == [
-        f"x.test. {name}" for name in ("ns.example.net.", "ns1.x.test.", "ns2.dc.x.test.")
-    ]
-    assert records_of(aspen, "x.test", "CNAME") == ["web.x.test. host.example.com."]
-    told = aspen("record", "set", "x.test", "MX", "10 mail.example.net", "20 mail", "30 ns2.dc", "40 a.apps")
+    options = "--ns ns1,ns.example.net --ns ns2.dc" + "".join(f" --record '{each}'" for each in records)
+    sh(f"zone create x.test {options}", says="ns.example.net is read as ns.example.net.\n")
+    told = sh("record set x.test MX '10 mail.example.net' '20 mail' '30 ns2.dc' '40 a.apps'")
     assert told.stderr.splitlines() == [
         "mail.example.net is read as mail.example.net.",
-        "mail is read as mail.x.test.",
-        "ns2.dc is read as ns2.dc.x.test.",
-        "a.apps is read as a.apps.x.test.",
+        *(f"{name} is read as {name}.x.test." for name in ("mail", "ns2.dc", "a.apps")),
         "warning: `x.test. MX`: 20 mail.x.test.: the name is in this zone and has no A or AAAA",
     ]
-    assert aspen("record", "set", "x.test", "A", "192.0.2.1").stderr == ""
+    assert sh("record set x.test A 192.0.2.1").stderr == ""
     for wrong in ("https://a.example/", "a.example,b.example", "me@example.net", "a.example:80", "192.0.2.1"):
-        refused = aspen("record", "set", "w.x.test", "CNAME", wrong)
-        assert (refused.exit_code, f"'{wrong}' is " in refused.stderr) == (2, True)
-    aspen("record", "delete", "x.test", "MX", "20 mail", "10 mail.example.net")
-    assert records_of(aspen, "x.test", "MX") == ["x.test. 30 ns2.dc.x.test.", "x.test. 40 a.apps.x.test."]
-    aspen("record", "set", "sub.x.test", "NS", "ns.sub.x.test")
-    assert aspen("record", "set", "ns.sub.x.test", "A", "192.0.2.4").stderr == ""
-    assert "below the delegation of sub.x" in aspen("record", "set", "w.sub.x.test", "A", "192.0.2.4").stderr
-    aspen("record", "set", "_sip._tcp.x.test", "SRV", "0 0 5060 sip.x.test")
-    aspen("record", "set", "--zone", "x.test", "svc.x.test", "HTTPS", "1 cdn.example.net alpn=h2")
-    aspen("record", "set", "--zone", "x.test", "a.b", "TXT", "see x.test")
-    assert records_of(aspen, "x.test", "SRV") == ["_sip._tcp.x.test. 0 0 5060 sip.x.test."]
-    assert records_of(aspen, "x.test", "HTTPS") == ['svc.x.test. 1 cdn.example.net. alpn="h2"']
-    assert records_of(aspen, "x.test", "TXT") == ['a.b.x.test. "see x.test"']
-    aspen("record", "set", r"\052.w.x.test", "HINFO", "PC", "Linux")
-    assert records_of(aspen, "x.test", "HINFO") == ['*.w.x.test. "PC" "Linux"']
-    for apex in (("@.x.test",), ("X.test", "--zone", "x.test")):
-        aspen("record", "set", *apex, "AAAA", "2001:db8::1", "--add")
-    assert records_of(aspen, "x.test", "AAAA") == ["x.test. 2001:db8::1"]
+        sh(f"record set w.x.test CNAME {wrong}", 2, f"'{wrong}' is ")
+    sh("record delete x.test MX '20 mail' '10 mail.example.net'")
+    for rrtype, stored in {
+        "NS": [f"x.test. {name}" for name in ("ns.example.net.", "ns1.x.test.", "ns2.dc.x.test.")],
+        "CNAME": ["web.x.test. h.a.com."],
+        "MX": ["x.test. 30 ns2.dc.x.test.", "x.test. 40 a.apps.x.test."],
+    }.items():
+        assert sh.records("x.test", rrtype) == stored
+    sh("record set sub.x.test NS ns.sub.x.test")
+    assert sh("record set ns.sub.x.test A 192.0.2.4").stderr == ""
+    sh("record set w.sub.x.test A 192.0.2.4", says="below the delegation of sub.x")
+    for name, rrtype, data, stored in (
+        ("_sip._tcp.x.test", "SRV", "'0 0 5060 sip.x.test'", "_sip._tcp.x.test. 0 0 5060 sip.x.test."),
+        ("--zone x.test s.x.test", "HTTPS", "'1 cdn.a.net alpn=h2'", 's.x.test. 1 cdn.a.net. alpn="h2"'),
+        ("--zone x.test a.b", "TXT", "'see x.test'", 'a.b.x.test. "see x.test"'),
+        (r"'\052.w.x.test'", "HINFO", "PC Linux", '*.w.x.test. "PC" "Linux"'),
+        ("@.x.test", "AAAA", "2001:db8::1 --add", "x.test. 2001:db8::1"),
+        ("X.test --zone x.test", "AAAA", "2001:db8::1 --add", "x.test. 2001:db8::1"),
+    ):
+        sh(f"record set {name} {rrtype} {data}")
+        assert sh.records("x.test", rrtype) == [stored]
 
 
-def test_an_address_stands_for_its_reverse_name(one, aspen):
-    aspen("zone", "create", "192.0.2.0/24", "--ns", "ns1.example.net.")
-    done = aspen("record", "set", "192.0.2.5", "PTR", "host.example.com")
-    assert "192.0.2.5 is read as 5.2.0.192.in-addr.arpa" in done.stderr
-    assert records_of(aspen, "192.0.2.0/24", "PTR") == ["5.2.0.192.in-addr.arpa. host.example.com."]
-    asked = aspen("dig", "192.0.2.5", "PTR", "--short", "--server", one.dns)
-    assert asked.stdout == "host.example.com.\n"
-    aspen("record", "set", "2.0.0.127", "A", "127.0.0.2", "--zone", "192.0.2.0/24")  # as blocklists have it
-    assert records_of(aspen, "192.0.2.0/24", "A") == ["2.0.0.127.2.0.192.in-addr.arpa. 127.0.0.2"]
+def test_an_address_stands_for_its_reverse_name(one, sh):
+    sh("zone create 192.0.2.0/24 --ns ns1.example.net.")
+    sh("record set 192.0.2.5 PTR host.example.com", says="192.0.2.5 is read as 5.2.0.192.in-addr.arpa")
+    assert sh.records("192.0.2.0/24", "PTR") == ["5.2.0.192.in-addr.arpa. host.example.com."]
+    assert sh(f"dig 192.0.2.5 PTR --short --server {one.dns}").stdout == "host.example.com.\n"
+    sh("record set 2.0.0.127 A 127.0.0.2 --zone 192.0.2.0/24")  # as blocklists have it
+    assert sh.records("192.0.2.0/24", "A") == ["2.0.0.127.2.0.192.in-addr.arpa. 127.0.0.2"]
 
 
-def test_arguments_without_quotes_are_one_record(one, aspen):
-    aspen(*CREATE)
+def test_arguments_without_quotes_are_one_record(sh):
+    sh(CREATE)
     for typed, stored in {
         "TXT v=spf1 include:_spf.example.net ~all": ['"v=spf1 include:_spf.example.net ~all"'],
         "TXT v=DKIM1\\; k=rsa\\; p=MII": ['"v=DKIM1; k=rsa; p=MII"'],
@@ -225,192 +293,235 @@ def test_arguments_without_quotes_are_one_record(one, aspen):
         "NAPTR 100 10 S SIP+D2U '' _sip": ['100 10 "S" "SIP+D2U" "" _sip.example.com.'],
         "RP j.doe@example.net txt.example.net": [r"j\.doe.example.net. txt.example.net."],
     }.items():
-        done = aspen("record", "set", "example.com", *shlex.split(typed))
-        assert done.exit_code == 0, f"{typed}: {done.stderr}"
+        sh(f"record set example.com {typed}")
         rrtype = next(word for word in typed.split() if word.isupper() and word != "IN")
-        assert records_of(aspen, "example.com", rrtype) == [f"example.com. {data}" for data in stored], typed
-        assert (
-            aspen("record", "delete", "example.com", *shlex.split(typed.partition(" --")[0])).exit_code == 0
-        )
-    unknown = aspen("record", "set", "example.com", "TXT", "a", "--tll", "5m")
-    assert (unknown.exit_code, "No such option: --tll" in unknown.stderr) == (2, True)
-    aspen("record", "set", "www.example.com", "A", "192.0.2.1", "--ttl", "1h30m")
-    assert "www.example.com. 5400 IN A" in aspen("record", "get", "www.example.com").stdout
-    assert aspen("record", "set", "www.example.com", "A", "192.0.2.1", "--ttl", "soon").exit_code == 2
+        assert sh.records("example.com", rrtype) == [f"example.com. {data}" for data in stored], typed
+        sh(f"record delete example.com {typed.partition(' --')[0]}")
 
 
-def test_names_of_zones_are_read_as_meant_or_refused(one, aspen):
-    options = ("--ns", "ns1.example.net.", "--responsible", "jane.doe@a.example")
-    for typed, zone in {
-        "192.0.2.0/24": "2.0.192.in-addr.arpa.",
-        "2001:db8::/32": "8.b.d.0.1.0.0.2.ip6.arpa.",
-        "https://c.example/": "c.example.",
-        "d.example ": "d.example.",
-        "0/26.2.0.192.in-addr.arpa": "0/26.2.0.192.in-addr.arpa.",
-    }.items():
-        done = aspen("zone", "create", typed, *options)
-        assert f"created {zone}" in done.stdout, done.stderr
-        assert (typed in done.stderr) == (typed != zone[:-1])
-        assert r" jane\.doe.a.example. " in aspen("record", "get", zone, "SOA").stdout
-    for wrong, why in {
-        "192.0.2.0/26": "(RFC 2317)",
-        "192.0.2.1/24": "has host bits set",
-        "a.example,b.example": "','",
-        "me@a.example": "'@'",
-        "my zone.example": "' '",
-        "a.example/": "'/'",
-        "192.0.2.1": "'192.0.2.1'",
-    }.items():
-        refused = aspen("zone", "create", wrong, *options)
-        assert (refused.exit_code, why in refused.stderr) == (2, True), refused.stderr
-    for wrong_options in (
-        ("--ns", "ns1;ns2"),
-        ("--ns", "n", "--responsible", "a.b,c"),
-        ("--ns", "ns1", "--responsible", "<a@b.example>"),
-        ("--ns", "ns1", "--responsible", "hostmaster@"),
-    ):
-        assert aspen("zone", "create", "e.example", *wrong_options).exit_code == 2
+def test_dig_asks_by_datagram_and_by_stream(one, sh):
+    sh(CREATE)
+    sh("record set many.example.com TXT " + " ".join(f"""'"{i:0203}"'""" for i in range(20)))
+    dig = f"dig --server {one.dns}"
+    plain = sh(f"{dig} ns1.example.com A").stdout
+    assert ";; status: NOERROR, flags: qr aa" in plain
+    assert "ns1.example.com. 300 IN A 192.0.2.53" in plain
+    assert sh(f"{dig} ns1.example.com --short --tcp").stdout == "192.0.2.53\n"
+    assert len(sh.json(f"{dig} many.example.com TXT")["answer"]) == 20
+    assert "NXDOMAIN" in sh(f"{dig} none.example.com", 3).stdout
+    assert "extended error 20" in sh(f"{dig} example.org", 1).stdout
+    sh(f"{dig} example.com AAAA", 3)
+    sh(f"{dig} example.com NOPE", 2)
 
 
-def test_records_are_set_got_listed_and_deleted(one, aspen):
-    aspen(*CREATE)
-    done = aspen("record", "set", "www.example.com", "A", "192.0.2.1", "192.0.2.2", "--ttl", "300", "--json")
-    assert json.loads(done.stdout) == {"zone": "example.com.", "serial": 2, "changed": 2}
-    aspen("record", "set", "--add", "www.example.com", "A", "192.0.2.3", "--ttl", "300")
-    aspen("record", "set", "--zone", "example.com", "@", "MX", "10 mail")
-    got = aspen("record", "get", "www.example.com", "A")
-    assert got.stdout.splitlines() == [f"www.example.com. 300 IN A 192.0.2.{i}" for i in (1, 2, 3)]
-    assert "example.com. 3600 IN MX 10 mail.example.com." in aspen("record", "list", "example.com").stdout
-    listed = json.loads(aspen("record", "list", "example.com", "--type", "MX", "--json").stdout)
-    assert [record["data"] for record in listed["records"]] == [["10 mail.example.com."]]
-    assert aspen("record", "delete", "www.example.com", "A", "192.0.2.3").exit_code == 0
-    assert aspen("record", "delete", "www.example.com", "A", "192.0.2.3").exit_code == 3
-    assert aspen("record", "delete", "www.example.com", "A", "").exit_code == 1, "a variable that isn't set"
-    assert aspen("record", "delete", "www.example.com").exit_code == 0
-    assert aspen("record", "get", "www.example.com").exit_code == 3
-    assert aspen("record", "get", "www.example.org").exit_code == 3
-    refused = aspen("record", "set", "example.com", "CNAME", "www")
-    assert refused.exit_code == 1
-    assert "the apex has SOA and NS" in refused.stderr
-    assert "`example.com. 3600 IN CNAME www.example.com.`" in refused.stderr
+# --- master files ---------------------------------------------------------------------------------
 
 
-def test_a_master_file_goes_in_and_comes_out(one, aspen, tmp_path):
-    file, out = tmp_path / "in.db", tmp_path / "out.db"
-    lines = ["$TTL 300", "@ SOA ns1 hostmaster 7 7200 900 1209600 300", "@ NS ns1", "ns1 A 192.0.2.53"]
-    file.write_text("\n".join([*lines, *(f"h{i} A 192.0.2.1" for i in range(2_000)), ""]))
-    done = aspen("zone", "import", "example.com", str(file))
-    assert done.stdout == "imported 2003 records into example.com., serial 7\n"
-    assert aspen("zone", "import", "example.com", str(file), "--no-replace").exit_code == 1
-    assert aspen("zone", "export", "example.com", str(out)).exit_code == 0
-    assert aspen("zone", "import", "example.com", str(out)).stdout.endswith("serial 8\n")
-    exported = aspen("zone", "export", "example.com").stdout
-    assert exported.replace(" 8 7200", " 7 7200") == out.read_text()
-    file.write_text("\n".join([*lines, "x A 192.0.2"]))
-    refused = aspen("zone", "import", "example.com", str(file))
-    assert (refused.exit_code, refused.stdout) == (1, "")
-    assert f"{file}:5: '192.0.2' is no A data" in refused.stderr
-    assert aspen("zone", "import", "example.com", str(tmp_path / "none")).exit_code == 2
-
-
-def test_aliases_are_exported_and_imported(one, aspen, tmp_path):
-    aspen(*CREATE)
-    aspen("record", "set", "example.com", "ANAME", "www.example.net", "--ttl", "5m")
-    aspen("record", "set", "a.example.com", "ALIAS", "ns1")
-    assert "IN ALIAS www.example.net." in aspen("record", "get", "example.com", "aname").stdout
-    exported = aspen("zone", "export", "example.com").stdout
-    (file := tmp_path / "example.db").write_text(exported)
-    read = [record for _, record in read_master_file(exported.encode(), name_from_text("example.com."))]
-    assert len(read) == 3, "other readers see comments"
-    aliases = ["a.example.com. ns1.example.com.", "example.com. www.example.net."]
-    aspen("zone", "delete", "example.com")
-    for _ in range(2):
-        assert aspen("zone", "import", "example.com", str(file)).stderr == ""
-        assert sorted(records_of(aspen, "example.com", "ALIAS")) == aliases
-        assert aspen("zone", "export", "example.com").stdout.splitlines()[2:] == exported.splitlines()[2:]
-        aspen("record", "set", "b.example.com", "ALIAS", "ns1")
-    file.write_text("".join(line for line in exported.splitlines(True) if "ALIAS" not in line))
-    told = aspen("zone", "import", "example.com", str(file)).stderr
-    assert "keeps its ALIAS at a.example.com., b.example.com., example.com., which" in told
-    file.write_text(file.read_text() + "c 300 IN ALIAS ns1\nd.example.net. ANAME ns1\n")
-    told = aspen("zone", "import", "example.com", str(file)).stderr
-    assert "the ALIAS at d.example.net. was left out: the owner d.example.net. is not in the zone" in told
-    assert records_of(aspen, "example.com", "ALIAS") == ["c.example.com. ns1.example.com."]
-
-
-def test_an_export_that_breaks_off_writes_nothing(one, aspen, tmp_path, monkeypatch):
-    file = tmp_path / "out.db"
-    file.write_text("the zone of yesterday\n")
-    assert aspen(*CREATE).exit_code == 0
+def test_a_master_file_goes_in_and_comes_out_whole_or_not_at_all(sh, monkeypatch):
+    done = sh.bring(HEAD + "".join(f"h{i} A 192.0.2.1\n" for i in range(1_100)))
+    assert done.stdout == "imported 1103 records into example., serial 1\n"
+    sh("zone import example a.zone --no-replace", 1)
+    sh("zone export example out.db")
+    assert sh("zone import example out.db").stdout.endswith("serial 2\n")
+    exported = Path("out.db").read_text()
+    assert sh("zone export example").stdout.replace(" 2 7200", " 1 7200") == exported
 
     def breaks(*_: object) -> Iterator[str]:
-        yield from ["x 300 IN A 192.0.2.1\n"] * 5_000
+        yield from ["x 300 IN A 192.0.2.1\n"] * 1_000
         raise RuntimeError("the disk is gone")
 
     monkeypatch.setattr("aspen.http.zones.routes.write_master_file", breaks)
-    for args in ((), ("--json",), (str(file),)):
-        broken = aspen("zone", "export", "example.com", *args)
-        assert broken.exit_code == 4
-        assert "192.0.2.1" not in broken.stdout
-    assert file.read_text() == "the zone of yesterday\n"
+    for rest in ("", "--json", "out.db"):
+        assert "192.0.2.1" not in sh(f"zone export example {rest}", 4).stdout
+    assert Path("out.db").read_text() == exported
+    root = sh.bring(". 60 SOA ns1 host 1 2 3 4 5\n. 60 NS ns1\nns1 60 A 192.0.2.1\n", to=".")
+    assert (root.stdout, root.stderr) == ("imported 3 records into ., serial 1\n", "")
+    sh("zone delete .")
 
 
-def test_a_check_lists_what_is_wrong_and_exits_by_it(one, aspen):
-    aspen(*CREATE)
-    fine = aspen("zone", "check", "example.com")
-    assert (fine.exit_code, fine.stdout) == (0, "0 problems, 0 warnings\n")
-    aspen("record", "set", "--zone", "example.com", "@", "MX", "10 mail.example.com.example.com.")
-    warned = aspen("zone", "check", "example.com")
-    assert warned.exit_code == 0
-    assert "mail.example.com.example.com.: it ends in the zone's name twice" in warned.stdout
-    assert warned.stdout.endswith("0 problems, 2 warnings\n")
-    aspen("record", "set", "--zone", "example.com", "@", "NS", "ns2")
-    broken = aspen("zone", "check", "example.com", "--json")
-    assert broken.exit_code == 1
-    found = json.loads(broken.stdout)
-    assert (found["problems"], found["warnings"], found["more"]) == (1, 2, 0)
-    assert found["findings"][0] == {
-        "level": "problem",
-        "name": "example.com.",
-        "type": "NS",
-        "rule": "no-address",
-        "reason": "ns2.example.com.: the name is in this zone and has no A or AAAA",
-    }
-    assert aspen("zone", "check", "nobody.example").exit_code == 3
+def test_aliases_are_exported_and_imported(sh):
+    sh.bring(HEAD)
+    sh("record set example ANAME www.example.net --ttl 5m")
+    sh("record set a.example ALIAS ns1")
+    assert "IN ALIAS www.example.net." in sh("record get example aname").stdout
+    exported = sh("zone export example").stdout
+    assert len(read_master_file(exported.encode(), n("example."))) == 3, "other readers see comments"
+    sh("zone delete example")
+    for _ in range(2):
+        assert sh.bring(exported).stderr == ""
+        assert sorted(sh.records("example", "ALIAS")) == [
+            "a.example. ns1.example.",
+            "example. www.example.net.",
+        ]
+        assert sh("zone export example").stdout.splitlines()[2:] == exported.splitlines()[2:]
+        sh("record set b.example ALIAS ns1")
+    sh.bring(HEAD, says="keeps its ALIAS at a.example., b.example., example., which")
+    left_out = "the ALIAS at d.example.net. was left out: the owner d.example.net. is not in the zone"
+    sh.bring(HEAD + "c 300 IN ALIAS ns1\nd.example.net. ANAME ns1\n", says=left_out)
+    assert sh.records("example", "ALIAS") == ["c.example. ns1.example."]
+    for both in ("x ALIAS ns1\nx CNAME ns1\n", "X CNAME ns1\n;aspen x 60 IN ALIAS ns1.example.\n"):
+        assert "x.example. ALIAS ns1.example." in sh.bring(HEAD + both, 1, "the name has a CNAME, too").stderr
 
 
-def test_dig_asks_by_datagram_and_by_stream(one, aspen):
-    aspen(*CREATE)
-    data = [f'"{i:03}{"x" * 200}"' for i in range(20)]
-    aspen("record", "set", "many.example.com", "TXT", *data)
-    server = ("--server", one.dns)
-    plain = aspen("dig", "ns1.example.com", "A", *server)
-    assert ";; status: NOERROR, flags: qr aa" in plain.stdout
-    assert "ns1.example.com. 300 IN A 192.0.2.53" in plain.stdout
-    assert aspen("dig", "ns1.example.com", *server, "--short", "--tcp").stdout == "192.0.2.53\n"
-    many = json.loads(aspen("dig", "many.example.com", "TXT", *server, "--json").stdout)
-    assert len(many["answer"]) == 20
-    missing = aspen("dig", "none.example.com", *server)
-    assert missing.exit_code == 3
-    assert "NXDOMAIN" in missing.stdout
-    assert aspen("dig", "example.com", "AAAA", *server).exit_code == 3
-    refused = aspen("dig", "example.org", *server)
-    assert refused.exit_code == 1
-    assert "extended error 20" in refused.stdout
-    assert aspen("dig", "example.com", "NOPE", *server).exit_code == 2
+def test_all_mistakes_are_named_at_once_with_file_and_line(sh):
+    Path("more.zone").write_text("\nx NOPE 1\n")
+    text = HEAD + "a A 192.0.2\n$INCLUDE none.zone\nc CNAME ns1\nc A 192.0.2.1\n$INCLUDE more.zone\nd TXT x\n"
+    done = sh.bring(text, 1, "none.zone: No such file or directory")
+    first, *lines = done.stderr.splitlines()
+    assert (done.stdout, first) == ("", "aspen: nothing was imported: 4 mistakes")
+    places = [Path(line.split(": ")[0].strip()).name for line in lines]
+    assert places == ["a.zone:5", "a.zone:6", "more.zone:2", "a.zone:8"]
+    assert "a.zone:5: '192.0.2' is no A data" in lines[0]
+    assert "c.example. is an alias, which has no other data" in lines[3]
+    told = json.loads(sh.bring(text, 1, to="example --json").stderr)
+    assert [mistake["line"] for mistake in told["mistakes"]] == [5, 6, 2, 8]
 
 
-def test_what_the_documentation_shows_works(
-    request,
-    one,
-    aspen,
-    tmp_path,
-    monkeypatch,
-):
-    monkeypatch.chdir(tmp_path)
-    lines = [line for block in blocks_for(request)["zones.md"] for line in block.splitlines()]
-    assert len(lines) > 15
-    for line in lines:
-        program, *arguments = shlex.split(line)
-        done = aspen(*arguments)
-        assert (program, done.exit_code) == ("aspen", 0), f"{line}: {done.stderr}"
+def test_what_cannot_be_imported_says_why(sh, nobody):
+    other_soa = "$ORIGIN .\n@ 300 SOA ns1 host 1 2 3 4 5\n"
+    for text, says in {
+        HEAD + "a A x\n" * 60: "aspen: nothing was imported: 50 mistakes\n",
+        f"$ORIGIN example.org.\n{HEAD}": "none of the file's 3 records is in the zone example.",
+        HEAD + "+www.example:192.0.2.1:300\n": "a line of tinydns",
+        HEAD + "'example:v=spf1 mx -all\n": "a line of tinydns",
+        HEAD + "@ 86400 AWS ALIAS A x.elb.amazonaws.com. Z35S true\n": "an alias of Route 53: write `ALIAS`",
+        HEAD.replace("@ NS ns1\n", ""): "such as `@ NS ns1.example.`",
+        "@ 60 NS ns1\nns1 60 A 192.0.2.1\n": "add `@ SOA ns1.",
+    }.items():
+        sh.bring(text, 1, says)
+    refused = sh.bring(HEAD.replace("@ SOA", f"{other_soa}$ORIGIN example.\n;"), 1, "a.zone:3:")
+    assert "this is the SOA of ., and the zone example. has none" in refused.stderr
+    sh.bring(HEAD + other_soa)
+    Path("b.zone").write_bytes(HEAD.encode("utf-16-le"))
+    for source, code, says in (
+        ("b.zone", 2, "b.zone: the file looks like UTF-16"),
+        ("none.zone", 2, ""),
+        *((source, 2, "either a FILE or a server") for source in ("", f"a.zone --from {nobody}")),
+        ("--from ns1.example", 1, "'ns1.example' is not a primary"),
+        (f"--from '{nobody}#k.example' --json", 1, "there is no TSIG key k.example"),
+        ("a.zone --presigned --drop-dnssec", 1, "drop_dnssec and presigned exclude each other"),
+    ):
+        sh(f"zone import example {source}", code, says)
+
+
+def test_includes_are_read_beside_the_file_s_folder_and_in_those_that_are_named(sh, tmp_path):
+    for name in ("common.inc", "shared/common.inc", "zones/a.zone"):
+        (file := tmp_path / name).parent.mkdir(exist_ok=True)
+        file.write_text("@ MX 10 mail.example.net.\n")
+    file.write_text(HEAD + "$INCLUDE ../common.inc\n")
+    assert sh(f"zone import example {file}").stdout == "imported 4 records into example., serial 1\n"
+    file.write_text(HEAD + "$INCLUDE ../shared/common.inc\n")
+    sh(f"zone import example {file}", 1, f"--include {tmp_path}/shared allows it")
+    assert "imported 4 records" in sh(f"zone import example {file} --include {tmp_path}/shared").stdout
+
+
+def test_what_others_load_is_loaded_with_a_warning(sh):
+    text = "www 60 A 192.0.2.2\nwww 30 A 192.0.2.3\nns9.example.net. A 192.0.2.9\n@ MX 10 mail.example\n"
+    done = sh.bring(HEAD + text + "bücher A 192.0.2.4\n")
+    assert done.stdout == "imported 7 records into example., serial 1\n"
+    assert done.stderr.splitlines() == [
+        "warning: a.zone:6: its TTL isn't that of its RRset, which takes the lowest (RFC 2181 §5.2)",
+        "warning: a.zone:7: `ns9.example.net. 300 IN A 192.0.2.9`: it is outside the zone, and was left out",
+        "warning: a.zone:8: `example. 300 IN MX 10 mail.example.example.`: "
+        "a name ends in example. twice: is its final dot missing?",
+        r"warning: a.zone:9: `b\195\188cher.example. 300 IN A 192.0.2.4`: "
+        "the name isn't ASCII: programs ask for its form with xn-- (RFC 5890)",
+    ]
+    assert sh("record get www.example A").stdout.split().count("30") == 2
+    text = (
+        "@ 60 SOA ns.example. host.example. 1 2 3 4 5\n@ NS ns.example.\n1 PTR a.example.\n2 PTR b.example\n"
+    )
+    (warning,) = sh.bring(text, to="2.0.192.in-addr.arpa").stderr.splitlines()
+    assert warning.endswith("`: a host's name ends in 2.0.192.in-addr.arpa.: is its final dot missing?")
+
+
+def test_what_readers_will_not_see_as_meant_is_warned_of(sh):
+    for line, reason in {
+        "@ TXT v=spf1 mx include:a.test -all": "readers join its strings, to `v=spf1mx…`",
+        "k._domainkey TXT v=DKIM1; k=rsa; p=MII": "the text ends where `;` begins a comment",
+        '@ TXT "v=spf1 –all"': "en dash (U+2013)",
+        "@ CAA 0 issue “ca.test”": "left double quotation mark (U+201C), right double",
+        "www\u00a0IN A 192.0.2.1": "no-break space (U+00A0)",
+        "www\\032 A 192.0.2.1": "a label of the name ends with a blank",
+        "@ NS ns2.example.net": "ns2.example.net.example.: the name is in this zone and has no A or AAAA",
+        r"\052.w A 192.0.2.1": "write `*` for a wildcard of Route 53",
+        "www CNAME shop.example.org": "there is no such name in this zone: was a final dot left out?",
+    }.items():
+        assert sh.bring(f"{HEAD}{line}\n", says=reason).stderr.count("warning: ") == 1
+    fine = '@ TXT "v=spf1 mx" " -all"\n@ TXT "v=DKIM1; k=rsa; p=MI" "I"\nt TXT v=spf1\n@ TXT "größer"\n'
+    assert sh.bring(HEAD + fine).stderr == ""
+    told = json.loads(sh.bring(HEAD + "@ MX 10 mail\n", to="example --json").stdout)
+    assert [each["rule"] for each in told["warnings"]] == ["no-address"]
+
+
+def test_a_signed_zone_comes_in_without_its_signatures_or_not_at_all(sh):
+    text = f"{HEAD}@ DNSKEY 257 3 13 {'ab12' * 22}\n@ NSEC ns1 NS SOA\nns1 NSEC @ A\n@ CDS 0 0 0 00\n"
+    assert sh.bring(text, 1).stderr.count("Import the zone with --presigned to serve it as it is signed") == 1
+    done = sh.bring(text, says="warning: 4 records of DNSSEC were left out", to="example --drop-dnssec")
+    assert done.stdout == "imported 3 records into example., serial 1\n"
+    assert "refuse the zone until `aspen zone secure` has signed it with the same key" in done.stderr
+
+
+def test_names_of_providers_that_can_mean_one_thing_are_taken(sh):
+    text = "$TTL 300\nexample IN SOA ns1.example. jane.doe@mail.example. 1 7200 900 1209600 300\n"
+    text += "example NS ns1.example\nns1.example A 192.0.2.1\nwww A 192.0.2.2\n"
+    done = sh.bring(text, says="names that end in example. twice are read as if they had their final dot")
+    assert done.stderr.count("warning: a.zone:2: ") == 2
+    listed = sh("record list example").stdout
+    assert r"IN SOA ns1.example. jane\.doe.mail.example. 1 " in listed
+    for line in ("example. 300 IN NS ns1.example.", "ns1.example. 300 IN A", "www.example. 300 IN A"):
+        assert line in listed
+
+
+@pytest.mark.skipif(not SHARED.exists(), reason="needs ../shared")
+def test_files_that_people_brought(sh):
+    refused, warned = ("ds-apex", "many-mistakes", "mnemonics"), ("cloudflare", "missing-dot", "rrset-ttls")
+    for name in (*refused, *warned, "generate", "loc", "ttl-windows", "txt-equals", "utf16"):
+        zone = "dot.example" if name == "missing-dot" else "example"
+        done = sh(f"zone import {zone} '{SHARED / name}.zone'", int(name in refused))
+        assert ("warning" in done.stderr) == (name in warned), name
+
+
+# --- TSIG keys ------------------------------------------------------------------------------------
+
+SECRET = b64encode(bytes(range(32))).decode()
+ADD = "zone key add k --replace"
+
+
+def test_a_key_is_printed_once_as_isc_s_and_knot_s_tools_and_programs_read_it(one, sh):
+    def secret() -> str:
+        return b64encode(one.keys.get(n("k.")).secret).decode()
+
+    for_isc = sh("zone key add k --algorithm hmac-sha512").stdout
+    assert for_isc == f'key "k." {{\n\talgorithm hmac-sha512;\n\tsecret "{secret()}";\n}};\n'
+    listed = sh("zone key list").stdout
+    assert ("k." in listed, secret() in listed) == (True, False)
+    sh("zone key add k", 1)
+    assert sh(f"{ADD} --algorithm HMAC-SHA1 --knot").stdout == f"hmac-sha1:k.:{secret()}\n"
+    assert sh.json(ADD) == {"name": "k.", "algorithm": "hmac-sha256", "secret": secret()}
+    assert sh.json("zone key list") == {"keys": [{"name": "k.", "algorithm": "hmac-sha256"}]}
+    assert sh.json("zone key remove k") == {"name": "k"}
+    for form, printed in (("", "added k. (hmac-sha256)\n"), ("--knot", f"hmac-sha256:k.:{SECRET}\n")):
+        assert sh(f"{ADD} --secret-stdin {form}", stdin=f"{SECRET[:8]}\n{SECRET[8:]}\n").stdout == printed
+        assert secret() == SECRET
+    assert sh("zone key remove k").stdout == "removed k\n"
+    sh("zone key remove k", 3)
+
+
+def test_a_secret_comes_in_a_key_file_and_what_is_none_is_not_repeated(one, sh):
+    for wrong in ("", "not base64!\n"):
+        assert "not base64!" not in sh(f"{ADD} --secret-stdin", 2, stdin=wrong).stderr
+    for file in (
+        f'key "k" {{\n\talgorithm hmac-sha512;\n\tsecret "{SECRET}";\n}};\n',
+        f"key k {{ algorithm HMAC-SHA512; secret {SECRET}; }};",
+        f"hmac-sha512:k.:{SECRET}\n",
+        f"key:\n  - id: k\n    algorithm: hmac-sha512\n    secret: {SECRET}\n",
+        f"k. hmac-sha512. {SECRET}\n",
+        f"Private-key-format: v1.3\nAlgorithm: 165 (HMAC_SHA512)\nKey: {SECRET}\nBits: AAA=\n",
+    ):
+        sh(f"{ADD} --secret-stdin", 2, "there are 2 keys", stdin=2 * f"{file}\n")
+        assert sh("zone key add k --secret-stdin", stdin=file).stdout == "added k. (hmac-sha512)\n"
+        assert [(key.algorithm.text, key.secret) for key in one.keys.all()] == [
+            ("hmac-sha512", bytes(range(32)))
+        ]
+        sh("zone key remove k")

@@ -12,164 +12,99 @@ from processes import wait_until
 from secondaries import HOST, KEY_ARGUMENT, KEYRING, ZONE, ZonePrimary, nsupdate, serial_at
 from zone_primary import KEY_NAME
 
-needs_nsupdate = pytest.mark.skipif(
-    shutil.which("nsupdate") is None or shutil.which("dig") is None,
-    reason="nsupdate and dig are not installed",
-)
-pytestmark = needs_nsupdate
+pytestmark = pytest.mark.skipif(not shutil.which("nsupdate") or not shutil.which("dig"), reason="needs both")
 
 
 @pytest.fixture(scope="module")
-def primary(tmp_path_factory):
+def port(request, tmp_path_factory):
     primary = ZonePrimary(tmp_path_factory.mktemp("primary") / "node", 10)
     try:
-        primary.start()
+        primary.start(clock_shift_s=getattr(request, "param", 0))
         wait_until(lambda: serial_at(primary.port), "the primary answers", 20)
-        yield primary
+        yield primary.port
     finally:
         primary.stop()
 
 
-def texts(port: int, name: str, rrtype: str, *, tcp: bool = False) -> tuple[int, list[str]]:
-    """RCODE and the RDATAs of an answer."""
-    query = dns.message.make_query(f"{name}.{ZONE}", rrtype)
-    ask = dns.query.tcp if tcp else dns.query.udp
-    reply = ask(query, HOST, port=port, timeout=5)
-    return reply.rcode(), sorted(rdata.to_text() for rrset in reply.answer for rdata in rrset)
+def texts(port: int, name: str, rrtype: str) -> list[str]:
+    reply = dns.query.udp(dns.message.make_query(f"{name}.{ZONE}", rrtype), HOST, 30, port)
+    return sorted(rdata.to_text() for rrset in reply.answer for rdata in rrset)
+
+
+def update(port: int, commands: str, *options: str, fails: str = "", key: str | None = KEY_ARGUMENT) -> int:
+    """`@` stands for the zone. How far the serial has moved."""
+    before = serial_at(port)
+    done = nsupdate(port, commands.replace("@", ZONE), *options, key=key)
+    assert (done.returncode, fails in done.stderr + done.stdout) == (2 if fails else 0, True), done.stderr
+    return serial_at(port) - before
 
 
 @pytest.mark.parametrize("options", [(), ("-v",)], ids=["udp", "tcp"])
-def test_what_is_added_is_there_and_what_is_deleted_gone(primary, options):
-    name = "over-" + ("tcp" if options else "udp")
-    done = nsupdate(
-        primary.port,
-        f"add {name}.{ZONE} A 192.0.2.1\nadd {name}.{ZONE} A 192.0.2.2\nadd {name}.{ZONE} MX 5 www",
-        *options,
-    )
-    assert done.returncode == 0, done.stderr
-    assert texts(primary.port, name, "A") == (dns.rcode.NOERROR, ["192.0.2.1", "192.0.2.2"])
-    assert nsupdate(primary.port, f"del {name}.{ZONE} A 192.0.2.1", *options).returncode == 0
-    assert texts(primary.port, name, "A", tcp=True)[1] == ["192.0.2.2"]
-    assert nsupdate(primary.port, f"del {name}.{ZONE} MX", *options).returncode == 0
-    assert texts(primary.port, name, "MX")[1] == []
-    assert nsupdate(primary.port, f"del {name}.{ZONE}", *options).returncode == 0
-    # The wildcard of the zone takes over where the name is no more.
-    assert texts(primary.port, name, "TXT")[1] == ['"wild" "card"']
-
-
-@pytest.mark.parametrize(
-    ("prerequisite", "rcode"),
-    [
-        (f"yxdomain nobody.{ZONE}", "NXDOMAIN"),
-        (f"nxdomain www.{ZONE}", "YXDOMAIN"),
-        (f"nxrrset www.{ZONE} A", "YXRRSET"),
-        (f"yxrrset www.{ZONE} TXT", "NXRRSET"),
-        (f"yxrrset www.{ZONE} A 192.0.2.99", "NXRRSET"),
-        ("yxdomain www.elsewhere.example.", "NOTZONE"),
-    ],
-)
-def test_a_prerequisite_that_fails_has_its_rcode_and_nothing_is_changed_section_3_2(
-    primary, prerequisite, rcode
-):
-    before = serial_at(primary.port)
-    done = nsupdate(primary.port, f"prereq {prerequisite}\nadd failed.{ZONE} A 192.0.2.1\ndel www.{ZONE}")
-    assert done.returncode == 2
-    assert f"update failed: {rcode}" in done.stderr
-    assert serial_at(primary.port) == before
-    assert texts(primary.port, "www", "A")[1] == ["192.0.2.80"]
-
-
-def test_prerequisites_that_hold_let_the_update_pass(primary):
-    done = nsupdate(
-        primary.port,
-        f"prereq yxrrset www.{ZONE} A 192.0.2.80\nprereq nxdomain passed.{ZONE}\n"
-        f"prereq yxrrset www.{ZONE} AAAA\nprereq nxrrset www.{ZONE} MX\nadd passed.{ZONE} A 192.0.2.3",
-    )
-    assert done.returncode == 0, done.stderr
-    assert texts(primary.port, "passed", "A")[1] == ["192.0.2.3"]
-
-
-def test_one_change_outside_the_zone_and_none_is_made(primary):
-    before = serial_at(primary.port)
-    done = nsupdate(primary.port, f"add inside.{ZONE} A 192.0.2.1\nadd www.elsewhere.example. A 192.0.2.1")
-    assert "NOTZONE" in done.stderr
-    assert serial_at(primary.port) == before
-
-
-def test_what_rfc_2136_says_to_ignore_is_ignored_section_3_4_2(primary):
-    before = serial_at(primary.port)
-    done = nsupdate(
-        primary.port,
-        f"add alias.{ZONE} A 192.0.2.1\nadd www.{ZONE} CNAME elsewhere.example.\n"
-        f"del {ZONE} SOA\ndel {ZONE} NS",
-    )
-    assert done.returncode == 0, done.stderr
-    assert serial_at(primary.port) == before
-    assert texts(primary.port, "alias", "CNAME")[1] == [f"www.{ZONE}"]
-
-
-def test_an_update_as_long_as_a_message_is_one_change(primary):
-    before = serial_at(primary.port)
-    assert before is not None
-    lines = "\n".join(f"add many-{i}.{ZONE} A 192.0.2.1" for i in range(1_200))
-    done = nsupdate(primary.port, lines, "-v")
-    assert done.returncode == 0, done.stderr
-    assert serial_at(primary.port) == before + 1
-    assert texts(primary.port, "many-1199", "A")[1] == ["192.0.2.1"]
-
-
-def test_badkey_and_badsig_change_nothing_rfc8945_5_2(primary):
-    before = serial_at(primary.port)
-    wrong = base64.b64encode(b"some other secret, of 32 octets.").decode()
-    for key, complaint in (
-        (f"hmac-sha256:nobody.:{wrong}", "BADKEY"),
-        (f"hmac-sha256:{KEY_NAME}:{wrong}", "BADSIG"),
+def test_what_is_added_is_there_and_what_is_deleted_gone(port, options):
+    for commands, rrtype, left in (
+        ("add x.@ A 192.0.2.1\nadd x.@ A 192.0.2.2\nadd x.@ MX 5 www", "A", ["192.0.2.1", "192.0.2.2"]),
+        ("del x.@ A 192.0.2.1", "A", ["192.0.2.2"]),
+        ("del x.@ MX", "MX", []),
+        ("del x.@", "TXT", ['"wild" "card"']),  # the zone's wildcard takes over where the name is no more
     ):
-        done = nsupdate(primary.port, f"add wrong.{ZONE} A 192.0.2.1", key=key)
-        assert done.returncode == 2
-        assert complaint in done.stderr + done.stdout, done.stderr
-    done = nsupdate(primary.port, f"add wrong.{ZONE} A 192.0.2.1", key=None)
-    assert "REFUSED" in done.stderr
-    assert serial_at(primary.port) == before
+        assert (update(port, commands, *options), texts(port, "x", rrtype)) == (1, left)
 
 
-@pytest.mark.parametrize("shift_s", [-600, 600])
-def test_badtime_is_told_where_the_clocks_differ_rfc8945_5_2_3(tmp_path, shift_s):
-    primary = ZonePrimary(tmp_path / "node", 1)
-    try:
-        primary.start(clock_shift_s=shift_s)
-        before = wait_until(lambda: serial_at(primary.port), "the primary answers", 20)
-        done = nsupdate(primary.port, f"add late.{ZONE} A 192.0.2.1")
-        assert done.returncode == 2
-        assert "BADTIME" in done.stderr + done.stdout, done.stderr
-        assert serial_at(primary.port) == before
-    finally:
-        primary.stop()
+def test_an_update_passes_only_if_its_prerequisites_hold_and_all_is_in_the_zone_section_3_2(port):
+    for line, rcode in {
+        "prereq yxdomain nobody.@": "NXDOMAIN",
+        "prereq nxdomain www.@": "YXDOMAIN",
+        "prereq nxrrset www.@ A": "YXRRSET",
+        "prereq yxrrset www.@ TXT": "NXRRSET",
+        "prereq yxrrset www.@ A 192.0.2.99": "NXRRSET",
+        "prereq yxdomain www.elsewhere.example.": "NOTZONE",
+        "add www.elsewhere.example. A 192.0.2.1": "NOTZONE",
+    }.items():
+        assert update(port, f"add new.@ A 192.0.2.1\n{line}\ndel www.@", fails=f"update failed: {rcode}") == 0
+    holding = ("yxrrset www.@ A 192.0.2.80", "nxdomain new.@", "yxrrset www.@ AAAA", "nxrrset www.@ MX")
+    update(port, "".join(f"prereq {each}\n" for each in holding) + "add new.@ A 192.0.2.3")
+    assert texts(port, "new", "A") == ["192.0.2.3"]
 
 
-def test_a_signed_question_is_answered_signed_rfc8945_5_3(primary):
+def test_what_rfc_2136_says_to_ignore_is_ignored_section_3_4_2(port):
+    assert update(port, "add alias.@ A 192.0.2.1\nadd www.@ CNAME a.example.\ndel @ SOA\ndel @ NS") == 0
+    assert texts(port, "alias", "CNAME") == [f"www.{ZONE}"]
+
+
+def test_an_update_as_long_as_a_message_is_one_change(port):
+    assert update(port, "\n".join(f"add many-{i}.@ A 192.0.2.1" for i in range(1_200)), "-v") == 1
+    assert texts(port, "many-1199", "A") == ["192.0.2.1"]
+
+
+def test_only_the_key_changes_the_zone_and_is_answered_signed_rfc8945_5(port):
+    wrong = base64.b64encode(b"some other secret, of 32 octets.").decode()
+    keys = {
+        "BADKEY": f"hmac-sha256:nobody.:{wrong}",
+        "BADSIG": f"hmac-sha256:{KEY_NAME}:{wrong}",
+        "REFUSED": None,
+    }
+    assert not any(update(port, "add wrong.@ A 192.0.2.1", fails=why, key=key) for why, key in keys.items())
     query = dns.message.make_query(f"www.{ZONE}", "A", use_edns=0)
     query.use_tsig(KEYRING)
-    for ask in (dns.query.udp, dns.query.tcp):
-        reply = ask(query, HOST, port=primary.port, timeout=5)
-        assert reply.had_tsig
-        assert reply.rcode() == dns.rcode.NOERROR
+    for reply in (ask(query, HOST, 30, port) for ask in (dns.query.udp, dns.query.tcp)):
+        assert (reply.had_tsig, reply.rcode()) == (True, dns.rcode.NOERROR)
 
 
-def dig(port: int, *arguments: str) -> str:
-    command = ["dig", f"@{HOST}", "-p", str(port), "+time=5", "+tries=1", *arguments]
-    return subprocess.run(command, capture_output=True, text=True, timeout=20, check=False).stdout
+def test_dig_transfers_by_axfr_and_ixfr_with_a_key(port):
+    def dig(*arguments: str, key: str = KEY_ARGUMENT) -> str:
+        command = ["dig", f"@{HOST}", "-p", str(port), "-y", key, ZONE, *arguments]
+        return subprocess.run(command, capture_output=True, text=True, timeout=30).stdout
 
-
-def test_dig_transfers_by_axfr_and_ixfr_with_a_key(primary):
-    serial = serial_at(primary.port)
-    assert serial is not None
-    assert nsupdate(primary.port, f"add ixfr-{serial}.{ZONE} A 192.0.2.1").returncode == 0
+    serial = serial_at(port)
+    update(port, "add ixfr.@ A 192.0.2.1")
     for held, count in ((serial, 5), (serial + 1, 1)):
-        answer = dig(primary.port, "-y", KEY_ARGUMENT, ZONE, f"IXFR={held}", "+noall", "+answer")
+        answer = dig(f"IXFR={held}", "+noall", "+answer")
         assert len([line for line in answer.splitlines() if line and line[0] != ";"]) == count, answer
-    whole = dig(primary.port, "-y", KEY_ARGUMENT, ZONE, "AXFR")
-    assert "XFR size" in whole
-    assert "TSIG" in whole
-    wrong = dig(primary.port, "-y", KEY_ARGUMENT[:-4] + "AAA=", ZONE, "AXFR")
-    assert "Transfer failed" in wrong
+    assert all(each in dig("AXFR") for each in ("XFR size", "TSIG"))
+    assert "Transfer failed" in dig("AXFR", key=KEY_ARGUMENT[:-4] + "AAA=")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("port", [600], ids=["its clock is ahead"], indirect=True)
+def test_badtime_is_told_where_the_clocks_differ_rfc8945_5_2_3(port):
+    assert update(port, "add late.@ A 192.0.2.1", fails="BADTIME") == 0

@@ -8,8 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-import dns.rcode
 import pytest
+from clients import texts
 from cluster import NodeProcess
 from forked import run_aspen
 from ports import free_port
@@ -24,9 +24,8 @@ ZONE = "clients.example"
 @pytest.fixture
 def node(single):
     node = single.leader()
-    aspen(
-        node, "zone", "create", ZONE, "--ns", "ns1", "--record", "ns1 300 A 192.0.2.53", "--update-key", "k"
-    )
+    keys = ("--update-key", "k", "--transfer-key", "k")
+    aspen(node, "zone", "create", ZONE, "--ns", "ns1", "--record", "ns1 300 A 192.0.2.53", *keys)
     yield node
     aspen(node, "zone", "delete", ZONE)
 
@@ -35,23 +34,26 @@ def aspen(node: NodeProcess, *arguments: str) -> str:
     return run_aspen(*arguments, environment={**os.environ, "ASPEN_ADDR": node.addr}, check=True).stdout
 
 
-@pytest.mark.parametrize("algorithm", ["hmac-sha256", "hmac-sha224", "hmac-sha1", "hmac-md5"])
+def secret_of(node: NodeProcess, *options: str) -> str:
+    """The secret of a new key that may update and transfer the zone."""
+    return aspen(node, "zone", "key", "add", "k", "--replace", "--knot", *options).strip().rpartition(":")[2]
+
+
+def run(*command: object, stdin: str = "", **settings: str) -> subprocess.CompletedProcess[str]:
+    environment = {**os.environ, **settings}
+    return subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=60, env=environment)
+
+
 @pytest.mark.parametrize(("program", "form"), [("nsupdate", ()), ("knsupdate", ("--knot",))])
-def test_a_key_is_printed_as_the_program_reads_it(node, tmp_path, program, form, algorithm):
+def test_a_key_is_printed_as_the_program_reads_it(node, tmp_path, program, form):
     if shutil.which(program) is None:
         pytest.skip(f"{program} is not installed")
-    (file := tmp_path / "key").write_text(
-        aspen(node, "zone", "key", "add", "k", "--replace", "--algorithm", algorithm, *form)
-    )
-    name = f"{program}-{algorithm}.{ZONE}."
-    changes = f"server 127.0.0.1 {node.dns_port}\nzone {ZONE}.\nupdate add {name} 60 A 192.0.2.1\nsend\n"
-    done = subprocess.run(
-        [program, "-k", file], input=changes, capture_output=True, text=True, timeout=20, check=False
-    )
-    assert (done.returncode, done.stderr) == (0, "")
-    answer = node.dig(name, "A")
-    assert answer.rcode() == dns.rcode.NOERROR
-    assert [rdata.to_text() for rdata in answer.answer[0]] == ["192.0.2.1"]
+    for algorithm in ("hmac-sha256", "hmac-sha224", "hmac-sha1", "hmac-md5"):
+        file, name = tmp_path / "key", f"{algorithm}.{ZONE}."
+        file.write_text(aspen(node, "zone", "key", "add", "k", "--replace", "--algorithm", algorithm, *form))
+        changes = f"server 127.0.0.1 {node.dns_port}\nzone {ZONE}.\nupdate add {name} 60 A 192.0.2.1\nsend\n"
+        done = run(program, "-k", file, stdin=changes)
+        assert (done.returncode, done.stderr, texts(node.dig(name, "A"), "A")) == (0, "", ["192.0.2.1"])
 
 
 # --- ACME clients -------------------------------------------------------------------------------
@@ -85,23 +87,15 @@ def lego(node: NodeProcess, pebble: Pebble, secret: str, folder: Path) -> tuple[
 
 @needs_pebble
 @pytest.mark.parametrize("client", [certbot, lego])
-def test_an_acme_client_gets_a_certificate(
-    node,
-    tmp_path,
-    client,
-):
+def test_an_acme_client_gets_a_certificate(node, tmp_path, client):
     """The authority finds the challenge by asking the node, and afterwards it is gone. The client's key can
     change one name only."""
     if shutil.which(client.__name__) is None:
         pytest.skip(f"{client.__name__} is not installed")
-    only = f"_acme-challenge.{ZONE} TXT"
-    added = aspen(node, "zone", "key", "add", "k", "--replace", "--knot", "--only", only)
-    secret = added.strip().rpartition(":")[2]
+    secret = secret_of(node, "--only", f"_acme-challenge.{ZONE} TXT")
     with running_pebble(tmp_path, 1, node.dns_port) as pebble:
         command, settings = client(node, pebble, secret, tmp_path)
-        done = subprocess.run(
-            command, capture_output=True, text=True, timeout=60, check=False, env={**os.environ, **settings}
-        )
+        done = run(*command, **settings)
         if "unrecognized arguments: --dns-rfc2136" in done.stderr:
             pytest.skip("certbot-dns-rfc2136 is not installed")
         assert done.returncode == 0, done.stdout + done.stderr
@@ -109,12 +103,6 @@ def test_an_acme_client_gets_a_certificate(
 
 
 # --- other programs in Python and Debian ---------------------------------------------------------
-
-
-def secret_of(node: NodeProcess) -> str:
-    """The secret of a new key that may update and transfer the zone."""
-    aspen(node, "zone", "configure", ZONE, "--transfer-key", "k")
-    return aspen(node, "zone", "key", "add", "k", "--replace", "--knot").strip().rpartition(":")[2]
 
 
 @pytest.mark.skipif(not shutil.which("octodns-sync"), reason="needs octodns and octodns-bind")
@@ -139,7 +127,7 @@ def test_octodns_brings_a_zone_up_to_date(node, tmp_path):
     (tmp_path / f"{ZONE}.yaml").write_text(json.dumps(records))
     command = ["octodns-sync", "--config-file", str(tmp_path / "settings.yaml"), "--doit", "--force"]
     for _ in range(2):
-        done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+        done = run(*command)
         assert done.returncode == 0, done.stderr
     assert "No changes were planned" in done.stderr
     assert {
@@ -151,22 +139,12 @@ def test_octodns_brings_a_zone_up_to_date(node, tmp_path):
 
 @pytest.mark.skipif(not shutil.which("ansible"), reason="needs ansible")
 def test_ansible_sets_a_record_once(node):
-    given = {
-        "server": "127.0.0.1",
-        "port": node.dns_port,
-        "key_name": "k",
-        "key_secret": secret_of(node),
-        "key_algorithm": "hmac-sha256",
-        "zone": ZONE,
-        "record": "www",
-        "value": ["192.0.2.1", "192.0.2.2"],
-    }
+    given = {"server": "127.0.0.1", "port": node.dns_port, "zone": ZONE, "record": "www"}
+    given |= {"key_name": "k", "key_secret": secret_of(node), "key_algorithm": "hmac-sha256"}
+    given["value"] = ["192.0.2.1", "192.0.2.2"]
     command = ["ansible", "localhost", "-m", "community.general.nsupdate", "-a", json.dumps(given)]
-    environment = {**os.environ, "ANSIBLE_PYTHON_INTERPRETER": sys.executable}
     for changed in ("CHANGED", "SUCCESS"):
-        done = subprocess.run(
-            command, capture_output=True, text=True, timeout=60, check=False, env=environment
-        )
+        done = run(*command, ANSIBLE_PYTHON_INTERPRETER=sys.executable)
         if "couldn't resolve module" in done.stdout + done.stderr:
             pytest.skip("needs the collection community.general")
         assert f"localhost | {changed}" in done.stdout, done.stdout + done.stderr
@@ -180,26 +158,12 @@ def test_kea_registers_a_lease(node, tmp_path):
     server = {"ip-address": "127.0.0.1", "port": node.dns_port}
     domain = {"name": f"{ZONE}.", "key-name": "k", "dns-servers": [server]}
     log = {"name": "kea-dhcp-ddns", "severity": "DEBUG", "output_options": [{"output": "stdout"}]}
-    settings = {
-        "ip-address": "127.0.0.1",
-        "port": port,
-        "tsig-keys": [key],
-        "forward-ddns": {"ddns-domains": [domain]},
-        "reverse-ddns": {"ddns-domains": []},
-        "loggers": [log],
-    }
+    settings = {"ip-address": "127.0.0.1", "port": port, "tsig-keys": [key], "loggers": [log]}
+    settings |= {"forward-ddns": {"ddns-domains": [domain]}, "reverse-ddns": {"ddns-domains": []}}
     (file := tmp_path / "kea.json").write_text(json.dumps({"DhcpDdns": settings}))
-    lease = {
-        "change-type": 0,
-        "forward-change": True,
-        "reverse-change": False,
-        "fqdn": host,
-        "ip-address": "192.0.2.77",
-        "dhcid": "000001" + "ab" * 32,
-        "lease-expires-on": "20301010101010",
-        "lease-length": 1200,
-        "use-conflict-resolution": True,
-    }
+    lease = {"change-type": 0, "forward-change": True, "reverse-change": False}
+    lease |= {"fqdn": host, "ip-address": "192.0.2.77", "dhcid": "000001" + "ab" * 32}
+    lease |= {"lease-expires-on": "20301010101010", "lease-length": 1200, "use-conflict-resolution": True}
     request = json.dumps(lease).encode()
     folders = {"KEA_PIDFILE_DIR": str(tmp_path), "KEA_LOCKFILE_DIR": str(tmp_path)}
     with (
@@ -208,7 +172,6 @@ def test_kea_registers_a_lease(node, tmp_path):
         ) as kea,
         socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as dhcp_server,
     ):
-        assert kea.stdout is not None
         try:
             for line in kea.stdout:
                 if "DHCP_DDNS_QUEUE_MGR_STARTED" in line:
@@ -229,20 +192,14 @@ MIEKG = Path(__file__).parents[2] / "build" / "miekg"
 @pytest.mark.skipif(not MIEKG.exists(), reason="go build -C tests/e2e/miekg -o ../../../build/miekg")
 def test_external_dns_and_cert_manager_speak_to_a_zone(node):
     """They use the library miekg/dns: a zone transfer to see what is there, and signed updates."""
-    secret = aspen(node, "zone", "key", "add", "k", "--replace", "--knot").strip().rpartition(":")[2]
-    aspen(node, "zone", "configure", ZONE, "--transfer-key", "k")
-
-    def run(action: str, *records: str) -> str:
-        command = [MIEKG, f"127.0.0.1:{node.dns_port}", f"{ZONE}.", "k.", secret, action, *records]
-        return subprocess.run(command, capture_output=True, text=True, timeout=20, check=True).stdout
-
+    program = (MIEKG, f"127.0.0.1:{node.dns_port}", f"{ZONE}.", "k.", secret_of(node))
     challenge = f'_acme-challenge.{ZONE}. 60 IN TXT "token"'
-    assert run("insert", challenge) == "NOERROR\n"
-    assert run("replace", f"web.{ZONE}. 0 IN A 192.0.2.1", f"web.{ZONE}. 0 IN A 192.0.2.2") == "NOERROR\n"
-    listed = {" ".join(line.split()) for line in run("list").splitlines()}
-    assert {challenge, f"web.{ZONE}. 0 IN A 192.0.2.1", f"web.{ZONE}. 0 IN A 192.0.2.2"} <= listed
-    assert run("remove", challenge, f"web.{ZONE}. 0 IN A 192.0.2.2") == "NOERROR\n"
-    listed = {" ".join(line.split()) for line in run("list").splitlines()}
-    assert challenge not in listed
-    assert f"web.{ZONE}. 0 IN A 192.0.2.1" in listed
-    assert f"web.{ZONE}. 0 IN A 192.0.2.2" not in listed
+    one, two = (f"web.{ZONE}. 0 IN A 192.0.2.{number}" for number in (1, 2))
+    for change, left in (
+        (("insert", challenge), {challenge}),
+        (("replace", one, two), {challenge, one, two}),
+        (("remove", challenge, two), {one}),
+    ):
+        assert run(*program, *change).stdout == "NOERROR\n"
+        listed = {" ".join(line.split()) for line in run(*program, "list").stdout.splitlines()}
+        assert listed & {challenge, one, two} == left
