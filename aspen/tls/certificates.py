@@ -10,6 +10,7 @@ use.
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import datetime
 import os
 import ssl
@@ -221,7 +222,10 @@ def server_context(bundle: Bundle, alpn: Sequence[str]) -> ssl.SSLContext:
 def _readable(content: bytes) -> Iterator[str]:
     """The path of a file in memory with this content. OpenSSL wants a file, and keys must not be written to
     disk."""
-    descriptor = os.memfd_create("certificate", os.MFD_CLOEXEC)
+    # Pythons that are built for older systems, such as conda's, lack `os.memfd_create`. 1 is MFD_CLOEXEC.
+    descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(b"certificate", 1)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     try:
         os.write(descriptor, content)
         yield f"/proc/self/fd/{descriptor}"
