@@ -42,8 +42,7 @@ def test_every_answer_is_one_the_document_describes(tmp_path):
                 if case.path.startswith("/v1/services/") and "after" in (case.query or {}):
                     case.query["wait_ms"] = 1  # it would wait for a change for minutes
                 answer = case.call(session=session, timeout=30)
-                if answer.status_code != 431:  # a head too long for any route; the document doesn't name it
-                    case.validate_response(answer, checks=[not_a_server_error, *CHECKS])
+                case.validate_response(answer, checks=[not_a_server_error, *CHECKS])
 
             try:
                 ask()

@@ -104,7 +104,11 @@ class Described:
     """The parameter in the path."""
 
 
-_COMMON: Final = {400: "The request is malformed.", 503: "The node or the cluster can't now; try again."}
+_COMMON: Final = {
+    400: "The request is malformed.",
+    431: "The request's head is too large.",
+    503: "The node or the cluster can't now; try again.",
+}
 _READS_BODY: Final = {
     408: "The body did not arrive in time.",
     413: "The body is too large.",
