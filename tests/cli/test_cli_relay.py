@@ -1,19 +1,15 @@
 """`aspen relay`: who must be told what, and a relay by TLS as a node reaches it."""
 
 import asyncio
-import subprocess
 import sys
-from collections.abc import Callable
 
 import pytest
-from typer.testing import Result
 
+from aspen.cli.relay import _access
 from aspen.identity import Identity
 from aspen.relay.core import RelayAccess, RelayLimits
 from aspen.relay.server import StandaloneRelay
 from aspen.tls.certificates import Certificates, SelfSigned
-
-Aspen = Callable[..., Result]
 
 # A node's side, in a process of its own: what is trusted is settled when it starts.
 CLIENT = """
@@ -67,26 +63,18 @@ async def test_a_relay_by_tls_is_used_if_its_certificate_is_trusted(tmp_path):
     certificates = Certificates(SelfSigned(tmp_path, ["localhost"]))
     relay = StandaloneRelay(RelayAccess(open=True), RelayLimits(), certificates)
     await relay.start(("127.0.0.1", 0))
-    try:
-        url = f"https://localhost:{relay.address[1]}"
-        trusted = {"SSL_CERT_FILE": str(tmp_path / "self-signed.pem")}
-        assert await _client_says(url, trusted) == "connected"
-        assert "CERTIFICATE_VERIFY_FAILED" in await _client_says(url, {})
-    finally:
-        await relay.close()
-
-
-async def _client_says(url: str, environment: dict[str, str]) -> str:
-    process = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", CLIENT, url, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE
-    )
-    out, _ = await asyncio.wait_for(process.communicate(), 60)
-    return out.decode().splitlines()[-1]  # before it, what it logged
+    command = (sys.executable, "-c", CLIENT, f"https://localhost:{relay.address[1]}")
+    trusted = {"SSL_CERT_FILE": str(tmp_path / "self-signed.pem")}
+    for environment, says in ((trusted, b"connected"), ({}, b"CERTIFICATE_VERIFY_FAILED")):
+        process = await asyncio.create_subprocess_exec(
+            *command, env=environment, stdout=asyncio.subprocess.PIPE
+        )
+        out, _ = await asyncio.wait_for(process.communicate(), 60)
+        assert says in out.splitlines()[-1]  # before it, what it logged
+    await relay.close()
 
 
 def test_an_endpoint_id_is_allowed_in_either_spelling(monkeypatch):
-    from aspen.cli.relay import _access
-
     monkeypatch.delenv("ASPEN_COOKIE", raising=False)
     one, two = Identity.generate(), Identity.generate()
     access = _access(None, [one.z32, two.endpoint_id.hex()], False, None)

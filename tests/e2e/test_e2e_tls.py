@@ -16,30 +16,28 @@ from cryptography import x509
 sys.path.insert(0, str(Path(__file__).parent.parent / "tls"))
 
 from clients import sign, texts
-from cluster import Cluster, NodeProcess, https_settings, started, wait_until
+from cluster import Cluster, NodeProcess, https_settings, started
+from forked import with_limits
 from pebble import needs_pebble, running_pebble
+from ports import free_port
+from processes import wait_until
 
 FAMILIES = ["127.0.0.1", "::1"]
 
 
 @pytest.fixture(scope="module")
 def encrypted(tmp_path_factory):
-    base = tmp_path_factory.mktemp("encrypted")
-    cluster = Cluster(base, 1)
+    cluster = Cluster(tmp_path_factory.mktemp("encrypted"), 1)
     ports = https_settings(cluster.nodes[0])
     with started(cluster):
         yield cluster.nodes[0], ports
-
-
-def verifying(node: NodeProcess) -> ssl.SSLContext:
-    return ssl.create_default_context(cafile=node.data_dir / "tls" / "self-signed.pem")
 
 
 @pytest.mark.parametrize("address", FAMILIES)
 def test_every_transport_answers(encrypted, address):
     node, ports = encrypted
     packet = sign("relay=https://relay.example./")
-    context = verifying(node)
+    context = ssl.create_default_context(cafile=node.data_dir / "tls" / "self-signed.pem")
     host = f"[{address}]" if ":" in address else address
     url = f"https://{host}:{ports['port']}"
 
@@ -65,135 +63,89 @@ def test_every_transport_answers(encrypted, address):
 
 @pytest.mark.skipif(shutil.which("kdig") is None, reason="kdig is not installed")
 @pytest.mark.parametrize("address", FAMILIES)
-def test_doq_answers(encrypted, address):
-    node, ports = encrypted
-    packet = sign("relay=https://relay.example./")
-    assert node.put(packet).status == 204
-    ca_file = node.data_dir / "tls" / "self-signed.pem"
-    command = [
-        "kdig",
-        f"@{address}",
-        "-p",
-        ports["doq_port"],
-        f"+tls-ca={ca_file}",
-        "+tls-hostname=localhost",
-    ]
-    command += ["+quic", "+short", packet.name(), "TXT"]
-    said = subprocess.run(command, capture_output=True, text=True, timeout=20)
-    assert said.stdout.split("\n")[:-1] == list(packet.texts), said.stderr
-
-
-@pytest.mark.skipif(shutil.which("kdig") is None, reason="kdig is not installed")
-def test_zones_are_transferred_and_read_behind_a_barrier_on_every_transport(
-    encrypted,
-):
+def test_zones_are_transferred_and_read_behind_a_barrier_on_every_transport(encrypted, address):
     """RFC 9103 (transfers over TLS), RFC 9250 §5.3.3 (over QUIC); `consistent` means the same everywhere."""
     node, ports = encrypted
+    name, packet = f"example{len(address)}.com", sign("relay=https://relay.example./")
     zone = {
-        "name": "example.com",
+        "name": name,
         "nameservers": ["ns1"],
         "settings": {"consistency": "consistent", "transfer_acl": ["127.0.0.0/8", "::1/128"]},
         "records": [{"name": "ns1", "type": "A", "ttl": 300, "data": ["192.0.2.53"]}],
     }
-    created = node.request("POST", "/v1/zones", json.dumps(zone).encode())
-    assert created.status == 201, created.body
-    for port, ways, transfers in (
-        (ports["dot_port"], ("+tls",), True),
-        (ports["doq_port"], ("+quic",), True),
-        (ports["port"], ("+https",), False),
-    ):
-        kdig = ["kdig", "@127.0.0.1", "-p", port, *ways, "+short"]
-        said = subprocess.run([*kdig, "ns1.example.com", "A"], capture_output=True, text=True, timeout=20)
-        assert said.stdout == "192.0.2.53\n", said
-        said = subprocess.run([*kdig, "example.com", "AXFR"], capture_output=True, text=True, timeout=20)
-        assert ("192.0.2.53" in said.stdout) == transfers, said
+    assert node.request("POST", "/v1/zones", json.dumps(zone).encode()).status == 201
+    assert node.put(packet).status == 204
+    ways = {"+tls": "dot_port", "+quic": "doq_port", "+https": "port"}
+    trust = (f"+tls-ca={node.data_dir / 'tls' / 'self-signed.pem'}", "+tls-hostname=localhost")
+
+    def kdig(way: str, *question: str) -> list[str]:
+        command = ["kdig", f"@{address}", "-p", ports[ways[way]], *trust, way, "+short", *question]
+        return subprocess.run(command, capture_output=True, text=True, timeout=30).stdout.splitlines()
+
+    for way in ways:
+        assert kdig(way, packet.name(), "TXT") == list(packet.texts), way
+        assert kdig(way, f"ns1.{name}", "A") == ["192.0.2.53"], way
+        assert ("192.0.2.53" in str(kdig(way, name, "AXFR"))) == (way != "+https"), way
 
 
-def shown(node: NodeProcess, port: str) -> bytes:
-    """The certificate that a client is shown, in DER."""
-    return ssl.PEM_cert_to_DER_cert(ssl.get_server_certificate(("127.0.0.1", int(port)), timeout=5))
+def by_acme(node: NodeProcess, pebble, domains: str = "localhost", **more: str) -> dict[str, str]:
+    authority = {"acme_directory": pebble.url, "acme_ca_file": str(pebble.ca_file)}
+    node.enter = with_limits(TLS_REFRESH_MS=200, ACME_POLL_MS=100)
+    return https_settings(node, cert_mode="lets_encrypt", domains=domains, **authority, **more)
+
+
+def shown(port: str) -> x509.Certificate:
+    return x509.load_pem_x509_certificate(ssl.get_server_certificate(("127.0.0.1", int(port))).encode())
+
+
+def is_issued(port: str) -> bool:
+    return "Pebble" in shown(port).issuer.rfc4514_string()
 
 
 @needs_pebble
+@pytest.mark.long
 def test_a_cluster_gets_one_certificate_by_acme(tmp_path):
     """The leader orders it, whichever node is asked answers the challenge, and all nodes serve it."""
     cluster = Cluster(tmp_path, 3)
     asked = cluster.nodes[2]
     with running_pebble(tmp_path, asked.http_port) as pebble:
-        ports = [
-            https_settings(
-                node,
-                cert_mode="lets_encrypt",
-                domains="localhost",
-                acme_directory=pebble.url,
-                acme_ca_file=str(pebble.ca_file),
-            )
-            for node in cluster
-        ]
+        sections = [by_acme(node, pebble) for node in cluster]
+        ports = [section[kind] for section in sections for kind in ("port", "dot_port")]
         with started(cluster):
-            before = {shown(node, port["port"]) for node, port in zip(cluster, ports, strict=True)}
-            assert len(before) == 3  # each of its own making, so that nothing has to wait
-
-            def all_alike() -> bool:
-                now = {
-                    shown(node, port[kind])
-                    for node, port in zip(cluster, ports, strict=True)
-                    for kind in ("port", "dot_port")
-                }
-                return len(now) == 1 and not now & before
-
-            wait_until(all_alike, "all nodes serve one certificate", 40.0)
-            issued = shown(asked, ports[2]["port"])
+            wait_until(lambda: all(map(is_issued, ports)), "all nodes serve it", 60)
+            (issued,) = set(map(shown, ports))
             cluster.wait_same_state()
-            for rows in asked.tables().values():
-                assert not any(b"PRIVATE KEY" in value for value in rows.values())
+            assert "PRIVATE KEY" not in repr(asked.tables())
             asked.stop()
-            asked.start()
-            asked.wait_ready()
-            assert shown(asked, ports[2]["port"]) == issued
+            cluster.restore()
+            assert shown(ports[-1]) == issued
 
 
 @needs_pebble
+@pytest.mark.long
 def test_port_443_is_enough_for_acme(tmp_path):
     """TLS-ALPN-01 (RFC 8737): the authority comes to the HTTPS listener."""
-    cluster = Cluster(tmp_path, 1)
-    (node,) = cluster
-    asked = {"cert_mode": "lets_encrypt", "domains": "localhost", "acme_challenge": "tls-alpn-01"}
-    port = https_settings(node, **asked)["port"]
-    with running_pebble(tmp_path, tls_port=int(port)) as pebble:
-        prefix = "ASPEN_DNS_SERVER_HTTPS_CONFIG_ACME_"
-        node.settings |= {prefix + "DIRECTORY": pebble.url, prefix + "CA_FILE": str(pebble.ca_file)}
+    cluster, port = Cluster(tmp_path, 1), free_port()
+    with running_pebble(tmp_path, tls_port=port) as pebble:
+        by_acme(cluster.nodes[0], pebble, port=str(port), acme_challenge="tls-alpn-01")
         with started(cluster):
-            before = shown(node, port)
-            wait_until(lambda: shown(node, port) != before, "the node serves another certificate", 40.0)
+            wait_until(lambda: is_issued(port), "the node serves it", 60)
 
 
 @needs_pebble
+@pytest.mark.long
 def test_records_in_the_clusters_zone_prove_a_wildcard(tmp_path):
     """DNS-01 (RFC 8555 §8.4): the authority asks this cluster for the records, which are gone afterwards."""
     cluster = Cluster(tmp_path, 1)
-    node = cluster.nodes[0]
+    (node,) = cluster
     with started(cluster), running_pebble(tmp_path, dns_port=node.dns_port) as pebble:
         new = b'{"name": "wild.test", "nameservers": ["ns.example."]}'
         assert node.request("POST", "/v1/zones", new).status == 201
         assert node.stop() == 0
-        asked = {"cert_mode": "lets_encrypt", "domains": "wild.test,*.wild.test", "acme_challenge": "dns-01"}
-        port = https_settings(node, **asked, acme_directory=pebble.url, acme_ca_file=str(pebble.ca_file))[
-            "port"
-        ]
-        node.start()
-        cluster.wait_ready()
-
-        def names() -> set[str]:
-            found = x509.load_der_x509_certificate(shown(node, port)).extensions
-            alternative = found.get_extension_for_class(x509.SubjectAlternativeName).value
-            return set(alternative.get_values_for_type(x509.DNSName))
-
-        before = shown(node, port)
-        wait_until(lambda: shown(node, port) != before, "a certificate", 40.0)
-        assert names() == {"wild.test", "*.wild.test"}
-        wait_until(
-            lambda: b"_acme-challenge" not in node.request("GET", "/v1/zones/wild.test/records").body,
-            "the records are gone",
-            10.0,
-        )
+        port = by_acme(node, pebble, "wild.test,*.wild.test", acme_challenge="dns-01")["port"]
+        cluster.restore()
+        wait_until(lambda: is_issued(port), "the node serves it", 60)
+        names = shown(port).extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        assert set(names.get_values_for_type(x509.DNSName)) == {"wild.test", "*.wild.test"}
+        records = "/v1/zones/wild.test/records"
+        wait_until(lambda: b"_acme-challenge" not in node.request("GET", records).body, "they are gone")

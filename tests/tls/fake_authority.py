@@ -1,8 +1,6 @@
 """An authority that does what Pebble can't be told to do: profiles, renewal information, refusals. It checks
 no signatures, and takes every answer to a challenge for right."""
 
-from __future__ import annotations
-
 import datetime
 import json
 from base64 import urlsafe_b64decode
@@ -35,7 +33,6 @@ class FakeAuthority:
         """Status, type and headers with which it refuses new orders, if it does."""
         self.orders: list[dict[str, Any]] = []
         """As they were asked for."""
-        self.issued: list[bytes] = []
         self._key = ec.generate_private_key(ec.SECP256R1())
         self.proved: set[str] = set()
         """Names whose challenges it was told to check."""
@@ -69,11 +66,7 @@ class FakeAuthority:
         if self.limit is not None:
             status, kind, headers = self.limit
             self.refused += 1
-            return (
-                {"type": f"urn:ietf:params:acme:error:{kind}", "detail": "too many orders"},
-                status,
-                headers,
-            )
+            return {"type": f"urn:ietf:params:acme:error:{kind}", "detail": "too many"}, status, headers
         if asked.get("replaces") in self.replaced:
             return {"type": "urn:ietf:params:acme:error:alreadyReplaced"}, 409, {}
         self.orders.append(asked)
@@ -123,7 +116,6 @@ class FakeAuthority:
         return self._chains[int(number)], 200, {}
 
     def _renewal(self, _asked: None, _certificate: str) -> Any:
-        assert self.window is not None
         self.window_asked += 1
         start, end = (moment.isoformat() for moment in self.window)
         return {"suggestedWindow": {"start": start, "end": end}}, 200, {"Retry-After": "600"}

@@ -1,7 +1,5 @@
 """Pebble, Let's Encrypt's own small ACME server, for tests (Debian: pebble)."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil
@@ -10,9 +8,10 @@ import sys
 import time
 import urllib.request
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from ssl import create_default_context
+from typing import NamedTuple
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -20,24 +19,21 @@ from cryptography.hazmat.primitives.asymmetric import ec
 sys.path.insert(0, str(Path(__file__).parents[1] / "e2e"))
 
 from ports import free_port
+from processes import wait_until
 
 from aspen.tls.certificates import Bundle, key_pem, make_self_signed
 
 needs_pebble = pytest.mark.skipif(shutil.which("pebble") is None, reason="pebble is not installed")
-SECONDS = 30.0
 
 
-class Pebble:
-    def __init__(self, url: str, ca_file: Path, log_file: Path) -> None:
-        self.url = url
-        """Of its directory."""
-        self.ca_file = ca_file
-        """Whom to trust when speaking to it."""
-        self._log_file = log_file
+class Pebble(NamedTuple):
+    url: str  # of its directory
+    ca_file: Path  # whom to trust when speaking to it
+    log_file: Path
 
     @property
     def log(self) -> str:
-        return self._log_file.read_text(errors="replace")
+        return self.log_file.read_text(errors="replace")
 
 
 @contextmanager
@@ -57,21 +53,12 @@ def running_pebble(
     certificate = make_self_signed(private_key, ["localhost", "127.0.0.1"], time.time())
     certificate_file.write_bytes(Bundle((certificate,), private_key).chain_pem)
     key_file.write_bytes(key_pem(private_key))
-    settings = {
-        "pebble": {
-            "listenAddress": f"127.0.0.1:{port}",
-            "managementListenAddress": "127.0.0.1:0",
-            "certificate": str(certificate_file),
-            "privateKey": str(key_file),
-            "httpPort": http_port,
-            "tlsPort": tls_port,
-            "ocspResponderURL": "",
-            "externalAccountBindingRequired": bool(accounts),
-            "externalAccountMACKeys": dict(accounts or {}),
-        }
-    }
+    settings = {"listenAddress": f"127.0.0.1:{port}", "managementListenAddress": "127.0.0.1:0"}
+    settings |= {"certificate": str(certificate_file), "privateKey": str(key_file), "ocspResponderURL": ""}
+    settings |= {"httpPort": http_port, "tlsPort": tls_port, "externalAccountMACKeys": dict(accounts or {})}
+    settings["externalAccountBindingRequired"] = bool(accounts)
     config_file, log_file = folder / "pebble.json", folder / "pebble.log"
-    config_file.write_text(json.dumps(settings))
+    config_file.write_text(json.dumps({"pebble": settings}))
     command = ["pebble", "-config", str(config_file)]
     if dns_port is not None:
         command += ["-dnsserver", f"127.0.0.1:{dns_port}"]
@@ -79,22 +66,17 @@ def running_pebble(
     with open(log_file, "wb") as log:
         process = subprocess.Popen(command, env=environment, stdout=log, stderr=log)
     pebble = Pebble(f"https://127.0.0.1:{port}/dir", certificate_file, log_file)
+    context = create_default_context(cafile=certificate_file)
+
+    def answers() -> bool:
+        assert process.poll() is None, pebble.log
+        with suppress(OSError), urllib.request.urlopen(pebble.url, context=context, timeout=2):
+            return True
+        return False
+
     try:
-        _wait(pebble, process)
+        wait_until(answers, "Pebble answers")
         yield pebble
     finally:
         process.terminate()
         process.wait(10)
-
-
-def _wait(pebble: Pebble, process: subprocess.Popen[bytes]) -> None:
-    context = create_default_context(cafile=pebble.ca_file)
-    deadline = time.monotonic() + SECONDS
-    while True:
-        try:
-            with urllib.request.urlopen(pebble.url, context=context, timeout=2):
-                return
-        except OSError:
-            assert process.poll() is None, pebble.log
-            assert time.monotonic() < deadline, pebble.log
-            time.sleep(0.02)

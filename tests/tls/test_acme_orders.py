@@ -1,26 +1,24 @@
 """One order at a time whatever fails, renewal when the authority suggests it (RFC 9773), profiles."""
 
 import datetime
-import sys
-import time
+import socket
 from email.utils import format_datetime
-from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
+from acme_cluster import BOX, Cluster, duty, made, now_ms
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
-
-sys.path.insert(0, str(Path(__file__).parent))
-
-from acme_cluster import BOX, Cluster, duty, now_ms
 from fake_authority import FakeAuthority, fake_authority
 
-from aspen.limits import ACME_RETRY_MIN_MS
-from aspen.tls.acme import CHALLENGE, renew_at_s
+from aspen.errors import CertificateError
+from aspen.identity import ClusterSecret, ClusterSecrets, fingerprint
+from aspen.limits import ACME_RETRY_MAX_MS, ACME_RETRY_MIN_MS
+from aspen.tls.acme import ACCOUNT, CHALLENGE, renew_at_s
 from aspen.tls.authority import certificate_id
-from aspen.tls.certificates import CERTIFICATE, Bundle, SharedCertificate, make_self_signed, opened
+from aspen.tls.certificates import CERTIFICATE, Box, Bundle, Certificates, SelfSigned, Shared, opened
 
 DAY_S = 86_400
 
@@ -32,8 +30,8 @@ async def authority(monkeypatch):
         yield running
 
 
-def served(cluster: Cluster) -> SharedCertificate:
-    return opened(BOX, cluster.values[CERTIFICATE])
+def served(cluster: Cluster):
+    return opened(BOX, cluster.get(CERTIFICATE))
 
 
 async def test_any_number_of_names(authority):
@@ -54,7 +52,7 @@ async def test_a_certificate_that_could_not_be_stored_is_not_ordered_again(autho
     await first.run(at_ms + ACME_RETRY_MIN_MS - 1, 0)
     next_leader = duty(cluster, authority, "a.example")
     await next_leader.run(at_ms + ACME_RETRY_MIN_MS - 1, 0)
-    assert CERTIFICATE not in cluster.values
+    assert cluster.get(CERTIFICATE) is None
     cluster.unstorable.clear()
     await next_leader.run(at_ms + ACME_RETRY_MIN_MS, 0)
     assert served(cluster).bundle.names == ("a.example",)
@@ -66,9 +64,7 @@ async def test_a_certificate_that_could_not_be_stored_is_not_ordered_again(autho
     assert len(authority.orders) == 2
 
 
-async def test_a_certificate_that_is_due_when_it_comes_is_not_ordered_all_the_time(
-    authority,
-):
+async def test_a_certificate_that_is_due_when_it_comes_is_not_ordered_all_the_time(authority):
     authority.life = datetime.timedelta(seconds=1)
     cluster, at_ms = Cluster(), now_ms() + 60_000
     leader = duty(cluster, authority, "a.example")
@@ -144,9 +140,7 @@ class Secondaries(Cluster):
         return [] if self.asked < 0 else ["ns2.example."]
 
 
-async def test_rfc8555_8_4_the_authority_is_told_when_all_name_servers_have_the_record(
-    authority, monkeypatch, capsys
-):
+async def test_rfc8555_8_4_it_waits_until_all_name_servers_have_the_record(authority, monkeypatch, capsys):
     monkeypatch.setattr("aspen.limits.ACME_DNS_MS", 1)
     cluster = Secondaries(authority, asked=3)
     await duty(cluster, authority, "a.example", acme_challenge="dns-01").run(now_ms(), 0)
@@ -155,9 +149,8 @@ async def test_rfc8555_8_4_the_authority_is_told_when_all_name_servers_have_the_
 
     authority.proved.clear()
     monkeypatch.setattr("aspen.limits.ACME_DNS_MAX_MS", 20)
-    await duty(Secondaries(authority, asked=9_999), authority, "a.example", acme_challenge="dns-01").run(
-        now_ms(), 0
-    )
+    cluster = Secondaries(authority, asked=9_999)
+    await duty(cluster, authority, "a.example", acme_challenge="dns-01").run(now_ms(), 0)
     assert "name servers lack the record for dns-01: ns2.example." in capsys.readouterr().out
     assert not authority.proved
 
@@ -173,15 +166,61 @@ async def test_profiles(authority, capsys):
     assert served(cluster).profile == "shortlived"
 
 
-async def test_what_the_first_version_stored_goes_on_being_used(authority):
-    key = ec.generate_private_key(ec.SECP256R1())
-    bundle = Bundle((make_self_signed(key, ["a.example"], time.time()),), key)
-    cluster = Cluster()
+async def test_what_the_first_version_stored_is_used_and_sealed_anew_while_the_cookie_is_changed(authority):
+    old, new = ClusterSecret("the cookie of old"), ClusterSecret("the cookie to come")
+    bundle, cluster, cookies = made(), Cluster(), ClusterSecrets(old)
+    box, account = Box(cookies), ACCOUNT + fingerprint(authority.url.encode())
     stored = msgspec.msgpack.encode((authority.url, bundle.chain_pem, bundle.key_pem))
-    cluster.values[CERTIFICATE] = BOX.seal(CERTIFICATE, stored)
-    await duty(cluster, authority, "a.example").run(now_ms(), 0)
-    assert served(cluster).bundle.chain == bundle.chain
+    cluster.put(CERTIFICATE, box.seal(CERTIFICATE, stored))
+    cluster.put(account, box.seal(account, b"the account's key"))
+    before, leader = cluster.under(""), duty(cluster, authority, box=box)
+    cookies.change(old, new)  # step 1: nothing to do
+    await leader.run(now_ms(), 0)
+    assert cluster.under("") == before
+    cookies.change(new, old)
+    await leader.run(now_ms(), 0)
+    cookies.change(new)  # step 3: the old one is gone, and nothing with it
+    assert opened(box, cluster.get(CERTIFICATE)).bundle.chain == bundle.chain
+    assert box.open(account, cluster.get(account)) == b"the account's key"
+    with pytest.raises(CertificateError):
+        box.open(CERTIFICATE, before[CERTIFICATE])
     assert authority.orders == []
+
+
+def test_what_is_sealed_opens_under_its_cookie_and_name_only_and_else_changes_nothing(tmp_path):
+    sealed, strangers = BOX.seal("a", b"secret"), Box(ClusterSecrets(ClusterSecret("another cookie")))
+    assert BOX.open("a", sealed) == b"secret"
+    assert sealed != BOX.seal("a", b"secret")
+    assert b"secret" not in sealed
+    flipped = bytes((sealed[0] ^ 1,)) + sealed[1:]
+    for value in (strangers.seal("a", b"secret"), BOX.seal("b", b"secret"), flipped, b"", sealed[:20]):
+        with pytest.raises(CertificateError, match="another cluster secret"):
+            BOX.open("a", value)
+
+    cluster = Cluster()
+    cluster.put(CERTIFICATE, strangers.seal(CERTIFICATE, b"x"))
+    certificates = Certificates(Shared(cluster, BOX, SelfSigned(tmp_path, ["localhost"])))
+    cluster.put(CERTIFICATE, BOX.seal(CERTIFICATE, b"not a certificate"))
+    assert not certificates.refresh()
+    assert certificates.bundle.names == ("localhost",)
+
+
+async def test_with_an_authority_that_is_not_there_the_wait_has_a_bound(capsys):
+    with socket.socket() as deaf:
+        deaf.bind(("127.0.0.1", 0))
+        absent = SimpleNamespace(url=f"https://127.0.0.1:{deaf.getsockname()[1]}/dir")
+        cluster, bundle, at_ms = Cluster(), made(), now_ms()
+        failing = duty(cluster, absent)
+        for expected in range(1, 12):
+            await failing.run(at_ms + expected * ACME_RETRY_MAX_MS, 0)
+            assert failing.failures == expected
+        assert "no certificate" in capsys.readouterr().out
+
+        stored = msgspec.msgpack.encode((absent.url, bundle.chain_pem, bundle.key_pem))
+        cluster.put(CERTIFICATE, BOX.seal(CERTIFICATE, stored))
+        await duty(cluster, absent).run(at_ms, 0)
+        assert "the authority suggests no time" in capsys.readouterr().out
+        assert served(cluster).bundle.chain == bundle.chain
 
 
 @pytest.mark.parametrize(
@@ -209,6 +248,5 @@ qzLQ2PPQxdTXREYEnKMjMCEwHwYDVR0jBBgwFoAUaYhba4dGQEHhs3uEe6CuLN4B
 yNQwCgYIKoZIzj0EAwIDRwAwRAIge09+S5TZAlw5tgtiVvuERV6cT4mfutXIlwTb
 +FYN/8oCIClDsqBklhB9KAelFiYt9+6FDj3z4KGVelYM5MdsO3pK
 -----END CERTIFICATE-----"""
-    assert certificate_id(x509.load_pem_x509_certificate(pem.encode())) == (
-        "aYhba4dGQEHhs3uEe6CuLN4ByNQ.AIdlQyE"
-    )
+    certificate = x509.load_pem_x509_certificate(pem.encode())
+    assert certificate_id(certificate) == "aYhba4dGQEHhs3uEe6CuLN4ByNQ.AIdlQyE"

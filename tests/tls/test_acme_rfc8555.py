@@ -1,217 +1,181 @@
-"""Certificates by ACME (RFC 8555), from Pebble, over settings in memory."""
+"""Certificates by ACME from Pebble: names proved over HTTP (RFC 8555 §8.3) and by TLS (RFC 8737)."""
 
-import sys
-import time
-from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
-from pathlib import Path
+import asyncio
+import socket
+import ssl
+from types import SimpleNamespace
 
-import msgspec
+import aiohttp
+import dns.message
+import dns.rcode
+import dns.rdatatype
+import dns.rrset
 import pytest
-from cryptography.hazmat.primitives.asymmetric import ec
-
-sys.path.insert(0, str(Path(__file__).parent))
-
 from acme_cluster import BOX, Cluster, duty, now_ms
-from pebble import Pebble, needs_pebble, running_pebble
+from pebble import needs_pebble, running_pebble
 
-from aspen.errors import CertificateError
 from aspen.http.acme_challenge import add_acme_challenge
-from aspen.http.server.listeners import HttpServer
-from aspen.identity import ClusterSecret, ClusterSecrets, fingerprint
-from aspen.limits import ACME_RETRY_MAX_MS, ACME_RETRY_MIN_MS
-from aspen.state.ports import Consistency
-from aspen.tls.acme import ACCOUNT, CHALLENGE
-from aspen.tls.certificates import (
-    CERTIFICATE,
-    Box,
-    Bundle,
-    Certificates,
-    SelfSigned,
-    Shared,
-    SharedCertificate,
-    make_self_signed,
-    opened,
-)
+from aspen.http.server.listeners import Https, HttpServer
+from aspen.limits import ACME_RETRY_MIN_MS
+from aspen.tls.acme import ACCOUNT, ALPN, CHALLENGE, AlpnAnswers, answer
+from aspen.tls.certificates import CERTIFICATE, Certificates, SelfSigned, Shared
+from aspen.tls.listener import client_hello
+
+ACCOUNT_KEY = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W"
 
 
-class Follower:
-    """Settings as a node has them that applies nothing until it is asked for a barrier."""
+class Names(asyncio.DatagramProtocol):
+    """A DNS server for which all names but `gone.example` lead here."""
 
-    def __init__(self, cluster: Cluster) -> None:
-        self.cluster = cluster
-        self.applied: dict[str, bytes] = {}
-        self.barriers = 0
+    def connection_made(self, transport: asyncio.DatagramTransport) -> None:  # type: ignore[override]
+        self.transport = transport
 
-    def get(self, name: str) -> bytes | None:
-        return self.applied.get(name)
-
-    async def barrier(self, _consistency: Consistency) -> None:
-        self.barriers += 1
-        self.applied = dict(self.cluster.values)
-
-
-Node = Callable[[Follower], Awaitable[int]]
-
-
-@pytest.fixture(autouse=True)
-def in_a_hurry(monkeypatch):
-    monkeypatch.setattr("aspen.limits.ACME_POLL_MS", 50)
+    def datagram_received(self, data: bytes, address: tuple[str, int]) -> None:
+        query = dns.message.from_wire(data)
+        (question,) = query.question
+        response = dns.message.make_response(query)
+        if question.name.to_text() == "gone.example.":
+            response.set_rcode(dns.rcode.NXDOMAIN)
+        elif question.rdtype == dns.rdatatype.A:
+            response.answer.append(dns.rrset.from_text(question.name, 60, "IN", "A", "127.0.0.1"))
+        self.transport.sendto(response.to_wire(), address)
 
 
 @pytest.fixture
-async def answering():
-    """Starts the HTTP listener of a node; its port."""
-    async with AsyncExitStack() as stack:
+async def names():
+    """Its port."""
+    transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(Names, ("127.0.0.1", 0))
+    yield transport.get_extra_info("sockname")[1]
+    transport.close()
 
-        async def start(follower: Follower) -> int:
-            server = HttpServer(listen=("127.0.0.1", 0))
-            add_acme_challenge(server.public, follower, follower)  # type: ignore[arg-type]  # enough
-            await server.start()
-            stack.push_async_callback(server.close)
-            return server.address[1]
 
-        yield start
+@pytest.fixture
+def cluster(monkeypatch):
+    monkeypatch.setattr("aspen.limits.ACME_POLL_MS", 50)
+    return Cluster()
+
+
+@pytest.fixture
+async def node(cluster, tmp_path):
+    """Another one than the leader: what it knows is old until it asks."""
+    member = cluster.follower()
+    certificates = Certificates(Shared(member, BOX, SelfSigned(tmp_path / "tls", ["localhost"])))
+    https = Https(("127.0.0.1", 0), certificates.context, AlpnAnswers(member, member).context)
+    http = HttpServer(listen=("127.0.0.1", 0), https=https)
+    add_acme_challenge(http.public, member, member)
+    await http.start()
+    yield SimpleNamespace(member=member, certificates=certificates, http=http)
+    await http.close()
 
 
 @needs_pebble
-async def test_8_3_the_leader_orders_and_another_node_answers(answering, tmp_path):
-    cluster = Cluster()
-    follower = Follower(cluster)
-    fallback = SelfSigned(tmp_path / "tls", ["localhost"])
-    certificates = Certificates(Shared(follower, BOX, fallback))
+async def test_the_leader_orders_and_another_node_answers(cluster, node, tmp_path):
+    certificates = node.certificates
     assert certificates.bundle.chain[0].issuer == certificates.bundle.chain[0].subject  # its own, for now
-    with running_pebble(tmp_path, await answering(follower)) as pebble:
+    with running_pebble(tmp_path, node.http.address[1]) as pebble:
         first = duty(cluster, pebble, letsencrypt_contact="ops@example.com")
         await first.run(now_ms(), 0)
         assert first.failures == 0, pebble.log
-        assert CERTIFICATE in cluster.values
-        assert any(name.startswith(CHALLENGE) for name in cluster.names_ever)
-        assert not any(name.startswith(CHALLENGE) for name in cluster.values)  # tidied up
-        assert follower.barriers >= 1  # it had not heard of the challenge
-        assert b"PRIVATE KEY" not in b"".join(cluster.values.values())
-        await follower.barrier(Consistency.CONSISTENT)
+        assert cluster.under(CHALLENGE) == {}  # tidied up
+        assert node.member.barriers >= 1  # it had not heard of the challenge
+        assert b"PRIVATE KEY" not in b"".join(cluster.under("").values())
         assert certificates.refresh()
-        assert certificates.bundle.names == ("localhost",)
-        assert "Pebble" in certificates.bundle.chain[0].issuer.rfc4514_string()
-
-        # Nothing is due: nothing happens. The next leader goes on with the same account.
-        stored = cluster.values[CERTIFICATE]
-        second = duty(cluster, pebble)
-        await second.run(now_ms(), 0)
-        assert cluster.values[CERTIFICATE] == stored
         bundle = certificates.bundle
-        late_ms = int((bundle.not_before_s + 0.7 * (bundle.not_after_s - bundle.not_before_s)) * 1_000)
-        await second.run(late_ms, 0)
-        assert second.failures == 0, pebble.log
-        assert cluster.values[CERTIFICATE] != stored
-        await follower.barrier(Consistency.CONSISTENT)
-        assert certificates.refresh()
-        accounts = [name for name in cluster.values if name.startswith(ACCOUNT)]
-        assert len(accounts) == 1
-        assert pebble.log.count("There are now 1 accounts in memory") == 1
+        assert bundle.names == ("localhost",)
+        assert "Pebble" in bundle.chain[0].issuer.rfc4514_string()
+
+        second = duty(cluster, pebble)  # the next leader goes on with the same account, when it is due
+        await second.run(now_ms(), 0)
+        assert not certificates.refresh()
+        await second.run(int((0.3 * bundle.not_before_s + 0.7 * bundle.not_after_s) * 1_000), 0)
+        assert (second.failures, certificates.refresh()) == (0, True), pebble.log
+        assert len(cluster.under(ACCOUNT)) == pebble.log.count("There are now 1 accounts in memory") == 1
+
+        elsewhere, at_ms = Cluster(), now_ms()  # a node of another cluster answers at the name
+        failing = duty(elsewhere, pebble)
+        wait_ms = ACME_RETRY_MIN_MS
+        for after_ms, failures in ((0, 1), (wait_ms - 1, 1), (wait_ms, 2), (2 * wait_ms, 2)):
+            await failing.run(at_ms + after_ms, 0)
+            assert failing.failures == failures
+            assert elsewhere.under(CERTIFICATE) == elsewhere.under(CHALLENGE) == {}
+
+
+async def test_a_challenge_nobody_set_is_not_found(cluster, node):
+    async def get(token: str) -> tuple[int, bytes]:
+        url = f"http://127.0.0.1:{node.http.address[1]}/.well-known/acme-challenge/{token}"
+        async with aiohttp.request("GET", url) as response:
+            return response.status, await response.read()
+
+    for token in ("t" * 43, "", "short", "%2e%2e%2f" * 10, "x" * 129):
+        assert (await get(token))[0] == 404
+        assert node.member.barriers == 1  # what can't be a token costs nothing
+    cluster.put(CHALLENGE + "t" * 43, b"answer")
+    assert await get("t" * 43) == (200, b"answer")
 
 
 @needs_pebble
-async def test_what_the_authority_finds_wrong_is_tried_again_later_and_later(answering, tmp_path):
-    cluster = Cluster()
-    nobody = Follower(Cluster())  # a node of another cluster answers at the name
-    with running_pebble(tmp_path, await answering(nobody)) as pebble:
-        failing = duty(cluster, pebble)
-        at_ms = now_ms()
-        await failing.run(at_ms, 0)
-        assert failing.failures == 1
-        assert CERTIFICATE not in cluster.values
-        assert not any(name.startswith(CHALLENGE) for name in cluster.values)
-        await failing.run(at_ms + ACME_RETRY_MIN_MS - 1, 0)
-        assert failing.failures == 1  # not yet
-        await failing.run(at_ms + ACME_RETRY_MIN_MS, 0)
-        assert failing.failures == 2
-        await failing.run(at_ms + 2 * ACME_RETRY_MIN_MS, 0)
-        assert failing.failures == 2
+async def test_tls_alpn_with_an_external_account(cluster, node, names, tmp_path, capsys):
+    port, good = node.http.https_address[1], [*(f"n{i}.example" for i in range(12)), "127.0.0.1"]
+    with running_pebble(tmp_path, dns_port=names, tls_port=port, accounts={"kid-1": ACCOUNT_KEY}) as pebble:
+        settings = {"acme_challenge": "tls-alpn-01"}
+        await duty(cluster, pebble, *good, **settings).run(now_ms(), 0)
+        assert "acme_eab_kid and acme_eab_hmac_key are needed" in capsys.readouterr().out
+
+        settings |= {"acme_eab_kid": "kid-1", "acme_eab_hmac_key": ACCOUNT_KEY}
+        await duty(cluster, pebble, *good, "gone.example", **settings).run(now_ms(), 0)
+        told = capsys.readouterr().out
+        assert "gone.example: " in told
+        assert "n1.example: " not in told
+        assert cluster.get(CERTIFICATE) is None
+
+        await duty(cluster.follower(), pebble, *good, **settings).run(now_ms(), 0)  # a new leader
+        assert node.certificates.refresh(), capsys.readouterr().out
+        assert set(node.certificates.bundle.names) == set(good)
 
 
-async def test_an_authority_that_is_not_there(tmp_path, capsys):
-    absent = Pebble("https://127.0.0.1:1/dir", tmp_path / "none.pem", tmp_path / "log")
-    (tmp_path / "none.pem").write_bytes(b"")
-    failing = duty(Cluster(), absent)
-    at_ms = now_ms()
-    for expected in range(1, 12):
-        await failing.run(at_ms, 0)
-        assert failing.failures == expected
-        at_ms += ACME_RETRY_MAX_MS
-    assert "no certificate" in capsys.readouterr().out
+async def test_only_an_authority_is_shown_the_answer(cluster, node):
+    async def shown(name: str, *alpn: str) -> tuple[str | None, bool]:
+        """The protocol that a client sees, and whether the node's own certificate."""
+        context = ssl.create_default_context()
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.set_alpn_protocols(alpn)
+        _, writer = await asyncio.open_connection(*node.http.https_address, ssl=context, server_hostname=name)
+        session = writer.get_extra_info("ssl_object")
+        writer.close()
+        own = ssl.PEM_cert_to_DER_cert(node.certificates.bundle.chain_pem.decode())
+        return session.selected_alpn_protocol(), session.getpeercert(binary_form=True) == own
+
+    await cluster.propose(answer("tls-alpn-01", "a.example", "token", "token.thumbprint"))
+    assert await shown("a.example", "http/1.1") == ("http/1.1", True)
+    assert await shown("a.example") == (None, True)
+    assert node.member.barriers == 0
+    assert await shown("a.example", ALPN) == (ALPN, False)
+    with pytest.raises(OSError):  # noqa: PT011  # asyncio loses the alert
+        await shown("b.example", ALPN)
 
 
-async def test_a_challenge_nobody_set_is_not_found(answering):
-    import aiohttp
-
-    follower = Follower(Cluster())
-    port = await answering(follower)
-    token = "t" * 43
-    async with aiohttp.ClientSession() as session:
-        base = f"http://127.0.0.1:{port}/.well-known/acme-challenge/"
-        async with session.get(base + token) as response:
-            assert response.status == 404
-        assert follower.barriers == 1
-        for bad in ("", "short", "%2e%2e%2f" * 10, "x" * 129):
-            async with session.get(base + bad) as response:
-                assert response.status == 404
-        assert follower.barriers == 1  # what can't be a token costs nothing
-        follower.cluster.values[CHALLENGE + token] = b"answer"
-        async with session.get(base + token) as response:
-            assert (response.status, await response.read()) == (200, b"answer")
-
-
-def test_what_is_sealed_opens_under_its_cookie_and_name_only():
-    sealed = BOX.seal("a", b"secret")
-    assert BOX.open("a", sealed) == b"secret"
-    assert sealed != BOX.seal("a", b"secret")
-    assert b"secret" not in sealed
-    flipped = bytes((sealed[0] ^ 1,)) + sealed[1:]
-    for box, name, value in (
-        (Box(ClusterSecrets(ClusterSecret("another cookie"))), "a", sealed),
-        (BOX, "b", sealed),
-        (BOX, "a", flipped),
-        (BOX, "a", b""),
-        (BOX, "a", sealed[:20]),
+async def test_a_hello_in_pieces_is_seen_whole_and_stays():
+    loop = asyncio.get_running_loop()
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        socket.create_connection(server.getsockname()) as client,
     ):
-        with pytest.raises(CertificateError, match="another cluster secret"):
-            box.open(name, value)
-
-
-def test_a_certificate_sealed_by_strangers_changes_nothing(tmp_path):
-    cluster = Cluster()
-    cluster.values[CERTIFICATE] = Box(ClusterSecrets(ClusterSecret("another cookie"))).seal(CERTIFICATE, b"x")
-    certificates = Certificates(Shared(cluster, BOX, SelfSigned(tmp_path, ["localhost"])))
-    assert certificates.bundle.names == ("localhost",)
-    cluster.values[CERTIFICATE] = BOX.seal(CERTIFICATE, b"not a certificate")
-    assert not certificates.refresh()
-    assert certificates.bundle.names == ("localhost",)
-
-
-async def test_while_the_cookie_is_changed_what_the_old_one_sealed_is_sealed_anew():
-    """The certificate is good for long: no authority is asked."""
-    private_key = ec.generate_private_key(ec.SECP256R1())
-    chain = make_self_signed(private_key, ["localhost"], time.time())
-    bundle = Bundle((chain,), private_key)
-    old, new = ClusterSecret("correct horse battery"), ClusterSecret("the cookie to come")
-    authority = Pebble("https://127.0.0.1:1/", Path("none.pem"), Path("none.log"))
-    account = ACCOUNT + fingerprint(authority.url.encode())
-    shared = SharedCertificate(authority.url, bundle.chain_pem, bundle.key_pem)
-    cluster, cookies = Cluster(), ClusterSecrets(old)
-    box = Box(cookies)
-    cluster.values[CERTIFICATE] = box.seal(CERTIFICATE, msgspec.msgpack.encode(shared))
-    cluster.values[account] = box.seal(account, b"the account's key")
-    before = dict(cluster.values)
-    acme = duty(cluster, authority, box=box)
-    cookies.change(old, new)  # step 1: nothing to do
-    await acme.run(int(time.time() * 1_000), 0)
-    assert cluster.values == before
-    cookies.change(new, old)  # step 2
-    await acme.run(int(time.time() * 1_000), 0)
-    cookies.change(new)  # step 3: the old one is gone, and nothing with it
-    assert opened(box, cluster.values[CERTIFICATE]) == shared
-    assert box.open(account, cluster.values[account]) == b"the account's key"
-    with pytest.raises(CertificateError):
-        box.open(CERTIFICATE, before[CERTIFICATE])
+        sock, _ = server.accept()
+        sock.setblocking(False)
+        hello = b"\x16\x03\x01\x08\x00" + bytes(2_048)
+        seen = asyncio.ensure_future(client_hello(sock))
+        for piece in (hello[:3], hello[3:1_000]):
+            client.sendall(piece)
+            for _ in range(5):
+                await asyncio.sleep(0)
+            assert not seen.done()
+        client.sendall(hello[1_000:])
+        assert await seen == hello
+        assert await loop.sock_recv(sock, 4_096) == hello
+        client.sendall(b"GET / HTTP/1.1")  # no TLS
+        assert await client_hello(sock) == b"GET /"
+        await loop.sock_recv(sock, 4_096)
+        client.sendall(hello[:1_000])
+        client.close()
+        assert await client_hello(sock) == hello[:1_000]
+        sock.close()
