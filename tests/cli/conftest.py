@@ -1,59 +1,63 @@
-from __future__ import annotations
-
-import importlib.util
 import os
+import shutil
+import socket
 import sys
-from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
+from types import SimpleNamespace
 
 import pytest
-from typer.testing import CliRunner, Result
+from typer.testing import CliRunner
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "state"))
-sys.path.insert(0, str(Path(__file__).parent))
-import one_node
+sys.path.extend(str(Path(__file__).parents[1] / folder) for folder in ("cli", "state", "e2e"))
+from fake_node import FakeNode
+from one_node import OneNode
 
-_spec = importlib.util.spec_from_file_location("fake_node", Path(__file__).with_name("fake_node.py"))
-assert _spec is not None
-assert _spec.loader is not None
-fake_node = importlib.util.module_from_spec(_spec)
-_spec.loader.exec_module(fake_node)
+from aspen.cli.main import app
 
 
 @pytest.fixture(scope="session")
-def _running_node() -> Iterator[Any]:
-    with fake_node.FakeNode() as running:
+def _running_node():
+    with FakeNode() as running:
         yield running
 
 
 @pytest.fixture
-def node(_running_node: Any) -> Any:
+def node(_running_node):
     """A node's HTTP interface, empty and in good health."""
     _running_node.reset()
     return _running_node
 
 
 @pytest.fixture
-def one(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
-    with one_node.OneNode() as running:
+def one(monkeypatch):
+    with OneNode() as running:
         monkeypatch.setenv("ASPEN_ADDR", running.url)
         yield running
 
 
-@pytest.fixture(autouse=True)
-def _clean_environment(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in list(os.environ):
-        if name.startswith("ASPEN_"):
-            monkeypatch.delenv(name)
+@pytest.fixture
+def closed():
+    """An address where nobody answers, and nobody will for the while."""
+    with socket.socket() as taken:
+        taken.bind(("127.0.0.1", 0))  # bound, and never listening
+        yield f"127.0.0.1:{taken.getsockname()[1]}"
 
 
 @pytest.fixture
-def aspen() -> Callable[..., Result]:
+def fill_disk(monkeypatch):
+    """Makes every disk seem this many percent full."""
+    usage = SimpleNamespace(total=100, used=0, free=100)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    return lambda percent: vars(usage).update(used=percent, free=100 - percent)
+
+
+@pytest.fixture(autouse=True)
+def _clean_environment(monkeypatch):
+    for name in [name for name in os.environ if name.startswith("ASPEN_")]:
+        monkeypatch.delenv(name)
+
+
+@pytest.fixture
+def aspen():
     """Run `aspen` with these arguments, in this process."""
-    from aspen.cli.main import app
-
-    def run(*arguments: str, stdin: bytes | None = None) -> Result:
-        return CliRunner().invoke(app, list(arguments), input=stdin, prog_name="aspen")
-
-    return run
+    return lambda *arguments, stdin=None: CliRunner().invoke(app, arguments, input=stdin, prog_name="aspen")

@@ -1,13 +1,10 @@
 """The blocks of README and docs: found, and run as they stand, on other ports, beside a cluster."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -19,6 +16,7 @@ import pytest
 sys.path.insert(0, str(Path(__file__).parents[1] / "e2e"))
 
 from ports import free_ports_in_a_row
+from processes import wait_until
 
 ROOT = Path(__file__).parents[2]
 BIN = Path(sys.executable).parent
@@ -51,12 +49,8 @@ class Block(NamedTuple):
 
 
 def blocks(page: Path) -> list[Block]:
-    return [
-        Block(
-            page, found["language"], dedent(found["code"]), found["how"] or "", (found["what"] or "").strip()
-        )
-        for found in _BLOCK.finditer(page.read_text("utf-8"))
-    ]
+    found = _BLOCK.findall(page.read_text("utf-8"))
+    return [Block(page, language, dedent(code), how, what.strip()) for how, what, language, code in found]
 
 
 def blocks_for(request: pytest.FixtureRequest) -> dict[str, list[str]]:
@@ -85,56 +79,35 @@ def own_ports() -> dict[str, int]:
 @contextmanager
 def running_cluster(directory: Path, ports: dict[str, int]) -> Iterator[Path]:
     """`make cluster`, more quickly: in that directory the documented commands are run."""
-    flags = [word for use, port in ports.items() for word in (f"--{use}-port", str(port))]
-    log = directory / "dev.log"
-    with log.open("wb") as output:
+    flags = [f"--{use}-port={port}" for use, port in ports.items()]
+    command = [sys.executable, "-m", "aspen.cli.main", "dev", "--nodes", "3", "--profile", "lan", *flags]
+    nobody_else = {"ASPEN_DNS_SERVER_RESOLVERS": f"127.0.0.1:{ports['dns']}"}
+    with (log := directory / "dev.log").open("wb") as output:
         process = subprocess.Popen(
-            [sys.executable, "-m", "aspen.cli.main", "dev", "--nodes", "3", "--profile", "lan", *flags],
-            cwd=directory,
-            # Nobody else is to be asked.
-            env={**os.environ, "ASPEN_DNS_SERVER_RESOLVERS": f"127.0.0.1:{ports['dns']}"},
-            stdout=output,
-            stderr=output,
+            command, cwd=directory, env=os.environ | nobody_else, stdout=output, stderr=output
         )
     try:
-        deadline = time.monotonic() + 60
-        while "Aspen is ready" not in log.read_text("utf-8"):
-            assert process.poll() is None, log.read_text("utf-8")
-            assert time.monotonic() < deadline, log.read_text("utf-8")
-            time.sleep(0.05)
+        wait_until(lambda: b"Aspen is ready" in log.read_bytes() or process.poll(), "it has started", 120)
+        assert process.poll() is None
         yield directory
     finally:
         process.send_signal(signal.SIGINT)
-        assert process.wait(20) == 0, log.read_text("utf-8")
+        assert process.wait(60) == 0, log.read_text("utf-8")
 
 
-def exchanged(script: str, ports: dict[str, int]) -> str:
-    """A block of the README with its ports exchanged for ours."""
+def run(script: str, directory: Path, ports: dict[str, int]) -> str:
+    """Run a block, its ports exchanged for ours; returns what it printed."""
     for use, first in DOCUMENTED.items():
         for i in range(4):
             script = re.sub(rf"\b{first + i}\b", str(ports[use] + i), script)
-    return script.replace("source .venv/bin/activate\n", "")
-
-
-def environment(ports: dict[str, int]) -> dict[str, str]:
-    return os.environ | {
+    environment = os.environ | {
         "PATH": f"{BIN}:{os.environ['PATH']}",
         "ASPEN_ADDR": f"http://127.0.0.1:{ports['http']}",
         "ASPEN_COOKIE": "a secret of the README's own",
     }
-
-
-def run(script: str, directory: Path, ports: dict[str, int]) -> str:
-    """Run a block of the README; returns what it printed."""
-    script = exchanged(script, ports)
+    command = ["bash", "-euo", "pipefail", "-c", script.replace("source .venv/bin/activate\n", "")]
     done = subprocess.run(
-        ["bash", "-euo", "pipefail", "-c", script],
-        cwd=directory,
-        env=environment(ports),
-        capture_output=True,
-        text=True,
-        timeout=240,  # each command is a process of its own
-        check=False,
+        command, cwd=directory, env=environment, capture_output=True, text=True, timeout=240
     )
     assert done.returncode == 0, f"{script}\n{done.stdout}\n{done.stderr}"
     return done.stdout

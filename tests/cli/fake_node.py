@@ -13,10 +13,41 @@ from typing import Any
 from urllib.parse import quote, unquote_to_bytes
 
 from aiohttp import web
+from aiohttp.test_utils import TestServer
+
+
+def _problem(status: int, error: str, reason: str, **more: object) -> web.Response:
+    return web.json_response({"error": error, "reason": reason, **more}, status=status)
 
 
 class FakeNode:
-    def __init__(self) -> None:
+    def __enter__(self) -> FakeNode:
+        self.reset()
+        app = web.Application(middlewares=[self._common])
+        app.router.add_get("/v1/kv", self._scan)
+        app.router.add_route("*", "/v1/kv/{key:.*}", self._key)
+        app.router.add_route("*", "/pkarr/{key}", self._packet)
+        app.router.add_get("/v1/cluster/status", self._status)
+        app.router.add_post("/v1/cluster/{action}", self._change)
+        app.router.add_get("/readyz", self._ready)
+        app.router.add_get("/v1/zones", self._list_zones)
+        app.router.add_get("/v1/zones/{zone}/records", self._list_records)
+        app.router.add_get("/v1/tsig-keys", self._tsig_keys)
+        app.router.add_route("*", "/v1/tsig-keys/{name}", self._tsig_key)
+        self._server, self._loop = TestServer(app), asyncio.new_event_loop()
+        self._loop.run_until_complete(self._server.start_server())
+        self.url = f"http://127.0.0.1:{self._server.port}"
+        self._thread = threading.Thread(target=self._loop.run_forever)
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join()
+        self._loop.run_until_complete(self._server.close())
+        self._loop.close()
+
+    def reset(self) -> None:
         self.kv: dict[bytes, bytes] = {}
         self.packets: dict[str, bytes] = {}
         self.tsig: dict[str, tuple[str, str]] = {}
@@ -37,79 +68,21 @@ class FakeNode:
         self.silent: set[int] = set()
         """Members that it doesn't hear."""
         self.check: dict[str, Any] = {}
-        self.url = ""
-        self._loop = asyncio.new_event_loop()
-        self._started = threading.Event()
-        self._ended = asyncio.Event()
-        self._thread = threading.Thread(target=self._serve)
-
-    def __enter__(self) -> FakeNode:
-        self._thread.start()
-        assert self._started.wait(10)
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._loop.call_soon_threadsafe(self._ended.set)
-        self._thread.join(10)
-
-    def reset(self) -> None:
-        self.kv.clear()
-        self.tsig.clear()
-        self.zones.clear()
-        self.packets.clear()
-        self.requests.clear()
-        self.changes.clear()
-        self.refusals.clear()
-        self.leader_id = 1
-        self.silent.clear()
-        self.revision, self.token, self.problem, self.page_size = 0, None, None, 1_000
-        self.latest_us, self.drops_older = 0, False
-
-    def _serve(self) -> None:
-        async def main() -> None:
-            app = web.Application(middlewares=[self._common])
-            app.router.add_get("/v1/kv", self._scan)
-            app.router.add_route("*", "/v1/kv/{key:.*}", self._key)
-            app.router.add_route("*", "/pkarr/{key}", self._packet)
-            app.router.add_get("/v1/cluster/status", self._status)
-            app.router.add_post("/v1/cluster/{action}", self._change)
-            app.router.add_get("/readyz", self._ready)
-            app.router.add_get("/v1/zones", self._list_zones)
-            app.router.add_get("/v1/zones/{zone}/records", self._list_records)
-            app.router.add_get("/v1/tsig-keys", self._tsig_keys)
-            app.router.add_route("*", "/v1/tsig-keys/{name}", self._tsig_key)
-            runner = web.AppRunner(app)
-            await runner.setup()
-            site = web.TCPSite(runner, "127.0.0.1", 0)
-            await site.start()
-            host, port = runner.addresses[0][:2]
-            self.url = f"http://{host}:{port}"
-            self._started.set()
-            await self._ended.wait()
-            await runner.cleanup()
-
-        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
-            runner.run(main())
 
     @web.middleware
     async def _common(self, request: web.Request, handler: Any) -> web.StreamResponse:
         self.requests.append(request)
         if self.token is not None and request.headers.get("Authorization") != f"Bearer {self.token}":
-            return web.json_response(
-                {"error": "unauthorized", "reason": "a bearer token is required"}, status=401
-            )
+            return _problem(401, "unauthorized", "a bearer token is required")
         if self.problem is not None and request.path != "/v1/cluster/status":
             status, body = self.problem
             if status == 0:
-                assert request.transport is not None
                 request.transport.close()
                 return web.Response()
-            return (
-                web.json_response(body, status=status)
-                if isinstance(body, dict)
-                else web.Response(text=body, status=status)
-            )
-        return await handler(request)  # type: ignore[no-any-return]
+            if isinstance(body, dict):
+                return web.json_response(body, status=status)
+            return web.Response(text=body, status=status)
+        return await handler(request)
 
     async def _key(self, request: web.Request) -> web.StreamResponse:
         key = unquote_to_bytes(request.raw_path.split("?")[0].removeprefix("/v1/kv/"))
@@ -121,23 +94,17 @@ class FakeNode:
             changed = int(self.kv.pop(key, None) is not None)
             return web.json_response({"revision": self.revision, "changed": changed})
         if key not in self.kv:
-            return web.json_response({"error": "not_found", "reason": "no such key"}, status=404)
+            return _problem(404, "not_found", "no such key")
         return web.json_response(self._entry(key))
 
     def _entry(self, key: bytes) -> dict[str, Any]:
-        return {
-            "key": base64.b64encode(key).decode(),
-            "value": base64.b64encode(self.kv[key]).decode(),
-            "create_revision": 1,
-            "mod_revision": self.revision,
-            "version": 1,
-        }
+        texts = {"key": base64.b64encode(key).decode(), "value": base64.b64encode(self.kv[key]).decode()}
+        return {**texts, "create_revision": 1, "mod_revision": self.revision, "version": 1}
 
     async def _scan(self, request: web.Request) -> web.StreamResponse:
         query = dict(pair.split("=") for pair in request.rel_url.raw_query_string.split("&"))
-        query |= (
-            json.loads(base64.b64decode(query["cursor"].replace("%3D", "="))) if "cursor" in query else {}
-        )
+        if "cursor" in query:
+            query |= json.loads(base64.b64decode(query["cursor"].replace("%3D", "=")))
         prefix, after = (unquote_to_bytes(query.get(name, "")) for name in ("prefix", "after"))
         limit = min(int(query.get("limit", self.page_size)), self.page_size)
         keys = sorted(key for key in self.kv if key.startswith(prefix) and key > after)
@@ -156,14 +123,13 @@ class FakeNode:
                 if self.drops_older:
                     return web.Response(status=204)
                 stored_us = int.from_bytes(stored[64:72], "big")
-                problem = {"error": "older", "reason": "a more recent one", "stored_timestamp_us": stored_us}
-                return web.json_response(problem, status=409)
+                return _problem(409, "older", "a more recent one", stored_timestamp_us=stored_us)
             if self.latest_us and int.from_bytes(payload[64:72], "big") > self.latest_us:
-                return web.json_response({"error": "timestamp", "reason": "far ahead"}, status=400)
+                return _problem(400, "timestamp", "far ahead")
             self.packets[key] = payload
             return web.Response(status=204)
         if key not in self.packets:
-            return web.json_response({"error": "not_found", "reason": "no packet"}, status=404)
+            return _problem(404, "not_found", "no packet")
         return web.Response(body=self.packets[key])
 
     def _page(self, request: web.Request) -> tuple[list[str], bool]:
@@ -189,11 +155,11 @@ class FakeNode:
         name = request.match_info["name"] + "."
         if request.method == "DELETE":
             if self.tsig.pop(name, None) is None:
-                return web.json_response({"error": "not_found", "reason": "there is no such key"}, status=404)
+                return _problem(404, "not_found", "there is no such key")
             return web.json_response({"name": name})
         wanted = await request.json()
         if name in self.tsig and request.query.get("replace") != "true":
-            return web.json_response({"error": "key_exists", "reason": "there is one"}, status=409)
+            return _problem(409, "key_exists", "there is one")
         made_up = {} if "secret" in wanted else {"secret": "bWFkZSB1cA=="}
         self.tsig[name] = (wanted["algorithm"], wanted.get("secret", "bWFkZSB1cA=="))
         return web.json_response({"name": name, "algorithm": wanted["algorithm"], **made_up}, status=201)
@@ -207,7 +173,7 @@ class FakeNode:
         self.changes.append((action, await request.json()))
         if self.refusals:
             self.leader_id = 2
-            return web.json_response({"error": "failed", "reason": self.refusals.pop(0)}, status=409)
+            return _problem(409, "failed", self.refusals.pop(0))
         if action == "snapshot":
             return web.json_response({"node_id": 2, "applied_index": 40, "first_index": 39})
         return web.json_response(self.check if action == "check" else STATUS)
@@ -217,14 +183,8 @@ class FakeNode:
 
 
 MEMBERS = [
-    {
-        "node_id": n,
-        "endpoint_id": "y" * 52,
-        "role": "voter",
-        "addresses": [f"192.0.2.{n}:7300"],
-        "name": f"db-{n}",
-        "version": f"0.{n}",
-    }
+    {"node_id": n, "endpoint_id": "y" * 52, "role": "voter", "addresses": [f"192.0.2.{n}:7300"]}
+    | {"name": f"db-{n}", "version": f"0.{n}"}
     for n in (1, 2, 3)
 ]
 STATUS = {

@@ -1,45 +1,55 @@
-"""Each build has a version of its own."""
+"""Each build has a version of its own, and installs of the package repeat."""
 
+import re
 import shutil
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
+from documented import ROOT
 
 from aspen import build
 
-pytestmark = pytest.mark.skipif(shutil.which("git") is None, reason="no git")
 
+@pytest.mark.skipif(shutil.which("git") is None, reason="no git")
+def test_a_version_has_the_commits_since_the_release_and_the_commit(tmp_path):
+    def git(words: str) -> str:
+        command = ["git", "-c", "user.name=a", "-c", "user.email=a@example.org", *words.split()]
+        return subprocess.check_output(command, cwd=tmp_path, text=True).strip()
 
-def git(folder: Path, *words: str) -> str:
-    author = ["-c", "user.name=a", "-c", "user.email=a@example.org"]
-    command = ["git", "-C", str(folder), *author, *words]
-    return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
+    def version_of(checkout: Path, **environment: str) -> str:
+        """What hatchling gets."""
+        (script := checkout / "aspen" / "build.py").parent.mkdir(exist_ok=True)
+        script.write_text(Path(build.__file__).read_text().replace(f"= {build.RELEASE_COMMITS}", "= 1"))
+        (checkout / "pyproject.toml").touch()
+        environment["PATH"] = "/usr/local/bin:/usr/bin:/bin"
+        return subprocess.check_output([sys.executable, script], text=True, env=environment).strip()
 
-
-def version_of(checkout: Path, **environment: str) -> str:
-    """What hatchling gets."""
-    command = [sys.executable, str(checkout / "aspen" / "build.py")]
-    given = {"PATH": "/usr/local/bin:/usr/bin:/bin", **environment}
-    return subprocess.run(command, capture_output=True, text=True, check=True, env=given).stdout.strip()
-
-
-def test_commits_since_the_release_and_the_commit(tmp_path):
-    (tmp_path / "aspen").mkdir()
-    text = Path(build.__file__).read_text().replace(f"= {build.RELEASE_COMMITS}", "= 1")
-    (tmp_path / "aspen" / "build.py").write_text(text)
-    (tmp_path / "pyproject.toml").touch()
     assert version_of(tmp_path) == f"{build.RELEASE}+unknown"
     assert version_of(tmp_path, ASPEN_BUILD_VERSION="0.1.0.post7") == "0.1.0.post7"
-    git(tmp_path, "init", "--quiet")
-    seen = []
-    for _ in range(3):
-        git(tmp_path, "commit", "--quiet", "--allow-empty", "--message", "change")
-        commit = git(tmp_path, "rev-parse", "--short", "HEAD")
-        seen.append(version_of(tmp_path).replace(commit, "COMMIT"))
-    assert seen == [build.RELEASE, f"{build.RELEASE}.post1+gCOMMIT", f"{build.RELEASE}.post2+gCOMMIT"]
-    git(tmp_path, "clone", "--quiet", "--depth", "1", f"file://{tmp_path}", str(tmp_path / "shallow"))
-    shutil.copytree(tmp_path / "aspen", tmp_path / "shallow" / "aspen")
-    (tmp_path / "shallow" / "pyproject.toml").touch()
+    git("init --quiet")
+    for suffix in ("", ".post1+g{}", ".post2+g{}"):
+        git("commit --quiet --allow-empty --message change")
+        commit = git("rev-parse --short HEAD")
+        assert version_of(tmp_path) == build.RELEASE + suffix.format(commit)
+    git(f"clone --quiet --depth 1 file://{tmp_path} shallow")
     assert version_of(tmp_path / "shallow") == f"{build.RELEASE}+g{commit}"
+
+
+def test_every_dependency_is_pinned_and_its_lowest_version_is_tried():
+    def pinned(file: str) -> dict[str, str]:
+        return dict(re.findall(r"^([\w.-]+)==(\S+)", (ROOT / file).read_text().lower(), re.MULTILINE))
+
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))
+    needed, extras = settings["project"]["dependencies"], settings["project"]["optional-dependencies"]
+    for requirement in needed + extras["test"] + settings["build-system"]["requires"]:
+        assert re.match(r"[\w.-]+", requirement)[0].lower() in pinned("constraints.txt")
+    for requirement in needed + extras["acme"]:
+        name, lowest = re.match(r"([a-z0-9-]+)>=([0-9.]+)", requirement).groups()
+        assert f"{pinned('constraints-lowest.txt')[name]}.".startswith(f"{lowest}."), requirement
+
+
+def test_modules_stay_small():
+    assert [file for file in (ROOT / "aspen").rglob("*.py") if file.read_bytes().count(b"\n") > 800] == []

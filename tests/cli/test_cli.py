@@ -1,101 +1,145 @@
-"""The commands, against a stand-in for a node: results, JSON, exit codes."""
+"""What all commands share, against a stand-in for a node: results, JSON, exit codes, addresses, help."""
 
+import errno
 import json
 import os
+import shlex
+import socket
 import stat
 import subprocess
 import sys
-from collections.abc import Callable
+from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
-from typer.testing import Result
 
-from aspen.cli.common import Exit
+from aspen.cli import main
+from aspen.cli.common import Nodes
 from aspen.config import DEFAULT_ORIGIN
 from aspen.identity import Identity
 from aspen.pkarr.core.packet import SignedPacket
 
-Aspen = Callable[..., Result]
-COMMANDS = (
-    "node run", "dev", "cluster status", "cluster init", "cluster add-learner", "cluster promote",
-    "cluster remove", "cluster change-membership", "cluster transfer-leader", "cluster snapshot",
-    "cluster check", "kv get", "kv put", "kv delete", "kv scan",
-    "pkarr keygen", "pkarr show", "pkarr publish", "pkarr resolve", "config check",
-)  # fmt: skip
+KEY = Identity.from_seed(b"\3" * 32).z32
+NO_TEXT = "a\udcffb"
+"""As Python has an argument with the octet 255 in it."""
 
 
-def test_kv_as_a_person_uses_it(aspen, node):
-    put = aspen("kv", "put", "greeting", "hello", "--addr", node.url)
-    assert (put.exit_code, put.stdout) == (0, "stored at revision 1\n")
-    assert aspen("kv", "get", "greeting", "--addr", node.url).stdout == "hello\n"
-    table = aspen("kv", "scan", "--prefix", "g", "--addr", node.url).stdout
-    assert "greeting" in table
-    assert "hello" in table
-    assert aspen("kv", "delete", "greeting", "--addr", node.url).exit_code == 0
-    assert aspen("kv", "get", "greeting", "--addr", node.url).exit_code == 3
-    assert aspen("kv", "delete", "greeting", "--addr", node.url).exit_code == 3
-
-
-def test_kv_as_a_program_uses_it(aspen, node, monkeypatch):
+@pytest.fixture(autouse=True)
+def _beside_the_node(node, tmp_path, monkeypatch):
     monkeypatch.setenv("ASPEN_ADDR", node.url)
-    assert json.loads(aspen("kv", "put", "k", "v", "--json").stdout)["revision"] == 1
-    got = json.loads(aspen("kv", "get", "k", "--json").stdout)
-    assert (got["key"], got["value"], got["value_base64"]) == ("k", "v", "dg==")
-    scanned = json.loads(aspen("kv", "scan", "--json").stdout)
-    assert [entry["key"] for entry in scanned["entries"]] == ["k"]
-    assert scanned["more"] is False
-    missing = aspen("kv", "get", "absent", "--json")
-    assert (missing.exit_code, missing.stdout) == (3, "")
-    assert json.loads(missing.stderr)["error"] == "not_found"
+    monkeypatch.chdir(tmp_path)
 
 
-def test_kv_carries_any_bytes(aspen, node, tmp_path):
+@pytest.fixture
+def run(aspen):
+    """Type a line, which must end with this exit code. What it printed: results, or else the complaint."""
+
+    def typed(line: str, code: int = 0):
+        done = aspen(*shlex.split(line))
+        assert done.exit_code == code, f"{line}: {done.output}"
+        assert not isinstance(done.exception, Exception), done.exception
+        said = done.stderr if code else done.stdout
+        return json.loads(said) if "--json" in line else said
+
+    return typed
+
+
+# --- results ----------------------------------------------------------------------------------
+
+
+def test_kv_as_people_and_programs_use_it(run, aspen):
+    assert run("kv put greeting hello") == "stored at revision 1\n"
+    assert run("kv get greeting") == "hello\n"
+    assert {"greeting", "hello"} <= set(run("kv scan --prefix g").split())
+    assert run("kv put greeting v --json")["revision"] == 2
+    got = run("kv get greeting --json")
+    assert (got["key"], got["value"], got["value_base64"]) == ("greeting", "v", "dg==")
+    run("kv delete greeting")
+    run("kv delete greeting", 3)
+    run("kv get greeting", 3)
+    assert run("kv get greeting --json", 3)["error"] == "not_found"
+    assert aspen("kv", "get", "greeting", "--json").stdout == ""
+
+
+def test_kv_carries_any_bytes_and_they_cannot_drive_the_terminal(run, aspen):
     data = bytes(range(256))
-    assert aspen("kv", "put", "bin", "-", "--addr", node.url, stdin=data).exit_code == 0
-    assert aspen("kv", "get", "bin", "-o", "-", "--addr", node.url).stdout_bytes == data
-    file = tmp_path / "value"
-    assert aspen("kv", "get", "bin", "-o", str(file), "--addr", node.url).exit_code == 0
-    assert file.read_bytes() == data
-    got = json.loads(aspen("kv", "get", "bin", "--json", "--addr", node.url).stdout)
-    assert got["value"] is None
-    assert aspen("kv", "scan", "--addr", node.url).exit_code == 0
+    assert aspen("kv", "put", "bin", "-", stdin=data).exit_code == 0
+    run("kv get bin -o value")
+    assert aspen("kv", "get", "bin", "-o", "-").stdout_bytes == Path("value").read_bytes() == data
+    assert run("kv get bin --json")["value"] is None
+    run("kv put k '\x1b]0;title\x07 [bold]x[/bold]'")
+    assert "\x1b" not in run("kv scan")
+    assert "[bold]x[/bold]" in run("kv scan k")
 
 
 @pytest.mark.parametrize("key", ["a/b c?d#e&f=g%2Fh+i", "..", ".", "ключ", "\udcff\udc80"])
-def test_kv_keys_of_every_kind(key, aspen, node):
-    assert aspen("kv", "put", "--addr", node.url, "--", key, "v").exit_code == 0
+def test_kv_keys_of_every_kind(key, run, node):
+    run(f"kv put -- '{key}' v")
     assert list(node.kv) == [os.fsencode(key)]
-    assert aspen("kv", "get", "--addr", node.url, "--", key).stdout == "v\n"
-    assert aspen("kv", "scan", "--prefix", key, "--addr", node.url).exit_code == 0
+    assert run(f"kv get -- '{key}'") == "v\n"
+    run(f"kv scan --prefix '{key}'")
 
 
-def test_a_scan_goes_on_until_there_is_no_more(aspen, node):
-    node.kv.update({b"k%d" % n: b"v" for n in range(5)})
+def test_a_scan_goes_on_until_there_is_no_more(run, node):
+    node.kv.update(dict.fromkeys([b"a1", b"a2", b"b", b"c", b"d"], b""))
     node.page_size = 2
-    first = json.loads(aspen("kv", "scan", "--json", "--addr", node.url).stdout)
-    assert (len(first["entries"]), first["more"]) == (2, True)
-    assert "There are more" in aspen("kv", "scan", "--addr", node.url).stdout
-    every = json.loads(aspen("kv", "scan", "--all", "--json", "--addr", node.url).stdout)
-    assert [entry["key"] for entry in every["entries"]] == ["k0", "k1", "k2", "k3", "k4"]
-    rest = json.loads(aspen("kv", "scan", "--after", "k3", "--json", "--addr", node.url).stdout)
-    assert [entry["key"] for entry in rest["entries"]] == ["k4"]
+    for words, keys, more in (
+        ("scan", "a1 a2", True),
+        ("scan --all", "a1 a2 b c d", False),
+        ("scan --after c", "d", False),
+        *((words, "a1 a2", False) for words in ("scan a", "scan --prefix a", "ls a")),
+    ):
+        told = run(f"kv {words} --json")
+        assert ([entry["key"] for entry in told["entries"]], told["more"]) == (keys.split(), more), words
+    assert "There are more" in run("kv scan")
 
 
-def test_stored_data_cannot_drive_the_terminal(aspen, node):
-    node.kv[b"k"] = b"\x1b]0;title\x07 [bold]x[/bold]"
-    shown = aspen("kv", "scan", "--addr", node.url).stdout
-    assert "\x1b" not in shown
-    assert "[bold]x[/bold]" in shown
-
-
-def test_cluster_status(aspen, node):
-    text = aspen("cluster", "status", "--addr", node.url).stdout
+def test_cluster_status(run):
+    text = run("cluster status")
     assert "leader is node 1" in text
     assert "voter, leader" in text
     rows = {row[0]: row[1:] for line in text.splitlines() if len(row := line.split()) > 4}
     assert rows["2"] == ["voter", "y" * 52, "192.0.2.2:7300", "heard", "db-2", "0.2"]  # new columns go last
-    answer = json.loads(aspen("cluster", "status", "--json", "--addr", node.url).stdout)
-    assert {"node_id", "leader_id", "term", "commit_index", "applied_index", "members"} <= answer.keys()
+    told = run("cluster status --json")
+    assert {"node_id", "leader_id", "term", "commit_index", "applied_index", "members"} <= told.keys()
+
+
+def test_publish_and_resolve(run, aspen, node):
+    record = '_iroh TXT "relay=https://relay.example./"'
+    published = aspen("pkarr", "publish", "--key", "alice.key", record)
+    assert published.exit_code == 0
+    assert "alice.key" in published.stderr
+    alice = Identity.load(Path("alice.key"))
+    assert stat.S_IMODE(os.stat("alice.key").st_mode) == 0o600
+    assert f"dig @127.0.0.1 -p 5353 _iroh.{alice.z32}.example.test TXT" in published.stdout
+    SignedPacket.parse(alice.endpoint_id, node.packets[alice.z32])
+    assert run(f"pkarr publish --key alice.key '{record}' --json")["public_key"] == alice.z32
+    shown = run(f"pkarr resolve {alice.z32}")
+    assert "relay=https://relay.example./" in shown
+    assert "verified" in shown
+    assert "\\t" not in shown
+    assert len(run(f"pkarr resolve {alice.z32} --json")["records"]) == 1
+    assert run("pkarr show alice.key") == f"{alice.z32}\n"
+    run("pkarr resolve short", 2)
+    run(f"pkarr resolve {KEY}", 3)
+    node.packets[KEY] = bytes(100)  # a forgery
+    assert aspen("pkarr", "resolve", KEY).exit_code != 0
+
+
+def test_keys_and_packets_in_files(run):
+    run("pkarr publish --key k.key 'this is no record'", 2)
+    run("pkarr show k.key", 2)  # it has made none
+    made = run("pkarr keygen k.key --json")["public_key"]
+    run("pkarr keygen k.key", 1)
+    key = Identity.load(Path("k.key"))
+    assert key.z32 == made
+    assert "--data-binary @packet" in run("pkarr publish --key k.key '@ A 192.0.2.1' --out packet")
+    told = run("pkarr publish --key k.key '@ 60 IN A 192.0.2.1' --out packet --json")
+    assert told["dig"] == f"dig @127.0.0.1 -p 5300 {made}.{DEFAULT_ORIGIN} A"
+    SignedPacket.parse(key.endpoint_id, Path("packet").read_bytes())
+
+
+# --- nodes that fail --------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -114,208 +158,161 @@ def test_cluster_status(aspen, node):
         (301, "", 1, 1),
     ],
 )
-def test_exit_codes_say_what_became_of_it(status, body, read_code, write_code, aspen, node):
+def test_exit_codes_say_what_became_of_it(status, body, read_code, write_code, run, node):
     node.problem = (status, body)
-    read = aspen("kv", "get", "k", "--addr", node.url)
-    write = aspen("kv", "put", "k", "v", "--addr", node.url)
-    assert (read.exit_code, write.exit_code) == (read_code, write_code)
-    assert read.stderr.startswith("aspen: ")
-    assert "Traceback" not in read.stderr + write.stderr
+    assert run("kv get k", read_code).startswith("aspen: ")
+    assert "Traceback" not in run("kv put k v", write_code)
 
 
-def test_nobody_answers(aspen):
-    result = aspen("kv", "put", "k", "v", "--addr", "127.0.0.1:1")
-    assert result.exit_code == 4
-    assert "aspen dev" in result.stderr
+def test_the_next_node_is_asked_when_one_is_not_there(run, node, closed, monkeypatch):
+    monkeypatch.setenv("ASPEN_ADDR", f"http://{closed}, {node.url}")
+    for line in (
+        *("cluster status", "cluster promote 2", "cluster remove 2", "cluster transfer-leader 2"),
+        *("cluster change-membership 1 2", f"cluster add-learner 4@{KEY}@192.0.2.4:7300", "zone key list"),
+        *("kv put a 1", "kv scan", "pkarr publish --key key '_iroh TXT relay=https://r.example./'"),
+    ):
+        for addresses in ("", f"--addr {closed},{node.url}", f"--addr {closed} --addr {node.url}"):
+            run(f"{line} {addresses}")
 
 
-@pytest.mark.parametrize("addr", ["ftp://x", "http://", "http://x:99999"])
-def test_an_address_that_is_none(addr, aspen):
-    assert aspen("cluster", "status", "--addr", addr).exit_code == 2
+def test_when_nobody_answers_all_of_them_are_named(run, closed):
+    assert "aspen dev" in run(f"kv put k v --addr {closed}", 4)
+    with socket.socket() as second:
+        second.bind(("127.0.0.1", 0))
+        other = f"127.0.0.1:{second.getsockname()[1]}"
+        reason = run(f"cluster status --json --addr http://{closed},{other}", 4)["reason"]
+    assert f"http://{closed}" in reason
+    assert other in reason
 
 
-def test_the_token_is_sent_and_asked_for(aspen, node, monkeypatch):
+@pytest.mark.parametrize(
+    ("status", "error", "code", "asked"),
+    [(503, "no_leader", 4, 2), (503, "outcome_unknown", 5, 1), (404, "unknown_node", 3, 1)],
+)
+def test_the_next_node_is_asked_only_for_what_was_certainly_not_done(status, error, code, asked, run, node):
+    node.problem = (status, {"error": error, "reason": "the node's words"})
+    assert "the node's words" in run(f"cluster promote 2 --addr {node.url},{node.url}", code)
+    assert [request.method for request in node.requests].count("POST") == asked
+
+
+def test_the_token_is_sent_and_asked_for(run, node, monkeypatch):
     node.token = "let-me-in-please"
-    refused = aspen("cluster", "status", "--addr", node.url)
-    assert refused.exit_code == 1
-    assert "--token" in refused.stderr
-    assert aspen("cluster", "status", "--addr", node.url, "--token", node.token).exit_code == 0
+    assert "--token" in run("cluster status", 1)
+    run(f"cluster status --token {node.token}")
     monkeypatch.setenv("ASPEN_ADMIN_TOKEN", node.token)
-    assert aspen("cluster", "status", "--addr", node.url).exit_code == 0
-    assert node.token not in aspen("cluster", "status", "--help").stdout
+    run("cluster status")
+    assert node.token not in run("cluster status --help")
 
 
-def test_publish_and_resolve(aspen, node, tmp_path):
-    key = tmp_path / "alice.key"
-    record = '_iroh TXT "relay=https://relay.example./"'
-    published = aspen("pkarr", "publish", "--key", str(key), record, "--addr", node.url)
-    assert published.exit_code == 0, published.stderr
-    identity = Identity.load(key)
-    assert stat.S_IMODE(key.stat().st_mode) == 0o600
-    assert str(key) in published.stderr
-    assert f"dig @127.0.0.1 -p 5353 _iroh.{identity.z32}.example.test TXT" in published.stdout
-    SignedPacket.parse(identity.endpoint_id, node.packets[identity.z32])
+# --- whatever is typed, a line says what is wrong ---------------------------------------------
 
-    again = aspen("pkarr", "publish", "--key", str(key), record, "--addr", node.url, "--json")
-    assert json.loads(again.stdout)["public_key"] == identity.z32
-    resolved = aspen("pkarr", "resolve", identity.z32, "--addr", node.url)
-    assert "relay=https://relay.example./" in resolved.stdout
-    assert "verified" in resolved.stdout
-    assert "\\t" not in resolved.stdout
-    answer = json.loads(aspen("pkarr", "resolve", identity.z32, "--addr", node.url, "--json").stdout)
-    assert len(answer["records"]) == 1
-    assert aspen("pkarr", "show", str(key)).stdout == f"{identity.z32}\n"
-
-
-def test_publish_to_a_file(aspen, tmp_path):
-    key, out = tmp_path / "k.key", tmp_path / "packet"
-    result = aspen("pkarr", "publish", "--key", str(key), "@ A 192.0.2.1", "--out", str(out))
-    assert result.exit_code == 0, result.stderr
-    assert f"--data-binary @{out}" in result.stdout
-    z32 = Identity.load(key).z32
-    same = aspen("pkarr", "publish", "--key", str(key), "@ 60 IN A 192.0.2.1", "--out", str(out), "--json")
-    assert json.loads(same.stdout)["dig"] == f"dig @127.0.0.1 -p 5300 {z32}.{DEFAULT_ORIGIN} A"
-    SignedPacket.parse(Identity.load(key).endpoint_id, out.read_bytes())
+MISTYPED = {
+    "cluster backup ''": "not the name of a file",
+    "cluster backup /": "not the name of a file",
+    "dig x --server 127.0.0.1:99999": "127.0.0.1:99999",
+    "dig x --server ''": "not a host",
+    f"dig x --server {'a' * 64}.test": "not the name of a host",
+    f"zone create {NO_TEXT} --ns ns1": "UTF-8",
+    f"zone create a.test --ns {NO_TEXT}": "UTF-8",
+    f"zone create a.test --ns ns1 --record '{NO_TEXT} A 192.0.2.1'": "UTF-8",
+    f"zone show {NO_TEXT}": "UTF-8",
+    f"zone key remove {NO_TEXT}": "UTF-8",
+    f"record get {NO_TEXT}": "UTF-8",
+    f"record set www TXT {NO_TEXT} --zone a.test": "UTF-8",
+    f"kv get k --addr {'a' * 10_000}.test": "not the address of a node",
+    "kv get k --token 'a\nb'": "the token",
+    f"kv get k --token {NO_TEXT}": "the token",
+    "kv put k v --once 'a\nb'": "Idempotency-Key",
+}
 
 
-def test_resolve_finds_nothing_or_a_forgery(aspen, node):
-    z32 = Identity.from_seed(b"\1" * 32).z32
-    assert aspen("pkarr", "resolve", z32, "--addr", node.url).exit_code == 3
-    assert aspen("pkarr", "resolve", "short", "--addr", node.url).exit_code == 2
-    node.packets[z32] = b"\0" * 100
-    assert aspen("pkarr", "resolve", z32, "--addr", node.url).exit_code != 0
+@pytest.mark.parametrize("line", MISTYPED, ids=MISTYPED.values())
+def test_input_that_cannot_be_meant(line, aspen):
+    told = aspen(*shlex.split(line))
+    assert isinstance(told.exception, SystemExit)
+    assert told.exit_code in (2, 4)
+    assert told.stderr.startswith(("aspen: ", "Usage: "))
+    assert MISTYPED[line] in told.stderr
 
 
-def test_a_record_that_is_none_makes_no_key(aspen, tmp_path):
-    key = tmp_path / "k.key"
-    result = aspen("pkarr", "publish", "--key", str(key), "this is no record")
-    assert result.exit_code == 2
-    assert not key.exists()
+def test_usage_errors(run, closed):
+    assert "Did you mean 'get'?" in run("kv gett", 2)
+    run("kv get k --consistency sometimes", 2)
+    for addr in (f"ftp://{closed}", "http://", "http://127.0.0.1:99999"):
+        run(f"cluster status --addr {addr}", 2)
 
 
-def test_keygen_never_overwrites(aspen, tmp_path):
-    key = tmp_path / "k.key"
-    made = aspen("pkarr", "keygen", str(key), "--json")
-    assert json.loads(made.stdout)["public_key"] == Identity.load(key).z32
-    before = key.read_bytes()
-    again = aspen("pkarr", "keygen", str(key))
-    assert again.exit_code == 1
-    assert key.read_bytes() == before
-    assert aspen("pkarr", "show", str(tmp_path / "absent")).exit_code == 2
+def test_what_nobody_has_foreseen_is_said_in_a_line(monkeypatch, capsys):
+    def said_after(outcome: object) -> str:
+        monkeypatch.setattr(Nodes, "ask", Mock(side_effect=outcome))
+        with pytest.raises(SystemExit, match="1"):
+            main.main()
+        return capsys.readouterr().err
+
+    monkeypatch.setattr("sys.argv", ["aspen", "peers"])
+    monkeypatch.setattr("sys.stdout", sys.stdout)  # the command replaces one that it can't write to
+    said = said_after(ZeroDivisionError("token=abcdef"))
+    assert "unexpected ZeroDivisionError" in said
+    assert "Traceback" not in said
+    assert "abcdef" not in said
+    assert "unless the server that answered is no Aspen node" in said_after(lambda *_: {})
+    assert said_after(OSError(errno.ENOSPC, "No space left")) == "aspen: input or output: No space left\n"
+    monkeypatch.setenv("ASPEN_TRACEBACK", "1")
+    with pytest.raises(ZeroDivisionError):
+        said_after(ZeroDivisionError())
 
 
-def test_config_check(aspen, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    file = tmp_path / "aspen.toml"
-    file.write_text(
-        'quic_port = 7311\ncookie = "hunter22hunter22"\n[iroh]\ndns_discovery_url = "dns://127.0.0.1"\n'
-    )
-    result = aspen("config", "check", str(file))
-    assert result.exit_code == 0
-    assert "7311" in result.stdout
-    assert "still needed to start a node: node_id" in result.stdout
-    assert "iroh.dns_discovery_url has no effect" in result.stdout
-    assert "hunter22" not in result.stdout
-    answer = json.loads(aspen("config", "check", "--config", str(file), "--json").stdout)
-    assert answer["settings"]["quic_port"]["value"] == 7311
-    assert answer["still_needed"] == ["node_id"]
-    file.write_text('auto_cluster = 3\ncookie = "hunter22hunter22"\n')  # it is given its id
-    assert json.loads(aspen("config", "check", str(file), "--json").stdout)["still_needed"] == []
-    file.write_text("quic_prot = 7311\n")
-    wrong = aspen("config", "check", str(file))
-    assert wrong.exit_code == 2
-    assert "quic_prot" in wrong.stderr
+# --- help, and the process --------------------------------------------------------------------
 
 
-def test_a_node_that_cannot_be_configured_does_not_start(aspen, tmp_path):
-    result = aspen("node", "run", "--data-dir", str(tmp_path / "n"))
-    assert result.exit_code == 2
-    assert "node_id" in result.stderr
-    assert "cookie" in result.stderr
-    assert not (tmp_path / "n").exists()
+def test_every_command_has_help(run):
+    for group, names in {
+        "cluster": "status init add-learner promote remove change-membership transfer-leader snapshot check",
+        "kv": "get put delete scan",
+        "pkarr": "keygen show publish resolve",
+        "config": "check",
+    }.items():
+        wanted = {"--json", "--addr", "--token"} if group in ("kv", "cluster") else {"--json"}
+        for name in names.split():
+            assert wanted <= set(run(f"{group} {name} --help").split()), name
+    for command in ("", "kv", "node run", "dev"):
+        assert "5 a write was sent" in " ".join(run(f"{command} --help").split())
+    assert run("version").startswith("aspen ")
 
 
-@pytest.mark.parametrize("command", COMMANDS)
-def test_every_command_has_help(command, aspen):
-    result = aspen(*command.split(), "--help")
-    assert result.exit_code == 0
-    if command not in ("node run", "dev"):
-        assert "--json" in result.stdout
-    if command.split()[0] in ("kv", "cluster"):
-        assert {"--addr", "--token"} <= set(result.stdout.split())
-
-
-def test_exit_codes_are_documented(aspen):
-    for command in ((), ("kv",), ("node", "run"), ("dev",)):
-        assert "5 a write was sent" in " ".join(aspen(*command, "--help").stdout.split())
-
-
-def test_every_node_flag_of_the_documents_is_there(aspen):
-    flags = (  # one line of the design, as it stands
+def test_aspen_node_has_every_flag_of_the_documents():
+    flags = (
         "--config --node-id --data-dir --host --cookie --dns-port --http-addr --admin-addr --admin-token "
         "--quic-port --peers --ticket --init --heartbeat-interval-ms --election-timeout-min-ms "
         "--election-timeout-max-ms --relay-url --enable-dns-discovery --dns-discovery-url --enable-pkarr "
         "--pkarr-relay-url --disable-mdns --disable-gossip --log-format"
     )
-    shown = aspen("node", "run", "--help").stdout
+    command = [sys.executable, "-c", "from aspen.cli.main import node_main; node_main()", "--help"]
+    shown = subprocess.check_output(command, text=True)
     assert [flag for flag in flags.split() if flag not in shown] == []
 
 
-def test_unknown_commands_and_options_are_usage_errors(aspen):
-    assert aspen("kv", "frobnicate").exit_code == 2
-    assert aspen("kv", "get", "k", "--consistency", "sometimes").exit_code == 2
-
-
-def test_aspen_node_is_node_run():
-    command = [sys.executable, "-c", "from aspen.cli.main import node_main; node_main()", "--help"]
-    shown = subprocess.run(command, capture_output=True, text=True, check=True, timeout=30).stdout
-    assert "--election-timeout-max-ms" in shown
-
-
-@pytest.mark.parametrize(
-    "command",
-    ["kv get k", "kv scan", "kv put k v --json", "cluster status --token t", "kv get k --help"],
-)
-def test_a_short_command_loads_nothing_heavy(command, node):
-    node.kv[b"k"] = b"v"
-    heavy = "asyncio, aiohttp, pydantic, rich, structlog, yarl, aspen.config"
+def test_short_commands_load_nothing_heavy(node):
     script = f"""
 import sys
-sys.argv = {["aspen", *command.split(), "--addr", f"{node.url[7:]},{node.url}"]}
 from aspen.cli.main import main
-try:
-    main()
-except SystemExit as end:
-    assert not end.code
-print([name for name in "{heavy}".split(", ") if name in sys.modules])
+for line in ("kv put k v --json", "kv get k", "kv scan", "cluster status --token t", "kv get k --help"):
+    sys.argv = ["aspen", *line.split(), "--addr", "{node.url.removeprefix("http://")},{node.url}"]
+    try:
+        main()
+    except SystemExit as end:
+        assert not end.code
+print(sys.modules.keys() & "asyncio aiohttp pydantic rich structlog yarl aspen.config".split())
 """
-    done = subprocess.run(
-        [sys.executable, "-c", script], capture_output=True, text=True, check=True, timeout=30
-    )
-    assert done.stdout.splitlines()[-1] == "[]"
+    assert subprocess.check_output([sys.executable, "-c", script], text=True).splitlines()[-1] == "set()"
 
 
-def test_what_people_type_by_habit(aspen, node, monkeypatch):
-    monkeypatch.setenv("ASPEN_ADDR", node.url)
-    node.kv.update({b"a1": b"", b"a2": b"", b"b": b""})
-    for words in (("scan", "a"), ("scan", "--prefix", "a"), ("ls", "a")):
-        entries = json.loads(aspen("kv", *words, "--json").stdout)["entries"]
-        assert [entry["key"] for entry in entries] == ["a1", "a2"]
-    assert aspen("version").stdout.startswith("aspen ")
-    assert "Did you mean 'get'?" in aspen("kv", "gett").stderr
-
-
-def test_nothing_is_said_when_nobody_reads_the_results():
+@pytest.mark.parametrize("line", ["--help", "version", "config show"])
+def test_nothing_is_said_when_nobody_reads_the_results(line):
     """As after `| head -1`."""
     reader, writer = os.pipe()
     os.close(reader)
-    for command in ("--help", "version", "config show"):
-        done = subprocess.run(
-            [sys.executable, "-m", "aspen.cli.main", *command.split()],
-            stdout=writer,
-            stderr=subprocess.PIPE,
-            check=False,
-            timeout=30,
-        )
-        assert (done.returncode, done.stderr) == (Exit.FAILED, b"")
+    command = [sys.executable, "-m", "aspen.cli.main", *line.split()]
+    done = subprocess.run(command, stdout=writer, stderr=subprocess.PIPE, check=False)
     os.close(writer)
+    assert (done.returncode, done.stderr) == (1, b"")

@@ -1,148 +1,117 @@
-"""Configuration: defaults < environment < TOML < flags; strict; what validation says."""
+"""Configuration: defaults < environment < TOML < flags; each mistake, and the words it is answered with."""
 
+# ruff: noqa: E501  a row of a table is one line: an input and its answer
+
+import difflib
 import json
+import os
+import stat
 import subprocess
 import sys
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from unittest.mock import Mock
 
 import pytest
-from typer.testing import Result
 
-from aspen.config import (
-    ClusterBootstrapConfig,
-    ControlBackend,
-    DnsServerConfig,
-    IrohConfig,
-    Profile,
-    RelayMode,
-    is_loopback,
-    parse_address,
-    parse_peer,
-    setting_types,
-)
+from aspen import config as settings
+from aspen import limits
+from aspen.cli.node.installed import unit_of
+from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig, parse_address, parse_peer
+from aspen.config.cluster import against_readers
+from aspen.config.joined import JOINED_FILE, read_joined
+from aspen.config.security import apply_security_defaults, security_report
 from aspen.config.sources import LoadedConfig, load_config
-from aspen.errors import ConfigError
+from aspen.dns.client import system_servers
+from aspen.errors import ConfigError, IdentityError
 from aspen.identity import Identity
 
-Aspen = Callable[..., Result]
-COOKIE = "correct horse battery"
-# Every TOML block that users of the earlier documents have in their files.
-DOCUMENTED_BLOCKS = {
-    "development": "[iroh]\nenable_mdns = true\nenable_gossip = true\n# DNS and Pkarr disabled\n",
-    "bootstrap nodes": '[iroh]\nbootstrap_nodes = ["node1.aspen.example.com", "node2.aspen.example.com"]\n',
-    "public internet": (
-        "[iroh]\nenable_mdns = false\nenable_dns_discovery = true\nenable_pkarr = true\n"
-        "enable_pkarr_dht = true\nenable_pkarr_relay = true\nenable_raft_auth = true\n"
-    ),
-    "private infrastructure": (
-        "[iroh]\nenable_mdns = false\nenable_pkarr = true\nenable_pkarr_dht = false\n"
-        'enable_pkarr_relay = true\npkarr_relay_url = "https://dns.internal.company.com"\n'
-        'relay_mode = "custom"\nrelay_urls = ["https://relay-us.internal.company.com", '
-        '"https://relay-eu.internal.company.com"]\nenable_raft_auth = true\n'
-    ),
-    "sidecar": '[iroh]\npkarr_relay_url = "http://localhost:8080"\n',
-    "dns node": (
-        '[dns_server]\nenable = true\ndns_port = 5300\nhttp_addr = "0.0.0.0:8080"\n'
-        'origin = "cluster.aspen.local"\ndata_dir = "/var/lib/aspen/dns"\nenable_dht_fallback = true\n'
-        '[iroh]\nenable_pkarr = true\npkarr_relay_url = "http://dns-node.internal:8080"\n'
-    ),
-    "client node": (
-        "[dns_server]\nenable = false\n[iroh]\nenable_pkarr = true\n"
-        'pkarr_relay_url = "http://dns-node.internal:8080"\nenable_dns_discovery = true\n'
-        'dns_discovery_url = "dns://dns-node.internal:5300"\n'
-    ),
-    "internet": (
-        "[iroh]\nenable_mdns = false\nenable_gossip = true\nenable_pkarr = true\n"
-        "enable_pkarr_dht = true\nenable_pkarr_relay = true\nenable_raft_auth = true\n"
-    ),
-    "air-gapped": (
-        '[iroh]\nenable_mdns = true\nenable_gossip = true\nenable_pkarr = false\nrelay_mode = "disabled"\n'
-    ),
-    "dns interface": (
-        "[iroh]\nenable_gossip = true\n[dns_server]\nenable = true\nport = 5300\n"
-        'origin = "cluster.internal"\n'
-    ),
-}
+PEER, OTHER = (Identity.from_seed(bytes([n]) * 32) for n in (7, 8))
+COOKIE, TOKEN = "correct horse battery", "a-token-of-sixteen-and-more"
+HTTPS = "[dns_server.https_config]\n"
+FILE = Path("aspen.toml")
 
 
-def load(
-    tmp_path: Path,
-    toml: str | None = None,
-    environment: dict[str, str] | None = None,
-    **flags: Any,
-) -> LoadedConfig:
-    file = None
-    if toml is not None:
-        file = tmp_path / "aspen.toml"
-        file.write_text(toml)
-    return load_config(config_file=file, environment=environment or {}, flags=flags)
+@pytest.fixture(autouse=True)
+def _in_an_empty_folder(tmp_path, monkeypatch, fill_disk):
+    monkeypatch.chdir(tmp_path)
+    fill_disk(80)  # as full as it may be without a warning
 
 
-def good(tmp_path: Path, **changes: Any) -> ClusterBootstrapConfig:
-    return ClusterBootstrapConfig(
-        **{"node_id": 1, "cookie": COOKIE, "data_dir": tmp_path / "node", **changes}
-    )
+def spelt_out(text: str) -> str:
+    for name, meant in {"KEY2": OTHER.z32, "KEY": PEER.z32, "LONG": "x" * 256, "DIR": os.getcwd()}.items():
+        text = text.replace(name, meant)
+    return text
 
 
-@pytest.mark.parametrize("name", DOCUMENTED_BLOCKS)
-def test_every_documented_block_loads_and_validates(name, tmp_path):
-    loaded = load(
-        tmp_path,
-        DOCUMENTED_BLOCKS[name],
-        {"ASPEN_NODE_ID": "1", "ASPEN_COOKIE": COOKIE},
-        data_dir=str(tmp_path / "n"),
-    )
-    loaded.validate()
+def load(toml: str | bytes = "", environment: dict[str, str] | None = None, **flags: object) -> LoadedConfig:
+    """What a node needs is in the environment already."""
+    FILE.write_bytes(spelt_out(toml).encode() if isinstance(toml, str) else toml)
+    needed = {"ASPEN_NODE_ID": "1", "ASPEN_COOKIE": COOKIE, "ASPEN_DATA_DIR": os.path.abspath("n")}
+    return load_config(config_file=FILE, environment=needed | (environment or {}), flags=flags)
 
 
-def test_a_documented_block_means_what_it_says(tmp_path):
-    config = load(tmp_path, DOCUMENTED_BLOCKS["dns node"]).config
-    assert (config.dns_port, config.http_listen) == (5300, ("0.0.0.0", 8080))
-    assert config.dns_server.all_origins == ("cluster.aspen.local",)
-    assert config.iroh.enable_raft_auth
-    private = load(tmp_path, DOCUMENTED_BLOCKS["private infrastructure"]).config.iroh
-    assert private.relay_mode is RelayMode.CUSTOM
-    assert len(private.relay_urls) == 2
-    assert load(tmp_path, DOCUMENTED_BLOCKS["client node"]).config.dns_server.enable is False
+def refused(
+    toml: str | bytes = "", environment: dict[str, str] | None = None, **flags: object
+) -> ConfigError:
+    with pytest.raises(ConfigError) as caught:
+        load(toml, environment, **flags).validate()
+    return caught.value
+
+
+def made(**changes: object) -> ClusterBootstrapConfig:
+    """As a program with a node inside makes one."""
+    return ClusterBootstrapConfig(**{"node_id": 1, "cookie": COOKIE, "data_dir": Path("n"), **changes})
+
+
+# --- sources ----------------------------------------------------------------------------------
 
 
 def test_defaults_are_the_documented_ones():
     config = ClusterBootstrapConfig()
     assert (config.host, config.dns_port, config.quic_port) == ("127.0.0.1", 5300, 7300)
     assert config.http_listen == ("127.0.0.1", 8080)
-    assert (config.heartbeat_interval_ms, config.election_timeout_min_ms) == (500, 1500)
-    assert config.election_timeout_max_ms == 3000
-    assert config.iroh.enable_gossip
-    assert config.iroh.enable_mdns
-    assert not config.iroh.enable_pkarr
+    assert config.heartbeat_interval_ms == 500
+    assert (config.election_timeout_min_ms, config.election_timeout_max_ms) == (1500, 3000)
+    assert (config.iroh.enable_gossip, config.iroh.enable_mdns, config.iroh.enable_pkarr) == (
+        True,
+        True,
+        False,
+    )
     assert config.iroh.pkarr_republish_delay_secs == 600
     assert config.dns_server.all_origins == ("aspen.test", "aspen.local")
+    assert load().validate() == []
 
 
-def test_a_later_source_wins(tmp_path):
-    environment = {"ASPEN_QUIC_PORT": "1", "ASPEN_NODE_ID": "2", "ASPEN_HOST": "127.0.0.2"}
-    loaded = load(tmp_path, "quic_port = 2\nnode_id = 3\n", environment, node_id=4)
-    assert (loaded.config.quic_port, loaded.config.node_id, loaded.config.host) == (2, 4, "127.0.0.2")
-    assert loaded.sources["node_id"] == "flag --node-id"
-    assert loaded.sources["host"] == "environment variable ASPEN_HOST"
-    assert loaded.sources["quic_port"] == str(tmp_path / "aspen.toml")
+def test_a_later_source_wins_and_each_value_tells_its_origin():
+    toml = 'quic_port = 2\nnode_id = 3\nprofile = "lan"\nelection_timeout_max_ms = 3000\n'
+    loaded = load(toml + "dns_server.port = 5301", {"ASPEN_QUIC_PORT": "1", "ASPEN_HOST": "::1"}, node_id=4)
+    for name, value, origin in (
+        ("host", "::1", "environment variable ASPEN_HOST"),
+        ("quic_port", 2, "aspen.toml"),
+        ("node_id", 4, "flag --node-id"),
+        ("dns_port", 5301, "aspen.toml, as dns_server.port"),
+        ("heartbeat_interval_ms", 50, "profile lan (aspen.toml)"),
+        ("election_timeout_min_ms", 150, "profile lan (aspen.toml)"),
+        ("election_timeout_max_ms", 3000, "aspen.toml"),
+    ):
+        assert (getattr(loaded.config, name), loaded.origin(name)) == (value, origin)
+    assert loaded.origin("iroh.enable_mdns") == "default"
+    by_variable = load_config(config_file=None, environment={"ASPEN_CONFIG": str(FILE)}, flags={})
+    assert by_variable.config.node_id == 3
+    config = made(profile="lan", election_timeout_max_ms=3000)
+    assert (config.heartbeat_interval_ms, config.election_timeout_max_ms, config.validate()) == (50, 3000, [])
 
 
-def test_one_setting_under_several_names(tmp_path):
-    assert load(tmp_path, "[dns_server]\nport = 5399\n").config.dns_port == 5399
-    assert load(tmp_path, "[dns_server]\ndns_port = 5399\n", dns_port=5300).config.dns_port == 5300
-    assert load(tmp_path, "dns_port = 5301\n", {"ASPEN_DNS_SERVER_DNS_PORT": "5302"}).config.dns_port == 5301
-    both = '[dns_server]\norigin = "a.example."\norigins = [".", "B.example"]\n'
-    assert load(tmp_path, both).config.dns_server.all_origins == ("a.example", ".", "b.example")
+def test_one_setting_under_several_names():
+    assert load("dns_server.dns_port = 5399", dns_port=5300).config.dns_port == 5300
+    assert load("dns_port = 5301", {"ASPEN_DNS_SERVER_DNS_PORT": "5302"}).config.dns_port == 5301
+    both = '[dns_server]\norigin = "a.example."\norigins = [".", "B.example"]'
+    assert load(both).config.dns_server.all_origins == ("a.example", ".", "b.example")
     with pytest.raises(ConfigError, match="same setting"):
-        load(tmp_path, "dns_port = 5300\n[dns_server]\nport = 5301\n")
-    with pytest.raises(ConfigError, match="same setting"):
-        ClusterBootstrapConfig(dns_port=1, dns_server=DnsServerConfig(port=2))
+        made(dns_port=1, dns_server=DnsServerConfig(port=2))
 
 
-def test_environment_of_every_kind(tmp_path):
+def test_environment_of_every_kind():
     environment = {
         "ASPEN_IROH_ENABLE_MDNS": "false",
         "ASPEN_DNS_SERVER_ORIGINS": "a.example, b.example",
@@ -150,253 +119,405 @@ def test_environment_of_every_kind(tmp_path):
         "ASPEN_PROFILE": "lan",
         "ASPEN_CONTROL_BACKEND": "RaftActor",
         "ASPEN_PEERS": "",
-        "ASPEN_ADDR": "http://127.0.0.1:1",  # the client's, not ours
+        "ASPEN_ADDR": "the client's, not ours",
         "HOME": "/root",
     }
-    config = load(tmp_path, None, environment).config
+    config = load("", environment).config
     assert config.iroh.enable_mdns is False
     assert config.dns_server.origins == ["a.example", "b.example"]
-    assert config.dns_server.https_config is not None
     assert config.dns_server.https_config.port == 8444
-    assert (config.profile, config.heartbeat_interval_ms) == (Profile.LAN, 50)
-    assert config.control_backend is ControlBackend.RAFT
-    assert config.peers == []
+    assert (config.profile.name, config.heartbeat_interval_ms) == ("LAN", 50)
+    assert (config.control_backend.name, config.peers) == ("RAFT", [])
+    assert len({path.replace(".", "_") for path in settings.setting_types()}) == len(settings.setting_types())
 
 
-def test_aspen_config_names_the_file(tmp_path):
-    file = tmp_path / "x.toml"
-    file.write_text("node_id = 9\n")
-    loaded = load_config(config_file=None, environment={"ASPEN_CONFIG": str(file)}, flags={})
-    assert loaded.config.node_id == 9
-
-
-@pytest.mark.parametrize(
-    ("toml", "environment", "names"),
-    [
-        ("nod_id = 1\n", {}, ["aspen.toml", "nod_id", "did you mean node_id"]),
-        ("[iroh]\nenable_mds = true\n", {}, ["aspen.toml", "iroh.enable_mds"]),
-        ('node_id = "1"\n', {}, ["aspen.toml", "node_id", "'1'"]),
-        ("dns_port = 65536\n", {}, ["aspen.toml", "dns_port", "65535"]),
-        ("iroh = 3\n", {}, ["iroh is a section"]),
-        ("[server]\nx = 1\n", {}, ["no such setting: server"]),
-        ("node_id = \n", {}, ["aspen.toml", "not TOML"]),
-        ('control_backend = "paxos"\n', {}, ["control_backend", "paxos"]),
-        (None, {"ASPEN_NODE_ID": "one"}, ["ASPEN_NODE_ID", "'one'"]),
-        (None, {"ASPEN_NODEID": "1"}, ["ASPEN_NODEID", "did you mean ASPEN_NODE_ID"]),
-        (None, {"ASPEN_INIT": "perhaps"}, ["ASPEN_INIT", "perhaps"]),
-    ],
-)
-def test_strict_and_the_error_names_its_source(toml, environment, names, tmp_path):
-    with pytest.raises(ConfigError) as caught:
-        load(tmp_path, toml, environment)
-    for name in names:
-        assert name in str(caught.value)
-
-
-def test_a_missing_file_is_an_error(tmp_path):
-    with pytest.raises(ConfigError, match=r"absent\.toml"):
-        load_config(config_file=tmp_path / "absent.toml", environment={}, flags={})
-
-
-def test_an_unparsable_secret_is_not_shown(tmp_path):
-    with pytest.raises(ConfigError) as caught:
-        load(tmp_path, "cookie = 7391445\n")
-    assert "7391445" not in str(caught.value)
-
-
-@pytest.mark.parametrize(
-    ("changes", "says"),
-    [
-        ({"node_id": 0}, "node_id"),
-        ({"control_backend": "deterministic"}, "control_backend"),
-        ({"node_id": "1"}, "node_id"),
-        ({"cookie": ""}, "cookie"),
-        ({"cookie": "production-cluster-secret"}, "documentation"),
-        ({"heartbeat_interval_ms": 0}, "heartbeat_interval_ms"),
-        ({"election_timeout_min_ms": 0}, "election_timeout_min_ms"),
-        ({"election_timeout_min_ms": 3000}, "must be greater than"),
-        ({"iroh": IrohConfig(secret_key="abcd")}, "64 hexadecimal"),
-        ({"iroh": IrohConfig(relay_mode=RelayMode.CUSTOM)}, "relay_urls"),
-        ({"data_dir": "/no/such/parent/node"}, "/no/such/parent"),
-        ({"peers": ["2"]}, "peers"),
-        ({"http_addr": "8080"}, "http_addr"),
-        ({"admin_addr": "0.0.0.0:8081"}, "admin_token"),
-        ({"admin_token": " "}, "admin_token"),
-        ({"dns_server": DnsServerConfig(origin="a..b")}, "origin"),
-        ({"dns_server": DnsServerConfig(workers=65)}, "workers"),
-    ],
-)
-def test_validation_errors(changes, says, tmp_path):
-    with pytest.raises(ConfigError, match=says):
-        good(tmp_path, **changes).validate()
-
-
-def test_all_errors_are_named_at_once():
-    with pytest.raises(ConfigError) as caught:
-        ClusterBootstrapConfig(heartbeat_interval_ms=0).validate()
-    assert all(name in str(caught.value) for name in ("node_id", "cookie", "heartbeat_interval_ms"))
-
-
-@pytest.mark.parametrize(
-    ("changes", "says"),
-    [
-        ({"heartbeat_interval_ms": 1500}, "heartbeat_interval_ms"),
-        ({"election_timeout_min_ms": 999}, "below 1000"),
-        ({"election_timeout_max_ms": 10_001}, "above 10000"),
-        ({"http_addr": "127.0.0.1:80"}, "well-known"),
-        ({"http_addr": "0.0.0.0:8080"}, "not served"),
-        ({"admin_token": "short"}, "admin_token"),
-        ({"iroh": IrohConfig(dns_discovery_url="dns://127.0.0.1")}, "no effect"),
-        (
-            {"iroh": IrohConfig(enable_pkarr=True, enable_pkarr_dht=False, enable_pkarr_relay=False)},
-            "has no effect",
-        ),
-    ],
-)
-def test_validation_warnings(changes, says, tmp_path):
-    warnings = good(tmp_path, **changes).validate()
-    assert [text for text in warnings if "disk" not in text] == [w for w in warnings if says in w] != []
-
-
-def test_a_full_disk_is_a_warning(tmp_path, monkeypatch):
-    monkeypatch.setattr("aspen.config.cluster._disk_used_percent", lambda path: 81.0)
-    assert any("81 % full" in text for text in good(tmp_path).validate())
-
-
-def test_the_lan_profile_keeps_what_was_given(tmp_path):
-    config = good(tmp_path, profile="lan", election_timeout_max_ms=3000)
-    assert (config.heartbeat_interval_ms, config.election_timeout_min_ms) == (50, 150)
-    assert config.election_timeout_max_ms == 3000
-    assert not [text for text in config.validate() if "disk" not in text]
-
-
-def test_settings_without_effect_warn_when_they_are_written_down(tmp_path):
-    flags = {"node_id": 1, "cookie": COOKIE, "data_dir": str(tmp_path / "n")}
-    assert not [text for text in load(tmp_path, "", **flags).validate() if "no effect" in text]
-    told = load(tmp_path, "ractor_port = 26000\n", **flags).validate()
-    assert [text for text in told if "ractor_port has no effect" in text]
-
-
-def test_no_secret_is_shown(tmp_path):
-    config = good(tmp_path, admin_token="admin-s3cret-token", iroh=IrohConfig(secret_key="ab" * 32))
-    for text in (repr(config), str(config), repr(LoadedConfig(config, {}))):
-        assert not any(secret in text for secret in (COOKIE, "admin-s3cret-token", "abab"))
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_file_as_editors_on_windows_save_it(encoding):
+    config = load('node_id = 7\r\n[dns_server]\r\nnsid = "Büro"\r\n'.encode(encoding)).config
+    assert (config.node_id, config.dns_server.nsid) == (7, "Büro")
 
 
 def test_peers_are_read():
-    endpoint = Identity.from_seed(b"\7" * 32)
-    text = f"2@{endpoint.z32}@[::1]:7301"
+    text = f"2@{PEER.z32}@[::1]:7301"
     peer = parse_peer(text)
-    assert (peer.node_id, peer.endpoint_id, peer.address) == (2, endpoint.endpoint_id, ("::1", 7301))
-    assert parse_peer(f"3@{endpoint.endpoint_id.hex()}").address is None
-    assert len(ClusterBootstrapConfig(node_id=2, peers=[text]).manual_peers) == 0
-    assert len(ClusterBootstrapConfig(node_id=1, peers=[text]).manual_peers) == 1
-    for bad in (
-        "",
-        "x@y",
-        f"0@{endpoint.z32}",
-        f"2@{endpoint.z32}@host",
-        f"2@{endpoint.z32}@h:1@x",
-        "2@short",
-    ):
+    assert (peer.node_id, peer.endpoint_id, peer.address) == (2, PEER.endpoint_id, ("::1", 7301))
+    assert parse_peer(f"3@{PEER.endpoint_id.hex()}").address is None
+    assert [len(made(node_id=own, peers=[text]).manual_peers) for own in (1, 2)] == [1, 0]
+    for bad in ("", "x@y", f"2@{PEER.z32}@h:1@x"):
         with pytest.raises(ConfigError):
             parse_peer(bad)
 
 
-def test_two_endpoint_ids_for_one_node(tmp_path):
-    peers = [f"2@{Identity.from_seed(bytes([n]) * 32).z32}" for n in (1, 2)]
-    with pytest.raises(ConfigError, match="two endpoint ids"):
-        good(tmp_path, peers=peers).validate()
-
-
-def test_addresses():
+def test_addresses_are_read():
     assert parse_address("x", "[::]:53") == ("::", 53)
     assert parse_address("x", "localhost:0") == ("localhost", 0)
     for bad in ("::1:53", "host", ":80", "host:", "host:70000", "host:٣"):
         with pytest.raises(ConfigError):
             parse_address("x", bad)
-    assert is_loopback("127.8.8.8")
-    assert is_loopback("::1")
-    assert not is_loopback("0.0.0.0")
-    assert not is_loopback("example.com")
+    assert [*filter(settings.is_loopback, ("127.8.8.8", "::1", "0.0.0.0", "example.com"))] == [
+        "127.8.8.8",
+        "::1",
+    ]
 
 
-def test_environment_names_are_unique():
-    names = [path.replace(".", "_") for path in setting_types()]
-    assert len(names) == len(set(names))
+def test_cert_mode_has_many_spellings_or_follows_from_the_files():
+    for mode, spellings in {
+        "manual": ['cert_mode = "manual"', 'cert_file = "a.pem"\nkey_file = "a.key"'],
+        "lets_encrypt": ['cert_mode = "lets_encrypt"', 'cert_mode = "LetsEncrypt"', 'cert_mode = "acme"'],
+        "self_signed": ['cert_mode = "Self_Signed"', 'cert_mode = "self-signed"', "port = 8443"],
+    }.items():
+        for lines in spellings:
+            https = load(HTTPS + lines).config.dns_server.https_config
+            assert (https.mode, https.dot_port, https.doq_port) == (mode, 8853, 8853), lines
 
 
-@pytest.mark.parametrize(
-    ("spelling", "mode"),
-    [
-        ("manual", "manual"),
-        ("Self_Signed", "self_signed"),
-        ("self-signed", "self_signed"),
-        ("lets_encrypt", "lets_encrypt"),
-        ("LetsEncrypt", "lets_encrypt"),
-        ("acme", "lets_encrypt"),
-    ],
-)
-def test_cert_mode_has_many_spellings(tmp_path, spelling, mode):
-    section = f'[dns_server.https_config]\nport = 8443\ncert_mode = "{spelling}"\n'
-    https = load(tmp_path, section).config.dns_server.https_config
-    assert https is not None
-    assert https.mode == mode
+# --- mistakes ---------------------------------------------------------------------------------
+
+UNREADABLE = {
+    "auto_cluster = 17": "auto_cluster: 17 is not a whole number from 0 to 16",
+    "node_id = -1": "node_id: -1 is not a whole number from 0 to 9007199254740991",
+    'node_id = "1"': "node_id: '1' is not a whole number from 0 to 9007199254740991",
+    "node_id = 9223372036854775808": "node_id: 9223372036854775808 is not a whole number from 0 to 9007199254740991",
+    "nod_id = 1": "no such setting: nod_id (did you mean node_id?)",
+    "[iroh]\nenable_mds = true": "no such setting: iroh.enable_mds (did you mean iroh.enable_mdns?)",
+    "iroh = 3": "iroh is a section, not a value",
+    "[server]\nx = 1": "no such setting: server",
+    "node_id = ": "not TOML: Invalid value (at end of document)",
+    "cookie = 7391445": "cookie: not a text",
+    'cookie = "correct horse battery"\ncookie_file = "x"': "give cookie or cookie_file, not both",
+    "election_timeout_max_ms = 3600001": "election_timeout_max_ms: 3600001 is not a whole number from 0 to 3600000",
+    'control_backend = "paxos"': "control_backend: 'paxos' is not one of raft, deterministic",
+    'profile = "wan"': "profile: 'wan' is not one of default, lan",
+    'log_level = "loud"': "log_level: 'loud' is not one of debug, info, warning, error",
+    'log_format = "xml"': "log_format: 'xml' is not one of auto, console, json",
+    "dns_port = 65536": "dns_port: 65536 is not a whole number from 0 to 65535",
+    "quic_port = -1": "quic_port: -1 is not a whole number from 0 to 65535",
+    "dns_port = 5300\n[dns_server]\nport = 5301": "dns_port and dns_server.port are the same setting, but have different values",
+    'peers = "2@KEY"': "peers: '2@KEY' is not a list of texts",
+    '[iroh]\nrelay_mode = "sometimes"': "iroh.relay_mode: 'sometimes' is not one of default, custom, disabled",
+    "[dns_server]\nworkers = 65": "dns_server.workers: 65 is not a whole number from 0 to 64",
+    '[dns_server]\ncookies = "maybe"': "dns_server.cookies: 'maybe' is not one of off, on, required",
+    '[dns_server]\nstale_answers = "lie"': "dns_server.stale_answers: 'lie' is not one of mark, refuse",
+    '[dns_server.https_config]\nacme_challenge = "dns-02"': "dns_server.https_config.acme_challenge: 'dns-02' is not one of http-01, tls-alpn-01, dns-01",
+    "[pkarr]\nretention_secs = 0": "pkarr.retention_secs: 0 is not a whole number from 1 on",
+}
+INVALID = {
+    "node_id = 0": "node_id must not be 0: give every node of a cluster an id of its own, from 1, or a ticket or auto_cluster, with which a node is given one",
+    "init = true\nauto_cluster = 3": "init and auto_cluster can't be combined: each of them founds a cluster",
+    'init = true\nticket = "aspenx"': "init and ticket can't be combined: init founds a cluster, a ticket joins one",
+    "learner = true\nauto_cluster = 3": "learner and auto_cluster can't be combined: a learner can't found a cluster, it needs a ticket",
+    "replace_after_secs = 3600": "replace_after_secs needs auto_cluster: with it, new nodes wait for a vote",
+    "auto_cluster = 3\nreplace_after_secs = 29": "replace_after_secs must be 0 or at least 30: a node that starts again needs time",
+    'cookie = ""': "cookie: the cluster secret is empty: set ASPEN_COOKIE to the same text on every node",
+    'cookie = "   "': "cookie: the cluster secret is empty: set ASPEN_COOKIE to the same text on every node",
+    'cookie = "production-cluster-secret"': "cookie: the cluster secret is an example from the documentation: choose another one",
+    'cookie = "short"': "cookie: the cluster secret is shorter than 8 characters",
+    'cookie_file = "/no/such/file"': "cookie_file: can't read /no/such/file: No such file or directory",
+    'cookie_accepted = ["short"]': "cookie_accepted, number 1: the cluster secret is shorter than 8 characters",
+    'cookie_accepted = ["aaaaaaaa1","aaaaaaaa2","aaaaaaaa3","aaaaaaaa4","aaaaaaaa5"]': "cookie_accepted: more than 4: remove those that are no longer used",
+    'admin_token = " "': "admin_token is empty",
+    'admin_token_accepted = ["a-token-of-its-own"]': "admin_token_accepted needs an admin_token",
+    "heartbeat_interval_ms = 0": "heartbeat_interval_ms must be greater than 0",
+    "election_timeout_min_ms = 0": "election_timeout_min_ms must be greater than 0",
+    "election_timeout_max_ms = 0": "election_timeout_max_ms must be greater than 0; election_timeout_max_ms (0) must be greater than election_timeout_min_ms (1500)",
+    "election_timeout_min_ms = 3000\nelection_timeout_max_ms = 3000": "election_timeout_max_ms (3000) must be greater than election_timeout_min_ms (3000)",
+    'data_dir = "/no/such/parent/node"': "data_dir: its parent directory /no/such/parent does not exist",
+    'control_backend = "deterministic"': "control_backend: only raft can run a node",
+    'http_addr = "8080"': "http_addr: '8080' is not host:port (or [v6]:port)",
+    'http_addr = "::1:8080"': "http_addr: '::1:8080' is not host:port (or [v6]:port)",
+    'admin_addr = "0.0.0.0:8081"': "admin_addr 0.0.0.0:8081 is not loopback: set admin_token, or bind 127.0.0.1",
+    'peers = ["2"]': "peers: '2' is not <node id>@<endpoint id>[@host:port]",
+    'peers = ["0@KEY"]': "peers: '0@KEY': a node id is from 1 to 9007199254740991",
+    'peers = ["2@short"]': "peers: '2@short': a z-base-32 key has 52 characters, not 5",
+    'peers = ["2@KEY@host"]': "peers: 'host' is not host:port (or [v6]:port)",
+    'peers = ["2@KEY", "2@KEY2"]': "peers: node 2 is given with two endpoint ids",
+    'trusted_proxies = ["10.0.0.1/8"]': "trusted_proxies: 10.0.0.1/8 has host bits set",
+    '[iroh]\nsecret_key = "abcd"': "iroh.secret_key must be 64 hexadecimal digits",
+    "[iroh]\nenable_pkarr = true\npkarr_republish_delay_secs = 0": "iroh.pkarr_republish_delay_secs must be greater than 0",
+    '[iroh]\npkarr_relay_url = "ftp://x"': "iroh.pkarr_relay_url: 'ftp://x' is not an http or https URL",
+    '[dns_server]\norigin = "a..b"': "dns_server.origins: 'a..b' is not a domain name",
+    'node_name = "db 1"': "node_name: 'db 1' is not a word of up to 64 characters",
+    '[dns_server]\nrrl_exempt = ["10.0.0"]': "dns_server.rrl_exempt: '10.0.0' is not an address or a network such as 192.0.2.0/24",
+    '[dns_server]\nquery_acl = ["everybody"]': "dns_server.query_acl: 'everybody' is not an address or a network such as 192.0.2.0/24",
+    '[dns_server]\nnsid = "LONG"': "dns_server.nsid: longer than 255 bytes, the limit of DNS",
+    '[dns_server]\ndht_bootstrap_nodes = ["router"]': "dns_server.dht_bootstrap_nodes: 'router' is not host:port (or [v6]:port)",
+    '[dns_server.https_config]\ncert_mode = "manual"': "dns_server.https_config: cert_mode manual needs cert_file and key_file",
+    '[dns_server.https_config]\ncert_mode = "self_signed"\ncert_file = "a"': "dns_server.https_config: cert_file and key_file are for cert_mode manual, not self_signed",
+    "[dns_server.https_config]\ndot_port = 8443": "dns_server.https_config: port and dot_port are both 8443: HTTPS and DoT need different ports",
+    '[dns_server.https_config]\ndomains = ["a..b"]': "dns_server.https_config.domains: 'a..b' is not a domain name",
+    '[dns_server.https_config]\ncert_mode = "lets_encrypt"': "dns_server.https_config: cert_mode lets_encrypt needs domains",
+    '[dns_server.https_config]\ncert_mode = "acme"\ndomains = ["a.example"]\nacme_directory = "http://x/"': "dns_server.https_config.acme_directory must be an https:// URL",
+    '[dns_server.https_config]\ncert_mode = "acme"\ndomains = ["a.example", "192.0.2.1"]\nacme_eab_kid = "k"': "dns_server.https_config: acme_eab_kid and acme_eab_hmac_key must be given together",
+    '[dns_server.https_config]\ncert_mode = "acme"\ndomains = ["a.example"]\nacme_eab_kid = "k"\nacme_eab_hmac_key = "no/secret"': "dns_server.https_config.acme_eab_hmac_key is not base64url",
+    '[pkarr]\ndenied_keys = ["short"]': "pkarr.denied_keys: 'short': a z-base-32 key has 52 characters, not 5",
+}
+WARNINGS = {
+    "heartbeat_interval_ms = 1500": "heartbeat_interval_ms (1500) is not below election_timeout_min_ms (1500): followers will start elections although the leader is healthy",
+    "election_timeout_min_ms = 999": "election_timeout_min_ms (999) is below 1000 outside the lan profile",
+    "election_timeout_max_ms = 10001": "election_timeout_max_ms (10001) is above 10000: after a failure of the leader, writes stop for a long time",
+    'http_addr = "127.0.0.1:80"': "http_addr uses a well-known port (127.0.0.1:80): binding it needs privileges, and another program may use it",
+    'admin_addr = "127.0.0.1:443"': "admin_addr uses a well-known port (127.0.0.1:443): binding it needs privileges, and another program may use it",
+    'http_addr = "0.0.0.0:8080"': "http_addr 0.0.0.0:8080 is not a loopback address and neither admin_addr nor admin_token is set: the kv and cluster routes are not served",
+    'trusted_proxies = ["192.0.2.1", "::/0"]': 'a proxy on this machine shares its port with admin routes: set admin_addr = "127.0.0.1:8081"',
+    'admin_token = "short"': "admin_token is shorter than 16 characters",
+    'admin_token = "long enough for a token"\nadmin_token_accepted = ["short"]': "admin_token_accepted is shorter than 16 characters",
+    "[iroh]\nenable_pkarr = true\nenable_pkarr_dht = false\nenable_pkarr_relay = false": "iroh.enable_pkarr_relay and enable_pkarr_dht are both off: enable_pkarr has no effect",
+    "[iroh]\nenable_pkarr = true\ninclude_pkarr_direct_addresses = false": "iroh.include_pkarr_direct_addresses is off and iroh has no relay: there is nothing to publish",
+    "ractor_port = 0": "ractor_port has no effect: nodes use quic_port for connections between them",
+    '[dns_server]\ndata_dir = "/var/lib/aspen/dns"': "dns_server.data_dir has no effect: records are stored in the top-level data_dir",
+    '[dns_server.https_config]\ncert_mode = "acme"\ndomains = ["a.example"]': "dns_server.https_config: the certificates of Let's Encrypt's staging authority are for tests: set letsencrypt_prod for real ones",
+}
+KEY_PARTS = "a." * limits.CONFIG_KEY_PARTS + "a"
+LONGEST = "x" * limits.CONFIG_TEXT_CHARS
+IN_FEW_WORDS = {
+    '[iroh]\nrelay_mode = "custom"': "relay_urls",
+    HTTPS + 'cert_mode = "lets_encrypt"\ndomains = ["*.example.com"]': "proves a wildcard",
+    "node_id = 7\n".encode("utf-16-le"): "as UTF-16 does: save it as UTF-8",
+    # Files of other programs
+    '[dependencies]\niroh-dns-server = { version = "0.x" }': "aspen.toml: no such setting: dependencies; this looks like a",
+    "[features]\ndefault = []": "aspen.toml: no such setting: features; this looks like a Cargo.toml",
+    "[mainline]\nenabled = true": "aspen.toml: no such setting: mainline; write [dns_server] with enable_dht",
+    "[https]\nport = 8443": "aspen.toml: no such setting: https; write [dns_server.https_config]",
+    # Larger than anybody's
+    "#" * (limits.CONFIG_FILE_BYTES + 1): f"it is longer than {limits.CONFIG_FILE_BYTES} bytes",
+    "a = " + "[" * 5_000: "nested too deeply",
+    "a = " + "{a=" * 5_000: "nested too deeply",
+    f"\n{KEY_PARTS} = 1": "words are joined by dots (at line 2)",
+    "[" + KEY_PARTS.replace("a", " 'b' ") + "]": "words are joined by dots (at line 1)",
+    "node_id = " + "9" * 5_000: "not TOML",
+    "node_id = [" + "'abc', " * 10_000 + "]": "is not a whole number",
+    f"{'a' * 100_000} = 1": "no such setting: aaa",
+    f'data_dir = "{LONGEST}x"': f"longer than {limits.CONFIG_TEXT_CHARS} characters",
+    f'data_dir = "{LONGEST}"': "File name too long",
+    f'peers = ["{LONGEST}"]': "is not <node id>@<endpoint id>",
+}
 
 
-def test_without_a_cert_mode_files_say_which_it_is(tmp_path):
-    https = load(tmp_path, '[dns_server.https_config]\ncert_file = "a.pem"\nkey_file = "a.key"\n').config
-    assert https.dns_server.https_config is not None
-    assert https.dns_server.https_config.mode == "manual"
-    https = load(tmp_path, "[dns_server.https_config]\nport = 8443\n").config
-    assert https.dns_server.https_config is not None
-    assert https.dns_server.https_config.mode == "self_signed"
-    assert https.dns_server.https_config.dot_port == https.dns_server.https_config.doq_port == 8853
+@pytest.mark.parametrize("toml", UNREADABLE)
+def test_what_can_not_be_read_is_told_with_its_file(toml):
+    assert str(refused(toml)) == f"aspen.toml: {spelt_out(UNREADABLE[toml])}"
 
 
-def test_a_certificate_that_can_not_be_used_is_warned_of(tmp_path, aspen):
-    file, pem = tmp_path / "aspen.toml", tmp_path / "a.pem"
-    pem.write_text("-----BEGIN CERTIFICATE-----\nMII\n")
-    file.write_text(f'[dns_server.https_config]\ncert_file = "{pem}"\nkey_file = "{pem}"\n')
-    checked = aspen("config", "check", str(file), "--json")
-    assert (checked.exit_code, "is not PEM, or damaged" in checked.stdout) == (0, True), checked.output
+@pytest.mark.parametrize("toml", INVALID)
+def test_what_no_node_can_run_with(toml):
+    assert str(refused(toml)) == spelt_out(INVALID[toml])
 
 
-@pytest.mark.parametrize(
-    ("lines", "names"),
-    [
-        ('cert_mode = "manual"', "needs cert_file and key_file"),
-        ('cert_mode = "self_signed"\ncert_file = "a"', "for cert_mode manual"),
-        ("dot_port = 8443", "both 8443"),
-        ('domains = ["a..b"]', "not a domain name"),
-        ('cert_mode = "lets_encrypt"', "needs domains"),
-        ('cert_mode = "lets_encrypt"\ndomains = ["*.example.com"]', "proves a wildcard"),
-        ('cert_mode = "acme"\ndomains = ["a.example"]\nacme_directory = "http://x/"', "https://"),
-    ],
-)
-def test_https_settings_that_can_not_be_used(tmp_path, lines, names):
-    text = f'node_id = 1\ncookie = "correct horse"\n[dns_server.https_config]\n{lines}\n'
-    with pytest.raises(ConfigError, match=names.replace(".", r"\.").replace("*", r"\*")):
-        load(tmp_path, text).validate()
+@pytest.mark.parametrize("toml", WARNINGS)
+def test_what_is_warned_of(toml):
+    assert load(toml).validate() == [WARNINGS[toml]]
 
 
-def test_staging_certificates_are_warned_of(tmp_path):
-    text = 'node_id = 1\ncookie = "correct horse"\n[dns_server.https_config]\ncert_mode = "acme"\n'
-    text += 'domains = ["a.example"]\n'
-    assert any("staging" in warning for warning in load(tmp_path, text).validate())
-    assert not any("staging" in w for w in load(tmp_path, text + "letsencrypt_prod = true\n").validate())
+@pytest.mark.parametrize("toml", IN_FEW_WORDS, ids=IN_FEW_WORDS.values())
+def test_the_cause_is_named_in_few_words(toml):
+    error = refused(toml)
+    assert IN_FEW_WORDS[toml] in str(error)
+    assert len(str(error)) < len(error.problems) * 3 * limits.CONFIG_SHOWN_CHARS
 
 
-def test_all_that_is_wrong_is_said_at_once(aspen, tmp_path, monkeypatch):
-    file = tmp_path / "aspen.toml"
-    file.write_text(
-        'nod_id = 1\nticket = "aspencut"\nquic_port = "x"\nheartbeat_interval_ms = 0\n'
-        'http_addr = "nonsense"\n'
-        'election_timeout_min_ms = 5000\nelection_timeout_max_ms = "a"\n[dns_server]\norigins = ["a..b"]\n'
+def test_mistakes_in_variables_and_flags_are_told_with_their_names():
+    for name, text, says in (
+        ("ASPEN_NODE_ID", "one", ": node_id: 'one' is not a whole number from 0 to 9007199254740991"),
+        ("ASPEN_NODEID", "1", ": no such setting (did you mean ASPEN_NODE_ID?)"),
+        ("ASPEN_INIT", "perhaps", ": init: 'perhaps' is not true or false"),
+        (
+            "ASPEN_IROH_RELAY_MODE",
+            "never",
+            ": iroh.relay_mode: 'never' is not one of default, custom, disabled",
+        ),
+    ):
+        assert str(refused("", {name: text})) == f"environment variable {name}{says}"
+    assert str(refused(node_id=0)) == INVALID["node_id = 0"]
+    assert (
+        str(refused(dns_port=70000))
+        == "flag --dns-port: dns_port: 70000 is not a whole number from 0 to 65535"
     )
+    assert str(refused(profile="wan")) == "flag --profile: profile: 'wan' is not one of default, lan"
+    with pytest.raises(ConfigError, match=r"absent\.toml"):
+        load_config(config_file=Path("absent.toml"), environment={}, flags={})
+
+
+def test_what_a_program_makes_is_checked_too():
+    for config, says in (
+        (made(node_id="1"), "node_id"),
+        (made(control_backend="deterministic"), "control_backend"),
+        (made(data_dir="/no/such/parent/node"), "/no/such/parent"),
+        (made(dns_server=DnsServerConfig(workers=65)), "workers"),
+        (
+            ClusterBootstrapConfig(heartbeat_interval_ms=0),
+            "(?=.*node_id)(?=.*cookie)(?=.*heartbeat_interval_ms)",
+        ),
+    ):
+        with pytest.raises(ConfigError, match=says):
+            config.validate()
+    (warning,) = made(iroh=IrohConfig(dns_discovery_url="dns://127.0.0.1")).validate()
+    assert "no effect" in warning
+
+
+def test_real_certificates_are_not_warned_of_and_a_full_disk_is(fill_disk):
+    fill_disk(81)
+    loaded = load(HTTPS + 'cert_mode = "acme"\ndomains = ["a.example"]\nletsencrypt_prod = true')
+    assert loaded.validate() == ["data_dir: its disk is 81 % full"]
+
+
+def test_of_many_like_mistakes_the_first_are_named(monkeypatch):
+    named = limits.CONFIG_LIKE_NAMED
+    monkeypatch.setattr(difflib, "get_close_matches", searches := Mock(wraps=difflib.get_close_matches))
+    unknown = refused("".join(f"nod_id{n} = 1\n" for n in range(5_000))).problems
+    assert "no such setting: nod_id0 (did you mean node_id?)" in unknown[0]
+    assert unknown[-1].endswith(f"{5_000 - named} more unknown settings")
+    variables = refused("", {f"ASPEN_X{n}": "1" for n in range(5_000)}).problems
+    assert searches.call_count == 2 * named
+    entries = refused(f"peers = {['x'] * 5_000}").problems
+    assert entries[-1] == f"peers: {5_000 - named} more problems like these"
+    assert len(unknown) == len(variables) == len(entries) == named + 1
+    assert max(map(len, unknown + variables + entries)) < 3 * limits.CONFIG_SHOWN_CHARS
+
+
+def test_files_have_bounds(tmp_path):
+    assert load("node_id = 7\n".ljust(limits.CONFIG_FILE_BYTES, "#")).config.node_id == 7
+    FILE.write_text("0" * (limits.SECRET_FILE_BYTES + 1))
+    with pytest.raises(IdentityError, match=f"longer than {limits.SECRET_FILE_BYTES} bytes"):
+        Identity.load(FILE)
+    for text in ("#" * (limits.CONFIG_FILE_BYTES + 1), "a = " + "[" * 5_000):
+        Path(JOINED_FILE).write_text(text)
+        with pytest.raises(ConfigError, match=IN_FEW_WORDS[text].removeprefix("it is ")):
+            read_joined(tmp_path)
+    FILE.write_text("nameserver 192.0.2.1\n" * 100_000)
+    assert system_servers(FILE) == []
+
+
+# --- security ---------------------------------------------------------------------------------
+
+
+def test_authentication_can_not_be_switched_off():
+    for enable_pkarr, why in (
+        (False, "nodes always authenticate each other"),
+        (True, "nodes that are found in a public directory (iroh.enable_pkarr) must be authenticated"),
+    ):
+        config = made(iroh=IrohConfig(enable_raft_auth=False, enable_pkarr=enable_pkarr))
+        text = f"iroh.enable_raft_auth = false is overruled: {why}"
+        assert apply_security_defaults(config) == {"iroh.enable_raft_auth": text}
+        assert config.iroh.enable_raft_auth
+        assert apply_security_defaults(config) == {}
+
+
+@pytest.mark.parametrize(
+    ("toml", "environment", "topic", "says"),
+    [
+        ("", {}, "trust", "cluster secret from environment variable ASPEN_COOKIE"),
+        ('cookie_file = "DIR/cookie"', {}, "trust", "cluster secret in the file DIR/cookie; 1 more accepted from other nodes"),
+        ("", {}, "admin", "this machine at 127.0.0.1:8080, without a token: root, the node's user, members of sudo and wheel"),
+        (f'admin_token = "{TOKEN}"', {}, "admin", "this machine at 127.0.0.1:8080, with the token"),
+        ('http_addr = "0.0.0.0:8080"', {}, "admin", "not served: http_addr is open to the network, and there is no admin_token"),
+        (f'http_addr = "0.0.0.0:8080"\nadmin_token = "{TOKEN}"', {}, "admin", "all clients of 0.0.0.0:8080, with the token; over plain HTTP others can read the token"),
+        ('http_addr = "0.0.0.0:8080"\nadmin_addr = "127.0.0.1:8081"', {}, "admin", "this machine at 127.0.0.1:8081, without a token: root, the node's user, members of sudo and wheel"),
+        ("[iroh]\nenable_pkarr = true", {}, "peers", "at 0.0.0.0:7300, authenticated by identity key and cluster secret, encrypted by QUIC (required by iroh.enable_pkarr)"),
+        ("[iroh]\nenable_mdns = false\nenable_gossip = false", {}, "announced", "nowhere"),
+        ("[dns_server]\nenable = false", {}, "dns", "off"),
+        ("", {"ASPEN_COOKIE": ""}, "trust", "no cluster secret yet: set ASPEN_COOKIE"),
+        ("", {}, "identity", "DIR/n/identity.key, which will be created, readable only by its owner"),
+        ('ticket = "aspensigned…"', {"ASPEN_COOKIE": ""}, "trust", "no cluster secret yet: the signed ticket contains it"),
+        ("[iroh]\nrelay_server = true", {}, "relays", "for nodes that know the cluster secret, at /relay"),
+        ("[dns_server.https_config]", {}, "encrypted", "HTTP and DNS are not encrypted (no https_config)"),
+        ("[dns_server.https_config]\nport = 8443", {}, "encrypted", "HTTPS, DoT, DoQ; certificate self_signed"),
+    ],
+)  # fmt: skip
+def test_the_report_says_who_may_do_what(toml, environment, topic, says):
+    Path("cookie").touch(0o600)
+    Path("cookie").write_text("the new one of all\nthe old one of all\n")
+    loaded = load(toml, environment)
+    report = security_report(loaded.config, loaded.origin)
+    assert report[topic] == spelt_out(says)
+    assert not any(secret in str(report) for secret in (TOKEN, "one of all", COOKIE))
+
+
+def test_a_cookie_on_the_command_line_replaces_a_file_and_is_told_of():
+    loaded = load('cookie_file = "/no/such/file"', cookie="of the command line")
+    assert loaded.config.all_cookies == ("of the command line",)
+    assert "every process on this machine can see" in security_report(loaded.config, loaded.origin)["trust"]
+
+
+def test_no_secret_is_shown():
+    loaded = load(f'admin_token = "{TOKEN}"\niroh.secret_key = "{"ab" * 32}"')
+    assert not any(secret in f"{loaded!r} {loaded.config}" for secret in (COOKIE, TOKEN, "abab"))
+
+
+def test_a_secret_file_has_the_secret_and_those_accepted_beside_it():
+    for name in ("cookie", "token"):
+        Path(name).touch(0o600)
+        Path(name).write_text(f"  the {name} of now  \n\nthe {name} of old\n")
+    toml = 'cookie_file = "DIR/cookie"\nadmin_token_file = "DIR/token"'
+    loaded, file = load(toml), Path("cookie").absolute()  # the file's cookie, not the environment's
+    assert loaded.config.all_cookies == ("the cookie of now", "the cookie of old")
+    assert loaded.config.admin_tokens == ("the token of now", "the token of old")
+    assert (loaded.origin("cookie"), loaded.validate()) == (f"cookie_file {file}", [])
+    file.chmod(0o644)
+    assert "others on this machine may read" in str(loaded.validate())
+    file.write_bytes("the cookie of now".encode("utf-8-sig"))
+    assert "cookie begins with a byte-order mark" in str(load(toml).validate())
+    for content, says in (
+        (b" \n", "is empty"),
+        (b"\xff\xfe", "is not UTF-8"),
+        (b"x" * 5_000, "is longer than"),
+    ):
+        file.write_bytes(content)
+        with pytest.raises(ConfigError, match=f"^cookie_file: .*{says}"):
+            load(toml)
+
+
+def test_what_keeps_others_from_a_secret_of_user_and_group_7_leaves_it_to_the_node(monkeypatch):
+    monkeypatch.setattr(os, "getgroups", list)
+    for user, group, mode, command in (
+        (7, 7, 0o640, "chmod 600 FILE"),
+        (8, 7, 0o640, None),  # as of /etc/aspen/aspen.env
+        (8, 7, 0o644, "chgrp 7 FILE && chmod 640 FILE"),
+        (8, 8, 0o640, "chgrp 8 FILE && chmod 640 FILE"),
+        (0, 0, 0o640, None),
+        (0, 0, 0o644, "chown USER FILE && chmod 600 FILE, where USER runs the node"),
+    ):
+        file = Mock(Path, __str__=lambda _: "FILE")
+        file.stat.return_value = os.stat_result((stat.S_IFREG | mode, 0, 0, 1, 7, 7, 0, 0, 0, 0))
+        monkeypatch.setattr(os, "geteuid", Mock(return_value=user))
+        monkeypatch.setattr(os, "getegid", Mock(return_value=group))
+        assert against_readers(file, Path("absent")) == command
+
+
+# --- the commands -----------------------------------------------------------------------------
+
+
+@pytest.fixture
+def check(aspen):
+    """`aspen config check` of a file with this text."""
+
+    def run(toml: str, *options: str):
+        FILE.write_text(toml)
+        return aspen("config", "check", str(FILE), *options)
+
+    return run
+
+
+def test_a_check_shows_settings_warnings_and_what_is_still_needed(aspen, check):
+    shown = check(f'quic_port = 7311\ncookie = "{COOKIE}"\niroh.dns_discovery_url = "dns://127.0.0.1"')
+    assert shown.exit_code == 0
+    assert COOKIE not in shown.stdout
+    for part in ("7311", "still needed to start a node: node_id", "iroh.dns_discovery_url has no effect"):
+        assert part in shown.stdout
+    told = json.loads(aspen("config", "check", "--config", str(FILE), "--json").stdout)
+    assert (told["settings"]["quic_port"]["value"], told["still_needed"]) == (7311, ["node_id"])
+    assert json.loads(check(f'auto_cluster = 3\ncookie = "{COOKIE}"', "--json").stdout)["still_needed"] == []
+    Path("a.pem").write_text("-----BEGIN CERTIFICATE-----\nMII\n")
+    damaged = check(HTTPS + 'cert_file = "a.pem"\nkey_file = "a.pem"', "--json")
+    assert damaged.exit_code == 0
+    assert "is not PEM, or damaged" in damaged.stdout
+
+
+def test_a_check_says_all_that_is_wrong_at_once(check, monkeypatch):
+    toml = 'nod_id = 1\nticket = "aspencut"\nquic_port = "x"\nheartbeat_interval_ms = 0\nhttp_addr = "nonsense"\n'
+    toml += 'election_timeout_min_ms = 5000\nelection_timeout_max_ms = "a"\ndns_server.origins = ["a..b"]'
     monkeypatch.setenv("ASPEN_COLOUR", "blue")
-    told = aspen("config", "check", str(file), "--json")
-    assert told.exit_code == 2
+    told, shown = check(toml, "--json"), check(toml)
+    assert told.exit_code == shown.exit_code == 2
     problems = json.loads(told.stderr)["problems"]
     for name in (
         "COLOUR",
@@ -408,38 +529,85 @@ def test_all_that_is_wrong_is_said_at_once(aspen, tmp_path, monkeypatch):
         "origins",
         "ticket",
     ):
-        assert len([text for text in problems if name in text]) == 1, name
+        assert sum(name in text for text in problems) == 1, name
     assert len(problems) == 8  # and nothing of what 5000 ms would be beside the default
-    lines = aspen("config", "check", str(file)).stderr.splitlines()
-    assert lines == ["aspen: 8 problems with the configuration:", *(f"  {text}" for text in problems)]
-    with pytest.raises(ConfigError) as refused:
-        load_config(config_file=file, environment={}, flags={})
-    assert len(refused.value.problems) == 3  # what can't be read; a node looks no further
+    assert shown.stderr == "\n  ".join(["aspen: 8 problems with the configuration:", *problems]) + "\n"
+    assert len(refused(toml).problems) == 3  # what can't be read; a node looks no further
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_file_as_editors_on_windows_save_it(encoding, tmp_path):
-    (file := tmp_path / "aspen.toml").write_bytes(
-        'node_id = 7\r\n[dns_server]\r\nnsid = "Büro"\r\n'.encode(encoding)
+def test_a_long_list_is_shown_in_part_and_told_whole(check):
+    networks = [f"10.{n // 256}.{n % 256}.0/24" for n in range(2_000)]
+    toml = f"dns_server.query_acl = {networks}"
+    shown = check(toml)
+    assert shown.exit_code == 0
+    assert networks[0] in shown.stdout
+    assert networks[1_000] not in shown.stdout
+    assert json.loads(check(toml, "--json").stdout)["settings"]["dns_server.query_acl"]["value"] == networks
+
+
+def test_json_is_json_where_the_locale_has_ascii_alone():
+    FILE.write_text('dns_server.nsid = "Büro 🗄"', "utf-8")
+    command = [sys.executable, "-m", "aspen.cli.main", "config", "check", "--json", FILE]
+    ascii_alone = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
+    told = subprocess.check_output(command, env=ascii_alone)
+    assert told.isascii()
+    assert json.loads(told)["settings"]["dns_server.nsid"]["value"] == "Büro 🗄"
+
+
+def test_a_node_that_cannot_be_configured_does_not_start(aspen):
+    told = aspen("node", "run", "--data-dir", "n")
+    assert told.exit_code == 2
+    assert "node_id" in told.stderr
+    assert "cookie" in told.stderr
+    assert not Path("n").exists()
+
+
+# --- a file that a systemd unit starts a node with --------------------------------------------
+
+
+@pytest.fixture
+def unit_file(tmp_path, monkeypatch):
+    """Of a node whose unit, as systemctl shows it, gives it a cookie and a data directory."""
+    file, secrets, systemctl = tmp_path / "two.toml", tmp_path / "two.env", tmp_path / "systemctl"
+    file.write_text("node_id = 2\n")
+    secrets.write_text("# the cluster's secret\nASPEN_COOKIE='0123456789abcdef0123456789abcdef'\n\n")
+    argv = f"/bin/aspen node run --config {file} --data-dir {tmp_path}/state --dns-port 53 --disable-mdns"
+    told = (
+        f"ExecStart={{ path=/usr/local/bin/aspen ; argv[]={argv} ; ignore_errors=no ; pid=0 }}\n"
+        'Environment=ASPEN_HOST=127.0.0.1 "OTHER=two words"\n'
+        f"EnvironmentFiles={secrets} (ignore_errors=yes)\n"
+        f"EnvironmentFiles={tmp_path}/absent.env (ignore_errors=yes)"
     )
-    config = load_config(config_file=file, environment={}, flags={}).config
-    assert (config.node_id, config.dns_server.nsid) == (7, "Büro")
+    systemctl.touch(0o755)
+    systemctl.write_text(f"#!/bin/sh\n[ \"$4\" != aspen@two.service ] || cat <<'END'\n{told}\nEND\n")
+    monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
+    monkeypatch.setenv("ASPEN_HTTP_ADDR", "127.0.0.1:1")  # of this shell, and not of the unit
+    return file
 
 
-def test_utf_16_without_a_mark_is_named(tmp_path):
-    (file := tmp_path / "aspen.toml").write_bytes("node_id = 7\n".encode("utf-16-le"))
-    with pytest.raises(ConfigError, match="as UTF-16 does: save it as UTF-8"):
-        load_config(config_file=file, environment={}, flags={})
+def test_a_unit_s_environment_and_flags_count(unit_file, aspen, monkeypatch):
+    told = json.loads(aspen("config", "check", str(unit_file), "--json").stdout)
+    assert (told["unit"], told["still_needed"]) == ("aspen@two.service", [])
+    of_flags = {"data_dir": os.path.abspath("state"), "dns_port": 53, "iroh.enable_mdns": False}
+    values = {name: each["value"] for name, each in told["settings"].items()}
+    assert values == {"node_id": 2, "cookie": "(secret)", "host": "127.0.0.1", **of_flags}
+    shown = aspen("config", "check", str(unit_file)).stdout
+    assert "Read as aspen@two.service does" in shown
+    assert "still needed" not in shown
+    FILE.touch()
+    assert unit_of(FILE.absolute()) is unit_of(None) is None
+    monkeypatch.setenv("PATH", "/nowhere")  # a machine without systemd
+    assert unit_of(unit_file) is None
 
 
-def test_json_is_json_where_the_locale_has_ascii_alone(tmp_path):
-    (file := tmp_path / "aspen.toml").write_text('[dns_server]\nnsid = "Büro 🗄"\n', encoding="utf-8")
-    done = subprocess.run(
-        [sys.executable, "-m", "aspen.cli.main", "config", "check", "--json", str(file)],
-        env={"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"},
-        capture_output=True,
-        timeout=30,
-        check=True,
-    )
-    assert done.stdout.isascii()
-    assert json.loads(done.stdout)["settings"]["dns_server.nsid"]["value"] == "Büro 🗄"
+def test_an_environment_file_is_read_as_systemd_does(unit_file):
+    for lines, value in {
+        "ASPEN_ADMIN_TOKEN=with#hash and blanks ": "with#hash and blanks",
+        "  ASPEN_ADMIN_TOKEN = don't": "don't",
+        "ASPEN_ADMIN_TOKEN='one ''two'": "one two",
+        'ASPEN_ADMIN_TOKEN="a \\"word\\""': 'a "word"',
+        "ASPEN_ADMIN_TOKEN=one\\\ntwo": "onetwo",
+        ";ASPEN_ADMIN_TOKEN=1\n#ASPEN_ADMIN_TOKEN=2\nASPEN_ADMIN_TOKEN=": "",
+    }.items():
+        unit_file.with_suffix(".env").write_text(lines)
+        assert unit_of(unit_file).environment["ASPEN_ADMIN_TOKEN"] == value

@@ -1,88 +1,73 @@
 """Every block of code in README and docs is run or read by a test.
 
-`sh` blocks of a page are run in their order beside a cluster of three nodes, as they stand. Those that want
-something else (a machine of their own, a file, another server) have a test of their own. A line above the
-block names it, invisible to who reads the page:
+`sh` blocks of a page are run in their order beside a cluster of three nodes, as they stand but for the ports.
+Those that want something else (a machine of their own, a file, another server) have a test of their own. A
+line above the block names it, invisible to who reads the page:
 
     <!-- run by: tests/…::test_… -->     that test is given the block by `blocks_for(request)`
     <!-- run by: .ci/run -->             the suite is part of what the block does
-    <!-- not run: why -->                nothing does
 
 Blocks in other languages must parse. What is none of that is `text`, or has no language.
 """
 
 import ast
 import json
+import re
+import shlex
 import shutil
-import sys
 import tomllib
 from configparser import ConfigParser
-from pathlib import Path
-from typing import Any
 
+import promql_parser
 import pytest
+import typer
 import yaml
-
-sys.path.insert(0, str(Path(__file__).parent))
-
 from documented import PAGES, ROOT, blocks, own_ports, run, running_cluster
 
+from aspen.cli.main import app
+
 ALL = [block for page in PAGES for block in blocks(page)]
-TO_RUN = sorted({block.page for block in ALL if block.language == "sh" and not block.how})
+TO_RUN = [block for block in ALL if block.language == "sh" and not block.how]
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    """One for all pages: three nodes take a while to start."""
+def beside_a_cluster(tmp_path_factory):
+    """Runs a block. One cluster serves all pages: three nodes take a while to start."""
+    if not (shutil.which("dig") and shutil.which("curl")):
+        pytest.skip("needs dig and curl")
     directory, ports = tmp_path_factory.mktemp("documented"), own_ports()
     with running_cluster(directory, ports):
-        yield directory, ports
+        yield lambda script: run(script, directory, ports)
 
 
-@pytest.mark.skipif(not (shutil.which("dig") and shutil.which("curl")), reason="needs dig and curl")
-@pytest.mark.parametrize("page", TO_RUN, ids=lambda page: page.name)
-def test_commands_of_a_page_work_one_after_the_other(page, cluster):
-    for block in blocks(page):
-        if block.language == "sh" and not block.how:
-            run(block.code, *cluster)
+@pytest.mark.long
+@pytest.mark.parametrize("page", sorted({block.name for block in TO_RUN}))
+def test_commands_of_a_page_work_one_after_the_other(page, beside_a_cluster):
+    for block in TO_RUN:
+        if block.name == page:
+            beside_a_cluster(block.code)
 
 
-def test_no_page_is_left_out():
-    assert len(ALL) > 30
-    lines = [line for page in PAGES for line in page.read_text("utf-8").splitlines()]
-    fences = sum(line.strip().startswith("```") for line in lines)
-    assert 2 * len(ALL) == fences  # every fence belongs to a block that was seen
-
-
-def test_every_command_is_run():
-    """A block that nothing runs needs a better reason than those that were given so far."""
+def test_every_block_is_seen_and_none_is_exempt():
+    fences = sum(len(re.findall(r"^\s*```", page.read_text("utf-8"), re.MULTILINE)) for page in PAGES)
+    assert 2 * len(ALL) == fences > 60
     assert [f"{block.name}: {block.what}" for block in ALL if block.how == "not run"] == []
 
 
-@pytest.mark.parametrize(
-    "block", [block for block in ALL if block.how == "run by"], ids=lambda block: f"{block.name} {block.what}"
-)
-def test_a_block_that_another_test_runs_is_asked_for_there(block):
-    file, _, name = block.what.partition("::")
-    text = (ROOT / file).read_text("utf-8")
-    if file == ".ci/run":
-        for line in block.code.splitlines():
-            assert f"\n{line.partition(' #')[0].rstrip()} " in text, line
-        return
-    (test,) = (
-        node for node in ast.walk(ast.parse(text)) if isinstance(node, ast.FunctionDef) and node.name == name
-    )
-    given = [ast.unparse(one) for call in ast.walk(test) if isinstance(call, ast.Call) for one in call.args]
-    assert "request" in given, f"{name} doesn't ask for its blocks"
+def test_a_block_that_another_test_runs_is_asked_for_there():
+    for block in (block for block in ALL if block.how == "run by"):
+        file, _, name = block.what.partition("::")
+        text = (ROOT / file).read_text("utf-8")
+        if file == ".ci/run":
+            for line in block.code.splitlines():
+                assert f"\n{line.partition(' #')[0].rstrip()} " in text, line
+        else:
+            test = re.search(rf"def {name}\(.*?(?=^\S\w|\Z)", text, re.MULTILINE | re.DOTALL)
+            assert test, f"there is no {block.what}"
+            assert re.search(r"\(request\b", test[0].partition("):\n")[2]), block.what
 
 
-@pytest.mark.parametrize(
-    "block", [block for block in ALL if block.language != "sh"], ids=lambda b: b.page.name
-)
-def test_other_blocks_parse(block):
-    def python(code: str) -> Any:
-        return compile(code, block.page.name, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT | ast.PyCF_ONLY_AST)
-
+def test_other_blocks_parse():
     def crontab(code: str) -> None:
         assert all(len(line.split(maxsplit=5)) == 6 for line in code.splitlines())
 
@@ -90,12 +75,29 @@ def test_other_blocks_parse(block):
         "crontab": crontab,
         "json": json.loads,
         "toml": tomllib.loads,
-        "ini": ConfigParser(strict=False, interpolation=None).read_string,
+        "ini": lambda code: ConfigParser(strict=False, interpolation=None).read_string(code),
         "yaml": yaml.safe_load,
-        "python": python,
-        "promql": lambda code: pytest.importorskip("promql_parser").parse(code),
-        "text": str,
-        "": str,
+        "python": ast.parse,
+        "promql": promql_parser.parse,
     }
-    assert block.language in readers, f"{block.page.name}: a block in {block.language}"
-    readers[block.language](block.code)
+    for block in ALL:
+        if block.language not in ("sh", "text", ""):
+            readers[block.language](block.code)
+
+
+def test_the_commands_of_the_pages_exist_with_their_options():
+    """Also where the tests that run them are skipped."""
+    pages = ("configuration.md", "security.md", "operating.md", "backup.md", "cluster.md", "pkarr.md")
+    script = "".join(block.code for block in ALL if block.language == "sh" and block.name in pages)
+    lines, root = (
+        re.findall(r"^aspen ([^#\n]*)", script.replace("\\\n", " "), re.M),
+        typer.main.get_command(app),
+    )
+    assert len(lines) > 10
+    for line in lines:
+        command, words = root, shlex.split(re.sub(r"<[^>]*>|…", "x", line).replace("|", " "))
+        while words and hasattr(command, "commands"):
+            command = command.commands[words.pop(0)]
+        known = {"--help", *(option for parameter in command.params for option in parameter.opts)}
+        given = {word.partition("=")[0] for word in words if word.startswith("--")}
+        assert given <= known or command.context_settings.get("ignore_unknown_options"), line

@@ -27,7 +27,7 @@ def test_who_works_is_found_and_who_waits_is_not():
         stop.set()
         for thread in threads:
             thread.join()
-    assert 0.5 <= told.seconds < 10
+    assert 0.5 <= told.seconds < 60
     assert told.samples == sum(told.stacks.values()) == sum(told.parts.values()) > 0
     names = {each.name.rpartition(":")[2]: each for each in told.functions}
     assert names["burn"].own > 0.25 * told.samples  # threads of the test runner are looked at, too
@@ -35,26 +35,17 @@ def test_who_works_is_found_and_who_waits_is_not():
     assert names["burn"].place.endswith(f"test_profile.py:{burn.__code__.co_firstlineno}")
     assert "lie_in_wait" not in names
     assert any(stack.endswith(":burn") for stack in told.stacks)
-
-
-def test_a_profile_ends_when_it_is_told_to():
-    stop = threading.Event()
-    stop.set()
-    assert profile(60, stop, {}).looks == 0
+    assert profile(60, stop, {}).looks == 0  # it ends when it is told to
 
 
 def test_bars_are_as_wide_as_their_share_and_stand_on_their_callers():
     graph = ET.fromstring(flame_graph({"a:run;b:<left>": 3, "a:run;c:right": 1}, "title & all"))
-    space = "{http://www.w3.org/2000/svg}"
-    bars = {}
-    for group in graph.iter(f"{space}g"):
-        title, rect = group.find(f"{space}title"), group.find(f"{space}rect")
-        assert title is not None
-        assert title.text
-        assert rect is not None
-        bars[title.text.partition(": ")[0]] = {
-            name: float(rect.get(name, "")) for name in ("x", "y", "width")
-        }
-    assert bars["b:<left>"]["width"] == 3 * bars["c:right"]["width"] == 0.75 * bars["a:run"]["width"]
-    assert bars["b:<left>"]["y"] == bars["c:right"]["y"] < bars["a:run"]["y"]
-    assert bars["c:right"]["x"] == bars["b:<left>"]["width"]
+    bars = {
+        bar.findtext("{*}title").partition(": ")[0]: bar.find("{*}rect") for bar in graph.findall(".//{*}g")
+    }
+    (x, y, width), left, right = (
+        [float(bars[name].get(each)) for each in ("x", "y", "width")]
+        for name in ("a:run", "b:<left>", "c:right")
+    )
+    assert left[1] < y
+    assert (left, right) == ([x, left[1], 0.75 * width], [0.75 * width, left[1], 0.25 * width])

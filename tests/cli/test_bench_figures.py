@@ -1,0 +1,103 @@
+"""What the benchmarks make of measurements, and what scripts/plots.py and the pages make of their figures."""
+
+import json
+import re
+import sys
+from xml.etree import ElementTree
+
+import pytest
+from documented import ROOT
+
+sys.path += [str(ROOT), str(ROOT / "scripts")]
+
+import plots
+
+from bench import size_figures as size
+from bench.__main__ import figure
+from bench.size_figures import Measured, Sample, Wait
+from bench.size_operations import stages
+
+SMALL = Measured(0.06, 2.0, 1.0, (Wait(2.0, 20.0), Wait(3.0, 30.0)))
+LARGE = Measured(0.4, 12.0, 3.0, (Wait(4.0, 400.0), Wait(25.0, 410.0)))
+
+
+def told(name: str, unit: str, large: Measured) -> list[dict]:
+    lines = size.lines(f"size_{name}", unit, 390, SMALL, large, (Wait(1.0, 2.0), Wait(2.0, 3.0)))
+    return [{"bench": "size", **each} for each in map(figure, lines) if each is not None]
+
+
+def test_figures_are_read_from_what_benchmarks_print():
+    compared = {"name": "put_3", "aspen": 3000.0, "peer": 1500.5, "peer_name": "etcd"}
+    assert figure("bench: put_3 aspen=3000 peer=1500.5 (etcd) ratio=2.00") == compared
+    assert figure("bench: snapshot_mb_s aspen=81.5 (900 MB)") == {"name": "snapshot_mb_s", "aspen": 81.5}
+    assert figure("# skipped: knot is not installed") is None
+
+
+def test_what_was_under_way_or_is_unanswered_counts_as_waiting():
+    gets = [size.read_sample(f"get {each}") for each in ("1 0.002", "2 0.5", "3 0.004", "4 0.006")]
+    assert size.waited(gets, "get", 2.4, 3.5) == pytest.approx((252, 500))
+    assert size.waited(gets, "get", 3.2, 3.3) == pytest.approx((6, 6)), "the next one"
+    assert size.waited(gets, "get", 4.1, 5.0) is size.waited(gets, "put", 0.0, 5.0) is None
+    assert size.unanswered([*gets, Sample("node", 5.0, 100.0)], 10.0) == [
+        ("get", 4.006, pytest.approx(5.994))
+    ]
+    both_kinds = [*gets, Sample("put", 2.5, 1.0)]
+    assert size.answered_since(both_kinds, 2.2)
+    assert not size.answered_since(both_kinds, 2.7), "this write was sent before"
+
+
+def test_memory_is_compared_with_what_it_was_before():
+    samples = [Sample("node", at, mib * 1024.0) for at, mib in enumerate((1, 2, 8, 3), 1)]
+    assert size.grown([*samples, Sample("worker", 3.5, 99_999.0)], "node", 2.5) == (6.0, 1.0)
+    assert size.grown(samples, "node", 3.5) == size.grown(samples, "worker", 2.5) == (0.0, 0.0)
+
+
+def test_every_operation_is_done_at_ten_times_its_size_and_has_a_row():
+    operations = [operation for stage in stages(500_000) for operation in stage.operations]
+    assert sorted(operation.name for operation in operations) == sorted(plots.SIZE_MEANS)
+    assert all(operation.counts[1] == 10 * operation.counts[0] for operation in operations)
+    *_, row = plots.size_table(told("update_add", "s", LARGE))
+    assert row.startswith("| one DNS UPDATE adds N A records at one name | 390 |")
+    assert row.endswith("| 390 | 60 ms | 400 ms | 2 → 12 (3) | 1.0 → 4.0 | 2.0 → 25 | 410 ms |")
+    *_, row = plots.size_table(told("update_add", "s", LARGE._replace(took=None)))
+    assert "| 60 ms | failed | 2 → 12 (3) |" in row
+    *_, row = plots.size_table(told("zones_udp", "rate", size.FAILED))
+    assert row.endswith("| 0 | failed | 2 → 0 (0) | 1.0 → none | 2.0 → none | failed |")
+
+
+def test_figures_of_some_benchmarks_leave_those_of_others():
+    kept = {"machine": "two", "figures": [{"bench": "put", "name": "put_1node_rps", "aspen": 1.0}]}
+    both = plots.merged({"machine": "four", "figures": told("update_add", "s", LARGE)}, kept)
+    assert (both["machine"], both["figures"][0]) == ("two", kept["figures"][0])
+    assert {each["machine"] for each in both["figures"][1:]} == {"four"}
+    assert "Measured on four." in plots.table(both)
+    assert plots.merged(both, both) == both
+
+
+def test_the_plot_shows_who_is_better():
+    figures = [
+        {"bench": "put", "name": "put_3node_rps", "aspen": 3000.0, "peer": 1500.0, "peer_name": "etcd"},
+        {"bench": "dns", "name": "dns_million_start_ms", "aspen": 50.0, "peer": 100.0, "peer_name": "knot"},
+        {"bench": "dns", "name": "dns_zone_qps", "aspen": 1.0, "peer": 4.0, "peer_name": "knot"},
+        {"bench": "dns", "name": "dns_writes_p99_ms", "aspen": 1.0, "peer": 2.0, "peer_name": "the bound"},
+        {"bench": "snapshot", "name": "snapshot_1m_s", "aspen": 9.5},
+    ]
+    said = {"machine": "2 shared cores", "figures": figures}
+    assert [plots.factor(each) for each in plots.compared(said)] == [2.0, 0.25, 2.0]
+    bars = [float(bar.get("x")) for bar in ElementTree.fromstring(plots.svg(said)).findall(".//{*}rect[@x]")]
+    assert bars[0] == bars[2] > bars[1]  # the second begins left of the middle
+    page = plots.written(plots.PAGE.read_text("utf-8"), said)
+    assert "| until it is installed and durable, s | 9.50 | | |" in page
+    assert plots.written(page, said) == page
+
+
+def test_the_performance_page_and_the_readme_show_the_figures_there_are():
+    said, page = json.loads(plots.FIGURES.read_text("utf-8")), plots.PAGE.read_text("utf-8")
+    assert plots.written(page, said) == page, "run python scripts/plots.py docs/performance.json"
+    assert plots.PLOT.read_text("utf-8") == plots.svg(said)
+    named = {each["name"]: [each["aspen"], each.get("peer")] for each in said["figures"]}
+    shown = re.findall(
+        r"per second, .*\| ([\d,]+) \(\w+: ([\d,]+)\) \|", (ROOT / "README.md").read_text("utf-8")
+    )
+    for name, row in zip(("dns_hot_qps", "put_3node_rps"), shown, strict=True):
+        assert [float(number.replace(",", "")) for number in row] == pytest.approx(named[name], rel=0.02)
