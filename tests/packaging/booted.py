@@ -1,7 +1,5 @@
 """systemd itself as process 1, in namespaces of its own, with Aspen installed."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess
@@ -12,6 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from zipfile import ZipFile
 
+import pytest
 from processes import children, wait_until
 
 HERE = Path(__file__).parent
@@ -27,7 +26,12 @@ UNCOMPILED = {"HATCH_BUILD_NO_HOOKS": "true"}
 NAMESPACES = ("--mount", "--pid", "--fork", "--cgroup", "--uts", "--ipc", "--kill-child")
 
 
-def why_not() -> str:
+def skip_without_a_boot() -> None:
+    if reason := _why_not():
+        pytest.skip(f"no boot of systemd here: {reason}")
+
+
+def _why_not() -> str:
     """What this machine lacks for a boot; empty if nothing."""
     for tool in ("systemd-analyze", "unshare", "nsenter", "dig", "make", "ip", "pgrep"):
         if shutil.which(tool) is None:
@@ -38,21 +42,14 @@ def why_not() -> str:
         return "namespaces need root"
     if _cgroup2() is None:
         return "no cgroup v2 to write to"
-    version = subprocess.run(
-        [SYSTEM_PYTHON, "-c", "import sys, venv, ensurepip; print(*sys.version_info[:2])"],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    if version.returncode or version.stdout.split() != [str(part) for part in sys.version_info[:2]]:
+    same_version = f"import sys, venv, ensurepip; assert sys.version_info[:2] == {sys.version_info[:2]}"
+    if subprocess.run([SYSTEM_PYTHON, "-c", same_version], capture_output=True).returncode:
         return "the system's Python, which a service can read, is not of the version that runs the tests"
     probe = (
         "mount -t tmpfs t /mnt && mkdir /mnt/u /mnt/w /mnt/r && "
         "mount -t overlay o -o lowerdir=/,upperdir=/mnt/u,workdir=/mnt/w /mnt/r"
     )
-    may = subprocess.run(
-        ["unshare", "--net", *NAMESPACES, "sh", "-c", probe], capture_output=True, check=False
-    )
+    may = subprocess.run(["unshare", "--net", *NAMESPACES, "sh", "-c", probe], capture_output=True)
     return "" if may.returncode == 0 else "no right to namespaces or overlays"
 
 
@@ -69,9 +66,7 @@ class Machine:
     def run(self, *command: str, timeout_s: float = 60) -> subprocess.CompletedProcess[str]:
         """A command there, whatever it exits with."""
         enter = ["nsenter", "--target", str(self._pid), "--all", "--root", "--wd", "--"]
-        return subprocess.run(
-            [*enter, *command], capture_output=True, text=True, timeout=timeout_s, check=False
-        )
+        return subprocess.run([*enter, *command], capture_output=True, text=True, timeout=timeout_s)
 
     def do(self, *command: str, timeout_s: float = 60) -> str:
         """A command that must succeed; what it prints."""
@@ -85,6 +80,14 @@ class Machine:
         shell = ["env", "-i", f"--chdir={SOURCES}", *(f"{name}={text}" for name, text in given.items())]
         return self.do(*shell, "bash", "-euo", "pipefail", "-c", script, timeout_s=300)
 
+    def systemctl(self, words: str) -> str:
+        return self.do("systemctl", *words.split())
+
+    def answers_dns(self, *options: str) -> bool:
+        """To one query, sent once."""
+        dig = ["dig", "@127.0.0.1", "+short", "+tries=1", "+time=20", *options, "version.bind", "CH", "TXT"]
+        return self.run(*dig).stdout == '"Aspen"\n'
+
     def show(self, unit: str, what: str) -> str:
         return self.do("systemctl", "show", "--value", "--property", what, unit)
 
@@ -94,11 +97,6 @@ class Machine:
     def write(self, path: str, text: str) -> None:
         Path(f"/proc/{self._pid}/root{path}").parent.mkdir(parents=True, exist_ok=True)
         Path(f"/proc/{self._pid}/root{path}").write_text(text)
-
-    def status_of(self, pid: str) -> dict[str, str]:
-        """/proc/PID/status of a process there."""
-        lines = self.do("cat", f"/proc/{pid}/status").splitlines()
-        return {name: value.strip() for name, _, value in (line.partition(":") for line in lines)}
 
 
 def install(into: Path) -> subprocess.CompletedProcess[str]:
@@ -111,7 +109,7 @@ def install(into: Path) -> subprocess.CompletedProcess[str]:
 
 def make(target: str, *arguments: str) -> subprocess.CompletedProcess[str]:
     command = ["make", "--no-print-directory", "-C", str(REPOSITORY), target, *arguments]
-    return subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
+    return subprocess.run(command, capture_output=True, text=True, timeout=300)
 
 
 def wheels(into: Path) -> str:
@@ -146,9 +144,7 @@ def stand_in(folder: Path) -> Path:
 def booted(work: Path, installed: Path, network: str = "") -> Iterator[Machine]:
     """A machine that runs `test.target`, for the length of a `with`. `network` is the path of its network
     namespace; without one it has only a loopback."""
-    base = _cgroup2()
-    assert base is not None
-    group = base / f"aspen-test-{os.getpid()}-{work.name}"
+    group = _cgroup2() / f"aspen-test-{os.getpid()}-{work.name}"
     group.mkdir()
     given = [work, installed, sysconfig.get_path("purelib"), REPOSITORY]
     net = ["nsenter", f"--net={network}"] if network else ["unshare", "--net"]
@@ -168,8 +164,7 @@ def booted(work: Path, installed: Path, network: str = "") -> Iterator[Machine]:
 
         def up() -> bool:
             assert process.poll() is None, f"no boot: {log_path.read_text(errors='replace')}"
-            told = machine.run("systemctl", "is-active", "test.target")
-            return told.stdout.strip() == "active"
+            return machine.run("systemctl", "is-active", "test.target").stdout == "active\n"
 
         wait_until(up, "systemd has booted", 60, 0.2)
         yield machine
@@ -180,13 +175,9 @@ def booted(work: Path, installed: Path, network: str = "") -> Iterator[Machine]:
 
 
 def _removed(group: Path) -> bool:
-    for folder in sorted(group.rglob("*/"), reverse=True):
-        try:
-            folder.rmdir()
-        except OSError:
-            return False
     try:
-        group.rmdir()
+        for folder in [*sorted(group.rglob("*/"), reverse=True), group]:
+            folder.rmdir()
     except OSError:
         return False
     return True

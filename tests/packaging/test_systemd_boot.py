@@ -5,13 +5,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
-from booted import REPOSITORY, Machine, booted, install, why_not
+from booted import REPOSITORY, Machine, booted, install, skip_without_a_boot
 from documented import blocks, blocks_for
 from lab import Lab
 from processes import wait_until
 
-REASON = why_not()
-pytestmark = pytest.mark.skipif(bool(REASON), reason=f"no boot of systemd here: {REASON}")
+pytestmark = pytest.mark.long
 
 SERVICE = "aspen.service"
 ENVIRONMENT = "ASPEN_COOKIE=7d1f0e6b2c9a48d5b3e0f1a2c3d4e5f6\n"
@@ -21,6 +20,7 @@ IN_A_HURRY = "[Service]\nWatchdogSec=6\nTimeoutAbortSec=2\n"
 
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory):
+    skip_without_a_boot()
     installed = tmp_path_factory.mktemp("made") / "installed"  # which becomes /, open to all users
     done = install(installed)
     if done.returncode and "connection" in done.stderr.lower():
@@ -33,171 +33,116 @@ def installed(tmp_path_factory):
 def machine(tmp_path_factory, installed):
     with booted(tmp_path_factory.mktemp("boot"), installed) as machine:
         machine.write("/etc/aspen/aspen.env", ENVIRONMENT)
-        machine.write("/etc/aspen/aspen.toml", SETTINGS)
         machine.write("/etc/systemd/system/aspen.service.d/hurry.conf", IN_A_HURRY)
-        machine.do("systemctl", "daemon-reload")
-        machine.do("systemctl", "start", "aspen-dns.socket")
+        machine.systemctl("daemon-reload")
         yield machine
 
 
 @pytest.fixture
 def node(machine):
     """The service, started: this returns when systemd has heard that it is ready."""
+    machine.write("/etc/aspen/aspen.toml", SETTINGS)
     machine.run("systemctl", "reset-failed", SERVICE)
-    machine.do("systemctl", "start", SERVICE)
+    machine.systemctl(f"start aspen-dns.socket {SERVICE}")
     return machine
 
 
-def asked(machine: Machine, *arguments: str) -> str:
-    return machine.run(
-        "dig", "@127.0.0.1", "+short", "+tries=1", "+time=20", *arguments, "version.bind", "CH", "TXT"
-    ).stdout.strip()
+def stop(node: Machine, next_settings: str) -> None:
+    node.systemctl(f"stop aspen-dns.socket {SERVICE}")
+    node.write("/etc/aspen/aspen.toml", next_settings)
 
 
-def restarts(machine: Machine) -> int:
-    return int(machine.show(SERVICE, "NRestarts"))
-
-
-def worker_of(machine: Machine) -> str:
-    return machine.do("pgrep", "--full", "aspen.dns.server.worker")
-
-
-def wait_restarted(machine: Machine, before: int) -> None:
-    def again() -> bool:
-        return restarts(machine) > before and machine.show(SERVICE, "ActiveState") == "active"
-
-    wait_until(again, "the service runs again", 60, 0.2)
+def wait_shows(machine: Machine, unit: str, what: str, begin: str) -> None:
+    wait_until(lambda: machine.show(unit, what).startswith(begin), f"{what} is {begin}", 60, 0.2)
 
 
 def test_ready_means_that_dns_answers_at_port_53(node):
-    assert asked(node) == '"Aspen"'
-    assert asked(node, "+tcp") == '"Aspen"'
-
-    def leads() -> bool:
-        return node.show(SERVICE, "StatusText").startswith("node 1, leader, leader is node 1, term ")
-
-    wait_until(leads, "the status says that the node leads", 30, 0.1)
-    health = json.loads(node.do("/usr/local/bin/aspen", "health", "--json"))
-    assert health["ready"] is True
+    assert node.answers_dns()
+    assert node.answers_dns("+tcp")
+    wait_shows(node, SERVICE, "StatusText", "node 1, leader, leader is node 1, term ")
+    assert json.loads(node.do("/usr/local/bin/aspen", "health", "--json"))["ready"] is True
 
 
 def test_it_is_nobody_who_may_bind_low_ports_and_nothing_else(node):
-    pid = node.show(SERVICE, "MainPID")
-    status = node.status_of(pid)
-    uid = node.do("id", "--user", "aspen")
-    assert uid != "0"
-    assert status["Uid"].split() == [uid] * 4
-    only_bind_service = f"{1 << 10:016x}"
-    assert status["CapEff"] == status["CapBnd"] == status["CapAmb"] == only_bind_service
-    assert status["NoNewPrivs"] == "1"
-    assert status["Seccomp"] == "2"
-    assert (
-        node.do("stat", "--format", "%U %a", "/var/lib/aspen", "/etc/aspen/aspen.env")
-        == "aspen 700\nroot 640"
-    )
-    assert node.show(SERVICE, "LimitNOFILE") == "65536"
-    secret = ENVIRONMENT.split("=")[1].strip()
-    assert secret not in node.do("systemctl", "show", SERVICE)
-    assert secret not in node.journal()
+    lines = node.do("cat", f"/proc/{node.show(SERVICE, 'MainPID')}/status").splitlines()
+    status = {name: value.strip() for name, _, value in (line.partition(":") for line in lines)}
+    assert status["Uid"].split() == [node.do("id", "--user", "aspen")] * 4 != ["0"] * 4
+    assert status["CapEff"] == status["CapBnd"] == status["CapAmb"] == f"{1 << 10:016x}"  # NET_BIND_SERVICE
+    assert (status["NoNewPrivs"], status["Seccomp"]) == ("1", "2")
+    modes = node.do("stat", "--format", "%U %a", "/var/lib/aspen", "/etc/aspen/aspen.env")
+    assert (modes, node.show(SERVICE, "LimitNOFILE")) == ("aspen 700\nroot 640", "65536")
+    assert ENVIRONMENT.split("=")[1].strip() not in node.systemctl(f"show {SERVICE}") + node.journal()
 
 
 def test_killed_it_comes_back_and_queries_wait_for_it(node):
     """The socket is systemd's: what arrives while nobody listens is answered by the next process."""
-    before = restarts(node)
-    node.do("systemctl", "kill", "--signal", "KILL", SERVICE)
-    assert asked(node) == '"Aspen"'  # one datagram, sent once
+    before = int(node.show(SERVICE, "NRestarts"))
+    node.systemctl(f"kill --signal KILL {SERVICE}")
+    assert node.answers_dns()
     wait_restarted(node, before)
 
 
-def test_a_worker_that_stands_still_gets_the_node_started_again(node):
-    before = restarts(node)
-    node.do("kill", "-STOP", worker_of(node))
-    wait_restarted(node, before)
-    assert "no sign of life to the service manager" in node.journal()
-    assert asked(node) == '"Aspen"'
+def wait_restarted(node: Machine, before: int) -> None:
+    wait_until(lambda: int(node.show(SERVICE, "NRestarts")) > before, "the service starts again", 60, 0.2)
+    wait_shows(node, SERVICE, "ActiveState", "active")
 
 
-def test_an_event_loop_that_stands_still_gets_the_node_started_again(node):
-    before = restarts(node)
-    node.do("kill", "-STOP", node.show(SERVICE, "MainPID"))
+@pytest.mark.parametrize(
+    ("which", "says"), [("worker", "no sign of life to the service manager"), ("node", "Watchdog timeout")]
+)
+def test_a_process_that_stands_still_gets_the_node_started_again(node, which, says):
+    before, worker = (
+        int(node.show(SERVICE, "NRestarts")),
+        node.do("pgrep", "--full", "aspen.dns.server.worker"),
+    )
+    node.do("kill", "-STOP", worker if which == "worker" else node.show(SERVICE, "MainPID"))
     wait_restarted(node, before)
-    assert "Watchdog timeout" in node.journal()
-    assert asked(node) == '"Aspen"'
+    assert says in node.journal()
+    assert node.answers_dns()
 
 
 def test_stopped_it_stays_stopped_and_keeps_its_data(node):
-    command = ["/usr/local/bin/aspen", "kv"]
-    node.do(*command, "put", "kept", "yes")
-    node.do("systemctl", "stop", "aspen-dns.socket", SERVICE)
-    assert node.show(SERVICE, "Result") == "success"
-    assert node.show(SERVICE, "ActiveState") == "inactive"
+    node.block("aspen kv put kept yes")
+    stop(node, SETTINGS.replace("node_id = 1\n", ""))  # today's form, on data of an earlier installation
+    assert (node.show(SERVICE, "Result"), node.show(SERVICE, "ActiveState")) == ("success", "inactive")
     assert "node stopped" in node.journal()
-    # Settings of today's form, on data of an earlier installation.
-    node.write("/etc/aspen/aspen.toml", SETTINGS.replace("node_id = 1\n", ""))
-    node.do("systemctl", "start", "aspen-dns.socket", SERVICE)
-    assert node.do(*command, "get", "kept") == "yes"
-    node.write("/etc/aspen/aspen.toml", SETTINGS)
+    node.systemctl(f"start aspen-dns.socket {SERVICE}")
+    assert node.block("aspen kv get kept") == "yes"
 
 
 def test_a_wrong_setting_is_said_once_and_not_tried_again(node):
-    node.do("systemctl", "stop", "aspen-dns.socket", SERVICE)
-    node.write("/etc/aspen/aspen.toml", SETTINGS + "no_such_setting = 1\n")
-    try:
-        assert node.run("systemctl", "start", SERVICE).returncode != 0
-        wait_until(lambda: node.show(SERVICE, "ActiveState") == "failed", "it has failed", 30, 0.2)
-        assert node.show(SERVICE, "ExecMainStatus") == "2"
-        assert restarts(node) == 0
-        assert "no_such_setting" in node.journal()
-    finally:
-        node.write("/etc/aspen/aspen.toml", SETTINGS)
-        node.do("systemctl", "start", "aspen-dns.socket")
+    stop(node, SETTINGS + "no_such_setting = 1\n")
+    assert node.run("systemctl", "start", SERVICE).returncode != 0
+    wait_shows(node, SERVICE, "ActiveState", "failed")
+    assert (node.show(SERVICE, "ExecMainStatus"), node.show(SERVICE, "NRestarts")) == ("2", "0")
+    assert "no_such_setting" in node.journal()
 
 
 def test_several_nodes_by_instances(node):
     node.write("/etc/aspen/two.env", ENVIRONMENT)
-    node.write(
-        "/etc/aspen/two.toml",
-        'node_id = 2\ninit = true\nquic_port = 7302\nhttp_addr = "127.0.0.1:8082"\ndns_port = 5302\n'
-        "[iroh]\nenable_mdns = false\n",
-    )
-    node.do("systemctl", "start", "aspen@two.service")
-    assert asked(node, "-p", "5302") == '"Aspen"'
+    ports = 'quic_port = 7302\nhttp_addr = "127.0.0.1:8082"\ndns_port = 5302\n'
+    node.write("/etc/aspen/two.toml", f"node_id = 2\ninit = true\n{ports}[iroh]\nenable_mdns = false\n")
+    node.systemctl("start aspen@two.service")
+    assert node.answers_dns("-p", "5302")
     assert node.do("stat", "--format", "%U %a", "/var/lib/aspen/two") == "aspen 700"
-
-    def leads() -> bool:
-        return node.show("aspen@two.service", "StatusText").startswith("node 2, leader")
-
-    wait_until(leads, "the status says that the second node leads", 30, 0.1)
-    assert asked(node) == '"Aspen"'
-    node.do("systemctl", "stop", "aspen@two.service")
+    wait_shows(node, "aspen@two.service", "StatusText", "node 2, leader")
+    assert node.answers_dns()
+    node.systemctl("stop aspen@two.service")
 
 
-def test_encrypted_listeners_by_their_sockets(node, tmp_path):
-    sockets = ["aspen-https.socket", "aspen-dot.socket", "aspen-doq.socket"]
-    node.do("systemctl", "stop", "aspen-dns.socket", SERVICE)
-    node.write("/etc/aspen/aspen.toml", SETTINGS + '[dns_server.https_config]\ndomains = ["localhost"]\n')
-    try:
-        node.do("systemctl", "start", "aspen-dns.socket", *sockets, SERVICE)
-        assert asked(node) == '"Aspen"'
-        answer = node.do(
-            "curl", "--silent", "--insecure", "https://127.0.0.1/healthz", "--write-out", "%{http_code}"
-        )
-        assert answer.endswith("200")
-        assert "8443" not in node.do("ss", "--listening", "--numeric", "--tcp", "--udp")
-        # DoT, spoken to as any TLS server is.
-        node.do("sh", "-c", "openssl s_client -connect 127.0.0.1:853 -alpn dot </dev/null")
-        # What was handed over for DoQ is read: nothing is left waiting in it.
-        node.run("dig", "@127.0.0.1", "-p", "853", "+tries=1", "+time=1", "example.org")
-        waiting = [
-            line.split()[1]
-            for line in node.do("ss", "--numeric", "--udp", "--all", "--no-header").splitlines()
-            if line.split()[3].endswith(":853")
-        ]
-        assert waiting == ["0"]
-    finally:
-        node.write("/etc/aspen/aspen.toml", SETTINGS)
-        node.do("systemctl", "stop", *sockets, SERVICE)
-        node.do("systemctl", "start", "aspen-dns.socket")
+def test_encrypted_listeners_by_their_sockets(node, request):
+    units = f"aspen-dns.socket aspen-https.socket aspen-dot.socket aspen-doq.socket {SERVICE}"
+    stop(node, SETTINGS + '[dns_server.https_config]\ndomains = ["localhost"]\n')
+    request.addfinalizer(lambda: node.systemctl(f"stop {units}"))
+    node.systemctl(f"start {units}")
+    assert node.answers_dns()
+    node.block("curl --silent --insecure --fail https://127.0.0.1/healthz")
+    assert "8443" not in node.block("ss --listening --numeric --tcp --udp")
+    node.block("openssl s_client -connect 127.0.0.1:853 -alpn dot </dev/null")
+    # What was handed over for DoQ is read: nothing is left waiting in it.
+    node.run("dig", "@127.0.0.1", "-p", "853", "+tries=1", "+time=1", "example.org")
+    sockets = map(str.split, node.block("ss --numeric --udp --all --no-header").splitlines())
+    assert [fields[1] for fields in sockets if fields[3].endswith(":853")] == ["0"]
 
 
 def test_three_machines_are_a_cluster_after_the_page_s_steps(request, installed, tmp_path):

@@ -4,12 +4,11 @@ import json
 from subprocess import CalledProcessError
 
 import pytest
-from booted import SOURCES, SYSTEM_PYTHON, UNCOMPILED, Machine, booted, wheels, why_not
+from booted import SOURCES, SYSTEM_PYTHON, UNCOMPILED, booted, skip_without_a_boot, wheels
 from documented import blocks_for
 from processes import wait_until
 
-REASON = why_not()
-pytestmark = pytest.mark.skipif(bool(REASON), reason=f"no boot of systemd here: {REASON}")
+pytestmark = pytest.mark.long
 
 SERVICE = "aspen.service"
 COOKIE = "ASPEN_COOKIE=3b0c5c1f6e7d4a9980a7f2e4d6c8b1a0\n"
@@ -19,6 +18,7 @@ SETTINGS = "/etc/aspen/aspen.toml"
 @pytest.fixture(scope="module")
 def bare(tmp_path_factory):
     """A machine without Aspen, and what `make` is told there."""
+    skip_without_a_boot()
     work = tmp_path_factory.mktemp("boot")
     try:
         pip_arguments = wheels(work / "first")
@@ -26,10 +26,6 @@ def bare(tmp_path_factory):
         pytest.skip("no network to fetch the tools that build the package")
     with booted(work, work / "first") as machine:
         yield machine, {"PYTHON": SYSTEM_PYTHON, "PIP_ARGS": pip_arguments, **UNCOMPILED}
-
-
-def asked(machine: Machine, *arguments: str) -> str:
-    return machine.run("dig", "@127.0.0.1", "+short", *arguments, "version.bind", "CH", "TXT").stdout.strip()
 
 
 def test_installing_as_the_page_says(request, bare):
@@ -58,11 +54,11 @@ def test_installing_as_the_page_says(request, bare):
     shown = machine.block(enable)
     assert "ready" in shown
     assert "node started" in shown  # in the journal
-    assert asked(machine, "-p", "5300") == '"Aspen"'
+    assert machine.answers_dns("-p", "5300")
     machine.write(SETTINGS, f'{settings}\n[dns_server.https_config]\ndomains = ["localhost"]\n')
     machine.block(sockets)
-    for how in ("+notcp", "+tcp"):
-        assert asked(machine, how) == '"Aspen"'
+    assert machine.answers_dns("+notcp")
+    assert machine.answers_dns("+tcp")
     machine.do("curl", "--silent", "--insecure", "--fail", "https://127.0.0.1/healthz")
     for unit in (SERVICE, "aspen-dns.socket", "aspen-doq.socket"):
         assert machine.do("systemctl", "is-enabled", unit) == "enabled"
@@ -83,10 +79,8 @@ def test_upgrading_as_the_page_says(request, bare):
     (upgrade,) = blocks_for(request)["operating.md"]
     ticket = machine.do("/usr/local/bin/aspen", "cluster", "ticket", "--signed")
     machine.write("/etc/aspen/two.env", f"ASPEN_TICKET={ticket}\n")
-    machine.write(
-        "/etc/aspen/two.toml",
-        'host = "127.0.0.1"\nquic_port = 7302\nhttp_addr = "127.0.0.1:8082"\ndns_server.port = 5302\n',
-    )
+    settings = 'host = "127.0.0.1"\nquic_port = 7302\nhttp_addr = "127.0.0.1:8082"\ndns_server.port = 5302\n'
+    machine.write("/etc/aspen/two.toml", settings)
     machine.do("systemctl", "start", "aspen@two.service")
     wait_until(lambda: "2 voters" in machine.journal(), "the second has its vote", 60, 0.3)
     old_program, old_pid = "/usr/local/lib/aspen/of-before", machine.show(SERVICE, "MainPID")
