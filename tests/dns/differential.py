@@ -9,16 +9,14 @@ from __future__ import annotations
 
 import argparse
 import random
-import sys
 import tempfile
 from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
-sys.path.insert(0, str(Path(__file__).parent))
-
 import dns.message
+from dns.rdatatype import from_text
 from dns_zones import SOA_AND_NS, MemoryZones, wire, zone_from_text
 from knot_peer import Knot, Sections, knot_serving, sections_of
 from zone_generator import GeneratedZone
@@ -56,8 +54,6 @@ class NoRecords:
 
 def query_bytes(name: str, rrtype: str, payload: int, number: int) -> bytes:
     """A query of one question; `payload` 0 is one without EDNS."""
-    from dns.rdatatype import from_text
-
     opt = b"\x00\x00\x29" + payload.to_bytes(2, "big") + bytes(6) if payload else b""
     header = number.to_bytes(2, "big") + b"\x01\x00\x00\x01\x00\x00\x00\x00\x00" + bytes((bool(payload),))
     return header + wire(name) + int(from_text(rrtype)).to_bytes(2, "big") + b"\x00\x01" + opt

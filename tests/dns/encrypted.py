@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import ssl
 import time
 from pathlib import Path
+
+import pytest
 
 from aspen.tls.certificates import Certificates, SelfSigned
 
@@ -39,3 +42,13 @@ async def run(*command: str) -> str:
     text = output.decode(errors="replace")
     assert process.returncode == 0, text
     return text
+
+
+def needs(program: str) -> pytest.MarkDecorator:
+    return pytest.mark.skipif(shutil.which(program) is None, reason=f"{program} is not installed")
+
+
+async def ask_by_tls(dig: str, host: str, port: int, directory: Path, way: str, name: str) -> str:
+    """What dig or kdig prints, verifying the server."""
+    trust = f"+tls-ca={ca_file(directory)}", "+tls-hostname=localhost"
+    return await run(dig, f"@{host}", "-p", str(port), "+time=30", *trust, way, name, "A")

@@ -16,15 +16,14 @@ import time
 from functools import cache
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-import dns.message
+from dns.edns import GenericOption
+from dns_servers import Served, long_texts, queries_for, query_for
 from dns_zones import MemoryZones, zone_from_text
+from packets import KEY, Z32
 
 from aspen.dns.answer.cluster_records import LiveNodes, PublishedNode
 from aspen.dns.answer.lookup import DnsSettings, View
-from aspen.dns.answer.packet_zone import build_ready_answers
-from aspen.dns.answer.respond import DnsTransport, respond, size_limit
+from aspen.dns.answer.respond import DnsTransport, respond
 from aspen.dns.dnssec.keys import StoredKey
 from aspen.dns.dnssec.online import OnlineSigning
 from aspen.dns.dnssec.rollover import KeyRing, ZoneKeys
@@ -36,7 +35,7 @@ from aspen.errors import DnsWireError
 from aspen.z32 import encode_key
 
 CORPUS = Path(__file__).parent / "corpus.txt"
-KEY, CUT_KEY, NODE_KEY = bytes(range(32)), bytes(range(1, 33)), bytes(range(2, 34))
+CUT_KEY, NODE_KEY = bytes(range(1, 33)), bytes(range(2, 34))
 ZONE = """
 a A 192.0.2.1
 @ MX 10 a
@@ -55,38 +54,12 @@ key CNAME _iroh.KEY.aspen.local.
 """
 
 
-class Packets:
-    def __init__(self) -> None:
-        self._blocks = {
-            KEY: self._block(
-                KEY, [("_iroh", "TXT", "addr=192.0.2.1:1"), ("www", "CNAME", "KEY."), ("", "A", "192.0.2.1")]
-            ),
-            CUT_KEY: self._block(
-                CUT_KEY, [("_a._tcp", "SRV", "0 0 1 h.KEY."), ("*", "TXT", "wild"), ("d", "DNAME", "e.KEY.")]
-            ),
-        }
-
-    @staticmethod
-    def _block(key: bytes, records: list[tuple[str, str, str]]) -> bytes:
-        import dns.rrset
-
-        z32 = encode_key(key)
-        message = dns.message.Message(id=0)
-        for owner, rrtype, rdata in records:
-            name = f"{owner}.{z32}." if owner else f"{z32}."
-            message.answer.append(dns.rrset.from_text(name, 30, "IN", rrtype, rdata.replace("KEY", z32)))
-        return build_ready_answers(message.to_wire(), z32.encode())
-
-    def packet_answers(self, public_key: bytes) -> bytes | None:
-        return self._blocks.get(public_key)
-
-
 def make_view(*, signed: bool = False) -> View:
-    z32 = encode_key(KEY)
-    big = "\n".join(f'big TXT "{mark}{"x" * 200}"' for mark in "abcdefgh")
+    packets = Served("_iroh 30 TXT addr=192.0.2.1:1\nwww 30 CNAME KEY.\n@ 30 A 192.0.2.1")
+    packets.put("_a._tcp 30 SRV 0 0 1 h.KEY.\n* 30 TXT wild\nd 30 DNAME e.KEY.", CUT_KEY)
     zones = MemoryZones(
         [
-            zone_from_text("example.", ZONE.replace("KEY", z32) + big),
+            zone_from_text("example.", ZONE.replace("KEY", Z32) + long_texts("big", 8)),
             zone_from_text("other.", "a CNAME al.example.", ZoneSettings(consistency="consistent")),
             zone_from_text("closed.", "a A 192.0.2.9", ZoneSettings(query_acl=("192.0.2.0/24",))),
             zone_from_text("aspen.local.", "www A 192.0.2.8"),
@@ -95,7 +68,7 @@ def make_view(*, signed: bool = False) -> View:
     live = LiveNodes()
     live.replace([PublishedNode(1, NODE_KEY, (("192.0.2.7", 7300),))])
     settings = DnsSettings(origins=("aspen.local", "x.example", "."), nsid="fuzz", identity="fuzz")
-    view = View.build(Packets(), settings, zones, live, online=OnlineSigning(per_s=1 << 30))
+    view = View.build(packets.records, settings, zones, live, online=OnlineSigning(per_s=1 << 30))
     if signed:
         keys = ZoneKeys(KeyRing((StoredKey(bytes(31) + b"\x07"),)))
         view.online.replace(dict.fromkeys(view.origins, keys))
@@ -108,37 +81,16 @@ def make_queries() -> list[bytes]:
     """Well-formed queries of every kind."""
     keys = [encode_key(key) for key in (KEY, CUT_KEY, NODE_KEY, bytes(32))]
     names = [".", "example.", "a.example.", "q.w.example.", "al.example.", "x.old.example.", "z.up.example."]
-    names += [
-        "h.sub.example.",
-        "ent.example.",
-        "big.example.",
-        "svc.example.",
-        "key.example.",
-        "a.closed.",
-        "com.",
-    ]
+    names += ["h.sub.example.", "ent.example.", "big.example.", "svc.example.", "key.example.", "a.closed."]
     names += ["aspen.local.", "www.aspen.local.", "_aspen._udp.aspen.local.", "version.bind.", "a.other."]
-    names += ["A." * 120, f"{'y' * 63}." * 3 + "grow.example."]
-    for key in keys:
-        names += [
-            f"{sub}{key}{end}" for sub in ("", "_iroh.", "x.d.", "_a._tcp.") for end in (".aspen.local.", ".")
-        ]
-    queries = []
-    for name in names:
-        for rrtype in ("A", "TXT", "ANY", "SRV", "DS", "AXFR", "SOA"):
-            for options in (
-                {},
-                {"use_edns": 0, "payload": 700},
-                {"want_dnssec": True, "flags": 0, "options": [dns.edns.GenericOption(3, b"")]},
-                {"use_edns": 0, "options": [dns.edns.GenericOption(10, b"12345678")], "payload": 4096},
-            ):
-                queries.append(dns.message.make_query(name, rrtype, **options).to_wire())  # type: ignore[arg-type]
-    queries.append(dns.message.make_query("version.bind.", "TXT", "CH").to_wire())
-    update = bytearray(queries[40])
-    for opcode in (4, 5, 6, 15):
-        update[2] = opcode << 3
-        queries.append(bytes(update))
-    return queries
+    names += ["com.", "A." * 120, f"{'y' * 63}." * 3 + "grow.example."]
+    subs = ("", "_iroh.", "x.d.", "_a._tcp.")
+    names += [f"{sub}{key}{end}" for key in keys for sub in subs for end in (".aspen.local.", ".")]
+    nsid = {"want_dnssec": True, "flags": 0, "options": [GenericOption(3, b"")]}
+    cookie = {"options": [GenericOption(10, b"12345678")], "payload": 4096}
+    queries = queries_for(names, "A TXT ANY SRV DS AXFR SOA", {}, {"payload": 700}, nsid, cookie)
+    queries.append(query_for("version.bind.", "TXT", rdclass="CH", id=7))
+    return queries + [query_for("example.", "SRV", id=7, flags=opcode << 11) for opcode in (4, 5, 6, 15)]
 
 
 def mutate(query: bytes, rng: random.Random) -> bytes:
@@ -161,21 +113,20 @@ def mutate(query: bytes, rng: random.Random) -> bytes:
         elif kind == 6 and data:
             data[at] = 0xC0
         else:
-            data += (
-                b"\x00\x00\x29"
-                + rng.randbytes(2)
-                + bytes(4)
-                + bytes((0, rng.randrange(9)))
-                + rng.randbytes(4)
-            )
+            data += b"\0\0\x29" + rng.randbytes(2) + bytes(5) + bytes((rng.randrange(9),)) + rng.randbytes(4)
     return bytes(data)
+
+
+def assert_alike(query: bytes, view: View, fast: UdpAnswers) -> bytes | None:
+    """The pipeline's reply, which is also that of the shortcut."""
+    reply = respond(query, view, DnsTransport.UDP)
+    assert fast.reply_to(query, UNKNOWN) == (None if reply is None else reply[2:]), query
+    return reply
 
 
 def check(query: bytes, view: View, fast: UdpAnswers) -> tuple[int, ...] | None:
     """Ask; raises if anything is wrong. What kind of outcome it was; None for silence."""
-    reply = respond(query, view, DnsTransport.UDP)
-    shortcut = fast.reply_to(query, UNKNOWN)
-    assert shortcut == (None if reply is None else reply[2:])
+    reply = assert_alike(query, view, fast)
     silent = len(query) < 12 or query[2] & 0x80
     assert (reply is None) == bool(silent)
     if reply is None:
@@ -184,14 +135,14 @@ def check(query: bytes, view: View, fast: UdpAnswers) -> tuple[int, ...] | None:
         edns = parse_query(query).edns
     except DnsWireError:
         edns = None
-    assert 12 <= len(reply) <= size_limit(edns, DnsTransport.UDP)
+    assert 12 <= len(reply) <= (512 if edns is None else min(max(edns.udp_bytes, 512), 1_232))
     assert reply[:2] == query[:2]
     assert reply[2] & 0xF8 == 0x80 | query[2] & 0x78
     validate_message(reply)
     assert respond(reply, view, DnsTransport.UDP) is None
     whole = respond(query, view, DnsTransport.TCP)
-    assert whole is not None
-    assert len(whole) <= 65_535
+    assert 12 <= len(whole) <= 65_535
+    assert (whole[:2], whole[2] & 0x80) == (query[:2], 0x80)
     assert not (reply[2] & 2 and whole[2] & 2)
     counts = [min(int.from_bytes(reply[at : at + 2], "big"), 3) for at in range(4, 12, 2)]
     return reply[2] & 0x7E, reply[3] & 15, *counts
@@ -216,9 +167,7 @@ def run(count: int, seed: int, *, signed: bool = False) -> dict[tuple[int, ...],
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--count", type=int, default=1_000_000)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--signed", action="store_true", help="sign the origins")

@@ -17,10 +17,31 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "e2e"))
 from ports import free_port
 
 from aspen.dns.wire.message import read_record, section_counts, skip_questions
+from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rdata import read_rdata
 
 KNOTD = shutil.which("knotd", path="/usr/sbin:/usr/bin:/usr/local/sbin")
 _START_S = 30.0
+_CONFIGURATION = """
+server:
+    rundir: "{folder}/run"
+    listen: 127.0.0.1@{port}
+    udp-workers: 1
+    tcp-workers: 1
+    background-workers: 1
+log:
+  - target: "{folder}/knot.log"
+    any: warning
+database:
+    storage: "{folder}/db"
+template:
+  - id: default
+    storage: "{folder}"
+    semantic-checks: off
+    zonefile-sync: -1
+    journal-content: none
+    dnssec-signing: {signing}
+zone:"""
 
 
 class Sections(NamedTuple):
@@ -61,6 +82,7 @@ class Knot:
     """A running knotd; `ask` sends a datagram and waits for the answer."""
 
     def __init__(self, port: int) -> None:
+        self.port = port
         self._socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self._socket.connect(("127.0.0.1", port))
         self._socket.settimeout(2.0)
@@ -82,58 +104,40 @@ class Knot:
 
 
 @contextlib.contextmanager
-def knot_serving(folder: Path, zones: Iterable[tuple[str, str]]) -> Iterator[Knot]:
+def knot_serving(folder: Path, zones: Iterable[tuple[str, str]], *, signing: bool = False) -> Iterator[Knot]:
     """Knot with zones of (apex, whole master file)."""
     assert KNOTD is not None
     port = free_port()
-    lines = [
-        "server:",
-        f'    rundir: "{folder}/run"',
-        f"    listen: 127.0.0.1@{port}",
-        "    udp-workers: 1",
-        "    tcp-workers: 1",
-        "    background-workers: 1",
-        "log:",
-        f'  - target: "{folder}/knot.log"',
-        "    any: warning",
-        "database:",
-        f'    storage: "{folder}/db"',
-        "template:",
-        "  - id: default",
-        f'    storage: "{folder}"',
-        "    semantic-checks: off",
-        "    zonefile-sync: -1",
-        "    journal-content: none",
-        "zone:",
-    ]
-    (folder / "run").mkdir(parents=True)
+    lines = [_CONFIGURATION.format(folder=folder, port=port, signing="on" if signing else "off")]
+    for name in ("run", "db"):
+        (folder / name).mkdir(parents=True)
     last = ""
     for apex, text in zones:
         (folder / f"{apex}zone").write_text(f"$ORIGIN {apex}\n$TTL 300\n{text}")
         lines += [f"  - domain: {apex}", f"    file: {apex}zone"]
         last = apex
     (folder / "knot.conf").write_text("\n".join(lines) + "\n")
-    process = subprocess.Popen(
-        [KNOTD, "-c", str(folder / "knot.conf")], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
-    )
-    knot = Knot(port)
-    try:
-        _wait_until_loaded(knot, last, process)
+    with process(KNOTD, "-c", str(folder / "knot.conf")) as running, contextlib.closing(Knot(port)) as knot:
+        _wait_until_loaded(knot, last, running)
         yield knot
+
+
+@contextlib.contextmanager
+def process(*command: str) -> Iterator[subprocess.Popen[bytes]]:
+    running = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    try:
+        yield running
     finally:
-        knot.close()
-        process.terminate()
+        running.terminate()
         try:
-            process.wait(10)
+            running.wait(10)
         except subprocess.TimeoutExpired:
-            process.kill()
-            process.wait()
+            running.kill()
+            running.wait()
 
 
 def _wait_until_loaded(knot: Knot, apex: str, process: subprocess.Popen[bytes]) -> None:
     """Zones load in the background: until the last is there, questions about it are refused."""
-    from aspen.dns.wire.name import name_from_text
-
     query = b"\x00\x01\x00\x00\x00\x01" + bytes(6) + name_from_text(apex) + b"\x00\x06\x00\x01"
     deadline = time.monotonic() + _START_S
     while time.monotonic() < deadline and process.poll() is None:

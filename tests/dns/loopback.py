@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any
 
 import dns.message
-import uvloop
 from encrypted import SECONDS
 
-from aspen.config import ClusterBootstrapConfig
+from aspen.config import ClusterBootstrapConfig, IrohConfig
 from aspen.dns.answer.lookup import View
 from aspen.dns.primary.primary import Primary
-from aspen.dns.server.sockets import bind_udp_and_tcp
+from aspen.dns.server.sockets import bind_udp, bind_udp_and_tcp
 from aspen.dns.server.stream import TcpServer
 from aspen.dns.server.udp import InProcessUdp
 
@@ -36,10 +36,41 @@ async def serving(view: View, primary: Primary | None = None) -> AsyncIterator[i
         await tcp.close()
 
 
+@asynccontextmanager
+async def in_process(view: View, host: str = "127.0.0.1", **options: Any) -> AsyncIterator[int]:
+    """Answer by UDP alone. The port."""
+    sockets = bind_udp(host, 0, 1)
+    udp = InProcessUdp(sockets, view, **options)
+    await udp.start()
+    try:
+        yield sockets[0].getsockname()[1]
+    finally:
+        await udp.close()
+
+
+async def exchange(
+    port: int, query: bytes, *, tcp: bool = False, host: str = "127.0.0.1"
+) -> dns.message.Message:
+    """Ask once. Only a reply from the address that was asked counts."""
+    if tcp:
+        reader, writer = await asyncio.open_connection(host, port)
+        with closing(writer):
+            writer.write(framed(query))
+            return await receive(reader)
+    with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        sock.setblocking(False)
+        sock.connect((host, port))
+        sock.send(query)
+        reply = await asyncio.wait_for(asyncio.get_running_loop().sock_recv(sock, 65_535), SECONDS)
+    assert reply[:2] == query[:2]
+    return dns.message.from_wire(reply)
+
+
 def alone(data_dir: Path, **settings: Any) -> ClusterBootstrapConfig:
     """For a node that is a cluster by itself, at ports that are free."""
     usual = {"node_id": 1, "cookie": "a cookie of the tests, long enough", "profile": "lan", "init": True}
     ports = {"host": "127.0.0.1", "http_addr": "127.0.0.1:0", "quic_port": 0, "dns_port": 0}
+    usual["iroh"] = IrohConfig(enable_mdns=False)
     return ClusterBootstrapConfig(data_dir=data_dir, **{**usual, **ports, **settings})
 
 
@@ -49,20 +80,6 @@ async def eventually(condition: Callable[[], object]) -> None:
     while not condition():
         assert time.monotonic() < deadline, "it did not come to pass"
         await asyncio.sleep(0.005)
-
-
-def under_uvloop(
-    scenario: Callable[..., Any], starting: AbstractAsyncContextManager[Any], **arguments: Any
-) -> None:
-    """Run an asynchronous test with what it takes of these arguments, and with `start`."""
-
-    async def go() -> None:
-        async with starting as start:
-            known = {"start": start, **arguments}
-            await scenario(**{name: known[name] for name in scenario.__annotations__ if name != "return"})
-
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.run(go())
 
 
 def framed(message: bytes) -> bytes:

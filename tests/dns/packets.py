@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from dataclasses import dataclass, field
 
 import dns.flags
@@ -32,20 +33,11 @@ def make_packet(records: str, z32: str = Z32, *, authority: str = "", compress: 
             section.append(rrset)
     if compress:
         return message.to_wire(max_size=65_535)
-    return b"".join(
-        [
-            message.to_wire(max_size=65_535)[:12],
-            *(
-                rrset.name.to_wire()
-                + rrset.rdtype.to_bytes(2, "big")
-                + b"\x00\x01"
-                + rrset.ttl.to_bytes(4, "big")
-                + len(rrset[0].to_wire()).to_bytes(2, "big")
-                + rrset[0].to_wire()
-                for rrset in (*message.answer, *message.authority)
-            ),
-        ]
-    )
+    whole = message.to_wire(max_size=65_535)[:12]
+    for rrset in (*message.answer, *message.authority):
+        rdata = rrset[0].to_wire()
+        whole += rrset.name.to_wire() + struct.pack(">HHIH", rrset.rdtype, 1, rrset.ttl, len(rdata)) + rdata
+    return whole
 
 
 @dataclass

@@ -5,17 +5,17 @@ import socket
 from ipaddress import ip_address
 
 import pytest
+from encrypted import SECONDS
 
 from aspen.dns.server.datagrams import SLOT_BYTES, Datagrams
 from aspen.dns.server.sockets import bind_udp
 from aspen.limits import DNS_QUERY_BYTES, DNS_UDP_BATCH
 
-SECONDS = 30.0
+on_loopback = pytest.mark.parametrize("ends", [("127.0.0.1", "127.0.0.1")], indirect=True)
+ENDS = [("127.0.0.1", "127.0.0.1"), ("0.0.0.0", "127.0.0.7"), ("::", "::1"), ("::", "127.0.0.7")]
 
 
-@pytest.fixture(
-    params=[("127.0.0.1", "127.0.0.1"), ("0.0.0.0", "127.0.0.7"), ("::", "::1"), ("::", "127.0.0.7")]
-)
+@pytest.fixture(params=ENDS)
 def ends(request):
     """A server's socket, and a client's that is connected to an address of it."""
     host, asked = request.param
@@ -45,9 +45,7 @@ def test_each_query_gets_its_own_reply(ends):
             client.send(bytes((round_, number)) + b"?" * number)
         sizes = datagrams.receive()
         assert sizes == [2, 3, 4, 5, 6]
-        assert [datagrams.forwarded(slot, size).query[:2] for slot, size in enumerate(sizes)] == [
-            bytes((round_, number)) for number in range(5)
-        ]
+        assert all(datagrams.forwarded(slot, 2).query == bytes((round_, slot)) for slot in range(5))
         for slot in (0, 1, 3, 4):  # one stays without
             reply(datagrams, slot, b"!" * 100 * (slot + 1))
         assert datagrams.send(0, 2) == datagrams.send(3, 5) == 0
@@ -69,36 +67,34 @@ def test_a_client_is_known_as_the_socket_module_knows_it(ends):
     assert client.recv(100) == b"by somebody else"
 
 
-def test_a_batch_is_bounded_and_a_long_datagram_shows():
-    (server,) = bind_udp("127.0.0.1", 0, 1)
-    with server, socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
-        client.connect(server.getsockname())
-        client.send(bytes(DNS_QUERY_BYTES + 1_000))
-        for _ in range(DNS_UDP_BATCH + 3):
-            client.send(b"x")
-        datagrams = Datagrams(server)
-        first, *others = datagrams.receive()
-        assert first > DNS_QUERY_BYTES
-        assert len(others) == DNS_UDP_BATCH - 1
-        assert datagrams.receive() == [1] * 4
-        server.setblocking(False)
-        assert datagrams.receive() == []
+@on_loopback
+def test_a_batch_is_bounded_and_a_long_datagram_shows(ends):
+    server, client = ends
+    client.send(bytes(DNS_QUERY_BYTES + 1_000))
+    for _ in range(DNS_UDP_BATCH + 3):
+        client.send(b"x")
+    datagrams = Datagrams(server)
+    first, *others = datagrams.receive()
+    assert first > DNS_QUERY_BYTES
+    assert len(others) == DNS_UDP_BATCH - 1
+    assert datagrams.receive() == [1] * 4
+    server.setblocking(False)
+    assert datagrams.receive() == []
 
 
-def test_a_reply_that_the_kernel_refuses_stops_no_other():
-    (server,) = bind_udp("127.0.0.1", 0, 1)
-    with server, socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
-        client.settimeout(SECONDS)
-        client.connect(server.getsockname())
-        for number in range(4):
-            client.send(bytes((0, number)))
-        datagrams = Datagrams(server)
-        assert datagrams.receive() == [2] * 4
-        for slot in range(4):
-            reply(datagrams, slot, b"!")
-        datagrams.reply_sizes[1] = 70_000  # longer than a datagram can be
-        datagrams.reply_sizes[2] = 70_000
-        assert datagrams.send(0, 4) == 2
-        assert [client.recv(10) for _ in range(2)] == [b"\0\0!", b"\0\3!"]
+@on_loopback
+def test_a_reply_that_the_kernel_refuses_stops_no_other(ends):
+    server, client = ends
+    for number in range(4):
+        client.send(bytes((0, number)))
+    datagrams = Datagrams(server)
+    assert datagrams.receive() == [2] * 4
+    for slot in range(4):
+        reply(datagrams, slot, b"!")
+    datagrams.reply_sizes[1] = 70_000  # longer than a datagram can be
+    datagrams.reply_sizes[2] = 70_000
+    assert datagrams.send(0, 4) == 2
+    assert [client.recv(10) for _ in range(2)] == [b"\0\0!", b"\0\3!"]
+    server.close()
     with pytest.raises(OSError, match="descriptor"):
         datagrams.receive()

@@ -1,7 +1,11 @@
 """Our answers beside Knot's, for generated zones; `tests/dns/differential.py` runs thousands of them."""
 
+import inspect
+import re
+from pathlib import Path
+
 import pytest
-from differential import compare, generate
+from differential import compare, excused, generate
 from dns_zones import SOA_AND_NS
 from knot_peer import KNOTD, knot_serving
 
@@ -14,3 +18,9 @@ def test_answers_are_knots_section_by_section(tmp_path):
     assert not differences, "\n".join(map(str, differences[:3]))
     assert asked == 120 * 25
     assert sum(exceptions.values()) < asked // 50  # exceptions stay exceptions
+
+
+def test_every_exception_beside_knot_is_documented():
+    document = (Path(__file__).parents[2] / "docs" / "dns.md").read_text("utf-8")
+    documented = re.findall(r"^\| `([a-z-]+)` \|", document.split("## Differences from Knot")[1], re.M)
+    assert set(re.findall(r'(?:return|add\()\s*"([a-z-]+)"', inspect.getsource(excused))) == set(documented)

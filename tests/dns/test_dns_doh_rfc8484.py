@@ -2,394 +2,259 @@
 
 import asyncio
 import base64
+import json
 import random
-import shutil
-import sys
-from pathlib import Path
-from typing import Any
 
 import aiohttp
-import dns.flags
 import dns.message
-import dns.rcode
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parent))
-
-from encrypted import V4_AND_V6, ca_file, client_context, run, self_signed
+from dns.flags import AA, TC
+from dns_servers import KEY_NAME, Served, lines, long_texts, outline, query_for
+from encrypted import V4_AND_V6, ask_by_tls, ca_file, client_context, needs, run, self_signed
 
 from aspen.dns.server.answers import MessageAnswers
 from aspen.dns.server.stream import Padding
 from aspen.http.dns.doh import DohRoutes, preferred
+from aspen.http.server.forwarded import ClientAddress, parse_networks
 from aspen.http.server.listeners import Https, HttpServer
 from aspen.state.ports import Freshness
 
 RECORDS = """
 @ 300 A 192.0.2.1
 @ 120 A 192.0.2.2
+here 60 A 127.0.0.1
 www 60 CNAME KEY.
 mail 90 MX 10 mx.KEY.
 txt 30 TXT "two words" "and \\"quotes\\""
 _http._tcp 60 SRV 0 5 80 host.example.
 odd 60 TYPE65280 \\# 3 abcdef
-""" + "\n".join(f'big 30 TXT "{number}{"x" * 200}"' for number in range(4))
-
-MESSAGE = "application/dns-message"
+""" + long_texts("big")
+MESSAGE, DNS_JSON, JSON = "application/dns-message", "application/dns-json", "application/json"
+QUERY = query_for(id=0)
+ADDRESSES = [f"{KEY_NAME} 120 IN A 192.0.2.{number}" for number in (1, 2)]
 
 
 class Fresh:
-    def freshness(self) -> Freshness:
+    def freshness(self):
         return Freshness(applied_index=42, leader_id=1, last_contact_ms=7)
 
 
 class Doh:
-    def __init__(self, server: HttpServer, session: aiohttp.ClientSession, folder: Path) -> None:
-        self.server, self.session, self.folder = server, session, folder
-        self.plain = f"http://127.0.0.1:{server.address[1]}"
-        assert server.https_address is not None
-        self.port = server.https_address[1]
-        self.url = f"https://localhost:{self.port}/dns-query"
+    def __init__(self, server, session):
+        self.session, self.plain_port, self.port = session, server.address[1], server.https_address[1]
+        self.url = f"https://localhost:{self.port}"
 
-    async def ask(self, method: str, path: str, *, body: bytes | None = None, **headers: str) -> Any:
+    async def ask(self, path, method="GET", body=None, **headers):
         """Status, headers, body."""
-        sent = {name.replace("_", "-"): value for name, value in headers.items()}
-        sent.setdefault("Accept", "")
-        if not sent["Accept"]:
-            del sent["Accept"]
-        async with self.session.request(
-            method, self.plain + path, data=body, headers=sent, skip_auto_headers=["Accept", "Content-Type"]
-        ) as response:
+        headers = {name.replace("_", "-"): value for name, value in headers.items()}
+        url = f"http://127.0.0.1:{self.plain_port}{path}"
+        async with self.session.request(method, url, data=body, headers=headers) as response:
             return response.status, response.headers, await response.read()
 
-    async def json(self, question: str) -> Any:
-        status, headers, body = await self.ask("GET", f"/resolve?{question}")
-        assert status == 200, body
-        assert headers["Content-Type"] == "application/json"
-        import json
+    async def post(self, body, **headers):
+        return await self.ask("/dns-query", "POST", body, **{"Content_Type": MESSAGE, **headers})
 
+    async def json(self, question, **headers):
+        status, headers, body = await self.ask(f"/resolve?{question}", **headers)
+        assert (status, headers["Content-Type"]) == (200, JSON), body
         return json.loads(body)
 
 
 @pytest.fixture
-async def doh(serve, tmp_path):
-    certificates = self_signed(tmp_path)
-    https = Https(("::", 0), certificates.context)
-    server = HttpServer(listen=("127.0.0.1", 0), https=https)
-    routes = DohRoutes(MessageAnswers(serve(RECORDS).view, Padding.ASKED), Fresh())  # type: ignore[arg-type]  # enough
-    routes.add_routes(server.public)
+async def doh(request, tmp_path):
+    """Its parameter is a list of networks that may ask, through a proxy."""
+    acl = getattr(request, "param", ())
+    proxies = [ClientAddress(parse_networks(["127.0.0.1"], "trusted_proxies"))] if acl else []
+    server = HttpServer(listen=("127.0.0.1", 0), https=Https(("::", 0), self_signed(tmp_path).context))
+    answers = MessageAnswers(Served(RECORDS, query_acl=acl).view, Padding.ASKED)
+    DohRoutes(answers, Fresh(), *proxies).add_routes(server.public)
     await server.start()
-    # Compressed answers are what a browser asks for; the raw bytes are what is tested.
-    async with aiohttp.ClientSession(auto_decompress=False) as session:
-        yield Doh(server, session, tmp_path)
+    unsent = ["Accept", "Content-Type"]
+    async with aiohttp.ClientSession(auto_decompress=False, skip_auto_headers=unsent) as session:
+        yield Doh(server, session)
     await server.close()
 
 
-def in_url(message: bytes) -> str:
+def in_url(message):
     return "/dns-query?dns=" + base64.urlsafe_b64encode(message).rstrip(b"=").decode()
 
 
-# --- messages -----------------------------------------------------------------------------------
+async def test_4_1_a_message_in_the_url(doh):
+    for accept in ({}, *({"Accept": to} for to in ("*/*", MESSAGE, "application/*", "text/html, */*;q=0.1"))):
+        status, headers, body = await doh.ask(in_url(QUERY), **accept)
+        assert (status, headers["Content-Type"]) == (200, MESSAGE)
+        assert headers["Access-Control-Allow-Origin"] == "*"
+        assert (headers["Aspen-Applied-Index"], headers["Aspen-Last-Contact-Ms"]) == ("42", "7")
+        reply = dns.message.from_wire(body)
+        assert (reply.id, reply.flags & AA, lines(reply.answer)) == (0, AA, ADDRESSES)
+    status, of_head, nothing = await doh.ask(in_url(QUERY), "HEAD")
+    assert (status, nothing, int(of_head["Content-Length"])) == (200, b"", len(body))
+    assert all(of_head[name] == headers[name] for name in ("Content-Type", "Cache-Control", "Content-Length"))
+    assert (await doh.ask(in_url(QUERY) + "%3D" * (-len(QUERY) % 3)))[0] == 200, "padding does no harm"
 
 
-@pytest.mark.parametrize("accept", ["", "*/*", MESSAGE, "application/*", "text/html, */*;q=0.1"])
-async def test_rfc8484_4_1_a_message_in_the_url(doh, z32, accept):
-    query = dns.message.make_query(f"{z32}.aspen.local", "A", id=0)
-    status, headers, body = await doh.ask("GET", in_url(query.to_wire()), Accept=accept)
-    assert (status, headers["Content-Type"]) == (200, MESSAGE)
+async def test_4_1_a_message_as_the_body(doh):
+    status, headers, body = await doh.post(query_for(f"big.{KEY_NAME}", "TXT", id=0), Accept=MESSAGE)
     reply = dns.message.from_wire(body)
-    assert query.is_response(reply)
-    assert reply.id == 0
-    assert reply.flags & dns.flags.AA
-    assert headers["Access-Control-Allow-Origin"] == "*"
-    assert (headers["Aspen-Applied-Index"], headers["Aspen-Last-Contact-Ms"]) == ("42", "7")
+    assert (status, headers["Content-Type"], len(reply.answer[0]), reply.flags & TC) == (200, MESSAGE, 4, 0)
+    assert len((await doh.post(query_for(use_edns=0, pad=128)))[2]) == 468, "RFC 8467"
+    status, _, body = await doh.post(QUERY + b"x")
+    assert (status, outline(dns.message.from_wire(body))[0]) == (200, "FORMERR")
 
 
-async def test_rfc8484_4_1_a_message_as_the_body(doh, z32):
-    query = dns.message.make_query(f"big.{z32}.aspen.local", "TXT", id=0)
-    status, headers, body = await doh.ask(
-        "POST", "/dns-query", body=query.to_wire(), Content_Type=MESSAGE, Accept=MESSAGE
-    )
-    assert (status, headers["Content-Type"]) == (200, MESSAGE)
-    reply = dns.message.from_wire(body)
-    assert query.is_response(reply)
-    assert len(reply.answer[0]) == 4
-    assert not reply.flags & dns.flags.TC  # more than 512 octets, and nothing is left out
-    assert len(body) > 512
-
-
-async def test_rfc8484_5_1_the_cache_keeps_it_as_long_as_the_shortest_ttl(doh, z32):
-    for name, rrtype, kept in (
-        (f"{z32}.aspen.local", "A", "max-age=120"),  # one RRset of several TTLs has the least
-        (f"www.{z32}.aspen.local", "A", "max-age=60"),  # the CNAME before the addresses
-        (f"nope.{z32}.aspen.local", "A", "max-age=3"),  # RFC 2308 §5: the SOA's minimum
-        (f"www.{z32}.aspen.local", "MX", "max-age=3"),
-        ("www.example.com", "A", "no-store"),  # REFUSED
+async def test_4_2_1_what_dns_says_is_200_and_5_1_kept_as_long_as_the_shortest_ttl(doh):
+    for name, rrtype, rcode, kept in (
+        (KEY_NAME, "A", "NOERROR", "max-age=120"),  # one RRset of several TTLs has the least
+        (f"www.{KEY_NAME}", "A", "NOERROR", "max-age=60"),  # the CNAME before the addresses
+        (f"nope.{KEY_NAME}", "A", "NXDOMAIN", "max-age=3"),  # RFC 2308 §5: the SOA's minimum
+        (f"www.{KEY_NAME}", "MX", "NOERROR", "max-age=3"),
+        ("www.example.com", "A", "REFUSED", "no-store"),
     ):
-        query = dns.message.make_query(name, rrtype, id=0)
-        status, headers, body = await doh.ask("GET", in_url(query.to_wire()))
-        assert (status, headers["Cache-Control"]) == (200, kept), dns.message.from_wire(body)
+        status, headers, body = await doh.ask(in_url(query_for(name, rrtype)))
+        assert (status, headers["Cache-Control"]) == (200, kept)
+        assert outline(dns.message.from_wire(body))[0] == rcode
 
 
-async def test_rfc8484_4_2_1_what_dns_says_is_200(doh, z32):
-    for name, rcode in ((f"nope.{z32}.aspen.local", dns.rcode.NXDOMAIN), ("a.example", dns.rcode.REFUSED)):
-        status, _, body = await doh.ask("GET", in_url(dns.message.make_query(name, "A").to_wire()))
-        assert status == 200
-        assert dns.message.from_wire(body).rcode() == rcode
-    malformed = dns.message.make_query(f"{z32}.aspen.local", "A").to_wire() + b"x"
-    status, _, body = await doh.ask("POST", "/dns-query", body=malformed, Content_Type=MESSAGE)
-    assert (status, body[3] & 0x0F) == (200, dns.rcode.FORMERR)
+async def test_what_is_no_question_is_told_why(doh):
+    async def refusal(asking):
+        status, headers, body = await asking
+        assert headers["Content-Type"] == JSON
+        assert json.loads(body)["reason"]
+        return status, json.loads(body)["error"]
 
-
-async def test_rfc8467_padding_is_answered_with_padding(doh, z32):
-    query = dns.message.make_query(f"{z32}.aspen.local", "A", use_edns=0, pad=128)
-    _, _, body = await doh.ask("POST", "/dns-query", body=query.to_wire(), Content_Type=MESSAGE)
-    assert len(body) == 468
-
-
-async def test_head_has_the_headers_of_get(doh, z32):
-    path = in_url(dns.message.make_query(f"{z32}.aspen.local", "A", id=0).to_wire())
-    _, of_get, body = await doh.ask("GET", path)
-    status, of_head, nothing = await doh.ask("HEAD", path)
-    assert (status, nothing) == (200, b"")
-    for name in ("Content-Type", "Cache-Control", "Content-Length"):
-        assert of_head[name] == of_get[name]
-    assert int(of_get["Content-Length"]) == len(body)
-
-
-async def test_padding_of_base64url_does_no_harm(doh, z32):
-    wire = dns.message.make_query(f"{z32}.aspen.local", "A", id=0).to_wire()
-    padded = "/dns-query?dns=" + base64.urlsafe_b64encode(wire + b"").decode()
-    status, _, _ = await doh.ask("GET", padded.replace("=", "%3D").replace("dns%3D", "dns="))
-    assert status == 200
-
-
-async def refused(doh: Doh, method: str, path: str, **more: Any) -> tuple[int, str]:
-    import json
-
-    status, headers, body = await doh.ask(method, path, **more)
-    assert headers["Content-Type"] == "application/json"
-    said = json.loads(body)
-    assert said["reason"]
-    return status, said["error"]
-
-
-async def test_what_is_no_question_is_told_why(doh, z32):
-    good = dns.message.make_query(f"{z32}.aspen.local", "A").to_wire()
-    answer = bytearray(good)
-    answer[2] |= 0x80
-    assert await refused(doh, "GET", "/dns-query") == (400, "bad_query")
-    assert await refused(doh, "GET", "/dns-query?dns=") == (400, "bad_query")
-    assert await refused(doh, "GET", "/dns-query?dns=a+b/c") == (400, "bad_query")
-    assert await refused(doh, "GET", "/dns-query?dns=AAAAA") == (400, "bad_query")
-    assert await refused(doh, "GET", "/dns-query?dns=AAAA&name=a") == (400, "bad_query")
-    assert await refused(doh, "GET", "/dns-query?DNS=AAAA") == (400, "bad_query")
-    assert await refused(doh, "GET", in_url(b"short")) == (400, "bad_message")
-    assert await refused(doh, "GET", in_url(bytes(answer))) == (400, "bad_message")
-    assert await refused(doh, "GET", in_url(good), Accept="text/html") == (406, "not_acceptable")
-    assert await refused(doh, "GET", in_url(good), Accept=f"{MESSAGE};q=0, text/*") == (406, "not_acceptable")
-    assert await refused(doh, "PUT", "/dns-query", body=good) == (405, "method_not_allowed")
-    assert await refused(doh, "POST", "/resolve?name=a", body=good) == (405, "method_not_allowed")
-    post = {"method": "POST", "path": "/dns-query"}
-    assert await refused(doh, **post, body=good) == (415, "content_type")
-    assert await refused(doh, **post, body=good, Content_Type="text/plain") == (415, "content_type")
-    assert await refused(doh, **post, body=b"", Content_Type=MESSAGE) == (400, "bad_message")
-    assert await refused(doh, **post, body=bytes(65_536), Content_Type=MESSAGE) == (413, "too_large")
-    assert await refused(doh, **post, body=good, Content_Type=MESSAGE, Content_Encoding="gzip") == (
-        415,
-        "content_encoding",
-    )
+    for query in ("", "?dns=", "?dns=a+b/c", "?dns=AAAAA", "?dns=AAAA&name=a", "?DNS=AAAA"):
+        assert await refusal(doh.ask("/dns-query" + query)) == (400, "bad_query")
+    assert await refusal(doh.ask("/resolve?type=A")) == (400, "bad_query")
+    for bad in ("do=2", "cd=yes", "type=NOSUCH", "type=0", "type=65536", "ct=text/plain", "nosuch=1"):
+        assert (await refusal(doh.ask(f"/resolve?name={KEY_NAME}&{bad}")))[0] == 400
+    for name in ("a" * 64, "a..b"):
+        assert await refusal(doh.ask(f"/resolve?name={name}")) == (400, "bad_name")
+    for message in (b"short", query_for(flags=0x8100)):
+        assert await refusal(doh.ask(in_url(message))) == (400, "bad_message")
+    for accept in ("text/html", f"{MESSAGE};q=0, text/*"):
+        assert await refusal(doh.ask(in_url(QUERY), Accept=accept)) == (406, "not_acceptable")
+    assert await refusal(doh.ask("/dns-query", "PUT", QUERY)) == (405, "method_not_allowed")
+    assert await refusal(doh.ask("/resolve?name=a", "POST", QUERY)) == (405, "method_not_allowed")
+    assert await refusal(doh.ask("/dns-query", "POST", QUERY)) == (415, "content_type")
+    assert await refusal(doh.post(QUERY, Content_Type="text/plain")) == (415, "content_type")
+    assert await refusal(doh.post(b"")) == (400, "bad_message")
+    assert await refusal(doh.post(bytes(65_536))) == (413, "too_large")
+    assert await refusal(doh.post(QUERY, Content_Encoding="gzip")) == (415, "content_encoding")
 
 
 async def test_a_preflight_is_answered(doh):
-    status, headers, _ = await doh.ask("OPTIONS", "/dns-query", Origin="https://page.example")
-    assert status == 204
-    assert headers["Access-Control-Allow-Methods"] == "GET, HEAD, OPTIONS, POST"
-    assert headers["Access-Control-Allow-Headers"] == "*"
+    status, headers, _ = await doh.ask("/dns-query", "OPTIONS", Origin="https://page.example")
+    allowed = headers["Access-Control-Allow-Methods"], headers["Access-Control-Allow-Headers"]
+    assert (status, *allowed) == (204, "GET, HEAD, OPTIONS, POST", "*")
 
 
 async def test_garbage_never_fails_the_server(doh):
-    generator = random.Random(8484)
+    rng = random.Random(8484)
     for _ in range(60):
-        garbage = generator.randbytes(generator.randrange(0, 80))
-        status, _, _ = await doh.ask("POST", "/dns-query", body=garbage, Content_Type=MESSAGE)
-        assert status in (200, 400)
-        text = "".join(chr(generator.randrange(33, 127)) for _ in range(20)).replace("#", "_")
-        status, _, _ = await doh.ask("GET", f"/dns-query?name={text.replace('%', '%25')}")
-        assert status in (200, 400)
+        assert (await doh.post(rng.randbytes(rng.randrange(0, 80))))[0] in (200, 400)
+        text = "".join(chr(rng.randrange(33, 127)) for _ in range(20)).replace("#", "_")
+        assert (await doh.ask(f"/dns-query?name={text.replace('%', '%25')}"))[0] in (200, 400)
 
 
-# --- JSON -----------------------------------------------------------------------------------------
+async def test_tls_without_http_is_ended(doh, tmp_path):
+    context = client_context(tmp_path, "http/1.1")
+    reader, writer = await asyncio.open_connection("127.0.0.1", doh.port, ssl=context)
+    writer.write(b"\x00\x1d\x00\x00\x01\x00\r\n\r\n")  # DNS over TLS, at the wrong port
+    await asyncio.wait_for(reader.read(), 60)
+    writer.close()
 
 
-async def test_json_has_absolute_names_with_their_dots(doh, z32):
-    said = await doh.json(f"name=www.{z32}.aspen.local&type=A")
-    key = f"{z32}.aspen.local."
-    assert {name: said[name] for name in ("Status", "TC", "RD", "RA", "AA", "AD", "CD")} == {
-        "Status": 0,
-        "TC": False,
-        "RD": True,
-        "RA": False,
-        "AA": True,
-        "AD": False,
-        "CD": False,
-    }
-    assert said["Question"] == [{"name": f"www.{key}", "type": 1}]
-    assert said["Answer"] == [
-        {"name": f"www.{key}", "type": 5, "TTL": 60, "data": key},
-        {"name": key, "type": 1, "TTL": 120, "data": "192.0.2.1"},
-        {"name": key, "type": 1, "TTL": 120, "data": "192.0.2.2"},
-    ]
+async def test_json_has_absolute_names_with_their_dots(doh):
+    said, www = await doh.json(f"name=www.{KEY_NAME[:-1]}&type=A"), f"www.{KEY_NAME}"
+    flags = {"Status": 0, "TC": False, "RD": True, "RA": False, "AA": True, "AD": False, "CD": False}
+    assert {name: said[name] for name in flags} == flags
+    assert said["Question"] == [{"name": www, "type": 1}]
+    addresses = [{"name": KEY_NAME, "type": 1, "TTL": 120, "data": f"192.0.2.{number}"} for number in (1, 2)]
+    assert said["Answer"] == [{"name": www, "type": 5, "TTL": 60, "data": KEY_NAME}, *addresses]
     assert "Authority" not in said
-
-
-async def test_json_data_is_as_a_master_file_has_it(doh, z32):
-    async def data(name: str, rrtype: str, more: str = "") -> list[str]:
-        said = await doh.json(f"name={name}.{z32}.aspen.local.&type={rrtype}{more}")
-        return [record["data"] for record in said["Answer"]]
-
-    assert await data("mail", "MX") == [f"10 mx.{z32}.aspen.local."]
-    assert await data("txt", "16") == ['"two words" "and \\"quotes\\""']
-    assert await data("txt", "TXT", "&rd=true") == [
-        'two wordsand "quotes"'
-    ]  # as iroh-dns-server's clients ask
-    assert await data("_http._tcp", "srv") == ["0 5 80 host.example."]
-    assert await data("odd", "TYPE65280") == ["\\# 3 abcdef"]
-    assert len(await data("big", "TXT")) == 4
-
-
-async def test_json_of_what_is_not_there(doh, z32):
-    said = await doh.json(f"name=nope.{z32}.aspen.local")
-    assert said["Status"] == 3
-    assert "Answer" not in said
-    (soa,) = said["Authority"]
-    assert (soa["name"], soa["type"]) == ("aspen.local.", 6)
-    assert soa["data"].startswith("ns1.aspen.local. hostmaster.aspen.local. ")
-    said = await doh.json("name=www.example.com")
-    assert said["Status"] == 5
-    assert said["Comment"].startswith("EDE 20")
-
-
-async def test_json_flags_are_heeded(doh, z32):
-    name = f"name={z32}.aspen.local"
     for flag in ("do=1", "do=true", "do", "cd=0&do=false"):
-        assert (await doh.json(f"{name}&{flag}"))["Status"] == 0
-    for bad in ("do=2", "cd=yes", "type=NOSUCH", "type=0", "type=65536", "ct=text/plain", "nosuch=1"):
-        assert (await refused(doh, "GET", f"/resolve?{name}&{bad}"))[0] == 400
-    assert await refused(doh, "GET", "/resolve?type=A") == (400, "bad_query")
-    assert await refused(doh, "GET", "/resolve?name=" + "a" * 64) == (400, "bad_name")
-    assert await refused(doh, "GET", "/resolve?name=a..b") == (400, "bad_name")
+        assert (await doh.json(f"name={KEY_NAME}&{flag}"))["Status"] == 0
 
 
-async def test_accept_settles_the_form_of_the_answer(doh, z32):
-    words = f"?name={z32}.aspen.local&type=A"
-    message = in_url(dns.message.make_query(f"{z32}.aspen.local", "A").to_wire())
-    for path, accept, answered in (
-        (f"/dns-query{words}", "application/dns-json", "application/dns-json"),
-        (f"/dns-query{words}", "*/*", "application/json"),
-        (f"/dns-query{words}", MESSAGE, MESSAGE),
-        (f"/resolve{words}", "application/dns-json", "application/dns-json"),
-        (f"/resolve{words}&ct=application/dns-message", "*/*", MESSAGE),
-        (message, "application/dns-json", "application/dns-json"),
-        (message, f"application/json, {MESSAGE};q=0.9", "application/json"),
+async def test_json_data_is_as_a_master_file_has_it(doh):
+    for name, rrtype, data in (
+        ("mail", "MX", [f"10 mx.{KEY_NAME}"]),
+        ("txt", "16", ['"two words" "and \\"quotes\\""']),
+        ("txt", "TXT&rd=true", ['two wordsand "quotes"']),  # as iroh-dns-server's clients ask
+        ("_http._tcp", "srv", ["0 5 80 host.example."]),
+        ("odd", "TYPE65280", ["\\# 3 abcdef"]),
+        ("big", "TXT", [f'"{number}{"x" * 200}"' for number in range(4)]),
     ):
-        status, headers, _ = await doh.ask("GET", path, Accept=accept)
-        assert (status, headers["Content-Type"]) == (200, answered), (path, accept)
-        assert headers["Vary"] == "Accept"
+        said = await doh.json(f"name={name}.{KEY_NAME}&type={rrtype}")
+        assert [record["data"] for record in said["Answer"]] == data
+
+
+async def test_json_of_what_is_not_there(doh):
+    said = await doh.json(f"name=nope.{KEY_NAME}")
+    (soa,) = said["Authority"]
+    assert (said["Status"], "Answer" in said, soa["name"], soa["type"]) == (3, False, "aspen.local.", 6)
+    assert soa["data"].startswith("ns1.aspen.local. hostmaster.aspen.local. ")
+    said = await doh.json("name=www.example.com", Host="any.example")
+    assert (said["Status"], said["Comment"][:6]) == (5, "EDE 20")
+
+
+async def test_accept_settles_the_form_of_the_answer(doh):
+    words = f"?name={KEY_NAME}&type=A"
+    for path, accept, answered in (
+        (f"/dns-query{words}", DNS_JSON, DNS_JSON),
+        (f"/dns-query{words}", "*/*", JSON),
+        (f"/dns-query{words}", MESSAGE, MESSAGE),
+        (f"/resolve{words}", DNS_JSON, DNS_JSON),
+        (f"/resolve{words}&ct={MESSAGE}", "*/*", MESSAGE),
+        (in_url(QUERY), DNS_JSON, DNS_JSON),
+        (in_url(QUERY), f"{JSON}, {MESSAGE};q=0.9", JSON),
+    ):
+        status, headers, _ = await doh.ask(path, Accept=accept)
+        assert (status, headers["Content-Type"], headers["Vary"]) == (200, answered, "Accept"), (path, accept)
 
 
 def test_rfc9110_12_5_1_the_most_specific_range_counts():
-    offers = ("a/x", "a/y")
-    assert preferred(None, offers) == "a/x"
-    assert preferred("  ", offers) == "a/x"
-    assert preferred("a/*;q=0.5, a/y;q=0.7", offers) == "a/y"
-    assert preferred("a/x;q=0, */*", offers) == "a/y"
-    assert preferred("b/*", offers) is None
-    assert preferred("a/y;q=nonsense", offers) is None
-    assert preferred("A/Y;Q=1", offers) == "a/y"
+    chosen = {None: "a/x", "  ": "a/x", "b/*": None, "a/y;q=nonsense": None}
+    chosen |= dict.fromkeys(("a/*;q=0.5, a/y;q=0.7", "a/x;q=0, */*", "A/Y;Q=1"), "a/y")
+    assert {accept: preferred(accept, ("a/x", "a/y")) for accept in chosen} == chosen
 
 
-async def test_a_query_acl_holds_here_too_and_for_whom_a_trusted_proxy_names(serve):
-    from aspen.http.server.forwarded import ClientAddress, parse_networks
-
-    answers = MessageAnswers(serve(RECORDS, query_acl=("192.0.2.0/24",)).view)
-    server = HttpServer(listen=("127.0.0.1", 0))
-    client = ClientAddress(parse_networks(["127.0.0.1"], "trusted_proxies"))
-    DohRoutes(answers, Fresh(), client).add_routes(server.public)  # type: ignore[arg-type]  # enough
-    await server.start()
-    url = f"http://127.0.0.1:{server.address[1]}/resolve?name=aspen.local&type=SOA"
-    async with aiohttp.ClientSession() as session:
-        for forwarded, status in ((None, 5), ("192.0.2.7", 0), ("198.51.100.7", 5)):
-            headers = {} if forwarded is None else {"X-Forwarded-For": forwarded}
-            async with session.get(url, headers=headers) as response:
-                assert (await response.json())["Status"] == status
-    await server.close()
+@pytest.mark.parametrize("doh", [("192.0.2.0/24",)], indirect=True)
+async def test_a_query_acl_holds_here_too_and_for_whom_a_trusted_proxy_names(doh):
+    question = "name=aspen.local&type=SOA"
+    assert (await doh.json(question))["Status"] == 5
+    assert (await doh.json(question, X_Forwarded_For="192.0.2.7"))["Status"] == 0
+    assert (await doh.json(question, X_Forwarded_For="198.51.100.7"))["Status"] == 5
 
 
-# --- over TLS, with real clients ------------------------------------------------------------------
+@needs("curl")
+@pytest.mark.parametrize("host", ["127.0.0.1", "[::1]"])
+async def test_curl_asks_in_every_way(doh, host, tmp_path):
+    target = f"localhost:{doh.port}:{host}"
+    curl = ("curl", "-sS", "--fail", "--cacert", ca_file(tmp_path), "--resolve", target)
+    query, answer, url = tmp_path / "query", tmp_path / "answer", f"{doh.url}/dns-query"
+    query.write_bytes(QUERY)
+    post = ["-H", f"Content-Type: {MESSAGE}", "--data-binary", f"@{query}", url]
+    for way in ([doh.url + in_url(QUERY)], post):
+        await run(*curl, "-o", str(answer), *way)
+        assert lines(dns.message.from_wire(answer.read_bytes()).answer) == ADDRESSES
+    assert '"data":"192.0.2.1"' in await run(*curl, "-H", f"Accept: {DNS_JSON}", f"{url}?name={KEY_NAME}")
 
 
-@pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
+@needs("curl")
+async def test_curl_resolves_a_name_by_us(doh):
+    by_us = ("--noproxy", "*", "--doh-insecure", "--doh-url", f"https://127.0.0.1:{doh.port}/dns-query")
+    url = f"http://here.{KEY_NAME[:-1]}:{doh.plain_port}/resolve?name=aspen.local"
+    assert '"Status":0' in await run("curl", "-sS", *by_us, url)
+
+
+@needs("dig")
+@needs("kdig")
 @pytest.mark.parametrize("host", V4_AND_V6)
-async def test_curl_asks_in_every_way(doh, z32, host, tmp_path):
-    target = f"localhost:{doh.port}:{host if ':' not in host else f'[{host}]'}"
-    curl = ("curl", "-sS", "--fail", "--cacert", ca_file(doh.folder), "--resolve", target)
-    wire = dns.message.make_query(f"{z32}.aspen.local", "A", id=0).to_wire()
-    query_file, answer_file = tmp_path / "query", tmp_path / "answer"
-    query_file.write_bytes(wire)
-    for arguments in (
-        (f"https://localhost:{doh.port}{in_url(wire)}",),
-        ("-H", f"Content-Type: {MESSAGE}", "--data-binary", f"@{query_file}", doh.url),
-    ):
-        await run(*curl, "-o", str(answer_file), *arguments)
-        reply = dns.message.from_wire(answer_file.read_bytes())
-        assert {item.to_text() for item in reply.answer[0]} == {"192.0.2.1", "192.0.2.2"}
-    text = await run(*curl, "-H", "Accept: application/dns-json", f"{doh.url}?name={z32}.aspen.local&type=A")
-    assert '"data":"192.0.2.1"' in text
-
-
-@pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
-async def test_curl_resolves_a_name_by_us(doh, z32):
-    """curl's own DoH client looks a name up, and then tries the address it was told."""
-    process = await asyncio.create_subprocess_exec(
-        *("curl", "-sS", "-v", "--doh-url", doh.url, "--doh-insecure", "--connect-timeout", "1"),
-        *("--max-time", "3", f"http://{z32}.aspen.local:1/"),
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.STDOUT,
-    )
-    output, _ = await process.communicate()
-    assert b"192.0.2." in output
-
-
-@pytest.mark.skipif(shutil.which("kdig") is None, reason="kdig is not installed")
-@pytest.mark.parametrize("host", V4_AND_V6)
-async def test_rfc8484_5_2_kdig_asks_by_http_2(doh, z32, host):
-    for way in ("+https", "+https-get"):
-        text = await run(
-            *("kdig", f"@{host}", "-p", str(doh.port), f"+tls-ca={ca_file(doh.folder)}"),
-            *("+tls-hostname=localhost", way, f"{z32}.aspen.local", "A"),
-        )
-        assert "192.0.2.1" in text
-        assert "HTTP/2" in text
-        assert "Received 468 B" in text  # padded, since kdig pads
-
-
-@pytest.mark.skipif(shutil.which("dig") is None, reason="dig is not installed")
-@pytest.mark.parametrize("host", V4_AND_V6)
-async def test_rfc8484_5_2_dig_asks_by_http_2(doh, z32, host):
+@pytest.mark.parametrize("way", ["+https", "+https-get"])
+async def test_5_2_kdig_and_dig_ask_by_http_2(doh, host, way, tmp_path):
+    text = await ask_by_tls("kdig", host, doh.port, tmp_path, way, KEY_NAME)
+    assert all(part in text for part in ("192.0.2.1", "HTTP/2", "Received 468 B")), text
     if "+[no]https" not in await run("dig", "-h"):
         pytest.skip("this dig has no +https")
-    for way in ("+https", "+https-get"):
-        text = await run(
-            *("dig", f"@{host}", "-p", str(doh.port), f"+tls-ca={ca_file(doh.folder)}"),
-            *("+tls-hostname=localhost", way, "+short", f"www.{z32}.aspen.local", "A"),
-        )
-        assert "192.0.2.2" in text
-
-
-async def test_tls_without_http_is_told_so(doh):
-    reader, writer = await asyncio.open_connection(
-        "127.0.0.1", doh.port, ssl=client_context(doh.folder, "http/1.1"), server_hostname="localhost"
-    )
-    writer.write(b"\x00\x1d\x00\x00\x01\x00\r\n\r\n")
-    assert (await reader.read()).startswith(b"HTTP/1.1 400") or (await reader.read()) == b""
-    writer.close()
+    assert "192.0.2.2" in await ask_by_tls("dig", host, doh.port, tmp_path, way, f"www.{KEY_NAME}")

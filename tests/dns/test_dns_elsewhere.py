@@ -1,197 +1,162 @@
-"""Names under keys that only elsewhere knows, by every transport: waited for, and marked (RFC 8914)."""
+"""Names under unknown keys: looked up elsewhere, marked (RFC 8914), denied only if nobody has them."""
 
 import asyncio
-import sys
-from pathlib import Path
-from typing import Any
 
 import dns.message
-import dns.rcode
 import pytest
+from dns_servers import KEY_NAME, Served, lines, outline, query_for
+from doq_peers import Doq
+from loopback import eventually, framed
+from packets import KEY, OTHER_Z32, MemoryRecords
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from encrypted import self_signed
-from test_dns_doq_rfc9250 import Client, Doq, framed
-
-from aspen.dns.answer.lookup import View
-from aspen.dns.answer.packet_zone import build_ready_answers
-from aspen.dns.answer.respond import DnsTransport, answer
-from aspen.dns.answer.settings import DnsSettings
+from aspen.dns.answer.lookup import DnsSettings, View
+from aspen.dns.answer.respond import DnsTransport, respond
 from aspen.dns.server.answers import MessageAnswers
 from aspen.dns.server.dht_answers import WaitingAnswers, marked, waiting_stream
-from aspen.dns.server.external_source import FallbackRecords
-from aspen.dns.server.sockets import bind_udp
-from aspen.dns.server.stream import Padding, Send
-from aspen.identity import Identity
-from aspen.pkarr.core.records import build_message
-from aspen.tls.doq import DoqServer
+from aspen.dns.server.external_source import (
+    FallbackRecords,
+    RaisingRecords,
+    UnknownKey,
+    answering,
+    is_foreign,
+)
+from aspen.dns.server.stream import Padding
+from aspen.errors import NetworkError
+from aspen.limits import DNS_CNAME_CHAIN
 
-THERE = Identity.from_seed(bytes(range(32)))
-NOWHERE = Identity.from_seed(bytes(32))
-FOREIGN = b"from the DHT, not replicated"
-
-
-class Nothing:
-    def packet_answers(self, public_key: bytes) -> bytes | None:
-        return None
+OTHER, CLIENT = bytes(32), ("192.0.2.9", 1)
+THERE, NOWHERE = (query_for(name, id=0, use_edns=0) for name in (KEY_NAME, f"{OTHER_Z32}.aspen.local"))
 
 
 class Elsewhere:
-    """Knows one key, once it has been asked and `open` is set."""
+    """Has `answers`. A lookup lasts until `open` is set, and may fail."""
 
-    def __init__(self) -> None:
-        message = build_message(THERE.endpoint_id, ["@ 77 A 192.0.2.1"])
-        self._answers = {THERE.endpoint_id: build_ready_answers(message, THERE.z32.encode())}
-        self._asked: set[bytes] = set()
-        self.lookups = 0
-        self.fails = False
-        self.asked = asyncio.Event()
+    def __init__(self, answers, ours=()):
+        self.answers, self.fails = answers, False
+        self.looked_up, self.remembered, self.served_keys = [], set(), []
         self.open = asyncio.Event()
         self.open.set()
+        self.records = FallbackRecords(MemoryRecords(dict(ours)), self)
+        self.view = View.build(self.records, DnsSettings())
 
-    def known(self, public_key: bytes) -> tuple[bool, bytes | None]:
-        asked = public_key in self._asked
-        return asked, self._answers.get(public_key) if asked else None
+    def served(self, public_key):
+        self.served_keys.append(public_key)
 
-    def served(self, public_key: bytes) -> None: ...
+    def known(self, public_key):
+        return (True, self.answers.get(public_key)) if public_key in self.remembered else (False, None)
 
-    async def look_up(self, public_key: bytes, client: str) -> None:
-        self.lookups += 1
-        if self.fails:
-            return
-        self.asked.set()
+    async def look_up(self, public_key, client):
+        self.looked_up.append(public_key)
         await self.open.wait()
-        self._asked.add(public_key)
+        if not self.fails:
+            self.remembered.add(public_key)
+
+    async def read(self, *keys, wait_ms=30_000):
+        """All the keys' answers, as one answer reads them, and whether it is foreign."""
+
+        async def once():
+            return [self.records.packet_answers(key) for key in keys], is_foreign()
+
+        return await answering(once, CLIENT, wait_ms)
+
+    def deferred(self):
+        async def stream(message, client, send):
+            await send(respond(message, self.view, DnsTransport.TCP))
+
+        return waiting_stream(stream)
+
+
+async def test_what_the_replica_has_is_not_looked_for_elsewhere():
+    elsewhere = Elsewhere({KEY: b"theirs"}, ours={KEY: b"ours"})
+    assert await elsewhere.read(KEY) == ([b"ours"], False)
+    assert (elsewhere.looked_up, elsewhere.served_keys) == ([], [KEY])
+
+
+async def test_every_unknown_key_is_looked_up_once_and_only_what_is_found_is_foreign():
+    elsewhere = Elsewhere({KEY: b"one"})
+    assert await elsewhere.read(KEY, OTHER, KEY) == ([b"one", None, b"one"], True)
+    assert await elsewhere.read(KEY) == ([b"one"], True)
+    assert await elsewhere.read(OTHER) == ([None], False)
+    assert (elsewhere.looked_up, is_foreign()) == ([KEY, OTHER], False)
+    # Who can't wait is told to even now, so that there is one way out for foreign data, where it is marked.
+    with pytest.raises(UnknownKey) as unknown:
+        elsewhere.records.packet_answers(KEY)
+    assert unknown.value.elsewhere is elsewhere
+    assert elsewhere.records.packet_answers(OTHER) is None
+
+
+async def test_a_chain_of_aliases_may_lead_to_as_many_unknown_keys_as_it_has_names():
+    answers = {bytes((number,)) * 32: b"x" for number in range(DNS_CNAME_CHAIN + 1)}
+    assert await Elsewhere(answers).read(*answers) == ([b"x"] * len(answers), True)
+
+
+async def test_an_answer_waits_no_longer_than_told_and_gives_up_for_itself_alone():
+    elsewhere = Elsewhere({KEY: b"one"})
+    elsewhere.open.clear()
+    patient = asyncio.create_task(elsewhere.read(KEY))
+    with pytest.raises(NetworkError):
+        await asyncio.wait_for(elsewhere.read(KEY, OTHER, wait_ms=20), 10)
+    elsewhere.open.set()
+    assert await patient == ([b"one"], True)
+
+
+def test_a_worker_is_told_which_key_is_unknown_or_due():
+    assert RaisingRecords(MemoryRecords({KEY: b"ours"}), lambda _: False).packet_answers(KEY) == b"ours"
+    for ours, due in (({}, ()), ({KEY: b"ours"}, (KEY,))):
+        with pytest.raises(UnknownKey) as unknown:
+            RaisingRecords(MemoryRecords(ours), due.__contains__).packet_answers(KEY)
+        assert (unknown.value.public_key, unknown.value.elsewhere) == (KEY, None)
 
 
 @pytest.fixture
 async def elsewhere():
-    return Elsewhere()
+    return Elsewhere(Served("@ 77 A 192.0.2.1").records.packets)
 
 
-@pytest.fixture
-async def view(elsewhere):
-    return View.build(FallbackRecords(Nothing(), elsewhere), DnsSettings(origins=("keys.test",)))
+def is_marked(reply):
+    return any("from the DHT, not replicated" in str(option) for option in reply.options)
 
 
-def query(identity: Identity, **options: Any) -> dns.message.Message:
-    return dns.message.make_query(f"{identity.z32}.keys.test", "A", id=0, **options)
+@pytest.mark.parametrize("way", ["datagram", "connection"])
+async def test_a_query_is_answered_once_elsewhere_has_been_asked(elsewhere, way):
+    waiting = WaitingAnswers(elsewhere.view, DnsSettings(), lambda: None, lambda *_: pytest.fail("passed on"))
+    answers = MessageAnswers(elsewhere.view, Padding.ASKED, defer=elsewhere.deferred())
 
+    async def ask(query):
+        if way == "datagram":
+            return dns.message.from_wire(await waiting.datagram(query, CLIENT))
+        return dns.message.from_wire(await answers.answer_in_time(query, b"", CLIENT))
 
-def is_marked(reply: dns.message.Message) -> bool:
-    return any(FOREIGN.decode() in str(option) for option in reply.options)
-
-
-def deferred(view: View) -> Any:
-    async def stream(message: bytes, client: Any, send: Send) -> None:
-        reply = answer(message, view, DnsTransport.TCP)
-        if reply is not None:
-            await send(reply.message)
-
-    return waiting_stream(stream)
-
-
-async def otherwise(message: bytes, client: Any) -> bytes | None:
-    raise AssertionError("nothing here is for others")
-
-
-@pytest.fixture
-def waiting(view):
-    return WaitingAnswers(view, DnsSettings(origins=("keys.test",)), lambda: None, otherwise)
-
-
-async def test_a_datagram_is_answered_once_elsewhere_has_been_asked(waiting, elsewhere):
-    for _ in range(2):
-        wire = await waiting.datagram(query(THERE, use_edns=0).to_wire(), ("192.0.2.9", 1))
-        assert wire is not None
-        reply = dns.message.from_wire(wire)
-        assert reply.answer[0].to_text().endswith(" 77 IN A 192.0.2.1")
-        assert is_marked(reply)
-    assert elsewhere.lookups == 1
-
-
-async def test_what_nobody_knows_is_denied_and_not_marked(waiting):
-    wire = await waiting.datagram(query(NOWHERE, use_edns=0).to_wire(), ("192.0.2.9", 1))
-    assert wire is not None
-    reply = dns.message.from_wire(wire)
-    assert reply.rcode() == dns.rcode.NXDOMAIN
-    assert not is_marked(reply)
-
-
-async def test_a_key_that_can_not_be_looked_up_is_not_denied(view, waiting, elsewhere):
     elsewhere.fails = True
-    answers = MessageAnswers(view, Padding.ASKED, defer=deferred(view))
-    asked, client = query(NOWHERE, use_edns=0).to_wire(), ("192.0.2.9", 1)
-    for wire in (await waiting.datagram(asked, client), await answers.answer_in_time(asked, b"", client)):
-        assert wire is not None
-        reply = dns.message.from_wire(wire)
-        assert reply.rcode() == dns.rcode.SERVFAIL
+    for _ in range(2):  # nothing is denied, and the next answer tries again
+        reply = await ask(NOWHERE)
+        assert outline(reply)[0] == "SERVFAIL"
         assert "the DHT couldn't be asked" in str(reply.options[0])
+    elsewhere.fails = False
+    reply = await ask(NOWHERE)
+    assert (outline(reply)[0], is_marked(reply)) == ("NXDOMAIN", False)
+    for query in (THERE, query_for(), THERE):
+        reply = await ask(query)
+        assert lines(reply.answer) == [f"{KEY_NAME} 77 IN A 192.0.2.1"]
+        assert is_marked(reply) is (query is THERE), "only with EDNS"
+    assert elsewhere.looked_up == [OTHER] * 3 + [KEY]
+    octets = reply.to_wire()
+    assert len(marked(octets, len(octets))) == len(octets) < len(marked(octets, 65_535))  # if there is room
 
 
-async def test_a_client_without_edns_is_answered_without_the_mark(waiting):
-    wire = await waiting.datagram(query(THERE).to_wire(), ("192.0.2.9", 1))
-    assert wire is not None
-    reply = dns.message.from_wire(wire)
-    assert reply.answer
-    assert not reply.options
-
-
-async def test_a_mark_that_has_no_room_is_left_out(waiting):
-    wire = await waiting.datagram(query(THERE, use_edns=0).to_wire(), ("192.0.2.9", 1))
-    assert wire is not None
-    assert len(marked(wire, len(wire))) == len(wire)
-    assert len(marked(wire, 65_535)) > len(wire)
-
-
-async def test_by_connections_and_https_the_same(view):
-    answers = MessageAnswers(view, Padding.ASKED, defer=deferred(view))
-    for _ in range(2):
-        wire = await answers.answer_in_time(query(THERE, use_edns=0).to_wire(), b"", ("192.0.2.9", 1))
-        assert wire is not None
-        assert is_marked(dns.message.from_wire(wire))
-    denied = await answers.answer_in_time(query(NOWHERE).to_wire(), b"", ("192.0.2.9", 1))
-    assert denied is not None
-    assert dns.message.from_wire(denied).rcode() == dns.rcode.NXDOMAIN
-
-
-@pytest.fixture
-async def doq(view, tmp_path):
-    answers = MessageAnswers(view, Padding.EDNS, defer=deferred(view))
-    server = DoqServer(answers, self_signed(tmp_path), Identity.generate())
-    _, port = server.start(bind_udp("127.0.0.1", 0, 1)[0])
-    yield Doq(server, "127.0.0.1", port, tmp_path)
-    server.close()
-
-
-async def ask(client: Client, stream_id: int, identity: Identity) -> None:
-    client.send(stream_id, framed(query(identity, use_edns=0).to_wire()))
-
-
-async def test_by_quic_one_that_waits_holds_up_no_other(doq, elsewhere):
+async def test_by_quic_one_that_waits_or_leaves_holds_up_no_other(elsewhere, tmp_path):
+    doq = Doq(elsewhere.view, tmp_path, defer=elsewhere.deferred())
     async with doq.client() as client:
-        await ask(client, 0, NOWHERE)
-        assert (await client.reply(0)).rcode() == dns.rcode.NXDOMAIN
+        assert outline(await client.ask(0, framed(NOWHERE)))[0] == "NXDOMAIN"
         elsewhere.open.clear()
-        await ask(client, 4, THERE)
-        await ask(client, 8, NOWHERE)  # known by now to be nowhere
-        assert (await client.reply(8)).rcode() == dns.rcode.NXDOMAIN
+        async with doq.client() as leaving:
+            leaving.send(0, framed(THERE))
+            await eventually(lambda: KEY in elsewhere.looked_up)
+        await eventually(lambda: doq.server.connection_count == 1)
+        client.send(4, framed(THERE))
+        assert outline(await client.ask(8, framed(NOWHERE)))[0] == "NXDOMAIN"
         assert 4 not in client.ended
         elsewhere.open.set()
         reply = await client.reply(4)
-        assert reply.answer
-        assert is_marked(reply)
-        assert doq.server.answered == 3
-
-
-async def test_by_quic_a_client_that_goes_leaves_nothing_behind(doq, elsewhere):
-    elsewhere.open.clear()
-    async with doq.client() as client:
-        await ask(client, 0, THERE)
-        async with asyncio.timeout(30):
-            await elsewhere.asked.wait()
-    elsewhere.open.set()
-    async with doq.client() as client:
-        await ask(client, 0, THERE)
-        assert (await client.reply(0)).answer
+        assert (len(reply.answer), is_marked(reply), doq.server.answered) == (1, True, 3)
+    doq.server.close()

@@ -1,9 +1,13 @@
 """Whole messages: RFC 1035 §4.1; known RDATA by each type's RFC; unknown types RFC 3597 §3."""
 
+import random
+from contextlib import suppress
+
 import dnslib
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
+from packets import Z32, make_packet
 
 from aspen.dns.wire.message import validate_message
 from aspen.errors import DnsWireError
@@ -43,26 +47,23 @@ d 300 DNAME other.example.
 
 
 @pytest.mark.parametrize("compress", [True, False])
-def test_every_type_dnspython_writes_is_valid(packet, compress):
-    validate_message(packet(ALL_TYPES, authority="@ 300 NS ns.KEY.", compress=compress))
+def test_every_type_dnspython_writes_is_valid(compress):
+    validate_message(make_packet(ALL_TYPES, authority="@ 300 NS ns.KEY.", compress=compress))
 
 
-def test_what_dnslib_writes_is_valid(z32):
-    record = dnslib.DNSRecord(dnslib.DNSHeader(qr=1), q=dnslib.DNSQuestion(f"{z32}."))
-    record.add_answer(*dnslib.RR.fromZone(f'{z32}. 60 IN TXT "a" "b"\n{z32}. 60 IN MX 10 a.{z32}.'))
+def test_what_dnslib_writes_is_valid():
+    record = dnslib.DNSRecord(dnslib.DNSHeader(qr=1), q=dnslib.DNSQuestion(f"{Z32}."))
+    record.add_answer(*dnslib.RR.fromZone(f'{Z32}. 60 IN TXT "a" "b"\n{Z32}. 60 IN MX 10 a.{Z32}.'))
     record.add_ar(dnslib.EDNS0(udp_len=1232))
     validate_message(bytes(record.pack()))
 
 
-def record(rrtype: int, rdata: bytes, *, section: int = 1, extra: bytes = b"") -> bytes:
-    counts = [0, 0, 0, 0]
-    counts[section] = 1
-    header = bytes(4) + b"".join(count.to_bytes(2, "big") for count in counts)
+def record(rrtype: int, rdata: bytes, section: int = 1) -> bytes:
+    header = bytes(4) + b"".join((each == section).to_bytes(2, "big") for each in range(4))
     fixed = rrtype.to_bytes(2, "big") + b"\x00\x01" + bytes(4) + len(rdata).to_bytes(2, "big")
-    return header + b"\x01a\x00" + fixed + rdata + extra
+    return header + b"\x01a\x00" + fixed + rdata
 
 
-@pytest.mark.parametrize("section", [1, 2, 3])
 @pytest.mark.parametrize(
     ("rrtype", "good", "bad"),
     [
@@ -76,11 +77,7 @@ def record(rrtype: int, rdata: bytes, *, section: int = 1, extra: bytes = b"") -
         (33, [bytes(7)], [bytes(6), bytes(8)]),
         (35, [bytes(4) + b"\x00\x00\x00\x00"], [bytes(7)]),
         (43, [bytes(4)], [bytes(3)]),
-        (
-            65,
-            [b"\x00\x01\x00", b"\x00\x01\x00\x00\x03\x00\x02\x01\xbb"],
-            [b"\x00\x01\x00\x00\x03\x00\x03\x01\xbb"],
-        ),
+        (65, [b"\0\1\0", b"\0\1\0\0\3\0\2\x01\xbb"], [b"\0\1\0\0\3\0\3\x01\xbb"]),
         (64, [b"\x00\x01\x00" + bytes(4)], [b"\x00\x01\x00" + bytes(8), b"\x00\x01\x00\x00"]),  # a key twice
         (257, [b"\x00\x05issueca"], [b"\x00\x06issue", b"\x00"]),
         (41, [b"", b"\x00\x0a\x00\x01x"], [b"\x00", b"\x00\x0a\x00\x02x"]),
@@ -88,54 +85,38 @@ def record(rrtype: int, rdata: bytes, *, section: int = 1, extra: bytes = b"") -
         (10, [b"", b"\xff"], []),
     ],
 )
+@pytest.mark.parametrize("section", [1, 2, 3])
 def test_rdata_has_its_types_fields(rrtype, good, bad, section):
     for rdata in good:
-        validate_message(record(rrtype, rdata, section=section))
+        validate_message(record(rrtype, rdata, section))
     for rdata in bad:
         with pytest.raises(DnsWireError):
-            validate_message(record(rrtype, rdata, section=section))
+            validate_message(record(rrtype, rdata, section))
 
 
 def test_rfc1035_4_1_nothing_stands_after_the_end():
     with pytest.raises(DnsWireError, match="after the end"):
-        validate_message(record(1, bytes(4), extra=b"\x00"))
+        validate_message(record(1, bytes(4)) + b"\x00")
 
 
 def test_rfc1035_4_1_1_counts_are_kept():
-    with pytest.raises(DnsWireError):
-        validate_message(bytes(5) + b"\x01" + bytes(6))
-    with pytest.raises(DnsWireError):
-        validate_message(bytes(7) + b"\x01" + bytes(4))
-    with pytest.raises(DnsWireError):
-        validate_message(bytes(11))
     validate_message(bytes(12))
+    for message in (bytes(5) + b"\x01" + bytes(6), bytes(7) + b"\x01" + bytes(4), bytes(11)):
+        with pytest.raises(DnsWireError):
+            validate_message(message)
 
 
 @given(st.binary(max_size=100))
 def test_any_octets_validate_or_raise(data):
-    try:
+    with suppress(DnsWireError):
         validate_message(data)
-    except DnsWireError:
-        pass
 
 
-@settings(max_examples=300)
-@given(st.data())
-def test_mutated_messages_validate_or_raise(packet_of_all_types, data):
-    message = bytearray(packet_of_all_types)
-    for _ in range(data.draw(st.integers(1, 4))):
-        message[data.draw(st.integers(0, len(message) - 1))] = data.draw(st.integers(0, 255))
-    try:
-        validate_message(bytes(message))
-    except DnsWireError:
-        pass
-
-
-@pytest.fixture(scope="module")
-def packet_of_all_types():
-    record = dnslib.DNSRecord(dnslib.DNSHeader(qr=1))
-    zone = (
-        "k. 60 IN A 1.2.3.4\nk. 60 IN MX 1 a.k.\nk. 60 IN TXT x\nk. 60 IN SRV 1 2 3 a.k.\nb. 60 IN CNAME k."
-    )
-    record.add_answer(*dnslib.RR.fromZone(zone))
-    return bytes(record.pack())
+def test_mutated_messages_validate_or_raise():
+    rng, good = random.Random(1035), make_packet(ALL_TYPES)
+    for _ in range(1_000):
+        message = bytearray(good)
+        for _ in range(rng.randint(1, 4)):
+            message[rng.randrange(len(message))] = rng.choice((0, 1, 0xC0, rng.randrange(256)))
+        with suppress(DnsWireError):
+            validate_message(bytes(message))

@@ -17,22 +17,14 @@ def wire(*parts: bytes) -> bytes:
 
 
 @given(labels)
-def test_rfc1035_3_1_a_plain_name_reads_as_it_stands(parts):
+def test_rfc1035_3_1_a_plain_name_reads_as_it_stands_and_5_1_as_text_as_in_dnspython(parts):
     name = wire(*parts)
-    message = HEADER + name + b"rest"
     if len(name) > 255:
         with pytest.raises(DnsWireError):
-            read_name(message, 12)
+            read_name(HEADER + name + b"rest", 12)
     else:
-        assert read_name(message, 12) == (name, 12 + len(name))
-
-
-@given(labels)
-def test_rfc1035_5_1_text_and_back_as_dnspython_does(parts):
-    name = wire(*parts)
-    if len(name) <= 255:
-        assert name_from_text(name_to_text(name)) == name
-        assert dns.name.from_text(name_to_text(name)).to_wire() == name
+        assert read_name(HEADER + name + b"rest", 12) == (name, 12 + len(name))
+        assert name_from_text(name_to_text(name)) == dns.name.from_text(name_to_text(name)).to_wire() == name
 
 
 def test_rfc1035_4_1_4_pointers_are_followed_backwards():
@@ -41,30 +33,15 @@ def test_rfc1035_4_1_4_pointers_are_followed_backwards():
     assert read_name(message, 31) == (wire(b"www", b"aspen", b"local"), 33)
 
 
-@pytest.mark.parametrize(
-    "tail",
-    [
-        b"\xc0\x0c",  # to itself
-        b"\x01a\xc0\x0c",  # to its own beginning: a loop
-        b"\xc0\x0e\x00",  # forwards
-        b"\xc0\x00",  # into the header
-        b"\xc0\x04",
-        b"\xc0",  # cut off
-        b"\x05abc",  # a label past the end
-        b"\x01a",  # no end
-        b"",
-        b"\x40\x00",  # reserved label types
-        b"\x80\x00",
-    ],
-)
-def test_rfc1035_4_1_4_what_is_no_name_is_refused(tail):
+def test_rfc1035_4_1_4_what_is_no_name_is_refused():
+    loops = (b"\xc0\x0c", b"\x01a\xc0\x0c")
+    forwards_or_into_the_header = (b"\xc0\x0e\x00", b"\xc0\x00", b"\xc0\x04")
+    cut_off, reserved = (b"\xc0", b"\x05abc", b"\x01a", b""), (b"\x40\x00", b"\x80\x00")
+    for tail in (*loops, *forwards_or_into_the_header, *cut_off, *reserved):
+        with pytest.raises(DnsWireError):
+            read_name(HEADER + tail, 12)
     with pytest.raises(DnsWireError):
-        read_name(HEADER + tail, 12)
-
-
-def test_rfc1035_4_1_4_two_pointers_at_each_other_are_refused():
-    with pytest.raises(DnsWireError):
-        read_name(HEADER + b"\x01a\xc0\x10\x01b\xc0\x0c", 16)
+        read_name(HEADER + b"\x01a\xc0\x10\x01b\xc0\x0c", 16)  # two pointers at each other
 
 
 def test_rfc1035_2_3_4_pointers_can_not_lengthen_a_name_past_255_octets():
@@ -76,9 +53,8 @@ def test_rfc1035_2_3_4_pointers_can_not_lengthen_a_name_past_255_octets():
 
 
 def test_a_long_staircase_of_pointers_is_cut_short():
-    message = (
-        HEADER + b"\x00" + b"".join((0xC000 | 12 + max(0, 2 * i - 1)).to_bytes(2, "big") for i in range(400))
-    )
+    steps = ((0xC000 | 12 + max(0, 2 * i - 1)).to_bytes(2, "big") for i in range(400))
+    message = HEADER + b"\x00" + b"".join(steps)
     assert read_name(message, 13 + 2 * 100)[0] == b"\x00"
     with pytest.raises(DnsWireError):
         read_name(message, 13 + 2 * 399)

@@ -1,257 +1,247 @@
-"""Answers: RFC 1034 §3.6.2, §4.3.1–2; RFC 1035 §4.1.1; RFC 4343; RFC 6604; RFC 8482."""
+"""Answers under keys and origins: RFC 1034 §3.6.2, §4.3.1–2; RFC 2308; RFC 4343; RFC 6604; RFC 8020."""
 
-import dns.flags
 import dns.message
-import dns.rcode
-import dns.rdatatype
-import dns.rrset
 import pytest
+from dns.flags import AA, AD, CD, QR, RD, TC
+from dns_servers import IROH, IROH_AND_OTHERS, KEY_NAME, Served, lines, long_texts, outline, query_for
+from packets import OTHER_Z32, Z32, make_packet
 
+from aspen.dns.answer.packet_zone import PacketZone, build_ready_answers
 from aspen.dns.answer.respond import DnsTransport, servfail
 from aspen.errors import ConfigError
 
+SOA = "aspen.local. 3 IN SOA ns1.aspen.local. hostmaster.aspen.local. 1 3600 600 604800 3"
+AS_A_ZONE = "\n*.wild 60 TXT wild"
+"""A wildcard changes how a packet is stored."""
+ZONE_LIKE = """
+_http._tcp 60 SRV 0 5 80 Www.KEY.
+@ 60 HTTPS 1 svc.KEY. alpn=h2
+@ 60 SVCB 0 www.elsewhere.example.
+www 60 CNAME KEY.
+@ 60 A 192.0.2.1
+mail 60 MX 5 www.KEY.
+*.wild 60 TXT "wild"
+a.ent.wild 60 TXT "tame"
+old 60 DNAME new.KEY.
+a.new 60 A 192.0.2.2
+ns 60 NS somewhere.example.
+"""
+ADDRESS, ALIAS = "@ 300 IN A 192.0.2.1", "www.@ 60 IN CNAME @"
 
-def texts(rrsets: list[dns.rrset.RRset]) -> list[str]:
-    return sorted(line for rrset in rrsets for line in rrset.to_text().splitlines())
+
+def ask(served, question, **options):
+    """`@` stands for the key's name."""
+    return served.ask(*question.replace("@", KEY_NAME).split(), **options)
 
 
-def test_a_packets_records_are_answered_under_the_origin(served, z32):
-    reply = served.ask(f"_iroh.{z32}.aspen.local")
-    assert reply.rcode() == dns.rcode.NOERROR
-    assert texts(reply.answer) == [
-        f'_iroh.{z32}.aspen.local. 30 IN TXT "addr=192.0.2.1:1234"',
-        f'_iroh.{z32}.aspen.local. 30 IN TXT "relay=https://relay.example./"',
-    ]
-    assert reply.flags & dns.flags.AA
-    assert not reply.authority
-    assert not reply.additional
+def answer_of(reply):
+    return [line.replace(KEY_NAME, "@") for line in lines(reply.answer)]
 
 
-@pytest.mark.parametrize(
-    ("owner", "rrtype", "expected"),
-    [
-        ("", "A", "{key}. 300 IN A 192.0.2.1"),
-        ("", "AAAA", "{key}. 300 IN AAAA 2001:db8::1"),
-        ("", "MX", "{key}. 300 IN MX 10 mail.{key}."),
-        ("_http._tcp.", "SRV", "_http._tcp.{key}. 60 IN SRV 0 5 80 www.{key}."),
-        ("deep.er.down.", "TXT", 'deep.er.down.{key}. 60 IN TXT "deep"'),
-    ],
-)
 @pytest.mark.parametrize("transport", DnsTransport)
-def test_every_record_type_is_answered(served, z32, owner, rrtype, expected, transport):
-    key = f"{z32}.aspen.local"
-    reply = served.ask(f"{owner}{key}", rrtype, transport=transport)
-    assert texts(reply.answer) == [expected.format(key=key, z32=z32)]
+def test_a_packets_records_are_answered_under_the_origin(served, transport):
+    texts = ['_iroh.@ 30 IN TXT "addr=192.0.2.1:1234"', '_iroh.@ 30 IN TXT "relay=https://relay.example./"']
+    for question, expected in {
+        "_iroh.@ TXT": texts,
+        "@ A": [ADDRESS],
+        "@ AAAA": ["@ 300 IN AAAA 2001:db8::1"],
+        "@ MX": ["@ 300 IN MX 10 mail.@"],
+        "_http._tcp.@ SRV": ["_http._tcp.@ 60 IN SRV 0 5 80 www.@"],
+        "deep.er.down.@ TXT": ['deep.er.down.@ 60 IN TXT "deep"'],
+        "www.@ A": [ALIAS, ADDRESS],  # RFC 1034 §3.6.2
+        "www.@ CNAME": [ALIAS],
+        "www.@ ANY": [ALIAS],
+        "@ ANY": [ADDRESS],  # RFC 8482 §4.1: one RRset
+    }.items():
+        reply = ask(served, question, transport=transport)
+        assert (answer_of(reply), reply.rcode(), reply.authority) == (expected, 0, [])
+    assert not served.ask(IROH).additional
 
 
-def test_rfc1034_4_3_1_rd_is_copied_and_ra_is_off(served, z32):
-    for flags in (0, dns.flags.RD, dns.flags.RD | dns.flags.CD | dns.flags.AD):
-        reply = served.ask(f"{z32}.aspen.local", "A", flags=flags)
-        assert reply.flags == dns.flags.QR | dns.flags.AA | (flags & dns.flags.RD)
+@pytest.mark.parametrize("flags", [0, RD, RD | CD | AD])
+def test_rfc1034_4_3_1_rd_is_copied_and_ra_is_off(served, flags):
+    assert served.ask(KEY_NAME, "A", flags=flags).flags == QR | AA | (flags & RD)
 
 
-def test_rfc4343_the_questions_case_is_echoed_octet_for_octet(served, z32):
-    name = f"_IrOh.{z32.upper()}.AsPeN.LoCaL"
-    query = dns.message.make_query(name, "TXT")
-    wire = query.to_wire()
-    reply = served.ask_wire(wire)
-    assert reply[12 : len(wire)] == wire[12:]
-    answer = dns.message.from_wire(reply).answer
-    assert [rrset.name.to_text() for rrset in answer] == [name + "."]
-    negative = dns.message.from_wire(served.ask_wire(dns.message.make_query("x." + name, "TXT").to_wire()))
-    assert negative.authority[0].name.to_text() == "AsPeN.LoCaL."
+def test_rfc4343_the_questions_case_is_echoed_octet_for_octet(served):
+    name = f"_IrOh.{Z32.upper()}.AsPeN.LoCaL."
+    query = query_for(name, "TXT")
+    assert served.ask_wire(query)[12 : len(query)] == query[12:]
+    assert [rrset.name.to_text() for rrset in served.ask(name).answer] == [name]
+    assert served.ask("x." + name).authority[0].name.to_text() == "AsPeN.LoCaL."
 
 
-def test_longest_origin_wins_the_root_among_them(serve, z32):
-    served = serve('@ 30 TXT "x"', origins=(".", "Local", "aspen.local", "b.example"))
-    for origin in ("aspen.local.", "local.", "b.example.", "."):
-        reply = served.ask(f"{z32}.{origin}" if origin != "." else f"{z32}.")
-        assert reply.rcode() == dns.rcode.NOERROR, origin
-        assert len(reply.answer) == 1
-    # Between two origins: a name of the upper one.
-    reply = served.ask("nope.local.", "A")
-    assert texts(reply.authority)[0].startswith("local. ")
-    reply = served.ask("nope.aspen.local.", "A")
-    assert texts(reply.authority)[0].startswith("aspen.local. ")
-    # `aspen.local` is below `local`, `example` lies between `.` and `b.example`: it exists.
-    assert served.ask("example.", "A").rcode() == dns.rcode.NOERROR
-    assert served.ask("examples.", "A").rcode() == dns.rcode.NXDOMAIN
+def test_longest_origin_wins_the_root_among_them():
+    served = Served('@ 30 TXT "x"', origins=(".", "Local", "aspen.local", "b.example"))
+    for origin in ("aspen.local.", "local.", "b.example.", ""):
+        assert outline(served.ask(f"{Z32}.{origin}")) == ("NOERROR", 1, 0)
+    for origin in ("local.", "aspen.local."):
+        assert served.ask(f"nope.{origin}", "A").authority[0].name.to_text() == origin
+    assert outline(served.ask("example.", "A"))[0] == "NOERROR", "it lies between two origins"
+    assert outline(served.ask("examples.", "A"))[0] == "NXDOMAIN"
 
 
-@pytest.mark.parametrize("origin", ["aspen.local.", "."])
-def test_the_origin_has_soa_and_ns(serve, origin):
-    served = serve("", origins=(origin,), serial=7)
-    below = "" if origin == "." else origin
-    soa = served.ask(origin, "SOA")
-    assert texts(soa.answer) == [f"{origin} 3600 IN SOA ns1.{below} hostmaster.{below} 7 3600 600 604800 3"]
-    ns = served.ask(origin, "NS")
-    assert texts(ns.answer) == [f"{origin} 3600 IN NS ns1.{below}"]
-    assert ns.flags & dns.flags.AA
+@pytest.mark.parametrize(("origin", "below"), [("aspen.local.", "aspen.local."), (".", "")])
+def test_the_origin_has_soa_and_ns(origin, below):
+    served = Served(origins=(origin,), serial=7)
+    soa, ns = served.ask(origin, "SOA"), served.ask(origin, "NS")
+    assert lines(soa.answer) == [f"{origin} 3600 IN SOA ns1.{below} hostmaster.{below} 7 3600 600 604800 3"]
+    assert lines(ns.answer) == [f"{origin} 3600 IN NS ns1.{below}"]
+    assert ns.flags & AA
 
 
-def test_nameservers_and_their_addresses_are_configurable(serve):
-    served = serve(
-        "",
-        nameservers=("dns.aspen.local", "elsewhere.example"),
-        nameserver_addresses=("192.0.2.53", "2001:db8::53"),
-        responsible="me.example",
-    )
-    assert texts(served.ask("aspen.local", "NS").answer) == [
-        "aspen.local. 3600 IN NS dns.aspen.local.",
-        "aspen.local. 3600 IN NS elsewhere.example.",
-    ]
-    assert texts(served.ask("dns.aspen.local", "A").answer) == ["dns.aspen.local. 3600 IN A 192.0.2.53"]
-    assert texts(served.ask("DNS.aspen.local", "AAAA").answer) == [
-        "DNS.aspen.local. 3600 IN AAAA 2001:db8::53"
-    ]
-    assert " me.example. " in texts(served.ask("x.aspen.local", "A").authority)[0]
+def test_nameservers_and_their_addresses_are_configurable():
+    hosts, addresses = ("dns.aspen.local", "elsewhere.example"), ("192.0.2.53", "2001:db8::53")
+    served = Served(nameservers=hosts, nameserver_addresses=addresses, responsible="me.example")
+    assert lines(served.ask("aspen.local", "NS").answer) == [f"aspen.local. 3600 IN NS {h}." for h in hosts]
+    for name, rrtype, address in zip(("dns", "DNS"), ("A", "AAAA"), addresses, strict=True):
+        reply = served.ask(f"{name}.aspen.local", rrtype)
+        assert lines(reply.answer) == [f"{name}.aspen.local. 3600 IN {rrtype} {address}"]
+    assert " me.example. " in lines(served.ask("x.aspen.local", "A").authority)[0]
 
 
-@pytest.mark.parametrize(
-    "settings",
-    [
-        {"origins": ()},
-        {"origins": ("a..b",)},
-        {"origins": ("a" * 64,)},
-        {"origins": (".".join(["a" * 40] * 3),)},
-        {"nameservers": ("..",)},
-        {"nameserver_addresses": ("nonsense",)},
-        {"responsible": "a..b"},
-        {"ttl_s": -1},
-        {"negative_ttl_s": 2**31},
-        {"serial": 2**32},
-    ],
-)
-def test_settings_that_will_not_do_are_refused(serve, settings):
-    with pytest.raises(ConfigError):
-        serve("", **settings)
+def test_settings_that_will_not_do_are_refused():
+    for settings in (
+        *({"origins": names} for names in ((), ("a..b",), ("a" * 64,), (".".join(["a" * 40] * 3),))),
+        *({"nameservers": ("..",)}, {"nameserver_addresses": ("nonsense",)}, {"responsible": "a..b"}),
+        *({"ttl_s": -1}, {"negative_ttl_s": 2**31}, {"serial": 2**32}),
+    ):
+        with pytest.raises(ConfigError):
+            Served(**settings)
 
 
-def test_rfc8914_a_name_of_no_origin_is_refused(served):
-    reply = served.ask("www.example.com", "A", use_edns=0)
-    assert reply.rcode() == dns.rcode.REFUSED
-    assert not reply.flags & dns.flags.AA
-    assert not reply.answer
-    assert not reply.authority
-    assert [(option.otype, option.code) for option in reply.options] == [(15, 20)]  # EDE, Not Authoritative
-    assert served.ask("www.example.com", "A").opt is None
-    assert served.ask("notaspen.local", "A").rcode() == dns.rcode.REFUSED
-    assert served.ask("xaspen.local", "SOA").rcode() == dns.rcode.REFUSED
-    assert served.ask(".", "NS").rcode() == dns.rcode.REFUSED
+@pytest.mark.parametrize("question", ["www.example.com A", "notaspen.local A", "xaspen.local SOA", ". NS"])
+def test_rfc8914_a_name_of_no_origin_is_refused(served, question):
+    reply = ask(served, question, use_edns=0)
+    assert (outline(reply), reply.flags & AA) == (("REFUSED", 0, 0), 0)
+    assert [(option.otype, option.code) for option in reply.options] == [(15, 20)]  # Not Authoritative
+    plain = ask(served, question)
+    assert (outline(plain), plain.opt) == (("REFUSED", 0, 0), None)
 
 
-def test_a_record_of_another_key_is_not_answered(serve, z32, other_z32):
-    served = serve(f'@ 30 TXT "mine"\n{other_z32}. 30 TXT "forged"')
-    assert served.ask(f"{other_z32}.aspen.local").rcode() == dns.rcode.NXDOMAIN
-    assert served.ask(f"{other_z32}.{z32}.aspen.local").rcode() == dns.rcode.NXDOMAIN
-    # The key's label counts only directly below the origin.
-    assert served.ask(f"{z32}.x.aspen.local").rcode() == dns.rcode.NXDOMAIN
+def assert_negative(served, question, rcode):
+    for options in ({}, {"use_edns": 0}):
+        reply = ask(served, question, **options)
+        assert (outline(reply), lines(reply.authority)) == ((rcode, 0, 1), [SOA]), question
+        assert reply.flags & AA
 
 
-def test_rfc1034_3_6_2_an_alias_is_followed_inside_the_packet(served, z32):
-    key = f"{z32}.aspen.local."
-    reply = served.ask(f"www.{key}", "A")
-    assert [rrset.to_text() for rrset in reply.answer] == [
-        f"www.{key} 60 IN CNAME {key}",
-        f"{key} 300 IN A 192.0.2.1",
-    ]
-    assert texts(served.ask(f"www.{key}", "CNAME").answer) == [f"www.{key} 60 IN CNAME {key}"]
-    assert texts(served.ask(f"www.{key}", "ANY").answer) == [f"www.{key} 60 IN CNAME {key}"]
+def test_rfc2308_2_1_names_that_do_not_exist():
+    served = Served(f'{IROH_AND_OTHERS}{OTHER_Z32}. 30 TXT "of another key"')
+    no_keys = ["y" * 51, "y" * 53, "l" * 52, "y" * 51 + "b", "y" * 51 + "2", "1_" + "y" * 50]
+    names = [f"{below}{label}" for label in (OTHER_Z32, *no_keys) for below in ("", "_iroh.")]
+    names += [f"nope.{Z32}", f"a._iroh.{Z32}", f"{OTHER_Z32}.{Z32}", f"{Z32}.x", "nope", "a.b.c"]
+    for name in names:
+        for rrtype in ("A", "TXT", "NS", "SOA", "DS", "ANY", "TYPE65280"):
+            assert_negative(served, f"{name}.aspen.local {rrtype}", "NXDOMAIN")
+    assert ask(served, "@ A").answer
+    served.records.packets.clear()
+    assert_negative(served, "@ A", "NXDOMAIN")
 
 
-def test_rfc1034_3_6_2_chains(serve, z32):
-    served = serve(
-        """
-        a 60 CNAME b.c.KEY.
-        b.c 60 CNAME d.KEY.
-        d 60 TXT "end"
-        out 60 CNAME www.example.
-        a2 60 CNAME out.KEY.
-        loop 60 CNAME pool.KEY.
-        pool 60 CNAME loop.KEY.
-        self 60 CNAME self.KEY.
-        lost 60 CNAME nowhere.KEY.
-        half 60 CNAME c.KEY.
-        """
-    )
-    key = f"{z32}.aspen.local."
-    reply = served.ask(f"a.{key}")
-    assert [rrset.to_text() for rrset in reply.answer] == [
-        f"a.{key} 60 IN CNAME b.c.{key}",
-        f"b.c.{key} 60 IN CNAME d.{key}",
-        f'd.{key} 60 IN TXT "end"',
-    ]
-    assert not reply.authority
-    # RFC 2308 §2.2: no such type at the chain's end. The SOA says so.
-    reply = served.ask(f"a.{key}", "A")
-    assert (reply.rcode(), len(reply.answer), len(reply.authority)) == (dns.rcode.NOERROR, 2, 1)
-    # An empty non-terminal at the end.
-    reply = served.ask(f"half.{key}", "A")
-    assert (reply.rcode(), len(reply.answer), len(reply.authority)) == (dns.rcode.NOERROR, 1, 1)
-    # RFC 6604 §3: the response code is that of the chain's end.
-    reply = served.ask(f"lost.{key}", "A")
-    assert (reply.rcode(), len(reply.answer), len(reply.authority)) == (dns.rcode.NXDOMAIN, 1, 1)
-    # A target we hold no data of: the resolver goes on from there.
-    reply = served.ask(f"a2.{key}", "A")
-    assert (reply.rcode(), len(reply.answer), len(reply.authority)) == (dns.rcode.NOERROR, 2, 0)
-    for name, links in (("loop", 2), ("self", 1)):
-        reply = served.ask(f"{name}.{key}", "A")
-        assert (reply.rcode(), len(reply.answer), len(reply.authority)) == (dns.rcode.NOERROR, links, 0)
+def test_rfc2308_2_2_names_without_the_type_and_rfc8020_empty_non_terminals(served):
+    without_the_type = ("_iroh.@ A", "deep.er.down.@ A", "aspen.local A")
+    empty = ("er.down.@ TXT", "er.down.@ ANY", "down.@ TXT", "_tcp.@ TXT", "ns1.aspen.local TXT")
+    for question in (*without_the_type, *empty):
+        assert_negative(served, question, "NOERROR")
+    assert_negative(Served('_iroh 30 TXT "x"'), "@ TXT", "NOERROR")
 
 
-def test_a_long_chain_is_followed_no_further_than_the_bound(serve, z32):
-    served = serve("\n".join(f"c{i} 60 CNAME c{i + 1}.KEY." for i in range(20)) + "\nc20 60 A 192.0.2.1")
-    reply = served.ask(f"c0.{z32}.aspen.local", "A")
-    assert [rrset.rdtype for rrset in reply.answer] == [dns.rdatatype.CNAME] * 8
-    assert len(served.ask(f"c15.{z32}.aspen.local", "A").answer) == 6
+@pytest.mark.parametrize(("ttl", "minimum", "lower"), [(3600, 30, 30), (10, 30, 10), (0, 30, 0)])
+def test_rfc2308_3_the_soas_ttl_is_the_lower_of_its_own_and_its_minimum(ttl, minimum, lower):
+    """Under keys, which may be published at any time, it is never above three seconds."""
+    served = Served('_iroh 30 TXT "x"', ttl_s=ttl, negative_ttl_s=minimum)
+    for name, expected in (("nope", lower), (Z32, min(lower, 3)), (f"_iroh.{'y' * 52}", min(lower, 3))):
+        soa = served.ask(f"{name}.aspen.local", "A").authority[0]
+        assert (soa.ttl, soa[0].minimum) == (expected, minimum)
 
 
-def test_rfc8482_4_1_any_gets_one_rrset(served, z32):
-    reply = served.ask(f"{z32}.aspen.local", "ANY")
-    assert texts(reply.answer) == [f"{z32}.aspen.local. 300 IN A 192.0.2.1"]
-    assert served.ask(f"er.down.{z32}.aspen.local", "ANY").rcode() == dns.rcode.NOERROR
-    assert served.ask(f"nope.{z32}.aspen.local", "ANY").rcode() == dns.rcode.NXDOMAIN
+def test_rfc1034_3_6_2_chains_of_aliases():
+    links = {"a": "b.c", "b.c": "d", "a2": "out", "loop": "pool", "pool": "loop", "self": "self"}
+    links |= {"lost": "nowhere", "half": "c"} | {f"c{i}": f"c{i + 1}" for i in range(20)}
+    aliases = "".join(f"{owner} 60 CNAME {target}.KEY.\n" for owner, target in links.items())
+    served = Served(aliases + "d 60 TXT end\nout 60 CNAME www.example.\nc20 60 A 192.0.2.1")
+    chain = ["a.@ 60 IN CNAME b.c.@", "b.c.@ 60 IN CNAME d.@", 'd.@ 60 IN TXT "end"']
+    assert answer_of(ask(served, "a.@ TXT")) == chain
+    for question, expected in {
+        "a.@ TXT": ("NOERROR", 3, 0),
+        "a.@ A": ("NOERROR", 2, 1),  # RFC 2308 §2.2: no such type at the end
+        "half.@ A": ("NOERROR", 1, 1),  # an empty non-terminal
+        "lost.@ A": ("NXDOMAIN", 1, 1),  # RFC 6604 §3: the end decides
+        "a2.@ A": ("NOERROR", 2, 0),  # not held here: the resolver goes on
+        "loop.@ A": ("NOERROR", 2, 0),
+        "self.@ A": ("NOERROR", 1, 0),
+        "c15.@ A": ("NOERROR", 6, 0),
+    }.items():
+        assert outline(ask(served, question)) == expected, question
+    assert [rrset.rdtype for rrset in ask(served, "c0.@ A").answer] == [5] * 8, "no further than the bound"
 
 
-def test_rfc1035_4_2_1_what_does_not_fit_512_octets_is_cut_and_said_so(serve, z32):
-    served = serve("\n".join(f'@ 30 TXT "{i:02} {"x" * 200}"' for i in range(4)))
-    name = f"{z32}.aspen.local"
-    reply = served.ask(name)
-    assert reply.flags & dns.flags.TC
-    assert not reply.answer
-    assert len(reply.to_wire()) <= 512
-    assert len(served.ask(name, transport=DnsTransport.TCP).answer[0]) == 4
+def test_another_keys_packet_is_reached_by_an_alias():
+    served = Served(f"to 60 CNAME _http._tcp.{OTHER_Z32}.aspen.local.")
+    served.put("_http._tcp 60 SRV 0 5 80 h.KEY.", bytes(32))
+    assert ask(served, "to.@ SRV").answer[1][0].to_text() == f"0 5 80 h.{OTHER_Z32}.aspen.local."
 
 
-def test_servfail_is_for_queries_only(z32):
-    query = dns.message.make_query(f"{z32}.aspen.local", "A").to_wire()
-    assert dns.message.from_wire(servfail(query) or b"").rcode() == dns.rcode.SERVFAIL
+def test_rfc1035_4_2_1_what_does_not_fit_512_octets_is_cut_and_said_so():
+    served = Served(long_texts("@"))
+    reply = served.ask(KEY_NAME)
+    assert (reply.flags & TC, reply.answer) == (TC, [])
+    assert len(served.ask(KEY_NAME, transport=DnsTransport.TCP).answer[0]) == 4
+
+
+def test_servfail_is_for_queries_only():
+    query = query_for()
+    assert outline(dns.message.from_wire(servfail(query)))[0] == "SERVFAIL"
     assert servfail(query[:2] + b"\x80" + query[3:]) is None
     assert servfail(b"short") is None
 
 
-@pytest.mark.parametrize("more", ["", "\n*.wild 30 TXT x"])  # which changes how the packet is stored
-def test_a_packet_sends_nobody_to_other_servers(serve, z32, more):
+@pytest.mark.parametrize("more", ["", AS_A_ZONE])
+def test_a_packet_sends_nobody_to_other_servers(more):
     """A resolver that learnt the NS records would ask those servers for all names under the key."""
-    served = serve("@ 60 NS ns1.example.com.\n@ 60 TXT x\nsub 60 NS ns1.example.com." + more)
-    for name, rrtype, rcode, count in (
-        ("", "NS", dns.rcode.NOERROR, 0),
-        ("", "ANY", dns.rcode.NOERROR, 1),
-        ("sub.", "NS", dns.rcode.NOERROR, 0),
-        ("sub.", "ANY", dns.rcode.NOERROR, 0),
-        ("www.sub.", "A", dns.rcode.NXDOMAIN, 0),
+    served = Served("@ 60 NS ns1.example.com.\n@ 60 TXT x\nsub 60 NS ns1.example.com." + more)
+    for question in ("@ NS", "sub.@ NS", "sub.@ ANY"):
+        assert_negative(served, question, "NOERROR")
+    assert_negative(served, "www.sub.@ A", "NXDOMAIN")
+    assert answer_of(ask(served, "@ ANY")) == ['@ 60 IN TXT "x"']
+    for question in ("@ NS", "@ ANY", "sub.@ NS", "sub.@ ANY", "www.sub.@ A"):
+        assert "ns1.example.com" not in ask(served, question).to_text()
+
+
+@pytest.mark.parametrize("more", ["", AS_A_ZONE])
+@pytest.mark.parametrize("origin", ["a.test.", ""])
+def test_rfc6604_there_is_no_verdict_on_names_that_are_not_held_here(more, origin):
+    served = Served("out 30 CNAME www.example.com.\nlost 30 CNAME nope.KEY." + more, origins=("a.test", "."))
+    assert outline(served.ask(f"out.{Z32}.{origin}", "A")) == ("NOERROR", 1, 0)
+    assert outline(served.ask(f"lost.{Z32}.{origin}", "A"))[0] == "NXDOMAIN"
+
+
+@pytest.mark.parametrize("origin", ["aspen.local.", "ASPEN.local.", ""])
+def test_rfc3597_names_in_rdata_move_under_the_origin_that_was_asked(origin):
+    served, key = Served(ZONE_LIKE, origins=("aspen.local", ".")), f"{Z32}.{origin}"
+    for name, rrtype, rdata in (
+        (f"_http._tcp.{key}", "SRV", f"0 5 80 Www.{key}"),
+        (key, "HTTPS", f'1 svc.{key} alpn="h2"'),
+        (key, "SVCB", "0 www.elsewhere.example."),
+        (f"mail.{key}", "MX", f"5 www.{key}"),
+        (f"old.{key}", "DNAME", f"new.{key}"),
     ):
-        reply = served.ask(f"{name}{z32}.aspen.local", rrtype)
-        assert (reply.rcode(), len(reply.answer)) == (rcode, count)
-        assert "ns1.example.com" not in reply.to_text()
+        assert lines(served.ask(name, rrtype, use_edns=0).answer) == [f"{name} 60 IN {rrtype} {rdata}"]
 
 
-@pytest.mark.parametrize("more", ["", "\n*.wild 30 TXT x"])
-def test_rfc6604_there_is_no_verdict_on_names_that_are_not_held_here(serve, z32, more):
-    served = serve(
-        f"out 30 CNAME www.example.com.\nlost 30 CNAME nope.{z32}." + more, origins=("a.test", ".")
-    )
-    for origin in ("a.test.", ""):
-        reply = served.ask(f"out.{z32}.{origin}", "A")
-        assert (reply.rcode(), len(reply.answer), reply.authority) == (dns.rcode.NOERROR, 1, [])
-        assert served.ask(f"lost.{z32}.{origin}", "A").rcode() == dns.rcode.NXDOMAIN
+def test_a_packet_is_searched_like_a_zone_but_its_soa_is_the_origins():
+    served = Served(ZONE_LIKE, origins=("aspen.local", "."))
+    assert answer_of(ask(served, "www.@ A")) == [ALIAS, "@ 60 IN A 192.0.2.1"]
+    assert answer_of(ask(served, "x.y.wild.@ TXT")) == ['x.y.wild.@ 60 IN TXT "wild"']
+    assert len(ask(served, "a.old.@ A").answer) == 3
+    assert_negative(served, "ent.wild.@ A", "NOERROR")
+    for name in ("x.ent.wild", "nope", "x.ns"):  # NS in a packet are no cut
+        assert_negative(served, f"{name}.@ A", "NXDOMAIN")
+
+
+def test_a_packets_block_does_not_depend_on_the_order_of_records():
+    orders = (ZONE_LIKE, "\n".join(reversed(ZONE_LIKE.splitlines())))
+    (block,) = {build_ready_answers(make_packet(order), Z32.encode()) for order in orders}
+    label = b"\x34" + Z32.encode()
+    assert set(PacketZone(block, label + b"\x01O\x00").node(label + b"\x01o\x00")) == {1, 64, 65}

@@ -1,265 +1,277 @@
-"""DNS over TCP: RFC 1035 §4.2.2 (framing), RFC 7766 §6 (pipelining, limits, closing)."""
+"""DNS over TCP and TLS: RFC 1035 §4.2.2 (framing), RFC 7766 §6 (pipelining, limits, closing), RFC 7858."""
 
 import asyncio
 import random
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
-from typing import Any
+import time
+from contextlib import AsyncExitStack, suppress
 
-import dns.message
+import dns.query
 import dns.rcode
 import pytest
-import uvloop
-from encrypted import SECONDS
-from loopback import framed, receive
+from dns.message import make_query
+from dns_servers import KEY_NAME, Served, Unreadable, long_texts, query_for
+from encrypted import SECONDS, V4_AND_V6, ask_by_tls, client_context, needs, self_signed
+from loopback import eventually, exchange, framed, receive, serving
 
 from aspen.dns.answer.lookup import DnsSettings, View
-from aspen.dns.server.sockets import bind_udp_and_tcp
+from aspen.dns.server.sockets import bind_tcp
 from aspen.dns.server.stream import TcpServer, client_of
 from aspen.limits import DNS_TCP_PIPELINE
+from aspen.tls.listener import TlsListener
 
-Connect = Callable[..., Awaitable[tuple[asyncio.StreamReader, asyncio.StreamWriter]]]
+QUERY = framed(query_for())
+BIG = f"big.{KEY_NAME}"
+both_loops = pytest.mark.both_loops
+with_and_without_tls = pytest.mark.parametrize("tls", [False, True], ids=["tcp", "tls"])
 
 
-@asynccontextmanager
-async def starting(serve: Any) -> AsyncIterator[Callable[..., Awaitable[tuple[TcpServer, Connect]]]]:
-    """Start a server with limits of one's choice; connect to it at will."""
-    servers: list[TcpServer] = []
-    writers: list[asyncio.StreamWriter] = []
-    served = serve(
-        '@ 30 A 192.0.2.1\n_iroh 30 TXT "x"\n' + "\n".join(f'big 30 TXT "{i}{"x" * 200}"' for i in range(4))
-    )
+class Door:
+    """A server with limits of one's choice, and connections to it."""
 
-    async def start_one(**limits: int) -> tuple[TcpServer, Connect]:
-        server = TcpServer(served.view, **limits)
-        servers.append(server)
-        address = await server.start("127.0.0.1", 0)
+    def __init__(self, folder, stack):
+        self.folder, self._stack = folder, stack
 
-        async def connect(**options: Any) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-            reader, writer = await asyncio.open_connection(*address, **options)
-            writers.append(writer)
-            return reader, writer
+    async def open(self, *, tls=False, host="127.0.0.1", **limits):
+        view = Served("@ 30 A 192.0.2.1" + long_texts("big", 9)).view
+        self.server, self.context = TcpServer(view, **limits, encrypted=tls), None
+        self._stack.push_async_callback(self.server.close)
+        if not tls:
+            self.address = await self.server.start(host, 0)
+            return
+        context = self_signed(self.folder).context
+        self.context = client_context(self.folder, "dot")
+        self.listener = TlsListener(lambda: context("dot"), lambda _: self.server.new_connection())
+        self.address = self.listener.start(bind_tcp(host, 0))
+        self._stack.push_async_callback(self.listener.close)
 
-        return server, connect
-
-    yield start_one
-    for writer in writers:
-        writer.close()
-    for server in servers:
-        await server.close()
+    async def connect(self, **options):
+        reader, writer = await asyncio.open_connection(*self.address, **{"ssl": self.context, **options})
+        self._stack.callback(lambda: writer.transport.abort())  # keeps the writer alive until then
+        return reader, writer
 
 
 @pytest.fixture
-async def start(serve):
-    async with starting(serve) as start_one:
-        yield start_one
+async def door(tmp_path):
+    async with AsyncExitStack() as stack:
+        yield Door(tmp_path, stack)
 
 
-async def assert_closed(reader: asyncio.StreamReader) -> None:
-    async with asyncio.timeout(SECONDS):
-        try:
-            assert await reader.read() == b""
-        except ConnectionResetError:
-            pass
+async def assert_answered(reader, writer):
+    writer.write(QUERY)
+    assert (await receive(reader)).answer
 
 
-async def test_rfc1035_4_2_2_a_query_behind_its_length(start, z32):
-    _, connect = await start()
-    reader, writer = await connect()
-    query = dns.message.make_query(f"big.{z32}.aspen.local", "TXT")
-    writer.write(framed(query.to_wire()))
-    reply = await receive(reader)
-    assert query.is_response(reply)
-    assert len(reply.answer[0]) == 4  # more than a plain datagram holds
+async def rest_of(reader):
+    """What comes until the server closes or resets the connection."""
+    with suppress(OSError):
+        return await asyncio.wait_for(reader.read(), SECONDS)
+    assert reader.exception(), "it stays open"
+    return b""
 
 
-async def test_rfc7766_6_2_1_1_pipelined_queries_are_all_answered(start, z32):
-    server, connect = await start()
-    reader, writer = await connect()
-    queries = [dns.message.make_query(f"{z32}.aspen.local", "A", id=number) for number in range(1_000)]
-    writer.write(b"".join(framed(query.to_wire()) for query in queries))
-    assert len(queries) > 2 * DNS_TCP_PIPELINE
-    ids = {(await receive(reader)).id for _ in queries}
-    assert ids == set(range(1_000))
-    assert server.answered == 1_000
+async def trickle(reader, writer, octets):
+    """Send an octet at a time; the server must close before the last."""
+    closed = asyncio.create_task(rest_of(reader))
+    for octet in octets:
+        if not writer.is_closing():
+            writer.write(bytes((octet,)))
+        if (await asyncio.wait([closed], timeout=0.02))[0]:
+            return await closed
+    pytest.fail("the server waited for all of it")
 
 
-async def test_rfc7766_8_a_message_may_come_in_any_pieces(start, z32):
-    _, connect = await start()
-    reader, writer = await connect()
-    data = framed(dns.message.make_query(f"{z32}.aspen.local", "A").to_wire()) * 2
-    writer.transport.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    for start_, end in ((0, 1), (1, 2), (2, 5), (5, 70), (70, len(data))):
-        writer.write(data[start_:end])
-        await writer.drain()
+@both_loops
+@with_and_without_tls
+async def test_6_2_1_1_pipelined_queries_are_all_answered(door, tls):
+    await door.open(tls=tls)
+    reader, writer = await door.connect()
+    ids = range(3 * DNS_TCP_PIPELINE + 1)
+    writer.write(b"".join(QUERY[:2] + number.to_bytes(2, "big") + QUERY[4:] for number in ids))
+    assert {(await receive(reader)).id for _ in ids} == set(ids)
+    assert door.server.answered == len(ids)
+    writer.close()
+    await eventually(lambda: door.server.connection_count == 0)
+
+
+async def test_8_a_message_may_come_in_any_pieces_and_its_answer_outgrow_a_datagram(door):
+    await door.open()
+    reader, writer = await door.connect()
+    data = QUERY + framed(query_for(BIG, "TXT"))
+    for start, end in ((0, 1), (1, 2), (2, 5), (5, 70), (70, len(data))):
+        writer.write(data[start:end])
         await asyncio.sleep(0)
-    assert (await receive(reader)).answer
-    assert (await receive(reader)).answer
+    assert [len((await receive(reader)).answer[0]) for _ in range(2)] == [1, 9]
 
 
-async def test_rfc7766_6_2_4_a_half_closed_client_gets_its_answers(start, z32):
-    server, connect = await start()
-    reader, writer = await connect()
-    query = framed(dns.message.make_query(f"{z32}.aspen.local", "A").to_wire())
-    writer.write(query * 300 + query[:20])  # and an unfinished one
+@both_loops
+async def test_6_2_4_a_half_closed_client_gets_its_answers(door):
+    await door.open()
+    reader, writer = await door.connect()
+    writer.write(QUERY * 300 + QUERY[:20])  # and an unfinished one
     writer.write_eof()
     for _ in range(300):
         assert (await receive(reader)).answer
-    await assert_closed(reader)
-    assert server.connection_count == 0
+    assert await rest_of(reader) == b""
+    assert door.server.connection_count == 0
 
 
-async def test_rfc7766_6_2_3_an_idle_connection_is_closed(start, z32):
-    server, connect = await start(idle_ms=100)
-    reader, writer = await connect()
-    await assert_closed(reader)
-    reader, writer = await connect()
-    writer.write(framed(dns.message.make_query(f"{z32}.aspen.local", "A").to_wire()))
-    assert (await receive(reader)).answer
-    await assert_closed(reader)
-    assert server.connection_count == 0
+@both_loops
+@with_and_without_tls
+async def test_6_2_3_an_idle_connection_is_closed(door, tls):
+    await door.open(tls=tls, idle_ms=600_000, read_ms=600_000)
+    assert door.server.idle_s == 600
+    reader, writer = await door.connect()
+    await assert_answered(reader, writer)
+    door.server.idle_s = 0.1
+    await assert_answered(reader, writer)
+    silent, _ = await door.connect()
+    assert await rest_of(reader) == await rest_of(silent) == b""
+    await eventually(lambda: door.server.connection_count == 0)
 
 
-async def test_an_octet_at_a_time_is_not_activity(start, z32):
-    _, connect = await start(idle_ms=60_000, read_ms=200)
-    reader, writer = await connect()
-    query = framed(dns.message.make_query(f"{z32}.aspen.local", "A").to_wire())
-    loop = asyncio.get_running_loop()
-    started = loop.time()
-    sent = 0
-    while not reader.at_eof() and sent < len(query):
-        writer.write(query[sent : sent + 1])
-        sent += 1
-        try:
-            await asyncio.wait_for(reader.read(1), 0.02)
-            break
-        except TimeoutError:
-            continue
-        except ConnectionResetError:
-            break
-    assert sent < len(query)
-    assert 0.15 < loop.time() - started < SECONDS
+@both_loops
+async def test_an_octet_at_a_time_is_not_activity(door):
+    await door.open(idle_ms=60_000, read_ms=200)
+    started = time.monotonic()
+    assert await trickle(*await door.connect(), QUERY) == b""
+    assert time.monotonic() - started > 0.15
 
 
-async def test_a_client_that_takes_no_answers_is_cut_off(start, z32):
-    server, connect = await start(write_ms=200)
-    _, writer = await connect(limit=1_024)
-    sock = writer.transport.get_extra_info("socket")
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
+@both_loops
+async def test_a_client_that_takes_no_answers_is_cut_off(door):
+    await door.open(write_ms=100, idle_ms=600_000, read_ms=600_000)
+    reader, writer = await door.connect()
+    await assert_answered(reader, writer)
+    writer.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
     writer.transport.pause_reading()
-    query = framed(dns.message.make_query(f"big.{z32}.aspen.local", "TXT").to_wire())
-    try:
-        async with asyncio.timeout(SECONDS):
-            while server.connection_count:
-                writer.write(query * 100)
-                await asyncio.wait_for(writer.drain(), SECONDS)
-                await asyncio.sleep(0.01)
-    except (ConnectionError, TimeoutError):
-        pass
+    queries = framed(query_for(BIG, "TXT")) * 100
     async with asyncio.timeout(SECONDS):
-        while server.connection_count:  # noqa: ASYNC110 -- the server tells nobody
-            await asyncio.sleep(0.01)
+        while door.server.connection_count:
+            if not writer.is_closing():
+                writer.write(queries)
+            await asyncio.sleep(0.002)
 
 
-async def test_connections_are_limited_in_all_and_for_each_client(start, z32):
-    for limits in ({"connections_max": 2}, {"connections_per_client": 2}):
-        server, connect = await start(**limits)
-        query = framed(dns.message.make_query(f"{z32}.aspen.local", "A").to_wire())
-        kept = [await connect() for _ in range(2)]
-        for reader, writer in kept:
-            writer.write(query)
-            assert (await receive(reader)).answer
-        reader, _ = await connect()
-        await assert_closed(reader)
-        assert server.refused == 1
-        kept[0][1].close()
-        async with asyncio.timeout(SECONDS):
-            while server.connection_count == 2:  # noqa: ASYNC110 -- the server tells nobody
-                await asyncio.sleep(0.01)
-        reader, writer = await connect()
-        writer.write(query)
-        assert (await receive(reader)).answer
+@both_loops
+@with_and_without_tls
+@pytest.mark.parametrize("limit", ["connections_max", "connections_per_client"])
+async def test_connections_are_limited_in_all_and_for_each_client(door, tls, limit):
+    await door.open(tls=tls, **{limit: 2})
+    kept = [await door.connect() for _ in range(2)]
+    for connection in kept:
+        await assert_answered(*connection)
+    assert await rest_of((await door.connect())[0]) == b""
+    assert (door.server.refused, door.server.connection_count) == (1, 2)
+    kept[0][1].close()
+    await eventually(lambda: door.server.connection_count == 1)
+    await assert_answered(*await door.connect())
 
 
-@pytest.mark.parametrize(
-    "scenario",
-    [
-        test_rfc7766_6_2_1_1_pipelined_queries_are_all_answered,
-        test_rfc7766_6_2_4_a_half_closed_client_gets_its_answers,
-        test_rfc7766_6_2_3_an_idle_connection_is_closed,
-        test_an_octet_at_a_time_is_not_activity,
-        test_a_client_that_takes_no_answers_is_cut_off,
-        test_connections_are_limited_in_all_and_for_each_client,
-    ],
-)
-def test_uvloop_is_the_same(serve, z32, scenario):
-    async def run() -> None:
-        async with starting(serve) as start_one:
-            await scenario(start_one, z32)
-
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.run(run())
+@pytest.mark.parametrize("junk", [b"", b"abc", b"\x00\x01\x80" + bytes(9)])
+async def test_malformed_queries_get_formerr_but_who_does_not_ask_is_closed(door, junk):
+    await door.open(idle_ms=600_000)
+    reader, writer = await door.connect()
+    good = query_for()
+    writer.write(b"".join(map(framed, (good + b"x", good[:-1], good + bytes(60_000), good, junk))))
+    assert [(await receive(reader)).rcode() for _ in range(4)] == [dns.rcode.FORMERR] * 3 + [0]
+    assert await rest_of(reader) == b""
 
 
-@pytest.mark.parametrize("junk", [framed(b""), framed(b"abc"), framed(b"\x00\x01\x80" + bytes(9))])
-async def test_who_does_not_ask_is_closed_after_the_answers_due(start, z32, junk):
-    _, connect = await start()
-    reader, writer = await connect()
-    writer.write(framed(dns.message.make_query(f"{z32}.aspen.local", "A").to_wire()) + junk)
-    assert (await receive(reader)).answer
-    await assert_closed(reader)
-
-
-async def test_malformed_queries_get_formerr_and_may_go_on(start, z32):
-    _, connect = await start()
-    reader, writer = await connect()
-    good = dns.message.make_query(f"{z32}.aspen.local", "A").to_wire()
-    writer.write(framed(good + b"x") + framed(good[:-1]) + framed(good + bytes(60_000)) + framed(good))
-    for _ in range(3):
-        assert (await receive(reader)).rcode() == dns.rcode.FORMERR
-    assert (await receive(reader)).answer
-
-
-async def test_garbage_breaks_nothing(start, z32):
-    _, connect = await start()
+@both_loops
+@with_and_without_tls
+async def test_garbage_breaks_nothing(door, tls):
+    await door.open(tls=tls)
     rng = random.Random(3)
     for _ in range(40):
-        reader, writer = await connect()
-        writer.write(rng.randbytes(rng.randrange(1, 3_000)))
+        reader, writer = await door.connect(ssl=None)
+        writer.write(rng.randbytes(rng.randrange(1, 4_000)))
         writer.write_eof()
-        try:
-            await asyncio.wait_for(reader.read(), SECONDS)
-        except ConnectionResetError:
-            pass
-        writer.close()
-    reader, writer = await connect()
-    writer.write(framed(dns.message.make_query(f"{z32}.aspen.local", "A").to_wire()))
-    assert (await receive(reader)).answer
+        await rest_of(reader)
+    await eventually(lambda: not tls or door.listener.handshakes == 0)
+    await assert_answered(*await door.connect())
 
 
-async def test_a_replica_that_can_not_be_read_is_servfail(z32):
-    class Broken:
-        def packet_answers(self, public_key: bytes) -> bytes | None:
-            raise OSError("disk on fire")
-
-    server = TcpServer(View.build(Broken(), DnsSettings()))
-    udp, tcp = bind_udp_and_tcp("127.0.0.1", 0, 1)
-    udp[0].close()
-    address = await server.start_on(tcp)
-    try:
-        reader, writer = await asyncio.open_connection(*address)
-        writer.write(framed(dns.message.make_query(f"{z32}.aspen.local", "A").to_wire()))
-        assert (await receive(reader)).rcode() == dns.rcode.SERVFAIL
-        writer.close()
-    finally:
-        await server.close()
+async def test_a_replica_that_can_not_be_read_is_servfail():
+    async with serving(View.build(Unreadable(), DnsSettings())) as port:
+        assert (await exchange(port, query_for(), tcp=True)).rcode() == dns.rcode.SERVFAIL
 
 
 def test_a_client_is_an_address_or_an_ipv6_network():
-    assert client_of(("192.0.2.1", 5)) == "192.0.2.1"
+    assert client_of(("192.0.2.1", 5)) == client_of(("::ffff:192.0.2.1", 5, 0, 0)) == "192.0.2.1"
     assert client_of(("2001:db8:0:1:2::3", 5, 0, 0)) == client_of(("2001:db8:0:1:9::", 5, 0, 0))
     assert client_of(("2001:db8:0:2::", 5, 0, 0)) != client_of(("2001:db8:0:1::", 5, 0, 0))
-    assert client_of(("::ffff:192.0.2.1", 5, 0, 0)) == "192.0.2.1"
     assert client_of(("fe80::1%eth0", 5, 0, 2)) == "fe80::/64"
     assert client_of(None) == "unknown"
+
+
+@pytest.mark.parametrize(("bound", "host"), [*((host, host) for host in V4_AND_V6), ("::", "127.0.0.1")])
+async def test_rfc7858_3_dnspython_asks_and_verifies(door, bound, host):
+    await door.open(tls=True, host=bound)
+    query = make_query(BIG, "TXT", use_edns=0, pad=128)
+    tls = {"ssl_context": door.context, "server_hostname": "localhost"}
+    reply = await asyncio.to_thread(dns.query.tls, query, host, SECONDS, door.address[1], **tls)
+    assert (len(reply.answer[0]), len(reply.wire) % 468) == (9, 0)
+    await eventually(lambda: door.listener.handshakes == 0)
+
+
+@needs("kdig")
+@pytest.mark.parametrize("host", V4_AND_V6)
+async def test_rfc7858_kdig_asks_and_verifies(door, host):
+    await door.open(tls=True, host="::")
+    text = await ask_by_tls("kdig", host, door.address[1], door.folder, "+padding", KEY_NAME)
+    assert all(part in text for part in ("192.0.2.1", "PADDING", "Received 468 B")), text
+
+
+@pytest.mark.parametrize("alpn", [(), ("h2",)])
+async def test_no_alpn_is_needed_and_a_foreign_one_does_no_harm(door, alpn):
+    await door.open(tls=True)
+    await assert_answered(*await door.connect(ssl=client_context(door.folder, *alpn)))
+
+
+@both_loops
+async def test_a_silent_or_slow_handshake_ends_in_time(door, monkeypatch):
+    monkeypatch.setattr("aspen.limits.TLS_HANDSHAKE_MS", 100)
+    await door.open(tls=True)
+    silent, _ = await door.connect(ssl=None)
+    await trickle(*await door.connect(ssl=None), b"\x16\x03\x01\x02\x00\x01\x00" * 70)
+    await rest_of(silent)
+    await eventually(lambda: door.listener.handshakes == 0)
+    assert door.listener.failed == 2
+
+
+@both_loops
+async def test_too_many_handshakes_cost_the_one_that_takes_longest(door, monkeypatch):
+    monkeypatch.setattr("aspen.limits.TLS_HANDSHAKES", 4)
+    monkeypatch.setattr("aspen.limits.TLS_HANDSHAKE_MS", 600_000)
+    await door.open(tls=True)
+    waiting = [await door.connect(ssl=None) for _ in range(4)]
+    await eventually(lambda: door.listener.handshakes == 4)
+    await assert_answered(*await door.connect())
+    await rest_of(waiting[0][0])
+    assert door.listener.refused == 1
+
+
+@both_loops
+async def test_one_client_has_so_many_handshakes_and_no_more(door, monkeypatch):
+    monkeypatch.setattr("aspen.limits.TLS_HANDSHAKES_PER_CLIENT", 3)
+    await door.open(tls=True)
+    waiting = [await door.connect(ssl=None) for _ in range(5)]
+    await eventually(lambda: door.listener.refused == 2)
+    assert door.listener.handshakes == 3
+    for _, writer in waiting:
+        writer.close()
+    await eventually(lambda: door.listener.handshakes == 0)
+
+
+@both_loops
+async def test_closing_ends_handshakes_and_connections(door):
+    await door.open(tls=True)
+    connections = [await door.connect(ssl=None), await door.connect()]
+    await eventually(lambda: door.listener.handshakes == door.server.connection_count == 1)
+    await door.listener.close()
+    await door.server.close()
+    for reader, _ in connections:
+        await rest_of(reader)
+    with pytest.raises(ConnectionRefusedError):
+        await door.connect(ssl=None)

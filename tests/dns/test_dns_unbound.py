@@ -6,7 +6,7 @@ import contextlib
 import shutil
 import subprocess
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -16,17 +16,14 @@ import dns.flags
 import dns.message
 import dns.rcode
 import pytest
-from dns_zones import MemoryZones, zone_from_text
-from knot_peer import KNOTD
+from dns_servers import Served
+from dns_zones import zone_from_text
+from knot_peer import KNOTD, knot_serving, process
 from loopback import serving
+from packets import Z32
 from ports import free_port
 
-from aspen.dns.answer.lookup import DnsSettings, View
-from aspen.z32 import encode_key
-
 UNBOUND = shutil.which("unbound", path="/usr/sbin:/usr/bin:/usr/local/sbin")
-KEY = bytes(range(32))
-Z32 = encode_key(KEY)
 ZONE = f"""
 a A 192.0.2.1
 *.w TXT "wild"
@@ -37,7 +34,6 @@ to-key CNAME _iroh.{Z32}.keys
 big TXT {" ".join(f'"{mark}{"x" * 240}"' for mark in "abcdefgh")}
 sub NS ns1
 """
-SUB = "b A 192.0.2.3"
 PACKET = '_iroh 30 TXT "relay=https://relay.example./"\n_http._tcp 30 SRV 0 0 80 _iroh.KEY.'
 ORIGIN = "keys.ours.test."
 # What to ask, the response code, and how many RRsets the whole answer has.
@@ -58,31 +54,33 @@ QUESTIONS = [
     (ORIGIN, "SOA", dns.rcode.NOERROR, 1),
 ]
 
+SERVER = """server:
+  interface: 127.0.0.1@{port}
+  outgoing-interface: 127.0.0.1
+  chroot: ""
+  username: ""
+  pidfile: ""
+  directory: "{folder}"
+  logfile: "{folder}/unbound.log"
+  use-syslog: no
+  do-daemonize: no
+  do-not-query-localhost: no
+  do-ip6: no
+  num-threads: 1
+  use-caps-for-id: yes
+  minimal-responses: no
+  local-zone: "test." nodefault
+  hide-identity: yes"""
+
 pytestmark = pytest.mark.skipif(UNBOUND is None, reason="unbound is not installed")
 
 
 @pytest.fixture
-async def ours(serve):
+async def ours():
     """Our port."""
-    packets = serve(PACKET).records
-    zones = MemoryZones([zone_from_text("ours.test.", ZONE), zone_from_text("sub.ours.test.", SUB)])
-    view = View.build(packets, DnsSettings(origins=(ORIGIN,)), zones)
-    async with serving(view) as port:
+    zones = [zone_from_text("ours.test.", ZONE), zone_from_text("sub.ours.test.", "b A 192.0.2.3")]
+    async with serving(Served(PACKET, zones, origins=(ORIGIN,)).view) as port:
         yield port
-
-
-@contextlib.contextmanager
-def process(*command: str) -> Iterator[subprocess.Popen[bytes]]:
-    running = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    try:
-        yield running
-    finally:
-        running.terminate()
-        try:
-            running.wait(10)
-        except subprocess.TimeoutExpired:
-            running.kill()
-            running.wait()
 
 
 @contextlib.contextmanager
@@ -90,7 +88,8 @@ def unbound(folder: Path, *lines: str) -> Iterator[int]:
     """Unbound with those lines in its configuration; its port, once it serves."""
     assert UNBOUND is not None
     for _ in range(5):
-        port = configure(folder, lines)
+        port = free_port()
+        (folder / "unbound.conf").write_text("\n".join([SERVER.format(folder=folder, port=port), *lines, ""]))
         with process(UNBOUND, "-d", "-c", str(folder / "unbound.conf")) as running:
             if serves(running, folder / "unbound.log"):
                 yield port
@@ -108,39 +107,10 @@ def serves(running: subprocess.Popen[bytes], log: Path) -> bool:
     return False
 
 
-def configure(folder: Path, lines: Sequence[str]) -> int:
-    port = free_port()
-    (folder / "unbound.conf").write_text(
-        "\n".join(
-            [
-                "server:",
-                f"  interface: 127.0.0.1@{port}",
-                '  chroot: ""',
-                '  username: ""',
-                '  pidfile: ""',
-                f'  directory: "{folder}"',
-                f'  logfile: "{folder}/unbound.log"',
-                "  use-syslog: no",
-                "  do-daemonize: no",
-                "  do-not-query-localhost: no",
-                "  do-ip6: no",
-                "  num-threads: 1",
-                "  use-caps-for-id: yes",
-                "  minimal-responses: no",
-                '  local-zone: "test." nodefault',
-                "  hide-identity: yes",
-                *lines,
-                "",
-            ]
-        )
-    )
-    return port
-
-
 async def ask(port: int, name: str, rrtype: str, **options: Any) -> dns.message.Message:
     """Ask until there is somebody to answer."""
     query = dns.message.make_query(name, rrtype, **options)
-    deadline = asyncio.get_running_loop().time() + 15
+    deadline = asyncio.get_running_loop().time() + 30
     while True:
         try:
             reply, _ = await dns.asyncquery.udp_with_fallback(query, "127.0.0.1", timeout=1, port=port)
@@ -172,45 +142,15 @@ async def test_a_resolver_gets_every_answer(ours, tmp_path, kind):
 
 @pytest.mark.skipif(KNOTD is None, reason="knotd is not installed")
 async def test_rfc4035_5_2_a_zone_of_ours_below_a_signed_parent_is_insecure(ours, tmp_path):
-    assert KNOTD is not None
-    knot_port = free_port()
-    (tmp_path / "test.zone").write_text(
-        "@ 60 SOA ns h 1 60 60 600 60\n@ 60 NS ns\nns 60 A 127.0.0.1\nsigned 60 TXT secure\n"
-        "ours 60 NS ns.ours\nns.ours 60 A 127.0.0.1\n"
-    )
-    (tmp_path / "knot.conf").write_text(
-        f"""
-server:
-    rundir: "{tmp_path}/run"
-    listen: 127.0.0.1@{knot_port}
-    udp-workers: 1
-    tcp-workers: 1
-    background-workers: 1
-database:
-    storage: "{tmp_path}/db"
-zone:
-  - domain: test.
-    storage: "{tmp_path}"
-    file: test.zone
-    zonefile-sync: -1
-    zonefile-load: difference-no-serial
-    journal-content: all
-    dnssec-signing: on
-"""
-    )
-    (tmp_path / "run").mkdir()
-    (tmp_path / "db").mkdir()
-    with process(KNOTD, "-c", str(tmp_path / "knot.conf")):
-        for _ in range(200):
-            keys = (await ask(knot_port, "test.", "DNSKEY", use_edns=0, payload=1232)).answer
-            if keys:
-                break
-            await asyncio.sleep(0.05)  # it is still signing
+    parent = "@ SOA ns h 1 60 60 600 60\n@ NS ns\nns A 127.0.0.1\nsigned TXT secure\n"
+    cut = "ours NS ns.ours\nns.ours A 127.0.0.1\n"
+    with knot_serving(tmp_path / "knot", [("test.", parent + cut)], signing=True) as knot:
+        keys = (await ask(knot.port, "test.", "DNSKEY", use_edns=0, payload=1232)).answer
         (tmp_path / "anchor.key").write_text(keys[0].to_text() + "\n")
         lines = [
             '  module-config: "validator iterator"',
             f'  trust-anchor-file: "{tmp_path}/anchor.key"',
-            *("stub-zone:", '  name: "test."', f"  stub-addr: 127.0.0.1@{knot_port}"),
+            *("stub-zone:", '  name: "test."', f"  stub-addr: 127.0.0.1@{knot.port}"),
             *("stub-zone:", '  name: "ours.test."', f"  stub-addr: 127.0.0.1@{ours}"),
         ]
         with unbound(tmp_path, *lines) as port:

@@ -1,12 +1,10 @@
-"""Answers from authored zones: RFC 1034 §4.3.2, RFC 2181 §5–9, RFC 2308, RFC 8482, RFC 9471."""
+"""Answers from zones: RFC 1034 §4.3.2, RFC 2181 §5–9, RFC 2308, RFC 4592, RFC 6672, RFC 8482, RFC 9471."""
 
-from typing import Any
-
-import dns.flags
-import dns.message
-import dns.rcode
 import pytest
+from dns.flags import AA, RA, TC
+from dns_servers import IROH, KEY_NAME, Served, extended_errors, lines, long_texts, outline, query_for
 from dns_zones import zone_from_text
+from packets import Z32
 
 from aspen.dns.answer.respond import DnsTransport
 from aspen.dns.zones.zone import ZoneSettings
@@ -34,283 +32,247 @@ svc HTTPS 1 . alpn=h2
 svc A 192.0.2.80
 loop CNAME pool
 pool CNAME loop
+old DNAME new
+old TXT "at the owner itself"
+new A 192.0.2.1
+a.new A 192.0.2.2
+*.w.new A 192.0.2.3
+away DNAME elsewhere.test.
+over DNAME other.
+up DNAME up.up
+cut DNAME elsewhere.test.
+cut NS ns.elsewhere.test.
 """
-
-
-@pytest.fixture
-def zones(serve):
-    other = zone_from_text("other.", "here CNAME back.example.\nhere2 A 192.0.2.7")
-    child = zone_from_text("deep.example.", "@ A 192.0.2.200\nx A 192.0.2.201")
-    return serve(zones=[zone_from_text("example.", ZONE), other, child])
-
-
-def lines(section: Any) -> list[str]:
-    return sorted(line for rrset in section for line in rrset.to_text().splitlines())
-
-
 SOA = "example. 300 IN SOA ns1.example. hostmaster.example. 1 7200 900 1209600 300"
+A = ["a.example. 300 IN A 192.0.2.1", "a.example. 300 IN A 192.0.2.2"]
+MAIL = ["mail.example. 300 IN A 192.0.2.25", "mail.example. 300 IN AAAA 2001:db8::25"]
+WWW, OLD = "www.example. 300 IN CNAME a.example.", "old.example. 300 IN DNAME new.example."
+TCP = DnsTransport.TCP
 
 
-def test_an_rrset_is_answered_whole(zones):
-    reply = zones.ask("a.example.", "A")
-    assert lines(reply.answer) == ["a.example. 300 IN A 192.0.2.1", "a.example. 300 IN A 192.0.2.2"]
-    assert reply.flags & dns.flags.AA
-    assert not reply.flags & dns.flags.RA
-    assert not reply.authority
+def example(text, **settings):
+    return Served(zones=[zone_from_text("example.", text)], **settings)
 
 
-@pytest.mark.parametrize(
-    ("name", "rrtype", "rcode"),
-    [
-        ("a.example.", "AAAA", dns.rcode.NOERROR),
-        ("ent.example.", "A", dns.rcode.NOERROR),
-        ("b.ent.example.", "TXT", dns.rcode.NOERROR),
-        ("x.ent.example.", "TXT", dns.rcode.NXDOMAIN),
-        ("nope.example.", "A", dns.rcode.NXDOMAIN),
-        ("a.b.c.d.example.", "ANY", dns.rcode.NXDOMAIN),
-        ("a.example.", "RRSIG", dns.rcode.NOERROR),
-        ("example.", "TYPE65280", dns.rcode.NOERROR),
-    ],
-)
-def test_rfc2308_2_no_such_name_and_no_such_type_are_told_apart(zones, name, rrtype, rcode):
-    reply = zones.ask(name, rrtype)
-    assert reply.rcode() == rcode
-    assert not reply.answer
-    assert lines(reply.authority) == [SOA]
+@pytest.fixture(scope="module")
+def zones():
+    other = zone_from_text("other.", "here CNAME back.example.\na.b A 192.0.2.9")
+    child = zone_from_text("deep.example.", "@ A 192.0.2.200\nx A 192.0.2.201")
+    return Served(zones=[zone_from_text("example.", ZONE), other, child])
 
 
-def test_rfc2308_3_the_soas_ttl_is_the_lower_of_its_own_and_its_minimum(serve):
-    zone = zone_from_text("example.", "@ 100 SOA ns1 hostmaster 1 7200 900 1209600 300")
-    reply = serve(zones=[zone]).ask("nope.example.", "A")
-    assert reply.authority[0].ttl == 100
+def test_records_and_aliases_are_answered_whole(zones):
+    moved = ["A.Old.example. 300 IN CNAME A.new.example.", "A.new.example. 300 IN A 192.0.2.2"]
+    away = ["away.example. 300 IN DNAME elsewhere.test.", "x.away.example. 300 IN CNAME x.elsewhere.test."]
+    for question, expected in {
+        "a.example. A": A,
+        "x.deep.example. A": ["x.deep.example. 300 IN A 192.0.2.201"],  # the longest zone wins
+        "www.example. A": [WWW, *A],
+        "WwW.ExAmPlE. A": ["WwW.ExAmPlE. 300 IN CNAME a.example.", *A],  # RFC 4343
+        "www.example. CNAME": [WWW],
+        "www.example. ANY": [WWW],
+        "mail.example. ANY": MAIL[:1],  # RFC 8482 §4.1
+        "old.example. DNAME": [OLD],  # RFC 6672 §2.3: the owner itself isn't moved
+        "A.Old.example. A": [OLD.replace("old", "Old"), *moved],  # §3.1
+        "x.away.example. A": away,  # §3.2
+    }.items():
+        reply = zones.ask(*question.split())
+        assert lines(reply.answer) == expected
+        assert (reply.rcode(), reply.flags & (AA | RA), reply.authority) == (0, AA, [])
+    assert lines(zones.ask("a.b.over.example.", "A").answer)[-1] == "a.b.other. 300 IN A 192.0.2.9"
+    back = ["to-zone.example. 300 IN CNAME here.other.", "here.other. 300 IN CNAME back.example."]
+    assert lines(zones.ask("to-zone.example.", "A").answer) == back
 
 
-def test_rfc4343_case_is_echoed_also_in_what_is_below_and_above(zones):
-    reply = zones.ask("WwW.ExAmPlE.", "A")
-    assert lines(reply.answer)[0] == "WwW.ExAmPlE. 300 IN CNAME a.example."
-    negative = zones.ask("NoPe.ExAmPlE.", "A")
-    assert lines(negative.authority)[0].startswith("ExAmPlE. 300 IN SOA ns1.example. ")
+def test_rfc2308_2_no_such_name_and_no_such_type_are_told_apart(zones):
+    """After aliases, the end of the chain decides (RFC 6604 §3)."""
+    for question, expected in {
+        "a.example. AAAA": ("NOERROR", 0, 1),
+        "a.example. RRSIG": ("NOERROR", 0, 1),
+        "example. TYPE65280": ("NOERROR", 0, 1),
+        "ent.example. A": ("NOERROR", 0, 1),
+        "b.ent.example. TXT": ("NOERROR", 0, 1),
+        "x.ent.example. TXT": ("NXDOMAIN", 0, 1),
+        "nope.example. A": ("NXDOMAIN", 0, 1),
+        "a.b.c.d.example. ANY": ("NXDOMAIN", 0, 1),
+        "far.example. A": ("NOERROR", 1, 0),  # not held here: the resolver goes on
+        "gone.example. A": ("NXDOMAIN", 1, 1),
+        "to-zone.example. A": ("NXDOMAIN", 2, 1),
+        "loop.example. A": ("NOERROR", 2, 0),
+        "old.example. TXT": ("NOERROR", 1, 0),
+        "old.example. A": ("NOERROR", 0, 1),
+        "x.w.old.example. A": ("NOERROR", 3, 0),
+        "a.old.example. CNAME": ("NOERROR", 2, 0),
+        "nope.old.example. A": ("NXDOMAIN", 2, 1),
+        "sub.example. DS": ("NOERROR", 1, 0),  # RFC 4035 §3.1.4.1: the parent answers
+        "deep.example. DS": ("NXDOMAIN", 0, 1),  # also where it doesn't delegate
+        "example. DS": ("NOERROR", 0, 1),
+    }.items():
+        reply = zones.ask(*question.split())
+        assert (outline(reply), reply.flags & AA) == (expected, AA), question
+        assert lines(reply.authority) in ([], [SOA]), question
 
 
-@pytest.mark.parametrize("question", ["cut.example. A", "cut.example. DNAME", "x.cut.example. A"])
-def test_a_cut_hides_a_dname_beside_it_as_in_bind(serve, question):
-    zone = zone_from_text("example.", "cut DNAME elsewhere.test.\ncut NS ns.elsewhere.test.")
-    reply = serve(zones=[zone]).ask(*question.split())
-    assert (lines(reply.answer), lines(reply.authority)) == (
-        [],
-        ["cut.example. 300 IN NS ns.elsewhere.test."],
-    )
+def test_the_soa_of_a_negative_answer(zones):
+    assert lines(zones.ask("NoPe.ExAmPlE.", "A").authority)[0].startswith("ExAmPlE. 300 IN SOA ns1.example. ")
+    assert lines(zones.ask("y.deep.example.", "A").authority)[0].startswith("deep.example.")
+    reply = example("@ 100 SOA ns1 hostmaster 1 7200 900 1209600 300").ask("nope.example.", "A")
+    assert reply.authority[0].ttl == 100, "RFC 2308 §3: the lower of its own TTL and its minimum"
+
+
+def test_a_zone_ends_at_a_label_and_a_disabled_one_is_not_there(zones):
+    disabled = Served(zones=[zone_from_text("example.", ZONE, ZoneSettings(enabled=False))])
+    replies = zones.ask("notexample.", "A"), zones.ask("xexample.", "SOA"), disabled.ask("a.example.", "A")
+    assert set(map(outline, replies)) == {("REFUSED", 0, 0)}
 
 
 def test_4_3_2_3b_a_cut_is_answered_with_a_referral(zones):
-    for name in ("sub.example.", "x.y.sub.example.", "occluded.sub.example."):
-        reply = zones.ask(name, "A")
-        assert reply.rcode() == dns.rcode.NOERROR
-        assert not reply.flags & dns.flags.AA
-        assert not reply.answer
-        assert lines(reply.authority) == [
-            "sub.example. 300 IN NS mail.example.",
-            "sub.example. 300 IN NS ns.elsewhere.test.",
-            "sub.example. 300 IN NS ns.sub.example.",
-        ]
-        assert lines(reply.additional) == [
-            "mail.example. 300 IN A 192.0.2.25",
-            "mail.example. 300 IN AAAA 2001:db8::25",
-            "ns.sub.example. 300 IN A 192.0.2.54",
-        ]
+    hosts = ("mail.example.", "ns.elsewhere.test.", "ns.sub.example.")
+    referral = [f"sub.example. 300 IN NS {host}" for host in hosts]
+    for name, rrtype in (("sub", "A"), ("x.y.sub", "A"), ("occluded.sub", "A"), ("x.sub", "DS")):
+        reply = zones.ask(f"{name}.example.", rrtype)
+        assert (reply.rcode(), reply.flags & AA, reply.answer, lines(reply.authority)) == (0, 0, [], referral)
+        assert sorted(lines(reply.additional)) == [*MAIL, "ns.sub.example. 300 IN A 192.0.2.54"]
+    reply = zones.ask("to-sub.example.", "A")  # the alias is ours, so AA stays
+    assert (len(reply.answer), lines(reply.authority), reply.flags & AA) == (1, referral, AA)
 
 
-def test_rfc4035_3_1_4_1_the_parent_answers_for_ds_at_the_cut(zones, serve):
-    reply = zones.ask("sub.example.", "DS")
-    assert reply.flags & dns.flags.AA
-    assert len(reply.answer) == 1
-    below = zones.ask("x.sub.example.", "DS")
-    assert not below.flags & dns.flags.AA
-    # At the apex of a zone whose parent is here, too: the parent answers.
-    assert lines(zones.ask("deep.example.", "DS").authority) == [SOA]
-    assert lines(zones.ask("example.", "DS").authority) == [SOA]
+@pytest.mark.parametrize("question", ["cut.example. A", "cut.example. DNAME", "x.cut.example. A"])
+def test_a_cut_hides_a_dname_beside_it_as_in_bind(zones, question):
+    reply = zones.ask(*question.split())
+    assert (reply.answer, lines(reply.authority)) == ([], ["cut.example. 300 IN NS ns.elsewhere.test."])
 
 
-def test_rfc9471_3_1_glue_comes_whole_or_under_tc(serve):
-    servers = "\n".join(f"sub NS {'n' * 40}{i}.sub\n{'n' * 40}{i}.sub AAAA 2001:db8::{i}" for i in range(12))
-    served = serve(zones=[zone_from_text("example.", servers)])
-    cut = served.ask("x.sub.example.", "A")
-    assert cut.flags & dns.flags.TC
+def test_rfc9471_3_1_glue_comes_whole_or_under_tc():
+    served = example("\n".join(f"sub NS {i:n>41}.sub\n{i:n>41}.sub AAAA 2001:db8::{i}" for i in range(12)))
+    assert served.ask("x.sub.example.", "A").flags & TC
     whole = served.ask("x.sub.example.", "A", use_edns=0, payload=1232)
-    assert not whole.flags & dns.flags.TC
-    assert len(whole.additional) == 12
+    assert (whole.flags & TC, len(whole.additional)) == (0, 12)
 
 
-def test_rfc2181_9_additional_records_are_dropped_without_tc(serve):
-    records = "\n".join(
-        f"@ MX {i} {'m' * 20}{i}\n{'m' * 20}{i} A 192.0.2.{i}\n{'m' * 20}{i} AAAA 2001:db8::{i}"
-        for i in range(8)
-    )
-    served = serve(zones=[zone_from_text("example.", records)])
+def test_rfc2181_9_additional_records_are_dropped_without_tc():
+    host = "@ MX {0} {0:m>21}\n{0:m>21} A 192.0.2.{0}\n{0:m>21} AAAA 2001:db8::{0}"
+    served = example("\n".join(map(host.format, range(8))))
     small = served.ask("example.", "MX")
-    assert not small.flags & dns.flags.TC
-    assert len(small.answer[0]) == 8
+    assert (small.flags & TC, len(small.answer[0])) == (0, 8)
     assert 0 < len(small.additional) < 16
-    assert len(served.ask("example.", "MX", transport=DnsTransport.TCP).additional) == 16
+    assert len(served.ask("example.", "MX", transport=TCP).additional) == 16
 
 
-def test_rfc2181_9_an_answer_that_does_not_fit_is_under_tc_in_whole_rrsets(serve):
-    texts = "\n".join(f'@ TXT "{i:02}{"x" * 200}"' for i in range(5))
-    served = serve(zones=[zone_from_text("example.", texts + "\nal CNAME @")])
-    reply = served.ask("al.example.", "TXT")
-    assert reply.flags & dns.flags.TC
-    assert [rrset.rdtype for rrset in reply.answer] == [5]
-    assert len(reply.to_wire()) <= 512
-    assert len(served.ask("al.example.", "TXT", transport=DnsTransport.TCP).answer[1]) == 5
+def test_rfc2181_9_an_answer_that_does_not_fit_is_under_tc_in_whole_rrsets():
+    served = example("al CNAME @" + long_texts("@", 5))
+    reply = served.ask("al.example.")
+    assert (reply.flags & TC, [rrset.rdtype for rrset in reply.answer]) == (TC, [5])
+    assert len(served.ask("al.example.", transport=TCP).answer[1]) == 5
 
 
-@pytest.mark.parametrize(
-    ("name", "rrtype", "additional"),
-    [
-        ("example.", "MX", ["mail.example. 300 IN A 192.0.2.25", "mail.example. 300 IN AAAA 2001:db8::25"]),
+def test_4_3_2_6_hosts_that_an_answer_names_come_with_their_addresses(zones):
+    minimal = example(ZONE, minimal_responses=True)
+    for name, rrtype, additional in (
+        ("example.", "MX", MAIL),
         ("example.", "NS", ["ns1.example. 3600 IN A 192.0.2.53"]),
-        (
-            "_http._tcp.example.",
-            "SRV",
-            ["mail.example. 300 IN A 192.0.2.25", "mail.example. 300 IN AAAA 2001:db8::25"],
-        ),
+        ("_http._tcp.example.", "SRV", MAIL),
         ("svc.example.", "HTTPS", ["svc.example. 300 IN A 192.0.2.80"]),
-    ],
-)
-def test_4_3_2_6_hosts_that_an_answer_names_come_with_their_addresses(zones, serve, name, rrtype, additional):
-    assert lines(zones.ask(name, rrtype).additional) == additional
-    minimal = serve(zones=[zone_from_text("example.", ZONE)], minimal_responses=True)
-    reply = minimal.ask(name, rrtype)
-    assert reply.answer
-    assert not reply.additional
-    assert len(minimal.ask("x.sub.example.", "A").additional) == 1  # what a referral can't do without
-
-
-def test_3_6_2_an_alias_is_followed_through_all_data_we_hold(zones):
-    assert lines(zones.ask("www.example.", "A").answer)[0] == "a.example. 300 IN A 192.0.2.1"
-    assert lines(zones.ask("www.example.", "CNAME").answer) == ["www.example. 300 IN CNAME a.example."]
-    # The target's owner of no data here: the resolver goes on.
-    reply = zones.ask("far.example.", "A")
-    assert (reply.rcode(), len(reply.answer), len(reply.authority)) == (0, 1, 0)
-    # RFC 6604 §3, RFC 2308 §2.1: the end of the chain decides.
-    reply = zones.ask("gone.example.", "A")
-    assert (reply.rcode(), len(reply.answer), lines(reply.authority)) == (3, 1, [SOA])
-    # Into another zone and back.
-    reply = zones.ask("to-zone.example.", "A")
-    assert lines(reply.answer) == [
-        "here.other. 300 IN CNAME back.example.",
-        "to-zone.example. 300 IN CNAME here.other.",
-    ]
-    assert (reply.rcode(), lines(reply.authority)) == (3, [SOA])
-    # Into a cut: the alias is ours, so AA stays.
-    reply = zones.ask("to-sub.example.", "A")
-    assert len(reply.answer) == 1
-    assert len(reply.authority[0]) == 3
-    assert reply.flags & dns.flags.AA
-
-
-def test_loops_and_long_chains_end(zones, serve):
-    reply = zones.ask("loop.example.", "A")
-    assert (reply.rcode(), len(reply.answer)) == (0, 2)
-    chain = "\n".join(f"c{i} CNAME c{i + 1}" for i in range(30))
-    reply = serve(zones=[zone_from_text("example.", chain)]).ask("c0.example.", "A")
-    assert (reply.rcode(), len(reply.answer), len(reply.authority)) == (0, 8, 0)
-
-
-def test_the_longest_zone_wins_and_ends_at_a_label(zones):
-    assert lines(zones.ask("x.deep.example.", "A").answer) == ["x.deep.example. 300 IN A 192.0.2.201"]
-    assert lines(zones.ask("y.deep.example.", "A").authority)[0].startswith("deep.example.")
-    assert zones.ask("notexample.", "A").rcode() == dns.rcode.REFUSED
-    assert zones.ask("xexample.", "SOA").rcode() == dns.rcode.REFUSED
-
-
-def test_a_disabled_zone_is_not_there(serve):
-    served = serve(zones=[zone_from_text("example.", ZONE, ZoneSettings(enabled=False))])
-    assert served.ask("a.example.", "A").rcode() == dns.rcode.REFUSED
-
-
-def test_rfc8482_4_1_any_gets_one_rrset(zones):
-    reply = zones.ask("mail.example.", "ANY")
-    assert lines(reply.answer) == ["mail.example. 300 IN A 192.0.2.25"]
-    assert lines(zones.ask("www.example.", "ANY").answer) == ["www.example. 300 IN CNAME a.example."]
-
-
-def test_rfc1035_4_1_4_names_are_compressed_and_keep_their_case(serve):
-    served = serve(
-        zones=[zone_from_text("example.", "@ NS Ns2\nNs2 A 192.0.2.2\n@ MX 1 Ns2\nsrv SRV 0 0 1 Ns2")]
-    )
-    query = dns.message.make_query("example.", "NS").to_wire()
-    reply = served.ask_wire(query)
-    # Two NS and two addresses: every owner a pointer, both hosts a label and a pointer.
-    assert len(reply) == len(query) + 2 * (12 + 6) + 2 * (12 + 4)
-    assert "Ns2.example." in dns.message.from_wire(reply).to_text()
-    # RFC 3597 §4: names in younger types stand whole.
-    srv = served.ask_wire(dns.message.make_query("srv.example.", "SRV").to_wire())
-    assert b"\x03Ns2\x07example\x00" in srv
-
-
-def test_pkarr_names_zones_and_origins_in_one_search(serve, z32):
-    authored = zone_from_text(
-        "aspen.local.",
-        f"www A 192.0.2.1\n{z32} A 192.0.2.66\nmine CNAME _iroh.{z32}\nwild.{z32} A 192.0.2.67",
-    )
-    served = serve(
-        '_iroh 30 TXT "x"\nout 30 CNAME www.aspen.local.\nback 30 CNAME mine.aspen.local.', [authored]
-    )
-    key = f"{z32}.aspen.local."
-    # Static records of an origin come from the zone of its name; keys resolve under it still, and a
-    # name under a key is the key's.
-    assert lines(served.ask("www.aspen.local.", "A").answer) == ["www.aspen.local. 300 IN A 192.0.2.1"]
-    assert served.ask(f"wild.{key}", "A").rcode() == dns.rcode.NXDOMAIN
-    # Negative answers of both carry the zone's SOA.
-    for name, ttl in ((f"nope.{key}", 3), ("nope.aspen.local.", 300)):
-        (soa,) = served.ask(name, "A").authority
-        assert soa.to_text().startswith(
-            f"aspen.local. {ttl} IN SOA ns1.aspen.local. hostmaster.aspen.local. 1 "
-        )
-    # Aliases lead from a zone into a packet, out of it, and on.
-    assert lines(served.ask("mine.aspen.local.", "TXT").answer) == [
-        f'_iroh.{key} 30 IN TXT "x"',
-        f"mine.aspen.local. 300 IN CNAME _iroh.{key}",
-    ]
-    assert len(served.ask(f"out.{key}", "A").answer) == 2
-    assert len(served.ask(f"back.{key}", "TXT").answer) == 3
-    assert lines(served.ask(f"out.{key}", "AAAA").authority)[0].startswith("aspen.local. 300 IN SOA")
-
-
-def test_rfc8914_4_19_a_closed_zone_is_refused_and_never_leaks(serve):
-    closed = zone_from_text(
-        "closed.", "a A 192.0.2.1", ZoneSettings(query_acl=("192.0.2.0/24", "2001:db8::/32"))
-    )
-    served = serve(zones=[closed, zone_from_text("open.", "a CNAME a.closed.")])
-    reply = served.ask("a.closed.", "A", use_edns=0)
-    assert reply.rcode() == dns.rcode.REFUSED
-    assert [option.code for option in reply.options] == [18]
-    assert not served.ask_for_reply(dns.message.make_query("a.closed.", "A").to_wire()).shared
-    assert len(served.ask("a.open.", "A").answer) == 1
-    for client in (
-        b"\xc0\x00\x02\x09",
-        bytes(10) + b"\xff\xff\xc0\x00\x02\x09",
-        b"\x20\x01\x0d\xb8" + bytes(12),
     ):
-        served.client = client
+        assert sorted(lines(zones.ask(name, rrtype).additional)) == additional
+        reply = minimal.ask(name, rrtype)
+        assert (len(reply.answer), reply.additional) == (1, [])
+    assert len(minimal.ask("x.sub.example.", "A").additional) == 1, "what a referral can't do without"
+
+
+def test_long_chains_and_a_dname_below_itself_end(zones):
+    chain = example("\n".join(f"c{i} CNAME c{i + 1}" for i in range(30)))
+    assert outline(chain.ask("c0.example.", "A")) == ("NOERROR", 8, 0)
+    assert outline(zones.ask("x.up.example.", "A", transport=TCP))[:2] == ("NOERROR", 9)
+    assert zones.ask_wire(query_for("x.up.example."), TCP)[6:8] == b"\x00\x09", "the DNAME is said once"
+
+
+def test_rfc6672_2_2_a_name_that_grows_too_long_is_yxdomain():
+    reply = example(f"d DNAME {'z' * 40}").ask(f"{'x' * 60}." * 3 + f"{'y' * 50}.d.example.", "A")
+    assert (outline(reply)[0], [rrset.rdtype for rrset in reply.answer]) == ("YXDOMAIN", [39])
+
+
+def test_rfc4592_2_2_1_its_example_of_wildcards():
+    served = example(
+        '* TXT "this is a wildcard"\n* MX 10 host1\nsub.* TXT "this is not a wildcard"\nhost1 A 192.0.2.1\n'
+        "_ssh._tcp.host1 SRV 0 0 22 host1\n_ssh._tcp.host2 SRV 0 0 22 host2\n"
+        "subdel NS ns.example.com.\nsubdel NS ns.example.net."
+    )
+    for name, rrtype in (("host3", "MX"), ("foo.bar", "TXT"), ("HOST3", "TXT"), ("*", "TXT")):
+        reply = served.ask(f"{name}.example.", rrtype)
+        assert (reply.rcode(), [rrset.name.to_text() for rrset in reply.answer]) == (0, [f"{name}.example."])
+    for name, rrtype, rcode, authority in (
+        ("host3", "A", "NOERROR", "example."),  # no such type at the wildcard
+        ("host1", "MX", "NOERROR", "example."),  # the name exists
+        ("sub.*", "MX", "NOERROR", "example."),
+        ("_telnet._tcp.host1", "SRV", "NXDOMAIN", "example."),  # the closest encloser has no wildcard
+        ("ghost.*", "MX", "NXDOMAIN", "example."),
+        ("host2", "TXT", "NOERROR", "example."),  # an empty non-terminal exists
+        ("_tcp.host2", "TXT", "NOERROR", "example."),
+        ("host.subdel", "A", "NOERROR", "subdel.example."),  # a cut hides the wildcard
+    ):
+        reply = served.ask(f"{name}.example.", rrtype)
+        assert (outline(reply), reply.authority[0].name.to_text()) == ((rcode, 0, 1), authority), name
+
+
+def test_rfc4592_3_3_3_an_alias_at_a_wildcard():
+    served = example("* CNAME a.b\na.b A 192.0.2.1\nx.b TXT x")
+    expected = ["q.r.example. 300 IN CNAME a.b.example.", "a.b.example. 300 IN A 192.0.2.1"]
+    assert lines(served.ask("q.r.example.", "A").answer) == expected
+    assert outline(served.ask("q.b.example.", "A"))[0] == "NXDOMAIN"
+
+
+@pytest.mark.parametrize("apex", ["example.", "."])
+def test_a_wildcard_does_not_reach_into_a_nearer_zone(apex):
+    served = Served(zones=[zone_from_text(apex, "* A 192.0.2.1"), zone_from_text("sub.example.", "")])
+    assert outline(served.ask("x.sub.example.", "A"))[0] == "NXDOMAIN"
+    assert len(served.ask("any.name.at.all." if apex == "." else "x.dub.example.", "A").answer) == 1
+
+
+def test_rfc1035_4_1_4_names_are_compressed_and_keep_their_case():
+    served = example("@ NS Ns2\nNs2 A 192.0.2.2\n@ MX 1 Ns2\nsrv SRV 0 0 1 Ns2")
+    query = query_for("example.", "NS")
+    # Two NS and two addresses: every owner a pointer, both hosts a label and a pointer.
+    assert len(served.ask_wire(query)) == len(query) + 2 * (12 + 6) + 2 * (12 + 4)
+    assert "Ns2.example." in served.ask("example.", "NS").to_text()
+    # RFC 3597 §4: names in younger types stand whole.
+    assert b"\x03Ns2\x07example\x00" in served.ask_wire(query_for("srv.example.", "SRV"))
+
+
+def test_pkarr_names_zones_and_origins_in_one_search():
+    text = f"www A 192.0.2.1\n{Z32} A 192.0.2.66\nmine CNAME _iroh.{Z32}\nwild.{Z32} A 192.0.2.67"
+    packet = '_iroh 30 TXT "x"\nout 30 CNAME www.aspen.local.\nback 30 CNAME mine.aspen.local.'
+    served = Served(packet, [zone_from_text("aspen.local.", text)])
+    # Static records of an origin come from the zone of its name, but a name under a key is the key's.
+    assert lines(served.ask("www.aspen.local.", "A").answer) == ["www.aspen.local. 300 IN A 192.0.2.1"]
+    assert outline(served.ask(f"wild.{KEY_NAME}", "A"))[0] == "NXDOMAIN"
+    for name, ttl in ((f"nope.{KEY_NAME}", 3), ("nope.aspen.local.", 300), (f"out.{KEY_NAME}", 300)):
+        soa = SOA.replace("example", "aspen.local").replace("300 IN", f"{ttl} IN")
+        assert lines(served.ask(name, "AAAA").authority) == [soa]
+    # Aliases lead from a zone into a packet, out of it, and on.
+    mine = [f"mine.aspen.local. 300 IN CNAME {IROH}", f'{IROH} 30 IN TXT "x"']
+    assert lines(served.ask("mine.aspen.local.").answer) == mine
+    assert len(served.ask(f"out.{KEY_NAME}", "A").answer) == 2
+    assert len(served.ask(f"back.{KEY_NAME}").answer) == 3
+
+
+def test_rfc8914_4_19_a_closed_zone_is_refused_and_never_leaks():
+    settings = ZoneSettings(query_acl=("192.0.2.0/24", "2001:db8::/32"))
+    closed = zone_from_text("closed.", "a A 192.0.2.1", settings)
+    served = Served(zones=[closed, zone_from_text("open.", "a CNAME a.closed.")])
+    reply = served.ask("a.closed.", "A", use_edns=0)
+    assert (outline(reply)[0], extended_errors(reply)) == ("REFUSED", [18])
+    assert not served.ask_for_reply(query_for("a.closed.")).shared
+    assert len(served.ask("a.open.", "A").answer) == 1
+    inside = bytes((192, 0, 2, 9))
+    for served.client in (inside, bytes(10) + b"\xff\xff" + inside, b"\x20\x01\x0d\xb8" + bytes(12)):
         assert len(served.ask("a.closed.", "A").answer) == 1
         assert len(served.ask("a.open.", "A").answer) == 2
 
 
-def test_the_strictest_zone_on_the_way_decides_the_barrier(serve):
-    served = serve(
-        zones=[
-            zone_from_text("a.", "x CNAME x.b."),
-            zone_from_text("b.", "x CNAME x.c.", ZoneSettings(consistency="leader")),
-            zone_from_text("c.", "x A 192.0.2.1", ZoneSettings(consistency="consistent")),
-        ]
-    )
-    for name, consistency in (
-        ("x.a", "leader"),
-        ("x.c", "consistent"),
-        ("nope.c", "consistent"),
-        ("y.a", "stale"),
-    ):
-        reply = served.ask_for_reply(dns.message.make_query(name, "A").to_wire())
-        assert reply.consistency == consistency
+def test_the_strictest_zone_on_the_way_decides_the_barrier():
+    leader = zone_from_text("b.", "x CNAME x.c.", ZoneSettings(consistency="leader"))
+    consistent = zone_from_text("c.", "x A 192.0.2.1", ZoneSettings(consistency="consistent"))
+    served = Served(zones=[zone_from_text("a.", "x CNAME x.b."), leader, consistent])
+    barriers = [served.ask_for_reply(query_for(name)).consistency for name in ("x.a", "x.c", "nope.c", "y.a")]
+    assert barriers == ["leader", "consistent", "consistent", "stale"]

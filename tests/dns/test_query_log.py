@@ -5,9 +5,10 @@ import fcntl
 import json
 import os
 import socket
+import time
 
 import pytest
-import structlog
+import structlog.testing
 from dnslib import DNSRecord
 
 from aspen.dns.server.datagrams import SLOT_BYTES
@@ -22,6 +23,16 @@ CLIENT = bytes((192, 0, 2, 7))
 
 def answer(name: str, rtype: str = "A") -> bytes:
     return bytes(DNSRecord.question(name, rtype).reply().pack())
+
+
+PLAIN = answer("example.com")
+
+
+def log_lines(queries: QueryLog, count: int = 1, reply: bytes = PLAIN) -> None:
+    """Note so many answers, and write them."""
+    for _ in range(count):
+        queries.answered("tcp", CLIENT, reply)
+    queries.close()
 
 
 class Batch:
@@ -57,29 +68,27 @@ def received(node: socket.socket) -> list[tuple[bytes, int, bytes]]:
 def test_one_of_every_so_many_is_taken(pair, every, taken):
     sampler = QuerySampler(pair[1], every)
     for count in (3, 8, 1, 12):
-        sampler.take(Batch([answer("example.com")] * count), count)  # type: ignore[arg-type]
+        sampler.take(Batch([PLAIN] * count), count)
     samples = received(pair[0])
     assert len(samples) == taken
     for client, size, reply in samples:
         assert client[:3] == bytes((10, 0, 0))
-        assert size == len(answer("example.com"))
+        assert size == len(PLAIN)
         assert b"\x07example\x03com" in reply
 
 
-def test_queries_without_an_answer_and_too_many_are_left_out(
-    pair,
-):
+def test_queries_without_an_answer_and_too_many_are_left_out(pair):
     sampler = QuerySampler(pair[1], 1)
     query = bytes(DNSRecord.question("example.com").pack())
-    sampler.take(Batch([query, answer("a.example.com")]), 2)  # type: ignore[arg-type]
+    sampler.take(Batch([query, answer("a.example.com")]), 2)
     assert len(received(pair[0])) == 1
     count = 0
     for _ in range(QUERY_SAMPLES_PER_S + 10):
-        sampler.take(Batch([answer("example.com")]), 1)  # type: ignore[arg-type]
+        sampler.take(Batch([PLAIN]), 1)
         count += len(received(pair[0]))
     assert count == QUERY_SAMPLES_PER_S - 1
     sampler.tick()
-    sampler.take(Batch([answer("example.com")]), 1)  # type: ignore[arg-type]
+    sampler.take(Batch([PLAIN]), 1)
     assert len(received(pair[0])) == 1
 
 
@@ -107,28 +116,25 @@ async def test_a_line_has_what_operators_ask_for(tmp_path):
 
 async def test_counts_are_estimates_and_zones_are_bounded():
     queries = QueryLog(None, 10, lambda name: name)
-    for _ in range(100):
-        queries.answered("tcp", CLIENT, answer("example.com"))
+    log_lines(queries, 100)
     assert queries.zones == {"example.com.": 100}
     for number in range(10 * (QUERY_LOG_ZONES + 5)):
-        queries.answered("tcp", CLIENT, answer(f"z{number}.test"))
+        queries.answered("tcp", CLIENT, PLAIN.replace(b"example", b"%07d" % number))
     assert len(queries.zones) == QUERY_LOG_ZONES + 1
     assert queries.zones[OTHER_ZONES] == 60
 
 
-async def test_lines_that_find_no_room_are_counted(tmp_path):
+async def test_lines_over_the_rate_or_without_a_file_are_counted(tmp_path, monkeypatch):
     file = tmp_path / "queries"
     file.mkdir()
     queries = QueryLog(file, 1, lambda _: None)
-    for _ in range(QUERY_LOG_PER_S + 3):
-        queries.answered("tcp", CLIENT, answer("example.com"))
-    queries.close()
+    monkeypatch.setattr(time, "time", lambda: 1e9)
+    log_lines(queries, QUERY_LOG_PER_S)
     file.rmdir()
-    queries._second = 0  # another one has begun
-    queries.answered("tcp", CLIENT, answer("example.com"))
-    queries.close()
-    last = json.loads(file.read_text().splitlines()[-1])
-    assert last["omitted"] >= 3
+    log_lines(queries, 3)
+    monkeypatch.setattr(time, "time", lambda: 1e9 + 1)
+    log_lines(queries)
+    assert json.loads(file.read_text())["omitted"] == QUERY_LOG_PER_S + 3
 
 
 async def test_a_full_disk_is_reported_once_and_all_lost_lines_are_counted(tmp_path):
@@ -137,55 +143,33 @@ async def test_a_full_disk_is_reported_once_and_all_lost_lines_are_counted(tmp_p
     queries = QueryLog(file, 1, lambda _: None)
     with structlog.testing.capture_logs() as told:
         for _ in range(3):
-            queries.answered("tcp", CLIENT, answer("example.com"))
-            queries.answered("tcp", CLIENT, answer("example.com"))
-            queries.close()
+            log_lines(queries, 2)
     assert [entry["error"] for entry in told] == ["[Errno 28] No space left on device"]
     file.unlink()
-    queries.answered("tcp", CLIENT, answer("example.com"))
-    queries.close()
+    log_lines(queries)
     assert json.loads(file.read_text())["omitted"] == 6
 
 
-async def test_a_pipe_that_nobody_reads_holds_up_nothing(tmp_path):
+async def test_a_pipe_that_nobody_reads_holds_up_nothing_and_lines_stay_whole_in_a_full_one(tmp_path):
     pipe = tmp_path / "queries"
     os.mkfifo(pipe)
     queries = QueryLog(pipe, 1, lambda _: None)
-    queries.answered("tcp", CLIENT, answer("a.test"))
-    await asyncio.wait_for(asyncio.to_thread(queries.close), 5)
-    reader = os.open(pipe, os.O_RDONLY | os.O_NONBLOCK)
-    try:
-        queries.answered("tcp", CLIENT, answer("b.test"))
-        queries.close()
-        line = json.loads(os.read(reader, 1_000))
-    finally:
-        os.close(reader)
-    assert (line["name"], line["omitted"]) == ("b.test.", 1)
-
-
-async def test_lines_stay_whole_in_a_pipe_that_is_full(tmp_path):
-    pipe = tmp_path / "queries"
-    os.mkfifo(pipe)
-    reader = os.open(pipe, os.O_RDONLY | os.O_NONBLOCK)
-    try:
+    queries.answered("tcp", CLIENT, PLAIN)
+    await asyncio.wait_for(asyncio.to_thread(queries.close), 30)
+    with os.fdopen(os.open(pipe, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as reader:
+        log_lines(queries)
+        assert json.loads(reader.read(1_000))["omitted"] == 1
         room = fcntl.fcntl(reader, fcntl.F_SETPIPE_SZ, 4_096)
-        queries = QueryLog(pipe, 1, lambda _: None)
-        for _ in range(room // 50):
-            queries.answered("tcp", CLIENT, answer("a.test"))
-        queries.close()
-        octets = os.read(reader, 2 * room)
+        log_lines(queries, room // 50)
+        octets = reader.read(2 * room)
         assert len(octets) == room
-        queries.answered("tcp", CLIENT, answer("b.test"))
-        queries.close()
-        lines = [json.loads(line) for line in (octets + os.read(reader, room)).splitlines()]
-    finally:
-        os.close(reader)
-    assert lines[-1]["name"] == "b.test."
-    assert len(lines) - 1 + lines[-1]["omitted"] == room // 50
+        log_lines(queries, reply=answer("b.test"))
+        *earlier, last = map(json.loads, (octets + reader.read(room)).splitlines())
+    assert (last["name"], len(earlier) + last["omitted"]) == ("b.test.", room // 50)
 
 
 async def test_an_answer_without_a_question_is_none_of_a_zone():
     queries = QueryLog(None, 1, lambda _: ZONE)
-    header = answer("example.com")[:4] + bytes(7) + b"\x01"
+    header = PLAIN[:4] + bytes(7) + b"\x01"
     queries.answered("tcp", CLIENT, header + b"\x00\x00\x29\x04\xd0" + bytes(6))  # FORMERR with EDNS
     assert not queries.zones

@@ -5,62 +5,20 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 
-APEX_LABEL = "z{number}"
 _LABELS = ("a", "b", "c", "d", "ns", "Mail", "_tcp", "*", "x\\.y", "a")
-_RDATA_TYPES = (
-    "A",
-    "AAAA",
-    "TXT",
-    "MX",
-    "SRV",
-    "CAA",
-    "HTTPS",
-    "SVCB",
-    "NAPTR",
-    "TLSA",
-    "SSHFP",
-    "PTR",
-    "TYPE65400",
-    "SPF",
-    "URI",
-    "RP",
-    "HINFO",
-    "LOC",
-    "AFSDB",
-    "BIG",
-    "TWO",
-)
-QTYPES = (
-    "A",
-    "A",
-    "AAAA",
-    "TXT",
-    "MX",
-    "NS",
-    "CNAME",
-    "DNAME",
-    "DS",
-    "ANY",
-    "SOA",
-    "SRV",
-    "HTTPS",
-    "PTR",
-    "TYPE65400",
-    "CAA",
-    "RRSIG",
-    "NSEC",
-    "DNSKEY",
-)
+_RDATA_TYPES = ("A", "AAAA", "TXT", "MX", "SRV", "CAA", "HTTPS", "SVCB", "NAPTR", "TLSA", "SSHFP", "PTR")
+_RDATA_TYPES += ("TYPE65400", "SPF", "URI", "RP", "HINFO", "LOC", "AFSDB", "BIG", "TWO")
+QTYPES = ("A", "A", "AAAA", "TXT", "MX", "NS", "CNAME", "DNAME", "DS", "ANY", "SOA", "SRV", "HTTPS", "PTR")
+QTYPES += ("TYPE65400", "CAA", "RRSIG", "NSEC", "DNSKEY")
 
 
 class GeneratedZone:
     """Records by owner (relative text, `@` the apex), kept free of what no zone may hold."""
 
     def __init__(self, number: int, rng: random.Random) -> None:
-        self.apex = f"{APEX_LABEL.format(number=number)}.test."
+        self.apex = f"z{number}.test."
         self.records: dict[str, dict[str, list[str]]] = {"@": {}}
         self._rng = rng
-        self._number = number
         self._fill()
 
     def text(self) -> str:
@@ -75,7 +33,7 @@ class GeneratedZone:
     def _fill(self) -> None:
         rng = self._rng
         for _ in range(rng.randrange(2, 14)):
-            owner = self._owner()
+            owner = self._spelled(self._owner())
             kind = rng.random()
             if kind < 0.15:
                 self._put_alone(owner, "CNAME", self._target())
@@ -135,19 +93,16 @@ class GeneratedZone:
         return next((known for known in self.records if known.lower() == owner.lower()), owner)
 
     def _put_alone(self, owner: str, rrtype: str, rdata: str) -> None:
-        owner = self._spelled(owner)
         if owner != "@" and owner not in self.records and self._may_hold(owner):
             self.records[owner] = {rrtype: [rdata]}
 
     def _put_dname(self, owner: str) -> None:
-        owner = self._spelled(owner)
         if owner.startswith("*") or owner == "@" or self._has_below(owner) or not self._may_hold(owner):
             return
         types = self.records.setdefault(owner, {})
         types.setdefault("DNAME", [self._target()])
 
     def _put_cut(self, owner: str) -> None:
-        owner = self._spelled(owner)
         rng = self._rng
         if "*" in owner or owner == "@" or owner in self.records or self._has_below(owner):
             return
@@ -167,7 +122,6 @@ class GeneratedZone:
                     glue["AAAA"] = ["2001:db8::1", "2001:db8::2"]
 
     def _put_data(self, owner: str) -> None:
-        owner = self._spelled(owner)
         if owner != "@" and not self._may_hold(owner):
             return
         rng = self._rng

@@ -1,0 +1,77 @@
+"""A server of DNS over QUIC on loopback, and a client that can break every rule."""
+
+from collections import defaultdict
+from pathlib import Path
+
+import dns.message
+from aioquic.asyncio.client import connect
+from aioquic.asyncio.protocol import QuicConnectionProtocol
+from aioquic.quic.configuration import QuicConfiguration
+from aioquic.quic.events import ConnectionTerminated, StreamDataReceived, StreamReset
+from dns_servers import query_for
+from encrypted import ca_file, self_signed
+from loopback import eventually, framed
+
+from aspen.dns.server.answers import MessageAnswers
+from aspen.dns.server.sockets import bind_udp
+from aspen.dns.server.stream import Padding
+from aspen.identity import Identity
+from aspen.tls.doq import DoqServer
+
+QUERY = framed(query_for(id=0))
+
+
+def client_configuration(folder: Path, alpn: str = "doq") -> QuicConfiguration:
+    return QuicConfiguration(alpn_protocols=[alpn], server_name="localhost", cafile=ca_file(folder))
+
+
+class Client(QuicConnectionProtocol):
+    """Sends what it is told on any stream, and keeps what comes back."""
+
+    def __init__(self, quic, **options):
+        super().__init__(quic, **options)
+        self.quic = quic
+        self.streams, self.ended, self.resets = defaultdict(bytes), set(), {}
+        self.closed_with = None
+
+    def quic_event_received(self, event):
+        if isinstance(event, StreamDataReceived):
+            self.streams[event.stream_id] += event.data
+            if event.end_stream:
+                self.ended.add(event.stream_id)
+        elif isinstance(event, StreamReset):
+            self.resets[event.stream_id] = event.error_code
+        elif isinstance(event, ConnectionTerminated):
+            self.closed_with = event.error_code
+
+    async def wait_closed(self):
+        """It says goodbye, but doesn't stay for the draining period."""
+
+    def send(self, stream_id, data, *, end=True):
+        self.quic.send_stream_data(stream_id, data, end)
+        self.transmit()
+
+    async def reply(self, stream_id):
+        await eventually(lambda: stream_id in self.ended or self.closed_with is not None)
+        data = self.streams[stream_id]
+        assert data == framed(data[2:])
+        return dns.message.from_wire(data[2:])
+
+    async def ask(self, stream_id, query=QUERY):
+        self.send(stream_id, query)
+        return await self.reply(stream_id)
+
+    async def closing_code(self):
+        await eventually(lambda: self.closed_with is not None)
+        return self.closed_with
+
+
+class Doq:
+    def __init__(self, view, folder, host="127.0.0.1", defer=None):
+        self.folder, answers = folder, MessageAnswers(view, Padding.EDNS, defer=defer)
+        self.server = DoqServer(answers, self_signed(folder), Identity.generate())
+        _, self.port = self.server.start(bind_udp(host, 0, 1)[0])
+
+    def client(self, alpn="doq", **options):
+        options |= {"configuration": client_configuration(self.folder, alpn), "create_protocol": Client}
+        return connect("127.0.0.1", self.port, **options)

@@ -1,0 +1,345 @@
+"""Cached replies and what is learnt of zones: always true, little, and lost only with its packet or zone."""
+
+import asyncio
+import random
+import threading
+
+import pytest
+from dns_servers import IROH, KEY_NAME, Served, queries_for, query_for
+from dns_zones import records_in, wire, zone_from_text
+from fuzz import assert_alike
+from loopback import exchange
+from one_member import OneMember
+from packets import MemoryRecords
+
+from aspen.dns.answer.lookup import DnsSettings, View
+from aspen.dns.answer.respond import DnsTransport, respond
+from aspen.dns.answer.templates import Templates
+from aspen.dns.server.udp_answers import ReplyCache, UdpAnswers, WorkerMetric
+from aspen.dns.wire.message import FLAG_TC, Rcode
+from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.zone import ZoneSettings
+from aspen.limits import DNS_CACHE_ENTRIES, DNS_CACHE_LIFE_MS, DNS_CHANGES, DNS_PLACES, DNS_PLANS, DNS_TICK_MS
+from aspen.state.store.memory import MemoryEnvironment, MemoryStore, MemoryTxn
+from aspen.state.store.status_page import StatusPage
+from aspen.state.zones.commands import (
+    ChangeKind,
+    RecordUpdate,
+    ZoneConfigure,
+    ZoneCreate,
+    ZoneDelete,
+    ZoneUpdate,
+)
+from aspen.state.zones.reader import LmdbZones, MomentZones
+from aspen.z32 import encode_key
+
+CLIENT = bytes((192, 0, 2, 1))
+LIFE_TICKS = DNS_CACHE_LIFE_MS // DNS_TICK_MS
+
+
+def key(number):
+    return number.to_bytes(8, "big") + bytes(24)
+
+
+@pytest.fixture
+def page(tmp_path):
+    page = StatusPage.create(tmp_path / "page", workers=1)
+    yield page
+    page.close()
+
+
+def test_a_reader_hears_of_each_changed_packet_once_and_whatever_else_concerns_everything(page):
+    assert page.changes_since(0) == (0, [])
+    page.note_changes({key(1)})
+    page.note_changes({key(2), key(3)})
+    seen, marks = page.changes_since(0)
+    assert (sorted(marks), page.generation) == ([key(number)[:8] for number in (1, 2, 3)], 2)
+    for commits in (
+        [{key(1)}, None, {key(2)}],
+        [{key(number + 1) for number in range(DNS_CHANGES // 4 + 1)}],
+    ):
+        assert page.changes_since(seen) == (seen, [])
+        for packets in commits:
+            page.note_changes(packets)
+        seen, marks = page.changes_since(seen)
+        assert marks is None
+
+
+def test_the_ring_goes_round_and_who_slept_through_half_of_it_forgets_everything(page):
+    rng, seen, number = random.Random(1), 0, 0
+    while number < 3 * DNS_CHANGES:
+        noted = {key(number + each + 1) for each in range(rng.randrange(1, DNS_CHANGES // 4))}
+        number += len(noted)
+        page.note_changes(noted)
+        seen, marks = page.changes_since(seen)
+        assert set(marks) == {packet[:8] for packet in noted}
+    for number in range(DNS_CHANGES // 2):
+        page.note_changes({key(number + 1)})
+    assert page.changes_since(seen)[1] is not None
+    page.note_changes({key(1)})
+    assert page.changes_since(seen)[1] is None
+
+
+def test_a_packet_takes_its_own_replies_and_no_others():
+    cache = ReplyCache()
+    made_of = {b"one": [1], b"also one": [1], b"both": [1, 2], b"two": [2], b"none": []}
+    for query, packets in made_of.items():
+        cache.keep(query, b"reply", map(key, packets))
+    for packets, left in (([3], set(made_of)), ([1], {b"two", b"none"}), ([2, 2], {b"none"})):
+        cache.forget([key(number)[:8] for number in packets])
+        assert set(cache.replies) == left
+
+
+def test_the_cache_is_bounded():
+    cache = ReplyCache()
+    for number in range(DNS_CACHE_ENTRIES + 10):
+        cache.keep(b"%d" % number, b"", [key(number)])
+    cache.keep(b"long", bytes(10_000), [])
+    assert len(cache.replies) == 10
+
+
+def test_templates_are_bounded():
+    templates = Templates(Served("@ 30 A 192.0.2.1").view)
+    under_key, in_zone = query_for(f"b00000.{KEY_NAME}"), query_for("a.b00000")
+    for number in range(DNS_PLANS * 2 + 10):
+        assert templates.answer(under_key.replace(b"b00000", b"b%05d" % number))[1] & 15 == Rcode.NXDOMAIN
+        assert len(templates._key_forms) <= DNS_PLANS
+    for number in range(DNS_PLACES + 10):
+        templates.answer(in_zone.replace(b"b00000", b"b%05d" % number))
+        assert len(templates._places) <= DNS_PLACES
+
+
+def test_cached_replies_end_after_their_time(served):
+    answers = UdpAnswers(served.view)
+    answers.reply_to(query_for(IROH, "TXT"), CLIENT)
+    for _ in range(LIFE_TICKS):
+        assert len(answers.cache.replies) == 1
+        answers.tick()
+    assert not answers.cache.replies
+
+
+def test_the_cache_rests_while_names_don_t_repeat(served):
+    answers, sample = UdpAnswers(served.view), query_for("aaaaa.aspen.local")
+
+    def ask(first, count=10_001):
+        """How many more replies are cached after the second in which so many names are asked for."""
+        before = len(answers.cache.replies)
+        for number in range(first, first + count):
+            answers.reply_to(sample.replace(b"aaaaa", b"%05d" % number), CLIENT)
+        added = len(answers.cache.replies) - before
+        answers.tick()
+        return added
+
+    assert ask(0) == ask(20_000) == 10_001, "an empty cache has no hits at first"
+    for _ in range(10):
+        assert ask(0, 10) == ask(30_000) == 0, "few queries say nothing"
+    assert ask(40_000) == 10_001, "it is tried again"
+    answers = UdpAnswers(served.view)
+    for _ in range(3):
+        ask(0)
+    assert ask(50_000, 10) == 10, "names that repeat stay"
+
+
+class Texts(dict):
+    """Keys of the key-value store, of whose changes nobody is told."""
+
+    value = dict.get
+
+    def any_under(self, prefix):
+        return any(key.startswith(prefix) for key in self)
+
+
+@pytest.mark.parametrize("origins", [("aspen.local",), ("aspen.local", "kv.aspen.local")])
+def test_what_is_known_of_keys_ends_after_its_time(origins):
+    texts = Texts()
+    view = View.build(MemoryRecords(), DnsSettings(origins=origins, kv_prefix="dns/"), texts=texts)
+    answers = UdpAnswers(view)
+    for values in ({}, {b"dns/port": b"1"}, {b"dns/port": b"2"}, {b"dns/*": b"3"}, {}):
+        texts.clear()
+        texts.update(values)
+        for _ in range(LIFE_TICKS):
+            answers.tick()
+        assert_alike(query_for("port.kv.aspen.local.", "TXT"), view, answers)
+
+
+class CountingTxn(MemoryTxn):
+    reads = 0
+
+    def get(self, key, default=None, db=None):
+        CountingTxn.reads += 1
+        return super().get(key, default, db)
+
+
+class CountingEnvironment(MemoryEnvironment):
+    def begin(self):
+        return CountingTxn()
+
+
+class CountingStore(MemoryStore):
+    """Counts what is read outside of commands."""
+
+    def __init__(self):
+        super().__init__()
+        self.environment = CountingEnvironment()
+
+    def begin_read(self):
+        return CountingTxn()
+
+
+class Member(OneMember):
+    """A store to which commands are applied, and a worker's answers from it."""
+
+    def __init__(self, zones=0):
+        super().__init__(CountingStore())
+        self.moment = MomentZones(self.store)
+        self.view = View.build(MemoryRecords(), DnsSettings(), self.moment)
+        self.answers = UdpAnswers(self.view)
+        apexes = [wire(f"z{number}.example.") for number in range(zones)]
+        model = records_in(zone_from_text("z.", "www A 192.0.2.1"))
+        for apex in apexes:
+            records = tuple(ZoneRecord(owner[:-3] + apex, *rest) for owner, *rest in model)
+            self.apply(ZoneCreate(apex, ZoneSettings(), records))
+        self.change()
+
+    def change(self, *commands):
+        """Apply, and look again as a worker does that is told."""
+        self.apply(*commands)
+        self.moment.release()
+        self.answers.look_again(origins=self.view.renew())
+
+    def ask(self, query):
+        """The reply, twice; it is that of somebody who has learnt nothing."""
+        view = View.build(MemoryRecords(), DnsSettings(), LmdbZones(self.store))
+        expected = respond(query, view, DnsTransport.UDP, CLIENT)[2:]
+        assert [self.answers.reply_to(query, CLIENT) for _ in range(2)] == [expected] * 2, query
+        return expected
+
+    def reads(self, name):
+        """How often the store is read for a query."""
+        before = CountingTxn.reads
+        assert self.answers.reply_to(query_for(name), CLIENT) is not None
+        assert not self.answers.tally[WorkerMetric.FAILURES]
+        return CountingTxn.reads - before
+
+
+def create(apex, text):
+    return ZoneCreate(wire(apex), ZoneSettings(), records_in(zone_from_text(apex, text)))
+
+
+def add(apex, owner, rrtype, rdata):
+    return ZoneUpdate(wire(apex), (), (RecordUpdate(ChangeKind.ADD, wire(owner), rrtype, 300, rdata),))
+
+
+def delete(apex, owner):
+    return ZoneUpdate(wire(apex), (), (RecordUpdate(ChangeKind.DELETE_NAME, wire(owner), 0, 0, b""),))
+
+
+APEXES = ("test.", "a.test.", "www.a.test.", "c.b.a.test.", "aspen.local.", "x.aspen.local.", ".")
+LABELS = ("www", "b", "c", "ns1", "nope", "*", "x", "hostmaster")
+CREATED = {apex: create(apex, "www A 192.0.2.80\n*.b TXT wild") for apex in APEXES}
+
+
+def random_command(rng):
+    apex = rng.choice(APEXES)
+    owner = ".".join(rng.sample(LABELS, rng.randrange(1, 3))) + "." + apex.lstrip(".")
+    kind = rng.random()
+    if kind < 0.25:
+        return CREATED[apex]
+    if kind < 0.35:
+        return ZoneDelete(wire(apex))
+    if kind < 0.5:
+        settings = [ZoneSettings(), ZoneSettings(enabled=False), ZoneSettings(query_acl=("198.51.100.1",))]
+        return ZoneConfigure(wire(apex), rng.choice(settings))
+    if kind < 0.65:
+        return delete(apex, owner)
+    data = [(1, rng.randbytes(4)), (1, rng.randbytes(4)), (16, b"\x03new")]
+    names = [(2, wire("ns." + owner)), (5, wire("www.a.test.")), (39, wire("c.b.a.test."))]
+    return add(apex, owner, *rng.choice([*data, *names, (15, b"\x00\x0a" + wire("www.test."))]))
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_after_any_change_the_answer_is_the_pipelines(seed):
+    """Zones come and go below one another, open and close, and have their records changed."""
+    rng, member = random.Random(seed), Member()
+    queries = [
+        query
+        for label in (*LABELS, "WwW", "y" * 63)
+        for parent in ("test.", "a.test.", "b.a.test.", "aspen.local.", "A.test.", "")
+        for rrtype, options in (("A", {}), ("TXT", {"use_edns": 0}), ("MX", {}))
+        for query in queries_for([f"{label}.{parent}"], rrtype, options)
+    ]
+    for _ in range(150):
+        member.change(*(random_command(rng) for _ in range(rng.choice((1, 1, 3)))))
+        for query in rng.sample(queries, 25):
+            member.ask(query)
+
+
+def test_a_query_reads_as_much_among_many_zones_as_among_few():
+    def work(member, number):
+        member.reads("www.z0.example.")  # the index of zones is read once
+        return [member.reads(f"{label}.z{number}.example.") for label in ("www", "nope", "nope")]
+
+    many = Member(zones=500)
+    assert work(Member(zones=20), 7) == work(many, 7) == work(many, 477)
+
+
+def test_a_change_in_one_zone_leaves_what_was_learnt_of_others():
+    member = Member(zones=3)
+    for number in (1, 2):
+        member.reads(f"www.z{number}.example.")
+    member.change(add("z1.example.", "www.z1.example.", 1, bytes(4)))
+    _, changed, kept = (member.reads(f"www.z{number}.example.") for number in range(3))
+    assert kept <= 2 < changed
+
+
+def test_an_rrset_that_fits_no_datagram_is_looked_up_once_in_whatever_case_until_it_changes():
+    member, full = Member(zones=1), "full.z0.example."
+    member.change(*(add("z0.example.", full, 1, number.to_bytes(4, "big")) for number in range(500)))
+    first = member.reads(full)
+    for name in (full, "FuLL.z0.eXample.", "full.Z0.example."):
+        assert member.reads(name) < first
+        assert member.ask(query_for(name))[0] & FLAG_TC
+    member.change(delete("z0.example.", full))
+    assert member.ask(query_for(full))[1] & 15 == Rcode.NXDOMAIN
+
+
+@pytest.mark.parametrize("changing", ["packets", "zone"])
+async def test_a_worker_never_tells_what_was_before_a_change(replica, changing):
+    """While data changes all the time, each answer is what was true when it was asked for, or later."""
+    member, packets = OneMember(replica.store), [random.Random(number).randbytes(32) for number in range(4)]
+    member.apply(create("still.test.", "www TXT still"), create("moves.test.", ""))
+    names, still = ["n.moves.test."], "www.still.test."
+    if changing == "packets":
+        names, still = [f"n.{encode_key(packet)}.aspen.local" for packet in packets], IROH
+    asked = written = 0
+    ending = threading.Event()
+
+    def write():
+        nonlocal written
+        while not ending.wait(0.002):
+            text = f"{written + 1:09}"
+            if changing == "packets":
+                for packet in packets:
+                    replica.put(f"n 30 TXT {text}", packet, timestamp_us=written + 2)
+            else:
+                added = add("moves.test.", *names, 16, b"\t" + text.encode())
+                member.apply(delete("moves.test.", *names), added)
+                replica.page.note_changes(None)
+            written += 1
+
+    async with replica.workers() as (_, port):
+        await exchange(port, query_for(still, "TXT"))
+        writing = asyncio.create_task(asyncio.to_thread(write))
+        try:
+            while (asked < 400 or written < 30) and not writing.done():
+                asked, before = asked + 1, written
+                reply = await exchange(port, query_for(names[asked % len(names)], "TXT"))
+                assert (int(reply.answer[0][0].strings[0]) if reply.answer else 0) >= before
+                assert (await exchange(port, query_for(still, "TXT"))).answer
+        finally:
+            ending.set()
+            await writing
+    if changing == "packets":
+        assert replica.counted(WorkerMetric.FORGOTTEN) > 20
+        assert replica.counted(WorkerMetric.FLUSHED) <= 2
+        assert replica.counted(WorkerMetric.HITS) > asked * 3 // 4, "replies from the other packet stay"
