@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 
 import dns.message
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.connection import QuicConnection
-
-Maker = Callable[[random.Random], bytes]
 
 
 def mutate(rng: random.Random, valid: bytes) -> bytes:
@@ -35,12 +33,8 @@ def mutate(rng: random.Random, valid: bytes) -> bytes:
 
 def dns_queries(names: Sequence[str]) -> list[bytes]:
     """Valid queries to start from, with and without EDNS."""
-    wires = []
-    for name in names:
-        for rtype in ("TXT", "A", "SOA", "ANY", "HTTPS"):
-            for edns in (-1, 0):
-                wires.append(dns.message.make_query(name, rtype, use_edns=edns).to_wire())
-    return wires
+    kinds = [(rtype, "IN", edns) for rtype in ("TXT", "A", "SOA", "ANY", "HTTPS") for edns in (-1, 0)]
+    return [dns.message.make_query(name, *kind).to_wire() for name in names for kind in kinds]
 
 
 def quic_datagrams(alpn: str = "aspen-raft/1") -> list[bytes]:

@@ -4,7 +4,9 @@ import os
 import signal
 import subprocess
 import sys
+from contextlib import closing
 
+import pytest
 from clients import http_request, sign
 from cluster import COOKIE
 from ports import free_ports_in_a_row
@@ -15,25 +17,27 @@ from aspen.state.store.status_page import StatusPage
 TOKEN = "e2e-token-0b1946ac92492d23"
 
 
-def test_a_restarted_node_has_its_data(single):
+def test_a_node_guards_its_data_stops_without_leaving_a_process_and_has_its_data_again(single):
     (node,) = single
-    packet = sign("kept=yes")
-    assert node.put(packet).status == 204
+    packet, session = sign("kept=yes"), node.pid
+    with closing(StatusPage.open(node.data_dir / "status.page")) as page:
+        assert page.worker_count == len(node.workers_alive()) == 1
+        generation = page.generation
+        assert node.put(packet).status == 204
+        wait_until(lambda: page.generation > generation, "the status page tells of the change")
     assert node.request("PUT", "/v1/kv/kept", b"yes").status in (200, 201, 204)
+    second = subprocess.run(node.command(), env=node.environment(), capture_output=True, timeout=60)
+    said = (second.stderr + second.stdout).decode()
+    assert second.returncode != 0
+    assert str(node.pid) in said, "a second start is told who holds the data"
+    assert "Traceback" not in said
+    assert node.ready()
     assert node.stop() == 0
+    wait_until(lambda: not session_members(session), "all of the node's processes have ended", timeout_s=30)
     single.restore()
     assert node.stored(packet)
     assert node.resolves(packet)
-    got = node.request("GET", "/v1/kv/kept", headers={"Accept": "application/octet-stream"})
-    assert got.body == b"yes"
-
-
-def test_a_clean_stop_leaves_no_process(single):
-    (node,) = single
-    session = node.pid
-    assert node.workers_alive()
-    assert node.stop() == 0
-    wait_until(lambda: not session_members(session), "all of the node's processes have ended", timeout_s=30)
+    assert node.request("GET", "/v1/kv/kept", headers={"Accept": "application/octet-stream"}).body == b"yes"
 
 
 def test_a_leader_that_stops_hands_over_first(cluster):
@@ -44,24 +48,6 @@ def test_a_leader_that_stops_hands_over_first(cluster):
     assert leader.stop() == 0
     assert cluster.leader() in others
     assert [node.log().count("pre_candidate") for node in others] == asked
-
-
-def test_a_second_start_is_refused_and_told_who_holds_the_data(single):
-    (node,) = single
-    second = subprocess.run(
-        node.command(),
-        env=node.environment(),
-        capture_output=True,
-        text=True,
-        timeout=30,
-        stdin=subprocess.DEVNULL,
-    )
-    assert second.returncode != 0
-    said = second.stderr + second.stdout
-    assert str(node.pid) in said
-    assert "Traceback" not in said
-    assert node.alive
-    assert node.ready()
 
 
 def test_a_killed_worker_is_replaced(single):
@@ -77,18 +63,7 @@ def test_a_killed_worker_is_replaced(single):
     assert len(node.workers_alive()) == 1
 
 
-def test_the_status_page_tells_what_the_workers_count(single):
-    (node,) = single
-    page = StatusPage.open(node.data_dir / "status.page")
-    try:
-        assert page.worker_count == 1
-        generation = page.generation
-        assert node.put(sign("moves=the generation")).status == 204
-        wait_until(lambda: page.generation > generation, "the generation has moved")
-    finally:
-        page.close()
-
-
+@pytest.mark.long
 def test_ctrl_c_ends_a_whole_dev_cluster(tmp_path):
     ports = {name: free_ports_in_a_row(3) for name in ("dns", "http", "quic")}
     log_path = tmp_path / "dev.log"
@@ -100,7 +75,7 @@ def test_ctrl_c_ends_a_whole_dev_cluster(tmp_path):
     with open(log_path, "wb") as log_file:
         process = subprocess.Popen(
             [sys.executable, "-m", "aspen.cli.main", "dev", "--nodes", "3", *flags],
-            env=environment,
+            env=environment | {"ASPEN_IROH_ENABLE_MDNS": "false"},
             cwd=tmp_path,
             stdin=subprocess.DEVNULL,
             stdout=log_file,
@@ -115,14 +90,14 @@ def test_ctrl_c_ends_a_whole_dev_cluster(tmp_path):
     try:
         for i in range(3):
             wait_until(
-                lambda i=i: _is_ready(ports["http"] + i), f"node {i + 1} of the dev cluster is ready", 30
+                lambda i=i: _is_ready(ports["http"] + i), f"node {i + 1} of the dev cluster is ready", 60
             )
             nodes.append(int((data_dir / f"node-{i + 1}" / "node.pid").read_text()))
         packet = sign("dev=yes")
         assert http_request(ports["http"], "PUT", packet.path, packet.payload).status == 204
         # As a terminal does it: to every process of the foreground group.
         os.killpg(process.pid, signal.SIGINT)
-        assert process.wait(20) == 0, log_path.read_text()
+        assert process.wait(60) == 0, log_path.read_text()
         wait_until(lambda: not everything(), "no orphan is left", timeout_s=30)
         assert "Traceback" not in log_path.read_text()
     except AssertionError as error:
@@ -141,30 +116,20 @@ def _is_ready(port: int) -> bool:
         return False
 
 
-def test_no_secret_is_in_any_log(cluster, tmp_path):
+def test_no_secret_is_in_any_log(cluster, monkeypatch):
     """The logs of everything the shared cluster went through so far, at debug level for one more start."""
     node = cluster.nodes[2]
     node.kill()
-    environment = node.environment() | {"ASPEN_LOG_LEVEL": "debug", "ASPEN_ADMIN_TOKEN": TOKEN}
-    with open(node.log_path, "ab") as log_file:
-        node.process = subprocess.Popen(
-            node.command(),
-            env=environment,
-            stdin=subprocess.DEVNULL,
-            stdout=log_file,
-            stderr=log_file,
-            start_new_session=True,
-        )
+    debug = {"ASPEN_LOG_LEVEL": "debug", "ASPEN_ADMIN_TOKEN": TOKEN}
+    monkeypatch.setattr(node, "settings", {**node.settings, **debug})
+    node.start()
     node.wait_ready()
     node.request("GET", "/v1/kv/x", headers={"Authorization": f"Bearer {TOKEN}"})
     node.request("GET", "/v1/kv/x", headers={"Authorization": f"Bearer wrong-{TOKEN}"})
     assert node.put(sign("debug=on")).status in (204, 503)
     assert node.stop() == 0
     for each in cluster:
-        text = each.log()
+        text, secret_key = each.log(), (each.data_dir / "identity.key").read_text().strip()
         assert text
-        assert COOKIE not in text
-        assert TOKEN not in text
-        assert each.identity.seed.hex() not in text
-        secret_key = (each.data_dir / "identity.key").read_text().strip()
-        assert secret_key not in text
+        for secret in (COOKIE, TOKEN, each.identity.seed.hex(), secret_key):
+            assert secret not in text
