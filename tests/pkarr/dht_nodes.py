@@ -1,15 +1,15 @@
 """A BitTorrent DHT on loopback: libtorrent sessions, each a node, that know each other."""
 
-from __future__ import annotations
-
 import hashlib
 import time
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import permutations
 from typing import Any
 
 import pytest
+from nacl.signing import SigningKey
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")
@@ -19,9 +19,7 @@ HOST = "127.0.0.1"
 WAIT_S = 15.0
 _SETTINGS = {
     "enable_dht": True,
-    "enable_lsd": False,
-    "enable_upnp": False,
-    "enable_natpmp": False,
+    **dict.fromkeys(("enable_lsd", "enable_upnp", "enable_natpmp"), False),
     "dht_bootstrap_nodes": "",
     # One node of an address, and two have that from which the tests ask. So none remembers who asks: that
     # doesn't answer, and would be waited for.
@@ -56,8 +54,6 @@ class Node:
 
     def put(self, seed: bytes, value: bytes) -> int:
         """Publish a value under a key as libtorrent does: it signs, and counts the sequence number up."""
-        from nacl.signing import SigningKey
-
         # The key as it was expanded (RFC 8032 §5.1.5).
         expanded = bytearray(hashlib.sha512(seed).digest())
         expanded[0] &= 248
@@ -100,10 +96,8 @@ def running(size: int = 10) -> Iterator[list[Node]]:
     """`size` nodes, each of which has heard of all others."""
     nodes = [Node(number) for number in range(size)]
     try:
-        for node in nodes:
-            for other in nodes:
-                if other is not node:
-                    node.session.add_dht_node(other.address)
+        for node, other in permutations(nodes, 2):
+            node.session.add_dht_node(other.address)
         for node in nodes:
             node.wait_for_others(size - 2)
         yield nodes

@@ -1,8 +1,7 @@
 """A DHT on loopback whose nodes are a few lines each."""
 
-from __future__ import annotations
-
 import asyncio
+import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
@@ -26,21 +25,15 @@ class Node(asyncio.DatagramProtocol):
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
-
-    @property
-    def address(self) -> tuple[str, int]:
-        return self.transport.get_extra_info("sockname")  # type: ignore[no-any-return]
-
-    @property
-    def contact(self) -> bytes:
-        host, port = self.address
-        return self.id + bytes(map(int, host.split("."))) + port.to_bytes(2, "big")
+        self.address = host, port = transport.get_extra_info("sockname")
+        self.contact = self.id + socket.inet_aton(host) + port.to_bytes(2, "big")
 
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
         query: Any = decode(data)
         if query[b"y"] != b"q":
             self.other_messages.append(data)
             return
+        self.asked_by = addr
         self.puts += query[b"q"] == b"put"
         nodes = b"".join(other.contact for other in self.others)
         fields = {b"id": self.id, b"token": b"token", b"nodes": nodes, **self.item}
@@ -54,8 +47,10 @@ async def running(*hosts: str) -> AsyncIterator[tuple[DhtClient, list[Node]]]:
     loop = asyncio.get_running_loop()
     nodes: list[Node] = []
     for number, host in enumerate(hosts):
-        _, node = await loop.create_datagram_endpoint(lambda n=number: Node(n), local_addr=(host, 0))  # type: ignore[misc]
+        _, node = await loop.create_datagram_endpoint(lambda n=number: Node(n), local_addr=(host, 0))
         nodes.append(node)
+    for at, node in enumerate(nodes):  # an answer has room for twenty
+        node.others = (nodes[at + 1 :] + nodes[:at])[:20]
     client = DhtClient([nodes[0].address], host=HOST)
     await client.start()
     yield client, nodes

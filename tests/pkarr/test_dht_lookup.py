@@ -1,140 +1,95 @@
-"""The walk to the nodes closest to a target (Kademlia §2.3), over networks made up for the purpose."""
+"""The walk to the nodes closest to a target (Kademlia §2.3) over made-up networks, and whom it trusts."""
 
 import random
+from collections.abc import Callable, Iterable
+
+import pytest
 
 from aspen.identity import Address
-from aspen.limits import (
-    DHT_CLOSEST,
-    DHT_CONTACTS_PER_ANSWER,
-    DHT_LOOKUP_CANDIDATES,
-    DHT_LOOKUP_QUERIES,
-)
+from aspen.limits import DHT_CLOSEST, DHT_CONTACTS_PER_ANSWER, DHT_LOOKUP_CANDIDATES, DHT_LOOKUP_QUERIES
 from aspen.pkarr.core.dht_lookup import Lookup
-from aspen.pkarr.core.krpc import DhtContact
+from aspen.pkarr.core.krpc import DhtContact, is_valid, make_id
 
 TARGET = bytes(20)
-AT_ONCE = 8
+"""So contacts sort by their distance from it."""
 
 
-def closeness(node_id: bytes) -> int:
-    return int.from_bytes(node_id, "big")  # to a target of zeros
+def contacts(count: int, seed: int = 1) -> list[DhtContact]:
+    chance = random.Random(seed)
+    return [DhtContact(chance.randbytes(20), (f"198.51.{i >> 8}.{i & 255}", 6881)) for i in range(count)]
 
 
-class MadeUpNetwork:
-    """Nodes that know the `known` others closest to themselves, and some far ones."""
-
-    def __init__(self, size: int, seed: int, dead: float = 0.0) -> None:
-        chance = random.Random(seed)
-        self.contacts = [
-            DhtContact(chance.randbytes(20), (f"198.51.{i >> 8}.{i & 255}", 6881)) for i in range(size)
-        ]
-        self.ids = {each.address: each.node_id for each in self.contacts}
-        self.dead = {each.address for each in self.contacts if chance.random() < dead}
-        self.table = {}
-        for each in self.contacts:
-            near = sorted(self.contacts, key=lambda other: closeness(other.node_id) ^ closeness(each.node_id))
-            self.table[each.address] = near[1:30] + chance.sample(self.contacts, min(20, size))
-
-    def answer(self, address: Address) -> list[DhtContact]:
-        return sorted(self.table[address], key=lambda each: closeness(each.node_id))[:DHT_CONTACTS_PER_ANSWER]
-
-    def closest_alive(self) -> list[Address]:
-        alive = [each for each in self.contacts if each.address not in self.dead]
-        return [each.address for each in sorted(alive, key=lambda each: closeness(each.node_id))][
-            :DHT_CLOSEST
-        ]
-
-
-def walk(lookup: Lookup, network: MadeUpNetwork) -> int:
-    """Answer what is asked until the lookup is done; how often somebody was asked."""
+def walk(lookup: Lookup, living: dict[Address, bytes], known_to: Callable) -> list[Address]:
+    """Answer what is asked until the lookup is done. Returns the closest nodes."""
     asked = 0
     while not lookup.done:
-        for address in lookup.next_to_ask(AT_ONCE):
+        for address in lookup.next_to_ask(8):
             asked += 1
-            if address in network.dead:
-                lookup.failed(address)
+            if address in living:
+                lookup.answered(address, living[address], known_to(living[address]), b"token")
             else:
-                lookup.answered(address, network.ids[address], network.answer(address), b"token")
-    return asked
+                lookup.failed(address)
+    assert asked <= DHT_LOOKUP_QUERIES
+    return [each.address for each in lookup.closest]
 
 
-def test_a_walk_from_one_node_ends_at_the_closest_of_all():
-    for seed in range(6):
-        network = MadeUpNetwork(300, seed)
-        lookup = Lookup(TARGET, [], [network.contacts[0].address])
-        assert walk(lookup, network) <= DHT_LOOKUP_QUERIES
-        assert [each.address for each in lookup.closest] == network.closest_alive()
+def ids(nodes: Iterable[DhtContact]) -> dict[Address, bytes]:
+    return {each.address: each.node_id for each in nodes}
 
 
-def test_dead_nodes_are_walked_around():
-    for seed in range(6):
-        network = MadeUpNetwork(300, seed, dead=0.3)
-        living = [each for each in network.contacts if each.address not in network.dead]
-        lookup = Lookup(TARGET, living[:3], [])
-        walk(lookup, network)
-        found, closest = [each.address for each in lookup.closest], network.closest_alive()
-        assert found[0] == closest[0]
-        assert len(set(found) & set(closest)) >= DHT_CLOSEST - 4  # nodes here never forget the dead
+@pytest.mark.parametrize("seed", range(6))
+def test_a_walk_from_one_node_ends_at_the_closest_of_all_and_goes_around_the_dead(seed):
+    nodes, chance = contacts(300, seed), random.Random(seed)
 
+    def known_to(node_id: bytes) -> list[DhtContact]:
+        """Of those near to it and some far ones, the closest to the target."""
+        near = sorted(nodes, key=lambda other: int.from_bytes(other.node_id) ^ int.from_bytes(node_id))
+        return sorted(near[1:30] + chance.sample(nodes, 20))[:DHT_CONTACTS_PER_ANSWER]
 
-def test_nobody_to_ask_is_done_at_once():
-    lookup = Lookup(TARGET, [], [])
-    assert lookup.done
-    assert lookup.closest == []
+    found = walk(Lookup(TARGET, [], [nodes[0].address]), ids(nodes), known_to)
+    assert found == [*ids(sorted(nodes))][:DHT_CLOSEST]
+    living = [each for each in nodes if chance.random() > 0.3]
+    found, closest = walk(Lookup(TARGET, living[:3], []), ids(living), known_to), [*ids(sorted(living))]
+    assert found[0] == closest[0]
+    assert len(set(found) & set(closest[:DHT_CLOSEST])) >= DHT_CLOSEST - 4  # these never forget the dead
 
 
 def test_no_more_than_so_many_are_asked_at_once_and_none_twice():
-    network = MadeUpNetwork(60, 1)
-    lookup = Lookup(TARGET, network.contacts, [])
+    lookup = Lookup(TARGET, contacts(60), [])
     first = lookup.next_to_ask(3)
-    assert len(first) == 3
-    assert lookup.next_to_ask(3) == []
+    assert (len(first), lookup.next_to_ask(3)) == (3, [])
     lookup.failed(first[0])
-    second = lookup.next_to_ask(3)
-    assert len(second) == 1
-    assert not set(second) & set(first)
+    (second,) = lookup.next_to_ask(3)
+    assert second not in first
 
 
 def test_an_answer_nobody_asked_for_changes_nothing():
-    network = MadeUpNetwork(30, 1)
-    lookup = Lookup(TARGET, network.contacts[:2], [])
-    stranger = network.contacts[9]
-    lookup.answered(stranger.address, stranger.node_id, network.contacts, b"t")
-    lookup.answered(network.contacts[0].address, network.contacts[0].node_id, network.contacts, b"t")
-    assert lookup.answers == 0
-    assert len(lookup.next_to_ask(99)) == 2
+    nodes = contacts(30)
+    lookup = Lookup(TARGET, nodes[:2], [])
+    for unasked in (nodes[9], nodes[0]):
+        lookup.answered(unasked.address, unasked.node_id, nodes, b"t")
+    assert (lookup.answers, len(lookup.next_to_ask(99))) == (0, 2)
 
 
-def test_a_node_that_is_not_who_it_was_said_to_be_leads_nowhere():
-    network = MadeUpNetwork(30, 1)
-    told = network.contacts[0]
-    lookup = Lookup(TARGET, [told], [])
-    assert lookup.next_to_ask(8) == [told.address]
-    lookup.answered(told.address, bytes(20), network.contacts, b"token")  # it claims to be the target itself
-    assert lookup.done
-    assert lookup.closest == []
+def test_nobody_and_a_node_that_is_not_who_it_was_said_to_be_lead_nowhere():
+    told, *others = contacts(30)
+    for known in ([], [told]):
+        assert walk(Lookup(TARGET, known, []), {told.address: TARGET}, lambda _: others) == []
 
 
 def test_an_endless_supply_of_ever_closer_nodes_ends():
     """Somebody who answers for as many nodes as they like can't keep a lookup going."""
-    lookup = Lookup(TARGET, [DhtContact(b"\xff" * 20, ("198.51.100.1", 1))], [])
-    made, asked = 0, 0
-    while not lookup.done:
-        for address in lookup.next_to_ask(AT_ONCE):
-            asked += 1
-            contacts = []
-            for _ in range(1_000):
-                made += 1
-                closer = (2**152 - made).to_bytes(20, "big")
-                contacts.append(
-                    DhtContact(closer, (f"203.0.{made >> 8 & 255}.{made & 255}", 1 + made // 65_536))
-                )
-            ids = {each.address: each.node_id for each in contacts}
-            lookup.answered(address, lookup._candidates[address].node_id or b"", contacts, b"t")
-            assert len(ids) == 1_000
-    assert asked <= DHT_LOOKUP_QUERIES
-    assert len(lookup._candidates) <= DHT_LOOKUP_CANDIDATES
-    assert asked * DHT_CONTACTS_PER_ANSWER >= len(lookup._candidates)
+    first = DhtContact(b"\xff" * 20, ("198.51.100.1", 1))
+    lookup, living = Lookup(TARGET, [first], []), ids([first])
+
+    def closer(_: bytes) -> list[DhtContact]:
+        numbers = range(len(living), len(living) + 100)
+        made = [DhtContact((2**152 - n).to_bytes(20), (f"203.0.{n >> 8}.{n & 255}", 1)) for n in numbers]
+        living.update(ids(made))
+        return made
+
+    walk(lookup, living, closer)
+    assert len(lookup._candidates) <= min(DHT_LOOKUP_CANDIDATES, len(living) // 100 * DHT_CONTACTS_PER_ANSWER)
 
 
 def led_to(teller: str, named: str) -> bool:
@@ -151,3 +106,37 @@ def test_a_node_at_a_public_address_can_not_send_us_into_private_networks():
     assert led_to("127.0.0.1", "127.0.0.1")  # a DHT of one's own
     assert led_to("10.0.0.1", "9.9.9.9")
     assert not led_to("10.0.0.1", "224.0.0.1")
+
+
+BEP_42 = {
+    "124.31.75.21": "5fbfbff10c5d6a4ec8a88e4c6ab4c28b95eee401",
+    "21.75.31.124": "5a3ce9c14e7a08645677bbd1cfe7d8f956d53256",
+    "65.23.51.170": "a5d43220bc8f112a3d426c84764f8c2a1150e616",
+    "84.124.73.14": "1b0321dd1bb1fe518101ceef99462b947a01ff41",
+    "43.213.53.83": "e56f6cbf5b7c4be0237986d5243b87aa6d51305a",
+}
+
+
+@pytest.mark.parametrize(("host", "node_id"), BEP_42.items())
+def test_an_address_decides_the_beginning_of_an_id(host, node_id):
+    octets = bytes.fromhex(node_id)
+    assert is_valid(octets, host)
+    assert make_id(host, octets) == octets
+    assert make_id(host, bytes(19) + octets[-1:])[:2] == octets[:2]
+    assert not is_valid(octets, "8.8.8.8")
+    assert not is_valid(bytes((octets[0] ^ 1,)) + octets[1:], host)
+    assert is_valid(octets, "192.168.1.1")
+
+
+def test_who_chose_an_id_next_to_the_target_is_passed_over_for_honest_nodes():
+    honest = [DhtContact(make_id(f"9.{i}.9.9", bytes((i,)) * 20), (f"9.{i}.9.9", 1)) for i in range(30)]
+    liars = [DhtContact(bytes(19) + bytes((i,)), (f"8.{i}.8.8", 1)) for i in range(30)]
+    lookup = Lookup(TARGET, [*liars, *honest], [])
+    assert walk(lookup, ids([*liars, *honest]), lambda _: []) == [*ids(sorted(honest))][:DHT_CLOSEST]
+    assert lookup.answers == DHT_CLOSEST
+
+
+@pytest.mark.parametrize(("host", "asked"), [("9.9.9.9", 1), ("10.9.9.9", 4)])
+def test_one_node_counts_of_a_public_address_and_all_of_a_private_one(host, asked):
+    nodes = [DhtContact(make_id(host, bytes([min(port, 3)]) * 20), (host, port)) for port in (1, 2, 3, 99)]
+    assert len(Lookup(TARGET, nodes, []).next_to_ask(8)) == asked

@@ -1,19 +1,17 @@
 """Record text as dig prints it: read as an independent decoder understands it, printed alike."""
 
+from contextlib import suppress
+
 import dns.message
-import dns.rdatatype
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from signed_packets import ALICE, KEY, A, packet
 
 from aspen.errors import InputError
-from aspen.identity import Identity
-from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.core.records import build_message, format_message
 
-KEY = Identity.from_seed(bytes(range(32)))
-Z32 = KEY.z32
-
+Z32 = ALICE.z32
 RECORDS = [
     '_iroh TXT "relay=https://relay.example./" addr=192.0.2.1:7300',
     "@ A 192.0.2.1",
@@ -45,78 +43,46 @@ RECORDS = [
 ]
 
 
-def canonical(lines: list[str]) -> list[str]:
-    return sorted(" ".join(line.split()) for line in lines)
-
-
 @pytest.mark.parametrize("record", RECORDS)
-def test_dnspython_reads_what_was_meant(record):
-    message = build_message(KEY.endpoint_id, [record])
-    (ours,) = format_message(message)
-    decoded = dns.message.from_wire(message)
-    (rrset,) = decoded.answer
-    (theirs,) = canonical(rrset.to_text().split("\n"))
-    mine = " ".join(ours.split())
-    if rrset.rdtype in (dns.rdatatype.LOC,):  # equal but for how a default is printed
-        assert mine.startswith(" ".join(theirs.split()[:12]))
-    elif rrset.rdtype in (dns.rdatatype.SSHFP, dns.rdatatype.DS, dns.rdatatype.TLSA):
-        assert mine.lower() == theirs.lower()
-    elif rrset.rdtype in (dns.rdatatype.HTTPS, dns.rdatatype.SVCB):
-        assert mine.replace('"', "") == theirs.replace('"', "")
+def test_dnspython_reads_what_was_meant_and_what_is_printed_reads_back(record):
+    message = build_message(KEY, [record])
+    (line,), (rrset,) = format_message(message), dns.message.from_wire(message).answer
+    assert build_message(KEY, [line]) == message
+    ours, theirs = " ".join(line.split()), " ".join(rrset.to_text().split())
+    if rrset.rdtype.name == "LOC":  # equal but for how a default is printed
+        assert ours.startswith(" ".join(theirs.split()[:12]))
+    elif rrset.rdtype.name in ("SSHFP", "DS", "TLSA"):
+        assert ours.lower() == theirs.lower()
+    elif rrset.rdtype.name in ("HTTPS", "SVCB"):
+        assert ours.replace('"', "") == theirs.replace('"', "")
     else:
-        assert mine == theirs
-
-
-@pytest.mark.parametrize("record", RECORDS)
-def test_what_is_printed_reads_back_to_the_same_message(record):
-    message = build_message(KEY.endpoint_id, [record])
-    assert build_message(KEY.endpoint_id, format_message(message)) == message
+        assert ours == theirs
 
 
 def test_a_whole_packet_with_names_compressed():
-    records = RECORDS[:14]
-    message = build_message(KEY.endpoint_id, records)
+    message = packet(*RECORDS[:14]).message
     assert message.count(Z32.encode()) == 3  # once, and where a name must stand whole (SRV, SVCB)
-    assert len(format_message(message)) == len(records)
-    assert SignedPacket.sign(KEY, message, 1).message == message
+    assert len(format_message(message)) == 14
     dns.message.from_wire(message)
 
 
 def test_owners_are_normalised_under_the_key():
-    spellings = {
-        "_iroh": f"_iroh.{Z32}.",
-        "@": f"{Z32}.",
-        f"{Z32}": f"{Z32}.",
-        f"{Z32}.": f"{Z32}.",
-        f"a.b.{Z32}": f"a.b.{Z32}.",
-        f"A.b.{Z32.upper()}.aspen.local.": f"a.b.{Z32}.",  # pasted from dig
-        f"_iroh.{Z32}.dns.iroh.link.": f"_iroh.{Z32}.",
-    }
-    for written, meant in spellings.items():
-        (line,) = format_message(build_message(KEY.endpoint_id, [f"{written} A 192.0.2.1"]))
-        assert line == f"{meant}\t30\tIN\tA\t192.0.2.1"
+    for meant, *spellings in (
+        (f"{Z32}.", "@", Z32, f"{Z32}."),
+        (f"_iroh.{Z32}.", "_iroh", f"_iroh.{Z32}.dns.iroh.link."),
+        (f"a.b.{Z32}.", f"a.b.{Z32}", f"A.b.{Z32.upper()}.aspen.local."),  # pasted from dig
+    ):
+        for written in spellings:
+            assert format_message(packet(f"{written} A 192.0.2.1").message) == [
+                f"{meant}\t30\tIN\tA\t192.0.2.1"
+            ]
 
 
-def test_ttl_and_class_are_optional_and_stand_in_any_order():
-    texts = [
-        "@ A 192.0.2.1",
-        "@ 30 A 192.0.2.1",
-        "@ IN A 192.0.2.1",
-        "@ 30 IN A 192.0.2.1",
-        "@ in 30 a 192.0.2.1",
-    ]
-    assert len({build_message(KEY.endpoint_id, [text]) for text in texts}) == 1
-    (line,) = format_message(build_message(KEY.endpoint_id, ["@ A 192.0.2.1"], default_ttl=7))
-    assert line.split("\t")[1] == "7"
-
-
-def test_a_record_given_twice_is_published_once():
-    once = build_message(KEY.endpoint_id, ["@ A 192.0.2.1"])
-    assert build_message(KEY.endpoint_id, ["@ A 192.0.2.1", "@ 60 IN A 192.0.2.1"]) == once
-
-
-def test_no_records_make_a_message_without_answers():
-    assert format_message(build_message(KEY.endpoint_id, [])) == []
+def test_ttl_and_class_are_optional_in_any_order_and_a_record_given_twice_is_published_once():
+    for middle in ("30 A", "IN A", "30 IN A", "in 30 a"):
+        assert packet(f"@ {middle} 192.0.2.1") == packet(A) == packet(A, "@ 60 IN A 192.0.2.1")
+    assert format_message(build_message(KEY, [A], default_ttl=7)) == [f"{Z32}.\t7\tIN\tA\t192.0.2.1"]
+    assert format_message(build_message(KEY, [])) == []
 
 
 @pytest.mark.parametrize(
@@ -158,44 +124,30 @@ def test_no_records_make_a_message_without_answers():
 )
 def test_a_bad_record_says_what_is_wrong(record, reason):
     with pytest.raises(InputError) as refused:
-        build_message(KEY.endpoint_id, ["ok A 192.0.2.1", record])
+        build_message(KEY, ["ok A 192.0.2.1", record])
     assert reason in str(refused.value)
     assert repr(record) in str(refused.value)
 
 
-def test_an_alias_stands_alone():
-    with pytest.raises(InputError, match="an alias stands alone"):
-        build_message(KEY.endpoint_id, ["a CNAME b", "a TXT x"])
-
-
-def test_more_than_a_packet_holds_is_refused():
-    with pytest.raises(InputError, match="at most 1000 fit"):
-        build_message(KEY.endpoint_id, [f'n{n} TXT "{"a" * 250}"' for n in range(4)])
-
-
-def test_rdata_that_breaks_its_promise_is_refused():
-    with pytest.raises(InputError, match="no HTTPS data"):
-        build_message(KEY.endpoint_id, ["@ HTTPS 1 . key3=abc"])  # a port of three octets
+def test_records_that_make_no_packet():
+    for reason, records in (
+        ("an alias stands alone", ["a CNAME b", "a TXT x"]),
+        ("at most 1000 fit", [f'n{n} TXT "{"a" * 250}"' for n in range(4)]),
+        ("no HTTPS data", ["@ HTTPS 1 . key3=abc"]),  # a port of three octets
+    ):
+        with pytest.raises(InputError, match=reason):
+            build_message(KEY, records)
 
 
 @given(st.lists(st.binary(max_size=255), min_size=1, max_size=3))
 def test_any_string_survives_printing_and_reading(strings):
     rdata = b"".join(bytes([len(s)]) + s for s in strings)
-    message = build_message(KEY.endpoint_id, [f"@ TXT \\# {len(rdata)} {rdata.hex()}"])
-    assert build_message(KEY.endpoint_id, format_message(message)) == message
+    message = build_message(KEY, [f"@ TXT \\# {len(rdata)} {rdata.hex()}"])
+    assert build_message(KEY, format_message(message)) == message
 
 
 @given(st.text(max_size=80))
 def test_no_text_raises_anything_but_input_error(text):
-    for record in (
-        text,
-        f"@ {text}",
-        f"@ TXT {text}",
-        f"@ HTTPS 1 . {text}",
-        f"@ LOC {text}",
-        f"{text} A 192.0.2.1",
-    ):
-        try:
-            build_message(KEY.endpoint_id, [record])
-        except InputError:
-            pass
+    for form in ("{}", "@ {}", "@ TXT {}", "@ HTTPS 1 . {}", "@ LOC {}", "{} A 192.0.2.1"):
+        with suppress(InputError):
+            build_message(KEY, [form.format(text)])
