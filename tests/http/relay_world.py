@@ -1,17 +1,19 @@
-"""What a relay is tested among: a DHT that knows what it is told, and a clock."""
-
-from __future__ import annotations
+"""What a relay is tested among: a DHT that knows what it is told, a clock, workers, clients from afar."""
 
 import asyncio
 import os
 import socket
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from http_fakes import Client, FakeCluster, within
+from http_fakes import Answer, Client, FakeCluster, Line, within
+from signed_packets import KEY
 
 from aspen.errors import NetworkError
+from aspen.http.server import service
+from aspen.http.server.forwarded import parse_address
 from aspen.http.server.listeners import HttpServer
 from aspen.limits import PUTS_WITHOUT_WORKER
 from aspen.pkarr.core.packet import SignedPacket
@@ -35,9 +37,7 @@ class FakeNetwork:
     asks: bool = True
     publishes: bool = True
 
-    async def resolve(
-        self, public_key: bytes, client: str | None = None, *, anew: bool = False
-    ) -> SignedPacket | None:
+    async def resolve(self, public_key: bytes, client: Any = None, *, anew: bool = False) -> Any:
         self.asked.append((public_key, anew))
         if self.failure is not None:
             raise self.failure
@@ -93,6 +93,44 @@ async def taken_by_workers(
     workers.start()
     await within(30, lambda: bool(workers.ready))
     return workers
+
+
+def amend(cluster: FakeCluster, **changes: Any) -> None:
+    """Change what the replica has under Alice's key."""
+    cluster.packets[KEY] = cluster.packets[KEY]._replace(**changes)
+
+
+def get(target: str, fields: str = "") -> bytes:
+    return f"GET {target} HTTP/1.1\r\nHost: localhost\r\n{fields}\r\n".encode()
+
+
+async def sent(server: HttpServer, data: bytes = b"") -> Line:
+    """A new connection on which this was sent."""
+    line = await Line.open(server.address)
+    await line.send(data)
+    return line
+
+
+async def exchange(server: HttpServer, data: bytes) -> Answer:
+    async with asyncio.timeout(30):
+        return await (await sent(server, data)).answer()
+
+
+async def admitted(server: HttpServer) -> Line:
+    """A new connection, as soon as the server has room for it."""
+    async with asyncio.timeout(30):
+        while True:
+            line = await sent(server, get("/"))
+            with suppress(ConnectionError, asyncio.IncompleteReadError):
+                if (await line.answer()).status == 200:
+                    return line
+            await line.close()
+            await asyncio.sleep(0.005)
+
+
+def from_afar(monkeypatch: Any, address: str = "192.0.2.1") -> None:
+    """Clients count as coming from there: those of this machine have no limit of their own."""
+    monkeypatch.setattr(service, "parse_address", lambda _: parse_address(address))
 
 
 Start = Callable[..., Awaitable[Client]]

@@ -1,148 +1,365 @@
-"""The HTTPS listener: the public routes, admin routes behind a token only, and connections with bounds."""
+"""The HTTPS listener, with HTTP/1.1 and HTTP/2 (RFC 9113): its routes, and connections with bounds."""
 
 import asyncio
+import json
 import ssl
 import time
-from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
+from collections.abc import Callable
+from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass, field
 from typing import Any
 
+import h2.config
+import h2.connection
 import pytest
-from http_fakes import NODE_MS, Client, FakeCluster, Line, within
+from aiohttp import web
+from h2 import events
+from h2.errors import ErrorCodes
+from http_fakes import Line, within
+from relay_world import get
 
 from aspen.errors import ConfigError
 from aspen.http.admin.cluster import add_status
 from aspen.http.admin.health import HealthRoutes
 from aspen.http.server.listeners import Https, HttpServer
+from aspen.http.server.request import read_body
 from aspen.http.server.service import HttpLimits
-from aspen.pkarr.relay.routes import Relay
+from aspen.http.server.sse import ServerSentEvent, event_stream
+from aspen.limits import HTTP2_IDLE_FRAMES, HTTP2_RESETS, HTTP2_STREAMS
 from aspen.tls.certificates import Certificates, SelfSigned
+from aspen.tracing import check_client
 
-Serve = Callable[..., Awaitable[HttpServer]]
+LARGE = bytes(range(256)) * 2_000
+TOKEN = "t" * 20
+STATUS = "/v1/cluster/status"
+
+
+@dataclass
+class Stream:
+    """What came back on it."""
+
+    id: int
+    headers: dict[str, str] = field(default_factory=dict)
+    body: bytes = b""
+    ended: bool = False
+    reset: int | None = None
+
+    @property
+    def status(self) -> int:
+        return int(self.headers[":status"])
+
+    @property
+    def error(self) -> tuple[int, str]:
+        return self.status, json.loads(self.body)["error"]
+
+
+class Http2:
+    """A client that keeps to the protocol only as far as it is told to, and reads only while it waits."""
+
+    def __init__(self, line: Line) -> None:
+        self.line = line
+        self.h2 = h2.connection.H2Connection(h2.config.H2Configuration(header_encoding="utf-8"))
+        self.h2.initiate_connection()
+        self.streams: dict[int, Stream] = {}
+        self.goodbye: int | None = None
+        self.takes = True
+        """Whether windows move on as answers arrive."""
+
+    def flush(self) -> None:
+        self.line.writer.write(self.h2.data_to_send())
+
+    def ask(self, path: str, method: str = "GET", body: bytes = b"", end: bool = True, **headers) -> Stream:
+        stream = Stream(self.h2.get_next_available_stream_id())
+        self.streams[stream.id] = stream
+        fields = [(":method", method), (":scheme", "https"), (":authority", "localhost"), (":path", path)]
+        fields += [(name.replace("_", "-"), value) for name, value in headers.items()]
+        self.h2.send_headers(stream.id, fields, end_stream=not body)
+        for at in range(0, len(body), 16_384):
+            self.h2.send_data(stream.id, body[at : at + 16_384], end_stream=end and at + 16_384 >= len(body))
+        self.flush()
+        return stream
+
+    async def until(self, condition: Callable[[], Any]) -> None:
+        async with asyncio.timeout(30):
+            while not condition():
+                self.flush()
+                data = await self.line.reader.read(65_536)
+                assert data, "the connection ended"
+                for event in self.h2.receive_data(data):
+                    self._note(event)
+
+    def _note(self, event: Any) -> None:
+        if isinstance(event, events.ResponseReceived):
+            self.streams[event.stream_id].headers = dict(event.headers)
+        elif isinstance(event, events.DataReceived):
+            self.streams[event.stream_id].body += event.data
+            if self.takes:
+                self.h2.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
+        elif isinstance(event, events.StreamEnded):
+            self.streams[event.stream_id].ended = True
+        elif isinstance(event, events.StreamReset):
+            self.streams[event.stream_id].reset = event.error_code
+        elif isinstance(event, events.ConnectionTerminated):
+            self.goodbye = event.error_code
+
+    async def answer(self, stream: Stream) -> Stream:
+        await self.until(lambda: stream.ended or stream.reset is not None)
+        return stream
+
+    async def request(self, *arguments: Any, **options: Any) -> Stream:
+        return await self.answer(self.ask(*arguments, **options))
+
+    async def subscribe(self) -> Stream:
+        stream = self.ask("/events")
+        await self.until(lambda: b"data: 2" in stream.body)
+        return stream
+
+    async def ended(self) -> int | None:
+        """The error code with which the server has closed the connection."""
+        await self.until(lambda: self.goodbye is not None)
+        await asyncio.wait_for(self.line.ended(), 30)
+        return self.goodbye
+
+
+class Site:
+    """A server with handlers that large public routes have in kind."""
+
+    def __init__(self, folder, cluster, stack: AsyncExitStack) -> None:
+        self.folder, self.cluster, self.stack = folder, cluster, stack
+        self.closed = 0
+        self.held = asyncio.Event()
+        self.written: list[bytes] = []
+
+    async def start(self, address=("127.0.0.1", 0), **options: Any) -> "Site":
+        certificates = Certificates(SelfSigned(self.folder, ["localhost"]), wall_s=time.time)
+        server = HttpServer(listen=("127.0.0.1", 0), https=Https(address, certificates.context), **options)
+        add_status(server.admin, self.cluster.status)
+        HealthRoutes(self.cluster.health).add_routes(server.public)
+        for name in ("write", "echo", "large", "fail", "events"):
+            server.public.add(f"/{name}", dict.fromkeys(("GET", "POST"), getattr(self, name)))
+        await server.start()
+        self.stack.push_async_callback(server.close)
+        self.server = server
+        return self
+
+    async def line(self, data: bytes = b"", *protocols: str) -> Line:
+        context = ssl.create_default_context(cafile=self.folder / "self-signed.pem")
+        context.set_alpn_protocols(protocols)
+        address = self.server.https_address
+        line = Line(*await asyncio.open_connection(*address, ssl=context, server_hostname="localhost"))
+        self.stack.push_async_callback(line.close)
+        line.writer.write(data)
+        return line
+
+    async def http2(self) -> Http2:
+        return Http2(await self.line(b"", "h2", "http/1.1"))
+
+    async def write(self, request, _rest):
+        body = await read_body(request, 100)
+        await self.held.wait()
+        await check_client()
+        self.written.append(body)
+        return web.Response(body=body)
+
+    async def echo(self, request, _rest):
+        return web.Response(body=await read_body(request, 200_000))
+
+    async def large(self, _request, _rest):
+        return web.Response(body=LARGE)
+
+    async def fail(self, _request, _rest):
+        raise RuntimeError("a bug")
+
+    async def events(self, request, _rest):
+        async def numbers():
+            try:
+                for number in range(3):
+                    yield [ServerSentEvent(number, number)]
+                await asyncio.Event().wait()
+            finally:
+                self.closed += 1
+
+        return await event_stream(request, numbers())
 
 
 @pytest.fixture
-def certificates(tmp_path):
-    return Certificates(SelfSigned(tmp_path, ["localhost", "127.0.0.1", "::1"]), wall_s=time.time)
-
-
-@pytest.fixture
-def context(certificates, tmp_path):
-    return ssl.create_default_context(cafile=tmp_path / "self-signed.pem")
-
-
-@pytest.fixture
-async def serve_https(certificates):
+async def site(tmp_path, cluster):
     async with AsyncExitStack() as stack:
-
-        async def start(host: str = "127.0.0.1", **options: Any) -> HttpServer:
-            cluster = FakeCluster()
-            server = HttpServer(
-                listen=("127.0.0.1", 0), https=Https((host, 0), certificates.context), **options
-            )
-            relay = Relay(cluster, cluster.packet_reader, wall_us=lambda: NODE_MS * 1_000)
-            relay.add_routes(server.public)
-            add_status(server.admin, cluster.status)
-            HealthRoutes(cluster.health).add_routes(server.public)
-            await server.start()
-            stack.push_async_callback(server.close)
-            return server
-
-        yield start
-        for line in Line.opened:
-            await line.close()
-        Line.opened.clear()
+        yield Site(tmp_path, cluster, stack)
 
 
-class TlsClient(Client):
-    """As `Client`, over TLS."""
-
-    def __init__(self, server: HttpServer, context: ssl.SSLContext) -> None:
-        assert server.https_address is not None
-        super().__init__(server.https_address)
-        self.context = context
-
-    async def request(self, method: str, target: str, body: bytes | None = None, **headers: str) -> Any:
-        if self.line is None:
-            self.line = await tls_line(self.address, self.context)
-        return await super().request(method, target, body, **headers)
+@pytest.fixture
+async def peer(site):
+    """A client of HTTP/2 at a server with the usual limits."""
+    return await (await site.start()).http2()
 
 
-async def tls_line(address: tuple[str, int], context: ssl.SSLContext) -> Line:
-    line = Line(*await asyncio.open_connection(*address, ssl=context, server_hostname="localhost"))
-    Line.opened.append(line)
-    return line
+@pytest.mark.parametrize(
+    ("options", "without_token", "with_token"),
+    [
+        ({"address": ("::1", 0)}, (404, "not_found"), 404),
+        ({"admin_token": TOKEN}, (401, "unauthorized"), 200),
+        ({"admin_token": TOKEN, "admin_listen": ("127.0.0.1", 0)}, (404, "not_found"), 404),
+    ],
+)
+async def test_admin_routes_are_on_it_only_behind_a_token(site, options, without_token, with_token):
+    await site.start(**options)
+    line = await site.line(get("/healthz") + get(STATUS) + get(STATUS, f"Authorization: Bearer {TOKEN}\r\n"))
+    public, stranger, operator = [await line.answer() for _ in range(3)]
+    assert (public.status, stranger.error, operator.status) == (200, without_token, with_token)
+    peer = await site.http2()
+    assert (await peer.request(STATUS)).error == without_token
+    assert (await peer.request(STATUS, authorization=f"Bearer {TOKEN}")).status == with_token
+    assert site.server.admin_on_public is ("admin_listen" not in options)
+    assert site.server.admin_address != site.server.https_address
 
 
-@pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
-async def test_the_public_routes_are_served_over_tls(serve_https, context, host):
-    client = TlsClient(await serve_https(host), context)
-    assert (await client.get("/healthz")).status == 200
-    assert (await client.get("/pkarr/" + "y" * 52)).error == (404, "not_found")
-    await client.close()
-
-
-async def test_admin_routes_are_not_on_it_without_a_token(serve_https, context):
-    server = await serve_https()
-    assert server.admin_on_public  # on the plain listener, which is loopback
-    client = TlsClient(server, context)
-    assert (await client.get("/v1/cluster/status", Host="localhost")).error == (404, "not_found")
-    await client.close()
-
-
-async def test_admin_routes_are_on_it_behind_a_token(serve_https, context):
-    client = TlsClient(await serve_https(admin_token="t" * 20), context)
-    assert (await client.get("/v1/cluster/status")).error == (401, "unauthorized")
-    answer = await client.get("/v1/cluster/status", Authorization="Bearer " + "t" * 20)
-    assert answer.status == 200
-    await client.close()
-
-
-async def test_with_a_listener_of_their_own_they_are_not_here(serve_https, context):
-    server = await serve_https(admin_listen=("127.0.0.1", 0), admin_token="t" * 20)
-    client = TlsClient(server, context)
-    answer = await client.get("/v1/cluster/status", Authorization="Bearer " + "t" * 20)
-    assert answer.error == (404, "not_found")
-    assert server.admin_address != server.https_address
-    await client.close()
-
-
-async def test_http_in_the_clear_is_no_handshake(serve_https):
-    server = await serve_https()
-    assert server.https_address is not None
-    line = await Line.open(server.https_address)
-    await line.send(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
+async def test_http_in_the_clear_is_no_handshake_and_a_taken_port_is_a_configuration_error(site):
+    address = (await site.start()).server.https_address
+    line = Line(*await asyncio.open_connection(*address))
+    await line.send(get("/healthz"))
     await line.ended()
-
-
-async def test_who_sends_an_octet_now_and_then_is_cut_off(serve_https, context):
-    server = await serve_https(limits=HttpLimits(head_ms=200))
-    assert server.https_address is not None
-    line = await tls_line(server.https_address, context)
-    try:
-        for octet in b"GET /healthz HTTP/1.1\r\nX: " + b"y" * 200:
-            await line.send(bytes((octet,)))
-            await asyncio.sleep(0.01)
-    except OSError:
-        pass
-    else:
-        assert (await line.answer()).error == (408, "timeout")
-    await within(30, lambda: server.connections == 0)
-
-
-async def test_too_many_connections_are_told_so(serve_https, context):
-    server = await serve_https(limits=HttpLimits(connections=2))
-    assert server.https_address is not None
-    lines = [await tls_line(server.https_address, context) for _ in range(2)]
-    await within(30, lambda: server.connections == 2)
-    over = await tls_line(server.https_address, context)
-    assert (await over.answer()).error == (503, "overloaded")
-    assert len(lines) == 2
-
-
-async def test_a_taken_port_is_a_configuration_error(serve_https, certificates):
-    server = await serve_https()
-    assert server.https_address is not None
-    other = HttpServer(listen=("127.0.0.1", 0), https=Https(server.https_address, certificates.context))
+    await line.close()
     with pytest.raises(ConfigError, match="HTTPS can't listen"):
-        await other.start()
+        await site.start(address)
+
+
+async def test_who_sends_an_octet_now_and_then_is_cut_off(site):
+    line = await (await site.start(limits=HttpLimits(head_ms=300))).line(b"GET /healthz HTTP/1.1\r\nX: ")
+    answer = asyncio.create_task(line.answer())
+    async with asyncio.timeout(30):
+        while not answer.done():
+            with suppress(OSError):
+                await line.send(b"y")
+            await asyncio.wait({answer}, timeout=0.03)
+        with suppress(OSError):  # an octet that crosses the answer may reset the connection
+            assert (answer.result().error, await line.ended()) == ((408, "timeout"), True)
+
+
+async def test_connections_of_both_protocols_are_counted_together(site):
+    await site.start(limits=HttpLimits(connections=2))
+    assert (await (await site.line(get("/healthz"))).answer()).status == 200
+    peer = await site.http2()
+    assert (await peer.request("/healthz")).status == 200
+    assert (await (await site.line()).answer()).error == (503, "overloaded")
+    await asyncio.wait_for((await site.http2()).line.ended(), 30)
+    assert ((await peer.request("/healthz")).status, site.server.connections) == (200, 2)
+
+
+# --- HTTP/2 -----------------------------------------------------------------------------------
+
+
+async def test_requests_share_a_connection_which_outlives_their_errors(peer):
+    assert (await peer.request("/nothing")).error == (404, "not_found")
+    assert (await peer.request("/fail")).error == (500, "internal")
+    many = {f"x_{number}": "y" for number in range(150)}
+    assert (await peer.request("/healthz", **many)).error == (431, "head_too_large")
+    for stream in [peer.ask("/healthz") for _ in range(50)]:
+        await peer.answer(stream)
+        assert (stream.status, json.loads(stream.body)["status"]) == (200, "healthy")
+        assert (stream.headers["server"], stream.headers["access-control-allow-origin"]) == ("aspen", "*")
+
+
+async def test_rfc9113_8_2_2_nothing_of_http_1_1_is_said(peer):
+    for stream in (await peer.request("/healthz"), await peer.subscribe()):
+        assert not {"connection", "transfer-encoding", "keep-alive"} & stream.headers.keys()
+        assert all(name == name.lower() for name in stream.headers)
+
+
+async def test_bodies_come_and_go_whole_with_others_in_between(peer):
+    halting = peer.ask("/echo", "POST", b"one ", end=False)
+    other = await peer.request("/echo", "POST", LARGE[:60_000])
+    assert (other.status, other.body) == (200, LARGE[:60_000])
+    head = await peer.request("/large", "HEAD")
+    assert (head.status, head.headers["content-length"], head.body) == (200, str(len(LARGE)), b"")
+    peer.h2.send_data(halting.id, b"two", end_stream=True)
+    assert (await peer.answer(halting)).body == b"one two"
+
+
+async def test_rfc9113_5_2_an_answer_larger_than_its_window_waits(peer):
+    assert (await peer.request("/large")).body == LARGE  # the client takes as it comes
+    peer.takes = False
+    stream = peer.ask("/large")
+    await peer.until(lambda: len(stream.body) >= 16_384)
+    assert (await peer.request("/healthz", "HEAD")).ended  # others aren't held up
+    assert len(stream.body) <= 65_535
+    peer.h2.increment_flow_control_window(2_000_000)
+    peer.h2.increment_flow_control_window(2_000_000, stream.id)
+    assert (await peer.answer(stream)).body == LARGE
+
+
+async def test_who_sends_no_body_takes_no_answer_or_asks_nothing_more_runs_out_of_time(site):
+    await site.start(limits=HttpLimits(send_ms=200, body_ms=100, keepalive_ms=500))
+    peer = await site.http2()
+    assert (await peer.request("/echo", "POST", b"x", end=False)).error == (408, "timeout")
+    peer.takes = False
+    assert (await peer.request("/large")).reset == ErrorCodes.CANCEL
+    assert await peer.ended() == ErrorCodes.NO_ERROR
+
+
+async def test_rfc9113_8_1_a_refused_body_is_not_waited_for(peer):
+    stream = peer.ask("/echo", "POST", b"x", end=False, content_length="300000")
+    await peer.until(lambda: stream.reset is not None)
+    assert (stream.error, stream.reset) == ((413, "too_large"), ErrorCodes.NO_ERROR)
+    assert (await peer.request("/healthz")).status == 200
+
+
+async def test_a_request_that_was_taken_back_begins_no_write(peer, site):
+    gone, there = peer.ask("/write", "POST", b"gone"), peer.ask("/write", "POST", b"there")
+    peer.h2.reset_stream(gone.id, ErrorCodes.CANCEL)
+    assert (await peer.request("/healthz")).status == 200  # behind the reset
+    site.held.set()
+    assert ((await peer.answer(there)).status, site.written) == (200, [b"there"])
+
+
+async def test_events_stream_and_end_with_their_client(peer, site):
+    peer.h2.reset_stream((await peer.subscribe()).id, ErrorCodes.CANCEL)
+    peer.flush()
+    await within(30, lambda: site.closed == 1)
+    await peer.subscribe()
+    await peer.line.close()
+    await within(30, lambda: site.closed == 2)
+
+
+async def test_stopping_ends_events_and_lets_requests_finish(peer, site):
+    held, subscribed = peer.ask("/write", "POST", b"held"), await peer.subscribe()
+    closing = asyncio.create_task(site.server.close())
+    assert (await peer.answer(subscribed)).ended
+    site.held.set()
+    assert ((await peer.answer(held)).body, await peer.ended()) == (b"held", ErrorCodes.NO_ERROR)
+    await closing
+
+
+async def test_rapid_resets_end_the_connection(peer):
+    for _ in range(HTTP2_RESETS + 10):
+        peer.h2.reset_stream(peer.ask("/write").id, ErrorCodes.CANCEL)
+    assert await peer.ended() == ErrorCodes.ENHANCE_YOUR_CALM
+
+
+async def test_frames_that_carry_nothing_end_the_connection(peer):
+    for _ in range(HTTP2_IDLE_FRAMES + 10):
+        peer.h2.ping(b"12345678")
+    assert await peer.ended() == ErrorCodes.ENHANCE_YOUR_CALM
+
+
+async def test_more_streams_than_allowed_break_the_protocol(peer):
+    for _ in range(HTTP2_STREAMS + 1):  # before it has read the server's settings
+        peer.ask("/write")
+    assert await peer.ended() == ErrorCodes.PROTOCOL_ERROR
+    assert peer.h2.remote_settings.max_concurrent_streams == HTTP2_STREAMS
+
+
+async def test_garbage_ends_the_connection(site):
+    await site.start()
+    headers, continuation = (b"\0\x40\0%c\0\0\0\0\1" % kind + bytes(16_384) for kind in (1, 9))
+    for garbage, error in (
+        (b"GET / HTTP/1.1\r\n\r\n", ErrorCodes.FRAME_SIZE_ERROR),
+        (b"\xff" * 9, ErrorCodes.FRAME_SIZE_ERROR),
+        (bytes(100), ErrorCodes.PROTOCOL_ERROR),
+        (headers + continuation * 4, ErrorCodes.FRAME_SIZE_ERROR),
+    ):
+        peer = await site.http2()
+        peer.flush()
+        peer.line.writer.write(garbage)
+        assert await peer.ended() == error, garbage[:9]
+    assert (await (await site.http2()).request("/healthz")).status == 200

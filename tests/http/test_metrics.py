@@ -1,9 +1,8 @@
 """`GET /metrics`, and the counting behind it. A whole node's metrics: tests/e2e/test_e2e_metrics.py."""
 
-from typing import Any
+import asyncio
 
 import dns.message
-import dns.rcode
 import pytest
 from http_fakes import Client
 from prometheus_client.parser import text_string_to_metric_families
@@ -16,49 +15,37 @@ from aspen.raft.core.driver import CommitTimes, LeaderTimes
 from aspen.raft.core.messages import Entry
 from aspen.state.store.status_page import COUNTERS_PER_WORKER, PULSE
 
-NXDOMAIN_REPLY = bytes([0, 7, 0x84, 3]) + bytes(8)
+
+def reply_with(code: int) -> bytes:
+    message = dns.message.make_response(dns.message.make_query("_iroh.example.", "TXT", use_edns=0))
+    message.set_rcode(code)
+    return message.to_wire()
 
 
-async def test_the_route_serves_the_text_format_to_admins(client, serve):
-    answer = await client.get("/metrics")
-    assert (answer.status, answer.headers["content-type"]) == (
-        200,
-        "text/plain; version=0.0.4; charset=utf-8",
-    )
-    assert answer.headers["cache-control"] == "no-store"
-    (family,) = text_string_to_metric_families(answer.body.decode())
+async def test_the_route_serves_the_text_format_to_admins_and_is_described(client, serve):
+    status, headers, body = await client.get("/metrics")
+    assert (status, headers["cache-control"]) == (200, "no-store")
+    assert headers["content-type"] == "text/plain; version=0.0.4; charset=utf-8"
+    (family,) = text_string_to_metric_families(body.decode())
     assert (family.name, family.samples[0].value) == ("aspen_zones", 3)
     assert (await client.get("/metrics?name=x")).error == (400, "bad_query")
-
     guarded = Client((await serve(admin_token="a secret of the operators")).address)
     assert (await guarded.get("/metrics")).status == 401
-    await guarded.close()
+    described = (await client.get("/openapi.json")).json["paths"]["/metrics"]["get"]["responses"]
+    assert (set(described["200"]["content"]), set(described) >= {"401", "403"}) == ({"text/plain"}, True)
 
 
-async def test_the_route_is_described(client):
-    described = (await client.get("/openapi.json")).json["paths"]["/metrics"]["get"]
-    assert set(described["responses"]["200"]["content"]) == {"text/plain"}
-    assert set(described["responses"]) >= {"401", "403"}
-
-
-@pytest.mark.parametrize(
-    ("elapsed_ns", "bucket"),
-    [
-        (0, 0),
-        (25_000, 0),
-        (25_001, 1),
-        (1_000_000, 5),
-        (1_000_000_000, 13),
-        (1_000_000_001, 14),
-        (10**15, 14),
-    ],
-)
-def test_a_time_belongs_to_the_first_bucket_that_holds_it(elapsed_ns, bucket):
-    tally = ResponseTally()
-    tally.note(NXDOMAIN_REPLY, elapsed_ns)
-    assert tally.buckets[3][bucket] == sum(map(sum, tally.buckets)) == 1
-    assert (tally.rcodes[3], sum(tally.rcodes)) == (1, 1)
-    assert tally.sums_ns[3] == sum(tally.sums_ns) == elapsed_ns
+@pytest.mark.parametrize("code", [0, 1, 2, 3, 5, 7, 16, 23])
+def test_an_answer_counts_by_its_whole_code_in_the_first_bucket_that_holds_its_time(code):
+    buckets = {0: 0, 25_000: 0, 25_001: 1, 10**6: 5, 10**9: 13, 10**9 + 1: 14, 10**15: 14}
+    for elapsed_ns, bucket in buckets.items():
+        tally = ResponseTally()
+        tally.note(reply_with(code), elapsed_ns)
+        assert tally.rcodes[code] == sum(tally.rcodes) == sum(map(sum, tally.buckets)) == 1
+        assert sum(tally.sums_ns) == elapsed_ns
+        assert code != 3 or (tally.buckets[3][bucket], tally.sums_ns[3]) == (1, elapsed_ns)
+        read = ResponseTally(tally.words())  # as it goes through the status page
+        assert (read.buckets, read.sums_ns) == (tally.buckets, tally.sums_ns)
 
 
 def test_buckets_grow_and_end_in_infinity():
@@ -74,41 +61,14 @@ def test_a_worker_has_room_for_its_counters():
     assert COUNTERS <= PULSE < COUNTERS_PER_WORKER
 
 
-def test_a_tally_goes_through_the_status_page():
-    tally = ResponseTally()
-    for number, code in enumerate((0, 3, 3, 16, 23)):
-        tally.note(reply_with(code), 10 ** (number + 4))
-    read = ResponseTally(tally.words())
-    assert (read.buckets, read.sums_ns) == (tally.buckets, tally.sums_ns)
-
-
 async def test_an_answer_of_several_messages_counts_once():
-    view: Any = None  # nothing is looked up
-    answers = MessageAnswers(view)
-    sent: list[bytes] = []
-
-    async def send(message: bytes) -> None:
-        sent.append(message)
-
-    noting = answers.noting(send)
+    answers, sent = MessageAnswers(None), asyncio.Queue()
+    noting = answers.noting(sent.put)
     assert sum(answers.tally.rcodes) == 0
-    for _ in range(3):
-        await noting(NXDOMAIN_REPLY)
-    assert sent == [NXDOMAIN_REPLY] * 3
+    for message in [bytes([0, 7, 0x84, 3]) + bytes(8)] * 3:
+        await noting(message)
+        assert sent.get_nowait() == message
     assert (sum(answers.tally.buckets[3]), answers.tally.rcodes[3]) == (1, 1)
-
-
-def reply_with(code: int) -> bytes:
-    message = dns.message.make_response(dns.message.make_query("_iroh.example.", "TXT", use_edns=0))
-    message.set_rcode(dns.rcode.Rcode(code))
-    return message.to_wire()
-
-
-@pytest.mark.parametrize("code", [0, 1, 2, 3, 5, 7, 16, 23])
-def test_response_codes_beyond_the_header_are_told_apart(code):
-    tally = ResponseTally()
-    tally.note(reply_with(code), 0)
-    assert (tally.rcodes[code], sum(tally.rcodes)) == (1, 1)
 
 
 def test_commits_are_timed_from_append_to_commitment():

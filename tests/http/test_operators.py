@@ -18,6 +18,7 @@ OTHER, NODE, LISTED, BY_PRIMARY_GROUP, PROMETHEUS = range(3_001, 3_006)
 NAMES = {"root": 0, "www": OTHER, "listed": LISTED, "primary": BY_PRIMARY_GROUP, "prometheus": PROMETHEUS}
 GROUPS = {"sudo": (27, ["listed", "deleted"]), "wheel": (10, [])}
 PUT = b"PUT /v1/kv/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nv"
+V4 = "127.0.0.1"
 ADDRESS = "127.0.0.77"  # where no other program takes a port
 RESET = struct.pack("ii", 1, 0)
 MONITORED = ("/metrics", "/v1/prometheus/members", "/v1/prometheus/services")
@@ -38,23 +39,14 @@ def accounts(monkeypatch):
 
 
 @pytest.mark.parametrize("asks", [True, False], ids=["sock_diag", "proc"])
-@pytest.mark.parametrize(
-    ("listen", "client"),
-    [("127.0.0.1", "127.0.0.1"), ("::1", "::1"), ("127.0.0.1", "::ffff:127.0.0.1")],
-)
+@pytest.mark.parametrize(("listen", "client"), [(V4, V4), ("::1", "::1"), (V4, f"::ffff:{V4}")])
 async def test_the_accounts_of_this_machine(serve, monkeypatch, listen, client, asks):
     if not asks:
         monkeypatch.setattr(operators, "_SOCK_DIAG", 31)  # a netlink family that no kernel has
     monkeypatch.setattr(os, "geteuid", lambda: NODE)
     address = (client, (await serve(listen=(listen, 0))).address[1])
-    for uid, allowed in (
-        (0, ROUTES),
-        (NODE, ROUTES),
-        (LISTED, ROUTES),
-        (BY_PRIMARY_GROUP, ROUTES),
-        (PROMETHEUS, MONITORED),
-        (OTHER, ()),
-    ):
+    rights = dict.fromkeys((0, NODE, LISTED, BY_PRIMARY_GROUP), ROUTES) | {PROMETHEUS: MONITORED, OTHER: ()}
+    for uid, allowed in rights.items():
         user = await Client.of_user(uid, address)
         for path in ROUTES:
             answer = await user.get(path)
@@ -80,17 +72,14 @@ async def test_the_log_names_each_refused_user_once(serve):
     with structlog.testing.capture_logs() as told:
         for uid in (OTHER, OTHER, 4_000):
             assert (await (await Client.of_user(uid, server.address)).get(ROUTES[0])).status == 403
-    assert [(event["event"], event["user"]) for event in told] == [
-        ("an admin request without a token was refused", "www"),
-        ("an admin request without a token was refused", "4000"),
-    ]
+    assert [event["user"] for event in told] == ["www", "4000"]
+    assert {event["event"] for event in told} == {"an admin request without a token was refused"}
 
 
 async def test_whoever_has_the_port_next_is_another_client(serve, cluster):
     server = await serve()
     other = await Client.of_user(OTHER, server.address, ADDRESS)
     await within(30, lambda: server.connections == 1)
-    assert other.line is not None
     end = other.line.writer.get_extra_info("socket")
     with socket.socket() as root:
         os.write(end.fileno(), PUT)

@@ -20,13 +20,13 @@ import pytest
 sys.path.insert(0, str(Path(__file__).parents[1] / "e2e"))
 sys.path.insert(0, str(Path(__file__).parents[1] / "cli"))
 
-from clients import HOST, Answer, Published, http_request, sign
+from clients import HOST, Answer, http_request, sign
 from cluster import NodeProcess
 from documented import ROOT, blocks_for
 from ports import free_port
 from processes import end_with_parent, wait_until
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can run proxies as other users")
+pytestmark = [pytest.mark.long, pytest.mark.skipif(os.geteuid() != 0, reason="proxies run as other users")]
 
 NAME = "dns.example.com"
 NGINX = """
@@ -124,12 +124,10 @@ def behind(tmp_path_factory):
     settings = tomllib.loads(block)
     assert settings.keys() == {"http_addr", "admin_addr", "trusted_proxies"}
     limits = {"LIMIT_LOOPBACK": "true", "PUTS_PER_ADDRESS": "0.001", "PUTS_PER_ADDRESS_BURST": "1"}
-    with node(
-        tmp_path_factory.mktemp("behind") / "node",
-        ASPEN_ADMIN_ADDR=f"{HOST}:{free_port()}",
-        ASPEN_TRUSTED_PROXIES=",".join(settings["trusted_proxies"]),
-        **{f"ASPEN_PKARR_{name}": value for name, value in limits.items()},
-    ) as one:
+    environment = {f"ASPEN_PKARR_{name}": value for name, value in limits.items()}
+    environment["ASPEN_ADMIN_ADDR"] = f"{HOST}:{free_port()}"
+    environment["ASPEN_TRUSTED_PROXIES"] = ",".join(settings["trusted_proxies"])
+    with node(tmp_path_factory.mktemp("behind") / "node", **environment) as one:
         yield one
 
 
@@ -138,16 +136,12 @@ def behind(tmp_path_factory):
 def test_what_a_proxy_forwards_is_never_an_administrator_s(request, name, as_root):
     # Those that run as root and add no header need the manual's settings.
     looks_like_root = as_root and name in ("nginx", "haproxy")
-    one: NodeProcess = request.getfixturevalue("behind" if looks_like_root else "default")
+    one = request.getfixturevalue("behind" if looks_like_root else "default")
     denied = f"/v1/packets/denied/{one.identity.z32}"
     with proxy(name, "root" if as_root else PROXIES[name][0], one.http_port) as port:
         wait_until(lambda: http_request(port, "GET", "/healthz").status == 200, "public routes are served")
-        for method, path in (
-            ("GET", "/v1/zones"),
-            ("GET", "/metrics"),
-            ("GET", "/cluster-ticket"),
-            ("PUT", denied),
-        ):
+        for path in ("/v1/zones", "/metrics", "/cluster-ticket", denied):
+            method = "PUT" if path == denied else "GET"
             answer = http_request(port, method, path, b"x" * (method == "PUT"), {"Host": "localhost"})
             expected = (404, "not_found") if looks_like_root else (403, "no_operator")
             assert (answer.status, answer.json["error"]) == expected, (method, path)
@@ -157,10 +151,9 @@ class Https(http.client.HTTPSConnection):
     """A client at one of this machine's addresses, of a site of this name."""
 
     def __init__(self, port: int, address: str = HOST) -> None:
-        context = ssl.create_default_context()
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        self.tls = context
-        super().__init__(NAME, port, timeout=30, context=context, source_address=(address, 0))
+        self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        self.tls.check_hostname, self.tls.verify_mode = False, ssl.CERT_NONE
+        super().__init__(NAME, port, timeout=30, context=self.tls, source_address=(address, 0))
 
     def connect(self) -> None:
         plain = socket.create_connection((HOST, self.port), self.timeout, self.source_address)
@@ -172,10 +165,6 @@ def ask(client: Https, method: str, path: str, body: bytes | None = None, **head
         client.request(method, path, body, {name.replace("_", "-"): text for name, text in headers.items()})
         response = client.getresponse()
         return Answer(response.status, {}, response.read())
-
-
-def put(client: Https, packet: Published) -> int:
-    return ask(client, "PUT", packet.path, packet.payload).status
 
 
 @pytest.mark.parametrize("name", ["nginx", "caddy"])
@@ -196,9 +185,8 @@ def test_the_configurations_of_the_manual(request, behind, name, tmp_path):
         events = watch.getresponse()
         assert events.readline().startswith(b"retry: ")
         # Each client has a limit of its own.
-        assert put(Https(port, mine), packet) == 204
-        assert put(Https(port, mine), sign("one too many")) == 429
-        assert put(Https(port, other), sign("of another client")) == 204
+        for address, each, status in ((mine, packet, 204), (mine, sign("b"), 429), (other, sign("c"), 204)):
+            assert ask(Https(port, address), "PUT", each.path, each.payload).status == status
         assert b"event: stored\n" in iter(events.readline, b"")
         assert ask(Https(port), "GET", packet.path).body == packet.payload
         query = dns.message.make_query(packet.name(), "TXT").to_wire()

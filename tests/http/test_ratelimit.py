@@ -1,10 +1,6 @@
 """Token buckets, and whose bucket a request draws from."""
 
-import asyncio
-from typing import Any, cast
-
 import pytest
-from aiohttp import web
 from hypothesis import given
 from hypothesis import strategies as st
 from multidict import CIMultiDict
@@ -57,72 +53,39 @@ def test_retry_after_is_whole_seconds_and_at_least_one():
     assert [retry_after(wait_s) for wait_s in (0.01, 1.0, 1.2, 59.5)] == ["1", "1", "2", "60"]
 
 
-@pytest.mark.parametrize(
-    ("address", "peer"),
-    [
-        ("192.0.2.7", "192.0.2.7"),
-        ("::ffff:192.0.2.7", "192.0.2.7"),
-        ("2001:db8:1:2:3:4:5:6", "2001:db8:1:2::/64"),
-        ("2001:db8:1:2::", "2001:db8:1:2::/64"),
-        ("fe80::1%eth0", "fe80::/64"),
-    ],
-)
-def test_a_v6_network_is_one_peer(address, peer):
-    assert peer_of(address) == peer
+def test_a_v6_network_is_one_peer():
+    assert peer_of("192.0.2.7") == peer_of("::ffff:192.0.2.7") == "192.0.2.7"
+    assert peer_of("2001:db8:1:2:3:4:5:6") == peer_of("2001:db8:1:2::") == "2001:db8:1:2::/64"
+    assert peer_of("fe80::1%eth0") == "fe80::/64"
 
 
-# --- proxies ----------------------------------------------------------------------------------
+PROXY, CLIENT = "10.0.0.1", "198.51.100.9"
+X, F = "X-Forwarded-For", "Forwarded"
+HOPS = [  # the other end of the connection, its headers, the client
+    ("192.0.2.1", [(X, CLIENT)], "192.0.2.1"),  # anyone can write that
+    ("192.0.2.1", [(F, f"for={CLIENT}")], "192.0.2.1"),
+    (PROXY, [], PROXY),
+    *((PROXY, [(X, hop)], CLIENT) for hop in (CLIENT, f"{CLIENT}:5000", f"::ffff:{CLIENT}")),
+    *((PROXY, [(X, f"1.1.1.1, {CLIENT}{more}")], CLIENT) for more in ("", ", 10.9.9.9")),
+    (PROXY, [(X, "1.1.1.1"), (X, CLIENT)], CLIENT),
+    (PROXY, [(X, f"{CLIENT}, nonsense")], PROXY),
+    (PROXY, [(X, f"{CLIENT}, nonsense, 10.2.2.2")], "10.2.2.2"),
+    (PROXY, [(X, "10.3.3.3, 10.2.2.2")], "10.3.3.3"),
+    (f"::ffff:{PROXY}", [(X, "2001:db8::5")], "2001:db8::5"),
+    ("2001:db8:ffff::1", [(F, 'For="[2001:db8:cafe::17]:4711"')], "2001:db8:cafe::17"),
+    (PROXY, [(F, f"for=1.1.1.1, proto=http; for={CLIENT};by={PROXY}")], CLIENT),
+    (PROXY, [(F, f"for={CLIENT};host=x, for=10.2.2.2")], CLIENT),
+    (PROXY, [(F, f'for="_a,b", for={CLIENT}')], CLIENT),
+    *((PROXY, [(F, f"for={CLIENT}, {last}")], PROXY) for last in ("for=unknown", "for=_hidden", "host=x")),
+    (PROXY, [(F, f"for={CLIENT}"), (X, "1.1.1.1")], CLIENT),
+    (PROXY, [(F, "")], PROXY),
+]
 
-TRUSTED = parse_networks(["10.0.0.0/8", "2001:db8:ffff::/48"], "trusted_proxies")
 
-
-def request(peer: str, *headers: tuple[str, str]) -> web.BaseRequest:
-    class Transport(asyncio.Transport):
-        def get_extra_info(self, name: str, default: Any = None) -> Any:
-            return (peer, 4_711) if name == "peername" else default
-
-    class Fake:
-        transport = Transport()
-
-    fake = Fake()
-    fake.headers = CIMultiDict(headers)  # type: ignore[attr-defined]
-    return cast(web.BaseRequest, fake)
-
-
-@pytest.mark.parametrize(
-    ("peer", "headers", "client"),
-    [
-        ("192.0.2.1", [], "192.0.2.1"),
-        ("192.0.2.1", [("X-Forwarded-For", "198.51.100.9")], "192.0.2.1"),  # anyone can write that
-        ("192.0.2.1", [("Forwarded", "for=198.51.100.9")], "192.0.2.1"),
-        ("10.0.0.1", [], "10.0.0.1"),
-        ("10.0.0.1", [("X-Forwarded-For", "198.51.100.9")], "198.51.100.9"),
-        ("10.0.0.1", [("X-Forwarded-For", "1.1.1.1, 198.51.100.9")], "198.51.100.9"),
-        ("10.0.0.1", [("X-Forwarded-For", "1.1.1.1, 198.51.100.9, 10.9.9.9")], "198.51.100.9"),
-        ("10.0.0.1", [("X-Forwarded-For", "1.1.1.1"), ("X-Forwarded-For", "198.51.100.9")], "198.51.100.9"),
-        ("10.0.0.1", [("X-Forwarded-For", "198.51.100.9, nonsense")], "10.0.0.1"),
-        ("10.0.0.1", [("X-Forwarded-For", "198.51.100.9, nonsense, 10.2.2.2")], "10.2.2.2"),
-        ("10.0.0.1", [("X-Forwarded-For", "10.3.3.3, 10.2.2.2")], "10.3.3.3"),
-        ("10.0.0.1", [("X-Forwarded-For", "198.51.100.9:5000")], "198.51.100.9"),
-        ("10.0.0.1", [("X-Forwarded-For", "::ffff:198.51.100.9")], "198.51.100.9"),
-        ("::ffff:10.0.0.1", [("X-Forwarded-For", "2001:db8::5")], "2001:db8::5"),
-        ("2001:db8:ffff::1", [("Forwarded", 'For="[2001:db8:cafe::17]:4711"')], "2001:db8:cafe::17"),
-        (
-            "10.0.0.1",
-            [("Forwarded", "for=1.1.1.1, proto=http; for=198.51.100.9;by=10.0.0.1")],
-            "198.51.100.9",
-        ),
-        ("10.0.0.1", [("Forwarded", "for=198.51.100.9;host=x, for=10.2.2.2")], "198.51.100.9"),
-        ("10.0.0.1", [("Forwarded", 'for="_a,b", for=198.51.100.9')], "198.51.100.9"),
-        ("10.0.0.1", [("Forwarded", "for=198.51.100.9, for=unknown")], "10.0.0.1"),
-        ("10.0.0.1", [("Forwarded", "for=198.51.100.9, for=_hidden")], "10.0.0.1"),
-        ("10.0.0.1", [("Forwarded", "for=198.51.100.9, host=x")], "10.0.0.1"),
-        ("10.0.0.1", [("Forwarded", "for=198.51.100.9"), ("X-Forwarded-For", "1.1.1.1")], "198.51.100.9"),
-        ("10.0.0.1", [("Forwarded", "")], "10.0.0.1"),
-    ],
-)
+@pytest.mark.parametrize(("peer", "headers", "client"), HOPS)
 def test_the_client_is_the_right_most_whom_no_proxy_of_ours_is(peer, headers, client):
-    assert ClientAddress(TRUSTED).of(request(peer, *headers)) == client
+    trusted = parse_networks(["10.0.0.0/8", "2001:db8:ffff::/48"], "trusted_proxies")
+    assert ClientAddress(trusted).behind(peer, CIMultiDict(headers)) == client
 
 
 def test_a_bad_network_is_named():
