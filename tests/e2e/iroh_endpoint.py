@@ -6,8 +6,6 @@
 It prints one JSON document a line. `js/iroh_endpoint.mjs` is the same with npm's package.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys
@@ -42,7 +40,6 @@ async def serve(key_file: str) -> None:
     bound = next(address for address in endpoint.bound_sockets() if address.startswith("127."))
     say(id=str(endpoint.id()), bound=bound)
     incoming = await endpoint.accept_next()
-    assert incoming is not None
     connection = await (await incoming.accept()).connect()
     stream = await connection.accept_bi()
     heard = await stream.recv().read_to_end(SIZE_LIMIT)
@@ -55,9 +52,7 @@ async def serve(key_file: str) -> None:
 
 async def connect(endpoint_id: str) -> None:
     endpoint = await iroh.Endpoint.bind(options())
-    address = iroh.EndpointAddr(
-        iroh.EndpointId.from_string(endpoint_id), None, []
-    )  # the id, and nothing else
+    address = iroh.EndpointAddr(iroh.EndpointId.from_string(endpoint_id), None, [])  # nothing but the id
     try:
         connection = await asyncio.wait_for(endpoint.connect(address, ALPN), CONNECT_S)
     except iroh.IrohError as error:
@@ -67,12 +62,8 @@ async def connect(endpoint_id: str) -> None:
         await stream.send().write_all(b"by id alone")
         await stream.send().finish()
         answer = await stream.recv().read_to_end(SIZE_LIMIT)
-        say(
-            id=str(endpoint.id()),
-            remote=str(connection.remote_id()),
-            answer=answer.decode(),
-            paths=[path.remote_addr for path in connection.paths()],
-        )
+        paths = [path.remote_addr for path in connection.paths()]
+        say(id=str(endpoint.id()), remote=str(connection.remote_id()), answer=answer.decode(), paths=paths)
         connection.close(0, b"done")
     await endpoint.close()
 

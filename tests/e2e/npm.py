@@ -1,7 +1,5 @@
 """Packages from npm that tests drive: installed once, kept in the user's cache."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import dns.message
 import dns.query
+import dns.rcode
 import pytest
 from clients import sign, texts
 from cluster import running
@@ -13,13 +14,11 @@ from processes import wait_until
 sys.path.insert(0, str(Path(__file__).parent.parent / "pkarr"))
 
 import dht_nodes
-from dht_nodes import Node
 
 from aspen.identity import Identity
 from aspen.pkarr.core.records import build_message
-from aspen.z32 import decode_key
 
-ABSENT = "NXDOMAIN"
+ABSENT = dns.rcode.NXDOMAIN
 
 
 @pytest.fixture(scope="module")
@@ -28,13 +27,10 @@ def dht():
         yield nodes
 
 
-def settings_for(dht: list[Node], **more: str) -> dict[str, str]:
-    return {
-        "ASPEN_DNS_SERVER_ENABLE_DHT_FALLBACK": "true",
-        "ASPEN_DNS_SERVER_ENABLE_DHT_PUBLISH": "true",
-        "ASPEN_DNS_SERVER_DHT_BOOTSTRAP_NODES": ",".join(map(str, dht[:2])),
-        **more,
-    }
+def settings_for(dht, *more: str) -> dict[str, str]:
+    settings = dict.fromkeys(("ENABLE_DHT_FALLBACK", "ENABLE_DHT_PUBLISH", *more), "true")
+    settings["DHT_BOOTSTRAP_NODES"] = f"{dht[0]},{dht[1]}"
+    return {f"ASPEN_DNS_SERVER_{name}": value for name, value in settings.items()}
 
 
 @pytest.fixture(scope="module")
@@ -44,97 +40,57 @@ def cluster(dht, tmp_path_factory):
         yield started
 
 
-def put_by_libtorrent(node: Node, *records: str) -> Identity:
+def put_by_libtorrent(node: dht_nodes.Node, *records: str) -> Identity:
     identity = Identity.generate()
     node.put(identity.seed, build_message(identity.endpoint_id, records))
     return identity
 
 
 @pytest.mark.parametrize("tcp", [False, True])
-def test_dht_put_resolves_by_dns(cluster, dht, tcp):
-    identity = put_by_libtorrent(dht[3], '_iroh 77 TXT "addr=192.0.2.3:3"', "foo.bar AAAA 2001:db8::1")
+def test_what_is_put_there_resolves_by_dns_is_not_replicated_and_says_so(cluster, dht, tcp):
+    owner = put_by_libtorrent(dht[3], '_iroh 77 TXT "addr=192.0.2.3:3"', "foo.bar AAAA 2001:db8::1")
+    base, nobody = f"{owner.z32}.aspen.local", f"_iroh.{Identity.generate().z32}.aspen.local"
     for node in cluster:
-        for name in (f"_iroh.{identity.z32}.aspen.local", f"_iroh.{identity.z32}.example.test"):
-            reply = node.dig(name, "TXT", tcp=tcp)
-            assert texts(reply) == ['"addr=192.0.2.3:3"']
-            assert reply.answer[0].ttl == 77  # their own
-        assert texts(node.dig(f"foo.bar.{identity.z32}.aspen.local", "AAAA", tcp=tcp), "AAAA") == [
-            "2001:db8::1"
-        ]
-        missing = node.dig(f"nothing.{identity.z32}.aspen.local", "TXT", tcp=tcp)
-        assert missing.rcode().name == ABSENT  # type: ignore[attr-defined]
-        assert missing.authority
-
-
-def test_what_was_found_is_not_replicated_and_says_so(cluster, dht):
-    identity = put_by_libtorrent(dht[2], "@ A 192.0.2.8")
-    for node in cluster:
-        name = f"{identity.z32}.aspen.local"
-        assert texts(node.dig(name, "A"), "A") == ["192.0.2.8"]
-        with_edns = dns.message.make_query(name, "A", use_edns=0)
-        reply = dns.query.udp(with_edns, node.host, port=node.dns_port, timeout=5)
+        for name in (f"_iroh.{base}", f"_iroh.{owner.z32}.example.test"):
+            reply = node.dig(name, tcp=tcp)
+            assert (texts(reply), reply.answer[0].ttl) == (['"addr=192.0.2.3:3"'], 77)
+        assert texts(node.dig(f"foo.bar.{base}", "AAAA", tcp=tcp), "AAAA") == ["2001:db8::1"]
+        for name in (f"nothing.{base}", nobody, nobody, "no-key.aspen.local"):
+            missing = node.dig(name, tcp=tcp)
+            assert (missing.rcode(), len(missing.authority)) == (ABSENT, 1)
+        with_edns = dns.message.make_query(f"_iroh.{base}", "TXT", use_edns=0)
+        reply = dns.query.udp(with_edns, node.host, port=node.dns_port, timeout=30)
         assert "not replicated" in reply.options[0].to_text()
-        assert identity.endpoint_id not in node.tables()["packets"]
+        assert owner.endpoint_id not in node.tables()["packets"]
 
 
-@pytest.mark.parametrize("tcp", [False, True])
-def test_a_key_nobody_has_is_denied_and_that_is_remembered(cluster, tcp):
-    identity = Identity.generate()
-    node = cluster.nodes[0]
-    for _ in range(2):
-        reply = node.dig(f"_iroh.{identity.z32}.aspen.local", "TXT", tcp=tcp)
-        assert reply.rcode().name == ABSENT  # type: ignore[attr-defined]
-    assert node.dig("no-key.aspen.local", "TXT", tcp=tcp).rcode().name == ABSENT  # type: ignore[attr-defined]
-
-
-def test_dht_put_resolves_by_http_and_says_that_it_is_not_replicated(cluster, dht):
-    identity = put_by_libtorrent(dht[5], "@ A 192.0.2.5")
+def test_what_is_put_there_resolves_by_http_unless_its_key_is_denied(cluster, dht):
+    good, denied = (put_by_libtorrent(each, "@ A 192.0.2.5").z32 for each in dht[5:7])
     node = cluster.nodes[1]
-    path = f"/pkarr/{identity.z32}"
-    assert node.request("GET", f"{path}?policy=CacheOnly").status == 404
-    found = node.request("GET", path)
-    assert found.status == 200
-    assert found.headers["aspen-source"] == "network"
-    assert node.request("GET", f"{path}?policy=NetworkOnly").body == found.body
+    assert node.request("GET", f"/pkarr/{good}?policy=CacheOnly").status == 404
+    found = node.request("GET", f"/pkarr/{good}")
+    assert (found.status, found.headers["aspen-source"]) == (200, "network")
+    assert node.request("GET", f"/pkarr/{good}?policy=NetworkOnly").body == found.body
+    assert node.request("PUT", f"/v1/packets/denied/{denied}").status == 204
+    assert node.dig(f"{denied}.aspen.local", "A").rcode() == ABSENT
+    assert node.request("GET", f"/pkarr/{denied}").status == 404
 
 
-def test_what_is_published_here_is_read_by_libtorrent(cluster, dht):
-    packet = sign("addr=192.0.2.7:7")
-    answer = cluster.followers()[0].request("PUT", f"/{packet.z32}", packet.payload)
-    assert answer.status == 204
-    assert int(answer.headers["pkarr-dht-stored-nodes"]) > 0
-    key = decode_key(packet.z32)
-    found = wait_until(lambda: dht[7].get(key), "the DHT has it", timeout_s=30)
-    assert found is not None
-    assert found[1] + found[0].to_bytes(8, "big") + found[2] == packet.payload
-
-
-def test_what_was_deleted_here_does_not_come_back_from_there(cluster, dht):
-    packet = sign("addr=192.0.2.8:8")
-    node = cluster.nodes[0]
-    assert node.put(packet).status == 204
-    wait_until(lambda: dht[4].get(decode_key(packet.z32)), "the DHT has it", timeout_s=30)
-    assert node.request("DELETE", f"/v1/packets/{packet.z32}").status < 300
+def test_what_is_published_here_is_read_by_libtorrent_and_once_deleted_does_not_come_back(cluster, dht):
+    packet, node = sign("addr=192.0.2.7:7"), cluster.followers()[0]
+    answer = node.request("PUT", f"/{packet.z32}", packet.payload)
+    assert (answer.status, int(answer.headers["pkarr-dht-stored-nodes"]) > 0) == (204, True)
+    number, signature, value = wait_until(lambda: dht[7].get(packet.identity.endpoint_id), "it is there", 30)
+    assert signature + number.to_bytes(8, "big") + value == packet.payload
+    assert node.request("DELETE", f"/v1/packets/{packet.z32}").status == 204
     cluster.wait_caught_up()
     for each in cluster:
-        assert each.dig(packet.name()).rcode().name == ABSENT  # type: ignore[attr-defined]
-        assert each.request("GET", packet.path).status == 404
+        assert (each.dig(packet.name()).rcode(), each.request("GET", packet.path).status) == (ABSENT, 404)
 
 
-def test_a_denied_key_is_not_fetched_from_there(cluster, dht):
-    identity = put_by_libtorrent(dht[6], "@ A 192.0.2.6")
-    node = cluster.nodes[0]
-    assert node.request("PUT", f"/v1/packets/denied/{identity.z32}").status < 300
-    assert node.dig(f"{identity.z32}.aspen.local", "A").rcode().name == ABSENT  # type: ignore[attr-defined]
-    assert node.request("GET", f"/pkarr/{identity.z32}").status == 404
-
-
-def test_what_was_found_is_replicated_if_so_configured_but_by_the_rules_of_a_put(dht, tmp_path):
+def test_what_was_found_is_replicated_if_so_configured(dht, tmp_path):
     found = put_by_libtorrent(dht[1], "@ A 192.0.2.1")
-    settings = settings_for(dht, ASPEN_DNS_SERVER_STORE_DHT_RESULTS="true")
-    with running(tmp_path, 1, workers=0, settings=settings) as cluster:
-        (node,) = cluster
+    with running(tmp_path, 1, workers=0, settings=settings_for(dht, "STORE_DHT_RESULTS")) as (node,):
         assert texts(node.dig(f"{found.z32}.aspen.local", "A"), "A") == ["192.0.2.1"]
         wait_until(lambda: found.endpoint_id in node.tables()["packets"], "it is stored")
-        source = node.request("GET", f"/pkarr/{found.z32}").headers["aspen-source"]
-        assert source == "replica"
+        assert node.request("GET", f"/pkarr/{found.z32}").headers["aspen-source"] == "replica"

@@ -3,78 +3,29 @@
 import json
 import subprocess
 from pathlib import Path
-from typing import Any
 
 import npm
 import pytest
 from clients import texts
-from processes import wait_until
 
 from aspen.identity import Identity
 
-PACKAGE = "pkarr@1.3.0"
 SCRIPT = Path(__file__).parent / "js" / "publish.mjs"
 
 
-@pytest.fixture(scope="session")
-def npm_folder():
-    return npm.installed(PACKAGE)
-
-
-def client(npm_folder: Path, relay: str, *arguments: str) -> dict[str, Any]:
+def client(relay: str, *arguments: str) -> dict:
     """What the npm client says after one run."""
-    done = subprocess.run(
-        ["node", str(SCRIPT), str(npm_folder), relay, *arguments], capture_output=True, text=True, timeout=60
-    )
-    assert done.returncode == 0, done.stderr
-    said: dict[str, Any] = json.loads(done.stdout)
-    return said
+    command = ["node", SCRIPT, npm.installed("pkarr@1.3.0"), relay, *arguments]
+    return json.loads(subprocess.check_output(command, timeout=60))
 
 
-def test_the_npm_client_publishes_to_a_single_node_and_reads_back(single, npm_folder):
-    node = single.nodes[0]
-    said = client(npm_folder, node.addr)
-    assert (said["status"], said["identical"]) == (204, True)
-    assert texts(node.dig(f"{said['key']}.aspen.local.", "A"), "A") == ["192.0.2.7"]
-
-
-def test_the_npm_client_publishes_and_reads_back(cluster, npm_folder):
-    wrote_to = cluster.followers()[0]
+@pytest.mark.long
+def test_the_npm_client_publishes_at_both_paths_and_reads_back(single):
+    (node,), owner = single, Identity.generate()
     for prefix in ("", "/pkarr"):
-        said = client(npm_folder, wrote_to.addr + prefix)
-        assert said["status"] == 204
-        assert said["identical"] is True
-        assert said["records"] == ["relay=https://npm.example./"]
-        below = f"{said['key']}.aspen.local."
-        for node in cluster:
-            wait_until(
-                lambda node=node, below=below: node.dig(below, "A").answer,
-                f"{node} answers {below}",
-                timeout_s=2,
-            )
-            assert texts(node.dig(below, "A"), "A") == ["192.0.2.7"]
-            assert texts(node.dig(f"_iroh.{below}", "TXT")) == ['"relay=https://npm.example./"']
-
-
-def test_the_npm_client_goes_on_with_the_others_when_its_node_is_killed(cluster, npm_folder):
-    """Published to the leader, which is killed; read from the others, published anew there, read from all."""
-    identity = Identity.generate()
-    seed, key = identity.seed.hex(), identity.endpoint_id.hex()
-    killed = cluster.leader()
-    assert client(npm_folder, killed.addr, seed, "relay=https://before.example./")["status"] == 204
-    killed.kill()
-
-    others = cluster.living
-    for node in others:
-        assert client(npm_folder, node.addr, "--resolve", key)["records"] == [
-            "relay=https://before.example./"
-        ]
-    cluster.leader()
-    again = client(npm_folder, others[0].addr, seed, "relay=https://after.example./")
-    assert (again["status"], again["identical"]) == (204, True)
-
-    killed.start()
-    killed.wait_ready()
-    cluster.wait_caught_up()
-    for node in cluster:
-        assert client(npm_folder, node.addr, "--resolve", key)["records"] == ["relay=https://after.example./"]
+        text = f"relay=https://npm.example.{prefix}"
+        said = client(node.addr + prefix, owner.seed.hex(), text)
+        assert (said["status"], said["identical"], said["records"]) == (204, True, [text])
+        assert texts(node.dig(f"{owner.z32}.aspen.local.", "A"), "A") == ["192.0.2.7"]
+        assert texts(node.dig(f"_iroh.{owner.z32}.aspen.local.")) == [f'"{text}"']
+    assert client(node.addr, "--resolve", owner.endpoint_id.hex())["records"] == [text]

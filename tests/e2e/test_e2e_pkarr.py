@@ -1,96 +1,57 @@
 """The relay of real nodes: what iroh's server promises, unpublishing, expiring, watching through kills."""
 
-import http.client
 import json
 import threading
 import time
-from http.client import HTTPException
+from contextlib import closing, suppress
+from http.client import HTTPConnection, HTTPException
+from itertools import cycle
 
 import dns.flags
-import dns.message
-import dns.rcode
-import dns.rrset
 import pytest
 from clients import HOST, Published, now_us, sign, texts
-from cluster import NodeProcess, running
+from cluster import Cluster, NodeProcess, running
+from dns.rcode import NOERROR, NXDOMAIN
 from processes import wait_until
 
 from aspen.identity import Identity
 from aspen.pkarr.core.packet import SignedPacket
-from aspen.pkarr.core.records import build_message
-
-# --- what iroh-dns-server's own tests check ---------------------------------------------------
+from aspen.pkarr.core.records import EndpointInfo, build_message
 
 
-def resolved(node: NodeProcess, name: str, rtype: str) -> list[str]:
-    """The data of the records of that name and type, in the order in which they came."""
-    answer = node.dig(name, rtype)
-    assert answer.flags & dns.flags.AA
-    return [
-        item.to_text() for rrset in answer.answer if rrset.name.to_text() == name.lower() for item in rrset
-    ]
-
-
-@pytest.fixture(scope="module")
-def origins(tmp_path_factory):
-    """A node whose origins are the root and a name below it."""
-    settings = {"ASPEN_DNS_SERVER_ORIGINS": ".,dns.example"}
-    with running(tmp_path_factory.mktemp("origins"), 1, settings=settings) as cluster:
-        yield cluster  # type: ignore[misc]  # a fixture is its generator
-
-
-@pytest.mark.parametrize("origin", ["", "dns.example."])
-def test_every_shape_of_packet_resolves_under_every_origin(origins, origin):
-    node = origins.node(1)
-    identity = Identity.generate()
-    records = [
-        '@ TXT "hi0"',
-        '_hello TXT "hi1"',
-        '_hello.world TXT "hi2"',
-        '_multiple TXT "hi4"',
-        '_multiple TXT "hi3"',
-        "@ A 127.0.0.1",
-        "foo.bar.baz AAAA ::1",
-    ]
-    # Not by dnspython, which shuffles the records of a set.
-    message = build_message(identity.endpoint_id, records)
-    packet = Published(identity, SignedPacket.sign(identity, message, now_us()).payload, ())
-    assert node.put(packet).status == 204
-    base = f"{packet.z32}.{origin}"
-    assert resolved(node, base, "TXT") == ['"hi0"']
-    assert resolved(node, f"_hello.{base}", "TXT") == ['"hi1"']
-    assert resolved(node, f"_hello.world.{base}", "TXT") == ['"hi2"']
-    assert resolved(node, f"_multiple.{base}", "TXT") == ['"hi4"', '"hi3"']  # as they were signed
-    assert resolved(node, base, "A") == ["127.0.0.1"]
-    assert resolved(node, f"foo.bar.baz.{base}", "AAAA") == ["::1"]
-    assert node.dig(f"bar.baz.{base}", "AAAA").rcode() == dns.rcode.NOERROR  # it exists, empty
-    assert node.dig(f"nothing.{base}", "AAAA").rcode() == dns.rcode.NXDOMAIN
-
-
-# --- unpublishing -----------------------------------------------------------------------------
-
-
-def unpublication(identity: Identity) -> Published:
-    """A packet without answers."""
-    message = dns.message.Message(id=0)
-    message.flags = dns.flags.Flag(dns.flags.QR | dns.flags.AA)
-    return Published(identity, SignedPacket.sign(identity, message.to_wire(), now_us()).payload, ())
+def published(owner: Identity, *records: str) -> Published:
+    """Not by dnspython, which shuffles the records of a set."""
+    message = build_message(owner.endpoint_id, records)
+    return Published(owner, SignedPacket.sign(owner, message, now_us()).payload, ())
 
 
 def gone(node: NodeProcess, packet: Published) -> bool:
     """From the relay and from DNS."""
-    return (
-        node.request("GET", packet.path).status == 404
-        and node.dig(packet.name()).rcode() == dns.rcode.NXDOMAIN
-    )
+    return node.request("GET", packet.path).status == 404 and node.dig(packet.name()).rcode() == NXDOMAIN
+
+
+def test_every_shape_of_packet_resolves_under_every_origin(tmp_path):
+    """What iroh-dns-server's own tests check."""
+    sets = [("", "TXT", '"hi0"'), ("_hello.", "TXT", '"hi1"'), ("_hello.world.", "TXT", '"hi2"')]
+    sets += [("_multiple.", "TXT", '"hi4"', '"hi3"'), ("", "A", "127.0.0.1"), ("foo.bar.baz.", "AAAA", "::1")]
+    records = [f"{name[:-1] or '@'} {rtype} {each}" for name, rtype, *data in sets for each in data]
+    packet = published(Identity.generate(), *records)
+    with running(tmp_path, 1, settings={"ASPEN_DNS_SERVER_ORIGINS": ".,dns.example"}) as (node,):
+        assert node.put(packet).status == 204
+        for base in (f"{packet.z32}.", f"{packet.z32}.dns.example."):
+            for name, rtype, *data in sets:
+                reply = node.dig(name + base, rtype)
+                assert reply.flags & dns.flags.AA
+                (rrset,) = reply.answer
+                assert (str(rrset.name), [*map(str, rrset)]) == (name + base, data)  # as they were signed
+            assert node.dig(f"bar.baz.{base}", "AAAA").rcode() == NOERROR  # it exists, empty
+            assert node.dig(f"nothing.{base}", "AAAA").rcode() == NXDOMAIN
 
 
 def test_what_was_unpublished_or_deleted_is_gone_everywhere_and_does_not_return(cluster):
-    one, two, three = cluster
-    identity = Identity.generate()
+    (one, two, three), identity = cluster, Identity.generate()
     first = sign("first", identity=identity)
-    assert one.put(first).status == 204
-    assert two.put(unpublication(identity)).status == 204
+    assert (one.put(first).status, two.put(published(identity)).status) == (204, 204)
     for node in cluster:
         wait_until(lambda node=node: gone(node, first), f"{node} has it unpublished")
         answer = node.put(first)
@@ -107,155 +68,126 @@ def test_what_was_unpublished_or_deleted_is_gone_everywhere_and_does_not_return(
     cluster.wait_same_state()
 
 
-# --- retention --------------------------------------------------------------------------------
+class Watcher(threading.Thread):
+    """Follows a stream of events: whenever it breaks, it goes on at the next node with the last id it saw."""
 
-RETENTION_S = 2
-SHORT = {"ASPEN_PKARR_RETENTION_SECS": str(RETENTION_S), "ASPEN_PKARR_TOMBSTONE_SECS": "3"}
+    def __init__(self, nodes: list[NodeProcess], path: str) -> None:
+        super().__init__(daemon=True)
+        self.nodes, self.path = nodes, path
+        self.ids: list[int] = []
+        self.events: list[dict] = []
+        self.statuses: list[int] = []
+        self.stopping = False
+        self.start()
+
+    def run(self) -> None:
+        nodes = cycle(self.nodes)
+        while not self.stopping:
+            connection = HTTPConnection(HOST, next(nodes).http_port, timeout=2)
+            last = {"Last-Event-ID": self.ids[-1]} if self.ids else {}
+            with closing(connection), suppress(OSError, HTTPException):
+                connection.request("GET", self.path, headers=last)
+                with connection.getresponse() as response:
+                    self._read(response)
+            time.sleep(0.05)
+
+    def _read(self, response) -> None:
+        self.statuses.append(response.status)
+        fields = {}
+        while (line := response.readline()) and not self.stopping:
+            name, _, fields[name] = line.decode().rstrip("\n").partition(": ")
+            if not name and "data" in fields:
+                self.ids.append(int(fields["id"]))
+                if fields["event"] != "progress":
+                    self.events.append(json.loads(fields["data"]) | {"kind": fields["event"]})
+            fields = fields if name else {}
+
+    def heard(self, kind: str, key: str) -> list[int | None]:
+        """Timestamps."""
+        return [
+            each.get("timestamp_us") for each in self.events if each["kind"] == kind and key in each["keys"]
+        ]
+
+    def stop(self) -> None:
+        self.stopping = True
+        self.join(30)
+        assert (set(self.statuses), self.ids) == ({200}, sorted(self.ids))
+        told = [each["index"] for each in self.events]
+        assert told == sorted(set(told))  # none twice, in order
 
 
+@pytest.mark.long
 def test_packets_expire_after_they_were_last_seen_and_tombstones_after_that(tmp_path):
-    with running(tmp_path, 1, settings=SHORT) as cluster:
-        node = cluster.node(1)
-        watcher = Watcher(cluster.nodes, "/v1/packets/watch/all?from=0")
+    settings = {"ASPEN_PKARR_RETENTION_SECS": "3", "ASPEN_PKARR_TOMBSTONE_SECS": "4"}
+    with running(tmp_path, 1, settings=settings) as (node,):
+        watcher = Watcher([node], "/v1/packets/watch/all?from=0")
         kept, left, deleted = sign("kept"), sign("left"), sign("deleted")
-        for packet in (kept, left, deleted):
-            assert node.put(packet).status == 204
+        assert [node.put(packet).status for packet in (kept, left, deleted)] == [204] * 3
         assert node.request("DELETE", f"/v1/packets/{deleted.z32}").status == 204
-        until = time.monotonic() + RETENTION_S * 1.5
-        while time.monotonic() < until:  # it is published over and over, the very same
-            assert node.put(kept).status == 204
-            time.sleep(0.1)
-        assert node.resolves(kept)
-        assert gone(node, left)
-        wait_until(
-            lambda: ("expired", (left.z32,)) in watcher.seen(), "the expired packet is removed, and told of"
-        )
-        assert node.request("GET", f"/v1/packets/{left.z32}").status == 404
-        wait_until(
-            lambda: node.request("GET", f"/v1/packets/{deleted.z32}").status == 404, "the tombstone goes too"
-        )
-        assert not any(kind == "expired" and deleted.z32 in keys for kind, keys in watcher.seen())
-        wait_until(lambda: gone(node, kept), "nobody publishes it any more")
-        assert node.put(left).status == 204  # as a relay that has forgotten it
-        assert node.resolves(left)
+
+        def removed(packet: Published) -> bool:
+            assert node.put(kept).status == 204  # over and over, the very same
+            return node.request("GET", f"/v1/packets/{packet.z32}").status == 404
+
+        wait_until(lambda: removed(left) and watcher.heard("expired", left.z32), "it expires", 30)
+        assert (node.resolves(kept), gone(node, left)) == (True, True)
+        wait_until(lambda: removed(deleted), "the tombstone goes too", 30)
+        assert watcher.heard("expired", kept.z32) == watcher.heard("expired", deleted.z32) == []
+        assert (node.put(left).status, node.resolves(left)) == (204, True)  # as a relay that has forgotten it
         watcher.stop()
 
 
-# --- watching ---------------------------------------------------------------------------------
-
-
-class Watcher:
-    """Follows a stream of events in a thread, from node to node: whenever it breaks, it goes on at the
-    next one with the last id it saw."""
-
-    def __init__(self, nodes: list[NodeProcess], path: str) -> None:
-        self.events: list[tuple[int, str, dict[str, object]]] = []
-        self.connections = 0
-        self.problem: str | None = None
-        self._nodes = nodes
-        self._path = path
-        self._last: int | None = None
-        self._stopping = False
-        self._thread = threading.Thread(target=self._follow, daemon=True)
-        self._thread.start()
-
-    def _follow(self) -> None:
-        turn = 0
-        while not self._stopping and self.problem is None:
-            node = self._nodes[turn % len(self._nodes)]
-            turn += 1
-            try:
-                self._read(node)
-            except (OSError, HTTPException):
-                time.sleep(0.05)
-
-    def _read(self, node: NodeProcess) -> None:
-        connection = http.client.HTTPConnection(HOST, node.http_port, timeout=2)
-        try:
-            headers = {} if self._last is None else {"Last-Event-ID": str(self._last)}
-            connection.request("GET", self._path, headers=headers)
-            response = connection.getresponse()
-            if response.status != 200:
-                self.problem = f"{node} answered {response.status}: {response.read()!r}"
-                return
-            self.connections += 1
-            fields: dict[str, str] = {}
-            while (line := response.readline()) and not self._stopping:
-                name, _, value = line.decode().rstrip("\n").partition(": ")
-                if name:
-                    fields[name] = value
-                elif "data" in fields:
-                    self._take(fields)
-                    fields = {}
-                else:
-                    fields = {}
-        finally:
-            connection.close()
-
-    def _take(self, fields: dict[str, str]) -> None:
-        index = int(fields["id"])
-        if self._last is not None and index < self._last:
-            self.problem = f"went back from {self._last} to {index}"
-        self._last = index
-        if fields["event"] != "progress":
-            self.events.append((index, fields["event"], json.loads(fields["data"])))
-
-    def seen(self) -> set[tuple[str, tuple[str, ...]]]:
-        return {(kind, tuple(data["keys"])) for _, kind, data in self.events}  # type: ignore[arg-type]
-
-    def timestamps(self) -> list[int]:
-        return [int(data["timestamp_us"]) for _, kind, data in self.events if kind == "stored"]  # type: ignore[call-overload]
-
-    def stop(self) -> None:
-        self._stopping = True
-        self._thread.join(5)
-
-
+@pytest.mark.long
 def test_a_watcher_misses_nothing_and_hears_nothing_twice_while_nodes_are_killed(cluster):
     mine, other = Identity.generate(), Identity.generate()
     start = cluster.wait_caught_up() + 1
-    one = Watcher(cluster.nodes, f"/v1/packets/watch?key={mine.z32}&from={start}")
-    every = Watcher(cluster.nodes[::-1], f"/v1/packets/watch/all?from={start}")
-    acknowledged: list[int] = []
-    attempted: set[int] = set()
-    for round_number in range(3):
-        for number in range(15):
-            packet = sign(f"{round_number}.{number}", identity=mine)
-            timestamp_us = int.from_bytes(packet.payload[64:72], "big")
-            attempted.add(timestamp_us)
-            try:
-                if cluster.living[number % len(cluster.living)].put(packet).status == 204:
-                    acknowledged.append(timestamp_us)
-                cluster.living[0].put(sign("noise", identity=other))
-            except (OSError, HTTPException):
-                pass  # the outcome is unknown
-            if number == 5 and round_number < 2:
-                victim = cluster.leader() if round_number == 0 else cluster.living[0]
-                victim.kill()
-                for node in cluster:
-                    if not node.alive:
-                        time.sleep(0.3)  # the others go on without it
-                        node.start()
-                        node.wait_ready()
+    nodes = [cluster.leader(), *cluster.followers()]
+    one = Watcher(nodes, f"/v1/packets/watch?key={mine.z32}&from={start}")
+    every = Watcher(nodes[::-1], f"/v1/packets/watch/all?from={start}")
+    wait_until(lambda: one.ids and every.ids, "both watch", 30)
+    statuses: dict[int, int | None] = {}
+    for number in range(45):
+        packet = sign(str(number), identity=mine)
+        timestamp_us = int.from_bytes(packet.payload[64:72], "big")
+        statuses[timestamp_us] = None
+        with suppress(OSError, HTTPException):  # the outcome is unknown
+            statuses[timestamp_us] = nodes[number % 3].put(packet).status
+            nodes[0].put(sign("noise", identity=other))
+        if number in (5, 20):
+            nodes[number == 20].kill()
+            cluster.leader()  # the others go on without it
+            cluster.restore()
+    acknowledged = [timestamp_us for timestamp_us, status in statuses.items() if status == 204]
     assert len(acknowledged) > 20
     for watcher in (one, every):
-        wait_until(
-            lambda watcher=watcher: (
-                (watcher.timestamps() or [0])[-1] >= acknowledged[-1] or watcher.problem is not None
-            ),
-            "the watcher heard the last",
-        )
+        wait_until(lambda w=watcher: acknowledged[-1] in w.heard("stored", mine.z32), "it heard the last", 30)
         watcher.stop()
-        assert watcher.problem is None
-        told = [index for index, _, _ in watcher.events]
-        assert told == sorted(set(told))  # none twice, in order
-    heard = one.timestamps()
-    assert set(acknowledged) <= set(heard) <= attempted  # none lost, none made up
-    assert one.connections > 1
-    assert all(data["keys"] == [mine.z32] for _, _, data in one.events)
-    assert [
-        t
-        for (_, _, data), t in zip(every.events, every.timestamps(), strict=True)
-        if data["keys"] == [mine.z32]
-    ] == heard
-    assert texts(cluster.node(1).dig(f"_iroh.{mine.z32}.aspen.local."))
+    heard = one.heard("stored", mine.z32)
+    assert set(acknowledged) <= set(heard) <= statuses.keys()  # none lost, none made up
+    assert (every.heard("stored", mine.z32), len(one.events)) == (heard, len(heard))
+    assert len(one.statuses) > 1
+    assert texts(cluster.node(1).dig(packet.name()))
+
+
+def test_nodes_that_know_only_ids_find_each_other_by_a_relay_once_it_is_back(single, tmp_path):
+    (relay,) = single
+    iroh = {"ENABLE_PKARR": "true", "ENABLE_PKARR_DHT": "false", "PKARR_REPUBLISH_DELAY_SECS": "1"}
+    iroh["PKARR_RELAY_URL"] = f"{relay.addr}/pkarr"
+    strangers = Cluster(tmp_path, 2, workers=0, settings={f"ASPEN_IROH_{name}": iroh[name] for name in iroh})
+    for node in strangers:
+        node.peers = [peer.rpartition("@")[0] for peer in node.peers]
+    relay.kill()
+    try:
+        strangers.node(1).start()
+        wait_until(lambda: "not published" in strangers.node(1).log(), "the relay is missed", 30)
+        single.restore()
+        assert strangers.node(1).alive
+        strangers.restore()
+        for node in strangers:
+            key = node.identity.z32
+            wait_until(lambda key=key: relay.request("GET", f"/{key}").status == 200, "it is published", 30)
+            packet = SignedPacket.parse(node.identity.endpoint_id, relay.request("GET", f"/{key}").body)
+            assert EndpointInfo.of_packet(packet) == EndpointInfo(((node.host, node.quic_port),))
+            assert texts(relay.dig(f"_iroh.{key}.aspen.local")) == [f'"addr={node.host}:{node.quic_port}"']
+    finally:
+        strangers.end()

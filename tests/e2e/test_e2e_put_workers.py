@@ -5,57 +5,39 @@ import signal
 
 import pytest
 from clients import Published, sign
-from cluster import NodeProcess
 from load import missing_at, put_all
 from processes import put_workers, session_members, wait_until
 
-pytestmark = pytest.mark.skipif(
-    not hasattr(os, "sched_getaffinity") or len(os.sched_getaffinity(0)) < 2,
-    reason="the workers need a second processor",
-)
-BURST = 300
+PROCESSORS = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else 1
 
 
-def some(count: int = BURST) -> list[Published]:
-    return [sign(f"number={number}") for number in range(count)]
+def burst() -> list[Published]:
+    return [sign(f"number={number}") for number in range(300)]
 
 
-async def started_by_load(node: NodeProcess) -> tuple[set[int], list[Published]]:
-    """The workers that a load has started, and the packets acknowledged meanwhile."""
-    acknowledged = []
-    while not (pids := put_workers(node.pid)):
-        acknowledged += (await put_all(some(), [node])).acknowledged
-    return pids, acknowledged
+@pytest.mark.long
+@pytest.mark.skipif(PROCESSORS < 2, reason="the workers need a second processor")
+async def test_killed_workers_are_replaced_and_a_node_that_stops_under_load_loses_nothing(single):
+    (node,), acknowledged = single, []
 
-
-async def test_killed_workers_lose_nothing_and_are_replaced(single):
-    (node,) = single
-    assert not put_workers(node.pid)
-    pids, acknowledged = await started_by_load(node)
-    # They take connections once they have started.
-    wait_until(lambda: "put_workers_ready" in node.log(), "a worker is ready", timeout_s=30)
+    async def started_by_load(before: int) -> set[int]:
+        while not (pids := put_workers(node.pid)):
+            acknowledged.extend((await put_all(burst(), [node])).acknowledged)
+        wait_until(lambda: node.log().count("put_workers_ready") > before, "a worker is ready", 30)
+        return pids
 
     def kill() -> None:
-        for pid in pids:
+        for pid in killed:
             os.kill(pid, signal.SIGKILL)
 
-    outcome = await put_all(some(), [node], kill_after=100, kill=kill)
+    assert not put_workers(node.pid)
+    killed = await started_by_load(0)
+    ready = node.log().count("put_workers_ready")
+    outcome = await put_all(burst(), [node], kill_after=100, kill=kill)
     assert not outcome.refused
-    acknowledged += outcome.acknowledged
-    others, more = await started_by_load(node)
-    assert not others & pids
-    assert not await missing_at(node, acknowledged + more)
-
-
-async def test_a_node_that_stops_under_load_keeps_what_it_acknowledged(single):
-    (node,) = single
-    session = node.pid
-    _, acknowledged = await started_by_load(node)
-    wait_until(lambda: "put_workers_ready" in node.log(), "a worker is ready", timeout_s=30)
-    process = node.process
-    assert process is not None
-    outcome = await put_all(some(), [node], kill_after=100, kill=process.terminate)
-    assert process.wait(30) == 0
-    wait_until(lambda: not session_members(session), "all of the node's processes have ended", timeout_s=30)
+    assert not await started_by_load(ready) & killed
+    last = await put_all(burst(), [node], kill_after=100, kill=node.process.terminate)
+    assert node.process.wait(30) == 0
+    wait_until(lambda: not session_members(node.pid), "all of the node's processes have ended", 30)
     single.restore()
-    assert not await missing_at(node, acknowledged + outcome.acknowledged)
+    assert not await missing_at(node, acknowledged + outcome.acknowledged + last.acknowledged)
