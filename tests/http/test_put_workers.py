@@ -73,8 +73,7 @@ def connections(node) -> tuple[int, int]:
 async def test_answers_are_the_same_octet_for_octet(begin, cluster):
     async def answers(others: int | None) -> list[bytes]:
         cluster.packets.clear()
-        node = await begin(others)
-        line, found = await sent(node), []
+        line, found = await sent(node := await begin(others)), []
         requests = [USUAL, put(PAYLOAD, f"/{ALICE.z32}"), *map(put, (later(-1), b"garbage", PAYLOAD[:-1]))]
         failures = [None] * 5 + [NoLeader("no leader is known"), RuntimeError("a bug")]
         for request, cluster.failure in zip([*requests, BOBS, BOBS], failures, strict=True):
@@ -236,14 +235,17 @@ async def test_a_client_that_has_gone_before_it_is_accepted_harms_no_other(begin
     await admitted(node)
 
 
-async def test_a_client_that_has_gone_when_it_comes_back_is_not_counted_any_more(begin, monkeypatch):
+@pytest.mark.parametrize("last", [get(PATH), BOBS], ids=["when it comes back", "before its answer"])
+async def test_a_client_that_has_gone_is_not_counted_any_more(begin, cluster, monkeypatch, last):
     from_afar(monkeypatch)
-    node = await begin(connections=1, connections_per_client=1)
-    line = await sent(node)
+    line = await sent(node := await begin(connections=1, connections_per_client=1))
     assert await statuses(line, USUAL) == [204]
+    cluster.held = asyncio.Event()
     line.writer.get_extra_info("socket").setsockopt(*NO_ORDERLY_END)
-    await line.send(get(PATH))
+    await line.send(last)
+    await within(30, lambda: len(cluster.commands) == 1 + (last == BOBS))
     await line.close()
+    cluster.held.set()
     await admitted(node)
 
 

@@ -6,7 +6,6 @@ import pytest
 from http_fakes import NODE_MS, Client, within
 from relay_world import amend
 from signed_packets import ALICE, BAD_PAYLOADS, BOB, KEY, MESSAGE, NOW_US, PATH, PAYLOAD, later, signed
-from signed_packets import PACKET as PACKET
 
 from aspen.errors import LevelTooLow, NoLeader, OutcomeUnknown, Overloaded, StorageError
 from aspen.limits import PKARR_FUTURE_MS, PKARR_RENEW_PART, PKARR_RETENTION_MS
