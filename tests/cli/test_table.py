@@ -19,7 +19,6 @@ CELLS = st.sampled_from(("", "a", "bb ccc", *LONG, "日本語のテキスト", "
 
 
 @example(title=None, rows=[("",) * len(COLUMNS)], width=10, encoding="utf-8", is_terminal=True)
-@example(title=None, rows=[("", "", "", LONG[0])], width=10, encoding="utf-8", is_terminal=True)
 @settings(max_examples=300)
 @given(
     title=st.sampled_from((None, "a title")),
@@ -41,6 +40,14 @@ def test_the_look_is_that_of_rich(title, rows, width, encoding, is_terminal):
         patched.setattr("sys.stdout", written := output())
         print_table(title, COLUMNS, rows)
     assert written.getvalue() == expected.getvalue()
+
+
+def test_a_column_without_room_is_left_empty(monkeypatch, capsys):
+    monkeypatch.setenv("COLUMNS", "10")
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    print_table(None, COLUMNS, [("", "", "", "x" * 30)])
+    assert capsys.readouterr().out.count("x") == 30
 
 
 def test_rich_is_not_asked_for_each_row(monkeypatch, capsys):

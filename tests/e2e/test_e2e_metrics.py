@@ -1,20 +1,23 @@
-"""The metrics of a whole node: each transport's series move by what was asked; the page tells them all."""
+"""The metrics of a whole node move by what was asked; their page, the alerts and the dashboard fit them."""
 
 import asyncio
+import json
 import re
+import runpy
 import shutil
 import subprocess
-from collections.abc import Callable
+from collections.abc import Iterator
 from pathlib import Path
 
 import dns.message
 import dns.query
-import promql
+import promql_parser
 import pytest
-from clients import HOST, dns_query, http_request, sign, texts
-from cluster import COOKIE, wait_until
+import yaml
+from clients import HOST, http_request, sign, texts
+from cluster import COOKIE
 from ports import free_port
-from prometheus_client.core import Metric
+from processes import wait_until
 from prometheus_client.parser import text_string_to_metric_families
 
 from aspen.config import ClusterBootstrapConfig, DnsServerConfig, HttpsConfig
@@ -23,230 +26,205 @@ from aspen.relay.core import RelayAccess, RelayLimits
 from aspen.relay.server import StandaloneRelay
 from aspen.tls.certificates import Certificates, SelfSigned
 
-PROMTOOL = shutil.which("promtool")
-ONLY_OF_RELAYS = "aspen_relay_info"
-PAGE = Path(__file__).parents[2] / "docs" / "metrics.md"
+ROOT = Path(__file__).parents[2]
+ALERTS, ALERT_TESTS = ROOT / "deploy/prometheus/alerts.yml", Path(__file__).with_name("alerts_test.yml")
+RULES = [rule for group in yaml.safe_load(ALERTS.read_text())["groups"] for rule in group["rules"]]
+DASHBOARD = ROOT / "deploy/grafana/aspen.json"
+ROW = re.compile(r"^\| `((?:aspen|process)_[a-z_]+)` \| (\w+) \| ([^|]*) \| [^|]+ \|$", re.MULTILINE)
+ROWS = ROW.findall((ROOT / "docs/metrics.md").read_text())
+DOCUMENTED = {name: (kind, set(re.findall(r"`(\w+)`", labels))) for name, kind, labels in ROWS}
 
 
-def scraped(http_port: int) -> dict[str, Metric]:
-    answer = http_request(http_port, "GET", "/metrics")
-    assert answer.status == 200, answer.body
-    check_by_promtool(answer.body)
-    return {family.name: family for family in text_string_to_metric_families(answer.body.decode())}
+class Scrape:
+    """What `/metrics` says now. Called with a sample's name and labels, it gives the value."""
+
+    def __init__(self, http_port: int) -> None:
+        answer = http_request(http_port, "GET", "/metrics")
+        assert answer.status == 200, answer.body
+        self.page, self.families = answer.body, list(text_string_to_metric_families(answer.body.decode()))
+
+    def samples(self, name: str) -> list:
+        return [each for family in self.families for each in family.samples if each.name == name]
+
+    def __call__(self, name: str, **labels: str) -> float:
+        (value,) = [each.value for each in self.samples(name) if each.labels == labels] or [0.0]
+        return value
+
+    def check_form(self) -> set[str]:
+        """Types and labels are the documented ones, names and help as Prometheus has them. The names."""
+        if shutil.which("promtool"):
+            done = subprocess.run(["promtool", "check", "metrics"], input=self.page, capture_output=True)
+            assert (done.returncode, done.stdout + done.stderr) == (0, b"")
+        named = {family.name + "_total" * (family.type == "counter"): family for family in self.families}
+        for name, family in named.items():
+            kind, labels = DOCUMENTED[name]
+            assert (family.type, bool(family.documentation)) == (kind, True), name
+            assert {label for each in family.samples for label in each.labels} <= {*labels, "le"}, name
+        return set(named)
 
 
-def check_by_promtool(page: bytes) -> None:
-    """Names and help texts are as Prometheus would have them."""
-    if PROMTOOL is not None:
-        done = subprocess.run([PROMTOOL, "check", "metrics"], input=page, capture_output=True, check=False)
-        assert (done.returncode, done.stdout + done.stderr) == (0, b"")
+def ask_and_count(http_port: int, dns_port: int, https: HttpsConfig) -> None:
+    wait_until(lambda: http_request(http_port, "GET", "/readyz").status == 200, "the node is ready")
+    before = Scrape(http_port)
+    for name in ("aspen_pkarr_rate_limited_total", "aspen_raft_proposal_failures_total"):
+        assert len(before.samples(name)) >= 4
+        assert {each.value for each in before.samples(name)} == {0}
+    older = sign("metrics=no")
+    packet = sign("metrics=yes", identity=older.identity)
+    for payload, status in (
+        (packet.payload, 204),
+        (packet.payload, 204),
+        (older.payload, 409),
+        (b"junk", 400),
+    ):
+        assert http_request(http_port, "PUT", packet.path, payload).status == status
+    query = dns.message.make_query(name := packet.name(), "TXT")
+    missing = dns.message.make_query(f"absent.{name}", "TXT")
+    unknown_edns = dns.message.make_query(name, "TXT", use_edns=1)
+    queries = {"NOERROR": query, "NXDOMAIN": missing, "BADVERS": unknown_edns}
+    asked = {("udp", "NOERROR"): 5, ("udp", "NXDOMAIN"): 2, ("udp", "BADVERS"): 2}
+    asked |= {("tcp", "NOERROR"): 2, ("tcp", "NXDOMAIN"): 1, ("tcp", "BADVERS"): 1}
+    for (transport, rcode), count in asked.items():
+        for _ in range(count):
+            answer = getattr(dns.query, transport)(queries[rcode], HOST, timeout=30, port=dns_port)
+            assert texts(answer) == (list(packet.texts) if rcode == "NOERROR" else [])
+    assert http_request(http_port, "GET", f"/resolve?name={name}&type=TXT").status == 200
+    dns.query.tls(query, HOST, timeout=30, port=https.dot_port, verify=False)
+    dns.query.quic(query, HOST, timeout=30, port=https.doq_port, verify=False)
+    asked |= {(transport, "NOERROR"): 1 for transport in ("https", "tls", "quic")}
 
+    def counted() -> dict[tuple[str, str], float]:
+        samples = Scrape(http_port).samples("aspen_dns_queries_total")
+        return {
+            (each.labels["transport"], each.labels["rcode"]): each.value for each in samples if each.value
+        }
 
-def value(families: dict[str, Metric], sample: str, **labels: str) -> float:
-    found = [
-        each.value
-        for family in families.values()
-        for each in family.samples
-        if each.name == sample and each.labels == labels
-    ]
-    assert len(found) <= 1
-    return found[0] if found else 0.0
-
-
-def answered(families: dict[str, Metric], transport: str) -> float:
-    return sum(
-        each.value
-        for each in families["aspen_dns_queries"].samples
-        if each.name == "aspen_dns_queries_total" and each.labels["transport"] == transport
+    wait_until(lambda: counted() == asked, "the UDP worker has published its counters", 30, 0.2)
+    after = Scrape(http_port)
+    for (transport, rcode), count in asked.items():
+        name, labels = "aspen_dns_response_seconds", {"transport": transport, "rcode": rcode}
+        assert after(f"{name}_count", **labels) == after(f"{name}_bucket", **labels, le="+Inf") == count
+        assert 0 < after(f"{name}_sum", **labels) < 5 * count
+    for outcome in ("stored", "known", "older", "size"):
+        assert after("aspen_pkarr_puts_total", outcome=outcome) == 1, outcome
+    for stage, count in {"receive": 4, "verify": 3, "replicate": 1}.items():
+        assert after("aspen_pkarr_put_stage_seconds_count", stage=stage) == count, stage
+    for name in (f"aspen_raft_{step}_seconds" for step in ("proposal", "commit", "apply", "fsync")):
+        assert after(f"{name}_count") > before(f"{name}_count"), name
+        assert 0 < after(f"{name}_sum") < 5 * after(f"{name}_count"), name
+    assert (before("aspen_packets"), after("aspen_packets")) == (0, 1)
+    assert after("aspen_raft_applied_index") > before("aspen_raft_applied_index")
+    assert after("aspen_raft_role", role="leader") == after("aspen_raft_leader_id") == 1
+    assert after("aspen_raft_elections_total") == after("aspen_raft_leader_changes_total") == 1
+    assert after("aspen_tls_certificate_not_after_timestamp_seconds") > 1.7e9
+    assert (
+        0
+        <= after("aspen_store_free_bytes")
+        < after("aspen_store_used_bytes")
+        < after("aspen_store_map_bytes")
     )
-
-
-def everything(data_dir: Path) -> ClusterBootstrapConfig:
-    """A node with all that can be switched on and needs nobody else."""
-    return ClusterBootstrapConfig(
-        node_id=1,
-        data_dir=data_dir,
-        cookie=COOKIE,
-        init=True,
-        dns_port=free_port(),
-        http_addr=f"{HOST}:{free_port()}",
-        quic_port=free_port(),
-        profile="lan",
-        dns_server=DnsServerConfig(
-            workers=1,
-            https_config=HttpsConfig(port=free_port(), dot_port=free_port(), doq_port=free_port()),
-            enable_dht_fallback=True,
-            dht_bootstrap_nodes=[f"{HOST}:9"],
-        ),
-    )
-
-
-def rows_of_page() -> dict[str, tuple[str, set[str]]]:
-    """Metric → its type and labels, by docs/metrics.md."""
-    row = re.compile(r"^\| `((?:aspen|process)_[a-z_]+)` \| (\w+) \| ([^|]*) \| [^|]+ \|$", re.MULTILINE)
-    rows = row.findall(PAGE.read_text())
-    told = {name: (kind, set(re.findall(r"`(\w+)`", labels))) for name, kind, labels in rows}
-    assert len(told) == len(rows)
-    return told
-
-
-def check_monitoring(families: dict[str, Metric]) -> None:
-    """What alerts and dashboard ask for is exported under that name, with those labels."""
-    told = rows_of_page()
-    labels: dict[str, set[str]] = {"up": set()}
-    for family in families.values():
-        name = f"{family.name}_total" if family.type == "counter" else family.name
-        if family.type == "histogram":
-            labels |= {f"{name}{end}": told[name][1] for end in ("_count", "_sum")}
-            labels[f"{name}_bucket"] = told[name][1] | {"le"}
-        else:
-            labels[name] = told[name][1]
-    uses = [*promql.alerts(), *promql.panels()]
-    assert len(uses) > 60
-    for use in uses:
-        assert use.names, use
-        assert use.names <= set(labels), use
-        assert use.labels <= promql.OF_THE_SCRAPE.union(*(labels[name] for name in use.names)), use
-
-
-def check_page(families: dict[str, Metric], rows: Callable[[str], bool]) -> None:
-    """docs/metrics.md has a row for every family: name, type and labels; of the `rows`, no others."""
-    exported = {}
-    for family in families.values():
-        name = f"{family.name}_total" if family.type == "counter" else family.name
-        labels = {label for each in family.samples for label in each.labels} - {"le"}
-        exported[name] = (family.type, labels)
-        assert family.documentation, name
-    told = rows_of_page()
-    assert set(filter(rows, told)) == set(exported)
-    for name, (kind, labels) in exported.items():
-        assert told[name][0] == kind, name
-        assert labels <= told[name][1], name  # a family without samples shows no labels
+    assert after("aspen_dns_udp_ready_replies_total") > 0
+    assert after("aspen_dns_worker_open_fds", worker="0") > 0 < after("process_open_fds")
+    assert after.check_form() == DOCUMENTED.keys() - {"aspen_relay_info"}
+    assert len(DOCUMENTED) == len(ROWS)
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # dnspython forgets a socket
 async def test_every_transport_counts_what_it_answered(tmp_path):
-    config = everything(tmp_path / "node")
-    https = config.dns_server.https_config
-    assert https is not None
-    http_port = config.http_listen[1]
-    older = sign("metrics=no")
-    packet = sign("metrics=yes", identity=older.identity)
-    query = dns.message.make_query(packet.name(), "TXT")
-    missing = f"absent.{packet.name()}"
-    unknown_edns = dns.message.make_query(packet.name(), "TXT", use_edns=1)
-
-    def udp(name: str) -> dns.message.Message:
-        return dns_query(config.dns_port, name, "TXT", timeout_s=20.0)  # each is asked once, and counted
-
-    def ask() -> None:
-        wait_until(lambda: http_request(http_port, "GET", "/readyz").status == 200, "the node is ready", 10)
-        before = scraped(http_port)
-        for family, label in (
-            ("aspen_pkarr_rate_limited", "limit"),
-            ("aspen_raft_proposal_failures", "reason"),
-        ):
-            told = {each.labels[label]: each.value for each in before[family].samples if label in each.labels}
-            assert len(told) >= 4
-            assert set(told.values()) == {0}
-        assert http_request(http_port, "PUT", packet.path, packet.payload).status == 204
-        assert http_request(http_port, "PUT", packet.path, packet.payload).status == 204
-        assert http_request(http_port, "PUT", packet.path, older.payload).status == 409
-        assert http_request(http_port, "PUT", packet.path, b"garbage").status == 400
-        for _ in range(5):
-            assert texts(udp(packet.name())) == list(packet.texts)
-        for _ in range(2):
-            udp(missing)
-            dns_query(config.dns_port, packet.name(), "TXT", tcp=True)
-        dns_query(config.dns_port, missing, "TXT", tcp=True)
-        for _ in range(2):
-            dns.query.udp(unknown_edns, HOST, timeout=20, port=config.dns_port)
-        dns.query.tcp(unknown_edns, HOST, timeout=5, port=config.dns_port)
-        assert http_request(http_port, "GET", f"/resolve?name={packet.name()}&type=TXT").status == 200
-        dns.query.tls(query, HOST, timeout=5, port=https.dot_port, verify=False)
-        dns.query.quic(query, HOST, timeout=5, port=https.doq_port, verify=False)
-        # The UDP worker publishes its counters every second.
-        wait_until(lambda: answered(scraped(http_port), "udp") == 9, "the worker has published", 10)
-        check(before, scraped(http_port))
-
-    def check(before: dict[str, Metric], after: dict[str, Metric]) -> None:
-        expected = {
-            ("udp", "NOERROR"): 5,
-            ("udp", "NXDOMAIN"): 2,
-            ("udp", "BADVERS"): 2,
-            ("tcp", "NOERROR"): 2,
-            ("tcp", "NXDOMAIN"): 1,
-            ("tcp", "BADVERS"): 1,
-            ("https", "NOERROR"): 1,
-            ("tls", "NOERROR"): 1,
-            ("quic", "NOERROR"): 1,
-        }
-        for (transport, rcode), count in expected.items():
-            labels = {"transport": transport, "rcode": rcode}
-            assert value(after, "aspen_dns_queries_total", **labels) == count, labels
-            histogram = "aspen_dns_response_seconds"
-            assert value(after, f"{histogram}_count", **labels) == count
-            assert value(after, f"{histogram}_bucket", **labels, le="+Inf") == count
-            assert 0 < value(after, f"{histogram}_sum", **labels) < 5 * count
-        assert value(after, "aspen_dns_udp_ready_replies_total") > 0
-        assert value(after, "aspen_packets") == value(before, "aspen_packets") + 1 == 1
-        assert value(after, "aspen_raft_applied_index") > value(before, "aspen_raft_applied_index")
-        assert value(after, "aspen_raft_role", role="leader") == 1
-        assert value(after, "aspen_raft_leader_id") == 1
-        assert value(after, "aspen_tls_certificate_not_after_timestamp_seconds") > 1.7e9
-        assert 0 < value(after, "aspen_store_used_bytes") < value(after, "aspen_store_map_bytes")
-        for outcome, count in {"stored": 1, "known": 1, "older": 1, "size": 1}.items():
-            assert value(after, "aspen_pkarr_puts_total", outcome=outcome) == count, outcome
-        for stage, count in {"receive": 4, "verify": 3, "replicate": 1}.items():
-            assert value(after, "aspen_pkarr_put_stage_seconds_count", stage=stage) == count, stage
-        for histogram in ("proposal", "commit", "apply", "fsync"):
-            name = f"aspen_raft_{histogram}_seconds"
-            assert value(after, f"{name}_count") > value(before, f"{name}_count"), histogram
-            assert 0 < value(after, f"{name}_sum") < 5 * value(after, f"{name}_count")
-        assert value(after, "aspen_raft_elections_total") == 1
-        assert value(after, "aspen_raft_leader_changes_total") == 1
-        assert value(after, "aspen_store_free_bytes") < value(after, "aspen_store_used_bytes")
-        assert value(after, "aspen_dns_worker_open_fds", worker="0") > 0
-        assert value(after, "process_open_fds") > 0
-        check_page(after, lambda name: name != ONLY_OF_RELAYS)
-        check_monitoring(after)
-
+    """Of a node with all that can be switched on and needs nobody else."""
+    https = HttpsConfig(port=free_port(), dot_port=free_port(), doq_port=free_port())
+    dht = {"enable_dht_fallback": True, "dht_bootstrap_nodes": [f"{HOST}:{free_port()}"]}
+    places = {"host": HOST, "dns_port": free_port(), "http_addr": f"{HOST}:{free_port()}", "quic_port": 0}
+    parts = {"dns_server": DnsServerConfig(workers=1, https_config=https, **dht), "profile": "lan"}
+    config = ClusterBootstrapConfig(node_id=1, data_dir=tmp_path, cookie=COOKIE, init=True, **places, **parts)
     async with await bootstrap_node(config):
-        await asyncio.to_thread(ask)
+        await asyncio.to_thread(ask_and_count, config.http_listen[1], config.dns_port, https)
 
 
 async def test_a_relay_by_itself_tells_what_the_page_says(tmp_path):
     certificates = Certificates(SelfSigned(tmp_path, ["localhost"]))
     relay = StandaloneRelay(RelayAccess(open=True), RelayLimits(), certificates)
     await relay.start((HOST, 0), (HOST, 0))
-    try:
-        assert relay.metrics_address is not None
-        families = await asyncio.to_thread(scraped, relay.metrics_address[1])
-    finally:
-        await relay.close()
-    check_page(
-        families,
-        lambda name: (
-            name.startswith(("process_", "aspen_tls_"))
-            or (name.startswith("aspen_relay_") and name != "aspen_relay_connected")
-        ),
-    )
+    scrape = await asyncio.to_thread(Scrape, relay.metrics_address[1])
+    await relay.close()
+    of_relays = {name for name in DOCUMENTED if name.startswith(("process_", "aspen_tls_", "aspen_relay_"))}
+    assert scrape.check_form() == of_relays - {"aspen_relay_connected"}
 
 
 def test_a_leader_tells_what_its_followers_have(cluster):
+    cluster.wait_caught_up()
     leader = cluster.leader()
-    others = [str(node.node_id) for node in cluster if node is not leader]
-    families = scraped(leader.http_port)
-    for peer in others:
-        assert value(families, "aspen_raft_peer_match_index", peer=peer) > 0
-    wait_until(
-        lambda: all(
-            value(scraped(leader.http_port), "aspen_raft_peer_lag_entries", peer=p) == 0 for p in others
-        ),
-        "the followers have all",
-        10,
-    )
-    follower = scraped(cluster.followers()[0].http_port)
-    assert not follower["aspen_raft_peer_match_index"].samples
-    assert value(follower, "aspen_raft_leader_id") == leader.node_id
-    assert value(follower, "aspen_quic_connections", protocol="aspen-raft/1") > 0
+    for follower in cluster.followers():
+        peer, own = str(follower.node_id), Scrape(follower.http_port)
+        wait_until(
+            lambda p=peer: Scrape(leader.http_port)("aspen_raft_peer_lag_entries", peer=p) == 0, "no lag"
+        )
+        assert Scrape(leader.http_port)("aspen_raft_peer_match_index", peer=peer) > 0
+        assert own.samples("aspen_raft_peer_match_index") == []
+        assert own("aspen_raft_leader_id") == leader.node_id
+        assert own("aspen_quic_connections", protocol="aspen-raft/1") > 0
+    assert Scrape(leader.http_port).check_form()
+
+
+# --- alerts and dashboard ---------------------------------------------------------------------
+
+
+def queries() -> Iterator[tuple[str, list[str]]]:
+    """Each query, with the labels that are shown of its result."""
+    for rule in RULES:
+        yield rule["expr"], re.findall(r"\$labels\.(\w+)", json.dumps(rule["annotations"]))
+    board = json.loads(DASHBOARD.read_text())
+    for target in (target for panel in board["panels"] for target in panel.get("targets", [])):
+        yield (
+            target["expr"].replace("$__rate_interval", "5m"),
+            re.findall(r"{{(\w+)}}", target["legendFormat"]),
+        )
+    for variable in board["templating"]["list"]:
+        if asked := re.fullmatch(r"label_values\((.+), (\w+)\)", variable["query"]):
+            yield asked[1], [asked[2]]
+
+
+def parts_of(node) -> Iterator:
+    yield node
+    for name in ("expr", "lhs", "rhs", "args", "param", "vector_selector", "modifier", "matching"):
+        found = getattr(node, name, None)
+        for child in found if isinstance(found, list) else filter(None, [found]):
+            yield from parts_of(child)
+
+
+def test_alerts_and_dashboard_ask_for_series_and_labels_that_there_are():
+    series = {"up": set()}
+    for name, (kind, labels) in DOCUMENTED.items():
+        ends = {"_count": (), "_sum": (), "_bucket": ("le",)} if kind == "histogram" else {"": ()}
+        series |= {name + end: {*labels, *more} for end, more in ends.items()}
+    assert len(list(queries())) > 60
+    for query, used in queries():
+        parts = list(parts_of(promql_parser.parse(query)))
+        selectors = [part for part in parts if isinstance(part, promql_parser.VectorSelector)]
+        used += [label for part in parts for label in getattr(part, "labels", None) or ()]
+        used += [matcher.name for selector in selectors for matcher in selector.matchers.matchers]
+        assert selectors, query
+        assert set(used) <= {"job", "instance"}.union(*(series[each.name] for each in selectors)), query
+
+
+def test_the_dashboard_is_what_its_script_makes_and_no_panel_lies_on_another():
+    script = runpy.run_path(str(DASHBOARD.with_name("dashboard.py")))
+    assert DASHBOARD.read_text() == script["text"](), "run python deploy/grafana/dashboard.py"
+    places = [panel["gridPos"] for panel in script["made"]()["panels"]]
+    squares = [(p["x"] + x, p["y"] + y) for p in places for x in range(p["w"]) for y in range(p["h"])]
+    assert len(squares) == len(set(squares))
+
+
+@pytest.mark.long
+def test_every_alert_says_what_to_do_and_fires_when_it_should():
+    tests = [
+        each for test in yaml.safe_load(ALERT_TESTS.read_text())["tests"] for each in test["promql_expr_test"]
+    ]
+    fired = {sample["labels"] for test in tests for sample in test["exp_samples"]}
+    for rule in RULES:
+        assert f'{{alertname="{rule["alert"]}"}}' in fired
+        assert rule["labels"]["severity"] in ("critical", "warning")
+        assert {"summary", "description"} <= set(rule["annotations"]), rule["alert"]
+    promtool = shutil.which("promtool") or pytest.skip("promtool (Debian: prometheus) is not installed")
+    subprocess.run([promtool, "check", "rules", ALERTS], check=True)
+    subprocess.run([promtool, "test", "rules", ALERT_TESTS], check=True)

@@ -4,8 +4,6 @@ The zone and the key are made at the first start; a later start finds them. For 
 which need a primary that can be killed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

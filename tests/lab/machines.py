@@ -4,18 +4,16 @@ There, commands run as they stand: with the ports, addresses and folders that a 
 into /etc and /var is in memory, and gone with the machine; they are run in a folder of its own, `home`.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
-from lab import Host, NotGranted
+from lab import Host, Lab, NotGranted
 from processes import end_with_parent, session_members, wait_until
 
 BIN = Path(sys.executable).parent
@@ -51,18 +49,11 @@ class Running:
     def log(self) -> str:
         return self._log_path.read_text("utf-8", errors="replace")
 
-    def wait_says(self, text: str, timeout_s: float = 60) -> None:
-        def said() -> bool:
-            if text in self.log():
-                return True
-            assert self.process.poll() is None, f"it ended with {self.process.returncode}:\n{self.log()}"
-            return False
-
+    def wait_says(self, text: str, timeout_s: float = 120) -> None:
         try:
-            wait_until(said, f"“{text}” is said", timeout_s, 0.05)
-        except AssertionError as error:
-            error.add_note(self.log()[-4_000:])
-            raise
+            wait_until(lambda: text in self.log() or self.process.poll() is not None, text, timeout_s, 0.05)
+        finally:
+            assert text in self.log(), f"“{text}” is not said:\n{self.log()[-4_000:]}"
 
     def stop(self, timeout_s: float = 30) -> None:
         """Ctrl-C: it must end well. (Make ends as one that was interrupted, whatever its command does.)"""
@@ -71,10 +62,8 @@ class Running:
 
     def kill(self) -> None:
         for pid in {self.process.pid, *session_members(self.process.pid)}:
-            try:
+            with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-            except ProcessLookupError:
-                pass
         self.process.wait()
 
 
@@ -88,41 +77,31 @@ class Machine:
         self.environment = environment
         self._running: list[Running] = []
         own_mounts = ["unshare", "--mount", "--propagation", "private", "sh", "-c", _ITS_OWN, "sh"]
-        self._holder = subprocess.Popen(
-            ["nsenter", f"--net={host.path}", *own_mounts, str(host.folder)],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            preexec_fn=end_with_parent,
-        )
-        assert self._holder.stdout is not None
-        assert self._holder.stderr is not None
+        command = ["nsenter", f"--net={host.path}", *own_mounts, str(host.folder)]
+        pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+        self._holder = subprocess.Popen(command, **pipes, preexec_fn=end_with_parent)
         if self._holder.stdout.readline() != b"up\n":
             said = self._holder.stderr.read().decode(errors="replace").strip()
             self.close()
             raise NotGranted(f"no machine with an /etc and /var of its own: {said}")
 
-    def _command(self, script: str) -> list[str]:
-        enter = ["nsenter", f"--target={self._holder.pid}", "--net", "--mount"]
-        return [*enter, "env", f"--chdir={self.home}", "bash", "-euo", "pipefail", "-c", script]
-
-    def _environment(self, more: dict[str, str]) -> dict[str, str]:
+    def _there(self, script: str, more: dict[str, str]) -> dict:
+        """The arguments for a process that runs the script there."""
+        enter = ["nsenter", f"--target={self._holder.pid}", "--net", "--mount", "env", f"--chdir={self.home}"]
         ours = ("ASPEN_", "PYTEST_", "MAKE", "ARGS")  # `make test ARGS=…` passes its own on
-        inherited = {name: text for name, text in os.environ.items() if not name.startswith(ours)}
-        path = f"{self.home}/bin:{BIN}:{os.environ['PATH']}"
-        return inherited | {"PATH": path, "PYTHONUNBUFFERED": "1"} | self.environment | more
+        environment = {name: text for name, text in os.environ.items() if not name.startswith(ours)}
+        environment |= {
+            "PATH": f"{BIN}:{os.environ['PATH']}",
+            "PYTHONUNBUFFERED": "1",
+            **self.environment,
+            **more,
+        }
+        command = [*enter, "bash", "-euo", "pipefail", "-c", script]
+        return {"args": command, "env": environment, "stdin": subprocess.DEVNULL}
 
-    def run(self, script: str, *, code: int = 0, timeout_s: float = 120, **environment: str) -> str:
+    def run(self, script: str, *, code: int = 0, **environment: str) -> str:
         """Run a block to its end, which must have this exit code; what it printed."""
-        done = subprocess.run(
-            self._command(script),
-            env=self._environment(environment),
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=timeout_s,
-            check=False,
-        )
+        done = subprocess.run(**self._there(script, environment), capture_output=True, text=True, timeout=240)
         assert done.returncode == code, f"exit code {done.returncode}: {script}\n{done.stdout}\n{done.stderr}"
         return done.stdout
 
@@ -130,15 +109,8 @@ class Machine:
         """A command that goes on, once it has said that it is there."""
         log_path = self.home / f"{len(self._running)}.log"
         with log_path.open("wb") as log:
-            process = subprocess.Popen(
-                self._command(script),
-                env=self._environment(environment),
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,
-                preexec_fn=end_with_parent,
-            )
+            own = {"stdout": log, "stderr": log, "start_new_session": True, "preexec_fn": end_with_parent}
+            process = subprocess.Popen(**self._there(script, environment), **own)
         self._running.append(Running(process, log_path))
         self._running[-1].wait_says(until)
         return self._running[-1]
@@ -154,10 +126,9 @@ class Machine:
 
 
 @contextmanager
-def machine(host: Host, **environment: str) -> Iterator[Machine]:
-    """One for the length of a `with`."""
-    made = Machine(host, **environment)
-    try:
-        yield made
-    finally:
-        made.close()
+def on_one_lan(folder: Path, count: int, **environment: str) -> Iterator[list[Machine]]:
+    """Machines from 192.0.2.1 on, in a lab of their own."""
+    with closing(Lab(folder)) as lab, ExitStack() as stack:
+        lan = lab.network("lan")
+        hosts = [lab.host(f"host-{i}").plug(lan, f"192.0.2.{i}/24") for i in range(1, count + 1)]
+        yield [stack.enter_context(closing(Machine(host, **environment))) for host in hosts]

@@ -7,16 +7,17 @@ done here as a reader would: a `<ticket>` is filled in, and other machines run w
 import json
 import shlex
 import sys
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
 from pathlib import Path
+
+import pytest
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "cli"))
 
 from documented import blocks_for, filled_in
-from lab import Lab
-from machines import Machine, machine
+from machines import Machine, on_one_lan
 from processes import wait_until
+
+pytestmark = pytest.mark.long
 
 COOKIE = "of these machines alone, which nobody guesses"
 QUICKLY = {"ASPEN_PROFILE": "lan", "ASPEN_DNS_SERVER_WORKERS": "0"}
@@ -24,28 +25,14 @@ STARTED = "node started"
 PERCENT = r"\%"
 
 
-@contextmanager
-def on_one_lan(lab: Lab, count: int) -> Iterator[list[Machine]]:
-    """Machines from 192.0.2.1 on."""
-    lan = lab.network("lan")
-    with ExitStack() as stack:
-        hosts = [lab.host(f"host-{i}").plug(lan, f"192.0.2.{i}/24") for i in range(1, count + 1)]
-        yield [stack.enter_context(machine(host, **QUICKLY)) for host in hosts]
+def voters(at: Machine) -> list[int]:
+    """Those that a node knows; none before it is a member."""
+    told = json.loads(at.run("aspen cluster status --json || true") or "{}")
+    return [member["node_id"] for member in told.get("members", ()) if member["role"] == "voter"]
 
 
-def members(at: Machine) -> list[int]:
-    told = json.loads(at.run("aspen cluster status --json"))
-    return [member["node_id"] for member in told["members"]]
-
-
-def voters(at: Machine) -> int:
-    """How many a node knows; none before it is one."""
-    told = at.run("aspen cluster status --json || true")
-    return sum(member["role"] == "voter" for member in json.loads(told or "{}").get("members", ()))
-
-
-def test_a_cluster_s_life(request, lab):
-    with on_one_lan(lab, 4) as machines:
+def test_a_cluster_s_life(request, tmp_path):
+    with on_one_lan(tmp_path, 4, **QUICKLY) as machines:
         live(blocks_for(request), *machines)
 
 
@@ -64,16 +51,16 @@ def live(pages: dict[str, list[str]], one: Machine, two: Machine, three: Machine
         script = f"aspen node run --node-id {i} --data-dir /var/lib/aspen --host 192.0.2.{i} {others}"
         nodes.append(each.start(script, STARTED, ASPEN_COOKIE=COOKIE))
     one.run("aspen kv put kept 'what matters'")
-    assert members(one) == [1, 2, 3]
+    assert voters(one) == [1, 2, 3]
 
     ticket, join, check = grow.splitlines()
-    newcomer = four.start(
-        filled_in(join, ticket=one.run(ticket).strip()), "promoted: node 4 is one of 4 voters"
-    )
+    join = filled_in(join, ticket=one.run(ticket).strip())
+    newcomer = four.start(join, "promoted: node 4 is one of 4 voters")
     assert one.run(check).count("alike") == 4
     one.run(shrink)
     newcomer.wait_says("removed")
-    assert members(one) == [1, 2, 3]
+    assert voters(one) == [1, 2, 3]
+    assert len(json.loads(one.run("aspen cluster status --json"))["members"]) == 3
 
     assert f"was {ids[1]}" in two.run(rotate)
 
@@ -92,7 +79,7 @@ def live(pages: dict[str, list[str]], one: Machine, two: Machine, three: Machine
     one.run(recover)
     again = "aspen node run --node-id 1 --data-dir /var/lib/aspen --host 192.0.2.1"
     alone = one.start(again, STARTED, ASPEN_COOKIE=COOKIE)
-    assert members(one) == [1]
+    assert voters(one) == [1]
     assert one.run("aspen kv get newer") == "than the backup\n"
 
     # And a restore, where nothing is left. From another machine, with a token, the doctor looks at it.
@@ -110,10 +97,10 @@ def live(pages: dict[str, list[str]], one: Machine, two: Machine, three: Machine
     assert ") answers, version" in healthy
 
 
-def test_five_machines_found_a_cluster(request, lab):
+def test_five_machines_found_a_cluster(request, tmp_path):
     ((together,),) = blocks_for(request).values()
-    with on_one_lan(lab, 5) as machines:
+    with on_one_lan(tmp_path, 5, **QUICKLY) as machines:
         script = filled_in(together, a_secret_of_your_own=shlex.quote(COOKIE))
         for each in machines:
             each.start(script, "nodes are here")
-        wait_until(lambda: voters(machines[0]) == 5, "the five are a cluster", 60, 0.2)
+        wait_until(lambda: len(voters(machines[0])) == 5, "the five are a cluster", 60, 0.2)

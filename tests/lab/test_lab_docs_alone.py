@@ -13,8 +13,7 @@ import pytest
 sys.path.insert(0, str(Path(__file__).parents[1] / "cli"))
 
 from documented import ROOT, blocks, blocks_for, filled_in
-from lab import Lab
-from machines import Machine, Running, machine
+from machines import Machine, Running, on_one_lan
 
 COOKIE = "of this machine alone, which nobody guesses"
 OTHER_SERVERS = shlex.join([sys.executable, str(Path(__file__).with_name("other_servers.py"))])
@@ -26,7 +25,7 @@ def needs(*tools: str) -> pytest.MarkDecorator:
     return pytest.mark.skipif(bool(missing), reason=f"no {', '.join(missing)}")
 
 
-pytestmark = needs("openssl", "curl", "dig")
+pytestmark = [pytest.mark.long, needs("openssl", "curl", "dig")]
 
 
 def toml_of(page: str) -> str:
@@ -37,31 +36,20 @@ def toml_of(page: str) -> str:
 @pytest.fixture(scope="module")
 def alone(tmp_path_factory):
     """A machine without any node."""
-    lab = Lab(tmp_path_factory.mktemp("alone"))
-    try:
-        host = lab.host("alone").plug(lab.network("lan"), "192.0.2.1/24")
-        host.set_hosts({name: "192.0.2.1" for name in ("dns.example.com", "old.example")})
-        with machine(host) as made:
-            yield made
-    finally:
-        lab.close()
+    with on_one_lan(tmp_path_factory.mktemp("alone"), 1, ETCDCTL_API="3") as (made,):
+        made.host.set_hosts({name: "192.0.2.1" for name in ("dns.example.com", "old.example")})
+        yield made
 
 
 @pytest.fixture(scope="module")
-def certificate(alone):
-    """Of the names that the machine goes by. Whoever trusts it trusts them: CURL_CA_BUNDLE."""
-    names = "subjectAltName=DNS:dns.example.com,DNS:old.example"
+def node(alone):
+    """A node with all defaults, but for HTTPS, as docs/dns.md configures it. curl trusts its certificate."""
     alone.run(
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test -days 2 "
-        f"-addext {names} -keyout privkey.pem -out fullchain.pem && cat privkey.pem fullchain.pem >both.pem"
+        "-addext subjectAltName=DNS:dns.example.com,DNS:old.example -keyout privkey.pem -out fullchain.pem"
     )
-    return alone.home / "fullchain.pem"
-
-
-@pytest.fixture(scope="module")
-def node(alone, certificate):
-    """A node with all defaults, but for HTTPS, as docs/dns.md configures it."""
-    alone.run("cp fullchain.pem privkey.pem /etc/aspen/")
+    alone.run("cat privkey.pem fullchain.pem >both.pem && cp fullchain.pem privkey.pem /etc/aspen/")
+    alone.environment["CURL_CA_BUNDLE"] = str(alone.home / "fullchain.pem")
     settings = 'init = true\nnode_id = 1\nprofile = "lan"\nhost = "192.0.2.1"\ndns_server.workers = 0\n'
     settings += 'data_dir = "/var/lib/aspen"\niroh.enable_mdns = false\n'
     alone.write("/etc/aspen/aspen.toml", f'{settings}\n{toml_of("dns.md")}host = "192.0.2.1"\n')
@@ -109,8 +97,8 @@ def test_a_machine_waits_for_the_others_of_its_lan(alone):
 
 
 @needs("kdig")
-def test_dns_over_https_by_name(request, node, certificate):
-    shown = node.run(only_block(request), CURL_CA_BUNDLE=str(certificate))
+def test_dns_over_https_by_name(request, node):
+    shown = node.run(only_block(request))
     assert "status: NOERROR" in shown
     assert '"Status":0' in shown
     assert shown.count("aspen.test.") >= 4  # the question and the answer, twice
@@ -125,37 +113,34 @@ def test_keys_are_denied(request, node):
     assert OTHER_KEY not in node.run(listing)
 
 
-def test_packets_come_from_another_pkarr_server(request, node, certificate):
+def test_packets_come_from_another_pkarr_server(request, node):
     node.run("aspen pkarr publish --key their.key --out packet '@ 60 A 192.0.2.7'")
     key = node.run("aspen pkarr show their.key").strip()
     (node.home / "packet").rename(node.home / key)
     node.start(f"{OTHER_SERVERS} pkarr {key} both.pem", "serving")
     node.run(f"aspen pkarr resolve {key}", code=3)
-    node.run(only_block(request), KEY=key, CURL_CA_BUNDLE=str(certificate))
+    node.run(only_block(request), KEY=key)
     assert "192.0.2.7" in node.run(f"aspen pkarr resolve {key}")
     assert node.run(f"dig @192.0.2.1 -p 5300 +short {key}.aspen.local A") == "192.0.2.7\n"
 
 
-def test_a_server_for_iroh_moves(request, lab):
+def test_a_server_for_iroh_moves(request, tmp_path):
     """Others publish by HTTPS and ask by DNS; only the certificate isn't that of an authority."""
     settings, zone = blocks_for(request)["migrating.md"]
     settings = re.sub("^(letsencrypt|acme).*\n", "", settings, flags=re.MULTILINE)
-    lan = lab.network("lan")
-    with machine(lab.host("one").plug(lan, "192.0.2.1/24")) as one:
-        client = lab.host("client").plug(lan, "192.0.2.2/24")
+    with on_one_lan(tmp_path, 2) as (one, client):
         one.write("/etc/aspen/aspen.toml", settings.replace("lets_encrypt", "self_signed"))
         run = "aspen node run --config /etc/aspen/aspen.toml --data-dir /var/lib/aspen"
         one.start(run, "node started", ASPEN_COOKIE=COOKIE)
         one.run(zone)
         one.run("aspen pkarr publish --key a.key --out packet '_iroh TXT relay=https://relay.example./'")
         key = one.run("aspen pkarr show a.key").strip()
-        put = ["curl", "--insecure", "--fail", "--data-binary", f"@{one.home}/packet", "--request", "PUT"]
-        client.run(*put, f"https://192.0.2.1/pkarr/{key}")
+        curl, dig = "curl --insecure --fail https://192.0.2.1", "dig @192.0.2.1 +short"
+        client.run(f"{curl}/pkarr/{key} --request PUT --data-binary @{one.home}/packet")
         for name in (f"_iroh.{key}.irohdns.example.org", f"_iroh.{key}"):
-            assert "relay=https" in client.run("dig", "@192.0.2.1", "+short", name, "TXT")
-        assert "203.0.113.10" in client.run("dig", "@192.0.2.1", "+short", "irohdns.example.org", "A")
-        for path in ("/healthz", "/readyz?for=dns"):
-            client.run("curl", "--insecure", "--fail", f"https://192.0.2.1{path}")
+            assert "relay=https" in client.run(f"{dig} {name} TXT")
+        assert "203.0.113.10" in client.run(f"{dig} irohdns.example.org A")
+        client.run(f"{curl}/healthz && {curl}/readyz?for=dns")
 
 
 KEYS = {"app/": b"", "app/name": "größer".encode(), "app/octets": b"\0\xff\n", "app/leader": b"node 7"}
@@ -215,13 +200,12 @@ def test_a_write_that_compares_an_index(node):
 @needs("etcd", "etcdctl", "jq")
 def test_keys_come_from_etcd(request, node):
     script = only_block(request)
-    node.start("ETCDCTL_API=3 etcd --data-dir /var/lib/etcd", "ready to serve client requests")
-    assert "imported 0 keys" in node.run(script, ETCDCTL_API="3")
-    puts = "etcdctl put /here/one 1 && etcdctl put there 'and more' && etcdctl put nothing ''"
-    node.run(puts, ETCDCTL_API="3")
-    lease = node.run("etcdctl lease grant 600", ETCDCTL_API="3").split()[1]
-    node.run(f"etcdctl put --lease={lease} /services/one 192.0.2.1", ETCDCTL_API="3")
-    assert "imported 3 keys" in node.run(script, ETCDCTL_API="3")
+    node.start("etcd --data-dir /var/lib/etcd", "ready to serve client requests")
+    assert "imported 0 keys" in node.run(script)
+    node.run("etcdctl put /here/one 1 && etcdctl put there 'and more' && etcdctl put nothing ''")
+    lease = node.run("etcdctl lease grant 600").split()[1]
+    node.run(f"etcdctl put --lease={lease} /services/one 192.0.2.1")
+    assert "imported 3 keys" in node.run(script)
     assert node.run("aspen kv get /here/one") == "1\n"
     assert node.run("aspen kv get there") == "and more\n"
     assert node.run("aspen kv get nothing").strip() == ""

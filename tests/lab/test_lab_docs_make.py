@@ -13,10 +13,9 @@ import pytest
 sys.path.insert(0, str(Path(__file__).parents[1] / "cli"))
 
 from documented import ROOT, blocks_for
-from lab import Lab
-from machines import Machine, machine
+from machines import Machine, on_one_lan
 
-pytestmark = pytest.mark.skipif(shutil.which("make") is None, reason="no make")
+pytestmark = [pytest.mark.long, pytest.mark.skipif(shutil.which("make") is None, reason="no make")]
 
 READY = "Aspen is ready"
 LESS = {
@@ -36,21 +35,12 @@ LESS = {
 @pytest.fixture(scope="module")
 def checkout(tmp_path_factory):
     """A machine whose folder holds the repository, its environment made and up to date."""
-    lab = Lab(tmp_path_factory.mktemp("checkout"))
-    try:
-        host = lab.host("machine").plug(lab.network("lan"), "192.0.2.1/24")
-        with machine(host) as made:
-            ignored = shutil.ignore_patterns(".*", "__pycache__", "build", "dist", "node_modules")
-            shutil.copytree(ROOT, made.home, ignore=ignored, dirs_exist_ok=True)
-            environment = made.home / ".venv"
-            environment.mkdir()
-            for part in ("bin", "lib", "pyvenv.cfg"):
-                (environment / part).symlink_to(Path(sys.prefix) / part)
-            for stamp in (".installed", ".installed-test", ".test-programs"):
-                (environment / stamp).touch()
-            yield made
-    finally:
-        lab.close()
+    with on_one_lan(tmp_path_factory.mktemp("checkout"), 1) as (made,):
+        ignored = shutil.ignore_patterns(".*", "__pycache__", "build", "dist", "node_modules")
+        shutil.copytree(ROOT, made.home, ignore=ignored, dirs_exist_ok=True)
+        made.run(f"mkdir .venv && ln -s {sys.prefix}/{{bin,lib,pyvenv.cfg}} .venv")
+        made.run("touch .venv/{.installed,.installed-test,.test-programs}")
+        yield made
 
 
 def lines(block: str) -> list[str]:
@@ -61,7 +51,7 @@ def lines(block: str) -> list[str]:
 def do(checkout: Machine, command: str) -> str:
     """Run it to its end; what it said."""
     (given,) = [given for begin, given in LESS.items() if command.startswith(begin)]
-    return checkout.run(command, timeout_s=240, **given)
+    return checkout.run(command, **given)
 
 
 def test_one_node_from_a_checkout(request, checkout):
@@ -74,8 +64,7 @@ def test_one_node_from_a_checkout(request, checkout):
 
 def test_three_nodes_from_a_checkout(request, checkout):
     """By `make`, and by the command that it stands for; and a fourth beside them."""
-    pages = blocks_for(request)
-    make, one_more = pages["start.md"]
+    make, one_more = blocks_for(request)["start.md"]
     assert "aspen dev --nodes 3" in checkout.run(f"make --dry-run {make.split()[1]}")
     cluster = checkout.start(make, READY)
     assert f"{READY}: 3 nodes," in cluster.log()
