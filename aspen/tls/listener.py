@@ -148,6 +148,7 @@ class TlsListener:
             self.failed += 1
         except Exception:
             self.failed += 1
+            sock.close()  # no transport has it yet, and the client would wait
             log.exception("a TLS handshake failed")
         finally:
             del self._shaking[sock]
