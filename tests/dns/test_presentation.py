@@ -132,9 +132,7 @@ def test_octets_that_bind_refuses_are_refused():
         records[int(line) - len(HEAD) - 1] for line in re.findall(rb"dns_rdata_fromtext: \S+?:(\d+)", told)
     ]
     assert len(refused) > 1_000
-    taken = [record for record in refused if not is_refused(check_rdata, *record)]
-    # A known gap: BIND wants the hash of an NSEC3 record to have the 20 octets of SHA-1, and we don't.
-    assert [(rrtype, rdata) for rrtype, rdata in taken if rrtype != 50 or rdata[5 + rdata[4]] == 20] == []
+    assert [record for record in refused if not is_refused(check_rdata, *record)] == []
 
 
 ODD_WORDS = [

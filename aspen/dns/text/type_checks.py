@@ -45,6 +45,11 @@ def _check_nsec(rdata: bytes) -> None:
         raise InputError("it lists no type (RFC 4034 §4.1.2)")
 
 
+def _check_nsec3(rdata: bytes) -> None:
+    if rdata[0] == 1 and rdata[5 + rdata[4]] != _DIGEST_BYTES[1]:
+        raise InputError("its next hashed owner name isn't one of SHA-1 (RFC 5155 §3.1.7)")
+
+
 def _check_ipseckey(rdata: bytes) -> None:
     gateway = rdata[3:]
     length = read_name(bytes(12) + gateway, 12)[1] - 12 if rdata[1] == 3 else (0, 4, 16)[rdata[1]]
@@ -83,6 +88,7 @@ FURTHER_CHECKS: Final[dict[int, Callable[[bytes], None]]] = {
     45: _check_ipseckey,
     46: _check_signature,
     47: _check_nsec,
+    50: _check_nsec3,
     57: _check_rkey,
     32_768: _check_trust_anchor,
 }
