@@ -68,12 +68,25 @@ async def test_a_minority_neither_writes_nor_reads_what_is_current():
     cluster.run_for(1_000)
     for kv in (KvClient(cluster[1]), KvClient(cluster[2])):
         for attempt in (kv.write(WriteCommand.Set("first", "in vain")), kv.read("first")):
+            began_ms = cluster.time.now_ms()
             with pytest.raises(KeyValueStoreError.Timeout):
                 await attempt
+            assert cluster.time.now_ms() - began_ms <= 5_000
         assert (await kv.read("first", Consistency.STALE)).value == b"before"
     await KvClient(cluster[4]).write(WriteCommand.Set("first", "after"))
     cluster.heal()
     assert (await KvClient(cluster[1]).read("first")).value == b"after"
+
+
+@pytest.mark.parametrize("node_id", [1, 2])
+async def test_who_asks_as_the_majority_dies_hears_within_five_seconds(node_id):
+    cluster = await founded()
+    for other in {1, 2, 3} - {node_id}:
+        cluster.crash(other)
+    began_ms = cluster.time.now_ms()
+    with pytest.raises((KeyValueStoreError.OutcomeUnknown, KeyValueStoreError.Timeout)):
+        await KvClient(cluster[node_id]).write(WriteCommand.Set("k", "v"))
+    assert cluster.time.now_ms() - began_ms <= 5_000
 
 
 async def test_all_may_crash_and_nothing_acknowledged_is_lost():

@@ -11,10 +11,10 @@ import dns.rcode
 import pytest
 from clients import texts
 from cluster import Cluster, running
-from kv_history import HistoryOfKeys, judge
+from kv_history import PRESENT, HistoryOfKeys, Told, judge
 from processes import wait_until
 
-from aspen.client import Changes, Client, Counter, Session
+from aspen.client import Change, Changes, Client, Counter, Session
 from aspen.errors import ClientError, ClientOutcomeUnknown
 
 pytestmark = pytest.mark.long
@@ -81,6 +81,27 @@ async def test_all_are_told_one_history_and_all_who_watch_see_each_write_once_an
     assert judge(history.told, seen, first) == []
     once = [int(told.changes[0].value[1:]) for told in seen if told.changes[0].key.startswith(b"w/")]
     assert sorted(once) == list(range(next(numbers)))
+
+
+def test_a_history_that_is_none_is_found_out():
+    def told(kind: str, called: int, revision: int, outcome: str = "ok", **more) -> Told:
+        return Told(1, 1, kind, b"k", called, called + 1, outcome, revision, **more)
+
+    changes = [Changes(n, (Change("put", b"k", b"%d" % n),)) for n in (1, 2)]
+    put, swap = told("put", 0, 1, wrote=b"1"), told("cas", 4, 2, wrote=b"2", before=b"1")
+    assert judge([put, told("read", 2, 1, found=b"1"), swap], changes, 0) == []
+    assert judge([put], [*changes, changes[-1]], 0), "told twice"
+    for wrong, *history in (
+        ("a lost write", put, told("read", 2, 1, found=b"")),
+        ("a read of the past", swap, told("read", 6, 1, found=b"1")),
+        ("acknowledged, and not there", told("put", 0, 3, wrote=b"3")),
+        ("refused, and written", told("put", 0, 0, "refused", wrote=b"2")),
+        ("stale reads go back", told("stale", 0, 2, stale=True), told("stale", 2, 1, stale=True)),
+        ("less than its client had seen", told("monotonic", 0, 1, stale=True, floor=2)),
+        ("swapped for another value", told("cas", 0, 2, wrote=b"2", before=b"0")),
+        ("of a key that was absent", told("txn", 0, 1, wrote=b"1", before=PRESENT)),
+    ):
+        assert judge(history, changes, 0), wrong
 
 
 async def test_counters_count_once_and_sessions_live_on_when_the_leader_dies(cluster, client):

@@ -4,6 +4,7 @@ import asyncio
 import os
 import signal
 import sys
+import time
 from asyncio.subprocess import PIPE, Process
 from collections.abc import Callable
 from contextlib import AsyncExitStack, aclosing
@@ -65,9 +66,9 @@ class Holders:
     async def listen(self, process: Process) -> None:
         assert process.stdout is not None
         async for line in process.stdout:
-            what, token, time = line.split()
+            what, token, moment = line.split()
             async with self._news:
-                self.told.append(Held(float(time), what.decode(), int(token), process.pid))
+                self.told.append(Held(float(moment), what.decode(), int(token), process.pid))
                 self._news.notify_all()
 
     async def next(self, what: str, wanted: Callable[[int], bool] = lambda _: True) -> int:
@@ -152,6 +153,7 @@ async def test_a_barrier_opens_to_as_many_as_it_is_for_each_time(cluster):
 
 
 async def test_what_a_dead_session_had_passes_on_when_its_lease_ends(client, session):
+    lives_until = time.monotonic() + 2  # at least
     async with Session(client, 2_000) as dying:
         token = await Lock(dying, b"dead/lock").acquire()
         term = await Election(dying, b"dead/office").campaign(b"one")
@@ -161,8 +163,10 @@ async def test_what_a_dead_session_had_passes_on_when_its_lease_ends(client, ses
         await until_there_are(7, client, b"dead/")
         assert (await Election(session, b"dead/office").leader())[1:3] == (b"one", term)
         await dying.abandon()
-        assert (await Lock(session, b"dead/lock").holder()).lease == dying.lease, "while its lease may live"
+        holder = await Lock(session, b"dead/lock").holder()
+        assert holder.lease == dying.lease or time.monotonic() >= lives_until
         assert await asyncio.wait_for(candidate, 30) > term
+        assert time.monotonic() >= lives_until, "not while its lease may live"
         assert (await Election(session, b"dead/office").leader()).value == b"two"
         (held,), (waiting,) = await asyncio.wait((second, third), return_when=asyncio.FIRST_COMPLETED)
         assert (await Lock(session, b"dead/lock").holder()).create_revision == held.result() > token

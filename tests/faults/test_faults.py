@@ -27,7 +27,7 @@ RUNS = {
     "stories": "--seconds 0 --election-ms 700 --stories full_disk,failing_fsync,one_way_link,stepping_clocks",
     "all faults": f"--seconds {SECONDS}",
     "every command on few keys": f"--seconds {KEY_SECONDS} --workload keys --faults kill,stop,partition",
-    "stale reads": "--seconds 2 --faults stop --reads stale",
+    "stale reads": "--seconds 4 --faults stop --reads stale",
 }
 
 

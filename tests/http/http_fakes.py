@@ -13,7 +13,6 @@ from contextlib import suppress
 from functools import partialmethod
 from types import SimpleNamespace
 from typing import Any, ClassVar, NamedTuple
-from unittest.mock import ANY
 
 from one_member import OneMember
 
@@ -27,7 +26,6 @@ from aspen.services.kv_service import KvService
 from aspen.state.commands import Command, Result, validate_command
 from aspen.state.kv.commands import KvSet
 from aspen.state.kv.reader import KvRange
-from aspen.state.packets.commands import PacketOutcome, PacketPut, PacketResult
 from aspen.state.packets.events import LmdbPacketEvents
 from aspen.state.packets.table import LmdbPackets, PacketRecord, PacketUsage, decode_record, encode_record
 from aspen.state.ports import Consistency, Freshness
@@ -77,11 +75,7 @@ class FakeCluster(OneMember):
             await self.held.wait()
         if self.failure is not None:
             raise self.failure
-        result = self.apply(command) if self.answer is None else self.answer
-        if isinstance(command, PacketPut) and result == PacketResult(PacketOutcome.STORED, ANY):
-            # Also one without records is served, which a node takes for a tombstone.
-            self.packets[command.public_key] = self.packets[command.public_key]._replace(tombstone=False)
-        return result
+        return self.apply(command) if self.answer is None else self.answer
 
     def apply(self, *commands: Command) -> Any:
         result = super().apply(*commands)

@@ -16,7 +16,7 @@ import pytest
 from http_fakes import within
 
 from aspen import errors
-from aspen.client import Client, NodeClient, NodeZones, Session, parse_addr
+from aspen.client import Client, Lock, NodeClient, NodeZones, Session, parse_addr
 from aspen.client.calls import HttpAnswer, NodeCalls, parse_url, refusal
 from aspen.client.plain import PlainNode, finish
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, ConfigError
@@ -275,6 +275,16 @@ async def test_the_watches_at_a_node_end_when_a_request_finds_it_silent(serve, c
             await client.call("PUT", "/v1/kv/k", body=b"", timeout_ms=200)
         assert (await asyncio.wait_for(hearing, 10)).changes == (), "it begins anew at the other node"
         cluster.held.set()
+
+
+async def test_who_stands_in_line_for_a_lock_asks_again_until_the_cluster_answers(client, cluster):
+    async def barrier(_consistency) -> None:
+        if failures:
+            raise failures.pop()
+
+    failures, cluster.barrier = [errors.NoLeader("no leader is known")], barrier
+    async with NodeClient(f"127.0.0.1:{client.address[1]}") as node, Session(node, 10_000) as session:
+        assert (await Lock(session, b"lock").acquire(), failures) == (1, [])
 
 
 @pytest.mark.long

@@ -224,8 +224,8 @@ async def test_a_body_has_more_time_the_more_of_it_has_come(serve):
 
 
 async def test_who_says_nothing_is_let_go_and_a_second_request_has_the_deadline_too(serve):
-    server = await serve(limits=HttpLimits(head_ms=300, keepalive_ms=300))
-    silent, after_one = await sent(server), await admitted(server)
+    silent = await sent(await serve(limits=HttpLimits(head_ms=300)))
+    after_one = await admitted(await serve(limits=HttpLimits(keepalive_ms=300)))
     halting = await admitted(await serve(limits=HttpLimits(head_ms=600, keepalive_ms=400)))
     await halting.send(b"GET /healthz HTT")
     async with asyncio.timeout(30):

@@ -122,7 +122,8 @@ async def test_a_slow_client_is_cut_off_and_its_source_waits(ticker):
     assert (ticker.asked < 50, ticker.server.connections) == (True, 0)
 
 
-async def test_streams_end_when_the_server_does_and_a_stalled_one_does_not_hold_it_up(ticker, serve):
+async def test_streams_end_with_the_server_and_a_stalled_one_does_not_hold_it_up(ticker, serve, monkeypatch):
+    monkeypatch.setattr("aspen.http.server.listeners.SHUTDOWN_MS", 60_000)
     (await ticker.start()).line.writer.transport.pause_reading()
     ticker.say(*50 * [BIG])
     asked = 0
@@ -131,7 +132,7 @@ async def test_streams_end_when_the_server_does_and_a_stalled_one_does_not_hold_
         await asyncio.sleep(0.05)
     others = Ticker(serve)
     lines = [await others.start(), await others.open(), await others.open()]
-    async with asyncio.timeout(3):  # less than what requests are given to finish
+    async with asyncio.timeout(30):  # less than what requests are given to finish
         await asyncio.gather(ticker.server.close(), others.server.close())
     assert ([await line.event() for line in lines], others.closed) == ([None] * 3, 3)
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 import structlog
-from http_fakes import within
+from http_fakes import Client, within
 
 from aspen.http.server.presence import _Begun
 from aspen.tracing import check_client
@@ -47,8 +47,8 @@ async def test_who_has_closed_the_connection_gets_nothing_written(serve, cluster
         if how == "reset":
             client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)
         client.close()
-        await within(30, lambda: bool(asked) or (how == "reset" and server.connections == 0))
-        await within(30, lambda: server.connections == 0)
+        assert (await Client(server.address).get("/healthz")).status == 200  # accepted after the other
+        await within(30, lambda: (bool(asked) or how == "reset") and server.connections == 1)
     assert told == cluster.commands == []
 
 

@@ -355,8 +355,10 @@ async def test_each_request_is_answered_once_and_in_order(begin, cluster, monkey
     async with asyncio.timeout(60):
         await asyncio.gather(*(use_in_any_way(node, number, chance) for number in range(6)))
     await within(30, lambda: connections(node) == (0, 0) and not offered[0].service.in_flight)
+    assert not offered[0].service._clients, "a client that has left takes no memory"
     for _ in range(48):  # none of the others counts for the client any more
         await admitted(node)
+    assert ((await (await sent(node)).answer()).status, offered[0].service.refused) == (503, 1)
 
 
 def test_a_usual_request_is_recognised_with_the_clients_of_proxies_in_the_order_of_the_headers():

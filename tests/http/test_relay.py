@@ -246,7 +246,7 @@ async def test_get_and_head_say_how_old_a_packet_is_and_how_fresh_the_replica(st
 
 
 async def test_max_age_is_the_lowest_ttl_and_has_a_minimum_at_the_pkarr_relays_path(client):
-    cases = [([], 0, 300), ([7], 7, 300), ([3_600, 4_000], 3_600, 3_600), ([604_800], 86_400, 86_400)]
+    cases = [([0], 0, 300), ([7], 7, 300), ([3_600, 4_000], 3_600, 3_600), ([604_800], 86_400, 86_400)]
     for number, (ttls, seconds, bare_seconds) in enumerate(cases):
         message = build_message(KEY, [f"a{ttl} {ttl} A 192.0.2.1" for ttl in ttls])
         await client.put(PATH, signed(message, NOW_US + number))
