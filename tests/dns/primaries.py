@@ -3,11 +3,12 @@
 import asyncio
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
 import dns.zone
 from dns_zones import MemoryZones
+from one_member import OneMember
 
 from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.primary.primary import Primary
@@ -15,7 +16,6 @@ from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rrset import Record
 from aspen.dns.wire.tsig import ALGORITHMS, TsigKey
 from aspen.dns.zones.zone import MemoryZone, ZoneSettings
-from aspen.state.ports import Freshness
 from aspen.state.zones.commands import ZoneResult, ZoneStatus
 
 KEY = TsigKey(name_from_text("transfer.example."), ALGORITHMS["hmac-sha256"], bytes(range(32)))
@@ -75,15 +75,16 @@ class RememberingZone(MemoryZone):
         return self.history.get(serial)
 
 
-@dataclass
-class RecordingProposer:
-    """Remembers what is proposed, and answers with what it is told."""
+class RecordingProposer(OneMember):
+    """Remembers what is proposed, and answers with what it is told instead of applying it."""
 
-    outcome: Any = field(default_factory=lambda: ZoneResult(ZoneStatus.DONE, 2))
-    commands: list[Any] = field(default_factory=list)
-    barriers: list[Any] = field(default_factory=list)
-    gate: asyncio.Event | None = None
     barrier_error: Exception | None = None
+
+    def __init__(self, outcome: Any = None, gate: asyncio.Event | None = None) -> None:
+        super().__init__()
+        self.outcome, self.gate = outcome or ZoneResult(ZoneStatus.DONE, 2), gate
+        self.commands: list[Any] = []
+        self.barriers: list[Any] = []
 
     async def propose(self, command: Any) -> Any:
         self.commands.append(command)
@@ -97,9 +98,6 @@ class RecordingProposer:
         self.barriers.append(consistency)
         if self.barrier_error is not None:
             raise self.barrier_error
-
-    def freshness(self) -> Freshness:
-        return Freshness(1, 1, 0)
 
 
 class NoRecords:

@@ -173,6 +173,13 @@ def test_sections_with_do(world, dnskey):
         assert not reply.flags & dns.flags.AD
 
 
+@pytest.mark.parametrize("signer", ["NSEC3", "salt and iterations"])
+def test_rfc5155_7_2_sections_in_which_one_nsec3_is_the_proof(world, dnskey):
+    kinds = "no data", "no data at an empty non-terminal", "wildcard", "alias to a wildcard", "no DS"
+    for name, rrtype, _, sections, _ in map(QUESTIONS.get, (*kinds, "unsigned delegation")):
+        assert outline(reply_of(world.view(), name_of(name), rrtype)) == sections.replace("NSEC", "NSEC3")
+
+
 def test_answers_without_do_are_those_of_an_unsigned_zone(world, dnskey):
     zones = MemoryZones([MemoryZone(APEX, records_in(world.zone()))])
     unsigned = View.build(NoRecords(), DnsSettings(), zones)

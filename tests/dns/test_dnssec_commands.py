@@ -1,4 +1,4 @@
-"""`aspen zone secure`, `dnssec`, `ds`, `rollover`, `ds-seen` and `unsecure`, as an operator uses them."""
+"""`aspen zone secure`, `dnssec`, `ds`, `rollover`, `ds-seen`, `key-seen` and `unsecure`, as they are used."""
 
 import asyncio
 import shlex
@@ -98,3 +98,14 @@ async def test_the_life_of_a_signed_zone(world, aspen):
     assert (code, said) == (1, "")
     assert "once its parent zone has removed the DS" in next_step
     assert "example.com. is not signed" in (await aspen("unsecure", ZONE, "--force"))[1]
+
+
+async def test_the_operator_tells_that_another_provider_publishes_the_new_key(world, aspen):
+    await aspen("secure", ZONE, "--no-single-type-signing")
+    await world.renew(DAY_S)
+    await aspen("ds-seen", ZONE)
+    await world.change(f"add @ DNSKEY 256 3 13 {86 * 'A'}==")
+    assert await aspen("key-seen", ZONE) == (1, "", "aspen: no key waits for other providers\n")
+    assert f"run `aspen zone key-seen {ZONE}.`" in (await aspen("rollover", ZONE, "zsk"))[1]
+    code, said, _ = await aspen("key-seen", ZONE)
+    assert (code, "when every resolver knows the new key, it begins to sign the zone" in said) == (0, True)
