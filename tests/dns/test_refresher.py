@@ -112,6 +112,8 @@ class Member(OneMember):
 
     async def asks_after(self, seconds: int) -> bool:
         """Whether a primary is asked when this time has passed."""
+        refreshes = (task for task in asyncio.all_tasks() if task.get_name() == "refresh of a zone")
+        await asyncio.gather(*refreshes)  # one that ends later would count from the later time
         asked = self.transfers.transfer.call_count
         self.time_ms += seconds * 1_000
         for _ in range(2):

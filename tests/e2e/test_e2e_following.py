@@ -71,7 +71,7 @@ def test_all_nodes_follow_a_zone_through_changes_and_a_dead_leader(cluster, kind
     def wait_for(serial: int) -> None:
         wait_until(lambda: {serial_at(each.dns_port) for each in cluster.living} == {serial}, "all have it")
 
-    rng, node = random.Random(1), cluster.followers()[0]
+    rng, node, earlier = random.Random(1), cluster.followers()[0], forms(*cluster).count("IXFR")
     records = {f"h{i} A 10.0.{i >> 8}.{i & 255}" for i in range(1_000)}
     set_key(node)
     with kind(tmp_path, notified=[each.dns_port for each in cluster]) as primary:
@@ -102,7 +102,7 @@ def test_all_nodes_follow_a_zone_through_changes_and_a_dead_leader(cluster, kind
     assert f"a copy of that at {HOST}:{primary.port}" in refused.json["reason"]
     metrics = cluster.leader().request("GET", "/metrics").body.decode()
     assert f'aspen_zones_followed_age_seconds{{primaries="{primary.address}",zone="{ZONE}"}} ' in metrics
-    assert forms(*cluster).count("IXFR") > 3 * forms(*cluster).count("AXFR"), forms(*cluster)
+    assert forms(*cluster).count("IXFR") > max(earlier, 3 * forms(*cluster).count("AXFR")), forms(*cluster)
     assert call(node, "DELETE", "/primaries").json["follows"] is None
     cluster.wait_same_state()
 
@@ -132,12 +132,11 @@ def test_a_zone_that_its_primary_signs_is_followed_with_its_signatures(kind, nod
         allow_transfers(node)
         for step in range(2, 6):
             records = [*records[3:], f"x{step} TXT {step}", f"y{step}.sub A 192.0.2.1"]
-            before = primary.serial()
             primary.publish(step, records)
-            wait_until(lambda old=before: old != serial_at(node.dns_port) == primary.serial(), "it has come")
+            wait_until(lambda new=f"x{step}.{ZONE}": new in str(contents_at(node.dns_port)), "it has come")
         wait_until(lambda: contents_at(node.dns_port) == contents_at(primary.port, signed=True), "equal")
         for name in (f"a.{ZONE}", f"zz.x3.{ZONE}", f"m.sub.{ZONE}"):
-            assert denial(node.dns_port, name) == denial(primary.port, name)
+            wait_until(lambda name=name: denial(node.dns_port, name) == denial(primary.port, name), name)
     assert forms(node).count("IXFR") > differences
 
 

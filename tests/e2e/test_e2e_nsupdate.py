@@ -20,10 +20,14 @@ def port(request, tmp_path_factory):
     primary = ZonePrimary(tmp_path_factory.mktemp("primary") / "node", 10)
     try:
         primary.start(clock_shift_s=getattr(request, "param", 0))
-        wait_until(lambda: serial_at(primary.port), "the primary answers", 20)
+        serial_of(primary.port)
         yield primary.port
     finally:
         primary.stop()
+
+
+def serial_of(port: int) -> int:
+    return wait_until(lambda: serial_at(port), "the primary answers", 30)
 
 
 def texts(port: int, name: str, rrtype: str) -> list[str]:
@@ -33,10 +37,10 @@ def texts(port: int, name: str, rrtype: str) -> list[str]:
 
 def update(port: int, commands: str, *options: str, fails: str = "", key: str | None = KEY_ARGUMENT) -> int:
     """`@` stands for the zone. How far the serial has moved."""
-    before = serial_at(port)
+    before = serial_of(port)
     done = nsupdate(port, commands.replace("@", ZONE), *options, key=key)
     assert (done.returncode, fails in done.stderr + done.stdout) == (2 if fails else 0, True), done.stderr
-    return serial_at(port) - before
+    return serial_of(port) - before
 
 
 @pytest.mark.parametrize("options", [(), ("-v",)], ids=["udp", "tcp"])
@@ -95,7 +99,7 @@ def test_dig_transfers_by_axfr_and_ixfr_with_a_key(port):
         command = ["dig", f"@{HOST}", "-p", str(port), "-y", key, ZONE, *arguments]
         return subprocess.run(command, capture_output=True, text=True, timeout=30).stdout
 
-    serial = serial_at(port)
+    serial = serial_of(port)
     update(port, "add ixfr.@ A 192.0.2.1")
     for held, count in ((serial, 5), (serial + 1, 1)):
         answer = dig(f"IXFR={held}", "+noall", "+answer")

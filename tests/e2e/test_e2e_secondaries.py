@@ -170,7 +170,7 @@ def test_a_primary_killed_within_a_transfer_leaves_the_secondary_whole(kind, pri
     proxy.left = 20_000
     nsupdate(primary.port, "\n".join(f"add many-{i}.{ZONE} A 192.0.2.1" for i in range(1_200)), "-v")
     assert proxy.has_cut.wait(60)
-    assert (secondary.serial(), contents_at(secondary.port)) == (1, before)
+    assert contents_at(secondary.port) == before, "with its SOA"
     primary.start(secondary.address)
     secondary.wait_serial(2)
     after = contents_at(secondary.port)

@@ -193,7 +193,7 @@ def test_no_node_shows_half_of_an_import_and_no_name_goes_back(cluster):
                 version_at(node)
                 versions += [texts(node.dig(f"h{rng.randrange(NAMES[1])}.{ZONE}"))[0] for _ in range(20)]
     assert importing.result() == [20, 30]
-    assert all(versions == sorted(versions) for versions in seen.values())
+    assert all(versions and versions == sorted(versions) for versions in seen.values())
     cluster.wait_caught_up()
     assert [version_at(node) for node in cluster] == [3] * 3
 
