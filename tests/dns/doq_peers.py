@@ -22,7 +22,9 @@ QUERY = framed(query_for(id=0))
 
 
 def client_configuration(folder: Path, alpn: str = "doq") -> QuicConfiguration:
-    return QuicConfiguration(alpn_protocols=[alpn], server_name="localhost", cafile=ca_file(folder))
+    """Its idle time is long: what ends a connection is the server's."""
+    trust = {"server_name": "localhost", "cafile": ca_file(folder)}
+    return QuicConfiguration(alpn_protocols=[alpn], idle_timeout=3_600, **trust)
 
 
 class Client(QuicConnectionProtocol):

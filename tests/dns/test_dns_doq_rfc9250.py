@@ -4,7 +4,6 @@ import asyncio
 import gc
 import random
 import socket
-import time
 from contextlib import AsyncExitStack, ExitStack
 
 import dns.message
@@ -134,13 +133,13 @@ async def test_4_1_1_only_doq_is_spoken(start):
     await eventually(lambda: doq.server.connection_count == 0)
 
 
+@pytest.mark.both_loops
 async def test_5_5_1_an_idle_connection_ends(start, monkeypatch):
+    monkeypatch.setattr("aspen.limits.DOQ_IDLE_MS", 1_000)
     monkeypatch.setattr("aspen.limits.DOQ_QUIET_MS", 60_000_000)
     doq = start()
     async with doq.client() as client:
         assert (await client.ask(0)).answer
-        loop, began = asyncio.get_running_loop(), time.monotonic()
-        monkeypatch.setattr(loop, "time", lambda: began + 50 * (time.monotonic() - began))  # a fast clock
         await eventually(lambda: doq.server.connection_count == 0)
 
 

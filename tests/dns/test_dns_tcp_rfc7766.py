@@ -34,6 +34,7 @@ class Door:
 
     async def open(self, *, tls=False, host="127.0.0.1", **limits):
         view = Served("@ 30 A 192.0.2.1" + long_texts("big", 9)).view
+        limits = {"idle_ms": 600_000, "read_ms": 600_000} | limits  # only what is tested ends a connection
         self.server, self.context = TcpServer(view, **limits, encrypted=tls), None
         self._stack.push_async_callback(self.server.close)
         if not tls:
@@ -52,7 +53,8 @@ class Door:
 
 
 @pytest.fixture
-async def door(tmp_path):
+async def door(tmp_path, monkeypatch):
+    monkeypatch.setattr("aspen.limits.TLS_HANDSHAKE_MS", 600_000)
     async with AsyncExitStack() as stack:
         yield Door(tmp_path, stack)
 
@@ -119,7 +121,7 @@ async def test_6_2_4_a_half_closed_client_gets_its_answers(door):
 @both_loops
 @with_and_without_tls
 async def test_6_2_3_an_idle_connection_is_closed(door, tls):
-    await door.open(tls=tls, idle_ms=600_000, read_ms=600_000)
+    await door.open(tls=tls)
     assert door.server.idle_s == 600
     reader, writer = await door.connect()
     await assert_answered(reader, writer)
@@ -132,7 +134,7 @@ async def test_6_2_3_an_idle_connection_is_closed(door, tls):
 
 @both_loops
 async def test_an_octet_at_a_time_is_not_activity(door):
-    await door.open(idle_ms=60_000, read_ms=200)
+    await door.open(read_ms=200)
     started = time.monotonic()
     assert await trickle(*await door.connect(), QUERY) == b""
     assert time.monotonic() - started > 0.15
@@ -140,7 +142,7 @@ async def test_an_octet_at_a_time_is_not_activity(door):
 
 @both_loops
 async def test_a_client_that_takes_no_answers_is_cut_off(door):
-    await door.open(write_ms=100, idle_ms=600_000, read_ms=600_000)
+    await door.open(write_ms=100)
     reader, writer = await door.connect()
     await assert_answered(reader, writer)
     writer.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
@@ -170,7 +172,7 @@ async def test_connections_are_limited_in_all_and_for_each_client(door, tls, lim
 
 @pytest.mark.parametrize("junk", [b"", b"abc", b"\x00\x01\x80" + bytes(9)])
 async def test_malformed_queries_get_formerr_but_who_does_not_ask_is_closed(door, junk):
-    await door.open(idle_ms=600_000)
+    await door.open()
     reader, writer = await door.connect()
     good = query_for()
     writer.write(b"".join(map(framed, (good + b"x", good[:-1], good + bytes(60_000), good, junk))))
@@ -243,7 +245,6 @@ async def test_a_silent_or_slow_handshake_ends_in_time(door, monkeypatch):
 @both_loops
 async def test_too_many_handshakes_cost_the_one_that_takes_longest(door, monkeypatch):
     monkeypatch.setattr("aspen.limits.TLS_HANDSHAKES", 4)
-    monkeypatch.setattr("aspen.limits.TLS_HANDSHAKE_MS", 600_000)
     await door.open(tls=True)
     waiting = [await door.connect(ssl=None) for _ in range(4)]
     await eventually(lambda: door.listener.handshakes == 4)

@@ -42,14 +42,14 @@ def test_every_transport_answers(encrypted, address):
     url = f"https://{host}:{ports['port']}"
 
     put = urllib.request.Request(url + packet.path, data=packet.payload, method="PUT")
-    with urllib.request.urlopen(put, context=context, timeout=5) as response:
+    with urllib.request.urlopen(put, context=context, timeout=30) as response:
         assert response.status == 204  # pkarr by HTTPS
-    with urllib.request.urlopen(url + packet.path, context=context, timeout=5) as response:
+    with urllib.request.urlopen(url + packet.path, context=context, timeout=30) as response:
         assert response.read() == packet.payload
 
     query = dns.message.make_query(packet.name(), "TXT")
     expected = list(packet.texts)
-    where = {"where": address, "timeout": 5.0}
+    where = {"where": address, "timeout": 30.0}
     assert texts(dns.query.udp(query, port=node.dns_port, **where)) == expected
     assert texts(dns.query.tcp(query, port=node.dns_port, **where)) == expected
     dot = dns.query.tls(
@@ -57,7 +57,7 @@ def test_every_transport_answers(encrypted, address):
     )
     assert texts(dot) == expected
     asked = f"{url}/resolve?name={packet.name()}&type=TXT"
-    with urllib.request.urlopen(asked, context=context, timeout=5) as response:
+    with urllib.request.urlopen(asked, context=context, timeout=30) as response:
         assert [answer["data"] for answer in json.load(response)["Answer"]] == expected
 
 

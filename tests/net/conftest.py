@@ -17,8 +17,9 @@ from aspen.net.quic_internals import dialler_configuration
 
 @pytest.fixture
 async def station(monkeypatch):
-    """Starts a `Station`. No dial and no idle connection is given up before a test's own time is."""
+    """Starts a `Station`. No handshake and no idle connection is given up before a test's own time is."""
     monkeypatch.setattr("aspen.limits.NET_DIAL_MS", 120_000)
+    monkeypatch.setattr("aspen.limits.NET_HANDSHAKE_MS", 120_000)
     async with AsyncExitStack() as stack:
 
         async def start(node_id: int, *, host: str = "127.0.0.1", port: int = 0, **settings) -> Station:

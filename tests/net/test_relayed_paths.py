@@ -33,10 +33,12 @@ async def test_two_who_know_no_address_talk_through_the_relay_which_sees_ciphert
     assert not any(text[at : at + 8] in everything for text in known for at in range(len(text) - 7))
 
 
-async def test_the_relay_carries_nothing_until_the_direct_way_dies(station):
+async def test_the_relay_carries_nothing_until_the_direct_way_dies(station, monkeypatch):
     relay = Carrier()
     a, b = await station(1, relay=relay, idle_ms=1_000), await station(2, relay=relay, idle_ms=1_000)
-    await a.knows(b).tells(b)
+    with monkeypatch.context() as patched:
+        patched.setattr("aspen.limits.NET_RELAY_AFTER_MS", 120_000)  # however slow the handshake is
+        await a.knows(b).tells(b)
     assert (a.paths(), relay.carried) == ({"direct"}, [])
     for each in (a, b):
         each.tap(lambda wire, datagram, to: isinstance(to, RelayAddress) and wire(datagram, to))

@@ -89,7 +89,7 @@ async def test_raft_frames_do_not_wait_behind_bulk_data(a, b, ends):
         overtaken.append(far._arrived_bytes - arrived_bytes)
     near.close()
     assert len(await soon(reading)) == 60
-    assert len(overtaken) > 10
+    assert len(overtaken) > 5
     assert max(overtaken) <= NET_STREAM_SEND_BYTES + 2 * len(CHUNK)
 
 

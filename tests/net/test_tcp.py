@@ -160,6 +160,7 @@ async def offered(a) -> Offer:
 async def test_without_a_listener_or_the_setting_frames_go_by_quic(station, a, b):
     willing = await station(3, tcp_silence_ms=SILENCE_MS)
     with socket.socket() as taken:
+        taken.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # as the endpoint's, past TIME_WAIT
         with suppress(OSError):  # then it is taken already
             taken.bind(willing.address)
             taken.listen()

@@ -21,6 +21,7 @@ def config(tmp_path, iroh) -> ClusterBootstrapConfig:
     ("iroh", "hosts"),
     [
         ({"relay_url": GIVEN, "relay_urls": ["https://z.example"]}, ["given", "z", "a", "b"]),
+        ({}, ["a", "b"]),  # none is built in
         ({"relay_url": GIVEN, "relay_mode": "custom"}, ["given"]),
         ({"relay_url": GIVEN, "relay_mode": "disabled"}, []),
     ],

@@ -110,14 +110,14 @@ async def test_rfc8555_6_6_a_rate_limit_is_obeyed(authority, status, kind):
     cluster, at_ms = Cluster(), now_ms()
     wait_ms = 3 * ACME_RETRY_MIN_MS
     then = datetime.datetime.now(datetime.UTC) + datetime.timedelta(milliseconds=wait_ms)
-    for after in (str(wait_ms // 1_000), format_datetime(then, usegmt=True)):
+    for after, early_ms in ((str(wait_ms // 1_000), 1), (format_datetime(then, usegmt=True), 60_000)):
         authority.limit = status, kind, {"Retry-After": after}
         authority.refused = 0
         await duty(cluster, authority, "a.example").run(at_ms, 0)
         next_leader = duty(cluster, authority, "a.example")
-        await next_leader.run(at_ms + wait_ms - 2_000, 0)
+        await next_leader.run(at_ms + wait_ms - early_ms, 0)
         assert authority.refused == 1
-        at_ms += wait_ms + 10_000
+        at_ms += wait_ms + 60_000
     authority.limit = None
     await next_leader.run(at_ms, 0)
     assert served(cluster).bundle.names == ("a.example",)
