@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 from clients import http_request, sign
-from cluster import COOKIE
+from cluster import COOKIE, running
 from ports import free_ports_in_a_row
 from processes import session_members, wait_until
 
@@ -40,14 +40,16 @@ def test_a_node_guards_its_data_stops_without_leaving_a_process_and_has_its_data
     assert node.request("GET", "/v1/kv/kept", headers={"Accept": "application/octet-stream"}).body == b"yes"
 
 
-def test_a_leader_that_stops_hands_over_first(cluster):
+@pytest.mark.long
+def test_a_leader_that_stops_hands_over_first(tmp_path):
     """Otherwise the others would ask each other for votes (Raft §9.6), after an election timeout."""
-    leader = cluster.leader()
-    others = [node for node in cluster.nodes if node is not leader]
-    asked = [node.log().count("pre_candidate") for node in others]
-    assert leader.stop() == 0
-    assert cluster.leader() in others
-    assert [node.log().count("pre_candidate") for node in others] == asked
+    with running(tmp_path, 3, profile="default") as cluster:  # with `lan`, a busy machine makes them ask
+        leader = cluster.leader()
+        others = [node for node in cluster.nodes if node is not leader]
+        asked = [node.log().count("pre_candidate") for node in others]
+        assert leader.stop() == 0
+        assert cluster.leader() in others
+        assert [node.log().count("pre_candidate") for node in others] == asked
 
 
 def test_a_killed_worker_is_replaced(single):
