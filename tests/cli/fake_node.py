@@ -32,8 +32,6 @@ class FakeNode:
         app.router.add_get("/readyz", self._ready)
         app.router.add_get("/v1/zones", self._list_zones)
         app.router.add_get("/v1/zones/{zone}/records", self._list_records)
-        app.router.add_get("/v1/tsig-keys", self._tsig_keys)
-        app.router.add_route("*", "/v1/tsig-keys/{name}", self._tsig_key)
         self._server, self._loop = TestServer(app), asyncio.new_event_loop()
         self._loop.run_until_complete(self._server.start_server())
         self.url = f"http://127.0.0.1:{self._server.port}"
@@ -50,7 +48,6 @@ class FakeNode:
     def reset(self) -> None:
         self.kv: dict[bytes, bytes] = {}
         self.packets: dict[str, bytes] = {}
-        self.tsig: dict[str, tuple[str, str]] = {}
         self.zones: list[str] = []
         self.revision = 0
         self.latest_us = 0
@@ -146,23 +143,6 @@ class FakeNode:
         names, more = self._page(request)
         records = [{"name": name, "type": "A", "ttl": 60, "data": ["192.0.2.1"]} for name in names]
         return web.json_response({"records": records, "more": more})
-
-    async def _tsig_keys(self, request: web.Request) -> web.Response:
-        keys = [{"name": name, "algorithm": algorithm} for name, (algorithm, _) in self.tsig.items()]
-        return web.json_response({"keys": keys})
-
-    async def _tsig_key(self, request: web.Request) -> web.Response:
-        name = request.match_info["name"] + "."
-        if request.method == "DELETE":
-            if self.tsig.pop(name, None) is None:
-                return _problem(404, "not_found", "there is no such key")
-            return web.json_response({"name": name})
-        wanted = await request.json()
-        if name in self.tsig and request.query.get("replace") != "true":
-            return _problem(409, "key_exists", "there is one")
-        made_up = {} if "secret" in wanted else {"secret": "bWFkZSB1cA=="}
-        self.tsig[name] = (wanted["algorithm"], wanted.get("secret", "bWFkZSB1cA=="))
-        return web.json_response({"name": name, "algorithm": wanted["algorithm"], **made_up}, status=201)
 
     async def _status(self, _request: web.Request) -> web.StreamResponse:
         members = [{**member, "heard": member["node_id"] not in self.silent} for member in MEMBERS]

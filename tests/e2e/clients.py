@@ -53,7 +53,7 @@ def http_request(
 
 
 def dns_query(
-    port: int, name: str, rtype: str, *, tcp: bool = False, timeout_s: float = 2.0, host: str = HOST
+    port: int, name: str, rtype: str, *, tcp: bool = False, timeout_s: float = 5.0, host: str = HOST
 ) -> dns.message.Message:
     """Ask, and have dnspython, an independent decoder, read the answer whole (it refuses trailing bytes)."""
     ask = dns.query.tcp if tcp else dns.query.udp

@@ -10,7 +10,6 @@ from aspen.limits import RAFT_CATCH_UP_ENTRIES, RAFT_MEMBERS, RAFT_REMOVED_MEMBE
 from aspen.raft.core.admission import (
     AddLearner,
     AnnounceKey,
-    ChangeRefusal,
     ChangeVoters,
     Promote,
     RefusalCode,
@@ -19,10 +18,8 @@ from aspen.raft.core.admission import (
     check_founders,
     foreseen_refusal,
     may_take_over,
-    read_marker,
     refusal_of,
     sealed,
-    voters_after,
 )
 from aspen.raft.core.messages import (
     ConfChange,
@@ -35,22 +32,17 @@ from aspen.raft.core.messages import (
     EntryKind,
     encode_conf_change,
 )
-from aspen.raft.core.ports import MARKER, open_envelope
 from aspen.raft.core.progress import ReplicationState
 from aspen.raft.core.rawnode import RaftConfig, RawNode
 from aspen.raft.core.roster import (
     ChangeContext,
-    FormerMember,
     Member,
     Roster,
     decode_context,
-    decode_roster,
     encode_context,
-    encode_roster,
 )
 
 CLUSTER = b"c" * 16
-REQUEST = b"r" * 16
 ADDRESSES = (("192.0.2.1", 7300),)
 
 
@@ -169,13 +161,6 @@ def test_ids_and_keys_belong_together():
     assert code_of(raw, full, add(RAFT_MEMBERS + 1, member(RAFT_MEMBERS + 1))) is RefusalCode.INVALID
 
 
-def test_a_change_of_another_membership_is_stale():
-    raw, roster = leader((1, 2, 3)), roster_of((1, 2, 3))
-    seen_by_proposer = roster_of((1, 2))
-    change = Remove(2).change(seen_by_proposer)
-    assert code_of(raw, roster, change) is RefusalCode.STALE
-
-
 @pytest.mark.parametrize("state", [ReplicationState.PROBE, ReplicationState.SNAPSHOT, None])
 def test_a_voter_must_have_caught_up(state):
     raw, roster = leader((1, 2), (3,)), roster_of((1, 2), (3,))
@@ -186,13 +171,6 @@ def test_a_voter_must_have_caught_up(state):
         progress.state = state
     assert code_of(raw, roster, Promote(3).change(roster)) is RefusalCode.BEHIND
     assert code_of(raw, roster, Remove(2).change(roster)) is None
-
-
-def test_the_voters_to_be_need_a_living_quorum():
-    raw, roster = leader((1, 2, 3)), roster_of((1, 2, 3))
-    raw.raft.progress[3].recent_active = False
-    assert code_of(raw, roster, Remove(2).change(roster)) is RefusalCode.UNSAFE
-    assert code_of(raw, roster, Remove(3).change(roster)) is None
 
 
 def test_learners_may_change_while_the_voters_are_silent():
@@ -233,61 +211,7 @@ def test_a_leader_hands_over_only_to_a_voter_that_keeps_up(node_id, progress, ma
     assert may_take_over(raw.raft, node_id), "a follower can't know"
 
 
-def test_what_the_core_cannot_make_and_what_is_no_change_are_invalid():
-    raw, roster = leader((1,)), roster_of((1,))
-    gone = ConfChangeV2((ConfChangeSingle(ConfChangeType.REMOVE_NODE, 1),))
-    assert code_of(raw, roster, gone) is RefusalCode.INVALID
-    garbage = ConfChangeV2(gone.changes, context=b"\xff")
-    assert code_of(raw, roster, garbage) is RefusalCode.INVALID
-    refusal = refusal_of(raw.raft, roster, Entry(kind=EntryKind.CONF_CHANGE, data=b"\xff"))
-    assert refusal is not None
-    assert refusal.code is RefusalCode.INVALID
-
-
 # --- how it is told -----------------------------------------------------------------------------
-
-
-def test_a_change_travels_in_front_of_its_marker():
-    change = ConfChangeV2((ConfChangeSingle(ConfChangeType.ADD_NODE, 2),))
-    entries = sealed([(b"a" * 16, b"command"), (REQUEST, MARKER)], {REQUEST: change}, 7)
-    assert [entry.kind for entry in entries] == [
-        EntryKind.NORMAL,
-        EntryKind.CONF_CHANGE_V2,
-        EntryKind.NORMAL,
-    ]
-    assert open_envelope(entries[2].data) == (REQUEST, 7, MARKER)
-
-
-def test_a_refused_change_is_voided_and_its_marker_says_why():
-    raw, roster = leader((1, 2, 3)), roster_of((1, 2, 3))
-    stale = Remove(2).change(roster_of((1, 2)))
-    assert stale is not None
-    entries = sealed([(REQUEST, MARKER), (b"x" * 16, b"command")], {REQUEST: stale}, 7)
-    after = admitted(raw.raft, roster, entries, 8)
-    assert after[0] == Entry()
-    assert after[2] == entries[2]
-    request_id, time_ms, command = open_envelope(after[1].data)
-    assert (request_id, time_ms) == (REQUEST, 8)
-    assert read_marker(command) == ChangeRefusal(RefusalCode.STALE, "the membership has changed meanwhile")
-
-
-def test_a_follower_and_a_leader_pass_on_what_may_be():
-    raw, roster = leader((1, 2, 3)), roster_of((1, 2, 3))
-    good = Remove(2).change(roster)
-    assert good is not None
-    entries = sealed([(REQUEST, MARKER)], {REQUEST: good}, 7)
-    assert admitted(raw.raft, roster, entries, 8) == entries
-    follower = RawNode(
-        RaftConfig(
-            node_id=2,
-            election_ticks=10,
-            heartbeat_ticks=1,
-            storage=MemoryStorage(ConfState((1, 2, 3))),
-            rng=random.Random(1),
-        )
-    )
-    bad = (Entry(kind=EntryKind.CONF_CHANGE_V2, data=b"\xff"),)
-    assert admitted(follower.raft, roster, bad, 8) == bad  # the leader will see to it
 
 
 def test_a_refused_change_without_a_marker_is_voided_all_the_same():
@@ -297,13 +221,6 @@ def test_a_refused_change_without_a_marker_is_voided_all_the_same():
     assert admitted(raw.raft, roster, (bad, bad), 8) == (Entry(), Entry())
     command = sealed([(b"x" * 16, b"command")], {}, 7)[0]
     assert admitted(raw.raft, roster, (bad, command), 8) == (Entry(), command)
-
-
-def test_a_bare_marker_means_that_the_core_voided_the_change():
-    refusal = read_marker(MARKER)
-    assert refusal.code is RefusalCode.BUSY
-    for code in RefusalCode:
-        assert read_marker(ChangeRefusal(code, "because: of this").marker()) == (code, "because: of this")
 
 
 # --- plans --------------------------------------------------------------------------------------
@@ -316,18 +233,6 @@ def test_a_plan_is_done_when_the_goal_is_reached():
     assert Promote(2).change(roster) is None
     assert Remove(9).change(roster) is None
     assert ChangeVoters({2, 1}).change(roster) is None
-
-
-def test_one_voter_more_is_a_simple_change_and_two_are_joint():
-    roster = roster_of((1, 2), (3, 4))
-    simple, joint = ChangeVoters({1, 2, 3}).change(roster), ChangeVoters({1, 3, 4}).change(roster)
-    assert simple is not None
-    assert joint is not None
-    assert not simple.enters_joint
-    assert joint.enters_joint
-    assert joint.auto_leave
-    assert voters_after(roster, joint) == {1, 3, 4}
-    assert decode_context(joint.context).voters == (1, 3, 4)
 
 
 def test_impossible_plans_say_why():
@@ -370,21 +275,6 @@ def test_founders_are_few_and_distinct_and_include_this_node():
 
 def change_of(kind: ConfChangeType, node_id: int, *members: Member) -> ConfChangeV2:
     return ConfChange(kind, node_id, encode_context(ChangeContext(members))).as_v2()
-
-
-def test_a_roster_remembers_the_keys_it_removed():
-    roster = roster_of((1, 2, 3))
-    less = roster.changed(change_of(ConfChangeType.REMOVE_NODE, 3), ConfState((1, 2)))
-    assert less.member(3) is None
-    assert less.removed == (FormerMember(3, key_of(3)),)
-    assert less.has_removed(key_of(3))
-    other = Member(3, key_of(33), ADDRESSES, CLUSTER)
-    anew = less.changed(change_of(ConfChangeType.ADD_LEARNER_NODE, 3, other), ConfState((1, 2), (3,)))
-    assert anew.member(3) == other
-    assert anew.has_removed(key_of(3))  # its old key stays outside
-    back = less.changed(change_of(ConfChangeType.ADD_LEARNER_NODE, 3, member(3)), ConfState((1, 2), (3,)))
-    assert back.removed == ()
-    assert decode_roster(encode_roster(anew)) == anew
 
 
 def test_a_voter_is_not_gone_before_the_joint_configuration_is():

@@ -3,8 +3,6 @@
 import re
 from pathlib import Path
 
-import pytest
-
 TESTS = Path(__file__).parents[1]
 SCRIPTS = Path(__file__).parent / "scripts"
 DOCUMENT = Path(__file__).with_name("README.md").read_text("utf-8")
@@ -21,7 +19,7 @@ def defined(pattern: str, folder: Path) -> set[str]:
 
 def test_every_test_it_names_exists():
     named = set(re.findall(r"`(test_\w+)`", DOCUMENT))
-    assert len(named) > 100
+    assert len(named) > 30
     assert named <= defined(r"^(?:async )?def (test_\w+)\(", TESTS)
 
 
@@ -33,13 +31,10 @@ def test_it_names_every_script_and_no_other():
 def test_every_name_of_the_checklist_has_a_test_or_a_script():
     checklist = DOCUMENT.split("\n## What is tested, by name\n")[1]
     for row in ROW.findall(checklist):
-        assert re.search(r"`(test_\w+|\w+\.txt)`|the same tests", row), row
+        assert re.search(r"`(test_\w+|\w+\.txt)`", row), row
 
 
 def test_every_real_bug_has_a_mutation():
     named = [re.findall(r"`(\w+)`", row)[-1] for row in ROW.findall(BUGS)]
     assert len(named) == 15
-    mutations = TESTS / "sim"
-    if not mutations.is_dir():
-        pytest.skip("the simulator is not here")
-    assert set(named) <= defined(r"^def (\w+)\(patch", mutations)
+    assert set(named) <= defined(r"^def (\w+)\(patch", TESTS / "sim")

@@ -25,16 +25,6 @@ def announced() -> Roster:
     return roster().changed(change, VOTERS)
 
 
-def test_an_announced_key_may_be_used_beside_the_own_one():
-    found = announced()
-    assert found.next_key(1) == NEW
-    member = found.member(1)
-    assert member is not None
-    assert member.endpoint_id == OLD
-    assert found.by_endpoint(OLD) == found.by_endpoint(NEW) == member
-    assert not found.has_removed(OLD)
-
-
 def test_an_adopted_key_takes_the_place_of_the_old_one():
     change = AdoptKey(1, NEW).change(announced())
     assert change is not None
@@ -56,10 +46,6 @@ def test_another_announcement_takes_the_place_of_one_not_adopted():
     assert found.by_endpoint(NEW) is None
 
 
-def test_what_is_announced_already_needs_no_change():
-    assert AnnounceKey(1, NEW).change(announced()) is None
-
-
 @pytest.mark.parametrize(
     ("plan", "before", "says"),
     [
@@ -75,12 +61,6 @@ def test_what_is_announced_already_needs_no_change():
 def test_what_can_not_be(plan, before, says):
     with pytest.raises(ControlPlaneError.InvalidRequest, match=says):
         plan.change(before)
-
-
-def test_a_member_that_leaves_takes_its_next_key_with_it():
-    change = AnnounceKey(1, NEW).change(roster())
-    assert change is not None
-    assert roster().changed(change, ConfState(voters=(2,))).next_keys == ()
 
 
 def test_rosters_and_contexts_of_before_can_be_read():

@@ -3,13 +3,13 @@
 from typing import Any
 
 import pytest
-from raft_cluster import add_learner, entries, joint, lone_node, make_leader, of_type, remove, storage, take
+from raft_cluster import add_learner, entries, joint, lone_node, make_leader, remove, storage, take
 
 from aspen.errors import InvariantViolation
 from aspen.raft.core.messages import ConfChangeTransition, Entry, Message, Snapshot
 from aspen.raft.core.messages import MessageType as Type
 from aspen.raft.core.progress import NO_LIMIT, Inflights, Progress, ReplicationState
-from aspen.raft.core.rawnode import ProposalDropped, RawNode, Role
+from aspen.raft.core.rawnode import ProposalDropped, RawNode
 from aspen.raft.core.state import ReadQueue
 
 FIVE = (1, 2, 3, 4, 5)
@@ -98,13 +98,6 @@ def test_a_hint_whose_term_the_follower_does_not_know_is_taken_as_it_is():
     assert probe.index == 2
 
 
-def test_a_heartbeat_never_commits_what_only_its_addressee_has():
-    raw = leader(voters=FIVE)
-    acknowledge(raw, 1)
-    raw.tick()
-    assert {each.commit for each in of_type(take(raw), Type.HEARTBEAT)} == {0}
-
-
 def test_an_heir_is_told_to_take_over_once_and_only_when_it_has_everything():
     raw = leader(log=entries(1))
     raw.transfer_leader(2)
@@ -161,12 +154,6 @@ def test_a_joint_configuration_that_changes_nothing_is_not_entered():
     assert (raw.commit_index, raw.raft.configuration.joint) == (2, False)
 
 
-def test_a_leader_that_becomes_a_learner_steps_down():
-    raw = leader(step_down_on_removal=True)
-    raw.apply_conf_change(add_learner(1))
-    assert raw.role is Role.FOLLOWER
-
-
 def test_what_a_smaller_quorum_commits_is_announced_at_once():
     raw = leader(voters=(1, 2, 3, 4))
     acknowledge(raw, 1)
@@ -212,3 +199,12 @@ def test_the_lease_dates_from_the_tick_of_the_newest_round_that_was_answered(ans
         reads.answer(2, context)
     reads.confirm((1, 2, 3), ())
     assert reads.confirmed_at == confirmed_at
+
+
+def test_without_validation_a_leader_takes_a_second_change_at_once():
+    """As etcd-raft does, for its scripts."""
+    raw = lone_node(log=entries(1), term=1, disable_conf_change_validation=True)
+    make_leader(raw)
+    for node_id in (4, 5):
+        raw.propose_conf_change(add_learner(node_id))
+    assert [bool(each.data) for each in raw.raft.log.unstable.entries] == [True, True]

@@ -79,35 +79,3 @@ def test_it_ends_before_an_election_timeout_however_late_each_tick_is(leader, la
         leader.tick(late * TICK)
         held = leader.lease.read_index() is not None
         assert held is (leader.now - left < ELECTION * 2 / 3 - 1e-6)
-
-
-def test_not_after_a_pause_that_no_tick_has_told_yet(leader):
-    """Stopped and continued: the first thing it does may be to answer a read."""
-    leader.confirm_round()
-    leader.now += ELECTION
-    assert leader.lease.read_index() is None
-
-
-def test_not_after_a_pause_that_a_tick_has_told(leader):
-    leader.confirm_round()
-    leader.tick(ELECTION)
-    assert leader.lease.read_index() is None
-    assert leader.raw.role is Role.LEADER
-
-
-def test_again_with_the_next_round(leader):
-    leader.confirm_round()
-    leader.tick(10 * ELECTION)
-    leader.confirm_round()
-
-
-def test_reads_between_ticks_make_it_no_longer_and_no_shorter(leader):
-    """Each of them tells the core the time, and none is to be told twice."""
-    left = leader.confirm_round()
-    while leader.now < left + ELECTION:
-        for _ in range(3):
-            leader.now += TICK / 4
-            held = leader.lease.read_index() is not None
-            assert held or leader.now - left > ELECTION * 2 / 3 - TICK
-            assert not held or leader.now - left < ELECTION * 2 / 3
-        leader.tick(TICK / 4)

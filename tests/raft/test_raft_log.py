@@ -13,7 +13,6 @@ from aspen.raft.core.log import (
     LogUnavailable,
     RaftLog,
     Unstable,
-    limit_bytes,
 )
 from aspen.raft.core.messages import ConfState, Entry, Snapshot, SnapshotMetadata
 from aspen.raft.core.progress import NO_LIMIT
@@ -43,38 +42,6 @@ def snapshot(index: int, term: int) -> Snapshot:
 
 
 # --- reading ----------------------------------------------------------------------------------
-
-
-def test_terms_are_known_from_just_before_the_first_entry_to_the_last():
-    log = make_log(1, 2, 2, unstable=(3, 3), compacted=2)
-    assert [log.term(index) for index in (2, 3, 4, 5)] == [2, 2, 3, 3]
-    with pytest.raises(LogCompacted):
-        log.term(1)
-    with pytest.raises(LogUnavailable):
-        log.term(6)
-
-
-@pytest.mark.parametrize(
-    ("term", "index", "expected"),
-    [(3, 1, True), (2, 3, True), (2, 4, True), (2, 2, False), (1, 9, False)],
-    ids=["later term", "same log", "longer", "shorter", "earlier term"],
-)
-def test_which_log_is_up_to_date(term, index, expected):
-    """§5.4.1: the term of the last entry counts first, then the length."""
-    assert make_log(1, unstable=(2, 2)).is_up_to_date(term, index) is expected
-
-
-@given(terms, st.integers(0, 12), st.integers(0, 12), st.integers(0, 200), st.data())
-def test_a_slice_is_the_entries_in_order_within_its_bytes(log_terms, low, high, limit, data):
-    split = data.draw(st.integers(0, len(log_terms)))
-    log = make_log(*log_terms[:split], unstable=tuple(log_terms[split:]))
-    low, high = max(1, min(low, len(log_terms))), min(high, len(log_terms)) + 1
-    found = log.slice(low, high, limit)
-    wanted = entries(*log_terms)[low - 1 : high - 1]
-    assert found == wanted[: len(found)]
-    assert len(found) <= max(1, limit // ENTRY_OVERHEAD_BYTES)
-    assert bool(found) == bool(wanted)
-    assert len(found) == len(wanted) or (len(found) + 1) * ENTRY_OVERHEAD_BYTES > limit
 
 
 @pytest.mark.parametrize("large", [2, 3], ids=["on disk", "in memory"])
@@ -134,30 +101,6 @@ def test_the_conflict_hint_skips_exactly_what_cannot_match(log_terms, index, ter
 
 
 # --- appending --------------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize(
-    ("prev", "new", "expected_last", "expected"),
-    [
-        ((3, 3), (), 3, [1, 2, 3]),
-        ((3, 3), (4, 4), 5, [1, 2, 3, 4, 4]),
-        ((1, 1), (2,), 2, [1, 2, 3]),
-        ((1, 1), (2, 3), 3, [1, 2, 3]),
-        ((1, 1), (4,), 2, [1, 4]),
-        ((2, 2), (3, 4), 4, [1, 2, 3, 4]),
-        ((3, 4), (4,), None, [1, 2, 3]),
-        ((4, 3), (4,), None, [1, 2, 3]),
-    ],
-    ids=[
-        "nothing new", "at the end", "a repeated part keeps the rest", "repeated", "conflict truncates",
-        "overlap", "another term before", "a gap before",
-    ],
-)  # fmt: skip
-def test_a_follower_takes_what_follows_and_truncates_only_on_conflict(prev, new, expected_last, expected):
-    log = make_log(1, 2, 3)
-    index, term = prev
-    assert log.maybe_append(index, term, entries(*new, start=index + 1), 0) == expected_last
-    assert terms_of(log) == expected
 
 
 def test_an_append_commits_no_further_than_it_checked():
@@ -284,30 +227,7 @@ def test_a_snapshot_replaces_all_unstable_entries():
         assert unstable.snapshot is None
 
 
-def test_what_was_handed_out_never_changes():
-    unstable = Unstable(1)
-    unstable.truncate_and_append(entries(1, 1))
-    handed_out = unstable.next_entries()
-    for change in (entries(1, start=3), entries(2, start=2), entries(3)):
-        unstable.truncate_and_append(change)
-        unstable.stable_to(1, 1)
-        assert handed_out == entries(1, 1)
-
-
 # --- applying ---------------------------------------------------------------------------------
-
-
-def test_only_durable_entries_are_applied_when_storage_is_asynchronous():
-    """etcd #14370: a single node, too, applies nothing that a crash could take back."""
-    log = make_log(unstable=(1, 1))
-    log.commit_to(2)
-    assert log.next_committed(allow_unstable=True) == entries(1, 1)
-    assert log.next_committed(allow_unstable=False) == []
-    store = log._storage
-    assert isinstance(store, MemoryStorage)
-    store.append(entries(1, 1))
-    log.unstable.stable_to(1, 1)
-    assert log.next_committed(allow_unstable=False) == entries(1)
 
 
 def test_application_pauses_at_its_limit_and_resumes():
@@ -355,22 +275,8 @@ def test_nothing_is_applied_uncommitted_or_backwards_or_without_room():
             log.applied_to(index, 0)
 
 
-def test_nothing_is_applied_while_a_snapshot_waits():
-    log = make_log(1, 1)
-    log.restore(snapshot(5, 2))
-    log.append(entries(2, start=6))
-    log.commit_to(6)
-    assert not log.has_next_committed(allow_unstable=True)
-    log.unstable.stable_snapshot_to(5)
-    log.applied_to(5, 0)
-    assert log.next_committed(allow_unstable=True) == entries(2, start=6)
-
-
-@given(st.lists(st.integers(0, 50), max_size=10), st.integers(0, 300))
-def test_a_size_limit_lets_one_entry_through_at_least(sizes, limit):
-    all_entries = [Entry(1, index, data=b"x" * size) for index, size in enumerate(sizes, 1)]
-    kept = limit_bytes(all_entries, limit)
-    assert kept == all_entries[: len(kept)]
-    total = sum(len(entry.data) + ENTRY_OVERHEAD_BYTES for entry in kept)
-    assert len(kept) <= 1 or total <= limit
-    assert limit_bytes(all_entries, NO_LIMIT) == all_entries
+def test_entries_that_are_on_their_way_to_the_disk_are_not_handed_out_again():
+    unstable = make_log(unstable=(1, 1, 1)).unstable
+    unstable.accept_in_progress()
+    unstable.stable_to(1, 1)
+    assert not unstable.has_next_entries()

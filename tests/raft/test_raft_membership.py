@@ -1,6 +1,7 @@
 """Configurations (§6; thesis §4): what may follow what, on copies, with every invariant kept."""
 
 import contextlib
+import functools
 
 import pytest
 from hypothesis import given
@@ -22,7 +23,7 @@ from aspen.raft.core.messages import (
     decode_conf_change,
     encode_conf_change,
 )
-from aspen.raft.core.progress import NO_LIMIT
+from aspen.raft.core.progress import NO_LIMIT, ReplicationState
 
 DEFAULTS = ProgressDefaults(10, 8, NO_LIMIT)
 
@@ -138,3 +139,27 @@ def test_what_is_not_a_change_is_refused(data):
     for kind in EntryKind:
         with pytest.raises(RaftWireError):
             decode_conf_change(Entry(1, 1, kind, data))
+
+
+@pytest.mark.parametrize(
+    ("step", "outgoing", "added", "reason"),
+    [
+        (membership.simple, (2,), [3], "in joint config"),
+        (membership.simple, (), [2, 3], "more than one voter"),
+        (functools.partial(membership.enter_joint, auto_leave=True), (2,), [3], "already joint"),
+        (lambda *given: membership.leave_joint(*given[:2], DEFAULTS), (), [], "non-joint"),
+    ],
+    ids=["simple while joint", "two at once", "joint twice", "not joint"],
+)
+def test_a_step_must_fit_the_configuration(step, outgoing, added, reason):
+    state = membership.restore(ConfState((1,), voters_outgoing=outgoing), DEFAULTS)
+    with pytest.raises(ConfigurationRefused, match=reason):
+        step(*state, [ConfChangeSingle(ConfChangeType.ADD_NODE, each) for each in added], DEFAULTS)
+
+
+def test_the_first_voter_comes_alone_and_node_zero_is_nobody():
+    added = [ConfChangeSingle(ConfChangeType.ADD_NODE, each) for each in (0, 1)]
+    with pytest.raises(ConfigurationRefused, match="zero-voter"):
+        membership.enter_joint(Configuration(), {}, added, DEFAULTS, auto_leave=True)
+    _, progress = membership.simple(Configuration(), {}, added, ProgressDefaults(0, 8, NO_LIMIT))
+    assert picture(progress) == {1: (0, 1, ReplicationState.PROBE, False)}

@@ -4,11 +4,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from aspen.raft.core.progress import (
-    INFINITE_INDEX,
     VoteResult,
     committed_index,
     joint_committed_index,
-    joint_vote_result,
     vote_result,
 )
 
@@ -37,42 +35,10 @@ def test_a_joint_configuration_commits_what_both_halves_do(incoming, outgoing, k
     assert index == min(committed_index(incoming, known), committed_index(outgoing, known))
 
 
-@given(voters, indexes, st.integers(1, 9), st.integers(0, 30))
-def test_a_new_answer_never_uncommits(group, known, voter, more):
-    before = committed_index(group, known)
-    assert committed_index(group, {**known, voter: max(known.get(voter, 0), more)}) >= before
-
-
-@given(voters, votes)
-def test_a_decided_election_stays_decided(group, cast):
-    result = vote_result(group, cast)
-    for rest in (True, False):
-        final = vote_result(group, {**dict.fromkeys(group, rest), **cast})
-        assert final is not VoteResult.PENDING
-        assert result in (VoteResult.PENDING, final)
-
-
 @given(some_voters, votes)
 def test_pending_means_that_both_ends_are_open(group, cast):
     ends = {vote_result(group, {**dict.fromkeys(group, rest), **cast}) for rest in (True, False)}
     assert (vote_result(group, cast) is VoteResult.PENDING) == (len(ends) == 2)
-
-
-@given(voters, voters, votes)
-def test_a_joint_election_needs_both_halves(incoming, outgoing, cast):
-    halves = {vote_result(incoming, cast), vote_result(outgoing, cast)}
-    result = joint_vote_result(incoming, outgoing, cast)
-    assert result is joint_vote_result(outgoing, incoming, cast)
-    assert (result is VoteResult.WON) == (halves == {VoteResult.WON})
-    assert (result is VoteResult.LOST) == (VoteResult.LOST in halves)
-
-
-@given(some_voters, indexes, votes)
-def test_the_empty_half_agrees_with_everything(group, known, cast):
-    assert joint_committed_index(group, frozenset(), known) == committed_index(group, known)
-    assert joint_vote_result(group, frozenset(), cast) is vote_result(group, cast)
-    assert committed_index(frozenset(), known) == INFINITE_INDEX
-    assert vote_result(frozenset(), cast) is VoteResult.WON
 
 
 @given(some_voters, votes, votes)

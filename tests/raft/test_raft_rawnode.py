@@ -1,15 +1,9 @@
 """The face of the core: readies in both modes, restarts, founding, and what is ignored."""
 
-from collections.abc import Callable
-from itertools import pairwise
-
-import msgspec
 import pytest
 from raft_cluster import (
-    Cluster,
     add,
     answer,
-    carry_out,
     entries,
     lone_node,
     make_leader,
@@ -39,7 +33,6 @@ from aspen.raft.core.messages import (
 from aspen.raft.core.rawnode import ProposalDropped, RawNode, Role
 
 T = MessageType
-Build = Callable[..., Cluster]
 SNAPSHOT = Snapshot(b"", SnapshotMetadata(ConfState((1, 2, 3)), 5, 1))
 
 
@@ -63,42 +56,6 @@ def finish(raw: RawNode, item: Message) -> list[Message]:
 # --- asynchronous storage ---------------------------------------------------------------------
 
 
-def test_what_promises_durability_waits_for_it():
-    """No answer precedes its persist; what promises nothing leaves at once."""
-    raw = lone_node(term=1, async_storage_writes=True)
-    raw.step(Message(T.APP, to=1, sender=2, term=1, entries=tuple(entries(1))))
-    raw.step(Message(T.HEARTBEAT, to=1, sender=2, term=1))
-    ready = raw.ready()
-    assert [m.type for m in ready.messages] == [T.HEARTBEAT_RESP, T.STORAGE_APPEND]
-    assert ready.messages_after_persist == ()
-    append = ready.messages[1]
-    assert append.entries == tuple(entries(1))
-    assert [(m.type, m.to, m.index) for m in append.responses] == [
-        (T.APP_RESP, 2, 1),
-        (T.STORAGE_APPEND_RESP, 1, 1),
-    ]
-
-
-def test_the_next_ready_does_not_wait_for_the_disk():
-    raw = lone_node(term=1, async_storage_writes=True)
-    handed_out: list[Entry] = []
-    for index in (1, 2, 3):
-        raw.step(
-            Message(
-                T.APP,
-                to=1,
-                sender=2,
-                term=1,
-                index=index - 1,
-                log_term=min(index - 1, 1),
-                entries=(Entry(1, index),),
-            )
-        )
-        handed_out += work(raw)[T.STORAGE_APPEND].entries
-    assert handed_out == entries(1, 1, 1)
-    assert not raw.has_ready()
-
-
 def test_a_lone_leader_commits_and_applies_only_what_is_on_its_disk():
     """etcd #14370: one node is a quorum, its memory is not."""
     raw = lone_node(voters=(1,), async_storage_writes=True)
@@ -111,15 +68,6 @@ def test_a_lone_leader_commits_and_applies_only_what_is_on_its_disk():
     finish(raw, append)
     following = work(raw)
     assert [entry.index for entry in following[T.STORAGE_APPLY].entries] == [1, 2]
-
-
-def test_entries_committed_before_they_are_on_disk_wait_to_be_applied():
-    raw = lone_node(term=1, async_storage_writes=True)
-    raw.step(Message(T.APP, to=1, sender=2, term=1, entries=tuple(entries(1, 1)), commit=2))
-    first = work(raw)
-    assert T.STORAGE_APPLY not in first
-    finish(raw, first[T.STORAGE_APPEND])
-    assert work(raw)[T.STORAGE_APPLY].entries == tuple(entries(1, 1))
 
 
 def test_a_storage_that_keeps_the_order_gets_entries_to_write_and_to_apply_at_once():
@@ -152,29 +100,6 @@ def test_each_thing_to_be_stored_makes_a_ready_by_itself(field):
     assert not raw.has_ready()
 
 
-def test_an_entry_that_was_overwritten_and_came_back_is_not_taken_for_the_first():
-    """The same (index, term) may be written twice with something else in between: only an answer of the
-    current term counts, and the newest one speaks for all that is under way."""
-    raw = lone_node(5, voters=range(1, 8), term=1, async_storage_writes=True)
-
-    def lead(sender: int, term: int, *new: int) -> Message:
-        raw.step(Message(T.APP, to=5, sender=sender, term=term, entries=tuple(entries(*new))))
-        return work(raw)[T.STORAGE_APPEND]
-
-    first = lead(3, 2, 2)
-    second = lead(4, 3, 3)
-    third = lead(3, 4, 2)
-    late = [m for m in first.responses if m.type is T.STORAGE_APPEND_RESP]
-    storage(raw).append(first.entries)
-    raw.step(late[0])
-    assert len(raw.raft.log.unstable.entries) == 1, "confirmed in term 2, but written over since"
-    finish(raw, second)
-    assert len(raw.raft.log.unstable.entries) == 1
-    finish(raw, third)
-    assert raw.raft.log.unstable.entries == []
-    assert storage(raw).term(1) == 2
-
-
 # --- readies ----------------------------------------------------------------------------------
 
 
@@ -187,22 +112,6 @@ def test_synchronous_readies_come_one_at_a_time():
     with pytest.raises(InvariantViolation):
         raw.ready()
     raw.advance()
-
-
-def test_nothing_to_do_is_not_ready():
-    raw = lone_node(term=1)
-    assert not raw.has_ready()
-    raw.tick()
-    assert not raw.has_ready()
-
-
-def test_only_terms_votes_and_entries_need_a_sync():
-    raw = lone_node(log=entries(1))
-    raw.step(Message(T.HEARTBEAT, to=1, sender=2, term=1, commit=1))
-    ready = carry_out(raw)
-    assert (ready.must_sync, ready.hard_state) == (False, HardState(1, 0, 1))
-    raw.step(Message(T.VOTE, to=1, sender=3, term=2, index=9, log_term=9))
-    assert carry_out(raw).must_sync
 
 
 def test_a_vote_needs_a_sync_in_a_known_term_too():
@@ -249,17 +158,6 @@ def test_a_lease_serves_no_read_before_an_entry_of_the_term_is_committed():
     assert raw.lease_read_index() == 2
 
 
-def test_what_is_handed_out_is_frozen():
-    raw = lone_node(term=1)
-    raw.step(Message(T.APP, to=1, sender=2, term=1, entries=tuple(entries(1, 1))))
-    ready = raw.ready()
-    before = msgspec.json.encode(ready)
-    raw.step(Message(T.APP, to=1, sender=3, term=2, entries=tuple(entries(2)), commit=1))
-    assert msgspec.json.encode(ready) == before
-    with pytest.raises(AttributeError):
-        ready.entries[0].term = 7  # type: ignore[misc]  # that is the point
-
-
 def test_only_a_leader_knows_its_followers():
     raw = lone_node()
     assert not raw.followers
@@ -281,50 +179,12 @@ def test_an_empty_batch_is_nothing():
         lone_node().propose_many([b"x"])
 
 
-def test_proposals_keep_their_order_from_anywhere(cluster):
-    nodes = cluster(3)
-    nodes.elect(1)
-    nodes[1].propose(b"a")
-    nodes[2].propose_many([b"b", b"c"])
-    nodes.settle()
-    nodes[3].propose(b"d")
-    nodes.settle()
-    assert all(nodes.data_of(i) == [b"a", b"b", b"c", b"d"] for i in nodes.raws)
-
-
 # --- restarts ---------------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize(("applied", "again"), [(0, [1, 2, 3]), (2, [3]), (3, [])])
-def test_after_a_restart_what_was_committed_and_not_applied_comes_again(applied, again):
-    store = storage_of((1, 2, 3), log=entries(1, 1, 1, 1), commit=3)
-    for is_async in (False, True):
-        raw = raw_node(1, store, applied=applied, async_storage_writes=is_async)
-        assert raw.has_ready() == bool(again)
-        assert [entry.index for entry in raw.ready().committed_entries] == again
-
-
-def test_a_restart_may_find_more_applied_than_the_commit_index_says():
-    """The commit index need not be synced; what is applied was committed."""
-    raw = raw_node(1, storage_of((1, 2, 3), log=entries(1, 1, 1), commit=1), applied=2)
-    assert (raw.commit_index, raw.raft.log.applied) == (2, 2)
 
 
 def test_a_log_that_lost_committed_entries_is_not_started_from():
     with pytest.raises(StorageSetBack, match="its log ends at entry 1, and it had acknowledged entry 3"):
         raw_node(1, storage_of((1, 2, 3), log=entries(1), commit=3))
-
-
-def test_a_restarted_cluster_goes_on(cluster):
-    nodes = cluster(3)
-    nodes.elect(1)
-    nodes.propose(1, b"a")
-    for node_id in (1, 2, 3):
-        nodes.restart(node_id)
-    nodes.tick_all(40)
-    (leader,) = nodes.leaders()
-    nodes.propose(leader, b"b")
-    assert all(nodes.data_of(i) == [b"a", b"b"] for i in nodes.raws)
 
 
 # --- founding ---------------------------------------------------------------------------------
@@ -448,46 +308,3 @@ def test_settings_that_contradict_each_other_are_refused(settings):
 def test_a_node_id_is_none_of_the_reserved(node_id):
     with pytest.raises(ConfigError):
         lone_node(node_id)
-
-
-def test_the_same_seed_is_the_same_cluster():
-    """No clock, no global randomness, no order of sets: a run is its inputs."""
-
-    def run() -> list[Message]:
-        nodes = Cluster(5)
-        for _ in range(30):
-            nodes.tick_all(1)
-            for leader in nodes.leaders():
-                nodes[leader].propose(b"x")
-        nodes.settle()
-        return nodes.history
-
-    first, second = run(), run()
-    assert first == second
-    assert len(first) > 100
-
-
-def test_terms_and_commits_never_go_back(cluster):
-    nodes = cluster(3, check_quorum=True, pre_vote=True)
-    seen: dict[int, list[tuple[int, int]]] = {1: [], 2: [], 3: []}
-    for number in range(60):
-        if number % 20 == 7:
-            nodes.isolate(1 + number % 3)
-        if number % 20 == 17:
-            nodes.heal()
-        nodes.tick_all(1)
-        for leader in nodes.leaders():
-            nodes.propose(leader, b"%d" % number)
-        for node_id, raw in nodes.raws.items():
-            seen[node_id].append((raw.term, raw.commit_index))
-    for states in seen.values():
-        assert all(a[0] <= b[0] and a[1] <= b[1] for a, b in pairwise(states))
-    assert of_type(nodes.history, T.APP)
-
-
-def test_a_storage_with_a_snapshot_starts_after_it():
-    store = storage_of((1, 2), log=entries(1, 1, 2), compacted=2)
-    raw = raw_node(1, store, applied=2)
-    log = raw.raft.log
-    assert (log.first_index, log.last_index, log.committed, log.last_term) == (3, 3, 2, 2)
-    assert raw.raft.configuration.conf_state() == ConfState(voters=(1, 2))

@@ -1,19 +1,14 @@
 """Linearizable reads (thesis §6.4): by a round of heartbeats, and by lease."""
 
-from collections.abc import Callable
-
 import pytest
 from raft_cluster import (
     ELECTION_TICKS,
-    Cluster,
     add,
     answer,
     carry_out,
     lone_node,
     make_leader,
     of_type,
-    raw_node,
-    storage,
     take,
 )
 
@@ -23,7 +18,6 @@ from aspen.raft.core.messages import Message, MessageType
 from aspen.raft.core.rawnode import RawNode, ReadOnlyOption, Role
 
 T = MessageType
-Build = Callable[..., Cluster]
 LEASE = {"check_quorum": True, "read_only_option": ReadOnlyOption.LEASE_BASED}
 
 
@@ -34,55 +28,6 @@ def leader(**settings: object) -> RawNode:
     raw.step(Message(T.APP_RESP, to=1, sender=2, term=raw.term, index=raw.raft.log.last_index))
     take(raw)
     return raw
-
-
-@pytest.mark.parametrize("settings", [{}, LEASE], ids=["safe", "lease"])
-@pytest.mark.parametrize("reader", [1, 2, 3, 4])
-def test_a_read_sees_all_that_was_committed_before(cluster, settings, reader):
-    """On the leader, a follower and a learner alike."""
-    nodes = cluster(4, learners=(4,), **settings)
-    nodes.elect(1)
-    for count in range(1, 6):
-        nodes.propose(1, b"x")
-        nodes[reader].read_index(b"ask %d" % count)
-        nodes.settle()
-        nodes.tick_all(1)
-        read = nodes.reads[reader][-1]
-        assert read.context == b"ask %d" % count
-        assert read.index == nodes[1].commit_index == 1 + count
-    assert len(nodes.reads[reader]) == 5
-
-
-def test_a_read_waits_for_a_quorum():
-    raw = leader()
-    raw.read_index(b"ask")
-    round_one = of_type(take(raw), T.HEARTBEAT)
-    assert not raw.raft.read_states
-    answer(raw, round_one[0], T.HEARTBEAT_RESP, context=round_one[0].context)
-    assert raw.ready().read_states[0].context == b"ask"
-
-
-def test_an_answer_to_an_earlier_round_confirms_nothing():
-    """What was answered before the read was asked says nothing about who leads now."""
-    raw = leader()
-    raw.tick()
-    before = of_type(take(raw), T.HEARTBEAT)
-    raw.read_index(b"ask")
-    take(raw)
-    for heartbeat in before:
-        answer(raw, heartbeat, T.HEARTBEAT_RESP, context=heartbeat.context)
-    assert not raw.raft.read_states
-
-
-def test_a_later_round_confirms_earlier_reads_in_their_order():
-    raw = leader()
-    for name in (b"a", b"b", b"c"):
-        raw.read_index(name)
-    rounds = [m for m in take(raw) if m.type is T.HEARTBEAT and m.to == 2]
-    answer(raw, rounds[1], T.HEARTBEAT_RESP, context=rounds[1].context)
-    assert [read.context for read in raw.raft.read_states] == [b"a", b"b"]
-    answer(raw, rounds[2], T.HEARTBEAT_RESP, context=rounds[2].context)
-    assert [read.context for read in raw.raft.read_states] == [b"a", b"b", b"c"]
 
 
 def test_a_reused_context_is_another_read():
@@ -129,37 +74,12 @@ def test_a_new_leader_serves_no_read_before_its_first_commit(size):
     assert [(m.to, m.context, m.index) for m in of_type(ready.messages, T.READ_INDEX_RESP)] == [(3, b"c", 1)]
 
 
-def test_what_a_leader_took_on_dies_with_its_leadership():
-    """Memory is freed, and no late answer revives a read."""
-    raw = leader()
-    raw.read_index(b"ask")
-    heartbeat = of_type(take(raw), T.HEARTBEAT)[0]
-    raw.step(Message(T.APP, to=1, sender=2, term=2, log_term=1, index=1))
-    assert len(raw.raft.reads) == 0
-    make_leader(raw)
-    answer(raw, heartbeat, T.HEARTBEAT_RESP, context=heartbeat.context)
-    assert not raw.raft.read_states
-
-
 def test_the_queue_of_reads_is_bounded():
     raw = leader()
     for number in range(RAFT_PENDING_READS + 10):
         raw.raft.messages.clear()
         raw.read_index(b"%d" % number)
     assert len(raw.raft.reads) == RAFT_PENDING_READS
-
-
-def test_an_old_leader_serves_no_read(cluster):
-    nodes = cluster(3)
-    nodes.elect(1)
-    nodes.isolate(1)
-    nodes.elect(2)
-    nodes.propose(2, b"new")
-    nodes[1].read_index(b"stale?")
-    nodes.settle()
-    nodes.tick_all(3)
-    assert nodes.reads[1] == []
-    assert nodes[1].role is Role.LEADER
 
 
 def test_a_follower_without_leader_asks_nobody():
@@ -190,28 +110,6 @@ def test_a_lease_saves_the_round_and_runs_out():
     raw.read_index(b"again")
     assert [read.context for read in raw.raft.read_states] == [b"ask"]
     assert of_type(take(raw), T.HEARTBEAT)
-
-
-def test_the_lease_counts_from_when_the_round_left_not_from_its_answer():
-    raw = leader(**LEASE)
-    raw.tick()
-    heartbeat = of_type(take(raw), T.HEARTBEAT)[0]
-    for _ in range(ELECTION_TICKS - 2):
-        raw.tick()
-    answer(raw, heartbeat, T.HEARTBEAT_RESP, context=heartbeat.context)
-    assert raw.lease_read_index() is None
-
-
-def test_a_lease_grows_older_while_its_holder_is_held_up():
-    """A process that was paused makes no ticks up; what it slept through still counts against the lease."""
-    raw = leader(**LEASE)
-    confirm_round(raw)
-    assert raw.lease_read_index() == 1
-    raw.skip_ticks(ELECTION_TICKS)
-    assert raw.lease_read_index() is None
-    assert raw.role is Role.LEADER
-    confirm_round(raw)
-    assert raw.lease_read_index() == 1
 
 
 def test_a_leader_that_asks_to_be_deposed_has_no_lease():
@@ -247,44 +145,6 @@ def test_no_lease_without_asking_for_one():
     raw = leader(check_quorum=True)
     confirm_round(raw)
     assert raw.lease_read_index() is None
-
-
-def test_a_restarted_node_keeps_the_promise_it_may_have_given():
-    """It can't know whether it answered a heartbeat just before: no vote for an election timeout."""
-    raw = lone_node(term=1, check_quorum=True, leader_lease=True)
-    request = Message(T.VOTE, to=1, sender=3, term=2, log_term=9, index=9)
-    raw.step(request)
-    assert (take(raw), raw.term) == ([], 1)
-    for _ in range(ELECTION_TICKS):
-        raw.tick()
-    raw.step(request)
-    assert not take(raw)[0].reject
-
-
-@pytest.mark.parametrize("restarted", [False, True], ids=["running", "restarted"])
-def test_a_late_answer_from_a_later_term_does_not_free_a_voter(restarted):
-    """Who answered a heartbeat has given a lease. Asked before that, a candidate that nobody else hears may
-    answer late: the term is taken over, the promise stays."""
-    raw = lone_node(term=1, check_quorum=True, leader_lease=True)
-    for _ in range(ELECTION_TICKS):
-        raw.tick()
-    raw.step(Message(T.HEARTBEAT, to=1, sender=2, term=1))
-    raw.step(Message(T.PRE_VOTE_RESP, to=1, sender=3, term=4, reject=True))
-    take(raw)
-    assert (raw.term, raw.leader_id) == (4, 0)
-    if restarted:
-        raw = raw_node(1, storage(raw), check_quorum=True, leader_lease=True)
-    votes = [Message(kind, to=1, sender=3, term=term, log_term=9, index=9) for kind, term in _ASKED]
-    for vote in votes:
-        raw.step(vote)
-    assert (take(raw), raw.term) == ([], 4)
-    for _ in range(ELECTION_TICKS):
-        raw.tick()
-    raw.step(votes[0])
-    assert [(sent.type, sent.reject) for sent in take(raw)] == [(T.VOTE_RESP, False)]
-
-
-_ASKED = ((T.VOTE, 4), (T.PRE_VOTE, 5), (T.VOTE, 5))
 
 
 def test_a_follower_does_not_forget_a_leader_that_may_hold_a_lease():

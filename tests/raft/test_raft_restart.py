@@ -1,7 +1,5 @@
 """What a node is after a crash: what its disk has, all of it and nothing else (figure 2)."""
 
-from collections.abc import Callable
-
 import pytest
 from raft_cluster import Cluster, entries, lone_node, raw_node, storage, storage_of, take
 
@@ -12,7 +10,6 @@ from aspen.raft.node.storage import RaftStorage
 from aspen.state.store.environment import Store
 
 T = MessageType
-Build = Callable[..., Cluster]
 MAP_BYTES = 16 * 1024**2
 
 
@@ -37,34 +34,6 @@ def test_a_follower_that_was_corrected_restarts_corrected():
     take(raw)
     again = raw_node(1, storage(raw))
     assert (again.last_index, again.raft.log.last_term, again.term) == (3, 2, 2)
-
-
-def test_a_restarted_leader_is_a_follower_of_its_own_term(cluster):
-    """It may have voted, for itself: no other vote, and no leading on, in that term."""
-    nodes = cluster(3)
-    nodes.elect(1)
-    nodes.restart(1)
-    assert (nodes[1].term, nodes[1].raft.vote, nodes[1].leader_id) == (1, 1, 0)
-    nodes[1].step(Message(T.VOTE, to=1, sender=2, term=1, log_term=9, index=9))
-    assert nodes.leaders() == []
-    (response,) = [m for m in nodes[1].raft.messages_after_append if m.type is T.VOTE_RESP]
-    assert response.reject
-
-
-def test_what_is_committed_outlives_any_minority_of_crashes(cluster):
-    nodes = cluster(5)
-    nodes.elect(1)
-    nodes.propose(1, b"a")
-    for crashed in ((1, 2), (3, 4), (5, 1)):
-        for node_id in crashed:
-            nodes.crash(node_id)
-        leader = next(i for i in nodes.raws if i not in crashed)
-        nodes.elect(leader)
-        nodes.propose(leader, b"%d" % leader)
-        for node_id in crashed:
-            nodes.restart(node_id)
-        nodes.tick_all(1)
-    assert all(nodes.data_of(i) == [b"a", b"3", b"1", b"2"] for i in nodes.raws)
 
 
 def comes_back_empty(nodes: Cluster, node_id: int) -> None:

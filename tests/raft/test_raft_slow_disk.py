@@ -53,28 +53,6 @@ def test_writes_confirmed_out_of_order_strand_nothing(order):
     assert raw.raft.log.unstable.offset == 5
 
 
-def test_a_leaders_word_to_itself_is_of_its_term():
-    """Its own disk answers after it was deposed and elected again: by then the entry is another one."""
-    raw = lone_node(async_storage_writes=True)
-    raw.campaign()
-    take_async(raw)
-    raw.step(Message(T.VOTE_RESP, to=1, sender=2, term=1))
-    raw.propose(b"overwritten")
-    late = append_work(raw)
-    raw.step(Message(T.APP, to=1, sender=2, term=2, entries=(Entry(2, 1),)))
-    take_async(raw)
-    raw.campaign()
-    take_async(raw)
-    raw.step(Message(T.VOTE_RESP, to=1, sender=3, term=3))
-    own = raw.raft.progress[1].match
-    work = append_work(raw)
-    tell(raw, late)
-    assert raw.raft.progress[1].match == own
-    assert len(raw.raft.log.unstable.entries) == 1
-    tell(raw, work)
-    assert raw.raft.progress[1].match == own + 1
-
-
 def test_a_leader_deposed_before_its_ready_is_done_does_not_count_itself():
     """The same where core and disk go in step: what comes between a Ready and its `advance` is later."""
     raw = lone_node(log=entries(1), term=1)
@@ -91,10 +69,13 @@ def test_a_leader_deposed_before_its_ready_is_done_does_not_count_itself():
     assert (storage(raw).last_index(), storage(raw).term(2), raw.commit_index) == (2, 5, 2)
 
 
-def take_async(raw: RawNode) -> None:
-    """Carry out, at once, all that is asked for now."""
-    while raw.has_ready():
-        for message in raw.ready().messages:
-            if message.type is T.STORAGE_APPEND:
-                storage(raw).append(message.entries)
-                tell(raw, message)
+def test_others_votes_alone_make_no_leader():
+    """Else it could lead, crash before its disk hears of the term, and win the same term again (§5.2)."""
+    raw = lone_node(log=entries(1), term=1, async_storage_writes=True)
+    raw.campaign()
+    work = append_work(raw)
+    for voter in (2, 3):
+        raw.step(Message(T.VOTE_RESP, to=1, sender=voter, term=2))
+    assert (work.term, work.vote, raw.role, raw.has_ready()) == (2, 1, Role.CANDIDATE, False)
+    tell(raw, work)
+    assert raw.role is Role.LEADER

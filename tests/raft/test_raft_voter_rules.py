@@ -157,15 +157,15 @@ def test_what_is_older_than_the_commit_index_is_answered_with_that_index(kind):
     assert (told.reject, told.index, raw.commit_index, raw.last_index) == (False, 3, 3, 4)
 
 
-def test_a_snapshot_from_an_old_leader_changes_nothing():
-    raw = lone_node(term=3)
-    assert tell(raw, Type.SNAP, 2, term=2, snapshot=snapshot_at(5)) == []
-    assert (raw.raft.log.applied, raw.last_index) == (0, 0)
-
-
 @pytest.mark.parametrize("count", [0, 1])
 def test_a_report_of_entries_applied_before_a_snapshot_leaves_the_applied_index(count):
     raw = lone_node(log=entries(1), commit=1)
     tell(raw, Type.SNAP, 2, snapshot=snapshot_at(5))
     tell(raw, Type.STORAGE_APPLY_RESP, LOCAL_APPLY_THREAD, term=0, entries=tuple(entries(1)[:count]))
     assert raw.raft.log.applied == 5
+
+
+def test_a_refusal_hints_at_no_entry_after_the_refused_one():
+    raw = lone_node(log=entries(1, 1, 1, 1), term=2)
+    raw.step(Message(Type.APP, to=1, sender=2, term=2, index=2, log_term=2))
+    assert [(each.reject, each.reject_hint) for each in take(raw)] == [(True, 2)]

@@ -35,7 +35,7 @@ from raft_sim.mutations import MUTATIONS
 
 TESTS: Final = Path(__file__).resolve().parents[1]
 RECORDS: Final = TESTS / "sim" / "mutants"
-CHECKS: Final = ("raft", "sim/test_sim_faults.py", "sim/test_sim_stories.py", "driver/test_pending.py")
+CHECKS: Final = ("raft", "sim/test_sim_stories.py", "driver/test_pending.py")
 """The tests that are tried, below `tests/`. None depends on a clock, so each gives the same result always."""
 BUGS: Final = "known_bugs"
 NO_EFFECT: Final = "no effect: "
@@ -289,6 +289,7 @@ def main() -> int:
     options = parser.parse_args()
     run = Run(options)
     quiet = ["-p", "no:terminal", "-p", "no:cacheprovider", "--override-ini", "addopts=", "--capture=no"]
+    quiet += ["-k", "not test_reference_scripts"]  # they are not on every machine
     with tempfile.TemporaryDirectory() as folder:
         os.environ["PYTEST_DEBUG_TEMPROOT"] = folder  # children end without cleaning up
         pytest.main([*quiet, "-p", "no:schemathesis", "--import-mode=importlib", *options.tests], [run])

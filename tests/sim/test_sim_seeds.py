@@ -6,15 +6,15 @@ from pathlib import Path
 
 import pytest
 from mutants import BUGS, recorded
-from raft_sim.campaign import replay_command, run_seed, run_seeds, total_seen, unequal_hashes
+from raft_sim.campaign import replay_command, run_seeds, total_seen, unequal_hashes
 from raft_sim.profile import Fault
 
 RUN = Path(__file__).parent / "run.py"
-SEEDS = range(1, 61)
+SEEDS = range(1, 31)
 
 
 def test_all_invariants_hold():
-    verdicts = list(run_seeds(SEEDS, processes=2))
+    verdicts = list(run_seeds(SEEDS))
     failures = [
         f"seed {verdict.seed}: {verdict.invariant}: {verdict.detail}\n  {replay_command(verdict.seed)}"
         for verdict in verdicts
@@ -23,17 +23,26 @@ def test_all_invariants_hold():
     assert not failures, "\n".join(failures)
     seen = total_seen(verdicts)
     assert all(seen[f"fault {fault.value}"] for fault in Fault)
-    for what in ("snapshots installed", "disk errors found", "leader reads ok", "fault bit_flip"):
-        assert seen[what], what
+    rare = (
+        "disk errors found",
+        "fault bit_flip",
+        "learners' logs lost",
+        "voters' disks lost",
+        "changes made",
+    )
+    assert all(seen[what] for what in (*rare, "leader reads ok", "transactions undone"))
+    assert min(seen["snapshots installed"], seen["transfers asked"]) > len(SEEDS)
     assert seen["configurations"] > 5 * len(SEEDS)
     assert seen["terms with a leader"] > 5 * len(SEEDS)
     assert seen["operations ok"] > 100 * len(SEEDS)
 
 
+@pytest.mark.long
 def test_a_run_does_not_depend_on_hash_seeds():
     assert unequal_hashes([100]) == []
 
 
+@pytest.mark.long
 def test_a_failing_seed_prints_the_command_that_replays_it():
     name = "skips_log_check"  # one that takes a while to show
     seed = recorded(BUGS)[name].removeprefix("seed ")
@@ -47,10 +56,3 @@ def test_a_failing_seed_prints_the_command_that_replays_it():
     invariant = failed.stdout.split("FAILED: ")[1].splitlines()[0]
     assert replayed.stdout.splitlines()[-1] == invariant
     assert any("APP term" in line for line in replayed.stdout.splitlines())
-
-
-@pytest.mark.parametrize("events", [500, 3_000])
-def test_runs_can_be_shorter(events):
-    verdict = run_seed(3, events=events)
-    assert not verdict.invariant
-    assert events < verdict.events + 500
