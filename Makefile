@@ -2,9 +2,9 @@
 #
 #   make run       one node on this machine
 #   make cluster   three of them
-#   make test      the whole test suite
-#   make test-quick  the tests that take least, in about two minutes
-#   make test-installed  tests with what users install: the wheel, outside the checkout, with the newest dependencies
+#   make test      the tests for every change: all but those marked `long`
+#   make test-quick  those of them that take least
+#   make test-installed  the long tests and others, with what users install: the wheel, with the newest dependencies
 #   make lint      formatting, lint, types, layers
 #   make lowest    three nodes with the lowest versions that pyproject.toml allows; needs python3.11
 #   make bench     figures of the same wheel, beside Knot's and etcd's; SOURCE=1 measures the source
@@ -29,7 +29,7 @@ PYTHON ?= $(shell for p in /usr/bin/python3 python3 python3.13 python3.12 python
 
 ARGS ?=
 
-.PHONY: run cluster test test-quick test-installed lint lowest docs pages sim mutants faults soak bench scripts fmt clean venv install uninstall
+.PHONY: run cluster test test-quick test-installed wheel lint lowest docs pages sim mutants faults soak bench scripts fmt clean venv install uninstall
 .DEFAULT_GOAL := run
 
 # By ASPEN_DEV_MAKE, `aspen dev` knows what was typed, and says what to type instead.
@@ -48,25 +48,22 @@ $(INSTALLED)/.installed: $(shell find aspen -name '*.py') pyproject.toml constra
 	scripts/install-wheel.sh $(PYTHON) $(INSTALLED)
 	@touch $@
 
-PYTEST := python -m pytest --numprocesses auto --maxprocesses 8 --dist loadfile --no-loadscope-reorder \
-	--reruns 1 --rerun-show-tracebacks
+wheel: $(INSTALLED)/.installed
 
 # Files side by side, each file's tests in their order, the longest first (tests/conftest.py).
-# A failed test is tried once more, and named in the summary (docs/hacking.md, "Tests").
+PYTEST := python -m pytest --numprocesses auto --maxprocesses 8 --dist loadfile --no-loadscope-reorder
+
 # Hundreds of nodes and commands are started: without compiled modules each would compile all of them again.
-test: export PYTHONDONTWRITEBYTECODE :=
+test test-quick test-installed mutants: export PYTHONDONTWRITEBYTECODE :=
 test: $(VENV)/.installed-test $(VENV)/.test-programs
-	$(BIN)/$(PYTEST) $(ARGS)
+	$(BIN)/$(PYTEST) -m "not long" $(ARGS)
 
-# Commands, documents and whole nodes, and what is compiled.
-test-installed: ARGS := tests/cli tests/lab/test_lab_docs.py tests/lab/test_lab_docs_alone.py tests/e2e tests/dns tests/raft tests/state
-test-installed: export PYTHONSAFEPATH := 1
-test-installed: $(INSTALLED)/.installed $(VENV)/.test-programs
-	$(INSTALLED)/bin/$(PYTEST) $(ARGS)
-
-test-quick: export PYTHONDONTWRITEBYTECODE :=
 test-quick: $(VENV)/.installed-test
-	$(BIN)/$(PYTEST) --quick $(ARGS)
+	$(BIN)/$(PYTEST) -m "not long" --quick $(ARGS)
+
+test-installed: export PYTHONSAFEPATH := 1
+test-installed: wheel $(VENV)/.test-programs
+	$(INSTALLED)/bin/$(PYTEST) -m "long or installed" --loop asyncio $(ARGS)
 
 lint: $(VENV)/.installed-test
 	$(BIN)/ruff format --check .

@@ -5,8 +5,6 @@ end; a single process begins with the quick ones, which should speak first. `cos
 takes; `make test ARGS=--costs` brings it up to date.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket
@@ -21,6 +19,8 @@ from hypothesis import HealthCheck, settings
 
 COSTS = Path(__file__).with_name("costs.txt")
 LOOPS = {"uvloop": uvloop.new_event_loop, "asyncio": asyncio.new_event_loop}
+INSTALLED = ("cli", "e2e", "dns", "raft", "state", "http", "net")
+"""Commands and whole nodes, what is compiled, and what depends on the event loop."""
 WORTH_A_LINE_S = 2.0
 """Files that take less are not listed, and count as nothing."""
 
@@ -58,6 +58,11 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 def pytest_xdist_auto_num_workers() -> int:
     """Twice as many as processors: more than half of the time is spent waiting for other processes."""
     return 2 * (len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1)
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if item.path.parent.name in INSTALLED:
+        item.add_marker("installed")
 
 
 @pytest.hookimpl(trylast=True)

@@ -1,16 +1,12 @@
 import os
 import shutil
 import socket
-import sys
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from typer.testing import CliRunner
-
-sys.path.extend(str(Path(__file__).parents[1] / folder) for folder in ("cli", "state", "e2e"))
 from fake_node import FakeNode
 from one_node import OneNode
+from typer.testing import CliRunner
 
 from aspen.cli.main import app
 

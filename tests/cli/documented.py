@@ -12,9 +12,6 @@ from textwrap import dedent
 from typing import NamedTuple
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "e2e"))
-
 from ports import free_ports_in_a_row
 from processes import wait_until
 

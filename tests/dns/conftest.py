@@ -1,15 +1,9 @@
 """What the DNS tests share: a server without sockets, a store on disk, and both event loops."""
 
 import asyncio
-import sys
-from pathlib import Path
 
 import pytest
 import uvloop
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "state"))
-sys.path.insert(0, str(Path(__file__).parent))
-
 from dns_servers import IROH_AND_OTHERS, WITH_A_SERVICE, Replica, Served
 
 

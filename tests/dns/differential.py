@@ -5,8 +5,6 @@
 docs/dns.md lists where the two differ on purpose; `excused` recognises exactly these.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import tempfile

@@ -1,7 +1,5 @@
 """Zones for tests: from master-file text, read by dnspython."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import dns.name

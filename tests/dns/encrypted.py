@@ -1,7 +1,5 @@
 """Certificates for tests, and what asks over TLS and QUIC."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import ssl

@@ -7,8 +7,6 @@ take; a reply that any decoder reads, and that gets no answer itself; the shortc
 pipeline's. `--keep` writes down the first query of each kind of outcome; the suite goes through these.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import sys

@@ -1,7 +1,5 @@
 """Knot DNS on loopback with generated zones, and answers compared with it section by section."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import socket

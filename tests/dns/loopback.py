@@ -1,7 +1,5 @@
 """A server of DNS on loopback, and what goes over its connections."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

@@ -1,7 +1,5 @@
 """Packets as publishers sign them, built by dnspython, and a place for them."""
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass, field
 

@@ -2,17 +2,12 @@
 
 import asyncio
 import shutil
-import sys
-from pathlib import Path
 
 import dns.message
 import dns.rdatatype
 import pytest
-from primaries import RememberingZone, make_primary
-
-sys.path.insert(0, str(Path(__file__).parent))
-
 from encrypted import SECONDS, ca_file, client_context, run, self_signed
+from primaries import RememberingZone, make_primary
 
 from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.server.sockets import bind_tcp

@@ -2,9 +2,7 @@
 zone has at that moment. Knot, as a secondary, validates each version; NSD and BIND follow, too."""
 
 import asyncio
-import sys
 import time
-from pathlib import Path
 
 import dns.asyncquery
 import dns.flags
@@ -14,6 +12,7 @@ import pytest
 from loopback import serving
 from rollover_model import ROLLOVERS
 from rollover_model import world as world
+from secondaries import HOST, Bind, Nsd, ValidatingKnot, contents_at
 from signed_world import APEX, ZONE
 from structlog.testing import capture_logs
 from validators import delv, resolved, strict_unbound, stub
@@ -23,10 +22,6 @@ from aspen.dns.primary.primary import Primary
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.state.zones.commands import ZoneConfigure
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "e2e"))
-
-from secondaries import HOST, Bind, Nsd, ValidatingKnot, contents_at
 
 QUESTIONS = [(f"h0.{ZONE}", "A", "NOERROR", 1), (f"h0.{ZONE}", "TXT", "NOERROR", 0)]
 QUESTIONS += [(f"nope.{ZONE}", "A", "NXDOMAIN", 0)]

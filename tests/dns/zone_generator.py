@@ -1,7 +1,5 @@
 """Seeded zones and questions: small trees full of the corners where servers differ."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 

@@ -10,13 +10,7 @@ from in_process import Member, cluster, put
 from aspen.errors import ProposalError, StorageError
 from aspen.pkarr.core.records import build_message
 from aspen.services import proposer as proposer_module
-from aspen.services.cluster_level import (
-    DASHBOARD_SETTING,
-    PROCESS_SETTING,
-    ClusterLevel,
-    Process,
-    process_of,
-)
+from aspen.services.cluster_level import DASHBOARD_SETTING, PROCESS_SETTING, ClusterLevel, Process, process_of
 from aspen.services.cluster_view import dashboard_url
 from aspen.services.proposer import ClusterProposer
 from aspen.state.kv.commands import KvSet

@@ -137,13 +137,7 @@ def test_the_map_of_a_real_store(tmp_path):
 
 @pytest.mark.parametrize(
     ("life_days", "left_days", "status"),
-    [
-        (397, 15, HEALTHY),
-        (397, 13, DEGRADED),
-        (397, -1, UNHEALTHY),
-        (6, 2, HEALTHY),
-        (6, 1, DEGRADED),
-    ],
+    [(397, 15, HEALTHY), (397, 13, DEGRADED), (397, -1, UNHEALTHY), (6, 2, HEALTHY), (6, 1, DEGRADED)],
 )
 def test_certificates(life_days, left_days, status):
     now_s = 1_800_000_000.0

@@ -1,12 +1,6 @@
-"""Fixtures of the process-level tests. The helpers beside this file are plain modules, found by path."""
-
-import sys
-from pathlib import Path
+"""Fixtures of the process-level tests."""
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parent))
-
 from cluster import LOG_TAIL_BYTES, RUNNING, running
 
 

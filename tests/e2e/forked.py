@@ -4,8 +4,6 @@ Imports take most of the processor time of a node's start, and nearly all of a c
 as with `python -m aspen.cli.main`.
 """
 
-from __future__ import annotations
-
 import ctypes
 import faulthandler
 import gc

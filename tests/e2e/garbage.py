@@ -1,7 +1,5 @@
 """Seeded garbage: random bytes, and things that were valid until something happened to them."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator, Sequence
 

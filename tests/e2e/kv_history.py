@@ -6,8 +6,6 @@ read at a revision is what the changes up to it make) and follows real time (wha
 after something ended has no smaller revision). No search is needed: the order is the witness.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -7,11 +7,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from secondaries import run
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "cli"))
-
 from documented import blocks_for
+from secondaries import run
 
 PAGE = (Path(__file__).parents[2] / "docs" / "zones.md").read_text("utf-8")
 BIN = Path(sys.executable).parent

@@ -1,8 +1,6 @@
 """Nodes and a DHT of ten libtorrent nodes on loopback: what is put there resolves here, and ours there."""
 
-import sys
-from pathlib import Path
-
+import dht_nodes
 import dns.message
 import dns.query
 import dns.rcode
@@ -10,10 +8,6 @@ import pytest
 from clients import sign, texts
 from cluster import running
 from processes import wait_until
-
-sys.path.insert(0, str(Path(__file__).parent.parent / "pkarr"))
-
-import dht_nodes
 
 from aspen.identity import Identity
 from aspen.pkarr.core.records import build_message

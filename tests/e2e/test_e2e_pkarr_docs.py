@@ -9,9 +9,6 @@ import tomllib
 from pathlib import Path
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "cli"))
-
 from documented import blocks_for
 
 from aspen.config import setting_types

@@ -6,7 +6,6 @@ import shutil
 import signal
 import socket
 import subprocess
-import sys
 import time
 from itertools import count
 from pathlib import Path
@@ -15,9 +14,6 @@ from textwrap import indent
 import dns.flags
 import dns.rcode
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "cli"))
-
 from clients import HOST, http_request, texts
 from documented import blocks_for
 from forked import ForkedAspen, run_aspen

@@ -4,19 +4,14 @@ import json
 import shutil
 import ssl
 import subprocess
-import sys
 import urllib.request
-from pathlib import Path
 
 import dns.message
 import dns.query
 import pytest
-from cryptography import x509
-
-sys.path.insert(0, str(Path(__file__).parent.parent / "tls"))
-
 from clients import sign, texts
 from cluster import Cluster, NodeProcess, https_settings, started
+from cryptography import x509
 from forked import with_limits
 from pebble import needs_pebble, running_pebble
 from ports import free_port

@@ -12,11 +12,8 @@ import pytest
 from clients import texts
 from cluster import NodeProcess
 from forked import run_aspen
-from ports import free_port
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "tls"))
-
 from pebble import Pebble, needs_pebble, running_pebble
+from ports import free_port
 
 ZONE = "clients.example"
 

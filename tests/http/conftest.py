@@ -1,16 +1,10 @@
-"""A listening server over a fake cluster. The helpers beside this file are a plain module, found by path."""
+"""A listening server over a fake cluster."""
 
-import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
-from pathlib import Path
 from typing import Any
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "state"))
-sys.path.insert(0, str(Path(__file__).parent))
-
 from http_fakes import NODE_MS, Client, FakeCluster, Line, Serve
 from relay_world import Clock, FakeNetwork, Start, taken_by_workers
 

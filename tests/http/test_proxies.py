@@ -7,7 +7,6 @@ import shutil
 import socket
 import ssl
 import subprocess
-import sys
 import tempfile
 import tomllib
 from collections.abc import Iterator
@@ -16,10 +15,6 @@ from pathlib import Path
 
 import dns.message
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "e2e"))
-sys.path.insert(0, str(Path(__file__).parents[1] / "cli"))
-
 from clients import HOST, Answer, http_request, sign
 from cluster import NodeProcess
 from documented import ROOT, blocks_for

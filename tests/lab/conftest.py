@@ -1,15 +1,10 @@
 """The fixture `lab`: hosts of a test's own, or a skip where this machine doesn't grant them."""
 
-import sys
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "e2e"))
-sys.path.insert(0, str(Path(__file__).parent))
-
 from cluster import LOG_TAIL_BYTES
 from lab import Lab
 

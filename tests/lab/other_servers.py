@@ -5,8 +5,6 @@ describes them. `… pkarr FILE CERTIFICATE` answers `/pkarr/<key>` over HTTPS, 
 iroh-dns-server does; the file is a packet, named by its key.
 """
 
-from __future__ import annotations
-
 import ssl
 import sys
 from http.server import BaseHTTPRequestHandler, HTTPServer

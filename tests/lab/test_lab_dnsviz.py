@@ -9,7 +9,6 @@ import asyncio
 import json
 import random
 import shutil
-import sys
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -18,10 +17,6 @@ from typing import Any
 
 import pytest
 from lab import Host, in_namespace
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "state"))
-sys.path.insert(0, str(Path(__file__).parents[1] / "dns"))
-
 from packets import MemoryRecords
 from signed_world import DAY_S, HOUR_S, SignedWorld, random_changes
 

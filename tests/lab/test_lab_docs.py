@@ -6,13 +6,8 @@ done here as a reader would: a `<ticket>` is filled in, and other machines run w
 
 import json
 import shlex
-import sys
-from pathlib import Path
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "cli"))
-
 from documented import blocks_for, filled_in
 from machines import Machine, on_one_lan
 from processes import wait_until

@@ -9,9 +9,6 @@ import sys
 from pathlib import Path
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "cli"))
-
 from documented import ROOT, blocks, blocks_for, filled_in
 from machines import Machine, Running, on_one_lan
 

@@ -6,12 +6,8 @@ these tests are part of: `.ci/run` runs it.
 
 import shutil
 import sys
-from pathlib import Path
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "cli"))
-
 from documented import ROOT, blocks_for
 from machines import Machine, on_one_lan
 

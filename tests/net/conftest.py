@@ -1,14 +1,9 @@
-"""Real endpoints on loopback, and strangers. The helpers beside this file are found by path."""
+"""Real endpoints on loopback, and strangers."""
 
-import sys
 from contextlib import AsyncExitStack
-from pathlib import Path
 
 import pytest
 from aioquic.asyncio import connect
-
-sys.path.insert(0, str(Path(__file__).parent))
-
 from stations import Station, Stranger, no_such_host, nowhere  # noqa: F401  fixtures
 
 from aspen.net.endpoint import ALPN_RAFT

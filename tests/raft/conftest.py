@@ -1,16 +1,7 @@
-"""The helpers beside this file are plain modules, found by path."""
-
-from __future__ import annotations
-
-import sys
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parent))
-
 from raft_cluster import Cluster
 
 

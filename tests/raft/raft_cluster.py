@@ -1,7 +1,5 @@
 """A cluster in one thread: its network can be cut, its nodes crash, and nothing is left to chance."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence

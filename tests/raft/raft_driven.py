@@ -1,7 +1,5 @@
 """One real `Driver` in a shell that records what it does. The test is its clock, disk and other members."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from concurrent.futures import Future

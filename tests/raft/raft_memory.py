@@ -3,8 +3,6 @@
 Raft paper §7: compaction, snapshots.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from aspen.errors import invariant

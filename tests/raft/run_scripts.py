@@ -5,8 +5,6 @@ fails if anything differs. `--rewrite` puts our own output into the scripts, for
 changed one: read it then.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from pathlib import Path

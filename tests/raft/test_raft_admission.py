@@ -34,13 +34,7 @@ from aspen.raft.core.messages import (
 )
 from aspen.raft.core.progress import ReplicationState
 from aspen.raft.core.rawnode import RaftConfig, RawNode
-from aspen.raft.core.roster import (
-    ChangeContext,
-    Member,
-    Roster,
-    decode_context,
-    encode_context,
-)
+from aspen.raft.core.roster import ChangeContext, Member, Roster, decode_context, encode_context
 
 CLUSTER = b"c" * 16
 ADDRESSES = (("192.0.2.1", 7300),)

@@ -3,20 +3,9 @@
 from functools import partial
 
 import pytest
-from raft_cluster import (
-    ELECTION_TICKS,
-    entries,
-    lone_node,
-    raw_node,
-    storage,
-    take,
-)
+from raft_cluster import ELECTION_TICKS, entries, lone_node, raw_node, storage, take
 
-from aspen.raft.core.messages import (
-    HardState,
-    Message,
-    MessageType,
-)
+from aspen.raft.core.messages import HardState, Message, MessageType
 from aspen.raft.core.rawnode import Role
 
 T = MessageType

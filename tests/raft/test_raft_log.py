@@ -7,13 +7,7 @@ from raft_cluster import entries
 from raft_memory import MemoryStorage
 
 from aspen.errors import InvariantViolation, StorageSetBack
-from aspen.raft.core.log import (
-    ENTRY_OVERHEAD_BYTES,
-    LogCompacted,
-    LogUnavailable,
-    RaftLog,
-    Unstable,
-)
+from aspen.raft.core.log import ENTRY_OVERHEAD_BYTES, LogCompacted, LogUnavailable, RaftLog, Unstable
 from aspen.raft.core.messages import ConfState, Entry, Snapshot, SnapshotMetadata
 from aspen.raft.core.progress import NO_LIMIT
 

@@ -3,16 +3,7 @@
 from collections.abc import Callable
 
 import pytest
-from raft_cluster import (
-    ELECTION_TICKS,
-    Cluster,
-    answer,
-    entries,
-    lone_node,
-    make_leader,
-    storage,
-    take,
-)
+from raft_cluster import ELECTION_TICKS, Cluster, answer, entries, lone_node, make_leader, storage, take
 
 from aspen.raft.core.messages import Entry, Message, MessageType
 from aspen.raft.core.progress import NO_LIMIT

@@ -3,12 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from aspen.raft.core.progress import (
-    VoteResult,
-    committed_index,
-    joint_committed_index,
-    vote_result,
-)
+from aspen.raft.core.progress import VoteResult, committed_index, joint_committed_index, vote_result
 
 voters = st.frozensets(st.integers(1, 9), max_size=7)
 some_voters = st.frozensets(st.integers(1, 9), min_size=1, max_size=7)

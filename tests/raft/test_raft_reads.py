@@ -1,16 +1,7 @@
 """Linearizable reads (thesis §6.4): by a round of heartbeats, and by lease."""
 
 import pytest
-from raft_cluster import (
-    ELECTION_TICKS,
-    add,
-    answer,
-    carry_out,
-    lone_node,
-    make_leader,
-    of_type,
-    take,
-)
+from raft_cluster import ELECTION_TICKS, add, answer, carry_out, lone_node, make_leader, of_type, take
 
 from aspen.errors import ConfigError
 from aspen.limits import RAFT_PENDING_READS

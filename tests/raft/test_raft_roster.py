@@ -11,14 +11,7 @@ from aspen.raft.core.messages import (
     Message,
     MessageType,
 )
-from aspen.raft.core.roster import (
-    ChangeContext,
-    FormerMember,
-    NextKey,
-    Roster,
-    encode_context,
-    is_named,
-)
+from aspen.raft.core.roster import ChangeContext, FormerMember, NextKey, Roster, encode_context, is_named
 
 ALL = ConfState((1, 2, 3))
 

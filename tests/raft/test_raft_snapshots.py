@@ -1,13 +1,7 @@
 """Snapshots in the core (§7): who gets one, what it replaces, how its sending may fail."""
 
 import pytest
-from raft_cluster import (
-    entries,
-    lone_node,
-    make_leader,
-    storage,
-    take,
-)
+from raft_cluster import entries, lone_node, make_leader, storage, take
 
 from aspen.raft.core.messages import ConfState, Message, MessageType, Snapshot, SnapshotMetadata
 from aspen.raft.core.progress import ReplicationState

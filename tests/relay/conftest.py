@@ -1,14 +1,9 @@
 """Relays on loopback, a node's client of them, and a caller that says what it likes."""
 
-import sys
 from contextlib import AsyncExitStack
-from pathlib import Path
 
 import aiohttp
 import pytest
-
-sys.path.extend(str(Path(__file__).parents[1] / folder) for folder in ("relay", "net"))
-
 from relay_stations import COOKIE, Caller, Line, macs
 from stations import until
 

@@ -4,8 +4,6 @@ Each seed is a world of its own (see `raft_sim.world`); the same seed is the sam
 fails is shown with the command that replays it, and `--trace` prints every event of it.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

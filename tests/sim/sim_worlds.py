@@ -1,7 +1,5 @@
 """Worlds for tests: nothing goes wrong in them unless the test makes it."""
 
-from __future__ import annotations
-
 import dataclasses
 from random import Random
 from typing import Any

@@ -59,11 +59,7 @@ ACCEPTED = {
         read(4, 5, 7),
         read(6, 7, 8),
     ],
-    "one unknown builds on another": [
-        write(1, 0, 7, UNKNOWN),
-        swap(2, 0, 7, 8, 0, UNKNOWN),
-        read(3, 4, 8),
-    ],
+    "one unknown builds on another": [write(1, 0, 7, UNKNOWN), swap(2, 0, 7, 8, 0, UNKNOWN), read(3, 4, 8)],
     "a refused write did not happen": [write(1, 2, 7, REFUSED), read(3, 4, 0)],
     "a read that was never answered": [write(1, 2, 7), read(3, 0, 0, UNKNOWN)],
 }
@@ -74,12 +70,7 @@ REJECTED = {
     "a read of what is only written later": [read(1, 2, 7), write(3, 4, 7)],
     "an old value comes back": [write(1, 2, 7), write(3, 4, 8), read(5, 6, 7)],
     "reads go back in time": [write(1, 6, 7), read(2, 3, 7), read(4, 5, 0)],
-    "two readers see two orders": [
-        write(1, 4, 7),
-        write(2, 3, 8),
-        read(5, 6, 7),
-        read(7, 8, 8),
-    ],
+    "two readers see two orders": [write(1, 4, 7), write(2, 3, 8), read(5, 6, 7), read(7, 8, 8)],
     "a lost update": [swap(1, 2, 0, 7, 0), swap(3, 4, 0, 8, 0)],
     "a swap that must have succeeded": [write(1, 2, 7), swap(3, 4, 7, 8, 7), read(5, 6, 7)],
     "a refused write is seen": [write(1, 2, 7, REFUSED), read(3, 4, 7)],

@@ -1,7 +1,5 @@
 """Looks into ready-made answers as DNS does."""
 
-from __future__ import annotations
-
 from aspen.dns.answer.packet_answers import Outcome, find_answer
 from aspen.dns.wire.name import name_from_text
 

@@ -9,8 +9,6 @@
 Expected output that holds blank lines stands between doubled `----` lines.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -1,7 +1,5 @@
 """How transcripts write messages, entries, readies, configurations and progress."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 
 from raft_scripts.datadriven import CommandError

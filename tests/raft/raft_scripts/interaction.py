@@ -8,8 +8,6 @@ the change. Besides the reference's commands there are some of our own, for what
     restart <id>                         crash: all that is not durable is lost; what was sent is on its way
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 

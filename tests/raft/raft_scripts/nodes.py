@@ -4,8 +4,6 @@ Its state is the concatenation of all that was applied, and there is a snapshot 
 index. Log, hard state and state machine are durable: a restart begins with them and nothing else.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field, replace
 

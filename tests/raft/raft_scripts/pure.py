@@ -1,7 +1,5 @@
 """The scripts of pure functions: quorums and configuration changes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from raft_scripts import describe

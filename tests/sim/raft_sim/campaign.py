@@ -1,7 +1,5 @@
 """Many seeds, one after the other or in several processes, and what came of them."""
 
-from __future__ import annotations
-
 import gc
 import multiprocessing
 import os

@@ -9,8 +9,6 @@ are read from the disk, and that is where damage shows. Damage is done to the en
 production stores (`aspen.raft.node.log_files`), and found, or not, by its decoder.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from copy import copy
 from dataclasses import dataclass
@@ -22,14 +20,7 @@ from raft_sim.machine import Machine
 
 from aspen.errors import StorageError
 from aspen.raft.core.log import LogCompacted, LogUnavailable, limit_bytes
-from aspen.raft.core.messages import (
-    ConfState,
-    Entry,
-    EntryKind,
-    HardState,
-    Snapshot,
-    SnapshotMetadata,
-)
+from aspen.raft.core.messages import ConfState, Entry, EntryKind, HardState, Snapshot, SnapshotMetadata
 from aspen.raft.core.ports import MARKER, ApplyJob, WriteJob, open_envelope
 from aspen.raft.node import log_files as production
 

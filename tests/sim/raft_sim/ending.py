@@ -191,9 +191,7 @@ class Ending:
             for key in range(world.profile.keys)
         ]
         self._within(
-            "the cluster serves",
-            lambda: all(read.outcome is Outcome.OK for read in reads),
-            self._describe,
+            "the cluster serves", lambda: all(read.outcome is Outcome.OK for read in reads), self._describe
         )
         for operation in world.history.operations:
             if operation.outcome is Outcome.OK and operation.kind is not Kind.READ:

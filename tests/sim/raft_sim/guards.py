@@ -13,8 +13,6 @@ A condition is still evaluated, so what it does besides deciding goes on. A muta
 function that has it. Nothing undoes that: it is for a process that ends afterwards.
 """
 
-from __future__ import annotations
-
 import ast
 import gc
 import importlib

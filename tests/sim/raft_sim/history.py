@@ -1,7 +1,5 @@
 """What clients asked and what they were told: the only thing that linearizability is judged by."""
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Final
 

@@ -9,8 +9,6 @@ Nothing here, or anywhere in this package, looks at a wall clock, at `hash()` of
 the order of a set: a seed and the code determine the run, and `trace_hash` says so.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from heapq import heappop, heappush

@@ -6,8 +6,6 @@ tables of handlers. A name that has gone from the core is an error at once: a mu
 nothing would only seem to be found by nobody.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

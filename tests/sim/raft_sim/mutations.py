@@ -22,16 +22,7 @@ The others break one rule of the paper, of the thesis or of our own each; the ru
 each of them.
 """
 
-from __future__ import annotations
-
 from raft_sim import mutations_consensus, mutations_service, mutations_shell
 from raft_sim.mutation import MUTATIONS, Mutation, mutated
 
-__all__ = [
-    "MUTATIONS",
-    "Mutation",
-    "mutated",
-    "mutations_consensus",
-    "mutations_service",
-    "mutations_shell",
-]
+__all__ = ["MUTATIONS", "Mutation", "mutated", "mutations_consensus", "mutations_service", "mutations_shell"]

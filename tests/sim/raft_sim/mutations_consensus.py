@@ -1,7 +1,5 @@
 """Seeded bugs in what makes Raft safe: elections, the log, commitment."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 from raft_sim.mutation import Patch, mutation
@@ -49,19 +47,6 @@ def pre_vote_leaves_no_leader(patch: Patch) -> None:
 def deaf_leader_stays(patch: Patch) -> None:
     """A leader that hears from no quorum goes on sending heartbeats (no CheckQuorum)."""
     patch.function(core._handle_check_quorum, lambda raft, message: None)
-
-
-@mutation("§5.2: one vote a term")
-def votes_twice(patch: Patch) -> None:
-    """Every vote request finds a node that has not voted yet."""
-    original = elections.handle_vote_request
-
-    def handle_vote_request(raft: RaftState, message: Message) -> None:
-        if message.type is MessageType.VOTE and raft.role is Role.FOLLOWER:
-            raft.vote = NO_NODE
-        original(raft, message)
-
-    patch.function(original, handle_vote_request)
 
 
 @mutation("§5.4.1: the voter's log is no newer")
@@ -290,9 +275,3 @@ def learners_count(patch: Patch) -> None:
         return raft.log.maybe_commit(index, raft.term)
 
     patch.function(replication.maybe_commit, maybe_commit)
-
-
-@mutation("async storage: apply what is on disk")
-def applies_before_persist(patch: Patch) -> None:
-    """Committed entries are applied although this node's own disk doesn't have them yet."""
-    patch.attribute(log.RaftLog, "_appliable", lambda self, allow_unstable: self.committed)

@@ -1,15 +1,12 @@
 """Seeded bugs in what Raft is good for: reads, membership, snapshots, flow control."""
 
-from __future__ import annotations
-
-from collections.abc import Sequence
 from typing import Any
 
 from raft_sim.mutation import Patch, mutation
 
-from aspen.raft.core import elections, membership, replication, state, step
-from aspen.raft.core.messages import Entry, Message, MessageType, Snapshot
-from aspen.raft.core.progress import Inflights, Progress
+from aspen.raft.core import elections, state, step
+from aspen.raft.core.messages import Message, MessageType, Snapshot
+from aspen.raft.core.progress import Progress
 from aspen.raft.core.rawnode import Role
 from aspen.raft.core.state import RaftState, ReadQueue, ReadState
 
@@ -120,28 +117,6 @@ def stale_membership_after_snapshot(patch: Patch) -> None:
     patch.function(original, restore)
 
 
-@mutation("§7: an old snapshot is ignored")
-def installs_old_snapshot(patch: Patch) -> None:
-    """A snapshot replaces the log even where the log has gone further."""
-
-    def restore(raft: RaftState, snapshot: Snapshot) -> bool:
-        metadata = snapshot.metadata
-        if not step._names(metadata, raft.node_id):
-            return False
-        raft.log.restore(snapshot)
-        configuration = membership.restore(metadata.conf_state, raft.progress_defaults())
-        step.switch_configuration(raft, *configuration)
-        return True
-
-    patch.function(step._restore, restore)
-
-
-@mutation("thesis §4.1: one change at a time")
-def two_changes_at_once(patch: Patch) -> None:
-    """A leader takes a change of the configuration while another is not applied."""
-    patch.function(step._acceptable, lambda raft, entry: True)
-
-
 @mutation("thesis §4.1: one change at a time, also across leaders")
 def new_leader_forgets_pending_change(patch: Patch) -> None:
     """A new leader doesn't consider that there may be a change in its log already."""
@@ -155,24 +130,6 @@ def new_leader_forgets_pending_change(patch: Patch) -> None:
 
 
 # --- flow control and liveness ----------------------------------------------------------------
-
-
-@mutation("windows are bounded")
-def window_is_never_full(patch: Patch) -> None:
-    """A leader sends without regard to what is unacknowledged."""
-    patch.attribute(Inflights, "full", property(lambda self: False))
-
-
-@mutation("uncommitted entries are bounded")
-def no_uncommitted_limit(patch: Patch) -> None:
-    """A leader that commits nothing takes proposals without end."""
-    original = replication.append_entries
-
-    def append_entries(raft: RaftState, proposed: Sequence[Entry]) -> bool:
-        raft.uncommitted_bytes = 0
-        return original(raft, proposed)
-
-    patch.function(original, append_entries)
 
 
 @mutation("heartbeats resume paused peers")

@@ -1,7 +1,5 @@
 """Seeded bugs in what runs the core: the writer, the disk, the driver's bookkeeping."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 

@@ -9,8 +9,6 @@ at most once; for Raft's own messages that makes no difference, but a proposal t
 is two proposals.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import Final, Protocol

@@ -5,8 +5,6 @@ rarely gets anywhere, and a bug may need the absence of one trouble as much as t
 another.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from dataclasses import dataclass
 from enum import Enum

@@ -5,8 +5,6 @@ checked as it happens. The second part, in which the cluster must show that it c
 `ending`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

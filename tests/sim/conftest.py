@@ -1,8 +1,0 @@
-"""The simulator beside this file is a package of plain modules, found by path."""
-
-from __future__ import annotations
-
-import sys
-from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).parent))
