@@ -37,7 +37,7 @@ class Guard:
     name: str
     line: int
     place: int
-    """Which expression of the module, in the order of `_expressions`."""
+    """Which expression of the module, in the order of `_parse`."""
     becomes: bool | int
     """What the condition always is; for `min` and `max`, the position of the value that stays."""
 
@@ -55,7 +55,7 @@ def guards() -> list[Guard]:
     found = []
     for module in sorted(path.stem for path in CORE.glob("*.py")):
         named: Counter[str] = Counter()
-        for place, (function, node, changes) in enumerate(_expressions(_parse(module))):
+        for place, (_, function, node, changes) in enumerate(_parse(module)):
             for becomes in changes:
                 result = becomes if isinstance(becomes, bool) else ast.unparse(node.args[becomes])  # type: ignore[attr-defined]
                 name = f"{function}: ({ast.unparse(node)}) is {result}"
@@ -97,8 +97,11 @@ _Changes = tuple[bool | int, ...]
 _BOTH: Final = (True, False)
 
 
-def _parse(module: str) -> ast.Module:
-    return ast.parse((CORE / f"{module}.py").read_text())
+@cache
+def _parse(module: str) -> list[tuple[ast.stmt, str, ast.expr, _Changes]]:
+    """The module's expressions, each with the class or function that has it."""
+    tree = ast.parse((CORE / f"{module}.py").read_text())
+    return [(top, *each) for top in tree.body for each in _expressions(ast.Module([top], []))]
 
 
 def _expressions(node: ast.AST, scope: str = "") -> Iterator[tuple[str, ast.expr, _Changes]]:
@@ -153,8 +156,8 @@ def _pick(values: list[ast.expr], position: int) -> ast.expr:
 
 def _rewrite(module: str, changes: dict[int, Callable[[Any], ast.expr]]) -> None:
     """Give the module's functions the code in which the expressions at these places are changed."""
-    tree = _parse(module)
-    by_node = {node: changes[at] for at, (_, node, _) in enumerate(_expressions(tree)) if at in changes}
+    by_node = {_parse(module)[place][2]: change for place, change in changes.items()}
+    tree = ast.Module(list({_parse(module)[place][0]: None for place in changes}), [])
 
     class Changer(ast.NodeTransformer):
         def visit(self, node: ast.AST) -> ast.AST:
@@ -165,7 +168,8 @@ def _rewrite(module: str, changes: dict[int, Callable[[Any], ast.expr]]) -> None
     compiled = compile(ast.fix_missing_locations(Changer().visit(tree)), path, "exec")
     codes = {(code.co_qualname, code.co_firstlineno): code for code in _codes(compiled)}
     for function in functions()[path]:
-        function.__code__ = codes[function.__code__.co_qualname, function.__code__.co_firstlineno]
+        code = function.__code__
+        function.__code__ = codes.get((code.co_qualname, code.co_firstlineno), code)
 
 
 def _codes(code: CodeType) -> Iterator[CodeType]:
