@@ -6,114 +6,110 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from in_process import MAP_BYTES, Member, cluster, put, state_of
+from in_process import MAP_BYTES, cluster, put, state_of
 
-from aspen.errors import ControlPlaneError
+from aspen.errors import CommandError, ControlPlaneError
 from aspen.limits import CHECKPOINTS_KEPT, RAFT_MEMBERS
 from aspen.services.cluster_check import ClusterCheck, compare
-from aspen.state import checkpoint
+from aspen.state import checkpoint, commands
 from aspen.state.checkpoint import Checkpoints, hash_state
-from aspen.state.commands import Checkpoint, CheckpointReport, CheckpointResult, encode_command
+from aspen.state.commands import Checkpoint, CheckpointReport, CheckpointResult
 from aspen.state.machine import Machine
 from aspen.state.store.environment import Store
 
-CHECKPOINT = Machine.checkpoint_command
+alone = pytest.mark.parametrize("members", [1], indirect=True)
 
 
-async def checking(members: dict[int, Member]) -> dict[int, ClusterCheck]:
+@pytest.fixture
+async def members(request, tmp_path):
+    async with cluster(tmp_path, getattr(request, "param", 3)) as members:
+        yield members
+
+
+@pytest.fixture
+async def checks(members):
     """Every member ready to check, as nodes are."""
-    checks = {}
+    checks = {n: ClusterCheck(member.store) for n, member in members.items()}
     for n, member in members.items():
-        check = checks[n] = ClusterCheck(member.store)
-        check.start(member.consensus, member.proposer)
-        member.machine._checkpoints = check.checkpoints
-    return checks
+        checks[n].start(member.consensus, member.proposer)
+        member.machine._checkpoints = checks[n].checkpoints
+    yield checks
+    for check in checks.values():
+        await check.stop()
 
 
-async def test_members_agree_in_the_midst_of_writes(tmp_path):
-    async with cluster(tmp_path) as members:
-        checks = await checking(members)
-        writes = [put(members[1 + i % 3], b"k%d" % (i % 7), b"%d" % i) for i in range(120)]
-        load = asyncio.gather(*writes)
-        reports = [await checks[n].check(timeout_ms=5_000) for n in (1, 2, 3)]
-        await load
-        for report in reports:
-            assert report.alike
-            assert [member.node_id for member in report.members] == [1, 2, 3]
-        assert len({report.index for report in reports}) == 3
-        for check in checks.values():
-            await check.stop()
+async def test_members_agree_in_the_midst_of_writes(members, checks):
+    writes = [put(members[1 + i % 3], b"k%d" % (i % 7), b"%d" % i) for i in range(120)]
+    load = asyncio.gather(*writes)
+    reports = [await checks[n].check(timeout_ms=5_000) for n in (1, 2, 3)]
+    await load
+    for report in reports:
+        assert report.alike
+        assert [member.node_id for member in report.members] == [1, 2, 3]
+    assert len({report.index for report in reports}) == 3
 
 
-async def test_the_hash_is_that_of_the_very_index(tmp_path):
+@alone
+async def test_the_hash_is_that_of_the_very_index(members, checks, tmp_path):
     """Not of a little later, whatever else was in the same batch."""
-    async with cluster(tmp_path, 1) as members:
-        member = members[1]
-        (check,) = (await checking(members)).values()
-        hashes: dict[int, bytes] = {}
-        member.machine._checkpoints = Checkpoints(member.store, hashes.__setitem__)
-        first = asyncio.ensure_future(put(member, b"k", b"1"))
-        at = asyncio.ensure_future(member.proposer.propose(Checkpoint()))
-        last = asyncio.ensure_future(put(member, b"k", b"2"))
-        result = await at
-        assert isinstance(result, CheckpointResult)
-        await asyncio.gather(first, last)
-        async with asyncio.timeout(30):
-            while result.index not in hashes:  # noqa: ASYNC110  a thread writes it
-                await asyncio.sleep(0.005)
-        assert state_of(member)["kv"][0][1].endswith(b"2")
-        # The same again, in a store of its own, up to that index only.
-        replay = Store.open(tmp_path / "replay", map_bytes=MAP_BYTES)
-        machine = Machine(replay)
-        with replay.write() as txn:
-            machine.begin(txn)
-            for index in range(1, result.index + 1):
-                entry = member.consensus._log_storage.entries(index, index + 1, 1 << 20)[0]
-                if entry.data and not entry.kind:
-                    time_ms = int.from_bytes(entry.data[16:24], "big")
-                    machine.apply(txn, index, time_ms, entry.data[24:])
-            machine.end(txn)
-        with replay.read() as txn:
-            assert hash_state(txn, replay.tables) == hashes[result.index]
-        replay.close()
-        await check.stop()
+    member = members[1]
+    hashes: dict[int, bytes] = {}
+    member.machine._checkpoints = Checkpoints(member.store, hashes.__setitem__)
+    first = asyncio.ensure_future(put(member, b"k", b"1"))
+    at = asyncio.ensure_future(member.proposer.propose(Checkpoint()))
+    last = asyncio.ensure_future(put(member, b"k", b"2"))
+    result = await at
+    assert isinstance(result, CheckpointResult)
+    await asyncio.gather(first, last)
+    async with asyncio.timeout(30):
+        while result.index not in hashes:  # noqa: ASYNC110  a thread writes it
+            await asyncio.sleep(0.005)
+    assert state_of(member)["kv"][0][1].endswith(b"2")
+    # The same again, in a store of its own, up to that index only.
+    replay = Store.open(tmp_path / "replay", map_bytes=MAP_BYTES)
+    machine = Machine(replay)
+    with replay.write() as txn:
+        machine.begin(txn)
+        for index in range(1, result.index + 1):
+            entry = member.consensus._log_storage.entries(index, index + 1, 1 << 20)[0]
+            if entry.data and not entry.kind:
+                time_ms = int.from_bytes(entry.data[16:24], "big")
+                machine.apply(txn, index, time_ms, entry.data[24:])
+        machine.end(txn)
+    with replay.read() as txn:
+        assert hash_state(txn, replay.tables) == hashes[result.index]
+    replay.close()
 
 
-async def test_a_replica_that_differs_is_named_and_one_that_is_away_too(tmp_path, monkeypatch):
-    async with cluster(tmp_path) as members:
-        checks = await checking(members)
-        await put(members[1], b"k", b"v")
-        leader, liar, away = members.values()
-        await liar.consensus.read_barrier()
-        with liar.store.write() as txn:
-            txn.put(b"k", bytes(24) + b"w", db=liar.store.tables["kv"])
-        report = await checks[leader.node_id].check(timeout_ms=5_000)
-        assert not report.alike
-        assert [m.node_id for m in report.members if m.state == "differs"] == [liar.node_id]
-        leader.network.cut = {away.node_id}
-        report = await checks[leader.node_id].check(timeout_ms=300)
-        states = {m.node_id: m.state for m in report.members}
-        assert states == {leader.node_id: "alike", liar.node_id: "differs", away.node_id: "silent"}
-        # Nobody waits long for a member that isn't reached; asked again, only for what is still missing.
-        checks[leader.node_id]._reaches = lambda endpoint_id: endpoint_id != away.consensus.endpoint_id
-        monkeypatch.setattr("aspen.services.cluster_check.CHECKPOINT_UNREACHED_MS", 50)
-        async with asyncio.timeout(30):
-            report = await checks[leader.node_id].check(timeout_ms=3_600_000)
-        assert [m.node_id for m in report.members if not m.reached] == [away.node_id]
-        leader.network.cut = set()
-        again = await checks[leader.node_id].check(timeout_ms=5_000, index=report.index)
-        assert again.index == report.index
-        for check in checks.values():
-            await check.stop()
+async def test_a_replica_that_differs_is_named_and_one_that_is_away_too(members, checks, monkeypatch):
+    await put(members[1], b"k", b"v")
+    leader, liar, away = members.values()
+    await liar.consensus.read_barrier()
+    with liar.store.write() as txn:
+        txn.put(b"k", bytes(24) + b"w", db=liar.store.tables["kv"])
+    report = await checks[leader.node_id].check(timeout_ms=5_000)
+    assert not report.alike
+    assert [m.node_id for m in report.members if m.state == "differs"] == [liar.node_id]
+    leader.network.cut = {away.node_id}
+    report = await checks[leader.node_id].check(timeout_ms=300)
+    states = {m.node_id: m.state for m in report.members}
+    assert states == {leader.node_id: "alike", liar.node_id: "differs", away.node_id: "silent"}
+    # Nobody waits long for a member that isn't reached; asked again, only for what is still missing.
+    checks[leader.node_id]._reaches = lambda endpoint_id: endpoint_id != away.consensus.endpoint_id
+    monkeypatch.setattr("aspen.services.cluster_check.CHECKPOINT_UNREACHED_MS", 50)
+    async with asyncio.timeout(30):
+        report = await checks[leader.node_id].check(timeout_ms=3_600_000)
+    assert [m.node_id for m in report.members if not m.reached] == [away.node_id]
+    leader.network.cut = set()
+    again = await checks[leader.node_id].check(timeout_ms=5_000, index=report.index)
+    assert again.index == report.index
 
 
-async def test_a_node_without_a_cluster_checks_nothing(tmp_path):
-    async with cluster(tmp_path, 1) as members:
-        (check,) = (await checking(members)).values()
-        members[1].consensus.driver.roster = type(members[1].consensus.roster)()
-        with pytest.raises(ControlPlaneError.NotInitialized):
-            await check.check(timeout_ms=0)
-        await check.stop()
+@alone
+async def test_a_node_without_a_cluster_checks_nothing(members, checks):
+    members[1].consensus.driver.roster = type(members[1].consensus.roster)()
+    with pytest.raises(ControlPlaneError.NotInitialized):
+        await checks[1].check(timeout_ms=0)
 
 
 def test_most_are_right_and_of_equals_the_leader():
@@ -196,10 +192,7 @@ def test_what_is_remembered_of_reports_is_bounded(tmp_path):
 
 
 def test_a_report_must_hold_a_hash():
-    from aspen.errors import CommandError
-    from aspen.state.commands import validate_command
-
-    validate_command(CheckpointReport(1, 1, b"d" * 32))
+    commands.validate_command(CheckpointReport(1, 1, b"d" * 32))
     with pytest.raises(CommandError):
-        validate_command(CheckpointReport(1, 1, b"short"))
-    assert encode_command(Checkpoint()) == CHECKPOINT
+        commands.validate_command(CheckpointReport(1, 1, b"short"))
+    assert commands.encode_command(Checkpoint()) == Machine.checkpoint_command

@@ -3,6 +3,7 @@
 import signal
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -48,12 +49,8 @@ def data_dir(tmp_path):
 
 
 def state(data_dir: Path) -> dict[str, list[tuple[bytes, bytes]]]:
-    store = Store.open(data_dir)
-    try:
-        with store.read() as txn:
-            return {name: list(txn.cursor(db=store.tables[name])) for name in STATE_TABLES}
-    finally:
-        store.close()
+    with closing(Store.open(data_dir)) as store, store.read() as txn:
+        return {name: list(txn.cursor(db=store.tables[name])) for name in STATE_TABLES}
 
 
 def test_all_is_kept_but_the_log_that_the_state_stands_for(data_dir):
@@ -69,7 +66,6 @@ def test_all_is_kept_but_the_log_that_the_state_stands_for(data_dir):
     assert (log.term(APPLIED), log.hard_state, log.roster) == (2, HardState(2, 1, APPLIED), ROSTER)
     left = log.entries(APPLIED + 1, LAST + 1, 2**40)
     assert left == [entry(index) for index in range(APPLIED + 1, LAST + 1)]
-    assert log.node is not None
     assert log.node.endpoint_id == KEY
     store.close()
 

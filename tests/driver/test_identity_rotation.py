@@ -2,7 +2,6 @@
 
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
@@ -33,9 +32,7 @@ async def _ended() -> None:
 
 def rotation(data_dir: Path, roster: Roster, runs_under: Identity) -> tuple[IdentityRotation, _Control]:
     control = _Control()
-    consensus: Any = SimpleNamespace(
-        node_id=1, endpoint_id=runs_under.endpoint_id, roster=roster, control=control
-    )
+    consensus = SimpleNamespace(node_id=1, endpoint_id=runs_under.endpoint_id, roster=roster, control=control)
     config = ClusterBootstrapConfig(node_id=1, data_dir=data_dir)
     return IdentityRotation(config, consensus, runs_under, _ended), control
 

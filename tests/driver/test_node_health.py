@@ -23,6 +23,7 @@ from aspen.state.zones.tables import Presigned
 
 HEALTHY, DEGRADED, UNHEALTHY = HealthState
 DAY_S = 86_400
+NO_ZONES = SimpleNamespace(presigned=lambda followed: {})
 
 
 def driver(**given: Any) -> Any:
@@ -30,16 +31,8 @@ def driver(**given: Any) -> Any:
     raw = SimpleNamespace(commit_index=given.pop("commit", 10))
     full = SimpleNamespace(error=given.pop("no_room", None))
     leaders = SimpleNamespace(without_ms=given.pop("leaderless_ms", 0))
-    parts = {
-        "failure": None,
-        "writer": writer,
-        "raw": raw,
-        "disk_full": full,
-        "applied_index": 10,
-        "leader_id": 1,
-    }
-    parts["leaders"] = leaders
-    return SimpleNamespace(**parts | given)
+    parts = {"writer": writer, "raw": raw, "disk_full": full, "leaders": leaders}
+    return SimpleNamespace(**parts | {"failure": None, "applied_index": 10, "leader_id": 1} | given)
 
 
 def consensus(**given: Any) -> Any:
@@ -98,9 +91,8 @@ def test_membership_and_leader():
     assert node_health.check_membership(consensus(removed=True)).status is UNHEALTHY
     missed = node_health.check_leader(consensus(leader_id=0, leaderless_ms=LEADERLESS_MS))
     assert missed == Check("leader", DEGRADED, "no leader is known")
-    assert (
-        node_health.check_leader(consensus(leader_id=0, leaderless_ms=LEADERLESS_MS + 1)).status is UNHEALTHY
-    )
+    lost = node_health.check_leader(consensus(leader_id=0, leaderless_ms=LEADERLESS_MS + 1))
+    assert lost.status is UNHEALTHY
     assert node_health.check_leader(consensus(leader_id=0, members=[])).status is HEALTHY  # said already
 
 
@@ -143,7 +135,7 @@ def test_certificates(life_days, left_days, status):
     now_s = 1_800_000_000.0
     end_s = now_s + left_days * DAY_S
     bundle = SimpleNamespace(not_after_s=end_s, not_before_s=end_s - life_days * DAY_S)
-    certificates: Any = SimpleNamespace(bundle=bundle)
+    certificates = SimpleNamespace(bundle=bundle)
     assert node_health.check_certificate(certificates, now_s).status is status
     assert node_health.check_certificate(None, now_s).status is HEALTHY
 
@@ -154,26 +146,21 @@ def test_certificates(life_days, left_days, status):
 def test_signatures_of_presigned_zones(left_days, status):
     now_s = 1_800_000_000
     expires = [] if left_days is None else [now_s + 9 * 86_400, now_s + left_days * 86_400]
-    zones: Any = SimpleNamespace(
-        presigned=lambda followed: {
-            bytes((1, 97 + at, 0)): Presigned(expires_s) for at, expires_s in enumerate(expires)
-        }
-    )
+    presigned = {bytes((1, 97 + at, 0)): Presigned(expires_s) for at, expires_s in enumerate(expires)}
+    zones = SimpleNamespace(presigned=lambda followed: presigned)
     check = node_health.check_signatures(zones, now_s)
     assert check.status is status
     assert ("b." in check.reason) is (status is not HEALTHY)
 
 
 def test_an_origin_whose_keys_can_t_be_opened():
-    zones: Any = SimpleNamespace(presigned=lambda followed: {})
-    check = node_health.check_signatures(zones, 0, [b"\x04keys\x04test\x00"])
+    check = node_health.check_signatures(NO_ZONES, 0, [b"\x04keys\x04test\x00"])
     assert check.status is DEGRADED
     assert "keys.test." in check.reason
 
 
 def test_signatures_that_the_leader_can_t_renew():
-    zones: Any = SimpleNamespace(presigned=lambda followed: {})
-    check = node_health.check_signatures(zones, 0, not_renewed=2)
+    check = node_health.check_signatures(NO_ZONES, 0, not_renewed=2)
     assert check.status is DEGRADED
     assert check.reason == "signatures of 2 zones can't be renewed: this node's log says why"
 

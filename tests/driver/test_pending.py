@@ -32,167 +32,147 @@ class Reads(PendingReads):
         return future
 
 
-def proposals() -> Proposals:
+@pytest.fixture
+def proposals():
     return Proposals(INCARNATION)
 
 
-def reads() -> Reads:
+@pytest.fixture
+def reads():
     return Reads(INCARNATION)
 
 
-async def test_a_proposal_resolves_when_it_is_applied():
-    waiting = proposals()
-    future = waiting.ask(b"command")
-    batch = waiting.take(0)
+async def test_a_proposal_resolves_when_it_is_applied(proposals):
+    future = proposals.ask(b"command")
+    batch = proposals.take(0)
     assert [command for _, command in batch] == [b"command"]
-    assert waiting.take(0) == []
-    waiting.proposed(batch, 3, 0)
-    waiting.applied(batch[0][0], "result", 0)
+    assert proposals.take(0) == []
+    proposals.proposed(batch, 3, 0)
+    proposals.applied(batch[0][0], "result", 0)
     assert future.result() == "result"
-    assert len(waiting) == 0
+    assert len(proposals) == 0
 
 
-async def test_never_proposed_is_no_leader():
-    waiting = proposals()
-    future = waiting.ask(b"command")
-    waiting.expire(RAFT_PROPOSE_MS / 1_000 - 0.001)
+async def test_never_proposed_is_no_leader(proposals):
+    future = proposals.ask(b"command")
+    proposals.expire(RAFT_PROPOSE_MS / 1_000 - 0.001)
     assert not future.done()
-    waiting.expire(RAFT_PROPOSE_MS / 1_000)
+    proposals.expire(RAFT_PROPOSE_MS / 1_000)
     with pytest.raises(NoLeader):
         future.result()
-    assert waiting.take(0) == []  # and it never will be
+    assert proposals.take(0) == []  # and it never will be
 
 
-async def test_proposed_but_not_confirmed_is_outcome_unknown():
-    waiting = proposals()
-    future = waiting.ask(b"command")
-    waiting.proposed(waiting.take(0), 1, 0)
-    waiting.expire(LATER_S)
+async def test_proposed_but_not_confirmed_is_outcome_unknown(proposals):
+    future = proposals.ask(b"command")
+    proposals.proposed(proposals.take(0), 1, 0)
+    proposals.expire(LATER_S)
     with pytest.raises(OutcomeUnknown):
         future.result()
 
 
-async def test_a_change_of_leader_ends_the_wait_of_older_terms_only():
-    waiting = proposals()
-    old, new, unproposed = waiting.ask(b"old"), None, None
-    waiting.proposed(waiting.take(0), 1, 0)
-    new = waiting.ask(b"new")
-    waiting.proposed(waiting.take(0), 2, 0)
-    unproposed = waiting.ask(b"waits for a leader")
-    waiting.term_applied(2)
+async def test_a_change_of_leader_ends_the_wait_of_older_terms_only(proposals):
+    old = proposals.ask(b"old")
+    proposals.proposed(proposals.take(0), 1, 0)
+    new = proposals.ask(b"new")
+    proposals.proposed(proposals.take(0), 2, 0)
+    unproposed = proposals.ask(b"waits for a leader")
+    proposals.term_applied(2)
     with pytest.raises(OutcomeUnknown, match="leader changed"):
         old.result()
     assert not new.done()
     assert not unproposed.done()
-    new.cancel()
-    unproposed.cancel()
-    waiting.close()
 
 
-async def test_what_the_core_refused_was_not_written():
-    waiting = proposals()
-    future = waiting.ask(b"command")
-    waiting.refuse(waiting.take(0), Overloaded("too much"))
+async def test_what_the_core_refused_was_not_written(proposals):
+    future = proposals.ask(b"command")
+    proposals.refuse(proposals.take(0), Overloaded("too much"))
     with pytest.raises(Overloaded):
         future.result()
 
 
-async def test_too_many_are_refused_at_once(monkeypatch):
+async def test_too_many_are_refused_at_once(proposals, monkeypatch):
     monkeypatch.setattr("aspen.limits.RAFT_PENDING_PROPOSALS", 2)
-    waiting = proposals()
-    futures = [waiting.ask(b"1"), waiting.ask(b"2")]
+    proposals.ask(b"1")
+    proposals.ask(b"2")
     with pytest.raises(Overloaded):
-        waiting.ask(b"3")
-    for future in futures:
-        future.cancel()
-    waiting.close()
+        proposals.ask(b"3")
 
 
-async def test_one_turn_takes_a_bounded_batch_oldest_first(monkeypatch):
+async def test_one_turn_takes_a_bounded_batch_oldest_first(proposals, monkeypatch):
     monkeypatch.setattr("aspen.limits.RAFT_MAX_PROPOSALS_PER_TURN", 2)
-    waiting = proposals()
-    futures = [waiting.ask(b"%d" % i) for i in range(5)]
-    batches = [[command for _, command in waiting.take(0)] for _ in range(4)]
+    for i in range(5):
+        proposals.ask(b"%d" % i)
+    batches = [[command for _, command in proposals.take(0)] for _ in range(4)]
     assert batches == [[b"0", b"1"], [b"2", b"3"], [b"4"], []]
-    for future in futures:
-        future.cancel()
-    waiting.close()
 
 
-async def test_a_proposer_that_gave_up_disturbs_nothing():
-    waiting = proposals()
-    future = waiting.ask(b"command")
-    batch = waiting.take(0)
-    waiting.proposed(batch, 1, 0)
+async def test_a_proposer_that_gave_up_disturbs_nothing(proposals):
+    future = proposals.ask(b"command")
+    batch = proposals.take(0)
+    proposals.proposed(batch, 1, 0)
     future.cancel()
-    waiting.applied(batch[0][0], "result", 0)
-    assert len(waiting) == 0
+    proposals.applied(batch[0][0], "result", 0)
+    assert len(proposals) == 0
 
 
-async def test_a_read_waits_for_confirmation_and_then_for_application():
-    waiting = reads()
-    future = waiting.ask()
-    context = waiting.next_round(0)
+async def test_a_read_waits_for_confirmation_and_then_for_application(reads):
+    future = reads.ask()
+    context = reads.next_round(0)
     assert context is not None
-    waiting.confirmed(context, index=7, applied_index=5)
-    waiting.applied(6)
+    reads.confirmed(context, index=7, applied_index=5)
+    reads.applied(6)
     assert not future.done()
-    waiting.applied(7)
+    reads.applied(7)
     future.result()
 
 
-async def test_reads_that_arrive_during_a_round_wait_for_the_next():
+async def test_reads_that_arrive_during_a_round_wait_for_the_next(reads):
     """A read may not use a confirmation that began before the read did (thesis §6.4)."""
-    waiting = reads()
-    first = waiting.ask()
-    one = waiting.next_round(0)
-    late = waiting.ask()
-    assert waiting.next_round(0) is None
+    first = reads.ask()
+    one = reads.next_round(0)
+    late = reads.ask()
+    assert reads.next_round(0) is None
     assert one is not None
-    waiting.confirmed(one, index=1, applied_index=1)
+    reads.confirmed(one, index=1, applied_index=1)
     first.result()
     assert not late.done()
-    two = waiting.next_round(0)
+    two = reads.next_round(0)
     assert two not in (None, one)
-    assert two is not None
-    waiting.confirmed(two, index=1, applied_index=1)
+    reads.confirmed(two, index=1, applied_index=1)
     late.result()
 
 
-async def test_a_lost_round_is_asked_again_under_a_new_context():
-    waiting = reads()
-    future = waiting.ask()
-    lost = waiting.next_round(0)
-    waiting.retry()
-    again = waiting.next_round(0)
+async def test_a_lost_round_is_asked_again_under_a_new_context(reads):
+    future = reads.ask()
+    lost = reads.next_round(0)
+    reads.retry()
+    again = reads.next_round(0)
     assert lost is not None
     assert again not in (None, lost)
-    waiting.confirmed(lost, index=1, applied_index=9)  # too late: nobody waits for it
+    reads.confirmed(lost, index=1, applied_index=9)  # too late: nobody waits for it
     assert not future.done()
-    assert again is not None
-    waiting.confirmed(again, index=1, applied_index=9)
+    reads.confirmed(again, index=1, applied_index=9)
     future.result()
 
 
-async def test_an_unconfirmed_read_ends_as_no_leader():
-    waiting = reads()
-    future = waiting.ask()
-    waiting.expire(LATER_S)
+async def test_an_unconfirmed_read_ends_as_no_leader(reads):
+    future = reads.ask()
+    reads.expire(LATER_S)
     with pytest.raises(NoLeader):
         future.result()
-    assert waiting.next_round(LATER_S) is None  # nobody waits any more
+    assert reads.next_round(LATER_S) is None  # nobody waits any more
 
 
-async def test_reads_are_bounded(monkeypatch):
+async def test_reads_are_bounded(reads, monkeypatch):
     monkeypatch.setattr("aspen.limits.RAFT_PENDING_READS", 1)
-    waiting = reads()
-    future = waiting.ask()
+    future = reads.ask()
     with pytest.raises(Overloaded):
-        waiting.ask()
-    waiting.close()
+        reads.ask()
+    reads.close()
     with pytest.raises(NoLeader):
         future.result()
-    waiting.ask().cancel()
+    reads.ask().cancel()
 
 
 class Caller:
@@ -206,93 +186,84 @@ class Caller:
     async def check(self) -> None: ...
 
 
-async def test_what_nobody_waits_for_any_more_is_not_proposed(monkeypatch):
+async def test_what_nobody_waits_for_any_more_is_not_proposed(proposals, monkeypatch):
     """Its client left, or its caller was cancelled, while no leader was known."""
     monkeypatch.setattr("aspen.limits.RAFT_ASKED_AGAIN_MS", 0)
-    waiting, traces = proposals(), [Trace(f"r{n}", carried=True, began_s=0) for n in range(3)]
-    futures = []
-    for trace in traces:
-        trace.client = Caller()
+    callers, futures = [Caller() for _ in range(3)], []
+    for n, caller in enumerate(callers):
+        trace = Trace(f"r{n}", carried=True, began_s=0)
+        trace.client = caller
         CURRENT.set(trace)
-        futures += [waiting.ask(b"first"), waiting.ask(b"second")]
+        futures += [proposals.ask(b"first"), proposals.ask(b"second")]
     CURRENT.set(None)
-    left = waiting._pending[next(iter(waiting._pending))].client
-    assert isinstance(left, Caller)
-    left.gone = True
+    callers[0].gone = True
     futures[3].cancel()
-    batch = [command for _, command in waiting.take(LATER_S)]
+    batch = [command for _, command in proposals.take(LATER_S)]
     # Each after the entry that carries its request's id. A request's second write belongs to the first.
-    assert [command for command in batch if command in (b"first", b"second")] == [
-        *(b"second", b"first"),
-        *(b"first", b"second"),
-    ]
+    writes = [command for command in batch if command in (b"first", b"second")]
+    assert writes == [b"second", b"first", b"first", b"second"]
     assert len(batch) == 8
     with pytest.raises(NoLeader, match="not proposed"):
         futures[0].result()
-    for future in futures:
-        future.cancel()
-    waiting.close()
 
 
-async def test_a_client_is_asked_for_only_after_its_write_has_waited():
-    waiting, trace = proposals(), Trace("r1", carried=False, began_s=0)
+async def test_a_client_is_asked_for_only_after_its_write_has_waited(proposals):
+    trace = Trace("r1", carried=False, began_s=0)
     trace.client = caller = Caller()
     caller.gone = True
-    waiting.add(b"command", asyncio.Future(), 0, trace=trace)
-    assert [command for _, command in waiting.take(RAFT_ASKED_AGAIN_MS / 1_000)] == [b"command"]
+    proposals.add(b"command", asyncio.Future(), 0, trace=trace)
+    assert [command for _, command in proposals.take(RAFT_ASKED_AGAIN_MS / 1_000)] == [b"command"]
 
 
-async def test_a_refused_write_is_one_failure_although_it_was_announced():
-    waiting, future = proposals(), asyncio.Future[Any]()
-    waiting.add(b"command", future, 0, trace=Trace("r1", carried=True, began_s=0))
-    waiting.refuse(waiting.take(0), Overloaded("too much"))
+async def test_a_refused_write_is_one_failure_although_it_was_announced(proposals):
+    future = asyncio.Future[Any]()
+    proposals.add(b"command", future, 0, trace=Trace("r1", carried=True, began_s=0))
+    proposals.refuse(proposals.take(0), Overloaded("too much"))
     assert isinstance(future.exception(), Overloaded)
-    assert waiting.failures == {Overloaded.code: 1}
+    assert proposals.failures == {Overloaded.code: 1}
 
 
-async def test_a_trace_keeps_the_last_times_that_are_known():
-    waiting, trace, job = proposals(), Trace("r1", carried=False, began_s=0), ApplyJob(())
+async def test_a_trace_keeps_the_last_times_that_are_known(proposals):
+    trace, job = Trace("r1", carried=False, began_s=0), ApplyJob(())
     for written in (job, None):
-        waiting.add(b"command", asyncio.Future(), 0, trace=trace)
-        waiting.applied(waiting.take(0)[0][0], "result", 0, written)
+        proposals.add(b"command", asyncio.Future(), 0, trace=trace)
+        proposals.applied(proposals.take(0)[0][0], "result", 0, written)
     assert trace.written is job
 
 
-async def test_a_round_is_repeated_when_its_answer_is_overdue_and_somebody_still_waits():
-    waiting, retry_s = reads(), RAFT_READ_RETRY_MS / 1_000
-    future = waiting.ask()
-    waiting.next_round(0)
-    waiting.expire(retry_s)
-    assert waiting.next_round(retry_s) is None
-    waiting.expire(2 * retry_s)
-    assert waiting.next_round(2 * retry_s) is not None
+async def test_a_round_is_repeated_when_its_answer_is_overdue_and_somebody_still_waits(reads):
+    retry_s = RAFT_READ_RETRY_MS / 1_000
+    future = reads.ask()
+    reads.next_round(0)
+    reads.expire(retry_s)
+    assert reads.next_round(retry_s) is None
+    reads.expire(2 * retry_s)
+    assert reads.next_round(2 * retry_s) is not None
     future.cancel()
-    waiting.retry()
-    assert waiting.next_round(2 * retry_s) is None
+    reads.retry()
+    assert reads.next_round(2 * retry_s) is None
 
 
-async def test_a_read_that_has_ended_disturbs_no_other_and_is_let_go():
-    waiting = reads()
-    first, second, third = waiting.ask(), waiting.ask(), waiting.ask()
+async def test_a_read_that_has_ended_disturbs_no_other_and_is_let_go(reads):
+    first, second, third = reads.ask(), reads.ask(), reads.ask()
     first.cancel()
     kept = weakref.ref(first)
     del first
-    waiting.expire(0)
+    reads.expire(0)
     assert kept() is None
     second.cancel()
-    waiting.confirmed(waiting.next_round(0) or b"", index=1, applied_index=1)
+    reads.confirmed(reads.next_round(0) or b"", index=1, applied_index=1)
     assert third.result() is None
     kept = weakref.ref(third)
     del third
-    waiting.expire(0)
+    reads.expire(0)
     assert kept() is None
 
 
-async def test_reads_that_have_ended_take_no_room(monkeypatch):
+async def test_reads_that_have_ended_take_no_room(reads, monkeypatch):
     monkeypatch.setattr("aspen.limits.RAFT_PENDING_READS", 1)
-    waiting = reads()
-    waiting.ask().cancel()
-    assert not waiting.ask().done()
+    reads.ask().cancel()
+    assert not reads.ask().done()
 
 
 def test_an_entry_without_its_envelope_halts_the_node():
@@ -302,5 +273,5 @@ def test_an_entry_without_its_envelope_halts_the_node():
 
 def test_each_part_of_a_split_job_has_its_own_membership_changes():
     two, four = (2, b"two"), (4, b"four")
-    job = ApplyJob([Entry(1, index) for index in range(1, 5)], (), [two, four], [two, four])  # type: ignore[list-item]
+    job = ApplyJob([Entry(1, index) for index in range(1, 5)], (), [two, four], [two, four])
     assert [(part.rosters, part.changes) for part in job.split(2)] == [([two], [two]), ([four], [four])]

@@ -78,12 +78,8 @@ def test_all_of_its_log_is_kept_and_all_others_are_sent_away(tmp_path, joint):
     log = RaftStorage(store)
     end = 10 + SET_BACK_GAP
     assert log.hard_state == HardState(6, 0, end)
-    assert (log.applied_index, log.applied_term, log.first_index(), log.last_index()) == (
-        end,
-        2,
-        end + 1,
-        end,
-    )
+    assert (log.applied_index, log.applied_term) == (end, 2)
+    assert (log.first_index(), log.last_index()) == (end + 1, end)
     roster = log.roster
     assert roster.conf_state == ConfState((3,))
     assert roster.cluster_id not in (OLD, bytes(16))

@@ -59,6 +59,7 @@ class Bench:
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.store = Store.open(folder, map_bytes=MAP_BYTES)
         self.machine = SlowMachine()
+        self.failures: list[Exception] = []
         self.reports: list[list[WriteJob]] = []
         self.on_disk: list[tuple[int, int]] = []
         """(last index in the log, applied index) on disk at each report."""
@@ -71,13 +72,9 @@ class Bench:
             on_durable=self._durable,
             on_installed=lambda install, switched: switched.set(),
             on_no_room=lambda error: None,
-            on_failure=self._failed,
+            on_failure=self.failures.append,
             slow=NOTHING_IS_SLOW,
         )
-        self.failures: list[Exception] = []
-
-    def _failed(self, error: Exception) -> None:
-        self.failures.append(error)
 
     def _durable(self, jobs: Any, dns_changed: bool, cut: Any) -> None:
         self.reports.append(list(jobs))
@@ -135,13 +132,8 @@ def test_an_append_that_nobody_waits_for_is_reported_with_what_is_applied(bench)
 
 
 def test_appends_do_not_wait_for_what_is_still_to_be_applied(bench):
-    responses: Any = ["applied"]
-    bench.run(
-        appended(1, 9),
-        ApplyJob([entry(index) for index in range(1, 10)], responses),
-        appended(10, 12),
-        appended(13, 14),
-    )
+    applying = ApplyJob([entry(index) for index in range(1, 10)], ["applied"])
+    bench.run(appended(1, 9), applying, appended(10, 12), appended(13, 14))
     assert bench.on_disk == [(14, 0), (14, 3), (14, 6), (14, 9)]
     assert bench.reports[0] == bench.jobs(AppendJob)
     # What is to be sent once all of the job is applied leaves with its last part.

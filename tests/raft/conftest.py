@@ -13,3 +13,11 @@ def cluster(request: pytest.FixtureRequest) -> Callable[..., Cluster]:
         return Cluster(size, async_storage_writes=request.param == "async", **settings)
 
     return build
+
+
+@pytest.fixture
+def nodes(cluster: Callable[..., Cluster]) -> Cluster:
+    """Three voters, led by node 1."""
+    three = cluster(3)
+    three.elect(1)
+    return three

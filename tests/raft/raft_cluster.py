@@ -27,7 +27,6 @@ from aspen.raft.core.messages import (
 )
 from aspen.raft.core.progress import NO_LIMIT
 from aspen.raft.core.rawnode import RaftConfig, RawNode, Ready, Role
-from aspen.raft.core.state import ReadState
 
 ELECTION_TICKS = 10
 THREADS = (LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD)
@@ -71,29 +70,14 @@ def raw_node(node_id: int, storage: MemoryStorage, **settings: Any) -> RawNode:
     return RawNode(RaftConfig(node_id=node_id, storage=storage, **{**defaults, **settings}))
 
 
-def lone_node(
-    node_id: int = 1,
-    voters: Iterable[int] = (1, 2, 3),
-    *,
-    learners: Iterable[int] = (),
-    log: Sequence[Entry] = (),
-    term: int = 0,
-    vote: int = 0,
-    commit: int = 0,
-    compacted: int = 0,
-    **settings: Any,
-) -> RawNode:
-    """One node of a cluster whose other members are the test itself."""
-    storage = storage_of(
-        voters, learners=learners, log=log, term=term, vote=vote, commit=commit, compacted=compacted
-    )
-    return raw_node(node_id, storage, **settings)
+def lone_node(node_id: int = 1, voters: Iterable[int] = (1, 2, 3), **settings: Any) -> RawNode:
+    """One node of a cluster whose other members are the test itself. See `storage_of` for its disk."""
+    stored = {name: settings.pop(name) for name in storage_of.__kwdefaults__ if name in settings}
+    return raw_node(node_id, storage_of(voters, **stored), **settings)
 
 
 def storage(raw: RawNode) -> MemoryStorage:
-    found = raw.raft.config.storage
-    assert isinstance(found, MemoryStorage)
-    return found
+    return raw.raft.config.storage
 
 
 def carry_out(raw: RawNode) -> Ready:
@@ -132,15 +116,37 @@ def make_leader(raw: RawNode) -> None:
             answer(raw, request, MessageType.VOTE_RESP)
     if raw.role is not Role.LEADER:  # without PreVote the votes were asked for in the first round
         for voter in raw.raft.configuration.all_voters - {raw.node_id}:
-            raw.step(Message(MessageType.VOTE_RESP, to=raw.node_id, sender=voter, term=raw.term))
+            hear(raw, MessageType.VOTE_RESP, voter)
     take(raw)
     assert raw.role is Role.LEADER
 
 
+def lone_leader(**settings: Any) -> RawNode:
+    """Node 1. It has sent its first entry, and nobody has answered."""
+    raw = lone_node(**settings)
+    make_leader(raw)
+    return raw
+
+
+def hear(raw: RawNode, kind: MessageType, sender: int, **fields: Any) -> None:
+    """Deliver a message, of the node's term unless another is given."""
+    raw.step(Message(kind, to=raw.node_id, sender=sender, **{"term": raw.term, **fields}))
+
+
+def tell(raw: RawNode, kind: MessageType, sender: int, **fields: Any) -> list[Message]:
+    """Deliver a message; return what the node sends."""
+    hear(raw, kind, sender, **fields)
+    return take(raw)
+
+
+def tick(raw: RawNode, count: int) -> None:
+    for _ in range(count):
+        raw.tick()
+
+
 def answer(raw: RawNode, request: Message, kind: MessageType, **fields: Any) -> None:
     """The addressee of `request` answers it."""
-    fields.setdefault("term", raw.term)
-    raw.step(Message(kind, to=raw.node_id, sender=request.to, **fields))
+    hear(raw, kind, request.to, **fields)
 
 
 def of_type(messages: Iterable[Message], kind: MessageType) -> list[Message]:
@@ -181,16 +187,13 @@ class Cluster:
         self.settings = settings
         learners = tuple(learners)
         voters = [i for i in range(1, size + 1) if i not in learners]
-        self.storages: dict[int, MemoryStorage] = {}
-        for node_id in range(1, size + 1):
-            log = (logs or {}).get(node_id, ())
-            self.storages[node_id] = MemoryStorage()
-            if not joining:
-                self.storages[node_id] = storage_of(voters, learners=learners, log=log)
-        for node_id in joining:
-            self.storages[node_id] = MemoryStorage()
+        self.storages = {node_id: MemoryStorage() for node_id in (*range(1, size + 1), *joining)}
+        if not joining:
+            for node_id in self.storages:
+                self.storages[node_id] = storage_of(
+                    voters, learners=learners, log=(logs or {}).get(node_id, ())
+                )
         self.applied: dict[int, list[Entry]] = {node_id: [] for node_id in self.storages}
-        self.reads: dict[int, list[ReadState]] = {node_id: [] for node_id in self.storages}
         self.raws: dict[int, RawNode] = {}
         self.network: deque[Message] = deque()
         self.history: list[Message] = []
@@ -209,11 +212,11 @@ class Cluster:
     def __getitem__(self, node_id: int) -> RawNode:
         return self.raws[node_id]
 
-    def start(self, node_id: int, **settings: Any) -> None:
+    def start(self, node_id: int) -> None:
         applied = self.applied[node_id][-1].index if self.applied[node_id] else 0
         store = self.storages[node_id]
         applied = max(applied, store.first_index() - 1)
-        self.raws[node_id] = raw_node(node_id, store, applied=applied, **{**self.settings, **settings})
+        self.raws[node_id] = raw_node(node_id, store, applied=applied, **self.settings)
         self.down.discard(node_id)
 
     def crash(self, node_id: int) -> None:
@@ -221,7 +224,7 @@ class Cluster:
         self.down.add(node_id)
         self.network = deque(m for m in self.network if node_id not in (m.to, m.sender))
 
-    def restart(self, node_id: int, **settings: Any) -> None:
+    def restart(self, node_id: int) -> None:
         # A state machine is durable here, a member's own configuration comes back with it.
         conf_state = self.raws[node_id].raft.configuration.conf_state()
         self.crash(node_id)
@@ -229,7 +232,7 @@ class Cluster:
         snapshot = store._snapshot
         metadata = SnapshotMetadata(conf_state, snapshot.metadata.index, snapshot.metadata.term)
         store._snapshot = Snapshot(snapshot.data, metadata)
-        self.start(node_id, **settings)
+        self.start(node_id)
 
     # --- network ------------------------------------------------------------------------------
 
@@ -270,7 +273,6 @@ class Cluster:
         raw = self.raws[node_id]
         while raw.has_ready():
             ready = raw.ready()
-            self.reads[node_id] += ready.read_states
             if raw.raft.config.async_storage_writes:
                 for message in ready.messages:
                     self._route(node_id, message)
@@ -308,10 +310,6 @@ class Cluster:
             if entry.kind is not EntryKind.NORMAL:
                 self.raws[node_id].apply_conf_change(decode_conf_change(entry))
 
-    def tick(self, node_id: int, count: int = 1) -> None:
-        for _ in range(count):
-            self.raws[node_id].tick()
-
     def tick_all(self, count: int = 1) -> None:
         """Ticks for everyone, with the network running in between."""
         for _ in range(count):
@@ -341,9 +339,6 @@ class Cluster:
         data = b"".join(entry.data for entry in self.applied[node_id] if entry.kind is EntryKind.NORMAL)
         store.create_snapshot(index, raw.raft.configuration.conf_state(), data)
         store.compact(index)
-
-    def roles(self) -> dict[int, Role]:
-        return {node_id: raw.role for node_id, raw in self.raws.items()}
 
     def leaders(self) -> list[int]:
         return [i for i, raw in self.raws.items() if raw.role is Role.LEADER and i not in self.down]

@@ -74,14 +74,11 @@ class MemoryStorage:
         self._before = (metadata.index, metadata.term)
         self._entries = []
 
-    def create_snapshot(self, index: int, conf_state: ConfState | None, data: bytes) -> Snapshot:
+    def create_snapshot(self, index: int, conf_state: ConfState, data: bytes) -> None:
         """Take `data` as the state at `index`. Raises `LogCompacted` if there is a newer snapshot."""
         if index <= self._snapshot.metadata.index:
             raise LogCompacted(index)
-        if conf_state is None:
-            conf_state = self._snapshot.metadata.conf_state
         self._snapshot = Snapshot(data, SnapshotMetadata(conf_state, index, self.term(index)))
-        return self._snapshot
 
     def compact(self, index: int) -> None:
         """Remove the entries up to and including `index`. Raises `LogCompacted` if they are gone already."""

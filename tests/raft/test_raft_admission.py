@@ -1,9 +1,7 @@
 """Which changes of the membership a leader lets into its log, and how the refused ones are told."""
 
-import random
-
 import pytest
-from raft_memory import MemoryStorage
+from raft_cluster import lone_leader
 
 from aspen.errors import ControlPlaneError, RaftWireError
 from aspen.limits import RAFT_CATCH_UP_ENTRIES, RAFT_MEMBERS, RAFT_REMOVED_MEMBERS
@@ -23,7 +21,6 @@ from aspen.raft.core.admission import (
 )
 from aspen.raft.core.messages import (
     ConfChange,
-    ConfChangeSingle,
     ConfChangeTransition,
     ConfChangeType,
     ConfChangeV2,
@@ -33,7 +30,7 @@ from aspen.raft.core.messages import (
     encode_conf_change,
 )
 from aspen.raft.core.progress import ReplicationState
-from aspen.raft.core.rawnode import RaftConfig, RawNode
+from aspen.raft.core.rawnode import RawNode
 from aspen.raft.core.roster import ChangeContext, Member, Roster, decode_context, encode_context
 
 CLUSTER = b"c" * 16
@@ -54,22 +51,8 @@ def roster_of(voters: tuple[int, ...], learners: tuple[int, ...] = ()) -> Roster
 
 def leader(voters: tuple[int, ...], learners: tuple[int, ...] = ()) -> RawNode:
     """Node 1, leading all of them, each caught up and alive."""
-    storage = MemoryStorage(ConfState(voters, learners))
-    raw = RawNode(
-        RaftConfig(node_id=1, election_ticks=10, heartbeat_ticks=1, storage=storage, rng=random.Random(1))
-    )
+    raw = lone_leader(voters=voters, learners=learners)
     raft = raw.raft
-    raw.campaign()
-    for voter in voters[1:]:
-        raft.votes[voter] = True
-    if len(voters) > 1:
-        from aspen.raft.core.elections import become_leader
-
-        become_leader(raft)
-    while raw.has_ready():
-        ready = raw.ready()
-        storage.append(ready.entries)
-        raw.advance()
     raft.log.committed = raft.log.last_index
     raft.log.applied_to(raft.log.last_index, 0)
     for progress in raft.progress.values():
@@ -79,13 +62,9 @@ def leader(voters: tuple[int, ...], learners: tuple[int, ...] = ()) -> RawNode:
     return raw
 
 
-def entry_of(change: ConfChangeV2 | None) -> Entry:
-    assert change is not None
-    return Entry(kind=EntryKind.CONF_CHANGE_V2, data=encode_conf_change(change))
-
-
-def code_of(raw: RawNode, roster: Roster, change: ConfChangeV2 | None) -> RefusalCode | None:
-    refusal = refusal_of(raw.raft, roster, entry_of(change))
+def code_of(raw: RawNode, roster: Roster, change: ConfChangeV2) -> RefusalCode | None:
+    entry = Entry(kind=EntryKind.CONF_CHANGE_V2, data=encode_conf_change(change))
+    refusal = refusal_of(raw.raft, roster, entry)
     return None if refusal is None else refusal.code
 
 
@@ -140,8 +119,7 @@ def test_ids_and_keys_belong_together():
     raw, roster = leader((1, 2)), roster_of((1, 2))
 
     def add(node_id: int, *members: Member) -> ConfChangeV2:
-        changes = (ConfChangeSingle(ConfChangeType.ADD_LEARNER_NODE, node_id),)
-        return ConfChangeV2(changes, context=encode_context(ChangeContext(members)))
+        return change_of(ConfChangeType.ADD_LEARNER_NODE, node_id, *members)
 
     assert code_of(raw, roster, add(3, member(3))) is None
     for wrong in (

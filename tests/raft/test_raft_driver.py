@@ -47,13 +47,19 @@ def command(data: bytes = b"command") -> Entry:
     return Entry(data=seal(b"i" * 16, 7, data))
 
 
-def change(planned: ConfChangeV2 | None) -> Entry:
-    assert planned is not None
+def change(planned: ConfChangeV2) -> Entry:
     return Entry(kind=EntryKind.CONF_CHANGE_V2, data=encode_conf_change(planned))
 
 
 def snapshot(index: int) -> Snapshot:
     return Snapshot(b"", SnapshotMetadata(roster().conf_state, index, 1))
+
+
+def report_removal(node: Node) -> None:
+    """A peer says that it is removed, and an election timeout passes."""
+    node.driver.removal.reported()
+    node.time_s += node.driver.election_timeout_s
+    node.tick()
 
 
 # --- founding, time, leaders ------------------------------------------------------------------
@@ -435,9 +441,7 @@ def test_a_node_reported_as_removed_ends_its_requests_once_its_disk_is_done(busy
     done = [job for job in node.jobs if not isinstance(job, busy_with)]
     node.jobs = [job for job in node.jobs if isinstance(job, busy_with)]
     node.driver.stored(done)
-    node.driver.removal.reported()
-    node.time_s += node.driver.election_timeout_s
-    node.tick()
+    report_removal(node)
     assert (node.driver.removal.removed, outcome(write)) == (True, WAITS)
     node.write()
     assert outcome(write) is OutcomeUnknown
@@ -447,17 +451,13 @@ def test_a_node_reported_as_removed_ends_its_requests_once_its_disk_is_done(busy
 
 def test_a_leader_believes_no_report_of_its_removal():
     node = leader()
-    node.driver.removal.reported()
-    node.time_s += node.driver.election_timeout_s
-    node.tick()
+    report_removal(node)
     assert (node.driver.leader_id, node.sent_to(M.HEARTBEAT)) == (1, [2, 3])
 
 
 def test_a_removed_node_votes_for_a_while_and_still_follows_after_that():
     node = Node()
-    node.driver.removal.reported()
-    node.time_s += node.driver.election_timeout_s
-    node.tick()
+    report_removal(node)
     for answered in ([3], []):
         node.hears(M.PRE_VOTE, 3)
         assert node.sent_to(M.PRE_VOTE_RESP) == answered

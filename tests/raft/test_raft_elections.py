@@ -3,7 +3,7 @@
 from functools import partial
 
 import pytest
-from raft_cluster import ELECTION_TICKS, entries, lone_node, raw_node, storage, take
+from raft_cluster import ELECTION_TICKS, entries, hear, lone_node, raw_node, storage, take, tick
 
 from aspen.raft.core.messages import HardState, Message, MessageType
 from aspen.raft.core.rawnode import Role
@@ -45,9 +45,8 @@ def test_heartbeats_and_appends_put_off_the_election():
     for kind in (T.HEARTBEAT, T.APP, T.SNAP):
         raw = lone_node(term=1)
         for _ in range(5):
-            for _ in range(ELECTION_TICKS - 1):
-                raw.tick()
-            raw.step(Message(kind, to=1, sender=2, term=1))
+            tick(raw, ELECTION_TICKS - 1)
+            hear(raw, kind, 2, term=1)
         assert (raw.role, raw.term) == (Role.FOLLOWER, 1)
 
 
@@ -66,8 +65,7 @@ def test_leading_never_changes_the_term(build):
 
 def test_a_node_out_of_the_configuration_never_campaigns():
     raw = lone_node(1, voters=(2, 3))
-    for _ in range(5 * ELECTION_TICKS):
-        raw.tick()
+    tick(raw, 5 * ELECTION_TICKS)
     raw.campaign()
     assert (raw.role, raw.term) == (Role.FOLLOWER, 0)
 
@@ -75,7 +73,7 @@ def test_a_node_out_of_the_configuration_never_campaigns():
 def test_a_vote_is_on_disk_before_it_leaves():
     """§5.1, and TiKV #8381: also on a node that has no log yet."""
     raw = lone_node(async_storage_writes=True)
-    raw.step(Message(T.VOTE, to=1, sender=2, term=4, log_term=1, index=1))
+    hear(raw, T.VOTE, 2, term=4, log_term=1, index=1)
     (work,) = raw.ready().messages
     assert (work.type, work.term, work.vote) == (T.STORAGE_APPEND, 4, 2)
     (response,) = work.responses
@@ -86,7 +84,7 @@ def test_a_peer_that_knows_of_no_group_keeps_its_vote():
     """TiKV #8381: one without log and without members votes, too, and only once a term. Its vote must
     be on disk although there is nothing else to write."""
     raw = lone_node(voters=(), pre_vote=True, check_quorum=True)
-    raw.step(Message(T.VOTE, to=1, sender=2, term=4, log_term=1, index=1))
+    hear(raw, T.VOTE, 2, term=4, log_term=1, index=1)
     ready = raw.ready()
     assert (ready.hard_state, ready.must_sync) == (HardState(4, 2, 0), True)
     assert [m.type for m in ready.messages_after_persist] == [T.VOTE_RESP]
@@ -143,7 +141,6 @@ def test_a_refused_vote_has_its_reason(before, request_, reason):
 def test_a_restarted_node_says_why_it_does_not_vote():
     raw = lone_node(term=2, check_quorum=True, leader_lease=True)
     raw.step(Message(T.VOTE, term=3, **VOTE))
-    assert raw.raft.vote_refusal is not None
     assert "lease" in raw.raft.vote_refusal.reason
 
 
@@ -155,7 +152,7 @@ def test_a_disruptive_follower(cluster, pre_vote):
     """Thesis §4.2.3: with PreVote a follower that is slow to hear the leader disturbs nobody."""
     nodes = cluster(3, check_quorum=True, pre_vote=pre_vote)
     nodes.elect(1)
-    nodes.tick(3, 2 * ELECTION_TICKS)
+    tick(nodes[3], 2 * ELECTION_TICKS)
     nodes.settle()
     if pre_vote:
         assert (nodes.leaders(), nodes[1].term) == ([1], 1)

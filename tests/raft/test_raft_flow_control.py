@@ -1,6 +1,6 @@
 """How much is sent before an answer (thesis §10.2.1), and how a stalled follower recovers."""
 
-from raft_cluster import answer, lone_node, make_leader, of_type, take
+from raft_cluster import answer, hear, lone_leader, lone_node, of_type, take, tell
 
 from aspen.raft.core.log import ENTRY_OVERHEAD_BYTES
 from aspen.raft.core.messages import Entry, Message, MessageType
@@ -12,10 +12,8 @@ T = MessageType
 
 def replicating(**settings: object) -> RawNode:
     """A leader of two, whose follower is known to have all there is."""
-    raw = lone_node(voters=(1, 2), **settings)  # type: ignore[arg-type]  # forwarded as they are
-    make_leader(raw)
-    raw.step(Message(T.APP_RESP, to=1, sender=2, term=1, index=1))
-    take(raw)
+    raw = lone_leader(voters=(1, 2), **settings)
+    tell(raw, T.APP_RESP, 2, term=1, index=1)
     assert raw.raft.progress[2].state is ReplicationState.REPLICATE
     return raw
 
@@ -25,10 +23,9 @@ def appends(raw: RawNode) -> list[Message]:
 
 
 def test_a_batch_of_proposals_is_one_message_to_each_follower():
-    raw = lone_node()
-    make_leader(raw)
+    raw = lone_leader()
     for peer in (2, 3):
-        raw.step(Message(T.APP_RESP, to=1, sender=peer, term=1, index=1))
+        hear(raw, T.APP_RESP, peer, term=1, index=1)
     take(raw)
     raw.propose_many([b"%d" % number for number in range(100)])
     sent = appends(raw)
@@ -43,7 +40,7 @@ def test_replication_does_not_wait_for_answers_until_the_window_is_full():
         raw.propose(b"%d" % number)
         sent += appends(raw)
     assert [message.entries[0].index for message in sent] == [2, 3, 4]
-    raw.step(Message(T.APP_RESP, to=1, sender=2, term=1, index=3))
+    hear(raw, T.APP_RESP, 2, term=1, index=3)
     # Two have been freed, but what is left goes in one message; then comes the new commit index.
     assert [[entry.index for entry in m.entries] for m in appends(raw) if m.entries] == [[5, 6]]
 
@@ -54,7 +51,7 @@ def test_a_full_window_lets_an_empty_append_out_on_a_heartbeat_answer():
     for _ in range(4):
         raw.propose(b"x")
     assert len(appends(raw)) == 2
-    raw.step(Message(T.HEARTBEAT_RESP, to=1, sender=2, term=1))
+    hear(raw, T.HEARTBEAT_RESP, 2, term=1)
     (empty,) = appends(raw)
     assert (empty.entries, empty.index) == ((), 3)
     answer(raw, empty, T.APP_RESP, index=3, reject=True, reject_hint=1, log_term=1)
@@ -76,10 +73,8 @@ def test_reordered_messages_never_probe_below_match():
     raw = replicating()
     raw.propose_many([b"a", b"b"])
     take(raw)
-    raw.step(Message(T.APP_RESP, to=1, sender=2, term=1, index=3))
-    take(raw)
-    stale = Message(T.APP_RESP, to=1, sender=2, term=1, index=1, reject=True, reject_hint=0)
-    raw.step(stale)
+    tell(raw, T.APP_RESP, 2, term=1, index=3)
+    hear(raw, T.APP_RESP, 2, term=1, index=1, reject=True, reject_hint=0)
     progress = raw.raft.progress[2]
     assert (progress.match, progress.next) == (3, 4)
     assert appends(raw) == []
@@ -90,8 +85,7 @@ def test_a_reject_hint_is_no_match():
     raw = replicating()
     raw.propose_many([b"a", b"b"])
     take(raw)
-    raw.step(Message(T.APP_RESP, to=1, sender=2, term=1, index=3, reject=True, reject_hint=3, log_term=1))
-    take(raw)
+    tell(raw, T.APP_RESP, 2, term=1, index=3, reject=True, reject_hint=3, log_term=1)
     assert raw.raft.progress[2].match == 1
     assert raw.commit_index == 1
 
@@ -99,5 +93,5 @@ def test_a_reject_hint_is_no_match():
 def test_an_append_with_a_gap_is_ignored():
     raw = lone_node(term=1)
     for gap in ((Entry(1, 5),), (Entry(1, 1), Entry(1, 3))):
-        raw.step(Message(T.APP, to=1, sender=2, term=1, entries=gap))
+        hear(raw, T.APP, 2, term=1, entries=gap)
     assert raw.raft.log.last_index == 0

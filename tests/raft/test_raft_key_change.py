@@ -20,15 +20,11 @@ def roster(**changes: object) -> Roster:
 
 
 def announced() -> Roster:
-    change = AnnounceKey(1, NEW).change(roster())
-    assert change is not None
-    return roster().changed(change, VOTERS)
+    return roster().changed(AnnounceKey(1, NEW).change(roster()), VOTERS)
 
 
 def test_an_adopted_key_takes_the_place_of_the_old_one():
-    change = AdoptKey(1, NEW).change(announced())
-    assert change is not None
-    found = announced().changed(change, VOTERS)
+    found = announced().changed(AdoptKey(1, NEW).change(announced()), VOTERS)
     assert found.member(1) == Member(1, NEW, ADDRESS, CLUSTER)
     assert found.next_keys == ()
     assert found.by_endpoint(OLD) is None
@@ -39,9 +35,7 @@ def test_an_adopted_key_takes_the_place_of_the_old_one():
 
 
 def test_another_announcement_takes_the_place_of_one_not_adopted():
-    change = AnnounceKey(1, STRANGER).change(announced())
-    assert change is not None
-    found = announced().changed(change, VOTERS)
+    found = announced().changed(AnnounceKey(1, STRANGER).change(announced()), VOTERS)
     assert found.next_keys == (NextKey(1, STRANGER),)
     assert found.by_endpoint(NEW) is None
 

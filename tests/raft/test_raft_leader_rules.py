@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from raft_cluster import add_learner, entries, joint, lone_node, make_leader, remove, storage, take
+from raft_cluster import add_learner, entries, hear, joint, lone_leader, remove, storage, take
 
 from aspen.errors import InvariantViolation
 from aspen.raft.core.messages import ConfChangeTransition, Entry, Message, Snapshot
@@ -16,16 +16,10 @@ FIVE = (1, 2, 3, 4, 5)
 """Among so many voters, one answer commits nothing."""
 
 
-def leader(**settings: Any) -> RawNode:
-    """Node 1. It has sent its first entry, and nobody has answered."""
-    make_leader(raw := lone_node(**settings))
-    return raw
-
-
 def tell(raw: RawNode, kind: Type, **fields: Any) -> list[Message]:
     """Deliver a message of node 2; return what the leader sends to it."""
     take(raw)
-    raw.step(Message(kind, to=1, sender=2, **{"term": raw.term, **fields}))
+    hear(raw, kind, 2, **fields)
     return [each for each in take(raw) if each.to == 2]
 
 
@@ -74,7 +68,7 @@ def test_an_empty_probe_does_not_delay_the_next_entries():
 
 
 def test_an_old_acknowledgement_does_not_end_probing():
-    raw = leader(log=entries(1, 1))
+    raw = lone_leader(log=entries(1, 1))
     acknowledge(raw, 3)
     raw.report_unreachable(2)
     acknowledge(raw, 2)
@@ -82,37 +76,37 @@ def test_an_old_acknowledgement_does_not_end_probing():
 
 
 def test_an_acknowledgement_releases_all_appends_that_fit_the_window():
-    raw = leader(voters=FIVE, max_message_bytes=1, max_inflight_messages=3)
+    raw = lone_leader(voters=FIVE, max_message_bytes=1, max_inflight_messages=3)
     raw.propose_many([b"x"] * 4)
     assert acknowledge(raw, 1) == [Type.APP] * 3
 
 
 def test_an_acknowledgement_that_leaves_the_window_full_is_followed_by_nothing():
-    raw = leader(voters=FIVE, max_inflight_messages=1)
+    raw = lone_leader(voters=FIVE, max_inflight_messages=1)
     raw.propose_many([b"x", b"y"])
     assert [acknowledge(raw, index) for index in (1, 2)] == [[Type.APP], []]
 
 
 def test_a_hint_whose_term_the_follower_does_not_know_is_taken_as_it_is():
-    (probe,) = tell(leader(log=entries(1, 1, 1, 1)), Type.APP_RESP, reject=True, index=4, reject_hint=2)
+    (probe,) = tell(lone_leader(log=entries(1, 1, 1, 1)), Type.APP_RESP, reject=True, index=4, reject_hint=2)
     assert probe.index == 2
 
 
 def test_an_heir_is_told_to_take_over_once_and_only_when_it_has_everything():
-    raw = leader(log=entries(1))
+    raw = lone_leader(log=entries(1))
     raw.transfer_leader(2)
     assert [acknowledge(raw, index).count(Type.TIMEOUT_NOW) for index in (1, 2, 2)] == [0, 1, 0]
 
 
 def test_a_follower_behind_the_log_is_sent_one_snapshot_and_nothing_while_that_is_under_way():
-    raw = leader(log=entries(1, 1, 1, 1), compacted=4)
+    raw = lone_leader(log=entries(1, 1, 1, 1), compacted=4)
     assert [acknowledge(raw, index) for index in (1, 2)] == [[Type.SNAP], []]
     raw.report_unreachable(2)
     assert tell(raw, Type.HEARTBEAT_RESP) == []
 
 
 def test_a_leader_halts_rather_than_send_an_empty_snapshot(monkeypatch):
-    raw = leader(log=entries(1, 1), compacted=2)
+    raw = lone_leader(log=entries(1, 1), compacted=2)
     monkeypatch.setattr(storage(raw), "snapshot", Snapshot)
     with pytest.raises(InvariantViolation, match="empty snapshot"):
         tell(raw, Type.APP_RESP, reject=True, index=2)
@@ -123,11 +117,11 @@ def test_a_leader_halts_rather_than_send_an_empty_snapshot(monkeypatch):
 
 def test_a_proposal_must_have_entries():
     with pytest.raises(InvariantViolation, match="without entries"):
-        tell(leader(), Type.PROP, term=0)
+        tell(lone_leader(), Type.PROP, term=0)
 
 
 def test_an_empty_entry_is_accepted_above_the_uncommitted_limit():
-    raw = leader(max_uncommitted_bytes=4)
+    raw = lone_leader(max_uncommitted_bytes=4)
     raw.propose(b"too large")
     raw.propose(b"")
     assert raw.last_index == 3
@@ -135,7 +129,7 @@ def test_an_empty_entry_is_accepted_above_the_uncommitted_limit():
 
 @pytest.mark.parametrize(("applied", "room"), [(2, 0), (3, 3)], ids=["earlier term", "own term"])
 def test_applying_makes_room_only_for_what_this_leader_has_counted(applied, room):
-    raw = leader(log=[Entry(1, 1, data=b"old")], max_uncommitted_bytes=6)
+    raw = lone_leader(log=[Entry(1, 1, data=b"old")], max_uncommitted_bytes=6)
     acknowledge(raw, 2)
     raw.propose_many([b"one", b"two"])
     acknowledge(raw, applied)
@@ -148,14 +142,14 @@ def test_applying_makes_room_only_for_what_this_leader_has_counted(applied, room
 
 
 def test_a_joint_configuration_that_changes_nothing_is_not_entered():
-    raw = leader(voters=(1,))
+    raw = lone_leader(voters=(1,))
     raw.propose_conf_change(joint(transition=ConfChangeTransition.JOINT_EXPLICIT))
     take(raw)
     assert (raw.commit_index, raw.raft.configuration.joint) == (2, False)
 
 
 def test_what_a_smaller_quorum_commits_is_announced_at_once():
-    raw = leader(voters=(1, 2, 3, 4))
+    raw = lone_leader(voters=(1, 2, 3, 4))
     acknowledge(raw, 1)
     raw.apply_conf_change(remove(4))
     assert [(each.to, each.commit) for each in take(raw)] == [(2, 1)]
@@ -165,7 +159,7 @@ def test_what_a_smaller_quorum_commits_is_announced_at_once():
 
 
 def test_a_safe_read_waits_for_a_round_although_the_leader_has_its_lease():
-    raw = leader(check_quorum=True, leader_lease=True)
+    raw = lone_leader(check_quorum=True, leader_lease=True)
     acknowledge(raw, 1)
     raw.tick()
     tell(raw, Type.HEARTBEAT_RESP, context=take(raw)[0].context)
@@ -174,7 +168,7 @@ def test_a_safe_read_waits_for_a_round_although_the_leader_has_its_lease():
 
 
 def test_an_answer_that_names_no_round_serves_no_read():
-    raw = leader(voters=(1, 2))
+    raw = lone_leader(voters=(1, 2))
     acknowledge(raw, 1)
     tell(raw, Type.READ_INDEX, term=0)
     raw.apply_conf_change(add_learner(2))
@@ -203,8 +197,7 @@ def test_the_lease_dates_from_the_tick_of_the_newest_round_that_was_answered(ans
 
 def test_without_validation_a_leader_takes_a_second_change_at_once():
     """As etcd-raft does, for its scripts."""
-    raw = lone_node(log=entries(1), term=1, disable_conf_change_validation=True)
-    make_leader(raw)
+    raw = lone_leader(log=entries(1), term=1, disable_conf_change_validation=True)
     for node_id in (4, 5):
         raw.propose_conf_change(add_learner(node_id))
     assert [bool(each.data) for each in raw.raft.log.unstable.entries] == [True, True]

@@ -27,6 +27,12 @@ def make_log(*stable: int, unstable: tuple[int, ...] = (), compacted: int = 0) -
     return log
 
 
+def unstable_of(*entry_terms: int) -> Unstable:
+    unstable = Unstable(1)
+    unstable.truncate_and_append(entries(*entry_terms))
+    return unstable
+
+
 def terms_of(log: RaftLog) -> list[int]:
     return [log.term(index) for index in range(log.first_index, log.last_index + 1)]
 
@@ -142,9 +148,7 @@ def test_a_log_is_what_a_list_would_be(first, appends):
         if model:
             log.unstable.accept_in_progress()
             middle = (len(model) + 1) // 2
-            store = log._storage
-            assert isinstance(store, MemoryStorage)
-            store.append(log.unstable.entries)
+            log._storage.append(log.unstable.entries)
             log.unstable.stable_to(middle, log.term(middle))
         assert terms_of(log) == model
 
@@ -153,8 +157,7 @@ def test_a_log_is_what_a_list_would_be(first, appends):
 
 
 def test_what_is_in_progress_is_not_handed_out_again():
-    unstable = Unstable(1)
-    unstable.truncate_and_append(entries(1, 1))
+    unstable = unstable_of(1, 1)
     assert unstable.has_next_entries()
     assert unstable.next_entries() == entries(1, 1)
     unstable.accept_in_progress()
@@ -164,8 +167,7 @@ def test_what_is_in_progress_is_not_handed_out_again():
 
 
 def test_a_truncation_hands_out_what_replaces_entries_in_progress():
-    unstable = Unstable(1)
-    unstable.truncate_and_append(entries(1, 1, 1))
+    unstable = unstable_of(1, 1, 1)
     unstable.accept_in_progress()
     unstable.truncate_and_append(entries(2, 2, start=2))
     assert unstable.next_entries() == entries(2, 2, start=2)
@@ -173,8 +175,7 @@ def test_a_truncation_hands_out_what_replaces_entries_in_progress():
 
 
 def test_what_is_neither_handed_out_nor_confirmed_nor_replaced_is_still_to_be_written():
-    unstable = Unstable(1)
-    unstable.truncate_and_append(entries(1, 1, 1))
+    unstable = unstable_of(1, 1, 1)
     unstable.truncate_and_append(entries(2, start=3))
     assert unstable.next_entries() == entries(1, 1, 2)
     unstable.stable_to(1, 1)
@@ -192,8 +193,7 @@ def test_a_late_confirmation_of_a_snapshots_last_entry_takes_nothing_back():
 
 def test_a_late_confirmation_of_what_was_overwritten_is_ignored():
     """openraft #1964, etcd #22442: only the very entry that was written counts as written."""
-    unstable = Unstable(1)
-    unstable.truncate_and_append(entries(1, 1))
+    unstable = unstable_of(1, 1)
     unstable.accept_in_progress()
     unstable.truncate_and_append(entries(2, start=2))
     unstable.stable_to(2, 1)
@@ -207,8 +207,7 @@ def test_a_late_confirmation_of_what_was_overwritten_is_ignored():
 
 def test_a_snapshot_replaces_all_unstable_entries():
     """§7, and hashicorp/raft #697: no conflicting entry outlives it."""
-    unstable = Unstable(1)
-    unstable.truncate_and_append(entries(1, 1, 1))
+    unstable = unstable_of(1, 1, 1)
     unstable.restore(snapshot(7, 2))
     assert (unstable.offset, unstable.entries, unstable.term(7)) == (8, [], 2)
     assert unstable.next_snapshot() is not None

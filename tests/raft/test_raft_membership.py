@@ -42,7 +42,7 @@ def picture(progress: ProgressMap) -> dict[int, tuple[object, ...]]:
 
 @given(st.lists(conf_changes, max_size=12))
 def test_any_sequence_of_changes_keeps_the_invariants(sequence):
-    state: tuple[Configuration, ProgressMap] = membership.restore(ConfState(voters=(1,)), DEFAULTS)
+    state = membership.restore(ConfState(voters=(1,)), DEFAULTS)
     for change in sequence:
         before = (state[0], picture(state[1]))
         try:
@@ -64,7 +64,7 @@ def test_any_sequence_of_changes_keeps_the_invariants(sequence):
 
 @given(st.lists(conf_changes, max_size=12), st.lists(conf_changes, max_size=3))
 def test_leaving_a_joint_configuration_reaches_the_incoming_one(sequence, more):
-    state: tuple[Configuration, ProgressMap] = membership.restore(ConfState(voters=(1, 2, 3)), DEFAULTS)
+    state = membership.restore(ConfState(voters=(1, 2, 3)), DEFAULTS)
     for change in [*sequence, *more]:
         with contextlib.suppress(ConfigurationRefused):
             state = membership.change(*state, change, DEFAULTS)

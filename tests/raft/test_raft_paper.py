@@ -1,27 +1,34 @@
 """The Raft paper, sentence by sentence, on one node whose peers are the test itself."""
 
-from collections.abc import Callable
-
 import pytest
-from raft_cluster import ELECTION_TICKS, Cluster, answer, entries, lone_node, make_leader, storage, take
+from raft_cluster import (
+    ELECTION_TICKS,
+    answer,
+    entries,
+    hear,
+    lone_leader,
+    lone_node,
+    storage,
+    take,
+    tell,
+    tick,
+)
 
-from aspen.raft.core.messages import Entry, Message, MessageType
+from aspen.raft.core.messages import Entry, HardState, MessageType
 from aspen.raft.core.progress import NO_LIMIT
 from aspen.raft.core.rawnode import RawNode, Role
 from aspen.raft.core.step import ProposalDropped
 
 T = MessageType
-Build = Callable[..., Cluster]
 
 
 def in_role(role: Role, **settings: object) -> RawNode:
-    raw = lone_node(**settings)  # type: ignore[arg-type]  # forwarded as they are
+    raw = lone_node(**settings)
     if role is not Role.FOLLOWER:
         raw.campaign()
         take(raw)
     if role is Role.LEADER:
-        raw.step(Message(T.VOTE_RESP, to=1, sender=2, term=raw.term))
-        take(raw)
+        tell(raw, T.VOTE_RESP, 2)
     assert raw.role is role
     return raw
 
@@ -35,7 +42,7 @@ def test_update_term_from_message(role):
     the larger value. If a candidate or leader discovers that its term is out of date, it immediately reverts
     to follower state." """
     raw = in_role(role)
-    raw.step(Message(T.APP, to=1, sender=2, term=raw.term + 1))
+    hear(raw, T.APP, 2, term=raw.term + 1)
     assert (raw.role, raw.leader_id) == (Role.FOLLOWER, 2)
     take(raw)
     assert storage(raw).hard_state.term == raw.term
@@ -44,8 +51,8 @@ def test_update_term_from_message(role):
 def test_reject_stale_term_message():
     """§5.1: "If a server receives a request with a stale term number, it rejects the request." """
     raw = lone_node(term=2)
-    raw.step(Message(T.APP, to=1, sender=2, term=1, entries=tuple(entries(1))))
-    raw.step(Message(T.VOTE, to=1, sender=2, term=1, index=9, log_term=1))
+    hear(raw, T.APP, 2, term=1, entries=tuple(entries(1)))
+    hear(raw, T.VOTE, 2, term=1, index=9, log_term=1)
     assert take(raw) == []
     assert (raw.raft.log.last_index, raw.raft.vote) == (0, 0)
 
@@ -74,8 +81,7 @@ def test_a_node_that_hears_nothing_starts_an_election(role):
     out and start a new election by incrementing its term"."""
     raw = in_role(role)
     term = raw.term
-    for _ in range(2 * ELECTION_TICKS - 1):
-        raw.tick()
+    tick(raw, 2 * ELECTION_TICKS - 1)
     sent = take(raw)
     assert raw.role is Role.CANDIDATE
     assert raw.term == term + 1
@@ -108,7 +114,7 @@ def test_leader_election_in_one_round(size, votes, role):
     raw.campaign()
     take(raw)
     for voter, granted in votes.items():
-        raw.step(Message(T.VOTE_RESP, to=1, sender=voter, term=raw.term, reject=not granted))
+        hear(raw, T.VOTE_RESP, voter, reject=not granted)
     assert (raw.role, raw.term) == (role, 1)
 
 
@@ -119,8 +125,7 @@ def test_follower_votes_once_per_term(vote, candidate, granted):
     """§5.2: "each server will vote for at most one candidate in a given term, on a first-come-first-served
     basis"."""
     raw = lone_node(term=1, vote=vote)
-    raw.step(Message(T.VOTE, to=1, sender=candidate, term=1))
-    (response,) = take(raw)
+    (response,) = tell(raw, T.VOTE, candidate, term=1)
     assert (response.type, response.to, response.reject) == (T.VOTE_RESP, candidate, not granted)
 
 
@@ -130,7 +135,7 @@ def test_candidate_falls_back_when_a_leader_speaks(kind, newer):
     """§5.2: "If the leader's term is at least as large as the candidate's current term, then the candidate
     recognizes the leader as legitimate and returns to follower state." """
     raw = in_role(Role.CANDIDATE)
-    raw.step(Message(kind, to=1, sender=2, term=raw.term + newer))
+    hear(raw, kind, 2, term=raw.term + newer)
     assert (raw.role, raw.leader_id) == (Role.FOLLOWER, 2)
 
 
@@ -155,7 +160,7 @@ def test_randomized_timeouts_mostly_do_not_conflict():
     for _ in range(500):
         timeouts = []
         for raw in raws:
-            raw.step(Message(T.APP, to=raw.node_id, sender=9, term=raw.term + 1))
+            hear(raw, T.APP, 9, term=raw.term + 1)
             timeouts.append(raw.raft.randomized_timeout)
         conflicts += timeouts.count(min(timeouts)) > 1
     assert conflicts < 250
@@ -168,7 +173,7 @@ def ready_leader() -> RawNode:
     """A leader whose first entry is committed everywhere."""
     raw = in_role(Role.LEADER)
     for peer in (2, 3):
-        raw.step(Message(T.APP_RESP, to=1, sender=peer, term=1, index=1))
+        hear(raw, T.APP_RESP, peer, term=1, index=1)
     take(raw)
     assert raw.commit_index == 1
     return raw
@@ -194,7 +199,7 @@ def test_leader_commits_what_is_safely_replicated():
     raw = ready_leader()
     raw.propose(b"some data")
     take(raw)
-    raw.step(Message(T.APP_RESP, to=1, sender=2, term=1, index=2))
+    hear(raw, T.APP_RESP, 2, term=1, index=2)
     ready = raw.ready()
     assert [entry.data for entry in ready.committed_entries] == [b"some data"]
     assert {message.commit for message in ready.messages} == {2}
@@ -207,12 +212,11 @@ def test_leader_commits_what_is_safely_replicated():
 def test_leader_acknowledges_only_with_a_majority(size, acknowledging, committed):
     """§5.3: "A log entry is committed once the leader that created the entry has replicated it on a majority
     of the servers"."""
-    raw = lone_node(voters=range(1, size + 1))
-    make_leader(raw)
+    raw = lone_leader(voters=range(1, size + 1))
     raw.propose(b"x")
     take(raw)
     for peer in acknowledging:
-        raw.step(Message(T.APP_RESP, to=1, sender=peer, term=1, index=2))
+        hear(raw, T.APP_RESP, peer, term=1, index=2)
     assert (raw.commit_index >= 2) is committed
 
 
@@ -220,14 +224,13 @@ def test_leader_acknowledges_only_with_a_majority(size, acknowledging, committed
 def test_leader_commits_preceding_entries(before):
     """§5.3: "This also commits all preceding entries in the leader's log, including entries created by
     previous leaders." """
-    raw = lone_node(log=entries(*before), term=2)
-    make_leader(raw)
+    raw = lone_leader(log=entries(*before), term=2)
     raw.propose(b"x")
     sent = take(raw)
     applied = []
     for message in sent:
         answer(raw, message, T.APP_RESP, index=message.index + len(message.entries))
-    raw.step(Message(T.APP_RESP, to=1, sender=2, term=3, index=len(before) + 2))
+    hear(raw, T.APP_RESP, 2, term=3, index=len(before) + 2)
     while raw.has_ready():
         ready = raw.ready()
         applied += [(entry.term, entry.data) for entry in ready.committed_entries]
@@ -241,7 +244,7 @@ def test_follower_commits_what_the_leader_says(commit):
     machine (in log order)." """
     raw = lone_node(term=1)
     new = tuple(entries(1, 1, 1))
-    raw.step(Message(T.APP, to=1, sender=2, term=1, entries=new, commit=commit))
+    hear(raw, T.APP, 2, term=1, entries=new, commit=commit)
     assert raw.ready().committed_entries == new[:commit]
 
 
@@ -253,8 +256,7 @@ def test_follower_checks_the_entry_before(log_term, index, refused, hint):
     """§5.3: "If the follower does not find an entry in its log with the same index and term, then it refuses
     the new entries." """
     raw = lone_node(log=entries(1, 2), commit=1)
-    raw.step(Message(T.APP, to=1, sender=2, term=2, log_term=log_term, index=index))
-    (response,) = take(raw)
+    (response,) = tell(raw, T.APP, 2, term=2, log_term=log_term, index=index)
     assert (response.type, response.reject, response.reject_hint) == (T.APP_RESP, refused, hint)
 
 
@@ -273,8 +275,7 @@ def test_follower_append_entries_truncates_only_on_conflict(index, log_term, new
     it"; and figure 2: only then."""
     raw = lone_node(log=entries(1, 2), term=2)
     sent = tuple(entries(*new, start=index + 1))
-    raw.step(Message(T.APP, to=1, sender=2, term=4, log_term=log_term, index=index, entries=sent))
-    take(raw)
+    tell(raw, T.APP, 2, term=4, log_term=log_term, index=index, entries=sent)
     store = storage(raw)
     assert [entry.term for entry in store.entries(1, store.last_index() + 1, NO_LIMIT)] == result
 
@@ -296,7 +297,7 @@ def test_leader_syncs_the_logs_of_figure_7(cluster, follower):
     it takes a handful of rounds, not one an entry."""
     leader = entries(1, 1, 1, 4, 4, 5, 5, 6, 6, 6)
     nodes = cluster(3, logs={1: leader, 2: entries(*follower)})
-    nodes.storages[1].hard_state = nodes.storages[1].hard_state.__class__(8, 0, 0)
+    nodes.storages[1].hard_state = HardState(8, 0, 0)
     nodes.start(1)
     # The third has nothing and only lends its vote: the second may have the longer log.
     nodes.elect(1)
@@ -334,8 +335,7 @@ def test_a_vote_request_names_the_last_entry():
 def test_a_voter_compares_logs(own, log_term, index, granted):
     """§5.4.1: "the voter denies its vote if its own log is more up-to-date than that of the candidate"."""
     raw = lone_node(log=entries(*own), term=2)
-    raw.step(Message(T.VOTE, to=1, sender=2, term=3, log_term=log_term, index=index))
-    (response,) = take(raw)
+    (response,) = tell(raw, T.VOTE, 2, term=3, log_term=log_term, index=index)
     assert response.reject is not granted
     assert (storage(raw).hard_state.vote == 2) is granted
 
@@ -344,9 +344,8 @@ def test_a_voter_compares_logs(own, log_term, index, granted):
 def test_leader_only_commits_entries_of_its_own_term(index, commit):
     """§5.4.2, figure 8: "only log entries from the leader's current term are committed by counting
     replicas"."""
-    raw = lone_node(log=entries(1, 2), term=2)
-    make_leader(raw)
-    raw.step(Message(T.APP_RESP, to=1, sender=2, term=3, index=index))
+    raw = lone_leader(log=entries(1, 2), term=2)
+    hear(raw, T.APP_RESP, 2, term=3, index=index)
     assert raw.commit_index == commit
 
 

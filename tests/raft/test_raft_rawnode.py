@@ -5,6 +5,8 @@ from raft_cluster import (
     add,
     answer,
     entries,
+    hear,
+    lone_leader,
     lone_node,
     make_leader,
     of_type,
@@ -13,6 +15,7 @@ from raft_cluster import (
     storage,
     storage_of,
     take,
+    tell,
 )
 from raft_memory import MemoryStorage
 
@@ -72,13 +75,13 @@ def test_a_lone_leader_commits_and_applies_only_what_is_on_its_disk():
 
 def test_a_storage_that_keeps_the_order_gets_entries_to_write_and_to_apply_at_once():
     raw = lone_node(term=1, async_storage_writes=True, apply_in_order=True)
-    raw.step(Message(T.APP, to=1, sender=2, term=1, entries=tuple(entries(1)), commit=1))
+    hear(raw, T.APP, 2, term=1, entries=tuple(entries(1)), commit=1)
     assert list(work(raw)) == [T.STORAGE_APPEND, T.STORAGE_APPLY]
 
 
 def test_the_answer_to_a_snapshot_alone_confirms_no_entry():
     raw = lone_node(term=1, async_storage_writes=True)
-    raw.step(Message(T.SNAP, to=1, sender=2, term=1, snapshot=SNAPSHOT))
+    hear(raw, T.SNAP, 2, term=1, snapshot=SNAPSHOT)
     stored = work(raw)[T.STORAGE_APPEND].responses[-1]
     assert (stored.snapshot, stored.index, stored.log_term) == (SNAPSHOT, 0, 0)
 
@@ -116,7 +119,7 @@ def test_synchronous_readies_come_one_at_a_time():
 
 def test_a_vote_needs_a_sync_in_a_known_term_too():
     raw = lone_node(term=1)
-    raw.step(Message(T.VOTE, to=1, sender=2, term=1))
+    hear(raw, T.VOTE, 2, term=1)
     assert raw.ready().must_sync
 
 
@@ -134,13 +137,11 @@ def test_a_node_does_not_take_its_answer_to_another_for_its_own_vote():
     raw.step(Message(T.PRE_VOTE, to=1, sender=2, term=2))  # refused: its log is shorter
     raw.campaign()
     take(raw)
-    raw.step(Message(T.PRE_VOTE_RESP, to=1, sender=3, term=2))
+    hear(raw, T.PRE_VOTE_RESP, 3, term=2)
     assert raw.role is Role.CANDIDATE
 
 
-def test_only_a_leader_steps_down(cluster):
-    nodes = cluster(3)
-    nodes.elect(1)
+def test_only_a_leader_steps_down(nodes):
     for node_id in (1, 2):
         nodes[node_id].step_down()
     assert (nodes.leaders(), nodes[2].leader_id) == ([], 1)
@@ -148,13 +149,12 @@ def test_only_a_leader_steps_down(cluster):
 
 def test_a_lease_serves_no_read_before_an_entry_of_the_term_is_committed():
     """Thesis §6.4: until then an earlier leader may have committed more than this one knows."""
-    raw = lone_node(log=entries(1), check_quorum=True, leader_lease=True)
-    make_leader(raw)
+    raw = lone_leader(log=entries(1), check_quorum=True, leader_lease=True)
     raw.tick()
     for beat in of_type(take(raw), T.HEARTBEAT):
         answer(raw, beat, T.HEARTBEAT_RESP, context=beat.context)
     assert (raw.raft.holds_lease, raw.lease_read_index()) == (True, None)
-    raw.step(Message(T.APP_RESP, to=1, sender=2, term=2, index=2))
+    hear(raw, T.APP_RESP, 2, term=2, index=2)
     assert raw.lease_read_index() == 2
 
 
@@ -163,7 +163,7 @@ def test_only_a_leader_knows_its_followers():
     assert not raw.followers
     make_leader(raw)
     assert raw.followers.keys() == {2, 3}
-    raw.step(Message(T.APP_RESP, to=1, sender=2, term=1, index=1))
+    hear(raw, T.APP_RESP, 2, term=1, index=1)
     assert (raw.followers[2].match, raw.followers[3].match) == (1, 0)
 
 
@@ -171,8 +171,7 @@ def test_only_a_leader_knows_its_followers():
 
 
 def test_an_empty_batch_is_nothing():
-    raw = lone_node()
-    make_leader(raw)
+    raw = lone_leader()
     raw.propose_many([])
     assert not raw.has_ready()
     with pytest.raises(ProposalDropped):
@@ -235,8 +234,7 @@ def test_founders_elect_a_leader_and_newcomers_learn_of_them(cluster):
 
 @pytest.mark.parametrize("kind", sorted(LOCAL_TYPES))
 def test_local_messages_from_elsewhere_are_ignored(kind):
-    raw = lone_node()
-    make_leader(raw)
+    raw = lone_leader()
     message = Message(kind, to=1, sender=2, term=1)
     assert not raw.knows(message)
     raw.step(message)
@@ -281,8 +279,7 @@ def test_a_removed_leaders_refusal_says_what_is_committed(cluster):
 
 def test_an_ordinary_refusal_says_nothing_of_it():
     raw = lone_node(log=entries(1, 1), commit=1)
-    raw.step(Message(T.VOTE, to=1, sender=2, term=2))
-    (refusal,) = take(raw)
+    (refusal,) = tell(raw, T.VOTE, 2, term=2)
     assert (refusal.reject, refusal.commit, refusal.log_term) == (True, 0, 0)
 
 
@@ -301,7 +298,7 @@ def test_an_ordinary_refusal_says_nothing_of_it():
 )
 def test_settings_that_contradict_each_other_are_refused(settings):
     with pytest.raises(ConfigError):
-        lone_node(**settings)  # type: ignore[arg-type]  # forwarded as they are
+        lone_node(**settings)
 
 
 @pytest.mark.parametrize("node_id", [0, -1, LOCAL_APPLY_THREAD])

@@ -1,7 +1,18 @@
 """Linearizable reads (thesis §6.4): by a round of heartbeats, and by lease."""
 
 import pytest
-from raft_cluster import ELECTION_TICKS, add, answer, carry_out, lone_node, make_leader, of_type, take
+from raft_cluster import (
+    ELECTION_TICKS,
+    add,
+    answer,
+    carry_out,
+    hear,
+    lone_leader,
+    lone_node,
+    of_type,
+    take,
+    tell,
+)
 
 from aspen.errors import ConfigError
 from aspen.limits import RAFT_PENDING_READS
@@ -14,10 +25,8 @@ LEASE = {"check_quorum": True, "read_only_option": ReadOnlyOption.LEASE_BASED}
 
 def leader(**settings: object) -> RawNode:
     """A leader of three that has committed in its term."""
-    raw = lone_node(**settings)  # type: ignore[arg-type]  # forwarded as they are
-    make_leader(raw)
-    raw.step(Message(T.APP_RESP, to=1, sender=2, term=raw.term, index=raw.raft.log.last_index))
-    take(raw)
+    raw = lone_leader(**settings)
+    tell(raw, T.APP_RESP, 2, index=raw.raft.log.last_index)
     return raw
 
 
@@ -28,7 +37,7 @@ def test_a_reused_context_is_another_read():
     first = of_type(take(raw), T.HEARTBEAT)
     raw.propose(b"x")
     take(raw)
-    raw.step(Message(T.APP_RESP, to=1, sender=2, term=1, index=2))
+    hear(raw, T.APP_RESP, 2, term=1, index=2)
     raw.read_index(b"same")
     second = of_type(take(raw), T.HEARTBEAT)
     for heartbeat in first:
@@ -46,7 +55,7 @@ def test_a_new_leader_serves_no_read_before_its_first_commit(size):
     raw.campaign()
     carry_out(raw)
     if size > 1:
-        raw.step(Message(T.VOTE_RESP, to=1, sender=2, term=1))
+        hear(raw, T.VOTE_RESP, 2, term=1)
     assert raw.role is Role.LEADER
     raw.read_index(b"a")
     raw.read_index(b"b")
@@ -56,7 +65,7 @@ def test_a_new_leader_serves_no_read_before_its_first_commit(size):
     assert not ready.read_states
     assert not of_type(ready.messages, T.HEARTBEAT)
     if size > 1:
-        raw.step(Message(T.APP_RESP, to=1, sender=2, term=1, index=1))
+        hear(raw, T.APP_RESP, 2, term=1, index=1)
         asked = [m for m in carry_out(raw).messages if m.type is T.HEARTBEAT and m.to == 2]
         assert len(asked) == 1
         answer(raw, asked[0], T.HEARTBEAT_RESP, context=asked[0].context)
@@ -111,7 +120,7 @@ def test_a_leader_that_asks_to_be_deposed_has_no_lease():
     assert of_type(take(raw), T.TIMEOUT_NOW)
     assert raw.lease_read_index() is None
     for _ in range(2 * ELECTION_TICKS):
-        raw.step(Message(T.APP_RESP, to=1, sender=2, term=1, index=1))
+        hear(raw, T.APP_RESP, 2, term=1, index=1)
         confirm_round(raw)
     assert raw.role is Role.LEADER
     assert raw.lease_read_index() is None
@@ -125,8 +134,7 @@ def test_a_lease_is_of_one_configuration():
 
 
 def test_a_lone_leader_always_holds_its_lease():
-    raw = lone_node(voters=(1,), check_quorum=True, leader_lease=True)
-    make_leader(raw)
+    raw = lone_leader(voters=(1,), check_quorum=True, leader_lease=True)
     take(raw)
     raw.tick()
     assert raw.lease_read_index() == 1
@@ -145,7 +153,7 @@ def test_a_follower_does_not_forget_a_leader_that_may_hold_a_lease():
         ({"check_quorum": True, "leader_lease": True}, False),
     ):
         raw = lone_node(term=1, **settings)
-        raw.step(Message(T.HEARTBEAT, to=1, sender=2, term=1))
+        hear(raw, T.HEARTBEAT, 2, term=1)
         raw.forget_leader()
         assert (raw.leader_id == 0) is forgotten
 

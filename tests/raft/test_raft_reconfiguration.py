@@ -7,11 +7,13 @@ from raft_cluster import (
     add,
     add_learner,
     joint,
+    lone_leader,
     lone_node,
-    make_leader,
     of_type,
     remove,
     take,
+    tell,
+    tick,
 )
 
 from aspen.raft.core.membership import ConfigurationRefused
@@ -37,9 +39,7 @@ def kinds(nodes: Cluster, node_id: int) -> list[EntryKind]:
 # --- one at a time ----------------------------------------------------------------------------
 
 
-def test_garbage_from_a_follower_is_no_change(cluster):
-    nodes = cluster(3)
-    nodes.elect(1)
+def test_garbage_from_a_follower_is_no_change(nodes):
     garbage = (Entry(kind=EntryKind.CONF_CHANGE, data=b"\xff"), Entry(data=b"kept"))
     nodes[1].step(Message(T.PROP, to=1, sender=2, entries=garbage))
     nodes.settle()
@@ -70,10 +70,8 @@ def test_a_removed_leader_steps_down_and_falls_silent(cluster):
     assert leader in (2, 3)
 
 
-def test_without_step_down_a_removed_leader_leads_on_but_takes_nothing(cluster):
+def test_without_step_down_a_removed_leader_leads_on_but_takes_nothing(nodes):
     """Thesis §4.2.2: it manages a cluster that it is no part of, and does not count itself."""
-    nodes = cluster(3)
-    nodes.elect(1)
     nodes.change(1, remove(1))
     assert nodes[1].role is Role.LEADER
     with pytest.raises(ProposalDropped):
@@ -113,10 +111,8 @@ def test_a_joint_configuration_needs_both_majorities(cluster):
     assert nodes[4].role is Role.CANDIDATE
 
 
-def test_a_demoted_voter_votes_until_the_joint_configuration_is_left(cluster):
+def test_a_demoted_voter_votes_until_the_joint_configuration_is_left(nodes):
     """`learners_next`: it is still needed for the outgoing majority."""
-    nodes = cluster(3)
-    nodes.elect(1)
     nodes.change(1, joint(add_learner(3), transition=EXPLICIT))
     configuration = nodes[1].raft.configuration
     assert (configuration.learners_next, configuration.learners) == ({3}, set())
@@ -127,25 +123,19 @@ def test_a_demoted_voter_votes_until_the_joint_configuration_is_left(cluster):
 
 
 def test_auto_leave_waits_for_a_transfer_and_is_not_forgotten():
-    raw = lone_node(voters=(1, 2))
-    make_leader(raw)
-    raw.step(Message(T.APP_RESP, to=1, sender=2, term=1, index=1))
-    take(raw)
+    raw = lone_leader(voters=(1, 2))
+    tell(raw, T.APP_RESP, 2, term=1, index=1)
     raw.propose_conf_change(joint(add_learner(2), transition=ConfChangeTransition.JOINT_IMPLICIT))
     take(raw)
     raw.transfer_leader(2)
-    raw.step(Message(T.APP_RESP, to=1, sender=2, term=1, index=2))
-    take(raw)
+    tell(raw, T.APP_RESP, 2, term=1, index=2)
     assert (raw.raft.configuration.joint, raw.raft.log.last_index) == (True, 2)
-    for _ in range(ELECTION_TICKS):
-        raw.tick()
+    tick(raw, ELECTION_TICKS)
     raw.propose(b"the next entry that is applied")
     take(raw)
-    raw.step(Message(T.APP_RESP, to=1, sender=2, term=1, index=3))
-    take(raw)
+    tell(raw, T.APP_RESP, 2, term=1, index=3)
     assert raw.raft.log.last_index == 4
-    raw.step(Message(T.APP_RESP, to=1, sender=2, term=1, index=4))
-    take(raw)
+    tell(raw, T.APP_RESP, 2, term=1, index=4)
     assert raw.raft.configuration.conf_state().learners == (2,)
 
 

@@ -1,10 +1,10 @@
 """What a node is after a crash: what its disk has, all of it and nothing else (figure 2)."""
 
 import pytest
-from raft_cluster import Cluster, entries, lone_node, raw_node, storage, storage_of, take
+from raft_cluster import Cluster, entries, lone_node, raw_node, storage, storage_of, tell
 
 from aspen.errors import StorageSetBack
-from aspen.raft.core.messages import Entry, HardState, Message, MessageType
+from aspen.raft.core.messages import Entry, HardState, MessageType
 from aspen.raft.core.progress import ReplicationState
 from aspen.raft.node.storage import RaftStorage
 from aspen.state.store.environment import Store
@@ -22,7 +22,7 @@ def test_what_was_overwritten_does_not_come_back_with_a_restart(tmp_path):
         log.durable(batch)
     store.close()
     store = Store.open(tmp_path, map_bytes=MAP_BYTES)
-    again = raw_node(1, RaftStorage(store))  # type: ignore[arg-type]  # any storage will do
+    again = raw_node(1, RaftStorage(store))
     assert (again.last_index, again.raft.log.last_term) == (3, 2)
     store.close()
 
@@ -30,8 +30,7 @@ def test_what_was_overwritten_does_not_come_back_with_a_restart(tmp_path):
 def test_a_follower_that_was_corrected_restarts_corrected():
     """The same in the core: what replaces a tail replaces all of it, in storage too (§5.3)."""
     raw = lone_node(log=entries(1, 1, 1, 1, 1), term=1)
-    raw.step(Message(T.APP, to=1, sender=2, term=2, index=2, log_term=1, entries=(Entry(2, 3),)))
-    take(raw)
+    tell(raw, T.APP, 2, term=2, index=2, log_term=1, entries=(Entry(2, 3),))
     again = raw_node(1, storage(raw))
     assert (again.last_index, again.raft.log.last_term, again.term) == (3, 2, 2)
 
@@ -54,9 +53,7 @@ def test_a_learner_that_lost_its_log_is_brought_up_to_date_afresh(cluster, compa
     nodes.propose(1, b"a", b"b")
     assert nodes[1].raft.progress[3].match == nodes[1].last_index
     if compacted:
-        leader = storage(nodes[1])
-        leader.create_snapshot(nodes[1].commit_index, leader._snapshot.metadata.conf_state, b"state")
-        leader.compact(nodes[1].commit_index)
+        nodes.compact(1)
     comes_back_empty(nodes, 3)
     assert (nodes[3].last_index, nodes[3].commit_index) == (nodes[1].last_index, nodes[1].commit_index)
     nodes.propose(1, b"c")
@@ -69,9 +66,7 @@ def test_a_learner_that_lost_its_log_in_the_middle_of_a_snapshot_is_sent_another
     nodes.propose(1, b"a")
     nodes.isolate(3)
     nodes.propose(1, b"b", b"c")
-    leader = storage(nodes[1])
-    leader.create_snapshot(nodes[1].commit_index, leader._snapshot.metadata.conf_state, b"state")
-    leader.compact(nodes[1].commit_index)
+    nodes.compact(1)
     nodes.heal()
     nodes.drops = lambda message: message.type is T.SNAP
     nodes.tick_all(3)
@@ -85,10 +80,8 @@ def test_a_learner_that_lost_its_log_in_the_middle_of_a_snapshot_is_sent_another
     assert nodes[3].commit_index == nodes[1].commit_index
 
 
-def test_a_voter_that_lost_its_log_halts(cluster):
+def test_a_voter_that_lost_its_log_halts(nodes):
     """What it had acknowledged may be committed by its word (§5.1): it must not go on as if it were new."""
-    nodes = cluster(3)
-    nodes.elect(1)
     nodes.propose(1, b"a")
     with pytest.raises(StorageSetBack, match="its log ends at entry 0, and it had acknowledged entry 2"):
         comes_back_empty(nodes, 3)

@@ -3,7 +3,7 @@
 import itertools
 
 import pytest
-from raft_cluster import entries, lone_node, make_leader, storage, take
+from raft_cluster import entries, hear, lone_leader, lone_node, storage, take, tell
 
 from aspen.raft.core.messages import Entry, Message, MessageType
 from aspen.raft.core.rawnode import RawNode, Role
@@ -18,18 +18,18 @@ def append_work(raw: RawNode) -> Message:
     return work
 
 
-def lone_leader() -> RawNode:
+def only_voter() -> RawNode:
     """A leader without followers, whose disk has answered all there was."""
     raw = lone_node(voters=(1,), async_storage_writes=True)
     raw.campaign()
     for _ in range(2):
-        tell(raw, append_work(raw))
+        report(raw, append_work(raw))
     assert (raw.role, raw.commit_index) == (Role.LEADER, 1)
     raw.ready()
     return raw
 
 
-def tell(raw: RawNode, work: Message) -> None:
+def report(raw: RawNode, work: Message) -> None:
     for response in work.responses:
         if response.to == raw.node_id:
             raw.step(response)
@@ -39,14 +39,14 @@ def tell(raw: RawNode, work: Message) -> None:
 def test_writes_confirmed_out_of_order_strand_nothing(order):
     """openraft #1964: whichever of three writes is heard of last, in the end all are known to be on
     disk, and on the way nothing that was known is unlearned."""
-    raw = lone_leader()
+    raw = only_voter()
     works = []
     for name in (b"a", b"b", b"c"):
         raw.propose(name)
         works.append(append_work(raw))
     highest = 0
     for position in order:
-        tell(raw, works[position])
+        report(raw, works[position])
         highest = max(highest, position + 2)
         assert raw.raft.progress[1].match == raw.commit_index == highest
     assert raw.raft.log.unstable.entries == []
@@ -55,17 +55,15 @@ def test_writes_confirmed_out_of_order_strand_nothing(order):
 
 def test_a_leader_deposed_before_its_ready_is_done_does_not_count_itself():
     """The same where core and disk go in step: what comes between a Ready and its `advance` is later."""
-    raw = lone_node(log=entries(1), term=1)
-    make_leader(raw)
+    raw = lone_leader(log=entries(1), term=1)
     raw.propose(b"x")
     ready = raw.ready()
     storage(raw).append(ready.entries)
-    raw.step(Message(T.HEARTBEAT, to=1, sender=3, term=5))
+    hear(raw, T.HEARTBEAT, 3, term=5)
     raw.advance()
     assert (raw.role, raw.leader_id, raw.raft.progress[1].match) == (Role.FOLLOWER, 3, 3)
     take(raw)
-    raw.step(Message(T.APP, to=1, sender=3, term=5, index=1, log_term=1, entries=(Entry(5, 2),), commit=2))
-    take(raw)
+    tell(raw, T.APP, 3, term=5, index=1, log_term=1, entries=(Entry(5, 2),), commit=2)
     assert (storage(raw).last_index(), storage(raw).term(2), raw.commit_index) == (2, 5, 2)
 
 
@@ -75,7 +73,7 @@ def test_others_votes_alone_make_no_leader():
     raw.campaign()
     work = append_work(raw)
     for voter in (2, 3):
-        raw.step(Message(T.VOTE_RESP, to=1, sender=voter, term=2))
+        hear(raw, T.VOTE_RESP, voter, term=2)
     assert (work.term, work.vote, raw.role, raw.has_ready()) == (2, 1, Role.CANDIDATE, False)
-    tell(raw, work)
+    report(raw, work)
     assert raw.role is Role.LEADER

@@ -1,7 +1,7 @@
 """Snapshots in the core (§7): who gets one, what it replaces, how its sending may fail."""
 
 import pytest
-from raft_cluster import entries, lone_node, make_leader, storage, take
+from raft_cluster import entries, hear, lone_leader, lone_node, storage, take, tell
 
 from aspen.raft.core.messages import ConfState, Message, MessageType, Snapshot, SnapshotMetadata
 from aspen.raft.core.progress import ReplicationState
@@ -10,34 +10,23 @@ from aspen.raft.core.rawnode import RawNode
 T = MessageType
 
 
-def snapshot(
-    index: int, term: int, voters: tuple[int, ...] = (1, 2, 3), learners: tuple[int, ...] = ()
-) -> Snapshot:
-    return Snapshot(b"state", SnapshotMetadata(ConfState(voters, learners), index, term))
+def snapshot(index: int, term: int, voters: tuple[int, ...] = (1, 2, 3)) -> Snapshot:
+    return Snapshot(b"state", SnapshotMetadata(ConfState(voters), index, term))
 
 
-def snap(raw: RawNode, item: Snapshot, term: int = 5) -> list[Message]:
-    raw.step(Message(T.SNAP, to=raw.node_id, sender=2, term=term, snapshot=item))
-    return take(raw)
+def snap(raw: RawNode, item: Snapshot) -> list[Message]:
+    return tell(raw, T.SNAP, 2, term=5, snapshot=item)
 
 
 def compacted_leader() -> RawNode:
     """A leader whose log starts after 3, and who hears from a follower that has nothing."""
-    raw = lone_node(log=entries(1, 1, 1), compacted=3)
-    make_leader(raw)
-    raw.step(Message(T.HEARTBEAT_RESP, to=1, sender=2, term=raw.term))
-    take(raw)
+    raw = lone_leader(log=entries(1, 1, 1), compacted=3)
+    tell(raw, T.HEARTBEAT_RESP, 2)
     return raw
 
 
-def refuse(raw: RawNode, hint: int = 0) -> list[Message]:
-    progress = raw.raft.progress[2]
-    raw.step(
-        Message(
-            T.APP_RESP, to=1, sender=2, term=raw.term, index=progress.next - 1, reject=True, reject_hint=hint
-        )
-    )
-    return take(raw)
+def refuse(raw: RawNode) -> None:
+    tell(raw, T.APP_RESP, 2, index=raw.raft.progress[2].next - 1, reject=True)
 
 
 # --- taking one -------------------------------------------------------------------------------
@@ -48,12 +37,7 @@ def test_a_snapshot_leaves_no_conflicting_log_behind():
     raw = lone_node(log=entries(1, 1, 2, 2, 2, 2), commit=2)
     snap(raw, snapshot(4, 3))
     assert (raw.raft.log.last_index, storage(raw).last_index()) == (4, 4)
-    raw.step(
-        Message(
-            T.APP, to=1, sender=2, term=5, index=4, log_term=3, entries=tuple(entries(5, start=5)), commit=5
-        )
-    )
-    take(raw)
+    tell(raw, T.APP, 2, term=5, index=4, log_term=3, entries=tuple(entries(5, start=5)), commit=5)
     assert storage(raw).term(5) == 5
 
 
@@ -91,7 +75,7 @@ def test_a_snapshot_of_what_the_log_has_only_commits():
 
 def test_a_node_does_not_campaign_while_its_snapshot_is_being_written():
     raw = lone_node(term=1)
-    raw.step(Message(T.SNAP, to=1, sender=2, term=5, snapshot=snapshot(11, 4)))
+    hear(raw, T.SNAP, 2, term=5, snapshot=snapshot(11, 4))
     assert not raw.raft.promotable
     take(raw)
     assert raw.raft.promotable
@@ -100,9 +84,9 @@ def test_a_node_does_not_campaign_while_its_snapshot_is_being_written():
 def test_a_snapshot_written_in_an_earlier_term_still_counts():
     """Asynchronous writes: entries of an earlier term may be overwritten since, a snapshot never is."""
     raw = lone_node(term=1, async_storage_writes=True)
-    raw.step(Message(T.SNAP, to=1, sender=2, term=5, snapshot=snapshot(11, 4)))
+    hear(raw, T.SNAP, 2, term=5, snapshot=snapshot(11, 4))
     work = raw.ready().messages[0]
-    raw.step(Message(T.HEARTBEAT, to=1, sender=3, term=6))
+    hear(raw, T.HEARTBEAT, 3, term=6)
     storage(raw).apply_snapshot(snapshot(11, 4))
     for response in work.responses:
         if response.to == 1:
@@ -121,7 +105,7 @@ def test_a_snapshot_reported_is_probed_after_the_next_answer(failed, next_index)
     raw.report_snapshot(2, failed)
     progress = raw.raft.progress[2]
     assert (progress.state, progress.next, progress.paused) == (ReplicationState.PROBE, next_index, True)
-    raw.step(Message(T.HEARTBEAT_RESP, to=1, sender=2, term=raw.term))
+    hear(raw, T.HEARTBEAT_RESP, 2)
     assert [m.type for m in take(raw)] == [T.SNAP if failed else T.APP]
 
 
@@ -132,8 +116,7 @@ def test_an_answer_ends_it_if_the_log_can_go_on_from_there(index, state):
     """Whatever snapshot the follower took: the log now starts after 4."""
     raw = compacted_leader()
     refuse(raw)
-    raw.step(Message(T.APP_RESP, to=1, sender=3, term=raw.term, index=4))
-    take(raw)
+    tell(raw, T.APP_RESP, 3, index=4)
     storage(raw).compact(4)
-    raw.step(Message(T.APP_RESP, to=1, sender=2, term=raw.term, index=index))
+    hear(raw, T.APP_RESP, 2, index=index)
     assert raw.raft.progress[2].state is state

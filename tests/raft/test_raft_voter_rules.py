@@ -2,23 +2,16 @@
 
 import random
 from collections.abc import Callable
-from typing import Any
 
 import pytest
-from raft_cluster import ELECTION_TICKS, entries, lone_node, make_leader, take
+from raft_cluster import ELECTION_TICKS, entries, hear, lone_leader, lone_node, make_leader, take, tell
 
 from aspen.errors import InvariantViolation
 from aspen.raft.core import elections
-from aspen.raft.core.messages import LOCAL_APPLY_THREAD, ConfState, Message, Snapshot, SnapshotMetadata
+from aspen.raft.core.messages import LOCAL_APPLY_THREAD, ConfState, Snapshot, SnapshotMetadata
 from aspen.raft.core.messages import MessageType as Type
 from aspen.raft.core.rawnode import RawNode, Role
 from aspen.raft.core.state import RaftState
-
-
-def tell(raw: RawNode, kind: Type, sender: int, **fields: Any) -> list[Message]:
-    """Deliver a message, of the node's term unless another is given; return what the node sends."""
-    raw.step(Message(kind, to=raw.node_id, sender=sender, **{"term": raw.term, **fields}))
-    return take(raw)
 
 
 def grants(raw: RawNode, kind: Type, sender: int, term: int) -> list[bool]:
@@ -43,7 +36,7 @@ FORBIDDEN: dict[str, Callable[[RaftState], None]] = {
 
 @pytest.mark.parametrize("complaint", FORBIDDEN)
 def test_a_leader_halts_at_a_step_that_raft_forbids(complaint):
-    make_leader(raw := lone_node())
+    raw = lone_leader()
     with pytest.raises(InvariantViolation, match=complaint):
         FORBIDDEN[complaint](raw.raft)
 
@@ -167,5 +160,5 @@ def test_a_report_of_entries_applied_before_a_snapshot_leaves_the_applied_index(
 
 def test_a_refusal_hints_at_no_entry_after_the_refused_one():
     raw = lone_node(log=entries(1, 1, 1, 1), term=2)
-    raw.step(Message(Type.APP, to=1, sender=2, term=2, index=2, log_term=2))
+    hear(raw, Type.APP, 2, term=2, index=2, log_term=2)
     assert [(each.reject, each.reject_hint) for each in take(raw)] == [(True, 2)]

@@ -128,17 +128,10 @@ def _small_history(random: Random) -> list[Operation]:
         called, ended = sorted(times[2 * number : 2 * number + 2])
         kind = random.choice(list(Kind))
         outcome = UNKNOWN if kind is not Kind.READ and random.random() < 0.25 else OK
-        history.append(
-            _operation(
-                kind,
-                called,
-                ended,
-                outcome,
-                value=number + 1 if kind is not Kind.READ else 0,
-                expected=random.randrange(count + 1),
-                found=random.randrange(count + 1) if kind is not Kind.WRITE else 0,
-            )
-        )
+        value = number + 1 if kind is not Kind.READ else 0
+        expected = random.randrange(count + 1)
+        found = random.randrange(count + 1) if kind is not Kind.WRITE else 0
+        history.append(_operation(kind, called, ended, outcome, value=value, expected=expected, found=found))
     return sorted(history, key=lambda operation: operation.called)
 
 

@@ -1,6 +1,7 @@
 """How transcripts write messages, entries, readies, configurations and progress."""
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable
+from enum import Enum
 
 from raft_scripts.datadriven import CommandError
 
@@ -23,25 +24,16 @@ from aspen.raft.core.progress import Progress, ReplicationState
 from aspen.raft.core.rawnode import Ready, Role, SoftState
 from aspen.raft.core.state import ReadState
 
-MESSAGE_NAMES = {
-    kind: "Msg" + "".join(part.capitalize() for part in kind.name.split("_")) for kind in MessageType
-}
-ROLE_NAMES = {
-    Role.FOLLOWER: "StateFollower",
-    Role.CANDIDATE: "StateCandidate",
-    Role.LEADER: "StateLeader",
-    Role.PRE_CANDIDATE: "StatePreCandidate",
-}
-_STATE_NAMES = {
-    ReplicationState.PROBE: "StateProbe",
-    ReplicationState.REPLICATE: "StateReplicate",
-    ReplicationState.SNAPSHOT: "StateSnapshot",
-}
-_ENTRY_NAMES = {
-    EntryKind.NORMAL: "EntryNormal",
-    EntryKind.CONF_CHANGE: "EntryConfChange",
-    EntryKind.CONF_CHANGE_V2: "EntryConfChangeV2",
-}
+
+def _names(prefix: str, kinds: type[Enum]) -> dict[Enum, str]:
+    """As the reference spells them: `APP_RESP` is `MsgAppResp`."""
+    return {kind: prefix + kind.name.title().replace("_", "") for kind in kinds}
+
+
+MESSAGE_NAMES = _names("Msg", MessageType)
+ROLE_NAMES = _names("State", Role)
+_STATE_NAMES = _names("State", ReplicationState)
+_ENTRY_NAMES = _names("Entry", EntryKind)
 _CHANGE_LETTERS = {
     "v": ConfChangeType.ADD_NODE,
     "r": ConfChangeType.REMOVE_NODE,
@@ -50,17 +42,7 @@ _CHANGE_LETTERS = {
 }
 _LETTERS = {kind: letter for letter, kind in _CHANGE_LETTERS.items()}
 _THREADS = {0: "None", LOCAL_APPEND_THREAD: "AppendThread", LOCAL_APPLY_THREAD: "ApplyThread"}
-_ESCAPES = {
-    "\\": "\\\\",
-    '"': '\\"',
-    "\a": "\\a",
-    "\b": "\\b",
-    "\f": "\\f",
-    "\n": "\\n",
-    "\r": "\\r",
-    "\t": "\\t",
-    "\v": "\\v",
-}
+_ESCAPES = {raw: "\\" + letter for raw, letter in zip('\\"\a\b\f\n\r\t\v', '\\"abfnrtv', strict=True)}
 
 
 def parse_changes(text: str) -> tuple[ConfChangeSingle, ...]:
@@ -217,7 +199,3 @@ def progress(item: Progress) -> str:
     if item.inflights:
         text += f" inflight={len(item.inflights)}" + ("[full]" if item.inflights.full else "")
     return text
-
-
-def entries(items: Sequence[Entry]) -> list[str]:
-    return [entry(item) for item in items]

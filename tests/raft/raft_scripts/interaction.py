@@ -11,6 +11,7 @@ the change. Besides the reference's commands there are some of our own, for what
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+import msgspec
 from raft_scripts import describe
 from raft_scripts.datadriven import Arguments, Case, CommandError, ScriptError, parse_command
 from raft_scripts.nodes import ScriptNode, new_nodes
@@ -276,16 +277,7 @@ class Interaction:
         self._end_work(work)
 
     def _begin_work(self, work: Message) -> None:
-        bare = Message(
-            work.type,
-            to=work.to,
-            sender=work.sender,
-            term=work.term,
-            entries=work.entries,
-            commit=work.commit,
-            vote=work.vote,
-            snapshot=work.snapshot,
-        )
+        bare = msgspec.structs.replace(work, responses=())
         self._print("Processing:", describe.message(bare))
 
     def _end_work(self, work: Message) -> None:
@@ -349,18 +341,13 @@ class Interaction:
                 with self._under(f"> {node_id} receiving messages"):
                     self._deliver(node_id)
                 busy = True
-        for node_id in node_ids:
-            if self._node(node_id).append_work:
-                with self._under(f"> {node_id} processing append thread"):
-                    while self._node(node_id).append_work:
-                        self._append_thread(node_id)
-                busy = True
-        for node_id in node_ids:
-            if self._node(node_id).apply_work:
-                with self._under(f"> {node_id} processing apply thread"):
-                    while self._node(node_id).apply_work:
-                        self._apply_thread(node_id)
-                busy = True
+        for thread, process in (("append", self._append_thread), ("apply", self._apply_thread)):
+            for node_id in node_ids:
+                if work := getattr(self._node(node_id), f"{thread}_work"):
+                    with self._under(f"> {node_id} processing {thread} thread"):
+                        while work:
+                            process(node_id)
+                    busy = True
         return busy
 
     # --- looking ------------------------------------------------------------------------------
@@ -370,7 +357,7 @@ class Interaction:
         if last < first:
             self._write(f"log is empty: first index={first}, last index={last}")
         else:
-            self._print(*describe.entries(node.storage.entries(first, last + 1, NO_LIMIT)))
+            self._print(*map(describe.entry, node.storage.entries(first, last + 1, NO_LIMIT)))
 
     def _raft_state(self, _arguments: Arguments) -> None:
         for node in self.nodes:

@@ -13,7 +13,6 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from difflib import unified_diff
 from pathlib import Path
-from typing import Protocol
 
 from raft_scripts.datadriven import Arguments, Case, ScriptError, read_script
 from raft_scripts.interaction import Interaction
@@ -25,10 +24,6 @@ _CHECKPOINTS = frozenset({"raft-state", "raft-log", "status"})
 _MATCH = re.compile(r"^(\d+): \w+ (match=\d+) next=\d+( learner)?")
 _QUORUM_COMMANDS = frozenset({"committed", "vote"})
 _CHANGE_COMMANDS = frozenset({"simple", "enter-joint", "leave-joint"})
-
-
-class Script(Protocol):
-    def handle(self, case: Case) -> str: ...
 
 
 @dataclass(frozen=True)
@@ -80,7 +75,7 @@ def checkpoint(case: Case, text: str) -> str:
     return "\n".join("".join(match.groups("")) for match in map(_MATCH.match, text.split("\n")) if match)
 
 
-def environment(cases: Iterable[Case]) -> Script:
+def environment(cases: Iterable[Case]) -> QuorumScript | ConfChangeScript | Interaction:
     """The environment that a script is written for, by its commands."""
     commands = {case.command for case in cases}
     if commands <= _QUORUM_COMMANDS:
