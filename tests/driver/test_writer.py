@@ -10,6 +10,7 @@ from in_process import MAP_BYTES
 from aspen.limits import WRITER_APPLY_MS
 from aspen.raft.core.messages import Entry, HardState, Message, MessageType
 from aspen.raft.core.ports import NOTHING_IS_SLOW, AppendJob, ApplyJob, WriteJob, seal
+from aspen.raft.core.roster import Roster
 from aspen.raft.node import writer as writer_module
 from aspen.raft.node.storage import RaftStorage
 from aspen.raft.node.writer import Retention, StoreWriter
@@ -176,3 +177,9 @@ def test_the_writer_ends_without_work(bench):
     bench.run()
     assert bench.reports == []
     assert not bench.writer.alive
+
+
+def test_a_membership_is_stored_with_the_entry_that_changes_it(bench):
+    roster = Roster(version=7)
+    bench.run(appended(1, 2), ApplyJob([entry(1), entry(2)], rosters=[(2, roster)]))
+    assert RaftStorage(bench.store).roster == roster

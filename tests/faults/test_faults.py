@@ -1,7 +1,7 @@
 """The fault runner for a short while, its stories, and proof that its judgement bites.
 
 The runner is a program of its own, since it moves into namespaces. What this machine doesn't grant it is
-left out, each with its reason in one line of what it prints. `.ci/run` has it run for longer.
+left out, each with its reason in one line of what it prints.
 """
 
 import os

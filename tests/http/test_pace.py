@@ -12,7 +12,14 @@ from zone_server import ZONE, serving
 from aspen.http.server import sse
 from aspen.http.server.listeners import HttpServer
 from aspen.http.server.sse import ServerSentEvent, Waker, event_stream
-from aspen.limits import MASTER_PIECE_BYTES, PACE_REST_MS, WATCHERS_WOKEN, ZONE_CHECK_NAMES, ZONE_EXPORT_LINES
+from aspen.limits import (
+    MASTER_PIECE_BYTES,
+    PACE_REST_MS,
+    PACE_SLICE_MS,
+    WATCHERS_WOKEN,
+    ZONE_CHECK_NAMES,
+    ZONE_EXPORT_LINES,
+)
 from aspen.state.kv.reader import KvRange, under
 from aspen.tasks import Pace
 
@@ -44,6 +51,10 @@ async def test_work_rests_as_long_as_it_took_within_bounds():
         at[0] += 1  # what is awaited between two steps is nobody's work
         await pace.rest()
     assert rests == [0.0012, 0.005, PACE_REST_MS / 1_000]
+    with (pace := Pace(iter((0, PACE_SLICE_MS / 1_000)).__next__, sleep)):
+        rests.clear()
+    await pace.rest()
+    assert rests == [PACE_SLICE_MS / 1_000]
 
 
 @pytest.mark.parametrize("waste", [b"; a comment that says nothing\n", b"\n", b" \t \n"])
