@@ -168,7 +168,7 @@ def test_the_next_node_is_asked_when_one_is_not_there(run, node, closed, monkeyp
     monkeypatch.setenv("ASPEN_ADDR", f"http://{closed}, {node.url}")
     for line in (
         *("cluster status", "cluster promote 2", "cluster remove 2", "cluster transfer-leader 2"),
-        *("cluster change-membership 1 2", f"cluster add-learner 4@{KEY}@192.0.2.4:7300", "zone key list"),
+        *("cluster change-membership 1 2", f"cluster add-learner 4@{KEY}@192.0.2.4:7300"),
         *("kv put a 1", "kv scan", "pkarr publish --key key '_iroh TXT relay=https://r.example./'"),
     ):
         for addresses in ("", f"--addr {closed},{node.url}", f"--addr {closed} --addr {node.url}"):

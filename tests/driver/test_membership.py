@@ -81,8 +81,7 @@ def looks(leader: Member, monkeypatch):
         nonlocal now_ms
         await started
         now_ms += 1_000 * seconds
-        heard_ms = dict.fromkeys(set(voters(leader)) - leader.network.cut, now_ms)
-        consensus.shell.heard_ms.update(heard_ms)
+        consensus.shell.heard_ms.update({n: 0 if n in leader.network.cut else now_ms for n in voters(leader)})
         then()
         return await duty.run(0, 1_000 * led_for_s)
 
@@ -109,6 +108,7 @@ async def test_one_learner_replaces_one_voter_that_its_leader_has_missed_all_the
     async with cluster(tmp_path, 5) as members:
         leader = members[1]
         await add(leader, joiner(members, 6, tmp_path))
+        await put(members[6], b"caught", b"up")
         leader.network.cut = {2, 3}
         look = looks(leader, monkeypatch)
         assert not any([await look(10), await look(10), await look(16)])  # held up: it counts anew
@@ -126,6 +126,7 @@ async def test_a_voter_that_returns_while_it_is_replaced_joins_anew_unlike_one_t
     async with cluster(tmp_path / "members") as members:
         leader, returns, unwanted = members.values()
         await add(leader, joiner(members, 4, tmp_path))
+        await put(members[4], b"caught", b"up")
         leader.network.cut = {2}
         look = looks(leader, monkeypatch)
         assert not any([await look(15), await look(14)])

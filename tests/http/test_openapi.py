@@ -20,7 +20,7 @@ def test_types_become_schemas_and_common_errors_are_added():
     path = Parameter("name", "Its name.", where="path")
     made = document([Described("/things/{name}", {"PUT": operation}, False, path)], version="1")
     put = made["paths"]["/things/{name}"]["put"]
-    assert set(put["responses"]) == {"200", "400", "401", "403", "408", "409", "413", "415", "503"}
+    assert set(put["responses"]) == {"200", "400", "401", "403", "408", "409", "413", "415", "431", "503"}
     thing = {"$ref": "#/components/schemas/Thing"}
     assert put["requestBody"] == {"required": True, "content": {JSON: {"schema": thing}}}
     assert put["responses"]["200"]["content"] == {JSON: {"schema": thing}}
