@@ -398,7 +398,15 @@ def sync_types() -> str:
     head = ["# Made by python scripts/pages.py.", *lines, 'T = TypeVar("T")']
     text = "\n".join([*head, *(each.replace("\n", "\n    ") for each in classes)])
     for command in (["check", "--select=I", "--fix-only", "--quiet"], ["format"]):
-        ruff = [sys.executable, "-m", "ruff", *command, f"--stdin-filename={SYNC_TYPES}", "-"]
+        ruff = [
+            sys.executable,
+            "-m",
+            "ruff",
+            *command,
+            "--stdin-filename=sync.pyi",
+            f"--config={DOCS.parent}/pyproject.toml",
+            "-",
+        ]
         text = subprocess.run(ruff, input=text, capture_output=True, text=True, check=True).stdout  # noqa: S603
     return text
 

@@ -2,7 +2,7 @@
 
 Side by side, the files that take longest begin first, so that nobody sits alone over one of them in the
 end; a single process begins with the quick ones, which should speak first. `costs.txt` says what a file
-takes; `make test ARGS=--costs` brings it up to date.
+takes; `make test ARGS="--costs -m ''"` brings it up to date.
 """
 
 import asyncio

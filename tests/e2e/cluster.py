@@ -364,12 +364,14 @@ class Cluster:
                 wait_until(partial(node.stored, packet), f"{node} holds {packet.z32}", timeout_s)
 
     def wait_same_state(self) -> None:
-        """Every node's tables are the same, byte for byte (nothing may be in flight)."""
+        """Until every node's tables are the same, byte for byte. Members write by themselves, too."""
+
+        def are_same() -> bool:
+            first, *others = [node.tables() for node in self.nodes]
+            return all(tables == first for tables in others)
+
         self.wait_caught_up()
-        tables = [node.tables() for node in self.nodes]
-        for node, found in zip(self.nodes, tables, strict=True):
-            for name, rows in found.items():
-                assert rows == tables[0][name], f"{name} of {node} differs from that of {self.nodes[0]}"
+        wait_until(are_same, "all nodes have the same tables")
 
     def end(self) -> None:
         for node in self.living:

@@ -63,7 +63,8 @@ def test_every_node_and_transport_sends_the_same(tmp_path):
         assert first.request("PUT", "/v1/kv/dns/web/port", b"8080").status == 200
         cluster.wait_caught_up()
         names = f"_iroh.{packet.z32}", MISSING, f"_iroh.{first.identity.z32}", "port.web.kv", "nope.kv"
-        for question in [(name, "TXT") for name in names] + [(names[0], "A"), ("", "SOA"), ("", "DNSKEY")]:
+
+        def agree(*question: str) -> bool:
             query = query_of(*question)
             doh = first.request("POST", "/dns-query", query.to_wire(), DOH)
             replies = [
@@ -74,8 +75,10 @@ def test_every_node_and_transport_sends_the_same(tmp_path):
                 asyncio.run(dns.asyncquery.quic(query, HOST, 20, int(ports["doq_port"]), verify=False)),
             ]
             sections = {(str(reply.answer), str(reply.authority), reply.rcode()) for reply in replies}
-            assert len(sections) == 1, (question, sections)
-            assert "RRSIG" in str(replies[0])
+            return len(sections) == 1 and "RRSIG" in str(replies[0])
+
+        for question in [(name, "TXT") for name in names] + [(names[0], "A"), ("", "SOA"), ("", "DNSKEY")]:
+            wait_until(partial(agree, *question), f"all agree on {question}")  # gossip takes a moment
 
 
 @pytest.mark.long

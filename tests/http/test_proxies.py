@@ -10,7 +10,8 @@ import subprocess
 import tempfile
 import tomllib
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 import dns.message
@@ -162,6 +163,12 @@ def ask(client: Https, method: str, path: str, body: bytes | None = None, **head
         return Answer(response.status, {}, response.read())
 
 
+def shakes_hands(port: int) -> bool:
+    with suppress(ssl.SSLError):
+        return ask(Https(port), "GET", "/healthz").status == 200
+    return False
+
+
 @pytest.mark.parametrize("name", ["nginx", "caddy"])
 def test_the_configurations_of_the_manual(request, behind, name, tmp_path):
     _, nginx, caddy = blocks_for(request)["security.md"]
@@ -176,6 +183,7 @@ def test_the_configurations_of_the_manual(request, behind, name, tmp_path):
     mine, other = ("127.0.0.2", "127.0.0.3") if name == "nginx" else ("127.0.0.4", "127.0.0.5")
     packet = sign("behind a proxy")
     with proxy(name, PROXIES[name][0], behind.http_port, site) as port, closing(Https(port)) as watch:
+        wait_until(partial(shakes_hands, port), "the proxy has made its certificate")
         watch.request("GET", f"/v1/packets/watch?key={packet.z32}")
         events = watch.getresponse()
         assert events.readline().startswith(b"retry: ")

@@ -11,7 +11,7 @@ import pytest
 from documented import ROOT, blocks_for
 from machines import Machine, on_one_lan
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(shutil.which("make") is None, reason="no make")]
+pytestmark = pytest.mark.skipif(shutil.which("make") is None, reason="no make")
 
 READY = "Aspen is ready"
 LESS = {

@@ -8,8 +8,6 @@ from booted import SOURCES, SYSTEM_PYTHON, UNCOMPILED, booted, skip_without_a_bo
 from documented import blocks_for
 from processes import wait_until
 
-pytestmark = pytest.mark.long
-
 SERVICE = "aspen.service"
 COOKIE = "ASPEN_COOKIE=3b0c5c1f6e7d4a9980a7f2e4d6c8b1a0\n"
 SETTINGS = "/etc/aspen/aspen.toml"

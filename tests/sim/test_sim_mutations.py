@@ -17,7 +17,6 @@ def test_each_mutation_has_a_record_and_each_record_a_mutation():
     assert {(each.group, each.name) for each in mutants.all_mutants()} == recorded
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("tests", "code", "said"),
     [("test_raft_quorum.py", 0, "0 not found"), ("test_raft_docs.py", 1, "NOT FOUND: progress.py:")],

@@ -4,7 +4,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
 from mutants import BUGS, recorded
 from raft_sim.campaign import replay_command, run_seeds, total_seen, unequal_hashes
 from raft_sim.profile import Fault
@@ -37,12 +36,10 @@ def test_all_invariants_hold():
     assert seen["operations ok"] > 100 * len(SEEDS)
 
 
-@pytest.mark.long
 def test_a_run_does_not_depend_on_hash_seeds():
     assert unequal_hashes([100]) == []
 
 
-@pytest.mark.long
 def test_a_failing_seed_prints_the_command_that_replays_it():
     name = "skips_log_check"  # one that takes a while to show
     seed = recorded(BUGS)[name].removeprefix("seed ")
