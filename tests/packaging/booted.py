@@ -92,7 +92,9 @@ class Machine:
         return self.do("systemctl", "show", "--value", "--property", what, unit)
 
     def journal(self) -> str:
-        return self.run("journalctl", "--no-pager", "--output", "cat", "--lines", "60").stdout
+        """Its end, without the kernel's messages: those are about other tests' networks."""
+        sources = [f"_TRANSPORT={each}" for each in ("stdout", "journal", "syslog")]
+        return self.run("journalctl", "--no-pager", "--output", "cat", "--lines", "60", *sources).stdout
 
     def write(self, path: str, text: str) -> None:
         Path(f"/proc/{self._pid}/root{path}").parent.mkdir(parents=True, exist_ok=True)

@@ -19,10 +19,10 @@ def test_each_mutation_has_a_record_and_each_record_a_mutation():
 
 @pytest.mark.parametrize(
     ("tests", "code", "said"),
-    [("test_raft_quorum.py", 0, "0 not found"), ("test_raft_docs.py", 1, "NOT FOUND: progress.py:")],
+    [("test_raft_wire.py", 0, "0 not found"), ("test_raft_docs.py", 1, "NOT FOUND: messages.py:")],
 )
 def test_a_mutation_that_nothing_finds_fails_the_run(tests, code, said):
-    options = ["joint_vote_result", "--anew", "--seeds", "0", "--tests", str(mutants.TESTS / "raft" / tests)]
+    options = ["_is_node", "--anew", "--seeds", "0", "--tests", str(mutants.TESTS / "raft" / tests)]
     done = subprocess.run([sys.executable, mutants.__file__, *options], capture_output=True, text=True)
     assert (done.returncode, said in done.stdout) == (code, True), done.stdout + done.stderr
 
