@@ -70,6 +70,7 @@ class Holders:
             async with self._news:
                 self.told.append(Held(float(moment), what.decode(), int(token), process.pid))
                 self._news.notify_all()
+        await process.wait()  # or its transport is left open, and warns in a later test
 
     async def next(self, what: str, wanted: Callable[[int], bool] = lambda _: True) -> int:
         """The process that has it next, of those that are wanted, by a token not seen before."""
