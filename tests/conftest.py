@@ -8,7 +8,9 @@ takes; `make test ARGS="--costs -m ''"` brings it up to date.
 import asyncio
 import os
 import socket
+import time
 from collections import Counter
+from collections.abc import Callable
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -43,7 +45,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 @pytest.hookimpl(optionalhook=True)
 def pytest_asyncio_loop_factories(config: pytest.Config, item: pytest.Item) -> dict[str, Any]:
     """Nodes run on uvloop, programs with a node inside on any loop."""
-    name = config.option.loop if item.path.parent.name in ("http", "net") else "asyncio"
+    turns_clock = "turn_clock" in getattr(item, "fixturenames", ())  # uvloop has a clock of its own
+    name = config.option.loop if item.path.parent.name in ("http", "net") and not turns_clock else "asyncio"
     return {name: LOOPS[name]}
 
 
@@ -97,6 +100,28 @@ def _known_costs_s() -> dict[str, float]:
 
 def _file(nodeid: str) -> str:
     return nodeid.partition("::")[0]
+
+
+@pytest.fixture
+def turn_clock(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
+    """`turn_clock(seconds)` moves the clocks of this process on, so the event loop's timers are due.
+
+    With `timers=False` only the date changes. Ask for this fixture before those that start a node.
+    """
+    ahead_s = {"time": 0.0, "monotonic": 0.0}
+
+    def shift(clock: str) -> None:
+        real_ns = getattr(time, clock + "_ns")
+        monkeypatch.setattr(time, clock, lambda: real_ns() / 1e9 + ahead_s[clock])
+        monkeypatch.setattr(time, clock + "_ns", lambda: real_ns() + int(ahead_s[clock] * 1e9))
+
+    def turn(seconds: float, *, timers: bool = True) -> None:
+        ahead_s["time"] += seconds
+        ahead_s["monotonic"] += seconds if timers else 0
+
+    for clock in ahead_s:
+        shift(clock)
+    return turn
 
 
 @pytest.fixture
