@@ -7,25 +7,39 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
+import msgspec
+
+from aspen.config import ClusterBootstrapConfig
 from aspen.identity import Identity
+from aspen.node.founding import joins_anew
 from aspen.raft.core.messages import Message, MessageType
 from aspen.raft.core.ports import Clock, Listeners
 from aspen.raft.node.cluster import Consensus, Timing
 from aspen.raft.node.writer import Retention
+from aspen.services.cluster_check import ClusterCheck
+from aspen.services.cluster_level import DASHBOARD_SETTING, PROCESS_SETTING, ClusterLevel, process_of
+from aspen.services.housekeeping import Housekeeper
 from aspen.services.proposer import ClusterProposer
+from aspen.services.replacement import VoterReplacement
 from aspen.state.kv.commands import KvResult, KvSet
 from aspen.state.kv.reader import LmdbKv
 from aspen.state.machine import Machine
+from aspen.state.packets.commands import PacketPut
+from aspen.state.packets.table import LmdbPackets
+from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import STATE_TABLES, Store
+from aspen.tracing import Trace
 
-MAP_BYTES = 64 * 1024**2
 TIMING = Timing(heartbeat_ms=30, election_min_ms=3_000, election_max_ms=4_500)
 """A busy machine causes no election, so node 1 leads. Tests that want one call `Member.time_out`."""
+QUICK = Timing(heartbeat_ms=30, election_min_ms=120, election_max_ms=240)
+"""For waits that last an election timeout by the clock."""
 CLOCK = Clock(lambda: time.monotonic_ns() // 1_000_000, lambda: time.time_ns() // 1_000_000)
 
 
@@ -96,15 +110,14 @@ class Network:
         own, other = member.consensus, peer.consensus
         reason = own.admit(peer.node_id, other.endpoint_id, other.cluster_id)
         if reason is not None:
-            member.refusals[reason] += 1
             other.refused_by(own.endpoint_id, reason)
         return reason is None
 
 
 class Member:
-    """A node's consensus, without its network face or its services."""
+    """A node's consensus, without its network face. It does periodic work only when it is told to."""
 
-    retention = Retention(entries=20_000, size_bytes=256 * 1024**2)
+    log_keep_entries = 20_000
 
     def __init__(
         self,
@@ -118,30 +131,29 @@ class Member:
     ) -> None:
         self.node_id = node_id
         self.identity = identity or identity_of(node_id)
-        self.refusals: Counter[str] = Counter()
         self.network = network
         self.failures: list[Exception] = []
         self.progress = asyncio.Event()
         self.replaced = 0
-        self.store = Store.open(data_dir, map_bytes=MAP_BYTES)
-        self.kv = LmdbKv(self.store)
-        self.machine = Machine(self.store)
+        self.store = store = Store.open(data_dir, map_bytes=64 * 1024**2)
+        self.kv, self.packets, self.settings = LmdbKv(store), LmdbPackets(store), LmdbSettings(store)
+        self._check = ClusterCheck(store)
+        self.compare_states = self._check.check
         self.consensus = Consensus(
             node_id=node_id,
             endpoint_id=self.identity.endpoint_id,
-            store=self.store,
-            machine=self.machine,
+            store=store,
+            machine=Machine(store, self._check.checkpoints),
             timing=timing,
             clock=CLOCK,
             known_peers={other: identity_of(other).endpoint_id for other in knows},
-            retention=self.retention,
+            retention=Retention(self.log_keep_entries, 256 * 1024**2),
         )
-        self.consensus.start(
-            network,
-            Listeners(lambda: None, self._progress, self._failed, self._replaced),
-            open_stream=network.opener(node_id),
-        )
-        self.proposer = ClusterProposer(self.consensus)
+        listeners = Listeners(lambda: None, self.progress.set, self._failed, self._replaced)
+        self.consensus.start(network, listeners, open_stream=network.opener(node_id))
+        self.control, self.driver = self.consensus.control, self.consensus.driver
+        self.proposer = ClusterProposer(self.consensus, self.settings)
+        self._check.start(self.consensus, self.proposer, self._reaches)
         network.members[node_id] = self
 
     def _failed(self, error: Exception) -> None:
@@ -151,8 +163,8 @@ class Member:
     def _replaced(self) -> None:
         self.replaced += 1
 
-    def _progress(self) -> None:
-        self.progress.set()
+    def _reaches(self, endpoint_id: bytes) -> bool:
+        return all(identity_of(node_id).endpoint_id != endpoint_id for node_id in self.network.cut)
 
     async def until(self, condition: Callable[[], bool]) -> None:
         async with asyncio.timeout(20):
@@ -162,13 +174,48 @@ class Member:
 
     def time_out(self) -> None:
         """Give the core the ticks of two election timeouts at once."""
-        raw = self.consensus.driver.raw
+        raw = self.driver.raw
         for _ in range(2 * raw.raft.config.election_ticks):
             raw.tick()
         self.consensus.shell.wake()
 
+    async def announce(self, level: int, dashboard: bytes = b"", **process: str) -> None:
+        """Tell the others about itself, once, as a version of that level does. A leader draws conclusions."""
+        told = {DASHBOARD_SETTING: dashboard, PROCESS_SETTING: msgspec.json.encode(process)}
+        await ClusterLevel(self.consensus, self.proposer, self.settings, level, process and told).look()
+
+    def knows_of(self, node_id: int) -> tuple[str, str]:
+        """Name and version."""
+        process = process_of(self.settings, node_id)
+        return process.name, process.version
+
+    async def publish_together(self, puts: Sequence[PacketPut]) -> Sequence[Any]:
+        results = asyncio.get_running_loop().create_future()
+        self.proposer.propose_all(puts, Trace("", False, 0.0), results.set_result)
+        return await results
+
+    @asynccontextmanager
+    async def with_duty(self, run: Callable[[int, int], Awaitable[bool]], now_ms=CLOCK.monotonic_ms):
+        """Periodic work for a leader, due every millisecond."""
+        keeper = Housekeeper(self.consensus.leading_term, CLOCK.wall_ms, now_ms)
+        keeper.add(SimpleNamespace(name="sweep", interval_ms=1, run=run))
+        keeper.start()
+        try:
+            yield
+        finally:
+            await keeper.stop()
+
+    def replacing_voters(self, after_ms: int) -> Callable[[int, int], Awaitable[bool]]:
+        """That duty, for which all learners want a vote."""
+        waiting = lambda: self.consensus.roster.conf_state.learners  # noqa: E731
+        return VoterReplacement(self.consensus, self.proposer, self.settings, waiting, after_ms).run
+
+    def joins_anew(self, config: ClusterBootstrapConfig) -> bool:
+        return joins_anew(config, self.consensus)
+
     async def stop(self) -> None:
         del self.network.members[self.node_id]
+        await self._check.stop()
         await self.consensus.stop()
         self.store.close()
 
@@ -188,7 +235,7 @@ async def cluster(tmp_path: Path, size: int = 3, timing: Timing = TIMING) -> Asy
     if not members[1].consensus.initialised:
         members[1].consensus.initialise(founders(*members))
     for member in members.values():
-        await member.until(lambda member=member: member.consensus.driver.leader_id != 0)
+        await member.until(lambda member=member: member.driver.leader_id != 0)
         await member.consensus.read_barrier()
     try:
         yield members

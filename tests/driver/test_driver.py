@@ -5,10 +5,9 @@ wait for what was acknowledged, restarts find everything, and nothing is told be
 """
 
 import asyncio
+import errno
+import os
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import Any
 from unittest.mock import Mock
 
 import msgspec
@@ -16,6 +15,7 @@ import pytest
 import uvloop
 from in_process import TIMING, Member, cluster, founders, identity_of, put, state_of
 
+from aspen.api import Consistency
 from aspen.errors import (
     CommandError,
     ControlPlaneError,
@@ -30,10 +30,6 @@ from aspen.errors import (
 )
 from aspen.identity import Identity
 from aspen.raft.core.rawnode import Role
-from aspen.raft.node import shell, writer
-from aspen.raft.node.shell import seconds_since_boot
-from aspen.raft.node.writer import Retention
-from aspen.state.ports import Consistency
 from aspen.state.store import backup_format as snapshot
 from aspen.tracing import CURRENT, Trace
 
@@ -46,12 +42,12 @@ async def test_a_lone_member_writes_and_finds_it_after_a_restart(tmp_path):
         assert sorted(result.revision for result in results) == list(range(1, 51))
         for _ in range(30):
             await put(members[1], b"k", b"v")
-        applied, first = members[1].consensus.driver.applied_index, members[1].consensus.first_index
+        applied, first = members[1].driver.applied_index, members[1].consensus.first_index
         with pytest.raises(ControlPlaneError.InvalidRequest, match="already"):
             members[1].consensus.initialise(founders(1))
     async with cluster(tmp_path, 1) as members:
         assert members[1].kv.get(b"k49").value == b"v"
-        assert members[1].consensus.driver.applied_index >= applied
+        assert members[1].driver.applied_index >= applied
         assert members[1].consensus.first_index >= first > 20
         assert (await put(members[1], b"more", b"v")).revision == 81
 
@@ -71,11 +67,11 @@ async def test_each_member_can_write_and_hears_its_own_result(tmp_path):
 
 
 async def test_the_core_is_told_of_every_tick_that_a_pause_has_cost(tmp_path, monkeypatch):
-    slept_s = 0.0
-    monkeypatch.setattr(shell, "seconds_since_boot", lambda: seconds_since_boot() + slept_s)
+    slept_s, read = 0.0, time.clock_gettime
+    monkeypatch.setattr(time, "clock_gettime", lambda clock: read(clock) + slept_s)
     async with cluster(tmp_path, 1) as members:
         told: asyncio.Queue[int] = asyncio.Queue()
-        monkeypatch.setattr(members[1].consensus.driver.raw, "tick", told.put_nowait)
+        monkeypatch.setattr(members[1].driver.raw, "tick", told.put_nowait)
         slept_s = 3_600.0
         assert await told.get() >= slept_s * 1_000 / TIMING.tick_ms
 
@@ -115,7 +111,7 @@ async def test_a_store_that_fails_halts_the_node_and_acknowledges_nothing(tmp_pa
         if isinstance(error, StorageError):
             member.store.write = broken
         else:
-            member.consensus.driver.raw.ready = broken
+            member.driver.raw.ready = broken
         with pytest.raises(ProposalError):
             await put(member, b"k", b"v")
         await member.until(lambda: member.failures == [error])
@@ -123,58 +119,51 @@ async def test_a_store_that_fails_halts_the_node_and_acknowledges_nothing(tmp_pa
             await put(member, b"k", b"v")
 
 
-class FullDisk:
-    """A member's store and log, refusing every write while `full`."""
+def fill_disk(member: Member, monkeypatch) -> None:
+    """The member's store and log take no write until `monkeypatch` is undone."""
+    pwrite, files = os.pwrite, {path.stat().st_ino for path in member.store.path.glob("log-*")}
 
-    def __init__(self, member: Member) -> None:
-        self.full = True
-        self._write, self._append = member.store.write, member.consensus._log_storage.write
-        member.store.write = self.write
-        member.consensus._log_storage.write = self.append
+    def write(descriptor: int, data: bytes, at: int) -> int:
+        if os.fstat(descriptor).st_ino in files:
+            raise OSError(errno.ENOSPC, "no space left on device")
+        return pwrite(descriptor, data, at)
 
-    def append(self, *what: Any, **how: Any) -> None:
-        if self.full:
-            raise StorageFull("no space left on device")
-        self._append(*what, **how)
-
-    @contextmanager
-    def write(self) -> Iterator[Any]:
-        if self.full:
-            raise StorageFull("no space left on device")
-        with self._write() as txn:
-            yield txn
+    monkeypatch.setattr(os, "pwrite", write)
+    monkeypatch.setattr(member.store, "write", Mock(side_effect=StorageFull("no space left on device")))
 
 
 async def test_a_leader_whose_disk_is_full_hands_over_and_comes_back(tmp_path, monkeypatch):
-    monkeypatch.setattr(writer, "RAFT_ROOM_RETRY_MS", 20)
+    monkeypatch.setattr("aspen.raft.node.writer.RAFT_ROOM_RETRY_MS", 20)
     async with cluster(tmp_path) as members:
         await put(members[1], b"before", b"v")
-        full, other, disk = members[1], members[2], FullDisk(members[1])
+        full, other = members[1], members[2]
+        fill_disk(full, monkeypatch)
         waiting = asyncio.ensure_future(put(full, b"during", b"v"))
-        await full.until(lambda: full.consensus.driver.disk_full.error is not None)
+        await full.until(lambda: full.driver.disk_full.error is not None)
         with pytest.raises(NoRoom):
             await put(full, b"refused", b"v")
-        await other.until(lambda: other.consensus.driver.leader_id in (2, 3))
+        await other.until(lambda: other.driver.leader_id in (2, 3))
         await put(other, b"meanwhile", b"v")
-        await full.until(lambda: full.consensus.driver.role is Role.FOLLOWER)
+        await full.until(lambda: full.driver.role is Role.FOLLOWER)
         assert (full.kv.get(b"before").value, full.kv.get(b"meanwhile"), full.failures) == (b"v", None, [])
-        disk.full = False
+        monkeypatch.undo()
         await full.until(lambda: full.kv.get(b"meanwhile") is not None)
-        assert full.consensus.driver.disk_full.error is None
+        assert full.driver.disk_full.error is None
         await put(full, b"after", b"v")
         (outcome,) = await asyncio.gather(waiting, return_exceptions=True)
         assert isinstance(outcome, OutcomeUnknown) or other.kv.get(b"during") is not None
 
 
-async def test_a_node_without_room_can_be_stopped(tmp_path):
+async def test_a_node_without_room_can_be_stopped(tmp_path, monkeypatch):
     async with cluster(tmp_path, 1) as members:
         member = members[1]
-        FullDisk(member)
+        fill_disk(member, monkeypatch)
         waiting = asyncio.ensure_future(put(member, b"k", b"v"))
-        await member.until(lambda: member.consensus.driver.disk_full.error is not None)
+        await member.until(lambda: member.driver.disk_full.error is not None)
         await member.stop()
         with pytest.raises(OutcomeUnknown):
             await waiting
+    monkeypatch.undo()
     async with cluster(tmp_path, 1) as members:
         assert members[1].kv.get(b"k") is None
 
@@ -208,7 +197,7 @@ async def fall_behind(members: dict[int, Member], tmp_path, *stream_breaks_after
 @pytest.fixture
 def short_log(monkeypatch):
     """Compact early, and cut snapshots into many chunks."""
-    monkeypatch.setattr(Member, "retention", Retention(entries=20, size_bytes=256 * 1024**2))
+    monkeypatch.setattr(Member, "log_keep_entries", 20)
     monkeypatch.setattr("aspen.limits.RAFT_COMPACT_ENTRIES", 8)
     monkeypatch.setattr(snapshot, "SNAPSHOT_CHUNK_BYTES", 1_000)
     monkeypatch.setattr("aspen.limits.SNAPSHOT_RETRY_MS", 1)
@@ -283,13 +272,14 @@ UNUSABLE = [
 """Text that isn't UTF-8, no command at all, a kind at which members halt, a command over a limit."""
 
 
-async def test_a_leader_refuses_a_forwarded_command_that_nobody_can_take(tmp_path, monkeypatch):
+async def test_a_leader_refuses_a_forwarded_command_that_nobody_can_take(tmp_path):
     """From a follower with a bug, or of another version."""
     async with cluster(tmp_path) as members:
-        with monkeypatch.context() as patch:
-            patch.setattr("aspen.services.proposer.encode_command", Mock(side_effect=UNUSABLE))
-            for _ in UNUSABLE:
-                with pytest.raises(CommandError, match="the leader refused the command"):
-                    await put(members[2], b"k", b"v")
+        forward = members[2].consensus.propose
+        for unusable in UNUSABLE:
+            members[2].consensus.propose = lambda _, unusable=unusable: forward(unusable)
+            with pytest.raises(CommandError, match="the leader refused the command"):
+                await put(members[2], b"k", b"v")
+        del members[2].consensus.propose
         assert not any(member.failures for member in members.values())
         await put(members[2], b"k", b"v")

@@ -1,65 +1,40 @@
-"""The housekeeper: duties run while the node leads, and only then."""
+"""Periodic duties run while a member leads, and only then."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from contextlib import asynccontextmanager
-from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+from in_process import cluster
 
 from aspen.errors import NoLeader
-from aspen.services.housekeeping import Housekeeper
 
 
-@asynccontextmanager
-async def sweeping(keeper: Housekeeper, run: Callable[[int, int], Awaitable[bool]]):
-    keeper.add(SimpleNamespace(name="sweep", interval_ms=1, run=run))
-    keeper.start()
-    try:
-        yield
-    finally:
-        await keeper.stop()
+async def test_a_duty_runs_in_the_terms_this_node_leads_and_is_told_for_how_long(tmp_path):
+    led_for: list[int] = []
+
+    async def duty(now_ms: int, led_for_ms: int) -> bool:
+        led_for.append(led_for_ms)
+        return len(led_for) == 1  # more is due: its next turn comes at once
+
+    async with cluster(tmp_path, 2) as members:
+        one, two, leaders = members[1], members[2], AsyncMock(return_value=False)
+        async with one.with_duty(leaders), two.with_duty(duty, lambda: 1_000 + 10 * len(led_for)):
+            for _term in range(2):
+                before, turns = len(led_for), leaders.await_count
+                await one.until(lambda turns=turns: leaders.await_count > turns + 3)
+                assert len(led_for) == before
+                await one.control.transfer_leader(2)
+                await two.until(lambda before=before: len(led_for) >= before + 5)
+                assert led_for[before : before + 5] == [0, 10, 20, 30, 40]
+                await two.control.transfer_leader(1)
 
 
-async def test_a_duty_runs_in_the_terms_this_node_leads():
-    term: int | None = None
-    clock_ms = 0
-    turns: list[int] = []
-    enough = asyncio.Event()
+async def test_a_duty_that_fails_has_its_next_turn(tmp_path):
+    outcomes, done = [NoLeader("nobody leads"), ValueError("a bug")], asyncio.Event()
 
-    async def told(now_ms: int, led_for_ms: int) -> bool:
-        nonlocal clock_ms
-        assert term is not None
-        turns.append(led_for_ms)
-        clock_ms += 10
-        if len(turns) % 5 == 0:
-            enough.set()
-        return len(turns) == 1  # more is due: its next turn comes at once
+    async def duty(now_ms: int, led_for_ms: int) -> None:
+        if outcomes:
+            raise outcomes.pop(0)
+        done.set()
 
-    async with sweeping(Housekeeper(lambda: term, lambda: 1_000, lambda: clock_ms), told):
-        await asyncio.sleep(0.02)
-        assert not turns
-        term = 3
-        await asyncio.wait_for(enough.wait(), 30)
-        assert turns[:5] == [0, 10, 20, 30, 40]
-        enough.clear()
-        turns.clear()
-        term = 4
-        await asyncio.wait_for(enough.wait(), 30)
-        assert 0 in turns  # a new term starts the count anew
-
-
-async def test_a_duty_that_fails_has_its_next_turn():
-    turns = 0
-    enough = asyncio.Event()
-
-    async def told(now_ms: int, led_for_ms: int) -> bool:
-        nonlocal turns
-        turns += 1
-        if turns == 1:
-            raise NoLeader("nobody leads")
-        if turns == 2:
-            raise ValueError("a bug")
-        enough.set()
-        return False
-
-    async with sweeping(Housekeeper(lambda: 1, lambda: 0, lambda: 0), told):
-        await asyncio.wait_for(enough.wait(), 30)
+    async with cluster(tmp_path, 1) as members, members[1].with_duty(duty):
+        await asyncio.wait_for(done.wait(), 30)

@@ -8,21 +8,14 @@ from unittest.mock import Mock
 
 import msgspec
 import pytest
-from in_process import Member, Network, cluster, identity_of, put, state_of
+from in_process import QUICK, Member, Network, cluster, identity_of, put, state_of
 
 from aspen.config import ClusterBootstrapConfig
 from aspen.config.joined import Joined, write_joined
 from aspen.errors import ControlPlaneError, NoLeader, ProposalError
 from aspen.identity import Identity
-from aspen.node.founding import joins_anew
 from aspen.raft.core.admission import ChangeVoters, RefusalCode, Remove
 from aspen.raft.core.messages import ConfChangeTransition, ConfState
-from aspen.raft.node.cluster import Timing
-from aspen.services.replacement import VoterReplacement
-from aspen.state.settings import LmdbSettings
-
-QUICK = Timing(heartbeat_ms=30, election_min_ms=120, election_max_ms=240)
-"""For waits that last an election timeout by the clock."""
 
 
 def address_of(node_id: int) -> tuple[tuple[str, int], ...]:
@@ -38,10 +31,9 @@ def joiner(members: dict[int, Member], node_id: int, tmp_path: Path, **options: 
     return member
 
 
-async def add(through: Member, member: Member, timeout_ms: int = 5_000) -> None:
-    await through.consensus.control.add_learner(
-        member.node_id, member.identity.endpoint_id, address_of(member.node_id), timeout_ms
-    )
+async def add(through: Member, member: Member) -> None:
+    node_id = member.node_id
+    await through.control.add_learner(node_id, member.identity.endpoint_id, address_of(node_id))
 
 
 def voters(member: Member) -> tuple[int, ...]:
@@ -60,7 +52,7 @@ def whois(member: Member, cluster_id: bytes | None = None) -> tuple[int, bytes, 
 async def miss(members: dict[int, Member], node_id: int) -> None:
     """Stop a member, and have the leader notice: CheckQuorum forgets who was active."""
     await members.pop(node_id).stop()
-    raw = members[1].consensus.driver.raw
+    raw = members[1].driver.raw
     for _ in range(raw.raft.config.election_ticks):
         raw.tick()
     members[1].consensus.shell.wake()
@@ -70,12 +62,10 @@ async def miss(members: dict[int, Member], node_id: int) -> None:
 def looks(leader: Member, monkeypatch):
     """`await look(seconds)` lets so much time pass, in which the leader hears all who aren't cut off, and
     says whether it has replaced a voter. It may after 30 seconds."""
-    consensus, now_ms = leader.consensus, leader.consensus.driver.now_ms() + 1_000_000
+    consensus, now_ms = leader.consensus, leader.driver.now_ms() + 1_000_000
     monkeypatch.setattr(consensus.driver, "now_ms", lambda: now_ms)
-    duty = VoterReplacement(
-        consensus, leader.proposer, LmdbSettings(leader.store), lambda: learners(leader), 30_000
-    )
-    started = asyncio.ensure_future(duty.run(0, 0))
+    duty = leader.replacing_voters(30_000)
+    started = asyncio.ensure_future(duty(0, 0))
 
     async def look(seconds: int, led_for_s: int = 1_000, then=lambda: None) -> bool:
         nonlocal now_ms
@@ -83,7 +73,7 @@ def looks(leader: Member, monkeypatch):
         now_ms += 1_000 * seconds
         consensus.shell.heard_ms.update({n: 0 if n in leader.network.cut else now_ms for n in voters(leader)})
         then()
-        return await duty.run(0, 1_000 * led_for_s)
+        return await duty(0, 1_000 * led_for_s)
 
     return look
 
@@ -100,7 +90,7 @@ async def test_a_learner_gets_the_log_and_then_a_vote(tmp_path):
         await four.until(lambda: four.kv.get(b"before") is not None and learners(four) == (4,))
         assert four.consensus.roster == members[2].consensus.roster
         await put(four, b"from a learner", b"v")
-        await four.consensus.control.promote(4)
+        await four.control.promote(4)
         assert (voters(four), four.consensus.roster.member(4).addresses) == ((1, 2, 3, 4), address_of(4))
 
 
@@ -131,18 +121,15 @@ async def test_a_voter_that_returns_while_it_is_replaced_joins_anew_unlike_one_t
         look = looks(leader, monkeypatch)
         assert not any([await look(15), await look(14)])
         assert await look(1, then=leader.network.cut.clear)
-        await leader.consensus.control.remove(3)
+        await leader.control.remove(3)
         await returns.until(lambda: returns.consensus.removed)
         await unwanted.until(lambda: unwanted.consensus.removed)
-        assert (joins_anew(config, returns.consensus), joins_anew(config, unwanted.consensus)) == (
-            True,
-            False,
-        )
+        assert (returns.joins_anew(config), unwanted.joins_anew(config)) == (True, False)
 
 
 async def test_asking_for_what_is_so_already_changes_nothing(tmp_path):
     async with cluster(tmp_path) as members:
-        change, roster = members[1].consensus.control, members[1].consensus.roster
+        change, roster = members[1].control, members[1].consensus.roster
         await change.add_learner(2, members[2].identity.endpoint_id, ())
         await add(members[1], members[2])
         await change.promote(2)
@@ -155,7 +142,7 @@ async def test_asking_for_what_is_so_already_changes_nothing(tmp_path):
 
 async def test_what_makes_no_sense_is_refused(tmp_path):
     async with cluster(tmp_path, 1) as members:
-        change = members[1].consensus.control
+        change = members[1].control
         for attempt in (change.promote, change.remove, change.transfer_leader):
             with pytest.raises(ControlPlaneError.UnknownNode, match="9"):
                 await attempt(9)
@@ -167,7 +154,7 @@ async def test_what_makes_no_sense_is_refused(tmp_path):
 
 async def test_nothing_can_be_changed_before_there_is_a_cluster(tmp_path):
     member = Member(1, tmp_path, Network())
-    change = member.consensus.control
+    change = member.control
     for attempt in (change.promote, change.remove, change.transfer_leader):
         with pytest.raises(ControlPlaneError.NotInitialized):
             await attempt(1)
@@ -178,12 +165,12 @@ async def test_a_learner_that_is_not_there_gets_no_vote(tmp_path):
     """Or the next write would wait for it (thesis §4.2.1)."""
     async with cluster(tmp_path, 1) as members:
         one = members[1]
-        await one.consensus.control.add_learner(2, identity_of(2).endpoint_id, address_of(2))
+        await one.control.add_learner(2, identity_of(2).endpoint_id, address_of(2))
         with pytest.raises(ControlPlaneError.Timeout, match=r"not caught up yet: node 2"):
-            await one.consensus.control.promote(2, timeout_ms=100)
+            await one.control.promote(2, timeout_ms=100)
         await put(one, b"k", b"v")
         two = joiner(members, 2, tmp_path)
-        await one.consensus.control.promote(2)
+        await one.control.promote(2)
         assert voters(one) == (1, 2)
         assert two.kv.get(b"k") is not None
 
@@ -193,15 +180,15 @@ async def test_no_change_may_leave_a_quorum_of_the_dead(tmp_path):
         leader, alive = members[1], members[2]
         await miss(members, 3)
         with pytest.raises(ControlPlaneError.Failed, match="node 3 is silent"):
-            await leader.consensus.control.remove(2, timeout_ms=0)
-        alive.consensus.control.silent = lambda: {3}
+            await leader.control.remove(2, timeout_ms=0)
+        alive.control.silent = lambda: {3}
         for through in (leader, alive):  # the leadership isn't moved for nothing
             with pytest.raises(ControlPlaneError.Failed, match="node 3 is silent"):
-                await through.consensus.control.remove(1, timeout_ms=0)
+                await through.control.remove(1, timeout_ms=0)
             assert leader.consensus.is_leader
         with pytest.raises(ControlPlaneError.Timeout, match="node 1 leads"):
-            await leader.consensus.control.transfer_leader(3, timeout_ms=100)
-        await leader.consensus.control.remove(3)
+            await leader.control.transfer_leader(3, timeout_ms=100)
+        await leader.control.remove(3)
         assert voters(leader) == (1, 2)
 
 
@@ -228,16 +215,14 @@ async def test_a_joint_configuration_in_the_way_is_named(tmp_path):
         explicit = msgspec.structs.replace(change, transition=ConfChangeTransition.JOINT_EXPLICIT)
         assert await leader.consensus.propose_change(explicit) is None
         with pytest.raises(ControlPlaneError.Failed, match="under way"):
-            await leader.consensus.control.remove(2, timeout_ms=0)
+            await leader.control.remove(2, timeout_ms=0)
 
 
 async def test_a_change_nobody_confirms_has_an_unknown_outcome(tmp_path, monkeypatch):
     async with cluster(tmp_path) as members:
-        leader, raw = members[1], members[1].consensus.driver.raw
+        leader, raw = members[1], members[1].driver.raw
         before = raw.last_index
-        attempt = asyncio.ensure_future(
-            leader.consensus.control.add_learner(4, identity_of(4).endpoint_id, ())
-        )
+        attempt = asyncio.ensure_future(leader.control.add_learner(4, identity_of(4).endpoint_id, ()))
         await leader.until(lambda: raw.last_index > before)
         leader.network.cut = {1, 2, 3}
         monkeypatch.setattr("aspen.limits.RAFT_PROPOSE_MS", 100)
@@ -245,7 +230,7 @@ async def test_a_change_nobody_confirms_has_an_unknown_outcome(tmp_path, monkeyp
         with pytest.raises(ControlPlaneError.OutcomeUnknown):
             await attempt
         with pytest.raises(ControlPlaneError.Timeout, match="nothing was changed"):
-            await leader.consensus.control.promote(2, timeout_ms=0)
+            await leader.control.promote(2, timeout_ms=0)
 
 
 # --- leadership ---------------------------------------------------------------------------------
@@ -254,11 +239,11 @@ async def test_a_change_nobody_confirms_has_an_unknown_outcome(tmp_path, monkeyp
 async def test_leadership_goes_where_it_is_sent(tmp_path):
     """Writes on the leader wait for the next one."""
     async with cluster(tmp_path) as members:
-        transfer = asyncio.ensure_future(members[1].consensus.control.transfer_leader(2))
-        await members[1].until(lambda: members[1].consensus.driver.raw.raft.lead_transferee != 0)
+        transfer = asyncio.ensure_future(members[1].control.transfer_leader(2))
+        await members[1].until(lambda: members[1].driver.raw.raft.lead_transferee != 0)
         await asyncio.gather(transfer, *(put(members[1], b"k%d" % i, b"v") for i in range(20)))
         for heir, through in ((3, members[1]), (1, members[1]), (2, members[3])):
-            await through.consensus.control.transfer_leader(heir)
+            await through.control.transfer_leader(heir)
             assert through.consensus.leader_id == heir
             await put(through, b"k", b"%d" % heir)
 
@@ -267,9 +252,9 @@ async def test_no_heir_is_waited_for_that_is_away(tmp_path):
     """A leader takes no writes while it hands over: it must not try the dead first."""
     async with cluster(tmp_path, 4) as members:
         await miss(members, 2)
-        raw, term = members[1].consensus.driver.raw, members[1].consensus.term
+        raw, term = members[1].driver.raw, members[1].consensus.term
         raw.transfer_leader = Mock(wraps=raw.transfer_leader)
-        await members[1].consensus.control.remove(1)
+        await members[1].control.remove(1)
         assert {call.args for call in raw.transfer_leader.mock_calls} == {(3,)}
         assert (members[3].consensus.is_leader, members[3].consensus.term) == (True, term + 1)
 
@@ -281,7 +266,7 @@ async def test_no_heir_is_waited_for_that_is_away(tmp_path):
 async def test_a_removed_node_knows_it_and_is_quiet(node_id, tmp_path):
     async with cluster(tmp_path) as members:
         gone = members.pop(node_id)
-        await gone.consensus.control.remove(node_id)
+        await gone.control.remove(node_id)
         assert (gone.consensus.removed, gone.consensus.leader_id) == (True, 0)
         with pytest.raises(NoLeader, match="removed"):
             await put(gone, b"k", b"v")
@@ -289,7 +274,7 @@ async def test_a_removed_node_knows_it_and_is_quiet(node_id, tmp_path):
             await put(member, b"still", b"here")
             assert member.consensus.admit(*whois(gone)) == "removed"
         await add(members[3], gone)  # with the same key: what the log said of it counts no more
-        await members[3].consensus.control.promote(node_id)
+        await members[3].control.promote(node_id)
         await gone.until(lambda: not gone.consensus.removed and gone.consensus.leader_id != 0)
         await put(gone, b"k", b"v")
         assert not members[3].consensus.roster.removed
@@ -299,11 +284,11 @@ async def test_a_removed_node_comes_back_wiped_with_a_new_key(tmp_path):
     """Under its old node id; its old self stays outside."""
     async with cluster(tmp_path) as members:
         old, through = members[3], members[1]
-        await through.consensus.control.remove(3)
+        await through.control.remove(3)
         await old.stop()
         new = joiner(members, 3, tmp_path, identity=Identity.generate())
         await add(through, new)
-        await through.consensus.control.promote(3)
+        await through.control.promote(3)
         await new.until(lambda: 3 in voters(new))
         await put(new, b"k", b"v")
         assert not new.consensus.removed
@@ -316,10 +301,8 @@ async def test_the_word_of_one_who_lags_does_not_remove_a_member_in_touch(tmp_pa
         two = members[2]
         two.network.cut = {2}
         two.consensus.refused_by(Identity.generate().endpoint_id, "removed")
-        ticks = (
-            two.consensus.driver.raw.raft.ticks + 2 * two.consensus.driver.raw.raft.config.timeout_bounds[1]
-        )
-        await two.until(lambda: two.consensus.driver.raw.raft.ticks > ticks)
+        ticks = two.driver.raw.raft.ticks + 2 * two.driver.raw.raft.config.timeout_bounds[1]
+        await two.until(lambda: two.driver.raw.raft.ticks > ticks)
         assert not two.consensus.removed
         two.consensus.refused_by(members[1].identity.endpoint_id, "removed")
         await two.until(lambda: two.consensus.removed)
@@ -342,10 +325,10 @@ async def test_one_three_five_three_under_load_loses_nothing_and_never_waits(tmp
             for n in range(size - 1, size + 1):
                 await add(members[1], joiner(members, n, tmp_path))
             await members[size].until(lambda size=size: bool(members[size].consensus.roster.members))
-            await members[size].consensus.control.change_membership(frozenset(range(1, size + 1)))
+            await members[size].control.change_membership(frozenset(range(1, size + 1)))
         assert (voters(members[5]), members[1].consensus.is_leader) == ((1, 2, 3, 4, 5), True)
         gone = [members.pop(1), members.pop(2)]  # no new writes go there
-        await members[4].consensus.control.change_membership(frozenset({3, 4, 5}))
+        await members[4].control.change_membership(frozenset({3, 4, 5}))
         goal = len(acknowledged) + 50
         await members[4].until(lambda: len(acknowledged) >= goal)
         for writer in writers:

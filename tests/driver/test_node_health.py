@@ -1,188 +1,115 @@
-"""Each check of a node's health, with what it looks at made up."""
+"""Each check of a node's health, on both sides of its bounds."""
 
+import os
+import resource
+from fnmatch import fnmatchcase
 from types import SimpleNamespace
-from typing import Any
 
+import aiohttp
 import pytest
+from made_up_health import verdict
+from real_node import real_node, url_of
+from stores import opened, put
 
-from aspen.dns.server.worker_heartbeats import WorkerHeartbeats
+from aspen import limits
 from aspen.errors import StorageError, StorageFull
-from aspen.http.admin.health import Check, HealthState
-from aspen.limits import (
-    CLOCK_DIFFERENCE_MS,
-    DNS_WORKER_RESTART_SHOWN_MS,
-    DNS_WORKER_SILENT_MS,
-    LEADERLESS_MS,
-    RAFT_READY_LAG_ENTRIES,
-    WRITER_STUCK_MS,
-)
-from aspen.node import health as node_health
-from aspen.services.cluster_view import Reach
-from aspen.state.store.environment import Store
-from aspen.state.zones.tables import Presigned
 
-HEALTHY, DEGRADED, UNHEALTHY = HealthState
-DAY_S = 86_400
-NO_ZONES = SimpleNamespace(presigned=lambda followed: {})
-
-
-def driver(**given: Any) -> Any:
-    writer = SimpleNamespace(alive=given.pop("alive", True), busy_ms=given.pop("busy_ms", 0))
-    raw = SimpleNamespace(commit_index=given.pop("commit", 10))
-    full = SimpleNamespace(error=given.pop("no_room", None))
-    leaders = SimpleNamespace(without_ms=given.pop("leaderless_ms", 0))
-    parts = {"writer": writer, "raw": raw, "disk_full": full, "leaders": leaders}
-    return SimpleNamespace(**parts | {"failure": None, "applied_index": 10, "leader_id": 1} | given)
-
-
-def consensus(**given: Any) -> Any:
-    removed, members = given.pop("removed", False), given.pop("members", [1])
-    return SimpleNamespace(removed=removed, roster=SimpleNamespace(members=members), driver=driver(**given))
-
-
-@pytest.mark.parametrize(
-    ("given", "status", "says"),
-    [
-        ({}, HEALTHY, ""),
-        ({"busy_ms": WRITER_STUCK_MS - 1}, HEALTHY, ""),
-        ({"busy_ms": WRITER_STUCK_MS + 1}, UNHEALTHY, "the disk doesn't respond"),
-        ({"alive": False}, UNHEALTHY, "has ended"),
-        ({"failure": StorageError("fsync failed")}, UNHEALTHY, "fsync failed"),
+WELL = "healthy: "
+SECOND_STANDS = [([second, 7], 0, second * 1000) for second in range(12)]
+"""Heartbeats of the workers, the number of their restarts, and when both were seen."""
+RESTARTED = [([1], 0, 0), ([2], 1, 1_000)]
+SHOWN_MS = 1_000 + limits.DNS_WORKER_RESTART_SHOWN_MS
+SILENT = "UDP workers that don't respond: "
+NO_LEADER = "no leader is known"
+CASES = {
+    "writer": [
+        ({}, WELL),
+        ({"busy_ms": limits.WRITER_STUCK_MS}, WELL),
+        ({"busy_ms": limits.WRITER_STUCK_MS + 1}, "unhealthy: * 60 s: the disk doesn't respond"),
+        ({"alive": False}, "unhealthy: * has ended"),
+        ({"failure": StorageError("fsync failed")}, "unhealthy: * fsync failed"),
     ],
-)
-def test_the_writer(given, status, says):
-    check = node_health.check_writer(driver(**given))
-    assert check.status is status
-    assert says in check.reason
+    "workers": [
+        ({"at_ms": 1_000_000}, WELL),
+        ({"started": False}, "degraded: the UDP workers are starting"),
+        ({"pulses": SECOND_STANDS, "at_ms": 11_000}, f"degraded: {SILENT}1 of 2"),
+        ({"pulses": SECOND_STANDS, "at_ms": 11_001 + limits.DNS_WORKER_SILENT_MS}, f"unhealthy: {SILENT}*"),
+        ({"pulses": [*SECOND_STANDS, ([12, 8], 0, 12_000)], "at_ms": 12_000}, WELL),
+        ({"pulses": RESTARTED, "at_ms": 2_000}, "degraded: * restarted 1 s ago"),
+        ({"pulses": [*RESTARTED, ([3], 1, SHOWN_MS)], "at_ms": SHOWN_MS}, WELL),
+    ],
+    "membership": [({}, WELL), ({"members": []}, "degraded: *"), ({"removed": True}, "unhealthy: *")],
+    "leader": [
+        ({"leader": 0, "for_ms": limits.LEADERLESS_MS}, f"degraded: {NO_LEADER}"),
+        ({"leader": 0, "for_ms": limits.LEADERLESS_MS + 1}, f"unhealthy: {NO_LEADER}"),
+        ({"leader": 0, "members": []}, WELL),  # said already
+    ],
+    "members": [
+        ({"silent": (), "heard": 3}, WELL),
+        (
+            {"silent": (3,), "heard": 2},
+            "degraded: node 3 is silent: 2 of 3 voters are heard, the next loss stops all writes",
+        ),
+    ],
+    "replica": [
+        ({"behind": limits.RAFT_READY_LAG_ENTRIES, "for_ms": 60_000}, WELL),
+        ({"behind": limits.RAFT_READY_LAG_ENTRIES + 1}, "degraded: * 1001 entries behind"),
+        ({"for_ms": 61_000}, "degraded: * for 61 s: *"),
+        ({"for_ms": 61_000, "max_stale_ms": 0}, WELL),
+    ],
+    "disk": [({"no_room": StorageFull("quota")}, "unhealthy: no free space: quota")],
+    "certificate": [
+        ({"life_days": 397, "left_days": 15}, WELL),
+        ({"life_days": 397, "left_days": 13}, "degraded: *"),
+        ({"life_days": 397, "left_days": -1}, "unhealthy: *"),
+        ({"life_days": 6, "left_days": 2}, WELL),
+        ({"life_days": 6, "left_days": 1}, "degraded: *"),
+    ],
+    "signatures": [
+        ({}, WELL),
+        ({"presigned_days": {b"\1a\0": 9, b"\1b\0": 4}}, WELL),
+        ({"presigned_days": {b"\1a\0": 9, b"\1b\0": 2}}, "degraded: signatures of b. *"),
+        ({"presigned_days": {b"\1a\0": 9, b"\1b\0": -1}}, "unhealthy: signatures of b. *"),
+        ({"locked": [b"\4keys\4test\0"]}, "degraded: * keys of keys.test., *"),
+        ({"failed": 2}, "degraded: signatures of 2 zones can't be renewed: this node's log says why"),
+    ],
+    "clock": [
+        ({"ahead_ms": limits.CLOCK_DIFFERENCE_MS - 1}, WELL),
+        ({"ahead_ms": limits.CLOCK_DIFFERENCE_MS}, "degraded: * 5.0 s ahead of *"),
+        ({"ahead_ms": -3_600_000}, "degraded: this clock is 3600.0 s behind the other nodes'"),
+    ],
+}
 
 
-def test_workers_that_stand_still_are_named():
-    pulses = WorkerHeartbeats()
-    for second in range(12):
-        pulses.look([second, 7], 0, second * 1000)
-    check = node_health.check_workers(pulses, True, 11_000)
-    assert check.status is DEGRADED
-    assert check.reason.endswith("1 of 2")
-    assert node_health.check_workers(pulses, True, 11_001 + DNS_WORKER_SILENT_MS).status is UNHEALTHY
-    pulses.look([12, 8], 0, 12_000)
-    assert node_health.check_workers(pulses, True, 12_000) == Check("workers")
-
-
-def test_a_worker_started_again_is_shown_for_a_while():
-    pulses = WorkerHeartbeats()
-    pulses.look([1], 0, 0)
-    pulses.look([2], 1, 1_000)
-    assert "1 s ago" in node_health.check_workers(pulses, True, 2_000).reason
-    pulses.look([3], 1, DNS_WORKER_RESTART_SHOWN_MS + 1_000)
-    assert node_health.check_workers(pulses, True, DNS_WORKER_RESTART_SHOWN_MS + 1_000) == Check("workers")
-
-
-def test_workers_that_have_not_come_up_yet():
-    assert node_health.check_workers(WorkerHeartbeats(), False, 0).reason == "the UDP workers are starting"
-
-
-def test_no_workers_are_no_complaint():
-    assert node_health.check_workers(WorkerHeartbeats(), True, 1_000_000) == Check("workers")
-
-
-def test_membership_and_leader():
-    assert node_health.check_membership(consensus()).status is HEALTHY
-    assert node_health.check_membership(consensus(members=[])).status is DEGRADED
-    assert node_health.check_membership(consensus(removed=True)).status is UNHEALTHY
-    missed = node_health.check_leader(consensus(leader_id=0, leaderless_ms=LEADERLESS_MS))
-    assert missed == Check("leader", DEGRADED, "no leader is known")
-    lost = node_health.check_leader(consensus(leader_id=0, leaderless_ms=LEADERLESS_MS + 1))
-    assert lost.status is UNHEALTHY
-    assert node_health.check_leader(consensus(leader_id=0, members=[])).status is HEALTHY  # said already
-
-
-def test_a_copy_that_lags_or_is_stale():
-    lags = consensus(commit=10 + RAFT_READY_LAG_ENTRIES + 1)
-    assert "1001 entries behind" in node_health.check_replica(lags, 0, 60_000).reason
-    assert "for 61 s" in node_health.check_replica(consensus(), 61_000, 60_000).reason
-    assert node_health.check_replica(consensus(), 61_000, 0).status is HEALTHY  # 0: never said
-
-
-@pytest.mark.parametrize(
-    ("used", "status"), [(79.9, HEALTHY), (80, DEGRADED), (94.9, DEGRADED), (95, UNHEALTHY)]
-)
-def test_a_disk_that_fills(used, status, tmp_path, monkeypatch):
-    """As df(1) counts: what is reserved for root is no room."""
-    blocks = SimpleNamespace(f_blocks=1_100, f_bfree=1_100 - used * 10, f_bavail=1_000 - used * 10)
-    monkeypatch.setattr(node_health.os, "statvfs", lambda _: blocks)
-    assert node_health.check_disk(tmp_path, driver()).status is status
-
-
-def test_no_room_at_all_is_said_in_the_store_s_words(tmp_path):
-    check = node_health.check_disk(tmp_path, driver(no_room=StorageFull("quota")))
-    assert (check.status, check.reason) == (UNHEALTHY, "no free space: quota")
+@pytest.mark.parametrize(("name", "facts", "says"), [(name, *case) for name in CASES for case in CASES[name]])
+def test_what_a_check_says(name, facts, says):
+    assert fnmatchcase(verdict(name, **facts), says)
 
 
 def test_the_map_of_a_real_store(tmp_path):
-    store = Store.open(tmp_path, map_bytes=2 * 1_048_576)
-    assert node_health.check_map(store).status is HEALTHY
-    with store.write() as txn:
-        txn.put(b"big", bytes(1_800_000), db=store.tables["settings"])
-    assert node_health.check_map(store).status is DEGRADED
-    store.close()
+    with opened(tmp_path, 2 * 1_048_576) as store:
+        assert verdict("map", store=store) == WELL
+        put(store, b"big", bytes(1_800_000), "settings")
+        assert verdict("map", store=store).startswith("degraded")
 
 
-@pytest.mark.parametrize(
-    ("life_days", "left_days", "status"),
-    [(397, 15, HEALTHY), (397, 13, DEGRADED), (397, -1, UNHEALTHY), (6, 2, HEALTHY), (6, 1, DEGRADED)],
-)
-def test_certificates(life_days, left_days, status):
-    now_s = 1_800_000_000.0
-    end_s = now_s + left_days * DAY_S
-    bundle = SimpleNamespace(not_after_s=end_s, not_before_s=end_s - life_days * DAY_S)
-    certificates = SimpleNamespace(bundle=bundle)
-    assert node_health.check_certificate(certificates, now_s).status is status
-    assert node_health.check_certificate(None, now_s).status is HEALTHY
+async def test_a_disk_that_fills_and_file_descriptors_that_run_out(tmp_path, monkeypatch):
+    """As df(1) counts: what is reserved for root is no room."""
 
+    async def checks(free_blocks: int, files: int, most_files: int = 100) -> dict[str, dict]:
+        disk = SimpleNamespace(f_blocks=1_100, f_bfree=100 + free_blocks, f_bavail=free_blocks)
+        with monkeypatch.context() as system:
+            system.setattr(os, "statvfs", lambda _: disk)
+            system.setattr(os, "listdir", lambda _: range(files + 1))  # one is for listing them
+            system.setattr(resource, "getrlimit", lambda _: (most_files, most_files))
+            async with aiohttp.request("GET", f"{url_of(node)}/health") as answer:
+                return {check["name"]: check for check in (await answer.json())["checks"]}
 
-@pytest.mark.parametrize(
-    ("left_days", "status"), [(None, HEALTHY), (4, HEALTHY), (2, DEGRADED), (-1, UNHEALTHY)]
-)
-def test_signatures_of_presigned_zones(left_days, status):
-    now_s = 1_800_000_000
-    expires = [] if left_days is None else [now_s + 9 * 86_400, now_s + left_days * 86_400]
-    presigned = {bytes((1, 97 + at, 0)): Presigned(expires_s) for at, expires_s in enumerate(expires)}
-    zones = SimpleNamespace(presigned=lambda followed: presigned)
-    check = node_health.check_signatures(zones, now_s)
-    assert check.status is status
-    assert ("b." in check.reason) is (status is not HEALTHY)
-
-
-def test_an_origin_whose_keys_can_t_be_opened():
-    check = node_health.check_signatures(NO_ZONES, 0, [b"\x04keys\x04test\x00"])
-    assert check.status is DEGRADED
-    assert "keys.test." in check.reason
-
-
-def test_signatures_that_the_leader_can_t_renew():
-    check = node_health.check_signatures(NO_ZONES, 0, not_renewed=2)
-    assert check.status is DEGRADED
-    assert check.reason == "signatures of 2 zones can't be renewed: this node's log says why"
-
-
-def test_a_clock_that_differs_from_the_others():
-    assert node_health.check_clock(CLOCK_DIFFERENCE_MS - 1) == Check("clock")
-    assert "5.0 s ahead of" in node_health.check_clock(CLOCK_DIFFERENCE_MS).reason
-    assert node_health.check_clock(-3_600_000).reason == "this clock is 3600.0 s behind the other nodes'"
-
-
-@pytest.mark.parametrize(
-    ("used", "status"), [(79, HEALTHY), (80, DEGRADED), (94, DEGRADED), (95, UNHEALTHY), (100, UNHEALTHY)]
-)
-def test_file_descriptors_that_run_out(used, status):
-    check = node_health.check_files(used, 100)
-    assert check.status is status
-    assert check.reason == ("" if status is HEALTHY else f"{used} of 100 file descriptors are in use")
-    assert node_health.check_files(used, 0).status is HEALTHY  # without a limit
-
-
-def test_silent_members_are_named():
-    assert node_health.check_members(Reach((), 3, 3, 1)) == Check("members")
-    told = node_health.check_members(Reach((3,), 3, 2, 0))
-    assert told.status is DEGRADED
-    assert told.reason == "node 3 is silent: 2 of 3 voters are heard, the next loss stops all writes"
+    cases = [(201, 79, "healthy"), (200, 80, "degraded"), (51, 94, "degraded"), (50, 95, "unhealthy")]
+    async with real_node(tmp_path) as node:
+        for free_blocks, files, status in [*cases, (0, 100, "unhealthy")]:
+            found = await checks(free_blocks, files)
+            assert (found["disk"]["status"], found["files"]["status"]) == (status, status)
+            assert found["files"]["reason"] == f"{files} of 100 file descriptors are in use" * (files >= 80)
+        found = await checks(1_000, 100, most_files=resource.RLIM_INFINITY)
+        assert (found["files"]["status"], found["certificate"]["status"]) == ("healthy", "healthy")

@@ -1,10 +1,10 @@
-"""Who is silent, and how many more losses a cluster bears."""
+"""Who is silent, and how many more losses a cluster bears, and where a member's dashboard is."""
 
 import pytest
 
 from aspen.raft.core.messages import ConfState
 from aspen.raft.core.roster import Member, Roster
-from aspen.services.cluster_view import reach_of
+from aspen.services.cluster_view import dashboard_url, reach_of
 
 
 def roster(conf: ConfState) -> Roster:
@@ -51,3 +51,19 @@ def test_while_voters_change_both_halves_need_a_majority():
 def test_a_node_without_a_cluster_misses_nobody():
     reach = reach_of(Roster(), {1})
     assert (str(reach), reach.silent, reach.spare) == ("", (), 0)
+
+
+@pytest.mark.parametrize(
+    ("listener", "hosts", "url"),
+    [
+        (b"0.0.0.0:8080", ["192.0.2.1", "10.0.0.1"], "http://192.0.2.1:8080/ui/"),
+        (b"[::]:8080", ["2001:db8::1"], "http://[2001:db8::1]:8080/ui/"),
+        (b"10.0.0.1:81", ["192.0.2.1"], "http://10.0.0.1:81/ui/"),
+        (b"127.0.0.1:8080", ["192.0.2.1"], ""),
+        (b"127.0.0.1:8081", ["127.0.0.1"], "http://127.0.0.1:8081/ui/"),
+        (None, ["192.0.2.1"], ""),
+        (b"0.0.0.0:8080", [], ""),
+    ],
+)
+def test_a_dashboard_has_a_url_if_others_reach_it(listener, hosts, url):
+    assert dashboard_url(listener, hosts) == url

@@ -1,11 +1,10 @@
 """The writer thread: how much goes into one transaction, and in which order."""
 
 import threading
-from pathlib import Path
 from typing import Any
 
 import pytest
-from in_process import MAP_BYTES
+from stores import opened
 
 from aspen.limits import WRITER_APPLY_MS
 from aspen.raft.core.messages import Entry, HardState, Message, MessageType
@@ -57,9 +56,10 @@ class SlowMachine:
 class Bench:
     """A writer over a real store; everything is queued before it starts, so what it does is one story."""
 
-    def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.store = Store.open(folder, map_bytes=MAP_BYTES)
+    def __init__(self, store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.store = store
         self.machine = SlowMachine()
+        self.on_report = lambda jobs: None
         self.failures: list[Exception] = []
         self.reports: list[list[WriteJob]] = []
         self.on_disk: list[tuple[int, int]] = []
@@ -81,6 +81,7 @@ class Bench:
         self.reports.append(list(jobs))
         log = RaftStorage(self.store)
         self.on_disk.append((log.last_index(), log.applied_index))
+        self.on_report(jobs)
 
     def run(self, *jobs: WriteJob) -> None:
         for job in jobs:
@@ -103,9 +104,8 @@ class Bench:
 
 @pytest.fixture
 def bench(tmp_path, monkeypatch):
-    bench = Bench(tmp_path, monkeypatch)
-    yield bench
-    bench.store.close()
+    with opened(tmp_path) as store:
+        yield Bench(store, monkeypatch)
 
 
 def appended(first: int, last: int) -> AppendJob:
@@ -145,16 +145,12 @@ def test_acknowledgements_leave_before_commands_are_applied(bench, monkeypatch):
     monkeypatch.setattr(writer_module, "WRITER_YIELD_MS", 60_000)
     sent_after: list[int] = []
 
-    def loop(jobs: Any, *_: Any) -> None:
-        if isinstance(jobs[0], AppendJob):
+    def take() -> None:
+        sent_after.append(len(bench.machine.applied))
+        bench.writer.report_taken.set()
 
-            def take() -> None:
-                sent_after.append(len(bench.machine.applied))
-                bench.writer.report_taken.set()
-
-            threading.Timer(0.02, take).start()
-
-    bench.writer._on_durable = loop
+    # Late enough for a writer that doesn't wait to have gone on.
+    bench.on_report = lambda jobs: isinstance(jobs[0], AppendJob) and threading.Timer(0.02, take).start()
     bench.run(appended(1, 2), ApplyJob([entry(1), entry(2)]))
     assert (sent_after, bench.machine.applied) == ([0], [1, 2])
 

@@ -22,7 +22,6 @@ from aspen.raft.core.messages import (
     Message,
     MessageType,
     Snapshot,
-    SnapshotMetadata,
     decode_conf_change,
 )
 from aspen.raft.core.progress import NO_LIMIT
@@ -228,10 +227,7 @@ class Cluster:
         # A state machine is durable here, a member's own configuration comes back with it.
         conf_state = self.raws[node_id].raft.configuration.conf_state()
         self.crash(node_id)
-        store = self.storages[node_id]
-        snapshot = store._snapshot
-        metadata = SnapshotMetadata(conf_state, snapshot.metadata.index, snapshot.metadata.term)
-        store._snapshot = Snapshot(snapshot.data, metadata)
+        self.storages[node_id].set_conf_state(conf_state)
         self.start(node_id)
 
     # --- network ------------------------------------------------------------------------------

@@ -80,6 +80,11 @@ class MemoryStorage:
             raise LogCompacted(index)
         self._snapshot = Snapshot(data, SnapshotMetadata(conf_state, index, self.term(index)))
 
+    def set_conf_state(self, conf_state: ConfState) -> None:
+        """The configuration to start with."""
+        old = self._snapshot.metadata
+        self._snapshot = Snapshot(self._snapshot.data, SnapshotMetadata(conf_state, old.index, old.term))
+
     def compact(self, index: int) -> None:
         """Remove the entries up to and including `index`. Raises `LogCompacted` if they are gone already."""
         if index <= self._before[0]:

@@ -138,7 +138,8 @@ def test_term_zero_stands_for_none_and_commits_nothing():
 @given(terms, st.lists(st.tuples(st.integers(0, 12), terms), max_size=6))
 def test_a_log_is_what_a_list_would_be(first, appends):
     """Appends and truncations at any place, with the disk confirming at any time."""
-    log, model = make_log(), list(first)
+    store = MemoryStorage()
+    log, model = RaftLog(store), list(first)
     log.append(entries(*first))
     for at, more in appends:
         at = min(at, len(model))
@@ -148,7 +149,7 @@ def test_a_log_is_what_a_list_would_be(first, appends):
         if model:
             log.unstable.accept_in_progress()
             middle = (len(model) + 1) // 2
-            log._storage.append(log.unstable.entries)
+            store.append(log.unstable.entries)
             log.unstable.stable_to(middle, log.term(middle))
         assert terms_of(log) == model
 

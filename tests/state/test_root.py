@@ -5,18 +5,19 @@ import random
 import shutil
 import subprocess
 import sys
+import threading
 import time
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from stopped_node import compact
 from stores import opened, put, rows
 
 from aspen.errors import StorageError
 from aspen.raft.core.messages import Entry, HardState
 from aspen.raft.node import storage
 from aspen.raft.node.storage import RaftStorage
-from aspen.services.offline import compact_store
 from aspen.state.store import environment as root
 
 PAGE = 4_096
@@ -108,7 +109,7 @@ def test_power_cuts_while_the_log_is_moved_from_lmdb(tmp_path, monkeypatch):
         RaftStorage(store).write(HardState(3, 1, 0), [Entry(3, 1, data=b"written")])
         for _ in range(20):
             change(store, dice, pairs)
-    compact_store(tmp_path / "node")  # this puts it there
+    compact(tmp_path / "node")  # this puts it there
     disk = Disk(tmp_path / "node" / "state-2")
     disk.synced["data.mdb"] = (tmp_path / "node" / "state-2" / "data.mdb").read_bytes()
 
@@ -179,15 +180,22 @@ def test_a_sync_that_fails_ends_all_writing(tmp_path, monkeypatch):
 
 
 def test_the_thread_ends_if_the_store_is_closed_as_it_begins_to_sync(tmp_path, monkeypatch):
-    def clear_after_close():
-        saved._closing.set()
-        saved._written.set()
-        clear()
+    syncing, closing = threading.Semaphore(0), threading.Semaphore(0)
+    clear, join = threading.Event.clear, threading.Thread.join
+
+    def clear_after_close(event):
+        syncing.release()
+        closing.acquire(timeout=30)
+        clear(event)
+
+    def see_it_end(thread):
+        closing.release()
+        join(thread, 30)
+        assert not thread.is_alive()
 
     monkeypatch.setattr("aspen.limits.STORE_SYNC_MS", 1)
-    with opened(tmp_path) as store:
-        saved, clear = store._root, store._root._written.clear
-        monkeypatch.setattr(saved._written, "clear", clear_after_close)
+    with monkeypatch.context() as patch, opened(tmp_path) as store:
+        patch.setattr(threading.Event, "clear", clear_after_close)
+        patch.setattr(threading.Thread, "join", see_it_end)
         put(store, b"k", b"v")
-        saved._thread.join(30)
-        assert not saved._thread.is_alive()
+        assert syncing.acquire(timeout=30)

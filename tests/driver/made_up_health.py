@@ -1,0 +1,42 @@
+"""The health checks of a node in states that a real one takes minutes to reach, or never does."""
+
+from types import SimpleNamespace as Part
+
+from aspen.dns.server.worker_heartbeats import WorkerHeartbeats
+from aspen.node import health
+from aspen.services.cluster_view import Reach
+from aspen.state.zones.tables import Presigned
+
+NOW_S, DAY_S = 1_800_000_000, 86_400
+
+
+def verdict(name: str, **facts) -> str:
+    """`status: reason` of that check. What the facts don't mention is well."""
+    fact, pulses = facts.get, WorkerHeartbeats()
+    for look in fact("pulses", ()):
+        pulses.look(*look)
+    shell = Part(failure=fact("failure"), writer=Part(alive=fact("alive", True), busy_ms=fact("busy_ms", 0)))
+    driver = Part(
+        applied_index=10, raw=Part(commit_index=10 + fact("behind", 0)), leader_id=fact("leader", 1)
+    )
+    driver.leaders, driver.disk_full = Part(without_ms=fact("for_ms", 0)), Part(error=fact("no_room"))
+    member = Part(removed=fact("removed", False), roster=Part(members=fact("members", [1])), driver=driver)
+    end_s = NOW_S + fact("left_days", 0) * DAY_S
+    bundle = Part(not_after_s=end_s, not_before_s=end_s - fact("life_days", 0) * DAY_S)
+    presigned = {apex: Presigned(NOW_S + days * DAY_S) for apex, days in fact("presigned_days", {}).items()}
+    zones = Part(presigned=lambda followed: presigned)
+    check = {
+        "writer": lambda: health.check_writer(shell),
+        "workers": lambda: health.check_workers(pulses, fact("started", True), fact("at_ms", 0)),
+        "membership": lambda: health.check_membership(member),
+        "leader": lambda: health.check_leader(member),
+        "members": lambda: health.check_members(Reach(fact("silent"), 3, fact("heard"), fact("heard") - 2)),
+        "replica": lambda: health.check_replica(member, fact("for_ms", 0), fact("max_stale_ms", 60_000)),
+        "disk": lambda: health.check_disk(None, driver),
+        "map": lambda: health.check_map(fact("store")),
+        "certificate": lambda: health.check_certificate(Part(bundle=bundle), NOW_S),
+        "signatures": lambda: health.check_signatures(zones, NOW_S, fact("locked", ()), fact("failed", 0)),
+        "clock": lambda: health.check_clock(fact("ahead_ms")),
+    }[name]()
+    assert check.name == name
+    return f"{check.status}: {check.reason}"

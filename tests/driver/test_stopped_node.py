@@ -1,0 +1,204 @@
+"""A stopped node's store is made smaller, or its node a new cluster, and nothing that it has is lost."""
+
+import signal
+import subprocess
+import sys
+
+import pytest
+from msgspec.structs import replace
+from one_member import OneMember
+from stopped_node import compact, keys_at_start, recover
+from stores import opened, rows
+
+from aspen.identity import Identity
+from aspen.limits import SET_BACK_GAP
+from aspen.raft.core.messages import (
+    ConfChangeSingle,
+    ConfChangeType,
+    ConfChangeV2,
+    ConfState,
+    Entry,
+    EntryKind,
+    HardState,
+    encode_conf_change,
+)
+from aspen.raft.core.ports import MARKER, open_envelope, seal
+from aspen.raft.core.roster import ChangeContext, Member, NextKey, Roster, encode_context
+from aspen.raft.node.storage import RaftStorage
+from aspen.state.commands import encode_command
+from aspen.state.kv.commands import KvSet
+from aspen.state.store.environment import DataDirectoryLock
+
+OLD = b"o" * 16
+MEMBERS = {
+    n: Member(n, Identity.generate().endpoint_id, (("192.0.2.1", 7300 + n),), OLD) for n in range(1, 6)
+}
+ROSTER = Roster(OLD, ConfState((1, 2, 3)), (MEMBERS[1], MEMBERS[2], MEMBERS[3]), version=3)
+
+
+def command(index: int, size: int = 1) -> Entry:
+    data = encode_command(KvSet(((b"k%d" % index, bytes([index]) * size),)))
+    return Entry(2, index, EntryKind.NORMAL, seal(index.to_bytes(16, "big"), 1_000 * index, data))
+
+
+def write_node_3(data_dir, entries: list[Entry], hard_state: HardState, applied: int) -> None:
+    with opened(data_dir) as store:
+        log, machine = RaftStorage(store), OneMember(store).machine
+        log.claim(3, MEMBERS[3].endpoint_id)
+        log.write(hard_state, entries)
+        with store.write() as txn:
+            log.put_roster(txn, ROSTER)
+            machine.begin(txn)
+            for entry in entries[:applied]:
+                machine.apply(txn, entry.index, *open_envelope(entry.data)[1:])
+            machine.end(txn)
+            log.put_applied(txn, applied, 2)
+
+
+def roster_of(data_dir, **changes) -> Roster:
+    """After it was changed so."""
+    with opened(data_dir) as store:
+        log = RaftStorage(store)
+        with store.write() as txn:
+            log.put_roster(txn, roster := replace(log.roster, **changes))
+    return roster
+
+
+def state(data_dir) -> dict[str, dict[bytes, bytes]]:
+    with opened(data_dir) as store:
+        return rows(store)
+
+
+def folders(data_dir) -> list[str]:
+    return sorted(path.name for path in data_dir.glob("state-*"))
+
+
+@pytest.fixture
+def large(tmp_path):
+    """Its log holds sixty entries of 50 kB, of which fifty are applied."""
+    write_node_3(tmp_path, [command(index, 50_000) for index in range(1, 61)], HardState(2, 1, 50), 50)
+    return tmp_path
+
+
+@pytest.fixture
+def survivor(tmp_path):
+    """Its log has ten entries, of which it knows six to be committed, and has applied four."""
+    newcomer = ConfChangeV2(
+        (ConfChangeSingle(ConfChangeType.ADD_LEARNER_NODE, 4),),
+        context=encode_context(ChangeContext((MEMBERS[4],))),
+    )
+    entries = [command(index) for index in range(1, 11)]
+    entries[6] = Entry(2, 7, EntryKind.NORMAL, seal(bytes(16), 1, MARKER + b"anything"))
+    entries[7] = Entry(2, 8, EntryKind.CONF_CHANGE_V2, encode_conf_change(newcomer))
+    entries[8] = Entry(2, 9, EntryKind.NORMAL, b"")  # as a leader begins its term
+    write_node_3(tmp_path, entries, HardState(5, 2, 6), 4)
+    return tmp_path
+
+
+def test_compaction_keeps_all_but_the_log_that_the_state_stands_for(large):
+    before = state(large)
+    assert len(before["kv"]) == 50
+    sizes = compact(large)
+    assert sizes["bytes_after"] < 0.65 * sizes["bytes_before"]
+    assert (folders(large), state(large)) == (["state-2"], before)
+    with opened(large) as store:
+        log = RaftStorage(store)
+        assert (log.first_index(), log.last_index(), log.applied_index) == (51, 60, 50)
+        assert (log.term(50), log.hard_state, log.roster) == (2, HardState(2, 1, 50), ROSTER)
+        assert log.entries(51, 61, 2**40) == [command(index, 50_000) for index in range(51, 61)]
+        assert log.node.endpoint_id == MEMBERS[3].endpoint_id
+
+
+@pytest.mark.parametrize("step", ["storage.copy_own_part", "environment.make_current"])
+def test_whoever_is_killed_while_compacting_has_the_old_store(large, step):
+    before = state(large)
+    script = (
+        "import os, signal; from aspen.raft.node import storage; from aspen.state.store import environment\n"
+        f"{step} = lambda *_: os.kill(os.getpid(), signal.SIGKILL)\n"
+        "from aspen.cli.main import main; main()"
+    )
+    done = subprocess.run([sys.executable, "-c", script, "node", "compact", "--data-dir", large], check=False)
+    assert (done.returncode, folders(large)) == (-signal.SIGKILL, ["state-1", "state-2"])
+    assert (state(large), folders(large)) == (before, ["state-1"])
+    assert compact(large)["bytes_after"] > 0
+
+
+def test_without_room_for_both_the_old_store_stays(large, monkeypatch):
+    before = state(large)
+    monkeypatch.setattr("aspen.limits.LMDB_MAP_BYTES", 1024**2)
+    told = compact(large)
+    assert (told["error"], f"copy {large} to a disk that has it" in told["reason"]) == ("StorageFull", True)
+    assert (folders(large), state(large)) == (["state-1"], before)
+
+
+@pytest.mark.parametrize("outgoing", [(), (1, 2, 3)])
+def test_recovery_keeps_all_of_the_log_and_sends_all_others_away(survivor, outgoing):
+    roster_of(survivor, conf_state=ConfState((1, 2, 3), voters_outgoing=outgoing))
+    told = recover(survivor)
+    assert [told[name] for name in ("node_id", "term", "last_index", "last_term")] == [3, 5, 10, 2]
+    assert (told["commit_index"], told["applied_index"]) == (6, 4)
+    assert told["newest_write"] == "1970-01-01T00:00:04+00:00"
+    with opened(survivor) as store:
+        log, end = RaftStorage(store), 10 + SET_BACK_GAP
+        assert (log.hard_state, log.applied_index, log.applied_term) == (HardState(6, 0, end), end, 2)
+        assert (log.first_index(), log.last_index()) == (end + 1, end)
+    roster = log.roster
+    assert (roster.conf_state, roster.former_clusters) == (ConfState((3,)), (OLD,))
+    assert roster.cluster_id not in (OLD, bytes(16))
+    assert [(each.node_id, each.cluster_id) for each in roster.members] == [(3, roster.cluster_id)]
+    assert {each.node_id for each in roster.removed} == {1, 2, 4}
+    assert roster.version > 3
+    assert keys_at_start(survivor) == [1, 2, 3, 4, 5, 6, 10]
+
+
+def test_a_survivor_in_the_middle_of_changing_its_key_keeps_the_one_it_runs_under(survivor):
+    """The membership had the old key still, and the new one for its next."""
+    new = Identity.generate().endpoint_id
+    roster_of(survivor, next_keys=(NextKey(3, new),))
+    with opened(survivor) as store:
+        RaftStorage(store).change_key(3, new)
+    recover(survivor)
+    roster = roster_of(survivor)
+    assert ([(each.node_id, each.endpoint_id) for each in roster.members], roster.next_keys) == (
+        [(3, new)],
+        (),
+    )
+    assert (roster.has_removed(MEMBERS[3].endpoint_id), roster.has_removed(new)) == (True, False)
+
+
+def test_a_second_recovery_remembers_both_clusters(survivor):
+    recover(survivor)
+    first = roster_of(survivor, conf_state=ConfState((3, 5)))
+    recover(survivor)
+    second = roster_of(survivor)
+    assert (second.former_clusters, second.removed) == ((OLD, first.cluster_id), first.removed)
+
+
+def test_a_store_that_was_set_back_is_brought_forward_before_it_is_read(survivor):
+    """As far as the log knows of commits, and up to a change of the membership, which the node applies."""
+    for commit, applied in ((6, 6), (10, 7)):
+        with opened(survivor) as store:
+            RaftStorage(store).applied(commit)
+        assert keys_at_start(survivor) == [1, 2, 3, 4, 5, 6]
+        with opened(survivor) as store:
+            assert (RaftStorage(store).applied_index, RaftStorage(store).hard_state.commit) == (
+                applied,
+                commit,
+            )
+
+
+@pytest.mark.parametrize("act", [compact, recover])
+def test_what_is_no_stopped_node_is_left_as_it_is(act, survivor, tmp_path_factory):
+    empty = tmp_path_factory.mktemp("empty")
+    for data_dir in (empty, empty / "none"):
+        told = act(data_dir)
+        assert (told["error"], "not the data directory of a node" in told["reason"]) == ("ConfigError", True)
+    assert not list(empty.iterdir())
+    with opened(empty):
+        pass
+    assert "belongs to no cluster" in recover(empty)["reason"]
+    lock = DataDirectoryLock(survivor)
+    told = act(survivor)
+    assert (told["error"], "in use by process" in told["reason"]) == ("StorageError", True)
+    lock.release()
+    assert "error" not in act(survivor)
