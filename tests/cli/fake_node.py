@@ -29,7 +29,6 @@ class FakeNode:
         app.router.add_route("*", "/pkarr/{key}", self._packet)
         app.router.add_get("/v1/cluster/status", self._status)
         app.router.add_post("/v1/cluster/{action}", self._change)
-        app.router.add_get("/readyz", self._ready)
         app.router.add_get("/v1/zones", self._list_zones)
         app.router.add_get("/v1/zones/{zone}/records", self._list_records)
         self._server, self._loop = TestServer(app), asyncio.new_event_loop()
@@ -56,6 +55,8 @@ class FakeNode:
         """Without a word, as iroh's relay does."""
         self.token: str | None = None
         self.problem: tuple[int, dict[str, str] | str] | None = None
+        self.headers: dict[str, str] = {}
+        """Of a problem that is text."""
         self.requests: list[web.Request] = []
         self.page_size = 1_000
         self.changes: list[tuple[str, Any]] = []
@@ -65,12 +66,16 @@ class FakeNode:
         self.silent: set[int] = set()
         """Members that it doesn't hear."""
         self.check: dict[str, Any] = {}
+        self.documents: dict[str, Any] = {}
+        """What it answers at these paths."""
 
     @web.middleware
     async def _common(self, request: web.Request, handler: Any) -> web.StreamResponse:
         self.requests.append(request)
         if self.token is not None and request.headers.get("Authorization") != f"Bearer {self.token}":
             return _problem(401, "unauthorized", "a bearer token is required")
+        if request.path in self.documents:
+            return web.json_response(self.documents[request.path])
         if self.problem is not None and request.path != "/v1/cluster/status":
             status, body = self.problem
             if status == 0:
@@ -78,7 +83,7 @@ class FakeNode:
                 return web.Response()
             if isinstance(body, dict):
                 return web.json_response(body, status=status)
-            return web.Response(text=body, status=status)
+            return web.Response(text=body, status=status, headers=self.headers)
         return await handler(request)
 
     async def _key(self, request: web.Request) -> web.StreamResponse:
@@ -157,9 +162,6 @@ class FakeNode:
         if action == "snapshot":
             return web.json_response({"node_id": 2, "applied_index": 40, "first_index": 39})
         return web.json_response(self.check if action == "check" else STATUS)
-
-    async def _ready(self, _request: web.Request) -> web.StreamResponse:
-        return web.json_response({"ready": True})
 
 
 MEMBERS = [

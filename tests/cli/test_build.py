@@ -5,12 +5,14 @@ import shutil
 import subprocess
 import sys
 import tomllib
+from importlib.resources import files
 from pathlib import Path
 
 import pytest
 from documented import ROOT
 
-from aspen import build
+SCRIPT = files("aspen").joinpath("build.py").read_text()
+RELEASE = re.search(r'^RELEASE\b.* = "(.+)"', SCRIPT, re.MULTILINE)[1]
 
 
 @pytest.mark.skipif(shutil.which("git") is None, reason="no git")
@@ -22,20 +24,20 @@ def test_a_version_has_the_commits_since_the_release_and_the_commit(tmp_path):
     def version_of(checkout: Path, **environment: str) -> str:
         """What hatchling gets."""
         (script := checkout / "aspen" / "build.py").parent.mkdir(exist_ok=True)
-        script.write_text(Path(build.__file__).read_text().replace(f"= {build.RELEASE_COMMITS}", "= 1"))
+        script.write_text(re.sub(r"(RELEASE_COMMITS\b.* = )\d+", r"\g<1>1", SCRIPT))
         (checkout / "pyproject.toml").touch()
         environment["PATH"] = "/usr/local/bin:/usr/bin:/bin"
         return subprocess.check_output([sys.executable, script], text=True, env=environment).strip()
 
-    assert version_of(tmp_path) == f"{build.RELEASE}+unknown"
+    assert version_of(tmp_path) == f"{RELEASE}+unknown"
     assert version_of(tmp_path, ASPEN_BUILD_VERSION="0.1.0.post7") == "0.1.0.post7"
     git("init --quiet")
     for suffix in ("", ".post1+g{}", ".post2+g{}"):
         git("commit --quiet --allow-empty --message change")
         commit = git("rev-parse --short HEAD")
-        assert version_of(tmp_path) == build.RELEASE + suffix.format(commit)
+        assert version_of(tmp_path) == RELEASE + suffix.format(commit)
     git(f"clone --quiet --depth 1 file://{tmp_path} shallow")
-    assert version_of(tmp_path / "shallow") == f"{build.RELEASE}+g{commit}"
+    assert version_of(tmp_path / "shallow") == f"{RELEASE}+g{commit}"
 
 
 def test_every_dependency_is_pinned_and_its_lowest_version_is_tried():

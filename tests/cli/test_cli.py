@@ -14,7 +14,6 @@ from unittest.mock import Mock
 import pytest
 
 from aspen.cli import main
-from aspen.cli.common import Nodes
 from aspen.config import DEFAULT_ORIGIN
 from aspen.identity import Identity
 from aspen.pkarr.core.packet import SignedPacket
@@ -242,24 +241,28 @@ def test_usage_errors(run, closed):
         run(f"cluster status --addr {addr}", 2)
 
 
-def test_what_nobody_has_foreseen_is_said_in_a_line(monkeypatch, capsys):
-    def said_after(outcome: object) -> str:
-        monkeypatch.setattr(Nodes, "ask", Mock(side_effect=outcome))
-        with pytest.raises(SystemExit, match="1"):
-            main.main()
+def test_what_nobody_has_foreseen_is_said_in_a_line(node, monkeypatch, capsys):
+    def said_after(failing: str, error: Exception) -> str:
+        with monkeypatch.context() as patched:
+            patched.setattr("sys.stdout", sys.stdout)  # the command replaces one that it can't write to
+            patched.setattr(failing, Mock(side_effect=error))
+            with pytest.raises(SystemExit, match="1"):
+                main.main()
         return capsys.readouterr().err
 
     monkeypatch.setattr("sys.argv", ["aspen", "peers"])
-    monkeypatch.setattr("sys.stdout", sys.stdout)  # the command replaces one that it can't write to
-    said = said_after(ZeroDivisionError("token=abcdef"))
+    node.documents["/v1/peers"] = {}
+    said = said_after("socket.getaddrinfo", ZeroDivisionError("token=abcdef"))
     assert "unexpected ZeroDivisionError" in said
     assert "Traceback" not in said
     assert "abcdef" not in said
-    assert "unless the server that answered is no Aspen node" in said_after(lambda *_: {})
-    assert said_after(OSError(errno.ENOSPC, "No space left")) == "aspen: input or output: No space left\n"
+    full = "sys.stdout.write", OSError(errno.ENOSPC, "No space left")
+    assert "unless the server that answered is no Aspen node" in said_after(*full)
+    sys.argv.append("--json")
+    assert said_after(*full) == "aspen: input or output: No space left\n"
     monkeypatch.setenv("ASPEN_TRACEBACK", "1")
     with pytest.raises(ZeroDivisionError):
-        said_after(ZeroDivisionError())
+        said_after("socket.getaddrinfo", ZeroDivisionError())
 
 
 # --- help, and the process --------------------------------------------------------------------

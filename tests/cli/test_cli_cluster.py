@@ -1,13 +1,13 @@
 """`aspen cluster …`: what it asks of a node, what it shows, and its exit codes."""
 
+import io
 import json
-import sys
-from pathlib import Path
+import socket
+from unittest.mock import Mock
 
 import pytest
 
-from aspen.cli.common import exit_code, print_table
-from aspen.cli.node import start_line
+from aspen.cli.main import app
 from aspen.errors import JoinError
 from aspen.identity import Identity
 from aspen.limits import CONTROL_LOOK_MS, CONTROL_MS
@@ -17,6 +17,21 @@ KEY = IDENTITY.endpoint_id.hex()
 FOUR = f"4@{IDENTITY.z32}@192.0.2.4:7300"
 MEMBER = {"node_id": 4, "endpoint_id": KEY, "addresses": ["192.0.2.4:7300"]}
 V6, LOOK = "[2001:db8::4]:7300", {"timeout_ms": CONTROL_LOOK_MS}
+
+
+@pytest.fixture
+def at_terminal(monkeypatch, capsys):
+    """The exit code and the output of a command that a person runs."""
+
+    def run(arguments, typed=""):
+        monkeypatch.setattr("sys.stdin", type("Keyboard", (io.StringIO,), {})(typed))
+        for stream in ("stdin", "stdout", "stderr"):
+            monkeypatch.setattr(f"sys.{stream}.isatty", lambda: True)
+        with pytest.raises(SystemExit) as ended:
+            app(arguments)
+        return ended.value.code, "".join(capsys.readouterr())
+
+    return run
 
 
 @pytest.mark.parametrize(
@@ -59,7 +74,7 @@ def test_an_argument_that_names_no_single_member_is_refused(text, exit_code, say
 
 
 @pytest.mark.parametrize("arguments", [["remove", "db-1"], ["change-membership", "2", "3"]])
-def test_a_healthy_member_is_not_removed_by_mistake_for_a_silent_one(arguments, aspen, node, monkeypatch):
+def test_a_healthy_member_is_not_removed_by_mistake_for_a_silent_one(arguments, aspen, node, at_terminal):
     command = ["cluster", *arguments, "--addr", node.url]
     node.silent = {2}
     refused = aspen(*command)
@@ -67,12 +82,9 @@ def test_a_healthy_member_is_not_removed_by_mistake_for_a_silent_one(arguments, 
     told = "node 1 (db-1, 192.0.2.1:7300) is healthy, node 2 (db-2, 192.0.2.2:7300) is silent."
     assert told in refused.stderr
     assert "--yes" in refused.stderr
-    monkeypatch.setattr("aspen.cli.common.has_terminal", lambda: True)
-    assert aspen(*command, stdin=b"\n").exit_code == 1
-    assert node.changes == []
-    asked = aspen(*command, stdin=b"y\n")
-    assert (asked.exit_code, len(node.changes)) == (0, 1)
-    assert told in asked.stderr
+    assert (at_terminal(command, "\n")[0], node.changes) == (1, [])
+    code, asked = at_terminal(command, "y\n")
+    assert (code, len(node.changes), told in asked) == (0, 1, True)
     node.silent = {1, 2}
     assert aspen(*command).exit_code == 0
     node.silent = {1}
@@ -126,12 +138,9 @@ def test_an_empty_ticket_is_told_to_be_one(aspen):
 
 
 @pytest.mark.parametrize("columns", [40, 80, 120])
-def test_an_endpoint_id_is_whole_in_any_terminal(columns, monkeypatch, capsys):
+def test_an_endpoint_id_is_whole_in_any_terminal(columns, monkeypatch, at_terminal, node):
     monkeypatch.setenv("COLUMNS", str(columns))
-    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
-    key = Identity.from_seed(b"\1" * 32).z32
-    print_table(None, ("node", "endpoint id", "of it"), [("1", key, "a " * 20)] * 2, whole={"endpoint id"})
-    assert capsys.readouterr().out.count(key) == 2
+    assert at_terminal(["cluster", "status", "--addr", node.url])[1].count("y" * 52) == 3
 
 
 @pytest.mark.parametrize(
@@ -165,10 +174,11 @@ def test_check_tells_who_differs(states, exit_code, aspen, node, monkeypatch):
         assert (len(bodies), result.stderr) == (2, "")
 
 
-def test_a_node_that_is_not_let_in_ends_with_a_code():
+def test_a_node_that_is_not_let_in_ends_with_a_code(aspen, closed, monkeypatch):
     refusals = ("forged", "expired", "not_yet", "foreign", "node_id_taken", "removed", "wrong_cookie", "full")
     expected = {"malformed": 2, "unreachable": 4} | dict.fromkeys(refusals, 1)
-    assert {code: exit_code(JoinError(code, "")) for code in expected} == expected
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=[JoinError(code, "") for code in expected]))
+    assert {code: aspen("peers", "--addr", closed).exit_code for code in expected} == expected
 
 
 @pytest.mark.parametrize(
@@ -190,19 +200,3 @@ def test_a_backup_that_is_not_whole_does_not_replace_the_last(aspen, node, tmp_p
     assert reason in done.stderr
     assert file.read_bytes() == b"yesterday's"
     assert [path.name for path in tmp_path.iterdir()] == ["aspen.backup"]
-
-
-def test_the_line_that_starts_a_restored_node_fits_this_machine(monkeypatch, tmp_path):
-    taken = {5300, 5301, 8080}
-    in_use = OSError("in use")
-    monkeypatch.setattr(
-        start_line, "bind_error", lambda _host, number, _kind: in_use if number in taken else None
-    )
-    line = start_line.start_line(4, tmp_path / "a b", [("127.0.0.1", 7304)])
-    assert line == (
-        f"aspen node run --node-id 4 --data-dir '{tmp_path}/a b' --host 127.0.0.1 --quic-port 7304 "
-        "--dns-port 5302 --http-addr 127.0.0.1:8081"
-    )
-    monkeypatch.setattr(start_line, "bind_error", lambda host, *_: in_use if host == "192.0.2.1" else None)
-    behind_nat = start_line.start_line(1, Path("d"), [("192.0.2.1", 7300)])
-    assert behind_nat == "aspen node run --node-id 1 --data-dir d"

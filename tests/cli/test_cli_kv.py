@@ -7,9 +7,9 @@ import threading
 
 import pytest
 from cluster import running
+from command_line import Exit
 from typer.testing import Result
 
-from aspen.cli.common import Exit
 from aspen.client import SyncClient
 from aspen.client.sync import Lock, Session
 from aspen.errors import ClientNotFound

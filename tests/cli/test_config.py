@@ -15,7 +15,6 @@ import pytest
 
 from aspen import config as settings
 from aspen import limits
-from aspen.cli.node.installed import unit_of
 from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig, parse_address, parse_peer
 from aspen.config.cluster import against_readers
 from aspen.config.joined import JOINED_FILE, read_joined
@@ -72,11 +71,8 @@ def test_defaults_are_the_documented_ones():
     assert config.http_listen == ("127.0.0.1", 8080)
     assert config.heartbeat_interval_ms == 500
     assert (config.election_timeout_min_ms, config.election_timeout_max_ms) == (1500, 3000)
-    assert (config.iroh.enable_gossip, config.iroh.enable_mdns, config.iroh.enable_pkarr) == (
-        True,
-        True,
-        False,
-    )
+    iroh = config.iroh
+    assert (iroh.enable_gossip, iroh.enable_mdns, iroh.enable_pkarr) == (True, True, False)
     assert config.iroh.pkarr_republish_delay_secs == 600
     assert config.dns_server.all_origins == ("aspen.test", "aspen.local")
     assert load().validate() == []
@@ -154,10 +150,8 @@ def test_addresses_are_read():
     for bad in ("::1:53", "host", ":80", "host:", "host:70000", "host:٣"):
         with pytest.raises(ConfigError):
             parse_address("x", bad)
-    assert [*filter(settings.is_loopback, ("127.8.8.8", "::1", "0.0.0.0", "example.com"))] == [
-        "127.8.8.8",
-        "::1",
-    ]
+    hosts = ["127.8.8.8", "::1", "0.0.0.0", "example.com"]
+    assert [*filter(settings.is_loopback, hosts)] == hosts[:2]
 
 
 def test_cert_mode_has_many_spellings_or_follows_from_the_files():
@@ -519,16 +513,8 @@ def test_a_check_says_all_that_is_wrong_at_once(check, monkeypatch):
     told, shown = check(toml, "--json"), check(toml)
     assert told.exit_code == shown.exit_code == 2
     problems = json.loads(told.stderr)["problems"]
-    for name in (
-        "COLOUR",
-        "nod_id",
-        "quic_port",
-        "heartbeat",
-        "http_addr",
-        "timeout_max",
-        "origins",
-        "ticket",
-    ):
+    names = "COLOUR", "nod_id", "quic_port", "heartbeat", "http_addr", "timeout_max", "origins", "ticket"
+    for name in names:
         assert sum(name in text for text in problems) == 1, name
     assert len(problems) == 8  # and nothing of what 5000 ms would be beside the default
     assert shown.stderr == "\n  ".join(["aspen: 8 problems with the configuration:", *problems]) + "\n"
@@ -595,19 +581,20 @@ def test_a_unit_s_environment_and_flags_count(unit_file, aspen, monkeypatch):
     assert "Read as aspen@two.service does" in shown
     assert "still needed" not in shown
     FILE.touch()
-    assert unit_of(FILE.absolute()) is unit_of(None) is None
-    monkeypatch.setenv("PATH", "/nowhere")  # a machine without systemd
-    assert unit_of(unit_file) is None
+    for file, path in ((FILE, os.environ["PATH"]), (unit_file, "/nowhere")):  # a machine without systemd
+        monkeypatch.setenv("PATH", path)
+        assert json.loads(aspen("config", "check", str(file), "--json").stdout)["unit"] is None
 
 
-def test_an_environment_file_is_read_as_systemd_does(unit_file):
+def test_an_environment_file_is_read_as_systemd_does(unit_file, aspen):
     for lines, value in {
-        "ASPEN_ADMIN_TOKEN=with#hash and blanks ": "with#hash and blanks",
-        "  ASPEN_ADMIN_TOKEN = don't": "don't",
-        "ASPEN_ADMIN_TOKEN='one ''two'": "one two",
-        'ASPEN_ADMIN_TOKEN="a \\"word\\""': 'a "word"',
-        "ASPEN_ADMIN_TOKEN=one\\\ntwo": "onetwo",
-        ";ASPEN_ADMIN_TOKEN=1\n#ASPEN_ADMIN_TOKEN=2\nASPEN_ADMIN_TOKEN=": "",
+        "ASPEN_NODE_NAME=with#hash and blanks ": "with#hash and blanks",
+        "  ASPEN_NODE_NAME = don't": "don't",
+        "ASPEN_NODE_NAME='one ''two'": "one two",
+        'ASPEN_NODE_NAME="a \\"word\\""': 'a "word"',
+        "ASPEN_NODE_NAME=one\\\ntwo": "onetwo",
+        ";ASPEN_NODE_NAME=1\n#ASPEN_NODE_NAME=2\nASPEN_NODE_NAME=": "",
     }.items():
         unit_file.with_suffix(".env").write_text(lines)
-        assert unit_of(unit_file).environment["ASPEN_ADMIN_TOKEN"] == value
+        shown = json.loads(aspen("config", "show", str(unit_file), "--json").stdout)
+        assert shown["node_name"]["value"] == value

@@ -1,31 +1,22 @@
 """`aspen doctor`: each check, and the fault that makes it speak."""
 
-import dataclasses
 import errno
 import fcntl
 import json
 import os
 import re
 import socket
-import time
-from contextlib import asynccontextmanager
 from email.utils import formatdate
+from functools import partial
 from pathlib import Path
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
-from aiohttp import web
-from aiohttp.test_utils import RawTestServer
+from command_line import running_relay
 from ports import free_port
 
-from aspen.cli import ports
-from aspen.cli.doctor import machine
-from aspen.cli.doctor.commands import node_findings
-from aspen.cli.doctor.outside import clock_difference_ms, outside_findings
-from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig
-from aspen.identity import ClusterSecrets, Identity
-from aspen.relay.core import COOKIE_CONTEXT, RelayAccess, RelayLimits
-from aspen.relay.server import StandaloneRelay
+from aspen.identity import Identity
+from aspen.limits import GOSSIP_FUTURE_MS
 
 COOKIE = "correct horse battery"
 OWN = f'node_id = 1\ncookie = "{COOKIE}"\ndata_dir = "node"\n'
@@ -33,7 +24,6 @@ OWN = f'node_id = 1\ncookie = "{COOKIE}"\ndata_dir = "node"\n'
 
 def worded(findings) -> str:
     """A line for each: `level topic: says → do`. Whatever is wrong comes with a remedy."""
-    findings = [f if isinstance(f, dict) else dataclasses.asdict(f) for f in findings]
     assert all(f["do"] for f in findings if f["level"] in ("problem", "warning"))
     return "".join("{level} {topic}: {says} → {do}\n".format(**f) for f in findings)
 
@@ -74,8 +64,7 @@ def test_a_new_node_on_a_good_machine(doctor):
     assert wrong(found) == []
     assert {"data directory", "identity", "disk", "ports"} <= set(re.findall("^ok (.+?):", found, re.M))
     assert "skipped multicast: iroh.enable_mdns is off → None\n" in found
-    without_dns = ClusterBootstrapConfig(dns_server=DnsServerConfig(enable=False))
-    assert [one.what for one in ports.wanted_ports(without_dns)] == ["QUIC", "HTTP"]
+    assert re.findall(r"ok ports: (\w+)", doctor(f"{OWN}dns_server.enable = false")) == ["QUIC", "HTTP"]
 
 
 def test_a_wrong_configuration(doctor, aspen, closed):
@@ -109,10 +98,9 @@ def test_a_port_that_is_taken_names_who_has_it(kind, doctor):
 @pytest.mark.parametrize(
     ("code", "do"), [(errno.EACCES, "CAP_NET_BIND_SERVICE"), (errno.EADDRNOTAVAIL, "ip address")]
 )
-def test_a_port_that_needs_privileges_or_is_of_another_machine(code, do, monkeypatch):
+def test_a_port_that_needs_privileges_or_is_of_another_machine(code, do, doctor, monkeypatch):
     monkeypatch.setattr(socket.socket, "bind", Mock(side_effect=OSError(code, os.strerror(code))))
-    found = ports.port(ports.WantedPort("DNS", "dns_port", "127.0.0.1", 53, socket.SOCK_DGRAM))
-    assert_only(worded([found]), f"problem ports: .* → .*{do}")
+    assert re.search(f"problem ports: DNS, UDP .* → .*{do}", doctor(f"{OWN}dns_port = 53"))
 
 
 def test_a_data_directory_that_can_not_be_used(doctor, monkeypatch):
@@ -122,13 +110,14 @@ def test_a_data_directory_that_can_not_be_used(doctor, monkeypatch):
     assert re.search("problem data directory: .* → .*chown", doctor())
 
 
-def test_a_data_directory_that_another_process_has(doctor):
+def test_a_data_directory_that_another_process_has(doctor, node):
     Path("node").mkdir()
     Path("node/lock").write_text("4711\n")
     with open("node/lock") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         assert_only(doctor(), "problem data directory: .*process 4711")
-        assert machine.data_directory(Path("node"), running=True).level == "ok"
+        describe(node)
+        assert "ok data directory" in doctor(OWN, "--addr", node.url)
     assert "ok data directory" in doctor()
 
 
@@ -157,66 +146,55 @@ def test_a_machine_with_and_without_multicast(doctor, monkeypatch):
 # --- services outside -------------------------------------------------------------------------
 
 
-async def outside(**iroh: object) -> str:
-    config = ClusterBootstrapConfig(node_id=1, cookie=COOKIE, iroh=IrohConfig(**iroh))
-    return worded(finding for finding in await outside_findings(config) if finding.level != "skipped")
+@pytest.fixture
+def outside(doctor):
+    """What is found of the services that these settings of `iroh` name."""
+
+    def run(**iroh: object) -> str:
+        found = doctor(OWN + "".join(f"iroh.{name} = {json.dumps(value)}\n" for name, value in iroh.items()))
+        return "".join(
+            re.findall(r"^(?!skipped)\w+ (?:.{0,6}relay|names|clock|DNS discovery): .*\n", found, re.M)
+        )
+
+    return run
 
 
-@asynccontextmanager
-async def web_service(status: int = 404, ahead_s: float = 0.0, put: int = 400):
-    async def answer(request: web.BaseRequest) -> web.Response:
-        date = formatdate(time.time() + ahead_s, usegmt=True)
-        return web.Response(status=put if request.method == "PUT" else status, headers={"Date": date})
-
-    async with RawTestServer(answer) as server:
-        yield f"http://127.0.0.1:{server.port}"
-
-
-async def test_services_that_answer(host_name):
-    async with web_service() as url:
-        found = await outside(enable_pkarr=True, pkarr_relay_url=f"{url}/pkarr", bootstrap_nodes=[host_name])
+def test_services_that_answer(outside, node, host_name):
+    node.problem = (400, "")
+    found = outside(enable_pkarr=True, pkarr_relay_url=f"{node.url}/pkarr", bootstrap_nodes=[host_name])
     assert re.fullmatch("ok pkarr relay: .*\nok names: .*\n", found)
 
 
-async def test_services_that_do_not(closed, monkeypatch):
+def test_services_that_do_not(outside, closed, monkeypatch):
     monkeypatch.setattr("aspen.limits.DNS_ASK_MS", 200)
-    assert_only(await outside(enable_pkarr=True, pkarr_relay_url=f"http://{closed}"), "problem pkarr relay:")
-    assert_only(await outside(relay_url=f"http://{closed}"), "problem relay:")
+    assert_only(outside(enable_pkarr=True, pkarr_relay_url=f"http://{closed}"), "problem pkarr relay:")
+    assert_only(outside(relay_url=f"http://{closed}"), "problem relay:")
     for url in (f"dns://127.0.0.1:{free_port()}", f"https://{closed}"):
-        assert_only(await outside(enable_dns_discovery=True, dns_discovery_url=url), "problem DNS discovery:")
+        assert_only(outside(enable_dns_discovery=True, dns_discovery_url=url), "problem DNS discovery:")
     monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=socket.gaierror("no such name")))
-    assert_only(await outside(bootstrap_nodes=["no-such-host.invalid"]), "warning names:")
+    assert_only(outside(bootstrap_nodes=["no-such-host.invalid"]), "warning names:")
 
 
-async def test_services_that_answer_wrongly():
-    for behaviour, says in (
-        ({}, "problem relay: .*is not a relay"),
-        ({"status": 503}, "problem relay: "),
-        ({"ahead_s": -3_600}, "problem clock: .*s ahead of that of.* → .*NTP"),
-        ({"ahead_s": 3_600}, "problem clock: .*s behind that of.* → .*NTP"),
+def test_services_that_answer_wrongly(outside, node, monkeypatch):
+    assert_only(outside(relay_url=node.url), "problem relay: .*is not a relay")
+    monkeypatch.setattr("time.time", lambda: 86_400.0)
+    date_of, most_s = partial(formatdate, usegmt=True), GOSSIP_FUTURE_MS // 1_000
+    for status, date, says in (
+        (503, "", "problem pkarr relay: .* answers with status 503"),
+        (405, "", "problem pkarr relay: .* PUT with status 405"),
+        (405, date_of(86_400 - most_s), "problem pkarr relay: .* PUT with status 405"),
+        (404, date_of(86_399 - most_s), f"problem clock: .* {most_s + 1} s ahead of that of.* → .*NTP"),
+        (404, date_of(90_000), "problem clock: .* 3600 s behind that of.* → .*NTP"),
     ):
-        async with web_service(**behaviour) as url:
-            assert_only(await outside(relay_url=url), says)
-    async with web_service(put=405) as url:
-        assert_only(await outside(enable_pkarr=True, pkarr_relay_url=url), "problem pkarr relay: .* 405")
-    assert clock_difference_ms("", time.time) is None
-    assert clock_difference_ms("Thu, 01 Jan 1970 00:00:10 GMT", lambda: 12.0) == 2_000
+        node.problem, node.headers = (status, ""), {"Date": date}
+        assert_only(outside(enable_pkarr=True, pkarr_relay_url=node.url), says)
 
 
-@pytest.mark.parametrize(
-    ("cookie", "says"),
-    [
-        (COOKIE, "ok relay: .*accepts the cluster secret"),
-        ("of others", "problem relay: .*knows none of its secrets"),
-    ],
-)
-async def test_a_relay_is_asked_whether_it_knows_the_cookie(cookie, says):
-    access = RelayAccess(authenticators=ClusterSecrets.of([cookie]).authenticators(COOKIE_CONTEXT))
-    relay = StandaloneRelay(access, RelayLimits(), None)
-    await relay.start(("127.0.0.1", 0))
-    found = await outside(relay_url=f"http://127.0.0.1:{relay.address[1]}")
-    await relay.close()
-    assert re.search(says, found)
+def test_a_relay_is_asked_whether_it_knows_the_cookie(doctor, tmp_path):
+    with running_relay(tmp_path / "log", ASPEN_COOKIE=COOKIE) as port:
+        toml = f'{OWN}iroh.relay_url = "http://127.0.0.1:{port}"'
+        assert re.search("ok relay: .*accepts the cluster secret", doctor(toml))
+        assert re.search("problem relay: .*knows none of its secrets", doctor(toml.replace("horse", "mule")))
 
 
 # --- a running node ---------------------------------------------------------------------------
@@ -225,15 +203,19 @@ MEMBERS = [{"node_id": n, "endpoint_id": str(n), "addresses": [f"192.0.2.{n}:730
 TWO = {"endpoint_id": "2", "path": "direct", "connections": [{"rtt_ms": 1.5}], "addresses": []}
 
 
-def of_node(status=(), peers=(), **health: str) -> str:
-    """What is found at a node that is well but for this."""
+def describe(node, status=(), peers=(), **health: str) -> None:
+    """The node says that it is well but for this."""
     status = {"node_id": 1, "endpoint_id": "1", "members": MEMBERS, "refusals": {}, **dict(status)}
     peers = {"neighbours": 1, "refused": {}, "peers": [TWO], **dict(peers)}
     checks = [{"name": name, "status": state, "reason": "its reason"} for name, state in health.items()]
-    return worded(node_findings(status, peers, {"checks": checks}))
+    node.documents = {"/v1/cluster/status": status, "/v1/peers": peers, "/health": {"checks": checks}}
 
 
-def test_what_is_wrong_with_a_node():
+def test_what_is_wrong_with_a_node(doctor, node):
+    def of_node(*told, **more) -> str:
+        describe(node, *told, **more)
+        return doctor(None, "--addr", node.url).rpartition(" configuration: ")[2].partition("\n")[2]
+
     well = of_node(disk="healthy")
     assert all(line.startswith("ok ") for line in well.splitlines())
     assert "ok peers: node 2 is reached: direct, QUIC, 1.5 ms →" in well
@@ -260,13 +242,12 @@ def test_what_is_wrong_with_a_node():
 
 def test_a_node_that_runs_is_blamed_for_its_ports_only_if_another_is_meant(doctor, node, monkeypatch):
     own = Identity.load_or_create(Path("node/identity.key"))
-    status = {"node_id": 1, "endpoint_id": "another"}
-    monkeypatch.setattr("aspen.cli.doctor.commands._node", AsyncMock(return_value=(status, [])))
+    describe(node)
     monkeypatch.setenv("ASPEN_HTTP_ADDR", node.url.removeprefix("http://"))
     unnamed = doctor(None)
     assert "skipped this machine" in unnamed
     assert "problem" not in unnamed
     monkeypatch.setenv("ASPEN_DATA_DIR", "node")
     assert {"node", "ports"} <= set(re.findall("^problem (.+?):", doctor(None), re.M))
-    status["endpoint_id"] = own.z32
+    describe(node, {"endpoint_id": own.z32, "members": []})
     assert wrong(doctor()) == []

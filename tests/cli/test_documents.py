@@ -12,9 +12,8 @@ from pathlib import Path
 import pytest
 from documented import ROOT
 
-from aspen.cli.node import run as node_command
 from aspen.config import ClusterBootstrapConfig, RelayMode, setting_types
-from aspen.config.sources import NODE_DEFAULTS, load_config
+from aspen.config.sources import LoadedConfig, load_config
 from aspen.errors import ConfigError
 
 REFERENCE = Path(os.environ.get("ASPEN_TEST_REFERENCE", ROOT.parent / "shared" / "reference"))
@@ -56,15 +55,17 @@ def valid(toml: str) -> ClusterBootstrapConfig:
 def refusal_of(aspen, monkeypatch):
     """What an `aspen-node` line is refused with; "" if a node would start."""
 
-    def validate(config_file, flags, **_):
-        load_config(config_file=config_file, environment={}, flags=flags, defaults=NODE_DEFAULTS).validate()
+    def validate_and_end(loaded, validate=LoadedConfig.validate):
+        validate(loaded)
+        raise SystemExit(0)
 
     def run(line: str) -> str:
-        done = aspen("node", "run", "--data-dir", "node", *shlex.split(line)[1:])
+        with monkeypatch.context() as patched:
+            patched.setattr(LoadedConfig, "validate", validate_and_end)
+            done = aspen("node", "run", "--data-dir", "node", *shlex.split(line)[1:])
         assert done.exit_code == (2 if done.stderr else 0), line
         return done.stderr
 
-    monkeypatch.setattr(node_command, "run_node", validate)
     return run
 
 

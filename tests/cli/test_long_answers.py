@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from command_line import Exit
 
-from aspen.cli.common import Exit
 from aspen.client import NodeClient
 from aspen.client.plain import PlainNode
 from aspen.limits import KV_JSON_BYTES, TICKET_CHARS

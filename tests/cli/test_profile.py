@@ -3,7 +3,6 @@
 import threading
 import xml.etree.ElementTree as ET
 
-from aspen.cli.cluster.flame import flame_graph
 from aspen.profiler import profile
 
 
@@ -38,8 +37,11 @@ def test_who_works_is_found_and_who_waits_is_not():
     assert profile(60, stop, {}).looks == 0  # it ends when it is told to
 
 
-def test_bars_are_as_wide_as_their_share_and_stand_on_their_callers():
-    graph = ET.fromstring(flame_graph({"a:run;b:<left>": 3, "a:run;c:right": 1}, "title & all"))
+def test_bars_are_as_wide_as_their_share_and_stand_on_their_callers(aspen, node, tmp_path):
+    stacks = {"a:run;b:<left>": 3, "a:run;c:right": 1}
+    node.documents["/v1/cluster/profile"] = {"stacks": stacks, "samples": 4, "seconds": 1}
+    aspen("cluster", "profile", "--flame", f"{tmp_path}/a.svg", "--json", "--addr", node.url)
+    graph = ET.parse(tmp_path / "a.svg")
     bars = {
         bar.findtext("{*}title").partition(": ")[0]: bar.find("{*}rect") for bar in graph.findall(".//{*}g")
     }

@@ -8,6 +8,7 @@ from aspen.api import (
     AddLearnerRequest,
     ChangeMembershipRequest,
     ClusterNode,
+    Consistency,
     InitRequest,
     KvClient,
     RaftControlClient,
@@ -15,7 +16,6 @@ from aspen.api import (
 )
 from aspen.errors import ControlPlaneError, KeyValueStoreError
 from aspen.identity import Identity
-from aspen.state.ports import Consistency
 
 WRITE = WriteCommand.Set("k", "v")
 NOWHERE, STRANGER = "127.0.0.1:1", Identity.generate().z32

@@ -7,12 +7,11 @@ import sys
 
 import pytest
 
-from aspen.api import ClusterNode, InitRequest, KvClient, RaftControlClient, WriteCommand
+from aspen.api import ClusterNode, Consistency, InitRequest, KvClient, RaftControlClient, WriteCommand
 from aspen.config import ClusterBootstrapConfig, ControlBackend
 from aspen.deterministic import DeterministicCluster
 from aspen.errors import ControlPlaneError, KeyValueStoreError
 from aspen.node import bootstrap_node
-from aspen.state.ports import Consistency
 
 TTL_MS, LATE_MS = 3_000, 1_000
 STORY = """

@@ -7,21 +7,11 @@ import json
 import pytest
 from clients import sign
 from cluster import Cluster, NodeProcess, running, started
+from command_line import Exit, aspen
 from load import put_all
 from processes import wait_until
-from typer.testing import CliRunner
-
-from aspen.cli.common import Exit
-from aspen.cli.main import app
 
 PACKETS = [sign(f"n={n}") for n in range(60)]
-
-
-def aspen(*arguments, code=0):
-    """A command, in this process; its exit code must be this one."""
-    done = CliRunner().invoke(app, list(map(str, arguments)))
-    assert done.exit_code == code, f"{arguments}: {done.exit_code}\n{done.stdout}\n{done.stderr}"
-    return done
 
 
 def told(*arguments):
@@ -102,21 +92,9 @@ def test_a_backup_becomes_a_new_cluster(old, tmp_path):
         grow(new, two)
 
 
-def test_a_damaged_backup_is_refused_and_leaves_nothing(old, tmp_path):
-    file, data_dir, addr = tmp_path / "backup", tmp_path / "restored", old.nodes[0].addr
-    assert aspen("cluster", "verify", file, code=Exit.USAGE).stderr
-    aspen("cluster", "backup", tmp_path / "no" / "folder", "--addr", addr, code=Exit.USAGE)
-    told("backup", file, "--addr", addr)
-    flipped = bytearray(file.read_bytes())
-    middle = len(flipped) // 2
-    flipped[middle] ^= 4
-    for broken, word in ((flipped[:middle], f"at byte {middle}: the file is cut short"), (flipped, "chunk ")):
-        file.write_bytes(broken)
-        for command in (["verify", file], ["restore", file, "--data-dir", data_dir, "--node-id", "1"]):
-            why = aspen("cluster", *command, code=Exit.FAILED).stderr
-            assert word in why
-            assert "at byte" in why
-        assert not data_dir.exists()
+def test_a_file_or_a_folder_that_is_not_there_is_wrong_usage(old, tmp_path):
+    assert aspen("cluster", "verify", tmp_path / "backup", code=Exit.USAGE).stderr
+    aspen("cluster", "backup", tmp_path / "no" / "folder", "--addr", old.nodes[0].addr, code=Exit.USAGE)
 
 
 def test_one_survivor_of_three_becomes_a_cluster_again(old, tmp_path):

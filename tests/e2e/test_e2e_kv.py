@@ -10,7 +10,7 @@ from contextlib import aclosing
 import dns.rcode
 import pytest
 from clients import texts
-from cluster import Cluster, running
+from cluster import Cluster, NodeProcess, running
 from kv_history import PRESENT, HistoryOfKeys, Told, judge
 from processes import wait_until
 
@@ -31,20 +31,30 @@ async def client(cluster):
         yield client
 
 
-async def harm(cluster: Cluster) -> None:
-    """Kill and stop whichever node leads, for about `SECONDS`."""
+def harm(cluster: Cluster, history: HistoryOfKeys) -> None:
+    """Kill and stop whichever node leads, once for every five of `SECONDS`, while the history grows."""
+
+    def let_it_grow() -> None:
+        begun = len(history.told)
+        wait_until(
+            lambda: sum(one.outcome == "ok" for one in history.told[begun:]) > 100, "clients go on", 60
+        )
+
+    def wait_for_another(victim: NodeProcess) -> None:
+        others = [node for node in cluster if node is not victim]
+        wait_until(
+            lambda: any(node.says("leader_id") == node.node_id for node in others), "another leads", 60
+        )
+
     for _ in range(max(1, round(SECONDS / 5))):
-        await asyncio.sleep(1.0)
-        victim = await asyncio.to_thread(cluster.leader)
-        await asyncio.to_thread(victim.kill)
-        await asyncio.sleep(0.3)
-        await asyncio.to_thread(cluster.restore)
-        await asyncio.sleep(1.0)
-        victim = await asyncio.to_thread(cluster.leader)
-        os.kill(victim.pid, signal.SIGSTOP)
-        await asyncio.sleep(0.8)
-        os.kill(victim.pid, signal.SIGCONT)
-    await asyncio.sleep(0.5)
+        let_it_grow()
+        (victim := cluster.leader()).kill()
+        wait_for_another(victim)
+        cluster.restore()
+        let_it_grow()
+        with (victim := cluster.leader()).paused():
+            wait_for_another(victim)
+    let_it_grow()
 
 
 async def watched(client: Client, start: int) -> list[Changes]:
@@ -70,9 +80,7 @@ async def test_all_are_told_one_history_and_all_who_watch_see_each_write_once_an
         watchers = [group.create_task(watched(client, first + 1)) for _ in range(3)]
         clients = [group.create_task(history.client(number, until)) for number in range(5)]
         clients += [group.create_task(write_once()) for _ in range(32)]
-        await harm(cluster)
-        while sum(one.outcome == "ok" for one in history.told) <= 100:  # noqa: ASYNC110  on a busy machine
-            await asyncio.sleep(0.1)
+        await asyncio.to_thread(harm, cluster, history)
         until.set()
         await asyncio.wait(clients)
         await client.kv_put(END, END, once="end")

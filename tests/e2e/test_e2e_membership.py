@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 from cluster import NodeProcess, running
+from command_line import Exit
 from forked import with_limits
 from load import meanwhile
 from processes import wait_until
 
-from aspen.cli.common import Exit
 from aspen.limits import RAFT_PROPOSE_MS
 from aspen.state.store.environment import Store
 

@@ -15,16 +15,13 @@ import promql_parser
 import pytest
 import yaml
 from clients import HOST, http_request, sign, texts
-from cluster import COOKIE
+from command_line import is_listening, running_relay
 from ports import free_port
 from processes import wait_until
 from prometheus_client.parser import text_string_to_metric_families
+from real_node import real_node
 
-from aspen.config import ClusterBootstrapConfig, DnsServerConfig, HttpsConfig
-from aspen.node import bootstrap_node
-from aspen.relay.core import RelayAccess, RelayLimits
-from aspen.relay.server import StandaloneRelay
-from aspen.tls.certificates import Certificates, SelfSigned
+from aspen.config import HttpsConfig
 
 ROOT = Path(__file__).parents[2]
 ALERTS, ALERT_TESTS = ROOT / "deploy/prometheus/alerts.yml", Path(__file__).with_name("alerts_test.yml")
@@ -134,19 +131,20 @@ async def test_every_transport_counts_what_it_answered(tmp_path):
     """Of a node with all that can be switched on and needs nobody else."""
     https = HttpsConfig(port=free_port(), dot_port=free_port(), doq_port=free_port())
     dht = {"enable_dht_fallback": True, "dht_bootstrap_nodes": [f"{HOST}:{free_port()}"]}
-    places = {"host": HOST, "dns_port": free_port(), "http_addr": f"{HOST}:{free_port()}", "quic_port": 0}
-    parts = {"dns_server": DnsServerConfig(workers=1, https_config=https, **dht), "profile": "lan"}
-    config = ClusterBootstrapConfig(node_id=1, data_dir=tmp_path, cookie=COOKIE, init=True, **places, **parts)
-    async with await bootstrap_node(config):
-        await asyncio.to_thread(ask_and_count, config.http_listen[1], config.dns_port, https)
+    parts = {"workers": 1, "https_config": https, "dns_port": (dns_port := free_port()), **dht}
+    async with real_node(tmp_path, dns=parts) as node:
+        await asyncio.to_thread(ask_and_count, node.http.address[1], dns_port, https)
 
 
-async def test_a_relay_by_itself_tells_what_the_page_says(tmp_path):
-    certificates = Certificates(SelfSigned(tmp_path, ["localhost"]))
-    relay = StandaloneRelay(RelayAccess(open=True), RelayLimits(), certificates)
-    await relay.start((HOST, 0), (HOST, 0))
-    scrape = await asyncio.to_thread(Scrape, relay.metrics_address[1])
-    await relay.close()
+@pytest.mark.skipif(shutil.which("openssl") is None, reason="no openssl")
+def test_a_relay_by_itself_tells_what_the_page_says(tmp_path):
+    chain, key, port = tmp_path / "chain", tmp_path / "key", free_port()
+    make = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=localhost"
+    subprocess.run([*make.split(), "-out", chain, "-keyout", key], check=True)
+    options = "--open", "--tls-cert", chain, "--tls-key", key, "--admin-addr", f"{HOST}:{port}"
+    with running_relay(tmp_path / "log", *options):
+        wait_until(lambda: is_listening(port), "it serves metrics")
+        scrape = Scrape(port)
     of_relays = {name for name in DOCUMENTED if name.startswith(("process_", "aspen_tls_", "aspen_relay_"))}
     assert scrape.check_form() == of_relays - {"aspen_relay_connected"}
 

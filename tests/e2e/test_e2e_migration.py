@@ -1,6 +1,7 @@
 """A store of version 0.1.0, which has the Raft log in LMDB, is taken over whole."""
 
 import itertools
+import json
 import os
 import shutil
 import subprocess
@@ -9,7 +10,9 @@ from contextlib import closing, suppress
 from functools import partial
 
 import pytest
+from command_line import aspen
 from earlier_builds import REPOSITORY, WITH_ROOT, released, tree_of
+from state_member import Member as State
 
 from aspen.errors import StorageError
 from aspen.raft.core.messages import ConfState, Entry, EntryKind, HardState
@@ -17,13 +20,12 @@ from aspen.raft.core.ports import seal
 from aspen.raft.core.roster import Member, Roster
 from aspen.raft.node import log_files, storage
 from aspen.raft.node.storage import NodeRecord, RaftStorage
-from aspen.services.offline import StoppedNode, compact_store
 from aspen.state.commands import encode_command
 from aspen.state.kv.commands import KvSet
-from aspen.state.kv.reader import LmdbKv
 from aspen.state.store.environment import Store
 
 KEY, START, APPLIED, LAST = b"k" * 32, 511, 700, 720
+KEYS = {1: KEY, 2: b"l" * 32}
 
 # Programs for `run`, in the words of the version that runs them.
 WRITE = f"""
@@ -47,7 +49,8 @@ entries = [entry(index) for index in range(1, {LAST} + 1)]
 with store.write() as txn:
     log.append(txn, entries)
     log.put_hard_state(txn, HardState(5, 3, {APPLIED} + 5))
-    log.put_roster(txn, Roster(b"c" * 16, ConfState((1,)), (Member(1, {KEY!r}, (), b"c" * 16),), version=1))
+    members = tuple(Member(n, key, (), b"c" * 16) for n, key in {KEYS}.items())
+    log.put_roster(txn, Roster(b"c" * 16, ConfState((1, 2)), members, version=1))
     machine.begin(txn)
     for each in entries[:{APPLIED}]:
         machine.apply(txn, each.index, each.index, each.data[24:])
@@ -119,8 +122,9 @@ def check(data_dir):
         assert log.entries(START + 1, LAST + 1, 1 << 40) == [entry(i) for i in range(START + 1, LAST + 1)]
         assert log.hard_state == HardState(5, 3, APPLIED + 5)
         assert (log.applied_index, log.applied_term, log.node) == (APPLIED, 3, NodeRecord(1, KEY))
-        assert log.roster == Roster(b"c" * 16, ConfState((1,)), (Member(1, KEY, (), b"c" * 16),), version=1)
-        assert LmdbKv(store).get(b"k%d" % APPLIED).value == b"v" * APPLIED
+        members = tuple(Member(n, key, (), b"c" * 16) for n, key in KEYS.items())
+        assert log.roster == Roster(b"c" * 16, ConfState((1, 2)), members, version=1)
+        assert State(store).get(b"k%d" % APPLIED).value == b"v" * APPLIED
         with store.read() as txn:
             assert txn.stat(store.tables["log"])["entries"] == 0
 
@@ -129,16 +133,15 @@ def test_the_log_is_moved_to_files_and_can_be_given_back_to_the_released_version
     check(data_dir)
     check(data_dir)
     assert "has schema 3; this version reads 2" in run(release, READ, data_dir, code=1).stderr
-    compact_store(data_dir)
+    aspen("node", "compact", "--data-dir", data_dir)
     assert run(release, READ, data_dir).stdout == f"{APPLIED + 1} {LAST} {APPLIED} {LAST}\n"
 
 
 def test_a_stopped_node_that_was_never_upgraded_can_be_recovered(data_dir):
-    with StoppedNode(data_dir) as node:
-        assert (node.survivor.last_index, node.survivor.applied_index) == (LAST, APPLIED)
-        node.recover()
+    told = json.loads(aspen("cluster", "recover", "--data-dir", data_dir, "--accept-loss", "--json").stdout)
+    assert (told["last_index"], told["applied_index"]) == (LAST, APPLIED)
     with closing(Store.open(data_dir)) as store:
-        assert LmdbKv(store).get(b"k%d" % LAST) is not None
+        assert State(store).get(b"k%d" % LAST) is not None
         assert RaftStorage(store).applied_index > LAST
 
 
@@ -154,7 +157,7 @@ def test_what_the_released_version_writes_after_a_return_is_kept(release, data_d
             with store.read() as txn:
                 found = dict(txn.cursor(db=store.tables["settings"]))
             assert sorted(found.values()) == [b"%d" % number * 2_000 for number in range(53, 60)]
-            assert LmdbKv(store).get(b"k%d" % APPLIED) is not None
+            assert State(store).get(b"k%d" % APPLIED) is not None
 
 
 class Interrupted(Exception):

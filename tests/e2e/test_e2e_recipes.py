@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 import pytest
 from processes import end_with_parent
+from real_node import real_node, url_of
 
 from aspen.client import Barrier, Client, Election, Lock, Session
 from aspen.errors import ClientUnavailable
@@ -21,8 +22,9 @@ TTL_MS = 60_000
 
 
 @pytest.fixture
-async def client(single):
-    async with Client([single.nodes[0].addr]) as client:
+async def client(tmp_path):
+    """Of a node that has no keys of other tests."""
+    async with real_node(tmp_path) as node, Client([url_of(node)]) as client:
         yield client
 
 
@@ -153,9 +155,9 @@ async def test_a_barrier_opens_to_as_many_as_it_is_for_each_time(cluster):
             os.kill(leader.pid, signal.SIGCONT)
 
 
-async def test_what_a_dead_session_had_passes_on_when_its_lease_ends(client, session):
-    lives_until = time.monotonic() + 2  # at least
-    async with Session(client, 2_000) as dying:
+async def test_what_a_dead_session_had_passes_on_when_its_lease_ends(turn_clock, client, session):
+    lives_until = time.monotonic() + 10  # at least
+    async with Session(client, 10_000) as dying:
         token = await Lock(dying, b"dead/lock").acquire()
         term = await Election(dying, b"dead/office").campaign(b"one")
         second, third = (asyncio.create_task(Lock(session, b"dead/lock").acquire()) for _ in range(2))
@@ -166,6 +168,9 @@ async def test_what_a_dead_session_had_passes_on_when_its_lease_ends(client, ses
         await dying.abandon()
         holder = await Lock(session, b"dead/lock").holder()
         assert holder.lease == dying.lease or time.monotonic() >= lives_until
+        while not candidate.done() and time.monotonic() < lives_until + 1:
+            turn_clock(0.2)
+            await client.kv_scan(b"dead/")  # the node has its turn
         assert await asyncio.wait_for(candidate, 30) > term
         assert time.monotonic() >= lives_until, "not while its lease may live"
         assert (await Election(session, b"dead/office").leader()).value == b"two"

@@ -8,11 +8,11 @@ from http.client import HTTPException
 import pytest
 from clients import sign
 from cluster import Cluster, running, started
+from command_line import aspen
 from earlier_builds import earlier, released, tree_of
 from load import meanwhile, publish
 from processes import wait_until
 
-from aspen.services.offline import compact_store
 from aspen.state.level import CLUSTER_SETTING, LEVEL
 from aspen.state.store.environment import Store
 
@@ -65,7 +65,7 @@ class OldCluster(Cluster):
             node.request("POST", "/v1/cluster/transfer-leader", b'{"node_id": %d}' % (node.node_id % 3 + 1))
         assert node.stop() == 0
         if back:
-            compact_store(node.data_dir)
+            aspen("node", "compact", "--data-dir", node.data_dir)
         node.tree = self.tree if back else None
         node.start()
         node.wait_ready()

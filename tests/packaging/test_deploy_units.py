@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 from booted import SYSTEM_PYTHON, make
+from command_line import Exit
 from documented import ROOT
 
-from aspen.cli.common import Exit
 from aspen.config.sources import load_config
 from aspen.identity import Identity
 from aspen.systemd import SOCKET_NAMES

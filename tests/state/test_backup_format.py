@@ -1,20 +1,21 @@
 """Backup files: what is written is read and restored, and whatever is wrong with one is found and named."""
 
-import io
 import itertools
+import json
 import os
 import random
+import socket
 import tempfile
 from pathlib import Path
 
 import pytest
+from command_line import Exit, aspen
 from one_member import OneMember
 from stores import opened, rows
 
-from aspen.errors import BackupError, ConfigError, IdentityError
+from aspen.errors import BackupError
 from aspen.identity import Identity
 from aspen.pkarr.core.records import build_message
-from aspen.services import offline
 from aspen.state.kv.commands import KvSet
 from aspen.state.packets.commands import PacketPut
 from aspen.state.store.backup_format import Chunk, Decoder, Encoder, Header, Position, read_chunk
@@ -45,23 +46,27 @@ STARTS = [10, *itertools.accumulate(map(len, FRAMES[:-1]))]
 """Where the header, three chunks and the trailer begin."""
 
 
-def restore(data, data_dir):
-    return offline.restore(io.BytesIO(data), data_dir, 3, data_dir / "identity.key")
+def given(data, *command, code=0):
+    """What `aspen cluster` tells of a backup, as JSON."""
+    with tempfile.NamedTemporaryFile() as file:
+        Path(file.name).write_bytes(data)
+        done = aspen("cluster", *command, file.name, "--json", code=code)
+    return json.loads(done.stdout or done.stderr)
+
+
+def restore(data, data_dir, code=0, address="127.0.0.1:7304"):
+    return given(data, "restore", "--data-dir", data_dir, "--node-id", 3, "--address", address, code=code)
 
 
 def refusal(data, data_dir=None):
-    """What `verify` says; with a folder `restore` says the same, and leaves nothing."""
-    with pytest.raises(BackupError) as by_verify:
-        offline.verify(io.BytesIO(data))
+    """What reading says; with a folder `verify` and `restore` say the same, and leave nothing."""
+    with pytest.raises(BackupError) as refused:
+        [*(decoder := Decoder()).feed(data), decoder.finish()]
     if data_dir is not None:
-        with pytest.raises(BackupError) as by_restore:
-            restore(data, data_dir)
-        assert (str(by_restore.value), by_restore.value.offset) == (
-            str(by_verify.value),
-            by_verify.value.offset,
-        )
+        told = {"error": "BackupError", "reason": str(refused.value)}
+        assert given(data, "verify", code=Exit.FAILED) == restore(data, data_dir, Exit.FAILED) == told
         assert not data_dir.exists()
-    return by_verify.value
+    return refused.value
 
 
 def flipped(at, bits):
@@ -82,7 +87,7 @@ def test_a_file_cut_short_anywhere_names_its_end_and_the_frame(tmp_path):
     for number, start in enumerate(STARTS[1:], 1):
         for length in (start, start + 20, start + 60, start + len(FRAMES[number]) - 1):
             error = refusal(DATA[:length], tmp_path / "new")
-            assert error.offset == length
+            assert (error.offset, f"at byte {length}: the file is cut short" in str(error)) == (length, True)
             assert f"chunk {number} or the trailer which begins at {start}" in str(error)
 
 
@@ -137,7 +142,7 @@ def source():
 def test_all_of_many_frames_is_restored(tmp_path, source, monkeypatch):
     monkeypatch.setattr("aspen.limits.BACKUP_COMMIT_CHUNKS", 8)
     data, held = source
-    assert restore(data, tmp_path / "new").header.pairs_total == sum(map(len, held.values()))
+    assert restore(data, tmp_path / "new")["pairs"] == sum(map(len, held.values()))
     with opened(tmp_path / "new", read_only=True) as store:
         assert [name for name, pairs in rows(store).items() if pairs != held[name]] == ["machine"]
 
@@ -146,16 +151,27 @@ def test_a_directory_that_was_there_keeps_what_was_in_it(tmp_path, source):
     data, key, identity = source[0], tmp_path / "identity.key", Identity.generate()
     identity.save(key)
     for broken in (data[: len(data) // 2], data[:-1]):
-        with pytest.raises(BackupError):
-            restore(broken, tmp_path)
+        assert restore(broken, tmp_path, Exit.FAILED)["error"] == "BackupError"
         assert {path.name for path in tmp_path.iterdir()} == {"identity.key", "lock"}
     assert Identity.load(key).endpoint_id == identity.endpoint_id
     key.write_text("no key")
-    with pytest.raises(IdentityError):
-        restore(data, tmp_path)
+    assert restore(data, tmp_path, Exit.USAGE)["error"] == "IdentityError"
     (tmp_path / "notes").touch()
-    with pytest.raises(ConfigError, match="not empty"):
-        restore(data, tmp_path)
+    assert "not empty" in restore(data, tmp_path, Exit.USAGE)["reason"]
+
+
+def test_the_line_that_starts_a_restored_node_fits_this_machine(monkeypatch, tmp_path):
+    def bind(_socket, address):
+        if taken.intersection(address):
+            raise OSError("in use")
+
+    monkeypatch.setattr(socket.socket, "bind", bind)
+    monkeypatch.chdir(tmp_path)
+    taken, line = {5300, 5301, 8080}, "aspen node run --node-id 3 --data-dir"
+    ports = "--host 127.0.0.1 --quic-port 7304 --dns-port 5302 --http-addr 127.0.0.1:8081"
+    assert restore(DATA, "a b")["start"] == f"{line} 'a b' {ports}"
+    taken = {"192.0.2.1"}  # behind NAT
+    assert restore(DATA, "d", address="192.0.2.1:7300")["start"] == f"{line} d"
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
@@ -165,8 +181,7 @@ def test_what_root_writes_belongs_to_the_owner_of_the_directory(source):
         os.chown(name, *nobody)
         data_dir = Path(name, "aspen")
         restore(source[0], data_dir)
-        with offline.StoppedNode(data_dir) as node:
-            node.recover()
-        offline.compact_store(data_dir)
+        aspen("cluster", "recover", "--data-dir", data_dir, "--json", code=Exit.FAILED)
+        aspen("node", "compact", "--data-dir", data_dir)
         assert {(path.stat().st_uid, path.stat().st_gid) for path in Path(name).rglob("*")} == {nobody}
     assert os.geteuid() == os.getegid() == 0

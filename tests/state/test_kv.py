@@ -1,52 +1,43 @@
 """The tables of keys: ranges, transactions, earlier revisions, a history that ends. What programs see of
 single keys is in `tests/conformance`."""
 
-from contextlib import closing
-from types import SimpleNamespace
+from itertools import product
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from one_member import OneMember
+from state_member import Member
+from stores import opened, rows
 
 from aspen.api import Compare, CompareTarget, Comparison, KvChange, TxnDelete, TxnGet, TxnPut
 from aspen.errors import KeyValueStoreError
 from aspen.kv_types import KvEntry
 from aspen.state.kv.commands import KvDelete, KvDeleteRange, KvIncrement, KvResult, KvSet, KvTxn
-from aspen.state.kv.reader import KvRange, LmdbKv, end_of_prefix, event_cost, stored_at, under
-from aspen.state.store.environment import KV_TABLES, Store
+from aspen.state.store.environment import KV_TABLES
 
-EVERY, DELETE_ALL = KvRange(), KvDeleteRange(b"", None)
+DELETE_ALL = KvDeleteRange(b"", None)
+EVENT_OF_A_BYTES = 65
+"""What an event of the key `a` counts as. All versions must agree on it."""
 NAMES = [b"a", b"b", b"ba", b"c"]
 names = st.sampled_from(NAMES)
 sets = st.lists(st.tuples(names, st.binary(max_size=3)), min_size=1, max_size=3).map(tuple).map(KvSet)
 deletes = st.lists(names, min_size=1, max_size=2).map(tuple).map(KvDelete)
-ranges = names.map(lambda name: KvDeleteRange(name, end_of_prefix(name)))
+ranges = st.builds(KvDeleteRange, names, st.sampled_from([b"b", b"bb", b"c", b"d"])).filter(
+    lambda r: r.start < r.end
+)
 commands = st.lists(sets | deletes | ranges, max_size=30)
-
-
-class Member(OneMember):
-    @property
-    def kv(self) -> LmdbKv:
-        return LmdbKv(self.store)
-
-    def put(self, **pairs: str) -> None:
-        self.apply(KvSet(tuple((key.encode(), value.encode()) for key, value in pairs.items())))
-
-    def pairs(self, range_: KvRange = EVERY, revision: int | None = None) -> list[tuple[bytes, bytes]]:
-        return [entry[:2] for entry in self.kv.scan(range_, 10_000, 10**6, revision=revision).entries]
 
 
 @pytest.fixture
 def member(tmp_path):
-    with closing(Store.open(tmp_path, map_bytes=2**26)) as store:
+    with opened(tmp_path) as store:
         yield Member(store)
 
 
 def test_a_range_is_deleted_and_no_more_than_one_command_may(member, monkeypatch):
     member.put(a="", ab="", abc="", ac="", b="", c="")
-    assert member.apply(KvDeleteRange(b"ab", end_of_prefix(b"ab"))) == KvResult(2, 2)
-    assert list(dict(member.pairs())) == [b"a", b"ac", b"b", b"c"]
+    assert member.apply(KvDeleteRange(b"ab", b"ac")) == KvResult(2, 2)
+    assert member.keys() == [b"a", b"ac", b"b", b"c"]
     monkeypatch.setattr("aspen.limits.KV_DELETE_RANGE_KEYS", 2)
     results = [member.apply(DELETE_ALL) for _ in range(3)]
     assert results == [KvResult(3, 2, more=True), KvResult(4, 2), KvResult(4, 0)]
@@ -55,14 +46,27 @@ def test_a_range_is_deleted_and_no_more_than_one_command_may(member, monkeypatch
     assert member.apply(DELETE_ALL) == KvResult(6, 1, more=True), "one key always goes"
 
 
-def test_the_end_of_a_prefix():
-    ends = {b"a": b"b", b"a\xff": b"b", b"a\x00": b"a\x01", b"": None, b"\xff": None, b"\xff\xff": None}
-    assert {prefix: end_of_prefix(prefix) for prefix in ends} == ends
+def test_a_prefix_ends_before_the_first_key_without_it(member):
+    keys = [
+        b"a",
+        b"a\0",
+        b"a\0\xff",
+        b"a\1",
+        b"a\xff",
+        b"a\xff\xff",
+        b"b",
+        b"\xff",
+        b"\xff\xff",
+        b"\xff\xff\xff",
+    ]
+    member.apply(KvSet(tuple((key, b"") for key in keys)))
+    for prefix in (b"", *keys):
+        assert member.keys(prefix) == [key for key in keys if key.startswith(prefix)]
 
 
 def test_a_page_ends_at_its_byte_bound_but_is_never_empty(member):
     member.put(a="x" * 50, b="y" * 50)
-    page = member.kv.scan(EVERY, limit=10, max_bytes=10)
+    page = member.page(limit=10, max_bytes=10)
     assert ([entry.key for entry in page.entries], page.more) == ([b"a"], True)
 
 
@@ -77,8 +81,7 @@ def test_pages_joined_are_the_sorted_prefix(contents, prefix, limit, descending)
     member, seen, more = Member(), [], True
     member.apply(KvSet(tuple(contents.items())))
     while more:
-        rest = under(prefix, after=seen[-1][0] if seen else None, descending=descending)
-        page = member.kv.scan(rest, limit, max_bytes=1_000)
+        page = member.page(prefix, seen[-1][0] if seen else None, limit, 1_000, descending)
         assert len(page.entries) <= limit
         seen, more = seen + [entry[:2] for entry in page.entries], page.more
     assert seen == sorted((i for i in contents.items() if i[0].startswith(prefix)), reverse=descending)
@@ -88,7 +91,7 @@ def test_only_numbers_of_64_bits_are_counted_up(member):
     member.put(n=str(2**63 - 1), text="12 apples", empty="")
     for key in (b"n", b"text", b"empty"):
         refused = member.apply(KvIncrement(key, 1))
-        assert (refused.code, refused.revision, member.kv.revision()) == ("not_a_number", 1, 1)
+        assert (refused.code, refused.revision, member.history().revision) == ("not_a_number", 1, 1)
 
 
 def test_comparisons(member):
@@ -109,7 +112,7 @@ def test_comparisons(member):
         (Compare(b"none", CompareTarget.VALUE, Comparison.EQUAL, value=b""), False),
     ):
         result = member.apply(KvTxn((compare,), (TxnPut(b"held", b"1"),), (TxnPut(b"held", b"0"),)))
-        assert (result.succeeded, member.kv.get(b"held").value) == (holds, b"%d" % holds), compare
+        assert (result.succeeded, member.get(b"held").value) == (holds, b"%d" % holds), compare
 
 
 def test_a_transaction_is_one_revision_and_its_gets_see_what_is_before_them(member, monkeypatch):
@@ -130,24 +133,23 @@ def test_a_transaction_is_one_revision_and_its_gets_see_what_is_before_them(memb
 @given(commands=commands, kept=st.integers(1, 12), descending=st.booleans())
 def test_every_kept_revision_reads_as_it_was_and_its_events_lead_there(commands, kept, descending):
     """A model of plain dictionaries against the tables, with a history that is cut off all the time."""
-    member, model, range_ = Member(), {0: {}}, KvRange(descending=descending)
-    kv, tables = member.kv, member.store.tables
+    member, model = Member(), {0: {}}
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("aspen.limits.KV_HISTORY_EVENTS", kept)
         for command in commands:
             revision = member.apply(command).revision
             model[revision] = dict(member.pairs())
-    state = kv.state()
-    assert state.events == len(tables["kv_events"].keys) <= kept + len(NAMES)
+    state = member.history()
+    assert state.events == member.sizes("kv_events")[0] <= kept + len(NAMES)
     for revision, contents in model.items():
         if revision < state.compacted:
             with pytest.raises(KeyValueStoreError.Compacted):
-                member.pairs(range_, revision)
+                member.pairs(revision=revision)
             continue
-        assert member.pairs(range_, revision) == sorted(contents.items(), reverse=descending)
-        assert {name: entry.value for name in NAMES if (entry := kv.get(name, revision))} == contents
+        assert member.pairs(b"", None, descending, revision) == sorted(contents.items(), reverse=descending)
+        assert {name: entry.value for name in NAMES if (entry := member.get(name, revision))} == contents
         if revision < state.revision:
-            (following, changes), *_ = kv.events(revision, lambda _: True, 1_000, 1_000).batches
+            (following, changes), *_ = member.changes(revision).batches
             for change, entry in changes:
                 assert entry.mod_revision == following == revision + 1
                 contents = {**contents, entry.key: entry.value}
@@ -155,28 +157,27 @@ def test_every_kept_revision_reads_as_it_was_and_its_events_lead_there(commands,
                     del contents[entry.key]
             assert contents == model[following]
     with pytest.raises(KeyValueStoreError.FutureRevision):
-        kv.get(b"a", state.revision + 1)
+        member.get(b"a", state.revision + 1)
     member.put(z="1")
     with pytest.MonkeyPatch.context() as patch:  # what is cut off leaves nothing behind
         patch.setattr("aspen.limits.KV_HISTORY_EVENTS", 1)
         member.put(z="2")
-    assert (kv.state().events, kv.state().compacted) == (1, state.revision + 1)
-    assert (len(tables["kv_history"].keys), len(tables["kv_tombstones"].keys)) == (1, 0)
+    assert (member.history().events, member.history().compacted) == (1, state.revision + 1)
+    assert member.sizes("kv_history", "kv_tombstones") == (1, 0)
     with pytest.raises(KeyValueStoreError.Compacted):
-        kv.events(state.revision, lambda _: True, 10, 10)
+        member.changes(state.revision)
 
 
 def test_the_history_is_bounded_in_bytes_and_says_so_exactly(member, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_HISTORY_BYTES", 1_000)
     for n in range(20):
         member.put(a="x" * 100 + str(n))
-    state = member.kv.state()
-    with member.store.read() as txn:
-        stored = sum(len(value) for _, value in txn.cursor(db=member.store.tables["kv_history"]))
-    assert state.event_bytes == stored + state.events * event_cost(b"a", 0) <= 1_000
+    state = member.history()
+    stored = sum(map(len, rows(member.store)["kv_history"].values()))
+    assert state.event_bytes == stored + state.events * EVENT_OF_A_BYTES <= 1_000
     member.put(a="y" * 2_000)
     member.put(a="z")
-    state = member.kv.state()
+    state = member.history()
     assert (state.events, state.compacted) == (1, state.revision - 1), "what is newest is told however large"
 
 
@@ -184,21 +185,16 @@ def test_an_early_revision_is_found_in_few_steps_whichever_key_changes_most(memb
     member.put(cold="1", hot="1")
     member.apply(*(KvSet(((b"hot", b"%d." % number),)) for number in range(600)))
     member.put(cold="2")
-    store, steps = member.store, []
-    with store.read() as txn:
-        counted = SimpleNamespace(
-            cursor=txn.cursor, get=lambda key, db: steps.append(key) or txn.get(key, db=db)
-        )
-        for key in (b"hot", b"cold"):
-            assert stored_at(store, counted, key, 1, txn.get(key, db=store.tables["kv"])).endswith(b"1")
-    assert len(steps) < 10
+    found, steps = zip(*(member.steps_back(key, 1) for key in (b"hot", b"cold")), strict=True)
+    assert [stored[-1:] for stored in found] == [b"1", b"1"]
+    assert sum(steps) < 10
 
 
 def test_events_of_one_revision_are_never_parted_and_pages_of_them_fit(member):
     for n in range(5):
         member.apply(KvSet(tuple((b"%d" % key, b"%d" % n) for key in range(10))))
     after, seen = 0, []
-    while (events := member.kv.events(after, lambda key: key != b"3", 15, 10**6)).through != after:
+    while (events := member.changes(after, 15, but=b"3")).through != after:
         seen += [(revision, len(changes)) for revision, changes in events.batches]
         after = events.through
     assert seen == [(revision, 9) for revision in range(1, 6)]
@@ -207,14 +203,10 @@ def test_events_of_one_revision_are_never_parted_and_pages_of_them_fit(member):
 @settings(max_examples=8)
 @given(commands=commands)
 def test_memory_and_disk_hold_the_same(tmp_path_factory, commands):
-    store = Store.open(tmp_path_factory.mktemp("kv"), map_bytes=2**26)
-    disk, memory = Member(store), Member()
-    with closing(store), pytest.MonkeyPatch.context() as patch:
+    with opened(tmp_path_factory.mktemp("kv")) as store, pytest.MonkeyPatch.context() as patch:
+        disk, memory = Member(store), Member()
         patch.setattr("aspen.limits.KV_HISTORY_EVENTS", 5)
         assert [*map(disk.apply, commands)] == [*map(memory.apply, commands)]
-        with store.read() as txn:
-            for name in KV_TABLES:
-                assert dict(txn.cursor(db=store.tables[name])) == memory.store.tables[name].pairs
-        for range_ in (KvRange(b"a", b"c"), KvRange(b"a", b"c", True)):
-            for revision in (None, disk.kv.state().compacted):
-                assert disk.pairs(range_, revision) == memory.pairs(range_, revision)
+        assert rows(store, KV_TABLES) == rows(memory.store, KV_TABLES)
+        for how in product((False, True), (None, disk.history().compacted)):
+            assert disk.pairs(b"a", b"c", *how) == memory.pairs(b"a", b"c", *how)

@@ -1,13 +1,10 @@
 """Leases in the tables, the leader's count of time, and answers that are remembered."""
 
-from typing import Any
-
 import pytest
-from one_member import OneMember
+from state_member import Member
 
 from aspen.api import TxnGet, TxnPut
-from aspen.limits import KV_REQUEST_MS, LEASE_RETRY_MS
-from aspen.state.kv.apply import LmdbLeases
+from aspen.limits import KV_REQUEST_MS, LEASE_BATCH, LEASE_READ, LEASE_RETRY_MS
 from aspen.state.kv.commands import (
     KvDelete,
     KvIncrement,
@@ -22,28 +19,17 @@ from aspen.state.kv.commands import (
     LeaseKeepAlive,
     LeaseRevoke,
 )
-from aspen.state.kv.reader import KvRange, LmdbKv
-from aspen.state.lease_expiry import LeaseClock
+
+LEASE_TABLES = ("leases", "lease_keys", "leases_by_renewal")
 
 
-class Log(OneMember):
-    def __init__(self) -> None:
-        super().__init__()
-        self.kv, self.leases = LmdbKv(self.store), LmdbLeases(self.store)
-
-    def set(self, keys: str, **options: int) -> Any:
+class Log(Member):
+    def set(self, keys: str, **options: int):
         """Set keys of one letter each."""
         return self.apply(KvSet(tuple((key.encode(), b"1") for key in keys), **options))
 
-    def count_once(self, request: int, delta: int = 1) -> Any:
+    def count_once(self, request: int, delta: int = 1):
         return self.apply(KvOnce(b"%d" % request, KvIncrement(b"n", delta)))
-
-    def keys(self) -> list[bytes]:
-        return [entry.key for entry in self.kv.scan(KvRange(), 10_000, 10**9).entries]
-
-    def sizes(self, *tables: str) -> tuple[int, ...]:
-        tables = tables or ("leases", "lease_keys", "leases_by_renewal")
-        return tuple(len(self.store.tables[name].keys) for name in tables)
 
 
 @pytest.fixture
@@ -56,13 +42,13 @@ def test_a_lease_takes_its_keys_along_at_one_revision_and_nothing_is_attached_af
     log.set("ab", lease=lease)
     attach = KvTxn((), (TxnPut(b"d", b""), TxnPut(b"c", b"", lease)))
     log.apply(attach)
-    assert (lease, log.kv.get(b"a").lease, log.leases.get(lease).keys) == (1, 1, 3)
-    assert log.leases.keys(lease, 10) == [b"a", b"b", b"c"]
+    assert (lease, log.get(b"a").lease, log.lease(lease).keys) == (1, 1, 3)
+    assert log.keys_of(lease, 10) == [b"a", b"b", b"c"]
     ended = log.apply(LeaseRevoke(lease))
     assert (ended.changed, ended.revision) == (3, 3)
     for refused in (*map(log.apply, (LeaseRevoke(1), LeaseKeepAlive((1,)), attach)), log.set("a", lease=1)):
         assert (refused.code, refused.revision) == ("lease_not_found", 3)
-    assert (log.keys(), log.kv.get(b"d").version, log.sizes()) == ([b"d"], 1, (0, 0, 0))
+    assert (log.keys(), log.get(b"d").version, log.sizes(*LEASE_TABLES)) == ([b"d"], 1, (0, 0, 0))
 
 
 def test_a_key_leaves_its_lease_when_it_is_set_deleted_or_given_another(log):
@@ -71,7 +57,7 @@ def test_a_key_leaves_its_lease_when_it_is_set_deleted_or_given_another(log):
     log.set("a")
     log.set("c", lease=two)
     log.apply(KvDelete((b"b",)), KvIncrement(b"d", 1))
-    assert (log.leases.keys(one, 10), log.leases.keys(two, 10)) == ([b"d"], [b"c"]), "counting up keeps it"
+    assert (log.keys_of(one, 10), log.keys_of(two, 10)) == ([b"d"], [b"c"]), "counting up keeps it"
     log.apply(LeaseRevoke(one))
     assert log.keys() == [b"a", b"c"]
 
@@ -79,12 +65,12 @@ def test_a_key_leaves_its_lease_when_it_is_set_deleted_or_given_another(log):
 def test_a_time_to_live_goes_with_the_last_of_its_keys(log):
     assert log.set("ab", ttl_ms=5_000).lease == log.index == 1
     log.set("a")
-    assert log.leases.get(1) is not None
+    assert log.lease(1) is not None
     log.apply(KvDelete((b"b",)))
-    assert log.sizes() == (0, 0, 0)
+    assert log.sizes(*LEASE_TABLES) == (0, 0, 0)
     log.set("a", ttl_ms=5_000)
     log.set("a", ttl_ms=5_000)
-    assert log.sizes() == (1, 1, 1), "set again, its time begins anew"
+    assert log.sizes(*LEASE_TABLES) == (1, 1, 1), "set again, its time begins anew"
 
 
 def test_a_renewal_that_comes_first_wins(log):
@@ -92,18 +78,18 @@ def test_a_renewal_that_comes_first_wins(log):
     log.set("a", lease=lease)
     log.apply(LeaseKeepAlive((lease, 77)))
     assert (log.apply(LeaseExpire(((lease, lease),))).changed, log.keys()) == (0, [b"a"])
-    assert (log.apply(LeaseExpire(((lease, 3), (77, 3)))).changed, log.sizes()) == (1, (0, 0, 0))
+    assert (log.apply(LeaseExpire(((lease, 3), (77, 3)))).changed, log.sizes(*LEASE_TABLES)) == (1, (0, 0, 0))
 
 
 def test_many_keys_go_in_several_commands_and_nobody_joins_or_renews_meanwhile(log, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_DELETE_RANGE_KEYS", 2)
-    lease, clock = log.apply(LeaseGrant(5_000)).lease, LeaseClock(log.leases)
+    lease = log.apply(LeaseGrant(5_000)).lease
     log.set("abcde", lease=lease)
     assert log.apply(LeaseRevoke(lease)).changed == 2
     assert log.apply(LeaseKeepAlive((lease,))).code == log.set("x", lease=lease).code == "lease_not_found"
-    due = (clock.due(now_ms)[0] for now_ms in range(0, 1_000, 200))
+    due = (log.due(now_ms)[0] for now_ms in range(0, 1_000, 200))
     assert sum(log.apply(command).changed for command in due if command is not None) == 3
-    assert (log.keys(), log.sizes()) == ([], (0, 0, 0))
+    assert (log.keys(), log.sizes(*LEASE_TABLES)) == ([], (0, 0, 0))
 
 
 def test_too_many_leases_and_too_many_remembered_answers_are_refused(log, monkeypatch):
@@ -117,32 +103,31 @@ def test_too_many_leases_and_too_many_remembered_answers_are_refused(log, monkey
 
 
 def test_the_count_begins_when_a_renewal_is_seen_and_an_expiry_is_proposed_until_it_comes_about(log):
-    lease, clock = log.apply(LeaseGrant(1_000)).lease, LeaseClock(log.leases)
-    assert clock.due(0) == clock.due(999) == (None, False)
+    lease = log.apply(LeaseGrant(1_000)).lease
+    assert log.due(0) == log.due(999) == (None, False)
     log.apply(LeaseKeepAlive((lease,)))
-    assert clock.due(1_200) == clock.due(2_199) == (None, False), "renewed just in time"
+    assert log.due(1_200) == log.due(2_199) == (None, False), "renewed just in time"
     expiry = LeaseExpire(((lease, 2),))
-    assert [clock.due(2_200 + ms)[0] for ms in (0, 200, LEASE_RETRY_MS)] == [expiry, None, expiry]
+    assert [log.due(2_200 + ms)[0] for ms in (0, 200, LEASE_RETRY_MS)] == [expiry, None, expiry]
     log.apply(expiry)
-    assert clock.due(2_200 + 2 * LEASE_RETRY_MS)[0] is None
+    assert log.due(2_200 + 2 * LEASE_RETRY_MS)[0] is None
 
 
 def test_a_new_leadership_gives_every_lease_its_full_time(log):
     log.apply(LeaseGrant(1_000))
-    clock, times_ms = LeaseClock(log.leases), (0, 900, 50, 1_049, 1_050)  # each leadership counts from 0
-    assert [now_ms for now_ms in times_ms if clock.due(now_ms)[0] is not None] == [1_050]
+    times_ms = (0, 900, 50, 1_049, 1_050)  # each leadership counts from 0
+    assert [now_ms for now_ms in times_ms if log.due(now_ms)[0] is not None] == [1_050]
 
 
-def test_more_renewals_than_one_turn_takes_in_are_taken_in_turns(log, monkeypatch):
-    monkeypatch.setattr("aspen.state.lease_expiry.LEASE_READ", 3)
-    monkeypatch.setattr("aspen.state.lease_expiry.LEASE_BATCH", 4)
-    log.apply(*10 * [LeaseGrant(1_000)])
-    clock, ended, more = LeaseClock(log.leases), [], True
-    assert [clock.due(now_ms)[1] for now_ms in (0, 1, 1, 1)] == [True, True, True, False]
+def test_more_renewals_than_one_turn_takes_in_are_taken_in_turns(log):
+    log.apply(*(count := LEASE_READ + LEASE_BATCH + 1) * [LeaseGrant(1_000)])
+    assert [log.due(now_ms) for now_ms in (0, 1)] == [(None, True), (None, False)]
+    ended, more = [], True
     while more:
-        command, more = clock.due(1_001)
-        ended += [] if command is None else [lease for lease, _ in command.leases]
-    assert sorted(ended) == list(range(1, 11))
+        command, more = log.due(1_001)
+        assert len(command.leases) == (LEASE_BATCH if more else 1)
+        ended += [lease for lease, _ in command.leases]
+    assert sorted(ended) == list(range(1, count + 1))
 
 
 def test_a_request_sent_again_is_answered_as_before_also_if_it_was_refused(log):
@@ -153,7 +138,7 @@ def test_a_request_sent_again_is_answered_as_before_also_if_it_was_refused(log):
     log.apply(LeaseGrant(1_000), KvIncrement(b"n", 10), KvSet(((b"a", b""),)))
     assert [log.apply(request) for request in once] == [KvReplayed(answer) for answer in first]
     reused = KvRefused("request_reused", "the idempotency key stood for another request", 3)
-    assert (log.count_once(0, delta=2), log.kv.get(b"n").value) == (reused, b"11")
+    assert (log.count_once(0, delta=2), log.get(b"n").value) == (reused, b"11")
 
 
 def test_answers_are_forgotten_after_ten_minutes_and_not_before(log):
@@ -169,4 +154,4 @@ def test_an_answer_too_long_to_keep_is_owned_up_to(log):
     log.apply(KvSet(((b"a", bytes(10_000)),)))
     once = KvOnce(b"id", KvTxn((), (TxnGet(b"a"), TxnPut(b"b", b""))))
     assert log.apply(once).succeeded
-    assert (log.apply(once).result.code, log.kv.revision()) == ("result_too_large", 2)
+    assert (log.apply(once).result.code, log.history().revision) == ("result_too_large", 2)

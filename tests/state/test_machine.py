@@ -9,47 +9,20 @@ import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from one_member import OneMember
+from state_member import KEY, Member, packet
 from stores import opened, put, rows
 
 from aspen.errors import StorageError
-from aspen.identity import Identity
 from aspen.limits import DNS_CHANGES
-from aspen.pkarr.core.records import build_message
 from aspen.state.checkpoint import hash_state
 from aspen.state.commands import Command, Rejected, encode_command
 from aspen.state.kv.commands import KvDelete, KvSet, KvTxn, TxnPut
-from aspen.state.kv.reader import LmdbKv, under
 from aspen.state.level import CLUSTER_SETTING, LEVELS, check_level, cluster_level
-from aspen.state.machine import Machine
 from aspen.state.packets.commands import PacketOutcome, PacketPut, PacketResult
-from aspen.state.packets.table import LmdbPackets, LmdbRecords
 from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.state.store.environment import TABLES
-from aspen.state.store.memory import MemoryStore
 
-ALICE = Identity.from_seed(b"a" * 32).endpoint_id
 SET = KvSet(((b"k", b"v"),))
-
-
-def packet(timestamp_us, text="x"):
-    """A `PacketPut` as the relay proposes it; the machine trusts its signature was verified."""
-    return PacketPut(
-        ALICE, bytes(64) + timestamp_us.to_bytes(8, "big") + build_message(ALICE, [f"@ TXT {text}"])
-    )
-
-
-def apply_all(store, script, batch=100):
-    """The results of (time, command or its octets), so many in a transaction."""
-    machine, results = Machine(store), []
-    for start in range(0, len(script), batch):
-        with store.write() as txn:
-            machine.begin(txn)
-            for index, (time_ms, command) in enumerate(script[start : start + batch], start + 1):
-                data = command if isinstance(command, bytes) else encode_command(command)
-                results.append(machine.apply(txn, index, time_ms, data))
-            machine.end(txn)
-    return results
 
 
 @pytest.fixture
@@ -62,32 +35,26 @@ def store(tmp_path):
 def test_the_most_recent_packet_wins_and_of_equal_timestamps_the_larger_message(store, batch):
     packets = [packet(20, "m"), packet(10, "z"), packet(20, "a"), packet(20, "z"), packet(20, "z")]
     outcomes = [PacketOutcome[name] for name in ("STORED", "OLDER", "OLDER", "STORED", "IDENTICAL")]
-    assert apply_all(store, list(enumerate(packets, 1)), batch) == [
-        PacketResult(each, 20) for each in outcomes
-    ]
-    record = LmdbPackets(store).get(ALICE)
+    results = Member(store).replay(list(enumerate(packets, 1)), batch)
+    assert results == [PacketResult(each, 20) for each in outcomes]
+    record = Member(store).packet(KEY)
     assert (record.timestamp_us, record.received_at_ms) == (20, 5)
     assert [key[1:9] for key in rows(store)["packets_by_age"]] == [(5).to_bytes(8, "big")]
 
 
 def test_dns_sees_a_packet_once_it_is_stored_and_only_what_it_can_see_moves_its_generation(store):
-    member, records = OneMember(store), LmdbRecords(store, wall_ms=lambda: 1_000_000)
-    assert records.packet_answers(ALICE) is None
-    for command, seen in (
-        (packet(5), True),
-        (packet(5), False),
-        (packet(4), False),
-        (SET, False),
-        (packet(6), True),
-    ):
+    member = Member(store)
+    assert member.answers(KEY) is None
+    commands = packet(5), packet(5), packet(4), SET, packet(6)
+    for command, seen in zip(commands, (True, False, False, False, True), strict=True):
         member.apply(command)
         assert member.dns_changed == seen
-        assert records.packet_answers(ALICE)
+        assert member.answers(KEY)
 
 
 @pytest.mark.parametrize("count", [DNS_CHANGES, DNS_CHANGES + 1])
 def test_changed_packets_are_told_one_by_one_up_to_a_number(count):
-    member, payload = OneMember(), packet(1).payload
+    member, payload = Member(), packet(1).payload
     keys = {number.to_bytes(32, "big") for number in range(count)}
     member.apply(*(PacketPut(key, payload) for key in keys))
     assert member.machine.take_dns_changes() == (keys if count == DNS_CHANGES else None)
@@ -95,13 +62,13 @@ def test_changed_packets_are_told_one_by_one_up_to_a_number(count):
 
 
 def test_time_never_goes_back(store):
-    apply_all(store, [(1_000, packet(1)), (400, packet(2))], 1)
-    assert LmdbPackets(store).get(ALICE).received_at_ms == 1_000
+    Member(store).replay([(1_000, packet(1)), (400, packet(2))], 1)
+    assert Member(store).packet(KEY).received_at_ms == 1_000
 
 
 def test_a_committed_command_that_makes_no_sense_is_rejected_and_changes_nothing(store):
     before = rows(store, TABLES)
-    results = apply_all(store, [(0, b""), (0, b"\xc1"), (0, KvSet(())), (0, KvDelete((b"",)))])
+    results = Member(store).replay([(0, b""), (0, b"\xc1"), (0, KvSet(())), (0, KvDelete((b"",)))])
     assert all(isinstance(result, Rejected) for result in results)
     assert rows(store, TABLES) == before
 
@@ -118,7 +85,7 @@ NEWER = {
 def test_a_newer_version_s_command_stops_this_one(what, store):
     before = rows(store)
     with pytest.raises(StorageError, match=r"log index 2 holds a command .* start the newer version"):
-        apply_all(store, [(0, SET), (0, msgspec.msgpack.encode(NEWER[what]))])
+        Member(store).replay([(0, SET), (0, msgspec.msgpack.encode(NEWER[what]))])
     assert rows(store) == before  # of the whole transaction, nothing happened
 
 
@@ -156,30 +123,30 @@ COMMANDS = st.one_of(
     st.builds(KvDelete, st.lists(KEYS, min_size=1, max_size=3).map(tuple)),
 )
 PREFIXES = st.sampled_from([b"", b"a", b"b", b"\xff"])
-RANGES = st.builds(under, PREFIXES, after=st.sampled_from([None, b"a", b"ab", b"\xff"]))
+AFTERS = st.sampled_from([None, b"a", b"ab", b"\xff"])
 
 
 @settings(max_examples=60)
 @given(
     script=st.lists(st.tuples(st.integers(0, 50), COMMANDS), max_size=25),
     batches=st.tuples(st.integers(1, 6), st.integers(1, 25)),
-    scans=st.lists(st.tuples(RANGES, st.integers(1, 4), st.integers(1, 8)), max_size=5),
+    scans=st.lists(st.tuples(PREFIXES, AFTERS, st.integers(1, 4), st.integers(1, 8)), max_size=5),
 )
 def test_equal_logs_give_equal_state_in_memory_and_on_disk_in_any_batches(
     tmp_path_factory, script, batches, scans
 ):
     def outcome(store, batch):
-        results = apply_all(store, script, batch)
+        results = Member(store).replay(script, batch)
         with store.read() as txn:
             digest = hash_state(txn, store.tables)
-        return results, digest, rows(store), [LmdbKv(store).scan(*scan) for scan in scans]
+        return results, digest, rows(store), [Member(store).page(*scan) for scan in scans]
 
     with opened(tmp_path_factory.mktemp("state")) as disk:
-        assert outcome(disk, batches[0]) == outcome(MemoryStore(), batches[1])
+        assert outcome(disk, batches[0]) == outcome(Member().store, batches[1])
 
 
 def test_a_cursor_stands_where_lmdbs_does():
-    store = MemoryStore()
+    store = Member().store
     table = store.tables["kv"]
     with store.write() as txn:
         cursor = txn.cursor(db=table)

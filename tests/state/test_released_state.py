@@ -6,19 +6,21 @@ digests below, made by the released version, must never change: whoever sees one
 
 import hashlib
 import random
+from contextlib import suppress
+from itertools import product
 
 import pytest
-from zone_world import CNAME, DNAME, MX, NS, SOA, TXT, A, World, basics, n, soa
+from one_member import OneMember
+from zone_world import CNAME, DNAME, MX, NS, SOA, TXT, A, basics, n, soa
 
-from aspen.dns.wire import rdata as rdata_table
+from aspen.dns.wire.rdata import read_rdata
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.errors import DnsWireError
 from aspen.identity import Identity
 from aspen.state.checkpoint import hash_state
 from aspen.state.kv import commands as kv
 from aspen.state.packets.commands import PacketDelete, PacketPut, PacketsExpire
 from aspen.state.settings import SettingDelete, SettingPut
-from aspen.state.store.memory import MemoryStore
 from aspen.state.zones import commands as zones
 
 COMMANDS = 1_500
@@ -88,7 +90,7 @@ def prerequisite(dice, apex):
 
 def zone_command(dice, index):
     apex = dice.one_of(APEXES)
-    settings = ZoneSettings(default_ttl_s=300 + dice.below(3), notify=("192.0.2.1",) * dice.below(2))
+    settings = zones.ZoneSettings(default_ttl_s=300 + dice.below(3), notify=("192.0.2.1",) * dice.below(2))
     stage = bytes((dice.below(3),)) * 16
     match dice.below(36):
         case 0 | 1:
@@ -178,16 +180,20 @@ def told(result):
     ],
 )
 def test_a_log_gives_the_state_of_the_released_version(seed, state, results):
-    dice, world, outcomes = Dice(seed), World(MemoryStore()), hashlib.sha256()
+    dice, member, outcomes = Dice(seed), OneMember(), hashlib.sha256()
     for index in range(1, COMMANDS + 1):
         make = (zone_command, zone_command, key_command, other_command)[dice.below(4)]
-        outcomes.update(told(world.do(make(dice, index))).encode())
-    with world.store.read() as txn:
-        digest = hash_state(txn, world.store.tables)
+        member.time_ms += 1
+        outcomes.update(told(member.apply(make(dice, index))).encode())
+    with member.store.read() as txn:
+        digest = hash_state(txn, member.store.tables)
     assert (digest.hex()[:32], outcomes.hexdigest()[:32]) == (state, results)
 
 
 def test_the_table_of_record_types_is_that_of_the_released_version():
     """`apply` uses it for every type, and the commands above have only some of them."""
-    table = repr(sorted(rdata_table._FORMS.items())).encode()
-    assert hashlib.blake2b(table, digest_size=8).hexdigest() == "07488b44d3af95c0"
+    digest = hashlib.blake2b(digest_size=8)
+    for rrtype, pattern, size in product(range(260), (b"\0", b"\1\0\0"), range(30)):
+        with suppress(DnsWireError):
+            digest.update(repr((rrtype, read_rdata((pattern * size)[:size], rrtype, 0, size))).encode())
+    assert digest.hexdigest() == "342c82ef7354246a"

@@ -3,50 +3,29 @@
 from itertools import pairwise
 
 import pytest
-from one_member import OneMember
+from state_member import Member, packet
 
 from aspen.errors import KeyValueStoreError
 from aspen.limits import SET_BACK_GAP, SET_BACKS
-from aspen.pkarr.core.records import build_message
-from aspen.state.kv.commands import KvSet, LeaseGrant
-from aspen.state.kv.reader import LmdbKv, gaps, move_on
-from aspen.state.packets.commands import PacketPut
-from aspen.state.packets.events import LmdbPacketEvents
+from aspen.state.kv.commands import LeaseGrant
 
 NEW = 3 + SET_BACK_GAP + 1
 
 
-class State(OneMember):
-    @property
-    def kv(self):
-        return LmdbKv(self.store)
-
-    def put(self, value):
-        self.apply(KvSet(((b"k", value),)))
-
-    def publish(self, timestamp_us):
-        message = build_message(bytes(32), ["@ TXT x"])
-        self.apply(PacketPut(bytes(32), bytes(64) + timestamp_us.to_bytes(8, "big") + message))
-        return self.index
-
-    def set_back(self):
-        with self.store.write() as txn:
-            self.index = move_on(txn, self.store.tables, self.index)
-
+class State(Member):
     def seen(self, after):
         """The revisions that a watch is told which has seen all up to one."""
-        events = self.kv.events(after, lambda _: True, 1_000, 1 << 20)
-        return [revision for revision, _ in events.batches]
+        return [revision for revision, _ in self.changes(after).batches]
 
 
 @pytest.fixture
 def state():
     """Set back to its third revision, and written to since."""
     state = State()
-    for value in (b"1", b"2", b"3"):
-        state.put(value)
+    for value in "123":
+        state.put(k=value)
     state.set_back()
-    state.put(b"new")
+    state.put(k="new")
     return state
 
 
@@ -56,16 +35,16 @@ def test_who_has_seen_no_more_than_there_is_goes_on(state):
 
 @pytest.mark.parametrize("lost", [4, 1_000, NEW - 2])
 def test_who_has_seen_what_was_lost_is_told_from_where_all_is_known(state, lost):
-    for ask in (state.seen, lambda revision: state.kv.get(b"k", revision)):
+    for ask in (state.seen, lambda revision: state.get(b"k", revision)):
         with pytest.raises(KeyValueStoreError.Compacted, match=f"revision {lost} was lost") as told:
             ask(lost)
         assert told.value.revision == NEW - 1
-    assert state.kv.get(b"k", NEW - 1).value == b"3"
+    assert state.get(b"k", NEW - 1).value == b"3"
 
 
 def test_it_is_told_too_when_the_history_has_moved_on(state, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_HISTORY_EVENTS", 1)
-    state.put(b"newer")
+    state.put(k="newer")
     for lost in (4, NEW - 2):
         with pytest.raises(KeyValueStoreError.Compacted):
             state.seen(lost)
@@ -80,20 +59,16 @@ def test_leases_grow_on(state):
 
 def test_who_watched_packets_is_told():
     state = State()
-    last = state.publish(1)
+    state.apply(packet(1))
     state.set_back()
-    new, events = state.publish(2), LmdbPacketEvents(state.store)
-    assert [event.log_index for event in events.page(last + 1, 10).events] == [new]
-    assert events.page(last + 2, 10) is None
-    assert events.page(new - 1, 10) is None
-    assert events.page(new, 10) is not None
+    state.apply(packet(2))
+    assert [event.log_index for event in state.packet_events(2, 10).events] == [state.index]
+    assert state.packet_events(3, 10) is state.packet_events(state.index - 1, 10) is None
+    assert state.packet_events(state.index, 10) is not None
 
 
 def test_each_time_is_remembered_up_to_a_number(state):
-    for _ in range(SET_BACKS):
-        state.set_back()
-    with state.store.read() as txn:
-        known = gaps(state.store, txn)
+    *_, known = (state.set_back() for _ in range(SET_BACKS))
     assert len(known) == SET_BACKS
     assert known[0].revision == NEW
     assert all(one.next_revision == two.revision for one, two in pairwise(known))

@@ -7,12 +7,12 @@ from contextlib import closing
 
 import lmdb
 import pytest
+from state_member import Member
 from stores import opened, put, rows
 
 from aspen.errors import InvariantViolation, StorageError, StorageFull
 from aspen.identity import Identity
 from aspen.limits import LMDB_READERS, LMDB_READERS_BYTES
-from aspen.state.packets.table import LmdbPackets
 from aspen.state.store.environment import DataDirectoryLock, Store
 from aspen.state.store.status_page import GENERATION, STATUS_PAGE_FILE, StatusPage
 
@@ -111,10 +111,10 @@ def test_a_full_disk_gives_a_new_page_the_old_ones_place(tmp_path, monkeypatch):
 
 def test_a_closed_store_says_so_to_readers_and_another_schema_is_refused(tmp_path):
     with opened(tmp_path) as store:
-        packets = LmdbPackets(store)
+        member = Member(store)
         put(store, b"schema", b"99", "meta")
     with pytest.raises(StorageError):
-        packets.get(bytes(32))
+        member.packet(bytes(32))
     with pytest.raises(StorageError), store.read():
         pass
     with pytest.raises(StorageError, match="schema 99"):

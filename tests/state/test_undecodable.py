@@ -2,23 +2,21 @@
 
 import zlib
 
+import aiohttp
 import msgspec
 import pytest
+from real_node import real_node, url_of
 
 from aspen import errors
 from aspen.client.calls import HttpAnswer, read_event, refusal
 from aspen.config.joined import JOINED_FILE, read_joined
-from aspen.discovery import lookups as remembered
 from aspen.discovery.core import founding, join
 from aspen.discovery.core.gossip import Sealed, decode_message
 from aspen.dns.server import members_file
-from aspen.http.server.request import decode_json
-from aspen.node.founding import _read as read_record
 from aspen.raft.core.messages import Entry, EntryKind, Message, MessageType, Snapshot, decode_conf_change
 from aspen.raft.core.messages import decode_message as decode_raft_message
 from aspen.raft.core.roster import decode_context, decode_roster
 from aspen.raft.node.snapshots import decode_reference
-from aspen.reading import UNDECODABLE
 from aspen.state.commands import decode_command
 from aspen.state.settings import SettingDelete, SettingPut
 from aspen.state.store.backup_format import Decoder, Encoder, decode_chunk
@@ -67,9 +65,10 @@ _SNAPSHOT = Snapshot(packed([b"", 1, [bytes(16), [], [_MEMBER]]]))
         (errors.RaftWireError, decode_reference, Message(MessageType.SNAP, snapshot=_SNAPSHOT)),
         (errors.ClientError, lambda data: HttpAnswer(data, 0).read(dict[str, str]), _JSON),
         (errors.ClientError, lambda data: read_event("changes", data), _EVENT),
-        (errors.HttpError, lambda data: decode_json(data, dict[str, str]), _JSON),
+        (errors.ClientError, lambda data: HttpAnswer(data, 0).read(list), b"[" * 100_000),
+        (errors.RaftWireError, decode_raft_message, b"\xc1"),
     ],
-    ids=lambda value: getattr(value, "__name__", ""),
+    ids=lambda value: getattr(value, "__name__", "-"),
 )
 def test_text_that_is_not_utf8_is_the_sender_s_fault(kind, decode, data):
     with pytest.raises(kind):
@@ -80,24 +79,23 @@ def test_a_refusal_that_is_not_utf8_is_one_all_the_same():
     assert refusal(500, b'{"error": "\xff", "reason": ""}', writes=False).code == "http_500"
 
 
-def test_files_of_a_node_that_are_not_utf8(tmp_path):
+async def test_files_of_a_node_that_are_not_utf8(tmp_path):
     (tmp_path / JOINED_FILE).write_bytes(b'x = "\xff"')
     with pytest.raises(errors.ConfigError):
         read_joined(tmp_path)
-    record = tmp_path / "record"
-    record.write_bytes(b'{"promised_to": "\xff"}')
-    with pytest.raises(errors.ConfigError):
-        read_record(record)
-    (tmp_path / remembered.FILE).write_bytes(b'{"\xff": []}')
-    assert remembered.Remembered(tmp_path).read() == {}
-    (tmp_path / members_file._FILE).write_bytes(packed([[1, "", [[_MARK, 1]]]]))
+    (tmp_path / JOINED_FILE).unlink()
+    (tmp_path / "dns-nodes").write_bytes(packed([[1, "", [[_MARK, 1]]]]))
     assert members_file.read_nodes(tmp_path) == ()
+    (tmp_path / "founding.json").write_bytes(b'{"promised_to": "\xff"}')
+    with pytest.raises(errors.ConfigError, match="not what Aspen wrote there"):
+        await real_node(tmp_path, init=False, auto_cluster=3).__aenter__()
 
 
-@pytest.mark.parametrize("data", [b"\xc1", b"\xa1\xff", b"\x91" * 100_000 + b"\xc0"])
-def test_all_that_a_decoder_raises_has_one_name(data):
-    with pytest.raises(UNDECODABLE):
-        msgspec.msgpack.decode(data)
+async def test_remembered_addresses_are_passed_over_and_a_body_is_refused(tmp_path):
+    (tmp_path / "addresses.json").write_bytes(b'{"\xff": []}')
+    async with real_node(tmp_path) as node, aiohttp.ClientSession(url_of(node)) as http:
+        answer = await http.post("/v1/zones", data=b'{"name": "\xff"}')
+        assert (answer.status, (await answer.json())["error"]) == (400, "bad_json")
 
 
 def test_a_newer_version_s_command_halts_whatever_its_fields_are():

@@ -1,0 +1,39 @@
+"""Commands, and the exit codes that `aspen --help` promises."""
+
+import socket
+from contextlib import contextmanager
+from enum import IntEnum
+
+from forked import ForkedAspen
+from ports import free_port
+from processes import wait_until
+from typer.testing import CliRunner
+
+from aspen.cli.main import app
+
+Exit = IntEnum("Exit", "FAILED USAGE NOT_FOUND UNAVAILABLE OUTCOME_UNKNOWN COMPARE_FAILED NO_MEMBER")
+
+
+def aspen(*arguments, code=0):
+    """Run a command in this process; its exit code must be this one."""
+    done = CliRunner().invoke(app, list(map(str, arguments)))
+    assert done.exit_code == code, f"{arguments}: {done.exit_code}\n{done.stdout}\n{done.stderr}"
+    return done
+
+
+def is_listening(port):
+    with socket.socket() as asking:
+        return asking.connect_ex(("127.0.0.1", port)) == 0
+
+
+@contextmanager
+def running_relay(log, *options, **environment):
+    """`aspen relay` as a process. Gives its port."""
+    arguments = ["relay", "--listen", f"127.0.0.1:{(port := free_port())}", *map(str, options)]
+    process = ForkedAspen(arguments, environment, stdout=log, stderr=log)
+    try:
+        wait_until(lambda: is_listening(port), "the relay listens", 60)
+        yield port
+    finally:
+        process.terminate()
+        process.wait(60)
