@@ -18,11 +18,6 @@ def pytest_asyncio_loop_factories(item):
     return None
 
 
-@pytest.fixture(scope="session")
-def serve():
-    return Served
-
-
 @pytest.fixture
 def served():
     return Served(WITH_A_SERVICE)

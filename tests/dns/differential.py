@@ -15,14 +15,12 @@ from typing import NamedTuple
 
 import dns.message
 from dns.rdatatype import from_text
-from dns_zones import SOA_AND_NS, MemoryZones, wire, zone_from_text
+from dns_servers import Served
+from dns_zones import SOA_AND_NS, wire, zone_from_text
 from knot_peer import Knot, Sections, knot_serving, sections_of
 from zone_generator import GeneratedZone
 
-from aspen.dns.answer.lookup import DnsSettings, View
-from aspen.dns.answer.respond import DnsTransport, respond
 from aspen.dns.wire.message import DNAME, HTTPS, SVCB
-from aspen.dns.zones.zone import ZoneReader
 
 TC = 0x0200
 
@@ -45,11 +43,6 @@ def _show(value: object) -> str:
     return "\n           ".join(map(str, sorted(value))) if isinstance(value, frozenset) else repr(value)
 
 
-class NoRecords:
-    def packet_answers(self, public_key: bytes) -> bytes | None:
-        return None
-
-
 def query_bytes(name: str, rrtype: str, payload: int, number: int) -> bytes:
     """A query of one question; `payload` 0 is one without EDNS."""
     opt = b"\x00\x00\x29" + payload.to_bytes(2, "big") + bytes(6) if payload else b""
@@ -57,7 +50,7 @@ def query_bytes(name: str, rrtype: str, payload: int, number: int) -> bytes:
     return header + wire(name) + int(from_text(rrtype)).to_bytes(2, "big") + b"\x00\x01" + opt
 
 
-def excused(ours: Sections, theirs: Sections, zone: ZoneReader) -> str | None:
+def excused(ours: Sections, theirs: Sections, zone) -> str | None:
     """The documented exceptions that a difference falls under; None if there is more to it."""
     if ours.answer >= theirs.answer and any(
         rrtype == DNAME and rdata.endswith(owner) for owner, rrtype, _, rdata in ours.answer
@@ -100,12 +93,11 @@ def compare(
     asked, exceptions, differences = 0, Counter[str](), []
     for zone in zones:
         reader = zone_from_text(zone.apex, zone.text())
-        view = View.build(NoRecords(), DnsSettings(), MemoryZones([reader]))
+        served = Served(zones=[reader])
         for name, rrtype in zone.questions(questions):
             asked += 1
             query = query_bytes(name, rrtype, (1232, 0, 1232, 4096, 1232)[asked % 5], asked & 0xFFFF)
-            reply = respond(query, view, DnsTransport.UDP)
-            assert reply is not None
+            reply = served.ask_wire(query)
             if decode:
                 dns.message.from_wire(reply)
             ours, theirs = sections_of(reply), sections_of(knot.ask(query))

@@ -10,6 +10,7 @@ import dns.zonefile
 from aspen.dns.wire.name import label_offsets, name_from_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import MemoryZone, ZoneReader, ZoneSettings
+from aspen.state.zones.commands import ZoneConfigure, ZoneCreate
 
 SOA_AND_NS = """
 @ 3600 SOA ns1 hostmaster 1 7200 900 1209600 300
@@ -22,8 +23,8 @@ def wire(text: str) -> bytes:
     return name_from_text(text)
 
 
-def zone_from_text(apex: str, text: str, settings: ZoneSettings | None = None) -> MemoryZone:
-    """`text` has no SOA and NS of the apex: `SOA_AND_NS` are added."""
+def zone_from_text(apex: str, text: str, settings: ZoneSettings | None = None, **named) -> MemoryZone:
+    """`text` has no SOA and NS of the apex: `SOA_AND_NS` are added. `named` are its settings."""
     origin = dns.name.from_text(apex)
     rrsets = dns.zonefile.read_rrsets(
         SOA_AND_NS + text, origin=origin, relativize=False, default_ttl=300, rdclass=dns.rdataclass.IN
@@ -33,7 +34,19 @@ def zone_from_text(apex: str, text: str, settings: ZoneSettings | None = None) -
         for rrset in rrsets
         for rdata in rrset
     ]
+    return zone_of(apex, records, settings or ZoneSettings(**named))
+
+
+def zone_of(apex: str, records: Iterable[tuple], settings: ZoneSettings | None = None) -> MemoryZone:
     return MemoryZone(wire(apex), records, settings)
+
+
+def creation(apex: str, text: str, **settings) -> ZoneCreate:
+    return ZoneCreate(wire(apex), ZoneSettings(**settings), records_in(zone_from_text(apex, text)))
+
+
+def configuration(apex: str, **settings) -> ZoneConfigure:
+    return ZoneConfigure(wire(apex), ZoneSettings(**settings))
 
 
 class MemoryZones:

@@ -1,7 +1,6 @@
 """A server of DNS over QUIC on loopback, and a client that can break every rule."""
 
 from collections import defaultdict
-from pathlib import Path
 
 import dns.message
 from aioquic.asyncio.client import connect
@@ -21,14 +20,12 @@ from aspen.tls.doq import DoqServer
 QUERY = framed(query_for(id=0))
 
 
-def client_configuration(folder: Path, alpn: str = "doq") -> QuicConfiguration:
-    """Its idle time is long: what ends a connection is the server's."""
-    trust = {"server_name": "localhost", "cafile": ca_file(folder)}
-    return QuicConfiguration(alpn_protocols=[alpn], idle_timeout=3_600, **trust)
-
-
 class Client(QuicConnectionProtocol):
     """Sends what it is told on any stream, and keeps what comes back."""
+
+    streams_allowed = property(lambda self: self.quic._remote_max_streams_bidi)
+    octets_allowed = property(lambda self: self.quic._remote_max_data)
+    was_sent_back = property(lambda self: self.quic._retry_count > 0)
 
     def __init__(self, quic, **options):
         super().__init__(quic, **options)
@@ -69,11 +66,18 @@ class Client(QuicConnectionProtocol):
 
 
 class Doq:
-    def __init__(self, view, folder, host="127.0.0.1", defer=None):
-        self.folder, answers = folder, MessageAnswers(view, Padding.EDNS, defer=defer)
+    connections = property(lambda self: self.server.connection_count)
+    answered = property(lambda self: self.server.answered)
+    refused = property(lambda self: self.server.refused)
+    closing_codes = property(lambda self: self.server.errors)
+
+    def __init__(self, served, folder, host="127.0.0.1", defer=None):
+        self.folder, answers = folder, MessageAnswers(served.view, Padding.EDNS, defer=defer)
         self.server = DoqServer(answers, self_signed(folder), Identity.generate())
-        _, self.port = self.server.start(bind_udp(host, 0, 1)[0])
+        self.port, self.close = self.server.start(bind_udp(host, 0, 1)[0])[1], self.server.close
 
     def client(self, alpn="doq", **options):
-        options |= {"configuration": client_configuration(self.folder, alpn), "create_protocol": Client}
-        return connect("127.0.0.1", self.port, **options)
+        """Its idle time is long: what ends a connection is the server's."""
+        trust = {"server_name": "localhost", "cafile": ca_file(self.folder)}
+        options["configuration"] = QuicConfiguration(alpn_protocols=[alpn], idle_timeout=36_000, **trust)
+        return connect("127.0.0.1", self.port, create_protocol=Client, **options)

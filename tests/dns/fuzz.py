@@ -15,20 +15,14 @@ from functools import cache
 from pathlib import Path
 
 from dns.edns import GenericOption
-from dns_servers import Served, long_texts, queries_for, query_for
-from dns_zones import MemoryZones, zone_from_text
+from dns_servers import Served, Worker, long_texts, queries_for, query_for
+from dns_zones import zone_from_text
 from packets import KEY, Z32
 
-from aspen.dns.answer.cluster_records import LiveNodes, PublishedNode
-from aspen.dns.answer.lookup import DnsSettings, View
-from aspen.dns.answer.respond import DnsTransport, respond
 from aspen.dns.dnssec.keys import StoredKey
 from aspen.dns.dnssec.online import OnlineSigning
 from aspen.dns.dnssec.rollover import KeyRing, ZoneKeys
-from aspen.dns.server.udp_answers import UdpAnswers
 from aspen.dns.wire.message import parse_query, validate_message
-from aspen.dns.wire.networks import UNKNOWN
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import DnsWireError
 from aspen.z32 import encode_key
 
@@ -52,26 +46,23 @@ key CNAME _iroh.KEY.aspen.local.
 """
 
 
-def make_view(*, signed: bool = False) -> View:
-    packets = Served("_iroh 30 TXT addr=192.0.2.1:1\nwww 30 CNAME KEY.\n@ 30 A 192.0.2.1")
-    packets.put("_a._tcp 30 SRV 0 0 1 h.KEY.\n* 30 TXT wild\nd 30 DNAME e.KEY.", CUT_KEY)
-    zones = MemoryZones(
-        [
-            zone_from_text("example.", ZONE.replace("KEY", Z32) + long_texts("big", 8)),
-            zone_from_text("other.", "a CNAME al.example.", ZoneSettings(consistency="consistent")),
-            zone_from_text("closed.", "a A 192.0.2.9", ZoneSettings(query_acl=("192.0.2.0/24",))),
-            zone_from_text("aspen.local.", "www A 192.0.2.8"),
-        ]
-    )
-    live = LiveNodes()
-    live.replace([PublishedNode(1, NODE_KEY, (("192.0.2.7", 7300),))])
-    settings = DnsSettings(origins=("aspen.local", "x.example", "."), nsid="fuzz", identity="fuzz")
-    view = View.build(packets.records, settings, zones, live, online=OnlineSigning(per_s=1 << 30))
+def make_served(*, signed: bool = False) -> Served:
+    zones = [
+        zone_from_text("example.", ZONE.replace("KEY", Z32) + long_texts("big", 8)),
+        zone_from_text("other.", "a CNAME al.example.", consistency="consistent"),
+        zone_from_text("closed.", "a A 192.0.2.9", query_acl=("192.0.2.0/24",)),
+        zone_from_text("aspen.local.", "www A 192.0.2.8"),
+    ]
+    packet = "_iroh 30 TXT addr=192.0.2.1:1\nwww 30 CNAME KEY.\n@ 30 A 192.0.2.1"
+    settings = {"origins": ("aspen.local", "x.example", "."), "nsid": "fuzz", "identity": "fuzz"}
+    served = Served(packet, zones, [(1, NODE_KEY, (("192.0.2.7", 7300),))], **settings)
+    served.put("_a._tcp 30 SRV 0 0 1 h.KEY.\n* 30 TXT wild\nd 30 DNAME e.KEY.", CUT_KEY)
     if signed:
+        view = served.view = served.view._replace(online=OnlineSigning(per_s=1 << 30))
         keys = ZoneKeys(KeyRing((StoredKey(bytes(31) + b"\x07"),)))
         view.online.replace(dict.fromkeys(view.origins, keys))
         view.touch.now_s = 1_800_000_000
-    return view
+    return served
 
 
 @cache
@@ -115,16 +106,9 @@ def mutate(query: bytes, rng: random.Random) -> bytes:
     return bytes(data)
 
 
-def assert_alike(query: bytes, view: View, fast: UdpAnswers) -> bytes | None:
-    """The pipeline's reply, which is also that of the shortcut."""
-    reply = respond(query, view, DnsTransport.UDP)
-    assert fast.reply_to(query, UNKNOWN) == (None if reply is None else reply[2:]), query
-    return reply
-
-
-def check(query: bytes, view: View, fast: UdpAnswers) -> tuple[int, ...] | None:
+def check(query: bytes, worker: Worker) -> tuple[int, ...] | None:
     """Ask; raises if anything is wrong. What kind of outcome it was; None for silence."""
-    reply = assert_alike(query, view, fast)
+    reply = worker.assert_alike(query)
     silent = len(query) < 12 or query[2] & 0x80
     assert (reply is None) == bool(silent)
     if reply is None:
@@ -137,8 +121,8 @@ def check(query: bytes, view: View, fast: UdpAnswers) -> tuple[int, ...] | None:
     assert reply[:2] == query[:2]
     assert reply[2] & 0xF8 == 0x80 | query[2] & 0x78
     validate_message(reply)
-    assert respond(reply, view, DnsTransport.UDP) is None
-    whole = respond(query, view, DnsTransport.TCP)
+    assert worker.served.ask_wire(reply) is None
+    whole = worker.served.ask_wire(query, tcp=True)
     assert 12 <= len(whole) <= 65_535
     assert (whole[:2], whole[2] & 0x80) == (query[:2], 0x80)
     assert not (reply[2] & 2 and whole[2] & 2)
@@ -149,13 +133,12 @@ def check(query: bytes, view: View, fast: UdpAnswers) -> tuple[int, ...] | None:
 def run(count: int, seed: int, *, signed: bool = False) -> dict[tuple[int, ...], bytes]:
     """Ask `count` mutated queries; the first of each kind of outcome."""
     rng = random.Random(seed)
-    view, queries = make_view(signed=signed), make_queries()
-    fast = UdpAnswers(view, caching=False)
+    worker, queries = Worker(make_served(signed=signed), caching=False), make_queries()
     kinds: dict[tuple[int, ...], bytes] = {}
     for number in range(count):
         query = mutate(rng.choice(queries), rng)
         try:
-            kind = check(query, view, fast)
+            kind = check(query, worker)
         except Exception:
             print(f"query {number} of seed {seed}: {query.hex()}", file=sys.stderr)
             raise

@@ -5,35 +5,19 @@ import random
 import threading
 
 import pytest
-from dns_servers import IROH, KEY_NAME, Served, queries_for, query_for
-from dns_zones import records_in, wire, zone_from_text
-from fuzz import assert_alike
+from counting_member import Member
+from dns.edns import GenericOption
+from dns_servers import IROH, KEY_NAME, Pairs, Served, Worker, queries_for, query_for, remembered
+from dns_zones import configuration, creation, wire
 from loopback import exchange
 from one_member import OneMember
-from packets import MemoryRecords
 
-from aspen.dns.answer.lookup import DnsSettings, View
-from aspen.dns.answer.respond import DnsTransport, respond
-from aspen.dns.answer.templates import Templates
-from aspen.dns.server.udp_answers import ReplyCache, UdpAnswers, WorkerMetric
 from aspen.dns.wire.message import FLAG_TC, Rcode
-from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.limits import DNS_CACHE_ENTRIES, DNS_CACHE_LIFE_MS, DNS_CHANGES, DNS_PLACES, DNS_PLANS, DNS_TICK_MS
-from aspen.state.store.memory import MemoryEnvironment, MemoryStore, MemoryTxn
 from aspen.state.store.status_page import StatusPage
-from aspen.state.zones.commands import (
-    ChangeKind,
-    RecordUpdate,
-    ZoneConfigure,
-    ZoneCreate,
-    ZoneDelete,
-    ZoneUpdate,
-)
-from aspen.state.zones.reader import LmdbZones, MomentZones
+from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneDelete, ZoneUpdate
 from aspen.z32 import encode_key
 
-CLIENT = bytes((192, 0, 2, 1))
 LIFE_TICKS = DNS_CACHE_LIFE_MS // DNS_TICK_MS
 
 
@@ -80,150 +64,82 @@ def test_the_ring_goes_round_and_who_slept_through_half_of_it_forgets_everything
     assert page.changes_since(seen)[1] is None
 
 
+def name_of(number):
+    return f"{encode_key(key(number))}.aspen.local."
+
+
 def test_a_packet_takes_its_own_replies_and_no_others():
-    cache = ReplyCache()
-    made_of = {b"one": [1], b"also one": [1], b"both": [1, 2], b"two": [2], b"none": []}
-    for query, packets in made_of.items():
-        cache.keep(query, b"reply", map(key, packets))
-    for packets, left in (([3], set(made_of)), ([1], {b"two", b"none"}), ([2, 2], {b"none"})):
-        cache.forget([key(number)[:8] for number in packets])
-        assert set(cache.replies) == left
+    served = Served()
+    served.put(f"@ 30 A 192.0.2.1\nto 30 CNAME {name_of(2)}", key(1))
+    served.put("@ 30 A 192.0.2.2", key(2))
+    names = [name_of(1), f"nope.{name_of(1)}", f"to.{name_of(1)}", name_of(2), "aspen.local"]
+    worker, queries = Worker(served), list(map(query_for, names))
+    for query in queries:
+        worker.ask(query)
+    for changed, left in (([3], queries), ([1], queries[3:]), ([2, 2], queries[4:])):
+        worker.hear_of(*map(key, changed))
+        assert set(worker.cached) == {query[2:] for query in left}
 
 
-def test_the_cache_is_bounded():
-    cache = ReplyCache()
+def test_the_cache_is_bounded(served):
+    worker, sample = Worker(served), query_for("aaaaaa.aspen.local")
     for number in range(DNS_CACHE_ENTRIES + 10):
-        cache.keep(b"%d" % number, b"", [key(number)])
-    cache.keep(b"long", bytes(10_000), [])
-    assert len(cache.replies) == 10
+        worker.ask_wire(sample.replace(b"aaaaaa", b"%06d" % number))
+    assert worker.ask(query_for(options=[GenericOption(65_001, bytes(350))])).answer
+    assert len(worker.cached) == 10
 
 
 def test_templates_are_bounded():
-    templates = Templates(Served("@ 30 A 192.0.2.1").view)
-    under_key, in_zone = query_for(f"b00000.{KEY_NAME}"), query_for("a.b00000")
-    for number in range(DNS_PLANS * 2 + 10):
-        assert templates.answer(under_key.replace(b"b00000", b"b%05d" % number))[1] & 15 == Rcode.NXDOMAIN
-        assert len(templates._key_forms) <= DNS_PLANS
-    for number in range(DNS_PLACES + 10):
-        templates.answer(in_zone.replace(b"b00000", b"b%05d" % number))
-        assert len(templates._places) <= DNS_PLACES
+    for name, bound, rcode in (
+        (f"b00000.{KEY_NAME}", DNS_PLANS, Rcode.NXDOMAIN),
+        ("a.b00000", DNS_PLACES, None),
+    ):
+        worker, sample = Worker(Served("@ 30 A 192.0.2.1")), query_for(name)
+        for number in range(bound * 2 + 10):
+            answered = worker.rcode_by_template(sample.replace(b"b00000", b"b%05d" % number))
+            assert rcode in (answered, None)
+            assert remembered(worker.templates) <= bound
 
 
 def test_cached_replies_end_after_their_time(served):
-    answers = UdpAnswers(served.view)
-    answers.reply_to(query_for(IROH, "TXT"), CLIENT)
+    worker = Worker(served)
+    worker.ask(query_for(IROH, "TXT"))
     for _ in range(LIFE_TICKS):
-        assert len(answers.cache.replies) == 1
-        answers.tick()
-    assert not answers.cache.replies
+        assert len(worker.cached) == 1
+        worker.tick()
+    assert not worker.cached
 
 
 def test_the_cache_rests_while_names_don_t_repeat(served):
-    answers, sample = UdpAnswers(served.view), query_for("aaaaa.aspen.local")
+    worker, sample = Worker(served), query_for("aaaaa.aspen.local")
 
     def ask(first, count=10_001):
         """How many more replies are cached after the second in which so many names are asked for."""
-        before = len(answers.cache.replies)
+        before = len(worker.cached)
         for number in range(first, first + count):
-            answers.reply_to(sample.replace(b"aaaaa", b"%05d" % number), CLIENT)
-        added = len(answers.cache.replies) - before
-        answers.tick()
+            worker.ask_wire(sample.replace(b"aaaaa", b"%05d" % number))
+        added = len(worker.cached) - before
+        worker.tick()
         return added
 
     assert ask(0) == ask(20_000) == 10_001, "an empty cache has no hits at first"
     for _ in range(10):
         assert ask(0, 10) == ask(30_000) == 0, "few queries say nothing"
     assert ask(40_000) == 10_001, "it is tried again"
-    answers = UdpAnswers(served.view)
+    worker = Worker(served)
     for _ in range(3):
         ask(0)
     assert ask(50_000, 10) == 10, "names that repeat stay"
 
 
-class Texts(dict):
-    """Keys of the key-value store, of whose changes nobody is told."""
-
-    value = dict.get
-
-    def any_under(self, prefix):
-        return any(key.startswith(prefix) for key in self)
-
-
 @pytest.mark.parametrize("origins", [("aspen.local",), ("aspen.local", "kv.aspen.local")])
 def test_what_is_known_of_keys_ends_after_its_time(origins):
-    texts = Texts()
-    view = View.build(MemoryRecords(), DnsSettings(origins=origins, kv_prefix="dns/"), texts=texts)
-    answers = UdpAnswers(view)
-    for values in ({}, {b"dns/port": b"1"}, {b"dns/port": b"2"}, {b"dns/*": b"3"}, {}):
-        texts.clear()
-        texts.update(values)
+    store = Pairs()
+    worker = Worker(Served(store=store, origins=origins, kv_prefix="dns/"))
+    for store.pairs in ({}, {b"dns/port": b"1"}, {b"dns/port": b"2"}, {b"dns/*": b"3"}, {}):
         for _ in range(LIFE_TICKS):
-            answers.tick()
-        assert_alike(query_for("port.kv.aspen.local.", "TXT"), view, answers)
-
-
-class CountingTxn(MemoryTxn):
-    reads = 0
-
-    def get(self, key, default=None, db=None):
-        CountingTxn.reads += 1
-        return super().get(key, default, db)
-
-
-class CountingEnvironment(MemoryEnvironment):
-    def begin(self):
-        return CountingTxn()
-
-
-class CountingStore(MemoryStore):
-    """Counts what is read outside of commands."""
-
-    def __init__(self):
-        super().__init__()
-        self.environment = CountingEnvironment()
-
-    def begin_read(self):
-        return CountingTxn()
-
-
-class Member(OneMember):
-    """A store to which commands are applied, and a worker's answers from it."""
-
-    def __init__(self, zones=0):
-        super().__init__(CountingStore())
-        self.moment = MomentZones(self.store)
-        self.view = View.build(MemoryRecords(), DnsSettings(), self.moment)
-        self.answers = UdpAnswers(self.view)
-        apexes = [wire(f"z{number}.example.") for number in range(zones)]
-        model = records_in(zone_from_text("z.", "www A 192.0.2.1"))
-        for apex in apexes:
-            records = tuple(ZoneRecord(owner[:-3] + apex, *rest) for owner, *rest in model)
-            self.apply(ZoneCreate(apex, ZoneSettings(), records))
-        self.change()
-
-    def change(self, *commands):
-        """Apply, and look again as a worker does that is told."""
-        self.apply(*commands)
-        self.moment.release()
-        self.answers.look_again(origins=self.view.renew())
-
-    def ask(self, query):
-        """The reply, twice; it is that of somebody who has learnt nothing."""
-        view = View.build(MemoryRecords(), DnsSettings(), LmdbZones(self.store))
-        expected = respond(query, view, DnsTransport.UDP, CLIENT)[2:]
-        assert [self.answers.reply_to(query, CLIENT) for _ in range(2)] == [expected] * 2, query
-        return expected
-
-    def reads(self, name):
-        """How often the store is read for a query."""
-        before = CountingTxn.reads
-        assert self.answers.reply_to(query_for(name), CLIENT) is not None
-        assert not self.answers.tally[WorkerMetric.FAILURES]
-        return CountingTxn.reads - before
-
-
-def create(apex, text):
-    return ZoneCreate(wire(apex), ZoneSettings(), records_in(zone_from_text(apex, text)))
+            worker.tick()
+        worker.assert_alike(query_for("port.kv.aspen.local.", "TXT"))
 
 
 def add(apex, owner, rrtype, rdata):
@@ -236,7 +152,7 @@ def delete(apex, owner):
 
 APEXES = ("test.", "a.test.", "www.a.test.", "c.b.a.test.", "aspen.local.", "x.aspen.local.", ".")
 LABELS = ("www", "b", "c", "ns1", "nope", "*", "x", "hostmaster")
-CREATED = {apex: create(apex, "www A 192.0.2.80\n*.b TXT wild") for apex in APEXES}
+CREATED = {apex: creation(apex, "www A 192.0.2.80\n*.b TXT wild") for apex in APEXES}
 
 
 def random_command(rng):
@@ -248,8 +164,8 @@ def random_command(rng):
     if kind < 0.35:
         return ZoneDelete(wire(apex))
     if kind < 0.5:
-        settings = [ZoneSettings(), ZoneSettings(enabled=False), ZoneSettings(query_acl=("198.51.100.1",))]
-        return ZoneConfigure(wire(apex), rng.choice(settings))
+        settings = [{}, {"enabled": False}, {"query_acl": ("198.51.100.1",)}]
+        return configuration(apex, **rng.choice(settings))
     if kind < 0.65:
         return delete(apex, owner)
     data = [(1, rng.randbytes(4)), (1, rng.randbytes(4)), (16, b"\x03new")]
@@ -307,7 +223,7 @@ def test_an_rrset_that_fits_no_datagram_is_looked_up_once_in_whatever_case_until
 async def test_a_worker_never_tells_what_was_before_a_change(replica, changing):
     """While data changes all the time, each answer is what was true when it was asked for, or later."""
     member, packets = OneMember(replica.store), [random.Random(number).randbytes(32) for number in range(4)]
-    member.apply(create("still.test.", "www TXT still"), create("moves.test.", ""))
+    member.apply(creation("still.test.", "www TXT still"), creation("moves.test.", ""))
     names, still = ["n.moves.test."], "www.still.test."
     if changing == "packets":
         names, still = [f"n.{encode_key(packet)}.aspen.local" for packet in packets], IROH
@@ -340,6 +256,6 @@ async def test_a_worker_never_tells_what_was_before_a_change(replica, changing):
             ending.set()
             await writing
     if changing == "packets":
-        assert replica.counted(WorkerMetric.FORGOTTEN) > 20
-        assert replica.counted(WorkerMetric.FLUSHED) <= 2
-        assert replica.counted(WorkerMetric.HITS) > asked * 3 // 4, "replies from the other packet stay"
+        assert replica.counted("forgotten") > 20
+        assert replica.counted("flushed") <= 2
+        assert replica.counted("hits") > asked * 3 // 4, "replies from the other packet stay"

@@ -7,15 +7,11 @@ import pytest
 from dns.edns import GenericOption
 from dns.flags import DO, TC
 from dns.rcode import BADCOOKIE, BADVERS, FORMERR, NOERROR, REFUSED
-from dns_servers import IROH, KEY_NAME, Served, query_for
+from dns_servers import IROH, KEY_NAME, Served, Worker, query_for, remembered
 from hypothesis import given
 from hypothesis import strategies as st
 from nacl.bindings import crypto_shorthash_siphash24
 
-from aspen.dns.answer.response_stats import ResponseTally
-from aspen.dns.answer.settings import CookiePolicy
-from aspen.dns.server.answers import MessageAnswers
-from aspen.dns.server.udp_answers import UdpAnswers, WorkerMetric
 from aspen.dns.wire.cookie_secrets import CookieSecrets
 from aspen.dns.wire.cookies import CookieMaker, Standing, add_cookie, take_cookie
 from aspen.errors import DnsWireError
@@ -95,7 +91,7 @@ def test_a_flood_of_good_cookies_takes_bounded_memory():
         client = number.to_bytes(8, "big")
         server = remembering.make(client, ADDRESS, NOW)
         assert remembering.judge(client, server, ADDRESS, NOW) == (GOOD, server)
-    assert 0 < len(remembering._proven) <= DNS_COOKIES_PROVEN
+    assert 0 < remembered(remembering) <= DNS_COOKIES_PROVEN
 
 
 def test_members_a_whole_roll_apart_agree():
@@ -119,51 +115,43 @@ def cookie_of(reply):
     return b"".join(option.to_wire() for option in reply.options if option.otype == 10)
 
 
-def answers_of(served, policy=CookiePolicy.ON):
-    answers = UdpAnswers(served.view, policy=policy, wall_s=lambda: NOW)
-    answers.use_cookies(maker())
-    return answers
+def worker_of(served, policy="on"):
+    return Worker(served, cookies=policy, maker=maker(), now_s=NOW)
 
 
-def ask(answers, query):
-    return dns.message.from_wire(query[:2] + answers.reply_to(query, ADDRESS))
+def ask(worker, query):
+    return worker.ask(query, ADDRESS)
 
 
-def standings_of(answers):
-    counted = answers.totals()
-    return {each: count for each in Standing if (count := counted[WorkerMetric[f"COOKIES_{each.name}"]])}
+def standings_of(worker):
+    return {each: count for each in Standing if (count := worker.counted(f"cookies_{each.name}"))}
 
 
-def rcodes_of(answers):
-    counted = ResponseTally(answers.totals()[len(WorkerMetric) :]).rcodes
-    return {rcode: count for rcode, count in enumerate(counted) if count}
-
-
-@pytest.mark.parametrize("policy", [CookiePolicy.ON, CookiePolicy.REQUIRED])
+@pytest.mark.parametrize("policy", ["on", "required"])
 def test_5_2_who_sends_a_cookie_gets_a_good_one_and_the_answer_unless_a_good_one_is_required(served, policy):
     recent = maker().make(CLIENT, ADDRESS, NOW - 60)
     for sent, standing in ((b"", Standing.NEW), (bytes(16), BAD), (bytes(24), BAD), (recent, GOOD)):
-        answers = answers_of(served, policy)
-        reply = ask(answers, query_with(CLIENT + sent, want_dnssec=True))
-        refused = policy is CookiePolicy.REQUIRED and standing is not GOOD
+        worker = worker_of(served, policy)
+        reply = ask(worker, query_with(CLIENT + sent, want_dnssec=True))
+        refused = policy == "required" and standing is not GOOD
         assert (reply.rcode(), reply.answer) == ((BADCOOKIE, []) if refused else (0, served.ask(IROH).answer))
         assert cookie_of(reply) == CLIENT + (recent if standing is GOOD else SERVER)
         assert reply.ednsflags & DO
-        assert standings_of(answers) == {standing: 1}
-    assert ask(answers, query_with(None)).rcode() == NOERROR, "§5.2.1: nobody knows that we want one"
+        assert standings_of(worker) == {standing: 1}
+    assert ask(worker, query_with(None)).rcode() == NOERROR, "§5.2.1: nobody knows that we want one"
 
 
 @pytest.mark.parametrize("length", [0, 1, 7, 9, 15, 41, 60])
 def test_5_2_2_a_malformed_cookie_is_a_format_error(served, length):
-    assert ask(answers_of(served), query_with(bytes(length))).rcode() == FORMERR
+    assert ask(worker_of(served), query_with(bytes(length))).rcode() == FORMERR
 
 
 def test_5_4_a_query_without_question_asks_for_the_cookie_and_is_malformed_without(served):
-    answers = answers_of(served)
-    assert ask(answers, without_question(query_with(None))).rcode() == FORMERR
-    assert not standings_of(answers)
+    worker = worker_of(served)
+    assert ask(worker, without_question(query_with(None))).rcode() == FORMERR
+    assert not standings_of(worker)
     for server, rcode in ((b"", NOERROR), (bytes(16), BADCOOKIE), (SERVER, NOERROR)):
-        reply = ask(answers, without_question(query_with(CLIENT + server)))
+        reply = ask(worker, without_question(query_with(CLIENT + server)))
         assert (reply.rcode(), reply.question, cookie_of(reply)) == (rcode, [], CLIENT + SERVER)
 
 
@@ -171,7 +159,7 @@ def test_5_2_the_answer_gives_way_where_the_cookie_has_no_room():
     for size in (400, 483, 484, 485, 486, 512, 513, 600):  # without the 28 octets of the cookie
         served = Served(f"_iroh 30 TXT {'x' * 250} {'y' * (size - len(query_with(None)) - 264)}")
         assert len(served.ask_wire(query_with(None, payload=1232))) == size
-        reply = ask(answers_of(served), query_with(CLIENT, payload=512))
+        reply = ask(worker_of(served), query_with(CLIENT, payload=512))
         assert (bool(reply.flags & TC), bool(reply.answer)) == (size > 484, size <= 484)
         assert cookie_of(reply) == CLIENT + SERVER
 
@@ -198,52 +186,50 @@ def test_splitting_is_total(garbage, keep):
 
 def test_a_reply_without_edns_gets_no_cookie_and_none_does_while_they_are_off(served):
     assert add_cookie(bytes(12), bytes(24), 512) == bytes(12)
-    assert cookie_of(ask(answers_of(served, CookiePolicy.OFF), query_with(CLIENT))) == b""
+    assert cookie_of(ask(worker_of(served, "off"), query_with(CLIENT))) == b""
 
 
 def test_fresh_cookies_are_answered_from_ready_replies(served):
-    answers = answers_of(served)
+    worker = worker_of(served)
     for number in range(3):
         client = bytes((number,)) * 8
         for name in (IROH, f"nope.{KEY_NAME}", "aspen.local", "example.com"):
             for cookie in (client, client + bytes(16), CLIENT + SERVER, client + bytes(20)):
                 query = query_with(cookie, name=name)
-                assert answers.reply_to(query, ADDRESS) == answers_of(served).reply_to(query, ADDRESS)
-    assert (answers.totals()[WorkerMetric.MISSES], answers.totals()[WorkerMetric.HITS]) == (4, 44)
-    assert standings_of(answers) == {Standing.NEW: 12, GOOD: 12, BAD: 24}
-    before = ask(answers, query_with(CLIENT))
+                assert worker.ask_wire(query, ADDRESS) == worker_of(served).ask_wire(query, ADDRESS)
+    assert (worker.counted("misses"), worker.counted("hits")) == (4, 44)
+    assert standings_of(worker) == {Standing.NEW: 12, GOOD: 12, BAD: 24}
+    before = ask(worker, query_with(CLIENT))
     served.put('_iroh 30 TXT "new"')
-    assert ask(answers, query_with(CLIENT)).answer == before.answer
-    answers.cache.forget([bytes(range(8))])
-    assert ask(answers, query_with(CLIENT)).answer != before.answer
+    assert ask(worker, query_with(CLIENT)).answer == before.answer
+    worker.hear_of(bytes(range(32)))
+    assert ask(worker, query_with(CLIENT)).answer != before.answer
 
 
 def test_a_cut_off_query_never_answers_for_one_with_a_cookie(served):
-    answers, query = answers_of(served), query_with(CLIENT)
-    assert [ask(answers, each).rcode() for each in (query[:-8], query) * 2] == [FORMERR, NOERROR] * 2
+    worker, query = worker_of(served), query_with(CLIENT)
+    assert [ask(worker, each).rcode() for each in (query[:-8], query) * 2] == [FORMERR, NOERROR] * 2
 
 
 def test_response_codes_beyond_the_header_are_counted_by_their_names(served):
-    answers, new_version = answers_of(served, CookiePolicy.REQUIRED), query_with(None, version=1)
+    worker, new_version = worker_of(served, "required"), query_with(None, version=1)
     for query, rcode in (
         *((new_version, BADVERS), (new_version, BADVERS), (b"\0\0\x11" + new_version[3:], BADVERS)),
         *((query_with(CLIENT), BADCOOKIE), (without_question(query_with(CLIENT + bytes(16))), BADCOOKIE)),
         *((query_with(None), NOERROR), (query_with(None, name="example.com"), REFUSED)),
     ):
-        assert ask(answers, query).rcode() == rcode
-    assert rcodes_of(answers) == {NOERROR: 1, REFUSED: 1, BADVERS: 3, BADCOOKIE: 2}
-    assert len(answers.cache.replies) == 2
-    answers = answers_of(served)
+        assert ask(worker, query).rcode() == rcode
+    assert worker.rcodes() == {NOERROR: 1, REFUSED: 1, BADVERS: 3, BADCOOKIE: 2}
+    assert len(worker.cached) == 2
+    worker = worker_of(served)
     for _ in range(2):
-        reply = ask(answers, query_with(CLIENT, version=1))
+        reply = ask(worker, query_with(CLIENT, version=1))
         assert (reply.rcode(), cookie_of(reply)) == (BADVERS, CLIENT + SERVER)
-    assert (rcodes_of(answers), standings_of(answers)) == ({BADVERS: 2}, {Standing.NEW: 2})
+    assert (worker.rcodes(), standings_of(worker)) == ({BADVERS: 2}, {Standing.NEW: 2})
 
 
-async def test_over_tcp_cookies_are_answered_too(served):
-    server = MessageAnswers(served.view)
-    assert cookie_of(dns.message.from_wire(server.answer(query_with(CLIENT), ADDRESS))) == b""
-    server.cookies = maker
-    for address in (ADDRESS, bytes(10) + b"\xff\xff" + ADDRESS):
-        cookie = cookie_of(dns.message.from_wire(server.answer(query_with(CLIENT), address)))
+def test_over_tcp_cookies_are_answered_too(served):
+    assert cookie_of(dns.message.from_wire(served.ask_connected(query_with(CLIENT)))) == b""
+    for served.client in (ADDRESS, bytes(10) + b"\xff\xff" + ADDRESS):
+        cookie = cookie_of(dns.message.from_wire(served.ask_connected(query_with(CLIENT), maker=maker())))
         assert cookie == CLIENT + maker().make(CLIENT, ADDRESS, int.from_bytes(cookie[12:16], "big"))

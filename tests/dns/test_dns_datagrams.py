@@ -1,14 +1,17 @@
 """Datagrams in batches: what came is seen as the socket module sees it, and each client gets its own
 reply."""
 
+import itertools
 import socket
+import time
+from contextlib import ExitStack
 from ipaddress import ip_address
 
 import pytest
 from encrypted import SECONDS
 
 from aspen.dns.server.datagrams import SLOT_BYTES, Datagrams
-from aspen.dns.server.sockets import bind_udp
+from aspen.dns.server.sockets import bind_udp, bind_udp_and_tcp
 from aspen.limits import DNS_QUERY_BYTES, DNS_UDP_BATCH
 
 on_loopback = pytest.mark.parametrize("ends", [("127.0.0.1", "127.0.0.1")], indirect=True)
@@ -98,3 +101,13 @@ def test_a_reply_that_the_kernel_refuses_stops_no_other(ends):
     server.close()
     with pytest.raises(OSError, match="descriptor"):
         datagrams.receive()
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_udp_and_tcp_get_the_same_port_which_is_not_shared(count, monkeypatch):
+    monkeypatch.setattr(time, "monotonic", itertools.count().__next__)  # it waits for the port in vain
+    udp, tcp = bind_udp_and_tcp("127.0.0.1", 0, count)
+    with ExitStack() as stack:
+        (address,) = {stack.enter_context(sock).getsockname() for sock in (*udp, tcp)}
+        with pytest.raises(OSError, match="in use"):
+            bind_udp(*address, count)

@@ -1,11 +1,13 @@
-"""The real `dig`, `delv` and `kdig` against real sockets over a real store: what an operator sees."""
+"""The real `dig`, `delv` and `kdig` against a node: what an operator sees."""
+
+import time
 
 import pytest
-from dns_servers import IROH, IROH_AND_OTHERS, KEY_NAME, long_texts
-from encrypted import needs, run
-from loopback import in_process, serving
-
-from aspen.dns.wire.cookies import CookieMaker, CookieSecrets
+from dns.edns import GenericOption
+from dns_nodes import encrypted_node, node_with
+from dns_servers import IROH, IROH_AND_OTHERS, KEY_NAME, long_texts, query_for
+from encrypted import V4_AND_V6, ask_by_tls, needs, run
+from loopback import exchange
 
 RELAY = "relay=https://relay.example./"
 BIG, PLAIN = f"big.{KEY_NAME} TXT", f"{KEY_NAME} A +nocookie +noad +norec"
@@ -45,29 +47,53 @@ async def assert_shown(command, port, seen):
 
 
 @needs("dig")
-async def test_dig_sees_records_status_and_flags(replica):
-    replica.put(IROH_AND_OTHERS + long_texts("big", 5, 100), timestamp_us=2)
-    async with replica.workers() as (_, of_worker), serving(replica.view()) as port:
-        await assert_shown("dig +time=30", port, SEEN | SEEN_BY_TCP)
-        await assert_shown("dig +time=30", of_worker, SEEN)
+@pytest.mark.parametrize(("workers", "seen"), [(0, SEEN | SEEN_BY_TCP), (1, SEEN)])
+async def test_dig_sees_records_status_and_flags(tmp_path, workers, seen):
+    async with node_with(
+        tmp_path, IROH_AND_OTHERS + long_texts("big", 5, 100), dns={"workers": workers}
+    ) as node:
+        await assert_shown("dig +time=30", node.dns_address[1], seen)
+
+
+@pytest.fixture
+async def port(tmp_path):
+    async with node_with(tmp_path, IROH_AND_OTHERS) as node:
+        yield node.dns_address[1]
 
 
 @needs("delv")
 @pytest.mark.parametrize("command", ["delv -i", "delv -i +tcp"])
-async def test_delv_takes_answers_and_denials_for_what_they_are(replica, command):
+async def test_delv_takes_answers_and_denials_for_what_they_are(port, command):
     """A validator asks with DO and CD, and must be able to tell unsigned from bogus."""
     found = {f"{IROH} TXT": [RELAY], f"www.{KEY_NAME} A": ["192.0.2.1"]}
     denied = {f"no.{KEY_NAME} A": ["ncache nxdomain"], f"{IROH} A": ["ncache nxrrset"]}
-    async with serving(replica.view()) as port:
-        await assert_shown(command, port, found | denied)
+    await assert_shown(command, port, found | denied)
 
 
 @needs("dig")
 @needs("kdig")
-async def test_rfc7873_dig_and_kdig_take_our_cookies(replica):
-    maker = CookieMaker(CookieSecrets(bytes(16), bytes(16)))
-    async with in_process(replica.view(), cookies=lambda: maker) as port:
-        text = await assert_shown("dig +time=30 +cookie", port, {f"{IROH} TXT": ["(good)", RELAY]})
-        cookie = text.partition("; COOKIE: ")[2].partition(" ")[0]
-        await assert_shown(f"dig +time=30 +cookie={cookie}", port, {IROH: [f"COOKIE: {cookie} (good)"]})
-        await assert_shown("kdig +time=30 +cookie", port, {f"{IROH} TXT": ["COOKIE", RELAY]})
+async def test_rfc7873_dig_and_kdig_take_our_cookies(turn_clock, port):
+    ends_s = time.monotonic() + 60
+    while not (await exchange(port, query_for(options=[GenericOption(10, bytes(8))]))).options:
+        assert time.monotonic() < ends_s
+        turn_clock(0.02)  # until the leader has made the secret
+    text = await assert_shown("dig +time=30 +cookie", port, {f"{IROH} TXT": ["(good)", RELAY]})
+    cookie = text.partition("; COOKIE: ")[2].partition(" ")[0]
+    await assert_shown(f"dig +time=30 +cookie={cookie}", port, {IROH: [f"COOKIE: {cookie} (good)"]})
+    await assert_shown("kdig +time=30 +cookie", port, {f"{IROH} TXT": ["COOKIE", RELAY]})
+
+
+@needs("dig")
+@needs("kdig")
+@pytest.mark.parametrize("host", V4_AND_V6)
+async def test_kdig_and_dig_ask_by_tls_quic_and_http_2_and_verify(tmp_path, host):
+    async with encrypted_node(tmp_path, IROH_AND_OTHERS, host) as (node, port):
+        by_https = dict.fromkeys(("+https", "+https-get"), (node.http.https_address[1], "HTTP/2"))
+        ways = {"+padding": (port, "PADDING"), "+quic": (port, "QUIC session (QUICv1)"), **by_https}
+        for way, (port, said) in ways.items():
+            text = await ask_by_tls("kdig", host, port, tmp_path, way, KEY_NAME)
+            assert all(part in text for part in ("192.0.2.1", said, "Received 468 B")), text
+        if "+[no]https" not in await run("dig", "-h"):
+            pytest.skip("this dig has no +https")
+        for way, (port, _) in by_https.items():
+            assert "192.0.2.1" in await ask_by_tls("dig", host, port, tmp_path, way, f"www.{KEY_NAME}")

@@ -4,20 +4,16 @@ import asyncio
 import base64
 import json
 import random
+from types import SimpleNamespace
 
 import aiohttp
 import dns.message
 import pytest
 from dns.flags import AA, TC
-from dns_servers import KEY_NAME, Served, lines, long_texts, outline, query_for
-from encrypted import V4_AND_V6, ask_by_tls, ca_file, client_context, needs, run, self_signed
-
-from aspen.dns.server.answers import MessageAnswers
-from aspen.dns.server.stream import Padding
-from aspen.http.dns.doh import DohRoutes, preferred
-from aspen.http.server.forwarded import ClientAddress, parse_networks
-from aspen.http.server.listeners import Https, HttpServer
-from aspen.state.ports import Freshness
+from dns_nodes import encrypted_node, node_with
+from dns_servers import KEY_NAME, lines, long_texts, outline, query_for
+from encrypted import V4_AND_V6, ca_file, client_context, needs, run
+from real_node import real_node, url_of
 
 RECORDS = """
 @ 300 A 192.0.2.1
@@ -28,27 +24,21 @@ mail 90 MX 10 mx.KEY.
 txt 30 TXT "two words" "and \\"quotes\\""
 _http._tcp 60 SRV 0 5 80 host.example.
 odd 60 TYPE65280 \\# 3 abcdef
-""" + long_texts("big")
+""" + long_texts("big", length=120)
 MESSAGE, DNS_JSON, JSON = "application/dns-message", "application/dns-json", "application/json"
 QUERY = query_for(id=0)
 ADDRESSES = [f"{KEY_NAME} 120 IN A 192.0.2.{number}" for number in (1, 2)]
 
 
-class Fresh:
-    def freshness(self):
-        return Freshness(applied_index=42, leader_id=1, last_contact_ms=7)
-
-
 class Doh:
-    def __init__(self, server, session):
-        self.session, self.plain_port, self.port = session, server.address[1], server.https_address[1]
-        self.url = f"https://localhost:{self.port}"
+    def __init__(self, node):
+        self.node = node
 
     async def ask(self, path, method="GET", body=None, **headers):
         """Status, headers, body."""
         headers = {name.replace("_", "-"): value for name, value in headers.items()}
-        url = f"http://127.0.0.1:{self.plain_port}{path}"
-        async with self.session.request(method, url, data=body, headers=headers) as response:
+        session = aiohttp.ClientSession(url_of(self.node), skip_auto_headers=["Accept", "Content-Type"])
+        async with session, session.request(method, path, data=body, headers=headers) as response:
             return response.status, response.headers, await response.read()
 
     async def post(self, body, **headers):
@@ -61,18 +51,16 @@ class Doh:
 
 
 @pytest.fixture
-async def doh(request, tmp_path):
-    """Its parameter is a list of networks that may ask, through a proxy."""
-    acl = getattr(request, "param", ())
-    proxies = [ClientAddress(parse_networks(["127.0.0.1"], "trusted_proxies"))] if acl else []
-    server = HttpServer(listen=("127.0.0.1", 0), https=Https(("::", 0), self_signed(tmp_path).context))
-    answers = MessageAnswers(Served(RECORDS, query_acl=acl).view, Padding.ASKED)
-    DohRoutes(answers, Fresh(), *proxies).add_routes(server.public)
-    await server.start()
-    unsent = ["Accept", "Content-Type"]
-    async with aiohttp.ClientSession(auto_decompress=False, skip_auto_headers=unsent) as session:
-        yield Doh(server, session)
-    await server.close()
+async def doh(tmp_path):
+    async with node_with(tmp_path, RECORDS) as node:
+        yield Doh(node)
+
+
+@pytest.fixture(params=V4_AND_V6)
+async def https(request, tmp_path):
+    """The host and port of HTTPS, and the port of HTTP."""
+    async with encrypted_node(tmp_path, RECORDS, request.param) as (node, _):
+        yield request.param, node.http.https_address[1], node.http.address[1]
 
 
 def in_url(message):
@@ -80,6 +68,7 @@ def in_url(message):
 
 
 async def test_4_1_a_message_in_the_url(doh):
+    doh.node.proposer.freshness = lambda: SimpleNamespace(applied_index=42, leader_id=1, last_contact_ms=7)
     for accept in ({}, *({"Accept": to} for to in ("*/*", MESSAGE, "application/*", "text/html, */*;q=0.1"))):
         status, headers, body = await doh.ask(in_url(QUERY), **accept)
         assert (status, headers["Content-Type"]) == (200, MESSAGE)
@@ -131,7 +120,7 @@ async def test_what_is_no_question_is_told_why(doh):
         assert await refusal(doh.ask(f"/resolve?name={name}")) == (400, "bad_name")
     for message in (b"short", query_for(flags=0x8100)):
         assert await refusal(doh.ask(in_url(message))) == (400, "bad_message")
-    for accept in ("text/html", f"{MESSAGE};q=0, text/*"):
+    for accept in ("text/html", f"{MESSAGE};q=0, text/*", f"{JSON};q=nonsense"):
         assert await refusal(doh.ask(in_url(QUERY), Accept=accept)) == (406, "not_acceptable")
     assert await refusal(doh.ask("/dns-query", "PUT", QUERY)) == (405, "method_not_allowed")
     assert await refusal(doh.ask("/resolve?name=a", "POST", QUERY)) == (405, "method_not_allowed")
@@ -156,9 +145,9 @@ async def test_garbage_never_fails_the_server(doh):
         assert (await doh.ask(f"/dns-query?name={text.replace('%', '%25')}"))[0] in (200, 400)
 
 
-async def test_tls_without_http_is_ended(doh, tmp_path):
+async def test_tls_without_http_is_ended(https, tmp_path):
     context = client_context(tmp_path, "http/1.1")
-    reader, writer = await asyncio.open_connection("127.0.0.1", doh.port, ssl=context)
+    reader, writer = await asyncio.open_connection(*https[:2], ssl=context)
     writer.write(b"\x00\x1d\x00\x00\x01\x00\r\n\r\n")  # DNS over TLS, at the wrong port
     await asyncio.wait_for(reader.read(), 60)
     writer.close()
@@ -183,7 +172,7 @@ async def test_json_data_is_as_a_master_file_has_it(doh):
         ("txt", "TXT&rd=true", ['two wordsand "quotes"']),  # as iroh-dns-server's clients ask
         ("_http._tcp", "srv", ["0 5 80 host.example."]),
         ("odd", "TYPE65280", ["\\# 3 abcdef"]),
-        ("big", "TXT", [f'"{number}{"x" * 200}"' for number in range(4)]),
+        ("big", "TXT", [f'"{number}{"x" * 120}"' for number in range(4)]),
     ):
         said = await doh.json(f"name={name}.{KEY_NAME}&type={rrtype}")
         assert [record["data"] for record in said["Answer"]] == data
@@ -208,53 +197,42 @@ async def test_accept_settles_the_form_of_the_answer(doh):
         (f"/resolve{words}&ct={MESSAGE}", "*/*", MESSAGE),
         (in_url(QUERY), DNS_JSON, DNS_JSON),
         (in_url(QUERY), f"{JSON}, {MESSAGE};q=0.9", JSON),
+        (in_url(QUERY), "  ", MESSAGE),
+        (in_url(QUERY), f"application/*;q=0.5, {JSON};q=0.7", JSON),  # RFC 9110 §12.5.1: the most specific
+        (in_url(QUERY), f"{MESSAGE};q=0, */*", DNS_JSON),
+        (in_url(QUERY), f"{JSON.upper()};Q=1", JSON),
     ):
         status, headers, _ = await doh.ask(path, Accept=accept)
         assert (status, headers["Content-Type"], headers["Vary"]) == (200, answered, "Accept"), (path, accept)
 
 
-def test_rfc9110_12_5_1_the_most_specific_range_counts():
-    chosen = {None: "a/x", "  ": "a/x", "b/*": None, "a/y;q=nonsense": None}
-    chosen |= dict.fromkeys(("a/*;q=0.5, a/y;q=0.7", "a/x;q=0, */*", "A/Y;Q=1"), "a/y")
-    assert {accept: preferred(accept, ("a/x", "a/y")) for accept in chosen} == chosen
-
-
-@pytest.mark.parametrize("doh", [("192.0.2.0/24",)], indirect=True)
-async def test_a_query_acl_holds_here_too_and_for_whom_a_trusted_proxy_names(doh):
-    question = "name=aspen.local&type=SOA"
-    assert (await doh.json(question))["Status"] == 5
-    assert (await doh.json(question, X_Forwarded_For="192.0.2.7"))["Status"] == 0
-    assert (await doh.json(question, X_Forwarded_For="198.51.100.7"))["Status"] == 5
+async def test_a_query_acl_holds_here_too_and_for_whom_a_trusted_proxy_names(tmp_path):
+    settings = {
+        "dns": {"query_acl": ["192.0.2.0/24"]},
+        "trusted_proxies": ["127.0.0.1"],
+        "admin_token": "t" * 32,
+    }
+    async with real_node(tmp_path, **settings) as node:
+        for client, status in (
+            ({}, 5),
+            ({"X_Forwarded_For": "192.0.2.7"}, 0),
+            ({"X_Forwarded_For": "198.51.100.7"}, 5),
+        ):
+            assert (await Doh(node).json("name=aspen.local&type=SOA", **client))["Status"] == status
 
 
 @needs("curl")
-@pytest.mark.parametrize("host", ["127.0.0.1", "[::1]"])
-async def test_curl_asks_in_every_way(doh, host, tmp_path):
-    target = f"localhost:{doh.port}:{host}"
-    curl = ("curl", "-sS", "--fail", "--cacert", ca_file(tmp_path), "--resolve", target)
-    query, answer, url = tmp_path / "query", tmp_path / "answer", f"{doh.url}/dns-query"
+async def test_curl_asks_in_every_way_and_resolves_a_name_by_us(https, tmp_path):
+    host, port, plain_port = https
+    host = f"[{host}]" if ":" in host else host
+    curl = ("curl", "-sS", "--fail", "--cacert", ca_file(tmp_path), "--resolve", f"localhost:{port}:{host}")
+    query, answer, url = tmp_path / "query", tmp_path / "answer", f"https://localhost:{port}/dns-query"
     query.write_bytes(QUERY)
     post = ["-H", f"Content-Type: {MESSAGE}", "--data-binary", f"@{query}", url]
-    for way in ([doh.url + in_url(QUERY)], post):
+    for way in ([f"https://localhost:{port}{in_url(QUERY)}"], post):
         await run(*curl, "-o", str(answer), *way)
         assert lines(dns.message.from_wire(answer.read_bytes()).answer) == ADDRESSES
     assert '"data":"192.0.2.1"' in await run(*curl, "-H", f"Accept: {DNS_JSON}", f"{url}?name={KEY_NAME}")
-
-
-@needs("curl")
-async def test_curl_resolves_a_name_by_us(doh):
-    by_us = ("--noproxy", "*", "--doh-insecure", "--doh-url", f"https://127.0.0.1:{doh.port}/dns-query")
-    url = f"http://here.{KEY_NAME[:-1]}:{doh.plain_port}/resolve?name=aspen.local"
+    by_us = ("--noproxy", "*", "--doh-insecure", "--doh-url", f"https://{host}:{port}/dns-query")
+    url = f"http://here.{KEY_NAME[:-1]}:{plain_port}/resolve?name=aspen.local"
     assert '"Status":0' in await run("curl", "-sS", *by_us, url)
-
-
-@needs("dig")
-@needs("kdig")
-@pytest.mark.parametrize("host", V4_AND_V6)
-@pytest.mark.parametrize("way", ["+https", "+https-get"])
-async def test_5_2_kdig_and_dig_ask_by_http_2(doh, host, way, tmp_path):
-    text = await ask_by_tls("kdig", host, doh.port, tmp_path, way, KEY_NAME)
-    assert all(part in text for part in ("192.0.2.1", "HTTP/2", "Received 468 B")), text
-    if "+[no]https" not in await run("dig", "-h"):
-        pytest.skip("this dig has no +https")
-    assert "192.0.2.2" in await ask_by_tls("dig", host, doh.port, tmp_path, way, f"www.{KEY_NAME}")

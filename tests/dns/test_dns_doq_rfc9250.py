@@ -9,20 +9,16 @@ from contextlib import AsyncExitStack, ExitStack
 import dns.message
 import dns.query
 import pytest
-from aioquic.quic.connection import QuicConnection
 from dns.edns import GenericOption
 from dns_servers import KEY_NAME, Served, long_texts, query_for
-from doq_peers import QUERY, Doq, client_configuration
-from encrypted import SECONDS, V4_AND_V6, ask_by_tls, ca_file, needs, self_signed
+from doq_peers import QUERY, Doq
+from encrypted import SECONDS, V4_AND_V6, ca_file
 from loopback import eventually, framed
 
-from aspen.dns.server.answers import MessageAnswers
-from aspen.identity import Identity
 from aspen.limits import DOQ_STREAMS
-from aspen.net.quic_internals import QueryPipe, ResetTokens, query_configuration
-from aspen.tls.doq import DoqConnection, DoqError
 
-VIEW = Served("@ 30 A 192.0.2.1" + long_texts("big", 40, 250)).view
+NO_ERROR, INTERNAL_ERROR, PROTOCOL_ERROR, REQUEST_CANCELLED, EXCESSIVE_LOAD = range(5)  # §8.4
+SERVED = Served("@ 30 A 192.0.2.1" + long_texts("big", 40, 250))
 BIG = dns.message.make_query(f"big.{KEY_NAME}", "TXT", id=0)  # over 10,000 octets
 TRANSFER = framed(query_for("a.example", "AXFR", id=0))
 
@@ -30,20 +26,12 @@ TRANSFER = framed(query_for("a.example", "AXFR", id=0))
 @pytest.fixture
 async def start(tmp_path):
     def start_one(**options):
-        doq = Doq(VIEW, tmp_path, **options)
-        stack.callback(doq.server.close)
+        doq = Doq(SERVED, tmp_path, **options)
+        stack.callback(doq.close)
         return doq
 
     with ExitStack() as stack:
         yield start_one
-
-
-@needs("kdig")
-@pytest.mark.parametrize("host", V4_AND_V6)
-async def test_kdig_asks_and_verifies(start, host):
-    doq = start(host=host)
-    text = await ask_by_tls("kdig", host, doq.port, doq.folder, "+quic", KEY_NAME)
-    assert all(part in text for part in ("192.0.2.1", "QUIC session (QUICv1)", "Received 468 B")), text
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # it forgets a socket
@@ -61,12 +49,14 @@ async def test_4_2_each_query_has_a_stream_and_none_waits_for_another(start):
     doq = start()
     async with doq.client() as client:
         client.send(0, QUERY[:20], end=False)
-        streams = range(4, 4 * 3 * DOQ_STREAMS, 4)  # more than may be open at one time
+        streams = range(4, 4 * 400, 4)  # more than may be open at one time
         for first in range(0, len(streams), 16):
             replies = await asyncio.gather(*map(client.ask, streams[first : first + 16]))
             assert {(reply.id, len(reply.answer)) for reply in replies} == {(0, 1)}
         assert (await client.ask(0, QUERY[20:])).answer
-        assert doq.server.answered == 3 * DOQ_STREAMS
+        assert doq.answered == 400
+        assert client.streams_allowed <= 400 + 2 * DOQ_STREAMS, "credit moves on, and doesn't grow"
+        assert client.octets_allowed <= 400 * len(QUERY) + 262_144
 
 
 @pytest.mark.both_loops
@@ -87,15 +77,15 @@ async def test_a_connection_from_its_handshake_to_the_servers_goodbye(start):
         client.send(0, b"")
         for stream in range(4, 84, 4):  # §4.3.1: a query taken back is no error
             client.send(stream, b"\x00\x30" + bytes(20), end=False)
-            client.quic.reset_stream(stream, DoqError.REQUEST_CANCELLED)
+            client.quic.reset_stream(stream, REQUEST_CANCELLED)
         assert (await client.ask(84)).answer
         client.send(88, b"\x00", end=False)
-        client.quic.stop_stream(88, DoqError.REQUEST_CANCELLED)
+        client.quic.stop_stream(88, REQUEST_CANCELLED)
         client.transmit()
         await eventually(lambda: 88 in client.resets)
-        assert client.resets[88] == DoqError.REQUEST_CANCELLED
-        doq.server.close()
-        assert await client.closing_code() == DoqError.NO_ERROR
+        assert client.resets[88] == REQUEST_CANCELLED
+        doq.close()
+        assert await client.closing_code() == NO_ERROR
     assert tickets == [], "§4.5: so there is no 0-RTT"
 
 
@@ -120,9 +110,9 @@ async def test_4_3_3_whoever_breaks_the_rules_is_told_and_closed(start):
             clients[name] = await stack.enter_async_context(doq.client())
             clients[name].send(*breach)
         for name, client in clients.items():
-            assert await client.closing_code() == DoqError.PROTOCOL_ERROR, name
-    await eventually(lambda: doq.server.connection_count == 0)
-    assert doq.server.errors[DoqError.PROTOCOL_ERROR] == len(breaches)
+            assert await client.closing_code() == PROTOCOL_ERROR, name
+    await eventually(lambda: doq.connections == 0)
+    assert doq.closing_codes[PROTOCOL_ERROR] == len(breaches)
 
 
 async def test_4_1_1_only_doq_is_spoken(start):
@@ -130,73 +120,40 @@ async def test_4_1_1_only_doq_is_spoken(start):
     with pytest.raises(ConnectionError):
         async with doq.client("h3"):
             pass
-    await eventually(lambda: doq.server.connection_count == 0)
+    await eventually(lambda: doq.connections == 0)
 
 
-@pytest.mark.both_loops
-async def test_5_5_1_an_idle_connection_ends(start, monkeypatch):
-    monkeypatch.setattr("aspen.limits.DOQ_IDLE_MS", 1_000)
+async def is_open_after(seconds, turn_clock, doq, client):
+    """Whether the server keeps the connection, although the client shows that it is there."""
+    await client.ping()
+    await client.ping()  # the first has acknowledged all
+    turn_clock(seconds)
+    await asyncio.sleep(0.001)  # a timer behind all that are due
+    return doq.connections == 1
+
+
+async def test_5_5_1_an_idle_connection_ends(turn_clock, start, monkeypatch):
+    monkeypatch.setattr("aspen.limits.DOQ_IDLE_MS", 600_000)
     monkeypatch.setattr("aspen.limits.DOQ_QUIET_MS", 60_000_000)
     doq = start()
     async with doq.client() as client:
         assert (await client.ask(0)).answer
-        await eventually(lambda: doq.server.connection_count == 0)
+        assert not await is_open_after(601, turn_clock, doq, client)
 
 
-class Paused:
-    """A connection whose time is ours: both ends without sockets, the handshake done at time 0."""
-
-    def __init__(self, folder):
-        bundle, self.now = self_signed(folder).bundle, 0.0
-        self.client = QuicConnection(configuration=client_configuration(folder))
-        self.client.connect(("192.0.2.1", 853), now=0.0)
-        pipe = QueryPipe(
-            query_configuration(bundle.chain, bundle.private_key, "doq", 3_600.0),
-            reset_tokens=ResetTokens(Identity.generate()),
-            original_destination_connection_id=self.client.original_destination_connection_id,
-            retry_source_connection_id=None,
-        )
-        answers = MessageAnswers(VIEW)
-        self.server = DoqConnection(pipe, answers, lambda *_: None, address=("192.0.2.9", 1), now=0.0)
-        self.exchange(0)
-        assert self.server.proven
-
-    def exchange(self, then_s):
-        for _ in range(5):
-            for datagram, _ in self.client.datagrams_to_send(self.now):
-                self.server.receive(datagram, ("192.0.2.9", 1), self.now)
-            for datagram, _ in self.server.datagrams(self.now):
-                self.client.receive_datagram(datagram, ("192.0.2.1", 853), self.now)
-        self.now += then_s
-        if self.server.deadline() <= self.now:
-            self.server.timer_fired(self.now)
-
-
-def test_a_query_that_comes_octet_by_octet_runs_out_of_time(tmp_path):
-    paused, octets = Paused(tmp_path), iter(QUERY)
-    while not paused.server.closed and paused.now < 5.6:
-        paused.client.send_stream_data(0, bytes((next(octets),)))
-        paused.exchange(0.3)
-    assert paused.server.error is DoqError.EXCESSIVE_LOAD
-
-
-def test_keeping_a_connection_alive_without_asking_does_not_help(tmp_path):
-    paused = Paused(tmp_path)
-    while not paused.server.closed and paused.now < 100:
-        paused.client.send_ping(1)
-        paused.exchange(1)
-    assert paused.server.error is DoqError.NO_ERROR
-    assert 29 < paused.now < 32
-
-
-def test_credit_moves_on_but_never_beyond_what_may_be_under_way_at_one_time(tmp_path):
-    paused = Paused(tmp_path)
-    for number in range(400):
-        paused.client.send_stream_data(4 * number, QUERY, True)
-        paused.exchange(0.01)
-    assert (paused.server.closed, paused.server.answered) == (False, 400)
-    assert paused.server.quic._local_max_streams_bidi.value <= 400 + 2 * DOQ_STREAMS
-    assert paused.server.quic._local_max_data.value <= 400 * len(QUERY) + 262_144
+@pytest.mark.parametrize(
+    ("limit", "octets", "code"), [("DNS_TCP_READ_MS", QUERY, EXCESSIVE_LOAD), ("DOQ_QUIET_MS", b"", NO_ERROR)]
+)
+async def test_neither_single_octets_nor_pings_gain_time(turn_clock, start, monkeypatch, limit, octets, code):
+    for name in ("DOQ_IDLE_MS", "DOQ_QUIET_MS", limit):
+        monkeypatch.setattr(f"aspen.limits.{name}", 3_000_000 if name == limit else 30_000_000)
+    doq = start()
+    async with doq.client() as client:
+        for at, (seconds, is_open) in enumerate([(1_450, True), (1_450, True), (101, False)]):
+            if octets:
+                client.send(0, octets[at : at + 1], end=False)
+            assert await is_open_after(seconds, turn_clock, doq, client) is is_open
+    assert doq.closing_codes == {code: 1}
 
 
 async def test_5_3_3_an_answer_may_take_its_time_and_many_messages(start):
@@ -220,7 +177,7 @@ async def test_an_answer_that_breaks_off_is_not_taken_for_whole(start):
     async with start(defer=defer).client() as client:
         client.send(0, TRANSFER)
         await eventually(lambda: 0 in client.resets)
-        assert client.resets[0] == DoqError.INTERNAL_ERROR
+        assert client.resets[0] == INTERNAL_ERROR
         assert (await client.ask(4)).answer
 
 
@@ -248,14 +205,14 @@ async def test_garbage_costs_nothing(start):
             sock.sendto(garbage, ("127.0.0.1", doq.port))
     async with doq.client() as client:
         assert (await client.ask(0)).answer
-        await eventually(lambda: doq.server.connection_count == 1)
+        await eventually(lambda: doq.connections == 1)
 
 
 async def test_8_1_2_many_newcomers_prove_their_address_first(start, monkeypatch):
     monkeypatch.setattr("aspen.limits.DOQ_RETRY_ABOVE", 0)
     async with start().client() as client:
         assert (await client.ask(0)).answer
-        assert client.quic._retry_source_connection_id is not None
+        assert client.was_sent_back
 
 
 async def test_one_client_has_so_many_connections_and_no_more(start, monkeypatch):
@@ -265,6 +222,6 @@ async def test_one_client_has_so_many_connections_and_no_more(start, monkeypatch
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
             initial = b"\xc3\x00\x00\x00\x01\x08to serve\x08a client\x00\x44\x00" + bytes(1_200)
             sock.sendto(initial, ("127.0.0.1", doq.port))
-            await eventually(lambda: doq.server.refused == 1)
+            await eventually(lambda: doq.refused == 1)
         for client in (first, second, third):
             assert (await client.ask(0)).answer

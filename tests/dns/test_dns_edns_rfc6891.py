@@ -8,16 +8,12 @@ import pytest
 from dns.edns import ECSOption, GenericOption
 from dns.flags import AA, AD, CD, DO, QR, RA, RD, TC
 from dns.rcode import BADVERS, FORMERR, NOERROR, NOTIMP, REFUSED
-from dns_servers import KEY_NAME, Served, extended_errors, lines, long_texts, outline, query_for
+from dns_servers import KEY_NAME, Served, Worker, extended_errors, lines, long_texts, outline, query_for
 from dns_zones import wire, zone_from_text
 from hypothesis import given
 from hypothesis import strategies as st
 from loopback import exchange, framed, serving
 
-from aspen.dns.answer.respond import DnsTransport
-from aspen.dns.server.answers import MessageAnswers
-from aspen.dns.server.stream import Padding
-from aspen.dns.server.udp_answers import UdpAnswers
 from aspen.dns.wire.cookies import CookieMaker, CookieSecrets
 from aspen.dns.wire.padding import option_codes, padded
 from aspen.limits import DNS_QUERY_BYTES
@@ -68,8 +64,7 @@ def test_rfc1035_4_1_and_rfc6891_6_1_what_is_malformed_is_said_to_be(served):
 
 def test_rfc6891_7_an_error_has_opt_whatever_is_wrong_with_an_option(served):
     """Without, clients would take the server for one that doesn't know EDNS."""
-    answers = UdpAnswers(served.view)
-    answers.use_cookies(CookieMaker(CookieSecrets(bytes(16), bytes(16))))
+    worker = Worker(served, maker=CookieMaker(CookieSecrets(bytes(16), bytes(16))))
     for options, count in (
         (b"\x00\x01\x00", 1),  # an option's header cut off
         (b"\x00\x05\x00\x0a\x00\x02x", 1),  # an option longer than the record
@@ -77,8 +72,7 @@ def test_rfc6891_7_an_error_has_opt_whatever_is_wrong_with_an_option(served):
         (b"\x10\x04\x00\x0c\x10\x00" + bytes(DNS_QUERY_BYTES), 1),  # more than a query may have
         (b"\x00\x00" + OPT, 2),  # two records
     ):
-        reply = answers.reply_to(query(OPT[:-2] + options, (1, 0, 0, count)), bytes(4))
-        reply = dns.message.from_wire(bytes(2) + reply)
+        reply = worker.ask(query(OPT[:-2] + options, (1, 0, 0, count)), bytes(4))
         assert (reply.rcode(), reply.edns, reply.payload) == (FORMERR, 0, 1232)
 
 
@@ -116,20 +110,20 @@ def test_rfc6891_6_2_3_tc_is_set_exactly_when_the_answer_does_not_fit(offered):
     for size in (200, limit - 1, limit, limit + 1, limit + 200):
         length = size - len(asked) - 12
         served = Served(f"@ 30 TYPE65280 \\# {length} {'00' * length}")
-        assert len(served.ask_wire(asked, DnsTransport.TCP)) == size
+        assert len(served.ask_wire(asked, tcp=True)) == size
         reply = dns.message.from_wire(served.ask_wire(asked))
         assert (bool(reply.flags & TC), bool(reply.answer), reply.edns) == (size > limit, size <= limit, 0)
 
 
-@pytest.mark.parametrize("transport", DnsTransport)
+@pytest.mark.parametrize("tcp", [False, True])
 @pytest.mark.parametrize("opt", [b"", OPT])
-def test_rfc6895_3_classes_and_types_not_served(served, transport, opt):
+def test_rfc6895_3_classes_and_types_not_served(served, tcp, opt):
     for qtype, qclass, rcode in (
         *((1, 3, REFUSED), (1, 254, REFUSED), (252, 1, REFUSED), (251, 1, REFUSED)),
         *((meta, 1, NOTIMP) for meta in (41, 249, 250, 253, 254)),
         *((0, 1, NOERROR), (65_535, 1, NOERROR)),
     ):
-        reply = dns.message.from_wire(served.ask_wire(query(opt, qtype=qtype, qclass=qclass), transport))
+        reply = dns.message.from_wire(served.ask_wire(query(opt, qtype=qtype, qclass=qclass), tcp))
         assert (reply.rcode(), len(reply.question), reply.answer) == (rcode, 1, []), (qtype, qclass)
         assert (reply.opt is not None) == bool(opt)
 
@@ -211,10 +205,10 @@ def test_rfc8914_4_19_a_listener_closed_to_a_client_refuses_everything():
     for name in (KEY_NAME, "nope.aspen.local", "example."):
         reply = served.ask(name, use_edns=0)
         assert (reply.rcode(), extended_errors(reply)) == (REFUSED, [18])
-    answers = UdpAnswers(served.view)  # what one client was told is not kept for another
+    worker = Worker(served)  # what one client was told is not kept for another
     for client, records in (((192, 0, 2, 1), 1), ((198, 51, 100, 1), 0), ((192, 0, 2, 2), 1)):
-        reply = answers.reply_to(query(), bytes(client))
-        assert (reply[1] & 15, reply[5]) == (NOERROR if records else REFUSED, records)
+        reply = worker.ask(query(), bytes(client))
+        assert (reply.rcode(), len(reply.answer)) == (NOERROR if records else REFUSED, records)
 
 
 PADS = {"options": [GenericOption(PADDING, b"")]}
@@ -223,19 +217,18 @@ PADS = {"options": [GenericOption(PADDING, b"")]}
 @pytest.mark.parametrize(
     ("policy", "options", "is_padded"),
     [
-        (Padding.ASKED, PADS, True),
-        (Padding.ASKED, {"use_edns": 0}, False),  # RFC 7830 §4
-        (Padding.ASKED, {}, False),
-        (Padding.EDNS, {"use_edns": 0}, True),  # RFC 9250 §5.4
-        (Padding.EDNS, {}, False),
+        ("ASKED", PADS, True),
+        ("ASKED", {"use_edns": 0}, False),  # RFC 7830 §4
+        ("ASKED", {}, False),
+        ("EDNS", {"use_edns": 0}, True),  # RFC 9250 §5.4
+        ("EDNS", {}, False),
         (None, PADS, False),  # in the clear
     ],
 )
-async def test_rfc8467_4_1_encrypted_answers_fill_blocks_of_468_octets(policy, options, is_padded):
-    view = Served(long_texts("big")).view
-    answers = MessageAnswers(view) if policy is None else MessageAnswers(view, policy)
+def test_rfc8467_4_1_encrypted_answers_fill_blocks_of_468_octets(policy, options, is_padded):
+    served = Served(long_texts("big"))
     for name, size in (("nope", 468), ("big", 3 * 468)):
-        reply = answers.answer(query_for(f"{name}.{KEY_NAME}", "TXT", **options))
+        reply = served.ask_connected(query_for(f"{name}.{KEY_NAME}", "TXT", **options), policy)
         assert (len(reply) == size) is is_padded
         assert [option.otype for option in dns.message.from_wire(reply).options] == [PADDING] * is_padded
 

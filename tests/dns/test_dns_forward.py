@@ -2,26 +2,21 @@
 
 import asyncio
 import socket
+from contextlib import AsyncExitStack
 
+import aiohttp
 import dns.message
 import dns.update
 import pytest
 from dns.edns import GenericOption
-from dns.rcode import REFUSED
-from dns_servers import query_for
+from dns.rcode import NOTAUTH, REFUSED
+from dns_servers import Served, Worker, query_for
+from dns_zones import creation
+from doors import Door
 from hypothesis import given
 from hypothesis import strategies as st
-from loopback import eventually, exchange, in_process
-
-from aspen.dns.server.forward import (
-    Forwarded,
-    ForwardedQueries,
-    forward_pair,
-    needs_node,
-    needs_time,
-    pass_on,
-)
-from aspen.limits import DNS_FORWARDED
+from loopback import eventually, exchange
+from real_node import real_node, url_of
 
 NOTIFY = query_for("zone.example.", "SOA", flags=4 << 11)
 UPDATE = dns.update.UpdateMessage("zone.example.")
@@ -36,40 +31,64 @@ class Node(list):
         return query[:2] + bytes((query[2] | 0x80, REFUSED)) + bytes(8)
 
 
-def test_notify_update_signed_and_ixfr_are_for_the_node_process():
+def test_notify_update_signed_and_ixfr_are_for_the_node_process(served):
+    passes_on = Worker(served, forwards=True).passes_on
     message = dns.message.make_query("zone.example.", "SOA")
     message.use_tsig({"key.example.": b"secret"})
     signed = message.to_wire()
     misplaced = signed[:8] + b"\x00\x01\x00\x00" + signed[12:]  # for who says FORMERR: RFC 8945 §5.1
-    assert all(map(needs_node, (NOTIFY, UPDATE.to_wire(), signed, misplaced, query_for(rrtype="IXFR"))))
+    assert all(map(passes_on, (NOTIFY, UPDATE.to_wire(), signed, misplaced, query_for(rrtype="IXFR"))))
     for rrtype in ("A", "TXT", "SOA", "ANY", "AXFR"):
-        assert not needs_node(query_for(rrtype=rrtype, want_dnssec=True))
+        assert not passes_on(query_for(rrtype=rrtype, want_dnssec=True))
 
 
-def test_an_ordinary_query_with_those_octets_in_it_gets_round_nothing():
+async def test_an_ordinary_query_with_those_octets_in_it_gets_round_nothing(served, tmp_path):
     """Cookies and rate limits are the worker's: nobody passes them by by what stands in an option."""
-    for mark in (b"\x00\xfa\x00\xff\x00\x00\x00\x00", b"\x00\xfb\x00\x01", b"\x00\xfc\x00\x01"):
-        query = query_for(options=[GenericOption(65_001, mark)])
-        assert not needs_node(query)
-        assert not needs_time(query)
+    async with AsyncExitStack() as stack:
+        await (door := Door(tmp_path, stack)).open(defer="to nobody")
+        for mark in (b"\x00\xfa\x00\xff\x00\x00\x00\x00", b"\x00\xfb\x00\x01", b"\x00\xfc\x00\x01"):
+            query = query_for(options=[GenericOption(65_001, mark)])
+            assert not Worker(served, forwards=True).passes_on(query)
+            assert (await exchange(door.address[1], query, tcp=True)).answer
 
 
 @given(st.binary(max_size=200))
 def test_looking_at_garbage_never_fails(garbage):
-    assert needs_node(garbage) in (True, False)
+    worker = Worker(Served(), forwards=True)
+    worker.passes_on(garbage)
+    assert not worker.counted("failures")
 
 
-async def test_a_flood_leaves_the_event_loop_its_time(monkeypatch):
+async def dropped_of(node, query, hosts):
+    """How many of the queries, one from each of these addresses of 127.0.0.0/24, the node has dropped."""
+    for host in hosts:
+        with socket.socket(type=socket.SOCK_DGRAM) as client:
+            client.bind((f"127.0.0.{host}", 0))
+            client.sendto(query, node.dns_address)
+            for _ in range(2):  # the second comes in a later batch, when it has been passed on
+                await exchange(node.dns_address[1], query_for())
+    async with aiohttp.request("GET", f"{url_of(node)}/metrics") as response:
+        return float(
+            (await response.text()).partition("\naspen_dns_udp_forwarded_dropped_total ")[2].split()[0]
+        )
+
+
+async def test_a_flood_leaves_the_event_loop_its_time(tmp_path, monkeypatch):
     monkeypatch.setattr("aspen.limits.DNS_FORWARDED_PER_S", 0)
-    forwarded = ForwardedQueries((), Node().answer)
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
-        udp.bind(("127.0.0.1", 0))
-        for _ in range(DNS_FORWARDED + 7):
-            forwarded.submit(udp, Forwarded(NOTIFY, udp.getsockname(), []))
-            await asyncio.sleep(0)
-            await asyncio.sleep(0)
-        assert forwarded.dropped == 7
-        await forwarded.close()
+    monkeypatch.setattr("aspen.limits.DNS_FORWARDED", 10)
+    async with real_node(tmp_path) as node:
+        assert (await exchange(node.dns_address[1], UPDATE.to_wire())).rcode() == NOTAUTH
+        assert await dropped_of(node, NOTIFY, [1] * 16) == 7
+
+
+@pytest.mark.parametrize("workers", [0, 1])
+async def test_what_finds_the_queue_full_is_dropped_and_counted(tmp_path, monkeypatch, workers):
+    monkeypatch.setattr("aspen.limits.DNS_FORWARDED", 4)
+    async with real_node(tmp_path, dns={"workers": workers}) as node:
+        await node.proposer.propose(creation("zone.example.", "", consistency="consistent"))
+        node.proposer.barrier = lambda _: asyncio.Event().wait()
+        for hosts, dropped in (([1] * 5, 3), ([2, 3], 3), ([4], 4)):  # one client takes half of the room
+            assert await dropped_of(node, query_for("zone.example."), hosts) == dropped
 
 
 @pytest.mark.parametrize(
@@ -84,34 +103,13 @@ async def test_a_worker_passes_on_and_the_client_hears_from_the_address_it_asked
     assert node == [(NOTIFY, "127.0.0.1")], "ordinary queries stay with the worker"
 
 
-async def test_the_node_process_passes_on_too(served):
-    node = Node()
-    async with in_process(served.view, answer=node.answer) as port:
-        assert (await exchange(port, UPDATE.to_wire())).rcode() == REFUSED
-    assert len(node) == 1
-
-
-async def test_what_finds_the_queue_full_is_dropped_and_counted(monkeypatch):
-    monkeypatch.setattr("aspen.limits.DNS_FORWARDED", 4)
-    asked = []
-
-    async def answer_never(query, client):
-        asked.append(client)
-        await asyncio.Event().wait()
-
-    pair, worker = forward_pair()
-    with pair, worker, socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
-        forwarded = ForwardedQueries([(pair, udp)], answer_never)
-        forwarded.start()
-        for host in (1, 1, 1, 1, 1, 2, 3, 4):  # one client alone takes half of the room
-            assert pass_on(worker, Forwarded(bytes(12), (f"127.0.0.{host}", 1), []))
-        await eventually(lambda: len(asked) + forwarded.dropped == 8)
-        assert [host[-1] for host, *_ in asked] == list("1123")
-        await forwarded.close()
-
-
-def test_a_worker_never_waits_for_the_node_process():
-    pair, worker = forward_pair()
-    with pair, worker:
-        passed = [pass_on(worker, Forwarded(bytes(4_000), ("127.0.0.1", 1), [])) for _ in range(5_000)]
-    assert passed.index(False) > 10
+async def test_a_worker_never_waits_for_the_node_process(replica):
+    node, long = Node(), NOTIFY + bytes(4_000)
+    async with replica.workers(passes_on=True) as (udp, port):
+        with socket.socket(type=socket.SOCK_DGRAM) as client:
+            for number in range(3_000):
+                if number % 10 == 0:
+                    assert (await exchange(port, query_for())).answer
+                client.sendto(long, ("127.0.0.1", port))
+        udp.serve_forwarded(node.answer)
+        await eventually(lambda: len(node) > 10)

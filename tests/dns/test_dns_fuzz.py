@@ -6,17 +6,12 @@ import sys
 
 import dns.message
 import pytest
-from dns_servers import IROH_AND_OTHERS, KEY_NAME, WITH_A_SERVICE, Served, queries_for, query_for
+from dns_servers import IROH_AND_OTHERS, KEY_NAME, WITH_A_SERVICE, Served, Worker, queries_for, query_for
 from dns_zones import zone_from_text
-from fuzz import CORPUS, assert_alike, check, make_queries, make_view, mutate, run
+from fuzz import CORPUS, check, make_queries, make_served, mutate, run
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from packets import Z32
-
-from aspen.dns.answer.templates import Templates
-from aspen.dns.server.udp_answers import UdpAnswers
-from aspen.dns.wire.networks import UNKNOWN
-from aspen.dns.zones.zone import ZoneSettings
 
 FORMS = {}, {"use_edns": 0, "payload": 600}, {"want_dnssec": True, "flags": 0}
 ZONE = """
@@ -37,17 +32,17 @@ mx MX 10 www
 
 
 @pytest.fixture(scope="module", params=[False, True], ids=["unsigned", "signed"])
-def view(request):
-    return make_view(signed=request.param)
+def served(request):
+    return make_served(signed=request.param)
 
 
-def test_well_formed_queries_of_every_kind_and_the_corpus(view):
-    fast = UdpAnswers(view, caching=False)
-    assert {check(query, view, fast)[1] for query in make_queries()} >= {0, 3, 4, 5, 6}
-    corpus, fast = list(map(bytes.fromhex, CORPUS.read_text().split())), UdpAnswers(view, caching=False)
+def test_well_formed_queries_of_every_kind_and_the_corpus(served):
+    worker = Worker(served, caching=False)
+    assert {check(query, worker)[1] for query in make_queries()} >= {0, 3, 4, 5, 6}
+    corpus, worker = list(map(bytes.fromhex, CORPUS.read_text().split())), Worker(served, caching=False)
     assert len(corpus) > 40
     for query in corpus + corpus[::-1]:  # the second time with templates at hand
-        check(query, view, fast)
+        check(query, worker)
 
 
 @pytest.mark.parametrize("signed", [False, True])
@@ -57,14 +52,14 @@ def test_mutated_queries(signed):
 
 @settings(max_examples=200)
 @given(st.integers(0, 2**32), st.binary(min_size=10, max_size=10), st.binary(max_size=120))
-def test_queries_mutated_by_hypothesis(view, seed, header, tail):
-    rng, fast = random.Random(seed), UdpAnswers(view, caching=False)
+def test_queries_mutated_by_hypothesis(served, seed, header, tail):
+    rng, worker = random.Random(seed), Worker(served, caching=False)
     query = rng.choice(make_queries())
     counts = rng.choice((header[1:], b"\0\0\1" + header[4:]))
     headed = query[:2] + bytes((header[0] & 1,)) + counts + query[12:]
     for message in (mutate(query, rng), query[: seed % 40] + tail, query + tail, tail, headed, headed + tail):
-        check(message, view, fast)
-        check(message, view, fast)
+        check(message, worker)
+        check(message, worker)
 
 
 def under_keys():
@@ -76,14 +71,14 @@ def under_keys():
         for origin in (".aspen.local", ".x.aspen.local", ".ASPEN.local", ".", ".example")
     ]
     names += [".", "aspen.local", "ns1.aspen.local", f"{Z32}.{KEY_NAME}"]
-    view = Served(records, origins=("aspen.local", ".", "x.aspen.local")).view
-    return view, queries_for(names, "A TXT ANY CNAME AXFR TYPE0 SOA", *FORMS)
+    served = Served(records, origins=("aspen.local", ".", "x.aspen.local"))
+    return served, queries_for(names, "A TXT ANY CNAME AXFR TYPE0 SOA", *FORMS)
 
 
 def in_a_packet_like_a_zone():
     served = Served(WITH_A_SERVICE + "*.wild 60 TXT wild\nold 60 DNAME KEY.\n@ 60 HTTPS 1 svc.KEY.")
     names = [below + KEY_NAME for below in ("", "_http._tcp.", "www.", "x.wild.", "mail.old.", "nope.")]
-    return served.view, queries_for(names, "A SRV TXT ANY HTTPS", *FORMS)
+    return served, queries_for(names, "A SRV TXT ANY HTTPS", *FORMS)
 
 
 def in_zones():
@@ -91,47 +86,47 @@ def in_zones():
     zones = [
         zone_from_text("zone.test", ZONE),
         zone_from_text("own.zone.test", small),
-        zone_from_text("closed.test", small, ZoneSettings(query_acl=("192.0.2.0/24",))),
-        zone_from_text("strict.test", small, ZoneSettings(consistency="consistent")),
+        zone_from_text("closed.test", small, query_acl=("192.0.2.0/24",)),
+        zone_from_text("strict.test", small, consistency="consistent"),
     ]
     labels = ["www", "WWW", "nope", "NoPe", "alias", "text", "sub", "moved", "a", "c", "wild", "ns1", "own"]
     labels += ["hostmaster", "keys", "mx", "x", "*", "n", "ab", "abc", "y" * 52, "y" * 51 + "b"]
     parents = [f"{below}.zone.test" for below in ("c", "b.c", "sub", "moved", "wild", "own", "keys", "none")]
     parents += ["zone.test", "ZONE.test", "closed.test", "strict.test", "aspen.local", "test", ""]
     names = [f"{label}.{parent}" for parent in parents for label in labels]
-    view = Served(zones=zones, origins=("aspen.local", "keys.zone.test")).view
-    return view, queries_for(names, "A AAAA TXT MX NS CNAME DS ANY TYPE65400", *FORMS)
+    served = Served(zones=zones, origins=("aspen.local", "keys.zone.test"))
+    return served, queries_for(names, "A AAAA TXT MX NS CNAME DS ANY TYPE65400", *FORMS)
 
 
 @pytest.mark.parametrize(
     ("world", "quick"), [(under_keys, 500), (in_a_packet_like_a_zone, 0), (in_zones, 500)]
 )
 def test_templates_answer_as_the_pipeline_does(world, quick):
-    view, queries = world()
-    fast, templates = UdpAnswers(view, caching=False), Templates(view)
-    replies = [assert_alike(query, view, fast) for query in queries]
-    assert [query[:2] + fast.reply_to(query, UNKNOWN) for query in queries] == replies  # with templates
-    assert sum(templates.answer(query) is not None for query in queries) >= quick
+    served, queries = world()
+    worker = Worker(served, caching=False)
+    replies = [worker.assert_alike(query) for query in queries]
+    assert [worker.ask_wire(query) for query in queries] == replies  # with templates
+    assert sum(worker.rcode_by_template(query) is not None for query in queries) >= quick
     for reply in replies[::11]:
         dns.message.from_wire(reply)
 
 
 def test_a_name_that_a_zone_lacks_is_denied_by_template():
-    assert Templates(in_zones()[0]).answer(query_for("later.zone.test"))[1] & 15 == 3
+    assert Worker(in_zones()[0]).rcode_by_template(query_for("later.zone.test")) == 3
 
 
 @pytest.mark.parametrize("world", [under_keys, in_zones])
 def test_mutated_and_random_datagrams_leave_nothing_in_memory(world):
-    (view, queries), rng = world(), random.Random(20_240_601)
+    (served, queries), rng = world(), random.Random(20_240_601)
     rcodes, blocks = set(), []
     for _ in range(2):
-        fast = UdpAnswers(view, caching=False)
+        worker = Worker(served, caching=False)
         for _ in range(3_000):
             noise = rng.randbytes(rng.randrange(80))
             query = mutate(rng.choice(queries), rng) if rng.random() < 0.9 else noise
-            if kind := check(query, view, fast):
+            if kind := check(query, worker):
                 rcodes.add(kind[1])
-        del fast
+        del worker
         gc.collect()
         blocks.append(sys.getallocatedblocks())
     assert rcodes >= {0, 1, 3, 4, 5}

@@ -1,13 +1,21 @@
 """Answers under keys and origins: RFC 1034 §3.6.2, §4.3.1–2; RFC 2308; RFC 4343; RFC 6604; RFC 8020."""
 
-import dns.message
 import pytest
 from dns.flags import AA, AD, CD, QR, RD, TC
-from dns_servers import IROH, IROH_AND_OTHERS, KEY_NAME, Served, lines, long_texts, outline, query_for
-from packets import OTHER_Z32, Z32, make_packet
+from dns_servers import (
+    IROH,
+    IROH_AND_OTHERS,
+    KEY_NAME,
+    Served,
+    Worker,
+    lines,
+    long_texts,
+    outline,
+    query_for,
+    unreadable,
+)
+from packets import OTHER_Z32, Z32
 
-from aspen.dns.answer.packet_zone import PacketZone, build_ready_answers
-from aspen.dns.answer.respond import DnsTransport, servfail
 from aspen.errors import ConfigError
 
 SOA = "aspen.local. 3 IN SOA ns1.aspen.local. hostmaster.aspen.local. 1 3600 600 604800 3"
@@ -38,8 +46,8 @@ def answer_of(reply):
     return [line.replace(KEY_NAME, "@") for line in lines(reply.answer)]
 
 
-@pytest.mark.parametrize("transport", DnsTransport)
-def test_a_packets_records_are_answered_under_the_origin(served, transport):
+@pytest.mark.parametrize("tcp", [False, True])
+def test_a_packets_records_are_answered_under_the_origin(served, tcp):
     texts = ['_iroh.@ 30 IN TXT "addr=192.0.2.1:1234"', '_iroh.@ 30 IN TXT "relay=https://relay.example./"']
     for question, expected in {
         "_iroh.@ TXT": texts,
@@ -53,7 +61,7 @@ def test_a_packets_records_are_answered_under_the_origin(served, transport):
         "www.@ ANY": [ALIAS],
         "@ ANY": [ADDRESS],  # RFC 8482 §4.1: one RRset
     }.items():
-        reply = ask(served, question, transport=transport)
+        reply = ask(served, question, tcp=tcp)
         assert (answer_of(reply), reply.rcode(), reply.authority) == (expected, 0, [])
     assert not served.ask(IROH).additional
 
@@ -187,14 +195,13 @@ def test_rfc1035_4_2_1_what_does_not_fit_512_octets_is_cut_and_said_so():
     served = Served(long_texts("@"))
     reply = served.ask(KEY_NAME)
     assert (reply.flags & TC, reply.answer) == (TC, [])
-    assert len(served.ask(KEY_NAME, transport=DnsTransport.TCP).answer[0]) == 4
+    assert len(served.ask(KEY_NAME, tcp=True).answer[0]) == 4
 
 
 def test_servfail_is_for_queries_only():
-    query = query_for()
-    assert outline(dns.message.from_wire(servfail(query)))[0] == "SERVFAIL"
-    assert servfail(query[:2] + b"\x80" + query[3:]) is None
-    assert servfail(b"short") is None
+    worker, query = Worker(unreadable()), query_for()
+    assert outline(worker.ask(query))[0] == "SERVFAIL"
+    assert worker.ask(query[:2] + b"\x80" + query[3:]) is worker.ask(b"short") is None
 
 
 @pytest.mark.parametrize("more", ["", AS_A_ZONE])
@@ -241,7 +248,6 @@ def test_a_packet_is_searched_like_a_zone_but_its_soa_is_the_origins():
 
 
 def test_a_packets_block_does_not_depend_on_the_order_of_records():
-    orders = (ZONE_LIKE, "\n".join(reversed(ZONE_LIKE.splitlines())))
-    (block,) = {build_ready_answers(make_packet(order), Z32.encode()) for order in orders}
-    label = b"\x34" + Z32.encode()
-    assert set(PacketZone(block, label + b"\x01O\x00").node(label + b"\x01o\x00")) == {1, 64, 65}
+    one, other = Served(ZONE_LIKE), Served("\n".join(reversed(ZONE_LIKE.splitlines())))
+    assert one.records == other.records
+    assert [rrtype for rrtype in range(1, 70) if ask(one, f"@ TYPE{rrtype}").answer] == [1, 64, 65]

@@ -4,16 +4,12 @@ import random
 from collections import Counter
 from ipaddress import ip_address
 
-import dns.message
 import pytest
 from dns.edns import GenericOption
 from dns.flags import TC
 from dns.rcode import BADCOOKIE
-from dns_servers import IROH, IROH_AND_OTHERS, KEY_NAME, Served, query_for
+from dns_servers import IROH, IROH_AND_OTHERS, KEY_NAME, Served, Worker, query_for, remembered
 
-from aspen.dns.answer.rrl import RateDecision, ResponseRateLimiter, kind_of, prefix_of, truncated
-from aspen.dns.answer.settings import RrlSettings
-from aspen.dns.server.udp_answers import UdpAnswers, WorkerMetric
 from aspen.dns.wire.cookies import CookieMaker, CookieSecrets
 from aspen.errors import ConfigError
 from aspen.limits import DNS_RRL_PREFIXES
@@ -22,18 +18,12 @@ HOST = "203.0.113.9"
 CLIENT = ip_address(HOST).packed
 
 
-class World:
-    """Answers under a rate, and a clock to turn."""
-
+class World(Worker):
     def __init__(self, **settings):
-        self.now, view, rrl = 100.0, Served(IROH_AND_OTHERS).view, RrlSettings(**settings)
-        self.answers = UdpAnswers(view, rrl=rrl, monotonic_s=lambda: self.now, wall_s=lambda: 1e9)
+        super().__init__(Served(IROH_AND_OTHERS), **settings)
 
     def ask(self, name=KEY_NAME, rrtype="A", host=HOST, **options):
-        client = ip_address(host).packed
-        reply = self.answers.reply_to(query_for(name, rrtype, **options), client)
-        self.answers.limiter.sample(client)
-        return None if reply is None else dns.message.from_wire(bytes(2) + reply)
+        return super().ask(query_for(name, rrtype, **options), ip_address(host).packed)
 
     def flood(self, count, **options):
         """How many replies come whole, how many truncated, and how many not at all."""
@@ -45,7 +35,7 @@ class World:
 def test_a_flood_gets_its_rate_and_every_second_of_the_rest_truncated():
     world = World(rate=5)
     assert world.flood(45) == (10, 17, 18), "five until it is watched, five from its full bucket"
-    assert (world.answers.tally[WorkerMetric.SLIPPED], world.answers.tally[WorkerMetric.LIMITED]) == (17, 18)
+    assert (world.counted("slipped"), world.counted("limited")) == (17, 18)
     slipped = world.ask()
     assert (slipped.flags & TC, slipped.rcode(), slipped.sections[1:]) == (TC, 0, [[], [], []])
 
@@ -53,7 +43,7 @@ def test_a_flood_gets_its_rate_and_every_second_of_the_rest_truncated():
 def test_the_bucket_fills_again_at_the_rate():
     world = World(rate=10, slip=0)
     assert world.flood(100) == (20, 0, 80)
-    world.now += 0.35
+    world.now_s += 0.35
     assert [world.ask() is not None for _ in range(5)] == [True] * 3 + [False] * 2
 
 
@@ -83,15 +73,15 @@ def test_a_network_is_limited_alone_and_until_it_calms_down():
     assert world.ask(host="203.0.113.200") is None
     assert None not in (world.ask(host="203.0.114.9"), world.ask(host="2001:db8::1"))
     for watched in ({CLIENT[:3]}, set()):
-        world.now += 1
-        world.answers.tick()
-        assert world.answers.limiter.watched == watched
+        world.now_s += 1
+        world.tick()
+        assert world.limiter.watched == watched
     assert world.ask() is not None
 
 
 def test_a_good_cookie_is_never_limited():
-    world, maker = World(rate=5, slip=1), CookieMaker(CookieSecrets(bytes(16), bytes(16)))
-    world.answers.use_cookies(maker)
+    maker = CookieMaker(CookieSecrets(bytes(16), bytes(16)))
+    world = World(rate=5, slip=1, maker=maker)
     good = bytes(8) + maker.make(bytes(8), CLIENT, 10**9)
     world.flood(50)
     assert all(world.ask(options=[GenericOption(10, good)]).answer for _ in range(20))
@@ -109,15 +99,14 @@ def test_loopback_is_exempt_unless_configured_and_everybody_without_a_rate():
 
 
 def test_floods_from_everywhere_fill_nothing_up():
-    limiter = ResponseRateLimiter(RrlSettings(rate=1))
-    assert limiter.judge(CLIENT, bytes(10), 0.0) is RateDecision.SEND
+    world, query = World(rate=1), query_for()
     for number in range(10_000):
-        limiter.sample(bytes((10, *divmod(number, 100), 1)))
-    assert max(len(limiter._samples), len(limiter.watched)) <= DNS_RRL_PREFIXES
+        assert world.ask_wire(query, bytes((10, *divmod(number, 100), 1)))
+    assert remembered(world.limiter) <= DNS_RRL_PREFIXES
 
 
 def test_at_high_rates_one_answer_in_so_many_is_sampled_and_stands_for_them():
-    limiter = ResponseRateLimiter(RrlSettings(rate=1_000), processes=2)
+    limiter = World(rate=1_000, processes=2).limiter
     assert (limiter.rate, limiter.stride) == (500, 16)
     rng, at, sampled = random.Random(1), 0, []
     while at < 1_000:
@@ -133,10 +122,12 @@ def test_at_high_rates_one_answer_in_so_many_is_sampled_and_stands_for_them():
 
 def test_networks_are_of_24_and_56_bits():
     for hosts in ("192.0.2.1 192.0.2.254 192.0.3.1", "2001:db8:0:10::1 2001:db8:0:1f::2 2001:db8:0:110::1"):
-        one, same, other = (prefix_of(ip_address(host).packed) for host in hosts.split())
-        assert one == same != other
+        world, (one, same, other) = World(rate=5, slip=0), hosts.split()
+        world.flood(20, host=one)
+        assert (world.ask(host=same), bool(world.ask(host=other))) == (None, True)
 
 
 def test_a_slip_of_a_reply_without_question_is_a_bare_header():
-    assert truncated(b"\x80\x01" + bytes(8)) == b"\x82\x01" + bytes(8)
-    assert kind_of(b"\x80\x01" + bytes(8)) == (1, b"")
+    world = World(rate=5, slip=1)
+    replies = [world.ask_wire(bytes(12), CLIENT) for _ in range(11)]
+    assert replies == [b"\0\0\x80\x01" + bytes(8)] * 10 + [b"\0\0\x82\x01" + bytes(8)]

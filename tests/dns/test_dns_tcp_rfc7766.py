@@ -10,46 +10,17 @@ import dns.query
 import dns.rcode
 import pytest
 from dns.message import make_query
-from dns_servers import KEY_NAME, Served, Unreadable, long_texts, query_for
-from encrypted import SECONDS, V4_AND_V6, ask_by_tls, client_context, needs, self_signed
+from dns_servers import KEY_NAME, query_for, unreadable
+from doors import Door, client_at
+from encrypted import SECONDS, V4_AND_V6, client_context
 from loopback import eventually, exchange, framed, receive, serving
 
-from aspen.dns.answer.lookup import DnsSettings, View
-from aspen.dns.server.sockets import bind_tcp
-from aspen.dns.server.stream import TcpServer, client_of
 from aspen.limits import DNS_TCP_PIPELINE
-from aspen.tls.listener import TlsListener
 
 QUERY = framed(query_for())
 BIG = f"big.{KEY_NAME}"
 both_loops = pytest.mark.both_loops
 with_and_without_tls = pytest.mark.parametrize("tls", [False, True], ids=["tcp", "tls"])
-
-
-class Door:
-    """A server with limits of one's choice, and connections to it."""
-
-    def __init__(self, folder, stack):
-        self.folder, self._stack = folder, stack
-
-    async def open(self, *, tls=False, host="127.0.0.1", **limits):
-        view = Served("@ 30 A 192.0.2.1" + long_texts("big", 9)).view
-        limits = {"idle_ms": 600_000, "read_ms": 600_000} | limits  # only what is tested ends a connection
-        self.server, self.context = TcpServer(view, **limits, encrypted=tls), None
-        self._stack.push_async_callback(self.server.close)
-        if not tls:
-            self.address = await self.server.start(host, 0)
-            return
-        context = self_signed(self.folder).context
-        self.context = client_context(self.folder, "dot")
-        self.listener = TlsListener(lambda: context("dot"), lambda _: self.server.new_connection())
-        self.address = self.listener.start(bind_tcp(host, 0))
-        self._stack.push_async_callback(self.listener.close)
-
-    async def connect(self, **options):
-        reader, writer = await asyncio.open_connection(*self.address, **{"ssl": self.context, **options})
-        self._stack.callback(lambda: writer.transport.abort())  # keeps the writer alive until then
-        return reader, writer
 
 
 @pytest.fixture
@@ -91,9 +62,9 @@ async def test_6_2_1_1_pipelined_queries_are_all_answered(door, tls):
     ids = range(3 * DNS_TCP_PIPELINE + 1)
     writer.write(b"".join(QUERY[:2] + number.to_bytes(2, "big") + QUERY[4:] for number in ids))
     assert {(await receive(reader)).id for _ in ids} == set(ids)
-    assert door.server.answered == len(ids)
+    assert door.answered == len(ids)
     writer.close()
-    await eventually(lambda: door.server.connection_count == 0)
+    await eventually(lambda: door.connections == 0)
 
 
 async def test_8_a_message_may_come_in_any_pieces_and_its_answer_outgrow_a_datagram(door):
@@ -115,21 +86,20 @@ async def test_6_2_4_a_half_closed_client_gets_its_answers(door):
     for _ in range(300):
         assert (await receive(reader)).answer
     assert await rest_of(reader) == b""
-    assert door.server.connection_count == 0
+    assert door.connections == 0
 
 
 @both_loops
 @with_and_without_tls
 async def test_6_2_3_an_idle_connection_is_closed(door, tls):
     await door.open(tls=tls)
-    assert door.server.idle_s == 600
     reader, writer = await door.connect()
     await assert_answered(reader, writer)
-    door.server.idle_s = 0.1
+    door.shorten_idle_time(0.1)
     await assert_answered(reader, writer)
     silent, _ = await door.connect()
     assert await rest_of(reader) == await rest_of(silent) == b""
-    await eventually(lambda: door.server.connection_count == 0)
+    await eventually(lambda: door.connections == 0)
 
 
 @both_loops
@@ -149,7 +119,7 @@ async def test_a_client_that_takes_no_answers_is_cut_off(door):
     writer.transport.pause_reading()
     queries = framed(query_for(BIG, "TXT")) * 100
     async with asyncio.timeout(SECONDS):
-        while door.server.connection_count:
+        while door.connections:
             if not writer.is_closing():
                 writer.write(queries)
             await asyncio.sleep(0.002)
@@ -164,9 +134,9 @@ async def test_connections_are_limited_in_all_and_for_each_client(door, tls, lim
     for connection in kept:
         await assert_answered(*connection)
     assert await rest_of((await door.connect())[0]) == b""
-    assert (door.server.refused, door.server.connection_count) == (1, 2)
+    assert (door.refused, door.connections) == (1, 2)
     kept[0][1].close()
-    await eventually(lambda: door.server.connection_count == 1)
+    await eventually(lambda: door.connections == 1)
     await assert_answered(*await door.connect())
 
 
@@ -190,21 +160,21 @@ async def test_garbage_breaks_nothing(door, tls):
         writer.write(rng.randbytes(rng.randrange(1, 4_000)))
         writer.write_eof()
         await rest_of(reader)
-    await eventually(lambda: not tls or door.listener.handshakes == 0)
+    await eventually(lambda: not tls or door.handshakes == 0)
     await assert_answered(*await door.connect())
 
 
 async def test_a_replica_that_can_not_be_read_is_servfail():
-    async with serving(View.build(Unreadable(), DnsSettings())) as port:
+    async with serving(unreadable().view) as port:
         assert (await exchange(port, query_for(), tcp=True)).rcode() == dns.rcode.SERVFAIL
 
 
 def test_a_client_is_an_address_or_an_ipv6_network():
-    assert client_of(("192.0.2.1", 5)) == client_of(("::ffff:192.0.2.1", 5, 0, 0)) == "192.0.2.1"
-    assert client_of(("2001:db8:0:1:2::3", 5, 0, 0)) == client_of(("2001:db8:0:1:9::", 5, 0, 0))
-    assert client_of(("2001:db8:0:2::", 5, 0, 0)) != client_of(("2001:db8:0:1::", 5, 0, 0))
-    assert client_of(("fe80::1%eth0", 5, 0, 2)) == "fe80::/64"
-    assert client_of(None) == "unknown"
+    assert client_at(("192.0.2.1", 5)) == client_at(("::ffff:192.0.2.1", 5, 0, 0)) == "192.0.2.1"
+    assert client_at(("2001:db8:0:1:2::3", 5, 0, 0)) == client_at(("2001:db8:0:1:9::", 5, 0, 0))
+    assert client_at(("2001:db8:0:2::", 5, 0, 0)) != client_at(("2001:db8:0:1::", 5, 0, 0))
+    assert client_at(("fe80::1%eth0", 5, 0, 2)) == "fe80::/64"
+    assert client_at(None) == "unknown"
 
 
 @pytest.mark.parametrize(("bound", "host"), [*((host, host) for host in V4_AND_V6), ("::", "127.0.0.1")])
@@ -214,15 +184,7 @@ async def test_rfc7858_3_dnspython_asks_and_verifies(door, bound, host):
     tls = {"ssl_context": door.context, "server_hostname": "localhost"}
     reply = await asyncio.to_thread(dns.query.tls, query, host, SECONDS, door.address[1], **tls)
     assert (len(reply.answer[0]), len(reply.wire) % 468) == (9, 0)
-    await eventually(lambda: door.listener.handshakes == 0)
-
-
-@needs("kdig")
-@pytest.mark.parametrize("host", V4_AND_V6)
-async def test_rfc7858_kdig_asks_and_verifies(door, host):
-    await door.open(tls=True, host="::")
-    text = await ask_by_tls("kdig", host, door.address[1], door.folder, "+padding", KEY_NAME)
-    assert all(part in text for part in ("192.0.2.1", "PADDING", "Received 468 B")), text
+    await eventually(lambda: door.handshakes == 0)
 
 
 @pytest.mark.parametrize("alpn", [(), ("h2",)])
@@ -238,8 +200,8 @@ async def test_a_silent_or_slow_handshake_ends_in_time(door, monkeypatch):
     silent, _ = await door.connect(ssl=None)
     await trickle(*await door.connect(ssl=None), b"\x16\x03\x01\x02\x00\x01\x00" * 70)
     await rest_of(silent)
-    await eventually(lambda: door.listener.handshakes == 0)
-    assert door.listener.failed == 2
+    await eventually(lambda: door.handshakes == 0)
+    assert door.failed_handshakes == 2
 
 
 @both_loops
@@ -247,10 +209,10 @@ async def test_too_many_handshakes_cost_the_one_that_takes_longest(door, monkeyp
     monkeypatch.setattr("aspen.limits.TLS_HANDSHAKES", 4)
     await door.open(tls=True)
     waiting = [await door.connect(ssl=None) for _ in range(4)]
-    await eventually(lambda: door.listener.handshakes == 4)
+    await eventually(lambda: door.handshakes == 4)
     await assert_answered(*await door.connect())
     await rest_of(waiting[0][0])
-    assert door.listener.refused == 1
+    assert door.refused_handshakes == 1
 
 
 @both_loops
@@ -258,20 +220,19 @@ async def test_one_client_has_so_many_handshakes_and_no_more(door, monkeypatch):
     monkeypatch.setattr("aspen.limits.TLS_HANDSHAKES_PER_CLIENT", 3)
     await door.open(tls=True)
     waiting = [await door.connect(ssl=None) for _ in range(5)]
-    await eventually(lambda: door.listener.refused == 2)
-    assert door.listener.handshakes == 3
+    await eventually(lambda: door.refused_handshakes == 2)
+    assert door.handshakes == 3
     for _, writer in waiting:
         writer.close()
-    await eventually(lambda: door.listener.handshakes == 0)
+    await eventually(lambda: door.handshakes == 0)
 
 
 @both_loops
 async def test_closing_ends_handshakes_and_connections(door):
     await door.open(tls=True)
     connections = [await door.connect(ssl=None), await door.connect()]
-    await eventually(lambda: door.listener.handshakes == door.server.connection_count == 1)
-    await door.listener.close()
-    await door.server.close()
+    await eventually(lambda: door.handshakes == door.connections == 1)
+    await door.close()
     for reader, _ in connections:
         await rest_of(reader)
     with pytest.raises(ConnectionRefusedError):

@@ -1,30 +1,20 @@
 """UDP on real sockets: in the node process, and by worker processes over a real store."""
 
-import itertools
 import os
 import random
 import signal
 import socket
 import subprocess
 import sys
-import time
-from contextlib import ExitStack
 from pathlib import Path
 
 import dns.message
-import msgspec
 import pytest
 import structlog.testing
 from dns.flags import TC
-from dns_servers import IROH, KEY_NAME, Unreadable, lines, outline, query_for
+from dns_servers import IROH, KEY_NAME, lines, outline, query_for, unreadable
 from encrypted import SECONDS
 from loopback import eventually, exchange, in_process
-
-from aspen.dns.answer.lookup import DnsSettings, View
-from aspen.dns.answer.settings import RrlSettings
-from aspen.dns.server.sockets import bind_udp, bind_udp_and_tcp
-from aspen.dns.server.udp_answers import WorkerMetric
-from aspen.dns.server.worker import WorkerOptions
 
 QUERY = query_for()
 OF_A_WHOLE_NODE = "aspen.node aspen.http aspen.raft aspen.net"
@@ -36,6 +26,12 @@ def client_of(port):
     client.settimeout(SECONDS)
     client.connect(("127.0.0.1", port))
     return client
+
+
+def socket_at(port):
+    sock = socket.socket(type=socket.SOCK_DGRAM)
+    sock.bind(("127.0.0.1", port))
+    return sock
 
 
 async def assert_every_worker_answers(port):
@@ -71,7 +67,7 @@ async def test_the_node_process_answers_amid_garbage_and_sees_a_new_packet_at_on
 
 
 async def test_the_node_process_says_servfail_when_the_replica_can_not_be_read():
-    async with in_process(View.build(Unreadable(), DnsSettings())) as port:
+    async with in_process(unreadable().view) as port:
         with structlog.testing.capture_logs() as logs:
             assert [outline(await exchange(port, QUERY))[0] for _ in range(3)] == ["SERVFAIL"] * 3
         assert [entry["event"] for entry in logs] == ["replica_unreadable"]  # once a minute
@@ -79,6 +75,8 @@ async def test_the_node_process_says_servfail_when_the_replica_can_not_be_read()
 
 
 async def test_workers_count_follow_the_store_and_end_when_told(replica):
+    (replica.data_dir / "dns-nodes").write_bytes(b"\x93nonsense")  # for the list of members
+    replica.page.members += 1
     async with replica.workers(count=2) as (udp, port):
         pids = udp.pids
         with client_of(port) as client:
@@ -86,9 +84,9 @@ async def test_workers_count_follow_the_store_and_end_when_told(replica):
                 client.send(QUERY)
                 client.recv(2_000)
             client.send(b"junk")
-            await eventually(lambda: replica.counted(WorkerMetric.IGNORED) == 1)
-            hits, misses = replica.counted(WorkerMetric.HITS), replica.counted(WorkerMetric.MISSES)
-            assert (hits >= 90, hits + misses, replica.counted(WorkerMetric.FAILURES)) == (True, 101, 0)
+            await eventually(lambda: replica.counted("ignored") == 1)
+            hits, misses = replica.counted("hits"), replica.counted("misses")
+            assert (hits >= 90, hits + misses, replica.counted("failures")) == (True, 101, 0)
             await assert_every_worker_answers(port)
             replica.page.epoch += 1  # as when the store is replaced
             replica.page.note_changes(None)
@@ -103,8 +101,7 @@ async def test_workers_count_follow_the_store_and_end_when_told(replica):
         await eventually(lambda: not reading(replica, pids))
         assert (len(pids), udp.pids, udp.restarts) == (2, pids, 0)
     assert not any(map(status_of, pids))
-    for sock in bind_udp("127.0.0.1", port, 2):
-        sock.close()
+    socket_at(port).close()
 
 
 @pytest.mark.both_loops
@@ -142,11 +139,11 @@ async def test_10_000_bad_datagrams_leave_a_worker_as_it_was(replica):
 
 
 async def test_a_worker_limits_the_rate_and_counts(replica):
-    settings, slips = DnsSettings(rrl=RrlSettings(rate=20, slip=1, exempt=())), 0
-    async with replica.workers(settings=settings) as (_, port):
+    slips = 0
+    async with replica.workers(rrl={"rate": 20, "slip": 1, "exempt": ()}) as (_, port):
         for _ in range(300):
             slips += bool((await exchange(port, QUERY)).flags & TC)
-    assert 3 <= slips == replica.counted(WorkerMetric.SLIPPED)
+    assert 3 <= slips == replica.counted("slipped")
 
 
 @pytest.mark.parametrize(("host", "others"), [("0.0.0.0", "127.0.0.1"), ("::", "::1")])
@@ -155,16 +152,6 @@ async def test_a_reply_leaves_from_the_address_that_was_asked(replica, host, oth
         for port in (of_worker, of_node):
             for asked in (others, "127.0.0.7") * 2:
                 assert (await exchange(port, QUERY, host=asked)).answer
-
-
-@pytest.mark.parametrize("count", [1, 2])
-def test_udp_and_tcp_get_the_same_port_which_is_not_shared(count, monkeypatch):
-    monkeypatch.setattr(time, "monotonic", itertools.count().__next__)  # it waits for the port in vain
-    udp, tcp = bind_udp_and_tcp("127.0.0.1", 0, count)
-    with ExitStack() as stack:
-        (address,) = {stack.enter_context(sock).getsockname() for sock in (*udp, tcp)}
-        with pytest.raises(OSError, match="in use"):
-            bind_udp(*address, count)
 
 
 PARENT = """
@@ -177,10 +164,8 @@ sys.stdin.read()
 
 
 async def test_a_worker_ends_with_its_parent(replica):
-    (sock,) = bind_udp("127.0.0.1", 0, 1)
-    paths = {"data_dir": str(replica.data_dir), "status_page": str(replica.page_path)}
-    options = WorkerOptions(index=0, descriptor=sock.fileno(), parent_pid=0, settings=DnsSettings(), **paths)
-    command = [sys.executable, "-c", PARENT, msgspec.json.encode(options).decode()]
+    sock = socket_at(0)
+    command = [sys.executable, "-c", PARENT, replica.worker_options(sock.fileno())]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "pass_fds": [sock.fileno()]}
     with sock, subprocess.Popen(command, **pipes) as parent:  # noqa: ASYNC220
         pid = int(parent.stdout.readline())

@@ -6,9 +6,6 @@ from dns_servers import IROH, KEY_NAME, Served, extended_errors, lines, long_tex
 from dns_zones import zone_from_text
 from packets import Z32
 
-from aspen.dns.answer.respond import DnsTransport
-from aspen.dns.zones.zone import ZoneSettings
-
 ZONE = """
 @ MX 10 mail
 a A 192.0.2.1
@@ -47,7 +44,6 @@ SOA = "example. 300 IN SOA ns1.example. hostmaster.example. 1 7200 900 1209600 3
 A = ["a.example. 300 IN A 192.0.2.1", "a.example. 300 IN A 192.0.2.2"]
 MAIL = ["mail.example. 300 IN A 192.0.2.25", "mail.example. 300 IN AAAA 2001:db8::25"]
 WWW, OLD = "www.example. 300 IN CNAME a.example.", "old.example. 300 IN DNAME new.example."
-TCP = DnsTransport.TCP
 
 
 def example(text, **settings):
@@ -121,7 +117,7 @@ def test_the_soa_of_a_negative_answer(zones):
 
 
 def test_a_zone_ends_at_a_label_and_a_disabled_one_is_not_there(zones):
-    disabled = Served(zones=[zone_from_text("example.", ZONE, ZoneSettings(enabled=False))])
+    disabled = Served(zones=[zone_from_text("example.", ZONE, enabled=False)])
     replies = zones.ask("notexample.", "A"), zones.ask("xexample.", "SOA"), disabled.ask("a.example.", "A")
     assert set(map(outline, replies)) == {("REFUSED", 0, 0)}
 
@@ -156,14 +152,14 @@ def test_rfc2181_9_additional_records_are_dropped_without_tc():
     small = served.ask("example.", "MX")
     assert (small.flags & TC, len(small.answer[0])) == (0, 8)
     assert 0 < len(small.additional) < 16
-    assert len(served.ask("example.", "MX", transport=TCP).additional) == 16
+    assert len(served.ask("example.", "MX", tcp=True).additional) == 16
 
 
 def test_rfc2181_9_an_answer_that_does_not_fit_is_under_tc_in_whole_rrsets():
     served = example("al CNAME @" + long_texts("@", 5))
     reply = served.ask("al.example.")
     assert (reply.flags & TC, [rrset.rdtype for rrset in reply.answer]) == (TC, [5])
-    assert len(served.ask("al.example.", transport=TCP).answer[1]) == 5
+    assert len(served.ask("al.example.", tcp=True).answer[1]) == 5
 
 
 def test_4_3_2_6_hosts_that_an_answer_names_come_with_their_addresses(zones):
@@ -183,8 +179,8 @@ def test_4_3_2_6_hosts_that_an_answer_names_come_with_their_addresses(zones):
 def test_long_chains_and_a_dname_below_itself_end(zones):
     chain = example("\n".join(f"c{i} CNAME c{i + 1}" for i in range(30)))
     assert outline(chain.ask("c0.example.", "A")) == ("NOERROR", 8, 0)
-    assert outline(zones.ask("x.up.example.", "A", transport=TCP))[:2] == ("NOERROR", 9)
-    assert zones.ask_wire(query_for("x.up.example."), TCP)[6:8] == b"\x00\x09", "the DNAME is said once"
+    assert outline(zones.ask("x.up.example.", "A", tcp=True))[:2] == ("NOERROR", 9)
+    assert zones.ask_wire(query_for("x.up.example."), tcp=True)[6:8] == b"\x00\x09", "the DNAME is said once"
 
 
 def test_rfc6672_2_2_a_name_that_grows_too_long_is_yxdomain():
@@ -257,8 +253,7 @@ def test_pkarr_names_zones_and_origins_in_one_search():
 
 
 def test_rfc8914_4_19_a_closed_zone_is_refused_and_never_leaks():
-    settings = ZoneSettings(query_acl=("192.0.2.0/24", "2001:db8::/32"))
-    closed = zone_from_text("closed.", "a A 192.0.2.1", settings)
+    closed = zone_from_text("closed.", "a A 192.0.2.1", query_acl=("192.0.2.0/24", "2001:db8::/32"))
     served = Served(zones=[closed, zone_from_text("open.", "a CNAME a.closed.")])
     reply = served.ask("a.closed.", "A", use_edns=0)
     assert (outline(reply)[0], extended_errors(reply)) == ("REFUSED", [18])
@@ -271,8 +266,8 @@ def test_rfc8914_4_19_a_closed_zone_is_refused_and_never_leaks():
 
 
 def test_the_strictest_zone_on_the_way_decides_the_barrier():
-    leader = zone_from_text("b.", "x CNAME x.c.", ZoneSettings(consistency="leader"))
-    consistent = zone_from_text("c.", "x A 192.0.2.1", ZoneSettings(consistency="consistent"))
+    leader = zone_from_text("b.", "x CNAME x.c.", consistency="leader")
+    consistent = zone_from_text("c.", "x A 192.0.2.1", consistency="consistent")
     served = Served(zones=[zone_from_text("a.", "x CNAME x.b."), leader, consistent])
     barriers = [served.ask_for_reply(query_for(name)).consistency for name in ("x.a", "x.c", "nope.c", "y.a")]
     assert barriers == ["leader", "consistent", "consistent", "stale"]

@@ -3,37 +3,17 @@
 from collections import Counter
 from typing import Any
 
-import dns.message
 import dns.rcode
 import pytest
-from dns_zones import MemoryZones, zone_from_text
+from dns_servers import Pairs, Served, Worker, query_for
+from dns_zones import zone_from_text
 
-from aspen.dns.answer.cluster_records import LiveNodes, PublishedNode
-from aspen.dns.answer.lookup import DnsSettings, View
-from aspen.dns.answer.service_names import ServiceNames
-from aspen.dns.answer.templates import Templates
-from aspen.dns.server.registry_reader import RegistryReader
-from aspen.dns.wire.message import A
 from aspen.limits import SERVICE_ANSWERS, SERVICE_CACHE_INSTANCES
-from aspen.registry import OwnedInstance, read_instances
-from aspen.state.kv.reader import LmdbTexts
 
 WEB, INSTANCE = b"aspen/services/web/", b'{"addresses":["192.0.2.7"]}'
 
 
-class Replica(LmdbTexts):
-    """Nothing but these pairs, and a reader of them with a clock."""
-
-    def __init__(self) -> None:
-        self.pairs, self.now_s = {}, 0.0
-        self.reader = RegistryReader(self, lambda: self.now_s)
-
-    def first_under(self, prefix: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-        return sorted(pair for pair in self.pairs.items() if pair[0].startswith(prefix))[:limit]
-
-    def any_under(self, prefix: bytes) -> bool:
-        return bool(self.first_under(prefix, 1))
-
+class Replica(Pairs):
     def register(self, count: int) -> None:
         for n in range(count):
             self.pairs[WEB + b"i%03d" % n] = b'{"addresses":["192.0.2.%d"],"port":80}' % n
@@ -46,13 +26,9 @@ def replica():
 
 
 @pytest.fixture
-def served(serve, replica):
-    served, live = serve(), LiveNodes()
-    live.replace([PublishedNode(1, bytes(range(32)), (("192.0.2.1", 7300),))])
-    authored = zone_from_text("authored.", "* A 192.0.2.99")
-    settings = DnsSettings(origins=("aspen.test", "authored"))
-    served.view = View.build(served.records, settings, MemoryZones([authored]), live, registry=replica.reader)
-    return served
+def served(replica):
+    zones, members = [zone_from_text("authored.", "* A 192.0.2.99")], [(1, bytes(32), (("192.0.2.1", 7300),))]
+    return Served("", zones, members, replica, origins=("aspen.test", "authored"))
 
 
 def addresses(served: Any, name: str) -> list[str]:
@@ -68,9 +44,9 @@ def test_a_wildcard_has_the_names_while_there_are_no_services(served, replica):
 
 
 def test_labels_that_end_like_the_name_are_others_and_templates_leave_it_alone(served, replica):
-    templates = Templates(served.view)
+    worker = Worker(served)
     for name in ("nope.aspen.test.", "service.aspen.test.", "web.service.aspen.test.", "service.authored."):
-        assert (templates.answer(dns.message.make_query(name, "A").to_wire()) is None) == ("service" in name)
+        assert (worker.rcode_by_template(query_for(name)) is None) == ("service" in name)
     replica.register(1)
     for label in (r"x\007service", r"\007service", r"web\003foo\007service", "i99.id.web.service"):
         assert served.ask(f"{label}.aspen.test.", "A").rcode() == dns.rcode.NXDOMAIN
@@ -97,28 +73,28 @@ def test_many_instances_take_turns(served, replica):
 def test_without_turns_all_answers_are_alike(replica):
     """An ALIAS would change its zone with each turn."""
     replica.register(100)
-    names, owner = ServiceNames(replica.reader).without_turns(), b"\x03web\x07service\x00"
-    node = names.node(owner, b"\x00")
-    assert [rdata[3] for rdata in node[A].rdatas] == list(range(SERVICE_ANSWERS))
-    assert all(names.node(owner, b"\x00") == node for _ in range(20))
+    first = [bytes((192, 0, 2, number)) for number in range(SERVICE_ANSWERS)]
+    assert replica.seen_by_aliases("web.service.", 20) == [first] * 20
 
 
-def test_keys_of_another_form_are_no_instances():
+def test_keys_of_another_form_are_no_instances(served, replica):
     names = ("web/a", "web/a/b", "web/" + "x" * 64, "web/A", "web/", "web", "Web/a", "web/\xe9")
-    pairs = [(b"aspen/services/" + name.encode(), INSTANCE) for name in names]
-    assert read_instances([*pairs, (WEB + b"b", b"{}")]) == [("a", OwnedInstance(("192.0.2.7",)))]
+    replica.pairs = {b"aspen/services/" + name.encode(): INSTANCE for name in names} | {WEB + b"b": b"{}"}
+    assert [each.name for each in replica.services.instances(b"web").passing()] == ["a"]
+    assert not replica.services.instances(b"Web").passing()
+    assert addresses(served, "web.service.aspen.test.") == ["192.0.2.7"]
 
 
 def test_a_change_of_one_instance_is_one_instance_to_read(replica):
     replica.register(10)
-    first = replica.reader.instances(b"web")
+    first = replica.services.instances(b"web")
     replica.now_s += 1
-    assert replica.reader.instances(b"web") is first
+    assert replica.services.instances(b"web") is first
     replica.pairs |= {WEB + b"i007": b'{"addresses":["192.0.2.8"],"passing":false}', WEB + b"odd": b"no json"}
     del replica.pairs[WEB + b"i009"]
-    assert replica.reader.instances(b"web") is first, "it is read again after a while only"
+    assert replica.services.instances(b"web") is first, "it is read again after a while only"
     replica.now_s += 1
-    second = replica.reader.instances(b"web")
+    second = replica.services.instances(b"web")
     assert [each.name for each in second.passing()] == [f"i{at:03}" for at in range(9) if at != 7]
     assert {id(each) for each in second.passing()} < {id(each) for each in first.passing()}
 
@@ -129,13 +105,13 @@ def test_a_drained_instance_has_no_records(replica):
         replica.pairs = {WEB + name.encode(): INSTANCE for name in names}
         replica.pairs |= {WEB + f"{name}/drained".encode(): b"" for name in drained}
         replica.now_s += 1
-        passing = replica.reader.instances(b"web").passing()
+        passing = replica.services.instances(b"web").passing()
         assert [each.name for each in passing] == [name for name in names if name not in drained]
 
 
 def test_the_instances_of_many_services_are_remembered_up_to_a_bound(replica):
     services = [b"s%d" % number for number in range(SERVICE_CACHE_INSTANCES // 500 + 1)]
     replica.pairs = {b"aspen/services/%b/i%d" % (name, n): INSTANCE for name in services for n in range(500)}
-    found = [replica.reader.instances(name) for name in services]
+    found = [replica.services.instances(name) for name in services]
     assert {len(each.passing()) for each in found} == {500}
-    assert [replica.reader.instances(services[at]) is found[at] for at in (-1, -2)] == [True, False]
+    assert [replica.services.instances(services[at]) is found[at] for at in (-1, -2)] == [True, False]

@@ -1,0 +1,61 @@
+"""Whole nodes that have a packet and listen with TLS, or answer before they have started."""
+
+import socket
+from contextlib import AsyncExitStack, asynccontextmanager
+
+from dns_servers import publication
+from real_node import HOST, real_node
+
+from aspen.config import HttpsConfig
+from aspen.errors import ConfigError
+from aspen.node import bootstrap_node
+from aspen.services.groundwork import answer_first
+from aspen.systemd import NO_SOCKETS
+
+
+@asynccontextmanager
+async def node_with(folder, records, **settings):
+    async with real_node(folder, **settings) as node:
+        await node.proposer.propose(publication(records))
+        yield node
+
+
+@asynccontextmanager
+async def encrypted_node(folder, records, host=HOST):
+    """A node with HTTPS, and its port for DNS over TLS and QUIC."""
+    async with AsyncExitStack() as stack:
+        while True:
+            with socket.create_server((HOST, 0)) as free:
+                port = free.getsockname()[1]
+            https = HttpsConfig(host=host, port=0, dot_port=port, doq_port=port)
+            try:
+                node = await stack.enter_async_context(
+                    node_with(folder, records, dns={"https_config": https})
+                )
+                break
+            except ConfigError as error:
+                if "in use" not in str(error):
+                    raise
+        yield node, port
+
+
+class FirstAnswers:
+    """What `aspen` starts before the node: workers that answer from the store."""
+
+    @classmethod
+    async def start(cls, config):
+        first = cls()
+        first.config, first.ground = config, await answer_first(config, NO_SOCKETS)
+        return first.ground and first
+
+    def address(self):
+        return self.ground.tcp_socket.getsockname()
+
+    def pids(self):
+        return self.ground.workers.pids
+
+    async def node(self):
+        return await bootstrap_node(self.config, ground=self.ground)
+
+    async def close(self):
+        await self.ground.close()
