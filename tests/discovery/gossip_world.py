@@ -3,23 +3,19 @@
 Nodes of version 0.1.0 run in it too, by the modules of that commit.
 """
 
-from __future__ import annotations
-
 import hashlib
-import importlib
 import subprocess
 import sys
 from collections import Counter
 from heapq import heappop, heappush
+from importlib import import_module
 from pathlib import Path
 from random import Random
-from types import ModuleType
-from typing import Any, NamedTuple
+from types import SimpleNamespace
 
 import pytest
 
 from aspen.discovery.core import gossip
-from aspen.identity import EndpointId
 
 RELEASED = "2ed70e5"
 RELEASED_MODULES = (
@@ -29,19 +25,10 @@ RELEASED_MODULES = (
 TICK_MS = 500
 TOPIC = b"t" * 32
 START_MS = 1_700_000_000_000
-
-Address = tuple[str, int]
-
-
-class Version(NamedTuple):
-    gossip: ModuleType
-    messages: ModuleType
+CURRENT = SimpleNamespace(gossip=gossip, messages=gossip)
 
 
-CURRENT = Version(gossip, gossip)
-
-
-def released(folder: Path) -> Version:
+def released(folder: Path) -> SimpleNamespace:
     """The gossip of version 0.1.0, beside today's."""
     package = f"aspen_{RELEASED}"
     for name in RELEASED_MODULES:
@@ -53,7 +40,7 @@ def released(folder: Path) -> Version:
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(shown.stdout.replace("from aspen.", f"from {package}."))
     sys.path.insert(0, str(folder))
-    return Version(*(importlib.import_module(f"{package}.discovery.{name}") for name in Version._fields))
+    return SimpleNamespace(**{name: import_module(f"{package}.discovery.{name}") for name in vars(CURRENT)})
 
 
 def sign_as(endpoint_id: bytes, message: bytes) -> bytes:
@@ -70,29 +57,23 @@ def endpoint_id_of(number: int) -> bytes:
 
 
 class SimNode:
-    def __init__(self, world: World, number: int, version: Version) -> None:
-        self.version = version
-        self.number = number
-        self.endpoint_id = endpoint_id_of(number)
-        self.addresses: tuple[Address, ...] = ((f"10.0.{number >> 8 & 255}.{number & 255}", 7_300),)
-        self.topology = version.gossip.Topology(1, b"h" * 32)
-        self.sent: Counter[str] = Counter()
-        self.alive = True
-        self.since_ms = world.now_ms
-        self.address_book: dict[EndpointId, tuple[Address, ...]] = {}
+    def __init__(self, world, number: int, version) -> None:
+        self.version, self.number, self.endpoint_id = version, number, endpoint_id_of(number)
+        self.addresses, self.address_book = ((f"10.0.{number >> 8 & 255}.{number & 255}", 7_300),), {}
+        self.sent, self.alive, self.since_ms = Counter(), True, world.now_ms
         ports = version.gossip.GossipPorts(
             own_id=self.endpoint_id,
             topics=lambda: [TOPIC],
             describe=lambda: version.gossip.SelfDescription(number, self.addresses, None),
-            topology=lambda: self.topology,
+            topology=lambda: version.gossip.Topology(1, b"h" * 32),
             sign=lambda message: sign_as(self.endpoint_id, message),
             verify=verify,
-            bound_to=lambda node_id: endpoint_id_of(node_id),
+            bound_to=endpoint_id_of,
             contacts=self._contacts,
         )
         self.core = version.gossip.GossipCore(ports, Random(world.rng.random()))
 
-    def _contacts(self) -> list[Any]:
+    def _contacts(self) -> list:
         if self.version is CURRENT:
             return list(self.address_book)
         return [self.version.messages.Peer(*known) for known in self.address_book.items()]
@@ -116,16 +97,15 @@ class World:
         self.rng, self.now_ms, self.loss = Random(seed), START_MS, loss
         self.nodes: dict[bytes, SimNode] = {}
         self.cut: set[tuple[bytes, bytes]] = set()
-        self._heap: list[tuple[int, int, bytes, bytes, bytes]] = []
+        self._heap, self._sequence = [], 0
         self._arrives_ms: dict[tuple[bytes, bytes], int] = {}
         """Of the last message between two nodes: a stream keeps their order."""
-        self._sequence = 0
 
     @property
     def alive(self) -> list[SimNode]:
         return [node for node in self.nodes.values() if node.alive]
 
-    def add(self, contacts: int = 3, version: Version = CURRENT) -> SimNode:
+    def add(self, contacts: int = 3, version=CURRENT) -> SimNode:
         """A new node, told of some of those that live."""
         node = SimNode(self, len(self.nodes) + 1, version)
         others = self.alive
@@ -170,11 +150,9 @@ class World:
             node.sent[type(message).__name__] += 1
             if (node.endpoint_id, to) in self.cut:
                 node.core.unreachable(to)
-                continue
-            if self.rng.random() < self.loss:
-                continue
-            frame = node.version.messages.encode_message(message)
-            self._push(self.rng.randint(5, 80), to, node.endpoint_id, frame)
+            elif self.rng.random() >= self.loss:
+                frame = node.version.messages.encode_message(message)
+                self._push(self.rng.randint(5, 80), to, node.endpoint_id, frame)
 
     def _push(self, delay_ms: int, to: bytes, sender: bytes, frame: bytes) -> None:
         self._sequence += 1

@@ -5,16 +5,17 @@ import time
 
 import pytest
 from ports import free_port
+from real_node import COOKIE, HOST
 from stations import until
-from whole_nodes import COOKIE, HOST, power_fails, voters
+from whole_nodes import power_fails, voters
 
 from aspen import limits
 from aspen.config import IrohConfig
 from aspen.config.joined import read_joined
 from aspen.errors import ControlPlaneError, JoinError
 from aspen.identity import Identity
-from aspen.node.founding import RECORD_FILE
-from aspen.services.replacement import VoterReplacement
+
+RECORD_FILE = "founding.json"
 
 
 @pytest.fixture
@@ -67,10 +68,7 @@ async def test_three_found_a_cluster_and_later_ones_take_what_places_there_are(n
 
 
 @pytest.mark.long
-async def test_a_silent_voter_is_replaced_by_a_node_that_waits_for_a_vote(start, monkeypatch):
-    monkeypatch.setattr(limits, "REPLACE_AFTER_MIN_S", 1)
-    monkeypatch.setattr(limits, "REPLACE_TELL_MS", 500)
-    monkeypatch.setattr(VoterReplacement, "interval_ms", 100)
+async def test_a_silent_voter_is_replaced_by_a_node_that_waits_for_a_vote(start, impatient):
     members = await founded([start(i, 3, replace_after_secs=4) for i in range(3)], (1, 2, 3))
     replica = await start(3, 0, learner=True, ticket=members[0].discovery.ticket())
     await until(lambda: voters(replica) == (1, 2, 3), "the replica knows all")
@@ -109,10 +107,9 @@ async def test_peers_that_promised_nothing_are_no_members(start, nowhere):
     await founded([start(i, 2, peers=absent) for i in range(2)], (1, 2))
 
 
-async def test_a_promise_outlives_the_process(start, tmp_path, monkeypatch):
+async def test_a_promise_outlives_the_process(start, tmp_path):
     """The founder dies with all promises; who made them wait for it, and it founds."""
-    with monkeypatch.context() as patched:
-        patched.setattr("aspen.node.founding.write_joined", power_fails)
+    with power_fails():
         starting = [start(i, 2) for i in range(2)]
         (founder,), (waiting,) = await asyncio.wait(starting, return_when="FIRST_COMPLETED", timeout=60)
         with pytest.raises(OSError, match="power"):

@@ -1,32 +1,28 @@
 """Joining by a ticket: whole nodes in one process, let in or turned away by name."""
 
 import asyncio
-import os
+import re
 import shutil
 import time
-from contextlib import AsyncExitStack
+from contextlib import closing
 from dataclasses import replace
 
+import aiohttp
 import msgspec
 import pytest
-from stations import soon, until
-from whole_nodes import COOKIE, HOST, power_fails, voters
+from real_node import COOKIE, url_of
+from stations import soon, until, visitor
+from typer.testing import CliRunner
+from whole_nodes import is_kept_out_of_logs, power_fails, remembers, voters
 
 from aspen import limits
+from aspen.cli.main import app
 from aspen.config.joined import JOINED_FILE, Joined, read_joined, write_joined
 from aspen.config.sources import load_config
 from aspen.discovery.core.gossip import TOPIC_CONTEXT, Peer
 from aspen.discovery.core.join import JoinRequest, Ticket, decode_answer, encode, parse_ticket
 from aspen.errors import ConfigError, ControlPlaneError, InputError, JoinError
 from aspen.identity import ClusterSecret, Identity
-from aspen.logs import redact
-from aspen.net.address_book import AddressBook
-from aspen.net.channel import Service
-from aspen.net.endpoint import ALPN_TICKET, Endpoint
-from aspen.net.handshake import Hello
-from aspen.node import PROTOCOL_VERSION
-from aspen.ratelimit import Rate, RateLimiter
-from aspen.services.offline import StoppedNode
 from aspen.state.kv.commands import KvSet
 
 STRANGER = Identity.from_seed(b"s" * 32)
@@ -40,15 +36,13 @@ async def member(nodes):
 
 
 @pytest.fixture
-def refused(nodes, member, monkeypatch):
+def refused(nodes, member):
     """A new node asks once, is told `reason`, and nothing changes."""
 
     async def refused(code: str, reason: str, name: str = "refused", **settings) -> str:
         before = member.consensus.roster.members
-        with monkeypatch.context() as patched:
-            patched.setattr("aspen.node.join.JOIN_TRY_MS", 0)
-            with pytest.raises(JoinError, match=reason) as caught:
-                await nodes.start(name, **{"ticket": signed(member)} | settings)
+        with pytest.raises(JoinError, match=reason) as caught:
+            await nodes.asks_once(name, **{"ticket": signed(member)} | settings)
         assert (caught.value.code, member.consensus.roster.members) == (code, before)
         assert read_joined(nodes.base / name) is None
         return str(caught.value)
@@ -76,12 +70,10 @@ async def votes(node) -> None:
 # --- let in ---------------------------------------------------------------------------------------
 
 
-async def test_a_signed_ticket_is_all_a_new_node_needs(nodes, member, refused, tmp_path, monkeypatch):
+async def test_a_signed_ticket_is_all_a_new_node_needs(nodes, member, refused, tmp_path):
     ticket = signed(member)
-    with monkeypatch.context() as patched:  # a crash before it is written down makes no second member
-        patched.setattr("aspen.node.founding.write_joined", power_fails)
-        with pytest.raises(OSError, match="power"):
-            await nodes.start("new", ticket=ticket)
+    with power_fails(), pytest.raises(OSError, match="power"):  # which makes no second member
+        await nodes.start("new", ticket=ticket)
     assert len(member.consensus.roster.members) == 2
     new = await nodes.start("new", ticket=ticket)
     await votes(new)
@@ -89,7 +81,7 @@ async def test_a_signed_ticket_is_all_a_new_node_needs(nodes, member, refused, t
     assert new.node_id == len(member.consensus.roster.members) == 2
     assert nodes.said["new"][0].endswith("with the ticket")
     assert "let in as node 2" in nodes.said["new"]
-    assert COOKIE not in redact(f"what it was told is {COOKIE}")
+    assert is_kept_out_of_logs(COOKIE)
     assert (tmp_path / "new" / JOINED_FILE).stat().st_mode & 0o777 == 0o600
 
     nodes.copy_key("new", "wiped")  # it may have voted in this term, and wouldn't know
@@ -102,10 +94,10 @@ async def test_a_signed_ticket_is_all_a_new_node_needs(nodes, member, refused, t
     await until(lambda: again.consensus.leader_id, "it is back")
 
     await again.shutdown()  # the file of a cluster that this one was recovered from is no hindrance
-    with StoppedNode(tmp_path / "new") as stopped:
-        recovered = stopped.recover().cluster_id
-    assert recovered.hex() != read_joined(tmp_path / "new").cluster_id
-    assert (await nodes.start("new")).consensus.cluster_id == recovered
+    command = f"cluster recover --data-dir {tmp_path}/new --accept-loss"
+    told = (await asyncio.to_thread(CliRunner().invoke, app, command)).stdout
+    recovered = (await nodes.start("new")).consensus.cluster_id.hex()
+    assert read_joined(tmp_path / "new").cluster_id != recovered in told
 
 
 async def test_with_the_cookie_a_plain_ticket_will_do(nodes, member, tmp_path):
@@ -156,7 +148,6 @@ async def test_a_learner_that_lost_its_data_comes_back_by_the_same_command(nodes
 async def test_a_member_that_can_not_say_may_have_let_it_in(nodes, member, monkeypatch):
     """The key is kept then: it is a member's."""
     add_learner = member.consensus.control.add_learner
-
     overtaken = [ControlPlaneError.InvalidRequest("another node has got that id")]
 
     async def goes_unheard(*arguments) -> None:
@@ -166,10 +157,9 @@ async def test_a_member_that_can_not_say_may_have_let_it_in(nodes, member, monke
         raise ControlPlaneError.OutcomeUnknown("no majority has answered in time")
 
     with monkeypatch.context() as patched:
-        patched.setattr("aspen.node.join.JOIN_TRY_MS", 0)
         patched.setattr(member.consensus.control, "add_learner", goes_unheard)
         with pytest.raises(JoinError) as raised:
-            await nodes.start("new", ticket=signed(member))
+            await nodes.asks_once("new", ticket=signed(member))
     assert raised.value.code == "unanswered"
     assert (await nodes.start("new", ticket=signed(member))).node_id == 2
 
@@ -246,7 +236,7 @@ async def test_a_removed_node_stays_out_and_no_ticket_that_it_may_have_seen_lets
     assert key not in member.address_book.peers()
     await until(lambda: "removed" in member.view.status().refusals, "it has come back, and was refused")
     assert not member.discovery.peers().peers
-    assert key not in member.discovery._contacts()
+    assert key not in remembers(member)[0]
     await two.shutdown()
 
     nodes.copy_key("two", "again")
@@ -259,44 +249,44 @@ async def test_a_removed_node_stays_out_and_no_ticket_that_it_may_have_seen_lets
 # --- strangers ------------------------------------------------------------------------------------
 
 
-class Stranger:
+@pytest.fixture
+def stranger(member, stack):
     """It doesn't look at its own ticket first: what counts is decided by the member."""
 
-    def __init__(self, member) -> None:
-        self.there, self.identity, book = member.identity.endpoint_id, Identity.generate(), AddressBook()
-        book.add(self.there, member.quic_address, "test")
-        hello = Hello(PROTOCOL_VERSION, bytes(16), 0, os.urandom(8))
-        service = Service(alpn=ALPN_TICKET, hello=lambda: hello, admit=lambda peer: None, needs_secret=False)
-        self.endpoint = Endpoint(identity=self.identity, cookies=None, services=[service], address_book=book)
-        self.channel = self.endpoint.channel(ALPN_TICKET)
+    async def dial():
+        key = member.identity.endpoint_id
+        new = await stack.enter_async_context(
+            visitor(key, member.quic_address, "aspen-ticket/1", cookie=None)
+        )
+        new.channel.dial(key)
+        new.there = key
+        return new
 
-    async def asks(self, ticket: str = "aspensigned"):
-        stream = await self.channel.open_stream(self.there)
+    return dial
+
+
+async def asks(stranger, ticket: str = "aspensigned"):
+    with closing(await stranger.channel.open_stream(stranger.there)) as stream:
         await stream.send(encode(JoinRequest(ticket, 0, ())))
-        answer = decode_answer(await stream.receive() or b"")
-        stream.close()
-        return answer
-
-    async def is_there(self, expected: bool = True) -> None:
-        await until(lambda: self.endpoint.reaches(self.there) == expected)
+        return decode_answer(await stream.receive() or b"")
 
 
 @pytest.fixture
-async def stranger(member):
-    async with AsyncExitStack() as stack:
-
-        async def dial() -> Stranger:
-            new = Stranger(member)
-            await new.endpoint.start(HOST, 0)
-            stack.push_async_callback(new.endpoint.close)
-            new.channel.dial(new.there)
-            return new
-
-        yield dial
+def strict(monkeypatch):
+    monkeypatch.setattr(limits, "JOIN_REFUSED_A_MINUTE", 1)
 
 
-async def test_a_member_tells_a_forger_why_and_after_too_many_looks_at_none(nodes, member, stranger, refused):
-    member.join_server._wrong_tickets = RateLimiter(Rate(1 / 600, 5))
+async def test_after_too_many_wrong_tickets_a_member_looks_at_none(strict, nodes, member, stranger, refused):
+    forger = await stranger()
+    assert [(await asks(forger)).code for _ in range(3)] == ["malformed", "malformed", "unavailable"]
+    async with aiohttp.request("GET", f"{url_of(member)}/metrics") as page:
+        counted = re.findall(r'aspen_join_requests_total{result="(\w+)"} ([1-9]\d*)', await page.text())
+    assert dict(counted) == {"malformed": "2", "unavailable": "1"}
+    await refused("unreachable", "too many invalid tickets lately")
+    assert (await nodes.start("new", ticket=member.discovery.ticket(), cookie=COOKIE)).node_id == 2
+
+
+async def test_a_member_tells_a_forger_why(member, stranger):
     forger = await stranger()
     bad = {
         "malformed": "aspensigned234",
@@ -305,39 +295,32 @@ async def test_a_member_tells_a_forger_why_and_after_too_many_looks_at_none(node
         "expired": reissued(member, member.identity, -9_000),
         "not_yet": reissued(member, member.identity, 3_000),
     }
-    assert [(await forger.asks(text)).code for text in bad.values()] == list(bad)
-    plain = await forger.asks(member.discovery.ticket())
+    assert [(await asks(forger, text)).code for text in bad.values()] == list(bad)
+    plain = await asks(forger, member.discovery.ticket())
     assert "a plain ticket isn't enough to join" in plain.reason
-    assert (await forger.asks()).code == "unavailable"
-    answered = member.join_server.answered
-    assert (set(answered), answered.total(), answered["unavailable"]) == ({*bad, "unavailable"}, 7, 1)
-    await refused("unreachable", "too many invalid tickets lately")
-    assert (await nodes.start("new", ticket=member.discovery.ticket(), cookie=COOKIE)).node_id == 2
 
 
 async def test_strangers_are_few_and_each_has_its_own_time(member, stranger, monkeypatch):
     """One whose time is up takes nobody with it who came at another moment."""
     monkeypatch.setattr(limits, "JOIN_ASK_MS", 120_000)
     patient = [await stranger() for _ in range(limits.JOIN_TICKET_CLIENTS - 1)]
-    for each in patient:
-        await each.is_there()
+    await until(lambda: all(each.paths() for each in patient))
     monkeypatch.setattr(limits, "JOIN_ASK_MS", 500)
     silent = await stranger()
-    await until(lambda: silent.endpoint.refusals["timeout"], "who asks nothing is sent away")
+    await silent.refuses("timeout")  # who asks nothing is sent away
     assert all(each.endpoint.reaches(each.there) for each in patient)
     mute = await patient[0].channel.open_stream(silent.there)
     assert "could not handle the request in time" in decode_answer(await soon(mute.receive())).reason
-    assert (await patient[0].asks()).code == "malformed"
-    await patient[0].is_there(False)  # it was answered, and stays too long
-    assert len(member.join_server._ticket_clients) == len(patient) - 1
+    assert (await asks(patient[0])).code == "malformed"
+    await until(lambda: not patient[0].paths())  # it was answered, and stays too long
+    assert remembers(member)[1] == len(patient) - 1
 
     monkeypatch.setattr(limits, "JOIN_ASK_MS", 120_000)
     for _ in range(2):
-        await (await stranger()).is_there()
-    late = await stranger()
-    await until(lambda: late.endpoint.refusals["too_many"], "there is no more room")
+        await until((await stranger()).paths)
+    await (await stranger()).refuses("too_many")
     assert member.view.status().refusals["too_many"] == 1
-    assert not set(member.address_book.peers()) & {each.identity.endpoint_id for each in patient}
+    assert not set(member.address_book.peers()) & {each.id for each in patient}
 
 
 async def test_a_stranger_that_asks_on_and_on_goes_when_it_has_tried_for_long_enough(stranger, monkeypatch):
@@ -346,9 +329,9 @@ async def test_a_stranger_that_asks_on_and_on_goes_when_it_has_tried_for_long_en
 
     async def asks_on_and_on() -> None:
         while True:
-            answers.append(await nagging.asks())
+            answers.append(await asks(nagging))
 
     with pytest.raises((ConnectionError, InputError)):  # its stream or its connection was ended
         await soon(asks_on_and_on())
     assert len(answers) > 1
-    await nagging.is_there(False)
+    await until(lambda: not nagging.paths())

@@ -1,26 +1,25 @@
-"""The sources that are asked where nodes are: DNS, bootstrap hosts; and that a dead one holds up nobody."""
+"""Where nodes are, by DNS, bootstrap hosts and multicast; and that a dead source holds up nobody."""
 
 import asyncio
+import os
 import re
 import socket
 from pathlib import Path
-from unittest.mock import ANY, AsyncMock, Mock
+from unittest.mock import AsyncMock, Mock
 
 import dns.message
 import dns.rrset
 import pytest
+from address_sources import Beacon, Found, asking, dns_server, remembered
+from real_node import url_of
 from stations import until
 
-from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig
+from aspen.config import ClusterBootstrapConfig, IrohConfig
 from aspen.config.sections import DnsUrl
 from aspen.config.sources import load_config
-from aspen.discovery.lookups import FILE, Bootstrap, DnsDiscovery, Lookups, Remembered, read_nodes
-from aspen.dns.client import DohDns, PlainDns
 from aspen.dns.wire.message import TXT
 from aspen.errors import ConfigError, NetworkError
 from aspen.identity import Identity
-from aspen.net.endpoint import ALPN_GOSSIP, ALPN_RAFT
-from aspen.net.probe_key import probe_key
 from aspen.pkarr.client import DnsSource
 
 KEYS = [Identity.generate() for _ in range(2)]
@@ -28,65 +27,57 @@ ORIGIN = "cluster.test"
 UNREACHABLE = NetworkError("dns_unreachable", "no answer")
 
 
-def answer(*records: tuple[str, str]) -> bytes:
-    """A message that answers with records of `_aspen._udp.cluster.test`."""
-    message = dns.message.make_response(dns.message.make_query(f"_aspen._udp.{ORIGIN}.", "TXT"))
-    for rrtype, data in records:
-        message.answer.append(dns.rrset.from_text(f"_aspen._udp.{ORIGIN}.", 30, "IN", rrtype, data))
-    return message.to_wire()
+def server_with(rrtype: str, *records: str):
+    """It has these records of `_aspen._udp.cluster.test`."""
 
+    def answer(_, asked: int) -> bytes:
+        message = dns.message.make_response(dns.message.make_query(name := f"_aspen._udp.{ORIGIN}.", asked))
+        if asked == dns.rdatatype.from_text(rrtype):
+            message.answer += [dns.rrset.from_text(name, 30, "IN", rrtype, data) for data in records]
+        return message.to_wire()
 
-class Found(dict):
-    """Who told of a node's address."""
-
-    def learn(self, endpoint_id: bytes, address: tuple[str, int], source: str) -> bool:
-        is_new = (endpoint_id, address) not in self
-        self[endpoint_id, address] = source
-        return is_new
+    return Mock(ask=AsyncMock(side_effect=answer))
 
 
 # --- records ----------------------------------------------------------------------------------
 
 
-def test_the_txt_records_of_the_service_tell_of_nodes_and_nonsense_is_passed_over():
-    message = answer(
-        ("TXT", f'"node=1" "id={KEYS[0].z32}" "addr=192.0.2.1:7300" "addr=[2001:db8::1]:7300" "shoe=44"'),
-        ("TXT", f'"node=2" "id={KEYS[1].z32}" "addr=not-an-address"'),
-        ("TXT", '"node=3" "id=nonsense" "addr=192.0.2.3:7300"'),
-        ("TXT", '"addr=192.0.2.4:7300"'),
+async def test_the_txt_records_of_the_service_tell_of_nodes_and_nonsense_is_passed_over():
+    server = server_with(
+        "TXT",
+        f'"node=1" "id={KEYS[0].z32}" "addr=192.0.2.1:7300" "addr=[2001:db8::1]:7300" "shoe=44"',
+        f'"node=2" "id={KEYS[1].z32}" "addr=not-an-address"',
+        '"node=3" "id=nonsense" "addr=192.0.2.3:7300"',
+        '"addr=192.0.2.4:7300"',
     )
-    (node,) = read_nodes(message)
-    assert node.endpoint_id == KEYS[0].endpoint_id
-    assert node.addresses == (("192.0.2.1", 7300), ("2001:db8::1", 7300))
+    found = Found()
+    assert await found.by_dns(server, ORIGIN)
+    assert list(found) == [(KEYS[0].endpoint_id, (host, 7300)) for host in ("192.0.2.1", "2001:db8::1")]
+    server = server_with("TXT", f'"id={KEYS[1].z32}"')  # no address, so no node
+    assert not await found.by_dns(server, ORIGIN)
+    assert server.ask.await_count == 2
 
 
 async def test_where_only_srv_records_are_the_hosts_are_asked_for_their_keys_and_the_root_is_none():
-    records = answer(("SRV", "0 0 7300 one.example."), ("SRV", "0 0 7301 two.example."), ("SRV", "0 0 0 ."))
-    server, probe = AsyncMock(host="ns.test"), AsyncMock(return_value=True)
-    server.ask.side_effect = lambda name, rrtype: {16: answer(), 33: records}[rrtype]
-    discovery = DnsDiscovery(server, [ORIGIN], list, Found().learn, probe)
-    assert await discovery.look()
-    probe.assert_awaited_once_with([("one.example", 7300), ("two.example", 7301)], ANY)
-    server.ask.side_effect, probe.return_value = UNREACHABLE, False
+    server = server_with("SRV", "0 0 7300 one.example.", "0 0 7301 two.example.", "0 0 0 .")
+    found = Found()
+    assert await found.by_dns(server, ORIGIN)
+    assert found.probed == [[("one.example", 7300), ("two.example", 7301)]]
+    server.ask.side_effect = UNREACHABLE
     with pytest.raises(NetworkError):
-        await discovery.look()
+        await found.by_dns(server, ORIGIN)
 
 
 def test_addresses_of_members_outlive_a_restart_in_a_file_that_nothing_depends_on(tmp_path):
     one, two = (key.endpoint_id for key in KEYS)
     first, second, third = (((f"192.0.2.{n}", 7300),) for n in (1, 2, 3))
-    assert Remembered(tmp_path).read() == {}
-    Remembered(tmp_path).write([(one, first), (two, second)])
-    again = Remembered(tmp_path)
-    assert again.read() == {one: first, two: second}
-    again.write([(one, third), (two, ())])  # what is not known now stays
-    assert Remembered(tmp_path).read() == {one: third, two: second}
-    again.write([(one, ())])
-    assert Remembered(tmp_path).read() == {one: third}
+    assert remembered(tmp_path) == remembered(tmp_path / "absent", {one: first}) == {}  # no folder: no error
+    assert remembered(tmp_path, {one: first, two: second}) == {one: first, two: second}
+    assert remembered(tmp_path, {one: third, two: ()}) == {one: third, two: second}  # what is unknown stays
+    assert remembered(tmp_path, {one: first}, {one: ()}) == {one: first}
     for nonsense in (b"{", b'{"key":[["192.0.2.1",7300]]}', b"[]", b"\xff"):
-        (tmp_path / FILE).write_bytes(nonsense)
-        assert Remembered(tmp_path).read() == {}
-    Remembered(tmp_path / "absent").write([(one, first)])  # no folder: no error
+        (tmp_path / "addresses.json").write_bytes(nonsense)
+        assert remembered(tmp_path) == {}
 
 
 # --- settings ---------------------------------------------------------------------------------
@@ -149,69 +140,76 @@ def test_bootstrap_hosts_with_and_without_a_port():
 async def test_a_dead_source_and_a_broken_one_hold_up_nobody(monkeypatch):
     monkeypatch.setattr("aspen.limits.LOOKUP_MIN_MS", 5)
     effects = (asyncio.Event().wait, RuntimeError("a bug"), UNREACHABLE, lambda: True)
-    dead, *others = (AsyncMock(**{"look.side_effect": effect}) for effect in effects)
-    lookups = Lookups([dead, *others], lambda: True, found := Mock())
-    lookups.start()
-    await until(lambda: all(source.look.call_count > 1 for source in others))
-    await lookups.stop()
-    assert (dead.look.call_count, found.called) == (1, True)
+    dead, *others = (AsyncMock(side_effect=effect) for effect in effects)
+    async with asking([dead, *others], lambda: True, found := Mock()):
+        await until(lambda: all(source.call_count > 1 for source in others))
+    assert (dead.call_count, found.called) == (1, True)
 
 
-async def test_while_nobody_is_missing_sources_are_left_alone(monkeypatch):
-    monkeypatch.setattr("aspen.limits.LOOKUP_MIN_MS", 5)
+async def test_while_nobody_is_missing_sources_are_left_alone(turn_clock):
     source, is_missing = AsyncMock(), Mock(return_value=False)
-    lookups = Lookups([source], is_missing, Mock())
-    lookups.start()
-    await until(lambda: is_missing.call_count > 1)
-    assert source.look.call_count == 1
-    is_missing.return_value = True
-    await until(lambda: source.look.call_count > 1)
-    await lookups.stop()
+    async with asking([source], is_missing):
+        await until(lambda: turn_clock(0.5) or is_missing.call_count > 2)
+        assert source.call_count == 1
+        is_missing.return_value = True
+        turn_clock(0.5)
+        await until(lambda: source.call_count > 1)
 
 
-async def test_no_name_that_resolves_is_an_error(no_such_host):
+async def test_no_name_that_resolves_is_an_error_and_nobody_answers_where_nobody_is(no_such_host, nowhere):
     with pytest.raises(NetworkError, match="no address for absent"):
-        await Bootstrap([(no_such_host, 7300)], pytest.fail, set, b"", Found().learn).look()
+        await Found().by_bootstrap((no_such_host, 7300))
+    assert not await Found().by_bootstrap(nowhere, dial_ms=100)
 
 
 async def test_a_node_tells_where_it_is_by_dns_and_its_key_to_whoever_asks(nodes, host_name):
-    node = await nodes.found("node", dns_port=0, dns_server=DnsServerConfig())
+    node = await nodes.found("node", dns={})
     key, address = node.identity.endpoint_id, node.quic_address
-    for client in (PlainDns([node.dns_address]), DohDns("http://{}:{}/dns-query".format(*node.http.address))):
+    for server in map(dns_server, (node.dns_address, f"{url_of(node)}/dns-query")):
         found = Found()
-        discovery = DnsDiscovery(client, ["aspen.local"], list, found.learn, AsyncMock(return_value=False))
         async with asyncio.timeout(30):
             while not found:
-                await discovery.look()
+                await found.by_dns(server, "aspen.local")
         assert found == {(key, address): "dns"}
-        assert (await DnsSource("aspen.local", client).find_info(key)).addresses == (address,)  # by key alone
-        await client.close()
+        assert (await DnsSource("aspen.local", server).find_info(key)).addresses == (address,)  # by key alone
+        await server.close()
 
-    assert await probe_key(address, ALPN_RAFT) == key
-    found, places = Found(), [(host_name, address[1])]
-    bootstrap = Bootstrap(places, lambda at: probe_key(at, ALPN_GOSSIP), set, b"other", found.learn)
-    assert [await bootstrap.look() for _ in range(2)] == [True, False]  # whether there is something new
+    found = Found()
+    assert [await found.by_bootstrap((host_name, address[1])) for _ in range(2)] == [True, False]  # new?
     assert found == {(key, address): "bootstrap"}
     assert not node.view.status().refusals  # to ask for a key is no offence
 
 
-async def test_nobody_answers_where_nobody_is(nowhere, monkeypatch):
-    monkeypatch.setattr("aspen.net.probe_key.NET_DIAL_MS", 100)
-    assert await probe_key(nowhere, ALPN_GOSSIP) is None
-
-
 async def test_rfc8305_a_dns_server_is_asked_at_whichever_address_answers(two_addresses):
     class Server(asyncio.DatagramProtocol):
-        def connection_made(self, transport: asyncio.DatagramTransport) -> None:  # type: ignore[override]
-            self.transport = transport
-
         def datagram_received(self, data: bytes, address: tuple[str, int]) -> None:
-            self.transport.sendto(dns.message.make_response(dns.message.from_wire(data)).to_wire(), address)
+            transport.sendto(dns.message.make_response(dns.message.from_wire(data)).to_wire(), address)
 
-    loop = asyncio.get_running_loop()
-    transport, _ = await loop.create_datagram_endpoint(Server, ("127.0.0.1", 0))
+    transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(Server, ("127.0.0.1", 0))
     port = transport.get_extra_info("sockname")[1]
     with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as silent:
         silent.bind(("::1", port))
-        assert await PlainDns([(two_addresses, port)]).ask(b"\0", TXT)
+        assert await dns_server((two_addresses, port)).ask(b"\0", TXT)
     transport.close()
+
+
+async def test_by_multicast_nodes_find_those_who_use_a_cookie_that_they_know_and_no_others(stack):
+    old, other = os.urandom(32), os.urandom(32)
+    new = old[::-1]
+    plain, stranger = Beacon(stack, 17_001, old), Beacon(stack, 17_002, other)
+    behind, ahead = Beacon(stack, 17_003, old, new), Beacon(stack, 17_004, new, old)
+    for node in (plain, ahead):
+        await asyncio.gather(node.finds(behind), behind.finds(node))
+    behind.address = ("127.0.0.1", 17_009)  # a node that moves is found again
+    await plain.finds(behind)
+    assert stranger.id not in {endpoint_id for endpoint_id, _, _ in plain.told}
+    assert not stranger.told
+    assert len(plain.tag) == 16
+    assert ahead.tag != plain.tag not in old.hex()  # what is multicast says nothing of the topic
+
+
+async def test_no_multicast_is_no_failure(monkeypatch, stack):
+    none = Mock(side_effect=OSError("no such device"))
+    monkeypatch.setattr("zeroconf.asyncio.AsyncZeroconf.__init__", none)
+    Beacon(stack, 17_001, b"a" * 32)
+    await until(lambda: none.called)

@@ -5,9 +5,9 @@ import threading
 from contextlib import suppress
 from select import select
 
-from clients import HOST
-
 from aspen.net.records import Offer
+
+HOST = "127.0.0.1"
 
 
 def offers_lead_to(port: int) -> None:
@@ -17,12 +17,12 @@ def offers_lead_to(port: int) -> None:
 
 
 class TcpWire(threading.Thread):
-    """Carries TCP connections to one port."""
+    """Carries TCP connections to one port while it `is_open`, and remembers what it `carried`."""
 
-    def __init__(self, to: int) -> None:
+    def __init__(self, to: int = 0) -> None:
         super().__init__(daemon=True)
-        self._to, self._listener = to, socket.create_server((HOST, 0))
-        self.port = self._listener.getsockname()[1]
+        self.to, self._listener = to, socket.create_server((HOST, 0))
+        self.port, self.is_open, self.carried, self.onward = self._listener.getsockname()[1], True, [], []
         self._lock, self._ended = threading.Lock(), threading.Event()
         self._ends: dict[socket.socket, socket.socket] = {}
         self.start()
@@ -38,18 +38,19 @@ class TcpWire(threading.Thread):
 
     def _accept(self) -> None:
         near, _ = self._listener.accept()
-        try:
-            far = socket.create_connection((HOST, self._to), 5)
-        except OSError:
+        with suppress(OSError):
+            if self.is_open:
+                self.onward.append(far := socket.create_connection((HOST, self.to), 5))
+                self._ends |= {near: far, far: near}
+                for end in (near, far):
+                    end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if near not in self._ends:
             near.close()
-            return
-        for one, other in ((near, far), (far, near)):
-            one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            self._ends[one] = other
 
     def _carry(self, one: socket.socket, other: socket.socket) -> None:
         with suppress(OSError):
             if data := one.recv(65_536):
+                self.carried.append(data)
                 other.sendall(data)
                 return
         self._ends.pop(one).close()

@@ -4,26 +4,18 @@ import asyncio
 import contextlib
 import json
 import re
-from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import msgspec
 import pytest
-from clients import HOST
-from cluster import COOKIE, NodeProcess
+from cluster import NodeProcess
 from processes import wait_until
+from real_node import COOKIE, real_node
+from stations import until, visitor
 from typer.testing import CliRunner
 
 from aspen.cli.main import app
-from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig
-from aspen.identity import ClusterSecrets, Identity
-from aspen.net.address_book import AddressBook
-from aspen.net.channel import Service
-from aspen.net.endpoint import ALPN_PROFILE, Endpoint
-from aspen.net.handshake import INCARNATION_BYTES, Hello
-from aspen.node import Node, bootstrap_node
-from aspen.node.node import PROTOCOL_VERSION
 
 
 def profile(node: NodeProcess, options: str, code: int = 0) -> str:
@@ -77,32 +69,16 @@ def test_any_member_is_looked_at_through_any_other(cluster):
 
 
 async def test_who_is_no_member_or_no_longer_is_not_told(tmp_path):
-    @contextlib.asynccontextmanager
-    async def member(node_id: int, **more: object) -> AsyncIterator[Node]:
-        more |= {"host": HOST, "http_addr": f"{HOST}:0", "quic_port": 0, "data_dir": tmp_path / str(node_id)}
-        more |= {"dns_server": DnsServerConfig(enable=False), "iroh": IrohConfig(enable_mdns=False)}
-        config = ClusterBootstrapConfig(node_id=node_id, cookie=COOKIE, profile="lan", **more)
-        async with await bootstrap_node(config) as node:
-            await asyncio.to_thread(wait_until, lambda: node.consensus.roster.members, "it is a member")
-            yield node
+    async with asyncio.timeout(120), real_node(tmp_path) as node:
+        key, cluster_id = node.identity.endpoint_id, node.consensus.cluster_id
+        async with visitor(key, node.quic_address, "aspen-profile/1", 2, cluster_id, cookie=COOKIE) as other:
+            with pytest.raises(ConnectionError):  # although it knows the cookie
+                await other.channel.open_stream(key)
+            assert other.endpoint.refusals["not_admitted"] == 1
 
-    async with asyncio.timeout(120), member(1, init=True) as node:
-        hello = Hello(PROTOCOL_VERSION, node.consensus.cluster_id, 3, bytes(INCARNATION_BYTES))
-        stranger = Endpoint(
-            identity=Identity.generate(),
-            cookies=ClusterSecrets.of([COOKIE]),
-            services=[Service(alpn=ALPN_PROFILE, hello=lambda: hello, admit=lambda _: None)],
-            address_book=AddressBook(),
-        )
-        stranger.address_book.add(node.identity.endpoint_id, node.quic_address, "test")
-        await stranger.start(HOST, 0)
-        with pytest.raises(ConnectionError):  # although it knows the cookie
-            await stranger.channel(ALPN_PROFILE).open_stream(node.identity.endpoint_id)
-        await stranger.close()
-        assert stranger.refusals["not_admitted"] == 1
-
-        async with member(2, ticket=node.discovery.ticket(), learner=True) as former:
-            stream = await former._endpoint.channel(ALPN_PROFILE).open_stream(node.identity.endpoint_id)
+            await node.consensus.control.add_learner(2, other.id, (), 60_000)
+            await until(lambda: other.channel.dial(key))
+            stream = await other.channel.open_stream(key)
             await node.control.remove(2)
             with contextlib.suppress(ConnectionError):  # nor by the connection that it has
                 await stream.send(msgspec.msgpack.encode([0.1]))

@@ -3,22 +3,15 @@
 import asyncio
 import os
 import socket
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import contextmanager
 
 import pytest
 from cluster import HOST, NodeProcess
-from processes import wait_until
-
-from aspen.identity import ClusterSecret, ClusterSecrets, Identity
-from aspen.net import endpoint as net
-from aspen.net.address_book import AddressBook
-from aspen.net.channel import Service
-from aspen.net.endpoint import Endpoint
-from aspen.net.handshake import Hello
+from stations import PROTOCOLS, until, visitor
 
 TOKEN = "a-token-for-the-operators-of-this-test"
 OPERATOR = {"Authorization": f"Bearer {TOKEN}"}
-BY_COOKIE = sorted({net.ALPN_RAFT, net.ALPN_GOSSIP, net.ALPN_JOIN, net.ALPN_FOUND, net.ALPN_PROFILE})
+BY_COOKIE = [f"aspen-{name}/1" for name in ("found", "gossip", "join", "profile", "raft")]
 PUBLIC = ("/pkarr/", "/{key}", "/v1/packets/watch", "/dns-query", "/resolve", "/relay", "/.well-known/")
 PUBLIC += ("/health", "/readyz", "/openapi.json", "/ui")  # what the page shows it asks for with the token
 
@@ -50,42 +43,24 @@ def peers(node: NodeProcess) -> dict[str, list]:
     return {peer["endpoint_id"]: peer["connections"] for peer in listed}
 
 
-@asynccontextmanager
-async def dialling(node: NodeProcess, port: int, alpn, identity: Identity, cookie: str, node_id: int):
-    service = Service(
-        alpn=alpn, hello=lambda: Hello(1, bytes(16), node_id, os.urandom(8)), admit=lambda _: None
-    )
-    book, cookies = AddressBook(), ClusterSecrets(ClusterSecret(cookie))
-    book.add(node.identity.endpoint_id, (HOST, port), "manual")
-    endpoint = Endpoint(identity=identity, cookies=cookies, services=[service], address_book=book)
-    await endpoint.start(HOST, 0)
-    try:
-        yield endpoint
-    finally:
-        await endpoint.close()
-
-
 def test_every_protocol_is_known_here():
-    """A new one must be looked at: does it ask for the cookie? (`ALPN_TICKET` asks for a signed ticket.)"""
-    alpns = {value for name, value in vars(net).items() if name.startswith("ALPN_")}
-    assert alpns == {*BY_COOKIE, net.ALPN_TICKET}
+    """A new one must be looked at: does it ask for the cookie? (The last asks for a signed ticket.)"""
+    assert {*BY_COOKIE, "aspen-ticket/1"} == PROTOCOLS
 
 
 @pytest.mark.parametrize("alpn", BY_COOKIE)
 async def test_no_protocol_between_nodes_opens_to_another_cookie(node, alpn):
-    stranger = Identity.generate()
-    async with dialling(node, node.quic_port, alpn, stranger, "not their cookie", 7) as endpoint:
-        async with asyncio.timeout(30):
-            while not endpoint.refusals["wrong_cookie"]:
-                endpoint.channel(alpn).send(node.identity.endpoint_id, [b"a frame for whoever listens"])
-                await asyncio.sleep(0.02)
-        assert endpoint.connections() == []
-    assert stranger.z32 not in peers(node)
+    key = node.identity.endpoint_id
+    async with visitor(key, (HOST, node.quic_port), alpn, 7, cookie="not their cookie") as stranger:
+        await until(lambda: stranger.channel.send(key, [b"listen"]) and stranger.refused_by)
+        assert stranger.endpoint.refusals["wrong_cookie"]
+        assert stranger.endpoint.connections() == []
+    assert stranger.identity.z32 not in peers(node)
 
 
 async def test_a_captured_conversation_replayed_opens_nothing(node):
     """All datagrams of a dial that succeeded, sent again from elsewhere."""
-    friend, target, captured = Identity.generate(), (HOST, node.quic_port), []
+    key, target, captured = node.identity.endpoint_id, (HOST, node.quic_port), []
 
     class Tap(asyncio.DatagramProtocol):
         def datagram_received(self, data: bytes, sender) -> None:
@@ -95,19 +70,20 @@ async def test_a_captured_conversation_replayed_opens_nothing(node):
             tap.sendto(data, self.dialler if sender == target else target)
 
     tap, _ = await asyncio.get_running_loop().create_datagram_endpoint(Tap, local_addr=(HOST, 0))
-    port = tap.get_extra_info("sockname")[1]
-    async with dialling(node, port, net.ALPN_GOSSIP, friend, node.cookie, 0) as endpoint:
-        endpoint.channel(net.ALPN_GOSSIP).dial(node.identity.endpoint_id)
-        await asyncio.to_thread(wait_until, endpoint.connections, "the friend is let in", 30)
-    await asyncio.to_thread(wait_until, lambda: not peers(node).get(friend.z32), "the friend has gone", 40)
+    async with visitor(key, tap.get_extra_info("sockname"), "aspen-gossip/1", cookie=node.cookie) as friend:
+        await until(lambda: friend.channel.dial(key) and friend.paths(), "the friend is let in")
+    z32 = friend.identity.z32
+    await until(lambda: not peers(node).get(z32), "the friend has gone")
     tap.close()
     with socket.socket(type=socket.SOCK_DGRAM) as elsewhere:
         elsewhere.connect(target)
+        elsewhere.settimeout(30)
         for _ in range(3):
-            for datagram in captured:
+            for datagram in (*captured, b"\xc0\x0a\x0a\x0a\x0a" + b"\x08unknown!" * 2 + bytes(1200)):
                 elsewhere.send(datagram)
-            await asyncio.sleep(0.1)  # nothing tells that a datagram was dropped
-            assert not peers(node).get(friend.z32)
+            while b"unknown!" not in elsewhere.recv(2_000):  # the answer to the last, of an unknown version
+                pass
+            assert not peers(node).get(z32)
     assert node.request("GET", "/v1/cluster/status", headers=OPERATOR).json["role"] == "leader"
 
 

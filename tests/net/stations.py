@@ -1,4 +1,7 @@
-"""An endpoint that remembers what it heard, and a stranger who speaks QUIC but not our manners."""
+"""An endpoint that remembers what it heard, and a stranger who speaks QUIC but not our manners.
+
+Only this module knows what an endpoint is made of.
+"""
 
 from __future__ import annotations
 
@@ -6,23 +9,39 @@ import asyncio
 import os
 import socket
 from collections.abc import Callable
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 from functools import partial
 from types import SimpleNamespace
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
+from aioquic.asyncio import connect
 from aioquic.quic.events import StreamReset
+from aioquic.tls import Epoch
 
 from aspen import limits
-from aspen.identity import ClusterSecret, ClusterSecrets, Identity
+from aspen.identity import ClusterSecrets, Identity
+from aspen.net import endpoint
 from aspen.net.address_book import AddressBook
 from aspen.net.channel import Service
-from aspen.net.endpoint import ALPN_RAFT, Endpoint
 from aspen.net.handshake import Credentials, DiallerHandshake, Hello
+from aspen.net.quic_internals import dialler_configuration
+from aspen.net.records import Offer
+from aspen.net.tcp import TcpStream
 
 COOKIE = "a cookie for tests only"
 CLUSTER_ID = b"C" * 16
 FRAMES = 2  # the dialler's first unidirectional stream
+RAFT = "aspen-raft/1"
+PROTOCOLS = {value for name, value in vars(endpoint).items() if name.startswith("ALPN_")}
+
+
+def framed(frame: bytes) -> bytes:
+    return len(frame).to_bytes(4, "big") + frame
+
+
+def go_by_tcp(*streams) -> bool:
+    return all(isinstance(stream, TcpStream) for stream in streams)
 
 
 async def soon(awaitable):
@@ -61,23 +80,26 @@ def no_such_host(monkeypatch):
     return "absent.invalid"
 
 
+@pytest.fixture
+async def stack():
+    async with AsyncExitStack() as opened:
+        yield opened
+
+
 class Station:
     """An endpoint and everything it has heard."""
 
     def __init__(self, node_id: int, *, cookie=COOKIE, cluster_id=CLUSTER_ID, version=1, **given) -> None:
-        """`given`: `identity`, `relay`, `idle_ms`, `datagram_bytes`, arguments of endpoint and service."""
+        """`given`: `identity`, `relay`, `idle_ms`, `datagram_bytes`, `tcp_silence_ms`, those of a service."""
         self.identity = given.pop("identity", None) or Identity.generate()
-        self.id = self.identity.endpoint_id
-        self.hello = Hello(version, cluster_id, node_id, os.urandom(8))
+        self.id, self.hello = self.identity.endpoint_id, Hello(version, cluster_id, node_id, os.urandom(8))
         self.heard, self.unreachable, self.opened = asyncio.Queue(), asyncio.Queue(), asyncio.Queue()
-        self.refused_by: list[tuple[bytes, str]] = []
-        self.book = AddressBook()
-        self.address = ("", 0)
+        self.book, self.refused_by = AddressBook(), []
         relay, datagram_bytes = given.pop("relay", None), given.pop("datagram_bytes", None)
         shorter = {"NET_IDLE_MS": given.pop("idle_ms", 120_000)}
         shorter["NET_LOOPBACK_DATAGRAM_BYTES"] = datagram_bytes or limits.NET_LOOPBACK_DATAGRAM_BYTES
-        own = {name: given.pop(name) for name in ("refusals", "tcp_silence_ms") if name in given}
         usual = {
+            "alpn": RAFT,
             "admit": lambda peer: None if peer.cluster_id == cluster_id else "foreign_cluster",
             "may_repeat": lambda frame: frame.startswith(b"again"),
             "on_frame": lambda peer, frame: self.heard.put_nowait((peer, frame)),
@@ -85,18 +107,26 @@ class Station:
             "on_stream": self._hold,
             "on_refused": lambda *refusal: self.refused_by.append(refusal),
         }
+        silence_ms = given.pop("tcp_silence_ms", 0)
+        service = Service(hello=lambda: self.hello, uses_tcp=True, needs_secret=bool(cookie), **usual | given)
         with patch.multiple(limits, **shorter):
-            self.endpoint = Endpoint(
+            self.endpoint = endpoint.Endpoint(
                 identity=self.identity,
-                cookies=ClusterSecrets(ClusterSecret(cookie)),
-                services=[Service(alpn=ALPN_RAFT, hello=lambda: self.hello, uses_tcp=True, **usual | given)],
+                cookies=cookie and ClusterSecrets.of([cookie]),
+                services=[service],
                 address_book=self.book,
                 relays=relay and relay.serve(self),
-                **own,
+                tcp_silence_ms=silence_ms,
             )
-        self.channel = self.endpoint.channel(ALPN_RAFT)
-        self.transceiver = self.endpoint._transceiver
-        """For what can't be seen from outside: unproven connections, and the wire."""
+        self.channel, self._transceiver = self.endpoint.channel(service.alpn), self.endpoint._transceiver
+
+    @asynccontextmanager
+    async def at(self, host: str = "127.0.0.1", port: int = 0):
+        self.address = await self.endpoint.start(host, port)
+        try:
+            yield self
+        finally:
+            await self.endpoint.close()
 
     async def _hold(self, peer, stream) -> None:
         self.opened.put_nowait((peer, stream))
@@ -108,26 +138,6 @@ class Station:
         peer, theirs = await soon(other.opened.get())
         assert (peer.node_id, peer.endpoint_id) == (self.hello.node_id, self.id)
         return ours, theirs
-
-    @property
-    def connection(self):
-        """The only one."""
-        (connection,) = self.transceiver.connections
-        return connection
-
-    def streams(self) -> list:
-        """What is left of streams, on all connections."""
-        return [s for each in self.transceiver.connections for s in each.streams._streams.values()]
-
-    def tap(self, carry) -> None:
-        """From now on its datagrams go to `carry(wire, datagram, address)`."""
-        self.transceiver._put_on_wire = partial(carry, self.transceiver._put_on_wire)
-
-    def kill(self) -> None:
-        """End without a word, as a killed process does: the port is free, nobody was told."""
-        asyncio.get_running_loop().remove_reader(self.transceiver._socket.fileno())
-        self.transceiver._socket.close()
-        self.transceiver._socket = None
 
     def knows(self, other: Station) -> Station:
         self.book.add(other.id, other.address, "manual")
@@ -166,6 +176,71 @@ class Station:
         """Of all proven connections: `direct`, or the relay's URL."""
         return {status.relay or "direct" for status in self.endpoint.connections()}
 
+    # What can't be seen or done from outside.
+
+    def holds(self) -> SimpleNamespace:
+        """How many it has of what must not pile up; unproven connections count, too."""
+        connections, tcp = self._transceiver.connections, self.endpoint._tcp
+        return SimpleNamespace(
+            connections=len(connections),
+            connection_ids=len(self._transceiver._demultiplexer),
+            links=len(self.channel._links),
+            streams=sum(len(each.streams._streams) for each in connections),
+            tcp=len(tcp._diallers) + len(tcp._receivers),
+        )
+
+    @property
+    def connection(self):
+        """The only one."""
+        (connection,) = self._transceiver.connections
+        return connection
+
+    def sending_key(self) -> bytes:
+        return self.connection.quic._cryptos[Epoch.ONE_RTT].send.secret
+
+    def received_bytes(self, stream) -> SimpleNamespace:
+        """What has `arrived` on the stream; what is `used` of the connection's window, and `freed` again."""
+        window = self.connection.quic._receive_window
+        return SimpleNamespace(arrived=stream._arrived_bytes, used=window.used, freed=window._handled)
+
+    def begins_handshake(self, other: Station) -> None:
+        self._transceiver.dial(other.id, other.address, RAFT)
+
+    def tap(self, carry) -> None:
+        """From now on its datagrams go to `carry(wire, datagram, address)`."""
+        self._transceiver._put_on_wire = partial(carry, self._transceiver._put_on_wire)
+
+    def kill(self) -> None:
+        """End without a word, as a killed process does: the port is free, nobody was told."""
+        with self._transceiver._socket as udp:
+            asyncio.get_running_loop().remove_reader(udp.fileno())
+        self._transceiver._socket = None
+
+    def tcp_socket(self) -> socket.socket:
+        return (self.connection.tcp or self.endpoint._tcp._receivers[self.connection])._socket
+
+    async def tcp_breaks_after(self, sending) -> None:
+        """All that was sent so far is acknowledged, and nothing of `sending`."""
+        sender = self.connection.tcp
+        await until(lambda: sender._forget_acknowledged() or not sender._unacknowledged)
+        with patch("aspen.net.tcp.ioctl", lambda *_: b"\x40" * 4):
+            await sending
+            sender.give_up()
+
+    async def is_offered_tcp(self) -> Offer:
+        """An offer that nobody has used, asked for as a member with the setting does."""
+        dialled = next(each for each in self._transceiver.connections if each.dialled)
+        with closing(dialled.streams.open(b"\x02")) as stream:
+            return Offer.decode(await soon(stream.receive()))
+
+
+def visitor(key: bytes, address, alpn: str, node_id: int = 0, cluster_id=bytes(16), **given):
+    """A station, for `async with`, that knows where a whole node is."""
+    usual = {"alpn": alpn, "admit": lambda _: None, "idle_ms": limits.NET_IDLE_MS}
+    station = Station(node_id, cluster_id=cluster_id, **usual | given)
+    station.book.add(key, address, "manual")
+    return station.at()
+
 
 class Carrier:
     """A relay without a network: whom it serves is in this process, and it remembers what it carried."""
@@ -173,9 +248,8 @@ class Carrier:
     URL = "wss://relay.example.com/relay"
 
     def __init__(self) -> None:
-        self.carried: list[bytes] = []
-        self.works = True
-        self.stations: dict[bytes, Station] = {}
+        self.carried, self.works, self.stations = [], True, {}
+        self.ways_to = Mock(side_effect=lambda _: [self.URL] if self.works else [])
 
     def serve(self, station: Station, as_id: bytes = b""):
         sender = as_id or station.id
@@ -188,7 +262,7 @@ class Carrier:
                 deliver = self.stations[to].endpoint.relayed
                 asyncio.get_running_loop().call_soon(deliver, relay, sender, datagram)
 
-        return SimpleNamespace(send=send, ways_to=lambda _: [self.URL] if self.works else [])
+        return SimpleNamespace(send=send, ways_to=self.ways_to)
 
 
 class Stranger:
@@ -199,6 +273,12 @@ class Stranger:
         self.received, self.resets = asyncio.Queue(), asyncio.Queue()
         protocol.quic_event_received = self._note
 
+    @classmethod
+    async def dials(cls, stack: AsyncExitStack, target: Station, alpn: str = RAFT) -> Stranger:
+        """TLS is finished, nothing else."""
+        connecting = connect(*target.address, configuration=dialler_configuration(alpn, 60, 1200))
+        return cls(await stack.enter_async_context(connecting), target)
+
     def _note(self, event) -> None:
         if isinstance(event, StreamReset):
             self.resets.put_nowait(event.stream_id)
@@ -206,9 +286,9 @@ class Stranger:
             self.received.put_nowait(event.data)
 
     def handshake(self, cookie: str = COOKIE) -> DiallerHandshake:
-        hello, cookies = Hello(1, CLUSTER_ID, 9, os.urandom(8)), ClusterSecrets(ClusterSecret(cookie))
+        hello, cookies = Hello(1, CLUSTER_ID, 9, os.urandom(8)), ClusterSecrets.of([cookie])
         credentials = Credentials(Identity.generate(), cookies, lambda: hello, lambda peer: None)
-        return DiallerHandshake(credentials, ALPN_RAFT, os.urandom(32), self.target.id)
+        return DiallerHandshake(credentials, RAFT, os.urandom(32), self.target.id)
 
     async def joins(self) -> Stranger:
         """Prove to be a member of the cluster; `said` is what it took."""
@@ -222,6 +302,12 @@ class Stranger:
     def write(self, stream_id: int, data: bytes, *, ends: bool = False) -> None:
         self.quic.send_stream_data(stream_id, data, ends)
         self.protocol.transmit()
+
+    def holds_back(self, stream_id: int, data: bytes) -> Callable[[], object]:
+        """As `write`, but the datagrams leave when the result is called."""
+        with patch.object(self.protocol, "_transport") as held:
+            self.write(stream_id, data)
+        return lambda: [self.protocol._transport.sendto(*sent.args) for sent in held.sendto.mock_calls]
 
     async def asks(self, data: bytes) -> bytes:
         self.write(0, data)

@@ -4,10 +4,9 @@ import asyncio
 import time
 
 import pytest
-from aioquic.tls import Epoch
 from stations import soon, until
 
-from aspen.limits import NET_DIAL_BACKLOG_BYTES
+from aspen.limits import NET_CONNECTIONS, NET_DIAL_BACKLOG_BYTES
 
 
 async def test_frames_arrive_whole_in_order_and_once(station, b):
@@ -46,7 +45,7 @@ async def test_after_a_dial_in_vain_frames_are_refused(a, b, no_such_host, nowhe
     assert a.send(b, b"lost")
     await a.loses(b)
     assert not a.send(b, b"too soon")
-    assert not a.transceiver.connections
+    assert not a.holds().connections
 
 
 async def test_rfc8305_5_a_silent_address_costs_a_quarter_of_a_second_and_not_its_whole_dial(a, b, nowhere):
@@ -57,14 +56,10 @@ async def test_rfc8305_5_a_silent_address_costs_a_quarter_of_a_second_and_not_it
     assert time.monotonic() - began >= 0.24  # the loop's clock counts whole milliseconds
 
 
-async def test_a_host_name_is_resolved(a, b, host_name):
-    a.book.add(b.id, (host_name, b.address[1]), "manual")
-    await a.tells(b)
-
-
-async def test_a_host_is_reached_at_whichever_of_its_addresses_works(station, b, two_addresses):
-    a = await station(1, host="::")
-    a.book.add(b.id, (two_addresses, b.address[1]), "manual")
+@pytest.mark.parametrize(("host", "name"), [("127.0.0.1", "host_name"), ("::", "two_addresses")])
+async def test_a_host_is_reached_at_whichever_of_its_addresses_works(request, station, b, host, name):
+    a = await station(1, host=host)
+    a.book.add(b.id, (request.getfixturevalue(name), b.address[1]), "manual")
     await a.tells(b)
 
 
@@ -93,9 +88,9 @@ async def test_a_killed_peer_is_found_again_as_soon_as_it_dials(station, a, b):
     assert await far.receive() == b"go on"
 
 
-async def test_a_restarted_peer_that_says_nothing_resets_our_connection(station, a, b):
+async def test_a_restarted_peer_that_says_nothing_resets_our_connection(turn_clock, station, a, b):
     await a.knows(b).tells(b)
-    a.connection.opened_at -= 60  # an old connection
+    turn_clock(1)  # an old connection
     b.kill()
     reborn = await station(2, identity=b.identity, port=b.address[1])
     assert a.send(b, b"to a process that is gone")
@@ -103,13 +98,14 @@ async def test_a_restarted_peer_that_says_nothing_resets_our_connection(station,
     await a.gets_through(reborn)
 
 
-async def test_an_idle_connection_lives_on_and_a_dead_peer_is_noticed_by_the_idle_time(station):
-    a, b = await station(1, idle_ms=1_000), await station(2, idle_ms=1_000)
+async def test_an_idle_connection_lives_on_and_a_dead_peer_is_noticed_by_the_idle_time(turn_clock, a, b):
     near, _ = await a.knows(b).opens(b)
-    await until(lambda: a.endpoint.connections()[0].age_s > 1.5)
+    for _ in range(9):  # the idle time is 120 s
+        turn_clock(20)
+        await until(lambda: a.endpoint.connections()[0].silent_s < 20, "a ping is answered")
     assert a.unreachable.empty()
     b.kill()
-    await a.loses(b)
+    await until(lambda: turn_clock(120) or not a.unreachable.empty())
     assert a.endpoint.connections() == []
     with pytest.raises(ConnectionError):
         await soon(near.receive())
@@ -136,16 +132,14 @@ async def test_keys_are_changed_before_they_wear_out(a, b, monkeypatch):
     secrets = set()
     for _ in range(100):
         await a.knows(b).tells(b)
-        secrets.add(a.connection.quic._cryptos[Epoch.ONE_RTT].send.secret)
+        secrets.add(a.sending_key())
     assert len(secrets) > 2
 
 
-async def test_links_to_peers_long_gone_make_room_for_others(a, b, monkeypatch):
-    monkeypatch.setattr("aspen.net.channel.NET_CONNECTIONS", 3)
-    for number in range(5):
-        assert not a.channel.send(bytes([number]) * 32, [b"nobody"])
+async def test_links_to_peers_long_gone_make_room_for_others(a, b):
+    assert not any(a.channel.send(b"%32d" % n, [b"nobody"]) for n in range(NET_CONNECTIONS + 2))
     await a.knows(b).tells(b)
-    assert len(a.channel._links) == 3
+    assert a.holds().links == NET_CONNECTIONS
 
 
 async def test_closing_tells_the_peers_sends_nothing_more_and_frees_the_port(station, a, b):

@@ -14,8 +14,6 @@ from aioquic.quic.packet import QuicFrameType, QuicPacketType
 from aioquic.quic.packet_builder import QuicPacketBuilder
 from stations import soon, until
 
-from aspen.net.endpoint import ALPN_RAFT
-
 VERSION = 1
 
 
@@ -93,10 +91,10 @@ async def test_garbage_neither_crashes_nor_leaks_nor_disturbs(station, b, monkey
         for _ in range(4):
             await bombard(b, rng, real[:60], count)
             await a.tells(b)
-            await until(lambda: len(b.transceiver.connections) == 1)
+            await until(lambda: b.holds().connections == 1)
             gc.collect()
             used.append(tracemalloc.get_traced_memory()[0])
-            assert len(b.transceiver._demultiplexer) < 20
+            assert b.holds().connection_ids < 20
     finally:
         tracemalloc.stop()
     assert problems == []
@@ -106,19 +104,20 @@ async def test_garbage_neither_crashes_nor_leaks_nor_disturbs(station, b, monkey
     assert min(later - earlier for earlier, later in pairwise(used[1:])) < 30_000  # a table may grow once
 
 
-async def test_a_flood_of_half_handshakes_leaves_room_and_no_trace(station, a, b, monkeypatch):
+async def test_a_flood_of_half_handshakes_leaves_room_and_no_trace(turn_clock, station, a, b, monkeypatch):
     """Initial packets that make sense, from nobody who goes on."""
-    monkeypatch.setattr("aspen.limits.NET_HANDSHAKE_MS", 1_500)
+    monkeypatch.setattr("aspen.limits.NET_HANDSHAKE_MS", 40_000)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as gun:
         a.tap(lambda wire, datagram, to: gun.sendto(datagram, b.address))
         for _ in range(70):
-            a.transceiver.dial(b.id, b.address, ALPN_RAFT)
+            a.begins_handshake(b)
             await asyncio.sleep(0)
         a.tap(lambda *_: None)
-    await until(lambda: b.transceiver.connections)
-    assert len(b.transceiver.connections) <= 64
+    await until(lambda: b.holds().connections)
+    assert b.holds().connections <= 64
     await (await station(3)).knows(b).tells(b)
-    await until(lambda: len(b.transceiver.connections) == 1)
+    turn_clock(40)
+    await until(lambda: b.holds().connections == 1)
 
 
 def bad_network(seed, loss, *stations):
@@ -161,7 +160,7 @@ async def test_frames_and_streams_arrive_in_order_and_once_over_a_bad_network(st
     assert [await soon(far.receive()) for _ in range(101)] == [*frames, None]
     far.close()
     assert [await b.hears() for _ in frames] == frames
-    await until(lambda: not a.streams() and not b.streams(), "every end is heard of at last")
+    await until(lambda: a.holds().streams == b.holds().streams == 0, "every end is heard of at last")
     assert b.heard.empty()
     assert len(lost) > 10
 

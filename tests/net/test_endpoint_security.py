@@ -5,14 +5,12 @@ from contextlib import suppress
 
 import pytest
 import structlog
-from stations import COOKIE, FRAMES
+from stations import COOKIE, FRAMES, framed
 
 from aspen.identity import Identity
-from aspen.net.refusals import Refusals
-from aspen.net.streams import encode_frames
 
 OTHER_COOKIE = "a cookie of another cluster"
-ORDER = encode_frames([b"obey"])
+ORDER = framed(b"obey")
 
 
 @pytest.mark.parametrize(
@@ -98,7 +96,7 @@ async def test_what_is_out_of_turn_or_too_large_closes_the_connection(b, strange
     assert await rude.closed_by_peer() in {"malformed", after == "wrong proof" and "wrong_cookie"}
     assert b.heard.empty()
     assert b.opened.empty()
-    assert not b.transceiver.connections
+    assert not b.holds().connections
 
 
 async def test_an_unknown_application_protocol_is_refused(b, stranger):
@@ -107,11 +105,13 @@ async def test_an_unknown_application_protocol_is_refused(b, stranger):
     await b.refuses("version")
 
 
-async def test_a_client_that_never_finishes_its_handshake_times_out(b, stranger, monkeypatch):
-    monkeypatch.setattr("aspen.limits.NET_HANDSHAKE_MS", 500)
-    assert await (await stranger(b)).closed_by_peer() == "timeout"
+async def test_a_client_that_never_finishes_its_handshake_times_out(turn_clock, b, stranger, monkeypatch):
+    monkeypatch.setattr("aspen.limits.NET_HANDSHAKE_MS", 30_000)
+    silent = await stranger(b)
+    turn_clock(30)
+    assert await silent.closed_by_peer() == "timeout"
     assert b.endpoint.refusals["timeout"] == 1
-    assert not b.transceiver.connections
+    assert not b.holds().connections
 
 
 async def test_in_a_crowd_addresses_are_proven_and_the_oldest_makes_room(a, b, stranger, monkeypatch):
@@ -121,7 +121,7 @@ async def test_in_a_crowd_addresses_are_proven_and_the_oldest_makes_room(a, b, s
     await a.knows(b).tells(b)
     assert await crowd[0].closed_by_peer() == "too_many"
     assert b.endpoint.refusals["too_many"] == 1
-    assert len(b.transceiver.connections) == 3  # two of the crowd, and a
+    assert b.holds().connections == 3  # two of the crowd, and a
 
 
 async def test_connections_are_bounded(a, b, stranger, monkeypatch):
@@ -130,15 +130,15 @@ async def test_connections_are_bounded(a, b, stranger, monkeypatch):
         await stranger(b)
     a.knows(b).send(b, b"late")
     await b.refuses("too_many")
-    assert len(b.transceiver.connections) == 2
+    assert b.holds().connections == 2
 
 
-async def test_a_kind_of_refusal_is_logged_once_a_minute_and_tells_no_secret(station, stranger):
-    now = 1000.0
+async def test_a_kind_of_refusal_is_logged_once_a_minute_and_tells_no_secret(
+    turn_clock, station, b, stranger
+):
     with structlog.testing.capture_logs() as logs:
-        b = await station(2, refusals=Refusals(lambda: now))
         for count in range(1, 7):
-            now += 61 if count == 6 else 0
+            turn_clock(61 if count == 6 else 0)
             (await stranger(b)).write(FRAMES, b"x")
             await b.refuses("malformed", count)
         (await station(1, cookie=OTHER_COOKIE)).knows(b).send(b, b"x")

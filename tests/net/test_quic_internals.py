@@ -4,6 +4,8 @@ When a test here fails after an upgrade of aioquic, `aspen/net/quic_internals.py
 nowhere else.
 """
 
+from unittest.mock import Mock
+
 import pytest
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.connection import QuicConnection
@@ -15,7 +17,6 @@ from aspen import limits
 from aspen.identity import Identity
 from aspen.net import quic_internals
 from aspen.net.quic_internals import QuicPipe, ReceiveWindow, ResetTokens, certified_key, make_certificate
-from aspen.tls.certificates import make_self_signed
 
 ADDRESS = ("127.0.0.1", 7300)
 
@@ -76,7 +77,7 @@ def test_the_certificate_says_which_identity_key_answers_and_is_the_same_each_ti
     assert private_key.private_bytes_raw() == identity.seed
     certificate.verify_directly_issued_by(certificate)
     assert make_certificate(identity)[0] == certificate
-    assert certified_key(make_self_signed(ec.generate_private_key(ec.SECP256R1()), ["a"], 1e9)) is None
+    assert certified_key(Mock(public_key=ec.generate_private_key(ec.SECP256R1()).public_key)) is None
 
 
 def test_a_connection_starts_with_a_valid_packet_and_the_verified_key_is_the_listeners():

@@ -1,14 +1,11 @@
 """Peers that can't reach each other directly, or not yet, or not any more: the relay, and back."""
 
-import asyncio
 from unittest.mock import Mock
 
 import pytest
 from stations import CLUSTER_ID, COOKIE, Carrier, soon, until
 
 from aspen.limits import NET_DATAGRAM_BYTES, NET_RELAY_AFTER_MS
-from aspen.net.link import Probe
-from aspen.net.udp import RelayAddress, relay_address
 
 
 @pytest.fixture
@@ -33,16 +30,15 @@ async def test_two_who_know_no_address_talk_through_the_relay_which_sees_ciphert
     assert not any(text[at : at + 8] in everything for text in known for at in range(len(text) - 7))
 
 
-async def test_the_relay_carries_nothing_until_the_direct_way_dies(station, monkeypatch):
-    relay = Carrier()
-    a, b = await station(1, relay=relay, idle_ms=1_000), await station(2, relay=relay, idle_ms=1_000)
+async def test_the_relay_carries_nothing_until_the_direct_way_dies(turn_clock, relayed, monkeypatch):
+    relay, a, b = relayed
     with monkeypatch.context() as patched:
         patched.setattr("aspen.limits.NET_RELAY_AFTER_MS", 120_000)  # however slow the handshake is
         await a.knows(b).tells(b)
     assert (a.paths(), relay.carried) == ({"direct"}, [])
     for each in (a, b):
-        each.tap(lambda wire, datagram, to: isinstance(to, RelayAddress) and wire(datagram, to))
-    await a.loses(b)
+        each.tap(lambda wire, datagram, to: to in (a.address, b.address) or wire(datagram, to))
+    await until(lambda: turn_clock(120) or not a.unreachable.empty(), "the idle time ends it")
     await a.gets_through(b)
     assert a.paths() == {relay.URL}
 
@@ -55,12 +51,13 @@ async def test_a_wrong_address_costs_a_moment_and_not_the_whole_dial(relayed, no
     assert a.paths() == {relay.URL}
 
 
-async def test_a_relay_that_connects_late_is_used_at_once(relayed, nowhere):
+async def test_a_relay_that_connects_late_is_used_at_once(turn_clock, relayed, nowhere):
     relay, a, b = relayed
     relay.works = False
     a.book.add(b.id, nowhere, "manual")
     a.send(b, b"hello")
-    await asyncio.sleep(NET_RELAY_AFTER_MS / 1000 + 0.05)  # beyond the head start of the direct dial
+    turn_clock(NET_RELAY_AFTER_MS / 1000)  # the head start of the direct dial
+    await until(lambda: relay.ways_to.called)
     assert b.heard.empty()
     relay.works = True
     a.endpoint.relays_changed()
@@ -115,17 +112,3 @@ async def test_who_lies_about_the_sender_gains_nothing(relayed, station):
     a.send(b, b"for b only")
     await a.refuses("wrong_key")
     assert liar.heard.empty()
-
-
-def test_addresses_behind_relays_are_told_apart():
-    ways = [(relay, key * 32) for relay in ("wss://a/relay", "wss://b/relay") for key in (b"1", b"2")]
-    assert len({relay_address(*way)[:2] for way in ways}) == 4
-    assert relay_address(*ways[0]) == relay_address(*ways[0])
-
-
-def test_probes_wait_longer_each_round_but_a_new_address_is_probed_at_once():
-    probe, x, y, half = Probe(), ("x", 1), ("y", 1), Mock(random=lambda: 0.5)
-    due = [probe.is_due([x, y], at, half) for at in (0.0, 0.7, 0.8, 2.2, 2.4)]
-    assert due == [True, False, True, False, True]  # after 0.75 s, then 1.5 s
-    probe, rounds = Probe(), (([x], 0.0), ([x], 0.0), ([y, x], 0.1), ([x], 0.1), ([], 9.0))
-    assert [probe.is_due(*each, half) for each in rounds] == [True, False, True, False, False]

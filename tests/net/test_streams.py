@@ -1,15 +1,14 @@
 """Streams beside the Raft frames: both ways, in order, with back-pressure, and cut without a doubt."""
 
 import asyncio
-from unittest.mock import Mock, patch
 
 import pytest
-from stations import FRAMES, soon, until
+from stations import FRAMES, framed, soon, until
 
 from aspen.limits import NET_STREAM_SEND_BYTES, NET_STREAM_WINDOW_BYTES, NET_STREAMS, SNAPSHOT_FRAME_BYTES
-from aspen.net.streams import KIND_FRAMES, encode_frames
 
 CHUNK = bytes(262_144)
+KIND_FRAMES = b"\x01"  # what a stream of frames begins with
 
 
 @pytest.fixture
@@ -64,7 +63,7 @@ async def test_frames_of_any_size_go_both_ways_in_order_to_a_clean_end(a, b, end
     assert await soon(reading) == largest
     assert await far.receive() is None
     far.close()
-    await until(lambda: not a.streams() and not b.streams())
+    await until(lambda: a.holds().streams == b.holds().streams == 0)
 
 
 async def test_slow_readers_hold_up_their_senders_and_no_raft_frames(a, b):
@@ -84,9 +83,9 @@ async def test_raft_frames_do_not_wait_behind_bulk_data(a, b, ends):
     reading, overtaken = asyncio.ensure_future(read_all(far)), []
     sending = asyncio.ensure_future(send_all(near, [CHUNK] * 60))
     while not sending.done():
-        arrived_bytes = far._arrived_bytes
+        arrived_bytes = b.received_bytes(far).arrived
         await a.tells(b)
-        overtaken.append(far._arrived_bytes - arrived_bytes)
+        overtaken.append(b.received_bytes(far).arrived - arrived_bytes)
     near.close()
     assert len(await soon(reading)) == 60
     assert len(overtaken) > 5
@@ -101,17 +100,17 @@ async def test_a_lost_connection_cuts_both_ends(a, b, ends, how):
     if how == "closed":
         await b.endpoint.close()
     else:
-        a.transceiver.drop(a.connection)
+        a.channel.hang_up(b.id)
     for attempt in (sending, receiving, near.send(b"late"), read_all(far), far.send(b"late")):
         await is_cut(attempt)
-    assert not a.streams()
+    assert not a.holds().streams
 
 
 async def test_what_arrived_whole_before_the_connection_was_lost_is_still_read(a, b, ends):
     near, far = ends
     await near.send(b"all of it")
     near.close()
-    await until(lambda: far._peer_done)
+    await until(lambda: not a.holds().streams, "its end is acknowledged")
     await a.endpoint.close()
     await until(lambda: not b.endpoint.connections())
     assert await read_all(far) == [b"all of it"]
@@ -127,7 +126,7 @@ async def test_an_aborted_stream_raises_at_the_other_end_and_the_connection_stay
     await a.tells(b)  # behind the reset
     await is_cut(far.receive())
     far.close()
-    await until(lambda: not a.streams() and not b.streams())
+    await until(lambda: a.holds().streams == b.holds().streams == 0)
     assert [each.dialled for each in a.endpoint.connections()] == [True]
 
 
@@ -138,9 +137,9 @@ async def test_what_a_cut_leaves_behind_does_not_use_up_the_window(a, b, ends):
     await until(lambda: lost)
     near.abort()
     await is_cut(far.receive())
-    window = b.connection.quic._receive_window
-    assert window.used > far._arrived_bytes + 10_000  # never arrived, and counted by both sides
-    assert window._handled == window.used
+    window = b.received_bytes(far)
+    assert window.used > window.arrived + 10_000  # never arrived, and counted by both sides
+    assert window.freed == window.used
 
 
 async def test_closing_with_data_unread_stops_the_sender(a, b, ends):
@@ -153,7 +152,7 @@ async def test_closing_with_data_unread_stops_the_sender(a, b, ends):
     await is_cut(near.receive())
     await is_cut(near.send(b"late"))
     far.close()
-    await until(lambda: not a.streams() and not b.streams())
+    await until(lambda: a.holds().streams == b.holds().streams == 0)
 
 
 async def test_a_receiver_that_returns_closes_its_stream_and_one_that_fails_cuts_it(station, a):
@@ -171,7 +170,7 @@ async def test_a_receiver_that_returns_closes_its_stream_and_one_that_fails_cuts
     await is_cut(read_all(bad))
     good.close()
     bad.close()
-    await until(lambda: not a.streams() and not b.streams())
+    await until(lambda: a.holds().streams == b.holds().streams == 0)
 
 
 async def test_a_node_that_expects_no_streams_cuts_them(station, a):
@@ -185,7 +184,7 @@ async def test_few_streams_are_open_at_one_time_and_many_after_each_other(a, b):
     for _ in range(5 * NET_STREAMS):
         for stream in pairs.pop(0):
             stream.close()
-        await until(lambda: len(b.streams()) < NET_STREAMS)
+        await until(lambda: b.holds().streams < NET_STREAMS)
         pairs.append(await a.opens(b))
         await pairs[-1][0].send(b"hello")
         assert await pairs[-1][1].receive() == b"hello"
@@ -216,23 +215,20 @@ async def test_a_member_that_opens_too_many_streams_is_refused_them(b, rude):
         rude.write(stream_id, KIND_FRAMES)
     assert await soon(rude.resets.get()) == 4 * NET_STREAMS + 4
     await until(lambda: b.opened.qsize() == NET_STREAMS)
-    rude.write(4, encode_frames([b"the others go on"]))
+    rude.write(4, framed(b"the others go on"))
     assert await (await b.opened.get())[1].receive() == b"the others go on"
 
 
 async def test_streams_of_unknown_kinds_or_stopped_before_their_data_are_ignored(b, rude):
     rude.write(4, b"\x7fwhat is this?")
     assert await soon(rude.resets.get()) == 4
-    late = []
-    with patch.object(rude.protocol, "_transport", Mock(sendto=lambda *sent: late.append(sent))):
-        rude.write(8, KIND_FRAMES + encode_frames([b"a question"]))
+    arrives = rude.holds_back(8, KIND_FRAMES + framed(b"a question"))
     rude.quic.stop_stream(8, 0)
     rude.protocol.transmit()
     assert await soon(rude.resets.get()) == 8
-    for datagram in late:  # they were overtaken
-        rude.protocol._transport.sendto(*datagram)
+    arrives()  # it was overtaken
     for frame in (b"a frame", b"another one"):  # by then a task for a stream would have run
-        rude.write(FRAMES, encode_frames([frame]))
+        rude.write(FRAMES, framed(frame))
         assert await b.hears() == frame
     assert b.opened.empty()
 

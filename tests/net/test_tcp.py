@@ -2,60 +2,33 @@
 
 import asyncio
 import socket
-import sys
 from contextlib import ExitStack, suppress
+from unittest.mock import Mock
 
 import pytest
-from stations import soon, until
+from stations import go_by_tcp, soon, until
+from tcp_wire import TcpWire
 
 from aspen.limits import NET_STREAMS, NET_TCP_RECORD_BYTES, NET_UNAUTHENTICATED
 from aspen.net.records import OPENING_BYTES, TOKEN_BYTES, Offer, Sealer
-from aspen.net.streams import KIND_TCP
-from aspen.net.tcp import TcpStream
 
 SILENCE_MS = 20_000
 
 
-class Wire:
-    """Stands between two TCP sockets, remembers what it carried, and can be cut."""
-
-    def __init__(self) -> None:
-        self.to, self.carried, self.writers, self.tasks = 0, [], [], []
-
-    async def connected(self, reader, writer) -> None:
-        far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self.to)
-        self.writers += [writer, far_writer]
-        self.tasks.append(asyncio.gather(self._carry(reader, far_writer), self._carry(far_reader, writer)))
-
-    async def _carry(self, reader, writer) -> None:
-        with suppress(ConnectionError):
-            while (data := await reader.read(65_536)) and not writer.is_closing():
-                self.carried.append(data)
-                writer.write(data)
-        writer.close()
-
-    def cut(self) -> None:
-        while self.writers:
-            self.writers.pop().transport.abort()
-
-
 @pytest.fixture
-async def wire(monkeypatch):
+def wire(monkeypatch):
     """All offers made while it is there lead through it."""
     monkeypatch.setattr("aspen.limits.NET_TCP_RETRY_MIN_MS", 20)
-    wire, new = Wire(), Offer.new
-    wire.server = await asyncio.start_server(wire.connected, "127.0.0.1", 0)
-    own_port = wire.server.sockets[0].getsockname()[1]
+    wire, new = TcpWire(), Offer.new
 
     def through(port: int) -> Offer:
         wire.to = port
-        return new(own_port)
+        return new(wire.port)
 
-    monkeypatch.setattr(Offer, "new", through)
+    wire.offers = Mock(side_effect=through)
+    monkeypatch.setattr(Offer, "new", wire.offers)
     yield wire
-    wire.server.close()
-    wire.cut()
-    await asyncio.gather(*wire.tasks)
+    wire.close()
 
 
 async def by_tcp(station, host="127.0.0.1", dialled="127.0.0.1"):
@@ -89,7 +62,7 @@ async def test_frames_and_streams_go_by_tcp_in_order_and_once_and_nothing_is_rea
     assert sum(map(len, wire.carried)) > sum(map(len, frames))  # all of it went this way
 
     ours, theirs = await a.opens(b)
-    assert type(ours) is type(theirs) is TcpStream
+    assert go_by_tcp(ours, theirs)
     await ours.send(b"readable question")
     assert await theirs.receive() == b"readable question"
     for number in range(10):
@@ -119,42 +92,29 @@ async def test_a_cut_is_reported_and_all_goes_by_quic_until_there_is_another_con
     await a.tells(b, b"by TCP again")
     assert len(wire.carried) > carried
 
-    wire.server.close()
+    wire.is_open = False
     ours, theirs = await a.opens(b)
-    assert not isinstance(ours, TcpStream)
+    assert not go_by_tcp(ours)
     await ours.send(b"by QUIC")
     assert await theirs.receive() == b"by QUIC"
     wire.cut()
     await a.uses_tcp(False)
-    for _ in range(10):  # while it tries again
-        await a.tells(b)
-        await asyncio.sleep(0.01)
-    assert len(wire.tasks) == 2
+    offers = wire.offers.call_count
+    await until(lambda: wire.offers.call_count > offers + 1, "it tries again and again")
+    await a.tells(b)
+    assert len(wire.onward) == 2
 
 
-async def test_of_what_is_not_acknowledged_only_what_may_arrive_twice_is_sent_again(pair, monkeypatch):
+async def test_of_what_is_not_acknowledged_only_what_may_arrive_twice_is_sent_again(pair):
     a, b = pair
-    sender = a.connection.tcp
-    assert sender._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == SILENCE_MS  # tcp(7)
-    assert sender._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+    assert a.tcp_socket().getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == SILENCE_MS  # tcp(7)
+    assert a.tcp_socket().getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
     await a.tells(b, b"again: acknowledged")
-    await until(lambda: sender._forget_acknowledged() or not sender._unacknowledged)
-    monkeypatch.setattr("aspen.net.tcp.ioctl", lambda *_: (2**30).to_bytes(4, sys.byteorder))  # never
-    await a.tells(b, b"once", b"again: 1", b"again: 2")
-    sender.give_up()
+    await a.tcp_breaks_after(a.tells(b, b"once", b"again: 1", b"again: 2"))
     await a.loses(b)
     assert a.send(b, b"last")
     assert [await b.hears() for _ in range(3)] == [b"again: 1", b"again: 2", b"last"]
     assert b.heard.empty()
-
-
-async def offered(a) -> Offer:
-    """An offer that nobody has used, asked for as a member with the setting does."""
-    stream = next(each for each in a.transceiver.connections if each.dialled).streams.open(KIND_TCP)
-    try:
-        return Offer.decode(await soon(stream.receive()))
-    finally:
-        stream.close()
 
 
 async def test_without_a_listener_or_the_setting_frames_go_by_quic(station, a, b):
@@ -169,29 +129,28 @@ async def test_without_a_listener_or_the_setting_frames_go_by_quic(station, a, b
     for dialler, listener in ((willing, b), (a, willing)):
         await dialler.knows(listener).tells(listener)
         with pytest.raises(ConnectionError):
-            await offered(dialler)
+            await dialler.is_offered_tcp()
         await dialler.tells(listener)
         assert not any(each.uses_tcp for each in dialler.endpoint.connections())
 
 
 async def test_it_ends_with_the_quic_connection(pair):
     a, b = pair
-    (receiver,) = b.endpoint._tcp._receivers.values()
+    receiver = b.tcp_socket()
     assert a.send(b, b"too late")
     b.channel.recheck(lambda peer: "removed")  # as when a member is removed, or its key replaced
     await a.refuses("removed")
-    assert receiver._socket.fileno() == -1
+    assert receiver.fileno() == -1
     assert b.heard.empty()
     assert a.endpoint.connections() == []
-    assert not a.endpoint._tcp._diallers
-    assert not b.endpoint._tcp._receivers
+    assert a.holds().tcp == b.holds().tcp == 0
 
 
 async def test_streams_are_few_end_with_the_quic_connection_and_go_by_tcp_before_frames_do(pair):
     a, b = pair
     streams = [end for _ in range(NET_STREAMS) for end in await a.opens(b)]
-    assert all(isinstance(end, TcpStream) for end in streams)
-    assert not isinstance((await a.opens(b))[0], TcpStream)  # QUIC has limits of its own
+    assert go_by_tcp(*streams)
+    assert not go_by_tcp((await a.opens(b))[0])  # QUIC has limits of its own
     waiting = [asyncio.ensure_future(end.receive()) for end in streams[:2]]
     await asyncio.sleep(0)
     a.channel.hang_up(b.id)
@@ -199,7 +158,7 @@ async def test_streams_are_few_end_with_the_quic_connection_and_go_by_tcp_before
         with pytest.raises(ConnectionError):
             await soon(end)
     ours, theirs = await a.opens(b)  # dials: what a member that returns for a snapshot does
-    assert isinstance(ours, TcpStream)
+    assert go_by_tcp(ours)
     await a.uses_tcp()
     for end in (*streams, ours, theirs):
         end.close()
@@ -218,7 +177,7 @@ async def is_closed_for(port: int, data: bytes, *, ends: bool = False) -> None:
 async def test_clients_without_an_offer_get_a_closed_connection(wire, pair):
     a, b = pair
     await a.tells(b, b"once")
-    offer = await offered(a)
+    offer = await a.is_offered_tcp()
     valid = offer.token + Sealer(offer.dialler_key).seal(b"")
     wrong = (
         b"".join(data for data in wire.carried if len(data) != OPENING_BYTES - TOKEN_BYTES),  # captured
@@ -237,7 +196,7 @@ async def test_clients_without_an_offer_get_a_closed_connection(wire, pair):
 
 async def test_garbage_of_a_member_ends_the_tcp_connection_only(wire, pair):
     a, b = pair
-    wire.writers[1].write(bytes(100))
+    wire.onward[0].sendall(bytes(100))
     await asyncio.gather(b.refuses("malformed"), a.loses(b))
     await a.tells(b)
     await a.uses_tcp()

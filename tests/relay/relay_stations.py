@@ -1,13 +1,19 @@
-"""What tests of relays are made with: a well-behaved client, and one that says what it likes."""
+"""What tests of relays are made with: a relay, a well-behaved client, and one that says what it likes."""
 
 import asyncio
+from contextlib import asynccontextmanager
+from unittest.mock import Mock
 
 import aiohttp
 from stations import soon, until
 
 from aspen.identity import ClusterSecrets, Identity
+from aspen.node.relay import NodeRelays
+from aspen.ratelimit import Rate
 from aspen.relay import core
 from aspen.relay.client import RelayClient
+from aspen.relay.server import StandaloneRelay
+from aspen.tls.certificates import Certificates, SelfSigned
 
 COOKIE = "a cookie for tests of relays"
 
@@ -15,6 +21,35 @@ COOKIE = "a cookie for tests of relays"
 def macs(*cookies: str):
     """Of cookies, the one in use first."""
     return ClusterSecrets.of(cookies).authenticators(core.COOKIE_CONTEXT)
+
+
+def limited(**limits) -> core.RelayLimits:
+    """A rate is a pair: so many a second, and so many at once."""
+    return core.RelayLimits(**{name: Rate(*to) if type(to) is tuple else to for name, to in limits.items()})
+
+
+@asynccontextmanager
+async def running(at=("127.0.0.1", 0), admin=None, *, limits=None, tokens=(), certificate=(), **access):
+    """Without `access`, for those who know the cookie. `certificate` is a folder and names."""
+    access = core.RelayAccess(**access or {"authenticators": macs(COOKIE)})
+    certificates = Certificates(SelfSigned(*certificate)) if certificate else None
+    relay = StandaloneRelay(access, limited(**limits or {}), certificates, tokens)
+    await relay.start(at, admin)
+    relay.url = f"http{'s' * bool(certificate)}://127.0.0.1:{relay.address[1]}"
+    try:
+        yield relay
+    finally:
+        await relay.close()
+
+
+async def relays_of(config, announced) -> tuple[list[str], list[str | None]]:
+    """Those that a node would dial; and where it would look for who announced these, and for another."""
+    known = {bytes([n]): Mock(announcement=Mock(relay_url=url)) for n, url in enumerate(announced)}
+    relays = NodeRelays(config, Identity.generate(), ClusterSecrets.of([COOKIE]), Mock())
+    relays.pool.use = use = Mock()
+    relays.start(Mock(), known, Mock())
+    await relays.stop()
+    return [url.name for url in use.call_args_list[0].args[0]], [*map(relays.pool.announced, [*known, b"?"])]
 
 
 class Line:
@@ -40,7 +75,7 @@ class Caller:
     """A WebSocket with a relay at the other end."""
 
     def __init__(self, socket: aiohttp.ClientWebSocketResponse, name: str) -> None:
-        self.socket, self.name = socket, name
+        self.socket, self.name, self.transport = socket, name, socket._response.connection.transport
 
     async def says(self, frame: core.Frame | bytes) -> None:
         await self.socket.send_bytes(frame if isinstance(frame, bytes) else core.encode_frame(frame))

@@ -1,14 +1,10 @@
 """Which relays a node uses, by its settings and by what others announce."""
 
-from unittest.mock import Mock
-
 import pytest
-from relay_stations import COOKIE
+from relay_stations import COOKIE, relays_of
 
 from aspen.config import ClusterBootstrapConfig, IrohConfig
 from aspen.errors import ConfigError
-from aspen.identity import ClusterSecrets, Identity
-from aspen.node.relay import NodeRelays
 
 GIVEN = "https://given.example"
 
@@ -28,14 +24,9 @@ def config(tmp_path, iroh) -> ClusterBootstrapConfig:
 )
 async def test_given_relays_come_before_those_announced_which_have_one_order(tmp_path, iroh, hosts):
     announced = ("https://b.example", None, "wss://a.example/relay", "https://a.example", "not a URL")
-    known = {bytes([n]) * 32: Mock(announcement=Mock(relay_url=url)) for n, url in enumerate(announced)}
-    relays = NodeRelays(config(tmp_path, iroh), Identity.generate(), ClusterSecrets.of([COOKIE]), Mock())
-    relays.pool.use = use = Mock()  # none is dialled
-    relays.start(Mock(), known, Mock())
-    await relays.stop()
-    assert [url.name for url in use.call_args_list[0].args[0]] == [f"{host}.example" for host in hosts]
-    assert relays.pool.announced(bytes(32)) == "wss://b.example/relay"  # where a peer is looked for
-    assert relays.pool.announced(b"?" * 32) is None
+    dialled, looked_at = await relays_of(config(tmp_path, iroh), announced)
+    assert dialled == [f"{host}.example" for host in hosts]
+    assert looked_at == ["wss://b.example/relay", None, *["wss://a.example/relay"] * 2, None, None]
 
 
 @pytest.mark.parametrize(

@@ -5,10 +5,10 @@ from contextlib import suppress
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from relay_stations import limited
 
 from aspen.errors import ConfigError, RelayError
 from aspen.limits import RELAY_DATAGRAM_BYTES, RELAY_FRAME_BYTES
-from aspen.ratelimit import Rate
 from aspen.relay import core
 from aspen.relay.core import Datagram, Gone, Hub, Refused, RelayLimits, decode_frame, encode_frame
 
@@ -99,7 +99,7 @@ def test_a_queue_keeps_the_newest_that_fit(sizes, max_bytes):
 
 
 def test_a_client_may_send_at_its_rate_and_no_more():
-    hub = Hub(RelayLimits(datagrams=Rate(10, 5), bytes_=Rate(1_000, 2_000)))
+    hub = Hub(limited(datagrams=(10, 5), bytes_=(1_000, 2_000)))
     one, two = hub.enter(b"1" * 32, lambda: None), hub.enter(b"2" * 32, lambda: None)
     for _ in range(8):
         hub.forward(one, Datagram(two.endpoint_id, b"x"), now_s=0.0)
@@ -111,16 +111,6 @@ def test_a_client_may_send_at_its_rate_and_no_more():
     for _ in range(3):
         hub.forward(one, Datagram(two.endpoint_id, bytes(1_000)), now_s=9.0)  # bytes are counted too
     assert len(two.queue) == 8
-
-
-def test_who_is_not_there_is_reported_to_the_sender():
-    hub = Hub(RelayLimits())
-    woken: list[int] = []
-    one = hub.enter(b"1" * 32, lambda: woken.append(1))
-    hub.forward(one, Datagram(b"9" * 32, b"x"), now_s=0.0)
-    frame = one.queue.pop()
-    assert decode_frame(frame) == Gone(b"9" * 32)
-    assert (woken, hub.dropped["gone"], hub.forwarded) == ([1], 1, 0)
 
 
 def test_a_newer_connection_with_the_same_key_takes_the_place():

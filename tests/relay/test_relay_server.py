@@ -3,6 +3,7 @@
 import asyncio
 import json
 import socket
+import ssl
 from dataclasses import replace
 
 import aiohttp
@@ -14,9 +15,7 @@ from stations import soon, until
 from aspen.errors import ConfigError
 from aspen.identity import Identity
 from aspen.limits import RELAY_DATAGRAM_BYTES, RELAY_UNPROVEN_PER_ADDRESS
-from aspen.ratelimit import Rate
-from aspen.relay.core import Datagram, Gone, RelayAccess, RelayLimits, decode_frame, encode_frame, prove
-from aspen.relay.server import StandaloneRelay
+from aspen.relay.core import Datagram, Gone, decode_frame, encode_frame, prove
 
 ONE, TWO = Identity.from_seed(b"1" * 32), Identity.from_seed(b"2" * 32)
 LOOPBACK, ALL = ("127.0.0.1", 0), ("0.0.0.0", 0)
@@ -29,7 +28,7 @@ async def get(address: tuple[str, int], path: str = "/metrics", **headers: str) 
 
 
 async def test_datagrams_go_to_whom_they_are_for_and_all_is_counted(relay, line):
-    there = await relay(limits=RelayLimits(clients=7))
+    there = await relay(limits={"clients": 7})
     one, two, three = [await line(there) for _ in range(3)]
     stranger = await line(there, cookie="the cookie of another cluster", fails="knows none of its secrets")
     await stranger.client.stop()
@@ -70,7 +69,7 @@ async def test_without_a_cookie_only_those_on_the_list_are_let_in_while_there_is
     there = await relay(endpoint_ids=[ONE.endpoint_id])
     await line(there, ONE, cookie=None)
     await line(there, TWO, cookie=None, fails="knows none of its secrets")
-    there = await relay(limits=RelayLimits(clients=1))
+    there = await relay(limits={"clients": 1})
     await line(there)
     await line(there, fails="this relay has 1 clients already")
 
@@ -104,13 +103,13 @@ async def test_who_does_not_begin_with_a_proof_of_its_own_is_refused(relay, call
         assert await talker.refused(said) == code
 
 
-async def test_a_relay_goes_by_its_address_the_names_in_its_certificate_or_those_it_was_given(relay, caller):
+async def test_a_relay_goes_by_its_address_names_in_its_certificate_or_those_given(relay, caller, tmp_path):
     there = await relay()
     for name in ("relay.example.com", ""):  # or it poses as a relay, and passes the challenge on to a client
         poser = await caller(there, host="" if name else "evil.example.com")
         assert await poser.refused(await poser.proof(ONE, name)) == "wrong_name"
     assert not there.server.hub.sessions
-    there.server._certified = lambda: ("relay.example.com", "*.example.org")
+    there = await relay(certificate=(tmp_path, ["relay.example.com", "*.example.org"]))
     for name in ("", f"localhost:{there.address[1]}", "relay.example.com", "relay.example.com:8443"):
         await (await caller(there)).enters(ONE, name)
     talker = await caller(there)
@@ -119,6 +118,14 @@ async def test_a_relay_goes_by_its_address_the_names_in_its_certificate_or_those
     talker = await caller(await relay(open=True, names=["relay.example.com"]))  # behind a proxy
     await talker.enters(ONE, "relay.example.com")
     assert talker.shown.mac == bytes(32)  # an open relay is shown no proof of the cookie
+
+
+async def test_a_relay_by_tls_is_used_if_its_certificate_is_trusted(relay, line, tmp_path, monkeypatch):
+    there = await relay(certificate=(tmp_path, ["127.0.0.1"]))
+    await line(there, fails="CERTIFICATE_VERIFY_FAILED")
+    trusting = ssl.create_default_context(cafile=tmp_path / "self-signed.pem")
+    monkeypatch.setattr("aiohttp.connector._SSL_CONTEXT_VERIFIED", trusting)  # made when aiohttp is imported
+    await line(there)
 
 
 async def test_a_host_header_that_is_no_text_is_refused_as_any_wrong_name(relay):
@@ -158,7 +165,7 @@ async def test_a_second_connection_with_the_same_key_or_too_much_at_once_ends_a_
 
 
 async def test_what_is_over_the_rate_is_dropped_and_the_client_stays(relay, line):
-    there = await relay(limits=RelayLimits(datagrams=Rate(0.001, 10)))
+    there = await relay(limits={"datagrams": (0.001, 10)})
     one, two = await line(there), await line(there)
     for number in range(50):
         one.client.send(two.id, bytes((number,)))
@@ -168,8 +175,8 @@ async def test_what_is_over_the_rate_is_dropped_and_the_client_stays(relay, line
 
 
 async def test_one_who_takes_nothing_loses_the_oldest_and_holds_up_nobody(relay, caller, line):
-    there = await relay(limits=RelayLimits(queue_bytes=20_000))
-    transport = (await (await caller(there)).enters(ONE)).socket._response.connection.transport
+    there = await relay(limits={"queue_bytes": 20_000})
+    transport = (await (await caller(there)).enters(ONE)).transport
     transport.pause_reading()
     one, two = await line(there), await line(there)
     async with asyncio.timeout(60):
@@ -201,7 +208,7 @@ async def test_clients_find_a_relay_that_restarts(relay, line):
     await there.close()
     await asyncio.gather(one.fails("stopping"), two.fails("stopping"))
     assert not one.client.connected
-    await relay(port=there.address[1])
+    await relay(there.address)
     await until(lambda: one.client.connected and two.client.connected)
     await one.tells(two)
 
@@ -227,7 +234,7 @@ async def test_what_is_not_for_a_relay_is_told_apart_and_metrics_need_a_place_th
     assert json.loads((await get(there.address, "/healthz"))[1])["status"] == "healthy"
     for admin, says in ((ALL, "is not loopback: set a token"), (there.address, "can't listen")):
         with pytest.raises(ConfigError, match=says):
-            await StandaloneRelay(RelayAccess(open=True), RelayLimits()).start(LOOPBACK, admin)
+            await relay(LOOPBACK, admin)
 
 
 @pytest.mark.parametrize(
@@ -241,18 +248,14 @@ async def test_what_is_not_for_a_relay_is_told_apart_and_metrics_need_a_place_th
         (ALL, ALL, (TOKEN,), 404, 401),
     ],
 )
-async def test_metrics_are_for_this_machine_or_for_who_holds_a_token(listen, admin, tokens, here, there):
-    relay = StandaloneRelay(RelayAccess(open=True), RelayLimits(), tokens=tokens)
-    await relay.start(listen, admin)
-    try:
-        assert (await get(relay.address))[0] == here
-        served = relay.metrics_address
-        assert (served is None) == (here == 404 and there is None)
-        if served is not None:
-            assert (await get(served))[0] == (there or here)
-            assert (await get(served, Authorization=f"Bearer {TOKEN}"))[0] == 200
-            assert (await get(served, Authorization="Bearer another"))[0] == (401 if tokens else 200)
-            assert (await get(served, Origin="https://example.com"))[0] == 403
-            assert (await get(served, Host="relay.example.com"))[0] == (401 if tokens else 403)
-    finally:
-        await relay.close()
+async def test_metrics_are_for_this_machine_or_who_holds_a_token(relay, listen, admin, tokens, here, there):
+    started = await relay(listen, admin, tokens=tokens)
+    assert (await get(started.address))[0] == here
+    served = started.metrics_address
+    assert (served is None) == (here == 404 and there is None)
+    if served is not None:
+        assert (await get(served))[0] == (there or here)
+        assert (await get(served, Authorization=f"Bearer {TOKEN}"))[0] == 200
+        assert (await get(served, Authorization="Bearer another"))[0] == (401 if tokens else 200)
+        assert (await get(served, Origin="https://example.com"))[0] == 403
+        assert (await get(served, Host="relay.example.com"))[0] == (401 if tokens else 403)
