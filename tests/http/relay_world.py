@@ -1,64 +1,23 @@
-"""What a relay is tested among: a DHT that knows what it is told, a clock, workers, clients from afar."""
+"""What PUT workers are tested with: threads for processes, connections, clients from afar."""
 
 import asyncio
 import os
 import socket
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
 from typing import Any
 
-from http_fakes import Answer, Client, FakeCluster, Line, within
-from signed_packets import KEY
+from http_fakes import FakeCluster, Line, within
 
-from aspen.errors import NetworkError
 from aspen.http.server import service
 from aspen.http.server.forwarded import parse_address
 from aspen.http.server.listeners import HttpServer
 from aspen.limits import PUTS_WITHOUT_WORKER
-from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.relay.put_worker import PutWorker, PutWorkerOptions
 from aspen.pkarr.relay.put_workers import PutWorkers
 from aspen.pkarr.relay.routes import Relay
 from aspen.state.packets.commands import PacketPut
 from aspen.tracing import Trace
-
-
-@dataclass
-class FakeNetwork:
-    """A DHT that knows what it is told."""
-
-    packets: dict[bytes, SignedPacket] = field(default_factory=dict)
-    asked: list[tuple[bytes, bool]] = field(default_factory=list)
-    """Keys, and whether anew."""
-    served_keys: list[bytes] = field(default_factory=list)
-    published: list[SignedPacket] = field(default_factory=list)
-    failure: NetworkError | None = None
-    asks: bool = True
-    publishes: bool = True
-
-    async def resolve(self, public_key: bytes, client: Any = None, *, anew: bool = False) -> Any:
-        self.asked.append((public_key, anew))
-        if self.failure is not None:
-            raise self.failure
-        return self.packets.get(public_key)
-
-    def served(self, public_key: bytes) -> None:
-        self.served_keys.append(public_key)
-
-    async def publish(self, packet: SignedPacket) -> None:
-        self.published.append(packet)
-
-    async def stored_nodes(self, public_key: bytes) -> int | None:
-        return 17 if self.published else None
-
-
-@dataclass
-class Clock:
-    now_s: float = 1_000.0
-
-    def __call__(self) -> float:
-        return self.now_s
 
 
 async def taken_by_workers(
@@ -95,11 +54,6 @@ async def taken_by_workers(
     return workers
 
 
-def amend(cluster: FakeCluster, **changes: Any) -> None:
-    """Change what the replica has under Alice's key."""
-    cluster.packets[KEY] = cluster.packets[KEY]._replace(**changes)
-
-
 def get(target: str, fields: str = "") -> bytes:
     return f"GET {target} HTTP/1.1\r\nHost: localhost\r\n{fields}\r\n".encode()
 
@@ -109,11 +63,6 @@ async def sent(server: HttpServer, data: bytes = b"") -> Line:
     line = await Line.open(server.address)
     await line.send(data)
     return line
-
-
-async def exchange(server: HttpServer, data: bytes) -> Answer:
-    async with asyncio.timeout(30):
-        return await (await sent(server, data)).answer()
 
 
 async def admitted(server: HttpServer) -> Line:
@@ -131,6 +80,3 @@ async def admitted(server: HttpServer) -> Line:
 def from_afar(monkeypatch: Any, address: str = "192.0.2.1") -> None:
     """Clients count as coming from there: those of this machine have no limit of their own."""
     monkeypatch.setattr(service, "parse_address", lambda _: parse_address(address))
-
-
-Start = Callable[..., Awaitable[Client]]

@@ -1,12 +1,9 @@
-"""Token buckets, and whose bucket a request draws from."""
+"""Token buckets, with time as an argument. Whose bucket a request draws from: test_relay_rules."""
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from multidict import CIMultiDict
 
-from aspen.errors import ConfigError
-from aspen.http.server.forwarded import ClientAddress, parse_networks
 from aspen.ratelimit import Rate, RateLimiter, peer_of, retry_after
 
 
@@ -57,37 +54,3 @@ def test_a_v6_network_is_one_peer():
     assert peer_of("192.0.2.7") == peer_of("::ffff:192.0.2.7") == "192.0.2.7"
     assert peer_of("2001:db8:1:2:3:4:5:6") == peer_of("2001:db8:1:2::") == "2001:db8:1:2::/64"
     assert peer_of("fe80::1%eth0") == "fe80::/64"
-
-
-PROXY, CLIENT = "10.0.0.1", "198.51.100.9"
-X, F = "X-Forwarded-For", "Forwarded"
-HOPS = [  # the other end of the connection, its headers, the client
-    ("192.0.2.1", [(X, CLIENT)], "192.0.2.1"),  # anyone can write that
-    ("192.0.2.1", [(F, f"for={CLIENT}")], "192.0.2.1"),
-    (PROXY, [], PROXY),
-    *((PROXY, [(X, hop)], CLIENT) for hop in (CLIENT, f"{CLIENT}:5000", f"::ffff:{CLIENT}")),
-    *((PROXY, [(X, f"1.1.1.1, {CLIENT}{more}")], CLIENT) for more in ("", ", 10.9.9.9")),
-    (PROXY, [(X, "1.1.1.1"), (X, CLIENT)], CLIENT),
-    (PROXY, [(X, f"{CLIENT}, nonsense")], PROXY),
-    (PROXY, [(X, f"{CLIENT}, nonsense, 10.2.2.2")], "10.2.2.2"),
-    (PROXY, [(X, "10.3.3.3, 10.2.2.2")], "10.3.3.3"),
-    (f"::ffff:{PROXY}", [(X, "2001:db8::5")], "2001:db8::5"),
-    ("2001:db8:ffff::1", [(F, 'For="[2001:db8:cafe::17]:4711"')], "2001:db8:cafe::17"),
-    (PROXY, [(F, f"for=1.1.1.1, proto=http; for={CLIENT};by={PROXY}")], CLIENT),
-    (PROXY, [(F, f"for={CLIENT};host=x, for=10.2.2.2")], CLIENT),
-    (PROXY, [(F, f'for="_a,b", for={CLIENT}')], CLIENT),
-    *((PROXY, [(F, f"for={CLIENT}, {last}")], PROXY) for last in ("for=unknown", "for=_hidden", "host=x")),
-    (PROXY, [(F, f"for={CLIENT}"), (X, "1.1.1.1")], CLIENT),
-    (PROXY, [(F, "")], PROXY),
-]
-
-
-@pytest.mark.parametrize(("peer", "headers", "client"), HOPS)
-def test_the_client_is_the_right_most_whom_no_proxy_of_ours_is(peer, headers, client):
-    trusted = parse_networks(["10.0.0.0/8", "2001:db8:ffff::/48"], "trusted_proxies")
-    assert ClientAddress(trusted).behind(peer, CIMultiDict(headers)) == client
-
-
-def test_a_bad_network_is_named():
-    with pytest.raises(ConfigError, match=r"trusted_proxies: .*10\.0\.0\.1/8"):
-        parse_networks(["10.0.0.1/8"], "trusted_proxies")

@@ -1,29 +1,33 @@
 """The pkarr relay as its clients see it: every status, header and reason. Bodies: test_http_connections."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
-from http_fakes import NODE_MS, Client, within
-from relay_world import amend
+from http_fakes import Client, within
+from relay_node import relays
 from signed_packets import ALICE, BAD_PAYLOADS, BOB, KEY, MESSAGE, NOW_US, PATH, PAYLOAD, later, signed
 
+from aspen.api import Consistency
 from aspen.errors import LevelTooLow, NoLeader, OutcomeUnknown, Overloaded, StorageError
 from aspen.limits import PKARR_FUTURE_MS, PKARR_RENEW_PART, PKARR_RETENTION_MS
 from aspen.pkarr.core.records import build_message
 from aspen.state.commands import Rejected
-from aspen.state.packets.commands import PacketOutcome, PacketPut, PacketReplace, PacketResult
-from aspen.state.ports import Consistency
+from aspen.state.packets.commands import PacketPut, PacketReplace, PacketsExpire
 
 BARE = f"/{ALICE.z32}"
 DATE, BEFORE = "Tue, 14 Nov 2023 22:13:20 GMT", "Tue, 14 Nov 2023 22:13:19 GMT"
 """Of `PAYLOAD`, and a second earlier."""
 NEXT, THIRD = later(1), later(2)
+NO_RECORDS = build_message(KEY, [])
+FORGET_ALL = PacketsExpire(2**62, 2**62)
+
+start = pytest.fixture(relays)
 
 
-@pytest.fixture(params=[False, True], ids=["node", "worker"])
-def by_worker(request):
-    """All tests of this module run without a worker, then with one."""
-    return request.param
+@pytest.fixture
+async def client(start):
+    return await start()
 
 
 @pytest.fixture
@@ -37,19 +41,19 @@ async def stocked(client):
 
 
 @pytest.mark.parametrize("path", [PATH, BARE])
-async def test_a_packet_is_acknowledged_once_it_is_replicated_and_comes_out(client, cluster, path):
-    cluster.held = asyncio.Event()
+async def test_a_packet_is_acknowledged_once_it_is_replicated_and_comes_out(client, path):
+    client.open.clear()
     putting = asyncio.create_task(client.put(path, PAYLOAD))
-    await within(30, lambda: cluster.commands == [PacketPut(KEY, PAYLOAD)])
+    await within(30, lambda: client.written == [PAYLOAD])
     assert (await Client(client.address).get(path)).status == 404
     assert not putting.done()
-    cluster.held.set()
+    client.open.set()
     assert (await putting).status == 204
     answer = await client.get(path)
     assert (answer.status, answer.body) == (200, PAYLOAD)
 
 
-async def test_rare_records_are_taken_and_those_that_dns_clients_cannot_read_are_named(client, cluster):
+async def test_rare_records_are_taken_and_those_that_dns_clients_cannot_read_are_named(client):
     def answering(rrtype: int, rdata: str) -> bytes:
         message = build_message(KEY, [f"www TYPE65280 \\# {len(rdata) // 2} {rdata}"])
         return signed(message.replace(b"\xff\0\0\1", rrtype.to_bytes(2, "big") + b"\0\1"), NOW_US + rrtype)
@@ -63,29 +67,29 @@ async def test_rare_records_are_taken_and_those_that_dns_clients_cannot_read_are
         assert answer.error == (400, "dns")
         start = f"DNS clients can't read the record `www.{ALICE.z32}. 30 IN {shown}"
         assert answer.json["reason"].startswith(start)
-    assert not cluster.commands
+    assert not client.commands
     for rrtype, rdata in ((65, "000100"), (108, "0a0b0c0d0e0f"), (65_280, "abcd")):
         assert (await client.put(PATH, answering(rrtype, rdata))).status == 204
 
 
-async def test_the_same_packet_costs_a_log_entry_only_when_it_was_not_seen_for_long(stocked, cluster):
+async def test_the_same_packet_costs_a_log_entry_only_when_it_was_not_seen_for_long(stocked):
     renew_ms = PKARR_RETENTION_MS // PKARR_RENEW_PART
-    for age_ms, entries in ((0, 1), (renew_ms - 1, 1), (renew_ms, 2)):
-        amend(cluster, received_at_ms=NODE_MS - age_ms)
+    for stocked.later_ms, entries in ((0, 1), (renew_ms - 1, 1), (renew_ms, 2)):
         assert (await stocked.put(PATH, PAYLOAD)).status == 204
-        assert len(cluster.commands) == entries
+        assert len(stocked.commands) == entries
 
 
-async def test_an_older_packet_is_refused_by_the_replica_its_tombstones_or_the_cluster(stocked, cluster):
-    for tombstone in (False, True):
-        amend(cluster, tombstone=tombstone)
-        answer = await stocked.put(PATH, later(-1))
-        assert (*answer.error, answer.json["stored_timestamp_us"]) == (409, "older", NOW_US)
-    assert (await stocked.get(PATH)).error == (404, "not_found")
-    assert len(cluster.commands) == 1
-    cluster.answer = PacketResult(PacketOutcome.OLDER, NOW_US + 5)  # not yet applied here when compared
-    answer = await stocked.put(PATH, NEXT)
-    assert (*answer.error, answer.json["stored_timestamp_us"]) == (409, "older", NOW_US + 5)
+async def test_an_older_packet_is_refused_by_the_replica_its_tombstones_or_the_cluster(stocked):
+    async def refusal(payload: bytes) -> tuple[int, str, int]:
+        answer = await stocked.put(PATH, payload)
+        return *answer.error, answer.json["stored_timestamp_us"] - NOW_US
+
+    assert await refusal(later(-1)) == (409, "older", 0)
+    await stocked.put(PATH, signed(NO_RECORDS, NOW_US + 2))
+    assert await refusal(NEXT) == (409, "older", 2)
+    assert ((await stocked.get(PATH)).error, len(stocked.commands)) == ((404, "not_found"), 2)
+    stocked.meanwhile = [PacketPut(KEY, later(5))]
+    assert await refusal(later(3)) == (409, "older", 5)
 
 
 async def test_of_equal_timestamps_the_larger_message_wins(client):
@@ -94,7 +98,7 @@ async def test_of_equal_timestamps_the_larger_message_wins(client):
 
 
 @pytest.mark.parametrize("prefix", ["/pkarr/", "/"])
-async def test_each_bad_put_says_what_is_wrong(client, cluster, prefix):
+async def test_each_bad_put_says_what_is_wrong(client, prefix):
     good = ALICE.z32
     misspelt = [good.upper(), good[:-1], good + "y", "", good[:-1] + "b", "l" + good[1:], "%79" * 52]
     no_curve_point = "9" * 51 + "o"
@@ -107,13 +111,13 @@ async def test_each_bad_put_says_what_is_wrong(client, cluster, prefix):
         answer = await client.put(prefix + key, body)
         assert answer.error == (413 if len(body) > 1_072 else 400, code), (key, body)
         assert answer.headers["access-control-allow-origin"] == "*"
-    assert cluster.commands == []
+    assert client.commands == []
     assert (await client.put(prefix + good, later(PKARR_FUTURE_MS * 1_000))).status == 204
     assert (await client.get(PATH)).headers["last-modified"] == DATE  # never a date in the future
 
 
-async def test_what_the_cluster_cannot_do_now_is_503_and_a_bug_is_not_told(client, cluster):
-    for cluster.failure, code in (
+async def test_what_the_cluster_cannot_do_now_is_503_and_a_bug_is_not_told(client):
+    for client.failure, code in (
         (NoLeader("no leader is known"), "no_leader"),
         (Overloaded("too many writes are waiting"), "overloaded"),
         (OutcomeUnknown("the leader changed"), "outcome_unknown"),
@@ -122,9 +126,9 @@ async def test_what_the_cluster_cannot_do_now_is_503_and_a_bug_is_not_told(clien
         answer = await client.put(PATH, PAYLOAD)
         assert answer.error == (503, code)
         assert int(answer.headers["retry-after"]) >= 1
-    cluster.failure, cluster.answer = None, Rejected("unlikely")
+    client.failure, client.answer = None, Rejected("unlikely")
     assert (await client.put(PATH, PAYLOAD)).error == (400, "rejected")
-    cluster.failure = ZeroDivisionError("a secret of the implementation")
+    client.failure = ZeroDivisionError("a secret of the implementation")
     answer = await client.put(PATH, PAYLOAD)
     assert answer.error == (500, "internal")
     assert b"secret" not in answer.body
@@ -143,7 +147,7 @@ CONDITIONS = [  # header, values, status if `PAYLOAD` is stored, status if nothi
 
 
 @pytest.mark.parametrize(("name", "values", "stored", "absent"), CONDITIONS)
-async def test_a_packet_is_taken_if_its_condition_holds(client, cluster, name, values, stored, absent):
+async def test_a_packet_is_taken_if_its_condition_holds(client, name, values, stored, absent):
     for value in values:
         await client.put(PATH, PAYLOAD)
         condition = {name: value.replace("ETAG", (await client.get(PATH)).headers["etag"])}
@@ -153,9 +157,9 @@ async def test_a_packet_is_taken_if_its_condition_holds(client, cluster, name, v
         if stored == 412:
             assert (answer.json["error"], answer.json["stored_timestamp_us"]) == ("modified", NOW_US)
             assert name in answer.json["reason"]
-        cluster.packets.clear()
+        await client.write(FORGET_ALL)
         assert (await client.put(PATH, NEXT, **condition)).status == absent, value
-        cluster.packets.clear()
+        await client.write(FORGET_ALL)
 
 
 async def test_which_of_dates_tags_and_the_age_of_a_packet_decides(stocked):
@@ -167,56 +171,48 @@ async def test_which_of_dates_tags_and_the_age_of_a_packet_decides(stocked):
     assert (await stocked.put(PATH, PAYLOAD, If_Match=f"{NOW_US}")).error == (412, "modified")
 
 
-async def test_what_was_unpublished_is_no_packet_but_has_its_timestamp(stocked, cluster):
-    amend(cluster, tombstone=True)
-    assert (await stocked.put(PATH, NEXT, If_Match="*")).status == 412
-    assert (await stocked.put(PATH, NEXT, If_Match=f"{NOW_US}")).status == 204
-    amend(cluster, tombstone=True)
-    assert (await stocked.put(PATH, THIRD, If_None_Match="*")).status == 204
+async def test_what_was_unpublished_is_no_packet_but_has_its_timestamp(stocked):
+    await stocked.put(PATH, signed(NO_RECORDS, NOW_US + 1))
+    assert (await stocked.put(PATH, THIRD, If_Match="*")).status == 412
+    assert (await stocked.put(PATH, THIRD, If_Match=f"{NOW_US + 1}")).status == 204
+    await stocked.put(PATH, signed(NO_RECORDS, NOW_US + 3))
+    assert (await stocked.put(PATH, later(4), If_None_Match="*")).status == 204
 
 
-async def test_of_two_that_replace_the_same_packet_one_loses(stocked, cluster):
-    cluster.held = asyncio.Event()
+async def test_of_two_that_replace_the_same_packet_one_loses(stocked):
+    stocked.open.clear()
     puts = (Client(stocked.address).put(PATH, each, If_Match=f"{NOW_US}") for each in (NEXT, THIRD))
     both = asyncio.gather(*puts)
-    await within(30, lambda: len(cluster.commands) == 3)
-    cluster.held.set()
+    await within(30, lambda: len(stocked.commands) == 3)
+    stocked.open.set()
     assert sorted(answer.status for answer in await both) == [204, 412]
-    assert [type(command) for command in cluster.commands[1:]] == [PacketReplace] * 2
+    assert [type(command) for command in stocked.commands[1:]] == [PacketReplace] * 2
 
 
-async def test_a_replica_that_lags_catches_up_before_it_refuses(stocked, cluster):
-    newest = cluster.packets.pop(KEY)
-
-    async def catch_up(consistency: Consistency) -> None:
-        cluster.barriers.append(consistency)
-        cluster.packets[KEY] = newest
-
-    cluster.barrier = catch_up
-    assert (await stocked.put(PATH, NEXT, If_Match=f"{NOW_US}")).status == 204
-    assert cluster.barriers == [Consistency.CONSISTENT]
+async def test_a_replica_that_lags_catches_up_before_it_refuses(client):
+    client.meanwhile = [PacketPut(KEY, PAYLOAD)]
+    assert (await client.put(PATH, NEXT, If_Match=f"{NOW_US}")).status == 204
+    assert client.barriers == [Consistency.CONSISTENT]
 
 
-async def test_while_a_member_is_older_timestamps_decide(stocked, cluster):
-    propose = cluster.propose
-
+async def test_while_a_member_is_older_timestamps_decide(stocked):
     async def at_level_1(command):
         if isinstance(command, PacketReplace):
             raise LevelTooLow("not every member runs a version that knows them")
-        return await propose(command)
+        return await stocked.propose(command)
 
-    cluster.propose = at_level_1
+    stocked.node.proposer.propose = at_level_1
     assert (await stocked.put(PATH, NEXT, If_Match=f"{NOW_US}")).status == 204
     assert (await stocked.put(PATH, THIRD, If_Match=f"{NOW_US}")).status == 412
-    cluster.packets.clear()
+    await stocked.write(FORGET_ALL)
     assert (await stocked.put(PATH, THIRD, If_None_Match="*")).status == 204
-    assert cluster.commands[1:] == [PacketPut(KEY, NEXT, NOW_US), PacketPut(KEY, THIRD, 0)]
+    assert stocked.commands[1:] == [PacketPut(KEY, NEXT, NOW_US), PacketPut(KEY, THIRD, 0)]
 
 
-async def test_a_date_goes_into_the_log(client, cluster):
+async def test_a_date_goes_into_the_log(client):
     assert (await client.put(PATH, PAYLOAD, If_Unmodified_Since=DATE)).status == 204
-    assert cluster.commands == [PacketPut(KEY, PAYLOAD, NOW_US + 999_999)]
-    cluster.answer = PacketResult(PacketOutcome.MODIFIED, NOW_US + 2_000_000)
+    assert client.commands == [PacketPut(KEY, PAYLOAD, NOW_US + 999_999)]
+    client.meanwhile = [PacketPut(KEY, later(2_000_000))]
     answer = await client.put(PATH, later(3_000_000), If_Unmodified_Since=DATE)
     assert (*answer.error, answer.json["stored_timestamp_us"]) == (412, "modified", NOW_US + 2_000_000)
 
@@ -233,6 +229,8 @@ async def test_the_content_type_is_that_of_the_path_or_of_accept(stocked):
 
 
 async def test_get_and_head_say_how_old_a_packet_is_and_how_fresh_the_replica(stocked):
+    freshness = SimpleNamespace(applied_index=42, leader_id=1, last_contact_ms=7)
+    stocked.node.proposer.freshness = lambda: freshness
     got, head = await stocked.get(PATH), await stocked.request("HEAD", PATH)
     of_each = {"date": "", "x-request-id": ""}
     assert (head.status, head.headers | of_each) == (200, got.headers | of_each)

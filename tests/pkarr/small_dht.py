@@ -6,6 +6,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
+from aspen.net.reachable import reachable_addresses
+from aspen.node.pkarr import numeric
 from aspen.pkarr.core.krpc import decode, encode
 from aspen.pkarr.dht import DhtClient
 
@@ -18,7 +20,9 @@ class Node(asyncio.DatagramProtocol):
     def __init__(self, number: int) -> None:
         self.id = bytes((number,)) * 20
         self.others: list[Node] = []
-        self.puts = 0
+        self.puts: list[int] = []
+        """Their sequence numbers."""
+        self.refuses = False
         self.item: dict[bytes, Any] = {}
         """What it answers every `get` with."""
         self.other_messages: list[bytes] = []
@@ -34,11 +38,13 @@ class Node(asyncio.DatagramProtocol):
             self.other_messages.append(data)
             return
         self.asked_by = addr
-        self.puts += query[b"q"] == b"put"
+        if query[b"q"] == b"put":
+            self.puts.append(query[b"a"][b"seq"])
         nodes = b"".join(other.contact for other in self.others)
         fields = {b"id": self.id, b"token": b"token", b"nodes": nodes, **self.item}
         answer = {b"t": query[b"t"], b"y": b"r", b"r": fields, b"ip": bytes((9, 8, 7, 6, 0, 1))}
-        self.transport.sendto(encode(answer), addr)
+        error = {b"t": query[b"t"], b"y": b"e", b"e": [202, b"Server Error"]}
+        self.transport.sendto(encode(error if self.refuses else answer), addr)
 
 
 @asynccontextmanager
@@ -57,3 +63,10 @@ async def running(*hosts: str) -> AsyncIterator[tuple[DhtClient, list[Node]]]:
     await client.close()
     for node in nodes:
         node.transport.close()
+
+
+def told_and_published(host: str) -> tuple[list[str], list[str]]:
+    """The hosts that a node bound to this one tells to members, and those that it publishes."""
+    told = reachable_addresses((host, 7300))
+    assert {port for _, port in told} == {7300}
+    return [host for host, _ in told], [host for host, _ in numeric(told)]

@@ -1,5 +1,6 @@
 """The DHT's client among nodes of a few lines on loopback."""
 
+import asyncio
 import os
 import socket
 
@@ -15,13 +16,18 @@ from aspen.pkarr.dht import DhtClient
 TARGET = bytes(20)
 
 
+@pytest.fixture(autouse=True)
+def patient(monkeypatch):
+    monkeypatch.setattr("aspen.limits.DHT_QUERY_MS", 60_000)
+
+
 async def test_a_packet_is_stored_at_the_twenty_nodes_closest_to_its_key():
     async with running(*[HOST] * 30) as (client, nodes):
         assert (await client.put(PACKET)).nodes == DHT_CLOSEST == 20
         nearest = sorted(nodes, key=lambda node: int.from_bytes(node.id) ^ int.from_bytes(target(KEY)))
-        assert [node.puts for node in nearest] == [1] * 20 + [0] * 10
-        nodes[0].datagram_received = lambda *_: None  # it remembers others than the one it began with
-        assert (await client.get(KEY, timeout_ms=500)).nodes_answered >= 8
+        assert [len(node.puts) for node in nearest] == [1] * 20 + [0] * 10
+        nodes[0].refuses = True  # it remembers others than the one it began with
+        assert (await client.get(KEY)).nodes_answered >= 8
 
 
 async def test_an_id_that_fits_is_taken_once_enough_nodes_agree_on_our_address():
@@ -46,14 +52,25 @@ async def test_who_asks_us_gets_no_answer_and_answers_that_nobody_asked_for_are_
         assert node.other_messages == []
 
 
-async def test_a_key_is_unknown_if_the_time_ends_before_the_closest_nodes_have_answered():
+async def test_a_key_is_unknown_if_the_time_ends_before_the_closest_nodes_have_answered(turn_clock):
     async with running(*[HOST] * 3) as (client, nodes):
         assert (await client.get(KEY)).result() is None
-        nodes[2].datagram_received = lambda *_: None
-        found = await client.get(KEY, timeout_ms=500)
+        is_asked = asyncio.Event()
+        nodes[2].datagram_received = lambda *_: is_asked.set()
+        getting = asyncio.create_task(client.get(KEY, timeout_ms=20_000))
+        await is_asked.wait()
+        for node in nodes[:2] * 2:  # these answers come after those to the lookup
+            await client.ask_for(node.address, TARGET)
+        turn_clock(20)
+        found = await getting
         assert found.nodes_answered == 2
         with pytest.raises(NetworkError, match="too few nodes"):
             found.result()
+        is_asked.clear()
+        asking = asyncio.create_task(client.ask_for(nodes[2].address, TARGET))
+        await is_asked.wait()
+    await asyncio.wait({asking}, timeout=30)
+    assert asking.cancelled(), "closing ends what is under way"
 
 
 async def test_a_bootstrap_node_that_is_away_is_no_obstacle_and_alone_is_nothing_known(monkeypatch):
@@ -63,12 +80,13 @@ async def test_a_bootstrap_node_that_is_away_is_no_obstacle_and_alone_is_nothing
         return asked(host, *arguments, **options)
 
     monkeypatch.setattr(socket, "getaddrinfo", resolve)
-    monkeypatch.setattr("aspen.limits.DHT_QUERY_MS", 500)
     async with running(HOST, HOST) as (_, (there, away)):
-        there.others, away.datagram_received = [], lambda *_: None
+        there.others, away.refuses = [], True
         unknown = ("no-such-host.invalid", 6881)
         for bootstrap, answers in (([away.address, unknown, there.address], 1), ([away.address], 0), ([], 0)):
             client = DhtClient(bootstrap, host=HOST)
             await client.start()
             assert (await client.get(KEY)).nodes_answered == answers
+            away.datagram_received = lambda *_: None
+            monkeypatch.setattr("aspen.limits.DHT_QUERY_MS", 1)
             await client.close()

@@ -1,5 +1,6 @@
 """The walk to the nodes closest to a target (Kademlia §2.3) over made-up networks, and whom it trusts."""
 
+import gc
 import random
 from collections.abc import Callable, Iterable
 
@@ -7,7 +8,7 @@ import pytest
 
 from aspen.identity import Address
 from aspen.limits import DHT_CLOSEST, DHT_CONTACTS_PER_ANSWER, DHT_LOOKUP_CANDIDATES, DHT_LOOKUP_QUERIES
-from aspen.pkarr.core.dht_lookup import Lookup
+from aspen.pkarr.core.dht_lookup import Candidate, Lookup
 from aspen.pkarr.core.krpc import DhtContact, is_valid, make_id
 
 TARGET = bytes(20)
@@ -89,7 +90,8 @@ def test_an_endless_supply_of_ever_closer_nodes_ends():
         return made
 
     walk(lookup, living, closer)
-    assert len(lookup._candidates) <= min(DHT_LOOKUP_CANDIDATES, len(living) // 100 * DHT_CONTACTS_PER_ANSWER)
+    kept = sum(type(each) is Candidate and each.address in living for each in gc.get_objects())
+    assert 0 < kept <= min(DHT_LOOKUP_CANDIDATES, len(living) // 100 * DHT_CONTACTS_PER_ANSWER)
 
 
 def led_to(teller: str, named: str) -> bool:

@@ -4,7 +4,7 @@ import asyncio
 from types import SimpleNamespace
 
 import pytest
-from one_member import OneMember
+from packet_state import State
 from signed_packets import KEY, edited, packet, put, refused, somebody
 
 from aspen import limits
@@ -13,7 +13,6 @@ from aspen.limits import DHT_CACHE_MIN_MS, DHT_LOOKUPS, DHT_PUBLISH_PER_S, DHT_R
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.dht import DhtLookup, DhtNetwork, DhtRepublish, Stored
 from aspen.state.packets.commands import PacketPut
-from aspen.state.packets.table import LmdbPackets
 
 OLD, NEW = packet(), packet(later_us=5)
 KEYS = [number.to_bytes(32) for number in range(10_000)]
@@ -189,11 +188,11 @@ async def test_a_more_recent_packet_in_the_dht_wins_and_is_remembered(world):
 
 async def test_the_leader_publishes_each_good_packet_once_a_round_in_the_order_of_keys_at_a_pace():
     stored = sorted((packet(by=somebody(number)) for number in range(25)), key=lambda each: each.public_key)
-    member, published = OneMember(), asyncio.Queue()
+    member, published = State(), asyncio.Queue()
     member.apply(*(PacketPut(each.public_key, each.payload) for each in stored))
     member.apply(put(1, by=somebody(99)), PacketPut(b"\xff" * 32, edited(0, bytes(64))))  # empty, forged
     network = SimpleNamespace(publish=published.put, waiting=DHT_PUBLISH_PER_S)
-    duty = DhtRepublish(network, LmdbPackets(member.store))
+    duty = DhtRepublish(network, member.packets)
 
     async def turn(at_ms: int, reign_ms: int) -> list[SignedPacket]:
         await duty.run(at_ms, reign_ms)

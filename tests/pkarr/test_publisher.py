@@ -179,9 +179,9 @@ async def test_the_most_recent_wins_though_it_comes_last():
 
 async def test_a_source_that_fails_or_hangs_is_a_line_and_no_obstacle():
     places = [Place("failing", fail=1), Place("hanging", NEW, delay_s=60), Place("good", OLD)]
-    found = await Resolver(places, timeout_ms=250).resolve(KEY)
+    found = await Resolver(places, timeout_ms=10).resolve(KEY)  # the others answer before any timer
     assert found.source == "good"
-    assert found.failures == ("failing: nobody there", "hanging: no answer in 0.25 seconds")
+    assert found.failures == ("failing: nobody there", "hanging: no answer in 0.01 seconds")
 
 
 async def test_dns_counts_only_where_nobody_has_a_packet():

@@ -1,68 +1,27 @@
 """Packets in the state: unpublishing, deleting, expiring, how long they are served, and what is told."""
 
-from typing import Any
-
 import pytest
-from dns_answers import answer_of
-from one_member import OneMember
+from packet_state import State
 from signed_packets import BOB, KEY, A, put, somebody
 
+from aspen import limits
 from aspen.errors import CommandError
-from aspen.limits import PKARR_EXPIRE_BATCH, PKARR_PUT_BATCH
-from aspen.services.housekeeping import PacketExpiry
-from aspen.state.commands import Command, validate_command
+from aspen.state.commands import validate_command
 from aspen.state.packets.commands import (
     ExpireResult,
     PacketDelete,
-    PacketOutcome,
     PacketPut,
     PacketReplace,
-    PacketResult,
     PacketsExpire,
     PacketsPut,
     PacketsResult,
 )
-from aspen.state.packets.events import EventPage, LmdbPacketEvents, PacketEvent
-from aspen.state.packets.events import PacketEventKind as Kind
-from aspen.state.packets.table import LmdbPackets, LmdbRecords, PacketLife, SnapshotRecords
 from aspen.state.store.environment import Store
 
 CAROL = somebody(3)
 ALL = 2**62
 WEEK_MS = 7 * 86_400_000
 DELETE = PacketDelete(KEY)
-
-
-class State(OneMember):
-    """With readers of packets."""
-
-    def __init__(self, store: Any = None) -> None:
-        super().__init__(store)
-        self.now_ms = 0
-        self.packets = LmdbPackets(self.store)
-        self.events = LmdbPacketEvents(self.store)
-
-    def do(self, command: Command, time_ms: int = 0) -> Any:
-        self.time_ms = time_ms
-        return self.apply(command)
-
-    def expect(self, command: Command, outcome: str, timestamp_us: int, *, seen: bool | None = None) -> None:
-        """Its result, and whether DNS has changed by it."""
-        assert self.do(command) == PacketResult(PacketOutcome[outcome], timestamp_us)
-        assert seen in (None, bool(self.dns_changed))
-
-    def answers(self, **life: Any) -> bytes | None:
-        return LmdbRecords(self.store, PacketLife(**life), lambda: self.now_ms).packet_answers(KEY)
-
-    def told(self, from_index: int = 0) -> list[tuple[Any, ...]]:
-        return [(each.log_index, each.kind, *each.keys) for each in self.events.page(from_index, 99).events]
-
-    def count(self) -> int:
-        """Of packets, each of which has one age."""
-        with self.store.read() as txn:
-            ages = txn.stat(self.store.tables["packets_by_age"])["entries"]
-        assert ages == self.packets.count()
-        return ages
 
 
 @pytest.fixture(params=["lmdb", "memory"])
@@ -132,8 +91,8 @@ def test_a_packet_takes_the_place_of_the_one_named_and_of_no_other(state):
 
 
 def test_commands_are_bounded():
-    batches = [(), ((KEY, bytes(80)),) * (PKARR_PUT_BATCH + 1), ((KEY, b"short"),)]
-    expiries = [PacketsExpire(1, 1, limit) for limit in (0, PKARR_EXPIRE_BATCH + 1)]
+    batches = [(), ((KEY, bytes(80)),) * (limits.PKARR_PUT_BATCH + 1), ((KEY, b"short"),)]
+    expiries = [PacketsExpire(1, 1, limit) for limit in (0, limits.PKARR_EXPIRE_BATCH + 1)]
     for command in (PacketDelete(b"short"), *map(PacketsPut, batches), *expiries):
         with pytest.raises(CommandError):
             validate_command(command)
@@ -172,7 +131,7 @@ def test_a_tombstone_has_an_age_of_its_own_and_outlives_its_timestamp(state):
     state.expect(put(800_000, A), "OLDER", 900_000)
     assert state.do(PacketsExpire(0, 901), 300) == ExpireResult(1, False)
     assert (bool(state.dns_changed), state.count()) == (False, 0)
-    assert state.told()[-1][1] is not Kind.EXPIRED  # nobody saw it go
+    assert state.told()[-1][1] != "EXPIRED"  # nobody saw it go
 
 
 def test_packets_and_tombstones_are_due_each_by_their_own_limit(state):
@@ -185,7 +144,7 @@ def test_packets_and_tombstones_are_due_each_by_their_own_limit(state):
 
 async def test_the_leader_expires_what_is_due_in_batches_is_silent_otherwise_and_looks_often_enough():
     state = State()
-    duty = PacketExpiry(state, state.packets, packets_ms=1_000, tombstones_ms=5_000)
+    duty = state.expiry(packets_ms=1_000, tombstones_ms=5_000)
     for state.time_ms in (10, 11):
         state.apply(*(put(1, A, by=somebody(state.time_ms * 300 + number)) for number in range(300)))
     for now_ms, expected in ((1_010, []), (1_011, [256, 44]), (1_012, [256, 44])):
@@ -196,7 +155,7 @@ async def test_the_leader_expires_what_is_due_in_batches_is_silent_otherwise_and
         assert state.index == before + len(expected)
     assert state.count() == 0
     for packets_ms, interval_ms in ((100, 100), (10_000, 1_000), (WEEK_MS, 60_000)):
-        assert PacketExpiry(state, state.packets, packets_ms, WEEK_MS).interval_ms == interval_ms
+        assert state.expiry(packets_ms, WEEK_MS).interval_ms == interval_ms
 
 
 # --- how long a packet is served --------------------------------------------------------------
@@ -210,7 +169,7 @@ def test_dns_hides_what_is_over_by_its_own_clock(state):
 
 @pytest.mark.parametrize("state", ["lmdb"], indirect=True)
 def test_a_moment_is_read_until_it_is_released(state):
-    records = SnapshotRecords(state.store, PacketLife(retention_ms=1_000), lambda: state.now_ms)
+    records = state.moment(retention_ms=1_000)
 
     def see() -> bytes | None:
         records.release()
@@ -230,13 +189,36 @@ def test_a_moment_is_read_until_it_is_released(state):
 
 def test_strict_each_record_is_served_for_its_own_ttl(state):
     state.do(put(1, "@ 10 A 192.0.2.1", "long 20 A 192.0.2.2", "never 0 A 192.0.2.3"))
-    life, record, names = PacketLife(strict_ttl=True), state.packets.get(KEY), ["never", "", "long"]
+    names = ["never", "", "long"]
     for state.now_ms, over in ((0, 0), (1, 1), (10_000, 1), (10_001, 2), (20_000, 2), (20_001, 3)):
-        answers = state.answers(strict_ttl=True)
-        assert life.is_over(record, state.now_ms) is (answers is None) is (over == 3)
-        assert [name for name in names if answers and answer_of(answers, name)] == names[over:]
-    assert (life.renew_ms(record), PacketLife(retention_ms=1_000).renew_ms(record)) == (0, 100)
-    assert PacketLife().renew_ms(record) == WEEK_MS // 10  # 30,000 clients cost half a log entry a second
+        assert (state.answers(strict_ttl=True) is None) is (over == 3)
+        assert [name for name in names if state.has_address(name, strict_ttl=True)] == names[over:]
+    assert (state.renewed_after_ms(strict_ttl=True), state.renewed_after_ms(retention_ms=1_000)) == (0, 100)
+    assert state.renewed_after_ms() == WEEK_MS // 10  # 30,000 clients cost half a log entry a second
+
+
+@pytest.mark.parametrize(
+    ("ttls", "ttl_ms"),
+    [([30], limits.PKARR_CACHE_MIN_MS), ([3_600, 7_200], 3_600_000), ([604_800], limits.PKARR_CACHE_MAX_MS)],
+)
+def test_a_packet_that_is_served_is_looked_for_elsewhere_once_in_its_ttl(ttls, ttl_ms):
+    state, due_ms = State(), []
+    state.do(put(1, *(f"a{ttl} {ttl} A 192.0.2.1" for ttl in ttls)), WEEK_MS)
+    for state.now_ms in range(WEEK_MS, WEEK_MS + 3 * ttl_ms + 2, ttl_ms // 10):
+        due_ms += [state.now_ms - WEEK_MS] * state.is_overdue(KEY)
+    assert (due_ms, state.reads) == ([ttl_ms, 2 * ttl_ms, 3 * ttl_ms], 4)
+
+
+def test_what_is_not_served_is_never_overdue_and_few_keys_are_remembered():
+    state = State()
+    state.now_ms = WEEK_MS
+    assert not state.is_overdue(KEY)
+    state.do(put(1))
+    assert not state.is_overdue(KEY)
+    state.do(put(2, A), WEEK_MS)
+    for number in (*range(limits.DHT_CACHE_ENTRIES + 1), 1, 0):
+        state.is_overdue(number.to_bytes(32))
+    assert state.reads == 2 + limits.DHT_CACHE_ENTRIES + 2, "only the oldest is read again"
 
 
 # --- what is told -----------------------------------------------------------------------------
@@ -245,15 +227,12 @@ def test_strict_each_record_is_served_for_its_own_ttl(state):
 def test_every_change_is_told_once_and_what_is_no_change_is_not(state):
     state.apply(put(5, A), put(5, A), put(4, A), put(6, A), put(7), put(8, A), DELETE)
     state.apply(put(1, A, by=BOB), put(1, A, by=CAROL), PacketsExpire(ALL, 0))
-    bob, carol, stored = BOB.endpoint_id, CAROL.endpoint_id, Kind.STORED
-    alices = {1: stored, 4: stored, 5: Kind.UNPUBLISHED, 6: stored, 7: Kind.DELETED}
-    others = [(8, stored, bob), (9, stored, carol), (10, Kind.EXPIRED, *sorted((bob, carol)))]
+    bob, carol, stored = BOB.endpoint_id, CAROL.endpoint_id, "STORED"
+    alices = {1: stored, 4: stored, 5: "UNPUBLISHED", 6: stored, 7: "DELETED"}
+    others = [(8, stored, bob), (9, stored, carol), (10, "EXPIRED", *sorted((bob, carol)))]
     assert (state.told(), state.told(8)) == ([(*each, KEY) for each in alices.items()] + others, others)
-    page = (PacketEvent(4, stored, 6, (KEY,)), PacketEvent(5, Kind.UNPUBLISHED, 7, (KEY,)))
-    assert (state.events.page(4, 2), state.events.page(99, 2)) == (
-        EventPage(page, True),
-        EventPage((), False),
-    )
+    assert state.page(4, 2) == ([(4, stored, 6, KEY), (5, "UNPUBLISHED", 7, KEY)], True)
+    assert state.page(99, 2) == ([], False)
 
 
 def test_packets_put_together_are_as_if_put_one_after_the_other(state):
@@ -263,9 +242,9 @@ def test_packets_put_together_are_as_if_put_one_after_the_other(state):
     assert all(state.packets.get(key) == apart.packets.get(key) for key, _ in together)
     assert state.told() == [(1, *each) for _, *each in apart.told()]
     state.do(put(9, A))
-    page = state.events.page(1, 2)
-    assert (len(page.events), page.more) == (4, True)  # an entry's changes aren't parted
-    assert state.events.page(2, 2) == EventPage((PacketEvent(2, Kind.STORED, 9, (KEY,)),), False)
+    changes, more = state.page(1, 2)
+    assert (len(changes), more) == (4, True)  # an entry's changes aren't parted
+    assert state.page(2, 2) == ([(2, "STORED", 9, KEY)], False)
     state.do(PacketsPut(together[:1]))  # nothing changes
     assert len(state.told()) == 5
 
@@ -276,5 +255,5 @@ def test_what_is_forgotten_is_not_passed_over_in_silence(state, monkeypatch):
         state.do(put(timestamp_us, A))
     assert len(state.told(1)) == 3
     state.do(put(4, A))
-    assert state.events.page(1, 10) is None
+    assert state.page(1, 10) is None
     assert [index for index, _, _ in state.told(2)] == [2, 3, 4]

@@ -13,6 +13,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+KEY_ID = "aYhba4dGQEHhs3uEe6CuLN4ByNQ"
+"""With the first serial number, that of the example in RFC 9773, appendix A."""
+
 
 def decoded(text: str) -> bytes:
     return urlsafe_b64decode(text + "=" * (-len(text) % 4))
@@ -102,11 +105,11 @@ class FakeAuthority:
             .subject_name(request.subject)
             .issuer_name(x509.Name([]))
             .public_key(request.public_key())
-            .serial_number(x509.random_serial_number())
+            .serial_number(0x87654321 + int(number))
             .not_valid_before(now)
             .not_valid_after(now + self.life)
             .add_extension(request.extensions[0].value, critical=True)
-            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), False)
+            .add_extension(x509.AuthorityKeyIdentifier(decoded(KEY_ID), None, None), False)
             .sign(self._key, hashes.SHA256())
         )
         self._chains[int(number)] = certificate.public_bytes(serialization.Encoding.PEM)

@@ -3,7 +3,7 @@
 import asyncio
 import socket
 import ssl
-from types import SimpleNamespace
+from contextlib import suppress
 
 import aiohttp
 import dns.message
@@ -11,16 +11,15 @@ import dns.rcode
 import dns.rdatatype
 import dns.rrset
 import pytest
-from acme_cluster import BOX, Cluster, duty, now_ms
+from acme_cluster import ACCOUNT, CERTIFICATE, CHALLENGE, Cluster, duty, now_ms
 from pebble import needs_pebble, running_pebble
+from real_node import real_node, url_of
 
-from aspen.http.acme_challenge import add_acme_challenge
-from aspen.http.server.listeners import Https, HttpServer
+from aspen.config import HttpsConfig
 from aspen.limits import ACME_RETRY_MIN_MS
-from aspen.tls.acme import ACCOUNT, ALPN, CHALLENGE, AlpnAnswers, answer
-from aspen.tls.certificates import CERTIFICATE, Certificates, SelfSigned, Shared
-from aspen.tls.listener import client_hello
+from aspen.state.settings import SettingPut
 
+ALPN = "acme-tls/1"
 ACCOUNT_KEY = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W"
 
 
@@ -57,38 +56,59 @@ def cluster(monkeypatch):
 
 @pytest.fixture
 async def node(cluster, tmp_path):
-    """Another one than the leader: what it knows is old until it asks."""
-    member = cluster.follower()
-    certificates = Certificates(Shared(member, BOX, SelfSigned(tmp_path / "tls", ["localhost"])))
-    https = Https(("127.0.0.1", 0), certificates.context, AlpnAnswers(member, member).context)
-    http = HttpServer(listen=("127.0.0.1", 0), https=https)
-    add_acme_challenge(http.public, member, member)
-    await http.start()
-    yield SimpleNamespace(member=member, certificates=certificates, http=http)
-    await http.close()
+    """Another one than the leader: what it knows is old until it asks, and it orders nothing."""
+
+    async def catch_up(consistency="consistent") -> None:
+        assert consistency == "consistent"
+        node.barriers += 1
+        for name, value in cluster.under("").items():
+            await node.proposer.propose(SettingPut(name, value))
+
+    async with real_node(tmp_path / "node") as node:  # it starts with a certificate that it can't read
+        await node.proposer.propose(
+            SettingPut(CERTIFICATE, Cluster("another cookie").seal(CERTIFICATE, b"x"))
+        )
+    with socket.socket() as deaf:
+        deaf.bind(("127.0.0.1", 0))
+        acme = {
+            "acme_challenge": "tls-alpn-01",
+            "acme_directory": "https://{}:{}".format(*deaf.getsockname()),
+        }
+        https = HttpsConfig(cert_mode="acme", domains=["own.example"], port=0, dot_port=0, doq_port=0, **acme)
+        async with real_node(tmp_path / "node", dns={"https_config": https}) as node:
+            await node.housekeeper.stop()
+            node.barriers, node.proposer.barrier = 0, catch_up
+            yield node
+
+
+async def loaded(node):
+    """The node's certificate when it has caught up, and has looked for a new one."""
+    await node.proposer.barrier()
+    node.certificates.refresh()
+    return node.certificates.bundle
 
 
 @needs_pebble
 async def test_the_leader_orders_and_another_node_answers(cluster, node, tmp_path):
-    certificates = node.certificates
-    assert certificates.bundle.chain[0].issuer == certificates.bundle.chain[0].subject  # its own, for now
+    cluster.put(CERTIFICATE, cluster.seal(CERTIFICATE, b"not a certificate"))
+    assert ((await loaded(node)).names, node.certificates.loads) == (("own.example",), 1)  # for now
+    node.barriers = 0
     with running_pebble(tmp_path, node.http.address[1]) as pebble:
         first = duty(cluster, pebble, letsencrypt_contact="ops@example.com")
         await first.run(now_ms(), 0)
         assert first.failures == 0, pebble.log
         assert cluster.under(CHALLENGE) == {}  # tidied up
-        assert node.member.barriers >= 1  # it had not heard of the challenge
+        assert node.barriers >= 1  # it had not heard of the challenge
         assert b"PRIVATE KEY" not in b"".join(cluster.under("").values())
-        assert certificates.refresh()
-        bundle = certificates.bundle
+        bundle = await loaded(node)
         assert bundle.names == ("localhost",)
         assert "Pebble" in bundle.chain[0].issuer.rfc4514_string()
 
         second = duty(cluster, pebble)  # the next leader goes on with the same account, when it is due
         await second.run(now_ms(), 0)
-        assert not certificates.refresh()
+        assert await loaded(node) is bundle
         await second.run(int((0.3 * bundle.not_before_s + 0.7 * bundle.not_after_s) * 1_000), 0)
-        assert (second.failures, certificates.refresh()) == (0, True), pebble.log
+        assert (second.failures, (await loaded(node)).chain != bundle.chain) == (0, True), pebble.log
         assert len(cluster.under(ACCOUNT)) == pebble.log.count("There are now 1 accounts in memory") == 1
 
         elsewhere, at_ms = Cluster(), now_ms()  # a node of another cluster answers at the name
@@ -102,13 +122,12 @@ async def test_the_leader_orders_and_another_node_answers(cluster, node, tmp_pat
 
 async def test_a_challenge_nobody_set_is_not_found(cluster, node):
     async def get(token: str) -> tuple[int, bytes]:
-        url = f"http://127.0.0.1:{node.http.address[1]}/.well-known/acme-challenge/{token}"
-        async with aiohttp.request("GET", url) as response:
+        async with aiohttp.request("GET", f"{url_of(node)}/.well-known/acme-challenge/{token}") as response:
             return response.status, await response.read()
 
     for token in ("t" * 43, "", "short", "%2e%2e%2f" * 10, "x" * 129):
         assert (await get(token))[0] == 404
-        assert node.member.barriers == 1  # what can't be a token costs nothing
+        assert node.barriers == 1  # what can't be a token costs nothing
     cluster.put(CHALLENGE + "t" * 43, b"answer")
     assert await get("t" * 43) == (200, b"answer")
 
@@ -128,54 +147,56 @@ async def test_tls_alpn_with_an_external_account(cluster, node, names, tmp_path,
         assert "n1.example: " not in told
         assert cluster.get(CERTIFICATE) is None
 
-        await duty(cluster.follower(), pebble, *good, **settings).run(now_ms(), 0)  # a new leader
-        assert node.certificates.refresh(), capsys.readouterr().out
-        assert set(node.certificates.bundle.names) == set(good)
+        cluster.is_behind = True  # a new leader
+        await duty(cluster, pebble, *good, **settings).run(now_ms(), 0)
+        assert set((await loaded(node)).names) == set(good), capsys.readouterr().out
 
 
-async def test_only_an_authority_is_shown_the_answer(cluster, node):
+def client_context(*alpn: str) -> ssl.SSLContext:
+    context = ssl.create_default_context()
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.set_alpn_protocols(alpn)
+    return context
+
+
+async def test_only_an_authority_is_shown_the_answer(cluster, node, monkeypatch):
     async def shown(name: str, *alpn: str) -> tuple[str | None, bool]:
         """The protocol that a client sees, and whether the node's own certificate."""
-        context = ssl.create_default_context()
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        context.set_alpn_protocols(alpn)
+        context = client_context(*alpn)
         _, writer = await asyncio.open_connection(*node.http.https_address, ssl=context, server_hostname=name)
         session = writer.get_extra_info("ssl_object")
         writer.close()
         own = ssl.PEM_cert_to_DER_cert(node.certificates.bundle.chain_pem.decode())
         return session.selected_alpn_protocol(), session.getpeercert(binary_form=True) == own
 
-    await cluster.propose(answer("tls-alpn-01", "a.example", "token", "token.thumbprint"))
+    monkeypatch.setattr("aspen.limits.TLS_HANDSHAKE_MS", 600_000)
+    cluster.put(CHALLENGE + "alpn/a.example", b"a.example token.thumbprint")
     assert await shown("a.example", "http/1.1") == ("http/1.1", True)
     assert await shown("a.example") == (None, True)
-    assert node.member.barriers == 0
+    assert node.barriers == 0
     assert await shown("a.example", ALPN) == (ALPN, False)
     with pytest.raises(OSError):  # noqa: PT011  # asyncio loses the alert
         await shown("b.example", ALPN)
 
-
-async def test_a_hello_in_pieces_is_seen_whole_and_stays():
-    loop = asyncio.get_running_loop()
-    with (
-        socket.create_server(("127.0.0.1", 0)) as server,
-        socket.create_connection(server.getsockname()) as client,
+    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    authority = client_context(ALPN).wrap_bio(incoming, outgoing, server_hostname="a.example")
+    with suppress(ssl.SSLWantReadError):
+        authority.do_handshake()
+    hello = outgoing.read()
+    for *pieces, is_cut in (
+        (hello[:3], hello[3:60], hello[60:], False),
+        (b"GET / ", False),
+        (hello[:60], True),
     ):
-        sock, _ = server.accept()
-        sock.setblocking(False)
-        hello = b"\x16\x03\x01\x08\x00" + bytes(2_048)
-        seen = asyncio.ensure_future(client_hello(sock))
-        for piece in (hello[:3], hello[3:1_000]):
-            client.sendall(piece)
-            for _ in range(5):
-                await asyncio.sleep(0)
-            assert not seen.done()
-        client.sendall(hello[1_000:])
-        assert await seen == hello
-        assert await loop.sock_recv(sock, 4_096) == hello
-        client.sendall(b"GET / HTTP/1.1")  # no TLS
-        assert await client_hello(sock) == b"GET /"
-        await loop.sock_recv(sock, 4_096)
-        client.sendall(hello[:1_000])
-        client.close()
-        assert await client_hello(sock) == hello[:1_000]
-        sock.close()
+        reader, writer = await asyncio.open_connection(*node.http.https_address)
+        for piece in pieces:
+            writer.write(piece)
+            await shown("a.example")  # meanwhile the node has seen the piece
+        if is_cut:
+            writer.write_eof()
+        with suppress(ConnectionError):  # it answers or hangs up, and doesn't wait for more
+            incoming.write(await asyncio.wait_for(reader.read(65_536), 30))
+        writer.close()
+    with suppress(ssl.SSLError):
+        authority.do_handshake()
+    assert authority.selected_alpn_protocol() == ALPN, "a hello in pieces is seen whole"

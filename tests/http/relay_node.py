@@ -1,0 +1,91 @@
+"""A real node as a pkarr relay. Its date stands still, its proposer tells what it is asked, and can fail."""
+
+import asyncio
+import sys
+import time
+from contextlib import AsyncExitStack, suppress
+
+from http_fakes import Client, Line
+from real_node import real_node
+from signed_packets import KEY, NOW_US, PAYLOAD
+
+from aspen.config.sections import PkarrConfig
+from aspen.errors import LevelTooLow
+from aspen.state.packets.commands import PacketReplace
+
+
+def set_limit(monkeypatch, name: str, value: int) -> None:
+    """A constant of `aspen.limits`, wherever it was imported."""
+    for module_name, module in list(sys.modules.items()):
+        if module_name.startswith("aspen.") and name in vars(module):
+            monkeypatch.setattr(module, name, value)
+
+
+class RelayNode(Client):
+    """A client of the node. `write` proposes behind the relay's back."""
+
+    def __init__(self, node) -> None:
+        super().__init__(node.http.address)
+        self.node, self.write, self.later_ms = node, node.proposer.propose, 0
+        self.commands, self.barriers = [], []
+        self.meanwhile = []
+        """Commands that take effect just before the next proposal or barrier."""
+        self.failure = self.answer = None
+        """What proposals and barriers raise; what proposals return in place of their result."""
+        self.open = asyncio.Event()
+        """Proposals wait for it."""
+        self.open.set()
+
+    @property
+    def written(self) -> list[bytes]:
+        """The payloads that were proposed, alone or together."""
+        batches = (getattr(each, "packets", None) or [(KEY, each.payload)] for each in self.commands)
+        return [payload for batch in batches for _, payload in batch]
+
+    async def propose(self, command):
+        self.commands.append(command)
+        await self.open.wait()
+        await self._reach_cluster()
+        return self.answer or await self.write(command)
+
+    async def barrier(self, consistency) -> None:
+        self.barriers.append(consistency)
+        await self._reach_cluster()
+
+    async def _reach_cluster(self) -> None:
+        if self.failure is not None:
+            raise self.failure
+        while self.meanwhile:
+            await self.write(self.meanwhile.pop())
+
+    async def metric(self, name: str) -> float:
+        return float((await self.get("/metrics")).body.decode().split(f"\naspen_{name} ")[1].split()[0])
+
+
+async def relays(tmp_path, monkeypatch):
+    """For a fixture: `await start(…)` takes settings of `[pkarr]`. No duty writes unasked. The date is
+    `later_ms` of the last relay after that of `PAYLOAD`."""
+    started: list[RelayNode] = []
+    monkeypatch.setattr(
+        time, "time_ns", lambda: 1_000 * (NOW_US + 1_000 * (started[-1].later_ms if started else 0))
+    )
+    set_limit(monkeypatch, "CLUSTER_LEVEL_RISE_MS", 1)
+
+    async def start(dns=None, proxies=(), **pkarr) -> RelayNode:
+        settings = {"dns": dns, "trusted_proxies": list(proxies), "pkarr": PkarrConfig(**pkarr)}
+        node = await stack.enter_async_context(real_node(tmp_path / str(len(started)), **settings))
+        await node.housekeeper.stop()
+        started.append(relay := RelayNode(node))
+        async with asyncio.timeout(30):
+            while True:  # until the node has raised the level; this command changes nothing
+                with suppress(LevelTooLow):
+                    await relay.write(PacketReplace(KEY, PAYLOAD, bytes(64)))
+                    break
+                await asyncio.sleep(0.001)
+        node.proposer.propose, node.proposer.barrier = relay.propose, relay.barrier
+        return relay
+
+    async with AsyncExitStack() as stack:
+        yield start
+        while Line.opened:
+            await Line.opened.pop().close()
