@@ -222,3 +222,8 @@ def test_an_open_connection_is_quiet_until_it_has_something_to_send(pair):
     assert pair.listener.is_quiet(pair.now)  # the acknowledgement may wait
     pair.now += 1
     assert not pair.listener.is_quiet(pair.now)
+    pair.dialler.send_stream_data(0, b"x")
+    pair.settle(3, after_s=1)
+    assert pair.listener.is_quiet(pair.now)
+    assert pair.listener.stream_read(0, limits.NET_STREAM_WINDOW_BYTES)
+    assert not pair.listener.is_quiet(pair.now)  # the stream's window has moved
