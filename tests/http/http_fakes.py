@@ -7,152 +7,40 @@ import json
 import os
 import socket
 import time
-from collections import UserDict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
-from functools import partialmethod
 from types import SimpleNamespace
 from typing import Any, ClassVar, NamedTuple
 
 from one_member import OneMember
 
-from aspen.http.admin.cluster import CheckReport, ClusterStatus, Founder, MemberCheck, MemberStatus
-from aspen.http.admin.health import Health
-from aspen.http.server.listeners import HttpServer
-from aspen.kv_types import KvEntry
-from aspen.profiler import Profile
-from aspen.raft.core.ports import Clock
-from aspen.services.kv_service import KvService
-from aspen.state.commands import Command, Result, validate_command
-from aspen.state.kv.commands import KvSet
-from aspen.state.kv.reader import KvRange
-from aspen.state.packets.events import LmdbPacketEvents
-from aspen.state.packets.table import LmdbPackets, PacketRecord, PacketUsage, decode_record, encode_record
-from aspen.state.ports import Consistency, Freshness
-from aspen.state.settings import LmdbSettings
-
-Serve = Callable[..., Awaitable[HttpServer]]
-"""The fixture that starts a server."""
-
-NODE_MS = 1_700_000_000_000
-"""What the fake cluster's clock says."""
+from aspen.state.commands import Command, Result
+from aspen.state.packets.table import LmdbPackets, PacketUsage
 
 
 class FakeCluster(OneMember):
-    """Proposer, readers and cluster view in one."""
+    """What a relay with workers needs of a cluster."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.time_ms = NODE_MS
-        self.ahead_ms = 0
-        """The clock of this node against the leader's."""
-        self.packets = Packets(self.store)
-        self.packet_events, reader = LmdbPacketEvents(self.store), LmdbPackets(self.store)
-        self.packet_reader = SimpleNamespace(get=reader.get, get_all=reader.get_all, usage=self.packets.usage)
-        self.settings = LmdbSettings(self.store)
+        self.time_ms = 1_700_000_000_000
+        self.packets, reader = self.store.tables["packets"].pairs, LmdbPackets(self.store)
+        self.packet_reader = SimpleNamespace(
+            get=reader.get, get_all=reader.get_all, usage=lambda: PacketUsage(len(self.packets), 0)
+        )
         self.commands: list[Command] = []
-        self.barriers: list[Consistency] = []
-        self.changes: list[tuple[Any, ...]] = []
-        """What was asked of the cluster's control."""
         self.failure: Exception | None = None
-        """Raised by every proposal and barrier."""
+        """Raised by every proposal."""
         self.held: asyncio.Event | None = None
         """Proposals wait for it."""
-        self.answer: Result | None = None
-        """Given instead of what applying would say."""
-        self.health_now = Health()
-        clock = Clock(lambda: self.time_ms - NODE_MS, lambda: self.time_ms + self.ahead_ms)
-        self.kv = KvService(self.store, self, clock)
-
-    async def profile(self, _node_id: int | None, seconds: float) -> Profile:
-        await asyncio.sleep(seconds)
-        return Profile(seconds, 0, 0, {}, [], {}, {})
 
     async def propose(self, command: Command) -> Result:
-        validate_command(command)
         self.commands.append(command)
         if self.held is not None:
             await self.held.wait()
         if self.failure is not None:
             raise self.failure
-        return self.apply(command) if self.answer is None else self.answer
-
-    def apply(self, *commands: Command) -> Any:
-        result = super().apply(*commands)
-        self.kv.wake()
-        return result
-
-    def set(self, **pairs: bytes) -> None:
-        """Set keys behind the server's back."""
-        self.apply(KvSet(tuple((key.encode(), value) for key, value in pairs.items())))
-
-    @property
-    def entries(self) -> dict[bytes, KvEntry]:
-        return {entry.key: entry for entry in self.kv.reader.scan(KvRange(), 10**6, 10**9).entries}
-
-    async def barrier(self, consistency: Consistency) -> None:
-        self.barriers.append(consistency)
-        if self.failure is not None:
-            raise self.failure
-
-    def freshness(self) -> Freshness:
-        return Freshness(applied_index=42, leader_id=1, last_contact_ms=7)
-
-    def status(self) -> ClusterStatus:
-        member = MemberStatus(1, "y" * 52, "voter", ("127.0.0.1:7300",))
-        node = {"node_id": 1, "endpoint_id": "y" * 52, "cluster_id": "00" * 16, "version": "0.1.0"}
-        raft = {"role": "leader", "leader_id": 1, "term": 3, "commit_index": 42, "applied_index": 42}
-        return ClusterStatus(**node, **raft, last_contact_ms=0, members=(member,), refusals={})
-
-    def health(self) -> Health:
-        return self.health_now
-
-    def founder(self) -> Founder:
-        return 1, b"k" * 32, (("127.0.0.1", 7300),)
-
-    async def compact(self) -> int:
-        return 40
-
-    async def check(self, timeout_ms: int, index: int = 0) -> CheckReport:
-        self.changes.append(("check", timeout_ms))
-        return CheckReport(42, False, (MemberCheck(1, "alike", "ab"), MemberCheck(2, "silent", None)))
-
-    async def found(self, members: Sequence[Founder]) -> None:
-        await self._changed("found", list(members))
-
-    async def _changed(self, *what: Any, **options: Any) -> None:
-        self.changes.append((*what, *options.values()))
-        if self.failure is not None:
-            raise self.failure
-
-    add_learner = partialmethod(_changed, "add_learner")
-    promote = partialmethod(_changed, "promote")
-    remove = partialmethod(_changed, "remove")
-    change_membership = partialmethod(_changed, "change_membership")
-    transfer_leader = partialmethod(_changed, "transfer_leader")
-
-
-class Packets(UserDict):
-    """The table of packets, to be read and changed behind the server's back."""
-
-    def __init__(self, store: Any) -> None:
-        self._store, self._table = store, store.tables["packets"]
-        self.data = self._table.pairs
-
-    def __getitem__(self, key: bytes) -> PacketRecord:
-        return decode_record(key, self.data[key])
-
-    def __setitem__(self, key: bytes, record: PacketRecord) -> None:
-        with self._store.write() as txn:
-            txn.put(key, encode_record(record), db=self._table)
-
-    def __delitem__(self, key: bytes) -> None:
-        with self._store.write() as txn:
-            txn.delete(key, db=self._table)
-
-    def usage(self) -> PacketUsage:
-        """A store in memory has no pages: one is counted for each packet."""
-        return PacketUsage(len(self), len(self) * 4_096)
+        return await super().propose(command)
 
 
 class Answer(NamedTuple):

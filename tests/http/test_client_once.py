@@ -21,7 +21,6 @@ from aspen.client.calls import HttpAnswer, NodeCalls, parse_url, refusal
 from aspen.client.plain import PlainNode, finish
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, ConfigError
 from aspen.limits import CLIENT_CONNECT_MS
-from aspen.tls.certificates import Certificates, SelfSigned
 
 OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"
@@ -45,7 +44,7 @@ def way(request):
 
 
 @asynccontextmanager
-async def answering(*parts: Any, stays: bool = False, tls: Any = None) -> AsyncIterator[Any]:
+async def answering(*parts: Any, stays: bool = False) -> AsyncIterator[Any]:
     """A node that says the same to each request, and hangs up unless it `stays`."""
     received, serving = [], []
 
@@ -60,8 +59,8 @@ async def answering(*parts: Any, stays: bool = False, tls: Any = None) -> AsyncI
                 writer.write(part if isinstance(part, bytes) else await part)
             await reader.read(-1 if stays else 0)
 
-    async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=tls) as server:
-        address = f"{'https' if tls else 'http'}://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        address = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         yield SimpleNamespace(address=address, received=received)
         await asyncio.gather(*serving)
 
@@ -115,14 +114,13 @@ async def test_without_a_node_nothing_was_sent(way):
     assert str(caught.value) == f"no node answers at {node.address}: Connection refused"
 
 
-async def test_no_tls_with_who_is_not_trusted(way, tmp_path):
-    tls = Certificates(SelfSigned(tmp_path, ["localhost"])).context("http/1.1")
-    async with answering(tls=tls) as node:
-        with pytest.raises(ClientUnavailable) as caught:
-            await way(node.address, put)
-    assert caught.value.code == "certificate"
-    assert str(caught.value) == f"no TLS with {node.address}: self-signed certificate"
-    assert node.received == []
+async def test_no_tls_with_who_is_not_trusted(way, nodes):
+    node = await nodes.start_https(admin_token="a token of these tests")
+    address = "https://{}:{}".format(*node.https_address)
+    with pytest.raises(ClientUnavailable) as caught:
+        await way(address, put, token="a token of these tests")
+    assert (caught.value.code, node.commands) == ("certificate", [])
+    assert str(caught.value) == f"no TLS with {address}: self-signed certificate"
 
 
 async def test_refusals_have_their_kinds(way):
@@ -149,9 +147,8 @@ async def test_what_else_a_node_is_asked(way):
     assert [head.split()[1] for head in node.received] == [b"/health", b"/readyz", b"/v1/cluster/snapshot"]
 
 
-async def test_an_answer_without_a_length_and_one_that_is_too_large(way, monkeypatch):
-    for module in ("plain", "node"):
-        monkeypatch.setattr(f"aspen.client.{module}.CLIENT_RESPONSE_BYTES", 20)
+async def test_an_answer_without_a_length_and_one_that_is_too_large(way, nodes):
+    nodes.limit(CLIENT_RESPONSE_BYTES=20)
     async with answering(b'HTTP/1.1 200 OK\r\n\r\n{"revision": 7}') as node:
         assert (await way(node.address, put)).revision == 7
     for head in (b"Content-Length: 30\r\n", b""):
@@ -195,7 +192,7 @@ def test_a_write_that_was_not_proposed_has_a_known_outcome(kind):
     assert isinstance(error, ClientOutcomeUnknown if kind is errors.OutcomeUnknown else ClientUnavailable)
 
 
-async def test_an_export_may_take_longer_than_any_request_and_ends_for_silence(monkeypatch):
+async def test_an_export_may_take_longer_than_any_request_and_ends_for_silence(nodes):
     half, rest = CHUNKED + b"4\r\nhalf\r\n", asyncio.get_running_loop().create_future()
     async with answering(half, rest) as node, NodeClient(node.address, timeout_ms=200) as client:
         parts = NodeZones(client).export_parts("example.com")
@@ -204,7 +201,7 @@ async def test_an_export_may_take_longer_than_any_request_and_ends_for_silence(m
             await client.ask("GET", "/")
         rest.set_result(b"4\r\nrest\r\n0\r\n\r\n")
         assert [part async for part in parts] == [b"rest"]
-    monkeypatch.setattr("aspen.client.node.CLIENT_SILENCE_MS", 100)
+    nodes.limit(CLIENT_SILENCE_MS=100)
     async with answering(half, stays=True) as node, NodeClient(node.address) as client:
         with pytest.raises(ClientUnavailable, match="took too long"):
             _ = [part async for part in NodeZones(client).export_parts("example.com")]
@@ -235,8 +232,8 @@ async def a_zone() -> AsyncIterator[bytes]:
     yield b"a zone"
 
 
-async def test_an_import_lasts_as_long_as_it_gets_on(monkeypatch):
-    monkeypatch.setattr("aspen.client.zones.CLIENT_SILENCE_MS", 1)
+async def test_an_import_lasts_as_long_as_it_gets_on(nodes):
+    nodes.limit(CLIENT_SILENCE_MS=1)
     client = Importing(steps=20)
     assert await NodeZones(client).bring_in("example.com", a_zone()) == {"serial": 2}
     assert client.looks == 20
@@ -244,10 +241,10 @@ async def test_an_import_lasts_as_long_as_it_gets_on(monkeypatch):
         await NodeZones(Importing(steps=0)).bring_in("example.com", a_zone())
 
 
-async def test_a_client_leaves_a_node_that_falls_silent(client, monkeypatch):
-    monkeypatch.setattr("aspen.limits.CLIENT_WATCH_SILENCE_MS", 200)
+async def test_a_client_leaves_a_node_that_falls_silent(nodes, node):
+    nodes.limit(CLIENT_WATCH_SILENCE_MS=200)
     async with answering(stays=True) as hung:
-        addrs = [hung.address, f"127.0.0.1:{client.address[1]}"]
+        addrs = [hung.address, node.url]
         async with Client(addrs, timeout_ms=1_000) as many:  # all that fail at once go to the other node
             lost = await asyncio.gather(put(many), put(many), return_exceptions=True)
             assert [type(error) for error in lost] == [ClientOutcomeUnknown] * 2
@@ -256,9 +253,9 @@ async def test_a_client_leaves_a_node_that_falls_silent(client, monkeypatch):
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(put(impatient), 0.1)
             assert (await put(impatient)).changed == 1
+        lease = (await node.post("/v1/leases", {"ttl_ms": 9_000})).json["lease"]
         async with Client(addrs, timeout_ms=1_000) as one, Client(addrs, timeout_ms=1_000) as other:
-            asked = one.lease_grant(9_000, once="silent"), other.lease_keep_alive(3)
-            await client.post("/v1/leases", {"ttl_ms": 9_000})
+            asked = one.lease_grant(9_000, once="silent"), other.lease_keep_alive(lease)
             assert [lease.ttl_ms for lease in await asyncio.gather(*asked)] == [9_000, 9_000]
         async with Client(addrs) as watching, aclosing(watching.kv_watch()) as watch:
             assert (await anext(watch)).changes == ()
@@ -266,36 +263,36 @@ async def test_a_client_leaves_a_node_that_falls_silent(client, monkeypatch):
             assert (await anext(told async for told in watch if told.changes)).changes[0].key == b"k"
 
 
-async def test_the_watches_at_a_node_end_when_a_request_finds_it_silent(serve, cluster):
-    addrs = [f"127.0.0.1:{(await serve()).address[1]}" for _ in range(2)]
+async def test_the_watches_at_a_node_end_when_a_request_finds_it_silent(node):
+    addrs = [node.url] * 2
     async with Client(addrs) as client, aclosing(client.kv_watch()) as watch:
         await anext(watch)
-        hearing, cluster.held = asyncio.ensure_future(anext(watch)), asyncio.Event()
+        hearing, node.held = asyncio.ensure_future(anext(watch)), asyncio.Event()
         with pytest.raises(ClientOutcomeUnknown):
             await client.call("PUT", "/v1/kv/k", body=b"", timeout_ms=200)
         assert (await asyncio.wait_for(hearing, 10)).changes == (), "it begins anew at the other node"
-        cluster.held.set()
+        node.held.set()
 
 
-async def test_who_stands_in_line_for_a_lock_asks_again_until_the_cluster_answers(client, cluster):
+async def test_who_stands_in_line_for_a_lock_asks_again_until_the_cluster_answers(node):
     async def barrier(_consistency) -> None:
         if failures:
             raise failures.pop()
 
-    failures, cluster.barrier = [errors.NoLeader("no leader is known")], barrier
-    async with NodeClient(f"127.0.0.1:{client.address[1]}") as node, Session(node, 10_000) as session:
+    failures, node.inside.proposer.barrier = [errors.NoLeader("no leader is known")], barrier
+    async with NodeClient(node.url) as client, Session(client, 10_000) as session:
         assert (await Lock(session, b"lock").acquire(), failures) == (1, [])
 
 
 @pytest.mark.long
-async def test_a_session_outlives_nodes_that_fall_silent_at_its_grant_and_at_a_renewal(serve, cluster):
-    addrs = [f"127.0.0.1:{(await serve()).address[1]}" for _ in range(2)]
+async def test_a_session_outlives_nodes_that_fall_silent_at_its_grant_and_at_a_renewal(node):
+    addrs = [node.url] * 2
     async with answering(stays=True) as hung, Client([hung.address, *addrs], timeout_ms=2_400) as client:
         async with Session(client, 3_000) as session:
-            assert len(cluster.commands) == 2, "after a slow grant it is renewed at once"
-            cluster.held = held = asyncio.Event()
-            await within(30, lambda: len(cluster.commands) == 3)
-            cluster.held = None
-            await within(30, lambda: len(cluster.commands) == 5)
+            assert len(node.commands) == 2, "after a slow grant it is renewed at once"
+            node.held = held = asyncio.Event()
+            await within(30, lambda: len(node.commands) == 3)
+            node.held = None
+            await within(30, lambda: len(node.commands) == 5)
             assert session.valid
         held.set()

@@ -7,17 +7,10 @@ import time
 from contextlib import suppress
 
 import pytest
-from aiohttp import web
-from aiohttp.web_protocol import RequestHandler
 from http_fakes import Client, Line, within
-from relay_world import admitted, exchange, from_afar, get, sent
+from served_node import get
 from signed_packets import PATH, PAYLOAD
 
-from aspen.http.server.connection import PRIVATE_NAMES
-from aspen.http.server.forwarded import parse_networks
-from aspen.http.server.service import HttpLimits
-
-ONE = HttpLimits(connections=1)
 GET = b"GET / HTTP/1.1\r\nHost: a\r\n"
 HEALTH = get("/healthz")
 PUT = f"PUT {PATH} HTTP/1.1\r\nHost: localhost\r\n".encode()
@@ -25,44 +18,36 @@ LENGTH = b"Content-Length: %d\r\n" % len(PAYLOAD)
 WHOLE = PUT + LENGTH + b"\r\n" + PAYLOAD
 CHUNKED = b"Transfer-Encoding: chunked\r\n\r\n"
 GIGABYTE = b"Content-Length: 1073741824\r\n\r\n"
-both_ways = pytest.mark.parametrize("by_worker", [False, True], ids=["node", "worker"])
 
 
-async def awaited(server, fields: bytes) -> Line:
+async def awaited(node, fields: bytes) -> Line:
     """A connection on which the server waits for the body of a PUT."""
-    line = await sent(server, PUT + b"Expect: 100-continue\r\n" + fields)
+    line = await node.sent(PUT + b"Expect: 100-continue\r\n" + fields)
     assert (await line.answer()).status == 100
     return line
 
 
-def test_the_names_that_aiohttp_keeps_to_itself_are_where_they_were():
-    assert set(PRIVATE_NAMES) <= {*RequestHandler.__slots__, *dir(RequestHandler)}
-    assert hasattr(web.StreamResponse, "_keep_alive")
-
-
-async def test_a_listener_on_all_ipv6_addresses_takes_ipv4_too(serve):
-    for listen in ("::", "::0"):
-        port = (await serve(listen=(listen, 0))).address[1]
+async def test_a_listener_on_all_ipv6_addresses_takes_ipv4_too(nodes):
+    for listen in ("[::]:0", "[::0]:0"):
+        port = (await nodes.start(http_addr=listen)).address[1]
         for host in ("127.0.0.1", "::1"):
             assert (await Client((host, port)).get("/healthz")).status == 200
 
 
-async def test_absolute_targets_upgrades_and_http_1_0_are_served(serve):
-    server = await serve()
+async def test_absolute_targets_upgrades_and_http_1_0_are_served(node):
     for target in ("http://example.org/healthz", "http://example.org/healthz?x=1#y"):
-        assert (await exchange(server, get(target))).status == 200
+        assert (await node.exchange(get(target))).status == 200
     for target in ("http://example.org", "http://example.org?x"):
-        assert (await exchange(server, get(target))).body.startswith(b"This is Aspen")
-    assert (await exchange(server, b"OPTIONS * HTTP/1.1\r\nHost: a\r\n\r\n")).error == (404, "not_found")
-    assert (await exchange(server, b"CONNECT a:1 HTTP/1.1\r\nHost: a\r\n\r\n")).status in (404, 405)
+        assert (await node.exchange(get(target))).body.startswith(b"This is Aspen")
+    assert (await node.exchange(b"OPTIONS * HTTP/1.1\r\nHost: a\r\n\r\n")).error == (404, "not_found")
+    assert (await node.exchange(b"CONNECT a:1 HTTP/1.1\r\nHost: a\r\n\r\n")).status in (404, 405)
     upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Key: x\r\n"
-    assert (await exchange(server, get("/healthz", upgrade))).status == 200
-    line = await sent(server, b"GET /healthz HTTP/1.0\r\n\r\n")
+    assert (await node.exchange(get("/healthz", upgrade))).status == 200
+    line = await node.sent(b"GET /healthz HTTP/1.0\r\n\r\n")
     assert ((await line.answer()).status, await line.ended()) == (200, True)
 
 
-async def test_malformed_requests_get_400_as_json_and_the_connection_ends(serve):
-    server = await serve()
+async def test_malformed_requests_get_400_as_json_and_the_connection_ends(node):
     for data in (
         b"hello\r\n\r\n",
         bytes.fromhex("16030100c8010000c40303") + bytes(64) + b"\r\n\r\n",  # TLS
@@ -77,14 +62,13 @@ async def test_malformed_requests_get_400_as_json_and_the_connection_ends(serve)
         PUT + b"Transfer-Encoding: gzip\r\n\r\n",
         PUT + CHUNKED + b"xyz\r\n",
     ):
-        line = await sent(server, data)
+        line = await node.sent(data)
         answer = await line.answer()
         assert (*answer.error, answer.headers["connection"]) == (400, "bad_request", "close"), data
         assert await line.ended()
 
 
-async def test_a_head_too_large_gets_431(serve):
-    server = await serve()
+async def test_a_head_too_large_gets_431(node):
     for data in (
         get("/" + "a" * 9_000),
         GET + b"X: " + b"a" * 9_000 + b"\r\n\r\n",
@@ -92,7 +76,7 @@ async def test_a_head_too_large_gets_431(serve):
         GET + (b"X: " + b"a" * 2_000 + b"\r\n") * 99,
         GET + b"X: y\r\n" * 101 + b"\r\n",
     ):
-        line = await sent(server)
+        line = await node.sent()
         for start in range(0, len(data), 1_000):
             line.writer.write(data[start : start + 1_000])
         assert (await line.answer()).error == (431, "head_too_large"), data[:40]
@@ -101,9 +85,8 @@ async def test_a_head_too_large_gets_431(serve):
 # --- bodies -----------------------------------------------------------------------------------
 
 
-@both_ways
-async def test_each_bad_body_says_what_is_wrong(serve, cluster):
-    server = await serve()
+async def test_each_bad_body_says_what_is_wrong(either):
+    node = await either()
     chunks = (b"100\r\n" + bytes(256) + b"\r\n") * 5
     for rest, status, code in (
         (b"\r\n", 400, "size"),
@@ -116,30 +99,29 @@ async def test_each_bad_body_says_what_is_wrong(serve, cluster):
         (b"Content-Encoding: gzip\r\nContent-Length: 3\r\n\r\nabc", 415, "content_encoding"),
         (b"Transfer-Encoding: gzip, chunked\r\n\r\n1\r\nx\r\n0\r\n\r\n", 501, "transfer_coding"),
     ):
-        assert (await exchange(server, PUT + rest)).error == (status, code), rest[:60]
-    assert (await exchange(server, PUT + GIGABYTE)).headers["connection"] == "close"
-    line = await awaited(server, CHUNKED + b"3\r\nabc\r\n")
+        assert (await node.exchange(PUT + rest)).error == (status, code), rest[:60]
+    assert (await node.exchange(PUT + GIGABYTE)).headers["connection"] == "close"
+    line = await awaited(node, CHUNKED + b"3\r\nabc\r\n")
     await line.send(b"zzz\r\n")
     assert (await line.answer()).error == (400, "bad_body")
-    assert cluster.commands == []
+    assert (await node.get(PATH)).status == 404
 
 
-async def test_a_gigabyte_sent_regardless_is_cut_off_soon(serve):
-    server = await serve(limits=ONE)
-    line = await sent(server, PUT + GIGABYTE)
+async def test_a_gigabyte_sent_regardless_is_cut_off_soon(nodes):
+    node = await nodes.start(HTTP_CONNECTIONS=1)
+    line = await node.sent(PUT + GIGABYTE)
     with pytest.raises(ConnectionError):  # noqa: PT012
         for _ in range(512):  # more than sockets buffer
             await line.send(bytes(65_536))
-    await admitted(server)
+    await node.admitted()
 
 
-async def test_a_body_may_come_in_chunks_or_after_leave_to_send(serve, cluster):
-    server = await serve()
-    line = await sent(server, PUT + CHUNKED)
+async def test_a_body_may_come_in_chunks_or_after_leave_to_send(node):
+    line = await node.sent(PUT + CHUNKED)
     for part in (PAYLOAD[:50], PAYLOAD[50:100], PAYLOAD[100:], b""):
         await line.send(b"%x\r\n%b\r\n" % (len(part), part))
-    assert ((await line.answer()).status, len(cluster.commands)) == (204, 1)
-    line = await awaited(server, LENGTH + b"\r\n")
+    assert ((await line.answer()).status, len(node.commands)) == (204, 1)
+    line = await awaited(node, LENGTH + b"\r\n")
     await line.send(PAYLOAD)
     assert (await line.answer()).status == 204
 
@@ -147,64 +129,64 @@ async def test_a_body_may_come_in_chunks_or_after_leave_to_send(serve, cluster):
 # --- clients that leave -----------------------------------------------------------------------
 
 
-@both_ways
-async def test_a_half_closed_client_hears_that_its_body_is_incomplete(serve):
-    server = await serve(limits=ONE)
-    line = await sent(server)
+async def test_a_half_closed_client_hears_that_its_body_is_incomplete(either):
+    node = await either(HTTP_CONNECTIONS=1)
+    line = await node.sent()
     for rest in (LENGTH + b"\r\nonly this", CHUNKED + b"9\r\nonly this\r\n", LENGTH + b"\r\n"):
         await line.send(PUT + rest)
         line.writer.write_eof()
         assert (await line.answer()).error == (400, "bad_body"), rest
-        line = await admitted(server)
+        line = await node.admitted()
 
 
-async def test_a_half_closed_client_gets_its_answer(serve, cluster):
-    server = await serve(limits=ONE)
-    cluster.held = asyncio.Event()
-    line = await sent(server, WHOLE)
+async def test_a_half_closed_client_gets_its_answer(nodes):
+    node = await nodes.start(HTTP_CONNECTIONS=1)
+    node.held = asyncio.Event()
+    line = await node.sent(WHOLE)
     line.writer.write_eof()
-    assert (await exchange(server, b"")).status == 503  # by now the server has seen the end
-    await within(30, lambda: bool(cluster.commands))
-    cluster.held.set()
+    assert (await node.exchange(b"")).status == 503  # by now the server has seen the end
+    await within(30, lambda: bool(node.commands))
+    node.held.set()
     assert (await line.answer()).status == 204
-    await admitted(server)
+    await node.admitted()
 
 
 @pytest.mark.parametrize("data", [b"", b"GET / HT"])
-async def test_a_half_closed_client_without_a_request_is_let_go(serve, data):
-    server = await serve(limits=ONE)
-    line = await sent(server, data)
+async def test_a_half_closed_client_without_a_request_is_let_go(nodes, data):
+    node = await nodes.start(HTTP_CONNECTIONS=1)
+    line = await node.sent(data)
     line.writer.write_eof()
     assert await line.ended()
-    await admitted(server)
+    await node.admitted()
 
 
 @pytest.mark.parametrize("body", [b"only this", PAYLOAD], ids=["in its body", "before its answer"])
-async def test_a_client_that_vanishes_leaves_nothing_behind(serve, cluster, body):
-    server = await serve(limits=ONE)
-    cluster.held = asyncio.Event()
-    line = await awaited(server, LENGTH + b"\r\n")
+async def test_a_client_that_vanishes_leaves_nothing_behind(nodes, body):
+    node = await nodes.start(HTTP_CONNECTIONS=1)
+    node.held = asyncio.Event()
+    line = await awaited(node, LENGTH + b"\r\n")
     await line.send(body)
-    await within(30, lambda: len(cluster.commands) == (body == PAYLOAD))
+    await within(30, lambda: len(node.commands) == (body == PAYLOAD))
     raw = line.writer.get_extra_info("socket")
     raw.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")  # reset, not FIN
     await line.close()
-    await admitted(server)
-    cluster.held.set()
+    await node.admitted()
+    node.held.set()
 
 
 # --- slowness ---------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    ("by_worker", "limit", "start"),
+    ("either", "limit", "start"),
     [
-        (False, "head_ms", GET + b"X: "),
-        *((by_worker, "body_ms", PUT + b"Content-Length: 1000\r\n\r\n") for by_worker in (False, True)),
+        ("node", "HTTP_HEAD_MS", GET + b"X: "),
+        *((either, "HTTP_BODY_MS", PUT + b"Content-Length: 1000\r\n\r\n") for either in ("node", "worker")),
     ],
+    indirect=["either"],
 )
-async def test_a_byte_at_a_time_is_too_slow(serve, limit, start):
-    line = await sent(await serve(limits=HttpLimits(**{limit: 200}, discard_ms=100, send_ms=200)), start)
+async def test_a_byte_at_a_time_is_too_slow(either, limit, start):
+    line = await (await either(**{limit: 200}, HTTP_DISCARD_MS=100, HTTP_SEND_MS=200)).sent(start)
     answer = asyncio.create_task(line.answer())
     async with asyncio.timeout(30):
         while not answer.done():
@@ -214,40 +196,45 @@ async def test_a_byte_at_a_time_is_too_slow(serve, limit, start):
         assert (answer.result().error, await line.ended()) == ((408, "timeout"), True)
 
 
-async def test_a_body_has_more_time_the_more_of_it_has_come(serve):
-    server = await serve(limits=HttpLimits(body_ms=200))
+async def test_a_body_has_more_time_the_more_of_it_has_come(nodes):
+    node = await nodes.start(HTTP_BODY_MS=200)
     head = b"PUT /v1/kv/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 300001\r\n\r\n"
-    line = await sent(server, head + bytes(300_000))
-    assert (await exchange(server, WHOLE[:-9])).error == (408, "timeout")
+    line = await node.sent(head + bytes(300_000))
+    assert (await node.exchange(WHOLE[:-9])).error == (408, "timeout")
     await line.send(b"x")
     assert (await line.answer()).status == 200
 
 
-async def test_who_says_nothing_is_let_go_and_a_second_request_has_the_deadline_too(serve):
-    silent = await sent(await serve(limits=HttpLimits(head_ms=300)))
-    after_one = await admitted(await serve(limits=HttpLimits(keepalive_ms=300)))
-    halting = await admitted(await serve(limits=HttpLimits(head_ms=600, keepalive_ms=400)))
+async def test_who_says_nothing_is_let_go_and_a_second_request_has_the_deadline_too(turn_clock, nodes):
+    node = await nodes.start(HTTP_HEAD_MS=200_000, HTTP_SEND_MS=200_000, http_idle_secs=100)
+    patient = await nodes.start(HTTP_HEAD_MS=200_000, HTTP_SEND_MS=200_000)
+    silent, after_one, halting = await patient.sent(), await node.admitted(), await node.admitted()
     await halting.send(b"GET /healthz HTT")
+    await asyncio.gather(node.admitted(), patient.admitted())  # by now they have seen all that
+    turn_clock(101)
+    assert await asyncio.wait_for(after_one.ended(), 30)
+    await patient.admitted()
+    assert not silent.reader.at_eof()
+    turn_clock(101)
     async with asyncio.timeout(30):
-        assert (await halting.answer()).error == (408, "timeout")
-        assert (await silent.ended(), await after_one.ended()) == (True, True)
+        assert ((await halting.answer()).error, await silent.ended()) == ((408, "timeout"), True)
 
 
-async def test_who_does_not_take_its_answers_is_cut_off(serve, cluster):
-    server = await serve(limits=HttpLimits(connections=1, send_ms=300))
-    cluster.set(large=bytes(2**20))
-    line, began_s = await sent(server), time.monotonic()
+async def test_who_does_not_take_its_answers_is_cut_off(nodes):
+    node = await nodes.start(HTTP_CONNECTIONS=1, HTTP_SEND_MS=300)
+    await node.set(large=bytes(2**20))
+    line, began_s = await node.sent(), time.monotonic()
     line.writer.transport.pause_reading()
     await line.send(get("/v1/kv/large", "Accept: application/octet-stream\r\n") * 30)  # over all buffers
-    await admitted(server)
+    await node.admitted()
     assert time.monotonic() - began_s > 0.25
 
 
 # --- many -------------------------------------------------------------------------------------
 
 
-async def test_pipelined_requests_are_answered_in_order_and_an_unread_body_is_none(serve):
-    line = await sent(await serve(), (HEALTH + get("/nothing")) * 50)
+async def test_pipelined_requests_are_answered_in_order_and_an_unread_body_is_none(node):
+    line = await node.sent((HEALTH + get("/nothing")) * 50)
     assert [(await line.answer()).status for _ in range(100)] == [200, 404] * 50
     await line.send(b"PUT /pkarr/bad HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n" % len(HEALTH))
     assert (await line.answer()).error == (400, "key")
@@ -255,55 +242,54 @@ async def test_pipelined_requests_are_answered_in_order_and_an_unread_body_is_no
     assert (await line.answer()).error == (404, "not_found")
 
 
-async def test_connections_beyond_the_bound_are_told_so(serve):
-    server = await serve(limits=HttpLimits(connections=2))
-    first, _, extra = await admitted(server), await admitted(server), await sent(server)
+async def test_connections_beyond_the_bound_are_told_so(nodes):
+    node = await nodes.start(HTTP_CONNECTIONS=2)
+    first, _, extra = await node.admitted(), await node.admitted(), await node.sent()
     assert ((await extra.answer()).error, await extra.ended()) == ((503, "overloaded"), True)
     await first.close()
-    await admitted(server)
+    await node.admitted()
 
 
-async def test_one_client_cannot_have_all_connections(serve, monkeypatch):
-    proxies = parse_networks(["10.0.0.0/8"], "")
-    server = await serve(limits=HttpLimits(connections_per_client=2, unlimited_clients=proxies))
+async def test_one_client_cannot_have_all_connections(nodes):
+    node = await nodes.start(HTTP_CONNECTIONS_PER_CLIENT=2, trusted_proxies=["10.0.0.0/8"])
     for exempt in ("127.0.0.1", "::1", "10.1.2.3", "::ffff:10.1.2.3"):
-        from_afar(monkeypatch, exempt)
-        assert [(await exchange(server, HEALTH)).status for _ in range(3)] == [200] * 3
+        nodes.clients_come_from(exempt)
+        assert [(await node.exchange(HEALTH)).status for _ in range(3)] == [200] * 3
     lines = []
     for address in ("2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"):
-        from_afar(monkeypatch, address)
-        lines.append(await admitted(server))
-    from_afar(monkeypatch, "2001:db8::3")  # the network of the first two
-    assert [(await exchange(server, b"")).error for _ in range(2)] == [(503, "overloaded")] * 2
+        nodes.clients_come_from(address)
+        lines.append(await node.admitted())
+    nodes.clients_come_from("2001:db8::3")  # the network of the first two
+    assert [(await node.exchange(b"")).error for _ in range(2)] == [(503, "overloaded")] * 2
     await lines[0].close()
-    await admitted(server)
-    assert (await exchange(server, b"")).status == 503
+    await node.admitted()
+    assert (await node.exchange(b"")).status == 503
 
 
-async def test_requests_beyond_the_bound_are_told_so_but_slow_bodies_take_no_room(serve, cluster):
-    server = await serve(limits=HttpLimits(in_flight=2))
+async def test_requests_beyond_the_bound_are_told_so_but_slow_bodies_take_no_room(nodes):
+    node = await nodes.start(HTTP_IN_FLIGHT=2)
     for _ in range(3):
-        await awaited(server, LENGTH + b"\r\nx")
-    cluster.held = asyncio.Event()
-    waiting = [await sent(server, WHOLE) for _ in range(2)]
-    await within(30, lambda: len(cluster.commands) == 2)
-    answer = await exchange(server, get(PATH))
+        await awaited(node, LENGTH + b"\r\nx")
+    node.held = asyncio.Event()
+    waiting = [await node.sent(b"PUT /v1/kv/k HTTP/1.1\r\nHost: localhost\r\n\r\n") for _ in range(2)]
+    await within(30, lambda: len(node.commands) == 2)
+    answer = await node.exchange(get(PATH))
     assert answer.error == (503, "overloaded")
     assert (answer.headers["retry-after"], answer.headers["access-control-allow-origin"]) == ("1", "*")
-    cluster.held.set()
-    assert [(await line.answer()).status for line in waiting] == [204, 204]
-    assert (await exchange(server, get(PATH))).status == 200
+    node.held.set()
+    assert [(await line.answer()).status for line in waiting] == [200, 200]
+    assert (await node.exchange(HEALTH)).status == 200
 
 
-async def test_closing_lets_what_is_under_way_finish(serve, cluster):
-    server = await serve()
-    cluster.held = asyncio.Event()
-    address, idle, busy = server.address, await admitted(server), await sent(server, WHOLE)
-    await within(30, lambda: bool(cluster.commands))
-    closing = asyncio.create_task(server.close())
-    asyncio.get_running_loop().call_later(0.05, cluster.held.set)
+async def test_closing_lets_what_is_under_way_finish(node):
+    node.held = asyncio.Event()
+    idle, busy = await node.admitted(), await node.sent(WHOLE)
+    await within(30, lambda: bool(node.commands))
+    closing = asyncio.create_task(node.stop())
     async with asyncio.timeout(30):
+        with suppress(ConnectionError):
+            while True:  # until it listens no more
+                await (await node.sent()).close()
+        node.held.set()
         assert ((await busy.answer()).status, await idle.ended()) == (204, True)
         await closing
-    with pytest.raises(ConnectionError):
-        await Line.open(address)

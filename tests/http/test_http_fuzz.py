@@ -9,6 +9,8 @@ from collections.abc import Iterator
 from http_fakes import Client, Line, within
 from signed_packets import ALICE, MESSAGE, PACKET, PATH, signed
 
+from aspen.config.sections import PkarrConfig
+
 SEED, LANES = 20_261_121, 20
 BODIES, REQUESTS = 3_000, 2_000
 HOST = b"Host: localhost\r\n"
@@ -59,8 +61,9 @@ def bodies(rng: random.Random) -> Iterator[bytes]:
         yield signed(mutated(rng, MESSAGE)[:1_000], PACKET.timestamp_us - rng.randint(0, 9))
 
 
-async def test_bodies(serve):
-    server, work = await serve(), bodies(random.Random(SEED))
+async def test_bodies(nodes):
+    node = await nodes.start(pkarr=PkarrConfig(puts_per_key=0))
+    work = bodies(random.Random(SEED))
 
     async def lane(client: Client) -> None:
         for body in work:
@@ -68,12 +71,13 @@ async def test_bodies(serve):
             assert answer.status == 204 or answer.error[0] in (400, 409, 413)
         await client.close()
 
-    await asyncio.gather(*(lane(Client(server.address)) for _ in range(LANES)))
-    await within(30, lambda: server.connections == 0)
+    await asyncio.gather(*(lane(Client(node.address)) for _ in range(LANES)))
+    await within(30, lambda: node.connections == 0)
 
 
-async def test_whole_requests(serve):
-    server, rng, statuses = await serve(), random.Random(SEED + 1), set()
+async def test_whole_requests(nodes):
+    node = await nodes.start(pkarr=PkarrConfig(puts_per_key=0))
+    rng, statuses, tasks = random.Random(SEED + 1), set(), len(asyncio.all_tasks())
     work = (
         mutated(rng, rng.choice(HEADS)) if rng.random() < 0.9 else rng.randbytes(rng.randint(1, 300))
         for _ in range(REQUESTS)
@@ -81,7 +85,7 @@ async def test_whole_requests(serve):
 
     async def lane() -> None:
         for data in work:
-            line = await Line.open(server.address)
+            line = await Line.open(node.address)
             await line.send(data)
             line.writer.write_eof()
             answers = await line.reader.read()
@@ -91,7 +95,7 @@ async def test_whole_requests(serve):
                 assert int(status) < 500, (data, answers)
 
     await asyncio.gather(*(lane() for _ in range(LANES)))
-    await within(30, lambda: server.connections == 0)
+    await within(30, lambda: node.connections == 0)
     assert {200, 204, 400, 404} <= statuses
     gc.collect()
-    assert len(asyncio.all_tasks()) < 10
+    assert len(asyncio.all_tasks()) < tasks + 9

@@ -2,26 +2,25 @@
 
 import base64
 import json
-from contextlib import suppress
+import random
+import re
+from dataclasses import replace
 from functools import partial
+from string import Template
 from urllib.parse import quote
 
 import pytest
-from http_fakes import EventLine
-from hypothesis import given
-from hypothesis import strategies as st
 
 from aspen import limits
 from aspen.client import Client, Services
-from aspen.errors import ClientCompacted, HttpError, NoLeader, NotLeader, OutcomeUnknown, Overloaded
-from aspen.http.server.request import unquote
+from aspen.errors import ClientCompacted, NoLeader, NotLeader, OutcomeUnknown, Overloaded
 from aspen.state.kv.commands import KvSet
-from aspen.state.ports import Consistency
 
 OCTETS = "application/octet-stream"
 A = "YQ=="
 
 # Requests and answers, byte for byte as the released version (commit 2ed70e5) gave them in this order.
+# A capital after `$` stands for the number of a lease.
 TRANSCRIPT = """\
 PUT /v1/kv/a 1 → 200 {"revision":1,"changed":1}
 PUT /v1/kv/e → 200 {"revision":2,"changed":1}
@@ -36,9 +35,10 @@ PUT /v1/kv/a?if_value=1 2 → 200 {"revision":3,"changed":1}
 POST /v1/kv/n {"delta":-5} → 200 {"revision":4,"value":-5}
 DELETE /v1/kv/x → 200 {"revision":4,"changed":0}
 POST /v1/kv {"pairs":[{"key":"cA==","value":""}],"deletes":["eA=="]} → 200 {"revision":5,"changed":1}
-POST /v1/kv {"pairs":[{"key":"Yg==","value":"Yg=="}],"ttl_ms":5000} → 200 {"revision":6,"changed":1,"lease":9}
+POST /v1/kv {"pairs":[{"key":"Yg==","value":"Yg=="}],"ttl_ms":5000} → 200 {"revision":6,"changed":1,\
+"lease":$A}
 GET /v1/kv?prefix=b → 200 {"entries":[{"key":"Yg==","value":"Yg==","create_revision":6,"mod_revision":6,\
-"version":1,"lease":9}],"more":false,"revision":6,"cursor":null}
+"version":1,"lease":$A}],"more":false,"revision":6,"cursor":null}
 GET /v1/kv?keys_only=true&limit=1 → 200 {"entries":[{"key":"YQ==","create_revision":1,"mod_revision":3,\
 "version":2,"lease":0}],"more":true,"revision":6,"cursor":"lgbEAWLAwsPC"}
 GET /v1/kv?count_only=true → 200 {"count":5,"more":false,"revision":6,"cursor":null}
@@ -47,13 +47,13 @@ POST /v1/txn {"compare":[{"key":"YQ==","exists":true}],"success":[{"op":"get","k
 {"revision":7,"succeeded":true,"results":[{"op":"get","entry":{"key":"YQ==","value":"Mg==","create_revision":1,\
 "mod_revision":3,"version":2,"lease":0}},{"op":"get","entry":null},{"op":"put","changed":1},{"op":"delete","changed":1}]}
 DELETE /v1/kv?prefix=p → 200 {"revision":8,"changed":1,"more":false}
-POST /v1/leases {"ttl_ms":5000} → 200 {"lease":12,"ttl_ms":5000,"revision":8}
-POST /v1/leases/12 → 200 {"lease":12,"ttl_ms":5000,"revision":8}
-POST /v1/leases/keepalive {"leases":[12,99]} → 200 {"renewed":[12],"revision":8}
-GET /v1/leases → 200 {"leases":[{"lease":12,"ttl_ms":5000,"remaining_ms":5000,"keys":0}],"more":false}
-GET /v1/leases/12 → 200 {"lease":12,"ttl_ms":5000,"remaining_ms":5000,"keys":0,"attached":[]}
-DELETE /v1/leases/12 → 200 {"lease":12,"changed":0,"revision":8}
-GET /v1/leases/12 → 404 {"error":"lease_not_found","reason":"there is no lease 12"}
+POST /v1/leases {"ttl_ms":5000} → 200 {"lease":$B,"ttl_ms":5000,"revision":8}
+POST /v1/leases/$B → 200 {"lease":$B,"ttl_ms":5000,"revision":8}
+POST /v1/leases/keepalive {"leases":[$B,999]} → 200 {"renewed":[$B],"revision":8}
+GET /v1/leases → 200 {"leases":[{"lease":$B,"ttl_ms":5000,"remaining_ms":5000,"keys":0}],"more":false}
+GET /v1/leases/$B → 200 {"lease":$B,"ttl_ms":5000,"remaining_ms":5000,"keys":0,"attached":[]}
+DELETE /v1/leases/$B → 200 {"lease":$B,"changed":0,"revision":8}
+GET /v1/leases/$B → 404 {"error":"lease_not_found","reason":"there is no lease $B"}
 GET /v1/kv/a?revision=99 → 409 {"error":"future_revision",\
 "reason":"revision 99 is not known here yet; the newest is 8","revision":8}
 """
@@ -69,29 +69,34 @@ def b64(octets: bytes) -> str:
     return base64.b64encode(octets).decode()
 
 
-async def ask(client, request: str):
+async def ask(node, request: str):
     """`METHOD target body`."""
     method, target, *body = request.split(" ", 2)
-    return await client.request(method, target, body[0].encode() if body else None)
+    return await node.request(method, target, body[0].encode() if body else None)
 
 
-async def converse(client, transcript: str) -> None:
+async def converse(node, transcript: str) -> None:
     """Each line is a request, and the status and the body of its answer; `…` stands for the rest."""
+    leases: dict[str, str] = {}
     for line in transcript.strip().splitlines():
-        request, expected = line.strip().split(" → ")
-        answer = await ask(client, request)
+        request, expected = Template(line).safe_substitute(leases).split(" → ")
+        answer = await ask(node, request)
         told = f"{answer.status} {answer.body.decode()}"
-        assert (told[: len(expected) - 1] + "…" if expected.endswith("…") else told) == expected, request
+        pattern = re.sub(r"\\\$(\w)", r"(?P<\1>[0-9]+)", re.escape(expected)).replace("…", ".*")
+        found = re.fullmatch(pattern, told)
+        assert found, (request, told)
+        leases |= found.groupdict()
 
 
-async def keys(client, query: str) -> list[bytes]:
-    return [base64.b64decode(entry["key"]) for entry in (await client.get(f"/v1/kv?{query}")).json["entries"]]
+async def keys(node, query: str) -> list[bytes]:
+    return [base64.b64decode(entry["key"]) for entry in (await node.get(f"/v1/kv?{query}")).json["entries"]]
 
 
-async def test_every_answer_is_that_of_the_released_version(client):
-    await converse(client, TRANSCRIPT)
+async def test_every_answer_is_that_of_the_released_version(nodes, node):
+    nodes.set_date(0)
+    await converse(node, TRANSCRIPT)
     for query, changes in (("from=7", CHANGES), ("from=7&keys_only=true", KEYS)):
-        watch = await EventLine.open(client.address, f"/v1/watch?{query}")
+        watch = await node.stream(f"/v1/watch?{query}")
         assert await watch.block() == b"retry: 1000"
         assert await watch.block() == f"id: 7\nevent: changes\ndata: {changes}".encode()
 
@@ -125,70 +130,80 @@ GET /v1/kv/a?revision=11 → 409 {"error":"future_revision"…
 """
 
 
-async def test_conditions_transactions_and_numbers(client, monkeypatch):
+async def test_conditions_transactions_and_numbers(node, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_MIN_REVISION_MS", 20)
-    await converse(client, CONDITIONS)
+    await converse(node, CONDITIONS)
 
 
 LEASE = """
-GET /v1/leases/1 → 200 {"lease":1,"ttl_ms":5000,"remaining_ms":4000,"keys":1,"attached":["YQ=="]}
-POST /v1/leases/1 {} → 200 {"lease":1,"ttl_ms":5000,"revision":1}
-PUT /v1/kv/b?ttl_ms=9000 → 200 {"revision":2,"changed":1,"lease":4}
-GET /v1/leases?limit=1 → 200 {"leases":[{"lease":1,"ttl_ms":5000,"remaining_ms":5000,"keys":1}],"more":true}
-GET /v1/leases?after=1 → 200 {"leases":[{"lease":4,"ttl_ms":9000,"remaining_ms":9000,"keys":1}],"more":false}
-DELETE /v1/leases/1 → 200 {"lease":1,"changed":1,"revision":3}
+GET /v1/leases/$L → 200 {"lease":$L,"ttl_ms":5000,"remaining_ms":4000,"keys":1,"attached":["YQ=="]}
+POST /v1/leases/$L {} → 200 {"lease":$L,"ttl_ms":5000,"revision":1}
+PUT /v1/kv/b?ttl_ms=9000 → 200 {"revision":2,"changed":1,"lease":$B}
+GET /v1/leases?limit=1 → 200 {"leases":[{"lease":$L,"ttl_ms":5000,"remaining_ms":5000,"keys":1}],\
+"more":true}
+GET /v1/leases?after=$L → 200 {"leases":[{"lease":$B,"ttl_ms":9000,"remaining_ms":9000,"keys":1}],\
+"more":false}
+DELETE /v1/leases/$L → 200 {"lease":$L,"changed":1,"revision":3}
 GET /v1/kv/a → 404 …
 """
 
 
-async def test_the_life_of_a_lease(client, cluster):
-    await converse(client, 'POST /v1/leases {"ttl_ms":5000} → 200 …\nPUT /v1/kv/a?lease=1 → 200 …')
-    cluster.time_ms += 1_000
-    await converse(client, LEASE)
+async def test_the_life_of_a_lease(nodes, node):
+    nodes.set_date(0)
+    lease = str((await node.post("/v1/leases", {"ttl_ms": 5_000})).json["lease"])
+    await node.put(f"/v1/kv/a?lease={lease}", b"")
+    nodes.set_date(1_000)
+    await converse(node, LEASE.replace("$L", lease))
 
 
-async def test_headers_tell_how_new_an_answer_is_and_a_value_comes_raw_if_asked(client):
+async def test_headers_tell_how_new_an_answer_is_and_a_value_comes_raw_if_asked(node):
     for value in (b"", bytes(range(256)) * (limits.KV_VALUE_BYTES // 256)):
-        assert (await client.put("/v1/kv/k", value)).status == 200
-        raw = await client.get("/v1/kv/k", Accept=OCTETS)
+        assert (await node.put("/v1/kv/k", value)).status == 200
+        raw = await node.get("/v1/kv/k", Accept=OCTETS)
         assert (raw.body, raw.headers["content-type"]) == (value, OCTETS)
-    head = await client.request("HEAD", "/v1/kv/k", Accept=OCTETS)
+    head = await node.request("HEAD", "/v1/kv/k", Accept=OCTETS)
     assert (head.status, head.headers["content-length"]) == (200, str(len(value)))
-    headers = (await client.get("/v1/kv/k")).headers
+    fresh = replace(node.inside.proposer.freshness(), applied_index=42, leader_id=3, last_contact_ms=7)
+    node.inside.proposer.freshness = lambda: fresh
+    headers = (await node.get("/v1/kv/k")).headers
     names = ("revision", "applied-index", "last-contact-ms", "known-leader")
-    assert [headers[f"aspen-{name}"] for name in names] == ["2", "42", "7", "1"]
+    assert [headers[f"aspen-{name}"] for name in names] == ["2", "42", "7", "3"]
     assert (headers["cache-control"], headers.get("access-control-allow-origin")) == ("no-store", None)
     for target in ("/v1/kv/missing", "/v1/kv"):
-        assert (await client.get(target)).headers["aspen-revision"] == "2"
+        assert (await node.get(target)).headers["aspen-revision"] == "2"
 
 
-async def test_any_bytes_are_a_key_and_bound_a_range(client, cluster):
+async def test_any_bytes_are_a_key_and_bound_a_range(node):
     of_urls = b"/", b"a/b/c", b"//", b"%2F", b"%", b" ", b"+", b"a+b c", b"?x=1#y", b".", b"..", b"a/../b"
     binary = b"\0", bytes(range(256)), b"\xff\xfe", "grüße".encode(), b"\r\nHost: evil"
     for key in (*of_urls, *binary, b"k" * limits.KV_KEY_BYTES):
         path = "/v1/kv/" + quote(key, safe="")
-        await client.put(path, key)
-        entry = (await client.get(path)).json
+        await node.put(path, key)
+        entry = (await node.get(path)).json
         assert entry["key"] == entry["value"] == b64(key)
-        assert await keys(client, f"prefix={quote(key[:3], safe='')}") == list(cluster.entries) == [key]
-        assert (await client.request("DELETE", path)).json["changed"] == 1
-    cluster.apply(KvSet(((binary[1], b""), (b"\xff\xff", b""))))
-    assert await keys(client, f"start={quote(binary[1])}&end=%FF") == [binary[1]]
-    assert await keys(client, "prefix=%FF") == [b"\xff\xff"]
+        assert await keys(node, f"prefix={quote(key[:3], safe='')}") == await keys(node, "") == [key]
+        assert (await node.request("DELETE", path)).json["changed"] == 1
+    await node.write((binary[1], b""), (b"\xff\xff", b""))
+    assert await keys(node, f"start={quote(binary[1])}&end=%FF") == [binary[1]]
+    assert await keys(node, "prefix=%FF") == [b"\xff\xff"]
 
 
-@given(st.binary(max_size=40), st.text(max_size=20))
-def test_unquoting_undoes_quoting_and_raises_nothing_but_its_error(key, text):
-    assert unquote(quote(key, safe="")) == unquote(quote(key)) == key
-    with suppress(HttpError):
-        unquote(text)
+async def test_any_escapes_are_undone_or_refused(node):
+    rng = random.Random(1)
+    for _ in range(30):
+        key = rng.randbytes(rng.randint(1, 40))
+        await node.put("/v1/kv/" + quote(key, safe=""), b"")
+        assert (await node.get("/v1/kv/" + quote(key))).json["key"] == b64(key)
+    for _ in range(100):
+        text = "".join(rng.choices("%%0aFgü€", k=rng.randint(1, 6)))
+        assert (await node.get(f"/v1/kv/text{text}")).error[0] in (400, 404)
 
 
-async def test_each_bad_request_says_what_is_wrong_and_is_not_proposed(client, cluster):
+async def test_each_bad_request_says_what_is_wrong_and_is_not_proposed(node):
     async def refused(status: int, code: str, start: str, *ends: str | dict) -> None:
         for end in ends or [""]:
             request = start + (end if isinstance(end, str) else f" {json.dumps(end)}")
-            assert (await ask(client, request)).error == (status, code), request[:200]
+            assert (await ask(node, request)).error == (status, code), request[:200]
 
     query, invalid, unread = (partial(refused, 400, c) for c in ("bad_query", "invalid_request", "bad_json"))
     pair, put, get = {"key": A, "value": ""}, {"op": "put", "key": A, "value": ""}, {"op": "get", "key": A}
@@ -219,7 +234,7 @@ async def test_each_bad_request_says_what_is_wrong_and_is_not_proposed(client, c
     await unread("POST /v1/kv/a", {"delta": 1.5}, {"delta": 1, "x": 1})
     await unread("POST /v1/txn", {"success": [get | {"op": "steal"}]})
     await unread("POST /v1/leases", {})
-    assert (await client.post("/v1/kv", b"\xff")).error == (400, "bad_json")
+    assert (await node.post("/v1/kv", b"\xff")).error == (400, "bad_json")
     await invalid("PUT /v1/kv/a?", "if_value=1&if_mod_revision=1", "ttl_ms=1", "ttl_ms=5000&lease=1")
     await invalid("POST /v1/kv/a", {"delta": 2**63})
     await invalid("POST /v1/kv", {"pairs": [pair], "deletes": [A]}, {"deletes": [A], "ttl_ms": 5_000})
@@ -230,41 +245,41 @@ async def test_each_bad_request_says_what_is_wrong_and_is_not_proposed(client, c
     await invalid("POST /v1/leases", {"ttl_ms": limits.LEASE_TTL_MIN_MS - 1})
     await invalid("POST /v1/leases/keepalive", {"leases": [0]})
     await invalid("GET /v1/leases/", "0", "x")
-    assert cluster.commands == []
-    await refused(404, "lease_not_found", "", "PUT /v1/kv/a?lease=7", "POST /v1/leases/1")
-    await refused(404, "lease_not_found", "DELETE /v1/leases/5")
+    assert node.commands == []
+    await refused(404, "lease_not_found", "", "PUT /v1/kv/a?lease=999", "POST /v1/leases/999")
+    await refused(404, "lease_not_found", "DELETE /v1/leases/999")
     pairs = [{"key": b64(b"%d" % n), "value": ""} for n in range(100)]
-    assert (await client.post("/v1/kv", {"pairs": pairs})).json == {"revision": 1, "changed": 100}
-    assert isinstance(cluster.commands[-1], KvSet)
+    assert (await node.post("/v1/kv", {"pairs": pairs})).json == {"revision": 1, "changed": 100}
+    assert isinstance(node.commands[-1], KvSet)
 
 
-async def test_a_write_under_an_idempotency_key_is_done_once(client, cluster):
-    first, again = [await client.post("/v1/kv/n", {}, Idempotency_Key="x") for _ in range(2)]
+async def test_a_write_under_an_idempotency_key_is_done_once(node):
+    first, again = [await node.post("/v1/kv/n", {}, Idempotency_Key="x") for _ in range(2)]
     assert first.json == again.json == {"revision": 1, "value": 1}
     assert ("aspen-replayed" in first.headers, again.headers["aspen-replayed"]) == (False, "true")
-    assert (await client.put("/v1/kv/n", b"9", Idempotency_Key="x")).error == (409, "request_reused")
-    assert (await client.put("/v1/kv/n", b"9", Idempotency_Key="y" * 129)).error == (400, "invalid_request")
-    assert cluster.kv.reader.revision() == 1
+    assert (await node.put("/v1/kv/n", b"9", Idempotency_Key="x")).error == (409, "request_reused")
+    assert (await node.put("/v1/kv/n", b"9", Idempotency_Key="y" * 129)).error == (400, "invalid_request")
+    assert (await node.get("/v1/kv")).json["revision"] == 1
 
 
-async def test_scans_of_all_shapes(client, cluster):
-    cluster.set(**dict.fromkeys(("k0", "k1", "k2", "k3", "k4", "k5", "z"), b"v"))
-    assert await keys(client, "prefix=k&limit=2&after=k1") == [b"k2", b"k3"]
-    assert await keys(client, "prefix=k&limit=2&after=k4") == [b"k5"]
-    assert await keys(client, "start=k2&end=k5") == [b"k2", b"k3", b"k4"]
-    assert await keys(client, "start=k2&end=k5&after=k2") == [b"k3", b"k4"]
-    assert await keys(client, "prefix=k&order=desc&limit=2") == [b"k5", b"k4"]
-    assert await keys(client, "prefix=k&order=desc&after=k2") == [b"k1", b"k0"]
-    assert await keys(client, "start=k1&end=k4&order=desc&after=k3") == [b"k2", b"k1"]
-    counted = (await client.get("/v1/kv?count_only=true&limit=3")).json
+async def test_scans_of_all_shapes(node):
+    await node.set(**dict.fromkeys(("k0", "k1", "k2", "k3", "k4", "k5", "z"), b"v"))
+    assert await keys(node, "prefix=k&limit=2&after=k1") == [b"k2", b"k3"]
+    assert await keys(node, "prefix=k&limit=2&after=k4") == [b"k5"]
+    assert await keys(node, "start=k2&end=k5") == [b"k2", b"k3", b"k4"]
+    assert await keys(node, "start=k2&end=k5&after=k2") == [b"k3", b"k4"]
+    assert await keys(node, "prefix=k&order=desc&limit=2") == [b"k5", b"k4"]
+    assert await keys(node, "prefix=k&order=desc&after=k2") == [b"k1", b"k0"]
+    assert await keys(node, "start=k1&end=k4&order=desc&after=k3") == [b"k2", b"k1"]
+    counted = (await node.get("/v1/kv?count_only=true&limit=3")).json
     assert (counted["count"], counted["more"]) == (3, True)
-    assert (await client.get(f"/v1/kv?cursor={counted['cursor']}")).json["count"] == 4
+    assert (await node.get(f"/v1/kv?cursor={counted['cursor']}")).json["count"] == 4
 
 
-async def test_pages_are_of_one_moment_and_a_range_is_deleted_command_by_command(client, monkeypatch):
+async def test_pages_are_of_one_moment_and_a_range_is_deleted_command_by_command(node, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_DELETE_RANGE_KEYS", 2)
     old = [(b"p%d" % n, b"old") for n in range(10)]
-    async with Client([f"127.0.0.1:{client.address[1]}"]) as kv:
+    async with Client([node.url]) as kv:
         await kv.kv_batch([*old, (b"q", b"")])
         pages = [await kv.kv_scan(b"p", limit=3)]
         while pages[-1].cursor is not None:
@@ -273,28 +288,28 @@ async def test_pages_are_of_one_moment_and_a_range_is_deleted_command_by_command
         assert [(page.revision, page.more) for page in pages] == [*3 * [(1, True)], (1, False)]
         for read in (pages, [await kv.kv_scan(b"p", revision=1)]):
             assert [(entry.key, entry.value) for page in read for entry in page.entries] == old
-        await converse(client, 'DELETE /v1/kv?prefix=p → 200 {"revision":5,"changed":2,"more":true}')
-        assert ((await kv.kv_delete_prefix(b"p")).changed, await keys(client, "")) == (10, [b"q"])
+        await converse(node, 'DELETE /v1/kv?prefix=p → 200 {"revision":5,"changed":2,"more":true}')
+        assert ((await kv.kv_delete_prefix(b"p")).changed, await keys(node, "")) == (10, [b"q"])
 
 
-async def test_a_cursor_too_old_says_so(client, cluster, monkeypatch):
+async def test_a_cursor_too_old_says_so(node, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_HISTORY_EVENTS", 2)
-    cluster.set(a=b"", b=b"", c=b"")
-    cursor = (await client.get("/v1/kv?limit=1")).json["cursor"]
+    await node.set(a=b"", b=b"", c=b"")
+    cursor = (await node.get("/v1/kv?limit=1")).json["cursor"]
     for n in range(5):
-        cluster.set(a=b"%d" % n)
-    answer = await client.get(f"/v1/kv?cursor={cursor}")
+        await node.set(a=b"%d" % n)
+    answer = await node.get(f"/v1/kv?cursor={cursor}")
     assert (answer.error, answer.json["revision"]) == ((410, "compacted"), 4)
-    assert (await client.get("/v1/kv/a?revision=1")).error == (410, "compacted")
-    assert (await client.get("/v1/kv/a?revision=4")).json["value"] == b64(b"2")
+    assert (await node.get("/v1/kv/a?revision=1")).error == (410, "compacted")
+    assert (await node.get("/v1/kv/a?revision=4")).json["value"] == b64(b"2")
 
 
 @pytest.mark.parametrize("consistency", ["consistent", "stale"])
-async def test_a_client_reads_on_after_a_node_of_another_history(client, cluster, monkeypatch, consistency):
+async def test_a_client_reads_on_after_a_node_of_another_history(node, monkeypatch, consistency):
     """Such as one that was started with a restored backup by mistake."""
     monkeypatch.setattr("aspen.limits.KV_MIN_REVISION_MS", 20)
-    cluster.set(a=b"1")
-    async with Client([f"127.0.0.1:{client.address[1]}"], monotonic=True) as long_lived:
+    await node.set(a=b"1")
+    async with Client([node.url], monotonic=True) as long_lived:
         long_lived.revision = limits.SET_BACK_GAP + 1  # from the foreign node
         assert ((await long_lived.kv_get(b"a", consistency)).value, long_lived.revision) == (b"1", 1)
         with pytest.raises(ClientCompacted):
@@ -303,16 +318,16 @@ async def test_a_client_reads_on_after_a_node_of_another_history(client, cluster
 
 
 @pytest.mark.parametrize("target", ["/v1/kv/k", "/v1/kv"])
-async def test_reads_are_linearizable_unless_asked_otherwise_or_else_503(client, cluster, target):
-    cluster.set(k=b"")
+async def test_reads_are_linearizable_unless_asked_otherwise_or_else_503(node, target):
+    await node.set(k=b"")
     for query in ("", "?consistency=consistent", "?consistency=leader"):
-        await client.get(target + query)
-    assert cluster.barriers == [Consistency.CONSISTENT, Consistency.CONSISTENT, Consistency.LEADER]
+        await node.get(target + query)
+    assert node.barriers == ["consistent", "consistent", "leader"]
     failures = NoLeader("none"), Overloaded("too much"), OutcomeUnknown("who knows"), NotLeader(3)
     codes = "no_leader", "overloaded", "outcome_unknown", "not_leader"
-    for cluster.failure, code in zip(failures, codes, strict=True):
+    for node.failure, code in zip(failures, codes, strict=True):
         for request in ("PUT /v1/kv/k x", "DELETE /v1/kv/k", f"GET {target}"):
-            answer = await ask(client, request)
+            answer = await ask(node, request)
             assert (answer.error, "retry-after" in answer.headers) == ((503, code), True)
             assert answer.json.get("leader_id") == (3 if code == "not_leader" else None)
-    assert (await client.get(f"{target}?consistency=stale")).status == 200
+    assert (await node.get(f"{target}?consistency=stale")).status == 200

@@ -1,157 +1,125 @@
-"""Streams of server-sent events: order, heartbeats, bounds, and how they end."""
+"""Streams of server-sent events, shown by watches of keys: order, heartbeats, bounds, and how they end."""
 
 import asyncio
+from unittest.mock import Mock
 
-import pytest
-from http_fakes import Client, EventLine, Line, Told, within
+import structlog
+from http_fakes import within
+from served_node import get
+from signed_packets import ALICE
 
 from aspen.errors import CommandError, HttpError
-from aspen.http.server.request import query_of
-from aspen.http.server.service import HttpLimits
-from aspen.http.server.sse import ServerSentEvent, event_stream, resume_point
 
-BIG = [ServerSentEvent("x" * 2**20)]
+PUBLIC = f"/v1/packets/watch?key={ALICE.z32}"
+BEGINS = b'id: 0\nevent: progress\ndata: {"revision":0,"last_contact_ms":0}'
 
 
-class Ticker:
-    """A server whose streams say what they are told; None ends one, an error is raised."""
-
-    def __init__(self, serve) -> None:
-        self._serve, self._queue = serve, asyncio.Queue()
-        self.asked = self.closed = 0
-        self.progress: ServerSentEvent | None = None
-
-    async def start(self, **limits: int) -> EventLine:
-        """Start it, and open a stream."""
-        routes = {"GET": self._handle}
-        self.server = await self._serve(lambda one: one.public.add("/s", routes), limits=HttpLimits(**limits))
-        return await self.open()
-
-    async def open(self, query: str = "", **headers: str) -> EventLine:
-        return await EventLine.open(self.server.address, f"/s{query}", **headers)
-
-    def say(self, *items) -> None:
-        for item in items:
-            self._queue.put_nowait(item)
-
-    async def _batches(self, point: int | None):
-        try:
-            if point is not None:
-                yield [ServerSentEvent({"from": point})]
-            while True:
-                self.asked += 1
-                if (item := await self._queue.get()) is None:
-                    return
-                if isinstance(item, Exception):
-                    raise item
-                yield item
-        finally:
-            self.closed += 1
-
-    async def _handle(self, request, _rest: str):
-        point = resume_point(request, query_of(request, frozenset({"from"})).get("from"))
-        return await event_stream(request, self._batches(point), progress=lambda: self.progress)
+async def stalled(node) -> None:
+    """Open a stream that has more to say than sockets buffer, and read nothing of it."""
+    for _ in range(12):
+        await node.set(k=bytes(2**20))
+    (await node.stream("/v1/watch?from=1")).line.writer.transport.pause_reading()
 
 
-@pytest.fixture
-def ticker(serve):
-    return Ticker(serve)
-
-
-async def test_events_come_in_order_and_requests_behind_the_stream_are_answered_after_it(ticker):
-    line = await ticker.start()
-    names = "content-type", "access-control-allow-origin", "cache-control"
-    assert line.head.status == 200
-    assert [line.head.headers[name] for name in names] == ["text/event-stream", "*", "no-store"]
-    await line.line.send(b"GET /nothing HTTP/1.1\r\nHost: a\r\n\r\n" * 100)
-    ticker.say([ServerSentEvent({"a": "b\nc\r"}), ServerSentEvent(1, 7, "change")])
-    blocks = [await line.block() for _ in range(3)]
-    assert blocks == [b"retry: 1000", b'data: {"a":"b\\nc\\r"}', b"id: 7\nevent: change\ndata: 1"]
-    ticker.say([ServerSentEvent({"n": 3}, 3)], None)
-    assert [await line.event(), await line.event(), ticker.closed] == [Told("message", {"n": 3}, 3), None, 1]
+async def test_events_come_in_order_and_requests_behind_the_stream_are_answered_after_it(nodes, node):
+    head, names = (
+        (await node.stream(PUBLIC)).head,
+        ("content-type", "access-control-allow-origin", "cache-control"),
+    )
+    assert [head.status, *map(head.headers.get, names)] == [200, "text/event-stream", "*", "no-store"]
+    watch = await node.stream()
+    await watch.line.send(get("/nothing") * 100)
+    assert [await watch.block(), await watch.block()] == [b"retry: 1000", BEGINS]
+    await asyncio.gather(node.set(a=b""), node.set(b=b""))
+    assert [(await watch.event())[::2] for _ in range(2)] == [("changes", 1), ("changes", 2)]
+    nodes.limit(KV_HISTORY_EVENTS=1)
+    await node.write(*((b"%d" % n, b"") for n in range(10)))
+    await asyncio.gather(*(node.set(a=b"") for _ in range(10)))  # at once more than the history has
+    while (told := await watch.event()).name == "changes":
+        pass
+    assert (told.name, told.id, told.data["error"], await watch.event()) == ("end", None, "compacted", None)
     for _ in range(100):
-        assert (await line.line.answer()).error == (404, "not_found")
+        assert (await watch.line.answer()).error == (404, "not_found")
 
 
-async def test_head_has_no_stream_and_http_1_0_no_chunks(ticker):
-    ticker.say(None)
-    assert await (await ticker.start()).event() is None
-    answer = await Client(ticker.server.address).request("HEAD", "/s")
-    assert (answer.status, answer.headers["content-type"]) == (200, "text/event-stream")
-    line = await Line.open(ticker.server.address)
-    await line.send(b"GET /s HTTP/1.0\r\n\r\n")
-    ticker.say([ServerSentEvent(5, 5)], None)
-    assert (await line.reader.read()).endswith(b"retry: 1000\n\nid: 5\ndata: 5\n\n")
+async def test_head_has_no_stream_and_http_1_0_no_chunks(node):
+    for _ in range(2):  # the connection goes on
+        answer = await node.request("HEAD", "/v1/watch")
+        assert (answer.status, answer.headers["content-type"]) == (200, "text/event-stream")
+    line = await node.sent(b"GET /v1/watch HTTP/1.0\r\nHost: localhost\r\n\r\n")
+    begun = await line.reader.readuntil(b"}\n\n")
+    await node.stop()
+    assert (begun + await line.reader.read()).endswith(b"\r\n\r\nretry: 1000\n\n" + BEGINS + b"\n\n")
 
 
-async def test_a_silent_line_has_heartbeats(ticker):
-    line = await ticker.start(heartbeat_ms=20)
-    assert [await line.block(), await line.block()] == [b"retry: 1000", b":"]
-    ticker.progress = ServerSentEvent({}, 9, "progress")
-    assert (await line.event(), ticker.asked) == (Told("progress", {}, 9), 1)
+async def test_a_silent_line_has_heartbeats(nodes):
+    watch = await (await nodes.start(HTTP_HEARTBEAT_MS=20)).stream()
+    assert [await watch.block() for _ in range(4)] == [b"retry: 1000", *3 * [BEGINS]]
 
 
-async def test_an_error_of_the_source_is_told_and_a_bug_breaks_the_stream_off(ticker):
-    line = await ticker.start()
-    ticker.say(ZeroDivisionError("a secret"))
-    rest = await line.line.reader.read()
+async def test_an_error_of_the_source_is_told_and_a_bug_breaks_the_stream_off(node):
+    node.inside.proposer.freshness = failing = Mock(side_effect=ZeroDivisionError("a secret"))
+    with structlog.testing.capture_logs() as told:
+        rest = await (await node.stream("/v1/watch?from=1")).line.reader.read()
+    assert "a stream failed" in [line["event"] for line in told]
     assert (rest.endswith(b"0\r\n\r\n"), b"secret" in rest) == (False, False)
-    await within(30, lambda: ticker.server.connections == 0)
-    for code, error in (("gone", HttpError(410, "gone", "odd")), ("bad_request", CommandError("odd"))):
-        line = await ticker.open()
-        ticker.say(error)
-        name, data, _ = await line.event()
-        assert (name, data["error"], data["reason"], await line.event()) == ("end", code, "odd", None)
+    await within(30, lambda: node.connections == 0)
+    for code, error in (("gone", HttpError(410, "gone", "o\nd\r")), ("bad_request", CommandError("o\nd\r"))):
+        failing.side_effect = error
+        watch = await node.stream("/v1/watch?from=1")
+        name, data, _ = await watch.event()
+        assert (name, data["error"], data["reason"], await watch.event()) == ("end", code, "o\nd\r", None)
 
 
-async def test_a_half_closed_client_goes_on_listening_and_one_that_leaves_is_noticed(ticker):
-    line = await ticker.start(heartbeat_ms=60_000)
-    await (await ticker.open()).close()
-    line.line.writer.write_eof()
-    assert [await line.block(), await line.block()] == [b"retry: 1000", b":"]
-    await within(30, lambda: ticker.closed == 1)
-    assert ticker.server.connections == 1
-    ticker.say([ServerSentEvent(1)])
-    assert await line.event() == Told("message", 1, None)
+async def test_a_half_closed_client_goes_on_listening_and_one_that_leaves_is_noticed(nodes):
+    node = await nodes.start(HTTP_HEARTBEAT_MS=60_000, KV_WATCHES=2)
+    watch = await node.stream()
+    await (await node.stream()).close()
+    watch.line.writer.write_eof()
+    assert [await watch.block() for _ in range(3)] == [b"retry: 1000", BEGINS, BEGINS]
+    await within(30, lambda: node.connections == 1)
+    await node.admitted(get("/v1/watch"))
+    await node.set(k=b"")
+    while (told := await watch.event()).name == "progress":
+        pass
+    assert (told.name, told.id) == ("changes", 1)
 
 
-async def test_a_slow_client_is_cut_off_and_its_source_waits(ticker):
-    (await ticker.start(send_ms=150)).line.writer.transport.pause_reading()
-    ticker.say(*50 * [BIG])
-    await within(30, lambda: ticker.closed == 1)
-    assert (ticker.asked < 50, ticker.server.connections) == (True, 0)
+async def test_a_slow_client_is_cut_off(nodes):
+    node = await nodes.start(HTTP_SEND_MS=150, KV_WATCHES=1)
+    await stalled(node)
+    await within(30, lambda: node.connections == 0)
+    await node.admitted(get("/v1/watch"))
 
 
-async def test_streams_end_with_the_server_and_a_stalled_one_does_not_hold_it_up(ticker, serve, monkeypatch):
-    monkeypatch.setattr("aspen.http.server.listeners.SHUTDOWN_MS", 60_000)
-    (await ticker.start()).line.writer.transport.pause_reading()
-    ticker.say(*50 * [BIG])
-    asked = 0
-    while asked != ticker.asked:  # until it no longer moves
-        asked = ticker.asked
-        await asyncio.sleep(0.05)
-    others = Ticker(serve)
-    lines = [await others.start(), await others.open(), await others.open()]
-    async with asyncio.timeout(30):  # less than what requests are given to finish
-        await asyncio.gather(ticker.server.close(), others.server.close())
-    assert ([await line.event() for line in lines], others.closed) == ([None] * 3, 3)
+async def test_streams_end_with_the_server_and_a_stalled_one_does_not_hold_it_up(nodes):
+    node = await nodes.start(SHUTDOWN_MS=60_000)
+    await stalled(node)
+    watches = [await node.stream("/v1/watch?key=other") for _ in range(3)]
+    assert [(await watch.event()).name for watch in watches] == ["progress"] * 3
+    for _ in range(30):  # meanwhile the other has filled the buffers
+        await node.get("/")
+    await asyncio.wait_for(node.stop(), 30)  # less than what requests are given to finish
+    assert [await watch.event() for watch in watches] == [None] * 3
 
 
-async def test_streams_have_a_bound_of_their_own(ticker):
-    lines = [await ticker.start(streams=2, in_flight=1), await ticker.open()]
-    refused = (await ticker.open()).head
+async def test_streams_have_a_bound_of_their_own(nodes):
+    node = await nodes.start(HTTP_STREAMS=2, HTTP_IN_FLIGHT=1)
+    watches = [await node.stream(PUBLIC), await node.stream()]
+    assert [watch.head.status for watch in watches] == [200, 200]
+    refused = (await node.stream(PUBLIC)).head
     assert refused.error == (503, "overloaded")
     assert (refused.headers["retry-after"], refused.headers["access-control-allow-origin"]) == ("1", "*")
-    ticker.say(None, None)
-    assert [await line.event() for line in lines] == [None, None]
-    assert (await ticker.open()).head.status == 200
+    await watches[0].close()
+    await node.admitted(get(PUBLIC))
 
 
-async def test_where_to_go_on(ticker):
-    await ticker.start()
+async def test_where_to_go_on(node):
+    for _ in range(7):
+        await node.set(k=b"")
     for query, last, point in (("?from=7", None, 7), ("?from=7", "3", 4), ("", "3", 4), ("?from=7", "", 7)):
-        line = await ticker.open(query, **({} if last is None else {"Last-Event-ID": last}))
-        assert await line.event() == Told("message", {"from": point}, None)
+        watch = await node.stream(f"/v1/watch{query}", **({} if last is None else {"Last-Event-ID": last}))
+        assert (await watch.event())[::2] == ("changes", point)
     for wrong in ("", "-1", "1e3", "9" * 20):
-        assert (await ticker.open(f"?from={wrong}")).head.error == (400, "bad_query")
-    assert (await ticker.open(Last_Event_ID="x")).head.error == (400, "bad_query")
+        assert (await node.stream(f"/v1/watch?from={wrong}")).head.error == (400, "bad_query")
+    assert (await node.stream(Last_Event_ID="x")).head.error == (400, "bad_query")

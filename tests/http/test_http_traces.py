@@ -1,13 +1,13 @@
 """Request ids: whose they are, how many are followed, and what is said of slow requests."""
 
 import asyncio
+import time
 
 import structlog
-from http_fakes import Client
+from http_fakes import Client, within
+from served_node import get
 
-from aspen.http.admin.cluster import PROFILE_PATH
-from aspen.http.server.traces import Tracing
-from aspen.limits import SLOW_LINES, TRACES
+from aspen.limits import SLOW_LINES, TRACES, TRACES_PER_S
 from aspen.raft.core.ports import ApplyJob
 from aspen.slow import SlowLog
 from aspen.tracing import RequestIds, Trace
@@ -22,11 +22,14 @@ def test_only_what_looks_like_an_id_is_taken():
     assert len({ids.of(None)[0] for _ in range(100)}) == 100
 
 
-def test_strangers_can_not_have_everything_followed():
-    tracing = Tracing(SlowLog())
-    followed = sum(tracing.begin(f"flood-{n}").carried for n in range(5 * TRACES))
-    assert TRACES <= followed < 2 * TRACES
-    assert not tracing.begin(None).carried
+async def test_strangers_can_not_have_everything_followed(node):
+    requests = [get("/", f"X-Request-Id: flood-{n}\r\n") for n in range(3 * TRACES)]
+    with structlog.testing.capture_logs() as told:
+        began_s, line = time.monotonic(), await node.sent(get("/") + b"".join(requests))
+        ids = [(await line.answer()).headers["x-request-id"] for _ in range(1 + 3 * TRACES)]
+    followed = [entry["request_id"] for entry in told if entry["event"] == "request answered"]
+    assert followed[:TRACES] == ids[1 : 1 + TRACES] == [f"flood-{n}" for n in range(TRACES)]
+    assert len(followed) <= TRACES + (time.monotonic() - began_s) * TRACES_PER_S
 
 
 def test_stages_add_up_to_the_whole():
@@ -51,23 +54,31 @@ def test_slow_operations_are_logged_within_bounds():
     assert told[0] == fields | {"log_level": "warning"}
 
 
-def test_a_followed_or_slow_request_says_what_it_was():
-    tracing = Tracing(SlowLog(60_000))
+async def test_a_followed_or_slow_request_says_what_it_was(turn_clock, nodes):
+    node = await nodes.start(slow_operation_ms=60_000)
+    node.held = asyncio.Event()
     with structlog.testing.capture_logs() as told:
-        trace = tracing.begin("one")
-        trace.began_s -= 61
-        tracing.answered(trace, "PUT", "/v1/kv/" + "k" * 500, 200)
-        tracing.answered(tracing.begin(None), "GET", "/quick", 200)
+        slow = asyncio.create_task(node.put("/v1/kv/" + "k" * 400, b"", X_Request_Id="one"))
+        await within(30, lambda: bool(node.commands))
+        turn_clock(61)
+        node.held.set()
+        await slow
+        await node.get("/")
+    told = [line for line in told if "path" in line]
     assert [line["event"] for line in told] == ["request answered", "slow operation"]
     assert all(line["request_id"] == "one" and len(line["path"]) == 200 for line in told)
 
 
-async def test_who_waits_as_long_as_asked_is_not_slow(serve):
-    server = await serve(slow=SlowLog(900))
+async def test_who_waits_as_long_as_asked_is_not_slow(turn_clock, nodes):
+    node = await nodes.start(slow_operation_ms=20_000)
     with structlog.testing.capture_logs() as told:
-        answers = await asyncio.gather(
-            Client(server.address).get("/v1/services/web?after=0&wait_ms=1000"),
-            Client(server.address).request("POST", PROFILE_PATH, b'{"seconds": 1}'),
+        answers = asyncio.gather(
+            node.get("/v1/services/web?after=0&wait_ms=30000"),
+            Client(node.address).post("/v1/cluster/profile", {"seconds": 30}),
         )
-    assert [answer.status for answer in answers] == [200, 200]
-    assert not told
+        await within(30, lambda: bool(node.barriers))
+        while not answers.done():
+            turn_clock(5)
+            await asyncio.wait({answers}, timeout=0.02)
+    assert [answer.status for answer in answers.result()] == [200, 200]
+    assert not [line for line in told if "path" in line]

@@ -3,35 +3,26 @@
 import asyncio
 import json
 import ssl
-import time
 from collections.abc import Callable
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
 import h2.config
 import h2.connection
 import pytest
-from aiohttp import web
 from h2 import events
 from h2.errors import ErrorCodes
 from http_fakes import Line, within
-from relay_world import get
+from served_node import get
 
 from aspen.errors import ConfigError
-from aspen.http.admin.cluster import add_status
-from aspen.http.admin.health import HealthRoutes
-from aspen.http.server.listeners import Https, HttpServer
-from aspen.http.server.request import read_body
-from aspen.http.server.service import HttpLimits
-from aspen.http.server.sse import ServerSentEvent, event_stream
-from aspen.limits import HTTP2_IDLE_FRAMES, HTTP2_RESETS, HTTP2_STREAMS
-from aspen.tls.certificates import Certificates, SelfSigned
-from aspen.tracing import check_client
+from aspen.limits import HTTP2_IDLE_FRAMES, HTTP2_RESETS, HTTP2_STREAMS, KV_VALUE_BYTES
 
 LARGE = bytes(range(256)) * 2_000
 TOKEN = "t" * 20
-STATUS = "/v1/cluster/status"
+STATUS, KEY = "/v1/cluster/status", "/v1/kv/k"
+OPERATOR = {"authorization": f"Bearer {TOKEN}", "accept": "application/octet-stream"}
 
 
 @dataclass
@@ -109,9 +100,12 @@ class Http2:
     async def request(self, *arguments: Any, **options: Any) -> Stream:
         return await self.answer(self.ask(*arguments, **options))
 
+    def put(self, body: bytes, path: str = KEY, **options: Any) -> Stream:
+        return self.ask(path, "PUT", body, **OPERATOR, **options)
+
     async def subscribe(self) -> Stream:
-        stream = self.ask("/events")
-        await self.until(lambda: b"data: 2" in stream.body)
+        stream = self.ask("/v1/watch", **OPERATOR)
+        await self.until(lambda: b"event: progress" in stream.body)
         return stream
 
     async def ended(self) -> int | None:
@@ -121,111 +115,61 @@ class Http2:
         return self.goodbye
 
 
-class Site:
-    """A server with handlers that large public routes have in kind."""
+async def secured(node, data: bytes = b"", *protocols: str) -> Line:
+    context = ssl.create_default_context(cafile=node.inside.config.data_path / "tls" / "self-signed.pem")
+    context.set_alpn_protocols(protocols)
+    line = Line(*await asyncio.open_connection(*node.https_address, ssl=context, server_hostname="localhost"))
+    Line.opened.append(line)
+    line.writer.write(data)
+    return line
 
-    def __init__(self, folder, cluster, stack: AsyncExitStack) -> None:
-        self.folder, self.cluster, self.stack = folder, cluster, stack
-        self.closed = 0
-        self.held = asyncio.Event()
-        self.written: list[bytes] = []
 
-    async def start(self, address=("127.0.0.1", 0), **options: Any) -> "Site":
-        certificates = Certificates(SelfSigned(self.folder, ["localhost"]), wall_s=time.time)
-        server = HttpServer(listen=("127.0.0.1", 0), https=Https(address, certificates.context), **options)
-        add_status(server.admin, self.cluster.status)
-        HealthRoutes(self.cluster.health).add_routes(server.public)
-        for name in ("write", "echo", "large", "fail", "events"):
-            server.public.add(f"/{name}", dict.fromkeys(("GET", "POST"), getattr(self, name)))
-        await server.start()
-        self.stack.push_async_callback(server.close)
-        self.server = server
-        return self
-
-    async def line(self, data: bytes = b"", *protocols: str) -> Line:
-        context = ssl.create_default_context(cafile=self.folder / "self-signed.pem")
-        context.set_alpn_protocols(protocols)
-        address = self.server.https_address
-        line = Line(*await asyncio.open_connection(*address, ssl=context, server_hostname="localhost"))
-        self.stack.push_async_callback(line.close)
-        line.writer.write(data)
-        return line
-
-    async def http2(self) -> Http2:
-        return Http2(await self.line(b"", "h2", "http/1.1"))
-
-    async def write(self, request, _rest):
-        body = await read_body(request, 100)
-        await self.held.wait()
-        await check_client()
-        self.written.append(body)
-        return web.Response(body=body)
-
-    async def echo(self, request, _rest):
-        return web.Response(body=await read_body(request, 200_000))
-
-    async def large(self, _request, _rest):
-        return web.Response(body=LARGE)
-
-    async def fail(self, _request, _rest):
-        raise RuntimeError("a bug")
-
-    async def events(self, request, _rest):
-        async def numbers():
-            try:
-                for number in range(3):
-                    yield [ServerSentEvent(number, number)]
-                await asyncio.Event().wait()
-            finally:
-                self.closed += 1
-
-        return await event_stream(request, numbers())
+async def http2(node) -> Http2:
+    return Http2(await secured(node, b"", "h2", "http/1.1"))
 
 
 @pytest.fixture
-async def site(tmp_path, cluster):
-    async with AsyncExitStack() as stack:
-        yield Site(tmp_path, cluster, stack)
+async def node(nodes):
+    return await nodes.start_https(admin_token=TOKEN)
 
 
 @pytest.fixture
-async def peer(site):
-    """A client of HTTP/2 at a server with the usual limits."""
-    return await (await site.start()).http2()
+async def peer(node):
+    return await http2(node)
 
 
 @pytest.mark.parametrize(
     ("options", "without_token", "with_token"),
     [
-        ({"address": ("::1", 0)}, (404, "not_found"), 404),
+        ({"host": "::1"}, (404, "not_found"), 404),
         ({"admin_token": TOKEN}, (401, "unauthorized"), 200),
-        ({"admin_token": TOKEN, "admin_listen": ("127.0.0.1", 0)}, (404, "not_found"), 404),
+        ({"admin_token": TOKEN, "admin_addr": "127.0.0.1:0"}, (404, "not_found"), 404),
     ],
 )
-async def test_admin_routes_are_on_it_only_behind_a_token(site, options, without_token, with_token):
-    await site.start(**options)
-    line = await site.line(get("/healthz") + get(STATUS) + get(STATUS, f"Authorization: Bearer {TOKEN}\r\n"))
+async def test_admin_routes_are_on_it_only_behind_a_token(nodes, options, without_token, with_token):
+    node = await nodes.start_https(**options)
+    line = await secured(
+        node, get("/healthz") + get(STATUS) + get(STATUS, f"Authorization: Bearer {TOKEN}\r\n")
+    )
     public, stranger, operator = [await line.answer() for _ in range(3)]
     assert (public.status, stranger.error, operator.status) == (200, without_token, with_token)
-    peer = await site.http2()
+    peer = await http2(node)
     assert (await peer.request(STATUS)).error == without_token
     assert (await peer.request(STATUS, authorization=f"Bearer {TOKEN}")).status == with_token
-    assert site.server.admin_on_public is ("admin_listen" not in options)
-    assert site.server.admin_address != site.server.https_address
+    assert (node.admin_address == node.address) is ("admin_addr" not in options)
+    assert node.admin_address != node.https_address
 
 
-async def test_http_in_the_clear_is_no_handshake_and_a_taken_port_is_a_configuration_error(site):
-    address = (await site.start()).server.https_address
-    line = Line(*await asyncio.open_connection(*address))
+async def test_http_in_the_clear_is_no_handshake_and_a_taken_port_is_a_configuration_error(nodes, node):
+    line = await Line.open(node.https_address)
     await line.send(get("/healthz"))
     await line.ended()
-    await line.close()
     with pytest.raises(ConfigError, match="HTTPS can't listen"):
-        await site.start(address)
+        await nodes.start_https(*node.https_address)
 
 
-async def test_who_sends_an_octet_now_and_then_is_cut_off(site):
-    line = await (await site.start(limits=HttpLimits(head_ms=300))).line(b"GET /healthz HTTP/1.1\r\nX: ")
+async def test_who_sends_an_octet_now_and_then_is_cut_off(nodes):
+    line = await secured(await nodes.start_https(HTTP_HEAD_MS=300), b"GET /healthz HTTP/1.1\r\nX: ")
     answer = asyncio.create_task(line.answer())
     async with asyncio.timeout(30):
         while not answer.done():
@@ -236,27 +180,28 @@ async def test_who_sends_an_octet_now_and_then_is_cut_off(site):
             assert (answer.result().error, await line.ended()) == ((408, "timeout"), True)
 
 
-async def test_connections_of_both_protocols_are_counted_together(site):
-    await site.start(limits=HttpLimits(connections=2))
-    assert (await (await site.line(get("/healthz"))).answer()).status == 200
-    peer = await site.http2()
+async def test_connections_of_both_protocols_are_counted_together(nodes):
+    node = await nodes.start_https(HTTP_CONNECTIONS=2)
+    assert (await (await secured(node, get("/healthz"))).answer()).status == 200
+    peer = await http2(node)
     assert (await peer.request("/healthz")).status == 200
-    assert (await (await site.line()).answer()).error == (503, "overloaded")
-    await asyncio.wait_for((await site.http2()).line.ended(), 30)
-    assert ((await peer.request("/healthz")).status, site.server.connections) == (200, 2)
+    assert (await (await secured(node)).answer()).error == (503, "overloaded")
+    await asyncio.wait_for((await http2(node)).line.ended(), 30)
+    assert ((await peer.request("/healthz")).status, node.connections) == (200, 2)
 
 
 # --- HTTP/2 -----------------------------------------------------------------------------------
 
 
-async def test_requests_share_a_connection_which_outlives_their_errors(peer):
+async def test_requests_share_a_connection_which_outlives_their_errors(peer, node):
     assert (await peer.request("/nothing")).error == (404, "not_found")
-    assert (await peer.request("/fail")).error == (500, "internal")
+    node.failure = RuntimeError("a bug")
+    assert (await peer.request(KEY, **OPERATOR)).error == (500, "internal")
     many = {f"x_{number}": "y" for number in range(150)}
     assert (await peer.request("/healthz", **many)).error == (431, "head_too_large")
     for stream in [peer.ask("/healthz") for _ in range(50)]:
         await peer.answer(stream)
-        assert (stream.status, json.loads(stream.body)["status"]) == (200, "healthy")
+        assert (stream.status, json.loads(stream.body)["ready"]) == (200, True)
         assert (stream.headers["server"], stream.headers["access-control-allow-origin"]) == ("aspen", "*")
 
 
@@ -267,19 +212,21 @@ async def test_rfc9113_8_2_2_nothing_of_http_1_1_is_said(peer):
 
 
 async def test_bodies_come_and_go_whole_with_others_in_between(peer):
-    halting = peer.ask("/echo", "POST", b"one ", end=False)
-    other = await peer.request("/echo", "POST", LARGE[:60_000])
-    assert (other.status, other.body) == (200, LARGE[:60_000])
-    head = await peer.request("/large", "HEAD")
-    assert (head.status, head.headers["content-length"], head.body) == (200, str(len(LARGE)), b"")
+    halting = peer.put(b"one ", end=False)
+    assert (await peer.answer(peer.put(LARGE[:60_000]))).status == 200
+    assert (await peer.request(KEY, **OPERATOR)).body == LARGE[:60_000]
+    head = await peer.request(KEY, "HEAD", **OPERATOR)
+    assert (head.status, head.headers["content-length"], head.body) == (200, "60000", b"")
     peer.h2.send_data(halting.id, b"two", end_stream=True)
-    assert (await peer.answer(halting)).body == b"one two"
+    await peer.answer(halting)
+    assert (await peer.request(KEY, **OPERATOR)).body == b"one two"
 
 
-async def test_rfc9113_5_2_an_answer_larger_than_its_window_waits(peer):
-    assert (await peer.request("/large")).body == LARGE  # the client takes as it comes
+async def test_rfc9113_5_2_an_answer_larger_than_its_window_waits(peer, node):
+    await node.set(k=LARGE)
+    assert (await peer.request(KEY, **OPERATOR)).body == LARGE  # the client takes as it comes
     peer.takes = False
-    stream = peer.ask("/large")
+    stream = peer.ask(KEY, **OPERATOR)
     await peer.until(lambda: len(stream.body) >= 16_384)
     assert (await peer.request("/healthz", "HEAD")).ended  # others aren't held up
     assert len(stream.body) <= 65_535
@@ -288,51 +235,60 @@ async def test_rfc9113_5_2_an_answer_larger_than_its_window_waits(peer):
     assert (await peer.answer(stream)).body == LARGE
 
 
-async def test_who_sends_no_body_takes_no_answer_or_asks_nothing_more_runs_out_of_time(site):
-    await site.start(limits=HttpLimits(send_ms=200, body_ms=100, keepalive_ms=500))
-    peer = await site.http2()
-    assert (await peer.request("/echo", "POST", b"x", end=False)).error == (408, "timeout")
+async def test_who_sends_no_body_takes_no_answer_or_asks_nothing_more_runs_out_of_time(nodes):
+    node = await nodes.start_https(
+        admin_token=TOKEN, HTTP_SEND_MS=200, HTTP_BODY_MS=100, HTTP_KEEPALIVE_MS=500
+    )
+    await node.set(k=LARGE)
+    peer = await http2(node)
+    assert (await peer.answer(peer.put(b"x", end=False))).error == (408, "timeout")
     peer.takes = False
-    assert (await peer.request("/large")).reset == ErrorCodes.CANCEL
+    assert (await peer.request(KEY, **OPERATOR)).reset == ErrorCodes.CANCEL
     assert await peer.ended() == ErrorCodes.NO_ERROR
 
 
 async def test_rfc9113_8_1_a_refused_body_is_not_waited_for(peer):
-    stream = peer.ask("/echo", "POST", b"x", end=False, content_length="300000")
+    stream = peer.put(b"x", end=False, content_length=str(KV_VALUE_BYTES + 1))
     await peer.until(lambda: stream.reset is not None)
-    assert (stream.error, stream.reset) == ((413, "too_large"), ErrorCodes.NO_ERROR)
+    assert (stream.error, stream.reset) == ((413, "value_too_large"), ErrorCodes.NO_ERROR)
     assert (await peer.request("/healthz")).status == 200
 
 
-async def test_a_request_that_was_taken_back_begins_no_write(peer, site):
-    gone, there = peer.ask("/write", "POST", b"gone"), peer.ask("/write", "POST", b"there")
+async def test_a_request_that_was_taken_back_begins_no_write(peer, node):
+    node.held = asyncio.Event()
+    gone, there = peer.put(b"gone", "/v1/kv/gone"), peer.put(b"there")
+    await within(30, lambda: len(node.commands) == 2)
     peer.h2.reset_stream(gone.id, ErrorCodes.CANCEL)
     assert (await peer.request("/healthz")).status == 200  # behind the reset
-    site.held.set()
-    assert ((await peer.answer(there)).status, site.written) == (200, [b"there"])
+    node.held.set()
+    assert (await peer.answer(there)).status == 200
+    assert (await peer.request("/v1/kv/gone", **OPERATOR)).status == 404
 
 
-async def test_events_stream_and_end_with_their_client(peer, site):
+async def test_events_stream_and_end_with_their_client(peer, node, nodes):
+    nodes.limit(KV_WATCHES=1)
     peer.h2.reset_stream((await peer.subscribe()).id, ErrorCodes.CANCEL)
-    peer.flush()
-    await within(30, lambda: site.closed == 1)
+    async with asyncio.timeout(30):
+        while (await peer.request("/v1/watch", "HEAD", **OPERATOR)).status != 200:
+            pass
     await peer.subscribe()
     await peer.line.close()
-    await within(30, lambda: site.closed == 2)
+    await node.admitted(get("/v1/watch", f"Authorization: Bearer {TOKEN}\r\n"))
 
 
-async def test_stopping_ends_events_and_lets_requests_finish(peer, site):
-    held, subscribed = peer.ask("/write", "POST", b"held"), await peer.subscribe()
-    closing = asyncio.create_task(site.server.close())
+async def test_stopping_ends_events_and_lets_requests_finish(peer, node):
+    node.held = asyncio.Event()
+    held, subscribed = peer.put(b"held"), await peer.subscribe()
+    closing = asyncio.create_task(node.stop())
     assert (await peer.answer(subscribed)).ended
-    site.held.set()
-    assert ((await peer.answer(held)).body, await peer.ended()) == (b"held", ErrorCodes.NO_ERROR)
+    node.held.set()
+    assert ((await peer.answer(held)).status, await peer.ended()) == (200, ErrorCodes.NO_ERROR)
     await closing
 
 
 async def test_rapid_resets_end_the_connection(peer):
     for _ in range(HTTP2_RESETS + 10):
-        peer.h2.reset_stream(peer.ask("/write").id, ErrorCodes.CANCEL)
+        peer.h2.reset_stream(peer.ask("/v1/services/web?after=0", **OPERATOR).id, ErrorCodes.CANCEL)
     assert await peer.ended() == ErrorCodes.ENHANCE_YOUR_CALM
 
 
@@ -344,13 +300,12 @@ async def test_frames_that_carry_nothing_end_the_connection(peer):
 
 async def test_more_streams_than_allowed_break_the_protocol(peer):
     for _ in range(HTTP2_STREAMS + 1):  # before it has read the server's settings
-        peer.ask("/write")
+        peer.ask("/v1/services/web?after=0", **OPERATOR)
     assert await peer.ended() == ErrorCodes.PROTOCOL_ERROR
     assert peer.h2.remote_settings.max_concurrent_streams == HTTP2_STREAMS
 
 
-async def test_garbage_ends_the_connection(site):
-    await site.start()
+async def test_garbage_ends_the_connection(node):
     headers, continuation = (b"\0\x40\0%c\0\0\0\0\1" % kind + bytes(16_384) for kind in (1, 9))
     for garbage, error in (
         (b"GET / HTTP/1.1\r\n\r\n", ErrorCodes.FRAME_SIZE_ERROR),
@@ -358,8 +313,8 @@ async def test_garbage_ends_the_connection(site):
         (bytes(100), ErrorCodes.PROTOCOL_ERROR),
         (headers + continuation * 4, ErrorCodes.FRAME_SIZE_ERROR),
     ):
-        peer = await site.http2()
+        peer = await http2(node)
         peer.flush()
         peer.line.writer.write(garbage)
         assert await peer.ended() == error, garbage[:9]
-    assert (await (await site.http2()).request("/healthz")).status == 200
+    assert (await (await http2(node)).request("/healthz")).status == 200

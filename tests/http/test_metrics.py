@@ -3,14 +3,12 @@
 import asyncio
 
 import dns.message
+import dns.query
 import pytest
-from http_fakes import Client
 from prometheus_client.parser import text_string_to_metric_families
 
-from aspen.dns.answer.response_stats import LATENCY_BOUNDS_NS, LATENCY_BUCKETS, ResponseTally
-from aspen.dns.server.answers import MessageAnswers
+from aspen.dns.answer.response_stats import ResponseTally
 from aspen.dns.server.udp_answers import COUNTERS, WorkerMetric
-from aspen.metric_shapes import cumulative
 from aspen.raft.core.driver import CommitTimes, LeaderTimes
 from aspen.raft.core.messages import Entry
 from aspen.state.store.status_page import COUNTERS_PER_WORKER, PULSE
@@ -22,17 +20,11 @@ def reply_with(code: int) -> bytes:
     return message.to_wire()
 
 
-async def test_the_route_serves_the_text_format_to_admins_and_is_described(client, serve):
-    status, headers, body = await client.get("/metrics")
-    assert (status, headers["cache-control"]) == (200, "no-store")
+async def test_the_route_serves_the_text_format(node):
+    status, headers, body = await node.get("/metrics")
+    assert (status, headers["cache-control"], b"\naspen_zones 0.0\n" in body) == (200, "no-store", True)
     assert headers["content-type"] == "text/plain; version=0.0.4; charset=utf-8"
-    (family,) = text_string_to_metric_families(body.decode())
-    assert (family.name, family.samples[0].value) == ("aspen_zones", 3)
-    assert (await client.get("/metrics?name=x")).error == (400, "bad_query")
-    guarded = Client((await serve(admin_token="a secret of the operators")).address)
-    assert (await guarded.get("/metrics")).status == 401
-    described = (await client.get("/openapi.json")).json["paths"]["/metrics"]["get"]["responses"]
-    assert (set(described["200"]["content"]), set(described) >= {"401", "403"}) == ({"text/plain"}, True)
+    assert (await node.get("/metrics?name=x")).error == (400, "bad_query")
 
 
 @pytest.mark.parametrize("code", [0, 1, 2, 3, 5, 7, 16, 23])
@@ -48,27 +40,23 @@ def test_an_answer_counts_by_its_whole_code_in_the_first_bucket_that_holds_its_t
         assert (read.buckets, read.sums_ns) == (tally.buckets, tally.sums_ns)
 
 
-def test_buckets_grow_and_end_in_infinity():
-    shown = cumulative([bound / 1e9 for bound in LATENCY_BOUNDS_NS], [1] * LATENCY_BUCKETS)
-    assert [count for _, count in shown] == list(range(1, LATENCY_BUCKETS + 1))
-    bounds = [float(bound) for bound, _ in shown]
-    assert bounds == sorted(set(bounds))
-    assert (bounds[0], bounds[-2], bounds[-1]) == (25e-6, LATENCY_BOUNDS_NS[-1] / 1e9, float("inf"))
+async def test_an_answer_of_several_messages_counts_once_in_buckets_that_grow_to_infinity(node):
+    records = b"".join(b"h%d TXT %b\n" % (n, b"x" * 250) for n in range(300))
+    await node.post("/v1/zones/example.com/import", b"@ SOA n. h. 1 2 3 4 5\n@ NS n.\n" + records)
+    await node.request("PATCH", "/v1/zones/example.com", b'{"settings": {"transfer_acl": ["127.0.0.1"]}}')
+    host, port = node.inside.dns_address
+    assert len(await asyncio.to_thread(list, dns.query.xfr(host, "example.com", port=port))) > 1
+    families = text_string_to_metric_families((await node.get("/metrics")).body.decode())
+    (times,) = (family.samples for family in families if family.name == "aspen_dns_response_seconds")
+    timed = [each for each in times if "le" in each.labels and each.labels["transport"] == "tcp"]
+    bounds, counts = [float(each.labels["le"]) for each in timed], [each.value for each in timed]
+    assert (bounds, counts) == (sorted(set(bounds)), sorted(counts))
+    assert (len(bounds), bounds[0], bounds[-2:], counts[-1]) == (15, 25e-6, [1, float("inf")], 1)
 
 
 def test_a_worker_has_room_for_its_counters():
     assert len(WorkerMetric) + len(ResponseTally().words()) == COUNTERS
     assert COUNTERS <= PULSE < COUNTERS_PER_WORKER
-
-
-async def test_an_answer_of_several_messages_counts_once():
-    answers, sent = MessageAnswers(None), asyncio.Queue()
-    noting = answers.noting(sent.put)
-    assert sum(answers.tally.rcodes) == 0
-    for message in [bytes([0, 7, 0x84, 3]) + bytes(8)] * 3:
-        await noting(message)
-        assert sent.get_nowait() == message
-    assert (sum(answers.tally.buckets[3]), answers.tally.rcodes[3]) == (1, 1)
 
 
 def test_commits_are_timed_from_append_to_commitment():

@@ -10,8 +10,6 @@ import pytest
 import structlog
 from http_fakes import Client, within
 
-from aspen.http.server import operators
-
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can open sockets of other users")
 
 OTHER, NODE, LISTED, BY_PRIMARY_GROUP, PROMETHEUS = range(3_001, 3_006)
@@ -39,12 +37,12 @@ def accounts(monkeypatch):
 
 
 @pytest.mark.parametrize("asks", [True, False], ids=["sock_diag", "proc"])
-@pytest.mark.parametrize(("listen", "client"), [(V4, V4), ("::1", "::1"), (V4, f"::ffff:{V4}")])
-async def test_the_accounts_of_this_machine(serve, monkeypatch, listen, client, asks):
-    if not asks:
-        monkeypatch.setattr(operators, "_SOCK_DIAG", 31)  # a netlink family that no kernel has
+@pytest.mark.parametrize(("listen", "client"), [(V4, V4), ("[::1]", "::1"), (V4, f"::ffff:{V4}")])
+async def test_the_accounts_of_this_machine(nodes, monkeypatch, listen, client, asks):
     monkeypatch.setattr(os, "geteuid", lambda: NODE)
-    address = (client, (await serve(listen=(listen, 0))).address[1])
+    address = (client, (await nodes.start(http_addr=f"{listen}:0")).address[1])
+    if not asks:
+        monkeypatch.setattr(socket, "AF_NETLINK", 255)  # a family that no kernel has
     rights = dict.fromkeys((0, NODE, LISTED, BY_PRIMARY_GROUP), ROUTES) | {PROMETHEUS: MONITORED, OTHER: ()}
     for uid, allowed in rights.items():
         user = await Client.of_user(uid, address)
@@ -58,28 +56,26 @@ async def test_the_accounts_of_this_machine(serve, monkeypatch, listen, client, 
         assert (await user.get("/healthz")).status == 200
 
 
-async def test_a_proxy_s_header_makes_root_a_stranger(client):
+async def test_a_proxy_s_header_makes_root_a_stranger(node):
     with structlog.testing.capture_logs() as told:
         for name in ("Forwarded", "via", "X_Forwarded_For", "x_forwarded_proto", "X_Real_IP"):
             for _ in range(2):
-                assert (await client.get(ROUTES[0], **{name: "x"})).error == (403, "no_operator")
-        assert (await client.get(ROUTES[0], X_Forward="x", Viable="x")).status == 200
+                assert (await node.get(ROUTES[0], **{name: "x"})).error == (403, "no_operator")
+        assert (await node.get(ROUTES[0], X_Forward="x", Viable="x")).status == 200
     assert [event["header"] for event in told] == ["Forwarded", "Via", "X-Forwarded-For", "X-Real-IP"]
 
 
-async def test_the_log_names_each_refused_user_once(serve):
-    server = await serve()
+async def test_the_log_names_each_refused_user_once(node):
     with structlog.testing.capture_logs() as told:
         for uid in (OTHER, OTHER, 4_000):
-            assert (await (await Client.of_user(uid, server.address)).get(ROUTES[0])).status == 403
+            assert (await (await Client.of_user(uid, node.address)).get(ROUTES[0])).status == 403
     assert [event["user"] for event in told] == ["www", "4000"]
     assert {event["event"] for event in told} == {"an admin request without a token was refused"}
 
 
-async def test_whoever_has_the_port_next_is_another_client(serve, cluster):
-    server = await serve()
-    other = await Client.of_user(OTHER, server.address, ADDRESS)
-    await within(30, lambda: server.connections == 1)
+async def test_whoever_has_the_port_next_is_another_client(node):
+    other = await Client.of_user(OTHER, node.address, ADDRESS)
+    await within(30, lambda: node.connections == 1)
     end = other.line.writer.get_extra_info("socket")
     with socket.socket() as root:
         os.write(end.fileno(), PUT)
@@ -87,15 +83,14 @@ async def test_whoever_has_the_port_next_is_another_client(serve, cluster):
         port = end.getsockname()[1]
         await other.close()
         root.bind((ADDRESS, port))
-        root.connect(server.address)
-        assert (await Client(server.address).put("/v1/kv/later", b"v")).status == 200
-    assert [*cluster.entries] == [b"later"]
+        root.connect(node.address)
+        assert (await node.put("/v1/kv/later", b"v")).status == 200
+    assert (await node.get("/v1/kv/k")).status == 404
 
 
-async def test_nobody_owns_a_closed_socket(serve, cluster):
+async def test_nobody_owns_a_closed_socket(node):
     """The kernel may say that it is root's."""
-    server = await serve()
-    with socket.create_connection(server.address) as client:  # the server sees it when it is closed
+    with socket.create_connection(node.address) as client:  # the server sees it when it is closed
         client.sendall(PUT)
-    assert (await Client(server.address).put("/v1/kv/later", b"v")).status == 200
-    assert [*cluster.entries] == [b"later"]
+    assert (await node.put("/v1/kv/later", b"v")).status == 200
+    assert (await node.get("/v1/kv/k")).status == 404

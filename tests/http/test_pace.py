@@ -1,41 +1,15 @@
 """Long work gives the event loop back: how often, and to whom; counted, not timed."""
 
 import asyncio
-import itertools
-from collections.abc import AsyncIterator
 from unittest.mock import patch
 
 import pytest
-from http_fakes import EventLine
-from zone_server import ZONE, serving
+from http_fakes import within
 
-from aspen.http.server import sse
-from aspen.http.server.listeners import HttpServer
-from aspen.http.server.sse import ServerSentEvent, Waker, event_stream
-from aspen.limits import (
-    MASTER_PIECE_BYTES,
-    PACE_REST_MS,
-    PACE_SLICE_MS,
-    WATCHERS_WOKEN,
-    ZONE_CHECK_NAMES,
-    ZONE_EXPORT_LINES,
-)
-from aspen.state.kv.reader import KvRange, under
+from aspen.limits import MASTER_PIECE_BYTES, PACE_REST_MS, PACE_SLICE_MS, ZONE_CHECK_NAMES, ZONE_EXPORT_LINES
 from aspen.tasks import Pace
 
-
-@pytest.fixture
-def rests(monkeypatch):
-    """The rests of paces by whose clock every step takes two milliseconds."""
-    rests, now = [], itertools.count(0, 0.002)
-
-    async def sleep(seconds: float) -> None:
-        rests.append(seconds)
-        await asyncio.sleep(0)
-
-    for module in ("dns.primary.importing", "http.zones.routes", "http.server.sse"):
-        monkeypatch.setattr(f"aspen.{module}.Pace", lambda: Pace(lambda: next(now), sleep))
-    return rests
+ZONE = "/v1/zones/example.com"
 
 
 async def test_work_rests_as_long_as_it_took_within_bounds():
@@ -58,76 +32,59 @@ async def test_work_rests_as_long_as_it_took_within_bounds():
 
 
 @pytest.mark.parametrize("waste", [b"; a comment that says nothing\n", b"\n", b" \t \n"])
-async def test_an_import_rests_though_there_are_no_records(rests, waste):
-    async with serving() as node:
-        await node.send("POST", ZONE + "/import", waste * (20 * MASTER_PIECE_BYTES // len(waste)))
+async def test_an_import_rests_though_there_are_no_records(nodes, node, waste):
+    rests = nodes.count_rests()
+    await node.post(ZONE + "/import", waste * (20 * MASTER_PIECE_BYTES // len(waste)))
     assert len(rests) >= 20
 
 
-async def test_an_export_and_a_check_rest_between_their_pieces(rests):
+async def test_an_export_and_a_check_rest_between_their_pieces(nodes, node):
     names = 4 * ZONE_EXPORT_LINES - 2  # with $ORIGIN and two records at the apex, four pieces
     file = b"@ SOA n. h. 1 2 3 4 5\n@ NS n.\n" + b"".join(b"h%d TXT x\n" % i for i in range(names - 1))
-    async with serving() as node:
-        await node.send("POST", ZONE + "/import", file)
-        rests.clear()
-        assert (await node.send("GET", ZONE + "/export")).body.count(b"\n") == 4 * ZONE_EXPORT_LINES
-        assert len(rests) == 4
-        assert (await node.get(ZONE + "/check"))["problems"] == 0
-        assert len(rests) == 4 + -(-names // ZONE_CHECK_NAMES)
+    await node.post(ZONE + "/import", file)
+    rests = nodes.count_rests()
+    assert ((await node.get(ZONE + "/export")).body.count(b"\n"), len(rests)) == (4 * ZONE_EXPORT_LINES, 4)
+    assert (await node.get(ZONE + "/check")).json["problems"] == 0
+    assert len(rests) == 4 + -(-names // ZONE_CHECK_NAMES)
 
 
-async def test_watchers_are_woken_some_at_a_time_in_order(rests):
-    events, woken, waker = [asyncio.Event() for _ in range(20 * WATCHERS_WOKEN)], [], Waker()
-
-    async def watch(event: asyncio.Event) -> None:
-        await event.wait()
-        woken.append(event)
-
-    async with asyncio.TaskGroup() as tasks:
-        for event in events:
-            tasks.create_task(watch(event))
-        await asyncio.sleep(0)
-        waker.wake(events[: len(events) // 2])
-        waker.wake(events[len(events) // 2 :])  # another change, before all have heard of the first
-        while (seen := len(woken)) < len(events):
-            await asyncio.sleep(0)
-            assert len(woken) - seen <= WATCHERS_WOKEN
-    assert (woken, len(rests)) == (events, 20)
+async def watching(node, key: str, count: int):
+    watches = [await node.stream(f"/v1/watch?key={key}") for _ in range(count)]
+    assert [(await watch.event()).name for watch in watches] == ["progress"] * count
+    return watches
 
 
-async def test_a_watch_that_is_due_keeps_its_place(cluster, monkeypatch):
-    """A change that isn't for it must not carry it past one that is, and that it hasn't been told."""
-    monkeypatch.setattr(sse, "WATCHERS_WOKEN", 1)
-    waiting = [asyncio.create_task(cluster.kv.hub.watch(under(b"a")).next()) for _ in range(10)]
-    every = cluster.kv.hub.watch(KvRange())
-    await asyncio.sleep(0)
-    cluster.set(a=b"1")
-    for n in range(5):
-        cluster.set(b=b"%d" % n)
-        await every.next()
-    for batches in await asyncio.gather(*waiting):
-        assert [batch.revision for batch in batches] == [1]
+async def test_watchers_are_woken_some_at_a_time_in_order_and_keep_their_place(nodes):
+    """A change that isn't for a watch must not carry it past one that is, and that it hasn't been told."""
+    node, rested = await nodes.start(WATCHERS_WOKEN=3), asyncio.Event()
+    watches, heard = await watching(node, "a", 9) + await watching(node, "b", 3), []
+    rests = nodes.count_rests(until=rested)
+
+    async def hear(watch) -> None:
+        heard.append((await watch.event()).id)
+
+    hearing = asyncio.gather(*map(hear, watches))
+    await node.set(a=b"")
+    await within(30, lambda: len(heard) >= 3)
+    for _ in range(5):  # before all have heard of the first
+        await node.set(b=b"")
+    assert (heard, len(rests)) == ([1] * 3, 1)
+    rested.set()
+    await hearing
+    await within(30, lambda: len(rests) >= 4)
+    assert (heard, len(rests)) == ([1] * 9 + [2] * 3, 4)
 
 
-async def test_an_event_makes_neither_a_task_nor_a_timer():
-    news, loop, server = asyncio.Queue(), asyncio.get_running_loop(), HttpServer(listen=("127.0.0.1", 0))
-
-    async def batches() -> AsyncIterator[tuple[ServerSentEvent, ...]]:
-        while True:
-            yield (ServerSentEvent(await news.get()),)
-
-    server.public.add("/stream", {"GET": lambda request, _rest: event_stream(request, batches())})
-    await server.start()
-    line = await EventLine.open(server.address, "/stream")
-    news.put_nowait(0)
-    assert (await line.event()) is not None
+async def test_an_event_makes_neither_a_task_nor_a_timer(nodes):
+    """A write makes some."""
+    node, loop = await nodes.start(WATCHERS_WOKEN=100), asyncio.get_running_loop()
+    watches = await watching(node, "k", 100)
     with (
         patch.object(loop, "create_task", wraps=loop.create_task) as tasks,
         patch.object(loop, "call_at", wraps=loop.call_at) as timers,
     ):
-        for number in range(1, 51):
-            news.put_nowait(number)
-            assert b"data: %d\n" % number in await line.line.reader.readuntil(b"\n\n")
-    assert not [call for call in tasks.call_args_list + timers.call_args_list if "_sweep" not in str(call)]
-    await line.close()
-    await server.close()
+        for revision in range(1, 6):
+            await node.set(k=b"")
+            for watch in watches:
+                assert b"id: %d\n" % revision in await watch.line.reader.readuntil(b"\n\n")
+    assert tasks.call_count + timers.call_count < 5 * 100 / 2

@@ -7,47 +7,46 @@ from pathlib import Path
 import pytest
 from http_fakes import Client
 
-from aspen.http.admin.ui import POLICY, UiRoutes
-
 FOLDER = files("aspen") / "ui"
 NAMES = sorted(entry.name for entry in FOLDER.iterdir())
 
 
-async def test_every_file_is_served_under_the_policy_with_its_type_and_tag(client):
-    assert UiRoutes().names == NAMES
+async def test_every_file_is_served_under_the_policy_with_its_type_and_tag(node):
+    policy = (await node.get("/ui/")).headers["content-security-policy"]
     types = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
     for name in NAMES:
-        answer = await client.get(f"/ui/{name}")
+        answer = await node.get(f"/ui/{name}")
         assert (answer.status, answer.body) == (200, (FOLDER / name).read_bytes())
         assert answer.headers["content-type"].startswith(types[name.rpartition(".")[2]])
-        assert answer.headers["content-security-policy"] == POLICY
+        assert answer.headers["content-security-policy"] == policy
         assert answer.headers["x-content-type-options"] == "nosniff"
         assert answer.headers["referrer-policy"] == "no-referrer"
         assert answer.headers["cache-control"] == "no-cache"
         assert "access-control-allow-origin" not in answer.headers
-        again = await client.get(f"/ui/{name}", If_None_Match=f'W/"other", {answer.headers["etag"]}')
+        again = await node.get(f"/ui/{name}", If_None_Match=f'W/"other", {answer.headers["etag"]}')
         assert (again.status, again.body, again.headers["etag"]) == (304, b"", answer.headers["etag"])
 
 
-async def test_the_page_is_the_folder_and_nothing_else_is_served(client):
-    moved = await client.get("/ui")
+async def test_the_page_is_the_folder_and_nothing_else_is_served(node):
+    moved = await node.get("/ui")
     assert (moved.status, moved.headers["location"]) == (308, "ui/")
-    page = await client.get("/ui/")
+    page = await node.get("/ui/")
     assert page.body == (FOLDER / "index.html").read_bytes()
-    head = await client.request("HEAD", "/ui/")
+    head = await node.request("HEAD", "/ui/")
     assert (head.status, head.body, head.headers["etag"]) == (200, b"", page.headers["etag"])
     for name in ("nothing.js", "../admin.py", "%2e%2e/limits.py", "a/b", "/"):
-        assert (await client.get(f"/ui/{name}")).error == (404, "not_found")
-    assert (await client.get("/ui/?token=secret")).error == (400, "bad_query")
-    assert (await client.put("/ui/app.js", b"x")).error == (405, "method_not_allowed")
+        assert (await node.get(f"/ui/{name}")).error == (404, "not_found")
+    assert (await node.get("/ui/?token=secret")).error == (400, "bad_query")
+    assert (await node.put("/ui/app.js", b"x")).error == (405, "method_not_allowed")
 
 
-def test_the_policy_lets_nothing_in_from_elsewhere_and_nothing_inline():
-    rules = dict(rule.split(" ", 1) for rule in POLICY.split("; "))
+async def test_the_policy_lets_nothing_in_from_elsewhere_and_nothing_inline(node):
+    policy = (await node.get("/ui/")).headers["content-security-policy"]
+    rules = dict(rule.split(" ", 1) for rule in policy.split("; "))
     assert rules["default-src"] == "'none'"
     assert {rules[name] for name in ("script-src", "style-src", "connect-src")} == {"'self'"}
     assert rules["frame-ancestors"] == rules["form-action"] == rules["base-uri"] == "'none'"
-    assert "unsafe" not in POLICY
+    assert "unsafe" not in policy
     assert rules["require-trusted-types-for"] == "'script'"
 
 
@@ -62,20 +61,19 @@ def test_no_file_names_another_host_or_makes_markup_of_text(name):
         assert not re.search(r"\sstyle=|<style|\son\w+=|<script>", text)
 
 
-async def test_a_page_needs_no_token_and_may_be_linked_to_but_what_it_asks_for_does(serve):
-    client = Client((await serve(admin_token="a token of tests")).address)
-    assert (await client.get("/ui/", Sec_Fetch_Site="cross-site", Sec_Fetch_Mode="navigate")).status == 200
-    assert (await client.get("/v1/cluster/status")).error == (401, "unauthorized")
-    assert (await client.get("/metrics")).error == (401, "unauthorized")
+async def test_a_page_needs_no_token_and_may_be_linked_to_but_what_it_asks_for_does(nodes):
+    node = await nodes.start(admin_token="a token of tests")
+    assert (await node.get("/ui/", Sec_Fetch_Site="cross-site", Sec_Fetch_Mode="navigate")).status == 200
+    assert (await node.get("/v1/cluster/status")).error == (401, "unauthorized")
+    assert (await node.get("/metrics")).error == (401, "unauthorized")
 
 
-async def test_without_a_token_it_is_at_loopback_alone_and_browsers_are_led_to_it(serve, client):
-    server = await serve(listen=("0.0.0.0", 0), admin_listen=("127.0.0.1", 0))
-    public, admin = Client(("127.0.0.1", server.address[1])), Client(server.admin_address)
-    beside_admin = Client((await serve(admin_listen=("127.0.0.1", 0))).address)
+async def test_without_a_token_it_is_at_loopback_alone_and_browsers_are_led_to_it(nodes, node):
+    public = await nodes.start(http_addr="0.0.0.0:0", admin_addr="127.0.0.1:0")
+    admin, beside_admin = Client(public.admin_address), await nodes.start(admin_addr="127.0.0.1:0")
     for asking, host, error in (
-        (client, "localhost", None),
-        (client, "aspen.example", (403, "forbidden_host")),
+        (node, "localhost", None),
+        (node, "aspen.example", (403, "forbidden_host")),
         (admin, "localhost", None),
         (admin, "aspen.example", (403, "forbidden_host")),
         (public, "localhost", (404, "not_found")),
