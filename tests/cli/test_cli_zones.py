@@ -1,19 +1,22 @@
-"""`aspen zone`, `aspen record` and `aspen dig`, against the real routes over a state in memory."""
+"""`aspen zone`, `aspen record` and `aspen dig`, against a node."""
 
 import json
 import shlex
-import socket
+import shutil
+import subprocess
 from base64 import b64encode
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import dns.message
+import dns.query
 import pytest
 from documented import blocks_for
 from typer.testing import Result
+from zone_node import break_exports, set_limit
 from zone_world import STAGE, basics, n
 
-from aspen.dns.primary.catalog import CatalogDuty
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.master_file import read_master_file
 from aspen.state.zones.commands import StagedContent, StagedZone, ZoneChunk, ZoneFollow, ZoneNotice
@@ -50,15 +53,8 @@ class Shell:
 @pytest.fixture
 def sh(one, aspen, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    set_limit(monkeypatch, "NOTIFY_TRIES", 0)  # the secondaries of examples aren't there
     return Shell(aspen)
-
-
-@pytest.fixture
-def nobody():
-    """An address at which no server listens."""
-    with socket.socket() as held:
-        held.bind(("127.0.0.1", 0))
-        yield "{}:{}".format(*held.getsockname())
 
 
 def test_what_the_documentation_shows_works(request, sh):
@@ -94,36 +90,40 @@ def test_a_zone_is_created_configured_and_deleted(sh):
     assert sh.json("zone list") == {"zones": []}
 
 
-def test_a_followed_zone_says_how_it_stands(one, sh, nobody):
-    sh(f"zone follow example.com --primary {nobody}", 1, f"no server answers at {nobody}")
+def test_a_followed_zone_says_how_it_stands(one, sh, closed):
+    sh(f"zone follow example.com --primary {closed}", 1, f"no server answers at {closed}")
     sh(CREATE)
-    sh(f"zone follow example.com --primary {nobody}", 1, "--replace replaces its records")
+    sh(f"zone follow example.com --primary {closed}", 1, "--replace replaces its records")
     sh("zone unfollow example.com", 1, "follows no other server")
-    one.do(ZoneChunk(STAGE, apex := n("example.com."), 0, tuple(basics("example.com."))))
-    assert one.do(ZoneFollow(apex, ("192.0.2.1:53",), StagedZone(StagedContent(STAGE, 1)), True)).serial == 1
-    one.do(ZoneNotice(apex, one.zones.get(apex).zone_id, error="no answer"))
+    one.run(one.propose(ZoneChunk(STAGE, apex := n("example.com."), 0, tuple(basics("example.com.")))))
+    follow = ZoneFollow(apex, (closed,), StagedZone(StagedContent(STAGE, 1)), True)
+    assert one.run(one.propose(follow)).serial == 1
+    one.run(one.propose(ZoneNotice(apex, one.node.zones.get(apex).zone_id, error="no answer")))
     (row,) = (line for line in sh("zone list").stdout.splitlines() if "example.com." in line)
-    assert all(each in row for each in ("follows 192.0.2.1:53, refreshed", "last error no answer")), row
+    assert all(each in row for each in (f"follows {closed}, refreshed", "last error no answer")), row
     shown = sh("zone show example.com").stdout
-    assert all(each in shown for each in ("192.0.2.1:53", " s ago", "no answer")), shown
-    refused = sh("record set example.com TXT x", 1, "is a copy of that at 192.0.2.1:53: change it there")
+    assert all(each in shown for each in (closed, " s ago", "no answer")), shown
+    refused = sh("record set example.com TXT x", 1, f"is a copy of that at {closed}: change it there")
     assert sh.bring("@ TXT x\n", 1, to="example.com").stderr == refused.stderr
     assert "follows no other server any more" in sh("zone unfollow example.com").stdout
     sh("record set example.com TXT x")
 
 
 def test_the_catalog_lists_the_enabled_zones_and_its_settings_hold_for_those_without(one, sh):
-    duty = CatalogDuty(one, one.zones, lambda: ())
-
     def members() -> dict[str, str]:
-        one.run(duty.run(0, 0))
+        one.run(one.update_catalog())
         return dict(record.split() for record in sh.records("catalog.example", "PTR"))
 
+    def may_transfer(zone: str) -> tuple[str, ...]:
+        query, (host, port) = dns.message.make_query(zone, "AXFR"), one.address
+        sources = ("127.0.0.7", "127.0.0.8")
+        return tuple(each for each in sources if dns.query.tcp(query, host, 30, port, each).answer)
+
     sh(CREATE)
-    sh("zone create own.example --ns ns1 --transfer-acl 192.0.2.7 --notify 192.0.2.7")
+    sh("zone create own.example --ns ns1 --transfer-acl 127.0.0.7 --notify 127.0.0.7")
     sh("zone create off.example --ns ns1")
     sh("zone configure off.example --disable")
-    created = sh("zone catalog catalog.example --transfer-acl 192.0.2.8 --notify 192.0.2.8")
+    created = sh("zone catalog catalog.example --transfer-acl 127.0.0.8 --notify 127.0.0.8")
     assert "created catalog.example." in created.stdout
     sh("zone catalog other.example", 1, "the catalog is catalog.example.")
     before, soa = members(), sh.records("catalog.example", "SOA")
@@ -134,18 +134,15 @@ def test_the_catalog_lists_the_enabled_zones_and_its_settings_hold_for_those_wit
         sh(line)
     after = members()
     assert len(set(before) & set(after)) == 1, "a zone that was created anew has another label"
-    acls = {name: one.zones.transfer_settings(n(name)).transfer_acl for name in after.values()}
-    assert acls == {
-        "example.com.": ("192.0.2.8",),
-        "own.example.": ("192.0.2.7",),
-        "off.example.": ("192.0.2.8",),
-    }
-    notified = {name_to_text(zone.apex): zone.targets for zone in one.zones.announced()}
-    assert notified == {**acls, "catalog.example.": ("192.0.2.8",)}
+    acls = {name: may_transfer(name) for name in after.values()}
+    shared = ("127.0.0.8",)
+    assert acls == {"example.com.": shared, "own.example.": ("127.0.0.7",), "off.example.": shared}
+    notified = {name_to_text(zone.apex): zone.targets for zone in one.node.zones.announced()}
+    assert notified == {**acls, "catalog.example.": shared}
     sh("zone delete catalog.example")
-    one.run(duty.run(0, 0))
-    assert one.zones.transfer_settings(n("example.com.")).transfer_acl == ()
-    assert one.zones.catalog(existing=False) is None
+    one.run(one.update_catalog())
+    assert may_transfer("example.com.") == ()
+    assert one.node.zones.catalog(existing=False) is None
 
 
 def test_a_check_lists_what_is_wrong_and_exits_by_it(sh):
@@ -325,18 +322,45 @@ def test_a_master_file_goes_in_and_comes_out_whole_or_not_at_all(sh, monkeypatch
     assert sh("zone import example out.db").stdout.endswith("serial 2\n")
     exported = Path("out.db").read_text()
     assert sh("zone export example").stdout.replace(" 2 7200", " 1 7200") == exported
-
-    def breaks(*_: object) -> Iterator[str]:
-        yield from ["x 300 IN A 192.0.2.1\n"] * 1_000
-        raise RuntimeError("the disk is gone")
-
-    monkeypatch.setattr("aspen.http.zones.routes.write_master_file", breaks)
+    break_exports(monkeypatch)
     for rest in ("", "--json", "out.db"):
         assert "192.0.2.1" not in sh(f"zone export example {rest}", 4).stdout
     assert Path("out.db").read_text() == exported
     root = sh.bring(". 60 SOA ns1 host 1 2 3 4 5\n. 60 NS ns1\nns1 60 A 192.0.2.1\n", to=".")
     assert (root.stdout, root.stderr) == ("imported 3 records into ., serial 1\n", "")
     sh("zone delete .")
+
+
+def test_included_files_are_read_in_their_place_as_by_bind(sh):
+    def bring(network: str, code: int = 0, encoding: str = "utf-16") -> Result:
+        Path("more/deep").write_text(f"x A {network}.7\r\n", encoding)
+        Path("sub").write_text(f"@ A {network}.3\nb A {network}.4\n$ORIGIN c\n@ A {network}.5")
+        text = f'a A {network}.2\n$INCLUDE sub s ; comment\n\tA {network}.6\n$include "more/deep"\n'
+        return sh.bring(f"{HEAD}{text}last A {network}.8\n", code)
+
+    Path("more").mkdir()
+    _, *mistakes = bring("300.0.2", 1).stderr.replace(f"{Path.cwd()}/", "").splitlines()
+    places = [line.split(": ")[0].strip() for line in mistakes]
+    assert places == ["a.zone:5", "sub:1", "sub:2", "sub:4", "a.zone:7", "more/deep:1", "a.zone:9"]
+    bring("192.0.2")
+    hosts = [("a", 2), ("a", 6), ("last", 8), ("ns1", 1), ("s", 3), ("b.s", 4), ("c.s", 5), ("x", 7)]
+    assert (read := sh.records("example", "A")) == [f"{name}.example. 192.0.2.{at}" for name, at in hosts]
+    if shutil.which("named-compilezone"):
+        bring("192.0.2", encoding="utf-8")
+        sh.bring(subprocess.check_output(["named-compilezone", "-qo-", "example", "a.zone"], text=True))
+        assert sh.records("example", "A") == read
+
+
+def test_an_include_that_cannot_be_read_is_one_mistake_among_others_unless_it_has_no_end(sh):
+    for name in (".secret", "other/secret.zone", "zones/first"):
+        (first := Path(name)).parent.mkdir(exist_ok=True)
+        first.write_text("x A 192.0.2.1\n")
+    outside = dict.fromkeys(("../.secret", "../other/secret.zone"), "is not below")
+    for name, says in {**outside, "none.zone": "No such file", "": "is followed by a file"}.items():
+        first.write_text(f"{HEAD}$INCLUDE {name}\na A 192.0.2.300\nb A 192.0.2.3\n")
+        _, include, other = sh(f"zone import example {first}", 1).stderr.splitlines()
+        assert ("first:5: " in include, says in include, "first:6: " in other) == (True, True, True)
+    sh.bring(f"{HEAD}$INCLUDE a.zone\n", 2, "line 5: files include each other more than 16 deep")
 
 
 def test_aliases_are_exported_and_imported(sh):
@@ -348,11 +372,9 @@ def test_aliases_are_exported_and_imported(sh):
     assert len(read_master_file(exported.encode(), n("example."))) == 3, "other readers see comments"
     sh("zone delete example")
     for _ in range(2):
-        assert sh.bring(exported).stderr == ""
-        assert sorted(sh.records("example", "ALIAS")) == [
-            "a.example. ns1.example.",
-            "example. www.example.net.",
-        ]
+        (warning,) = sh.bring(exported).stderr.splitlines()
+        assert "the cluster doesn't hold the name www.example.net." in warning
+        assert {*sh.records("example", "ALIAS")} == {"example. www.example.net.", "a.example. ns1.example."}
         assert sh("zone export example").stdout.splitlines()[2:] == exported.splitlines()[2:]
         sh("record set b.example ALIAS ns1")
     sh.bring(HEAD, says="keeps its ALIAS at a.example., b.example., example., which")
@@ -377,7 +399,7 @@ def test_all_mistakes_are_named_at_once_with_file_and_line(sh):
     assert [mistake["line"] for mistake in told["mistakes"]] == [5, 6, 2, 8]
 
 
-def test_what_cannot_be_imported_says_why(sh, nobody):
+def test_what_cannot_be_imported_says_why(sh, closed):
     other_soa = "$ORIGIN .\n@ 300 SOA ns1 host 1 2 3 4 5\n"
     for text, says in {
         HEAD + "a A x\n" * 60: "aspen: nothing was imported: 50 mistakes\n",
@@ -394,11 +416,11 @@ def test_what_cannot_be_imported_says_why(sh, nobody):
     sh.bring(HEAD + other_soa)
     Path("b.zone").write_bytes(HEAD.encode("utf-16-le"))
     for source, code, says in (
-        ("b.zone", 2, "b.zone: the file looks like UTF-16"),
+        ("b.zone", 2, "b.zone: the file looks like UTF-16 without a byte-order mark"),
         ("none.zone", 2, ""),
-        *((source, 2, "either a FILE or a server") for source in ("", f"a.zone --from {nobody}")),
+        *((source, 2, "either a FILE or a server") for source in ("", f"a.zone --from {closed}")),
         ("--from ns1.example", 1, "'ns1.example' is not a primary"),
-        (f"--from '{nobody}#k.example' --json", 1, "there is no TSIG key k.example"),
+        (f"--from '{closed}#k.example' --json", 1, "there is no TSIG key k.example"),
         ("a.zone --presigned --drop-dnssec", 1, "drop_dnssec and presigned exclude each other"),
     ):
         sh(f"zone import example {source}", code, says)
@@ -489,21 +511,24 @@ ADD = "zone key add k --replace"
 
 
 def test_a_key_is_printed_once_as_isc_s_and_knot_s_tools_and_programs_read_it(one, sh):
-    def secret() -> str:
-        return b64encode(one.keys.get(n("k.")).secret).decode()
+    def knows(*key: str) -> bool:
+        return one.run(one.knows("k.", *key))
 
     for_isc = sh("zone key add k --algorithm hmac-sha512").stdout
-    assert for_isc == f'key "k." {{\n\talgorithm hmac-sha512;\n\tsecret "{secret()}";\n}};\n'
+    secret = for_isc.split('"')[3]
+    assert for_isc == f'key "k." {{\n\talgorithm hmac-sha512;\n\tsecret "{secret}";\n}};\n'
     listed = sh("zone key list").stdout
-    assert ("k." in listed, secret() in listed) == (True, False)
+    assert ("k." in listed, secret in listed, knows(secret, "hmac-sha512")) == (True, False, True)
     sh("zone key add k", 1)
-    assert sh(f"{ADD} --algorithm HMAC-SHA1 --knot").stdout == f"hmac-sha1:k.:{secret()}\n"
-    assert sh.json(ADD) == {"name": "k.", "algorithm": "hmac-sha256", "secret": secret()}
+    *named, line = sh(f"{ADD} --algorithm HMAC-SHA1 --knot").stdout.split(":")
+    assert (named, line[-1], knows(line, "hmac-sha1")) == (["hmac-sha1", "k."], "\n", True)
+    shown = sh.json(ADD)
+    assert (knows(shown.pop("secret")), shown) == (True, {"name": "k.", "algorithm": "hmac-sha256"})
     assert sh.json("zone key list") == {"keys": [{"name": "k.", "algorithm": "hmac-sha256"}]}
     assert sh.json("zone key remove k") == {"name": "k"}
     for form, printed in (("", "added k. (hmac-sha256)\n"), ("--knot", f"hmac-sha256:k.:{SECRET}\n")):
         assert sh(f"{ADD} --secret-stdin {form}", stdin=f"{SECRET[:8]}\n{SECRET[8:]}\n").stdout == printed
-        assert secret() == SECRET
+        assert knows(SECRET)
     assert sh("zone key remove k").stdout == "removed k\n"
     sh("zone key remove k", 3)
 
@@ -521,7 +546,5 @@ def test_a_secret_comes_in_a_key_file_and_what_is_none_is_not_repeated(one, sh):
     ):
         sh(f"{ADD} --secret-stdin", 2, "there are 2 keys", stdin=2 * f"{file}\n")
         assert sh("zone key add k --secret-stdin", stdin=file).stdout == "added k. (hmac-sha512)\n"
-        assert [(key.algorithm.text, key.secret) for key in one.keys.all()] == [
-            ("hmac-sha512", bytes(range(32)))
-        ]
+        assert one.run(one.knows("k.", SECRET, "hmac-sha512"))
         sh("zone key remove k")

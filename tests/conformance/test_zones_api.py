@@ -4,9 +4,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from aspen.api import NewZone, RecordChange, RecordSet, ZoneClient
+from aspen.api import Consistency, NewZone, RecordChange, RecordSet, ZoneClient
 from aspen.errors import ZoneError
-from aspen.state.ports import Consistency
 
 NEW = NewZone("example.com", ("ns1",), records=(RecordSet("ns1", "A", 300, ("192.0.2.53",)),))
 FILE = b"""$TTL 300

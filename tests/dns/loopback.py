@@ -5,26 +5,23 @@ import socket
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing
-from pathlib import Path
 from typing import Any
 
 import dns.message
 from encrypted import SECONDS
 
-from aspen.config import ClusterBootstrapConfig, IrohConfig
 from aspen.dns.answer.lookup import View
-from aspen.dns.primary.primary import Primary
 from aspen.dns.server.sockets import bind_udp, bind_udp_and_tcp
 from aspen.dns.server.stream import TcpServer
 from aspen.dns.server.udp import InProcessUdp
 
 
 @asynccontextmanager
-async def serving(view: View, primary: Primary | None = None) -> AsyncIterator[int]:
+async def serving(view: View) -> AsyncIterator[int]:
     """Answer from a view, by UDP and TCP. The port."""
     udp_sockets, tcp_socket = bind_udp_and_tcp("127.0.0.1", 0, 1)
-    udp = InProcessUdp(udp_sockets, view, None if primary is None else primary.datagram)
-    tcp = TcpServer(view, defer=None if primary is None else primary.stream)
+    udp = InProcessUdp(udp_sockets, view)
+    tcp = TcpServer(view)
     _, port = await tcp.start_on(tcp_socket)
     await udp.start()
     try:
@@ -62,14 +59,6 @@ async def exchange(
         reply = await asyncio.wait_for(asyncio.get_running_loop().sock_recv(sock, 65_535), SECONDS)
     assert reply[:2] == query[:2]
     return dns.message.from_wire(reply)
-
-
-def alone(data_dir: Path, **settings: Any) -> ClusterBootstrapConfig:
-    """For a node that is a cluster by itself, at ports that are free."""
-    usual = {"node_id": 1, "cookie": "a cookie of the tests, long enough", "profile": "lan", "init": True}
-    ports = {"host": "127.0.0.1", "http_addr": "127.0.0.1:0", "quic_port": 0, "dns_port": 0}
-    usual["iroh"] = IrohConfig(enable_mdns=False)
-    return ClusterBootstrapConfig(data_dir=data_dir, **{**usual, **ports, **settings})
 
 
 async def eventually(condition: Callable[[], object]) -> None:

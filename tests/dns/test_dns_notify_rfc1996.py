@@ -1,28 +1,22 @@
 """NOTIFY (RFC 1996): the leader tells secondaries, which are sockets of the test."""
 
 import asyncio
-import time
 from typing import Any
 
 import dns.flags
 import dns.message
 import dns.opcode
 import dns.rcode
-import dns.rdatatype
-import dns.tsig
 import pytest
 from loopback import eventually
-from primaries import KEY
-from zone_world import WWW, ZONE, World, add, n, txt
+from scripted_primary import KEY
+from zone_node import KEYRING
+from zone_parts import Announcer
+from zone_world import WWW, ZONE, add, n, txt
 
-from aspen.dns.primary.notify import Notifier
 from aspen.dns.wire.notification import NotifyTarget, parse_target
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ConfigError
-from aspen.state.zones.commands import ZoneConfigure
-
-SECONDS = 30.0
-KEYRING = dns.tsig.Key("transfer.example.", KEY.secret, "hmac-sha256.")
+from aspen.state.zones.commands import ZoneConfigure, ZoneSettings
 
 
 class Secondary(asyncio.DatagramProtocol):
@@ -45,34 +39,14 @@ class Secondary(asyncio.DatagramProtocol):
         return [message.answer[0][0].serial for message in self.received]
 
 
-class Leader(World):
-    """A member with a zone, and its notifier."""
-
-    term: int | None = 1
-
-    def start(self, *targets: str, **times: int) -> None:
+class Leader(Announcer):
+    def has_secondaries(self, *targets: str, **times: int) -> None:
         self.create(ZONE, settings=ZoneSettings(notify=targets))
-        times = {"delay_ms": 5, "retry_min_ms": 60_000, **times}
-        self.notifier = Notifier(self.zones, {KEY.name: KEY}, self.leading_term, time.time, **times)
-        self.notifier.start()
-        self.looked, self.tasks = asyncio.Event(), asyncio.all_tasks()
-
-    def leading_term(self) -> int | None:
-        self.looked.set()
-        return self.term
+        self.begin(KEY, **times)
 
     def change(self) -> None:
         self.update(ZONE, add(txt(WWW, str(self.index))))
-        self.notifier.progressed()
-
-    async def tell(self) -> None:
-        """Have the notifier look at the zones, and wait until all that it began has ended."""
-        self.looked.clear()
-        self.notifier.progressed()
-        async with asyncio.timeout(SECONDS):
-            await self.looked.wait()
-            while begun := asyncio.all_tasks() - self.tasks:
-                await asyncio.wait(begun)
+        self.wake()
 
 
 @pytest.fixture
@@ -81,27 +55,24 @@ async def parties():
     listen, leader = asyncio.get_running_loop().create_datagram_endpoint, Leader()
     secondaries = [(await listen(Secondary, local_addr=("127.0.0.1", 0)))[1] for _ in range(2)]
     yield leader, *secondaries
-    await leader.notifier.close()
+    await leader.close()
     for secondary in secondaries:
         secondary.transport.close()
 
 
 async def test_changes_are_told_once_with_the_new_soa_section_3_7(parties):
     leader, secondary, added = parties
-    leader.start(secondary.address)
+    leader.has_secondaries(secondary.address)
     await leader.tell()
     (first,) = secondary.received
-    assert (first.opcode(), first.flags & dns.flags.AA, first.had_tsig) == (
-        dns.opcode.NOTIFY,
-        dns.flags.AA,
-        False,
-    )
+    assert (first.opcode(), first.had_tsig) == (dns.opcode.NOTIFY, False)
+    assert first.flags & dns.flags.AA
     assert first.question[0].to_text() == f"{ZONE} IN SOA"
     for _ in range(50):
         leader.change()
     await leader.tell()
     await leader.tell()
-    assert (secondary.serials(), leader.notifier.answered) == ([1, 51], 2)
+    assert (secondary.serials(), leader.sent_and_answered()) == ([1, 51], (2, 2))
     leader.do(ZoneConfigure(n(ZONE), ZoneSettings(notify=(secondary.address, added.address))))
     await leader.tell()
     assert (secondary.serials(), added.serials()) == ([1, 51], [51])
@@ -109,7 +80,7 @@ async def test_changes_are_told_once_with_the_new_soa_section_3_7(parties):
 
 async def test_changes_of_a_moment_are_told_of_together(parties):
     leader, secondary, _ = parties
-    leader.start(secondary.address, delay_ms=60_000)
+    leader.has_secondaries(secondary.address, delay_ms=60_000)
     for _ in range(50):
         leader.change()
         await asyncio.sleep(0)
@@ -119,17 +90,17 @@ async def test_changes_of_a_moment_are_told_of_together(parties):
 async def test_silence_is_met_with_patience_section_3_6(parties):
     leader, secondary, _ = parties
     secondary.silent = 2
-    leader.start(secondary.address, retry_min_ms=20)
+    leader.has_secondaries(secondary.address, retry_min_ms=20)
     await leader.tell()
     assert secondary.serials()[:3] == [1, 1, 1]
-    assert (leader.notifier.sent, leader.notifier.answered) == (len(secondary.received), 1)
+    assert leader.sent_and_answered() == (len(secondary.received), 1)
 
 
 async def test_a_change_meanwhile_begins_anew_with_the_newest_serial(parties):
     leader, secondary, _ = parties
     secondary.silent = 1
-    leader.start(secondary.address)
-    leader.notifier.progressed()
+    leader.has_secondaries(secondary.address)
+    leader.wake()
     await eventually(secondary.serials)
     leader.change()
     await leader.tell()
@@ -139,14 +110,14 @@ async def test_a_change_meanwhile_begins_anew_with_the_newest_serial(parties):
 async def test_a_refusal_is_an_answer_and_a_target_with_a_key_is_told_signed(parties):
     leader, refusing, signing = parties
     refusing.rcode = dns.rcode.REFUSED
-    leader.start(refusing.address, signing.address + "#Transfer.Example")
+    leader.has_secondaries(refusing.address, signing.address + "#Transfer.Example")
     await leader.tell()
-    assert (leader.notifier.sent, leader.notifier.answered, signing.received[0].had_tsig) == (2, 2, True)
+    assert (leader.sent_and_answered(), signing.received[0].had_tsig) == ((2, 2), True)
 
 
 async def test_only_a_leader_speaks_and_a_new_one_tells_of_all(parties):
     leader, secondary, _ = parties
-    leader.start(secondary.address)
+    leader.has_secondaries(secondary.address)
     for term, serials in ((None, []), (5, [1]), (None, [1]), (7, [1, 2]), (8, [1, 2, 2])):
         leader.term = term
         if serials and term is None:

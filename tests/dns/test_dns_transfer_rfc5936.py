@@ -1,45 +1,34 @@
-"""AXFR (RFC 5936) and IXFR (RFC 1995) over real connections, taken in by dnspython."""
+"""AXFR (RFC 5936) and IXFR (RFC 1995) from a node, also over TLS (RFC 9103), taken in by dnspython."""
 
 import asyncio
-import itertools
 import random
-from contextlib import suppress
+import shutil
+import socket
+from itertools import takewhile
 from typing import Any
-from unittest.mock import AsyncMock
 
 import dns.asyncquery
 import dns.message
-import dns.name
-import dns.query
-import dns.rcode
-import dns.rdatatype
 import dns.tsig
 import dns.xfr
 import dns.zone
 import pytest
 from dns.rcode import FORMERR, NOERROR, NOTAUTH, REFUSED, SERVFAIL
 from dns.rdatatype import SOA
-from dns_zones import records_in
-from encrypted import SECONDS
+from encrypted import SECONDS, ca_file, client_context, run
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from loopback import eventually
-from primaries import HEAD, KEY, OPEN, RecordingProposer, RememberingZone, Step, make_primary, records_of
+from scripted_primary import ZONE, records_in, records_of
+from zone_node import HEAD, KEYRING, OPEN, ZoneNode, rests_of_transfers, zone_node
+from zone_parts import APEX, transfer_of
 
-from aspen.dns.answer.lookup import DnsSettings, View
-from aspen.dns.answer.respond import DnsTransport
-from aspen.dns.answer.transfer import is_newer, ixfr_serial, plan_transfer, transfer_steps
-from aspen.dns.primary.primary import Primary
-from aspen.dns.server.stream import TcpServer
-from aspen.dns.wire.message import parse_query
-from aspen.dns.wire.rrset import Record
-from aspen.dns.zones.zone import MemoryZone, ZoneSettings
-from aspen.errors import DnsWireError, NoLeader
-from aspen.limits import DNS_TRANSFER_MESSAGE_BYTES, DNS_TRANSFER_RECORDS
-from aspen.tasks import Pace
+from aspen.api import RecordChange
+from aspen.config import HttpsConfig
+from aspen.errors import NoLeader
+from aspen.limits import DNS_TRANSFER_MESSAGE_BYTES, DNS_TRANSFER_RECORDS, DNS_TRANSFERS
+from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneEdit
 
-ZONE, APEX, CLIENT = "zone.example.", b"\4zone\7example\0", ("127.0.0.1", 5_300)
-KEYRING = dns.tsig.Key("transfer.example.", KEY.secret, "hmac-sha256.")
 ODD_TYPES = r"""
 alias 60 CNAME www.zone.example.
 www 60 A 192.0.2.80
@@ -62,45 +51,36 @@ ptr 60 PTR WWW.Zone.Example.
 AXFR = dns.message.make_query(ZONE, "AXFR", id=1)
 
 
-def hosts(count: int, rrtype: int = 16, rdata: bytes = b"\xc8" + bytes(200)) -> list[Record]:
-    return [Record(b"\x06%06d" % i + APEX, rrtype, 300, rdata) for i in range(count)]
+def hosts(count: int, data: str = "A 192.0.2.1") -> str:
+    return "".join(f"h{number} {data}\n" for number in range(count))
 
 
 @pytest.fixture
-async def serve():
-    servers = []
-
-    async def start(*zones: MemoryZone, primary: Primary | None = None, **options: Any) -> tuple[str, int]:
-        defer = (primary or make_primary(*zones)).stream
-        servers.append(TcpServer(View.build(None, DnsSettings()), defer=defer, **options))
-        return await servers[-1].start("127.0.0.1", 0)
-
-    start.servers = servers
-    yield start
-    for server in servers:
-        await server.close()
+async def node(tmp_path):
+    async with zone_node(tmp_path) as node:
+        await node.add_key()
+        yield node
 
 
-async def take(address: tuple[str, int], held: dns.zone.Zone | None = None, **signing: Any) -> dns.zone.Zone:
+async def take(node: ZoneNode, held: dns.zone.Zone | None = None, **signing: Any) -> dns.zone.Zone:
     """Transfer a zone into one that dnspython holds: AXFR into none, else IXFR."""
     zone = held if held is not None else dns.zone.Zone(ZONE, relativize=False)
     query, _ = dns.xfr.make_query(zone, **signing)
-    await dns.asyncquery.inbound_xfr(address[0], zone, query, port=address[1], lifetime=SECONDS)
+    await dns.asyncquery.inbound_xfr(node.address[0], zone, query, port=node.address[1], lifetime=SECONDS)
     return zone
 
 
-def same(taken: dns.zone.Zone, zone: MemoryZone) -> bool:
-    found = {(name.to_wire(), r.rdtype, ttl, r.to_wire()) for name, ttl, r in taken.iterate_rdatas()}
-    return found == set(records_in(zone))
+def same(taken: dns.zone.Zone, text: str, serial: int = 1) -> bool:
+    return set(records_in(taken)) == set(records_of(HEAD.format(serial) + text))
 
 
 def parsed(wire: bytes, **signing: Any) -> dns.message.Message:
     return dns.message.from_wire(wire, xfr=True, one_rr_per_rrset=True, **signing)
 
 
-async def raw(address: tuple[str, int], *queries: dns.message.Message) -> list[bytes]:
+async def raw(node: ZoneNode, *queries: dns.message.Message) -> list[bytes]:
     """The messages that are sent back until the server closes."""
-    reader, writer = await asyncio.open_connection(*address)
+    reader, writer = await asyncio.open_connection(*node.address)
     writer.write(b"".join(query.to_wire(prepend_length=True) for query in queries))
     writer.write_eof()
     messages = []
@@ -111,8 +91,8 @@ async def raw(address: tuple[str, int], *queries: dns.message.Message) -> list[b
     return messages
 
 
-async def reply(address: tuple[str, int], query: dns.message.Message) -> dns.message.Message:
-    (only,) = await raw(address, query)
+async def reply(node: ZoneNode, query: dns.message.Message) -> dns.message.Message:
+    (only,) = await raw(node, query)
     return parsed(only)
 
 
@@ -125,19 +105,18 @@ def ixfr(serial: int, name: str = ZONE, **options: Any) -> dns.message.Message:
 # --- AXFR ---------------------------------------------------------------------------------------
 
 
-async def test_odd_types_and_records_larger_than_a_usual_message_arrive_as_they_are(serve):
+async def test_odd_types_and_records_larger_than_a_usual_message_arrive_as_they_are(node):
     string = f' "{"x" * 250}"'
-    zone = RememberingZone(f"{ODD_TYPES}big 60 TXT{string * 200}\nbigger 60 TXT{string * 254}")
-    address = await serve(zone)
+    await node.load(text := f"{ODD_TYPES}big 60 TXT{string * 200}\nbigger 60 TXT{string * 254}")
     for signing in ({}, {"keyring": KEYRING}):
-        assert same(taken := await take(address, **signing), zone)
+        assert same(taken := await take(node, **signing), text)
         assert taken.get_rdataset(ZONE, "MX")[0].exchange.labels[0] == b"Mail", "in spite of compression"
 
 
-async def test_a_large_zone_comes_in_many_messages_each_signed_section_2_2(serve):
-    address = await serve(zone := RememberingZone("", more=hosts(400)))
-    assert same(await take(address, keyring=KEYRING), zone)
-    wires = await raw(address, AXFR, dns.message.make_query("other.example.", "A", id=2))
+async def test_a_large_zone_comes_in_many_messages_each_signed_section_2_2(node):
+    await node.load(text := hosts(400, "TXT " + "x" * 200))
+    assert same(await take(node, keyring=KEYRING), text)
+    wires = await raw(node, AXFR, dns.message.make_query("other.example.", "A", id=2))
     assert max(map(len, wires)) <= DNS_TRANSFER_MESSAGE_BYTES
     first, *others = messages = [message for message in map(parsed, wires) if message.id == 1]
     assert len(wires) - 1 == len(messages) > 4
@@ -147,155 +126,172 @@ async def test_a_large_zone_comes_in_many_messages_each_signed_section_2_2(serve
     assert all(message.flags & 0x8400 == 0x8400 for message in messages)
 
 
-async def test_opt_answers_opt_in_the_first_message_section_2_2_5(serve):
-    address = await serve(RememberingZone(""))
+async def test_opt_answers_opt_in_the_first_message_section_2_2_5(node):
+    await node.load()
     for edns in (0, -1):
-        assert (await reply(address, dns.message.make_query(ZONE, "AXFR", use_edns=edns))).edns == edns
+        assert (await reply(node, dns.message.make_query(ZONE, "AXFR", use_edns=edns))).edns == edns
 
 
-@pytest.mark.parametrize(
-    ("name", "zone_settings", "rcode", "ede"),
-    [
-        (ZONE, ZoneSettings(), REFUSED, 18),
-        (ZONE, ZoneSettings(transfer_acl=("192.0.2.0/24",)), REFUSED, 18),
-        (ZONE, ZoneSettings(transfer_keys=("transfer.example",)), REFUSED, 18),
-        (ZONE, ZoneSettings(enabled=False, transfer_acl=("0.0.0.0/0",)), NOTAUTH, 20),
-        *((name, OPEN, NOTAUTH, 20) for name in (f"www.{ZONE}", "example.", f"not{ZONE}")),
-    ],
-)
-async def test_who_may_not_transfer_hears_why_section_2_2_1(serve, name, zone_settings, rcode, ede):
-    address = await serve(RememberingZone("", settings=zone_settings))
-    for query in (dns.message.make_query(name, "AXFR", use_edns=0), ixfr(1, name, use_edns=0)):
-        told = await reply(address, query)
-        assert (told.rcode(), [error.code for error in told.extended_errors()], told.answer) == (
-            rcode,
-            [ede],
-            [],
-        )
+async def test_who_may_not_transfer_hears_why_section_2_2_1(node):
+    await node.load()
+    for name, changed, rcode, ede in (
+        *((name, {}, NOTAUTH, 20) for name in (f"www.{ZONE}", "example.", f"not{ZONE}")),
+        (ZONE, {"transfer_acl": ()}, REFUSED, 18),
+        (ZONE, {"transfer_acl": ("192.0.2.0/24",)}, REFUSED, 18),
+        (ZONE, {"transfer_acl": (), "transfer_keys": ("transfer.example",)}, REFUSED, 18),
+        (ZONE, {"enabled": False, **OPEN}, NOTAUTH, 20),
+    ):
+        await node.zones.configure(ZONE, **changed)
+        for query in (dns.message.make_query(name, "AXFR", use_edns=0), ixfr(1, name, use_edns=0)):
+            told = await reply(node, query)
+            codes = [error.code for error in told.extended_errors()]
+            assert (told.rcode(), codes, told.answer) == (rcode, [ede], []), (name, changed)
 
 
-async def test_a_key_that_the_zone_names_opens_it_and_no_other(serve):
-    zone = RememberingZone("", settings=ZoneSettings(transfer_keys=("Transfer.Example",)))
-    address = await serve(primary=make_primary(zone, keys=(KEY, KEY._replace(name=b"\x05other\x00"))))
-    assert same(await take(address, keyring=KEYRING), zone)
+async def test_a_key_that_the_zone_names_opens_it_and_no_other(node):
+    await node.load(transfer_keys=("Transfer.Example",))
+    await node.add_key("other")
+    assert same(await take(node, keyring=KEYRING), "")
     for name, secret, error, says in (
-        ("other.", KEY.secret, dns.xfr.TransferError, "REFUSED"),
+        ("other.", KEYRING.secret, dns.xfr.TransferError, "REFUSED"),
         ("transfer.example.", b"not the secret", dns.tsig.PeerBadSignature, None),
         ("unknown.", b"x", dns.tsig.PeerBadKey, None),
     ):
         with pytest.raises(error, match=says):
-            await take(address, keyring=dns.tsig.Key(name, secret))
+            await take(node, keyring=dns.tsig.Key(name, secret))
 
 
-async def test_a_secondary_that_takes_nothing_holds_its_slot_until_it_is_cut_off_and_no_memory(
-    serve, monkeypatch
-):
-    monkeypatch.setattr("aspen.limits.DNS_TRANSFER_WAIT_MS", 10)
-    walked = []
-
-    class Counting(RememberingZone):
-        def walk_served(self) -> Any:
-            return (walked.append(each) or each for each in super().walk_served())
-
-    primary = make_primary(Counting("", more=hosts(1_000, 65_280, bytes(15_000))), transfers_max=1)
-    address = await serve(primary=primary, write_ms=100)
-    _, writer = await asyncio.open_connection(*address, limit=1_024)
+async def test_a_secondary_that_takes_nothing_is_cut_off_with_no_more_than_the_buffers(turn_clock, node):
+    await node.load()
+    large = [
+        RecordUpdate(ChangeKind.ADD, b"\3%03d" % i + APEX, 65_280, 60, bytes(50_000)) for i in range(300)
+    ]
+    for first in range(0, len(large), 15):
+        await node.propose(ZoneEdit(APEX, tuple(large[first : first + 15])))
+    reader, writer = await asyncio.open_connection(*node.address, limit=1_024)
     writer.write(AXFR.to_wire(prepend_length=True))
-    await eventually(lambda: walked and not serve.servers[0].connection_count)
+    await reader.readexactly(2)
+    for _ in takewhile(lambda _: node.connections(), range(5_000)):
+        turn_clock(0.2)
+        await asyncio.sleep(0.005)
+    assert not node.connections()
     writer.close()
-    assert len(walked) < 900, "it went only as far as the buffers"
-    assert not primary.transfers
-    assert (await reply(address, ixfr(1))).rcode() == NOERROR
-    sending = asyncio.Event()
-    stuck = primary.stream(AXFR.to_wire(), CLIENT, lambda _: sending.set() or asyncio.Future())
-    stuck = asyncio.create_task(stuck)
-    await asyncio.wait_for(sending.wait(), SECONDS)
-    assert (await reply(address, AXFR)).rcode() == SERVFAIL, "too many transfers"
-    stuck.cancel()
+    assert b'form="AXFR"' not in (await node.send("GET", "/metrics")).body
+    assert (await reply(node, ixfr(21))).rcode() == NOERROR
+    assert b'form="SOA"} 1' in (await node.send("GET", "/metrics")).body
 
 
-async def test_a_zone_that_is_to_be_fresh_waits_for_the_barrier_before_it_goes_out(serve):
-    fresh = RememberingZone(
-        "", settings=ZoneSettings(transfer_acl=("127.0.0.0/8",), consistency="consistent")
-    )
-    address = await serve(primary=make_primary(fresh, proposer=(proposer := RecordingProposer())))
-    await take(address)
-    assert proposer.barriers == ["consistent"]
-    proposer.barrier_error = NoLeader("none is known")
-    assert (await reply(address, AXFR)).rcode() == SERVFAIL
+async def test_a_zone_that_is_to_be_fresh_waits_for_the_barrier_and_too_many_don_t_wait(node, monkeypatch):
+    monkeypatch.setattr("aspen.limits.DNS_TRANSFER_WAIT_MS", 10)
+    await node.load(consistency="consistent", **OPEN)
+    node.barrier.reset_mock()
+    await take(node)
+    node.barrier.assert_awaited_once_with("consistent")
+    node.barrier.side_effect = NoLeader("none is known")
+    assert (await reply(node, AXFR)).rcode() == SERVFAIL
+    gate = asyncio.Event()
+
+    async def held(_consistency: Any) -> None:
+        await gate.wait()
+
+    node.barrier.side_effect = held
+    waiting = asyncio.gather(*(reply(node, AXFR) for _ in range(DNS_TRANSFERS)))
+    await eventually(lambda: node.barrier.await_count == 2 + DNS_TRANSFERS)
+    assert (await reply(node, AXFR)).rcode() == SERVFAIL, "too many transfers"
+    gate.set()
+    assert {each.rcode() for each in (*await waiting, await reply(node, AXFR))} == {NOERROR}
 
 
-async def test_a_transfer_leaves_others_alone_inside_its_messages(monkeypatch):
-    """Counted by a clock that moves a second with every step."""
-    rest, send = AsyncMock(), AsyncMock()
-    monkeypatch.setattr("aspen.dns.primary.primary.Pace", lambda: Pace(itertools.count().__next__, rest))
-    await make_primary(RememberingZone("", more=hosts(2_000, 1, bytes(4)))).stream(
-        AXFR.to_wire(), CLIENT, send
-    )
-    assert sum(int.from_bytes(call.args[0][6:8]) for call in send.await_args_list) == 2_005
-    assert rest.await_count >= 2_000 // DNS_TRANSFER_RECORDS > 5 * send.await_count
+async def test_a_transfer_leaves_others_alone_inside_its_messages(node, monkeypatch):
+    await node.load(hosts(2_000))
+    rest, wires = rests_of_transfers(monkeypatch), await raw(node, AXFR)
+    assert sum(int.from_bytes(wire[6:8]) for wire in wires) == 2_005
+    assert rest.await_count >= 2_000 // DNS_TRANSFER_RECORDS > 5 * len(wires)
+
+
+async def test_a_zone_of_many_messages_goes_out_over_tls_rfc9103(tmp_path):
+    held = socket.socket()  # bound, so that nobody is given its port
+    held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    held.bind(("127.0.0.1", 0))
+    port, records = held.getsockname()[1], []
+    https = HttpsConfig(port=0, dot_port=port, enable_doq=False)
+    async with zone_node(tmp_path, dns={"https_config": https}) as node:
+        held.close()
+        await node.load(hosts(400, "TXT " + "x" * 200))
+        reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client_context(tmp_path, "dot"))
+        writer.write(AXFR.to_wire(prepend_length=True))
+        async with asyncio.timeout(SECONDS):
+            while len(records) < 2 or records[-1].rdtype != SOA:
+                records += parsed(
+                    await reader.readexactly(int.from_bytes(await reader.readexactly(2)))
+                ).answer
+        writer.close()
+        assert len(records) == 405
+        if shutil.which("kdig"):
+            trust = f"+tls-ca={ca_file(tmp_path)}", "+tls-host=localhost"
+            told = await run("kdig", "@127.0.0.1", "-p", str(port), *trust, ZONE, "AXFR")
+            assert told.count("x" * 200) == 400
 
 
 # --- IXFR ---------------------------------------------------------------------------------------
 
 
-async def test_ixfr_is_the_differences_or_the_whole_zone_or_the_soa_alone_rfc1995(serve):
-    soa = {n: records_of(HEAD.format(serial=n), ZONE)[0] for n in (10, 11, 12)}
-    a, b, c, aaaa = records_of("a 60 A 192.0.2.1\nb 60 A 192.0.2.2\nc 60 MX 5 a\nd 90 AAAA ::1", ZONE)
-    steps = [Step([a, soa[10]], [c, soa[11]]), Step([soa[11], b], [soa[12], aaaa])]
-    before = RememberingZone("b 60 A 192.0.2.3", serial=10, more=[a, b])
-    after = RememberingZone("b 60 A 192.0.2.3", serial=12, history={10: steps, 12: []}, more=[c, aaaa])
-    old, new = await serve(before), await serve(after)
-    for signing in ({}, {"keyring": KEYRING}):
-        assert same(await take(new, await take(old), **signing), after)
+async def test_ixfr_is_the_differences_or_the_whole_zone_or_the_soa_alone_rfc1995(node):
+    await node.load("a 60 A 192.0.2.1\nb 60 A 192.0.2.2\nb 60 A 192.0.2.3", 10)
+    copies = [(await take(node), signing) for signing in ({}, {"keyring": KEYRING})]
+    for removed, added in (
+        (("a", "A", ("192.0.2.1",)), ("c", "MX", ("5 a",), 60)),
+        (("b", "A", ("192.0.2.2",)), ("d", "AAAA", ("::1",), 90)),
+    ):
+        await node.zones.change(ZONE, [RecordChange("delete", *removed), RecordChange("add", *added)])
+    for copy, signing in copies:
+        assert same(await take(node, copy, **signing), "b 60 A 192.0.2.3\nc 60 MX 5 a\nd 90 AAAA ::1", 12)
     for held, serials, count in (
         (10, [12, 10, 11, 11, 12, 12], 10),
-        (9, [12, 12], len(records_in(after)) + 1),  # §4: a serial that isn't known
+        *((unknown, [12, 12], 8) for unknown in (9, 2**32 - 1, 2**31 + 13)),  # §4, on a circle (RFC 1982)
         *((newest, [12], 1) for newest in (12, 13, 2**31 + 11)),  # §2
     ):
-        answer = (await reply(new, ixfr(held))).answer
+        answer = (await reply(node, ixfr(held))).answer
         assert ([rrset[0].serial for rrset in answer if rrset.rdtype == SOA], len(answer)) == (serials, count)
-    (by_datagram,) = parsed(await make_primary(after).datagram(ixfr(10).to_wire(), CLIENT)).answer
+    (by_datagram,) = parsed(await node.datagram(ixfr(10).to_wire())).answer
     assert by_datagram[0].serial == 12, "§2"
-    assert (await reply(new, dns.message.make_query(ZONE, "IXFR"))).rcode() == FORMERR, "§3: without an SOA"
+    assert (await reply(node, dns.message.make_query(ZONE, "IXFR"))).rcode() == FORMERR, "§3: without an SOA"
 
 
-def test_serials_are_compared_on_a_circle_rfc1982_3_2():
-    assert all(is_newer(*pair) for pair in ((1, 0), (0, 2**32 - 1), (2**31 - 1, 0)))
-    assert not any(is_newer(*pair) for pair in ((0, 1), (5, 5), (2**31 + 1, 0)))
+async def test_garbage_after_an_ixfr_question_is_formerr_or_a_serial(node):
+    @given(st.binary(max_size=120))
+    def holds(garbage):
+        told = node.run(node.datagram(ixfr(7).to_wire()[: 12 + len(APEX) + 4] + garbage))
+        assert parsed(told).rcode() in (FORMERR, NOERROR)
 
-
-@given(st.binary(max_size=120))
-def test_garbage_after_an_ixfr_question_is_formerr_or_a_serial(garbage):
-    wire = ixfr(7).to_wire()
-    with suppress(DnsWireError):
-        assert 0 <= ixfr_serial(wire[: 12 + len(APEX) + 4] + garbage, parse_query(wire)) < 2**32
+    await node.load()
+    await asyncio.to_thread(holds)
 
 
 # --- the rest that a primary answers ------------------------------------------------------------
 
 
 @pytest.mark.parametrize(("name", "rrtype", "fits"), [(ZONE, "SOA", True), (f"many.{ZONE}", "A", False)])
-async def test_a_signed_query_is_answered_signed_or_sent_to_tcp_rfc8945_5_3(serve, name, rrtype, fits):
-    primary = make_primary(RememberingZone("\n".join(f"many 60 A 192.0.2.{i}" for i in range(25))))
+async def test_a_signed_query_is_answered_signed_or_sent_to_tcp_rfc8945_5_3(node, name, rrtype, fits):
+    await node.load("\n".join(f"many 60 A 192.0.2.{i}" for i in range(25)))
     query = dns.message.make_query(name, rrtype, use_edns=0 if fits else -1)
     query.use_tsig(KEYRING)
-    datagram = await primary.datagram(query.to_wire(), CLIENT)
+    datagram = await node.datagram(query.to_wire())
     message = parsed(datagram, keyring=KEYRING, request_mac=query.mac)
     assert len(datagram) <= 512
     assert (message.had_tsig, bool(message.answer), not message.flags & dns.flags.TC) == (True, fits, fits)
-    (streamed,) = await raw(await serve(primary=primary), query)
+    (streamed,) = await raw(node, query)
     message = parsed(streamed, keyring=KEYRING, request_mac=query.mac)
     assert (message.had_tsig, message.answer[0].rdtype) == (True, query.question[0].rdtype)
 
 
-async def test_axfr_by_datagram_section_4_2_and_notify_rfc1996_3_10_are_turned_down():
-    primary = make_primary(RememberingZone(""))
-    assert parsed(await primary.datagram(AXFR.to_wire(), CLIENT)).rcode() == FORMERR
+async def test_axfr_by_datagram_section_4_2_and_notify_rfc1996_3_10_are_turned_down(node):
+    await node.load()
+    assert parsed(await node.datagram(AXFR.to_wire())).rcode() == FORMERR
     for name, rcode in ((ZONE, REFUSED), ("a.example.", NOTAUTH)):
         query = dns.message.make_query(name, "SOA")
         query.set_opcode(dns.opcode.NOTIFY)
-        message = parsed(await primary.datagram(query.to_wire(), CLIENT))
+        message = parsed(await node.datagram(query.to_wire()))
         assert (message.rcode(), query.is_response(message)) == (rcode, True)
 
 
@@ -308,13 +304,11 @@ NAMES = st.lists(st.lists(LABELS, min_size=1, max_size=4).map(".".join), max_siz
 def test_any_zone_survives_the_codec(names, seed, room):
     rng = random.Random(seed)
     data = ["A 192.0.2.1", "MX 1 {}", f'TXT "{"y" * rng.randrange(200)}"', "NS ns1"]
-    zone = RememberingZone(
-        "\n".join(f"{name} 60 {rng.choice(data).format(rng.choice(names))}" for name in names)
-    )
+    lines = [f"{name} 60 {rng.choice(data).format(rng.choice(names))}\n" for name in names]
+    records = records_of(HEAD.format(1) + "".join(lines))
     query = dns.message.make_query(ZONE, "AXFR", use_edns=rng.choice([-1, 0])).to_wire()
-    records = plan_transfer(zone, parse_query(query), None, DnsTransport.TCP).records
     found = []
-    for wire in filter(None, transfer_steps(query, parse_query(query), records, room)):
+    for wire in transfer_of(records, query, room):
         assert len(wire) + room <= 65_535
         found += [(r.name.to_wire(), r.rdtype, r.ttl, r[0].to_wire()) for r in parsed(wire).answer]
-    assert (found[0], sorted(found[1:])) == (found[-1], sorted(records_in(zone)))
+    assert (found[0], sorted(found[1:])) == (found[-1], sorted(records))

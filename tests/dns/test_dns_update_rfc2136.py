@@ -1,10 +1,10 @@
 """UPDATE messages (RFC 2136), made by dnspython: how they are read, and what becomes of them."""
 
 import asyncio
+import itertools
 import random
 import struct
 import time
-from contextlib import suppress
 from typing import Any
 from unittest.mock import AsyncMock
 
@@ -22,34 +22,42 @@ import structlog.testing
 from dns.rcode import FORMERR, NOERROR, NOTAUTH, NOTZONE, NXRRSET, REFUSED, SERVFAIL, YXDOMAIN
 from hypothesis import example, given
 from hypothesis import strategies as st
-from loopback import eventually
-from primaries import KEY, OPEN, RecordingProposer, RememberingZone, make_primary
+from loopback import eventually, framed, receive
+from scripted_primary import KEY, ZONE
+from zone_node import KEYRING, ZoneNode, zone_node
 
-from aspen.dns.primary.primary import Primary
-from aspen.dns.primary.update import parse_update, parse_update_zone
 from aspen.dns.wire.message import validate_message
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.tsig import TsigSigner
-from aspen.dns.zones.update_rules import checked_rule, first_forbidden
-from aspen.dns.zones.zone import ZoneSettings
-from aspen.errors import CommandError, DnsWireError, InputError, NoLeader, OutcomeUnknown
+from aspen.errors import CommandError, NoLeader, OutcomeUnknown
 from aspen.limits import DNS_UDP_EDNS_BYTES
 from aspen.state.commands import Rejected
 from aspen.state.zones import commands as c
 
-ZONE, CLIENT = "zone.example.", ("127.0.0.1", 5_353)
-KEYRING = dns.tsig.Key("transfer.example.", KEY.secret, "hmac-sha256.")
 WWW = name_from_text("www.zone.example.")
 A = dns.rdata.from_text("IN", "A", "192.0.2.1").to_wire()
 IN, NONE, ANY = 1, 254, 255
+PORTS = itertools.count(2)
+
+
+@pytest.fixture
+async def node(tmp_path):
+    """Its updates succeed, and change nothing."""
+    async with zone_node(tmp_path) as node:
+        await node.add_key()
+        await node.load()
+        node.instead = AsyncMock(return_value=c.ZoneResult(c.ZoneStatus.DONE, 2))
+        yield node
 
 
 def message(**options: Any) -> dns.update.UpdateMessage:
     return dns.update.UpdateMessage(ZONE, **options)
 
 
-def read(wire: bytes) -> c.ZoneUpdate:
-    return parse_update(wire, parse_update_zone(wire))
+async def rcode_of(node: ZoneNode, wire: bytes) -> int | None:
+    """From a new client, so that it is no retransmission."""
+    reply = await node.datagram(wire, ("127.0.0.1", next(PORTS)))
+    return reply and reply[3] & 0x0F
 
 
 def raw(prerequisite: bytes = b"", update: bytes = b"", *, ztype: int = 6, zones: int = 1) -> bytes:
@@ -65,7 +73,7 @@ def record(rrtype: int, rrclass: int, ttl: int, rdata: bytes = b"", owner: str =
 # --- reading ------------------------------------------------------------------------------------
 
 REFUSED_BY_THE_PRESCAN = [
-    ("3.1.1: one zone, of type SOA", FORMERR, [raw(zones=0), raw(ztype=1)]),
+    ("3.1.1: one zone, of type SOA", FORMERR, [raw(zones=0), raw(ztype=1), raw()[:-1]]),
     ("3.2.5: TTL of a prerequisite", FORMERR, [raw(record(1, ANY, 1)), raw(record(1, IN, 1, A))]),
     ("3.2.5: RDATA of another class", FORMERR, [raw(record(1, of, 0, A)) for of in (ANY, NONE, 3)]),
     ("3.2.5: a meta type", FORMERR, [raw(record(255, IN, 0)), raw(record(252, ANY, 0))]),
@@ -81,12 +89,9 @@ REFUSED_BY_THE_PRESCAN = [
 ]
 
 
-@pytest.mark.parametrize(("why", "rcode", "wires"), REFUSED_BY_THE_PRESCAN)
-def test_what_the_prescan_refuses(why, rcode, wires):
-    for wire in wires:
-        with pytest.raises(DnsWireError) as caught:
-            read(wire)
-        assert caught.value.rcode == rcode, why
+async def test_what_the_prescan_refuses(node):
+    for why, rcode, wires in REFUSED_BY_THE_PRESCAN:
+        assert ({await rcode_of(node, wire) for wire in wires}, node.commands) == ({rcode}, []), why
 
 
 KINDS = [*c.ChangeKind, *c.PrerequisiteKind]
@@ -99,7 +104,7 @@ LABELS = st.text("abcXYZ019", min_size=1, max_size=12) | st.just("@")
 @example(
     [(kind, label, text) for kind in KINDS for label, text in zip(("w", "W", "@"), RDATAS, strict=False)]
 )
-def test_the_five_prerequisites_and_four_changes_are_read_as_meant_sections_2_4_and_2_5(steps):
+def is_read_as_meant(node, steps):
     update, changes, wanted, valued = message(), [], [], {}
     for kind, label, text in steps:
         rdata = dns.rdata.from_text("IN", *text.split(" ", 1))
@@ -124,26 +129,25 @@ def test_the_five_prerequisites_and_four_changes_are_read_as_meant_sections_2_4_
         else:
             wanted.append(c.Prerequisite(kind, owner, *meant))
     wanted += [c.Prerequisite(*of, tuple(rdatas)) for of, rdatas in valued.items()]
-    command = read(update.to_wire())
+    assert node.run(rcode_of(node, update.to_wire())) == NOERROR
+    command = node.commands.pop()
     assert (command.changes, command.prerequisites) == (tuple(changes), tuple(wanted))
 
 
-@given(st.binary(max_size=200))
-def test_garbage_is_refused_by_one_exception(garbage):
-    for head in (b"", raw()[:-4], raw(b"1", b"1")[:-2]):
-        with suppress(DnsWireError):
-            read(head + garbage)
+async def test_the_five_prerequisites_and_four_changes_are_read_as_meant_sections_2_4_and_2_5(node):
+    await asyncio.to_thread(is_read_as_meant, node)
+
+
+async def test_garbage_is_refused(node):
+    @given(st.binary(max_size=200))
+    def holds(garbage):
+        for head in (raw()[:3], raw()[:-4], raw(b"1", b"1")[:-2]):
+            assert node.run(rcode_of(node, head + garbage)) in (None, FORMERR, NOTZONE, NOTAUTH)
+
+    await asyncio.to_thread(holds)
 
 
 # --- what becomes of them -----------------------------------------------------------------------
-
-
-def make(proposer: Any = None, settings: ZoneSettings = OPEN, **options: Any) -> tuple[Primary, list[Any]]:
-    """A primary, and the commands that it proposes."""
-    proposer = proposer or RecordingProposer()
-    return make_primary(
-        RememberingZone("", settings=settings), proposer=proposer, **options
-    ), proposer.commands
 
 
 def adding(**options: Any) -> dns.update.UpdateMessage:
@@ -153,16 +157,15 @@ def adding(**options: Any) -> dns.update.UpdateMessage:
     return update
 
 
-async def ask(primary: Primary, update: dns.message.Message) -> dns.message.Message:
-    reply = await primary.datagram(update.to_wire(), CLIENT)
+async def ask(node: ZoneNode, update: dns.message.Message) -> dns.message.Message:
+    reply = await node.datagram(update.to_wire(), ("127.0.0.1", next(PORTS)))
     parsed = dns.message.from_wire(reply, request_mac=update.mac, keyring=update.keyring)
     assert update.is_response(parsed)
     return parsed
 
 
-@pytest.mark.parametrize(
-    ("outcome", "rcode"),
-    [
+async def test_an_update_is_one_command_and_every_outcome_has_its_rcode_section_2_2(node):
+    for outcome, rcode in (
         (c.ZoneResult(c.ZoneStatus.DONE, 2), NOERROR),
         (c.ZoneResult(c.ZoneStatus.PREREQUISITE, at=0, rcode=6, reason="in use"), YXDOMAIN),
         (c.ZoneResult(c.ZoneStatus.PREREQUISITE, at=0, rcode=8, reason="no such RRset"), NXRRSET),
@@ -170,124 +173,119 @@ async def ask(primary: Primary, update: dns.message.Message) -> dns.message.Mess
         (c.ZoneResult(c.ZoneStatus.NO_ZONE, rcode=9), NOTAUTH),
         *((error, SERVFAIL) for error in (OutcomeUnknown("it died"), NoLeader("none"), Rejected("oddly"))),
         (CommandError("too many changes"), REFUSED),
-    ],
-)
-async def test_an_update_is_one_command_and_every_outcome_has_its_rcode_section_2_2(outcome, rcode):
-    primary, commands = make(RecordingProposer(outcome))
-    reply = await ask(primary, adding())
-    assert (reply.rcode(), len(commands)) == (rcode, 1)
-    assert any("not known" in str(each.text) for each in reply.options) is isinstance(outcome, OutcomeUnknown)
+    ):
+        node.instead = AsyncMock(side_effect=[outcome])
+        reply = await ask(node, adding())
+        assert (reply.rcode(), node.instead.await_count) == (rcode, 1), outcome
+        is_unknown = any("not known" in str(each.text) for each in reply.options)
+        assert is_unknown is isinstance(outcome, OutcomeUnknown)
 
 
 SHORT_DS = bytes.fromhex("ec450802") + bytes(20)
+NO_DS = "no DS data: digest length inc"
 SIGNED = "NSEC3PARAM is of a signed zone, and Aspen makes its own. Import the zone with --presigned"
 
 
 @pytest.mark.parametrize(
     ("owner", "rrtype", "rdata", "rcode", "rule", "told"),
     [
-        (
-            "www.",
-            43,
-            SHORT_DS,
-            FORMERR,
-            "rdata",
-            f"DS \\# 24 {SHORT_DS.hex()}: no DS data: digest length inc",
-        ),
+        ("www.", 43, SHORT_DS, FORMERR, "rdata", f"DS \\# 24 {SHORT_DS.hex()}: {NO_DS}"),
         ("", 51, b"\1\0\0\0\0", REFUSED, "signed", f"NSEC3PARAM 1 0 0 -: {SIGNED}"),
         ("*.", 2, WWW, REFUSED, "ns-at-wildcard", f"NS www.{ZONE}: a wildcard can't be delegated"),
         ("www.", 61, b"", FORMERR, "rdata", "OPENPGPKEY"),
     ],
 )
 async def test_a_record_that_may_not_be_added_is_named_and_may_be_deleted(
-    owner, rrtype, rdata, rcode, rule, told
+    node, owner, rrtype, rdata, rcode, rule, told
 ):
-    (primary, commands), owner = make(), owner + ZONE
+    commands, owner = node.commands, owner + ZONE
     update, deletion, data = adding(), message(), dns.rdata.GenericRdata(IN, rrtype, rdata)
     update.add(owner, 300, data)
     with structlog.testing.capture_logs() as logs:
-        reply = await ask(primary, update)
-    (error,), (line,) = reply.extended_errors(), logs
+        reply = await ask(node, update)
+    (error,), (line,) = reply.extended_errors(), [each for each in logs if "client" in each]
     assert (reply.rcode(), commands) == (rcode, [])
     assert error.text.startswith(f"{owner} 300 IN {told}")
     assert (line["event"], line["rule"], line["zone"]) == ("update_record_refused", rule, ZONE)
     assert error.text == f"{line['record']}: {line['reason']}"
     deletion.delete(owner, data)
     deletion.delete("@", "DNSKEY")
-    assert (await ask(primary, deletion)).rcode() == NOERROR
+    assert (await ask(node, deletion)).rcode() == NOERROR
     first, _ = commands[0].changes
     assert first == c.RecordUpdate(c.ChangeKind.DELETE_RECORD, name_from_text(owner), rrtype, 0, rdata)
 
 
-async def test_who_may_not_update_learns_nothing_sections_3_1_2_and_3_3():
-    primary, commands = make(
-        settings=ZoneSettings(transfer_acl=("0.0.0.0/0",), update_keys=("transfer.example",))
-    )
+async def test_who_may_not_update_learns_nothing_sections_3_1_2_and_3_3(node):
+    node.instead = None
+    await node.load(transfer_acl=("0.0.0.0/0",), update_acl=(), update_keys=("transfer.example",))
     refused = adding()
     refused.present("secret")
-    assert (await ask(primary, refused)).rcode() == REFUSED
+    assert (await ask(node, refused)).rcode() == REFUSED
     for zone in ("other.example.", f"www.{ZONE}", "example."):
-        assert (await ask(primary, dns.update.UpdateMessage(zone))).rcode() == NOTAUTH
+        assert (await ask(node, dns.update.UpdateMessage(zone))).rcode() == NOTAUTH
     with pytest.raises(dns.tsig.PeerBadSignature):
-        await ask(primary, adding(keyring=dns.tsig.Key("transfer.example.", b"wrong")))
+        await ask(node, adding(keyring=dns.tsig.Key("transfer.example.", b"wrong")))
     with pytest.raises(dns.tsig.PeerBadKey):
-        await ask(primary, adding(keyring=dns.tsig.Key("nobody.", b"x")))
-    assert not commands
-    reply = await ask(primary, adding(keyring=KEYRING))
+        await ask(node, adding(keyring=dns.tsig.Key("nobody.", b"x")))
+    assert not node.commands
+    reply = await ask(node, adding(keyring=KEYRING))
     assert (reply.rcode(), reply.had_tsig) == (NOERROR, True)
 
 
 @pytest.mark.parametrize("asked", [adding(), dns.message.make_query(ZONE, "SOA", use_edns=0)])
-async def test_who_signs_by_another_algorithm_than_the_key_s_is_told_both(asked):
+async def test_who_signs_by_another_algorithm_than_the_key_s_is_told_both(node, asked):
     asked.use_tsig(dns.tsig.Key("transfer.example.", KEY.secret, dns.tsig.HMAC_MD5))
     with structlog.testing.capture_logs() as logs:
-        reply = dns.message.from_wire(await make()[0].datagram(asked.to_wire(), CLIENT), keyring=False)
-    (told,), (line,) = reply.extended_errors(), logs
+        reply = dns.message.from_wire(await node.datagram(asked.to_wire()), keyring=False)
+    (told,), (line,) = reply.extended_errors(), [each for each in logs if "client" in each]
     assert (reply.rcode(), reply.tsig_error) == (NOTAUTH, dns.rcode.BADKEY)
     assert told.text == "signed by hmac-md5, and the key is for hmac-sha256"
-    assert (line["event"], line["algorithm"], line["key_algorithm"]) == (
-        "tsig_badkey",
-        "hmac-md5",
-        "hmac-sha256",
-    )
+    assert line["event"] == "tsig_badkey"
+    assert (line["algorithm"], line["key_algorithm"]) == ("hmac-md5", "hmac-sha256")
 
 
-async def test_a_retransmission_is_not_carried_out_again_though_who_began_it_has_gone():
-    gate, wire = asyncio.Event(), adding(id=0).to_wire()
-    primary, commands = make(RecordingProposer(gate=gate))
-    first, *others = [asyncio.create_task(primary.datagram(wire, CLIENT)) for _ in range(3)]
-    await eventually(lambda: commands)
+async def test_a_retransmission_is_not_carried_out_again_though_who_began_it_has_gone(node):
+    gate, wire, commands = asyncio.Event(), adding(id=0).to_wire(), node.commands
+
+    async def held(command: Any) -> Any:
+        await gate.wait()
+        return await node.propose(command)
+
+    node.instead = AsyncMock(side_effect=held)
+    first, *others = [asyncio.create_task(node.datagram(wire)) for _ in range(3)]
+    await eventually(lambda: node.instead.await_count)
     first.cancel()
     await asyncio.wait([first])
     gate.set()
-    (reply,) = {*await asyncio.gather(*others), await primary.datagram(wire, CLIENT)}
+    (reply,) = {*await asyncio.gather(*others), await node.datagram(wire)}
     assert (dns.message.from_wire(reply).rcode(), len(commands)) == (NOERROR, 1)
-    assert await primary.datagram(wire, ("127.0.0.1", 5_354)) is not None
+    assert await node.datagram(wire, ("127.0.0.1", 5_354)) is not None
     assert len(commands) == 2, "another client"
-    send = AsyncMock()
-    for _ in range(2):
-        await primary.stream(wire, ("127.0.0.1", 5_355), send)
-    assert (send.await_count, len(commands)) == (2, 4), "unsigned ones of a connection are all carried out"
+    reader, writer = await asyncio.open_connection(*node.address)
+    writer.write(2 * framed(wire))
+    assert [(await receive(reader)).rcode() for _ in range(2)] == [NOERROR] * 2
+    writer.close()
+    assert len(commands) == 4, "unsigned ones of a connection are all carried out"
 
 
-async def test_a_recorded_signed_update_is_not_carried_out_for_whoever_sends_it():
-    now_s, update = time.time(), adding(keyring=KEYRING)
-    (primary, commands), wire = make(now_s=lambda: now_s), update.to_wire()
+async def test_a_recorded_signed_update_is_not_carried_out_for_whoever_sends_it(turn_clock, node):
+    wire = (update := adding(keyring=KEYRING)).to_wire()
     signed = {"keyring": KEYRING, "request_mac": update.mac}
-    for client in (CLIENT, ("127.0.0.9", 1)):
-        assert dns.message.from_wire(await primary.datagram(wire, client), **signed).had_tsig
-    now_s += 400
-    with pytest.raises(dns.tsig.PeerBadTime):
-        dns.message.from_wire(await primary.datagram(wire, CLIENT), **signed)
-    with pytest.raises(dns.tsig.PeerBadTime):
-        await ask(primary, adding(keyring=KEYRING))
-    assert len(commands) == 1
+    for host in ("127.0.0.1", "127.0.0.9"):
+        assert dns.message.from_wire(await node.datagram(wire, (host, 1)), **signed).had_tsig
+    other = adding(keyring=KEYRING, id=update.id ^ 1).to_wire()
+    turn_clock(400, timers=False)
+    for late in (wire, other):
+        assert dns.message.from_wire(await node.datagram(late), keyring=False).tsig_error == dns.rcode.BADTIME
+    assert len(node.commands) == 1
 
 
 # --- rules of keys ------------------------------------------------------------------------------
 
 
-def test_a_rule_that_was_shown_is_read_as_the_same_rule_and_one_that_never_matches_is_refused():
+async def test_a_rule_that_was_shown_is_read_as_the_same_rule_and_one_that_never_matches_is_refused(node):
+    node.instead = None
+    await node.load(zone=".", update_keys=("transfer.example",))
     for typed, shown, owner in (
         ("WWW.Example.com. txt", "www.example.com TXT", "www.example.com"),
         (". TXT", ". TXT", "."),
@@ -295,12 +293,18 @@ def test_a_rule_that_was_shown_is_read_as_the_same_rule_and_one_that_never_match
         ("*.dyn.test A, txt", "*.dyn.test A, TXT", "a.b.dyn.test"),
         ("_acme-challenge.* TXT", "_acme-challenge.* TXT", "_acme-challenge.a.test"),
     ):
-        assert checked_rule(typed) == checked_rule(shown) == shown
-        own, other = (c.RecordUpdate(c.ChangeKind.ADD, name_from_text(name), 16) for name in (owner, ZONE))
-        assert (first_forbidden([own], [shown]), first_forbidden([own, other], [shown])) == (None, other)
+        for rule in (typed, shown):
+            await node.add_key(only=[rule])
+            assert (await node.get("/v1/tsig-keys"))["keys"][0]["only"] == [shown]
+        update = dns.update.UpdateMessage(".", keyring=KEYRING)
+        update.use_edns(0)
+        update.add(owner, 60, "TXT", "own")
+        assert (await ask(node, update)).rcode() == NOERROR
+        update.add("other.", 60, "TXT", "other")
+        (told,) = (await ask(node, update)).extended_errors()
+        assert told.text.endswith("may not change this at other.")
     for never_matches in ("@ TXT", "www*.test", "www.*.test A", "*.dyn.* A", "www.test:A"):
-        with pytest.raises(InputError, match="is no rule"):
-            checked_rule(never_matches)
+        assert "is no rule" in (await node.add_key(only=[never_matches])).json["reason"]
 
 
 # --- whatever comes by datagram -----------------------------------------------------------------
@@ -339,12 +343,14 @@ def mutated(rng: random.Random, message: bytes) -> bytes:
     return bytes(octets)
 
 
-async def test_mutated_messages_are_answered_rightly_but_an_answer_or_half_a_header_not_at_all():
-    rng, messages = random.Random(20_260), corpus(1_700_000_000)
-    primary, commands = make(now_s=lambda: 1_700_000_000)
+async def test_mutated_messages_are_answered_rightly_but_an_answer_or_half_a_header_not_at_all(
+    turn_clock, node
+):
+    turn_clock(2_000_000_000 - time.time(), timers=False)
+    rng, messages, commands = random.Random(20_260), corpus(2_000_000_000), node.commands
     for _ in range(6_000):
         wire, before = mutated(rng, rng.choice(messages)), len(commands)
-        reply = await primary.datagram(wire, CLIENT)
+        reply = await node.datagram(wire)
         if len(wire) < 12 or wire[2] & 0x80:
             assert (reply, len(commands)) == (None, before)
         else:

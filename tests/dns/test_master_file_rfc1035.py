@@ -15,15 +15,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from aspen.cli.includes import MasterFiles
 from aspen.dns.text.presentation import check_rdata, format_rdata, type_name
 from aspen.dns.text.words import parse_ttl
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rdata import read_rdata
+from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.master_file import MasterFileReader, read_master_file, record_text, write_master_file
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import MemoryZone
-from aspen.errors import ConfigError, DnsWireError, InputError, MasterFileError
+from aspen.errors import DnsWireError, InputError, MasterFileError
 from aspen.limits import MASTER_ENTRY_BYTES
 
 ORIGIN = name_from_text("example.com.")
@@ -84,9 +83,8 @@ l LOC 42 21 54 N 71 06 18 W -24m 30m
 
 
 def read(text: str | bytes, origin: bytes = ORIGIN) -> list[ZoneRecord]:
-    return [
-        record for _, record in read_master_file(text.encode() if isinstance(text, str) else text, origin)
-    ]
+    data = text.encode() if isinstance(text, str) else text
+    return [record for _, record in read_master_file(data, origin)]
 
 
 def short(records: Iterable[ZoneRecord]) -> list[str]:
@@ -104,7 +102,11 @@ def cut(data: bytes, size: int) -> list[bytes]:
 
 
 def written(records: Iterable[ZoneRecord]) -> str:
-    return "".join(write_master_file(ORIGIN, MemoryZone(ORIGIN, records).walk()))
+    nodes: dict[bytes, dict[int, RRset]] = {ORIGIN: {}}
+    for owner, rrtype, ttl, rdata in records:
+        node = nodes.setdefault(owner, {})
+        node[rrtype] = RRset(ttl, (*node.get(rrtype, RRset(0, ())).rdatas, rdata))
+    return "".join(write_master_file(ORIGIN, nodes.items()))
 
 
 def by_dnspython(text: str, origin: str = "example.com.") -> set[tuple[bytes, int, int, bytes]]:
@@ -155,10 +157,9 @@ def test_what_is_written_reads_the_same_for_us_and_for_others(tmp_path):
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_encodings_line_ends_and_where_the_pieces_end_do_not_matter(ends, encoding):
     text = FULL_FILE + 'a TXT "é" ; ü\n\n \tTXT\t"x"\n'
+    whole = read_master_file(text.encode(), ORIGIN)
     for size in (1, 7, 10_000):
-        assert fed(cut(text.replace("\n", ends).encode(encoding), size)) == read_master_file(
-            text.encode(), ORIGIN
-        )
+        assert fed(cut(text.replace("\n", ends).encode(encoding), size)) == whole
 
 
 X, Y = "x" * 255, "y" * 255
@@ -222,9 +223,8 @@ def test_public_files_are_read_as_bind_reads_them():
     for name, zone in map(str.split, (PUBLIC / "origins.txt").read_text().splitlines()):
         if right := read(by_bind(PUBLIC / name, zone), b"\0"):
             origin = name_from_text(zone.lower() + ".")
-            assert comparable(read((PUBLIC / name).read_bytes(), origin), origin) == comparable(
-                right, origin
-            ), name
+            ours = read((PUBLIC / name).read_bytes(), origin)
+            assert comparable(ours, origin) == comparable(right, origin), name
             compared += 1
     assert compared >= 10
 
@@ -320,59 +320,6 @@ def test_we_take_and_refuse_what_bind_and_knot_do(line, tmp_path):
     records = fed([f"{HEAD}{line}\n".encode()], mistakes := [])
     assert (len(records), bool(mistakes)) == ((4, False) if line in FINE else (3, True))
     assert loaded_by_bind_and_knot(f"{HEAD}{line}\n", tmp_path) <= {line in FINE}
-
-
-# --- $INCLUDE -------------------------------------------------------------------------------------
-
-
-def with_includes(first: Path, mistakes: list[MasterFileError]) -> tuple[MasterFiles, list]:
-    files = MasterFiles(first)
-    with first.open("rb") as opened:
-        return files, fed(files.pieces(opened), mistakes)
-
-
-def test_included_files_are_read_in_their_place_as_by_bind(tmp_path):
-    (deep := tmp_path / "more" / "deep").parent.mkdir()
-    deep.write_bytes("\ufeffx A 192.0.2.7\r\n".encode("utf-16-le"))
-    (tmp_path / "sub").write_text("@ A 192.0.2.3\nb A 192.0.2.4\n$ORIGIN c\n@ A 192.0.2.5")
-    text = f'{HEAD}a A 192.0.2.2\n$INCLUDE sub s ; comment\n\tTXT "of a"\n$include "more/deep"\n'
-    (first := tmp_path / "first").write_text(text + "last A 192.0.2.300\n")
-    files, entries = with_includes(first, mistakes := [])
-    lines, records = zip(*entries, strict=True)
-    assert list(zip(short(records), map(files.where, lines), strict=True))[3:] == [
-        ("a 60 IN A 192.0.2.2", (first, 5)),
-        ("s 60 IN A 192.0.2.3", (tmp_path / "sub", 1)),
-        ("b.s 60 IN A 192.0.2.4", (tmp_path / "sub", 2)),
-        ("c.s 60 IN A 192.0.2.5", (tmp_path / "sub", 4)),
-        ('a 60 IN TXT "of a"', (first, 7)),
-        ("x 60 IN A 192.0.2.7", (deep, 1)),
-    ]
-    assert [files.where(mistake.line) for mistake in mistakes] == [(first, 9)]
-    first.write_text(text)
-    deep.write_text("x A 192.0.2.7\n")
-    assert not shutil.which("named-compilezone") or comparable(records) == comparable(read(by_bind(first)))
-
-
-def test_an_include_that_cannot_be_read_is_one_mistake_among_others(tmp_path):
-    for name in (".secret", "other/secret.zone", "zones/first"):
-        (first := tmp_path / name).parent.mkdir(exist_ok=True)
-        first.write_text("x A 192.0.2.1\n")
-    outside = dict.fromkeys(("../.secret", "../other/secret.zone"), "is not below")
-    for name, says in {**outside, "none.zone": "No such file", "": "is followed by a file"}.items():
-        first.write_text(f"{HEAD}$INCLUDE {name}\na A 192.0.2.300\nb A 192.0.2.3\n")
-        files, entries = with_includes(first, mistakes := [])
-        assert ([mistake.line for mistake in mistakes], says in files.not_included[5]) == ([5, 6], True)
-        assert short(record for _, record in entries[3:]) == ["b 60 IN A 192.0.2.3"]
-
-
-def test_a_file_that_cannot_be_read_on_says_why(tmp_path):
-    for data, says in {
-        f"{HEAD}$INCLUDE first\n".encode(): "line 5: files include each other more than 16 deep",
-        HEAD.encode("utf-16-le"): "first: the file looks like UTF-16 without a byte-order mark",
-    }.items():
-        (first := tmp_path / "first").write_bytes(data)
-        with pytest.raises(ConfigError, match=says):
-            with_includes(first, [])
 
 
 # --- any file, any record -------------------------------------------------------------------------

@@ -2,133 +2,52 @@
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
 from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
-import dns.flags
 import dns.message
-import dns.opcode
-import dns.rcode
-import dns.rdatatype
-import dns.rrset
 import pytest
-from one_member import OneMember
-from primaries import HEAD, OPEN, NoRecords, RememberingZone, Step, make_primary, records_of, streamed
+from dns.rcode import FORMERR, NOERROR, NOTAUTH, NOTIMP, REFUSED, SERVFAIL
+from loopback import exchange
+from scripted_primary import SOA, ZONE, answer_with, scripted
+from zone_node import OPEN, zone_node
+from zone_parts import APEX, Follower
 
-from aspen.dns.answer.lookup import DnsSettings, View
-from aspen.dns.answer.respond import DnsTransport, respond
-from aspen.dns.primary.primary import Primary, Send
-from aspen.dns.secondary.following import FollowedZones, Notices, ZoneRefresher
-from aspen.dns.secondary.transfer_client import TransferClient
-from aspen.dns.server.stream import TcpServer
-from aspen.dns.wire.name import name_from_text, name_to_text
-from aspen.dns.zones.zone import MemoryZone
+from aspen.dns.wire.name import name_from_text
 from aspen.errors import NoLeader, ZoneError
-from aspen.http.admin.health import Check, HealthState
-from aspen.limits import ZONE_NOTICES_APART_MS, ZONE_REFRESH_LATE_MS, ZONE_REFRESHES_BEGUN
-from aspen.node.health import check_followed
-from aspen.state.zones.commands import ZoneChunk, ZoneRefresh
+from aspen.limits import ZONE_REFRESH_LATE_MS, ZONE_REFRESHES_BEGUN
+from aspen.state.zones.commands import ZoneChunk, ZoneNotice, ZoneRefresh
 
-ZONE = "zone.example."
-APEX = name_from_text(ZONE)
 REFRESH_S, RETRY_S, EXPIRE_S = 3_600, 600, 86_400
-"""Of the zone in `primaries`."""
+"""As in `SOA`."""
+PATH = f"/v1/zones/{ZONE}"
 
 
-class Server:
-    """A primary whose zone can be exchanged."""
+class Server(AsyncExitStack):
+    """A primary of every zone."""
 
-    def __init__(self) -> None:
-        self.tcp = TcpServer(View.build(NoRecords(), DnsSettings()), defer=self._answer)
-        self.ixfr_rcode: int | None = None
-        """Of its answers to IXFR, which have no records; None if it knows IXFR."""
-        self.silent: list[bytes] = []
-        """Zones that it doesn't answer for."""
-        self.has(5)
+    serial, records, silent = 5, ("@ 300 NS ns.elsewhere.example.",), ()
+    ixfr: Any = None
+    """The lines and the RCODE of its answer to IXFR, if that isn't the whole zone."""
 
-    async def _answer(self, message: bytes, client: Any, send: Send) -> None:
-        query = dns.message.from_wire(message)
-        if query.question[0].name.to_wire() in self.silent:
-            await asyncio.Event().wait()
-        elif self.ixfr_rcode is None or query.question[0].rdtype != dns.rdatatype.IXFR:
-            await self.primary.stream(message, client, send)
+    async def answer(self, query: bytes, reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
+        (question,), soa = dns.message.from_wire(query).question, SOA.format(self.serial)
+        if question.name.to_wire() in self.silent:
+            await reader.read()
+        elif self.ixfr and question.rdtype == dns.rdatatype.IXFR:
+            yield answer_with(query, *self.ixfr)
         else:
-            reply = dns.message.make_response(query)
-            reply.set_rcode(self.ixfr_rcode)
-            await send(reply.to_wire())
-
-    def has(self, serial: int, zone: str = ZONE, **options: Any) -> None:
-        self.primary = make_primary(RememberingZone(f"www 300 TXT {serial}", zone, serial, **options))
-
-
-class Member(OneMember):
-    """With a refresher."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.term: int | None = 1
-        self.refuses: list[type] = []
-        """Commands that find no leader, once each."""
-        self.looked = asyncio.Event()
-        self.transfers = Mock(wraps=TransferClient({}, time.time))
-        self.followed = FollowedZones(self, self.zones, self.transfers)
-        self.notices = Notices(self, self.zones)
-        self.refresher = ZoneRefresher(self.zones, self, self.transfers, self._term, lambda: self.time_ms)
-        self.view = View.build(NoRecords(), DnsSettings(), self.zones)
-        self.primary = Primary(self.zones, {}, self, lambda: self.view, time.time)
-
-    def _term(self) -> int | None:
-        self.looked.set()
-        return self.term
-
-    async def propose(self, command: Any) -> Any:
-        if type(command) in self.refuses:
-            self.refuses.remove(type(command))
-            raise NoLeader("none is known")
-        return await super().propose(command)
-
-    def zone(self) -> Any:
-        return next(zone for zone in self.zones.followed() if zone.apex == APEX)
-
-    async def look(self) -> None:
-        """Have the refresher look for what is due."""
-        self.looked.clear()
-        self.refresher.progressed()
-        await self.looked.wait()
-
-    async def until(self, condition: Callable[[], Any]) -> None:
-        """And until the refresh that brought it about is over."""
-        async with asyncio.timeout(30):
-            while not condition():
-                await self.look()
-            await self.look()
-
-    async def gets(self, serial: int) -> None:
-        await self.until(lambda: self.zones.existing(APEX).serial == serial)
-
-    async def fails(self, reason: str) -> None:
-        await self.until(lambda: reason in self.zone().state.error)
-
-    async def asks_after(self, seconds: int) -> bool:
-        """Whether a primary is asked when this time has passed."""
-        refreshes = (task for task in asyncio.all_tasks() if task.get_name() == "refresh of a zone")
-        await asyncio.gather(*refreshes)  # one that ends later would count from the later time
-        asked = self.transfers.transfer.call_count
-        self.time_ms += seconds * 1_000
-        for _ in range(2):
-            await self.look()
-        return self.transfers.transfer.call_count > asked
+            yield answer_with(query, [soa, *self.records, f"www 300 TXT {self.serial}", soa])
 
 
 @pytest.fixture
 async def servers():
-    started = [Server() for _ in range(3)]
-    for server in started:
-        server.address = "{}:{}".format(*await server.tcp.start("127.0.0.1", 0))
-    yield started
-    for server in started:
-        await server.tcp.close()
+    async with Server() as first, Server() as second, Server() as third:
+        for server in (first, second, third):
+            server.address = await server.enter_async_context(scripted(server.answer))
+        yield first, second, third
 
 
 @pytest.fixture
@@ -139,92 +58,122 @@ def server(servers):
 @pytest.fixture
 async def member(server):
     """It follows the server, and has serial 5."""
-    member = Member()
-    member.refresher.start()
-    await member.followed.follow(APEX, [server.address])
+    member = Follower()
+    await member.follow(APEX, [server.address])
     yield member
-    await member.refresher.close()
+    await member.close()
+
+
+@pytest.fixture
+async def node(turn_clock, tmp_path, server):
+    """It follows the server."""
+    async with zone_node(tmp_path) as node:
+        await node.send("POST", PATH + "/primaries", {"primaries": [server.address]})
+        yield node
+
+
+async def notify(node: Any, serial: int | None = None, host: str = "127.0.0.1") -> Any:
+    message = dns.message.make_query(ZONE, "SOA")
+    message.set_opcode(dns.opcode.NOTIFY)
+    if serial is not None:
+        message.answer.append(dns.rrset.from_text(ZONE, 0, "IN", "SOA", f"ns1. h. {serial} 0 0 0 0"))
+    reply = await node.datagram(message.to_wire(), (host, 1))
+    return reply and dns.message.from_wire(reply)
 
 
 async def test_the_timers_of_the_soa_decide(server, member):
-    assert (member.zones.existing(APEX).serial, member.zone().primaries) == (5, (server.address,))
-    server.has(6)
+    assert (member.zones.existing(APEX).serial, member.copy().primaries) == (5, (server.address,))
+    server.serial = 6
     assert [await member.asks_after(seconds) for seconds in (REFRESH_S - 1, 1)] == [False, True]
     await member.gets(6)
-    server.has(5)
+    server.serial = 5
     assert await member.asks_after(REFRESH_S)
     await member.fails("has serial 5, older than 6 here")
-    server.has(7)
+    server.serial = 7
     assert [await member.asks_after(seconds) for seconds in (RETRY_S - 1, 1)] == [False, True]
     await member.gets(7)
-    assert not member.zone().state.error
-    await server.tcp.close()
+    assert not member.copy().state.error
+    await server.aclose()
     assert await member.asks_after(EXPIRE_S - 1)
     await member.fails("no server answers at")
-    assert not member.zone().expired
+    assert not member.copy().expired
     assert await member.asks_after(1)
-    await member.until(lambda: member.zone().expired)
+    await member.until(lambda: member.copy().expired)
 
 
-async def test_an_expired_zone_is_named_by_health_and_servfail_until_a_primary_is_back(servers, member):
-    def ask() -> dns.message.Message:
-        query = dns.message.make_query(f"www.{ZONE}", "TXT", use_edns=0)
-        return dns.message.from_wire(respond(query.to_wire(), member.view, DnsTransport.UDP))
-
-    assert check_followed(member.zones, member.time_ms) == Check("followed")
-    late_ms = member.time_ms + 1_000 * (REFRESH_S + RETRY_S) + ZONE_REFRESH_LATE_MS + 1
-    assert check_followed(member.zones, late_ms).status is HealthState.DEGRADED
-    await servers[0].tcp.close()
+async def test_health_names_a_zone_that_is_overdue_or_failing_or_expired(server, member):
+    late_ms = 1_000 * (REFRESH_S + RETRY_S) + ZONE_REFRESH_LATE_MS
+    assert [bool(member.complaint(later_ms)) for later_ms in (0, late_ms, late_ms + 1)] == [
+        False,
+        False,
+        True,
+    ]
+    await server.aclose()
     assert await member.asks_after(REFRESH_S)
     await member.fails("no server answers at")
-    failed = check_followed(member.zones, member.time_ms)
-    assert (failed.status, ZONE in failed.reason) == (HealthState.DEGRADED, True)
-    assert ask().answer
+    assert member.complaint().endswith(ZONE)
     assert await member.asks_after(EXPIRE_S - REFRESH_S)
-    await member.until(lambda: member.zone().expired)
-    assert "zone.example. (expired)" in check_followed(member.zones, member.time_ms).reason
-    assert (ask().rcode(), [option.code for option in ask().options]) == (dns.rcode.SERVFAIL, [24])
-    (onward,) = await streamed(member.primary, dns.message.make_query(ZONE, "AXFR").to_wire())
-    assert dns.message.from_wire(onward).rcode() == dns.rcode.SERVFAIL
-    await member.followed.follow(APEX, [servers[1].address])
-    await member.until(lambda: not member.zone().expired)
-    assert ask().answer
+    await member.until(lambda: member.copy().expired)
+    assert "zone.example. (expired)" in member.complaint()
+
+
+async def test_an_expired_zone_is_servfail_until_a_primary_is_back(turn_clock, node, servers):
+    async def ask(stands: Any, rrtype: str = "TXT", name: str = f"www.{ZONE}") -> dns.message.Message:
+        """When the zone stands so."""
+        async with asyncio.timeout(30):
+            while not stands((await node.get(PATH))["follows"]):  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+        query = dns.message.make_query(name, rrtype, use_edns=0)
+        return await exchange(node.address[1], query.to_wire(), tcp=True)
+
+    await node.zones.configure(ZONE, **OPEN)
+    await servers[0].aclose()
+    await notify(node)
+    assert (await ask(lambda zone: zone["error"])).answer
+    turn_clock(EXPIRE_S, timers=False)
+    await node.zones.configure(ZONE, default_ttl_s=1)  # it looks at the clock after any change
+    for question in ((), ("AXFR", ZONE)):
+        reply = await ask(lambda zone: zone["expired"], *question)
+        assert (reply.rcode(), [option.code for option in reply.options]) == (SERVFAIL, [24])
+    await node.send("POST", PATH + "/primaries", {"primaries": [servers[1].address]})
+    assert (await ask(lambda zone: not zone["expired"])).answer
 
 
 async def test_after_a_notify_the_newest_of_several_primaries_counts(servers, member):
-    await member.followed.follow(APEX, [server.address for server in servers])
-    await member.until(lambda: member.zone().state.handled == member.zone().state.notices)
-    notices = member.zone().state.notices
-    await servers[0].tcp.close()
-    servers[1].has(6)
-    servers[2].has(7)
-    await asyncio.gather(*(member.notices.notified(APEX) for _ in range(20)))
+    await member.follow(APEX, [server.address for server in servers])
+    await member.until(lambda: member.copy().state.handled == member.copy().state.notices)
+    notices = member.copy().state.notices
+    await servers[0].aclose()
+    servers[1].serial = 6
+    servers[2].serial = 7
+    await asyncio.gather(*(member.notified(APEX) for _ in range(20)))
     await member.gets(7)
-    await member.until(lambda: member.zone().state.handled == notices + 1)
-    assert member.zone().state.notices == notices + 1, "they were stored together"
+    await member.until(lambda: member.copy().state.handled == notices + 1)
+    assert member.copy().state.notices == notices + 1, "they were stored together"
 
 
-async def test_a_notify_ends_an_error_and_a_flood_of_them_costs_few_writes(server, member):
+async def test_a_notify_ends_an_error_and_a_flood_of_them_costs_few_writes(server, member, monkeypatch):
+    monkeypatch.setattr("aspen.limits.ZONE_NOTICES_APART_MS", 400)
     began_s = time.monotonic()
-    server.has(4)
-    await member.notices.notified(APEX)
+    server.serial = 4
+    await member.notified(APEX)
     await member.fails("has serial 4, older than 5 here")
-    server.has(6)
-    await member.notices.notified(APEX)
-    assert time.monotonic() - began_s >= ZONE_NOTICES_APART_MS / 1_000
+    server.serial = 6
+    await member.notified(APEX)
+    assert time.monotonic() - began_s >= 0.4
     await member.gets(6)
-    assert not member.zone().state.error
+    assert not member.copy().state.error
 
 
 async def test_a_new_leader_goes_on(server, member):
     member.term = None
-    server.has(6)
-    await member.notices.notified(APEX)
+    server.serial = 6
+    await member.notified(APEX)
     assert not await member.asks_after(REFRESH_S), "a follower transfers nothing"
     member.term = 2
     await member.gets(6)
     member.refuses = [ZoneChunk, ZoneRefresh]
-    server.has(7)
+    server.serial = 7
     assert await member.asks_after(REFRESH_S)
     await member.until(lambda: not member.refuses)
     assert await member.asks_after(1)
@@ -233,71 +182,64 @@ async def test_a_new_leader_goes_on(server, member):
 
 @pytest.mark.parametrize("first", [5, 4], ids=["not exact", "of another serial"])
 async def test_the_whole_zone_comes_if_a_difference_can_not_be_used(server, member, first):
-    old, new = (records_of(HEAD.format(serial=serial), ZONE)[0] for serial in (first, 6))
-    server.has(6, history={5: [Step([old, *records_of("unknown 300 A 0.0.0.0", ZONE)], [new])]})
-    await member.notices.notified(APEX)
+    old, server.serial = SOA.format(first), 6
+    server.ixfr = ([new := SOA.format(6), old, "unknown 300 A 0.0.0.0", new, new],)
+    await member.notified(APEX)
     await member.gets(6)
-    assert (member.refresher.results["axfr"], member.refresher.results["ixfr"]) == (1, 0)
+    assert (member.results["axfr"], member.results["ixfr"]) == (1, 0)
 
 
-@pytest.mark.parametrize("rcode", ["NOERROR", "FORMERR", "SERVFAIL", "NOTIMP", "REFUSED", "NOTAUTH"])
-async def test_the_whole_zone_comes_from_a_primary_that_can_not_answer_ixfr(server, member, rcode):
-    server.ixfr_rcode = dns.rcode.from_text(rcode)
-    server.has(6)
-    await member.notices.notified(APEX)
-    await member.gets(6)
+async def test_the_whole_zone_comes_from_a_primary_that_can_not_answer_ixfr(server, member):
+    for rcode in (NOERROR, FORMERR, SERVFAIL, NOTIMP, REFUSED, NOTAUTH):
+        server.ixfr, server.serial = ([], rcode), server.serial + 1
+        assert await member.asks_after(REFRESH_S)
+        await member.gets(server.serial)
 
 
 async def test_a_refused_zone_leaves_nothing_staged(server, member):
-    records = [each for each in records_of(HEAD.format(serial=6), ZONE) if each[1] != dns.rdatatype.NS]
-    server.primary, server.ixfr_rcode = make_primary(MemoryZone(APEX, records, OPEN)), dns.rcode.NOTIMP
-    await member.notices.notified(APEX)
+    server.serial, server.records = 6, ()
+    await member.notified(APEX)
     await member.fails("NS")
     assert not member.zones.imports(APEX)
 
 
-async def test_silent_primaries_hold_up_no_other_zone(server, member):
+async def test_silent_primaries_hold_up_no_other_zone(server, member, monkeypatch):
+    monkeypatch.setattr("aspen.limits.ZONE_REFRESH_BEGUN_MS", 200)
     silent = [name_from_text(f"silent{number}.example.") for number in range(ZONE_REFRESHES_BEGUN + 1)]
     for apex in silent:
-        server.has(5, name_to_text(apex))
-        await member.followed.follow(apex, [server.address])
-    server.has(6)
-    server.silent, asked = silent, member.transfers.transfer.call_count
-    await asyncio.gather(*map(member.notices.notified, silent))
-    await member.until(lambda: member.transfers.transfer.call_count >= asked + ZONE_REFRESHES_BEGUN)
-    await member.notices.notified(APEX)
+        await member.follow(apex, [server.address])
+    server.serial = 6
+    server.silent, asked = silent, member.asked.call_count
+    await asyncio.gather(*map(member.notified, silent))
+    await member.until(lambda: member.asked.call_count >= asked + ZONE_REFRESHES_BEGUN)
+    await member.notified(APEX)
     await member.gets(6)
-    assert member.transfers.transfer.call_count == asked + len(silent) + 1, "none was given up"
-    assert not member.refresher.results["failed"]
+    assert member.asked.call_count == asked + len(silent) + 1, "none was given up"
+    assert not member.results["failed"]
 
 
 async def test_following_fails_at_once_and_changes_nothing(server):
-    member = Member()
-    await server.tcp.close()
+    member = Follower()
+    await server.aclose()
     with pytest.raises(ZoneError.TransferFailed, match="no server answers"):
-        await member.followed.follow(APEX, [server.address])
+        await member.follow(APEX, [server.address])
     with pytest.raises(ZoneError.RuleBroken, match="at least one primary"):
-        await member.followed.follow(APEX, [])
+        await member.follow(APEX, [])
     with pytest.raises(ZoneError.NotFound):
-        await member.followed.unfollow(APEX)
+        await member.unfollow(APEX)
     assert not member.zones.count()
+    await member.close()
 
 
-async def test_notify_is_taken_from_primaries_only(member):
-    heard = member.primary.notified = AsyncMock()
+async def test_notify_is_taken_from_primaries_only(node, monkeypatch):
+    def stored() -> int:
+        return sum(isinstance(command, ZoneNotice) and command.notified for command in node.commands)
 
-    async def tell(serial: int | None, host: str = "127.0.0.1") -> Any:
-        message = dns.message.make_query(ZONE, "SOA")
-        message.set_opcode(dns.opcode.NOTIFY)
-        if serial is not None:
-            message.answer.append(dns.rrset.from_text(ZONE, 0, "IN", "SOA", f"ns1. h. {serial} 0 0 0 0"))
-        reply = await member.primary.datagram(message.to_wire(), (host, 1))
-        return reply and dns.message.from_wire(reply)
-
+    monkeypatch.setattr("aspen.limits.ZONE_NOTICES_APART_MS", 0)
     for serial, count in ((5, 0), (4, 0), (6, 1), (None, 2)):
-        reply = await tell(serial)
-        assert (reply.rcode(), reply.opcode(), heard.await_count) == (0, dns.opcode.NOTIFY, count)
+        reply = await notify(node, serial)
+        assert (reply.rcode(), reply.opcode(), stored()) == (NOERROR, dns.opcode.NOTIFY, count)
         assert reply.flags & dns.flags.AA
-    assert ((await tell(6, "192.0.2.7")).rcode(), heard.await_count) == (dns.rcode.REFUSED, 2)
-    heard.side_effect = NoLeader("none is known")
-    assert await tell(6) is None, "the primary tries again"
+    assert ((await notify(node, 6, "127.0.0.7")).rcode(), stored()) == (REFUSED, 2)
+    node.instead = AsyncMock(side_effect=NoLeader("none is known"))
+    assert await notify(node, 6) is None, "the primary tries again"

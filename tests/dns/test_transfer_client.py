@@ -4,87 +4,48 @@ import asyncio
 import hmac
 import socket
 import time
-from contextlib import aclosing, suppress
 from typing import Any
 
-import dns.message
-import dns.rrset
 import pytest
-from loopback import serving
-from primaries import HEAD, KEY, NoRecords, RememberingZone, Step, make_primary, records_of, streamed
+from scripted_primary import KEY, SOA, ZONE, answer_with, records_of, scripted
+from zone_node import HEAD, zone_node
+from zone_parts import take
 
-from aspen.dns.answer.lookup import DnsSettings, View
-from aspen.dns.answer.transfer import Form
-from aspen.dns.secondary.transfer_client import TransferClient, parse_primary
+from aspen.api import RecordChange
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.wire.rrset import Record
 from aspen.dns.wire.tsig import TsigSigner, read_tsig, unsigned_form
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneError
-from aspen.limits import TSIG_UNSIGNED
+from aspen.limits import DNS_TRANSFER_SILENCE_MS, TSIG_UNSIGNED
 
-ZONE = "zone.example."
-APEX = name_from_text(ZONE)
 OTHER = KEY._replace(name=name_from_text("other.example."))
-ADDRESS = f"www.{ZONE}", 300, "IN", "A", "192.0.2.1"
-MANY = [Record(b"\x06%06d" % i + APEX, 16, 300, b"\xc8" + bytes(200)) for i in range(9_000)]
+
+
+@pytest.fixture
+async def node(tmp_path):
+    async with zone_node(tmp_path) as node:
+        await node.add_key()
+        node.at = "{}:{}".format(*node.address)
+        yield node
 
 
 def soa(serial: int) -> ZoneRecord:
-    return ZoneRecord(*records_of(HEAD.format(serial=serial), ZONE)[0])
+    return ZoneRecord(*records_of(SOA.format(serial))[0])
 
 
 def failing(reason: str) -> Any:
     return pytest.raises(ZoneError.TransferFailed, match=reason)
 
 
-async def take(address: str, *keys: Any, since: int = 0, late_s: int = 0) -> tuple[Form, list[Any]]:
-    """The form, and the records or the differences."""
-    client = TransferClient({key.name: key for key in keys}, lambda: time.time() - late_s)
-    async with client.transfer(APEX, parse_primary(address), soa(since) if since else None) as transfer:
-        if transfer.reader.form is Form.AXFR:
-            return Form.AXFR, [record async for batch in transfer.batches() for record in batch]
-        await transfer.finish()
-        return transfer.reader.form, transfer.reader.differences
-
-
-async def take_zone(zone: RememberingZone, key: str = "", *keys: Any, **options: Any) -> Any:
-    """From a primary of ours."""
-    async with serving(View.build(NoRecords(), DnsSettings()), make_primary(zone, keys=(KEY, OTHER))) as port:
-        return await take(f"127.0.0.1:{port}{key}", *keys, **options)
-
-
-async def take_messages(messages: Any, key: str = "", *keys: Any, **options: Any) -> Any:
-    """From a server that answers with what a generator makes of the query, and then hangs up."""
-    ended = asyncio.Event()
-
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        query = await reader.readexactly(int.from_bytes(await reader.readexactly(2)))
-        with suppress(OSError):  # the client has enough
-            async with aclosing(messages(query, reader)) as made:
-                async for message in made:
-                    writer.write(len(message).to_bytes(2) + message)
-                    await writer.drain()
-        writer.close()
-        with suppress(OSError):
-            await writer.wait_closed()
-        ended.set()
-
-    async with await asyncio.start_server(answer, "127.0.0.1", 0) as server:
-        try:
-            return await take(f"127.0.0.1:{server.sockets[0].getsockname()[1]}{key}", *keys, **options)
-        finally:
-            await asyncio.wait_for(ended.wait(), 30)
+async def take_messages(messages: Any, key: str = "", *keys: Any, since: int = 0) -> Any:
+    async with scripted(messages) as address:
+        return await take(address + key, *keys, since=soa(since) if since else None)
 
 
 def message_of(query: bytes, records: str) -> bytes:
-    """`A` stands for an address, a digit for the SOA with this serial."""
-    message = dns.message.make_response(dns.message.from_wire(query))
-    for each in records:
-        soa = ZONE, 300, "IN", "SOA", f"ns1.{ZONE} h.{ZONE} {each} 3600 600 86400 300"
-        message.answer.append(dns.rrset.from_text(*(ADDRESS if each == "A" else soa)))
-    return message.to_wire()
+    """`A` stands for an address, `L` for one with the top bit in its TTL, a digit for an SOA's serial."""
+    lines = {"A": "www 300 A 192.0.2.1", "L": f"www {2**31} A 192.0.2.1"}
+    return answer_with(query, [lines.get(each) or SOA.format(each) for each in records])
 
 
 def saying(*messages: str, spoil: Any = bytes) -> Any:
@@ -95,16 +56,16 @@ def saying(*messages: str, spoil: Any = bytes) -> Any:
     return make
 
 
-@pytest.mark.parametrize("key", ["", "#Transfer.Example"])
-async def test_a_whole_zone_comes_with_and_without_a_key(key):
-    zone = RememberingZone("", more=MANY[:500])
-    form, records = await take_zone(zone, key, KEY)
-    assert (form, sorted(records)) == (Form.AXFR, sorted(zone.all()))
+async def test_a_whole_zone_comes_with_and_without_a_key_also_by_way_of_a_file(node, monkeypatch):
+    await node.load(text := "".join(f"h{number} TXT {'x' * 200}\n" for number in range(500)))
+    for key in ("", "#Transfer.Example"):
+        form, records = await take(node.at + key, KEY)
+        assert (form, sorted(records)) == ("AXFR", sorted(records_of(HEAD.format(1) + text)))
+        monkeypatch.setattr("aspen.limits.DNS_TRANSFER_KEPT_BYTES", 50_000)
 
 
 async def test_rfc2181_8_a_ttl_with_the_top_bit_is_zero():
-    other = Record(b"\x01a" + APEX, 16, 2**31, b"\x01a")
-    assert other._replace(ttl=0) in (await take_zone(RememberingZone("", more=[other])))[1]
+    assert [record.ttl for record in (await take_messages(saying("1L", "1")))[1]] == [300, 0]
 
 
 def signed_later(message: bytes, mac: bytes, unsigned: bytes) -> tuple[bytes, bytes]:
@@ -124,8 +85,8 @@ async def test_a_signed_answer_may_have_unsigned_messages_rfc8945_5_3_1(every, l
     """One message of `every` is signed, and perhaps the `last`."""
 
     async def signed_now_and_then(query: bytes, _reader: Any):
-        tsig, primary = read_tsig(query), make_primary(RememberingZone("", more=MANY))
-        first, *others = await streamed(primary, query[:2] + unsigned_form(query, tsig)[2:])
+        plain = query[:2] + unsigned_form(query, tsig := read_tsig(query))[2:]
+        first, others = message_of(plain, "1"), [*[message_of(plain, "A")] * 110, message_of(plain, "1")]
         signer = TsigSigner(KEY, tsig.mac)
         yield signer.sign(first, int(time.time()))
         mac, unsigned = signer.mac, b""
@@ -138,45 +99,41 @@ async def test_a_signed_answer_may_have_unsigned_messages_rfc8945_5_3_1(every, l
 
     taking = take_messages(signed_now_and_then, "#transfer.example", KEY)
     if is_good:
-        assert len((await taking)[1]) > len(MANY)
+        assert len((await taking)[1]) == 111
     else:
         with failing("isn't signed"):
             await taking
 
 
-async def test_differences_come_by_ixfr_and_are_what_was_changed():
-    one, two = (records_of(f"www 300 A 192.0.2.{n}", ZONE) for n in (1, 2))
-    steps = [([soa(1), *one], [soa(2)]), ([soa(2)], [soa(3), *two])]
-    zone = RememberingZone("www 300 A 192.0.2.2", serial=3, history={1: [Step(*step) for step in steps]})
-    form, differences = await take_zone(zone, since=1)
-    assert (form, [(list(removed), list(added)) for removed, added in differences]) == (Form.IXFR, steps)
-    form, records = await take_zone(zone, since=2)
-    assert (form, set(records)) == (Form.AXFR, set(zone.all())), "the primary has no differences from 2"
-    for same_or_newer in (3, 4):
-        assert (await take_zone(zone, since=same_or_newer))[0] is Form.SOA
+async def test_differences_come_by_ixfr_and_are_what_was_changed(node):
+    one, two = (records_of(f"www 300 A 192.0.2.{n}") for n in (1, 2))
+    await node.load("www A 192.0.2.1", 5)
+    for change in (RecordChange("delete", "www"), RecordChange("add", "www", "A", ("192.0.2.2",), 300)):
+        await node.zones.change(ZONE, [change])
+    steps = [([soa(5), *one], [soa(6)]), ([soa(6)], [soa(7), *two])]
+    assert await take(node.at, since=soa(5)) == ("IXFR", steps)
+    form, records = await take(node.at, since=soa(2))
+    assert (form, set(records)) == ("AXFR", {*records_of(HEAD.format(7)), *two}), "no differences from 2"
+    for same_or_newer in (7, 8):
+        assert (await take(node.at, since=soa(same_or_newer)))[0] == "SOA"
 
 
-@pytest.mark.parametrize(
-    ("given", "keys", "reason"),
-    [
+async def test_a_refusal_says_what_to_do_and_other_failures_are_told_apart(node):
+    with failing("is not authoritative for zone"):
+        await take(node.at)
+    await node.load(transfer_keys=("transfer.example",))
+    await node.add_key("other.example")
+    for given, keys, reason in (
         ("", (), "refuses to transfer zone.example.: allow this node's address there, or a TSIG key"),
         ("#other.example", (OTHER,), "refuses to transfer zone.example.: allow the key other.example there"),
         ("#transfer.example", (), "there is no TSIG key transfer.example here"),
         ("#strange", (KEY._replace(name=b"\x07strange\x00"),), "doesn't know the key strange, .*BADKEY"),
         ("#transfer.example", (KEY._replace(secret=bytes(32)),), "has another secret for the key .*BADSIG"),
-    ],
-)
-async def test_a_refusal_says_what_to_do(given, keys, reason):
-    zone = RememberingZone("", settings=ZoneSettings(transfer_keys=("transfer.example",)))
-    with failing(reason):
-        await take_zone(zone, given, *keys)
-
-
-async def test_other_failures_are_told_apart():
-    with failing("is not authoritative for zone"):
-        await take_zone(RememberingZone("", "other.example."))
+    ):
+        with failing(reason):
+            await take(node.at + given, *keys)
     with failing(r"differ by over 300 s \(BADTIME\)"):
-        await take_zone(RememberingZone(""), "#transfer.example", KEY, late_s=1_000)
+        await take(node.at + "#transfer.example", KEY, late_s=1_000)
     with socket.socket() as deaf:
         deaf.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{deaf.getsockname()[1]}"
@@ -186,11 +143,11 @@ async def test_other_failures_are_told_apart():
         await take("ns1.example")
 
 
-async def test_a_silent_primary_is_given_up_and_a_slow_one_however_it_began(monkeypatch):
-    monkeypatch.setattr("aspen.limits.DNS_TRANSFER_SILENCE_MS", 500)
+async def test_a_silent_primary_is_given_up_and_a_slow_one_however_it_began(turn_clock, monkeypatch):
     monkeypatch.setattr("aspen.limits.DNS_TRANSFER_BYTES_PER_S", 100_000)
 
     async def silent(_query: bytes, reader: asyncio.StreamReader):
+        turn_clock(DNS_TRANSFER_SILENCE_MS / 1_000)
         yield await reader.read()
 
     async def trickle(query: bytes, reader: asyncio.StreamReader):
@@ -203,6 +160,7 @@ async def test_a_silent_primary_is_given_up_and_a_slow_one_however_it_began(monk
 
     with failing("s, before its first record"):
         await take_messages(silent)
+    monkeypatch.setattr("aspen.limits.DNS_TRANSFER_SILENCE_MS", 500)
     with failing(r"nothing or too little for .* after 2"):
         await take_messages(trickle)
 
@@ -230,7 +188,7 @@ async def test_a_transfer_is_whole_and_fits_together_or_fails(since, messages, r
 
 async def test_what_comes_after_the_end_or_though_nothing_is_newer_isn_t_read():
     assert len((await take_messages(saying("1A", "1", "A")))[1]) == 2
-    assert (await take_messages(saying("1A", "1"), since=1))[0] is Form.SOA
+    assert (await take_messages(saying("1A", "1"), since=1))[0] == "SOA"
 
 
 async def test_garbage_is_no_transfer():

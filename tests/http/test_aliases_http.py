@@ -1,65 +1,57 @@
 """ALIAS in zones that lie below each other, and what deletes one."""
 
 import pytest
-from zone_server import ZONE, Member, op, serving
+from zone_node import ZONE, ZoneNode, op, zone_node
 from zone_world import CNAME, DNAME, add, delete, n, named
 
-from aspen.dns.primary.aliases import AliasDuty
-from aspen.dns.primary.authoring import ZoneAuthor
 from aspen.state.zones.commands import ZoneEdit, ZoneUpdate
 
 APEX, LOW = n("example.com."), "/v1/zones/low.example.com"
 
 
 @pytest.fixture
-async def node():
-    async with serving(aliases=True) as node:
+async def node(tmp_path):
+    async with zone_node(tmp_path) as node:
         await node.create()
         await node.create("low.example.com")
-        node.duty = AliasDuty(node.aliases, ZoneAuthor(node, node.zones))
         yield node
 
 
-async def follow(node: Member) -> int:
-    """What the leader does every second. How many commands it took."""
-    before = len(node.commands)
-    assert not await node.duty.run(0, 0)
-    return len(node.commands) - before
-
-
-async def alias(node: Member, name: str, target: str = "ns1", zone: str = ZONE, **more: int) -> int:
+async def alias(node: ZoneNode, name: str, target: str = "ns1", zone: str = ZONE, **more: int) -> int:
     answer = await node.change(op("set", name, "ALIAS", target, **more), zone=zone)
     assert type(answer.json.get("changed", 0)) is int  # as /openapi.json says
     return answer.status
 
 
-async def at(node: Member, name: str, field: str = "type", zone: str = ZONE) -> list:
+async def at(node: ZoneNode, name: str, field: str = "type", zone: str = ZONE) -> list:
     return [record[field] for record in (await node.get(f"{zone}/records?name={name}"))["records"]]
 
 
 async def test_an_alias_changes_the_zone_that_it_was_written_into_and_goes_with_it(node):
     assert await alias(node, "www.low") == await alias(node, "own", zone=LOW) == 200
     assert (await at(node, "own.low"), await at(node, "own", zone=LOW)) == ([], ["ALIAS"])
-    await follow(node)
+    await node.follow_aliases()
     assert (await at(node, "www.low"), await at(node, "www", zone=LOW)) == (["ALIAS", "A"], [])
     assert (await node.send("DELETE", ZONE)).status == 200
     assert await at(node, "own", zone=LOW) == ["ALIAS", "A"]
     assert (await node.send("DELETE", LOW)).status == 200
     assert await alias(node, "www") == 404
-    assert not list(node.aliases.all())
+    for name, zone in (("example.com", ZONE), ("low.example.com", LOW)):
+        await node.create(name)
+        assert (await node.get(zone + "/records?type=ALIAS"))["records"] == []
 
 
 @pytest.mark.parametrize(("rrtype", "changed"), [(None, 2), ("ALIAS", 1)])
 async def test_an_alias_is_listed_and_stays_deleted(node, rrtype, changed):
     assert await alias(node, "www", ttl=30) == 200
-    await follow(node)
+    await node.follow_aliases()
     shown = {"name": "www.example.com.", "type": "ALIAS", "ttl": 30, "data": ["ns1.example.com."]}
     assert (await node.get(ZONE + "/records?type=ALIAS&name=www"))["records"] == [shown]
     assert shown in (await node.get(ZONE + "/records"))["records"]
     assert (await at(node, "www"), await at(node, "www", "ttl")) == (["ALIAS", "A"], [30, 30])
     assert (await node.change(op("delete", "www", rrtype))).json["changed"] == changed
     assert await at(node, "www") == []
-    await follow(node)
+    await node.follow_aliases()
     assert await at(node, "www") == []
 
 
@@ -74,7 +66,7 @@ async def test_there_is_no_alias_beside_a_cname(node):
     assert "keeps its ALIAS at c.example.com., which" in str(told)
     assert await at(node, "b") == ["CNAME"]
     await node.propose(ZoneUpdate(APEX, (), (add(named("c.example.com.", CNAME, "example.com.")),)))
-    await follow(node)
+    await node.follow_aliases()
     assert await at(node, "c") == ["CNAME"], "as nsupdate has written it"
 
 
@@ -97,24 +89,24 @@ async def test_addresses_do_not_go_round_in_a_loop(node):
     await node.change(*(op("set", name, "A", f"192.0.2.{number}") for number, name in enumerate(targets)))
     assert [await alias(node, name, target) for name, target in targets.items()] == [200] * 3
     await node.change(op("set", "cname", "CNAME", "a"))
-    assert await follow(node) == await follow(node) == 0
+    assert await node.follow_aliases() == await node.follow_aliases() == 0
 
 
 async def test_a_target_has_more_addresses_than_one_request_may_write(node):
     for first in range(0, 250, 50):
         await node.change(op("add", "many", "A", *(f"192.0.2.{first + number}" for number in range(50))))
     assert await alias(node, "www", "many") == 200
-    await follow(node)
+    await node.follow_aliases()
     assert [len(data) for data in await at(node, "www", "data")] == [1, 250]
 
 
 async def test_many_names_follow_by_one_command_and_one_that_can_t_holds_up_none(node):
     names = [f"n{number:02}" for number in range(40)] + ["below.dname"]
     assert {await alias(node, name) for name in names} == {200}
-    assert await follow(node) == 1
+    assert await node.follow_aliases() == 1
     dname = named("dname.example.com.", DNAME, "example.")  # nothing can be below it (RFC 6672 §2.4)
     await node.propose(ZoneEdit(APEX, (delete("below.dname.example.com."), add(dname))))
     await node.change(op("set", "ns1", "A", "192.0.2.99"))
-    await follow(node)
+    await node.follow_aliases()
     last = [(await at(node, name, "data"))[-1] for name in names]
     assert last == [["192.0.2.99"]] * 40 + [["ns1.example.com."]]

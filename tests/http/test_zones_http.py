@@ -1,33 +1,35 @@
 """Zones and their TSIG keys over HTTP: what authors do, and what they are told when it won't do."""
 
-from base64 import b64encode
+from base64 import b64decode, b64encode
+from unittest.mock import call
 
 import pytest
 import structlog.testing
 from http_fakes import Line, within
-from zone_server import ZONE, Member, op, serving
+from zone_node import ZONE, ZoneNode, op, set_limit, zone_node
 from zone_world import add, n
 
+from aspen.api import Consistency
 from aspen.dns.zones.rules import ZoneRecord
+from aspen.errors import OutcomeUnknown
 from aspen.limits import ZONE_CHECK_FINDINGS, ZONE_SLICE
-from aspen.state.ports import Consistency
 from aspen.state.zones.commands import ZoneChunk, ZoneEdit, ZoneStage, ZoneUpdate
 
 APEX, A = n("example.com."), op("add", "www", "A", "192.0.2.1")
 
 
 @pytest.fixture
-async def node():
-    async with serving() as node:
+async def node(tmp_path):
+    async with zone_node(tmp_path) as node:
         yield node
 
 
-async def ttls(node: Member) -> dict[str, int]:
+async def ttls(node: ZoneNode) -> dict[str, int]:
     """Of address records, by the first label of their name."""
     return {r["name"].split(".")[0]: r["ttl"] for r in (await node.get(ZONE + "/records?type=A"))["records"]}
 
 
-async def listed(node: Member, path: str, what: str = "zones") -> tuple[list[str], bool]:
+async def listed(node: ZoneNode, path: str, what: str = "zones") -> tuple[list[str], bool]:
     """The names in a page, and whether there are more."""
     page = await node.get(path)
     return [each["name"] for each in page[what]], page["more"]
@@ -35,17 +37,13 @@ async def listed(node: Member, path: str, what: str = "zones") -> tuple[list[str
 
 async def test_a_zone_is_created_shown_configured_and_deleted(node):
     created = await node.create()
-    assert (created.status, *map(created.json.get, ("name", "serial", "records"))) == (
-        201,
-        "example.com.",
-        1,
-        3,
-    )
+    shown = [created.json[field] for field in ("name", "serial", "records")]
+    assert (created.status, shown) == (201, ["example.com.", 1, 3])
     assert (await node.create()).error == (409, "zone_exists")
     assert (await node.get(ZONE))["settings"]["enabled"] is True
     await node.get(ZONE + "?consistency=stale")
     await node.get(ZONE + "/records?consistency=leader")
-    assert node.barriers == [Consistency.CONSISTENT, Consistency.LEADER]
+    assert node.barrier.await_args_list == [call(Consistency.CONSISTENT), call(Consistency.LEADER)]
     settings = {"consistency": "leader", "transfer_acl": ["192.0.2.0/24"]}
     configured = (await node.send("PATCH", ZONE, {"settings": settings})).json
     assert configured["settings"].items() >= settings.items()
@@ -166,20 +164,15 @@ async def test_requests_that_make_no_sense_are_refused(node):
     assert (await node.change({**A, "operation": 1})).json["error"] == "bad_json"
     assert (await node.send("POST", ZONE + "/records", b"nonsense")).json["error"] == "bad_json"
     assert (await node.get(ZONE + "/records?nme=x"))["error"] == "bad_query"
-    for path, status in {
-        ZONE + "/records?limit=0": 400,
-        ZONE + "/nothing": 404,
-        ZONE + "%ff..x": 422,
-    }.items():
-        assert (await node.send("GET", path)).status == status
+    for below, status in {"/records?limit=0": 400, "/nothing": 404, "%ff..x": 422}.items():
+        assert (await node.send("GET", ZONE + below)).status == status
     assert (await node.get("/v1/zones/a..b"))["rule"] == "name"
     assert (await node.send("PUT", ZONE, b"")).status == 405
     assert (await node.send("POST", ZONE, b"")).headers["allow"] == "GET, PATCH, DELETE, HEAD"
     settings = {"nope": 1, "enabled": "yes", "transfer_acl": ["x"], "notify": ["x:y"], "default_ttl_s": -1}
     for name, value in {**settings, "consistency": "best", "update_keys": ["a..b"]}.items():
-        assert (await node.send("PATCH", ZONE, {"settings": {name: value}})).error == (422, "rule_broken"), (
-            name
-        )
+        refused = await node.send("PATCH", ZONE, {"settings": {name: value}})
+        assert refused.error == (422, "rule_broken"), name
     assert (await node.create("x.", nameservers=[], records=[])).json["rule"] == "ns"
 
 
@@ -238,9 +231,17 @@ async def test_a_master_file_is_imported_and_exported(node, monkeypatch):
     )
     assert (await node.send("POST", IMPORT + "?replace=false", FILE)).status == 409
     monkeypatch.setattr("aspen.limits.ZONE_STAGE_RETRY_MS", 1)
-    node.unknown = 3  # such chunks are proposed again
+    untold = [OutcomeUnknown("nobody knows")] * 3  # such chunks are proposed again
+
+    async def applied_but_not_told(command):
+        result = await node.propose(command)
+        if untold and isinstance(command, ZoneChunk):
+            raise untold.pop()
+        return result
+
+    node.instead = applied_but_not_told
     replaced = await node.send("POST", IMPORT, FILE + hosts(1_100))
-    assert (replaced.json["serial"], replaced.json["changed"], node.unknown) == (41, 1_104, 0)
+    assert (replaced.json["serial"], replaced.json["changed"], untold) == (41, 1_104, [])
 
 
 async def test_an_import_that_won_t_do_or_is_cut_short_leaves_everything_as_it_was(node):
@@ -257,10 +258,8 @@ async def test_an_import_that_won_t_do_or_is_cut_short_leaves_everything_as_it_w
         assert refused.json["reason"].startswith(f"line {line}: ")
         assert (await node.get(ZONE), (await node.get(IMPORT))["imports"]) == (before, [])
     node.commands.clear()
-    line = await Line.open(node.http.address)
-    head = "POST {} HTTP/1.1\r\nHost: {}:{}\r\nContent-Length: 9999999\r\n\r\n".format(
-        IMPORT, *node.http.address
-    )
+    line = await Line.open(address := node.node.http.address)
+    head = f"POST {IMPORT} HTTP/1.1\r\nHost: {address[0]}:{address[1]}\r\nContent-Length: 9999999\r\n\r\n"
     await line.send(head.encode() + FILE + hosts(1_200))
     await within(30, lambda: len(node.commands) > 1)
     (under_way,) = (await node.get(IMPORT))["imports"]
@@ -293,7 +292,7 @@ async def test_what_bind_knot_and_nsd_load_is_imported_with_warnings_and_can_be_
 
 
 async def test_large_names_are_changed_one_by_one_and_split_the_chunks_of_an_import(node, monkeypatch):
-    monkeypatch.setattr("aspen.state.zone_work.ZONE_REWRITTEN_BYTES", 15_000)
+    set_limit(monkeypatch, "ZONE_REWRITTEN_BYTES", 15_000)
     # Name after name, and again from the first on: every chunk has records of all of them.
     texts = [f'n{name} TXT "{number} {"x" * 100}"\n' for number in range(100) for name in range(10)]
     done = await node.send("POST", IMPORT, FILE + "".join(texts).encode())
@@ -302,7 +301,7 @@ async def test_large_names_are_changed_one_by_one_and_split_the_chunks_of_an_imp
     assert sequences == list(range(len(sequences)))
     assert len(sequences) > 5
     assert [len(r["data"]) for r in (await node.get(ZONE + "/records?type=TXT"))["records"]] == [100] * 10
-    monkeypatch.setattr("aspen.state.zone_work.ZONE_REWRITTEN_BYTES", 500)
+    set_limit(monkeypatch, "ZONE_REWRITTEN_BYTES", 500)
     more = [op("add", f"n{name}", "TXT", "y") for name in range(3)]
     refused = await node.change(*more)
     assert (*refused.error, "fewer names at a time" in refused.json["reason"]) == (413, "limit", True)
@@ -322,36 +321,35 @@ async def test_a_key_that_is_given_is_never_shown_and_one_that_is_made_up_once(n
         assert (added.status, added.json, await node.get(KEYS)) == (201, shown, {"keys": [shown]})
     assert SECRET not in repr(logs)
     assert (await node.send("PUT", KEY)).error == (409, "key_exists")
-    assert node.keys.get(n("transfer.example.")).secret == bytes(range(32))
+    assert await node.knows("transfer.example", SECRET, "hmac-sha512")
     made_up = await node.send("PUT", KEYS + "/Transfer.Example.?replace=true")
-    secret = node.keys.get(n("transfer.example.")).secret
-    assert (made_up.status, made_up.json["secret"], len(secret)) == (201, b64encode(secret).decode(), 32)
+    secret = b64decode(made_up.json["secret"])
+    assert (made_up.status, await node.knows("transfer.example", secret), len(secret)) == (201, True, 32)
     assert secret != bytes(range(32))
     assert [(await node.send("DELETE", KEY)).status for _ in range(2)] == [200, 404]
-    assert node.keys.all() == []
+    assert await node.get(KEYS) == {"keys": []}
 
 
 async def test_a_key_brought_along_may_have_an_old_algorithm_by_any_of_its_names(node):
     for named in ("hmac-sha1", "HMAC-SHA224", "hmac-md5", "HMAC-MD5.SIG-ALG.REG.INT."):
         added = await node.send("PUT", KEY + "?replace=true", {"algorithm": named, "secret": SECRET})
-        assert added.json["algorithm"] == node.keys.all()[0].algorithm.text == named.lower().split(".")[0]
+        (stored,) = (await node.get(KEYS))["keys"]
+        assert added.json["algorithm"] == stored["algorithm"] == named.lower().split(".")[0]
 
 
 async def test_what_is_no_key_is_refused_and_the_secret_not_repeated(node):
     secrets = (b64encode(b"short").decode(), b64encode(bytes(600)).decode(), "not base64!")
-    bodies = [
-        {"algorithm": "hmac-md4", "secret": SECRET},
-        {"secrets": SECRET},
-        *({"secret": s} for s in secrets),
-    ]
+    bodies = [{"secret": secret} for secret in secrets]
+    bodies += [{"algorithm": "hmac-md4", "secret": SECRET}, {"secrets": SECRET}]
     names = ("k?replace=perhaps", "k?other=1", "..", "a..b", "a" * 64, "a." * 140, "%ff")
     for name, body in [("k", body) for body in bodies] + [(name, {}) for name in names]:
         refused = await node.send("PUT", f"{KEYS}/{name}", body)
-        assert (refused.status, node.keys.all()) == (400, []), (name, body)
+        assert (refused.status, await node.get(KEYS)) == (400, {"keys": []}), (name, body)
         assert not any(secret in refused.body.decode() for secret in (SECRET, *secrets))
 
 
-async def test_keys_that_a_zone_names_and_that_do_not_exist(node):
+async def test_keys_that_a_zone_names_and_that_do_not_exist(node, monkeypatch):
+    set_limit(monkeypatch, "NOTIFY_TRIES", 0)
     await node.send("PUT", KEYS + "/There.example")
     settings = {"transfer_keys": ["there.example", "absent"], "update_keys": ["absent"]}
     settings["notify"] = ["192.0.2.1#there.example", "192.0.2.2#other"]

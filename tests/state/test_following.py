@@ -6,9 +6,7 @@ import pytest
 from zone_world import SOA, World, a, add, basics, n, remove, soa
 
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import ZoneSettings
-from aspen.state.store.memory import MemoryStore
-from aspen.state.zones import commands
+from aspen.state.zones import commands as c
 from aspen.state.zones.commands import StagedContent, StagedZone, ZoneFollow, ZoneNotice, ZoneStatus
 
 ZONE = "example.com."
@@ -19,7 +17,7 @@ WWW, NEW = a("www.example.com.", "192.0.2.1"), a("new.example.com.", "192.0.2.2"
 
 @pytest.fixture
 def world():
-    return World(MemoryStore())
+    return World()
 
 
 def staged(world: World, *records: ZoneRecord) -> StagedZone:
@@ -39,11 +37,13 @@ def follow(world: World, *records: ZoneRecord, serial: int = 7, replace: bool = 
 
 
 def refresh(world: World, serial: int, notices: int = 0, **what: Any) -> Any:
-    return world.do(commands.ZoneRefresh(APEX, world.zone(ZONE).zone_id, serial, notices, **what))
+    return world.do(c.ZoneRefresh(APEX, world.zone(ZONE).zone_id, serial, notices, **what))
 
 
 def test_a_copy_keeps_the_serial_of_its_primary(world):
-    world.create(ZONE, a("old.example.com.", "192.0.2.9"), serial=100, settings=ZoneSettings(default_ttl_s=5))
+    world.create(
+        ZONE, a("old.example.com.", "192.0.2.9"), serial=100, settings=c.ZoneSettings(default_ttl_s=5)
+    )
     assert follow(world, WWW).status is ZoneStatus.EXISTS
     done = follow(world, WWW, replace=True)
     assert (done.status, done.serial, done.changed) == (ZoneStatus.DONE, 7, 4)
@@ -86,18 +86,18 @@ def test_nobody_else_changes_a_copy(world):
     zone_id = world.zone(ZONE).zone_id
     content = staged_content(world, *basics(ZONE, 20))
     for command in (
-        commands.ZoneEdit(APEX, (add(WWW),)),
-        commands.ZoneActivate(content.stage_id, 1),
-        commands.ZoneSign(APEX, zone_id, 7, content, (), ()),
-        commands.ZonePresigned(APEX, content, content),
-        commands.ZoneUnsign(APEX),
+        c.ZoneEdit(APEX, (add(WWW),)),
+        c.ZoneActivate(content.stage_id, 1),
+        c.ZoneSign(APEX, zone_id, 7, content, (), ()),
+        c.ZonePresigned(APEX, content, content),
+        c.ZoneUnsign(APEX),
     ):
         refused = world.do(command)
         assert (refused.status, refused.rule) == (ZoneStatus.REFUSED, "copy")
         assert "192.0.2.1: change it there" in refused.reason
         assert "transfer.example" not in refused.reason
     assert world.update(ZONE, add(WWW), strict=False).rcode == 5
-    assert world.do(commands.ZoneConfigure(APEX, ZoneSettings(notify=("192.0.2.9",)))).status == "done"
+    assert world.do(c.ZoneConfigure(APEX, c.ZoneSettings(notify=("192.0.2.9",)))).status == "done"
     assert world.zone(ZONE).primaries == (PRIMARY,)
     assert world.do(ZoneFollow(APEX, ())).status is ZoneStatus.DONE
     assert world.do(ZoneFollow(APEX, ())).rule == "not-followed"
@@ -126,7 +126,7 @@ def test_an_expired_zone_comes_back_by_a_refresh(world):
     assert (followed.expired, followed.state.error, followed.state.handled) == (False, "", 1)
     refresh(world, 7)
     assert not world.dns_changed
-    world.do(commands.ZoneDelete(APEX))
+    world.do(c.ZoneDelete(APEX))
     world.create(ZONE)
     assert world.zone(ZONE).followed is None
 
@@ -137,12 +137,8 @@ def test_a_zone_is_signed_once_its_chain_is_complete(world):
     param = ZoneRecord(APEX, 51, 0, bytes(5))
     follow(world)
     serial = 7
-    for made, is_signed in (
-        ((dnskey,), False),
-        ((nsec,), False),
-        ((dnskey, nsec), True),
-        ((dnskey, param), False),
-    ):
+    chains = {(dnskey,): False, (nsec,): False, (dnskey, nsec): True, (dnskey, param): False}
+    for made, is_signed in chains.items():
         zone = StagedZone(staged_content(world, *basics(ZONE, serial + 1)), staged_content(world, *made))
         assert refresh(world, serial, content=zone).status is ZoneStatus.DONE
         serial += 1

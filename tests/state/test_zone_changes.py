@@ -1,41 +1,17 @@
 """Changes of a zone: RFC 2136's updates, the edits of authors, and the rules that no change may break."""
 
 import pytest
+from dns.rcode import FORMERR, NOERROR, NOTZONE, NXDOMAIN, NXRRSET, YXDOMAIN, YXRRSET
+from dns.rdatatype import CNAME, DNAME, MX, NS, SOA, SRV, TXT, A
 from hypothesis import given
 from hypothesis import strategies as st
-from zone_world import (
-    CNAME,
-    DNAME,
-    MX,
-    NEW,
-    NS,
-    SOA,
-    SRV,
-    STAGE,
-    TXT,
-    WWW,
-    ZONE,
-    A,
-    World,
-    a,
-    add,
-    basics,
-    delete,
-    n,
-    named,
-    remove,
-    soa,
-    txt,
-)
+from zone_world import NEW, STAGE, WWW, ZONE, World, a, add, basics, delete, n, named, remove, soa, txt
 
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.limits import TTL_MAX_S
 from aspen.state.zones import commands as c
-from aspen.state.zones.commands import OPEN_TTL, Prerequisite, ZoneResult, ZoneStatus
-from aspen.state.zones.first_level import as_update, with_lowest_ttls
+from aspen.state.zones.commands import OPEN_TTL, Prerequisite, ZoneResult, ZoneSettings, ZoneStatus
 
-NOERROR, FORMERR, NXDOMAIN, REFUSED, YXDOMAIN, YXRRSET, NXRRSET, NOTZONE = 0, 1, 3, 5, 6, 7, 8, 10
 ONE, TWO, THREE = (bytes((192, 0, 2, i)) for i in (1, 2, 3))
 APEX, D, K = n(ZONE), f"d.{ZONE}", c.PrerequisiteKind
 RECORDS = (a(WWW, "192.0.2.1", 30), a(WWW, "192.0.2.2", 30), txt(f"a.b.{ZONE}", "x"))
@@ -78,10 +54,8 @@ def edit(world: World, *changes: c.RecordUpdate) -> ZoneResult:
 )
 def test_a_change_happens_only_if_its_prerequisites_hold(world, prerequisite, rcode):
     before = world.records(ZONE)
-    first = Prerequisite(K.NAME_IN_USE, n(ZONE))
-    result = world.update(
-        ZONE, add(txt("t.example.com.", "t")), strict=False, prerequisites=(first, prerequisite)
-    )
+    both = (Prerequisite(K.NAME_IN_USE, n(ZONE)), prerequisite)
+    result = world.update(ZONE, add(txt("t.example.com.", "t")), strict=False, prerequisites=both)
     assert result.rcode == rcode
     if rcode:
         assert (result.status, result.at) == (ZoneStatus.PREREQUISITE, 1)
@@ -264,9 +238,8 @@ def test_chunks_of_both_levels_make_one_import_and_those_of_level_1_have_one_ttl
     one, other = a(WWW, "192.0.2.1", 61), a(WWW, "192.0.2.2", 60)
     (refused,) = World().stage(STAGE, ZONE, [[*basics(ZONE), other, one]])
     assert (refused.rule, refused.at) == ("rrset-ttl", 4)
-    assert (
-        world.stage(STAGE, ZONE, [basics(ZONE)])[0].status is chunk(world, 1, one).status is ZoneStatus.DONE
-    )
+    (first,) = world.stage(STAGE, ZONE, [basics(ZONE)])
+    assert first.status is chunk(world, 1, one).status is ZoneStatus.DONE
     refused = world.do(c.ZoneStage(STAGE, APEX, 2, (other,)))
     assert (refused.status, refused.rule) == (ZoneStatus.REFUSED, "rrset-ttl")
     assert chunk(world, 2, other).other_ttls == (0,)
@@ -282,25 +255,23 @@ DELETIONS = st.builds(delete, OWNERS, st.just(TXT)) | st.sampled_from([WWW, NEW]
 
 @given(st.lists(ADDITIONS | DELETIONS, min_size=1, max_size=8))
 def test_what_stands_in_for_an_edit_does_the_same(steps):
-    newer, older, command = World(), World(), c.ZoneEdit(APEX, tuple(steps))
+    newer, older = World(), World()
     for world in (newer, older):
         world.create(ZONE, txt(WWW, "a", 90), txt(WWW, "b", 90), settings=ZoneSettings(default_ttl_s=77))
-    assert newer.do(command) == older.do(as_update(command, older.zone(ZONE)))
+    assert edit(newer, *steps) == older.edit_at_level_1(*steps)
     assert newer.records(ZONE) == older.records(ZONE)
 
 
 def test_a_ttl_that_level_1_has_no_command_for_has_no_stand_in(world):
     for seconds in (OPEN_TTL, 0, 59, 604_801):  # the open one is 30, as `www` has it
-        assert as_update(c.ZoneEdit(APEX, (add(a(WWW, "192.0.2.3", seconds)),)), world.zone(ZONE)) is None
-    assert as_update(c.ZoneEdit(APEX, (remove(a(WWW)),)), world.zone(ZONE)) is not None
+        assert world.edit_at_level_1(add(a(WWW, "192.0.2.3", seconds))) is None
+    assert world.edit_at_level_1(remove(a(WWW))).changed == 1
 
 
 @given(st.lists(st.tuples(st.sampled_from([WWW, NEW]), st.sampled_from([1, 60, 300])), max_size=9))
 def test_a_chunk_with_the_lowest_ttls_is_staged_as_one_of_level_2_is(given):
     records = [*basics(ZONE), *(a(owner, f"192.0.2.{i}", ttl) for i, (owner, ttl) in enumerate(given))]
-    lowered, other_ttls = with_lowest_ttls(records)
     newer, older = World(), World()
-    assert chunk(newer, 0, *records).other_ttls == other_ttls
+    assert chunk(newer, 0, *records).other_ttls == older.import_at_level_1(*records)
     newer.do(c.ZoneActivate(STAGE, 1))
-    older.bring_in(ZONE, *lowered)
     assert newer.records(ZONE) == older.records(ZONE)

@@ -1,24 +1,19 @@
 """What a change of records costs: it grows with the change, not with what is there (counted, not timed)."""
 
 import math
-from collections import Counter
-from collections.abc import Callable
 from typing import Any
 
 import msgspec
 import pytest
+from dns.rdatatype import DNAME, MX, A
 from hypothesis import given
 from hypothesis import strategies as st
-from zone_world import DNAME, MX, STAGE, WWW, ZONE, A, World, a, add, n, named, remove, txt
+from zone_world import STAGE, WWW, ZONE, World, a, add, basics, count_work, n, named, remove, txt
 
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import canonical_rdata, make_rrset
 from aspen.errors import CommandTooLarge
 from aspen.limits import ZONE_REWRITTEN_BYTES, ZONE_RRSET_BYTES, ZONE_STEP_RECORDS
-from aspen.state.zone_work import check_work
 from aspen.state.zones import commands as c
-from aspen.state.zones.content import Content
-from aspen.state.zones.edit import NodeEdit, with_records
 
 MANY, CHANGES = 3_000, 60
 
@@ -34,23 +29,8 @@ def world():
     return world
 
 
-@pytest.fixture
-def counted(monkeypatch):
-    """How often records were looked at, and nodes read from the store."""
-    counts: Counter[str] = Counter()
-
-    def counting(name: str, function: Callable[..., Any]) -> Callable[..., Any]:
-        return lambda *arguments: counts.update([name]) or function(*arguments)
-
-    for module in ("edit", "update"):
-        monkeypatch.setattr(
-            f"aspen.state.zones.{module}.canonical_rdata", counting("records", canonical_rdata)
-        )
-    monkeypatch.setattr(Content, "get", counting("names", Content.get))
-    return counts
-
-
-def test_a_change_of_a_large_rrset_looks_at_few_of_its_records(world, counted):
+def test_a_change_of_a_large_rrset_looks_at_few_of_its_records(world, monkeypatch):
+    counted = count_work(monkeypatch)
     world.update(ZONE, *map(add, addresses(0, MANY)))
     chunks = world.stage(STAGE, ZONE, [addresses(first, 1_000) for first in range(0, MANY, 1_000)])
     for command, changed in (
@@ -67,42 +47,40 @@ def test_a_change_of_a_large_rrset_looks_at_few_of_its_records(world, counted):
     assert counted["records"] == 1
 
 
-def test_many_dnames_and_deep_names_in_one_command_are_checked_once_each(world, counted):
+def test_many_dnames_and_deep_names_in_one_command_are_checked_once_each(world, monkeypatch):
+    counted = count_work(monkeypatch)
     dnames = [named(f"d{number}.{ZONE}", DNAME, "target.example.") for number in range(300)]
     deep = [txt(f"t{number}." + "x." * 40 + ZONE, "x") for number in range(300)]
     assert world.update(ZONE, *map(add, dnames + deep)).changed == 600
     assert counted["names"] < 600 * 8, "the 40 names above the deep ones once, not 300 times"
 
 
-def mail(number: int, shout: bool) -> bytes:
-    name = n(f"mx{number % 7}.{ZONE}")
-    return bytes((0, number % 3)) + (name.upper() if shout else name)
+def mail(number: int, shout: bool) -> ZoneRecord:
+    name = f"mx{number % 7}.{ZONE}"
+    return named(WWW, MX, name.upper() if shout else name, before=bytes((0, number % 3)))
 
 
 MAIL = st.builds(mail, st.integers(0, 30), st.booleans())
 
 
-@given(st.lists(MAIL, min_size=1, max_size=12), st.lists(st.tuples(st.booleans(), MAIL), max_size=20))
-def test_an_edited_rrset_is_what_making_it_anew_gives(there, steps):
-    begun = model = make_rrset(MX, 300, there)
-    edit = NodeEdit({MX: begun})
-    for ttl, (adds, rdata) in enumerate(steps):
+@given(st.lists(MAIL, min_size=1, max_size=12), st.lists(MAIL), st.lists(st.tuples(st.booleans(), MAIL)))
+def test_an_rrset_stays_in_canonical_order_and_an_import_keeps_a_spelling_that_an_edit_replaces(
+    first, more, steps
+):
+    world, ttl, more = World(), 60 if more else 300, tuple(record._replace(ttl=60) for record in more)
+    for sequence, records in enumerate(((*basics(ZONE), *first), more)):
+        world.do(c.ZoneChunk(STAGE, n(ZONE), sequence, records))
+    world.do(c.ZoneActivate(STAGE, 2))
+    model = {record.rdata.lower(): record.rdata for record in reversed([*first, *more])}
+    assert world.node(WWW) == {MX: (ttl, tuple(model[key] for key in sorted(model)))}
+    changes = []
+    for adds, record in steps:
+        model.pop(record.rdata.lower(), None)
         if adds:
-            edit.add(MX, ttl, rdata)
-            model = make_rrset(MX, ttl, (rdata, *model.rdatas))
-        elif model.rdatas:
-            edit.delete_record(MX, wanted := canonical_rdata(MX, rdata))
-            model = make_rrset(MX, model.ttl, [r for r in model.rdatas if canonical_rdata(MX, r) != wanted])
-    assert edit.node() == ({MX: model} if model.rdatas else {})
-    assert begun == make_rrset(MX, 300, there)
-
-
-@given(st.lists(MAIL, max_size=12), st.lists(MAIL, max_size=12))
-def test_an_rrset_with_more_records_is_what_making_it_anew_gives(there, added):
-    before = make_rrset(MX, 300, there)
-    assert with_records(MX, 60, before if there else None, added) == make_rrset(
-        MX, 60, [*before.rdatas, *added]
-    )
+            model[record.rdata.lower()], ttl = record.rdata, len(changes)
+        changes.append(add(record._replace(ttl=ttl)) if adds else remove(record))
+    world.do(c.ZoneEdit(n(ZONE), tuple(changes)))
+    assert world.node(WWW) == ({MX: (ttl, tuple(model[key] for key in sorted(model)))} if model else None)
 
 
 def test_a_difference_of_many_records_is_refused_where_it_enters(world):
@@ -111,9 +89,9 @@ def test_a_difference_of_many_records_is_refused_where_it_enters(world):
         c.ZoneRefresh(n(ZONE), zone_id, 1, 0, removed=many[:-1], added=many[:1]),
         c.ZoneStep(n(ZONE), zone_id, 1, many[:1], many[:-1]),
     ):
-        check_work(world.store, command)
+        world.admit(command)
         with pytest.raises(CommandTooLarge, match="change fewer at a time"):
-            check_work(world.store, msgspec.structs.replace(command, added=many))
+            world.admit(msgspec.structs.replace(command, added=many))
 
 
 def test_edits_and_chunks_of_many_large_names_are_refused_where_they_enter(world):
@@ -124,8 +102,8 @@ def test_edits_and_chunks_of_many_large_names_are_refused_where_they_enter(world
         assert world.do(c.ZoneEdit(n(ZONE), (add(record),))).changed == 1
         world.do(c.ZoneChunk(STAGE, n(ZONE), sequence, (record,)))
     small = tuple(txt(owner, "more") for owner in owners)
-    check_work(world.store, c.ZoneEdit(n(ZONE), tuple(map(add, small[:10]))))
-    check_work(world.store, c.ZoneChunk(STAGE, n(ZONE), 99, small[:1]))
+    world.admit(c.ZoneEdit(n(ZONE), tuple(map(add, small[:10]))))
+    world.admit(c.ZoneChunk(STAGE, n(ZONE), 99, small[:1]))
     for command in (c.ZoneEdit(n(ZONE), tuple(map(add, small))), c.ZoneChunk(STAGE, n(ZONE), 99, small)):
         with pytest.raises(CommandTooLarge, match="change fewer names at a time"):
-            check_work(world.store, command)
+            world.admit(command)

@@ -4,43 +4,19 @@ import random
 from collections.abc import Callable, Sequence
 from contextlib import closing
 
+import dns.name
 import pytest
+from dns.rdatatype import CNAME, DNAME, NS, SOA, TXT, A
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
-from zone_world import (
-    CNAME,
-    DNAME,
-    NEW,
-    NS,
-    SOA,
-    STAGE,
-    TXT,
-    WWW,
-    ZONE,
-    A,
-    World,
-    a,
-    add,
-    basics,
-    delete,
-    n,
-    named,
-    remove,
-    soa,
-    txt,
-)
+from zone_world import NEW, STAGE, WWW, ZONE, World, a, add, basics, delete, n, named, remove, soa, txt
 
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import MemoryZone, ZoneSettings, canonical_order
 from aspen.limits import LMDB_KEY_BYTES, ZONE_CHANGES, ZONE_STAGE_MS
-from aspen.services.housekeeping import ZoneCollection
 from aspen.state.checkpoint import hash_state
 from aspen.state.store.environment import STATE_TABLES, Store
 from aspen.state.zones import commands as c
-from aspen.state.zones.commands import ZoneStatus
-from aspen.state.zones.content import name_key, name_of_key
-from aspen.state.zones.reader import LmdbZones, MomentZones
-from aspen.state.zones.tables import is_newer, next_serial
+from aspen.state.zones.commands import ZoneSettings, ZoneStatus
 
 MAP_BYTES = 64 * 1024**2
 APEX, OTHER = n(ZONE), "example.org."
@@ -108,7 +84,7 @@ def test_a_disabled_zone_is_not_found_but_can_be_configured(world):
 @pytest.mark.parametrize("world", ["lmdb"], indirect=True)
 def test_readers_see_one_moment_until_they_release_it(world):
     world.create(ZONE, a(WWW))
-    before, moment = world.zone(ZONE), MomentZones(world.store)
+    before, moment = world.zone(ZONE), world.moment()
     assert moment.has(APEX)
     world.bring_in(ZONE, *basics(ZONE), a(NEW))
     world.create(OTHER)
@@ -178,11 +154,12 @@ def test_an_import_is_seen_whole_or_not_at_all_and_counts_each_chunk_once(world)
     assert world.do(c.ZoneActivate(STAGE, 2)).status is no_stage
 
 
-@pytest.mark.parametrize(("has", "given_", "gets"), [(5, 9, 9), (9, 5, 10), (5, 5, 6), (2**32 - 1, 3, 3)])
-def test_an_imports_serial_is_the_given_one_if_that_is_newer(world, has, given_, gets):
-    world.create(ZONE, serial=has)
-    assert world.bring_in(ZONE, *basics(ZONE, given_)).serial == gets
-    assert world.zone(ZONE).serial == gets
+def test_an_imports_serial_is_the_given_one_if_that_is_newer_rfc1982_3_2(world):
+    newer = [(5, 9, 9), (2**32 - 1, 1, 1), (1, 2**31, 2**31)]
+    for has, offered, gets in (*newer, (9, 5, 10), (5, 5, 6), (1, 2**31 + 1, 2)):
+        world.create(ZONE, serial=has)
+        assert world.bring_in(ZONE, *basics(ZONE, offered)).serial == world.zone(ZONE).serial == gets
+        world.do(c.ZoneDelete(APEX))
 
 
 def test_an_import_without_soa_or_into_a_zone_that_must_not_exist_changes_nothing(world):
@@ -196,8 +173,7 @@ def test_an_import_without_soa_or_into_a_zone_that_must_not_exist_changes_nothin
 
 
 async def test_what_is_out_of_use_goes_in_batches_and_abandoned_imports_when_they_are_due(world):
-    duty = ZoneCollection(world, world.zones)
-    assert not await duty.run(world.time_ms, 0)
+    assert not await world.tidy_up()
     assert world.index == 0, "nothing to do: nothing proposed"
     world.create(ZONE, *(a(f"h{i}.{ZONE}") for i in range(30)))
     world.stage(STAGE, OTHER, [basics(OTHER)])
@@ -209,11 +185,11 @@ async def test_what_is_out_of_use_goes_in_batches_and_abandoned_imports_when_the
     assert len(keys(world, "rrsets")) == 2, "names of the import that is still under way"
     world.create(ZONE)
     world.do(c.ZoneDelete(APEX))
-    assert not await duty.run(world.time_ms, 0), "all of it fits into one batch"
+    assert not await world.tidy_up(), "all of it fits into one batch"
     assert (world.zones.has_garbage(0), world.zones.has_garbage(world.time_ms + 1)) == (False, True)
     index = world.index
     world.time_ms += ZONE_STAGE_MS + 1
-    await duty.run(world.time_ms, 0)
+    await world.tidy_up()
     assert (world.index, world.zones.imports(n(OTHER))) == (index + 1, [])
     for table in ("rrsets", "zones", "zone_changes"):
         assert all(key.startswith(b"v") for key in keys(world, table))
@@ -225,14 +201,12 @@ async def test_what_is_out_of_use_goes_in_batches_and_abandoned_imports_when_the
 
 def test_the_serial_moves_as_rfc_1982_says_with_every_change_and_with_nothing_else(world):
     world.create(ZONE, serial=2**32 - 1)
-    assert world.update(ZONE, add(a(WWW))).serial == next_serial(2**32 - 1) == 1
+    assert world.update(ZONE, add(a(WWW))).serial == 1
     for nothing in ([add(a(WWW))], [remove(a(NEW))], [add(a(WWW)), remove(a(WWW)), add(a(WWW))]):
         again = world.update(ZONE, *nothing)
         assert (again.serial, again.changed, bool(world.dns_changed)) == (1, 0, False)
     gone = world.update(ZONE, remove(a(WWW)))
     assert (gone.serial, gone.changed, world.node(ZONE)[SOA].rdatas) == (2, 1, (soa(ZONE, 2).rdata,))
-    pairs = {(1, 2**32 - 1): True, (2**31, 1): True, (2**31 + 1, 1): False, (7, 7): False}
-    assert {pair: is_newer(*pair) for pair in pairs} == pairs
 
 
 def test_differences_lead_from_any_serial_that_is_kept_to_the_current_one(world):
@@ -267,9 +241,9 @@ def test_zones_are_listed_in_order_and_below_a_name(world):
 
 
 def test_an_index_that_follows_is_the_index_that_is_read_anew(world):
-    rng, follows, apexes = random.Random(5), LmdbZones(world.store), [f"z{i}.example." for i in range(6)]
+    rng, follows, apexes = random.Random(5), World(world.store).zones, [f"z{i}.example." for i in range(6)]
 
-    def seen(zones: LmdbZones) -> object:
+    def seen(zones) -> object:
         found = [zones.find(n(f"www.{apex}")) for apex in apexes]
         return zones.enabled(), [zone and zone.settings for zone in found]
 
@@ -281,10 +255,10 @@ def test_an_index_that_follows_is_the_index_that_is_read_anew(world):
             world.do(c.ZoneDelete(n(apex)))
         else:
             world.do(c.ZoneConfigure(n(apex), ZoneSettings(enabled=rng.random() < 0.5, default_ttl_s=step)))
-        assert rng.random() >= 0.4 or seen(follows) == seen(LmdbZones(world.store))
+        assert rng.random() >= 0.4 or seen(follows) == seen(World(world.store).zones)
     settings = [ZoneSettings(default_ttl_s=i) for i in range(ZONE_CHANGES)]
     world.apply(*[c.ZoneConfigure(n(apex), each) for each in settings for apex in apexes])
-    assert seen(follows) == seen(LmdbZones(world.store))
+    assert seen(follows) == seen(World(world.store).zones)
 
 
 def kept(read: Callable[[], Sequence[object]], world: World, command: object) -> int:
@@ -301,7 +275,7 @@ def test_a_change_makes_one_entry_of_the_zones_to_notify_anew(world):
     assert kept(read, world, c.ZoneUpdate(n("z0."), (), (add(a("www.z0.")),))) == 8
     assert kept(read, world, c.ZoneDelete(n("z0."))) == 8
     assert kept(read, world, c.ZoneConfigure(n("z1."), ZoneSettings(notify=("192.0.2.8",)))) == 7
-    assert read() == LmdbZones(world.store).announced()
+    assert read() == World(world.store).zones.announced()
     assert {(each.targets, each.serial) for each in read()} == {(("192.0.2.7",), 1), (("192.0.2.8",), 1)}
 
 
@@ -313,7 +287,7 @@ def test_a_change_makes_one_entry_of_the_followed_zones_anew(world):
     assert kept(read, world, c.ZoneNotice(n("z0."), world.zone("z0.").zone_id, notified=True)) == 8
     assert kept(read, world, c.ZoneFollow(n("z1."), ("192.0.2.2",), None, False)) == 8
     assert kept(read, world, c.ZoneDelete(n("z2."))) == 8
-    assert read() == LmdbZones(world.store).followed()
+    assert read() == World(world.store).zones.followed()
     assert [each.state.notices for each in read()] == [1, 1] + [0] * 6
 
 
@@ -365,17 +339,24 @@ def test_members_agree_and_every_zone_keeps_the_rules(tmp_path_factory, commands
         assert digest(one.store) == digest(other.store)
 
 
+def canonical(name: bytes) -> dns.name.Name:
+    return dns.name.from_wire(name, 0)[0]
+
+
 def checked(world: World, before: tuple | None) -> tuple:
     """The zone's id, serial and records, to be `before` next time."""
     zone, records = world.zone(ZONE), world.records(ZONE)
     nodes = dict(zone.walk())
-    assert [owner for owner, _ in zone.walk()] == sorted({APEX, *nodes}, key=canonical_order)
+    assert [owner for owner, _ in zone.walk()] == sorted({APEX, *nodes}, key=canonical)
     (soa_data,) = nodes[APEX][SOA].rdatas
-    memory = MemoryZone(APEX, [*records, (APEX, SOA, nodes[APEX][SOA].ttl, soa_data)])
-    assert (zone.numbers().records, zone.serial) == (len(records) + 1, memory.serial)
+    assert (zone.numbers().records, zone.serial) == (len(records) + 1, int.from_bytes(soa_data[-20:-16]))
     for owner in {*nodes, *(owner[1 + owner[0] :] for owner in nodes), n(NEW)}:
-        assert zone.node(owner) == (memory.node(owner) if owner.endswith(APEX) else None)
+        exists = owner.endswith(APEX) and any(
+            canonical(each).is_subdomain(canonical(owner)) for each in nodes
+        )
+        assert zone.node(owner) == (nodes.get(owner, {}) if exists else None)
     for owner, node in nodes.items():
+        assert all(rdatas == tuple(sorted(set(rdatas))) for _, rdatas in node.values())
         assert CNAME not in node or set(node) == {CNAME}
         assert DNAME not in node or not any(below != owner and below.endswith(owner) for below in nodes)
     if before is not None and before[0] == zone.zone_id and before[1] != zone.serial:
@@ -389,9 +370,12 @@ def checked(world: World, before: tuple | None) -> tuple:
 @given(st.lists(st.binary(min_size=1, max_size=63), min_size=1, max_size=8))
 @example([bytes(63), bytes(63), bytes(63), bytes(61)]).via("the longest name of the worst octets")
 def test_keys_of_names_keep_canonical_order_fit_and_turn_back(labels):
-    name = b"".join(bytes((len(label),)) + label for label in labels)
-    above = name[1 + name[0] :]
-    assert (name_of_key(name_key(name)), name_of_key(name_key(above))) == (name, above)
-    assert name_key(above) < name_key(name) < name_key(b"\1\0" + name)
-    assert canonical_order(above + b"\0") < canonical_order(name + b"\0")
-    assert len(name) > 254 or len(name_key(name)) + 8 <= LMDB_KEY_BYTES
+    labels, world = [b"\0", *map(bytes.lower, labels)], World()
+    names = [
+        b"".join(bytes((len(each),)) + each for each in labels[at:]) + b"\0" for at in range(len(labels))
+    ]
+    names = [b"\0", *(name for name in reversed(names) if len(name) <= 255)]
+    records = [named(".", NS, WWW), *(a(WWW)._replace(owner=name) for name in reversed(names))]
+    world.bring_in(".", soa(ZONE)._replace(owner=b"\0"), *records)
+    assert [owner for owner, _ in world.zone(".").walk()] == names
+    assert max(map(len, keys(world, "rrsets"))) <= LMDB_KEY_BYTES

@@ -1,6 +1,7 @@
 """A state machine with zones, over either store, and records in short."""
 
 import ipaddress
+from collections import Counter
 from collections.abc import Iterable
 from typing import Any
 
@@ -8,17 +9,15 @@ from one_member import OneMember
 
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.dns.zones.zone import canonical_rdata
+from aspen.services.housekeeping import ZoneCollection
 from aspen.state.commands import Command
-from aspen.state.zones.commands import (
-    ChangeKind,
-    RecordUpdate,
-    ZoneActivate,
-    ZoneCreate,
-    ZoneStage,
-    ZoneUpdate,
-)
-from aspen.state.zones.reader import LmdbZone
+from aspen.state.zone_work import check_work
+from aspen.state.zones import commands as c
+from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneSettings
+from aspen.state.zones.content import Content
+from aspen.state.zones.first_level import as_update, with_lowest_ttls
+from aspen.state.zones.reader import LmdbZone, MomentZones
 
 A, NS, CNAME, SOA, MX, TXT, SRV, DNAME = 1, 2, 5, 6, 15, 16, 33, 39
 ZONE, WWW, NEW = "example.com.", "www.example.com.", "new.example.com."
@@ -72,17 +71,40 @@ class World(OneMember):
         return self.apply(command)
 
     def create(self, apex: str, *records: ZoneRecord, serial: int = 1, settings: Any = None) -> Any:
-        return self.do(ZoneCreate(n(apex), settings or ZoneSettings(), (*basics(apex, serial), *records)))
+        return self.do(c.ZoneCreate(n(apex), settings or ZoneSettings(), (*basics(apex, serial), *records)))
 
     def update(self, apex: str, *changes: RecordUpdate, strict: bool = True, prerequisites: Any = ()) -> Any:
-        return self.do(ZoneUpdate(n(apex), tuple(prerequisites), changes, strict))
+        return self.do(c.ZoneUpdate(n(apex), tuple(prerequisites), changes, strict))
 
     def stage(self, stage_id: bytes, apex: str, chunks: Iterable[Iterable[ZoneRecord]]) -> list[Any]:
-        return [self.do(ZoneStage(stage_id, n(apex), at, tuple(chunk))) for at, chunk in enumerate(chunks)]
+        return [self.do(c.ZoneStage(stage_id, n(apex), at, tuple(chunk))) for at, chunk in enumerate(chunks)]
 
     def bring_in(self, apex: str, *records: ZoneRecord) -> Any:
         assert self.stage(b"i" * 16, apex, [records])[0].status == "done"
-        return self.do(ZoneActivate(b"i" * 16, 1))
+        return self.do(c.ZoneActivate(b"i" * 16, 1))
+
+    def edit_at_level_1(self, *changes: RecordUpdate) -> Any:
+        """Of `ZONE`. None if that level has no command for it."""
+        command = as_update(c.ZoneEdit(n(ZONE), changes), self.zone(ZONE))
+        return command and self.do(command)
+
+    def import_at_level_1(self, *records: ZoneRecord) -> tuple[int, ...]:
+        """As `ZONE`. The places of the records that have another TTL than their RRset."""
+        lowered, other_ttls = with_lowest_ttls(records)
+        self.bring_in(ZONE, *lowered)
+        return other_ttls
+
+    def admit(self, command: Command) -> None:
+        """Raises what a node does before it proposes."""
+        check_work(self.store, command)
+
+    async def tidy_up(self) -> bool:
+        """What a leader does every second. Whether there is more to do."""
+        return await ZoneCollection(self, self.zones).run(self.time_ms, 0)
+
+    def moment(self) -> MomentZones:
+        """The zones as a worker reads them."""
+        return MomentZones(self.store)
 
     def zone(self, apex: str) -> LmdbZone:
         zone = self.zones.get(n(apex))
@@ -97,3 +119,16 @@ class World(OneMember):
         """All records but the SOA."""
         rrsets = [(owner, *typed) for owner, node in self.zone(apex).walk() for typed in node.items()]
         return {(owner, t, ttl, rdata) for owner, t, (ttl, rdatas) in rrsets if t != SOA for rdata in rdatas}
+
+
+def count_work(monkeypatch: Any) -> Counter[str]:
+    """How often `records` are looked at from now on, and `names` read from the store."""
+    counts: Counter[str] = Counter()
+
+    def count(name: str, path: str, function: Any) -> None:
+        monkeypatch.setattr(path, lambda *arguments: counts.update([name]) or function(*arguments))
+
+    for module in ("edit", "update"):
+        count("records", f"aspen.state.zones.{module}.canonical_rdata", canonical_rdata)
+    count("names", "aspen.state.zones.content.Content.get", Content.get)
+    return counts
