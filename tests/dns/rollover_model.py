@@ -3,20 +3,18 @@
 import itertools
 import random
 import time
+from collections import defaultdict
 from contextlib import suppress
 from typing import Any
 
 import pytest
 from signed_world import APEX, DAY_S, HOUR_S, SPREAD_S, Copy, SignedWorld, hosts
 
-from aspen.dns.dnssec.keys import Role, key_tag, refers_to
-from aspen.dns.dnssec.records import CDS, DNSKEY, KEY_TYPES, RRSIG, covered, original_ttl, signing_tag
-from aspen.dns.dnssec.rollover import UNCHANGED, KeyRing, PolicyChange, Stage
-from aspen.dns.primary.signing import new_keys
+from aspen.dns.dnssec.keys import key_tag, refers_to
+from aspen.dns.dnssec.records import CDS, DNSKEY, KEY_TYPES, RRSIG, covered, signing_tag
+from aspen.dns.dnssec.rollover import UNCHANGED, PolicyChange, Stage
 from aspen.errors import OutcomeUnknown
 from aspen.state.commands import Command, Result
-from aspen.state.settings import SettingPut
-from aspen.state.zones.apply import SIGNING_KEY
 from aspen.state.zones.commands import ZoneStep
 
 Answer = tuple[str, frozenset[bytes], frozenset[int]]
@@ -31,10 +29,10 @@ CONSERVATIVE = {Stage.PRESIGN, Stage.PUBLISH, Stage.SUBMIT, Stage.WITHDRAW}
 OF_CSK = {Stage.PRESIGN, Stage.PUBLISH, Stage.SUBMIT, Stage.RESIGN}
 # The keys before, what the operator wants, and the stages that lead there
 ROLLOVERS = {
-    "CSK": (UNCHANGED, Role.CSK, OF_CSK),
-    "KSK": (SPLIT, Role.KSK, DOUBLE_KSK),
-    "ZSK": (SPLIT, Role.ZSK, PUBLICATION),
-    "KSK and ZSK": (SPLIT, Role.CSK, DOUBLE_KSK | PUBLICATION),
+    "CSK": (UNCHANGED, "csk", OF_CSK),
+    "KSK": (SPLIT, "ksk", DOUBLE_KSK),
+    "ZSK": (SPLIT, "zsk", PUBLICATION),
+    "KSK and ZSK": (SPLIT, "csk", DOUBLE_KSK | PUBLICATION),
     "CSK to KSK and ZSK": (UNCHANGED, SPLIT, OF_CSK),
     "KSK and ZSK to CSK": (SPLIT, PolicyChange(single_type_signing=True), OF_CSK),
     "13 to 15": (UNCHANGED, PolicyChange(algorithm=15), CONSERVATIVE),
@@ -99,30 +97,20 @@ class Rolling(SignedWorld):
             raise OutcomeUnknown("the leader died")
         return result
 
-    def under_way(self) -> Any:
-        return self.keys.of(self.zone().zone_id).ring.rollovers if self.zone().signatures_id else ()
-
-    def stages(self) -> set[Stage]:
-        return {each.stage for each in self.under_way()}
-
     def answers(self) -> dict[Answer, int]:
         """What caches may learn from the zone, with the TTLs."""
         if self._answers[0] == self.index:
             return self._answers[1]
-        zone, found = self.zone(), dict[Answer, int]()
-        for owner, node in zone.walk():
-            made = zone.made(owner)
-            signers: dict[int, set[int]] = {rrtype: set() for rrtype in node}
-            ttls = {rrtype: rrset.ttl for rrtype, rrset in node.items()}
-            for rrsig in made[RRSIG].rdatas if made else ():
-                signers.setdefault(covered(rrsig), set()).add(signing_tag(rrsig))
-                ttls[covered(rrsig)] = original_ttl(rrsig)
-            for rrtype in signers.keys() - KEY_TYPES:
-                answer = "data", NONE, frozenset(signers[rrtype])
-                found[answer] = max(ttls[rrtype], found.get(answer, 0))
-            if owner == APEX:
-                keys = frozenset(made[DNSKEY].rdatas if DNSKEY in made else ())
-                found["keys", keys, frozenset(signers.get(DNSKEY, ()))] = ttls.get(DNSKEY, 300)
+        served, signers = self.served(), defaultdict[tuple[bytes, int], set[int]](set)
+        for owner, rrtype, _, rdata in served:
+            if rrtype == RRSIG:
+                signers[owner, covered(rdata)].add(signing_tag(rdata))
+        keys = {rdata: ttl_s for _, rrtype, ttl_s, rdata in served if rrtype == DNSKEY}
+        found = {("keys", frozenset(keys), frozenset(signers[APEX, DNSKEY])): max(keys.values(), default=300)}
+        for owner, rrtype, ttl_s, _ in served:
+            if rrtype != RRSIG and rrtype not in KEY_TYPES:
+                answer = "data", NONE, frozenset(signers[owner, rrtype])
+                found[answer] = max(ttl_s, found.get(answer, 0))
         self._answers = self.index, found
         return found
 
@@ -133,9 +121,8 @@ class Rolling(SignedWorld):
 
     def registry(self, rng: random.Random, chance: float = 0.2) -> None:
         """A parent zone that reads CDS records (RFC 7344 §6), for one of its servers at a time."""
-        cds = self.zone().made(APEX).get(CDS)
-        if cds is not None and rng.random() < chance:
-            self.parent.servers[rng.choice(list(self.parent.servers))] = set(cds.rdatas) - {bytes(5)}
+        if (cds := self.published(CDS)) and rng.random() < chance:
+            self.parent.servers[rng.choice(list(self.parent.servers))] = cds - {bytes(5)}
 
     async def live(self, ended: Any = None, seed: int = 0, seen: Any = None, leaders_die: bool = True) -> Any:
         """Let hours pass until something has `ended`, or else all rollovers. Leaders die unless the seed is
@@ -170,16 +157,11 @@ class Rolling(SignedWorld):
     async def trusted(self, policy: PolicyChange = UNCHANGED, seed: int = 0) -> set[Stage]:
         """Sign the zone, and live until its parent has its DS."""
         self.look()
-        await self.security.secure(APEX, policy)
+        await self.secure(policy)
         return await self.live(seed=seed)
 
-    async def begin(self, change: Role | PolicyChange) -> None:
-        await (self.security.roll_over if isinstance(change, Role) else self.security.secure)(APEX, change)
-
-    def bring_along(self, *keys: tuple[Role, int]) -> None:
-        """Keys of these roles and algorithms, as of another server."""
-        zone_id, ring = self.zone().zone_id, KeyRing(new_keys(keys, 0))
-        self.apply(SettingPut(SIGNING_KEY.format(zone_id), self.keys.sealed(zone_id, ring)))
+    async def begin(self, change: str | PolicyChange) -> None:
+        await (self.roll_over if isinstance(change, str) else self.secure)(change)
 
 
 @pytest.fixture

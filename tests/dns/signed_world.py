@@ -1,38 +1,49 @@
-"""A node's zones with signing, over a store in a folder, and what others' programs say of them."""
+"""The parts of a node that sign zones and origins, wired here and nowhere else, with a clock that tests turn
+thousands of times; and what others' programs say of the zones."""
 
 import asyncio
 import random
 import re
 import shutil
 import subprocess
+import sys
 import time
 from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import dns.dnssec
 import dns.rdata
 import pytest
+from answerer import Answerer
 from one_member import OneMember
-from packets import MemoryRecords
 
-from aspen.dns.answer.lookup import DnsSettings, View
-from aspen.dns.answer.zone_check import check_signatures
-from aspen.dns.client import Server
-from aspen.dns.dnssec.records import DS, RRSIG, original_ttl
+from aspen.dns.answer.origin import compile_origins
+from aspen.dns.answer.settings import DnsSettings
+from aspen.dns.answer.zone_check import check_signatures, check_zone
+from aspen.dns.client import PlainDns
+from aspen.dns.dnssec.keys import Role, StoredKey
+from aspen.dns.dnssec.records import DS, KEY_TYPES, RRSIG, original_ttl
+from aspen.dns.dnssec.rollover import UNCHANGED, KeyRing, PolicyChange, Stage, ZoneKeys
+from aspen.dns.dnssec.signer import ZoneSigner, sign_zone
+from aspen.dns.primary.acme_records import AcmeRecords
 from aspen.dns.primary.authoring import ZoneAuthor
-from aspen.dns.primary.other_servers import ServerAnswer
-from aspen.dns.primary.security import ZoneSecurity
-from aspen.dns.primary.signing import Drafts, KeyStore
-from aspen.dns.primary.signing_duties import KeyRollovers, SignatureRenewal
+from aspen.dns.primary.origin_rings import OriginRings, OriginRollovers
+from aspen.dns.primary.origin_security import OriginSecurity
+from aspen.dns.primary.other_servers import ServerAnswer, ServersByDns
+from aspen.dns.primary.primary import Primary
+from aspen.dns.primary.signing import Drafts, KeyStore, new_keys
+from aspen.dns.primary.signing_duties import KeyRollovers, KeySealing, SignatureRenewal
 from aspen.dns.primary.signing_proposer import SigningProposer
+from aspen.dns.server.origin_keys import OriginKeys
 from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import A
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.authored_text import SOA_TIMES, NewZone, RecordChange, RecordSet
+from aspen.dns.zones.authored_text import SOA_TIMES, NewZone, RecordChange, RecordSet, new_zone_records
 from aspen.dns.zones.rules import NS, ZoneRecord
-from aspen.dns.zones.zone import make_rrset
+from aspen.dns.zones.zone import ZoneSettings, make_rrset
 from aspen.errors import ProposalError, ZoneError
 from aspen.identity import ClusterSecrets
 from aspen.limits import DNSSEC_CLOCKS_S, DNSSEC_DNSKEY_TTL_S, DNSSEC_REFRESH_S
@@ -40,8 +51,7 @@ from aspen.state.commands import Command, Result
 from aspen.state.level import CLUSTER_SETTING, LEVEL
 from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.state.store.environment import Store
-from aspen.state.zones.commands import ChangeKind, RecordUpdate
-from aspen.state.zones.reader import LmdbZone
+from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneConfigure, ZoneCreate
 from aspen.tls.certificates import Box
 
 ZONE = "example.com"
@@ -78,7 +88,7 @@ class ParentZone:
     async def keys(self, apex: bytes, names: Collection[bytes]) -> list[ServerAnswer]:
         return [ServerAnswer(name_to_text(name), self.providers.get(name)) for name in names]
 
-    async def has(self, apex: bytes, serial: int, server: Server) -> bool:
+    async def has(self, apex: bytes, serial: int, server: tuple[str, int]) -> bool:
         return self.serials.get(server[0], serial) >= serial
 
     def put(self, *ds: bytes) -> None:
@@ -90,30 +100,38 @@ class SignedWorld(OneMember):
     """One member, and what a node puts around it. `now_s` is its clock. Records are given as
     `name [TTL] type data [| data]`."""
 
-    def __init__(self, folder: Path, origins: Sequence[bytes] = (), now_s: float | None = None) -> None:
+    def __init__(self, folder: Path, now_s: float | None = None) -> None:
         super().__init__(Store.open(folder, map_bytes=256 * 1_048_576))
-        self.folder = folder
-        self.settings = LmdbSettings(self.store)
+        self.folder, self.parent, self.commands = folder, ParentZone(), list[Command]()
+        self._settings = LmdbSettings(self.store)
         self.now_s = time.time() if now_s is None else now_s
         self.leader_s = 0.0
         """How far the leader's clock is ahead."""
         self.delay = 0.0
         """Before a command is applied."""
-        self.commands: list[Command] = []
-        self.keys = KeyStore(self.settings, Box(ClusterSecrets.of([COOKIE])))
-        self.drafts = Drafts(self.store, self.keys, lambda: self.now_s)
-        self.proposer = SigningProposer(self, self.store, self.drafts)
-        self.author = ZoneAuthor(self.proposer, self.zones)
-        self.parent = ParentZone()
-        self.lead_anew()
-        parts = self.proposer, self.zones, self.settings, self.keys, self.rollovers
-        self.security = ZoneSecurity(*parts, origins, lambda: self.now_s)
+        self.restart()
         self.apply(SettingPut(CLUSTER_SETTING, str(LEVEL).encode()))
+
+    def restart(self, *origins: str, cookies: Sequence[str] = (COOKIE,)) -> None:
+        self._keys = KeyStore(self._settings, Box(ClusterSecrets.of(cookies)))
+        self._drafts = Drafts(self.store, self._keys, lambda: self.now_s)
+        self._nodes = [SigningProposer(self, self.store, self._drafts) for _ in range(2)]
+        self._author = ZoneAuthor(self._nodes[0], self.zones)
+        self._rings, self._origins = OriginRings(self, self._settings, self._keys), origins
+        self.lead_anew()
+        compiled = compile_origins(DnsSettings(origins=origins)) if origins else {}
+        made = {name: each.zone for name, each in compiled.items()}
+        parts = self._nodes[0], self.zones, self._settings, self._keys, self._duties[1], made
+        of_origins = {"rings": self._rings, "ring_rollovers": self._duties[2]}
+        self._security = OriginSecurity(*parts, lambda: self.now_s, **of_origins)
+        self._online = Answerer(0).view.online
+        self._origin_keys = OriginKeys(self._online, self._settings, made, self._rings.of)
 
     def lead_anew(self) -> None:
         """Another node leads, which knows only what is in the state."""
-        self.renewal = SignatureRenewal(self.proposer, self.zones, self.drafts)
-        self.rollovers = KeyRollovers(self.proposer, self.zones, self.drafts, self.parent)
+        parts = self._nodes[0], self.zones, self._drafts
+        rollovers = KeyRollovers(*parts, self.parent), OriginRollovers(*parts, self.parent, self._rings)
+        self._duties = SignatureRenewal(*parts), *rollovers, KeySealing(*parts)
 
     def apply(self, *commands: Command) -> Any:
         self.commands += commands
@@ -125,22 +143,44 @@ class SignedWorld(OneMember):
             await asyncio.sleep(self.delay)
         return await super().propose(command)
 
-    async def renew(self, after_s: float = 0, times: int = 1) -> None:
-        """What the leader does from time to time."""
+    async def submit(self, command: Command, node: int = 0) -> Any:
+        """As one of two nodes does with a client's change."""
+        return await self._nodes[node].propose(command)
+
+    def signed_step(self, edit: Command) -> Any:
+        """The command that a node would make of a change."""
+        return self._drafts.update(edit).command
+
+    async def renew(self, after_s: float = 0, times: int = 1, *, seal: bool = False) -> None:
+        """What the leader does from time to time. `unrenewed` and `waiting` count zones, as metrics do."""
         for _ in range(times):
             self.now_s += after_s
-            for duty in (self.renewal, self.rollovers):
+            for duty in self._duties[: 4 if seal or self._origins else 2]:
                 with suppress(ProposalError):  # as the housekeeper
                     await duty.run(int(self.now_s * 1_000), 0)
+        self.unrenewed, self.waiting = self._duties[0].failed, self._duties[1].waiting
 
-    async def create(self, *records: str, zone: str = ZONE, servers: tuple[str, ...] = ("ns1",)) -> None:
-        fields = [_RECORD.findall(line)[0] for line in ("ns1 A 192.0.2.53", *records)]
+    async def create(
+        self, *records: str, zone: str = ZONE, servers=("ns1",), ns1: str = "192.0.2.53"
+    ) -> None:
+        fields = [_RECORD.findall(line)[0] for line in (f"ns1 A {ns1}", *records)]
         sets = tuple(RecordSet(name, rrtype, int(ttl or 300), (data,)) for name, ttl, rrtype, data in fields)
-        await self.author.create(NewZone(zone, servers, records=sets))
+        await self._author.create(NewZone(zone, servers, records=sets))
+
+    def create_unchecked(self, zone: NewZone, *more: ZoneRecord) -> None:
+        """As a node of an older version, or one whose replica is late."""
+        apex = name_from_text(zone.name)
+        self.apply(ZoneCreate(apex, ZoneSettings(), (*new_zone_records(zone, apex, 1), *more)))
+
+    def configure(self, zone: str = ZONE, **settings: Any) -> None:
+        self.apply(ZoneConfigure(name_from_text(zone), ZoneSettings(**settings)))
+
+    async def delete(self, zone: str = ZONE) -> None:
+        await self._author.delete(name_from_text(zone))
 
     async def signed(self, *records: str, zone: str = ZONE) -> Any:
         await self.create(*records, zone=zone)
-        status = await self.security.secure(name_from_text(zone))
+        status = await self.secure(zone=zone)
         assert status.signed
         return status
 
@@ -151,44 +191,128 @@ class SignedWorld(OneMember):
             name, ttl, rrtype, data = _RECORD.findall(record)[0]
             given = rrtype, data and tuple(data.split(" | ")), ttl and int(ttl)
             changes.append(RecordChange(op, name, *filter(None, given)))
-        return await self.author.change(name_from_text(zone), changes)
+        return await self._author.change(name_from_text(zone), changes)
 
     async def bring_in(self, file: str, zone: str = ZONE, *, presigned: bool = False) -> Any:
-        async def pieces() -> AsyncIterator[bytes]:
-            yield file.encode()
+        return await self._author.bring_in(name_from_text(zone), _once(file.encode()), presigned=presigned)
 
-        return await self.author.bring_in(name_from_text(zone), pieces(), presigned=presigned)
+    async def transfer_in(self, records: list[ZoneRecord]) -> Any:
+        return await self._author.transfer(APEX, _once(records), presigned=True)
+
+    async def secure(self, policy: PolicyChange = UNCHANGED, zone: str = ZONE) -> Any:
+        return await self._security.secure(name_from_text(zone), policy)
+
+    async def roll_over(self, role: str = "csk", zone: str = ZONE) -> Any:
+        return await self._security.roll_over(name_from_text(zone), Role[role.upper()])
+
+    async def ds_seen(self) -> Any:
+        return await self._security.ds_seen(APEX)
+
+    async def key_seen(self) -> Any:
+        return await self._security.key_seen(APEX)
+
+    async def unsecure(self, zone: str = ZONE, *, force: bool = False) -> Any:
+        return await self._security.unsecure(name_from_text(zone), force=force)
 
     async def status(self, zone: str = ZONE) -> Any:
-        return await self.security.status(name_from_text(zone))
+        return await self._security.status(name_from_text(zone))
+
+    async def import_keys(self, keys: Sequence[Any]) -> Any:
+        return await self._security.stored_keys.bring_in(APEX, keys)
+
+    async def take_keys(self, other: "SignedWorld") -> None:
+        keys = other.export_keys()
+        await self.import_keys(
+            [StoredKey(key.private_key, key.algorithm, Role[key.role.upper()]) for key in keys]
+        )
+
+    def export_keys(self) -> Any:
+        return self._security.stored_keys.list(APEX, private=True)
+
+    def bring_along(self, *roles: str, algorithm: int = 13) -> None:
+        """New keys, as of another server."""
+        ring = KeyRing(new_keys([(Role[role.upper()], algorithm) for role in roles], 0))
+        self.overwrite_keys(self._keys.sealed(self.zone_id(), ring))
+
+    def overwrite_keys(self, sealed: bytes) -> None:
+        self.apply(SettingPut(f"dnssec/key/{self.zone_id()}", sealed))
+
+    def sealed_keys(self) -> list[bytes]:
+        return list(self._settings.under("dnssec/key/").values())
+
+    def keys(self, origin: str = "") -> ZoneKeys:
+        """Of the zone, or of an origin."""
+        return self._rings.of(name_from_text(origin)) if origin else self._keys.of(self.zone_id())
+
+    def news_for_workers(self) -> tuple[bytes, ...] | None:
+        """Answer with the origins' present keys. What UDP workers are sent, if they have changed."""
+        return self._origin_keys.messages if self._origin_keys.look() else None
+
+    def under_way(self) -> Any:
+        return self.keys().ring.rollovers if self.is_signed() else ()
+
+    def stages(self) -> set[Stage]:
+        return {each.stage for each in self.under_way()}
 
     async def told(self, after_s: float = 0, times: int = 1) -> str:
         """What the operator hears of the next step when this time has passed."""
         await self.renew(after_s, times)
         return (await self.status()).next
 
-    def zone(self, apex: str = ZONE) -> LmdbZone:
-        return self.zones.existing(name_from_text(apex))
+    def _zone(self, zone: str = ZONE) -> Any:
+        return self.zones.existing(name_from_text(zone))
+
+    def zone_id(self) -> int:
+        return self._zone().zone_id
+
+    def serial(self, zone: str = ZONE) -> int:
+        return self._zone(zone).serial
+
+    def is_signed(self, zone: str = ZONE) -> bool:
+        """In advance, not while answering."""
+        return bool(self._zone(zone).signatures_id)
+
+    def differences(self, serial: int) -> Any:
+        return self._zone().differences(serial)
+
+    def imports(self) -> Any:
+        return self.zones.imports(APEX)
+
+    def made(self, *, anew: bool = False) -> dict[bytes, dict[int, RRset]]:
+        """The DNSSEC records by name; or those that signing the whole zone now would make."""
+        zone = self._zone()
+        if anew:
+            return dict(sign_zone(APEX, zone.walk(), ZoneSigner(APEX, self.keys(), int(self.now_s))))
+        return {owner: dict(node) for owner, _ in zone.walk() if (node := zone.made(owner))}
 
     def node(self, name: str, zone: str = ZONE) -> dict[int, RRset]:
-        return dict(self.zone(zone).node(name_from_text(name)) or {})
+        return dict(self._zone(zone).node(name_from_text(name)) or {})
 
     def served(self, apex: str = ZONE) -> list[ZoneRecord]:
         """All records that a transfer has."""
         return [
             ZoneRecord(owner, rrtype, original_ttl(rdata) if rrtype == RRSIG else rrset.ttl, rdata)
-            for owner, node in self.zone(apex).walk_served()
+            for owner, node in self._zone(apex).walk_served()
             for rrtype, rrset in node.items()
             for rdata in rrset.rdatas
         ]
 
-    def published(self, rrtype: int) -> set[bytes]:
-        return {record.rdata for record in self.served() if record.rrtype == rrtype}
+    def published(self, rrtype: int, zone: str = ZONE) -> set[bytes]:
+        if rrtype in KEY_TYPES:  # only at the apex, which is quicker
+            return set(self._zone(zone).made(name_from_text(zone)).get(rrtype, RRset(0, ())).rdatas)
+        return {record.rdata for record in self.served(zone) if record.rrtype == rrtype}
 
-    def view(self, now_s: float | None = None) -> View:
-        view = View.build(MemoryRecords(), DnsSettings(), self.zones)
-        view.touch.now_s = int(now_s or self.now_s)
-        return view
+    def server(self, now_s: float | None = None) -> Answerer:
+        at_s = self.now_s if now_s is None else now_s
+        server = Answerer(at_s, self.zones, online=self._online, origins=self._origins or ("aspen.test",))
+        server.primary = Primary(self.zones, {}, self._nodes[0], lambda: server.view, time.time)
+        return server
+
+    def findings(self, now_s: float) -> list[Any]:
+        """What a check says at that time."""
+        zone = self._zone()
+        of_signatures = check_signatures(zone, int(now_s), renewed=zone.presigned is None)
+        return list(filter(None, (*check_zone(zone), *of_signatures)))
 
     def verify(self, program: str, *options: str) -> None:
         """Have a program of another maker verify the whole zone, if it is installed."""
@@ -198,12 +322,34 @@ class SignedWorld(OneMember):
 
     def check(self) -> None:
         """The zone is valid at the world's time, for us and for others."""
-        assert not list(filter(None, check_signatures(self.zone(), int(self.now_s), renewed=True)))
+        assert not list(filter(None, check_signatures(self._zone(), int(self.now_s), renewed=True)))
         self.verify("ldns-verify-zone", "-t", time.strftime("%Y%m%d%H%M%S", time.gmtime(self.now_s)))
         self.verify("kzonecheck", "-d", "on", "-t", str(int(self.now_s)), "-o", ZONE)
         # It goes by the real time, at which signatures of the last days are valid, too.
         if -60 < time.time() - self.now_s < DNSSEC_REFRESH_S:
             self.verify("dnssec-verify", "-z", "-o", ZONE)
+
+
+async def _once(piece: Any) -> AsyncIterator[Any]:
+    yield piece
+
+
+class Asker:
+    """Asks other servers about `zone` as a leader does. They and its resolver, 127.0.0.1, are at `port`."""
+
+    def __init__(self, world: SignedWorld, port: int, zone: str) -> None:
+        self._servers, self._apex = ServersByDns(PlainDns([("127.0.0.1", port)]), port), name_from_text(zone)
+        self.lacking_challenge = AcmeRecords(None, world.zones, self._servers).lacking
+
+    async def ds(self, *servers: str) -> list[tuple[str, RRset | None, str]]:
+        """Of each server the name, the records, and why they aren't known."""
+        return await self._servers.ask(self._apex, servers)
+
+    async def keys(self, server: str) -> list[tuple[str, RRset | None, str]]:
+        return await self._servers.keys(self._apex, [name_from_text(server)])
+
+    async def has(self, serial: int, secondary: tuple[str, int]) -> bool:
+        return await self._servers.has(self._apex, serial, secondary)
 
 
 @pytest.fixture
@@ -217,20 +363,32 @@ class Copy:
     """A secondary that follows by IXFR (RFC 1995 §4): nothing may be removed that isn't there."""
 
     def __init__(self, world: SignedWorld) -> None:
-        self._world, self._serial, self._records = world, world.zone().serial, set(world.served())
+        self._world, self._serial, self._records = world, world.serial(), set(world.served())
 
     def follow(self) -> None:
-        for step in self._world.zone().differences(self._serial) or ():
+        for step in self._world.differences(self._serial) or ():
             assert self._records >= set(step.removed)
             self._records -= set(step.removed)
             assert self._records.isdisjoint(step.added)
             self._records |= set(step.added)
-        self._serial = self._world.zone().serial
+        self._serial = self._world.serial()
         assert self._records == set(self._world.served())
 
 
 def refused(reason: str | None = None) -> Any:
     return pytest.raises(ZoneError.RuleBroken, match=reason)
+
+
+def lower_limit(monkeypatch: pytest.MonkeyPatch, name: str, value: int) -> None:
+    """A constant of `aspen.limits`, also in the modules that have imported it."""
+    for module in [each for path, each in sys.modules.items() if path.startswith("aspen.")]:
+        if name in vars(module):
+            monkeypatch.setattr(module, name, value)
+
+
+def ds_for(dnskey: bytes, zone: str = ZONE) -> bytes:
+    key = dns.rdata.from_wire("IN", "DNSKEY", dnskey, 0, len(dnskey))
+    return dns.dnssec.make_ds(f"{zone}.", key, "SHA256").to_wire()
 
 
 def hosts(count: int, ttl_s: int = 300) -> list[str]:

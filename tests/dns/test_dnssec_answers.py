@@ -4,9 +4,7 @@ Knot's, and as validators see them. Zones of other signers are verified, and the
 import asyncio
 import functools
 import itertools
-import sqlite3
 import subprocess
-from contextlib import closing
 from pathlib import Path
 
 import dns.dnssec
@@ -16,23 +14,14 @@ import dns.rdatatype
 import dns.rrset
 import dns.zone
 import pytest
-from dns_zones import MemoryZones, records_in
+from answerer import TRANSPORTS, query_of, unsigned
 from knot_peer import KNOTD, knot_serving, sections_of
-from loopback import serving
-from primaries import NoRecords
-from signed_world import APEX, DAY_S, ZONE, SignedWorld, found, master_file, refused, run
+from signed_world import APEX, DAY_S, ZONE, SignedWorld, found, lower_limit, master_file, refused, run
 from signed_world import world as world
-from validators import delv, outline, query_of, reply_of, resolved, strict_unbound, stub
+from validators import delv, outline, resolved, strict_unbound, stub
 
-from aspen.dns.answer.lookup import DnsSettings, View
-from aspen.dns.answer.respond import DnsTransport, respond
-from aspen.dns.answer.templates import Templates
-from aspen.dns.answer.zone_check import check_signatures
 from aspen.dns.dnssec.key_files import private_file, read_key
-from aspen.dns.dnssec.keys import Role, StoredKey, ZoneKey, ds_of
-from aspen.dns.dnssec.records import DNSKEY
-from aspen.dns.text.presentation import format_rdata
-from aspen.dns.zones.zone import MemoryZone
+from aspen.dns.dnssec.records import DNSKEY, GENERATED_TYPES
 from aspen.errors import ZoneError
 from aspen.limits import DNSSEC_SIGNATURE_S
 from aspen.state.zones.commands import ZoneStatus, ZoneStep
@@ -82,7 +71,6 @@ CHAINS = {"NSEC": "", "NSEC3": "-3 -", "salt and iterations": "-3 ab12 -H 5", "o
 # The zones below aren't there.
 RESOLVABLE = {kind: each for kind, each in QUESTIONS.items() if "delegation" not in kind and kind != "NSEC"}
 each_signer = pytest.mark.parametrize("signer", ["Aspen", *CHAINS])
-POWERDNS_SCHEMA = Path("/usr/share/pdns-backend-sqlite3/schema/schema.sqlite3.sql")
 LATER = RECORDS.replace("z A", "y A") + "new A 192.0.2.8\n*.new.a MX 1 a"
 
 
@@ -111,7 +99,7 @@ class BindSigner:
         run(self.folder, "dnssec-signzone", "-S", "-o", ZONE, "-f", "signed", *CHAINS[chain].split(), "zone")
         return (self.folder / "signed").read_text()
 
-    def stored_keys(self) -> list[StoredKey]:
+    def stored_keys(self) -> list:
         files = self.folder.glob("*.private")
         return [read_key(file.read_text(), file.with_suffix(".key").read_text()) for file in files]
 
@@ -130,17 +118,12 @@ def check_templates(world: SignedWorld) -> None:
     names += [name.upper() for name in names[:8]]
     kinds = [(rrtype, payload) for rrtype in ("A", "AAAA", "TXT", "CAA") for payload in (512, 1232)]
     queries = [query_of(name, rrtype, payload=size) for name in names for rrtype, size in kinds]
-    view = world.view()
-    templates, by_template = Templates(view), 0
-    for _ in range(2):  # the second time, from what was kept
-        for query in queries:
-            if (answer := templates.answer(query)) is not None:
-                by_template += 1
-                assert query[:2] + answer == respond(query, view, DnsTransport.UDP), query
-        view.touch.now_s += 60
-    assert by_template > 300
-    view.touch.now_s += 2 * DNSSEC_SIGNATURE_S
-    assert [templates.answer(query_of(name_of(name), "A")) for name in ("a", "nope")] == [None, None]
+    server = world.server()
+    first = server.by_template(queries)
+    server.turn(60)
+    assert first + server.by_template(queries) > 300  # the second time, from what was kept
+    server.turn(2 * DNSSEC_SIGNATURE_S)
+    assert not server.by_template(query_of(name_of(name), "A") for name in ("a", "nope"))
 
 
 @pytest.fixture
@@ -165,7 +148,7 @@ def validate(rrset, signature, zone: str, dnskey: str) -> None:
 @pytest.mark.parametrize("signer", ["Aspen", "NSEC"])
 def test_sections_with_do(world, dnskey):
     for kind, (name, rrtype, rcode, sections, links) in QUESTIONS.items():
-        reply = reply_of(world.view(), name_of(name), rrtype)
+        reply = world.server().ask(name_of(name), rrtype)
         assert (dns.rcode.to_text(reply.rcode()), outline(reply)) == (rcode, sections), kind
         nsec = [rrset for rrset in (*reply.answer, *reply.authority) if rrset.rdtype == dns.rdatatype.NSEC]
         assert [rrset.name.to_text() for rrset in nsec] == [name_of(link) for link in links.split()], kind
@@ -177,32 +160,31 @@ def test_sections_with_do(world, dnskey):
 def test_rfc5155_7_2_sections_in_which_one_nsec3_is_the_proof(world, dnskey):
     kinds = "no data", "no data at an empty non-terminal", "wildcard", "alias to a wildcard", "no DS"
     for name, rrtype, _, sections, _ in map(QUESTIONS.get, (*kinds, "unsigned delegation")):
-        assert outline(reply_of(world.view(), name_of(name), rrtype)) == sections.replace("NSEC", "NSEC3")
+        assert outline(world.server().ask(name_of(name), rrtype)) == sections.replace("NSEC", "NSEC3")
 
 
 def test_answers_without_do_are_those_of_an_unsigned_zone(world, dnskey):
-    zones = MemoryZones([MemoryZone(APEX, records_in(world.zone()))])
-    unsigned = View.build(NoRecords(), DnsSettings(), zones)
-    for (name, rrtype, *_), edns, by in itertools.product(QUESTIONS.values(), (None, 0), DnsTransport):
+    plain = unsigned(APEX, [each for each in world.served() if each.rrtype not in GENERATED_TYPES])
+    for (name, rrtype, *_), edns, by in itertools.product(QUESTIONS.values(), (None, 0), TRANSPORTS):
         if rrtype not in ("DNSKEY", "NSEC"):
             query = query_of(name_of(name), rrtype, want_dnssec=False, use_edns=edns)
-            assert respond(query, world.view(), by) == respond(query, unsigned, by)
+            assert world.server().octets(query, by) == plain.octets(query, by)
 
 
 def test_signatures_can_be_asked_for(world, dnskey):
     for dnssec_ok in (False, True):
-        found = reply_of(world.view(), name_of("a"), "RRSIG", want_dnssec=dnssec_ok).answer
+        found = world.server().ask(name_of("a"), "RRSIG", want_dnssec=dnssec_ok).answer
         assert {each.covers.name: each.ttl for each in found} == {"A": 300, "TXT": 300, "NSEC": 3}
 
 
 def test_an_additional_address_from_a_wildcard_has_its_signature(world, dnskey):
-    validate(*reply_of(world.view(), name_of("mail"), "MX").additional, ZONE, dnskey)
+    validate(*world.server().ask(name_of("mail"), "MX").additional, ZONE, dnskey)
 
 
 async def test_an_alias_into_another_signed_zone(world, dnskey):
     """Each record is signed by its own zone's key, not by that of the alias."""
     other = await world.signed("q A 192.0.2.7", zone="other.test")
-    alias, its_rrsig, address, rrsig = reply_of(world.view(), name_of("far"), "A").answer
+    alias, its_rrsig, address, rrsig = world.server().ask(name_of("far"), "A").answer
     validate(alias, its_rrsig, ZONE, dnskey)
     validate(address, rrsig, "other.test", other.dnskey)
 
@@ -210,12 +192,12 @@ async def test_an_alias_into_another_signed_zone(world, dnskey):
 async def test_a_change_is_answered_with_its_proof(world, dnskey):
     await world.change("delete a")
     await world.change("set a TXT anew")
-    _, _, nsec, _ = reply_of(world.view(), name_of("a"), "A").authority
+    _, _, nsec, _ = world.server().ask(name_of("a"), "A").authority
     assert nsec[0].to_text() == f"alias.{ZONE}. TXT RRSIG NSEC"
 
 
 def test_a_signature_that_doesn_t_fit_is_asked_for_by_tcp(world, dnskey):
-    message = respond(query_of(name_of("lost"), "A", payload=512), world.view(), DnsTransport.UDP)
+    message = world.server().octets(query_of(name_of("lost"), "A", payload=512), "UDP")
     assert int.from_bytes(message[2:4]) & dns.flags.TC
     assert len(message) <= 512
 
@@ -223,12 +205,12 @@ def test_a_signature_that_doesn_t_fit_is_asked_for_by_tcp(world, dnskey):
 def test_expired_signatures_are_not_sent(world, dnskey):
     """A node that was cut off for long: the resolver is to ask another one (RFC 8914 §4.8)."""
     plain = query_of(name_of("a"), "A", want_dnssec=False)
-    before = respond(plain, world.view(), DnsTransport.UDP)
+    before = world.server().octets(plain, "UDP")
     for away_s, rcode, errors in ((9 * DAY_S, 0, []), (DNSSEC_SIGNATURE_S, dns.rcode.SERVFAIL, [7])):
         world.now_s += away_s
-        reply = reply_of(world.view(), name_of("a"), "A", DnsTransport.UDP)
+        reply = world.server().ask(name_of("a"), "A", "UDP")
         assert (reply.rcode(), [option.code for option in reply.options]) == (rcode, errors)
-    assert respond(plain, world.view(), DnsTransport.UDP) == before
+    assert world.server().octets(plain, "UDP") == before
 
 
 @each_signer
@@ -241,11 +223,11 @@ def test_templates_answer_as_the_pipeline_does(world, dnskey):
 def test_proofs_are_those_of_knot(signer, world, dnskey, bind, tmp_path):
     names = {name for name, *_ in QUESTIONS.values()}
     names |= {f"{label}.{name}" for name in names - {"@"} for label in ("q", "0", "zz")}
-    view = world.view()
+    server = world.server()
     with knot_serving(tmp_path / "knot", [(f"{ZONE}.", bind().sign(signer))]) as knot:
         for name, rrtype in itertools.product(sorted(names), ("A", "TXT", "DS", "CNAME", "NSEC3PARAM")):
             query = query_of(name_of(name), rrtype, payload=4096)
-            both = map(sections_of, (respond(query, view, DnsTransport.TCP), knot.ask(query)))
+            both = map(sections_of, (server.octets(query), knot.ask(query)))
             ours, theirs = ((each.rcode, each.answer, each.authority) for each in both)
             assert ours == theirs, (name, rrtype)
 
@@ -253,7 +235,7 @@ def test_proofs_are_those_of_knot(signer, world, dnskey, bind, tmp_path):
 @pytest.mark.long
 @each_signer
 async def test_delv_validates_every_answer(signer, world, dnskey, tmp_path):
-    async with serving(world.view()) as port:
+    async with world.server().serving() as port:
         for name, rrtype, *_ in [*RESOLVABLE.values(), *[QUESTIONS["NSEC"]] * (signer == "Aspen")]:
             said = await delv(tmp_path, port, ZONE, [f"DNSKEY {dnskey}"], name_of(name), rrtype)
             assert "fully validated" in said or (signer == "opt-out" and "unsigned answer" in said), name
@@ -261,7 +243,7 @@ async def test_delv_validates_every_answer(signer, world, dnskey, tmp_path):
 
 @each_signer
 async def test_unbound_validates_every_answer(signer, world, dnskey, tmp_path):
-    async with serving(world.view()) as port:
+    async with world.server().serving() as port:
         with strict_unbound(tmp_path, ZONE, [f"DNSKEY {dnskey}"], stub(ZONE, port)) as resolver:
             for kind, (name, rrtype, expected, *_) in RESOLVABLE.items():
                 rcode, is_secure, _ = await resolved(resolver, name_of(name), rrtype)
@@ -311,19 +293,15 @@ async def test_a_zone_and_its_next_version_pass_on_to_a_secondary(chain, world, 
     primary = SignedWorld(tmp_path / "primary")
     assert await bring(primary, bind().sign(chain)) == 7
     primary.verify("dnssec-verify", "-z", "-o", ZONE)
-
-    async def batches():
-        yield primary.served()
-
-    assert (await world.author.transfer(APEX, batches(), presigned=True)).serial == 7
+    assert (await world.transfer_in(primary.served())).serial == 7
     had = set(primary.served())
     assert set(world.served()) == had
     await bring(primary, bind().sign(chain, 8, LATER))
     has = set(primary.served())
-    (step,) = primary.zone().differences(7)
+    (step,) = primary.differences(7)
     assert (set(step.removed), set(step.added)) == (had - has, has - had)
     primary.store.close()
-    result = world.apply(ZoneStep(APEX, world.zone().zone_id, 7, tuple(had - has), tuple(has - had)))
+    result = world.apply(ZoneStep(APEX, world.zone_id(), 7, tuple(had - has), tuple(has - had)))
     assert (result.status, result.serial) == (ZoneStatus.DONE, 8)
     assert set(world.served()) == has
     check_templates(world)
@@ -332,7 +310,9 @@ async def test_a_zone_and_its_next_version_pass_on_to_a_secondary(chain, world, 
 async def faults_of(world: SignedWorld, file: str) -> list[str]:
     with refused() as refusal:
         await world.bring_in(file, presigned=True)
-    assert (refusal.value.rule, world.zones.get(APEX)) == ("presigned", None)
+    assert refusal.value.rule == "presigned"
+    with pytest.raises(ZoneError.NotFound):
+        world.serial()
     return [mistake.reason for mistake in refusal.value.mistakes]
 
 
@@ -366,12 +346,12 @@ async def test_a_lost_record_is_noticed_if_dnssec_verify_notices_it(chain, world
             assert done.returncode, lost
         else:
             assert not done.returncode, lost
-            await world.author.delete(APEX)
+            await world.delete()
 
 
 async def test_files_that_aren_t_signed_zones_now(world, bind, monkeypatch):
     assert "it has no DNSKEY" in (await faults_of(world, text_of()))[0]
-    monkeypatch.setattr("aspen.dns.dnssec.verify.DNSSEC_ITERATIONS", 4)
+    lower_limit(monkeypatch, "DNSSEC_ITERATIONS", 4)
     many = bind().sign("salt and iterations")
     assert "NSEC3PARAM: names are hashed by SHA-1, at most" in (await faults_of(world, many))[0]
     for days, reason in ((-1, "isn't valid yet"), (32, "has expired")):
@@ -385,26 +365,25 @@ async def test_only_the_signer_s_next_version_changes_it(world, bind):
     with refused("another server signs this zone") as refusal:
         await world.change("set a A 192.0.2.2")
     assert refusal.value.rule == "presigned"
-    changes = [world.bring_in(text_of(8)), world.security.roll_over(APEX)]
-    for change in (*changes, world.security.unsecure(APEX, force=False)):
+    for change in (world.bring_in(text_of(8)), world.roll_over(), world.unsecure()):
         with refused("another server signs this zone"):
             await change
     with refused("its serial 7 isn't newer"):
         await bring(world, bind().sign("NSEC3"))
     await bring(world, bind().sign("NSEC3", 8, LATER))
     assert (await world.told()).startswith("Another server signs this zone: import it again before 20")
-    assert world.renewal.failed == 0
+    assert world.unrenewed == 0
     assert (await world.status()).dnskey.replace(" ", "") == bind().ksk.replace(" ", "")
-    expires_s = world.zones.presigned()[APEX].expires_s
+    expires_s = (await world.status()).expires_at_ms // 1_000
     assert abs(expires_s - world.now_s - 30 * DAY_S) < 5_000
     for days, expected in (
         (-4, []),
         (-2, ["warning example.com. the first signature expires in 2.0 days: import the zone again"]),
         (1, ["problem example.com. its signature has expired"]),
     ):
-        findings = check_signatures(world.zone(), expires_s + days * DAY_S, renewed=False)
-        assert [f"{each.level} {each.name} {each.reason}" for each in findings if each] == expected
-    assert reply_of(world.view(expires_s + DAY_S), name_of("a"), "A").rcode() == dns.rcode.SERVFAIL
+        findings = [each for each in world.findings(expires_s + days * DAY_S) if each.rule == "dnssec"]
+        assert [f"{each.level} {each.name} {each.reason}" for each in findings] == expected
+    assert world.server(expires_s + DAY_S).ask(name_of("a"), "A").rcode() == dns.rcode.SERVFAIL
 
 
 @pytest.mark.parametrize("chain", ["NSEC", "NSEC3"])
@@ -415,9 +394,9 @@ async def test_a_broken_chain_breaks_no_answer(chain, world, bind):
     (soa,) = (each for each in world.served() if each.rrtype == dns.rdatatype.SOA)
     newer = soa._replace(rdata=soa.rdata[:-20] + (8).to_bytes(4) + soa.rdata[-16:])
     lost = [each for each in links if each.owner != APEX][1::2]
-    assert world.apply(ZoneStep(APEX, world.zone().zone_id, 7, (soa, *lost), (newer,))).status == "done"
+    assert world.apply(ZoneStep(APEX, world.zone_id(), 7, (soa, *lost), (newer,))).status == "done"
     for name, rrtype, rcode, *_ in QUESTIONS.values():
-        assert dns.rcode.to_text(reply_of(world.view(), name_of(name), rrtype).rcode()) == rcode
+        assert dns.rcode.to_text(world.server().ask(name_of(name), rrtype).rcode()) == rcode
 
 
 @pytest.mark.parametrize("algorithm", ["RSASHA256", "13", "ED25519"])
@@ -427,65 +406,32 @@ async def test_aspen_goes_on_with_the_keys_of_bind_and_bind_with_ours(algorithm,
     await bring(world, signer.sign("NSEC3"))
     before = world.published(DNSKEY)
     with refused("Import its keys first"):
-        await world.security.secure(APEX)
-    await world.security.stored_keys.bring_in(APEX, signer.stored_keys())
-    assert (await world.security.secure(APEX)).dnskey.replace(" ", "") == signer.ksk.replace(" ", "")
+        await world.secure()
+    await world.import_keys(signer.stored_keys())
+    assert (await world.secure()).dnskey.replace(" ", "") == signer.ksk.replace(" ", "")
     assert world.published(DNSKEY) == before
     await world.change("set a 60 A 192.0.2.2")
     world.verify("dnssec-verify", "-z", "-o", ZONE)
-    assert not world.zones.presigned()
+    assert "Another server" not in await world.told()
     with refused("signs the zone already"):
-        await world.security.stored_keys.bring_in(APEX, signer.stored_keys())
-    for key in signer.stored_keys():
-        stem = f"K{ZONE}.+{key.algorithm:03}+{ZoneKey(key).tag:05}"
+        await world.import_keys(signer.stored_keys())
+    for key, shown in zip(world.keys().ring.keys, world.export_keys(), strict=True):
+        stem = f"K{ZONE}.+{shown.algorithm:03}+{shown.tag:05}"
         assert (signer.folder / f"{stem}.key").exists()
         (tmp_path / f"{stem}.private").write_text(private_file(key))
-        public = format_rdata(DNSKEY, ZoneKey(key).dnskey)
-        (tmp_path / f"{stem}.key").write_text(f"{ZONE}. IN DNSKEY {public}\n")
+        (tmp_path / f"{stem}.key").write_text(f"{ZONE}. IN DNSKEY {shown.dnskey}\n")
     again = BindSigner(tmp_path).sign()
-    assert all(f" {ZoneKey(key).tag} " in again for key in signer.stored_keys())
+    assert [f" {key.tag} " in again for key in world.export_keys()] == [True, True]
 
 
 async def test_a_validator_that_cached_the_old_server_s_data_stays_content(world, bind, tmp_path):
     await bring(world, bind().sign("NSEC3"))
-    async with serving(world.view()) as port:
+    async with world.server().serving() as port:
         with strict_unbound(tmp_path, ZONE, [f"DNSKEY {bind().ksk}"], stub(ZONE, port)) as resolver:
             for name in ("a", "nope"):
                 assert (await resolved(resolver, name_of(name), "A"))[1], name
-            await world.security.unsecure(APEX, force=True)  # as after an import with --drop-dnssec
-            await world.security.stored_keys.bring_in(APEX, bind().stored_keys())
-            await world.security.secure(APEX)
+            await world.unsecure(force=True)  # as after an import with --drop-dnssec
+            await world.import_keys(bind().stored_keys())
+            await world.secure()
             for name in ("a", "nope", "z", "nothing", "b.c.d"):
                 assert (await resolved(resolver, name_of(name), "A"))[1], name
-
-
-@pytest.mark.parametrize("algorithm", ["8", "13", "15"])
-def test_keys_of_knot_s(algorithm, tmp_path):
-    keymgr = functools.partial(run, tmp_path, "keymgr", "-D", str(tmp_path), ZONE)
-    for _ in range(1 if algorithm == "8" else 4):
-        keymgr("generate", f"algorithm={algorithm}", "ksk=yes")
-    shown = keymgr("ds").replace(" ", "").lower()
-    for pem in tmp_path.glob("keys/*.pem"):
-        assert ds_of(APEX, ZoneKey(read_key(pem.read_text())).dnskey)[4:].hex() in shown
-
-
-@pytest.mark.skipif(not POWERDNS_SCHEMA.exists(), reason="PowerDNS with SQLite is not installed")
-@pytest.mark.parametrize(
-    ("algorithm", "roles"), [("rsasha256 2048", "ksk"), ("ecdsa256", "ksk zsk"), ("ed25519", "ksk zsk")]
-)
-async def test_a_zone_of_powerdns_keeps_its_ds(algorithm, roles, world, tmp_path):
-    (tmp_path / "pdns.conf").write_text("launch=gsqlite3\ngsqlite3-database=database\ngsqlite3-dnssec=yes\n")
-    with closing(sqlite3.connect(tmp_path / "database")) as database:
-        database.executescript("PRAGMA synchronous = OFF;" + POWERDNS_SCHEMA.read_text())  # noqa: ASYNC240
-    powerdns = functools.partial(run, tmp_path, "pdnsutil", "--config-dir=.")
-    powerdns("create-zone", ZONE, f"ns1.{ZONE}")
-    powerdns("add-record", ZONE, "ns1", "A", "192.0.2.53")
-    keys, dnskeys = [], set()
-    for number, role in enumerate(roles.split(), 1):
-        powerdns("add-zone-key", ZONE, role, "active", *algorithm.split())
-        keys.append(read_key(powerdns("export-zone-key", ZONE, str(number)), role=Role[role.upper()]))
-        dnskeys.add(powerdns("export-zone-dnskey", ZONE, str(number)).partition(" DNSKEY ")[2])
-    await world.bring_in(powerdns("list-zone", ZONE))
-    await world.security.stored_keys.bring_in(APEX, keys)
-    assert f" DS {(await world.security.secure(APEX)).ds.lower()} ;" in powerdns("export-zone-ds", ZONE)
-    assert {format_rdata(DNSKEY, rdata) for rdata in world.published(DNSKEY)} == dnskeys

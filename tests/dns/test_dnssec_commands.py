@@ -4,49 +4,66 @@ import asyncio
 import shlex
 
 import pytest
-from signed_world import DAY_S, ZONE
-from signed_world import world as world
+from name_servers import NameServer
+from real_node import real_node, url_of
+from structlog.testing import capture_logs
 from typer.testing import CliRunner
 
+from aspen.api.zones import ZoneClient
 from aspen.cli.main import app
-from aspen.dns.dnssec.records import CDS
-from aspen.dns.dnssec.rollover import KeyPolicy
-from aspen.dns.secondary.transfer_client import TransferClient
-from aspen.dns.text.presentation import format_rdata
-from aspen.dns.zones.tsig_keys import TsigKeys
-from aspen.dns.zones.zone import SOA
-from aspen.http.server.listeners import HttpServer
-from aspen.http.zones.routes import ZoneRoutes
+from aspen.client.node import NodeClient
+from aspen.client.zones import NodeZones
+
+ZONE, DAY_S = "example.com", 86_400
 
 
 @pytest.fixture
-async def aspen(world, monkeypatch):
-    """Runs `aspen zone …` or `aspen record …` beside a node with a zone: its exit code and output."""
-    server, keys = HttpServer(listen=("127.0.0.1", 0)), TsigKeys(world.settings)
-    transfers = TransferClient(keys, lambda: world.now_s)
-    ZoneRoutes(world.proposer, world.zones, keys, transfers, world.security).add_routes(server.admin)
-    await server.start()
-    monkeypatch.setenv("ASPEN_ADDR", f"http://127.0.0.1:{server.address[1]}")
-
-    async def run(*arguments: str) -> tuple[int, str, str]:
-        group = () if arguments[0] == "record" else ("zone",)
-        done = await asyncio.to_thread(CliRunner().invoke, app, [*group, *arguments], prog_name="aspen")
-        return done.exit_code, done.stdout, done.stderr
-
-    await run("create", ZONE, "--ns", "ns1", "--record", "ns1 300 A 192.0.2.53")
-    yield run
-    await server.close()
+def parent():
+    """It is the node's resolver, too."""
+    with NameServer({}, "com.") as server:
+        yield server
 
 
-async def test_a_secondary_stops_before_its_signatures_expire(world, aspen):
+@pytest.fixture
+async def node(turn_clock, parent, tmp_path, monkeypatch):
+    async with real_node(tmp_path, dns={"resolvers": [parent.address]}) as node:
+        monkeypatch.setenv("ASPEN_ADDR", url_of(node))
+        with capture_logs():  # or they would be taken for a command's output
+            await aspen("create", ZONE, "--ns", "ns1", "--record", "ns1 300 A 192.0.2.53")
+            yield node
+
+
+async def aspen(*arguments: str) -> tuple[int, str, str]:
+    """The exit code and output of `aspen zone …` or `aspen record …`."""
+    group = () if arguments[0] == "record" else ("zone",)
+    done = await asyncio.to_thread(CliRunner().invoke, app, [*group, *arguments], prog_name="aspen")
+    return done.exit_code, done.stdout, done.stderr
+
+
+async def until_next(sentence: str) -> None:
+    async with asyncio.timeout(30):
+        while sentence not in (await aspen("dnssec", ZONE))[1]:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+
+
+async def test_a_check_may_leave_out_the_signatures(node, turn_clock):
+    await aspen("secure", ZONE)
+    turn_clock(90 * DAY_S, timers=False)
+    async with NodeClient(url_of(node)) as client:
+        assert not (await NodeZones(client).check(ZONE, signatures=False))["problems"]
+        assert (await NodeZones(client).check(ZONE))["problems"]
+
+
+async def test_a_secondary_stops_before_its_signatures_expire(node):
     """SOA EXPIRE is set for a zone whose author left it to Aspen, and warned of in others."""
 
-    def soa() -> str:
-        return format_rdata(SOA, world.node(ZONE)[SOA].rdatas[0])
+    async def soa() -> tuple[int, str]:
+        (found,) = await ZoneClient(node).records(ZONE, "@", "SOA")
+        return found.ttl, found.data[0].split(" ", 3)[3]
 
-    assert soa().endswith(" 7200 900 1209600 3")
+    assert (await soa())[1] == "7200 900 1209600 3"
     _, _, warned = await aspen("secure", ZONE)
-    assert (soa().split(" ", 3)[3], warned) == ("7200 900 777600 3", "")
+    assert ((await soa())[1], warned) == ("7200 900 777600 3", "")
     assert (await aspen("check", ZONE))[:2] == (0, "0 problems, 0 warnings\n")
 
     chosen = "ns1 o\\'neil 1 7200 900 2419200 60"
@@ -57,12 +74,11 @@ async def test_a_secondary_stops_before_its_signatures_expire(world, aspen):
     command = shlex.split(warned.split("`")[1])
     assert command[:3] == ["aspen", "record", "set"]
     assert (await aspen(*command[1:]))[0] == 0
-    assert soa().split(" ")[3:] == ["7200", "900", "777600", "60"]
-    assert world.node(ZONE)[SOA].ttl == 600
+    assert await soa() == (600, "7200 900 777600 60")
     assert (await aspen("dnssec", ZONE))[2] == ""
 
 
-async def test_the_life_of_a_signed_zone(world, aspen):
+async def test_the_life_of_a_signed_zone(node, parent, turn_clock):
     unsigned = "example.com. is not signed, and stays so until you run `aspen zone secure example.com.`.\n"
     assert await aspen("ds", ZONE) == (1, "", unsigned)
     for option, reason in (
@@ -72,39 +88,40 @@ async def test_the_life_of_a_signed_zone(world, aspen):
         assert await aspen("secure", ZONE, option) == (1, "", f"aspen: {reason}\n")
         assert (await aspen("rollover", ZONE))[2] == "aspen: example.com. is not signed\n"
 
-    options = ("--no-single-type-signing", "--algorithm", "ed25519", "--zsk-lifetime", "30")
-    code, said, _ = await aspen("secure", ZONE, *options, "--parent", "192.0.2.1:53")
+    options = ("--no-single-type-signing", "--algorithm", "ed25519", "--zsk-lifetime", "14")
+    code, said, _ = await aspen("secure", ZONE, *options, "--parent", parent.address)
     assert code == 0
     assert "the parent zone can get the DS record of `aspen zone ds example.com.`" in said
-    ring = world.keys.of(world.zone(ZONE).zone_id).ring
-    assert ring.policy == KeyPolicy(("192.0.2.1:53",), 0, 30 * DAY_S)
     code, said, warned = await aspen("ds", ZONE)
     assert said.startswith("example.com. IN DS ")
     assert "when no cache has unsigned answers any more" in warned  # it is too early
 
     assert (await aspen("ds-seen", ZONE))[2].startswith("aspen: caches aren't ready for a new DS before ")
-    await world.renew(DAY_S)
-    assert "Validators trust the zone once its parent zone has" in (await aspen("dnssec", ZONE))[1]
+    turn_clock(DAY_S)
+    await until_next("Validators trust the zone once its parent zone has")
     assert (await aspen("ds-seen", ZONE))[0] == 0
-    assert "nothing is left to do" in (await aspen("dnssec", ZONE))[1]
+    await until_next("nothing is left to do")
 
-    assert "it begins to sign the zone" in (await aspen("rollover", ZONE, "zsk"))[1]
+    turn_clock(13 * DAY_S)  # the ZSK's lifetime is over
+    await until_next("it begins to sign the zone")
     assert (await aspen("rollover", ZONE))[2] == "aspen: the key is being exchanged already\n"
     assert (await aspen("rollover", ZONE, "ksk"))[0] == 0
 
-    world.parent.put(*world.published(CDS))
-    assert "(ns1.parent. still has that of key" in (await aspen("unsecure", ZONE))[1]
+    parent.records[f"{ZONE}.", "DS"] = [said.partition(" DS ")[2].strip()]
+    assert f"({parent.address} still has that of key" in (await aspen("unsecure", ZONE))[1]
     code, said, next_step = await aspen("ds", ZONE)  # a script must not hand it over again
     assert (code, said) == (1, "")
     assert "once its parent zone has removed the DS" in next_step
     assert "example.com. is not signed" in (await aspen("unsecure", ZONE, "--force"))[1]
 
 
-async def test_the_operator_tells_that_another_provider_publishes_the_new_key(world, aspen):
+async def test_the_operator_tells_that_another_provider_publishes_the_new_key(node, turn_clock):
     await aspen("secure", ZONE, "--no-single-type-signing")
-    await world.renew(DAY_S)
+    turn_clock(DAY_S)
+    await until_next("Validators trust the zone once")
     await aspen("ds-seen", ZONE)
-    await world.change(f"add @ DNSKEY 256 3 13 {86 * 'A'}==")
+    await until_next("nothing is left to do")
+    await aspen("record", "add", "--zone", ZONE, "@", "DNSKEY", f"256 3 13 {86 * 'A'}==")
     assert await aspen("key-seen", ZONE) == (1, "", "aspen: no key waits for other providers\n")
     assert f"run `aspen zone key-seen {ZONE}.`" in (await aspen("rollover", ZONE, "zsk"))[1]
     code, said, _ = await aspen("key-seen", ZONE)

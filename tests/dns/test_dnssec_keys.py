@@ -1,21 +1,29 @@
-"""Keys and records of DNSSEC, against the examples of RFC 4034, 6605 and 8080."""
+"""Keys and records of DNSSEC: the examples of RFC 4034, 6605 and 8080, and keys of Knot and PowerDNS."""
 
 import base64
+import functools
+import sqlite3
+from contextlib import closing
+from pathlib import Path
 
 import pytest
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
+from signed_world import APEX, ZONE, run
+from signed_world import world as world
 
 from aspen.dns.dnssec import records
 from aspen.dns.dnssec.key_files import check_key, read_key, with_roles
 from aspen.dns.dnssec.keys import Role, StoredKey, ZoneKey, ds_of
-from aspen.dns.dnssec.records import covered, nsec_rdata, rrsig_fields, seconds_left
+from aspen.dns.dnssec.records import DNSKEY, covered, nsec_rdata, rrsig_fields, seconds_left
+from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rrset import RRset
 from aspen.errors import InputError
 
-A, NOW_S, APEX = 1, 1_800_000_000, name_from_text("example.com")
+A, NOW_S = 1, 1_800_000_000
+POWERDNS_SCHEMA = Path("/usr/share/pdns-backend-sqlite3/schema/schema.sqlite3.sql")
 PKCS8 = serialization.Encoding.DER, serialization.PrivateFormat.PKCS8
 # RFC 6605 §6.1
 SECRET = base64.b64decode("GU6SnQ/Ou+xC5RumuIUIuJZteXT2z0O/ok1s38Et6mQ=")
@@ -108,3 +116,35 @@ def test_the_type_bitmap_of_rfc_4034():
     # §4.3: A, MX, RRSIG, NSEC and TYPE1234
     wire = bytes.fromhex("0006400100000003") + bytes((4, 27)) + bytes(26) + b"\x20"
     assert nsec_rdata(b"", (1, 15, 46, 47, 1234)) == wire
+
+
+@pytest.mark.parametrize("algorithm", ["8", "13", "15"])
+def test_keys_of_knot_s(algorithm, tmp_path):
+    keymgr = functools.partial(run, tmp_path, "keymgr", "-D", str(tmp_path), ZONE)
+    for _ in range(1 if algorithm == "8" else 4):
+        keymgr("generate", f"algorithm={algorithm}", "ksk=yes")
+    shown = keymgr("ds").replace(" ", "").lower()
+    for pem in tmp_path.glob("keys/*.pem"):
+        assert ds_of(APEX, ZoneKey(read_key(pem.read_text())).dnskey)[4:].hex() in shown
+
+
+@pytest.mark.skipif(not POWERDNS_SCHEMA.exists(), reason="PowerDNS with SQLite is not installed")
+@pytest.mark.parametrize(
+    ("algorithm", "roles"), [("rsasha256 2048", "ksk"), ("ecdsa256", "ksk zsk"), ("ed25519", "ksk zsk")]
+)
+async def test_a_zone_of_powerdns_keeps_its_ds(algorithm, roles, world, tmp_path):
+    (tmp_path / "pdns.conf").write_text("launch=gsqlite3\ngsqlite3-database=database\ngsqlite3-dnssec=yes\n")
+    with closing(sqlite3.connect(tmp_path / "database")) as database:
+        database.executescript("PRAGMA synchronous = OFF;" + POWERDNS_SCHEMA.read_text())  # noqa: ASYNC240
+    powerdns = functools.partial(run, tmp_path, "pdnsutil", "--config-dir=.")
+    powerdns("create-zone", ZONE, f"ns1.{ZONE}")
+    powerdns("add-record", ZONE, "ns1", "A", "192.0.2.53")
+    keys, dnskeys = [], set()
+    for number, role in enumerate(roles.split(), 1):
+        powerdns("add-zone-key", ZONE, role, "active", *algorithm.split())
+        keys.append(read_key(powerdns("export-zone-key", ZONE, str(number)), role=Role[role.upper()]))
+        dnskeys.add(powerdns("export-zone-dnskey", ZONE, str(number)).partition(" DNSKEY ")[2])
+    await world.bring_in(powerdns("list-zone", ZONE))
+    await world.import_keys(keys)
+    assert f" DS {(await world.secure()).ds.lower()} ;" in powerdns("export-zone-ds", ZONE)
+    assert {format_rdata(DNSKEY, rdata) for rdata in world.published(DNSKEY)} == dnskeys

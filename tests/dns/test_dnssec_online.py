@@ -10,23 +10,15 @@ import dns.message
 import dns.rcode
 import dns.rdatatype
 import dns.rrset
+import msgspec
 import pytest
-from dns_zones import MemoryZones, zone_from_text
-from loopback import serving
-from packets import KEY, MemoryRecords, make_packet
-from test_dns_key_texts import Keys
-from validators import delv, outline, query_of, reply_of, resolved, strict_unbound, stub
+from answerer import TRANSPORTS, OriginAnswerer, query_of
+from packets import KEY
+from validators import delv, outline, resolved, strict_unbound, stub
 
-from aspen.dns.answer.cluster_records import LiveNodes, PublishedNode, split
-from aspen.dns.answer.lookup import DnsSettings, View
-from aspen.dns.answer.respond import DnsTransport, respond
-from aspen.dns.answer.templates import Templates
-from aspen.dns.dnssec.keys import StoredKey
-from aspen.dns.dnssec.online import OnlineSigning, next_name, next_sibling
 from aspen.dns.dnssec.rollover import KeyRing, ZoneKeys, with_rollover
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.zones.zone import canonical_order
 from aspen.limits import DNSSEC_ONLINE_STEP_S
 from aspen.z32 import encode_key
 
@@ -60,10 +52,9 @@ old DNAME new
 h.new A 192.0.2.4
 mail MX 10 www
 """
-RING = KeyRing((StoredKey(bytes(31) + b"\x07"),))
+RING, NEXT = (msgspec.convert([[[number.to_bytes(32)]]], KeyRing) for number in (7, 8))  # as stored
 ANCHORS = [f"DNSKEY {format_rdata(dns.rdatatype.DNSKEY, ZoneKeys(RING).published[0].dnskey)}"]
 NOW_S = 1_800_000_000
-UDP, TCP = DnsTransport.UDP, DnsTransport.TCP
 
 # Name, type, the types of each section, and what the NSEC says. Signed answers have NXDOMAIN for no name.
 QUESTIONS = {
@@ -123,31 +114,21 @@ RESOLVED = [each[:3] for each in QUESTIONS.values() if each[1] not in ("NSEC", "
 RESOLVED += [(Z32, "A", "A RRSIG/"), ("@", "NS", "NS RRSIG/"), ("kv", "NS", "/")]
 
 
-def make_view(authored: bool = False, ring: KeyRing | None = RING, now_s: int = NOW_S, online=None) -> View:
-    """An origin, signed with this key; None for a process that doesn't have it."""
-    packets = MemoryRecords()
-    packets.put(make_packet(PACKET))
-    packets.put(make_packet(WITH_PATTERNS, PATTERNS), bytes([9] * 32))
-    live = LiveNodes()
-    live.replace([PublishedNode(1, bytes([7] * 32), (("192.0.2.7", 7300),))])
-    zones = MemoryZones([zone_from_text(ORIGIN, ZONE)] if authored else [])
-    keys = Keys(**{"dns/web/port": b"8080"})
-    view = View.build(packets, DnsSettings(origins=(ORIGIN,), kv_prefix="dns/"), zones, live, keys, online)
-    view.touch.now_s = now_s
-    view.online.replace({name_from_text(ORIGIN): None if ring is None else ZoneKeys(ring)})
-    return view
-
-
-def publish(view: View, records: str, key: bytes = KEY) -> None:
-    split(view.records)[0].put(make_packet(records, encode_key(key)), key)
+def origin(authored: bool = False, ring: KeyRing | None = RING, now_s=NOW_S, signed=True, **limits):
+    server = OriginAnswerer(ORIGIN, now_s, ZONE * authored, bytes([7] * 32), **limits)
+    server.publish(PACKET, KEY)
+    server.publish(WITH_PATTERNS, bytes([9] * 32))
+    if signed:
+        server.sign(ring)
+    return server
 
 
 def name_of(relative: str) -> str:
     return ORIGIN if relative == "@" else f"{relative}.{ORIGIN}"
 
 
-def ask(view: View, relative: str, rrtype: str = "TXT", by: DnsTransport = TCP, **options):
-    return reply_of(view, name_of(relative), rrtype, by, **options)
+def ask(server: OriginAnswerer, relative: str, rrtype: str = "TXT", by: str = "TCP", **options):
+    return server.ask(name_of(relative), rrtype, by, **options)
 
 
 def validate(reply: dns.message.Message, now_s: int = NOW_S, ring: KeyRing = RING) -> None:
@@ -182,40 +163,41 @@ def nsec_types(reply: dns.message.Message) -> str:
 @pytest.mark.parametrize("authored", [False, True], ids=["an origin", "a zone with its name"])
 def test_rfc9824_3_sections(authored, case):
     for kind, (relative, rrtype, sections, bitmap) in (IN_A_ZONE if authored else QUESTIONS).items():
-        reply = reply_of(make_view(authored), case(name_of(relative)), rrtype)
+        reply = origin(authored).ask(case(name_of(relative)), rrtype)
         assert (reply.rcode(), outline(reply), nsec_types(reply)) == (0, sections, bitmap), kind
         validate(reply)
 
 
 def test_rfc9824_5_1_the_response_code_for_those_who_want_it():
-    view, compact = make_view(), dns.flags.DO | 0x4000
+    server, compact = origin(), dns.flags.DO | 0x4000
     for name, rcode in ((OTHER, dns.rcode.NXDOMAIN), (Z32, dns.rcode.NOERROR)):
-        reply = ask(view, name, ednsflags=compact)
+        reply = ask(server, name, ednsflags=compact)
         assert (reply.rcode(), reply.ednsflags & 0xFFFF) == (rcode, compact)
         validate(reply)
-    assert not ask(view, OTHER).ednsflags & 0x4000
+    assert not ask(server, OTHER).ednsflags & 0x4000
 
 
 def test_rfc9824_3_5_nxname_is_no_question():
-    for name, by in itertools.product((Z32, "www"), DnsTransport):
-        reply = ask(make_view(), name, "TYPE128", by)
+    for name, by in itertools.product((Z32, "www"), TRANSPORTS):
+        reply = ask(origin(), name, "TYPE128", by)
         assert (reply.rcode(), [each.code for each in reply.options]) == (dns.rcode.FORMERR, [30])
 
 
 def test_what_may_be_published_soon_is_denied_for_three_seconds():
     for name in (f"_iroh.{OTHER}", OTHER, f"nope.{Z32}", Z32, "nope"):
-        reply = ask(make_view(), name)
+        reply = ask(origin(), name)
         assert {rrset.ttl for rrset in reply.authority} == {3}
         validate(reply)
 
 
 def test_answers_without_do_are_those_of_an_unsigned_origin():
-    signed, unsigned = make_view(), make_view()
-    unsigned.online.replace({})
-    for (name, rrtype, sections, _), edns, by in itertools.product(QUESTIONS.values(), (None, 0), (UDP, TCP)):
+    signed, unsigned = origin(), origin(signed=False)
+    for (name, rrtype, sections, _), edns, by in itertools.product(
+        QUESTIONS.values(), (None, 0), ("UDP", "TCP")
+    ):
         if rrtype not in ("DNSKEY", "CDS") and not (name.endswith("kv") and sections[0] == "/"):
             query = query_of(name_of(name), rrtype, want_dnssec=False, use_edns=edns)
-            assert respond(query, signed, by) == respond(query, unsigned, by)
+            assert signed.octets(query, by) == unsigned.octets(query, by)
     assert outline(ask(signed, "@", "DNSKEY", want_dnssec=False)) == "DNSKEY/"
     # No part of it is a zone of its own, whoever asks.
     assert ask(signed, "kv", "SOA", want_dnssec=False).authority[0].name.to_text() == ORIGIN
@@ -223,89 +205,79 @@ def test_answers_without_do_are_those_of_an_unsigned_origin():
 
 @pytest.mark.parametrize("authored", [False, True])
 def test_templates_answer_as_the_pipeline_does(authored):
-    view = make_view(authored)
-    templates = Templates(view)
+    server = origin(authored)
     queries = [
         query_of(case(name_of(relative)), rrtype, **options)
         for relative, rrtype, *_ in (*QUESTIONS.values(), *IN_A_ZONE.values())
         for case in (str.lower, str.upper)
         for options in ({"want_dnssec": False}, {}, {"payload": 512})
     ]
-
-    def ask_all() -> int:
-        answered = 0
-        for query in queries:
-            if (answer := templates.answer(query)) is not None:
-                answered += 1
-                assert query[:2] + answer == respond(query, view, UDP), query
-        return answered
-
-    by_template = ask_all() + ask_all()  # the second time, from what was kept
-    publish(view, "_iroh 60 TXT changed\n@ 60 AAAA 2001:db8::1")
-    by_template += ask_all()
-    view.touch.now_s += DNSSEC_ONLINE_STEP_S // 2
-    assert by_template + ask_all() > 200
+    count = server.by_template(2 * queries)  # the second time, from what was kept
+    server.publish("_iroh 60 TXT changed\n@ 60 AAAA 2001:db8::1", KEY)
+    count += server.by_template(queries)
+    server.turn(DNSSEC_ONLINE_STEP_S // 2)
+    assert count + server.by_template(queries) > 200
 
 
 def test_every_node_sends_the_same_signatures_all_day():
-    query, view, changes = query_of(name_of(OTHER), "TXT"), make_view(), 0
-    first = respond(query, make_view(), UDP)
+    query, server, changes = query_of(name_of(OTHER), "TXT"), origin(), 0
+    first = origin().octets(query, "UDP")
     for now_s in range(NOW_S, NOW_S + 2 * DNSSEC_ONLINE_STEP_S, 600):
-        view.touch.now_s = now_s
-        reply = respond(query, view, UDP)
+        reply = server.octets(query, "UDP")
         validate(dns.message.from_wire(reply), now_s)
         if reply != first:
             changes += 1
-            first = respond(query, make_view(now_s=now_s), UDP)
+            first = origin(now_s=now_s).octets(query, "UDP")
         assert reply == first
+        server.turn(600)
     assert 2 <= changes <= 4  # the SOA and the NSEC, each at its own time of day
 
 
 def test_signatures_are_made_once_in_whatever_letters():
-    view = make_view()
+    server = origin()
     for case in 2 * (str.lower, str.upper, str.title):
-        reply_of(view, case(name_of(f"_iroh.{Z32}")), "TXT")
-        ask(view, f"mail.{Z32}".upper(), "MX")
-    assert view.online.made == 2
+        server.ask(case(name_of(f"_iroh.{Z32}")), "TXT")
+        ask(server, f"mail.{Z32}".upper(), "MX")
+    assert server.signatures() == (2, 0)
 
 
 def test_the_cache_is_bounded_and_keeps_what_is_used():
-    view = make_view(online=OnlineSigning(cache=20))
+    server = origin(cache=20)
     for number in range(100):
-        ask(view, f"n{number}")
-    assert view.online.made == 101  # an NSEC each, and the SOA once
-    ask(view, "n80")
-    assert view.online.made == 102
+        ask(server, f"n{number}")
+    assert server.signatures() == (101, 0)  # an NSEC each, and the SOA once
+    ask(server, "n80")
+    assert server.signatures() == (102, 0)
 
 
 def test_too_many_new_signatures_send_clients_to_tcp():
-    view = make_view(online=OnlineSigning(per_s=10))
-    replies = [ask(view, f"n{number}", by=UDP) for number in range(12)]
+    server = origin(per_s=10)
+    replies = [ask(server, f"n{number}", by="UDP") for number in range(12)]
     assert [bool(reply.flags & dns.flags.TC) for reply in replies] == [False] * 9 + [True] * 3
-    assert (replies[-1].authority, view.online.delayed) == ([], 3)
-    assert not ask(view, "n12", by=UDP, want_dnssec=False).flags & dns.flags.TC
-    for name, by, later_s in (("n0", UDP, 0), ("n11", TCP, 0), ("n12", UDP, 1)):
-        view.touch.now_s += later_s
-        reply = ask(view, name, by=by)
+    assert (replies[-1].authority, server.signatures()[1]) == ([], 3)
+    assert not ask(server, "n12", by="UDP", want_dnssec=False).flags & dns.flags.TC
+    for name, by, later_s in (("n0", "UDP", 0), ("n11", "TCP", 0), ("n12", "UDP", 1)):
+        server.turn(later_s)
+        reply = ask(server, name, by=by)
         assert reply.authority
         validate(reply)
 
 
 def test_a_process_without_the_key_sends_nothing_unsigned():
-    for view in (make_view(ring=None), make_view(now_s=0)):
+    for server, has_key in ((origin(ring=None), False), (origin(now_s=0), True)):
         for relative, rrtype, *_ in QUESTIONS.values():
-            if rrtype not in ("DNSKEY", "CDS") or not view.touch.now_s:
-                reply = ask(view, relative, rrtype, UDP)
+            if rrtype not in ("DNSKEY", "CDS") or has_key:
+                reply = ask(server, relative, rrtype, "UDP")
                 assert (reply.flags & dns.flags.TC, reply.answer) == (dns.flags.TC, [])
-                assert ask(view, relative, rrtype).rcode() == dns.rcode.SERVFAIL
+                assert ask(server, relative, rrtype).rcode() == dns.rcode.SERVFAIL
 
 
 def test_both_keys_are_published_while_one_follows_the_other():
-    ring = with_rollover(RING, (StoredKey(bytes(31) + b"\x08"),), NOW_S, online=True)
-    reply = ask(make_view(ring=ring), "@", "DNSKEY")
+    ring = with_rollover(RING, NEXT.keys, NOW_S, online=True)
+    reply = ask(origin(ring=ring), "@", "DNSKEY")
     assert [len(rrset) for rrset in reply.answer] == [2, 2]
     validate(reply, ring=ring)
-    validate(ask(make_view(ring=ring), "@", "SOA"))
+    validate(ask(origin(ring=ring), "@", "SOA"))
 
 
 def mixed_case(name: str) -> str:
@@ -315,7 +287,7 @@ def mixed_case(name: str) -> str:
 @pytest.mark.long
 @pytest.mark.parametrize("authored", [False, True])
 async def test_delv_validates_every_answer(authored, tmp_path):
-    async with serving(make_view(authored, now_s=int(time.time()))) as port:
+    async with origin(authored, now_s=time.time()).serving() as port:
         for name, rrtype, _ in RESOLVED:
             asked = mixed_case(name_of(name)), rrtype
             assert "fully validated" in await delv(tmp_path, port, ORIGIN, ANCHORS, *asked), asked
@@ -324,8 +296,8 @@ async def test_delv_validates_every_answer(authored, tmp_path):
 @pytest.mark.long
 @pytest.mark.parametrize("authored", [False, True])
 async def test_unbound_validates_every_answer_and_finds_new_keys(authored, tmp_path):
-    view = make_view(authored, now_s=int(time.time()))
-    async with serving(view) as port, asyncio.timeout(60):
+    server = origin(authored, now_s=int(time.time()))
+    async with server.serving() as port, asyncio.timeout(60):
         with strict_unbound(tmp_path, ORIGIN, ANCHORS, stub(ORIGIN, port)) as resolver:
             for (name, rrtype, sections), case in itertools.product(RESOLVED, (str.lower, mixed_case)):
                 rrsets = sum(each != "RRSIG" for each in sections.partition("/")[0].split())
@@ -336,30 +308,36 @@ async def test_unbound_validates_every_answer_and_finds_new_keys(authored, tmp_p
             for denied in (first.removeprefix("_iroh."), second):
                 assert await resolved(resolver, denied, "TXT") == ("NOERROR", True, 0)
             for key in keys:
-                publish(view, '_iroh 30 TXT "relay=https://relay.example./"', key)
+                server.publish('_iroh 30 TXT "relay=https://relay.example./"', key)
             assert await resolved(resolver, first, "TXT") == ("NOERROR", True, 1)
             while await resolved(resolver, second, "TXT") != ("NOERROR", True, 1):  # noqa: ASYNC110
                 await asyncio.sleep(0.1)  # Unbound keeps the denial for its TTL
 
 
+LONG = ".".join(["y" * 61] * 3)
+
+
 @pytest.mark.parametrize(
-    ("name", "below", "sibling"),
+    ("name", "sibling"),
     [
-        ("a.test", "\\000.a.test", "a\\000.test"),
-        ("b" * 63 + ".test", "\\000." + "b" * 63 + ".test", "b" * 62 + "c.test"),
-        ("b" * 62 + "@.test", "\\000." + "b" * 62 + "@.test", "b" * 62 + "[.test"),
-        ("b" * 62 + "\\255.test", "\\000." + "b" * 62 + "\\255.test", "b" * 61 + "c.test"),
-        ("\\255" * 63 + ".a.test", "\\000." + "\\255" * 63 + ".a.test", "a\\000.test"),
-        ("\\255" * 63 + ".test", "\\000." + "\\255" * 63 + ".test", "test"),
-        (".".join(["x" * 61, *["y" * 61] * 3, "test"]), None, "x" * 61 + "\\000." + "y" * 61),
+        ("a", "a\\000"),
+        ("b" * 63, "b" * 62 + "c"),
+        ("b" * 62 + "\\@", "b" * 62 + "["),
+        ("b" * 62 + "\\255", "b" * 61 + "c"),
+        ("\\255" * 63 + ".a", "a\\000"),
+        ("\\255" * 63, "@"),
+        (f"{'x' * 55}.{LONG}", f"{'x' * 55}\\000.{LONG}"),
+        (f"{'x' * 56}.{LONG}", f"{'x' * 56}\\000.{LONG}"),
+        (f"{'x' * 57}.{LONG}", f"{'x' * 56}y.{LONG}"),
     ],
 )
-def test_rfc4470_4_the_next_name(name, below, sibling):
-    wire, apex = name_from_text(name), name_from_text("test")
-    following = next_name(wire, apex)
-    assert following == (name_from_text(below) if below else next_sibling(wire, apex))
-    after = next_sibling(wire, apex)
-    assert after.startswith(name_from_text(sibling).rstrip(b"\0")) or after == name_from_text(sibling)
-    if after != apex:
-        assert canonical_order(wire) < canonical_order(following) <= canonical_order(after)
-        assert canonical_order(after)[: len(canonical_order(wire))] != (canonical_order(wire))
+def test_rfc4470_4_the_next_name(name, sibling):
+    """It is the first below the name if there is room; after a delegation, the first that isn't below it."""
+    server = OriginAnswerer(ORIGIN, NOW_S, f"{name} NS ns1", bytes(32))
+    server.sign(RING)
+    has_room = len(name_from_text(name_of(name))) < 254
+    for each, rrtype, following in (
+        (server, "DS", sibling),
+        (origin(), "A", f"\\000.{name}" if has_room else sibling),
+    ):
+        assert str(ask(each, name, rrtype).authority[2][0].next) == name_of(following)

@@ -1,34 +1,28 @@
 """Keys are exchanged without a bogus moment, whatever caches hold, whoever leads, and however slow the parent
 zone is. Clocks are turned."""
 
+import time
 from contextlib import suppress
 
 import pytest
 from rollover_model import CONSERVATIVE, DOUBLE_KSK, HOSTS, ROLLOVERS, SPLIT, Caches, Rolling
 from rollover_model import world as world
-from signed_world import APEX, DAY_S, FILE_HEAD, HOUR_S, SPREAD_S, ZONE, refused
+from signed_world import DAY_S, FILE_HEAD, HOUR_S, SPREAD_S, ZONE, ds_for, refused
 
-from aspen.dns.dnssec.keys import Role, ZoneKey, ds_of
-from aspen.dns.dnssec.records import CDS, DNSKEY, DS
+from aspen.dns.dnssec.records import CDS, DNSKEY, DS, RRSIG
 from aspen.dns.dnssec.rollover import PolicyChange, Stage, when_text
-from aspen.dns.primary.signing import new_keys
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.rules import NS
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import OutcomeUnknown, SigningKeyUnusable
-from aspen.http.zones.routes import checked
-from aspen.state.settings import SettingPut
-from aspen.state.zones.apply import SIGNING_KEY
-from aspen.state.zones.commands import ZoneConfigure
 
 DONE = "nothing is left to do."
 
 
 async def parent_here(world: Rolling) -> None:
     """The zone is created below a signed zone."""
-    await world.author.delete(APEX)
+    await world.delete()
     await world.signed(zone="com")
     await world.create(*HOSTS)
 
@@ -37,18 +31,18 @@ async def parent_here(world: Rolling) -> None:
 async def test_a_zone_is_signed_its_key_exchanged_and_it_becomes_unsigned(seed, world):
     assert await world.trusted(seed=seed) == {Stage.SETTLE, Stage.JOIN}
     before = await world.status()
-    await world.security.roll_over(APEX)
+    await world.roll_over()
     assert await world.live(seed=seed) == {Stage.PUBLISH, Stage.SUBMIT, Stage.RESIGN}
     after = await world.status()
     assert [key.tag for key in after.keys] == [after.key_tag] != [before.key_tag]
     # RFC 8078 §4: it asks its parent to delete the DS, and waits until no cache has that.
-    await world.security.roll_over(APEX)  # it stands still
-    assert "(ns1.parent. still has that of key" in (await world.security.unsecure(APEX, force=False)).next
+    await world.roll_over()  # it stands still
+    assert "(ns1.parent. still has that of key" in (await world.unsecure()).next
     assert world.published(CDS) == {bytes(5)}
     world.check()
     with refused("about to become unsigned"):
-        await world.security.ds_seen(APEX)
-    assert await world.live(lambda: not world.zone().signatures_id, seed) == {Stage.LEAVE, Stage.PUBLISH}
+        await world.ds_seen()
+    assert await world.live(lambda: not world.is_signed(), seed) == {Stage.LEAVE, Stage.PUBLISH}
 
 
 @pytest.mark.parametrize("dies", [False, True], ids=["", "the leader dies at each step"])
@@ -62,10 +56,12 @@ async def test_every_rollover(kind, dies, world):
     for _ in range(2 if dies else 1):
         with suppress(OutcomeUnknown):
             await world.begin(change)
+    if dies and kind == "ZSK":
+        assert "finding out when every resolver knows the new key" in (await world.status()).next
 
     async def seen() -> None:
         world.check()
-        assert (found := await checked(world.zone())).problems == 0, found
+        assert "problem" not in {each.level for each in world.findings(time.time())}
 
     passed = set() if dies else {Stage.PRESIGN}  # at once
     assert await world.live(seen=seen if dies else None) | passed == expected | passed
@@ -83,11 +79,12 @@ async def test_every_rollover(kind, dies, world):
 
 @pytest.mark.parametrize("kind", ["RSA", "a KSK in reserve"])
 async def test_keys_of_another_server_are_exchanged(kind, world):
-    world.bring_along(*[(Role.CSK, 8)] if kind == "RSA" else [(Role.KSK, 13), (Role.KSK, 13), (Role.ZSK, 13)])
+    roles, algorithm = (["csk"], 8) if kind == "RSA" else (["ksk", "ksk", "zsk"], 13)
+    world.bring_along(*roles, algorithm=algorithm)
     await world.trusted()
     world.check()
     if kind != "RSA":
-        await world.begin(Role.KSK)
+        await world.begin("ksk")
         assert await world.live() == DOUBLE_KSK
         assert len((await world.status()).keys) == 2
     await world.begin(PolicyChange(algorithm=15))
@@ -98,15 +95,19 @@ async def test_keys_of_another_server_are_exchanged(kind, world):
 
 
 async def test_a_rollover_with_lost_keys_makes_no_new_ones(world):
-    """A node that can't read the keys leaves the zone as it is (BIND did otherwise until 9.20.4)."""
+    """A node that can't read the keys leaves the zone as it is (BIND did otherwise until 9.20.4), and
+    goes on with other zones."""
     await world.begin(PolicyChange(zsk_lifetime_s=14 * DAY_S))
-    before = world.served()
-    world.apply(SettingPut(SIGNING_KEY.format(world.zone().zone_id), b"not a key"))
+    await world.signed(zone="example.net")
+    before, other = world.served(), world.published(RRSIG, "example.net")
+    world.overwrite_keys(b"not a key")
     assert "can't open the zone's key" in await world.told(3 * DAY_S)
-    for change in (world.security.secure, world.security.roll_over):
+    for change in (world.secure, world.roll_over):
         with pytest.raises(SigningKeyUnusable):
-            await change(APEX)
-    assert world.served() == before
+            await change()
+    await world.renew(9 * DAY_S)
+    assert (world.served(), world.unrenewed) == (before, 1)
+    assert other.isdisjoint(world.published(RRSIG, "example.net"))
 
 
 async def test_keys_with_a_lifetime(world):
@@ -142,14 +143,14 @@ async def test_a_ds_that_gets_lost_is_noticed(world):
     ):
         world.parent.put(*wrong)
         assert f"(ns1.parent. {said}" in await told()
-        assert world.rollovers.waiting == 1
+        assert world.waiting == 1
         world.parent.put(ds)
         assert DONE in await told()
-        assert world.rollovers.waiting == 0
+        assert world.waiting == 0
         assert DONE in await told()
     world.parent.put()
     await told()
-    await world.security.ds_seen(APEX)  # its resolvers have a trust anchor, say
+    await world.ds_seen()  # its resolvers have a trust anchor, say
     for _ in range(3):
         assert DONE in await told()
 
@@ -157,10 +158,10 @@ async def test_a_ds_that_gets_lost_is_noticed(world):
 async def test_signing_goes_on_after_all(world):
     await world.trusted()
     ds = world.parent.servers["ns1.parent."]
-    await world.security.unsecure(APEX, force=False)
+    await world.unsecure()
     world.parent.put()
     assert "when the TTL of its DS has passed" in await world.told(HOUR_S)
-    assert "no cache has unsigned answers" in (await world.security.secure(APEX)).next
+    assert "no cache has unsigned answers" in (await world.secure()).next
     assert not world.published(CDS)
     assert await world.live() == {Stage.SETTLE, Stage.JOIN}
     assert world.published(CDS) == ds
@@ -179,13 +180,13 @@ async def test_a_parent_here_follows(seed, world):
     world.registry, world.parent.ttl_s = read_the_parent, HOUR_S + SPREAD_S - 1
     await world.trusted(seed=seed)
     (old,) = world.parent.servers["ns1.parent."]
-    await world.security.roll_over(APEX)
+    await world.roll_over()
     await world.live(seed=seed)
     (new,) = world.parent.servers["ns1.parent."]
     assert new != old
-    await world.security.unsecure(APEX, force=False)
+    await world.unsecure()
     read_the_parent()
-    await world.live(lambda: not world.zone().signatures_id, seed)
+    await world.live(lambda: not world.is_signed(), seed)
     assert set(world.node(ZONE, "com")) == {NS}
 
 
@@ -198,15 +199,15 @@ async def test_a_parent_here_keeps_and_gets_what_it_needs(world):
         return set(world.node(ZONE, "com")[DS].rdatas)
 
     await parent_here(world)
-    await world.security.secure(APEX)
-    theirs = ZoneKey(new_keys([(Role.KSK, 13)], 0)[0]).dnskey
-    ds = ds_of(APEX, theirs)
+    await world.secure()
+    theirs = bytes((1, 1, 3, 13)) + 64 * b"k"
+    ds = ds_for(theirs)
     await world.change(f"add @ DNSKEY {format_rdata(DNSKEY, theirs)}")
     await world.change(f"add example DS {format_rdata(DS, ds)}", zone="com")
     world.parent.providers[name_from_text("ns1." + ZONE)] = RRset(300, (theirs,))
     before = await settled()
-    await world.security.roll_over(APEX)
-    await world.security.key_seen(APEX)
+    await world.roll_over()
+    await world.key_seen()
     after = await settled()
     assert (after & before, len(after)) == ({ds}, 2)
     await world.bring_in(FILE_HEAD.replace(" 7 ", " 99 "), "com")
@@ -224,11 +225,11 @@ async def test_a_ds_without_signatures_is_told(world):
 async def test_a_zone_that_is_signed_again_has_the_key_that_its_ds_is_for(world):
     """It became unsigned by force while its key was being exchanged."""
     await world.trusted()
-    await world.security.roll_over(APEX)
+    await world.roll_over()
     await world.live(lambda: world.stages() == {Stage.RESIGN})
     before = await world.status()
-    await world.security.unsecure(APEX, force=True)
-    assert (await world.security.secure(APEX)).ds == before.ds
+    await world.unsecure(force=True)
+    assert (await world.secure()).ds == before.ds
     world.caches = Caches()
     await world.live()
     assert [key.tag for key in (await world.status()).keys] == [int(before.ds.split()[0])]
@@ -236,19 +237,19 @@ async def test_a_zone_that_is_signed_again_has_the_key_that_its_ds_is_for(world)
 
 async def test_what_the_parent_lacks_is_said(world):
     """An old DS on one of the parent's servers holds a rollover up, and is named."""
-    tag, parent = (await world.security.secure(APEX)).key_tag, world.parent
+    tag, parent = (await world.secure()).key_tag, world.parent
     assert "can get the DS record" in await world.told(HOUR_S)
     assert "(ns1.parent. doesn't have it)" in await world.told(DAY_S)
     (old,) = parent.servers["ns1.parent."] = world.published(CDS)
     assert "(ns2.parent. doesn't have it)" in await world.told(HOUR_S)
     parent.put(old)
     assert (await world.told(HOUR_S)).endswith(DONE)
-    await world.security.roll_over(APEX)
+    await world.roll_over()
     assert "(ns1.parent. doesn't have it)" in await world.told(4 * HOUR_S)
     (new,) = world.published(CDS)
     parent.put(old, new)
     assert f"(ns1.parent. still has that of key {tag})" in await world.told(HOUR_S)
-    assert world.rollovers.waiting == 1
+    assert world.waiting == 1
     parent.servers["ns1.parent."] = {new}
     assert f"(ns2.parent. still has that of key {tag})" in await world.told(HOUR_S)
     parent.failure = "doesn't answer"
@@ -256,18 +257,18 @@ async def test_what_the_parent_lacks_is_said(world):
     parent.failure = ""
     parent.put(new)
     assert "when the TTL of the old DS has passed" in await world.told(HOUR_S)
-    assert world.rollovers.waiting == 0
+    assert world.waiting == 0
     parent.put(old)  # by a registry that reads CDS records from a late secondary, say
     assert "(ns1.parent. doesn't have it)" in await world.told(2 * DAY_S)
 
 
 async def test_a_late_secondary_is_named_with_the_date(world):
     """When its copy has expired, it doesn't hold up the rollover any more."""
-    world.apply(ZoneConfigure(APEX, ZoneSettings(notify=("192.0.2.9",))))
+    world.configure(notify=("192.0.2.9",))
     await world.trusted(SPLIT)
     world.now_s += 5 * DAY_S  # copies from before the zone was signed, which had a longer EXPIRE, are gone
-    world.parent.serials["192.0.2.9"] = world.zone().serial
-    await world.begin(Role.ZSK)
+    world.parent.serials["192.0.2.9"] = world.serial()
+    await world.begin("zsk")
     until = when_text(int(world.now_s) + 9 * DAY_S)
     said = await world.told(HOUR_S, 9 * 24 - 1)
     assert "the secondary 192.0.2.9:53 lacks the last change of example.com." in said
@@ -283,10 +284,10 @@ async def test_another_provider_holds_a_key_up(world):
     assert "Another provider signs the zone, too" in await world.told(20 * DAY_S)
     assert not world.stages()
     with refused("no key waits"):
-        await world.security.key_seen(APEX)
-    said = (await world.security.roll_over(APEX, Role.ZSK)).next
+        await world.key_seen()
+    said = (await world.roll_over("zsk")).next
     assert f"(ns1.{ZONE}. has no DNSKEY records)" in said
     assert f"`aspen zone key-seen {ZONE}.`" in said
     await world.renew(20 * DAY_S)
     assert world.stages() == {Stage.PUBLISH}
-    assert "every resolver knows the new key" in (await world.security.key_seen(APEX)).next
+    assert "every resolver knows the new key" in (await world.key_seen()).next

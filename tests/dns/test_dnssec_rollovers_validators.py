@@ -9,19 +9,15 @@ import dns.flags
 import dns.message
 import dns.opcode
 import pytest
-from loopback import serving
 from rollover_model import ROLLOVERS
 from rollover_model import world as world
 from secondaries import HOST, Bind, Nsd, ValidatingKnot, contents_at
-from signed_world import APEX, ZONE
+from signed_world import ZONE
 from structlog.testing import capture_logs
 from validators import delv, resolved, strict_unbound, stub
 
 from aspen.dns.dnssec.records import DS
-from aspen.dns.primary.primary import Primary
 from aspen.dns.text.presentation import format_rdata
-from aspen.dns.zones.zone import ZoneSettings
-from aspen.state.zones.commands import ZoneConfigure
 
 QUESTIONS = [(f"h0.{ZONE}", "A", "NOERROR", 1), (f"h0.{ZONE}", "TXT", "NOERROR", 0)]
 QUESTIONS += [(f"nope.{ZONE}", "A", "NXDOMAIN", 0)]
@@ -41,7 +37,7 @@ async def test_resolvers_validate_at_each_stage(kind, world, tmp_path):
             anchors = [f"DS {format_rdata(DS, each)}" for each in ds]
             folders.append(folder := tmp_path / str(len(folders)))
             folder.mkdir()
-            async with serving(world.view(time.time())) as port:
+            async with world.server(time.time()).serving() as port:
                 with strict_unbound(folder, ZONE, anchors, stub(ZONE, port)) as resolver:
                     for name, rrtype, rcode, rrsets in QUESTIONS + AT_THE_APEX:
                         assert await resolved(resolver, name, rrtype) == (rcode, True, rrsets)
@@ -60,9 +56,9 @@ async def test_resolvers_validate_at_each_stage(kind, world, tmp_path):
 @pytest.mark.parametrize(("server", "kind"), FOLLOWERS)
 async def test_a_secondary_has_each_version_by_ixfr(server, kind, world, tmp_path):
     before, change, _ = ROLLOVERS[kind]
-    world.apply(ZoneConfigure(APEX, ZoneSettings(transfer_acl=(HOST,))))
+    world.configure(transfer_acl=(HOST,))
     await world.trusted(before)
-    view, propose, versions = world.view(time.time()), world.propose, 0
+    propose, versions = world.propose, 0
     notify = dns.message.make_query(ZONE, "SOA", flags=dns.flags.AA)
     notify.set_opcode(dns.opcode.NOTIFY)
 
@@ -70,14 +66,14 @@ async def test_a_secondary_has_each_version_by_ixfr(server, kind, world, tmp_pat
         nonlocal versions
         result = await propose(command)
         await dns.asyncquery.udp(notify, HOST, port=follower.port, timeout=30)
-        await asyncio.to_thread(follower.wait_serial, world.zone().serial)
+        await asyncio.to_thread(follower.wait_serial, world.serial())
         versions += 1
         return result
 
-    async with serving(view, Primary(world.zones, {}, world.proposer, lambda: view, time.time)) as port:
+    async with world.server(time.time()).serving() as port:
         with capture_logs() as logs, server(tmp_path, port, key=False, zone=f"{ZONE}.") as follower:
             follower.start()
-            await asyncio.to_thread(follower.wait_serial, world.zone().serial)
+            await asyncio.to_thread(follower.wait_serial, world.serial())
             world.propose = propose_and_notify
             await world.begin(change)
             await world.live()

@@ -8,37 +8,24 @@ import dns.rrset
 import msgspec
 import pytest
 import signed_world
-from primaries import streamed
 from signed_world import APEX, COOKIE, DAY_S, FILE_HEAD, PUBLISHED_S, SPREAD_S, ZONE, Copy, hosts, refused
 from signed_world import world as world
 
 from aspen import limits
 from aspen.dns.dnssec import records as fields
-from aspen.dns.dnssec.keys import Role, StoredKey, ZoneKey, ds_of, key_tag
 from aspen.dns.dnssec.records import CDNSKEY, CDS, DNSKEY, DS, GENERATED_TYPES, NSEC, RRSIG, covered
-from aspen.dns.dnssec.signer import ZoneSigner, sign_zone
-from aspen.dns.primary.primary import Primary
-from aspen.dns.primary.signing import KeyStore
-from aspen.dns.primary.signing_duties import KeySealing
-from aspen.dns.primary.signing_proposer import SigningProposer
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.zones.authored_text import NewZone, RecordSet, new_zone_records
-from aspen.dns.zones.entry_checks import ZONEMD
+from aspen.dns.zones.authored_text import NewZone, RecordSet
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import LevelTooLow, SigningKeyUnusable, ZoneError
-from aspen.http.zones.routes import checked
-from aspen.identity import ClusterSecrets
 from aspen.state.commands import encode_command
 from aspen.state.level import CLUSTER_SETTING
 from aspen.state.settings import SettingPut
 from aspen.state.zones import commands
-from aspen.state.zones.apply import SIGNING_KEY
 from aspen.state.zones.commands import ZoneCreate, ZoneEdit, ZoneResult, ZoneStep
-from aspen.tls.certificates import Box
 
-A, NS, SOA, TXT = 1, 2, 6, 16
+A, NS, SOA, TXT, ZONEMD = 1, 2, 6, 16, 63
 DS_DATA = f"1 13 2 {32 * '00'}"
 SUB, NS1 = f"sub.{ZONE}", f"ns1.{ZONE}."
 
@@ -57,11 +44,6 @@ def without(records, *rrtypes: int) -> tuple[ZoneRecord, ...]:
     return tuple(record for record in records if record.rrtype not in rrtypes)
 
 
-def made(world) -> dict[bytes, dict]:
-    """What the signer has made, by name."""
-    return {owner: dict(node) for owner, _ in world.zone().walk() if (node := world.zone().made(owner))}
-
-
 async def signed_anew(world, *changes: str) -> set[tuple[bytes, int]]:
     """Make changes. The first labels and types of what gets a new signature."""
     before = set(world.served())
@@ -73,7 +55,7 @@ async def signed_anew(world, *changes: str) -> set[tuple[bytes, int]]:
 async def trusted(world) -> None:
     """Let time pass until the parent can have the zone's DS, and has it."""
     await world.renew(2 * PUBLISHED_S)
-    await world.security.ds_seen(APEX)
+    await world.ds_seen()
 
 
 # --- changes ----------------------------------------------------------------------------------------
@@ -90,36 +72,41 @@ async def test_a_zone_is_signed_unsigned_and_signed_with_the_same_key(world):
     chain = {"": {NS, SOA, DNSKEY}, "_signal.": {CDS, CDNSKEY}, "a.b.c.": {TXT}, "ns1.": {A}}
     chain |= {"safe.": {NS, DS}, "sub.": {NS}, "*.w.": {A}}
     names = [name_from_text(name + ZONE) for name in chain]
-    assert list(made(world)) == names
+    assert list(world.made()) == names
     for name, following, types in zip(names, [*names[1:], APEX], chain.values(), strict=True):
-        node = made(world)[name]
+        node = world.made()[name]
         assert set(map(covered, node[RRSIG].rdatas)) == {NSEC, *(types if name == APEX else types - {NS})}
         assert node[NSEC].rdatas == (fields.nsec_rdata(following, types | {RRSIG, NSEC}),)
     (dnskey,) = world.published(DNSKEY)
-    assert signed.ds.lower() == f"{signed.key_tag} 13 2 {ds_of(APEX, dnskey)[4:].hex()}"
+    assert signed.ds.lower() == f"{signed.key_tag} 13 2 {signed_world.ds_for(dnskey)[4:].hex()}"
     assert "the parent zone can get the DS record of `aspen zone ds example.com.`" in signed.next
     plain = without(world.served(), RRSIG, NSEC, DNSKEY, SOA)
-    status = await world.security.unsecure(APEX, force=True)
+    status = await world.unsecure(force=True)
     assert (status.signed, status.serial) == (False, signed.serial + 1)
     assert without(world.served(), SOA) == plain
     await world.change("set b 60 A 192.0.2.2")
-    assert (await world.security.secure(APEX)).ds == signed.ds  # the parent's DS holds again
+    assert (await world.secure()).ds == signed.ds  # the parent's DS holds again
     world.check()
 
 
 async def test_each_way_of_changing_a_zone_signs_in_the_same_command(world):
-    await world.signed("a A 192.0.2.1")
+    await world.signed("alias CNAME b")
     world.commands.clear()
     done = await world.change("set b 60 A 192.0.2.2")
     assert done.changed == 1  # as for an unsigned zone
-    result = await world.proposer.propose(update_if_in_use("b"))
+    result = await world.submit(update_if_in_use("b"))
     assert (result.status, result.serial) == ("done", done.serial + 1)
+    result = await world.submit(update_if_in_use("x"))  # refusals are those of an unsigned zone
+    assert (result.status, result.rcode) == (commands.ZoneStatus.PREREQUISITE, 3)
+    with refused("is an alias") as refusal:
+        await world.change("add alias 60 A 192.0.2.2")
+    assert (refusal.value.rule, world.serial()) == ("cname-alone", done.serial + 1)
     assert [type(command) for command in world.commands] == [ZoneStep, ZoneStep]
     world.check()
     imported = await world.bring_in(FILE_HEAD + "new 300 A 192.0.2.9\nc 300 A 192.0.2.1\n")
     assert (imported.changed, type(world.commands[-1])) == (5, commands.ZoneSign)
-    assert world.zone().serial == imported.serial == 7
-    assert not world.node(f"a.{ZONE}")
+    assert world.serial() == imported.serial == 7
+    assert not world.node(f"alias.{ZONE}")
     world.check()
 
 
@@ -140,7 +127,7 @@ async def test_a_change_signs_what_it_must_and_what_is_due_and_no_more(world):
 @pytest.mark.parametrize("seed", range(8))
 async def test_random_changes_leave_the_chain_that_signing_anew_makes(seed, world):
     await world.signed()
-    rng, keys = random.Random(seed), world.keys.of(world.zone().zone_id)
+    rng = random.Random(seed)
     kinds = [[], [], ["60 A 192.0.2.1"], ["300 A 192.0.2.2"], ["NS ns1"], ["NS ns1", f"DS {DS_DATA}"]]
     for _ in range(58):
         changes = []
@@ -148,18 +135,8 @@ async def test_random_changes_leave_the_chain_that_signing_anew_makes(seed, worl
             records = rng.choice(kinds[:4] if "*" in name else kinds)
             changes += [f"delete {name}", *(f"add {name} {record}" for record in records)]
         await world.change(*changes)
-        anew = sign_zone(APEX, world.zone().walk(), ZoneSigner(APEX, keys, int(world.now_s)))
-        assert made(world) == dict(anew), changes
+        assert world.made() == world.made(anew=True), changes
     world.check()
-
-
-async def test_a_refusal_is_that_of_an_unsigned_zone(world):
-    serial = (await world.signed("a CNAME b")).serial
-    with refused("is an alias") as refusal:
-        await world.change("add a 60 A 192.0.2.2")
-    assert refusal.value.rule == "cname-alone"
-    result = await world.proposer.propose(update_if_in_use("x"))
-    assert (result.status, result.rcode, world.zone().serial) == (commands.ZoneStatus.PREREQUISITE, 3, serial)
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -170,7 +147,7 @@ async def test_random_changes_leave_a_valid_zone_and_exact_differences(seed, wor
         if not number % 50:
             await world.renew(5 * DAY_S)
         changes = signed_world.random_changes(rng, ZONE)
-        assert (await world.proposer.propose(ZoneEdit(APEX, changes))).status == "done"
+        assert (await world.submit(ZoneEdit(APEX, changes))).status == "done"
         copy.follow()
         if not number % 125:
             world.check()
@@ -178,9 +155,8 @@ async def test_random_changes_leave_a_valid_zone_and_exact_differences(seed, wor
 
 async def test_writers_on_several_nodes_try_again(world):
     await world.signed()
-    nodes = world.proposer, SigningProposer(world, world.store, world.drafts)
     world.delay = 0.001
-    writes = [nodes[i % 2].propose(ZoneEdit(APEX, (add(f"h{i}", i),))) for i in range(24)]
+    writes = [world.submit(ZoneEdit(APEX, (add(f"h{i}", i),)), node=i % 2) for i in range(24)]
     assert {(result.status, result.changed) for result in await asyncio.gather(*writes)} == {("done", 1)}
     assert all(world.node(f"h{i}.{ZONE}") for i in range(24))
     world.check()
@@ -191,11 +167,11 @@ async def test_changes_that_wait_go_out_together(world):
     world.commands.clear()
     world.delay = 0.001
     edits = [ZoneEdit(APEX, (add(f"h{number}"), add(f"h{number}", 2))) for number in range(30)]
-    assert {result.changed for result in await asyncio.gather(*map(world.proposer.propose, edits))} == {2}
-    assert len(world.commands) == world.zone().serial - serial == 1
+    assert {result.changed for result in await asyncio.gather(*map(world.submit, edits))} == {2}
+    assert len(world.commands) == world.serial() - serial == 1
     # One that breaks a rule is told so, and doesn't hold up the rest.
     edits = [ZoneEdit(APEX, (add(name, 3),)) for name in ("h1", "h2", "alias", "h3", "h3")]
-    results = await asyncio.gather(*map(world.proposer.propose, edits))
+    results = await asyncio.gather(*map(world.submit, edits))
     assert [result.status for result in results] == ["done", "done", "rule_broken", "done", "done"]
     world.check()
 
@@ -215,9 +191,9 @@ async def test_a_zone_that_changes_while_it_is_being_signed(conflicts, world):
         return await propose(command)
 
     world.propose = change_and_propose
-    assert (await world.security.secure(APEX)).signed
+    assert (await world.secure()).signed
     assert len(tries) == conflicts + 1
-    assert not world.zones.imports(APEX)
+    assert not world.imports()
     await world.change("set last 300 A 192.0.2.1")
     world.check()
 
@@ -236,7 +212,7 @@ async def test_ill_formed_steps_change_nothing(world):
     """Whatever a later version's signer does wrong, what is served stays valid."""
     await world.signed("a A 192.0.2.1", "b A 192.0.2.1")
     edit, before = ZoneEdit(APEX, (add("a", 2),)), world.served()
-    step = world.drafts.update(edit).command
+    step = world.signed_step(edit)
     for removed, added, rule in (
         (step.removed, without(step.added, RRSIG), "signature"),
         (without(step.removed, RRSIG), without(step.added, RRSIG), "signature"),
@@ -257,7 +233,7 @@ async def test_ill_formed_steps_change_nothing(world):
 async def test_no_command_whatever_stops_a_member(world):
     """What is committed must be applied, and what is wrong with it told."""
     await world.signed("a A 192.0.2.1", "b MX 10 a", "sub NS ns1")
-    encoded = encode_command(world.drafts.update(ZoneEdit(APEX, (add("a", 2), add("new.b", 3)))).command)
+    encoded = encode_command(world.signed_step(ZoneEdit(APEX, (add("a", 2), add("new.b", 3)))))
     rng, results = random.Random(1), set()
     for _ in range(3_000):
         parts = msgspec.msgpack.decode(encoded)
@@ -284,39 +260,35 @@ async def test_no_command_whatever_stops_a_member(world):
     assert results == {"done", "rule_broken"}
 
 
-async def test_what_can_t_be_signed(tmp_path, monkeypatch):
-    world = signed_world.SignedWorld(
-        tmp_path / "store", [name_from_text("keys." + ZONE), name_from_text("aspen.test")]
-    )
+async def test_what_can_t_be_signed(world, monkeypatch):
+    world.restart(f"keys.{ZONE}", "aspen.test")
     with pytest.raises(ZoneError.NotFound):
-        await world.security.secure(APEX)
+        await world.secure()
     await world.create()
     with refused(r"keys\.example\.com\. is answered here, too"):
-        await world.security.secure(APEX)
+        await world.secure()
     await world.change("set keys 300 NS ns1")
     world.apply(SettingPut(CLUSTER_SETTING, b"2"))
     with monkeypatch.context() as patch:
         patch.setattr("aspen.limits.CLUSTER_LEVEL_RISE_MS", 10)
         patch.setattr("aspen.limits.CLUSTER_LEVEL_WAIT_MS", 20)
         with pytest.raises(LevelTooLow, match="upgrade all first"):
-            await world.security.secure(APEX)
+            await world.secure()
     assert (await world.status()).signed is False
-    signing = asyncio.ensure_future(world.security.secure(APEX))
+    signing = asyncio.ensure_future(world.secure())
     await asyncio.sleep(0)
     world.apply(SettingPut(CLUSTER_SETTING, b"3"))  # as in a new cluster
     assert (await signing).signed
-    world.store.close()
 
 
 async def test_signing_that_fails_leaves_nothing_staged(world):
     names = tuple(RecordSet(f"h{number}", "A", 300, ("192.0.2.1",)) for number in range(200))
-    records = new_zone_records(NewZone(ZONE, ("ns.example.",), records=names), APEX, 1)
     nsec = ZoneRecord(b"\x01z" + APEX, NSEC, 300, APEX + b"\x00\x01\x40")  # as older versions accepted it
-    world.apply(ZoneCreate(APEX, ZoneSettings(), (*records, nsec)))
+    world.create_unchecked(NewZone(ZONE, ("ns.example.",), records=names), nsec)
     with refused("records of another signer"):
-        await world.security.secure(APEX)
+        await world.secure()
     assert any(isinstance(command, commands.ZoneChunk) for command in world.commands)
-    assert not world.zones.imports(APEX)
+    assert not world.imports()
 
 
 async def test_rfc8976_the_digest_of_a_zone_that_is_changed_or_signed_here_goes(world):
@@ -340,9 +312,9 @@ async def test_rfc8976_the_digest_of_a_zone_that_is_changed_or_signed_here_goes(
 async def test_signatures_renew_by_themselves_and_the_serial_moves(count, world):
     await world.signed(*hosts(count))
     for _ in range(80):
-        serial, served = world.zone().serial, world.served()
+        serial, served = world.serial(), world.served()
         await world.renew(DAY_S / 2)
-        assert (world.zone().serial > serial) == (served != world.served())
+        assert (world.serial() > serial) == (served != world.served())
         left_s = min(fields.seconds_left(each, int(world.now_s)) for each in world.published(RRSIG))
         assert left_s >= limits.DNSSEC_REFRESH_S - DAY_S / 2
     world.check()
@@ -350,20 +322,20 @@ async def test_signatures_renew_by_themselves_and_the_serial_moves(count, world)
 
 async def test_the_work_of_renewal_is_the_same_every_day(world, monkeypatch):
     """And a secondary that was away for three days receives only what has changed."""
-    monkeypatch.setattr("aspen.state.zones.tables.ZONE_CHANGES_BYTES", 4_096)  # enough without signatures
+    signed_world.lower_limit(monkeypatch, "ZONE_CHANGES_BYTES", 4_096)  # enough without signatures
     await world.signed()
     await world.bring_in(FILE_HEAD + "\n".join(hosts(600)))
     renewed, serials, before = [], [], set(world.served())
     for _ in range(24):
-        serials.append(world.zone().serial)
+        serials.append(world.serial())
         await world.renew(DAY_S / 4, 4)
         now = set(world.served())
         renewed.append(len({record.owner for record in now - before if record.rrtype == RRSIG}))
         before = now
     assert sum(renewed) == pytest.approx(2.4 * 600, rel=0.1)
     assert max(renewed) < 1.5 * 600 / 10
-    assert world.zone().differences(serials[-3]) is not None
-    assert world.zone().differences(serials[0]) is None
+    assert world.differences(serials[-3]) is not None
+    assert world.differences(serials[0]) is None
 
 
 async def test_rfc9077_a_new_minimum_reaches_every_nsec(world):
@@ -374,51 +346,26 @@ async def test_rfc9077_a_new_minimum_reaches_every_nsec(world):
     world.check()
 
 
-async def test_a_zone_that_can_t_be_signed_holds_up_no_other(world):
-    await world.signed()
-    await world.signed(zone="example.net")
-    world.apply(SettingPut(SIGNING_KEY.format(world.zone().zone_id), b"not a key"))
-    before = world.served("example.net")
-    await world.renew(12 * DAY_S)
-    assert world.renewal.failed == 1
-    assert world.served("example.net") != before
-
-
-async def test_a_check_may_leave_out_the_signatures(world, monkeypatch):
-    await world.signed()
-    monkeypatch.setattr("time.time", lambda: world.now_s + 90 * DAY_S)
-    assert (await checked(world.zone())).problems
-    assert not (await checked(world.zone(), signatures=False)).problems
-
-
 # --- keys -------------------------------------------------------------------------------------------
 
 
 async def test_keys_are_sealed_and_sealed_anew(world):
-    await world.signed()
-    name = SIGNING_KEY.format(world.zone().zone_id)
-    sealed, cookies = world.settings.get(name), ["the cookie that follows the first one", COOKIE]
-    assert sealed is not None
-    world.drafts.keys = KeyStore(world.settings, Box(ClusterSecrets.of(cookies)))
-    await KeySealing(world.proposer, world.zones, world.drafts).run(0, 0)
+    """Signing anew replaces one that nobody can open."""
+    ds = (await world.signed()).ds
+    (sealed,) = world.sealed_keys()
+    world.restart(cookies=["the cookie that follows the first one", COOKIE])
+    await world.renew(seal=True)
     assert isinstance(world.commands[-1], ZoneStep)  # of one serial: no exchange of the key is undone
-    assert world.settings.get(name) not in (None, sealed)
+    assert world.sealed_keys() not in ([], [sealed])
     await world.change("set a A 192.0.2.1")
-    world.drafts.keys = world.keys
+    world.restart()
     with pytest.raises(SigningKeyUnusable, match="another cluster secret"):
         await world.change("set a A 192.0.2.2")
-    await world.author.delete(APEX)
-    assert world.settings.get(name) is None
-
-
-async def test_signing_anew_replaces_a_key_that_nobody_can_open(world):
-    before = (await world.signed()).ds
-    world.drafts.keys = KeyStore(world.settings, Box(ClusterSecrets.of(["all that is left is this cookie"])))
-    with pytest.raises(SigningKeyUnusable):
-        await world.change("set a A 192.0.2.2")
-    await world.security.unsecure(APEX, force=True)
-    assert (await world.security.secure(APEX)).ds != before
+    await world.unsecure(force=True)
+    assert (await world.secure()).ds != ds
     await world.change("set a A 192.0.2.2")
+    await world.delete()
+    assert not world.sealed_keys()
 
 
 async def test_rfc6781_4_1_3_each_step_of_a_rollover_comes_at_its_moment(world):
@@ -434,16 +381,20 @@ async def test_rfc6781_4_1_3_each_step_of_a_rollover_comes_at_its_moment(world):
             (fields.signing_tag(each), covered(each) in fields.KEY_TYPES) for each in world.published(RRSIG)
         }
         of_keys, of_data = ({tag for tag, is_key in signers if is_key is kind} for kind in (True, False))
-        return set(map(key_tag, world.published(DNSKEY))), of_keys, of_data
+        return (
+            {int.from_bytes(signed_world.ds_for(key)[:2]) for key in world.published(DNSKEY)},
+            of_keys,
+            of_data,
+        )
 
     await trusted(world)
-    status = await world.security.roll_over(APEX)
+    status = await world.roll_over()
     assert status.key_tag == old  # the parent's DS stays for now
     assert "its DS can replace the old one" in status.next
     with refused("being exchanged already"):
-        await world.security.roll_over(APEX)
+        await world.roll_over()
     with refused("caches aren't ready for a new DS before"):
-        await world.security.ds_seen(APEX)
+        await world.ds_seen()
     at_first = await tags(PUBLISHED_S)
     status = await world.status()
     new, (zsk,) = status.key_tag, [key.tag for key in status.keys if key.role == "zsk"]
@@ -452,7 +403,7 @@ async def test_rfc6781_4_1_3_each_step_of_a_rollover_comes_at_its_moment(world):
     await world.change("set a 60 A 192.0.2.2")
     assert at_first == await tags() == (*all_three, {old, zsk})
     world.check()
-    await world.security.ds_seen(APEX)
+    await world.ds_seen()
     assert await tags(limits.DNSSEC_DS_TTL_S + limits.DNSSEC_CLOCKS_S - 60) == at_first
     await world.renew(60)
     world.check()
@@ -475,14 +426,14 @@ async def test_cds_and_cdnskey_ask_the_parent_at_the_right_moments(world):
     world.now_s -= 5 * DAY_S  # see `check`
     await world.create(*hosts(1, DAY_S))
     await world.change("set h0 60 A 192.0.2.1")
-    old = await world.security.secure(APEX)
+    old = await world.secure()
     await world.renew(DAY_S)  # as long as caches may have the address with its former TTL
     assert asked() == []
     await world.renew(SPREAD_S)
     assert asked() == [old.ds, old.dnskey]
     world.check()
-    await world.security.ds_seen(APEX)
-    await world.security.roll_over(APEX)
+    await world.ds_seen()
+    await world.roll_over()
     assert asked() == [old.ds, old.dnskey]
     await world.renew(PUBLISHED_S)
     new = await world.status()
@@ -498,14 +449,16 @@ async def test_an_import_while_the_key_is_being_exchanged(world, monkeypatch):
     world.now_s -= DAY_S  # see `check`
     await world.signed()
     await trusted(world)
-    world.delay = 0.002
-    importing = asyncio.ensure_future(world.bring_in(FILE_HEAD + "\n".join(hosts(400))))
-    while len(world.zones.imports(APEX)) < 2:  # until its signatures are being staged, too
-        assert not importing.done()
-        await asyncio.sleep(0)
-    await world.security.roll_over(APEX)
-    assert not importing.done()
-    await importing
+    world.delay, propose = 0.002, world.propose
+
+    async def roll_over_and_propose(command):
+        if len(world.imports()) == 2:  # its signatures are being staged, too
+            world.propose = propose
+            await world.roll_over()
+        return await propose(command)
+
+    world.propose = roll_over_and_propose
+    await world.bring_in(FILE_HEAD + "\n".join(hosts(400)))
     await world.change("set a 60 A 192.0.2.2")
     assert len(world.published(DNSKEY)) == 3
     world.check()
@@ -513,24 +466,23 @@ async def test_an_import_while_the_key_is_being_exchanged(world, monkeypatch):
 
 async def test_keys_of_another_provider_stand_next_to_ours(world):
     """RFC 8901 §2.1.2: each provider signs with its own keys, and publishes those of all."""
-    ksk = ZoneKey(StoredKey(bytes(31) + b"k", role=Role.KSK)).dnskey
-    zsk = ZoneKey(StoredKey(bytes(31) + b"z", role=Role.ZSK)).dnskey
+    ksk, zsk = bytes((1, 1, 3, 13)) + 64 * b"k", bytes((1, 0, 3, 13)) + 64 * b"z"
     adding = [f"add @ DNSKEY {format_rdata(DNSKEY, ksk)} | {format_rdata(DNSKEY, zsk)}"]
-    adding += [f"add @ CDS {format_rdata(CDS, ds_of(APEX, ksk))}"]
+    adding += [f"add @ CDS {format_rdata(CDS, signed_world.ds_for(ksk))}"]
     await world.create()
     with refused("`aspen zone secure` first"):
         await world.change(*adding)
-    await world.security.secure(APEX)
+    await world.secure()
     (ours,) = world.published(DNSKEY)
     assert (await world.change(*adding)).changed == 3
     assert world.published(DNSKEY) == {ours, ksk, zsk}
-    assert ds_of(APEX, ksk) in world.published(CDS)
+    assert signed_world.ds_for(ksk) in world.published(CDS)
     signatures = {each for each in world.published(RRSIG) if covered(each) == DNSKEY}
     await world.change("set a 60 A 192.0.2.2")
     assert signatures == {each for each in world.published(RRSIG) if covered(each) == DNSKEY}
     # They outlast a rollover of ours and an import.
     await trusted(world)
-    await world.security.roll_over(APEX)
+    await world.roll_over()
     assert len(world.published(DNSKEY)) == 5
     await world.bring_in(FILE_HEAD.replace(" 7 ", " 99 "))
     assert world.published(DNSKEY) > {ours, ksk, zsk}
@@ -547,31 +499,31 @@ async def test_keys_of_another_provider_stand_next_to_ours(world):
 async def test_a_signed_parent_here_delegates_by_itself(world):
     """Creating and deleting a zone changes its parent in the same command; its DS follows."""
     await world.signed("old.sub A 192.0.2.1")
-    sub, before = name_from_text(SUB), without(world.served(), SOA, *GENERATED_TYPES)
+    before = without(world.served(), SOA, *GENERATED_TYPES)
     await world.create(zone=SUB, servers=("ns1", NS1))
     assert isinstance(world.commands[-1].child, ZoneCreate)
     assert set(world.node(SUB)[NS].rdatas) == {name_from_text(f"ns1.{SUB}"), name_from_text(NS1)}
     assert A in world.node(f"ns1.{SUB}")
     world.check()
-    await world.security.secure(sub)
+    await world.secure(zone=SUB)
     await world.renew(PUBLISHED_S)
     status = await world.status(SUB)
     assert status.next.endswith("nothing is left to do.")
     assert [format_rdata(DS, ds) for ds in world.published(DS)] == [status.ds]
     world.check()
-    await world.author.delete(sub)
+    await world.delete(SUB)
     assert isinstance(world.commands[-1], ZoneStep)
     assert without(world.served(), SOA, *GENERATED_TYPES) == before
     world.check()
     await world.bring_in(FILE_HEAD, SUB)
     assert A in world.node(f"ns1.{SUB}")
-    await world.author.delete(sub)
+    await world.delete(SUB)
     assert not world.node(SUB)
     # A zone that has moved to other servers stays delegated.
     await world.create(zone=SUB, servers=(NS1,))
     assert isinstance(world.commands[-1].child, ZoneCreate)
     await world.change("set sub 300 NS ns.example.net.")
-    await world.author.delete(sub)
+    await world.delete(SUB)
     assert NS in world.node(SUB)
 
 
@@ -589,11 +541,11 @@ async def test_a_parent_that_is_signed_later(world):
     for zone in (ZONE, SUB, f"deep.{SUB}"):
         await world.create(zone=zone, servers=(NS1,))
     assert not world.node(SUB)  # as ever
-    await world.security.secure(name_from_text(SUB))
+    await world.secure(zone=SUB)
     assert NS in world.node(f"deep.{SUB}", SUB)
     await world.renew(PUBLISHED_S)
     assert "once you run `aspen zone secure example.com.`" in (await world.status(SUB)).next
-    await world.security.secure(APEX)
+    await world.secure()
     await world.renew()
     assert set(world.node(SUB)) == {NS, DS}
     world.check()
@@ -607,11 +559,11 @@ async def test_a_parent_delegates_many_zones_by_few_commands(world):
         await world.create(zone=name, servers=(NS1,))
     world.commands.clear()
     with refused(r"^s7\.example\.com\. can't be delegated: .* is an alias"):
-        await world.security.secure(APEX)
+        await world.secure()
     assert len(world.commands) < 20
     assert [name for name in names if NS not in world.node(name)] == [names[7]]
     await world.change("delete s7 CNAME")
-    assert (await world.security.secure(APEX)).signed
+    assert (await world.secure()).signed
     assert NS in world.node(names[7])
 
 
@@ -626,8 +578,7 @@ async def test_an_unsigned_parent_that_delegates_a_zone_gets_its_ds(world):
 
 async def test_a_zone_that_is_created_while_its_parent_is_being_signed(world):
     await world.signed()
-    sub = name_from_text(SUB)
-    world.apply(ZoneCreate(sub, ZoneSettings(), tuple(new_zone_records(NewZone(SUB, (NS1,)), sub, 1))))
+    world.create_unchecked(NewZone(SUB, (NS1,)))
     assert not world.node(SUB)
     await world.renew()
     assert NS in world.node(SUB)
@@ -636,48 +587,51 @@ async def test_a_zone_that_is_created_while_its_parent_is_being_signed(world):
 # --- secondaries ------------------------------------------------------------------------------------
 
 
-@pytest.fixture
-async def primary(world):
-    await world.create(*hosts(500))
-    world.apply(commands.ZoneConfigure(APEX, ZoneSettings(transfer_acl=("127.0.0.1",))))
-    return Primary(world.zones, {}, world.proposer, world.view, lambda: world.now_s)
-
-
-def records_in(messages: list[bytes]) -> list[dns.rrset.RRset]:
-    read = (dns.message.from_wire(message, xfr=True, one_rr_per_rrset=True) for message in messages)
-    return [record for message in read for record in message.answer]
-
-
-async def test_a_transfer_begins_and_ends_with_the_same_serial(world, primary):
-    """RFC 5936 §2.2, though the zone changes and its key is exchanged in between."""
-    serial, sent = (await world.security.secure(APEX)).serial, []
+async def transferred(world, query: dns.message.Message, meanwhile=None) -> list[dns.rrset.RRset]:
+    """The records of the answer. `meanwhile` is awaited with the number of each message."""
+    sent = []
 
     async def send(message: bytes) -> None:
-        sent.append(message)
-        await world.change(f"set h499 300 A 192.0.2.{len(sent)}")
-        if len(sent) == 1:
-            await world.security.roll_over(APEX)
+        sent.append(dns.message.from_wire(message, xfr=True, one_rr_per_rrset=True))
+        if meanwhile:
+            await meanwhile(len(sent))
 
-    await primary.stream(dns.message.make_query(ZONE, "AXFR").to_wire(), ("127.0.0.1", 1), send)
-    assert len(sent) > 2
-    assert world.zone().serial > serial + len(sent)
-    records = records_in(sent)
+    await world.server().transfer(query.to_wire(), send)
+    return [record for message in sent for record in message.answer]
+
+
+async def test_a_transfer_begins_and_ends_with_the_same_serial(world):
+    """RFC 5936 §2.2, though the zone changes and its key is exchanged in between."""
+    await world.signed(*hosts(500))
+    world.configure(transfer_acl=("127.0.0.1",))
+    serial = world.serial()
+
+    async def change(number: int) -> None:
+        await world.change(f"set h499 300 A 192.0.2.{number + 1}")
+        if number == 1:
+            await world.roll_over()
+
+    records = await transferred(world, dns.message.make_query(ZONE, "AXFR"), change)
+    last = world.node(f"h499.{ZONE}")[A].rdatas[0][3]
+    assert world.serial() >= serial + last > serial + 3
     assert [each[0].serial for each in records if each.rdtype == SOA] == [serial, serial]
     assert [each.rdtype for each in records].count(DNSKEY) == 1
 
 
-async def test_secondaries_hear_that_a_zone_is_signed_and_unsigned(world, primary):
+async def test_secondaries_hear_that_a_zone_is_signed_and_unsigned(world):
     """The serial moves, and who has the old one doesn't hear that it is up to date."""
 
     async def types_since(serial: int) -> set[int]:
         query = dns.message.make_query(ZONE, "IXFR")
         query.authority.append(dns.rrset.from_text(f"{ZONE}.", 0, "IN", "SOA", f". . {serial} 0 0 0 0"))
-        return {each.rdtype for each in records_in(await streamed(primary, query.to_wire()))}
+        return {each.rdtype for each in await transferred(world, query)}
 
-    serial = world.zone().serial
+    await world.create(*hosts(500))
+    world.configure(transfer_acl=("127.0.0.1",))
+    serial = world.serial()
     assert await types_since(serial) == {SOA}
-    signed = (await world.security.secure(APEX)).serial
+    signed = (await world.secure()).serial
     assert signed > serial
     assert await types_since(serial) >= {DNSKEY, RRSIG, NSEC}
-    assert (await world.security.unsecure(APEX, force=True)).serial > signed
+    assert (await world.unsecure(force=True)).serial > signed
     assert await types_since(signed) > {SOA}

@@ -3,22 +3,21 @@ together, and every rollover ends. In these random walks time often goes on to t
 is due."""
 
 import random
+import struct
 from contextlib import suppress
 
 import pytest
 from rollover_model import HOSTS, NONE, Answer, Rolling, ds_answers
-from signed_world import APEX, DAY_S, ZONE
+from signed_world import APEX, DAY_S, ZONE, ds_for
 
-from aspen.dns.dnssec.keys import Role, ds_of
 from aspen.dns.dnssec.records import DNSKEY, DS
 from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.zone import SOA, ZoneSettings, soa_timers
+from aspen.dns.zones.rules import SOA
 from aspen.errors import OutcomeUnknown, ZoneError
 from aspen.limits import DNSSEC_CACHED_S
-from aspen.state.zones.commands import ZoneConfigure
 
 ABOVE, SECONDARY = "com", "192.0.2.9"
 ACTS = ["secure", "rollover", "rollover", "unsecure", "timers", "ttl", "import", "ds ttl"]
@@ -43,11 +42,11 @@ class Secondary:
 
     def refresh(self) -> None:
         if not self.is_cut_off:
-            zone, now_s = self._world.zone(self.zone), self._world.now_s
-            refresh_s, retry_s, expire_s = soa_timers((zone.node(zone.apex) or {})[SOA].rdatas[0])
+            (soa,), now_s = self._world.node(self.zone, self.zone)[SOA].rdatas, self._world.now_s
+            serial, refresh_s, retry_s, expire_s = struct.unpack(">4I", soa[-20:-4])
             self.due_s, self.expires_s = now_s + refresh_s + retry_s, now_s + expire_s
             self.answers = answers_of(self._world, self.zone)
-            self._world.parent.serials[self.address] = zone.serial
+            self._world.parent.serials[self.address] = serial
 
 
 class Walk:
@@ -64,10 +63,10 @@ class Walk:
             await world.signed(zone=ABOVE)
         await world.create(*HOSTS)
         if self.kind == "moved in":
-            world.bring_along(*[(role, 13) for role in self.rng.choice(((Role.CSK,), (Role.KSK, Role.ZSK)))])
-            await world.security.secure(APEX)
-            made = world.zone(ZONE).made(APEX)
-            world.parent.put(ds_of(APEX, max(made[DNSKEY].rdatas)))
+            world.bring_along(*self.rng.choice((["csk"], ["ksk", "zsk"])))
+            await world.secure()
+            made = world.made()[APEX]
+            world.parent.put(ds_for(max(made[DNSKEY].rdatas)))
             world.parent.providers[name_from_text("ns1." + ZONE)] = made[DNSKEY]
             former = Secondary(world, ZONE)  # the server that it came from
             former.is_cut_off, former.expires_s = True, world.now_s + self.rng.choice((0, 3, 10)) * DAY_S
@@ -76,7 +75,7 @@ class Walk:
         else:
             self.secondaries += [Secondary(world, zone) for zone in self.zones]
             self.look()
-            await world.security.secure(APEX)
+            await world.secure()
         self.look()
 
     def look(self) -> None:
@@ -92,7 +91,7 @@ class Walk:
         world, rng = self.world, self.rng
         skew_s = rng.choice((0, 0, 300))  # of the leader's clock
         to_s = world.now_s + rng.choice((60, 3_600, 20_000, DAY_S))
-        if world.zone().signatures_id and rng.random() < 0.8:
+        if world.is_signed() and rng.random() < 0.8:
             times = [at - skew_s for each in world.under_way() for at in (each.until_s, each.spread_s)]
             to_s = min([at for at in times if at > world.now_s], default=to_s)
         while due := [each for each in self.secondaries if each.due_s <= to_s and not each.is_cut_off]:
@@ -123,17 +122,17 @@ class Walk:
         rng, world = self.rng, self.world
         act, zone = rng.choice(ACTS), rng.choice(self.zones)
         algorithm, single = rng.choice((None, 13, 15)), rng.choice((None, True, False))
-        role, ttl_s = rng.choice(list(Role)), rng.choice((60, 21_600, 3 * DAY_S))
+        role, ttl_s = rng.choice(("ksk", "zsk", "csk")), rng.choice((60, 21_600, 3 * DAY_S))
         timers = rng.choice(("7200 900 777600", "300 60 3600", "86400 3600 1209600"))
         self.story.append((world.now_s, world.stages(), act, zone, algorithm, single, role, ttl_s, timers))
-        soa = f"ns1 hostmaster {world.zone(zone).serial + 1} {timers} 300"
+        soa = f"ns1 hostmaster {world.serial(zone) + 1} {timers} 300"
         notified = [each for each in self.secondaries if each.address]
         if act == "secure":
-            await world.security.secure(APEX, PolicyChange(algorithm=algorithm, single_type_signing=single))
+            await world.secure(PolicyChange(algorithm=algorithm, single_type_signing=single))
         elif act == "rollover":
-            await world.security.roll_over(APEX, role)
+            await world.roll_over(role)
         elif act == "unsecure" and self.kind != "moved in":
-            await world.security.unsecure(APEX, force=ABOVE in self.zones)
+            await world.unsecure(force=ABOVE in self.zones)
         elif act == "timers":
             await world.change(f"set @ SOA {soa}", zone=zone)
         elif act == "ttl":
@@ -148,8 +147,7 @@ class Walk:
             if not notified:
                 self.secondaries.append(Secondary(world, zone, SECONDARY))
             for each in self.zones:
-                settings = ZoneSettings(notify=(SECONDARY,) if not notified and each == zone else ())
-                world.apply(ZoneConfigure(name_from_text(each), settings))
+                world.configure(each, notify=(SECONDARY,) if not notified and each == zone else ())
         elif act == "cut off" and notified:
             notified[0].is_cut_off = not notified[0].is_cut_off
 

@@ -19,18 +19,15 @@ import dns.message
 import dns.rcode
 import dns.rdata
 import pytest
+from answerer import query_of
 from rollover_model import HOSTS, ROLLOVERS, Rolling
 from signed_world import APEX, DAY_S, HOUR_S, ZONE, refused
-from validators import query_of, resolved, strict_unbound
+from validators import resolved, strict_unbound
 
-from aspen.dns.answer.respond import DnsTransport, respond
-from aspen.dns.dnssec.keys import Role, StoredKey
 from aspen.dns.dnssec.records import CDS, DNSKEY, DS
 from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.zones.zone import ZoneSettings
-from aspen.state.zones.commands import ZoneConfigure
 
 pytestmark = pytest.mark.long
 
@@ -46,9 +43,8 @@ read = functools.cache(dns.message.from_wire)
 
 
 def server(world: Rolling) -> Ask:
-    view = world.view()
-    view.touch.now_s = 0  # it doesn't look at the time
-    ask = functools.cache(lambda question, _index: respond(query_of(*question), view, DnsTransport.TCP))
+    timeless = world.server(now_s=0)
+    ask = functools.cache(lambda question, _index: timeless.octets(query_of(*question)))
     return lambda question: ask(question, world.index)
 
 
@@ -114,7 +110,7 @@ class Scene:
 
     async def sign(self, world: Rolling) -> None:
         await world.create(HOSTS[0], servers=SERVERS)
-        await world.security.secure(APEX, self.policy)
+        await world.secure(self.policy)
 
     async def found_parent(self, world: Rolling) -> None:
         self.registry, self.above = world, server(world)
@@ -202,8 +198,7 @@ def scene(kind, tmp_path):
 
 
 def ds_of_keys(world: Rolling) -> list[bytes]:
-    keys = world.security.stored_keys.list(APEX)
-    return [dns.rdata.from_text("IN", "DS", each.ds).to_wire() for each in keys if each.ds]
+    return [dns.rdata.from_text("IN", "DS", each.ds).to_wire() for each in world.export_keys() if each.ds]
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -214,10 +209,8 @@ async def test_after_moving_in(scene):
     await scene.sign(former)
     await scene.put_ds(*ds_of_keys(former))
     await world.create(HOSTS[0], servers=SERVERS)
-    keys = former.security.stored_keys.list(APEX, private=True)
-    stored = [StoredKey(each.private_key, each.algorithm, Role[each.role.upper()]) for each in keys]
-    await world.security.stored_keys.bring_in(APEX, stored)
-    await world.security.secure(APEX)
+    await world.take_keys(former)
+    await world.secure()
     for question in (KEYS, *DATA):
         scene.cache.fill(world.now_s, question, [server(former)], DAY_S if question is KEYS else 0)
     await world.begin(scene.change)
@@ -233,14 +226,14 @@ async def test_beside_another_provider(scene):
     scene.servers.append(server(theirs))
 
     async def copy(source: Rolling, to: Rolling) -> None:
-        keys = (each.dnskey for each in source.security.stored_keys.list(APEX) if each.role != "ksk")
+        keys = (each.dnskey for each in source.export_keys() if each.role != "ksk")
         await to.change(f"add @ {HOUR_S} DNSKEY {' | '.join(keys)}")
 
     async def operate() -> None:
         if round(ours.now_s - begun_s) == DAY_S:
             await copy(ours, theirs)
         for name, world in zip(SERVERS, (ours, theirs), strict=True):
-            ours.parent.providers[name_from_text(name)] = world.zone().made(APEX)[DNSKEY]
+            ours.parent.providers[name_from_text(name)] = world.made()[APEX][DNSKEY]
 
     await copy(ours, theirs)
     await copy(theirs, ours)
@@ -258,7 +251,7 @@ async def test_with_secondaries_that_miss_notify(scene):
     """One asks by itself, after REFRESH. One has no connection for two days at a time."""
     await scene.trusted(scene.another("com"))
     world, primary, begun_s = scene.world, scene.servers[0], scene.world.now_s
-    world.apply(ZoneConfigure(APEX, ZoneSettings(notify=(SECONDARY,))))
+    world.configure(notify=(SECONDARY,))
     secondaries = [("", 7_200, {}), (SECONDARY, 2 * DAY_S, {})]
     scene.servers += [copy.get for *_, copy in secondaries]
 
@@ -266,7 +259,7 @@ async def test_with_secondaries_that_miss_notify(scene):
         for address, pause_s, copy in secondaries:
             if round(world.now_s - begun_s) % pause_s == 0:
                 copy.update({question: primary(question) for question in (*DATA, KEYS)})
-                world.parent.serials[address] = world.zone().serial
+                world.parent.serials[address] = world.serial()
 
     await refresh()
     await world.begin(scene.change)
@@ -279,7 +272,7 @@ async def test_when_it_becomes_unsigned_by_force(scene):
     await scene.trusted(scene.world)
     await scene.world.begin(scene.change)
     scene.fill()
-    status = await scene.world.security.unsecure(APEX, force=True)
+    status = await scene.world.unsecure(force=True)
     assert "when the TTL of its DS has passed, the zone becomes unsigned" in status.next
     await scene.live()
-    assert not scene.world.zone().signatures_id
+    assert not scene.world.is_signed()

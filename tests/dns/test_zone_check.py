@@ -6,17 +6,14 @@ import shutil
 import subprocess
 
 import pytest
+from answerer import checked
 
-from aspen.dns.answer.zone_check import check_zone
 from aspen.dns.text.presentation import parse_rdata, type_number
 from aspen.dns.text.words import parse_name, split_words
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.authored_text import RecordChange, read_changes
-from aspen.dns.zones.entry_checks import check_entry
-from aspen.dns.zones.master_file import write_master_file
 from aspen.dns.zones.rules import ZoneRecord, check_record
-from aspen.dns.zones.zone import MemoryZone
-from aspen.errors import ZoneError, ZoneRuleError
+from aspen.errors import ZoneError
 
 APEX = name_from_text("x.test.")
 HEAD = "@ SOA ns1 host 1 3600 900 86400 300\n@ NS ns1\nns1 A 192.0.2.53\n"
@@ -82,19 +79,20 @@ def record(line: str, apex: bytes = APEX) -> ZoneRecord:
     return ZoneRecord(parse_name(owner, apex), type_number(name), 300, rdata)
 
 
-def zone_of(text: str, apex: bytes = APEX, head: str = HEAD) -> MemoryZone:
-    return MemoryZone(apex, [record(line, apex) for line in (head + text).splitlines()])
+def check(text: str, apex: bytes = APEX, head: str = HEAD) -> tuple[list, str]:
+    return checked(apex, [record(line, apex) for line in (head + text).splitlines()])
 
 
-def found(zone: MemoryZone) -> str:
-    told = [f"{each.level} {each.name} {each.type or '-'} {each.rule}" for each in check_zone(zone) if each]
+def found(findings: list) -> str:
+    told = [f"{each.level} {each.name} {each.type or '-'} {each.rule}" for each in findings if each]
     return ", ".join(told).replace(".x.test. ", " ").replace(" x.test. ", " @ ")
 
 
 @pytest.mark.parametrize(("text", "right"), (TOLD_BY_BIND | TOLD_BY_KNOT | TOLD_HERE).items())
 def test_each_fault_is_found_where_it_is_and_where_bind_and_knot_find_one(text, right, tmp_path):
-    assert found(zone_of(text)) == right
-    (file := tmp_path / "zone").write_text("".join(write_master_file(APEX, zone_of(text).walk())))
+    findings, written = check(text)
+    assert found(findings) == right
+    (file := tmp_path / "zone").write_text(written)
     if text in TOLD_BY_BIND and shutil.which("named-checkzone"):
         command = ["named-checkzone", "-i", "local", "x.test", file]  # asks no resolver
         done = subprocess.run(command, capture_output=True, text=True, timeout=30)
@@ -106,19 +104,19 @@ def test_each_fault_is_found_where_it_is_and_where_bind_and_knot_find_one(text, 
 
 def test_reasons_name_the_missing_dot_and_every_bad_record_with_its_data_cut():
     text = f"@ NS ns1.x.test\na DS 1 8 2 {DIGEST}\na DS \\# 5 0001080200\na DS \\# 504 00010802{'ab' * 500}"
-    dot, _, short, long = (each.reason for each in check_zone(zone_of(text)) if each)
+    dot, _, short, long = (each.reason for each in check(text)[0] if each)
     assert dot == "ns1.x.test.x.test.: it ends in the zone's name twice: was a final dot left out?"
     assert short.startswith("\\# 5 0001080200: no DS data: digest length")
     assert re.match(r"\\# 504 00010802abab.*…: no DS data", long)
 
 
 def test_the_root_zone_is_checked():
-    zone = zone_of("@ MX 0 .\ncom NS ns.com", b"\0", HEAD.replace("ns1 A 192.0.2.53\n", ""))
-    assert found(zone) == "problem . NS no-address, warning com. NS no-glue"
+    findings, _ = check("@ MX 0 .\ncom NS ns.com", b"\0", HEAD.replace("ns1 A 192.0.2.53\n", ""))
+    assert found(findings) == "problem . NS no-address, warning com. NS no-glue"
 
 
 def test_others_have_their_turn_after_each_name():
-    assert list(check_zone(zone_of("a A 192.0.2.1\nb A 192.0.2.1"))) == [None] * 4
+    assert check("a A 192.0.2.1\nb A 192.0.2.1")[0] == [None] * 4
 
 
 # --- where a record comes in ----------------------------------------------------------------------
@@ -142,28 +140,28 @@ def changed(operation: str, line: str) -> list:
         (r"www DS \# 24 ec450802" + "00" * 20, "rdata", None),
         (r"www KEY \# 4 02000303", "rdata", None),
         (r"www HTTPS \# 10 00010000010003056162", "rdata", None),
-        (r"www EUI48 \# 2 abcd", "rdata", "^no EUI48 data: its fields don't fit its length$"),
+        (r"www EUI48 \# 2 abcd", "rdata", ": no EUI48 data: its fields don't fit its length"),
     ],
 )
 def test_what_would_be_applied_is_refused_where_it_comes_in(line, rule, says):
     check_record(record(line), APEX)  # as members of every version do
-    with pytest.raises(ZoneRuleError, match=says) as caught:
-        check_entry(record(line), APEX)
+    (stored,) = (each for each in check(line)[0] if each and each.rule == rule)
+    assert stored.reason.endswith(says or "")
     for operation in ("set", "add"):
         with pytest.raises(ZoneError.RuleBroken) as broken:
             changed(operation, line)
-        assert broken.value.rule == caught.value.rule == rule
+        assert broken.value.rule == rule
     assert changed("delete", line)[0].records[0].rdata == record(line).rdata
 
 
 def test_who_brings_a_signed_record_is_told_what_to_do():
-    with pytest.raises(ZoneRuleError, match=r"DNSKEY .* with --presigned .* or with --drop-dnssec"):
-        check_entry(record("@ DNSKEY 256 3 5 AQPSKmynfzW4"), APEX)
+    (told,) = filter(None, check("@ DNSKEY 256 3 5 AQPSKmynfzW4")[0])
+    assert re.match(r"DNSKEY .* with --presigned .* or with --drop-dnssec", told.reason)
 
 
 def test_what_stands_in_an_unsigned_zone_is_taken():
     for line in (f"sub DS 1 8 2 {DIGEST}", "* A 192.0.2.1", "@ NS ns1", f"@ CDS 1 8 2 {DIGEST}"):
-        check_entry(record(line), APEX)
+        assert "problem" not in found(check(line)[0])
         changed("set", line)
 
 

@@ -1,10 +1,8 @@
-"""Questions with DO: to a view, and through delv and Unbound. An anchor is `DS <data>` or `DNSKEY <data>`."""
+"""Questions with DO through delv and Unbound. An anchor is `DS <data>` or `DNSKEY <data>`."""
 
 import asyncio
-import functools
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import Any
 
 import dns.flags
 import dns.message
@@ -13,18 +11,6 @@ import dns.rdatatype
 import pytest
 from signed_world import found, run
 from test_dns_unbound import ask, unbound
-
-from aspen.dns.answer.lookup import View
-from aspen.dns.answer.respond import DnsTransport, respond
-
-
-@functools.cache
-def query_of(name: str, rrtype: str, **options: Any) -> bytes:
-    return dns.message.make_query(name, rrtype, **{"want_dnssec": True, **options}).to_wire()
-
-
-def reply_of(view: View, name: str, rrtype: str, by: DnsTransport = DnsTransport.TCP, **options: Any) -> Any:
-    return dns.message.from_wire(respond(query_of(name, rrtype, **options), view, by))
 
 
 def outline(reply: dns.message.Message) -> str:

@@ -1,12 +1,11 @@
 """DNSSEC on real nodes: origins that are signed while answering, and a rollover whose leaders are killed."""
 
 import asyncio
+import itertools
 import json
 import os
 import signal
-import socketserver
 import ssl
-import threading
 from functools import partial
 from typing import Any
 
@@ -19,12 +18,12 @@ import dns.rrset
 import pytest
 from clients import HOST, sign
 from cluster import COOKIE, Cluster, NodeProcess, https_settings, running, started
+from name_servers import NameServer
 from processes import wait_until
-from secondaries import run
 from test_e2e_rotation import NEW_COOKIE, give_file, reload, write
+from validators import delv
 from zone_primary import shift_clock
 
-from aspen.state.zones.apply import SIGNING_KEY
 from aspen.z32 import encode_key
 
 ORIGIN, ZONE, HOUR_S = "example.test", "zone.example", 3_600
@@ -88,7 +87,7 @@ def test_keys_outlive_a_worker_a_new_cluster_secret_and_a_restart(tmp_path):
     file = give_file(node, "cookie_file", COOKIE)
 
     def stored_keys() -> dict[bytes, bytes]:
-        settings, prefix = node.tables()["settings"], SIGNING_KEY.format("").encode()
+        settings, prefix = node.tables()["settings"], b"dnssec/key/"
         return {name: value for name, value in settings.items() if name.startswith(prefix)}
 
     def served_keys() -> list[str]:
@@ -136,34 +135,8 @@ def test_a_zone_becomes_signed_while_answering_and_unsigned_again(single):
     assert transfer().answer
 
 
-class Parent(socketserver.ThreadingUDPServer):
-    """The server of the parent zone: it has these DS records for the zone."""
-
-    ds: tuple[str, ...] = ()
-
-    def finish_request(self, request: Any, client_address: Any) -> None:
-        data, socket = request
-        reply = dns.message.make_response(dns.message.from_wire(data))
-        if self.ds:
-            reply.answer.append(dns.rrset.from_text(f"{ZONE}.", HOUR_S, "IN", "DS", *self.ds))
-        else:
-            soa = "ns.example. h.example. 1 60 60 600 60"
-            reply.authority.append(dns.rrset.from_text("example.", 60, "IN", "SOA", soa))
-        socket.sendto(reply.to_wire(), client_address)
-
-
-@pytest.fixture
-def parent():
-    with Parent(("127.0.0.1", 0), socketserver.BaseRequestHandler) as server:
-        thread = threading.Thread(target=server.serve_forever, args=(0.05,))
-        thread.start()
-        yield server
-        server.shutdown()
-        thread.join()
-
-
 @pytest.mark.long
-def test_whoever_leads_goes_on_with_a_rollover(tmp_path, parent):
+def test_whoever_leads_goes_on_with_a_rollover(tmp_path):
     """The leader is killed at every stage. Clocks are turned."""
 
     def ask(method: str, body: Any = None, path: str = f"/{ZONE}/dnssec") -> Any:
@@ -176,12 +149,9 @@ def test_whoever_leads_goes_on_with_a_rollover(tmp_path, parent):
         """Until this happens next. Each node's answers are valid for these DS records then."""
         wait_until(lambda: sentence in ask("GET")["next"], sentence, 60)
         cluster.wait_caught_up()
-        for tag, algorithm, digest_type, digest in (ds.split(None, 3) for ds in valid_for):
-            anchor = f'"{ZONE}" static-ds {tag} {algorithm} {digest_type} "{digest}";'
-            (tmp_path / "anchor").write_text(f"trust-anchors {{ {anchor} }};\n")
-            for node in cluster:
-                command = f"delv -a anchor @127.0.0.1 -p {node.dns_port} +root={ZONE} ns1.{ZONE} A"
-                assert "fully validated" in run(*command.split(), cwd=tmp_path)
+        for ds, node in itertools.product(valid_for, cluster):
+            said = delv(tmp_path, node.dns_port, ZONE, [f"DS {ds}"], f"ns1.{ZONE}", "A")
+            assert "fully validated" in asyncio.run(said)
 
     def kill_the_leader() -> None:
         cluster.leader().kill()
@@ -194,18 +164,18 @@ def test_whoever_leads_goes_on_with_a_rollover(tmp_path, parent):
             node.enter = partial(shift_clock, hours * HOUR_S)
         cluster.restore()
 
-    with running(tmp_path, 3, workers=0) as cluster:
+    with NameServer({}, "example.") as parent, running(tmp_path, 3, workers=0) as cluster:
         turn_clocks(-14)  # validators go by the real time
         address = {"name": "ns1", "type": "A", "ttl": 300, "data": ["192.0.2.53"]}
         ask("POST", {"name": ZONE, "nameservers": ["ns1"], "records": [address]}, "")
-        old = ask("POST", {"policy": {"parents": [f"127.0.0.1:{parent.server_address[1]}"]}})["ds"]
-        parent.ds = (old,)
+        old = ask("POST", {"policy": {"parents": [parent.address]}})["ds"]
+        parent.records[f"{ZONE}.", "DS"] = (old,)
         turn_clocks(-10)
         wait("nothing is left to do", old)
         ask("POST", {"step": "rollover"})
         turn_clocks(-6)
         wait("doesn't have it")
-        parent.ds = (new := ask("GET")["ds"],)
+        parent.records[f"{ZONE}.", "DS"] = (new := ask("GET")["ds"],)
         kill_the_leader()  # the next one asks at once
         wait("when the TTL of the old DS has passed", old, new)
         turn_clocks(-4)

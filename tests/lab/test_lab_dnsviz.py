@@ -12,57 +12,44 @@ import shutil
 import time
 from collections import Counter
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 from lab import Host, in_namespace
-from packets import MemoryRecords
-from signed_world import DAY_S, HOUR_S, SignedWorld, random_changes
+from signed_world import APEX, DAY_S, HOUR_S, SignedWorld, random_changes
 
-from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.dnssec.rollover import Stage
-from aspen.dns.server.sockets import bind_udp_and_tcp
-from aspen.dns.server.stream import TcpServer
-from aspen.dns.server.udp import InProcessUdp
-from aspen.dns.wire.name import name_from_text, name_to_text
-from aspen.dns.zones.authored_text import NewZone, RecordSet
+from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.rules import NS
 from aspen.state.zones.commands import ZoneEdit, ZoneStatus
 
-ZONE = "example.test."
-APEX = name_from_text(ZONE)
-SERVER = "ns1.test."
+ZONE, SERVER = "example.com.", "ns1.com."
 
 
 async def changed_zone(world: SignedWorld) -> None:
     """The zone and those above it, signed; then 1,000 changes of the zone in 39 days."""
     rng = random.Random(1)
-    address = RecordSet(SERVER, "A", 300, ("127.0.0.1",))
-    for name, records in ((".", ()), ("test.", (address,)), (ZONE, ())):
-        await world.author.create(NewZone(name, (SERVER,), records=records))
-        await world.security.secure(name_from_text(name))
+    for name in (".", "com.", ZONE):
+        await world.create(zone=name, servers=(SERVER,), ns1="127.0.0.1")
+        await world.secure(zone=name)
     await world.renew(DAY_S / 8, 3 * 8)
-    first = (await world.security.status(APEX)).key_tag
-    await world.security.roll_over(APEX)
+    first = (await world.status()).key_tag
+    await world.roll_over()
     for number in range(1_000):
-        result = await world.proposer.propose(ZoneEdit(APEX, random_changes(rng, ZONE)))
+        result = await world.submit(ZoneEdit(APEX, random_changes(rng, ZONE)))
         assert result.status is ZoneStatus.DONE, result
         if number % 28 == 27:
             await world.renew(DAY_S / 8, 8)
-    status = await world.security.status(APEX)
+    status = await world.status()
     assert first not in {key.tag for key in status.keys}
 
 
 def names(world: SignedWorld) -> list[str]:
     """Names of the zone that it doesn't delegate. dnsviz adds some that aren't there."""
-    found, cut = [], b"\0none"
-    for owner, node in world.zone(ZONE).walk():
-        if NS in node and owner != APEX:
-            cut = owner
-        elif not owner.endswith(cut):
-            found.append(name_to_text(owner))
-    return found
+    cuts = tuple(each.owner for each in world.served() if each.rrtype == NS and each.owner != APEX)
+    return [name_to_text(owner) for owner in world.made() if not owner.endswith(cuts)]
 
 
 async def judge(world: SignedWorld, host: Host, anchor: Path) -> None:
@@ -84,7 +71,7 @@ async def judge(world: SignedWorld, host: Host, anchor: Path) -> None:
     assert statuses["SECURE"] > 40
     assert statuses.keys() == {"SECURE", "VALID", "NOERROR"}
     seen = {key["key_tag"] for key in said[ZONE]["dnskey"]}
-    assert seen == {key.tag for key in (await world.security.status(APEX)).keys}
+    assert seen == {key.tag for key in (await world.status()).keys}
 
 
 def values_of(said: Any, name: str) -> Iterator[Any]:
@@ -104,18 +91,12 @@ async def test_dnsviz_finds_no_error_after_a_thousand_changes(lab, tmp_path):
     await changed_zone(world)
     # dnsviz goes by the real time, at which signatures of the last days are valid, too.
     assert 0 < time.time() - world.now_s < 3 * DAY_S
-    anchor.write_text(f". IN DNSKEY {(await world.security.status(name_from_text('.'))).dnskey}\n")
-    view = View.build(MemoryRecords(), DnsSettings(origins=("keys.elsewhere.",)), world.zones)
-    view.touch.now_s = int(time.time())
-    udp_sockets, tcp_socket = in_namespace(host.namespace, lambda: bind_udp_and_tcp("127.0.0.1", 53, 1))
-    udp, tcp = InProcessUdp(udp_sockets, view), TcpServer(view)
-    await tcp.start_on(tcp_socket)
-    await udp.start()
-    try:
+    anchor.write_text(f". IN DNSKEY {(await world.status('.')).dnskey}\n")
+    async with world.server(time.time()).serving(53, partial(in_namespace, host.namespace)):
         await judge(world, host, anchor)
-        await world.security.roll_over(APEX)
+        await world.roll_over()
         judged = []
-        while rollovers := world.keys.of(world.zone(ZONE).zone_id).ring.rollovers:
+        while rollovers := world.under_way():
             if rollovers[0].stage not in judged:
                 await judge(world, host, anchor)
                 judged.append(rollovers[0].stage)
@@ -123,7 +104,4 @@ async def test_dnsviz_finds_no_error_after_a_thousand_changes(lab, tmp_path):
         assert judged == [Stage.PUBLISH, Stage.SUBMIT, Stage.RESIGN]
         await world.renew()  # removes the old keys' last signatures
         await judge(world, host, anchor)
-    finally:
-        await udp.close()
-        await tcp.close()
-        world.store.close()
+    world.store.close()

@@ -1,0 +1,119 @@
+"""What answers DNS in a node, without the node: at any time of day, and with or without templates."""
+
+import functools
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import asynccontextmanager
+from typing import Any
+
+import dns.message
+from dns_zones import MemoryZones, zone_from_text
+from packets import MemoryRecords, make_packet
+
+from aspen.dns.answer.cluster_records import LiveNodes, PublishedNode
+from aspen.dns.answer.lookup import DnsSettings, View
+from aspen.dns.answer.respond import DnsTransport, respond
+from aspen.dns.answer.templates import Templates
+from aspen.dns.answer.zone_check import check_zone
+from aspen.dns.dnssec.online import OnlineSigning
+from aspen.dns.dnssec.rollover import KeyRing, ZoneKeys
+from aspen.dns.server.sockets import bind_udp_and_tcp
+from aspen.dns.server.stream import TcpServer
+from aspen.dns.server.udp import InProcessUdp
+from aspen.dns.wire.name import name_from_text
+from aspen.dns.zones.master_file import write_master_file
+from aspen.dns.zones.zone import MemoryZone
+from aspen.z32 import encode_key
+
+TRANSPORTS = [each.name for each in DnsTransport]
+
+
+@functools.cache
+def query_of(name: str, rrtype: str, **options: Any) -> bytes:
+    return dns.message.make_query(name, rrtype, **{"want_dnssec": True, **options}).to_wire()
+
+
+class Answerer:
+    """Its clock stands still unless it is turned."""
+
+    primary: Any = None
+
+    def __init__(self, now_s: float, zones=None, live=None, texts=None, online=None, **settings: Any) -> None:
+        self._packets, zones = MemoryRecords(), zones or MemoryZones()
+        self.view = View.build(self._packets, DnsSettings(**settings), zones, live, texts, online)
+        self.view.touch.now_s = int(now_s)
+
+    def turn(self, seconds: int) -> None:
+        self.view.touch.now_s += seconds
+
+    def publish(self, records: str, key: bytes) -> None:
+        self._packets.put(make_packet(records, encode_key(key)), key)
+
+    def octets(self, query: bytes, by: str = "TCP") -> bytes:
+        return respond(query, self.view, DnsTransport[by])
+
+    def ask(self, name: str, rrtype: str, by: str = "TCP", **options: Any) -> dns.message.Message:
+        return dns.message.from_wire(self.octets(query_of(name, rrtype, **options), by))
+
+    @functools.cached_property
+    def _templates(self) -> Templates:
+        return Templates(self.view)
+
+    def by_template(self, queries: Iterable[bytes]) -> int:
+        """How many are answered by templates, which must answer as the pipeline does."""
+        count = 0
+        for query in queries:
+            if (answer := self._templates.answer(query)) is not None:
+                assert query[:2] + answer == self.octets(query, "UDP"), query
+                count += 1
+        return count
+
+    async def transfer(self, query: bytes, send: Callable[[bytes], Any]) -> None:
+        await self.primary.stream(query, ("127.0.0.1", 1), send)
+
+    @asynccontextmanager
+    async def serving(self, port: int = 0, within: Any = lambda bind: bind()) -> AsyncIterator[int]:
+        """By UDP and TCP, on loopback. `within` binds in another namespace."""
+        udp_sockets, tcp_socket = within(lambda: bind_udp_and_tcp("127.0.0.1", port, 1))
+        udp = InProcessUdp(udp_sockets, self.view, self.primary and self.primary.datagram)
+        tcp = TcpServer(self.view, defer=self.primary and self.primary.stream)
+        _, port = await tcp.start_on(tcp_socket)
+        await udp.start()
+        try:
+            yield port
+        finally:
+            await udp.close()
+            await tcp.close()
+
+
+class OriginAnswerer(Answerer):
+    """With a member (192.0.2.7) and the key `web/port`. `limits` of signatures: `cache`, `per_s`."""
+
+    def __init__(self, origin: str, now_s: float, zone: str, member: bytes, **limits: int) -> None:
+        live, zones = LiveNodes(), MemoryZones([zone_from_text(origin, zone)] if zone else [])
+        live.replace([PublishedNode(1, member, (("192.0.2.7", 7300),))])
+        self._apex, self._online = name_from_text(origin), OnlineSigning(**limits)
+        super().__init__(now_s, zones, live, self, self._online, origins=(origin,), kv_prefix="dns/")
+
+    def value(self, key: bytes) -> bytes | None:
+        return b"8080" if key == b"dns/web/port" else None
+
+    def any_under(self, prefix: bytes) -> bool:
+        return b"dns/web/port".startswith(prefix)
+
+    def sign(self, ring: KeyRing | None) -> None:
+        """None for a process that doesn't have the keys."""
+        self._online.replace({self._apex: ring and ZoneKeys(ring)})
+
+    def signatures(self) -> tuple[int, int]:
+        """How many were made, and how many were put off."""
+        return self._online.made, self._online.delayed
+
+
+def unsigned(apex: bytes, records: Iterable[Any]) -> Answerer:
+    return Answerer(0, MemoryZones([MemoryZone(apex, records)]))
+
+
+def checked(apex: bytes, records: Iterable[Any]) -> tuple[list[Any], str]:
+    """Of a zone that may break any rule: its findings, with None after each name, and its master file."""
+    zone = MemoryZone(apex, records)
+    return list(check_zone(zone)), "".join(write_master_file(apex, zone.walk()))

@@ -1,0 +1,33 @@
+"""Others' name servers on loopback, with the records that a test gives them."""
+
+import socketserver
+import threading
+from typing import Any
+
+import dns.message
+import dns.rrset
+
+
+class NameServer(socketserver.UDPServer):
+    """Answers from `records`, texts by name and type; without any, with the SOA of `zone`."""
+
+    def __init__(self, records: dict, zone: str, rcode: int = 0, at: Any = ("127.0.0.1", 0)) -> None:
+        super().__init__(at, socketserver.BaseRequestHandler)
+        self.records, self.zone, self.rcode, self.ttl_s = records, zone, rcode, 3_600
+        self.address = "{}:{}".format(*self.server_address)
+        threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
+
+    def server_close(self) -> None:
+        if hasattr(self, "address"):  # it is bound
+            self.shutdown()
+        super().server_close()
+
+    def finish_request(self, request: Any, client_address: Any) -> None:
+        reply = dns.message.make_response(dns.message.from_wire(request[0]))
+        reply.set_rcode(self.rcode)
+        name, rrtype = reply.question[0].name.to_text(), reply.question[0].rdtype.name
+        if texts := self.records.get((name, rrtype)):
+            reply.answer.append(dns.rrset.from_text(name, self.ttl_s, "IN", rrtype, *texts))
+        elif self.zone:
+            reply.authority.append(dns.rrset.from_text(self.zone, 60, "IN", "SOA", "ns. h. 1 60 60 600 60"))
+        request[1].sendto(reply.to_wire(), client_address)
