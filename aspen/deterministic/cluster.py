@@ -167,18 +167,18 @@ class DeterministicMember(ClusterMember):
         """Not written yet."""
         self._awake = False
         """Whether `_run` is called soon."""
-        self._store = MemoryStore()
-        self._machine = Machine(self._store)
-        self.kv = LmdbKv(self._store)
-        self.leases = LmdbLeases(self._store)
+        self.store = MemoryStore()
+        self._machine = Machine(self.store)
+        self.kv = LmdbKv(self.store)
+        self.leases = LmdbLeases(self.store)
         self.clock_ahead_ms = 0
         """How far the member's wall clock is ahead. Set it to make the clock step."""
         self._lease_clock = LeaseClock(self.leases)
         self._leading: tuple[int, int] | None = None
         """(term, since when), while it leads."""
         self._leases_due_ms = 0
-        self.packets = LmdbPackets(self._store)
-        self.zones = LmdbZones(self._store)
+        self.packets = LmdbPackets(self.store)
+        self.zones = LmdbZones(self.store)
         self.control = MembershipControl(self)
         self.proposer = DeterministicProposer(self)
         self.now_s = self.boot_s = time.time
@@ -293,7 +293,7 @@ class DeterministicMember(ClusterMember):
         self.driver.stored(jobs)
 
     def _apply(self, job: ApplyJob) -> None:
-        with self._store.write() as txn:
+        with self.store.write() as txn:
             self._machine.begin(txn)
             for entry in job.committed:
                 if entry.kind is EntryKind.NORMAL and entry.data:

@@ -7,11 +7,9 @@ import dns.query
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from aspen.dns.answer.response_stats import ResponseTally
-from aspen.dns.server.udp_answers import COUNTERS, WorkerMetric
+from aspen.dns.answer.response_stats import RESPONSE_WORDS, ResponseTally
 from aspen.raft.core.driver import CommitTimes, LeaderTimes
 from aspen.raft.core.messages import Entry
-from aspen.state.store.status_page import COUNTERS_PER_WORKER, PULSE
 
 
 def reply_with(code: int) -> bytes:
@@ -54,9 +52,8 @@ async def test_an_answer_of_several_messages_counts_once_in_buckets_that_grow_to
     assert (len(bounds), bounds[0], bounds[-2:], counts[-1]) == (15, 25e-6, [1, float("inf")], 1)
 
 
-def test_a_worker_has_room_for_its_counters():
-    assert len(WorkerMetric) + len(ResponseTally().words()) == COUNTERS
-    assert COUNTERS <= PULSE < COUNTERS_PER_WORKER
+def test_the_tally_has_the_size_that_workers_count_on():
+    assert len(ResponseTally().words()) == RESPONSE_WORDS
 
 
 def test_commits_are_timed_from_append_to_commitment():

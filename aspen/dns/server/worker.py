@@ -51,7 +51,7 @@ from aspen.dns.server.query_samples import QuerySampler
 from aspen.dns.server.registry_reader import RegistryReader
 from aspen.dns.server.udp_answers import COUNTERS, UdpAnswers, WorkerMetric
 from aspen.dns.wire.cookies import CookieMaker
-from aspen.errors import AspenError, StorageError
+from aspen.errors import AspenError, StorageError, invariant
 from aspen.limits import DNS_CACHE_LIFE_MS, DNS_TICK_MS
 from aspen.logs import configure
 from aspen.state.kv.reader import LmdbTexts
@@ -66,6 +66,7 @@ log = structlog.get_logger("aspen.dns.worker")
 
 _TICK_S: Final = DNS_TICK_MS / 1_000
 _TIMEVAL: Final = struct.Struct("@ll")
+invariant(COUNTERS <= PULSE, "the counters of a worker fit into its part of the status page")
 
 
 class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,0 +1,50 @@
+"""Tests outlive a redesign if they know only what is public, and the modules that are a contract."""
+
+import ast
+from fnmatch import fnmatch
+from importlib.util import find_spec
+from pathlib import Path
+
+TESTS = Path(__file__).parents[1]
+ALLOWED = {
+    "public": """api api.* client client.* config config.* deterministic errors identity kv_types limits z32
+        cli.main node pkarr.client""",
+    "wire formats": """dns.wire.* pkarr.core.* discovery.core.* net.handshake net.records net.streams
+        relay.core raft.node.snapshots pkarr.dht""",
+    "the Raft core, and the order of its writes and messages": """raft.core.* tracing raft.node.writer
+        raft.node.commit_notices raft.node.transport""",
+    "text of records": """dns.text.* dns.zones.master_file dns.zones.authored_text dns.dnssec.records
+        dns.dnssec.key_files dns.dnssec.keys""",
+    "replicated commands, and what they contain": """state.commands state.*.commands state.level
+        state.checkpoint state.settings dns.zones.rules dns.dnssec.rollover""",
+    "formats on disk and between processes": """raft.node.log_files raft.node.storage state.store.*
+        dns.answer.packet_answers dns.answer.packet_zone dns.server.members_file""",
+    "what a node and its PUT workers pass to each other": """pkarr.relay.put_request pkarr.relay.routes
+        http.server.listeners http.server.service""",
+    "what Aspen expects of the system and of aioquic": """systemd dns.server.datagrams dns.server.sockets
+        net.quic_internals""",
+    "rules with values in and out, whose bounds a client can't hit exactly": """cli.table logs profiler
+        ratelimit slow tasks dns.client dns.answer.response_stats dns.server.query_log
+        dns.server.query_samples net.address_book net.link services.cluster_view""",
+}
+
+
+def modules_of(file):
+    for node in ast.walk(ast.parse(file.read_text())):
+        if isinstance(node, ast.Import):
+            yield from (name.name for name in node.names)
+        elif isinstance(node, ast.ImportFrom) and node.module.startswith("aspen"):
+            is_package = find_spec(node.module).submodule_search_locations is not None
+            for name in (f"{node.module}.{name.name}" for name in node.names):
+                yield name if is_package and find_spec(name) else node.module
+
+
+def test_tests_import_only_what_is_public_or_a_contract():
+    patterns = " ".join(ALLOWED.values()).split()
+    inner = {
+        f"{file.relative_to(TESTS)}: {module}"
+        for file in TESTS.glob("*/test_*.py")
+        for module in modules_of(file)
+        if module.startswith("aspen.") and not any(fnmatch(module[6:], each) for each in patterns)
+    }
+    assert not inner, "\n".join(sorted(inner))
