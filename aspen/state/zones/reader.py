@@ -1,13 +1,22 @@
 """Reads the zones of the local replica (`aspen.dns.zones.zone.Zones`, `ZoneReader`).
 
 The list of zones is cached, and read again only when `zones_version` has changed; changes of records don't
-affect it. A reader of a zone holds a read transaction, so it sees one version of the data. Don't keep it: the
-transaction ends with it.
+affect it.
+
+A reader of a zone holds a read transaction, so it sees one version of the data, and LMDB can't reuse the
+pages of that version. A coroutine therefore reads in a block, whose end ends the transaction::
+
+    with zones.existing(apex) as zone: ...  # raises if there is none
+    with zones.reading(apex) as zone: ...  # None if there is none
+
+A function that doesn't wait needs no block: the transaction ends with the last reference to the reader.
+`zones.info(apex)` has a zone's id, settings and primaries without a transaction.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final, NamedTuple
 
 from aspen.dns.dnssec.denial import hash_name
@@ -59,6 +68,12 @@ class LmdbZone:
         self._prefix = content_prefix(info.content_id)
         self._rrsets = store.tables["rrsets"]
         self.apex = apex
+
+    def __enter__(self) -> LmdbZone:
+        return self
+
+    def __exit__(self, kind: object, error: object, traceback: object) -> None:
+        self._txn.abort()
 
     @property
     def settings(self) -> ZoneSettings:
@@ -300,6 +315,16 @@ class LmdbZones:
             raise ZoneError.NotFound(f"there is no zone {name_to_text(apex)}")
         return zone
 
+    def reading(self, apex: bytes) -> AbstractContextManager[LmdbZone | None]:
+        """As `get`, for a `with` block."""
+        zone = self.get(apex)
+        return nullcontext() if zone is None else zone
+
+    def info(self, apex: bytes) -> ZoneInfo | None:
+        """What is known of a zone beside its records. It may be kept."""
+        self._begin()
+        return self._index.get(apex)
+
     def has(self, apex: bytes) -> bool:
         self._begin()
         return apex in self._index
@@ -471,7 +496,8 @@ class MomentZones(LmdbZones):
     """As `LmdbZones`, but with one read transaction for many queries, for UDP workers.
 
     The transaction begins with the first query after a `release`. LMDB can't reuse the pages that it sees, so
-    call `release` after each change of the data, and every second.
+    call `release` after each change of the data, and every second. Its readers share the transaction, so they
+    aren't for `with` blocks.
     """
 
     __slots__ = ("_readers", "_txn")
