@@ -167,18 +167,18 @@ class DeterministicMember(ClusterMember):
         """Not written yet."""
         self._awake = False
         """Whether `_run` is called soon."""
-        self.store = MemoryStore()
-        self._machine = Machine(self.store)
-        self.kv = LmdbKv(self.store)
-        self.leases = LmdbLeases(self.store)
+        self.replica = MemoryStore()
+        self._machine = Machine(self.replica)
+        self.kv = LmdbKv(self.replica)
+        self.leases = LmdbLeases(self.replica)
         self.clock_ahead_ms = 0
         """How far the member's wall clock is ahead. Set it to make the clock step."""
         self._lease_clock = LeaseClock(self.leases)
         self._leading: tuple[int, int] | None = None
         """(term, since when), while it leads."""
         self._leases_due_ms = 0
-        self.packets = LmdbPackets(self.store)
-        self.zones = LmdbZones(self.store)
+        self.packets = LmdbPackets(self.replica)
+        self.zones = LmdbZones(self.replica)
         self.control = MembershipControl(self)
         self.proposer = DeterministicProposer(self)
         self.now_s = self.boot_s = time.time
@@ -293,7 +293,7 @@ class DeterministicMember(ClusterMember):
         self.driver.stored(jobs)
 
     def _apply(self, job: ApplyJob) -> None:
-        with self.store.write() as txn:
+        with self.replica.write() as txn:
             self._machine.begin(txn)
             for entry in job.committed:
                 if entry.kind is EntryKind.NORMAL and entry.data:

@@ -147,7 +147,7 @@ class Story:
             assert told == UNKNOWN or (key in self.seen) == (told == DONE)
         assert len({member.roster for member in members}) == 1
         assert members[0].roster.conf_state.voters == FOUNDERS
-        tables = [member.store.tables for member in members]
+        tables = [member.replica.tables for member in members]
         for name in STATE_TABLES:
             assert tables[0][name].pairs == tables[1][name].pairs == tables[2][name].pairs
         for key, value in self.written.items():
