@@ -5,12 +5,12 @@ Reads the records as text (`authored_text`), proposes commands, and raises `Zone
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterable, Iterable, Sequence
 from typing import Any, Final
 
 from aspen import limits
 from aspen.dns.primary.importing import ImportResult, ZoneImport
-from aspen.dns.primary.proposing import KINDS, check_editable, propose_zone
+from aspen.dns.primary.proposing import check_done, check_editable, propose_zone
 from aspen.dns.wire.message import CNAME
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.authored_text import (
@@ -26,11 +26,7 @@ from aspen.dns.zones.import_review import ImportReview
 from aspen.dns.zones.master_file import record_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings
-from aspen.errors import (
-    CommandTooLarge,
-    LevelTooLow,
-    ZoneError,
-)
+from aspen.errors import CommandTooLarge, LevelTooLow, ZoneError
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.commands import (
     OPEN_TTL,
@@ -42,7 +38,6 @@ from aspen.state.zones.commands import (
     ZoneDelete,
     ZoneEdit,
     ZoneResult,
-    ZoneStatus,
 )
 from aspen.state.zones.first_level import as_update
 from aspen.state.zones.reader import LmdbZones
@@ -120,24 +115,22 @@ class ZoneAuthor:
         """Import a master file, received in pieces. Creates the zone, or replaces its records. With
         `presigned`, the file's signatures are served, too. `aliases` receives the ALIAS records, which are
         mistakes without it."""
-
-        async def read(bringing: ZoneImport) -> None:
+        review = ImportReview(apex, drop_dnssec=drop_dnssec, presigned=presigned)
+        async with await self._begin_import(apex, replace, review, settings) as bringing:
             await bringing.read(pieces, aliases)
             if aliases:
-                await self._proposer.barrier(Consistency.CONSISTENT)
-            for each in (aliases or ())[: limits.ALIASES]:
-                staged = self._zones.staged(
-                    bringing.staged.records.stage_id, name_from_text(each.name).lower()
-                )
-                if CNAME in (staged or ()):
-                    raise ZoneError.RuleBroken(
-                        "the name has a CNAME, too: keep one of them",
-                        rule="cname-alone",
-                        record=f"{each.name} ALIAS {each.data[0]}",
-                    )
+                await self._check_aliases(bringing.staged.records.stage_id, aliases)
+            return await bringing.activate(settings, replace)
 
-        review = ImportReview(apex, drop_dnssec=drop_dnssec, presigned=presigned)
-        return await self._import(apex, read, replace, review, settings)
+    async def _check_aliases(self, stage_id: bytes, aliases: Sequence[RecordChange]) -> None:
+        await self._proposer.barrier(Consistency.CONSISTENT)
+        for each in aliases[: limits.ALIASES]:
+            if CNAME in (self._zones.staged(stage_id, name_from_text(each.name).lower()) or ()):
+                raise ZoneError.RuleBroken(
+                    "the name has a CNAME, too: keep one of them",
+                    rule="cname-alone",
+                    record=f"{each.name} ALIAS {each.data[0]}",
+                )
 
     async def transfer(
         self,
@@ -149,47 +142,28 @@ class ZoneAuthor:
         presigned: bool = False,
     ) -> ImportResult:
         """As `bring_in`, for the records of another server."""
-
-        async def read(bringing: ZoneImport) -> None:
-            async for records in batches:
-                await bringing.add(records)
-            await bringing.end()
-
         review = ImportReview(apex, drop_dnssec=drop_dnssec, presigned=presigned)
-        return await self._import(apex, read, replace, review)
+        async with await self._begin_import(apex, replace, review, None) as bringing:
+            await bringing.receive(batches)
+            return await bringing.activate(None, replace)
 
-    async def _import(
-        self,
-        apex: bytes,
-        read: Callable[[ZoneImport], Awaitable[None]],
-        replace: bool,
-        review: ImportReview,
-        settings: ZoneSettings | None = None,
-    ) -> ImportResult:
+    async def _begin_import(
+        self, apex: bytes, replace: bool, review: ImportReview, settings: ZoneSettings | None
+    ) -> ZoneImport:
         await self._proposer.barrier(Consistency.CONSISTENT)
         existing = self._zones.get(apex)
-        if existing is not None and not replace:
-            raise ZoneError.Exists(f"there is a zone {name_to_text(apex)} already")
         if existing is not None:
+            if not replace:
+                raise ZoneError.Exists(f"there is a zone {name_to_text(apex)} already")
             check_editable(existing)
-        default_ttl_s = (
-            settings or (existing.settings if existing is not None else ZoneSettings())
-        ).default_ttl_s
-        del existing  # a reader is not to be kept
-        async with ZoneImport(self._proposer, apex, default_ttl_s, review) as bringing:
-            await read(bringing)
-            return await bringing.activate(settings, replace)
+            settings = settings or existing.settings
+        return ZoneImport(self._proposer, apex, (settings or ZoneSettings()).default_ttl_s, review)
 
     async def _propose(self, command: ZoneCommand, shown: Sequence[str] = ()) -> ZoneResult:
-        """`shown` has the author's text of each record or change, for error messages."""
         try:
-            result = await propose_zone(self._proposer, command)
+            return check_done(await propose_zone(self._proposer, command), shown)
         except CommandTooLarge as error:
             raise ZoneError.Limit(str(error)) from None
-        if result.status is not ZoneStatus.DONE:
-            record = shown[result.at] if 0 <= result.at < len(shown) else ""
-            raise KINDS[result.status](result.reason, rule=result.rule, record=record)
-        return result
 
 
 def _shown(record: ZoneRecord, ttl: int | None) -> str:

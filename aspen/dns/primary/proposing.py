@@ -1,11 +1,9 @@
-"""Commands of zones, proposed: what comes of them is a result or a `ZoneError`."""
+"""Proposes commands of zones, and turns their refusals into a `ZoneError`."""
 
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import Awaitable, Callable, Iterable
-from functools import partial
+from collections.abc import Sequence
 from typing import Final
 
 from aspen import limits
@@ -15,7 +13,6 @@ from aspen.errors import (
     CommandTooLarge,
     InvariantViolation,
     LevelTooLow,
-    ProposalError,
     ZoneError,
 )
 from aspen.state.commands import Rejected
@@ -23,9 +20,9 @@ from aspen.state.level import LEVELS, cluster_level
 from aspen.state.ports import Proposer
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.apply import copy_of
-from aspen.state.zones.commands import StagedContent, ZoneChunk, ZoneCommand, ZoneResult, ZoneSign, ZoneStatus
+from aspen.state.zones.commands import ZoneCommand, ZoneResult, ZoneSign, ZoneStatus
 
-KINDS: Final = {
+_ERRORS: Final = {
     ZoneStatus.NO_ZONE: ZoneError.NotFound,
     ZoneStatus.EXISTS: ZoneError.Exists,
     ZoneStatus.PREREQUISITE: ZoneError.PrerequisiteFailed,
@@ -50,6 +47,15 @@ async def propose_zone(proposer: Proposer, command: ZoneCommand) -> ZoneResult:
     return result
 
 
+def check_done(result: ZoneResult, shown: Sequence[str] = ()) -> ZoneResult:
+    """Raises `ZoneError` unless the command was carried out. `shown` has the author's text of each of its
+    records or changes."""
+    if result.status is not ZoneStatus.DONE:
+        record = shown[result.at] if 0 <= result.at < len(shown) else ""
+        raise _ERRORS[result.status](result.reason, rule=result.rule, record=record)
+    return result
+
+
 async def wait_until_all_can_sign(settings: LmdbSettings) -> None:
     """A new cluster has its level a moment after its start. Raises `LevelTooLow` if it doesn't get it."""
     for _ in range(limits.CLUSTER_LEVEL_WAIT_MS // limits.CLUSTER_LEVEL_RISE_MS):
@@ -59,42 +65,7 @@ async def wait_until_all_can_sign(settings: LmdbSettings) -> None:
     raise LevelTooLow("not every member of the cluster runs a version that can sign: upgrade all first")
 
 
-class StagesInWork:
-    """What was staged, kept from being abandoned while it is worked on: each content gets an empty chunk from
-    time to time."""
-
-    def __init__(self, proposer: Proposer, apex: bytes, staged: Iterable[StagedContent]) -> None:
-        self._proposer = proposer
-        self._apex = apex
-        self._kept_s = time.monotonic()
-        self.staged = list(staged)
-        """As it is now."""
-
-    async def keep(self) -> None:
-        """Call it often. Raises `ZoneError.ImportLost` or `ProposalError`."""
-        if time.monotonic() - self._kept_s < limits.ZONE_STAGE_KEEP_MS / 1_000:
-            return
-        for at, (stage_id, chunks) in enumerate((each.stage_id, each.chunks) for each in self.staged):
-            chunk = ZoneChunk(stage_id, self._apex, chunks, ())
-            result = await insist(partial(propose_zone, self._proposer, chunk))
-            if result.status is not ZoneStatus.DONE:
-                raise ZoneError.ImportLost(result.reason)
-            self.staged[at] = StagedContent(stage_id, chunks + 1)
-        self._kept_s = time.monotonic()
-
-
 def check_editable(zone: ZoneReader) -> None:
     """Raises `ZoneError` if the zone is a copy of another server's."""
     if zone.primaries:
-        refusal = copy_of(zone.primaries)
-        raise ZoneError.RuleBroken(refusal.reason, rule=refusal.rule)
-
-
-async def insist(propose: Callable[[], Awaitable[ZoneResult]]) -> ZoneResult:
-    """Propose a chunk until its outcome is known: it counts once, however often it is proposed."""
-    for _ in range(limits.ZONE_STAGE_RETRIES):
-        try:
-            return await propose()
-        except ProposalError:
-            await asyncio.sleep(limits.ZONE_STAGE_RETRY_MS / 1_000)
-    return await propose()
+        check_done(copy_of(zone.primaries))

@@ -9,11 +9,10 @@ of unchanged RRsets are kept.
 from __future__ import annotations
 
 import asyncio
-import os
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import ExitStack
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
@@ -22,26 +21,25 @@ from aspen.dns.dnssec.records import DNSKEY, GENERATED_TYPES
 from aspen.dns.dnssec.rollover import PolicyChange, ZoneKeys, others_records
 from aspen.dns.dnssec.signer import sign_zone
 from aspen.dns.dnssec.verify import Fault, VerifiedZone, ZoneVerifier
-from aspen.dns.primary.proposing import StagesInWork, insist, propose_zone, wait_until_all_can_sign
+from aspen.dns.primary.proposing import propose_zone, wait_until_all_can_sign
 from aspen.dns.primary.signing import Drafts, dnssec_difference
+from aspen.dns.primary.staging import Stage
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.entry_checks import SIGNED, SIGNED_TYPES, ZONEMD
 from aspen.dns.zones.import_review import Remark
+from aspen.dns.zones.master_file import MasterRecord
 from aspen.dns.zones.rules import SOA, ZoneRecord
 from aspen.dns.zones.zone import Node, ZoneSettings, soa_serial
-from aspen.errors import CommandTooLarge, Overloaded, ProposalError, ZoneError
+from aspen.errors import CommandTooLarge, Overloaded, ZoneError
 from aspen.state.ports import Proposer
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore, Txn
 from aspen.state.zones.apply import difference_of, put_serial
 from aspen.state.zones.commands import (
-    STAGE_ID_BYTES,
     ChangeKind,
     RecordUpdate,
     StagedContent,
-    ZoneAbandon,
     ZoneActivate,
-    ZoneChunk,
     ZoneEdit,
     ZonePresigned,
     ZoneResult,
@@ -61,9 +59,9 @@ from aspen.state.zones.tables import Presigned, ZoneInfo, ZoneTables, is_newer, 
 from aspen.tasks import Pace
 
 _CHUNK_RECORDS: Final = limits.ZONE_STAGE_RECORDS // 8  # whoever writes meanwhile waits until one is applied
-_CHUNK_BYTES: Final = limits.ZONE_STAGE_BYTES // 2
 _NOT_AT_APEX: Final = SIGNED_TYPES | GENERATED_TYPES
 _NOTHING: Final[Node] = {}
+_T = TypeVar("_T")
 
 Before = Callable[[bytes], tuple[Node, Node]]
 """A name's own and its DNSSEC records when it was last signed."""
@@ -95,7 +93,6 @@ class WholeZones:
     async def sign(self, apex: bytes, wanted: PolicyChange) -> ZoneResult:
         """Sign a zone that Aspen doesn't sign yet. Raises `ZoneError` or `ProposalError`."""
         known: Before = _nothing
-        nothing = StagesInWork(self._proposer, apex, ())
         with ExitStack() as moments:
             zone = self._info(moments.enter_context(self._store.read()), apex)
             asked = zone.zone_id, wanted, int(self._drafts.now_s())
@@ -111,16 +108,17 @@ class WholeZones:
                     numbers = ZoneTables(self._store, then).numbers(found.zone_id)
                     return ZoneResult(ZoneStatus.DONE, numbers.serial)
                 work = _Work(apex, found, then, keys, sealed_keys)
-                staged = await self._stage(work, found.content_id, known, nothing)
-                result = await self._use(work, staged)
+                stage = await self._stage(work, found.content_id, known)
+                result = await self._use(work, stage.staged)
+                if result is None:
+                    # More has changed meanwhile than one command holds: once again, with less to sign.
+                    now = moments.enter_context(self._store.read())
+                    made = now, self._staged_id(now, stage.staged)
+                    known = self._before(apex, (then, found.content_id), made)
+                if result is None or result.status is not ZoneStatus.DONE:
+                    await stage.abandon()
                 if result is not None:
-                    if result.status is not ZoneStatus.DONE:
-                        await self._abandon(staged.stage_id)
                     return result
-                # More has changed meanwhile than one command holds: once again, with less to sign.
-                now = moments.enter_context(self._store.read())
-                known = self._before(apex, (then, found.content_id), (now, self._staged_id(now, staged)))
-                await self._abandon(staged.stage_id)
         raise Overloaded("this zone changes faster than it can be signed: try again")
 
     async def replace(self, apex: bytes, command: ZoneActivate) -> ZoneResult | ZoneActivate:
@@ -131,17 +129,13 @@ class WholeZones:
             if not zone.signatures_id:
                 return command
             work = _Work(apex, zone, then, self._drafts.keys.of(zone.zone_id), imported=command)
-            imported = StagedContent(command.stage_id, command.chunks)
-            content_id, in_work = (
-                self._staged_id(then, imported),
-                StagesInWork(self._proposer, apex, [imported]),
-            )
+            imported = Stage(self._proposer, apex, Pace(), StagedContent(command.stage_id, command.chunks))
             known = self._before(apex, (then, zone.content_id), (then, zone.signatures_id))
-            staged = await self._stage(work, content_id, known, in_work)
-            command = msgspec.structs.replace(command, chunks=in_work.staged[0].chunks)
-            result = await self._use(work._replace(imported=command), staged)
+            stage = await self._stage(work, self._staged_id(then, imported.staged), known, imported)
+            command = msgspec.structs.replace(command, chunks=imported.staged.chunks)
+            result = await self._use(work._replace(imported=command), stage.staged)
         if result is None or result.status is not ZoneStatus.DONE:
-            await self._abandon(staged.stage_id)
+            await stage.abandon()
         return result or command
 
     def _published(self, apex: bytes, txn: Txn, zone: ZoneInfo, keys: ZoneKeys) -> RRset:
@@ -181,35 +175,19 @@ class WholeZones:
 
     # --- staging ------------------------------------------------------------------------------
 
-    async def _stage(
-        self, work: _Work, content_id: int, before: Before, in_work: StagesInWork
-    ) -> StagedContent:
-        """Sign a content, and put what is made aside."""
+    async def _stage(self, work: _Work, content_id: int, before: Before, *waiting: Stage) -> Stage:
+        """Sign a content, and stage the DNSSEC records. The `waiting` stages are kept meanwhile."""
         apex, others = work.apex, self._others(work, work.then, work.zone)
         signer = self._drafts.signer(apex, work.keys, others)
         made = sign_zone(apex, self._unsigned_nodes(apex, work.then, content_id), signer, before)
-        stage_id, chunks, pace = os.urandom(STAGE_ID_BYTES), 0, Pace()
-        records: list[ZoneRecord] = []
-        size, more = 0, True
-        try:
-            while more:
-                with pace:
-                    batch = list(islice(made, limits.DNSSEC_SIGN_NAMES))
-                    for owner, node in batch:
-                        for rrtype, rrset in node.items():
-                            records += (ZoneRecord(owner, rrtype, rrset.ttl, rdata) for rdata in rrset.rdatas)
-                            size += sum(len(owner) + len(rdata) for rdata in rrset.rdatas)
-                await pace.rest()
-                await in_work.keep()
-                more = bool(batch)
-                if records and (not more or len(records) >= _CHUNK_RECORDS or size >= _CHUNK_BYTES):
-                    with pace:  # whoever writes or reads meanwhile waits until a chunk is applied
-                        await self._send(ZoneChunk(stage_id, apex, chunks, tuple(records)))
-                    records, size, chunks = [], 0, chunks + 1
-        except (ZoneError, asyncio.CancelledError):
-            await self._abandon(stage_id)
-            raise
-        return StagedContent(stage_id, chunks)
+        pace = Pace()
+        async with Stage(self._proposer, apex, pace, chunk_records=_CHUNK_RECORDS) as stage:
+            async for owner, node in _paced(made, pace, waiting):
+                for rrtype, rrset in node.items():
+                    for rdata in rrset.rdatas:
+                        await stage.add(MasterRecord(0, ZoneRecord(owner, rrtype, rrset.ttl, rdata)))
+            await stage.flush()
+        return stage
 
     def _others(self, work: _Work, txn: Txn, zone: ZoneInfo) -> Node:
         """What other providers have published in a zone that Aspen signs already."""
@@ -217,17 +195,6 @@ class WholeZones:
             return _NOTHING
         signatures = Content(txn, self._store.tables["rrsets"], zone.signatures_id, work.apex)
         return others_records(work.apex, signatures.get(work.apex), work.keys)
-
-    async def _send(self, chunk: ZoneChunk) -> None:
-        result = await insist(lambda: propose_zone(self._proposer, chunk))
-        if result.status is not ZoneStatus.DONE:
-            raise ZoneError.ImportLost(result.reason)
-
-    async def _abandon(self, stage_id: bytes) -> None:
-        try:
-            await propose_zone(self._proposer, ZoneAbandon(stage_id))
-        except (ProposalError, ZoneError):
-            pass  # it is given up anyway, later
 
     def _unsigned_nodes(self, apex: bytes, txn: Txn, content_id: int) -> Iterator[tuple[bytes, Node]]:
         for relative, node in walk_content(txn, self._store.tables["rrsets"], content_id):
@@ -322,6 +289,20 @@ class _Since:
         return {name for content in self._contents for name in content.below(owner)}
 
 
+async def _paced(results: Iterator[_T], pace: Pace, waiting: Iterable[Stage]) -> AsyncIterator[_T]:
+    """The results of long work on staged contents, with pauses for requests."""
+    while True:
+        with pace:
+            batch = list(islice(results, limits.DNSSEC_SIGN_NAMES))
+        await pace.rest()
+        for stage in waiting:
+            await stage.keep()
+        if not batch:
+            return
+        for result in batch:
+            yield result
+
+
 def _nothing(_: bytes) -> tuple[Node, Node]:
     return _NOTHING, _NOTHING
 
@@ -360,27 +341,23 @@ class PresignedZones:
         `ProposalError`."""
         await wait_until_all_can_sign(LmdbSettings(self._store))
         staged = [command.content, command.signatures, *([command.nsec3] if command.nsec3 else [])]
-        in_work = StagesInWork(self._proposer, command.apex, staged)
+        pace, faults = Pace(), list[Fault]()
+        stages = [Stage(self._proposer, command.apex, pace, each) for each in staged]
         with self._store.read() as txn:
             verifier = ZoneVerifier(self._staged_zone(txn, command, staged), int(self._now_s()))
-            found, pace = verifier.faults(), Pace()
-            faults: list[Fault] = []
-            more = True
-            while more and len(faults) < limits.MASTER_MISTAKES:
-                with pace:
-                    batch = list(islice(found, limits.DNSSEC_SIGN_NAMES))
-                faults += filter(None, batch)
-                more = bool(batch)
-                await pace.rest()
-                await in_work.keep()
+            async for fault in _paced(verifier.faults(), pace, stages):
+                if fault:
+                    faults.append(fault)
+                if len(faults) == limits.MASTER_MISTAKES:
+                    break
         if faults:
-            mistakes = [Remark(0, str(fault), PRESIGNED) for fault in faults[: limits.MASTER_MISTAKES]]
+            mistakes = [Remark(0, str(fault), PRESIGNED) for fault in faults]
             raise ZoneError.RuleBroken(mistakes[0].reason, rule=PRESIGNED, mistakes=mistakes)
         verified = msgspec.structs.replace(
             command,
-            content=in_work.staged[0],
-            signatures=in_work.staged[1],
-            nsec3=in_work.staged[2] if command.nsec3 else None,
+            content=stages[0].staged,
+            signatures=stages[1].staged,
+            nsec3=stages[2].staged if command.nsec3 else None,
             expires_s=verifier.expires_s,
         )
         return await propose_zone(self._proposer, verified)

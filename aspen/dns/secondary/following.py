@@ -26,7 +26,7 @@ import structlog
 from aspen import limits
 from aspen.dns.answer.transfer import Form, is_newer, soa_of
 from aspen.dns.primary.importing import ZoneImport
-from aspen.dns.primary.proposing import KINDS, propose_zone
+from aspen.dns.primary.proposing import check_done, propose_zone
 from aspen.dns.secondary.transfer_client import Difference, IncomingTransfer, TransferClient, parse_primary
 from aspen.dns.text.presentation import check_rdata
 from aspen.dns.wire.name import name_to_text
@@ -89,10 +89,7 @@ class FollowedZones:
         return await self._propose(ZoneFollow(apex, ()))
 
     async def _propose(self, command: ZoneFollow) -> ZoneResult:
-        result = await propose_zone(self._proposer, command)
-        if result.status is not ZoneStatus.DONE:
-            raise KINDS[result.status](result.reason, rule=result.rule)
-        return result
+        return check_done(await propose_zone(self._proposer, command))
 
 
 class Notices:
@@ -134,9 +131,7 @@ async def staged(proposer: Proposer, apex: bytes, transfer: IncomingTransfer) ->
     `ProposalError`."""
     review = ImportReview(apex, presigned=True)
     async with ZoneImport(proposer, apex, ZoneSettings().default_ttl_s, review) as bringing:
-        async for records in transfer.batches():
-            await bringing.add(records)
-        await bringing.end(may_be_unsigned=True)
+        await bringing.receive(transfer.batches(), may_be_unsigned=True)
         yield bringing.staged
 
 

@@ -1,0 +1,136 @@
+"""Sends a content of a zone to the cluster in chunks: imported records, or signatures.
+
+A chunk counts once, however often it is proposed. So if its outcome is unknown, it is proposed again, and a
+stage survives a change of leader. Nothing of it is served until another command puts it to use.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from contextlib import suppress
+from typing import Self
+
+import msgspec
+
+from aspen import limits
+from aspen.dns.primary.proposing import check_done, propose_zone
+from aspen.dns.zones.import_review import ImportReview
+from aspen.dns.zones.master_file import MasterRecord
+from aspen.errors import CommandTooLarge, LevelTooLow, ProposalError, ZoneError
+from aspen.state.ports import Proposer
+from aspen.state.zones.commands import (
+    STAGE_ID_BYTES,
+    StagedContent,
+    ZoneAbandon,
+    ZoneChunk,
+    ZoneResult,
+    ZoneStage,
+    ZoneStatus,
+)
+from aspen.state.zones.first_level import with_lowest_ttls
+from aspen.tasks import Pace
+
+
+class Stage:
+    """One content on its way. Its methods raise `ZoneError` or `ProposalError`.
+
+    `async with` abandons it after a failure. If the cluster takes no changes, that happens after
+    `ZONE_STAGE_MS`.
+    """
+
+    def __init__(
+        self,
+        proposer: Proposer,
+        apex: bytes,
+        pace: Pace,
+        staged: StagedContent | None = None,
+        *,
+        review: ImportReview | None = None,
+        chunk_records: int = limits.ZONE_STAGE_RECORDS // 2,
+    ) -> None:
+        """`staged` continues a stage. With a `review`, a refused record is reported there and omitted, so
+        that an import shows all of its mistakes at once."""
+        self._proposer = proposer
+        self._apex = apex
+        self._pace = pace
+        self._review = review
+        self._chunk_records = chunk_records
+        self.staged = staged or StagedContent(os.urandom(STAGE_ID_BYTES), 0)
+        """What has been sent."""
+        self.is_used = staged is not None
+        self._records: list[MasterRecord] = []
+        self._bytes = 0
+        self._sent_s = time.monotonic()
+
+    async def add(self, record: MasterRecord) -> None:
+        self.is_used = True
+        self._records.append(record)
+        self._bytes += len(record.record.rdata) + len(record.record.owner)
+        if len(self._records) >= self._chunk_records or self._bytes >= limits.ZONE_STAGE_BYTES // 2:
+            await self.flush()
+
+    async def flush(self) -> None:
+        """Send the records that are left. A content has at least one chunk."""
+        records, self._records, self._bytes, self.is_used = self._records, [], 0, True
+        if records or not self.staged.chunks:
+            await self._send(records)
+
+    async def keep(self) -> None:
+        """Call it often while the content is signed or verified: a stage that gets no chunks is abandoned."""
+        if time.monotonic() - self._sent_s >= limits.ZONE_STAGE_KEEP_MS / 1_000:
+            await self._send([])
+
+    async def abandon(self) -> None:
+        if self.is_used:
+            with suppress(ProposalError, ZoneError):  # it is abandoned later anyway
+                await propose_zone(self._proposer, ZoneAbandon(self.staged.stage_id))
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        if error is not None and not isinstance(error, ProposalError):
+            await self.abandon()
+
+    async def _send(self, records: list[MasterRecord]) -> None:
+        stage_id, chunks = self.staged.stage_id, self.staged.chunks
+        while True:
+            chunk = ZoneChunk(stage_id, self._apex, chunks, tuple(each.record for each in records))
+            try:
+                with self._pace:  # whoever writes or reads meanwhile waits until a chunk is applied
+                    result = await self._insist(chunk)
+            except CommandTooLarge:
+                # The names of these records have many others already: fewer names at a time.
+                middle = len(records) // 2
+                await self._send(records[:middle])
+                await self._send(records[middle:])
+                return
+            await self._pace.rest()
+            if result.status is ZoneStatus.DONE:
+                break
+            if self._review is None:
+                raise ZoneError.ImportLost(result.reason)
+            if result.at < 0:  # no record is to blame
+                check_done(result)
+            self._review.refuse(records.pop(result.at), result.rule, result.reason)
+        self.staged, self._sent_s = StagedContent(stage_id, chunks + 1), time.monotonic()
+        if self._review is not None:
+            for at in result.other_ttls:
+                self._review.other_ttl(records[at].line)
+
+    async def _insist(self, chunk: ZoneChunk) -> ZoneResult:
+        for _ in range(limits.ZONE_STAGE_RETRIES):
+            with suppress(ProposalError):
+                return await self._propose(chunk)
+            await asyncio.sleep(limits.ZONE_STAGE_RETRY_MS / 1_000)
+        return await self._propose(chunk)
+
+    async def _propose(self, chunk: ZoneChunk) -> ZoneResult:
+        try:
+            return await propose_zone(self._proposer, chunk)
+        except LevelTooLow:
+            records, other_ttls = with_lowest_ttls(chunk.records)
+            older = ZoneStage(chunk.stage_id, chunk.apex, chunk.sequence, records)
+            return msgspec.structs.replace(await propose_zone(self._proposer, older), other_ttls=other_ttls)
