@@ -2,7 +2,7 @@
 
 Every HTTP request has a `Trace` while it is answered. All code finds it in `CURRENT`, so functions needn't
 pass it on. The id of a *carried* trace is also written to the Raft log beside the request's command, and
-every member logs it when it applies the command (`raft.core.envelope`). Only requests to which the client
+every member logs it when it applies the command (`raft.core.ports`). Only requests to which the client
 gave an id are carried, and only a few each second.
 """
 

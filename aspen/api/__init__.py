@@ -30,5 +30,5 @@ from aspen.state.kv.commands import Comparison as Comparison
 from aspen.state.kv.commands import TxnDelete as TxnDelete
 from aspen.state.kv.commands import TxnGet as TxnGet
 from aspen.state.kv.commands import TxnPut as TxnPut
-from aspen.state.kv.reader import KvChange as KvChange
+from aspen.state.kv.revisions import KvChange as KvChange
 from aspen.state.ports import Consistency as Consistency

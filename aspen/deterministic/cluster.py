@@ -28,7 +28,7 @@ from aspen.raft.core.roster import CLUSTER_ID_BYTES, Roster
 from aspen.raft.node.control import MembershipControl
 from aspen.raft.node.member import ClusterMember
 from aspen.state.commands import Command, Result, encode_command, validate_command
-from aspen.state.kv.apply import LmdbLeases
+from aspen.state.kv.leases import LmdbLeases
 from aspen.state.kv.reader import LmdbKv
 from aspen.state.lease_expiry import LeaseClock
 from aspen.state.machine import Machine

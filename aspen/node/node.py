@@ -61,10 +61,11 @@ from aspen.node.metrics import NodeMetrics
 from aspen.node.pkarr import NodeDht, PkarrParts, assemble_pkarr, put_workers
 from aspen.node.profiles import NodeProfiles
 from aspen.raft.core.admission import Founder
-from aspen.raft.core.ports import Clock, Listeners
+from aspen.raft.core.ports import Clock
 from aspen.raft.core.roster import Roster
 from aspen.raft.node.cluster import Consensus, Timing
 from aspen.raft.node.control import MembershipControl
+from aspen.raft.node.shell import Listeners
 from aspen.raft.node.transport import RaftTransport
 from aspen.raft.node.writer import Retention
 from aspen.services.backup import Backups

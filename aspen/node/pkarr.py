@@ -28,7 +28,8 @@ from aspen.net.reachable import reachable_addresses
 from aspen.pkarr.client import DhtSource, PkarrPlace, PkarrRelayClient, Publisher, Resolver
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.core.records import EndpointInfo, parse_address
-from aspen.pkarr.dht import DhtClient, DhtNetwork, DhtRepublish, parse_bootstrap
+from aspen.pkarr.dht import DhtClient, parse_bootstrap
+from aspen.pkarr.dht_network import DhtNetwork, DhtRepublish
 from aspen.pkarr.relay.admin import PacketAdmin
 from aspen.pkarr.relay.publish_policy import PublishPolicy, PublishRules
 from aspen.pkarr.relay.put_workers import PutWorkers

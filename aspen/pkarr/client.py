@@ -1,29 +1,6 @@
 """Publishes packets at pkarr relays and in the DHT, and finds them there or by DNS.
 
-**DNS servers are asked for TXT records at `_iroh.<key>.<origin>`.**
-
-A DNS answer contains records without the packet's signature, so it is only as trustworthy as the server and
-the path to it. That is enough to find an address to dial, because the peer there must prove that it has the
-key.
-
-**A client of pkarr relays: `PUT` and `GET` of `<relay>/<key>` (https://pkarr.org, "Relays").**
-
-The URL of an iroh relay has a path (`https://dns.iroh.link/pkarr`), that of a pkarr relay has none
-(`https://relay.pkarr.org`). Packets from a relay are verified, and at most the size of one packet is read.
-
-**`Resolver` looks up a key at relays, in the DHT and by DNS.**
-
-All sources are asked at once, and the most recent packet is chosen when all have answered or the time is up:
-a fast source may have an old packet. Packets are verified. DNS answers are not signed, so they are used only
-if no source has a packet, and the result is marked as unverified.
-
-**`Publisher` publishes a key's packet at relays and in the DHT, and republishes it regularly.**
-
-Each target has its own task, so one that is down doesn't delay the others. The task waits for `republish_ms`
-after a success; after failures it waits one second, then twice as long each time, up to `republish_ms`. Both
-times vary by 10 %, so that nodes don't publish simultaneously. A new packet is signed when its records have
-changed, after a day, and when a target has a more recent one. Otherwise the same packet is sent again, which
-a relay needn't write.
+`PkarrRelayClient`, `DhtSource` and `DnsSource` each ask one source. `Resolver` and `Publisher` use several.
 """
 
 from __future__ import annotations
@@ -50,11 +27,19 @@ from aspen.pkarr.dht import DhtClient
 from aspen.tasks import Tasks
 from aspen.z32 import encode_key
 
+log = structlog.get_logger("aspen.pkarr.publisher")
+
+T = TypeVar("T")
+
 DEFAULT_ORIGIN: Final = "dns.iroh.link"
 
 
 class DnsSource:
-    """A DNS server and the domain under which it serves keys."""
+    """A DNS server, which is asked for TXT records at `_iroh.<key>.<origin>`.
+
+    Its answer lacks the packet's signature, so it is only as trustworthy as the server and the path to it.
+    That is enough to find an address to dial, because the peer there must prove that it has the key.
+    """
 
     def __init__(self, origin: str = DEFAULT_ORIGIN, client: DnsClient | None = None) -> None:
         """Without `client`, the servers of `/etc/resolv.conf` are asked. Raises `ConfigError`."""
@@ -79,7 +64,11 @@ _CONFLICT: Final = frozenset({409, 412})
 
 
 class PkarrRelayClient:
-    """A client of one relay. Use it as an async context manager."""
+    """Sends `PUT` and `GET` to `<relay>/<key>` (https://pkarr.org, "Relays"). An async context manager.
+
+    The URL of an iroh relay has a path (`https://dns.iroh.link/pkarr`), that of a pkarr relay has none
+    (`https://relay.pkarr.org`). Packets from a relay are verified, and at most the size of one is read.
+    """
 
     def __init__(self, url: str, *, timeout_ms: int = limits.PKARR_RELAY_MS) -> None:
         """Raises `ConfigError` if `url` is no HTTP URL."""
@@ -183,11 +172,6 @@ def parse_relay_url(text: str) -> URL:
     return url
 
 
-log = structlog.get_logger("aspen.pkarr.resolver")
-
-T = TypeVar("T")
-
-
 class ResolvedKey(NamedTuple):
     packet: SignedPacket | None
     """The most recent one; None if no source has one."""
@@ -229,6 +213,12 @@ PkarrPlace = PkarrRelayClient | DhtSource
 
 
 class Resolver:
+    """Looks up a key at relays, in the DHT and by DNS.
+
+    All sources are asked at once, and the most recent packet is chosen when all have answered or the time is
+    up: a fast source may have an old packet. DNS answers count only if no source has a packet.
+    """
+
     def __init__(
         self,
         sources: Sequence[PkarrPlace],
@@ -270,9 +260,6 @@ class Resolver:
         return None
 
 
-publisher_log = structlog.get_logger("aspen.pkarr.publisher")
-
-
 @dataclass
 class PublishProgress:
     """The state of publishing at one target."""
@@ -285,7 +272,14 @@ class PublishProgress:
 
 
 class Publisher:
-    """Publishes `records` under an identity, from `start` to `close`."""
+    """Publishes `records` under an identity, from `start` to `close`, and republishes them regularly.
+
+    Each target has its own task, so one that is down doesn't delay the others. The task waits for
+    `republish_ms` after a success; after failures it waits one second, then twice as long each time, up to
+    `republish_ms`. Both times vary by 10 %, so that nodes don't publish simultaneously. A new packet is
+    signed when its records have changed, after a day, and when a target has a more recent one. Otherwise the
+    same packet is sent again, which a relay needn't write.
+    """
 
     def __init__(
         self,
@@ -370,7 +364,7 @@ class Publisher:
             try:
                 published = await self.publish_once(target)
             except Exception:
-                publisher_log.exception("publication failed", target=target.name)
+                log.exception("publication failed", target=target.name)
                 published = False
             failures = self.progress[target.name].failures
             pause_ms = self._republish_ms
@@ -386,5 +380,5 @@ class Publisher:
     def _failed(self, progress: PublishProgress, target: PkarrPlace, reason: str) -> None:
         progress.failures += 1
         if progress.error != reason:  # log a repeated failure once
-            publisher_log.warning("not published", target=target.name, reason=reason)
+            log.warning("not published", target=target.name, reason=reason)
         progress.error = reason

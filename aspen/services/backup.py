@@ -21,8 +21,9 @@ from aspen.limits import BACKUPS
 from aspen.raft.core.ports import Clock
 from aspen.raft.core.roster import Roster
 from aspen.raft.node.cluster import Consensus
-from aspen.state.kv.reader import read_state
-from aspen.state.store.backup_format import BackupMember, Encoder, Header, Position, read_chunk
+from aspen.state.kv.revisions import read_state
+from aspen.state.store.backup_format import BackupMember, Encoder, Header
+from aspen.state.store.chunks import Position, read_chunk
 from aspen.state.store.environment import STATE_SCHEMA, STATE_TABLES, Store, Txn
 from aspen.tasks import Pace
 

@@ -14,7 +14,8 @@ from aspen.config import ClusterBootstrapConfig, ControlBackend
 from aspen.config.joined import read_joined
 from aspen.config.sections import DnsServerConfig
 from aspen.dns.answer.settings import CookiePolicy, DnsSettings, RrlSettings
-from aspen.dns.server.udp import UdpWorkers, adopt_udp, bind_udp_and_tcp
+from aspen.dns.server.sockets import adopt_udp, bind_udp_and_tcp
+from aspen.dns.server.udp import UdpWorkers
 from aspen.errors import ConfigError
 from aspen.services.former_data import finish
 from aspen.state.level import settings_within_level

@@ -7,7 +7,7 @@ from aspen.http.kv.services import ServiceRoutes
 from aspen.http.kv.watches import WatchHub
 from aspen.http.server.routing import Router
 from aspen.raft.core.ports import Clock
-from aspen.state.kv.apply import LmdbLeases
+from aspen.state.kv.leases import LmdbLeases
 from aspen.state.kv.reader import LmdbKv
 from aspen.state.lease_expiry import LeaseExpiry
 from aspen.state.ports import Proposer

@@ -44,9 +44,10 @@ from aspen.raft.core.messages import Entry, EntryKind, HardState, decode_conf_ch
 from aspen.raft.core.ports import MARKER, open_envelope
 from aspen.raft.core.roster import CLUSTER_ID_BYTES, Member, Roster, decode_context, roster_of_one
 from aspen.raft.node.storage import Installed, NodeRecord, RaftStorage, copy_own_part, put_own_part
-from aspen.state.kv.reader import move_on
+from aspen.state.kv.revisions import move_on
 from aspen.state.machine import Machine
-from aspen.state.store.backup_format import Decoder, Header, Position, ReadChunk, read_chunk, write_chunk
+from aspen.state.store.backup_format import Decoder, Header, ReadChunk
+from aspen.state.store.chunks import Position, read_chunk, write_chunk
 from aspen.state.store.environment import (
     STATE_SCHEMA,
     DataDirectoryLock,

@@ -13,8 +13,8 @@ import heapq
 from typing import Final
 
 from aspen.limits import LEASE_BATCH, LEASE_CHECK_MS, LEASE_READ, LEASE_RETRY_MS
-from aspen.state.kv.apply import LmdbLeases
 from aspen.state.kv.commands import LeaseExpire
+from aspen.state.kv.leases import LmdbLeases
 from aspen.state.ports import Proposer
 
 

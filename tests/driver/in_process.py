@@ -19,8 +19,9 @@ from aspen.config import ClusterBootstrapConfig
 from aspen.identity import Identity
 from aspen.node.founding import joins_anew
 from aspen.raft.core.messages import Message, MessageType
-from aspen.raft.core.ports import Clock, Listeners
+from aspen.raft.core.ports import Clock
 from aspen.raft.node.cluster import Consensus, Timing
+from aspen.raft.node.shell import Listeners
 from aspen.raft.node.writer import Retention
 from aspen.services.cluster_check import ClusterCheck
 from aspen.services.cluster_level import DASHBOARD_SETTING, PROCESS_SETTING, ClusterLevel, process_of

@@ -30,7 +30,7 @@ from aspen.errors import (
 )
 from aspen.identity import Identity
 from aspen.raft.core.rawnode import Role
-from aspen.state.store import backup_format as snapshot
+from aspen.state.store import chunks as snapshot
 from aspen.tracing import CURRENT, Trace
 
 

@@ -9,7 +9,8 @@ import pytest
 from aspen.errors import InvariantViolation, NoLeader, OutcomeUnknown, Overloaded
 from aspen.limits import RAFT_ASKED_AGAIN_MS, RAFT_PROPOSE_MS, RAFT_READ_RETRY_MS
 from aspen.raft.core.messages import Entry
-from aspen.raft.core.ports import ApplyJob, PendingProposals, PendingReads, open_envelope
+from aspen.raft.core.pending import PendingProposals, PendingReads
+from aspen.raft.core.ports import ApplyJob, open_envelope
 from aspen.tracing import CURRENT, Trace
 
 INCARNATION = b"12345678"

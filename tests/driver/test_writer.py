@@ -8,11 +8,12 @@ from stores import opened
 
 from aspen.limits import WRITER_APPLY_MS
 from aspen.raft.core.messages import Entry, HardState, Message, MessageType
-from aspen.raft.core.ports import NOTHING_IS_SLOW, AppendJob, ApplyJob, WriteJob, seal
+from aspen.raft.core.ports import AppendJob, ApplyJob, WriteJob, seal
 from aspen.raft.core.roster import Roster
 from aspen.raft.node import writer as writer_module
 from aspen.raft.node.storage import RaftStorage
 from aspen.raft.node.writer import Retention, StoreWriter
+from aspen.slow import SlowLog
 from aspen.state.store.environment import Store
 
 CHECKPOINT = b"checkpoint"
@@ -74,7 +75,7 @@ class Bench:
             on_installed=lambda install, switched: switched.set(),
             on_no_room=lambda error: None,
             on_failure=self.failures.append,
-            slow=NOTHING_IS_SLOW,
+            slow=SlowLog(),
         )
 
     def _durable(self, jobs: Any, dns_changed: bool, cut: Any) -> None:

@@ -11,7 +11,8 @@ from aspen import limits
 from aspen.errors import NetworkError, NoLeader
 from aspen.limits import DHT_CACHE_MIN_MS, DHT_LOOKUPS, DHT_PUBLISH_PER_S, DHT_REPUBLISH_MS
 from aspen.pkarr.core.packet import SignedPacket
-from aspen.pkarr.dht import DhtLookup, DhtNetwork, DhtRepublish, Stored
+from aspen.pkarr.dht import DhtLookup, Stored
+from aspen.pkarr.dht_network import DhtNetwork, DhtRepublish
 from aspen.state.packets.commands import PacketPut
 
 OLD, NEW = packet(), packet(later_us=5)

@@ -10,7 +10,7 @@ ALLOWED = {
     "public": """api api.* client client.* config config.* deterministic errors identity kv_types limits z32
         cli.main node pkarr.client""",
     "wire formats": """dns.wire.* pkarr.core.* discovery.core.* net.handshake net.records net.streams
-        relay.core raft.node.snapshots pkarr.dht""",
+        relay.core raft.node.snapshots pkarr.dht pkarr.dht_network""",
     "the Raft core, and the order of its writes and messages": """raft.core.* tracing raft.node.writer
         raft.node.commit_notices raft.node.transport""",
     "text of records": """dns.text.* dns.zones.master_file dns.zones.authored_text dns.dnssec.records

@@ -6,9 +6,9 @@ from one_member import OneMember
 
 from aspen.pkarr.core.records import build_message
 from aspen.state.commands import encode_command
-from aspen.state.kv import reader
-from aspen.state.kv.apply import LmdbLeases
+from aspen.state.kv import reader, revisions
 from aspen.state.kv.commands import KvSet
+from aspen.state.kv.leases import LmdbLeases
 from aspen.state.lease_expiry import LeaseClock
 from aspen.state.packets.commands import PacketPut
 from aspen.state.packets.events import LmdbPacketEvents
@@ -78,5 +78,5 @@ class Member(OneMember):
     def set_back(self):
         """As by a restore. Returns the gaps that it remembers."""
         with self.store.write() as txn:
-            self.index = reader.move_on(txn, self.store.tables, self.index)
-            return reader.gaps(self.store, txn)
+            self.index = revisions.move_on(txn, self.store.tables, self.index)
+            return revisions.gaps(self.store, txn)

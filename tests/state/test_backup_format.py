@@ -18,7 +18,8 @@ from aspen.identity import Identity
 from aspen.pkarr.core.records import build_message
 from aspen.state.kv.commands import KvSet
 from aspen.state.packets.commands import PacketPut
-from aspen.state.store.backup_format import Chunk, Decoder, Encoder, Header, Position, read_chunk
+from aspen.state.store.backup_format import Decoder, Encoder, Header
+from aspen.state.store.chunks import Chunk, Position, read_chunk
 from aspen.state.store.environment import STATE_SCHEMA, STATE_TABLES
 
 NOISE = random.Random(7).randbytes

@@ -19,7 +19,8 @@ from aspen.raft.core.roster import decode_context, decode_roster
 from aspen.raft.node.snapshots import decode_reference
 from aspen.state.commands import decode_command
 from aspen.state.settings import SettingDelete, SettingPut
-from aspen.state.store.backup_format import Decoder, Encoder, decode_chunk
+from aspen.state.store.backup_format import Decoder, Encoder
+from aspen.state.store.chunks import decode_chunk
 
 _MARK = "not-utf-8"
 

@@ -24,15 +24,12 @@ from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.server.datagrams import Datagrams
 from aspen.dns.server.forward import Answer, ForwardedQueries, forward_pair
 from aspen.dns.server.query_samples import QuerySampler
-from aspen.dns.server.sockets import adopt_udp, bind_udp, bind_udp_and_tcp
 from aspen.dns.server.udp_answers import UdpAnswers
 from aspen.dns.server.worker import WorkerOptions
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.errors import invariant
 from aspen.limits import DNS_WORKER_RESTART_MAX_MS, DNS_WORKER_RESTART_MIN_MS, DNS_WORKER_STOP_MS
 from aspen.tasks import Tasks
-
-__all__ = ["InProcessUdp", "UdpWorkers", "adopt_udp", "bind_udp", "bind_udp_and_tcp"]
 
 log = structlog.get_logger("aspen.dns.udp")
 

@@ -36,7 +36,7 @@ from aspen.http.server.routing import Request, Router
 from aspen.http.server.sse import ServerSentEvent, event_stream, resume_point
 from aspen.state.commands import Rejected
 from aspen.state.kv import commands
-from aspen.state.kv.apply import KvLease, LmdbLeases
+from aspen.state.kv.leases import KvLease, LmdbLeases
 from aspen.state.kv.reader import KvRange, LmdbKv
 from aspen.state.ports import Consistency, Proposer, propose_kv
 

@@ -56,7 +56,6 @@ from aspen.registry import (
     read_instances,
     service_key,
 )
-from aspen.state.kv.apply import KvLease, LmdbLeases
 from aspen.state.kv.commands import (
     KvDelete,
     KvPlainCommand,
@@ -67,6 +66,7 @@ from aspen.state.kv.commands import (
     compare_and_swap,
     is_as_expected,
 )
+from aspen.state.kv.leases import KvLease, LmdbLeases
 from aspen.state.kv.reader import LmdbKv, under
 from aspen.state.ports import Consistency, Proposer, propose_kv
 from aspen.tasks import Pace

@@ -24,7 +24,8 @@ from aspen.errors import AspenError, KeyValueStoreError
 from aspen.http.kv.api import without_value
 from aspen.http.server.sse import ServerSentEvent, Waker
 from aspen.kv_types import Change
-from aspen.state.kv.reader import KvChange, KvEvent, KvRange, LmdbKv
+from aspen.state.kv.reader import KvEvent, KvRange, LmdbKv
+from aspen.state.kv.revisions import KvChange
 
 log = structlog.get_logger("aspen.kv")
 

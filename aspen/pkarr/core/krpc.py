@@ -1,22 +1,19 @@
-"""The DHT's messages (BEP 5 "KRPC", BEP 43, BEP 44): bencoded, one per datagram.
+"""The formats of the BitTorrent DHT: messages (BEP 5 "KRPC"), ids of nodes, and packets as items.
 
 Aspen only sends queries (BEP 43, `ro`) and ignores those of others. So it works behind any firewall, and
 stores nothing for other nodes.
 
-**Bencoding (BEP 3), the encoding of the BitTorrent DHT's datagrams.**
+Each datagram is one message. Its encoding, bencoding (BEP 3), has integers, byte strings, lists, and
+dictionaries with byte strings as keys. The encoder sorts the keys. The decoder accepts any order, since not
+all nodes sort them, but no other deviation, and limits the depth.
 
-It has integers, byte strings, lists, and dictionaries with byte strings as keys. The encoder sorts the keys.
-The decoder accepts any order, since not all nodes sort them, but no other deviation, and limits the depth.
+A node's address and three random bits determine the first 21 bits of its id (BEP 42). Without this rule, an
+attacker could choose ids close to a key's target and hide the packet published there.
 
-**Valid ids for nodes of the DHT (BEP 42): the address and three random bits determine the first 21 bits.**
-
-Without this rule, an attacker could choose ids close to a key's target and hide the packet published there.
-
-**Signed packets as items of the BitTorrent DHT (BEP 44, mutable items without salt).**
-
-A packet is such an item: its DNS message is the value `v`, its timestamp the sequence number `seq`, and its
-signature is that of BEP 44. So anyone who has a packet can publish it without the secret key. The item is
-stored by the nodes whose ids are closest to its *target*, the SHA-1 of the public key.
+A signed packet is a mutable item without salt (BEP 44): its DNS message is the value `v`, its timestamp the
+sequence number `seq`, and its signature is that of BEP 44. So anyone who has a packet can publish it without
+the secret key. The item is stored by the nodes whose ids are closest to its *target*, the SHA-1 of the public
+key.
 
 Nodes accept values of up to 1000 octets. libtorrent counts the bencoded value, so its limit for a packet is
 996 octets; mainline, which pkarr uses, counts the packet itself.

@@ -1,14 +1,12 @@
-"""Converts records between lines as dig prints them and the DNS message of a packet.
+"""The records of a packet: as lines that dig prints, as its DNS message, and as an iroh endpoint's addresses.
 
 A line is `owner [TTL] [IN] type rdata`. Owners are relative to the key: `_iroh`, `foo.bar`, `@` for the key
 itself. In the message, the key's z-base-32 is their top-level domain. A line copied from dig works too:
 labels behind the key's, which are the origin of the server asked, are removed.
 
-**The addresses of an iroh endpoint, as iroh publishes them (iroh, `endpoint_info`).**
-
-TXT records at `_iroh.<key>` have one attribute each: `relay=<URL>`, `addr=<ip:port>` and `user-data=<text>`.
-Unknown attributes and invalid addresses are ignored here. iroh itself rejects a packet that has an unknown
-attribute, so no others may be written.
+iroh publishes an endpoint (its `endpoint_info`) as TXT records at `_iroh.<key>`, with one attribute each:
+`relay=<URL>`, `addr=<ip:port>` and `user-data=<text>`. Unknown attributes and invalid addresses are ignored
+here. iroh itself rejects a packet that has an unknown attribute, so no others may be written.
 """
 
 from __future__ import annotations

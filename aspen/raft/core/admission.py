@@ -1,4 +1,4 @@
-"""Which membership changes a leader accepts, and how the node that proposed one learns of a refusal.
+"""Membership changes: how a node plans one, which ones a leader accepts, and how a refusal is reported.
 
 A refused proposal leaves nothing in the log, so the node that proposed it, if it isn't the leader, couldn't
 know. That is why each change is followed by a *marker*: a normal entry with the change's request id. If the
@@ -10,11 +10,9 @@ more: node ids and keys must not collide, the membership must still be the one t
 learner must have caught up before it gets a vote (otherwise writes would wait for it; thesis §4.2.1), and the
 new voters must include a quorum that is alive.
 
-**Plans: which change to propose so that the membership becomes as requested.**
-
-A plan is a goal, not a step. For the current membership it returns the change that is left to make, or None.
-So it can be repeated after a refusal, and after an unknown outcome the membership shows whether the goal is
-reached.
+A *plan* is a goal, not a step. For the current membership it returns the change that is left to make, or
+None. So it can be repeated after a refusal, and after an unknown outcome the membership shows whether the
+goal is reached.
 
 To add or remove one voter is a simple change (thesis §4.1). Others go through a joint configuration, which
 the leader leaves without a request (Raft §6, thesis §4.3). A voter that loses its vote here leaves the

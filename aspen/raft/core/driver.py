@@ -16,12 +16,10 @@ follows:
   can't be undone. After a crash it is applied again.
 - **Full disk, removal, lease.** See `disk_full`, `removal` and `Lease`.
 
-**What a member still does while its disk is full.**
-
-It promises nothing. A leader hands over to the voter whose log lacks least, and steps down if none takes over
-within an election timeout. After that the member starts no election, doesn't vote, and accepts no entries, as
-if those messages had been lost (§5.5). It still answers heartbeats, because they promise nothing durable: so
-it knows the leader and the commit index, and reads continue.
+While its disk is full, a member promises nothing. A leader hands over to the voter whose log lacks least, and
+steps down if none takes over within an election timeout. After that the member starts no election, doesn't
+vote, and accepts no entries, as if those messages had been lost (§5.5). It still answers heartbeats, because
+they promise nothing durable: so it knows the leader and the commit index, and reads continue.
 """
 
 from __future__ import annotations
@@ -55,14 +53,12 @@ from aspen.raft.core.messages import (
     MessageType,
     decode_conf_change,
 )
+from aspen.raft.core.pending import Batch, PendingProposals, PendingReads
 from aspen.raft.core.ports import (
     HEAD_BYTES,
     MARKER,
     AppendJob,
     ApplyJob,
-    Batch,
-    PendingProposals,
-    PendingReads,
     Shell,
     Waiter,
     WriteJob,

@@ -1,4 +1,4 @@
-"""What a leader knows of one follower's log, and how much it may send.
+"""What a leader knows of each follower's log, how much it may send, and what a quorum has agreed on.
 
 | state | meaning | the leader sends |
 |---|---|---|
@@ -6,15 +6,12 @@
 | REPLICATE | the follower acknowledges appends | appends without waiting, as many as the window allows |
 | SNAPSHOT | the log no longer has what it needs | a snapshot, then nothing until that arrives |
 
-Raft paper §5.3 (nextIndex, matchIndex); thesis §10.2.1 (pipelining).
-
-**What a quorum has agreed on: pure functions of sets of voters.**
-
 A majority of n voters is n // 2 + 1 of them. In a joint configuration, majorities of both sets must agree
 (§6). An empty set agrees with everything, so a configuration that isn't joint is one whose second set is
 empty.
 
-Raft paper §5.3 (commitment), §5.2 (votes), §6 (joint consensus).
+Raft paper §5.2 (votes), §5.3 (nextIndex, matchIndex, commitment), §6 (joint consensus); thesis §10.2.1
+(pipelining).
 """
 
 from __future__ import annotations

@@ -1,4 +1,5 @@
-"""The members: the key (endpoint id) and addresses of each node id, as the log's membership entries say.
+"""The members with their keys (endpoint ids) and addresses, as the log says, and whether this node still is
+one.
 
 The Raft core knows only node ids. Each membership entry has a `ChangeContext`, and when the entry is applied,
 the node ids in it are bound to their members' keys. A peer may connect under a node id only with the key
@@ -6,11 +7,10 @@ bound here. Removed keys are remembered for a while, so that a member that was c
 changes its key in two steps: the next key is announced and may be used beside the old one, then it replaces
 the old one.
 
-**Whether this node was removed from the cluster: known from its own log, or reported by other members.**
-
-A node learns of its removal by applying it. If it was cut off, its log never says so; then the other members
-refuse its connections and give the reason. It believes them if no leader speaks to it for an election timeout
-after that, and until one does: a member that lags may not know yet that the node was added again.
+A node learns of its removal by applying it (`RemovalStatus`). If it was cut off, its log never says so; then
+the other members refuse its connections and give the reason. It believes them if no leader speaks to it for
+an election timeout after that, and until one does: a member that lags may not know yet that the node was
+added again.
 
 A removed node doesn't campaign, takes no proposals, and after a while stops voting. Not at once: a candidate
 that has the entry of the removal, and doesn't know that it is committed, still counts the removed node in

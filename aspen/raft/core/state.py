@@ -1,24 +1,19 @@
-"""Linearizable reads without log entries: rounds of heartbeats, and the lease that they renew.
+"""One node's settings and state: the variables of figure 2, the members, waiting reads, and messages to send.
 
-The leader notes its commit index when a read arrives. The read may be served once a quorum has answered a
-heartbeat that was sent *after* that: then no newer leader had committed anything before the read. Each
-broadcast of heartbeats is a numbered round, and a quorum's answers to round n confirm all reads that arrived
-before it. The caller's contexts are only labels: two reads with the same context are still two reads.
-
-The same answers renew the lease: a follower that answered a round grants no vote for an election timeout, so
-for a little less than that no other node can become leader.
-
-Thesis §6.4 (ReadIndex), §6.4.1 (leases).
-
-**One node's settings and state: the variables of figure 2, the members, and messages about to be sent.**
-
-The other modules of the core are functions over `RaftState`: `elections` changes the role, `step`
-processes messages and membership changes, and `replication` sends entries.
+The other modules of the core are functions over `RaftState`: `elections` changes the role, `step` processes
+messages and membership changes, and `replication` sends entries.
 
 Times are in ticks, because the core has no clock. Random election timeouts come from a generator that the
 caller passes, so that a seed reproduces a whole cluster's run (§5.2, §9.3).
 
-Raft paper, figure 2.
+Linearizable reads need no log entries (ReadIndex, thesis §6.4). The leader notes its commit index when a read
+arrives. The read may be served once a quorum has answered a heartbeat that was sent *after* that: then no
+newer leader had committed anything before the read. Each broadcast of heartbeats is a numbered round, and a
+quorum's answers to round n confirm all reads that arrived before it. The caller's contexts are only labels:
+two reads with the same context are still two reads.
+
+The same answers renew the lease (thesis §6.4.1): a follower that answered a round grants no vote for an
+election timeout, so for a little less than that no other node can become leader.
 """
 
 from __future__ import annotations

@@ -1,34 +1,19 @@
-"""The Raft state machine: takes messages and ticks, changes the state and produces messages. No I/O, no
-clock.
+"""What a node does with each message and tick: it changes its state and produces messages. No I/O, no clock.
 
 Every event is a message, ticks included. Safety depends on the order here: first a message's term is compared
 with this node's (§5.1), then vote requests are handled, which all roles answer, then the rest by role.
 
-Raft paper §5.1, figure 2 "All Servers".
+- **Followers** accept an append if the entry before it is in this log, too (§5.3); otherwise the answer hints
+  at the last index where both logs could match, skipping whole terms. A snapshot replaces log, commit index
+  and membership in one step (§7).
+- **Leaders** have tables with the handler of each type of message. Handlers in `_ABOUT_MEMBER` also get the
+  progress of the member that the message is about; if there is no such member, the message is ignored.
+- **A membership change** takes effect when its entry is applied, not when it is appended. That is why a
+  leader accepts no second change before it has applied the first. A leader that was removed steps down if so
+  configured. A leader in a joint configuration with auto-leave proposes to leave it as soon as the entry that
+  entered it is applied (§6; thesis §4.2.2, §4.3).
 
-**How followers process a leader's messages, and candidates those that end their candidacy.**
-
-An append is accepted if the entry before it is in this log, too; otherwise the answer hints at the last index
-where both logs could match, skipping whole terms. A snapshot replaces log, commit index and membership in one
-step.
-
-Raft paper §5.3 (consistency check), §7 (InstallSnapshot); figure 2, "Followers".
-
-**How a leader processes proposals, answers, reads and transfers.**
-
-The tables at the end have the handler of each type of message. Handlers in `_ABOUT_MEMBER` also get the
-progress of the member that the message is about; if there is no such member, the message is ignored.
-
-Raft paper §5.3, figure 2 "Leaders", §8; thesis §3.10 (transfer), §6.2 (CheckQuorum), §6.4 (reads).
-
-**How a membership change takes effect.**
-
-On each node a change takes effect when its entry is applied, not when it is appended. That is why a leader
-accepts no second change before it has applied the first. A leader that was removed steps down if so
-configured. A leader in a joint configuration with auto-leave proposes to leave it as soon as the entry that
-entered it is applied.
-
-Raft paper §6; thesis §4.2.2 (removing the leader), §4.3.
+Raft paper, figure 2 and §8; thesis §3.10 (transfer), §6.2 (CheckQuorum), §6.4 (reads).
 """
 
 from __future__ import annotations

@@ -14,12 +14,12 @@ from typing import Final
 
 from aspen.limits import ADDRESS_BOOK_PEERS, CONTROL_MS
 from aspen.raft.core.driver import member_config
-from aspen.raft.core.ports import AppendJob, Clock, Listeners, Transport
+from aspen.raft.core.ports import AppendJob, Clock, Transport
 from aspen.raft.core.rawnode import RawNode
 from aspen.raft.core.roster import NO_CLUSTER, Roster
 from aspen.raft.node.control import MembershipControl
 from aspen.raft.node.member import ClusterMember
-from aspen.raft.node.shell import NodeShell
+from aspen.raft.node.shell import Listeners, NodeShell
 from aspen.raft.node.snapshots import OpenStream
 from aspen.raft.node.storage import RaftStorage
 from aspen.raft.node.writer import Retention, StateMachine

@@ -12,6 +12,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from typing import Any
 
 import structlog
@@ -19,17 +20,34 @@ import structlog
 from aspen.errors import StorageError
 from aspen.raft.core.driver import Driver
 from aspen.raft.core.messages import HardState, Message, MessageType
-from aspen.raft.core.ports import AppendJob, Clock, Listeners, Transport, WriteJob
+from aspen.raft.core.ports import AppendJob, Clock, Transport, WriteJob
 from aspen.raft.core.rawnode import RawNode
 from aspen.raft.node.commit_notices import CommitNotices
 from aspen.raft.node.snapshots import CatchUp, OpenStream
 from aspen.raft.node.storage import RaftStorage
 from aspen.raft.node.writer import Install, Retention, StateMachine, StoreWriter
+from aspen.slow import SlowLog
 from aspen.state.store.environment import Store
 
 
 def seconds_since_boot() -> float:
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+
+
+@dataclass(frozen=True, slots=True)
+class Listeners:
+    """Callbacks for the rest of the node. They are called on the event loop unless stated otherwise."""
+
+    dns_changed: Callable[[], None]
+    """On the writer thread, right after a commit that changed what DNS can see."""
+    progressed: Callable[[], None]
+    """Role, leader, members or an index may have changed."""
+    failed: Callable[[Exception], None]
+    """Once, when the node can't go on."""
+    replaced: Callable[[], None]
+    """A snapshot has replaced the state; the writer thread waits until this returns."""
+    slow: SlowLog = field(default_factory=SlowLog)
+    """Of the writer thread's transactions."""
 
 
 class NodeShell:

@@ -32,7 +32,7 @@ from aspen.raft.core.roster import Roster
 from aspen.raft.node.storage import Installed, RaftStorage
 from aspen.raft.node.writer import Install
 from aspen.reading import UNDECODABLE
-from aspen.state.store.backup_format import (
+from aspen.state.store.chunks import (
     Position,
     count_pairs,
     decode_chunk,

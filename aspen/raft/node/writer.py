@@ -35,12 +35,12 @@ from aspen.raft.core.ports import (
     MARKER,
     AppendJob,
     ApplyJob,
-    SlowOperations,
     WriteJob,
     announced,
     open_envelope,
 )
 from aspen.raft.node.storage import Installed, RaftStorage, move_log
+from aspen.slow import SlowLog
 from aspen.state.store.environment import Store, Txn, make_current, write_to
 
 log = structlog.get_logger("aspen.raft")
@@ -122,7 +122,7 @@ class StoreWriter:
         on_installed: Callable[[Install, threading.Event], None],
         on_no_room: Callable[[StorageFull], None],
         on_failure: Callable[[Exception], None],
-        slow: SlowOperations,
+        slow: SlowLog,
     ) -> None:
         self._store = store
         self._log = log

@@ -3,8 +3,8 @@
 A command takes effect whole, at one revision; one that changes nothing leaves the revision as it was. What
 only the order of the log decides (does the lease exist? is that value a number?) can result in `KvRefused`.
 
-**Checks of key-value commands that don't depend on the state. They run when a command is proposed and when it
-is applied.**
+`validate_kv_command` checks what doesn't depend on the state, when a command is proposed and when it is
+applied.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 from aspen.limits import PKARR_EVENTS
 from aspen.state.apply import ApplyContext
-from aspen.state.kv.reader import index_was_lost
+from aspen.state.kv.revisions import index_was_lost
 from aspen.state.store.environment import TableStore
 
 _INDEX: Final = struct.Struct(">Q")

@@ -337,7 +337,7 @@ class PacketUsage(NamedTuple):
 
 
 class LmdbRecords:
-    """Prepared DNS answers by key (`aspen.dns.answer.lookup.Records`), except those of expired packets."""
+    """Prepared DNS answers by key (a `cluster_records.PacketSource`), except those of expired packets."""
 
     __slots__ = ("_life", "_retention_ms", "_store", "_wall_ms")
 

@@ -13,12 +13,10 @@
 - **Errors.** If the disk is full (`StorageFull`), nothing was changed, and the transaction may be tried
   again. After a failed sync nothing is tried again, because the disk can't be trusted.
 
-**Keeps one version of an LMDB environment durable, so that its transactions needn't wait for the disk.**
-
-LMDB writes a transaction to unused pages, and then one of two *meta pages* at the start of the file, which
-refers to them. Without a sync in between (`MDB_NOSYNC`), a power cut may leave a meta page on disk without
-the pages that it refers to. So this module saves one complete version, and regularly replaces it by a newer
-one:
+One version of the environment is always durable, so that transactions needn't wait for the disk. LMDB writes
+a transaction to unused pages, and then one of two *meta pages* at the start of the file, which refers to
+them. Without a sync in between (`MDB_NOSYNC`), a power cut may leave a meta page on disk without the pages
+that it refers to. So this module saves one complete version, and regularly replaces it by a newer one:
 
 1. A read transaction is opened at the newest version, so that LMDB doesn't reuse its pages.
 2. The file is synced: these pages are on disk.

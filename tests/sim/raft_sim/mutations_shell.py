@@ -13,7 +13,8 @@ from raft_sim.writer import Job, Writer
 from aspen.errors import NoLeader, ProposalError
 from aspen.raft.core.driver import Lease
 from aspen.raft.core.messages import Entry, EntryKind, HardState
-from aspen.raft.core.ports import AppendJob, ApplyJob, Batch, PendingProposals, PendingReads, WriteJob
+from aspen.raft.core.pending import Batch, PendingProposals, PendingReads
+from aspen.raft.core.ports import AppendJob, ApplyJob, WriteJob
 from aspen.raft.core.rawnode import RaftConfig, RawNode
 from aspen.raft.node import log_files as production
 
