@@ -32,9 +32,10 @@ from aspen.errors import CertificateError, SigningKeyUnusable
 from aspen.reading import UNDECODABLE
 from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.state.store.environment import TableStore, Txn
-from aspen.state.zones.apply import SIGNING_KEY, difference_of, put_serial
+from aspen.state.zones.apply import SIGNING_KEY
 from aspen.state.zones.commands import ZoneEdit, ZoneResult, ZoneStatus, ZoneStep, ZoneUpdate
 from aspen.state.zones.content import Content
+from aspen.state.zones.serving import difference_of, put_serial
 from aspen.state.zones.tables import ZoneInfo, ZoneNumbers, ZoneTables, next_serial
 from aspen.state.zones.update import make_update
 

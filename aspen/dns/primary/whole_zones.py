@@ -28,13 +28,12 @@ from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.entry_checks import SIGNED, SIGNED_TYPES, ZONEMD
 from aspen.dns.zones.import_review import Remark
 from aspen.dns.zones.master_file import MasterRecord
-from aspen.dns.zones.rules import SOA, ZoneRecord
-from aspen.dns.zones.zone import Node, ZoneSettings, soa_serial
+from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.errors import CommandTooLarge, Overloaded, ZoneError
 from aspen.state.ports import Proposer
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore, Txn
-from aspen.state.zones.apply import difference_of, put_serial
 from aspen.state.zones.commands import (
     ChangeKind,
     RecordUpdate,
@@ -55,7 +54,8 @@ from aspen.state.zones.content import (
     walk_content,
 )
 from aspen.state.zones.reader import LmdbZone
-from aspen.state.zones.tables import Presigned, ZoneInfo, ZoneTables, is_newer, next_serial
+from aspen.state.zones.serving import advance_serial, difference_of, put_serial
+from aspen.state.zones.tables import Presigned, ZoneInfo, ZoneTables, next_serial
 from aspen.tasks import Pace
 
 _CHUNK_RECORDS: Final = limits.ZONE_STAGE_RECORDS // 8  # whoever writes meanwhile waits until one is applied
@@ -235,21 +235,18 @@ class WholeZones:
             if activate is not None and self._drafts.keys.of(zone.zone_id) is not work.keys:
                 return None  # the key is being exchanged
             numbers = tables.numbers(zone.zone_id)
-            chain = Content(txn, tables.rrsets, self._staged_id(txn, staged), apex)
+            chain = tables.content(self._staged_id(txn, staged), apex)
             changed: Iterable[bytes] = ()
             if activate is None:
-                content = Content(txn, tables.rrsets, now.content_id, apex)
+                content = tables.content(now.content_id, apex)
                 signed = Content(work.then, tables.rrsets, now.content_id, apex)
                 changed = self._changed(work, txn)
-                serial = next_serial(numbers.serial)
+                put_serial(content, next_serial(numbers.serial))
                 imported = None
             else:
                 imported = StagedContent(activate.stage_id, activate.chunks)
-                content = signed = Content(txn, tables.rrsets, self._staged_id(txn, imported), apex)
-                serial = soa_serial(content.get(apex)[SOA].rdatas[0])
-                if not is_newer(serial, numbers.serial):
-                    serial = next_serial(numbers.serial)
-            put_serial(content, serial)
+                content = signed = tables.content(self._staged_id(txn, imported), apex)
+                advance_serial(content, numbers.serial)
             removed, added = difference_of(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
             signer = self._drafts.signer(apex, work.keys, self._others(work, txn, now))
             made = dnssec_difference(_Since(content, signed), chain, changed, signer)

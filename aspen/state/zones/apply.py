@@ -1,4 +1,5 @@
-"""Applies the commands for whole zones: create, configure, delete, import, and remove unused contents.
+"""Applies the commands for whole zones: create, configure, delete, import, and remove unused contents. Also
+has the refusals that all handlers of zones share.
 
 An import writes a new content chunk by chunk, and checks each. The last command makes it current by
 exchanging ids, so readers see either the old content or the new one.
@@ -6,18 +7,17 @@ exchanging ids, so readers see either the old content or the new one.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from typing import Any, Final
 
 import msgspec
 
-from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.rules import SOA, ZoneRecord, check_apex, check_record
-from aspen.dns.zones.zone import Node, ZoneSettings, soa_serial
+from aspen.dns.zones.rules import ZoneRecord, check_apex, check_record
+from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneRuleError
-from aspen.limits import ZONE_DIFFERENCE_RECORDS, ZONE_RECORDS, ZONE_STAGE_MS, ZONE_STAGES, ZONES
+from aspen.limits import ZONE_RECORDS, ZONE_STAGE_MS, ZONE_STAGES, ZONES
 from aspen.state.apply import ApplyContext
 from aspen.state.store.environment import pairs_under
 from aspen.state.zones.commands import (
@@ -32,24 +32,20 @@ from aspen.state.zones.commands import (
     ZoneStage,
     ZoneStatus,
 )
-from aspen.state.zones.content import Content, content_prefix, count_records, walk_content
+from aspen.state.zones.content import Content, content_prefix, count_records
 from aspen.state.zones.edit import with_records
+from aspen.state.zones.serving import advance_serial, serve_contents
 from aspen.state.zones.tables import (
     StageInfo,
-    ZoneDifference,
     ZoneInfo,
     ZoneNumbers,
     ZoneTables,
-    is_newer,
-    next_serial,
 )
 
-_new_tuple: Final = tuple.__new__
 _SERVFAIL: Final = 2
 _REFUSED: Final = 5
 SIGNING_KEY: Final = "dnssec/key/{}"
 """The setting with a zone's encrypted private keys, by zone id."""
-_SERIAL_END: Final = -16  # REFRESH, RETRY, EXPIRE, MINIMUM follow it in the SOA's RDATA
 
 
 class Refused(Exception):
@@ -143,17 +139,12 @@ def replaceable(tables: ZoneTables, apex: bytes, replace: bool) -> ZoneInfo | No
 
 def apply_zone_create(context: ApplyContext, tables: ZoneTables, command: ZoneCreate) -> ZoneResult:
     replaceable(tables, command.apex, replace=False)
-    zone_id = tables.next_id()
-    content = Content(context.txn, tables.rrsets, zone_id, command.apex)
+    content = tables.content(tables.next_id(), command.apex)
     check_apex(command.apex)
-    records = add_records(content, command.records, complete=True)
-    content.flush()
-    tables.new_id()
-    serial = soa_serial(content.get(command.apex)[SOA].rdatas[0])
-    tables.put_info(command.apex, ZoneInfo(zone_id, zone_id, command.settings))
-    tables.put_numbers(zone_id, ZoneNumbers(serial, records, context.time_ms, 0, 0, 0))
-    context.dns_changed = True
-    return ZoneResult(ZoneStatus.DONE, serial, records)
+    records = _add_records(content, command.records, complete=True)
+    zone_id = tables.new_id()
+    new = ZoneInfo(zone_id, zone_id, command.settings)
+    return serve_contents(context, tables, command.apex, new, content.serial(), records, changed=[content])
 
 
 def apply_zone_configure(context: ApplyContext, tables: ZoneTables, command: ZoneConfigure) -> ZoneResult:
@@ -193,10 +184,10 @@ def apply_zone_stage(context: ApplyContext, tables: ZoneTables, command: ZoneSta
         return ZoneResult(ZoneStatus.DONE, changed=stage.records)
     if stage.records + len(command.records) > ZONE_RECORDS:
         return ZoneResult(ZoneStatus.LIMIT, reason=f"a zone has at most {ZONE_RECORDS} records")
-    content = Content(context.txn, tables.rrsets, stage.content_id, stage.apex)
+    content = tables.content(stage.content_id, stage.apex)
     other_ttls: list[int] | None = [] if isinstance(command, ZoneChunk) else None
     check_apex(stage.apex)
-    added = add_records(content, command.records, complete=False, other_ttls=other_ttls)
+    added = _add_records(content, command.records, complete=False, other_ttls=other_ttls)
     content.flush()
     if not command.sequence:
         tables.new_id()
@@ -213,48 +204,26 @@ def apply_zone_activate(context: ApplyContext, tables: ZoneTables, command: Zone
     if stage is None or stage.next_sequence != command.chunks:
         return LOST
     old = replaceable(tables, stage.apex, command.replace)
-    content = Content(context.txn, tables.rrsets, stage.content_id, stage.apex)
+    content = tables.content(stage.content_id, stage.apex)
     content.check(stage.apex)
-    serial = soa_serial(content.get(stage.apex)[SOA].rdatas[0])
-    numbers = ZoneNumbers(serial, stage.records, context.time_ms, 0, 0, 0)
     if old is None:
-        info = ZoneInfo(tables.new_id(), stage.content_id, command.settings or ZoneSettings())
+        new = ZoneInfo(tables.new_id(), stage.content_id, command.settings or ZoneSettings())
     else:
         before = tables.numbers(old.zone_id)
         if old.signatures_id:
             return changed_meanwhile(before)
-        if not is_newer(serial, before.serial):
-            serial = next_serial(before.serial)
-        put_serial(content, serial)
-        content.flush()
-        info = ZoneInfo(old.zone_id, stage.content_id, command.settings or old.settings)
-        numbers = before._replace(serial=serial, records=stage.records, changed_at_ms=context.time_ms)
-        numbers = _note_import(context, tables, old, info, stage.apex, before, numbers)
-        tables.put_garbage(old.content_id)
-    tables.delete_stage(command.stage_id)
-    tables.put_info(stage.apex, info)
-    tables.put_numbers(info.zone_id, numbers)
-    context.dns_changed = True
-    return ZoneResult(ZoneStatus.DONE, serial, stage.records)
-
-
-def _note_import(
-    context: ApplyContext,
-    tables: ZoneTables,
-    old: ZoneInfo,
-    new: ZoneInfo,
-    apex: bytes,
-    before: ZoneNumbers,
-    numbers: ZoneNumbers,
-) -> ZoneNumbers:
-    """Store the difference that an import makes, so that secondaries needn't transfer the whole zone."""
-    if before.records + numbers.records > ZONE_DIFFERENCE_RECORDS:
-        return tables.forget_changes(new.zone_id, numbers)
-    had = dict(walk_content(context.txn, tables.rrsets, old.content_id))
-    has = dict(walk_content(context.txn, tables.rrsets, new.content_id))
-    removed, added = difference_of(apex, had, has)
-    return tables.add_difference(
-        new.zone_id, numbers, ZoneDifference(before.serial, numbers.serial, removed, added)
+        advance_serial(content, before.serial)
+        new = ZoneInfo(old.zone_id, stage.content_id, command.settings or old.settings)
+    return serve_contents(
+        context,
+        tables,
+        stage.apex,
+        new,
+        content.serial(),
+        stage.records,
+        changed=[content],
+        stage_ids=[command.stage_id],
+        plain_import=True,
     )
 
 
@@ -294,7 +263,7 @@ def apply_zone_collect(context: ApplyContext, tables: ZoneTables, command: ZoneC
 # --- records ------------------------------------------------------------------------------------
 
 
-def add_records(
+def _add_records(
     content: Content,
     records: Iterable[ZoneRecord],
     *,
@@ -325,7 +294,8 @@ def add_records(
         if there is None:
             rrsets[rrtype] = (ttl, [rdata])
         elif there[0] != ttl and other_ttls is None:
-            raise RecordRefused(at, different_ttls(there[0], ttl))
+            reason = f"the records of one RRset have one TTL (RFC 2181 §5.2): {there[0]} or {ttl}"
+            raise RecordRefused(at, ZoneRuleError("rrset-ttl", reason))
         else:
             there[1].append(rdata)
             if there[0] != ttl and other_ttls is not None:
@@ -338,64 +308,19 @@ def add_records(
             owner,
             {kind: with_records(kind, ttl, node.get(kind), rdatas) for kind, (ttl, rdatas) in rrsets.items()},
         )
-    for owner, at in last.items():
-        _check(content, owner, at, complete=complete, lenient=lenient)
-    if complete and content.apex not in last:
-        _check(content, content.apex, -1, complete=True, lenient=lenient)
+    if complete:
+        last.setdefault(content.apex, -1)
+    check_names(content, last, complete=complete, lenient=lenient)
     return count_records(content.get(owner) for owner in gathered) - before
 
 
-def _check(content: Content, owner: bytes, at: int, *, complete: bool, lenient: bool) -> None:
-    try:
-        content.check(owner, complete=complete, lenient=lenient)
-    except ZoneRuleError as error:
-        raise RecordRefused(at, error) from None
-
-
-def different_ttls(one: int, other: int) -> ZoneRuleError:
-    return ZoneRuleError(
-        "rrset-ttl", f"the records of one RRset have one TTL (RFC 2181 §5.2): {one} or {other}"
-    )
-
-
-def put_serial(content: Content, serial: int) -> None:
-    """Write the serial into the SOA."""
-    node = content.get(content.apex)
-    soa = node[SOA]
-    rdata = soa.rdatas[0]
-    end = len(rdata) + _SERIAL_END
-    changed = rdata[: end - 4] + serial.to_bytes(4, "big") + rdata[end:]
-    content.put(content.apex, {**node, SOA: RRset(soa.ttl, (changed,))})
-
-
-def difference_of(
-    apex: bytes, had: dict[bytes, Node], has: dict[bytes, Node]
-) -> tuple[tuple[ZoneRecord, ...], tuple[ZoneRecord, ...]]:
-    """The (removed, added) records between two sets of nodes, by relative name. If the TTL of an RRset has
-    changed, both have all of its records."""
-    removed: list[ZoneRecord] = []
-    added: list[ZoneRecord] = []
-    for relative in [*had, *(name for name in has if name not in had)]:
-        before, after = had.get(relative, {}), has.get(relative, {})
-        for rrtype in sorted({*before, *after}):
-            old, new = before.get(rrtype), after.get(rrtype)
-            if old != new:
-                removed += _only_in(apex, relative, rrtype, old, new)
-                added += _only_in(apex, relative, rrtype, new, old)
-    return tuple(removed), tuple(added)
-
-
-def _only_in(
-    apex: bytes, relative: bytes, rrtype: int, one: RRset | None, other: RRset | None
-) -> Iterator[ZoneRecord]:
-    if one is not None:
-        kept = frozenset(() if other is None or other.ttl != one.ttl else other.rdatas)
-        if not kept.issuperset(one.rdatas):
-            owner, ttl = relative + apex, one.ttl
-            # As `ZoneRecord(…)`, which takes twice as long: one command may delete a million records.
-            for rdata in one.rdatas:
-                if rdata not in kept:
-                    yield _new_tuple(ZoneRecord, (owner, rrtype, ttl, rdata))
+def check_names(content: Content, last: Mapping[bytes, int], *, complete: bool, lenient: bool) -> None:
+    """`Content.check` for each owner, given with the place of its last record. Raises `RecordRefused`."""
+    for owner, at in last.items():
+        try:
+            content.check(owner, complete=complete, lenient=lenient)
+        except ZoneRuleError as error:
+            raise RecordRefused(at, error) from None
 
 
 HANDLERS: Final = handlers(

@@ -330,11 +330,16 @@ class ZoneResult(msgspec.Struct, frozen=True):
 
 def validate_zone_command(command: ZoneCommand) -> None:
     """Check what doesn't depend on the zone. Raises `CommandError`."""
+    settings: ZoneSettings | None
     match command:
         case ZoneCreate(settings=settings, records=records):
             _check_settings(settings)
             _check_size(len(records), sum(map(_record_bytes, records)), "records")
-        case ZoneConfigure(settings=settings):
+        case (
+            ZoneConfigure(settings=settings)
+            | ZoneActivate(settings=settings)
+            | ZonePresigned(settings=settings)
+        ):
             _check_settings(settings)
         case ZoneUpdate(prerequisites=prerequisites, changes=changes):
             size = sum(len(change.rdata) + len(change.owner) for change in changes)
@@ -351,18 +356,13 @@ def validate_zone_command(command: ZoneCommand) -> None:
                     f"a chunk has at most {limits.ZONE_STAGE_RECORDS} records of "
                     f"{limits.ZONE_STAGE_BYTES} bytes in all"
                 )
-        case ZoneActivate(settings=ZoneSettings() as settings):
-            _check_settings(settings)
-        case ZonePresigned(settings=ZoneSettings() as settings):
-            _check_settings(settings)
         case ZoneStep(child=child):
             _check_step(command)
             if child is not None:
                 validate_zone_command(child)
         case ZoneSign(settings=settings):
             _check_step(command)
-            if settings is not None:
-                _check_settings(settings)
+            _check_settings(settings)
         case ZoneFollow(primaries=primaries):
             if len(primaries) > limits.ZONE_SETTING_ENTRIES or any(
                 len(primary) > limits.ZONE_SETTING_CHARS for primary in primaries
@@ -403,7 +403,9 @@ def _check_step(step: ZoneStep | ZoneSign | ZoneRefresh) -> None:
         )
 
 
-def _check_settings(settings: ZoneSettings) -> None:
+def _check_settings(settings: ZoneSettings | None) -> None:
+    if settings is None:
+        return
     if not 0 <= settings.default_ttl_s <= limits.TTL_MAX_S:
         raise CommandError(f"default_ttl_s is 0 to {limits.TTL_MAX_S}")
     for name, value in msgspec.structs.asdict(settings).items():

@@ -21,8 +21,8 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.rules import DNAME, check_node, dname_above
-from aspen.dns.zones.zone import CNAME, NO_DATA, NS, Node, Ready
+from aspen.dns.zones.rules import DNAME, SOA, check_node, dname_above
+from aspen.dns.zones.zone import CNAME, NO_DATA, NS, Node, Ready, soa_serial
 from aspen.errors import ZoneRuleError
 from aspen.limits import DNS_UDP_EDNS_BYTES, ZONE_NODE_BYTES
 from aspen.state.store.environment import Txn
@@ -216,6 +216,10 @@ class Content:
             value = self._txn.get(self._key(owner), db=self._table)
             node = self._stored[owner] = _ABSENT if value is None else decode_node(value)
         return node
+
+    def serial(self) -> int:
+        """The serial in the SOA, with the changes."""
+        return soa_serial(self.get(self.apex)[SOA].rdatas[0])
 
     def lay_over(self, owner: bytes, node: Node) -> None:
         """Treat these RRsets as stored, too. For changes that are worked out, and never flushed."""

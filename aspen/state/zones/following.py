@@ -1,6 +1,6 @@
 """Applies the commands for zones that follow primaries: `ZoneFollow`, `ZoneRefresh`, `ZoneNotice`.
 
-The leader transfers such a zone (`aspen.dns.secondary.following`) and proposes what it received. The copy
+The leader transfers such a zone (`aspen.dns.secondary.refresh`) and proposes what it received. The copy
 keeps the serial of its primary. Other commands that would change its records are refused (`apply.copy_of`).
 """
 
@@ -12,7 +12,7 @@ import msgspec
 
 from aspen.dns.dnssec.records import DNSKEY, NSEC, NSEC3PARAM, Part, part_of
 from aspen.dns.zones.rules import SOA
-from aspen.dns.zones.zone import Node, ZoneSettings, soa_serial, soa_timers
+from aspen.dns.zones.zone import Node, ZoneSettings, soa_timers
 from aspen.errors import ZoneRuleError
 from aspen.limits import ZONES
 from aspen.state.apply import ApplyContext
@@ -25,8 +25,8 @@ from aspen.state.zones.commands import (
     ZoneResult,
     ZoneStatus,
 )
-from aspen.state.zones.content import Content
-from aspen.state.zones.signed import ChangedZone, find_stage, serve, served
+from aspen.state.zones.serving import serve_changes, serve_contents
+from aspen.state.zones.signed import ChangedZone, find_stage
 from aspen.state.zones.tables import (
     FollowState,
     Presigned,
@@ -34,10 +34,7 @@ from aspen.state.zones.tables import (
     ZoneInfo,
     ZoneNumbers,
     ZoneTables,
-    is_newer,
 )
-
-_NO_NUMBERS: Final = ZoneNumbers(0, 0, 0, 0, 0, 0)
 
 
 def apply_zone_follow(context: ApplyContext, tables: ZoneTables, command: ZoneFollow) -> ZoneResult:
@@ -52,15 +49,8 @@ def apply_zone_follow(context: ApplyContext, tables: ZoneTables, command: ZoneFo
             return EXISTS
         if old.signatures_id and old.presigned is None:
             raise ZoneRuleError("signed", "this zone is signed here: `aspen zone unsecure` it first")
-    new = ZoneInfo(0, 0, ZoneSettings()) if old is None else old
-    if old is None:
-        new = msgspec.structs.replace(new, zone_id=tables.next_id())
-    result = _replace(
-        context, tables, apex, msgspec.structs.replace(new, primaries=primaries), command.content
-    )
-    if old is None:
-        tables.new_id()
-    _refreshed(context, tables, apex, new.zone_id, 0)
+    result = _replace(context, tables, apex, old, primaries, command.content)
+    _refreshed(context, tables, apex, 0)
     return result
 
 
@@ -89,13 +79,13 @@ def apply_zone_refresh(context: ApplyContext, tables: ZoneTables, command: ZoneR
         return changed_meanwhile(numbers)
     result = ZoneResult(ZoneStatus.DONE, numbers.serial)
     if command.content is not None:
-        result = _replace(context, tables, apex, info, command.content)
+        result = _replace(context, tables, apex, info, info.primaries, command.content)
     elif command.removed or command.added:
         result = _change(context, tables, info, numbers, command)
     if info.expired and command.content is None:
         tables.put_info(apex, msgspec.structs.replace(info, expired=False))
         context.dns_changed = True
-    _refreshed(context, tables, apex, info.zone_id, command.notices)
+    _refreshed(context, tables, apex, command.notices)
     return result
 
 
@@ -115,55 +105,43 @@ def apply_zone_notice(context: ApplyContext, tables: ZoneTables, command: ZoneNo
     return ZoneResult(ZoneStatus.DONE, tables.numbers(info.zone_id).serial)
 
 
-def _refreshed(context: ApplyContext, tables: ZoneTables, apex: bytes, zone_id: int, notices: int) -> None:
+def _refreshed(context: ApplyContext, tables: ZoneTables, apex: bytes, handled: int) -> None:
     """Store that the zone is the primary's current one."""
-    info = tables.info(apex)
-    content_id = 0 if info is None else info.content_id
-    soa = Content(context.txn, tables.rrsets, content_id, apex).get(apex)[SOA]
-    before = tables.follow_state(zone_id)
-    stored = 0 if before is None else before.notices
-    state = FollowState(context.time_ms, *soa_timers(soa.rdatas[0]), stored, notices)
-    tables.put_follow_state(zone_id, state)
+    info = existing(tables, apex)
+    soa = tables.content(info.content_id, apex).get(apex)[SOA]
+    before = tables.follow_state(info.zone_id)
+    notices = 0 if before is None else before.notices
+    state = FollowState(context.time_ms, *soa_timers(soa.rdatas[0]), notices, handled)
+    tables.put_follow_state(info.zone_id, state)
 
 
 # --- records ------------------------------------------------------------------------------------
 
 
 def _replace(
-    context: ApplyContext, tables: ZoneTables, apex: bytes, info: ZoneInfo, staged: StagedZone
+    context: ApplyContext,
+    tables: ZoneTables,
+    apex: bytes,
+    old: ZoneInfo | None,
+    primaries: tuple[str, ...],
+    sent: StagedZone,
 ) -> ZoneResult:
     """Make staged records the zone's content, with their serial."""
-    parts = [part for part in (staged.records, staged.signatures, staged.nsec3) if part is not None]
-    stages = [find_stage(tables, apex, part) for part in parts]
-    content = Content(context.txn, tables.rrsets, stages[0].content_id, apex)
+    staged = list(filter(None, (sent.records, sent.signatures, sent.nsec3)))
+    records, *dnssec = (find_stage(tables, apex, each) for each in staged)
+    content = tables.content(records.content_id, apex)
     content.check(apex)
-    serial = soa_serial(content.get(apex)[SOA].rdatas[0])
-    old = tables.info(apex)
-    before = _NO_NUMBERS if old is None else tables.numbers(old.zone_id)
-    # Secondaries with an older serial get the difference. There is none to an equal or newer one.
-    had = None
-    if old is not None and is_newer(serial, before.serial):
-        had = served(context, tables, old, before)
-    signatures_id, nsec3_id = (*(stage.content_id for stage in stages[1:]), 0, 0)[:2]
-    is_signed = bool(signatures_id) and _has_chain(
-        Content(context.txn, tables.rrsets, signatures_id, apex).get(apex), nsec3_id
-    )
-    new = msgspec.structs.replace(
-        info,
-        content_id=stages[0].content_id,
-        signatures_id=signatures_id if is_signed else 0,
-        presigned=Presigned(staged.expires_s, nsec3_id, staged.nsec3param) if is_signed else None,
-        expired=False,
-    )
-    after = before._replace(serial=serial, records=stages[0].records, changed_at_ms=context.time_ms)
-    for part in parts:
-        tables.delete_stage(part.stage_id)
-    if old is not None:
-        tables.put_garbage(*old.contents)
-    if not is_signed:
-        tables.put_garbage(*(stage.content_id for stage in stages[1:]))
-    serve(context, tables, apex, new, before, after, had)
-    return ZoneResult(ZoneStatus.DONE, serial, stages[0].records)
+    zone_id, settings = (tables.new_id(), ZoneSettings()) if old is None else (old.zone_id, old.settings)
+    signatures_id, nsec3_id, *_ = *(stage.content_id for stage in dnssec), 0, 0
+    presigned = None
+    if signatures_id and _has_chain(tables.content(signatures_id, apex).get(apex), nsec3_id):
+        presigned = Presigned(sent.expires_s, nsec3_id, sent.nsec3param)
+    else:
+        signatures_id = 0
+        tables.put_garbage(*(stage.content_id for stage in dnssec))
+    new = ZoneInfo(zone_id, records.content_id, settings, signatures_id, presigned, primaries)
+    ids = [each.stage_id for each in staged]
+    return serve_contents(context, tables, apex, new, content.serial(), records.records, stage_ids=ids)
 
 
 def _has_chain(apex_node: Node, nsec3_id: int) -> bool:
@@ -176,26 +154,20 @@ def _change(
     context: ApplyContext, tables: ZoneTables, info: ZoneInfo, numbers: ZoneNumbers, command: ZoneRefresh
 ) -> ZoneResult:
     """Make the changes of a difference."""
-    records = (*command.removed, *command.added)
-    if not info.signatures_id and any(part_of(each, command.apex) is not Part.RECORDS for each in records):
+    apex, moved = command.apex, (*command.removed, *command.added)
+    if not info.signatures_id and any(part_of(each, apex) is not Part.RECORDS for each in moved):
         raise ZoneRuleError("signed", "the zone has become a signed one")
-    zone = ChangedZone(context, tables, command.apex, info)
-    zone.change(command.removed, command.added)
-    after = zone.numbers_after(numbers, context.time_ms)
-    if info.presigned is not None and not _has_chain(zone.made(command.apex), info.presigned.nsec3_id):
+    zone = ChangedZone(context, tables, apex, info)
+    serial, records = zone.change(command, numbers.serial, numbers.records)
+    if info.presigned is not None and not _has_chain(zone.signatures.get(apex), info.presigned.nsec3_id):
         raise ZoneRuleError("signed", "the zone has become an unsigned one")
-    zone.flush()
-    difference = ZoneDifference(numbers.serial, after.serial, command.removed, command.added)
-    after = tables.add_difference(info.zone_id, after, difference, signed=bool(info.signatures_id))
-    tables.put_numbers(info.zone_id, after)
-    context.dns_changed = True
-    return ZoneResult(ZoneStatus.DONE, after.serial, len(command.removed) + len(command.added))
+    difference = ZoneDifference(numbers.serial, serial, command.removed, command.added)
+    serve_changes(
+        context, tables, info, numbers._replace(records=records), difference, zone.contents.values()
+    )
+    return ZoneResult(ZoneStatus.DONE, serial, len(moved))
 
 
 HANDLERS: Final = handlers(
-    {
-        ZoneFollow: apply_zone_follow,
-        ZoneRefresh: apply_zone_refresh,
-        ZoneNotice: apply_zone_notice,
-    }
+    {ZoneFollow: apply_zone_follow, ZoneRefresh: apply_zone_refresh, ZoneNotice: apply_zone_notice}
 )

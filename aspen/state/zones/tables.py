@@ -27,7 +27,7 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.limits import ZONE_CHANGES, ZONE_CHANGES_BYTES, ZONE_SIGNED_CHANGES, ZONE_SIGNED_CHANGES_BYTES
 from aspen.state.store.environment import TableStore, Txn, pairs_under
-from aspen.state.zones.content import name_key, name_of_key
+from aspen.state.zones.content import Content, name_key, name_of_key
 
 _U64: Final = struct.Struct(">Q")
 _CHANGE_KEY: Final = struct.Struct(">QQ")
@@ -211,6 +211,9 @@ class ZoneTables:
         if version > ZONE_CHANGES:
             self._txn.delete(_MOVED + _U64.pack(version - ZONE_CHANGES), db=self.zones)
 
+    def content(self, content_id: int, apex: bytes) -> Content:
+        return Content(self._txn, self.rrsets, content_id, apex)
+
     def moved_since(self, version: int) -> set[bytes] | None:
         """The zones whose `ZoneInfo` has changed since that version; None if this isn't known any more."""
         now = self.word(VERSION)
@@ -220,6 +223,7 @@ class ZoneTables:
         return {self._txn.get(key, db=self.zones) for key in keys}
 
     def numbers(self, zone_id: int) -> ZoneNumbers:
+        """All are 0 for a zone that doesn't exist yet."""
         value = self._txn.get(_NUMBERS_OF + _U64.pack(zone_id), db=self.zones)
         return ZoneNumbers(*_NUMBERS.unpack(value)) if value is not None else ZoneNumbers(0, 0, 0, 0, 0, 0)
 
@@ -263,14 +267,12 @@ class ZoneTables:
 
     # --- differences --------------------------------------------------------------------------
 
-    def add_difference(
-        self, zone_id: int, numbers: ZoneNumbers, difference: ZoneDifference, *, signed: bool = False
-    ) -> ZoneNumbers:
+    def add_difference(self, info: ZoneInfo, numbers: ZoneNumbers, difference: ZoneDifference) -> ZoneNumbers:
         """Store a difference, and remove the oldest ones if there are too many. Returns the new numbers. A
         large zone keeps more if it is signed, because its signatures are renewed all the time."""
-        value = _INFO_ENCODER.encode(difference)
+        zone_id, value = info.zone_id, _INFO_ENCODER.encode(difference)
         most, most_bytes = ZONE_CHANGES, ZONE_CHANGES_BYTES
-        if signed:
+        if info.signatures_id:
             most += numbers.records // ZONE_SIGNED_CHANGES
             most_bytes = max(most_bytes, numbers.records * ZONE_SIGNED_CHANGES_BYTES)
         if len(value) > most_bytes:

@@ -22,10 +22,9 @@ from aspen.state.apply import ApplyContext
 from aspen.state.zones.apply import (
     RecordRefused,
     changed_meanwhile,
-    difference_of,
+    check_names,
     editable,
     handlers,
-    put_serial,
 )
 from aspen.state.zones.commands import (
     OPEN_TTL,
@@ -40,7 +39,8 @@ from aspen.state.zones.commands import (
 )
 from aspen.state.zones.content import Content, count_records
 from aspen.state.zones.edit import NodeEdit
-from aspen.state.zones.tables import ZoneDifference, ZoneNumbers, ZoneTables, is_newer, next_serial
+from aspen.state.zones.serving import advance_serial, difference_of, serve_changes
+from aspen.state.zones.tables import ZoneDifference, ZoneNumbers, ZoneTables, is_newer
 
 _SINGLE: Final = frozenset({CNAME, DNAME, SOA})  # one record a name: adding another replaces it
 _BESIDE_CNAME: Final = frozenset({CNAME, 25, 46, 47})
@@ -75,15 +75,12 @@ def apply_zone_update(
     numbers = tables.numbers(info.zone_id)
     if info.signatures_id:
         return changed_meanwhile(numbers)
-    content = Content(context.txn, tables.rrsets, info.content_id, command.apex)
+    content = tables.content(info.content_id, command.apex)
     update = make_update(content, numbers, info.settings.default_ttl_s, command)
     if isinstance(update, ZoneResult):
         return update
-    content.flush()
-    after = numbers._replace(serial=update.serial, records=update.records, changed_at_ms=context.time_ms)
     difference = ZoneDifference(numbers.serial, update.serial, update.removed, update.added)
-    tables.put_numbers(info.zone_id, tables.add_difference(info.zone_id, after, difference))
-    context.dns_changed = True
+    serve_changes(context, tables, info, numbers._replace(records=update.records), difference, [content])
     return ZoneResult(ZoneStatus.DONE, update.serial, update.changed)
 
 
@@ -114,10 +111,7 @@ def make_update(
     apex = command.apex
     soa = content.get(apex)[SOA]
     soa_changed = _is_changed(soa, content.stored(apex)[SOA], whole=open_ttl_s is not None)
-    serial = soa_serial(soa.rdatas[0])
-    if not is_newer(serial, numbers.serial):
-        serial = next_serial(numbers.serial)
-    put_serial(content, serial)
+    serial = advance_serial(content, numbers.serial)
     touched = [apex, *(owner for owner in changed if owner != apex)]
     had = {owner[: len(owner) - len(apex)]: content.stored(owner) for owner in touched}
     has = {owner[: len(owner) - len(apex)]: content.get(owner) for owner in touched}
@@ -191,11 +185,7 @@ def _make_changes(
         last[owner] = at
     for owner, edit in edits.items():
         content.put(owner, edit.node())
-    for owner, at in last.items():
-        try:
-            content.check(owner)
-        except ZoneRuleError as error:
-            raise RecordRefused(at, error) from None
+    check_names(content, last, complete=True, lenient=False)
 
 
 def _add(
