@@ -29,7 +29,7 @@ import typer
 from typer.testing import CliRunner
 
 from aspen import kv_types
-from aspen.cli.common import EXIT_CODES
+from aspen.cli.failures import EXIT_CODES
 from aspen.cli.main import app
 from aspen.cli.node.run import run
 from aspen.client import Client, NodeClient, Session, sync

@@ -1,6 +1,7 @@
 """Functions as commands of typer, with options that several commands share.
 
-A parameter whose class is a kind of `Options` stands for the options that its constructor takes.
+A parameter whose class is a kind of `Options` stands for the options that its constructor takes. What a
+command raises is `reported`.
 """
 
 from __future__ import annotations
@@ -15,11 +16,7 @@ from typing import Any, Final, Literal, TypeVar, get_args, get_origin
 import typer
 from typer.core import TyperCommand, TyperGroup
 
-EXIT_CODES: Final = (
-    "Exit codes: 0 done, 1 failed or refused, 2 wrong usage or configuration, 3 not found, "
-    "4 no node answers or no leader is known (nothing was changed), "
-    "5 a write was sent but its outcome is unknown, 6 a key is not as expected (nothing was changed)."
-)
+from aspen.cli.failures import EXIT_CODES, reported
 
 _PLAIN: Final[dict[str, Any]] = {
     "rich_markup_mode": None,  # plain help: square brackets stay, and rich isn't loaded for it
@@ -30,7 +27,7 @@ F = TypeVar("F", bound=Callable[..., None])
 
 
 class Options:
-    """See above."""
+    """Options that several commands share: the parameters of the constructor."""
 
 
 class Group(typer.Typer):
@@ -59,6 +56,9 @@ class Group(typer.Typer):
             return function
 
         return register
+
+    def add_group(self, name: str, group: Group) -> None:
+        self.makers[name] = partial(typer.main.get_command, group)
 
 
 class _Commands(Mapping[str, Any]):
@@ -108,11 +108,12 @@ def _with_options(function: Callable[..., None]) -> Callable[..., None]:
             own.append(parameter)
 
     def command(**given: Any) -> None:
-        made = {
-            name: signature.parameters[name].annotation(**{each: given.pop(each) for each in options})
-            for name, options in shared.items()
-        }
-        function(**made, **given)
+        with reported(as_json=given.get("as_json", False)):
+            made = {
+                name: signature.parameters[name].annotation(**{each: given.pop(each) for each in options})
+                for name, options in shared.items()
+            }
+            function(**made, **given)
 
     parameters = [*own, *(option for options in shared.values() for option in options.values())]
     keyword = inspect.Parameter.KEYWORD_ONLY

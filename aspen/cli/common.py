@@ -1,8 +1,8 @@
-"""What every command shares: options, exit codes, and how results and failures are printed.
+"""What every command shares: options, how nodes are asked, and how results are printed.
 
 A command that asks a node has `Nodes` as its first parameter, any other one `Output`: they stand for the
 options --json, --addr and --token. Results go to standard output, as a table or text for people, or with
---json as one JSON document. An `AspenError` becomes one line on standard error and an exit code.
+--json as one JSON document. A command that fails raises an `AspenError` (`failures.py`).
 Heavy modules (aiohttp, rich) are imported where they are used, so that `--help` is quick.
 """
 
@@ -10,30 +10,19 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext
-from enum import IntEnum
-from typing import TYPE_CHECKING, Annotated, Any, Literal, NoReturn, TypeVar
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeVar
 
 import typer
 
-from aspen.cli.command import EXIT_CODES as EXIT_CODES
 from aspen.cli.command import Options
+from aspen.cli.failures import reported
 from aspen.cli.table import print_table as print_table
 from aspen.cli.table import printable as printable
-from aspen.errors import (
-    AspenError,
-    ClientCompareFailed,
-    ClientError,
-    ClientNotFound,
-    ClientOutcomeUnknown,
-    ClientUnavailable,
-    ConfigError,
-    InputError,
-    JoinError,
-    RemovedError,
-    StorageSetBack,
-)
+from aspen.cli.table import text_or_escaped as text_or_escaped
+from aspen.errors import AspenError, ClientUnavailable, InputError
 from aspen.reading import decode_text
 
 if TYPE_CHECKING:
@@ -45,22 +34,7 @@ T = TypeVar("T")
 C = TypeVar("C", bound="NodeCalls")
 
 
-class Exit(IntEnum):
-    """The codes that `EXIT_CODES` describes."""
-
-    OK = 0
-    FAILED = 1
-    USAGE = 2
-    NOT_FOUND = 3
-    UNAVAILABLE = 4
-    OUTCOME_UNKNOWN = 5
-    COMPARE_FAILED = 6
-    NO_MEMBER = 7
-    """`aspen node run` only: the node can't continue as a member. A service manager must not restart it."""
-
-
 DEFAULT_ADDR = "http://127.0.0.1:8080"
-_SHOWN_CHARS = 60
 
 Json = Annotated[bool, typer.Option("--json", help="Print one JSON document, for programs.")]
 Addrs = Annotated[
@@ -81,6 +55,7 @@ Token = Annotated[
         "--token", envvar="ASPEN_ADMIN_TOKEN", help="Bearer token of the admin routes.", show_envvar=True
     ),
 ]
+DataDir = Annotated[Path, typer.Option(help="The node's data directory.", metavar="DIR")]
 Consistency = Annotated[
     Literal["consistent", "leader", "stale"],
     typer.Option(
@@ -97,56 +72,14 @@ class Output(Options):
     def __init__(self, as_json: Json = False) -> None:
         self.as_json = as_json
 
-    def run(self, action: Callable[[], T]) -> T:
-        """Return what `action` returns; if it fails, end the process with a message and an exit code."""
-        try:
-            return action()
-        except AspenError as error:
-            self.fail(error)
-        except BrokenPipeError:
-            raise  # the reader of the results has ended: this process ends without a message
-        except (FileNotFoundError, NotADirectoryError, IsADirectoryError) as error:
-            self.fail(InputError(f"{error.filename}: {error.strerror}"))  # a wrong argument
-        except OSError as error:
-            self.fail(AspenError(f"{error.filename or 'input or output'}: {error.strerror or error}"))
-        except UnicodeEncodeError:
-            utf8 = sys.getfilesystemencoding() == "utf-8"
-            self.fail(
-                InputError(
-                    "an argument is not UTF-8 text"
-                    if utf8
-                    else "the locale has only ASCII characters: set LC_ALL=C.UTF-8"
-                )
-            )
-        except KeyboardInterrupt:
-            raise SystemExit(130) from None
-
-    def fail(self, error: AspenError) -> NoReturn:
-        """Print what went wrong, and end with the exit code that fits."""
-        problems = error.problems if isinstance(error, ConfigError) else ()
-        if self.as_json:
-            code = error.code if isinstance(error, ClientError | JoinError) else type(error).__name__
-            current = {"current": error.current} if isinstance(error, ClientCompareFailed) else {}
-            each = {"problems": problems} if problems else {}
-            print(json.dumps({"error": code, "reason": str(error), **current, **each}), file=sys.stderr)
-        elif len(problems) > 1:
-            print(f"aspen: {len(problems)} problems with the configuration:", file=sys.stderr)
-            for problem in problems:
-                print(f"  {problem}", file=sys.stderr)
-        else:
-            print(f"aspen: {error}", file=sys.stderr)
-            if hint := _hint(error):
-                print(f"  {hint}", file=sys.stderr)
-        raise SystemExit(exit_code(error))
-
     def confirm(self, facts: str, question: str, flag: str) -> None:
         """Ask before a loss; end the command unless the user agrees. Without a terminal the message names the
         `flag` that allows it."""
-        if self.as_json or not has_terminal():
-            self.fail(AspenError(f"{facts} Nothing was changed; add {flag} if you want this."))
+        if self.as_json or sys.stdin is None or not (sys.stdin.isatty() and sys.stderr.isatty()):
+            raise AspenError(f"{facts} Nothing was changed; add {flag} if you want this.")
         print(facts, file=sys.stderr)
         if not typer.confirm(question, err=True):
-            self.fail(AspenError("nothing was changed"))
+            raise AspenError("nothing was changed")
 
     def show(self, document: Any, text: object) -> None:
         """Print the document with --json, else the text; `text` may be a function that prints it."""
@@ -156,6 +89,14 @@ class Output(Options):
             text()
         else:
             print(text)
+
+    def show_table(self, document: Any, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
+        self.show(document, lambda: print_table(None, columns, rows))
+
+    def note(self, text: str) -> None:
+        """Tell people what happens, on standard error; not with --json."""
+        if not self.as_json:
+            print(text, file=sys.stderr, flush=True)
 
 
 class Nodes(Output):
@@ -174,9 +115,7 @@ class Nodes(Output):
         begun."""
         from aspen.client.plain import PlainNode, finish
 
-        return self.run(
-            lambda: finish(self._ask(lambda addr: nullcontext(PlainNode(addr, token=self.token)), action))
-        )
+        return finish(self._ask(lambda addr: nullcontext(PlainNode(addr, token=self.token)), action))
 
     def ask_zones(self, action: Callable[[NodeZones], Awaitable[T]]) -> T:
         from aspen.client.zones import NodeZones
@@ -188,11 +127,8 @@ class Nodes(Output):
         a write of unknown outcome does so only under an idempotency key."""
         from aspen.client.plain import PlainCluster, PlainNode, finish
 
-        def run() -> T:
-            nodes = [PlainNode(addr, token=self.token) for addr in self.addrs]
-            return finish(action(nodes[0] if len(nodes) == 1 else PlainCluster(nodes)))
-
-        return self.run(run)
+        nodes = [PlainNode(addr, token=self.token) for addr in self.addrs]
+        return finish(action(nodes[0] if len(nodes) == 1 else PlainCluster(nodes)))
 
     def talk(self, action: Callable[[NodeClient], Awaitable[T]]) -> T:
         """`ask` for an action that needs streams or an event loop, which take longer to start."""
@@ -200,9 +136,12 @@ class Nodes(Output):
 
         from aspen.client import NodeClient
 
-        return self.run(
-            lambda: asyncio.run(self._ask(lambda addr: NodeClient(addr, token=self.token), action))
-        )
+        return asyncio.run(self._ask(lambda addr: NodeClient(addr, token=self.token), action))
+
+    def talk_zones(self, action: Callable[[NodeZones], Awaitable[T]]) -> T:
+        from aspen.client.zones import NodeZones
+
+        return self.talk(lambda client: action(NodeZones(client)))
 
     def talk_kv(self, action: Callable[[KvCalls], Awaitable[T]]) -> T:
         """`ask_kv` for such an action."""
@@ -217,7 +156,7 @@ class Nodes(Output):
             async with Client(self.addrs, token=self.token) as cluster:
                 return await action(cluster)
 
-        return self.run(lambda: asyncio.run(run()))
+        return asyncio.run(run())
 
     async def _ask(
         self, opened: Callable[[str], AbstractAsyncContextManager[C]], action: Callable[[C], Awaitable[T]]
@@ -237,65 +176,7 @@ class Nodes(Output):
         raise ClientUnavailable(failures[-1].status, failures[-1].code, reasons)
 
 
-# --- failures ------------------------------------------------------------------------------------
-
-
-def exit_code(error: AspenError) -> Exit:
-    match error:
-        case ClientNotFound():
-            return Exit.NOT_FOUND
-        case ClientCompareFailed():
-            return Exit.COMPARE_FAILED
-        case ClientUnavailable() | JoinError(code="unreachable"):
-            return Exit.UNAVAILABLE
-        case ClientOutcomeUnknown() | JoinError(code="unanswered"):
-            return Exit.OUTCOME_UNKNOWN
-        case StorageSetBack() | RemovedError():
-            return Exit.NO_MEMBER
-        case ConfigError() | InputError() | JoinError(code="malformed"):
-            return Exit.USAGE
-        case _:
-            return Exit.FAILED
-
-
-def _hint(error: AspenError) -> str:
-    """What to do; empty if there is nothing to add."""
-    match error:
-        case ClientError(code="unreachable"):
-            return "Start a node with `aspen dev`, or name another one with --addr or ASPEN_ADDR."
-        case ClientError(code="key_exists"):
-            return "Add --replace to replace it."
-        case ClientError(code="certificate"):
-            return "The system's certificate authorities are trusted, and those in the file SSL_CERT_FILE."
-        case ClientError(status=401 | 403) if error.code not in ("reserved_key", "no_operator"):
-            return "This route needs the node's admin token: --token or ASPEN_ADMIN_TOKEN."
-        case ClientCompareFailed():
-            return _current(error.current)
-        case ClientOutcomeUnknown():
-            return (
-                "The write may have happened, or may still happen. Read the value, and write again only "
-                "if it is as you saw it."
-            )
-    return ""
-
-
-def _current(entry: dict[str, Any] | None) -> str:
-    """The present value of a key that a write expected to be different."""
-    import base64
-
-    if entry is None:
-        return "There is no such key."
-    value = text_or_escaped(base64.b64decode(entry.get("value", "")))
-    shown = value if len(value) <= _SHOWN_CHARS else f"{value[:_SHOWN_CHARS]}…"
-    return f"It is {printable(shown)!r}, last changed at revision {entry.get('mod_revision')}."
-
-
 # --- input and output ----------------------------------------------------------------------------
-
-
-def has_terminal() -> bool:
-    """Whether there is a person who can be asked."""
-    return sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty()
 
 
 def input_text(limit: int) -> str:
@@ -316,7 +197,8 @@ def json_text(value: Any) -> str:
 
 
 def print_json(value: Any) -> None:
-    print(json_text(value))
+    with reported(as_json=False):  # in words, as when the results fail only in the last flush
+        print(json_text(value))
 
 
 class JsonList:
@@ -334,11 +216,6 @@ class JsonList:
         """End the list and the document; `others` are its further members."""
         rest = "".join(f", {json.dumps(name)}: {json.dumps(value)}" for name, value in others.items())
         print(f"{self._before.removeprefix(', ')}]{rest}}}")
-
-
-def text_or_escaped(data: bytes) -> str:
-    """Bytes for people: UTF-8 text, with escapes for bytes that aren't."""
-    return data.decode("utf-8", "backslashreplace")
 
 
 def json_bytes(name: str, data: bytes) -> dict[str, str | None]:

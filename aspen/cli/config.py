@@ -57,14 +57,13 @@ def check(file: ConfigFile, output: Output, origin: Origin = False) -> None:
     from aspen.cli.node.installed import unit_of
 
     problems: Problems = []
-    unit = output.run(lambda: unit_of(file.path))
-    loaded, overruled = output.run(lambda: load(file.path, unit, problems))
-    missing, warnings, security = output.run(lambda: checked(loaded, problems))
+    unit = unit_of(file.path)
+    loaded, overruled = load(file.path, unit, problems)
+    missing, warnings, security = checked(loaded, problems)
     warnings = [*warnings, *overruled]
     rows = _rows(loaded, everything=origin)
     if output.as_json:
-        given = {name: {"value": value, "source": source} for name, value, source in rows}
-        told = {"valid": True, "settings": given, "still_needed": missing, "warnings": warnings}
+        told = {"valid": True, "settings": _document(rows), "still_needed": missing, "warnings": warnings}
         print_json({**told, "security": security, "unit": unit.name if unit else None})
         return
     if unit is not None:
@@ -86,12 +85,9 @@ def show(file: ConfigFile, output: Output, origin: Origin = False) -> None:
     """Show all settings as a node would use them, without secrets. They are not checked."""
     from aspen.cli.node.installed import unit_of
 
-    loaded, _ = output.run(lambda: load(file.path, unit_of(file.path)))
+    loaded, _ = load(file.path, unit_of(file.path))
     rows = _rows(loaded, everything=True)
-    output.show(
-        {name: {"value": value, "source": source} for name, value, source in rows},
-        lambda: _print_settings(rows, with_origin=origin),
-    )
+    output.show(_document(rows), lambda: _print_settings(rows, with_origin=origin))
 
 
 def load(
@@ -172,6 +168,10 @@ def _rows(loaded: LoadedConfig, *, everything: bool) -> list[tuple[str, Any, str
     return rows
 
 
+def _document(rows: list[tuple[str, Any, str]]) -> dict[str, Any]:
+    return {name: {"value": value, "source": source} for name, value, source in rows}
+
+
 def _print_settings(rows: list[tuple[str, Any, str]], *, with_origin: bool) -> None:
     from aspen.config.values import shortened
 
@@ -180,9 +180,5 @@ def _print_settings(rows: list[tuple[str, Any, str]], *, with_origin: bool) -> N
             return shortened(", ".join(map(str, value)), CONFIG_TEXT_CHARS) or "–"
         return "–" if value is None or value == "" else str(value)
 
-    if with_origin:
-        print_table(
-            None, ("setting", "value", "from"), [(n, text(value), origin) for n, value, origin in rows]
-        )
-    else:
-        print_table(None, ("setting", "value"), [(name, text(value)) for name, value, _origin in rows])
+    columns = ("setting", "value", "from") if with_origin else ("setting", "value")
+    print_table(None, columns, [(name, text(value), origin)[: len(columns)] for name, value, origin in rows])

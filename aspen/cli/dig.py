@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from aspen.cli.common import Exit, Nodes, print_json, printable
+from aspen.cli.common import Nodes, print_json, printable
+from aspen.cli.failures import Exit
 from aspen.cli.names import name_argument, reverse_name
 from aspen.errors import ClientUnavailable, DnsWireError
 
@@ -30,9 +31,9 @@ def dig(
     short: Annotated[bool, typer.Option("--short", help="Print only the data of the answers.")] = False,
 ) -> None:
     """Send a DNS query to a node. Exits 3 if there is no such name or type, 1 if the server refuses."""
-    where = nodes.ask(_dns_of) if server is None else nodes.run(lambda: _place(server))
+    where = nodes.ask(_dns_of) if server is None else _place(server)
     asked = reverse_name(name) if rrtype.upper() == "PTR" else name
-    reply = nodes.run(lambda: _ask(where, asked, rrtype, tcp))
+    reply = _ask(where, asked, rrtype, tcp)
     if nodes.as_json:
         print_json(reply.as_json())
     elif short:
@@ -48,7 +49,6 @@ def dig(
 
 
 async def _dns_of(client: NodeCalls) -> tuple[str, int]:
-
     status = await client.status()
     if not status.get("dns"):
         raise ClientUnavailable(0, "no_dns", "the node does not serve DNS")

@@ -25,7 +25,6 @@ from aspen import limits
 from aspen.cli.command import Group
 from aspen.cli.common import (
     Consistency,
-    Exit,
     JsonList,
     Nodes,
     json_bytes,
@@ -35,6 +34,7 @@ from aspen.cli.common import (
     progress,
     text_or_escaped,
 )
+from aspen.cli.failures import Exit
 from aspen.errors import InputError
 
 if TYPE_CHECKING:
@@ -312,9 +312,9 @@ def delete(
     """Delete KEY. Exits 3 if there was none."""
     octets = os.fsencode(key)
     if prefix and not octets and not every:
-        nodes.fail(InputError("every key begins with an empty prefix: add --all to delete all keys"))
+        raise InputError("every key begins with an empty prefix: add --all to delete all keys")
     if prefix and once is not None:
-        nodes.fail(InputError("--once is for one key: a prefix may need several commands"))
+        raise InputError("--once is for one key: a prefix may need several commands")
     written = nodes.ask_kv(
         lambda client: (
             client.kv_delete_prefix(octets)
@@ -500,16 +500,13 @@ def watch(
     """
     from aspen.client import SyncClient
 
-    def follow() -> None:
-        name = only if key is None else key
-        octets = None if name is None else os.fsencode(name)
-        with SyncClient(nodes.addrs, token=nodes.token) as client:
-            watch = client.kv_watch(os.fsencode(prefix), key=octets, start=start)
-            lines = (line for told in watch for line in _change_lines(told, nodes.as_json))
-            for line in islice(lines, count):
-                print(line, flush=True)
-
-    nodes.run(follow)
+    name = only if key is None else key
+    octets = None if name is None else os.fsencode(name)
+    with SyncClient(nodes.addrs, token=nodes.token) as client:
+        watch = client.kv_watch(os.fsencode(prefix), key=octets, start=start)
+        lines = (line for told in watch for line in _change_lines(told, nodes.as_json))
+        for line in islice(lines, count):
+            print(line, flush=True)
 
 
 def _change_lines(told: Changes, as_json: bool) -> Iterator[str]:

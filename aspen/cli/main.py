@@ -12,7 +12,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from aspen.cli.command import Group, command_of
-from aspen.cli.common import Exit
+from aspen.cli.failures import Exit
 
 PLACES: Final = {
     "dev": "dev.commands:dev",

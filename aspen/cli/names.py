@@ -76,16 +76,16 @@ def _names(rrtype: str, data: str) -> list[re.Match[str]]:
 
 
 class TypedNames:
-    """Completes names without a final dot as people mean them, and says how unless it is `quiet`.
+    """Completes names without a final dot as people mean them, and calls `note` to say how.
 
     One label is below the zone. Several are below it if that name exists there; else they are a full name.
     Raises `InputError` for URLs, lists and addresses.
     """
 
-    def __init__(self, zone: str, exists: Callable[[str], bool], *, quiet: bool) -> None:
+    def __init__(self, zone: str, exists: Callable[[str], bool], note: Callable[[str], None]) -> None:
         self._zone = zone
         self._exists = exists
-        self._quiet = quiet
+        self._note = note
         self._said = set[str]()
 
     def name(self, name: str) -> str:
@@ -99,9 +99,9 @@ class TypedNames:
             if not name.strip("0123456789."):
                 raise InputError(f"{name!r} is an address: write the name of a host that has it")
             full = name + "."
-        if not self._quiet and name not in self._said:
+        if name not in self._said:
             self._said.add(name)
-            print(f"{name} is read as {full}", file=sys.stderr)
+            self._note(f"{name} is read as {full}")
         return full
 
     def owner(self, name: str) -> str:
@@ -126,11 +126,13 @@ class TypedRecord(NamedTuple):
     data: str
 
 
-def new_records(texts: Sequence[str], zone: str, *, quiet: bool) -> tuple[TypedNames, list[TypedRecord]]:
+def new_records(
+    texts: Sequence[str], zone: str, note: Callable[[str], None]
+) -> tuple[TypedNames, list[TypedRecord]]:
     """Records of master files for a zone that has no others yet, and what completes further names. Raises
     `InputError`."""
     owners = set[str]()
-    names = TypedNames(zone, lambda name: name.lower() in owners, quiet=quiet)
+    names = TypedNames(zone, lambda name: name.lower() in owners, note)
     records = []
     for text in texts:
         count, ttl = before_type(text.split()[1:])

@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from aspen.cli.command import Group, Options
-from aspen.cli.common import Exit, Nodes, Output, print_json, printable
+from aspen.cli.common import Nodes, Output, print_json, printable
+from aspen.cli.failures import Exit
 from aspen.cli.names import TypedRecord, new_records, ttl_argument
 from aspen.errors import (
     AspenError,
@@ -28,6 +29,7 @@ from aspen.errors import (
     InputError,
     NetworkError,
 )
+from aspen.z32 import encode_key
 
 if TYPE_CHECKING:
     from aspen.client.calls import NodeCalls
@@ -89,13 +91,12 @@ def prepare(
 
     is_new = bool(typed) and not key_file.exists()
     identity = Identity.generate() if is_new else Identity.load(key_file)
-    _, records = new_records(typed, identity.z32, quiet=output.as_json)
+    _, records = new_records(typed, identity.z32, output.note)
     texts = [f"{name} {ttl if own is None else own} {rrtype} {data}" for name, own, rrtype, data in records]
     message = build_message(identity.endpoint_id, texts)
     if is_new:  # only now that the records are known to be valid
         identity.save(key_file)
-        if not output.as_json:
-            print(f"created a new key: {key_file} (keep it secret)", file=sys.stderr)
+        output.note(f"created a new key: {key_file} (keep it secret)")
 
     def sign(after_us: int) -> SignedPacket:
         return SignedPacket.sign(identity, message, max(time.time_ns() // 1_000, after_us + 1))
@@ -105,7 +106,6 @@ def prepare(
 
 async def put(client: NodeCalls, sign: SignPacket) -> SignedPacket:
     """Publish at a node. Returns the packet that it accepted; raises `ClientError`."""
-
     packet = sign(0)
     try:
         await client.pkarr_put(packet.z32, packet.payload)
@@ -136,7 +136,7 @@ def publish_at(places: Places, sign: SignPacket, output: Output) -> None:
                 _, problems = await _publish(opened, packet)
             return packet, problems
 
-    packet, problems = output.run(lambda: asyncio.run(run()))
+    packet, problems = asyncio.run(run())
     results = [{"name": name, "published": not why, "reason": why} for name, why in problems.items()]
     output.show(
         {"public_key": packet.z32, "timestamp_us": packet.timestamp_us, "places": results},
@@ -167,32 +167,6 @@ async def _publish(places: Sequence[Any], packet: SignedPacket) -> tuple[int, di
 _KEY_FILE_BYTES = 64
 _READ_BYTES = 65_536
 """Of a file that is shown; no packet is so long."""
-
-
-def show_file(file: Path, key: str | None, as_json: bool) -> Identity | None:
-    """The identity in a key file; None if it was a packet, which has been printed.
-
-    Raises `InputError` for what can't be read, `SystemExit` if something is wrong with a packet.
-    """
-    from aspen.identity import Identity, parse_endpoint_id
-
-    data = _read(file)
-    if key is None and len(data.strip()) <= _KEY_FILE_BYTES and str(file) != "-":
-        return Identity.load(file)
-    from aspen.pkarr.core.explain import explain
-
-    public_key = parse_endpoint_id(key) if key is not None else None
-    fields = explain(data, public_key)
-    problems = [field for field in fields if field.problem]
-    if as_json:
-        print_json({"bytes": len(data), "valid": not problems, "fields": [_as_json(each) for each in fields]})
-    else:
-        _print(fields)
-        if problems:
-            print(f"{len(problems)} of {len(fields)} fields are wrong", file=sys.stderr)
-    if problems:
-        raise SystemExit(1)
-    return None
 
 
 def _read(file: Path) -> bytes:
@@ -242,18 +216,14 @@ def keygen(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="The new file of the secret key (mode 0600).")],
 ) -> None:
     """Create a key and print its public half. An existing file is never overwritten."""
+    from aspen.identity import Identity
 
-    def action() -> Identity:
-        from aspen.identity import Identity
-
-        identity = Identity.generate()
-        try:
-            identity.save(file)
-        except FileExistsError:
-            raise AspenError(f"{file} exists already; a key is not overwritten") from None
-        return identity
-
-    _show_key(output, output.run(action))
+    identity = Identity.generate()
+    try:
+        identity.save(file)
+    except FileExistsError:
+        raise AspenError(f"{file} exists already; a key is not overwritten") from None
+    _show_key(output, identity)
 
 
 @app.command()
@@ -275,9 +245,21 @@ def show(
     A packet is what `publish --out` writes and a relay's GET returns: signature, timestamp, DNS message.
     Exits 1 if something is wrong.
     """
-    identity = output.run(lambda: show_file(file, key, output.as_json))
-    if identity is not None:
-        _show_key(output, identity)
+    from aspen.identity import Identity, parse_endpoint_id
+
+    data = _read(file)
+    if key is None and len(data.strip()) <= _KEY_FILE_BYTES and str(file) != "-":
+        _show_key(output, Identity.load(file))
+        return
+    from aspen.pkarr.core.explain import explain
+
+    fields = explain(data, None if key is None else parse_endpoint_id(key))
+    wrong = sum(bool(field.problem) for field in fields)
+    document = {"bytes": len(data), "valid": not wrong, "fields": [_as_json(each) for each in fields]}
+    output.show(document, lambda: _print(fields))
+    if wrong:
+        output.note(f"{wrong} of {len(fields)} fields are wrong")
+        raise SystemExit(Exit.FAILED)
 
 
 @app.command()
@@ -312,7 +294,7 @@ def publish(
     If the key file doesn't exist, it is created. With several relays and the DHT, the packet goes to all of
     them; the command exits 1 if one of them did not accept it.
     """
-    sign, read = nodes.run(lambda: prepare(nodes, key, records, ttl))
+    sign, read = prepare(nodes, key, records, ttl)
     if out is None and places.given:
         publish_at(places, sign, nodes)
         return
@@ -327,8 +309,8 @@ def publish(
         from aspen.client.calls import parse_url
 
         packet = sign(0)
-        nodes.run(lambda: out.write_bytes(packet.payload))
-        url = nodes.run(lambda: parse_url(nodes.addrs[0]))
+        out.write_bytes(packet.payload)
+        url = parse_url(nodes.addrs[0])
         host = url.host
     dig = _dig_command(packet.z32, read[0], host, where)
     if out is None:
@@ -344,7 +326,7 @@ def publish(
 @app.command()
 def delete(places: Places, nodes: Nodes, key: KeyFile) -> None:
     """Remove the key's records: publish a packet without records, which replaces the previous one."""
-    sign, _ = nodes.run(lambda: prepare(nodes, key, []))
+    sign, _ = prepare(nodes, key, [])
     if places.given:
         publish_at(places, sign, nodes)
         return
@@ -388,14 +370,13 @@ def resolve(
     from aspen.identity import parse_endpoint_id
 
     within = _KEY_WITHIN.search(public_key)
-    key = nodes.run(lambda: parse_endpoint_id(within[0].lower() if within else public_key))
+    key = parse_endpoint_id(within[0].lower() if within else public_key)
     if places.given or dns is not None:
-        _show_resolution(nodes, nodes.run(lambda: _resolve_at(places, key, dns, origin)), key)
+        _show_resolution(nodes, _resolve_at(places, key, dns, origin), key)
         return
 
     async def action(client: NodeCalls) -> SignedPacket:
         from aspen.pkarr.core.packet import SignedPacket
-        from aspen.z32 import encode_key
 
         return SignedPacket.parse(key, await client.pkarr_get(encode_key(key)))
 
@@ -423,8 +404,6 @@ def _resolve_at(places: Places, key: bytes, server: str | None, origin: str) -> 
 
 
 def _show_resolution(output: Output, found: ResolvedKey, key: bytes) -> None:
-    from aspen.z32 import encode_key
-
     if not output.as_json or found.packet is None:
         for failure in found.failures:
             print(f"aspen: {failure}", file=sys.stderr)
@@ -439,17 +418,15 @@ def _show_resolution(output: Output, found: ResolvedKey, key: bytes) -> None:
             ),
         )
     elif found.failures:
-        output.fail(
-            ClientUnavailable(0, "unreachable", "no packet was found, and not every place has answered")
-        )
+        raise ClientUnavailable(0, "unreachable", "no packet was found, and not every place has answered")
     else:
-        output.fail(ClientNotFound(404, "not_found", "no place has a packet of this key"))
+        raise ClientNotFound(404, "not_found", "no place has a packet of this key")
 
 
 def _show_packet(output: Output, packet: SignedPacket, source: str = "") -> None:
     from aspen.pkarr.core.records import format_message
 
-    lines = output.run(lambda: format_message(packet.message))
+    lines = format_message(packet.message)
     if output.as_json:
         said = {"public_key": packet.z32, "timestamp_us": packet.timestamp_us, "records": lines}
         print_json({**said, "verified": True, **({"source": source} if source else {})})
@@ -464,7 +441,6 @@ def _show_packet(output: Output, packet: SignedPacket, source: str = "") -> None
 async def _dns_status(client: NodeCalls) -> dict[str, Any]:
     """The node's DNS port and origins. Empty if its status is closed to this client, who may still
     publish."""
-
     try:
         return (await client.status()).get("dns") or {}
     except ClientError:

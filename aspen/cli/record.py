@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
 from aspen.cli.command import Group
-from aspen.cli.common import Consistency, JsonList, Nodes, Output, print_json, printable
+from aspen.cli.common import Consistency, JsonList, Nodes, Output, printable
 from aspen.cli.findings import of_change, warn
 from aspen.cli.names import (
     TypedNames,
@@ -37,6 +36,7 @@ Owner = Annotated[
     ),
 ]
 Type = Annotated[str, typer.Argument(metavar="TYPE", help="A, MX, TXT, TYPE65280, …")]
+OnlyType = Annotated[str | None, typer.Argument(metavar="TYPE", help="Only this type.", parser=type_argument)]
 Data = Annotated[
     list[str],
     typer.Argument(
@@ -79,7 +79,7 @@ def set_records(
     zone: Zone = None,
 ) -> None:
     """Set the records of NAME and TYPE to DATA. Returns once a quorum has stored them."""
-    first_ttl, rrtype, data = nodes.run(lambda: _as_meant([rrtype, *data], nodes))
+    first_ttl, rrtype, data = _as_meant([rrtype, *data], nodes)
     change = {"op": "add" if add else "set", "type": rrtype, "ttl": first_ttl if ttl is None else ttl}
 
     async def action(zones: NodeZones) -> tuple[dict[str, Any], list[dict[str, Any]]]:
@@ -98,9 +98,7 @@ def set_records(
 def delete(
     nodes: Nodes,
     name: Owner,
-    rrtype: Annotated[
-        str | None, typer.Argument(metavar="TYPE", help="Only this type.", parser=type_argument)
-    ] = None,
+    rrtype: OnlyType = None,
     data: Annotated[
         list[str] | None,
         typer.Argument(metavar="DATA", help="Only records with this data."),
@@ -109,8 +107,7 @@ def delete(
 ) -> None:
     """Delete the records of NAME: all, those of TYPE, or those with this DATA. Exits 3 if there were none."""
     if rrtype is not None:
-        typed = [rrtype, *(data or ())]
-        _, rrtype, data = nodes.run(lambda: _as_meant(typed, nodes))
+        _, rrtype, data = _as_meant([rrtype, *(data or ())], nodes)
 
     async def action(zones: NodeZones) -> dict[str, Any]:
         where, owner = await _where(nodes, zones, zone, name, rrtype)
@@ -118,7 +115,7 @@ def delete(
         if rrtype is not None and data:
             stored = await zones.records(where, owner, rrtype)
             known = {word.lower() for each in stored for text in each["data"] for word in text.split()}
-            names = TypedNames(where, lambda each: each.lower() in known, quiet=nodes.as_json)
+            names = TypedNames(where, lambda each: each.lower() in known, nodes.note)
             change["data"] = [names.data(rrtype, text) for text in data]
         done = await zones.change(where, [change])
         if not done["changed"]:
@@ -132,23 +129,21 @@ def delete(
 def get(
     nodes: Nodes,
     name: Owner,
-    rrtype: Annotated[
-        str | None, typer.Argument(metavar="TYPE", help="Only this type.", parser=type_argument)
-    ] = None,
+    rrtype: OnlyType = None,
     zone: Zone = None,
     consistency: Consistency = "consistent",
 ) -> None:
     """Print the records of NAME. Exits 3 if there are none."""
 
     async def action(zones: NodeZones) -> list[dict[str, Any]]:
-
         where, owner = await _where(nodes, zones, zone, name, rrtype)
         found = await zones.records(where, owner, rrtype, consistency)
         if not found:
             raise ClientNotFound(404, "not_found", f"there are no such records at {name}")
         return found
 
-    _print_records(nodes.ask_zones(action), nodes)
+    records = nodes.ask_zones(action)
+    nodes.show({"records": records}, lambda: _print_records(records))
 
 
 @app.command(name="list")
@@ -171,7 +166,7 @@ def list_records(
             if nodes.as_json:
                 document.add(page)
             else:
-                _print_records(page, nodes)
+                _print_records(page)
             last = page[-1]["name"] if page else last
 
     nodes.ask_zones(action)
@@ -198,8 +193,7 @@ def _as_meant(words: list[str], output: Output) -> tuple[int | None, str, list[s
         is_one = begins and not any(text[:2].lower() == "v=" for text in data[1:])
     if is_one:
         data = [" ".join(text or '""' for text in data)]
-        if not output.as_json:
-            print(f"the arguments after {rrtype} are read as one record: {data[0]}", file=sys.stderr)
+        output.note(f"the arguments after {rrtype} are read as one record: {data[0]}")
     return ttl, rrtype, [ascii_data(rrtype, text) for text in data]
 
 
@@ -218,7 +212,7 @@ async def _where(
 def _names(output: Output, zones: NodeZones, zone: str) -> TypedNames:
     from aspen.client.plain import finish
 
-    return TypedNames(zone, lambda name: bool(finish(zones.records(zone, name))), quiet=output.as_json)
+    return TypedNames(zone, lambda name: bool(finish(zones.records(zone, name))), output.note)
 
 
 def _print_changed(done: dict[str, Any], output: Output) -> None:
@@ -226,10 +220,7 @@ def _print_changed(done: dict[str, Any], output: Output) -> None:
     output.show(done, changed if done["changed"] else "nothing to change")
 
 
-def _print_records(records: Iterable[dict[str, Any]], output: Output) -> None:
-    if output.as_json:
-        print_json({"records": list(records)})
-        return
+def _print_records(records: Iterable[dict[str, Any]]) -> None:
     for line in record_lines(records):
         print(line)
 

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
-from aspen.cli.common import Output
 from aspen.errors import ConfigError, IdentityError
 from aspen.limits import RELAY_BYTES_BURST, RELAY_BYTES_PER_S, RELAY_CLIENTS
 
@@ -81,14 +80,11 @@ def relay(
     from aspen import logs
     from aspen.config import LogFormat, LogLevel
 
-    def run() -> None:
-        access = _access(cookie_file, allow, open_, name)
-        tokens = _tokens(admin_token_file)
-        logs.configure(LogFormat(log_format), LogLevel.INFO)
-        logs.never_show(tokens)
-        _run(listen, admin_addr, access, _limits(clients, mib_per_s), _tls(tls_cert, tls_key), tokens)
-
-    Output().run(run)
+    access = _access(cookie_file, allow, open_, name)
+    tokens = _tokens(admin_token_file)
+    logs.configure(LogFormat(log_format), LogLevel.INFO)
+    logs.never_show(tokens)
+    _run(listen, admin_addr, access, _limits(clients, mib_per_s), _tls(tls_cert, tls_key), tokens)
 
 
 def _access(

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from aspen.cli.command import Group
-from aspen.cli.common import Consistency, Nodes, print_json, print_table
+from aspen.cli.common import Consistency, Nodes
 from aspen.errors import ClientNotFound, InputError
 from aspen.limits import SERVICE_TTL_MS, SERVICE_WAIT_MS
 
 if TYPE_CHECKING:
     from aspen.client.calls import KvCalls
-    from aspen.registry import ListedInstance, ServiceInstance, ServiceInstances
+    from aspen.registry import ListedInstance, ServiceInstances
 
 app = Group("Services: instances that are in DNS while their checks pass.")
 
@@ -74,31 +74,20 @@ def register(
     from aspen.client.services import Services, check_of, process_label
     from aspen.registry import ServiceInstance, checked, service_key
 
-    def wanted() -> tuple[str, ServiceInstance, Any]:
-        name = instance_id or process_label()
-        service_key(service, name)
-        instance = checked(ServiceInstance(tuple(address), port, tuple(tag or ()), weight, ttl_s=dns_ttl))
-        return name, instance, None if check is None else check_of(check, instance)
+    name = instance_id or process_label()
+    service_key(service, name)
+    instance = checked(ServiceInstance(tuple(address), port, tuple(tag or ()), weight, ttl_s=dns_ttl))
+    checks = None if check is None else check_of(check, instance)
 
-    name, instance, checks = nodes.run(wanted)
+    def tell(text: str, **fields: object) -> None:
+        nodes.show({"service": service, "id": name, **fields}, f"{service} {name}: {text}")
+        sys.stdout.flush()
 
     def show(now: ListedInstance) -> None:
-        if nodes.as_json:
-            drained = {"drained": True} if now.drained else {}
-            print_json(
-                {"service": service, "id": name, "passing": now.passing, "output": now.output, **drained}
-            )
-        else:
-            failing = "drained" if now.drained else f"its check fails: {now.output}"
-            print(f"{service} {name}: registered, {'in DNS' if now.passing else f'but {failing}'}")
-        sys.stdout.flush()
-
-    def show_waiting(reason: str) -> None:
-        if nodes.as_json:
-            print_json({"service": service, "id": name, "registered": False, "reason": reason})
-        else:
-            print(f"{service} {name}: waits: {reason}")
-        sys.stdout.flush()
+        failing = "drained" if now.drained else f"its check fails: {now.output}"
+        state = "in DNS" if now.passing else f"but {failing}"
+        drained = {"drained": True} if now.drained else {}
+        tell(f"registered, {state}", passing=now.passing, output=now.output, **drained)
 
     async def action(client: KvCalls) -> None:
         hung_up = asyncio.Event()
@@ -119,7 +108,7 @@ def register(
                 successes=successes,
                 hands_over=hung_up.is_set,
                 on_change=show,
-                on_wait=show_waiting,
+                on_wait=lambda reason: tell(f"waits: {reason}", registered=False, reason=reason),
             )
         )
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
@@ -178,21 +167,19 @@ def list_(
 
     if service is None:
         if passing or tag is not None:
-            nodes.fail(InputError("--passing and --tag need a service"))
+            raise InputError("--passing and --tag need a service")
         found = nodes.ask_kv(lambda client: Services(client).list_all(consistency))
         rows = [
             (each.name, f"{each.passing} of {each.instances}", " ".join(each.tags)) for each in found.services
         ]
-        nodes.show(
-            msgspec.to_builtins(found), lambda: print_table(None, ("service", "passing", "tags"), rows)
-        )
+        nodes.show_table(msgspec.to_builtins(found), ("service", "passing", "tags"), rows)
         return
     shown = nodes.ask_kv(
         lambda client: Services(client).instances(service, passing=passing, tag=tag, consistency=consistency)
     )
     if not shown.instances:
-        nodes.fail(ClientNotFound(200, "not_found", f"no such instance of {service}"))
-    nodes.show(msgspec.to_builtins(shown), lambda: _print_instances(shown))
+        raise ClientNotFound(200, "not_found", f"no such instance of {service}")
+    _show_instances(nodes, shown)
 
 
 @app.command()
@@ -214,24 +201,20 @@ def watch(nodes: Nodes, service: Name) -> None:
             found = msgspec.structs.replace(found, instances=kept)
             if found.instances != last:
                 last = found.instances
-                nodes.show(msgspec.to_builtins(found), lambda found=found: _print_instances(found))
+                _show_instances(nodes, found)
                 sys.stdout.flush()
 
     nodes.talk_kv(action)
 
 
-def _print_instances(found: ServiceInstances) -> None:
+def _show_instances(nodes: Nodes, found: ServiceInstances) -> None:
+    import msgspec
+
     rows = [
-        (
-            each.id,
-            " ".join(each.addresses),
-            str(each.port or ""),
-            _state(each),
-            " ".join(each.tags),
-        )
+        (each.id, " ".join(each.addresses), str(each.port or ""), _state(each), " ".join(each.tags))
         for each in found.instances
     ]
-    print_table(None, ("id", "addresses", "port", "check", "tags"), rows)
+    nodes.show_table(msgspec.to_builtins(found), ("id", "addresses", "port", "check", "tags"), rows)
 
 
 def _state(each: ListedInstance) -> str:

@@ -1,4 +1,4 @@
-"""Tables on standard output.
+"""Tables on standard output, and stored data as text that is safe to print.
 
 rich measures the columns and formats the head, but not of a piped table that has room for everything: its
 import would take a quarter of a short command's time. The rows are formatted here, because rich takes a
@@ -153,3 +153,8 @@ def printable(text: str) -> str:
     if text.isprintable():
         return text
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
+
+
+def text_or_escaped(data: bytes) -> str:
+    """Bytes for people: UTF-8 text, with escapes for bytes that aren't."""
+    return data.decode("utf-8", "backslashreplace")

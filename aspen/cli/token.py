@@ -8,7 +8,7 @@ from typing import Annotated, Any
 import typer
 
 from aspen.cli.command import Group
-from aspen.cli.common import Nodes, print_table
+from aspen.cli.common import Nodes
 from aspen.cli.names import resource_argument
 
 app = Group("Tokens that may read or write only some things. They are used like the admin token.")
@@ -45,7 +45,7 @@ def list_tokens(nodes: Nodes) -> None:
         (each["name"], " ".join(each["read"]), " ".join(each["write"]), _until(each.get("expires_s", 0)))
         for each in tokens
     ]
-    nodes.show({"tokens": tokens}, lambda: print_table(None, ("token", "reads", "writes", "until"), rows))
+    nodes.show_table({"tokens": tokens}, ("token", "reads", "writes", "until"), rows)
 
 
 @app.command()

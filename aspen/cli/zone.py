@@ -5,15 +5,15 @@ from __future__ import annotations
 import shutil
 import sys
 import tempfile
-from functools import partial
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from aspen.cli import zone_dnssec, zone_key
 from aspen.cli.command import Group
-from aspen.cli.common import Consistency, Exit, JsonList, Nodes, Output, print_json, print_table
+from aspen.cli.common import Consistency, JsonList, Nodes, Output, print_json, print_table
+from aspen.cli.failures import Exit
 from aspen.cli.findings import MARKS, counted, of_change, warn
 from aspen.cli.names import mailbox_argument, name_argument, new_records
 from aspen.cli.record import record_lines
@@ -22,7 +22,6 @@ from aspen.cli.zone_options import Name, ZoneSettings
 from aspen.limits import ZONE_SHOWN_RECORDS, ZONE_TTL_DEFAULT_S
 
 if TYPE_CHECKING:
-    from aspen.client import NodeClient
     from aspen.client.zones import NodeZones
 
 app = Group("Authored zones.", also={"add": ["create"]})
@@ -53,11 +52,10 @@ def create(
     record: Annotated[list[str] | None, typer.Option(metavar="RECORD", help=_RECORD_HELP)] = None,
 ) -> None:
     """Create a zone with SOA, NS and the records given."""
-    names, records = nodes.run(lambda: new_records(record or (), name, quiet=nodes.as_json))
-    hosts = " ".join(nameserver).replace(",", " ").split()
-    servers = nodes.run(lambda: [names.name(host) for host in hosts])
+    names, records = new_records(record or (), name, nodes.note)
+    servers = [names.name(host) for host in " ".join(nameserver).replace(",", " ").split()]
     if "." in responsible:
-        responsible = nodes.run(lambda: names.name(responsible))
+        responsible = names.name(responsible)
     ttl = settings.given.get("default_ttl_s", ZONE_TTL_DEFAULT_S)
     new = {
         "name": name,
@@ -170,21 +168,20 @@ def export(
     consistency: Consistency = "consistent",
 ) -> None:
     """Write a zone as a master file. Exits 3 if there is none."""
-    from aspen.client.zones import NodeZones
-
     with tempfile.TemporaryFile() as whole:  # half a zone is not to look like one
 
-        async def action(client: NodeClient) -> None:
+        async def action(zones: NodeZones) -> None:
             whole.seek(0)
             whole.truncate()  # another node's answer may have broken off
-            async for part in NodeZones(client).export_parts(name, consistency):
+            async for part in zones.export_parts(name, consistency):
                 whole.write(part)
 
-        nodes.talk(action)
+        nodes.talk_zones(action)
         size = whole.tell()
         whole.seek(0)
         if str(file) != "-":
-            nodes.run(lambda: _copy(whole, file))
+            with file.open("wb") as out:
+                shutil.copyfileobj(whole, out)
             if nodes.as_json:
                 print_json({"zone": name, "file": str(file), "bytes": size})
         elif nodes.as_json:
@@ -192,11 +189,6 @@ def export(
         else:
             shutil.copyfileobj(whole, sys.stdout.buffer)
             sys.stdout.buffer.flush()
-
-
-def _copy(source: IO[bytes], file: Path) -> None:
-    with file.open("wb") as out:
-        shutil.copyfileobj(source, out)
 
 
 @app.command()
@@ -224,7 +216,10 @@ def check(nodes: Nodes, name: Name, consistency: Consistency = "consistent") -> 
         raise SystemExit(Exit.FAILED)
 
 
-zone_dnssec.add_commands(app)
+for command in zone_dnssec.COMMANDS:
+    app.command()(command)
+app.add_group("key", zone_key.app)
+app.add_group("dnssec-key", zone_dnssec.key_app)
 
 
 def _row(zone: dict[str, Any]) -> tuple[str, str, str, str]:
@@ -253,7 +248,3 @@ def _print_zone(zone: dict[str, Any], output: Output, first: str = "") -> None:
             f"with it until you `aspen zone key add {key.rstrip('.')}`",
             file=sys.stderr,
         )
-
-
-app.makers["key"] = partial(typer.main.get_command, zone_key.app)
-app.makers["dnssec-key"] = partial(typer.main.get_command, zone_dnssec.key_app)

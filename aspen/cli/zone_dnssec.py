@@ -4,20 +4,16 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated, Any, Final, Literal
 
 import typer
 
 from aspen.cli.command import Group
-from aspen.cli.common import Exit, Nodes, print_json, print_table
+from aspen.cli.common import Nodes, print_json, print_table
+from aspen.cli.failures import Exit
 from aspen.cli.zone_options import Name
-
-
-def add_commands(app: Group) -> None:
-    for command in (secure, dnssec, ds, rollover, ds_seen, key_seen, unsecure):
-        app.command()(command)
-
 
 _NUMBERS: Final = {"ecdsap256sha256": 13, "ed25519": 15}
 _DAY_S: Final = 86_400
@@ -124,6 +120,9 @@ def unsecure(
     _show(nodes, nodes.ask_zones(lambda zones: zones.unsecure(name, force=force)))
 
 
+COMMANDS: Final[tuple[Callable[..., None], ...]] = (secure, dnssec, ds, rollover, ds_seen, key_seen, unsecure)
+
+
 def _show(nodes: Nodes, status: dict[str, Any]) -> None:
     def text() -> None:
         print(status["next"])
@@ -163,9 +162,7 @@ def import_keys(
 
     The DS in the parent zone stays valid.
     """
-    keys = nodes.run(
-        lambda: [*(_read(file, "ksk") for file in files), *(_read(file, "zsk") for file in zsk or ())]
-    )
+    keys = [*(_read(file, "ksk") for file in files), *(_read(file, "zsk") for file in zsk or ())]
     _show_keys(nodes, nodes.ask_zones(lambda zones: zones.import_signing_keys(name, keys)))
 
 
@@ -195,7 +192,7 @@ def export(
 ) -> None:
     """Write the keys of a zone into files K….private and K….key, for BIND, Knot and PowerDNS."""
     keys = nodes.ask_zones(lambda zones: zones.signing_keys(name, private=True))
-    written = nodes.run(lambda: [_write(to, name, key) for key in keys])
+    written = [_write(to, name, key) for key in keys]
     nodes.show({"files": written}, "\n".join(written) or "the zone has no keys")
 
 
@@ -218,4 +215,4 @@ def _write(folder: Path, name: str, key: dict[str, Any]) -> str:
 
 def _show_keys(nodes: Nodes, keys: list[dict[str, Any]]) -> None:
     rows = [(str(key["tag"]), str(key["algorithm"]), key["role"], key["dnskey"]) for key in keys]
-    nodes.show({"keys": keys}, lambda: print_table(None, ("tag", "algorithm", "role", "dnskey"), rows))
+    nodes.show_table({"keys": keys}, ("tag", "algorithm", "role", "dnskey"), rows)

@@ -6,13 +6,14 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import AsyncIterator, Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from aspen.cli.common import Exit, Nodes, json_text, progress
+from aspen.cli.common import Nodes, json_text, progress
+from aspen.cli.failures import Exit
 from aspen.cli.findings import of_change, remark_line, warn
 from aspen.cli.includes import MasterFiles
 from aspen.cli.zone_options import Name
@@ -20,7 +21,6 @@ from aspen.errors import ClientError, InputError
 from aspen.limits import CLIENT_PROGRESS_MS, ZONE_CHECK_UNASKED
 
 if TYPE_CHECKING:
-    from aspen.client import NodeClient
     from aspen.client.zones import NodeZones
 
 
@@ -65,19 +65,24 @@ def import_zone(
     """
     how = {"replace": replace, "drop_dnssec": drop_dnssec, "presigned": presigned}
     if source is not None and file is None:
-        _show(nodes, nodes.talk(lambda client: _transfer(client, name, source, how)))
+        _show(
+            nodes, nodes.talk_zones(lambda zones: _watched(zones, name, zones.transfer(name, source, **how)))
+        )
         return
     if file is None or source is not None:
-        nodes.fail(InputError("name either a FILE or a server with --from"))
-    with _opened(nodes, file) as (opened, lines):
+        raise InputError("name either a FILE or a server with --from")
+    with _opened(file) as (opened, lines):
         files = MasterFiles(file, include or ())
 
-        async def action(client: NodeClient) -> dict[str, Any]:
+        async def pieces() -> AsyncIterator[bytes]:
             opened.seek(0)  # another node may have been asked before
             files.begin()
-            return await _send(client, name, files, opened, lines, how)
+            for piece in files.pieces(opened):
+                yield piece
 
-        done = nodes.talk(action)
+        done = nodes.talk_zones(
+            lambda zones: _watched(zones, name, zones.bring_in(name, pieces(), **how), lines)
+        )
     for remark in (*done.get("mistakes", ()), *done.get("warnings", ())):
         if remark["line"]:
             remark["reason"] = files.not_included.get(remark["line"], remark["reason"])
@@ -92,7 +97,7 @@ def import_zone(
 
 
 def _show(nodes: Nodes, done: dict[str, Any]) -> None:
-    end_if_refused(done, nodes.as_json)
+    _end_if_refused(done, nodes.as_json)
     name = None if done["changed"] <= ZONE_CHECK_UNASKED else "@"
     warnings = done.get("warnings", [])
     told = {
@@ -109,7 +114,7 @@ def _show(nodes: Nodes, done: dict[str, Any]) -> None:
     nodes.show(done, f"imported {done['changed']} records into {done['zone']}, serial {done['serial']}")
 
 
-def end_if_refused(done: dict[str, Any], as_json: bool) -> None:
+def _end_if_refused(done: dict[str, Any], as_json: bool) -> None:
     """Show the mistakes of a zone that was refused, and end the command."""
     if "mistakes" not in done:
         return
@@ -124,58 +129,23 @@ def end_if_refused(done: dict[str, Any], as_json: bool) -> None:
 
 
 @contextmanager
-def _opened(nodes: Nodes, file: Path) -> Iterator[tuple[IO[bytes], int]]:
+def _opened(file: Path) -> Iterator[tuple[IO[bytes], int]]:
     """The file, which can be read more than once, and the number of its lines."""
     import shutil
     import tempfile
 
-    with tempfile.TemporaryFile() as copy:
-
-        def read() -> IO[bytes]:
-            if str(file) != "-" and file.is_file():
-                return file.open("rb")
-            with (
-                open(sys.stdin.fileno(), "rb", closefd=False)
-                if str(file) == "-"
-                else file.open("rb") as source
-            ):
-                shutil.copyfileobj(source, copy)
-            copy.seek(0)
-            return copy
-
-        with nodes.run(read) as opened:
-            yield opened, sum(piece.count(b"\n") for piece in iter(lambda: opened.read(1 << 20), b""))
+    is_input = str(file) == "-"
+    with ExitStack() as stack:
+        opened: IO[bytes] = sys.stdin.buffer if is_input else stack.enter_context(file.open("rb"))
+        if is_input or not file.is_file():
+            source, opened = opened, stack.enter_context(tempfile.TemporaryFile())
+            shutil.copyfileobj(source, opened)
+            opened.seek(0)
+        yield opened, sum(piece.count(b"\n") for piece in iter(lambda: opened.read(1 << 20), b""))
 
 
-async def _send(
-    client: NodeClient,
-    name: str,
-    files: MasterFiles,
-    opened: IO[bytes],
-    lines: int,
-    how: dict[str, bool],
-) -> dict[str, Any]:
-    from aspen.client.zones import NodeZones
-
-    zones = NodeZones(client)
-
-    async def pieces() -> AsyncIterator[bytes]:
-        for piece in files.pieces(opened):
-            yield piece
-
-    sending = zones.bring_in(name, pieces(), **how)
-    return await watched(zones, name, sending, lines)
-
-
-async def _transfer(client: NodeClient, name: str, source: str, how: dict[str, bool]) -> dict[str, Any]:
-    from aspen.client.zones import NodeZones
-
-    zones = NodeZones(client)
-    return await watched(zones, name, zones.transfer(name, source, **how), None)
-
-
-async def watched(
-    zones: NodeZones, name: str, importing: Coroutine[Any, Any, dict[str, Any]], lines: int | None
+async def _watched(
+    zones: NodeZones, name: str, importing: Coroutine[Any, Any, dict[str, Any]], lines: int | None = None
 ) -> dict[str, Any]:
     """Wait for an import, and show how many records it has. `lines` is their likely number."""
     import asyncio
@@ -219,15 +189,8 @@ def follow(
     The cluster transfers it when a primary sends NOTIFY, and at the intervals in the SOA. If the zone follows
     servers already, it follows these instead.
     """
-
-    async def action(client: NodeClient) -> dict[str, Any]:
-        from aspen.client.zones import NodeZones
-
-        zones = NodeZones(client)
-        return await watched(zones, name, zones.follow(name, primary, replace=replace), None)
-
-    done = nodes.talk(action)
-    end_if_refused(done, nodes.as_json)
+    done = nodes.talk_zones(lambda zones: _watched(zones, name, zones.follow(name, primary, replace=replace)))
+    _end_if_refused(done, nodes.as_json)
     nodes.show(done, f"{done['name']} follows {', '.join(primary)}, serial {done['serial']}")
 
 

@@ -14,7 +14,7 @@ from typing import Annotated, Any, Final, Literal
 import typer
 
 from aspen.cli.command import Group
-from aspen.cli.common import Nodes, input_text, print_json, print_table
+from aspen.cli.common import Nodes, input_text
 from aspen.cli.names import ascii_name
 from aspen.errors import InputError
 from aspen.limits import TSIG_FILE_BYTES
@@ -67,35 +67,28 @@ def add(
     ] = False,
 ) -> None:
     """Add a key. Prints it as a clause for BIND's tools (nsupdate -k, dig -k) if the secret is new."""
-    secret, of_file = nodes.run(_read_secret) if stdin else (None, "")
-    rules = nodes.run(lambda: [" ".join(map(ascii_name, rule.split())) for rule in only or ()])
+    secret, of_file = _read_secret() if stdin else (None, "")
+    rules = [" ".join(map(ascii_name, rule.split())) for rule in only or ()]
     added = nodes.ask(
         lambda client: client.tsig_key_put(name, of_file or algorithm, secret, replace=replace, only=rules)
     )
-    if nodes.as_json:
-        print_json(added)
-    elif knot:
-        print(f"{added['algorithm']}:{added['name']}:{added.get('secret', secret)}")
+    if knot:
+        text = f"{added['algorithm']}:{added['name']}:{added.get('secret', secret)}"
     elif "secret" in added:
-        print(
+        text = (
             f'key "{added["name"]}" {{\n\talgorithm {added["algorithm"]};\n\tsecret "{added["secret"]}";\n}};'
         )
     else:
-        print(f"added {added['name']} ({added['algorithm']})")
+        text = f"added {added['name']} ({added['algorithm']})"
+    nodes.show(added, text)
 
 
 @app.command("list")
 def list_keys(nodes: Nodes) -> None:
     """List the keys by name, without their secrets."""
     keys: list[dict[str, Any]] = nodes.ask(lambda client: client.tsig_keys())
-    nodes.show(
-        {"keys": keys},
-        lambda: print_table(
-            None,
-            ("key", "algorithm", "only"),
-            [(key["name"], key["algorithm"], "; ".join(key.get("only", ()))) for key in keys],
-        ),
-    )
+    rows = [(key["name"], key["algorithm"], "; ".join(key.get("only", ()))) for key in keys]
+    nodes.show_table({"keys": keys}, ("key", "algorithm", "only"), rows)
 
 
 @app.command()

@@ -32,7 +32,6 @@ from aspen.config.values import (
     ManualPeer,
     Profile,
     by_setting,
-    expected,
     is_address,
     is_loopback,
     parse_address,
@@ -42,6 +41,7 @@ from aspen.config.values import (
     shortened,
     shown,
     types_of,
+    wrong_type,
 )
 from aspen.errors import ConfigError, IdentityError
 from aspen.identity import ClusterSecret, EndpointId, Identity
@@ -269,7 +269,6 @@ def _one(setting: str, value: Any, default: Any, *other_spellings: Any) -> Any:
 
 # --- checks ---------------------------------------------------------------------------------
 
-DISK_WARNING_PERCENT: Final = 80
 TOKEN_SHORT_CHARS: Final = 16
 _LOOPBACK: Final = (ip_network("127.0.0.0/8"), ip_network("::1"))
 _BASE64URL: Final = re.compile(r"[A-Za-z0-9_-]+={0,2}")
@@ -286,14 +285,13 @@ def check(config: ClusterBootstrapConfig, given: frozenset[str] = frozenset()) -
 
 
 def _type_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
-    types = types_of(type(config))
+    types = setting_types()
     for path, value, _default in settings(config):
         plain = os.fspath(value) if isinstance(value, Path) else value
         try:
             msgspec.convert(plain, types.get(path), strict=True)  # an absent section is None
         except msgspec.ValidationError:
-            what = "" if path in SECRET_SETTINGS else f"{shown(value)} is "
-            yield f"{path}: {what}not {expected(types[path])}"
+            yield wrong_type(path, value, types[path])
 
 
 def _value_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
@@ -370,7 +368,7 @@ def _relay_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
     for setting, url in [*given, ("relay_server_url", iroh.relay_server_url)]:
         if url is not None and not _is_http_url(url, ("http", "https", "ws", "wss")):
             yield f"iroh.{setting}: {shown(url)} is not the URL of a relay, like https://relay.example.com"
-    relays = {url for _, url in given if url is not None}
+    relays = set(iroh.relays)
     if iroh.relay_mode is sections.RelayMode.CUSTOM and not relays:
         yield 'iroh.relay_mode is "custom" but iroh.relay_urls is empty'
     if len(relays) > limits.RELAY_URLS:
@@ -425,8 +423,8 @@ def _address_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
 
 def _outside_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
     iroh = config.iroh
-    for url in [iroh.pkarr_relay_url, *iroh.pkarr_relay_urls]:
-        if url is not None and not _is_http_url(url):
+    for url in iroh.pkarr_relays:
+        if not _is_http_url(url):
             yield f"iroh.pkarr_relay_url: {shown(url)} is not an http or https URL"
     if iroh.enable_pkarr and iroh.pkarr_republish_delay_secs == 0:
         yield "iroh.pkarr_republish_delay_secs must be greater than 0"
@@ -497,13 +495,9 @@ def _warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
         yield "iroh.dns_discovery_url has no effect: iroh.enable_dns_discovery is off"
     if iroh.enable_pkarr and not (iroh.enable_pkarr_relay or iroh.enable_pkarr_dht):
         yield "iroh.enable_pkarr_relay and enable_pkarr_dht are both off: enable_pkarr has no effect"
-    if (
-        iroh.enable_pkarr
-        and not iroh.include_pkarr_direct_addresses
-        and not (iroh.relay_urls or iroh.relay_url)
-    ):
+    if iroh.enable_pkarr and not iroh.include_pkarr_direct_addresses and not iroh.relays:
         yield "iroh.include_pkarr_direct_addresses is off and iroh has no relay: there is nothing to publish"
-    if iroh.relay_mode is sections.RelayMode.DISABLED and (iroh.relay_urls or iroh.relay_url):
+    if iroh.relay_mode is sections.RelayMode.DISABLED and iroh.relays:
         yield 'iroh.relay_mode is "disabled": the relays named are not used'
     if iroh.relay_server and iroh.relay_server_url is None and is_loopback(config.http_listen[0]):
         yield (
@@ -530,18 +524,16 @@ def _warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
                 f"{name} uses a well-known port ({text}): binding it needs privileges, and another program "
                 "may use it"
             )
-    if not is_loopback(config.http_listen[0]) and config.admin_addr is None and not config.admin_token:
-        yield (
-            f"http_addr {config.http_addr} is not a loopback address and neither admin_addr nor admin_token "
-            "is set: the kv and cluster routes are not served"
-        )
-    if (
-        is_loopback(config.http_listen[0])
-        and config.admin_addr is None
-        and not config.admin_token
-        and any(ip_network(proxy).overlaps(local) for proxy in config.trusted_proxies for local in _LOOPBACK)
-    ):
-        yield 'a proxy on this machine shares its port with admin routes: set admin_addr = "127.0.0.1:8081"'
+    if config.admin_addr is None and not config.admin_token:
+        if not is_loopback(config.http_listen[0]):
+            yield (
+                f"http_addr {config.http_addr} is not a loopback address and neither admin_addr nor "
+                "admin_token is set: the kv and cluster routes are not served"
+            )
+        elif any(ip_network(proxy).overlaps(own) for proxy in config.trusted_proxies for own in _LOOPBACK):
+            yield (
+                'a proxy on this machine shares its port with admin routes: set admin_addr = "127.0.0.1:8081"'
+            )
     for setting, tokens in (
         ("admin_token", [config.admin_token] if config.admin_token else []),
         ("admin_token_accepted", config.admin_token_accepted),
@@ -568,7 +560,7 @@ def _warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
             "set letsencrypt_prod for real ones"
         )
     used = _disk_used_percent(config.data_path)
-    if used > DISK_WARNING_PERCENT:
+    if used > limits.DISK_WARN_PERCENT:
         yield f"data_dir: its disk is {used:.0f} % full"
 
 

@@ -288,6 +288,14 @@ class IrohConfig(msgspec.Struct, kw_only=True):
     be known."""
 
     @property
+    def relays(self) -> list[str]:
+        return [url for url in (self.relay_url, *self.relay_urls) if url is not None]
+
+    @property
+    def pkarr_relays(self) -> list[str]:
+        return [url for url in (self.pkarr_relay_url, *self.pkarr_relay_urls) if url is not None]
+
+    @property
     def dns_discovery(self) -> DnsUrl | None:
         """The DNS server for the addresses of the cluster's nodes, if one is configured. Raises
         `ConfigError`."""

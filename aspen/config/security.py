@@ -114,9 +114,8 @@ def _announced(config: ClusterBootstrapConfig) -> str:
     if iroh.enable_mdns:
         told.append("the local network (multicast DNS)")
     if iroh.enable_pkarr:
-        relays = [url for url in (iroh.pkarr_relay_url, *iroh.pkarr_relay_urls) if url is not None]
         if iroh.enable_pkarr_relay:
-            told.append(", ".join(relays) or "the public pkarr relay")
+            told.append(", ".join(iroh.pkarr_relays) or "the public pkarr relay")
         if iroh.enable_pkarr_dht:
             told.append("the BitTorrent DHT")
     return f"this node's address to {', '.join(told)}" if told else "nowhere"

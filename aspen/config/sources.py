@@ -20,7 +20,7 @@ import msgspec
 from aspen.config.cluster import TIMINGS, ClusterBootstrapConfig, check, setting_types
 from aspen.config.joined import JOINED_FILE, LEARNT, with_joined
 from aspen.config.sections import DnsServerConfig, HttpsConfig, IrohConfig, PkarrConfig
-from aspen.config.values import SECRET_SETTINGS, TomlError, expected, read_toml, shortened, shown
+from aspen.config.values import TomlError, read_toml, shortened, wrong_type
 from aspen.errors import ConfigError
 from aspen.limits import CONFIG_LIKE_NAMED, CONFIG_SHOWN_CHARS, CONFIG_TEXT_CHARS, SECRET_FILE_BYTES
 from aspen.reading import read_bounded, reason
@@ -306,8 +306,7 @@ def _take(
     try:
         layer[path] = (msgspec.convert(value, kind, strict=not is_text), source)
     except msgspec.ValidationError:
-        what = "" if path in SECRET_SETTINGS else f"{shown(value)} is "
-        wrong.append((path, f"{source}: {path}: {what}not {expected(kind)}"))
+        wrong.append((path, f"{source}: {wrong_type(path, value, kind)}"))
 
 
 def _build(values: dict[str, Any]) -> ClusterBootstrapConfig:

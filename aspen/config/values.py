@@ -125,6 +125,11 @@ def settings(struct: msgspec.Struct, prefix: str = "") -> Iterator[tuple[str, An
             yield prefix + field.name, value, default
 
 
+def wrong_type(path: str, value: object, hint: Any) -> str:
+    """The problem with a value that doesn't have its setting's type. A secret isn't shown."""
+    return f"{path}: {'' if path in SECRET_SETTINGS else f'{shown(value)} is '}not {expected(hint)}"
+
+
 def expected(hint: Any) -> str:
     """A description of the values of this type."""
     if get_origin(hint) is Annotated:

@@ -28,7 +28,7 @@ from fault_runner.testbed import TOKEN, FaultyNode
 from fault_runner.workload import Workload
 from processes import wait_until
 
-from aspen.cli.common import Exit
+from aspen.cli.failures import Exit
 
 BACK_S = 120
 PAUSE_S = 0.05

@@ -95,7 +95,7 @@ def in_source() -> Found:
         nodes = [*ast.walk(ast.parse(file.read_text("utf-8")))]
         for node in nodes:
             match node:
-                case ast.Call(ast.Name("print_table"), [_, columns, *_]):
+                case ast.Call(ast.Name("print_table") | ast.Attribute(_, "show_table"), [_, columns, *_]):
                     for titles in map(ast.unparse, tuples(columns, nodes)):
                         ends = [found.start() for found in re.finditer(r"(?<=['\"])(, |,?\))", titles)]
                         yield from ((f"table {titles[1:end]}", ()) for end in ends)

@@ -1,6 +1,4 @@
-"""`aspen cluster`: show the members and the leader, change them, compare their states, profile them; and the
-cluster's state as a file, and recovery from a loss.
-"""
+"""`aspen cluster`: members and their changes, backups and recovery, comparison of states, profiles."""
 
 from __future__ import annotations
 
@@ -16,20 +14,13 @@ from typing import IO, TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from aspen import limits
-from aspen.cli.cluster.members import SPELLINGS, MemberArgument, Members, Timeout, Yes
+from aspen.cli.cluster.members import SPELLINGS, MemberArgument, Members, Timeout, Yes, ms_of
 from aspen.cli.command import Group
-from aspen.cli.common import (
-    Advance,
-    Exit,
-    Nodes,
-    Output,
-    input_text,
-    print_json,
-    print_table,
-    progress,
-)
+from aspen.cli.common import Advance, DataDir, Nodes, Output, input_text, print_json, print_table, progress
+from aspen.cli.failures import Exit
 from aspen.errors import AspenError, ClientOutcomeUnknown, ClientUnavailable, InputError
 from aspen.member_names import with_names
+from aspen.z32 import encode_key
 
 if TYPE_CHECKING:
     from aspen.client import NodeClient
@@ -65,11 +56,11 @@ def init(
     The node must not belong to a cluster yet. The other founders must know this node: start them with it
     among their --peers.
     """
-    founders = {"members": [_peer(nodes, text) for text in member or ()]}
+    founders = {"members": [_peer(text) for text in member or ()]}
     _show(nodes, nodes.ask(lambda client: client.control("init", founders)))
 
 
-@app.command("add-learner", example="aspen cluster add-learner 4@<endpoint id>@192.0.2.4:7300")
+@app.command(example="aspen cluster add-learner 4@<endpoint id>@192.0.2.4:7300")
 def add_learner(
     nodes: Nodes,
     node: Annotated[str, typer.Argument(help="The new member, already running.", metavar=PEER_FORM)],
@@ -80,7 +71,7 @@ def add_learner(
     No other member may have its node id or endpoint id. For a node that is a member already, this changes its
     address.
     """
-    learner = _peer(nodes, node)
+    learner = _peer(node)
     _show(nodes, Members(nodes).change("add-learner", learner, timeout))
 
 
@@ -105,7 +96,7 @@ def remove(nodes: Nodes, node: MemberArgument, timeout: Timeout = None, yes: Yes
     _show(nodes, members.change("remove", {"node_id": node_id}, timeout))
 
 
-@app.command("change-membership", example="aspen cluster change-membership 1 2 3")
+@app.command(example="aspen cluster change-membership 1 2 3")
 def change_membership(
     nodes: Nodes,
     voters: Annotated[
@@ -125,7 +116,7 @@ def change_membership(
     _show(nodes, members.change("change-membership", {"members": node_ids}, timeout))
 
 
-@app.command("transfer-leader")
+@app.command()
 def transfer_leader(nodes: Nodes, node: MemberArgument, timeout: Timeout = None) -> None:
     """Make another voter the leader."""
     members = Members(nodes)
@@ -192,15 +183,14 @@ def join(
     """
     from aspen.cli.node import run
 
-    output = Output()
-    text = output.run(lambda: input_text(limits.TICKET_CHARS)).strip() if ticket == "-" else ticket
+    text = input_text(limits.TICKET_CHARS).strip() if ticket == "-" else ticket
     if not text:
-        output.fail(InputError("the ticket is empty: did `aspen cluster ticket` print one?"))
+        raise InputError("the ticket is empty: did `aspen cluster ticket` print one?")
     arguments = ["run", "--show-joining", f"--ticket={text}", *context.args]
     typer.main.get_command(run.app).main(arguments, prog_name="aspen node")
 
 
-@app.command("rotate-identity")
+@app.command()
 def rotate_identity(nodes: Nodes, timeout: Timeout = None) -> None:
     """Replace the identity key of the node you ask. The cluster stays available.
 
@@ -209,8 +199,7 @@ def rotate_identity(nodes: Nodes, timeout: Timeout = None) -> None:
     is done. Name only one node with --addr. Afterwards correct its endpoint id where you have written it down
     (`peers`).
     """
-    timeout_ms = limits.CONTROL_MS if timeout is None else round(timeout * 1000)
-    told = nodes.talk(lambda client: _rotate(client, timeout_ms))
+    told = nodes.talk(lambda client: _rotate(client, ms_of(timeout)))
     nodes.show(told, f"node {told['node_id']} was {told['was']}\nand is now {told['becomes']}")
 
 
@@ -235,10 +224,10 @@ async def _rotate(client: NodeClient, timeout_ms: int) -> dict[str, Any]:
     )
 
 
-def _peer(nodes: Nodes, text: str) -> dict[str, Any]:
+def _peer(text: str) -> dict[str, Any]:
     from aspen.config import parse_peer
 
-    peer = nodes.run(lambda: parse_peer(text, "the member"))
+    peer = parse_peer(text, "the member")
     addresses = [] if peer.address is None else [_address(peer.address)]
     return {"node_id": peer.node_id, "endpoint_id": peer.endpoint_id.hex(), "addresses": addresses}
 
@@ -292,7 +281,6 @@ def _address(address: Any) -> str:
 
 
 Backup = Annotated[Path, typer.Argument(help="A backup.", metavar="FILE")]
-DataDir = Annotated[Path, typer.Option(help="The node's data directory.", metavar="DIR")]
 
 
 @app.command(example="aspen cluster backup aspen-2027-01-31.backup")
@@ -310,7 +298,7 @@ def backup(
 
     async def action(client: NodeClient) -> Decoder:
         decoder = Decoder()
-        with _written(file) as out, _Shown("backed up") as step:
+        with _written(file) as out, _pairs_shown("backed up") as step:
             async for part in client.backup():
                 for _ in decoder.feed(part):
                     pass
@@ -332,11 +320,9 @@ def verify(output: Output, file: Backup) -> None:
     """
     from aspen.services import offline
 
-    def action() -> Decoder:
-        with open(file, "rb") as source, _Shown("verified") as step:
-            return offline.verify(source, step)
-
-    _show_backup(output, str(file), output.run(action))
+    with open(file, "rb") as source, _pairs_shown("verified") as step:
+        decoder = offline.verify(source, step)
+    _show_backup(output, str(file), decoder)
 
 
 @app.command(example="aspen cluster restore aspen.backup --data-dir /var/lib/aspen --node-id 1")
@@ -361,17 +347,13 @@ def restore(
     from aspen.node.identity import IDENTITY_FILE
     from aspen.services import offline
 
-    addresses = output.run(lambda: tuple(parse_address("--address", text) for text in address or ()))
-
-    def action() -> offline.Restored:
-        with open(file, "rb") as source, _Shown("restored") as step:
-            return offline.restore(source, data_dir, node_id, data_dir / IDENTITY_FILE, addresses, step)
-
-    done = output.run(action)
+    addresses = tuple(parse_address("--address", text) for text in address or ())
+    with open(file, "rb") as source, _pairs_shown("restored") as step:
+        done = offline.restore(source, data_dir, node_id, data_dir / IDENTITY_FILE, addresses, step)
     made = {
         "data_dir": str(data_dir),
         "node_id": done.node_id,
-        "endpoint_id": _z32(done.endpoint_id),
+        "endpoint_id": encode_key(done.endpoint_id),
         "cluster_id": done.cluster_id.hex(),
         "from_cluster_id": done.header.cluster_id.hex(),
         "index": done.header.index,
@@ -411,20 +393,14 @@ def recover(
     """
     from aspen.services.offline import StoppedNode
 
-    def action() -> dict[str, Any]:
-        with StoppedNode(data_dir) as node:
-            told = _survivor(node.survivor)
-            if not output.as_json:
-                _print_survivor(node.survivor, told)
-            if accept_loss:
-                if told["voters"] == [told["node_id"]]:
-                    raise AspenError(
-                        "this node is the only voter: start it, there is nothing to recover from"
-                    )
-                told["new_cluster_id"] = node.recover().cluster_id.hex()
-            return told
-
-    told = output.run(action)
+    with StoppedNode(data_dir) as node:
+        told = _survivor(node.survivor)
+        if not output.as_json:
+            _print_survivor(node.survivor, told)
+        if accept_loss:
+            if told["voters"] == [told["node_id"]]:
+                raise AspenError("this node is the only voter: start it, there is nothing to recover from")
+            told["new_cluster_id"] = node.recover().cluster_id.hex()
     if output.as_json:
         print_json({"recovered": accept_loss, **told})
     elif accept_loss:
@@ -445,7 +421,8 @@ def _show_backup(output: Output, file: str, decoder: Decoder) -> None:
     if header is None:
         raise InputError("not a backup")  # `finish` has refused it before
     members = [
-        {"node_id": m.node_id, "endpoint_id": _z32(m.endpoint_id), "voter": m.voter} for m in header.members
+        {"node_id": m.node_id, "endpoint_id": encode_key(m.endpoint_id), "voter": m.voter}
+        for m in header.members
     ]
     document = {
         "file": file,
@@ -507,12 +484,6 @@ def _time(ms: int) -> str:
     return datetime.fromtimestamp(ms / 1000, UTC).isoformat(timespec="seconds") if ms else "never"
 
 
-def _z32(key: bytes) -> str:
-    from aspen.z32 import encode_key
-
-    return encode_key(key)
-
-
 # --- files and progress -------------------------------------------------------------------------
 
 
@@ -539,29 +510,24 @@ def _written(file: str) -> Iterator[IO[bytes]]:
         raise
 
 
-class _Shown:
-    """Progress in pairs, as a context manager: how many there are is known once the header was read."""
+@contextmanager
+def _pairs_shown(what: str) -> Iterator[Callable[[Decoder], None]]:
+    """Progress in pairs. The bar appears with the header, which tells how many there are."""
+    advance: Advance | None = None
+    before = 0
 
-    def __init__(self, what: str) -> None:
-        self._what = what
-        self._stack = ExitStack()
-        self._advance: Advance | None = None
-        self._pairs = 0
+    def step(decoder: Decoder) -> None:
+        nonlocal advance, before
+        if decoder.header is not None:
+            advance = advance or stack.enter_context(progress(f"pairs {what}:", decoder.header.pairs_total))
+            advance(decoder.pairs - before, decoder.pairs)
+            before = decoder.pairs
 
-    def __enter__(self) -> Callable[[Decoder], None]:
-        return self._step
+    with ExitStack() as stack:
+        yield step
 
-    def __exit__(self, *_: object) -> None:
-        self._stack.close()
 
-    def _step(self, decoder: Decoder) -> None:
-        if decoder.header is None:
-            return
-        if self._advance is None:
-            bar = progress(f"pairs {self._what}:", decoder.header.pairs_total)
-            self._advance = self._stack.enter_context(bar)
-        self._advance(decoder.pairs - self._pairs, decoder.pairs)
-        self._pairs = decoder.pairs
+# --- states and profiles ------------------------------------------------------------------------
 
 
 @app.command()
@@ -583,15 +549,13 @@ def check(
     command waits only briefly for members that the node can't reach. Exits 1 if a member differs, 4 if none
     does but some don't answer.
     """
-    timeout_ms = limits.CHECKPOINT_MS if timeout is None else round(timeout * 1000)
-
+    timeout_ms = ms_of(timeout, limits.CHECKPOINT_MS)
     named = Members(nodes)
 
-    def progress(line: str) -> None:
-        if not nodes.as_json:
-            print(with_names(line, named.names), file=sys.stderr, flush=True)
+    def note(line: str) -> None:
+        nodes.note(with_names(line, named.names))
 
-    answer = nodes.talk(lambda client: _compared(client, timeout_ms, progress))
+    answer = nodes.talk(lambda client: _compared(client, timeout_ms, note))
     members = answer.get("members", [])
     if nodes.as_json:
         print_json(answer)
@@ -609,8 +573,8 @@ def check(
         raise SystemExit(Exit.UNAVAILABLE)
 
 
-async def _compared(client: NodeClient, timeout_ms: int, progress: Callable[[str], None]) -> dict[str, Any]:
-    """The node's last report. Until then, `progress` is called with the members that have answered."""
+async def _compared(client: NodeClient, timeout_ms: int, note: Callable[[str], None]) -> dict[str, Any]:
+    """The node's last report. Until then, `note` is called with the members that have answered."""
     import asyncio
 
     started, told = time.monotonic(), set[int]()
@@ -629,11 +593,11 @@ async def _compared(client: NodeClient, timeout_ms: int, progress: Callable[[str
         for member in answer.get("members", ()):
             if member not in silent and member["node_id"] not in told:
                 told.add(member["node_id"])
-                progress(f"node {member['node_id']} has hashed its state")
+                note(f"node {member['node_id']} has hashed its state")
         waiting = ", ".join(
             f"node {m['node_id']}{'' if m.get('reached', True) else ', not reached'}" for m in silent
         )
-        progress(f"waiting for {waiting}: {waited_ms / 1000:.0f} of {patience_ms / 1000:g} s")
+        note(f"waiting for {waiting}: {waited_ms / 1000:.0f} of {patience_ms / 1000:g} s")
         request = {"index": answer["index"]}
         await asyncio.sleep(asked + look_ms / 1000 - time.monotonic())
 
@@ -674,12 +638,12 @@ def profile(
     node_id = None if node is None else Members(nodes).node_id(node)
     told = nodes.ask(lambda client: client.profile(seconds, node_id))
     if flame is not None:
-        stacks: dict[str, int] = told["stacks"]
-        nodes.run(lambda: flame.write_text(_file(flame, stacks, told), "utf-8"))
-    nodes.show(told, lambda: _print(told, top))
+        flame.write_text(_stacks_file(flame, told), "utf-8")
+    nodes.show(told, lambda: _print_profile(told, top))
 
 
-def _file(path: Path, stacks: dict[str, int], told: dict[str, Any]) -> str:
+def _stacks_file(path: Path, told: dict[str, Any]) -> str:
+    stacks: dict[str, int] = told["stacks"]
     if path.suffix != ".svg":
         return "".join(f"{stack} {count}\n" for stack, count in stacks.items())
     from aspen.cli.cluster.flame import flame_graph
@@ -687,7 +651,7 @@ def _file(path: Path, stacks: dict[str, int], told: dict[str, Any]) -> str:
     return flame_graph(stacks, f"{told['samples']} samples in {told['seconds']:g} s")
 
 
-def _print(told: dict[str, Any], top: int) -> None:
+def _print_profile(told: dict[str, Any], top: int) -> None:
     samples = max(1, told["samples"])
     cpu = ", ".join(
         f"{name} {100 * s / max(0.001, told['seconds']):.0f} %" for name, s in told["cpu"].items()

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from aspen.cli.cluster.members import Members
-from aspen.cli.common import Exit, Nodes, print_json, print_table
+from aspen.cli.common import Nodes, print_json, print_table
+from aspen.cli.failures import Exit
 
 
 def health(nodes: Nodes) -> None:

@@ -3,7 +3,6 @@ a healthy member is removed while another one is silent."""
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -32,6 +31,10 @@ Timeout = Annotated[
 ]
 
 
+def ms_of(timeout: float | None, default_ms: int = limits.CONTROL_MS) -> int:
+    return default_ms if timeout is None else round(timeout * 1000)
+
+
 def described(members: Sequence[Member]) -> str:
     """`node 2 (db-2, 192.0.2.2:7300), node 3 (…)`."""
     return ", ".join(
@@ -57,19 +60,19 @@ class Members:
         return {member["node_id"] for member in self.all if member["role"] == "voter"}
 
     def node_id(self, text: str) -> int:
-        """The node id of the member that an argument names. Ends the command if there isn't one."""
+        """The node id of the member that an argument names. Raises `AspenError` if there isn't one."""
         if text.isascii() and text.isdigit():
             if 0 < int(text) <= limits.RAFT_NODE_ID:
                 return int(text)
-            self._nodes.fail(InputError(f"{text} is not a node id: they start at 1"))
+            raise InputError(f"{text} is not a node id: they start at 1")
         found = [member for member in self.all if text.lower() in _spellings(member)]
         if not found:
             who = described(self.all)
-            self._nodes.fail(ClientNotFound(0, "unknown_node", f"{text!r} is not a member. Members: {who}"))
+            raise ClientNotFound(0, "unknown_node", f"{text!r} is not a member. Members: {who}")
         if len(found) > 1:
             silent = [member for member in found if not member.get("heard", True)]
             hint = f"; {_are(silent, 'silent')}" if silent else ""
-            self._nodes.fail(InputError(f"{text!r} could be {described(found)}: use the node id{hint}"))
+            raise InputError(f"{text!r} could be {described(found)}: use the node id{hint}")
         return int(found[0]["node_id"])
 
     def check_loss(self, removed: Collection[int], *, yes: bool) -> None:
@@ -83,7 +86,7 @@ class Members:
 
     def change(self, action: str, request: dict[str, Any], timeout: float | None) -> dict[str, Any]:
         """Change the membership, and tell what it waits for. Returns the status after it."""
-        timeout_ms = limits.CONTROL_MS if timeout is None else round(timeout * 1000)
+        timeout_ms = ms_of(timeout)
         look_ms = min(timeout_ms, limits.CONTROL_LOOK_MS)
 
         async def act(client: NodeCalls) -> dict[str, Any]:
@@ -93,10 +96,8 @@ class Members:
                 except ClientError as error:
                     if look_ms == timeout_ms or error.code not in ("failed", "timeout"):
                         raise
-                    if not self._nodes.as_json:
-                        reason = with_names(str(error).rpartition("changed: ")[2], self.names)
-                        left_s = (timeout_ms - look_ms) / 1000
-                        print(f"waiting up to {left_s:g} s: {reason}", file=sys.stderr, flush=True)
+                    reason = with_names(str(error).rpartition("changed: ")[2], self.names)
+                    self._nodes.note(f"waiting up to {(timeout_ms - look_ms) / 1000:g} s: {reason}")
                 return await client.control(action, request, timeout_ms=timeout_ms - look_ms)
             except ClientError as error:
                 if error.status:

@@ -7,7 +7,6 @@ from typing import Annotated, Literal
 
 import typer
 
-from aspen.cli.common import Output
 from aspen.limits import RAFT_MEMBERS
 
 Port = Annotated[
@@ -43,19 +42,17 @@ def dev(
 
     from aspen.cli.dev.cluster import DevCluster, claim, cookie, prepare
 
-    def run() -> int:
-        with claim(data_dir):
-            laid_out = prepare(
-                data_dir,
-                nodes=nodes,
-                dns_port=dns_port,
-                http_port=http_port,
-                quic_port=quic_port,
-                settings={"profile": profile, "log_format": log_format, "log_level": log_level},
-            )
-            cluster = DevCluster(laid_out, data_dir, cookie(data_dir), prefix=log_format != "json")
-            return asyncio.run(cluster.run())
-
-    code = Output().run(run)
+    settings = {"profile": profile, "log_format": log_format, "log_level": log_level}
+    with claim(data_dir):
+        laid_out = prepare(
+            data_dir,
+            nodes=nodes,
+            dns_port=dns_port,
+            http_port=http_port,
+            quic_port=quic_port,
+            settings=settings,
+        )
+        cluster = DevCluster(laid_out, data_dir, cookie(data_dir), prefix=log_format != "json")
+        code = asyncio.run(cluster.run())
     if code:
         raise SystemExit(code)

@@ -10,9 +10,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from aspen.cli.cluster.health import transport_of
-from aspen.cli.common import DEFAULT_ADDR, Exit, Nodes, print_table
+from aspen.cli.common import DEFAULT_ADDR, Nodes, print_table
 from aspen.cli.config import ConfigFile, checked, load
+from aspen.cli.failures import Exit
 from aspen.cli.findings import MARKS, DoctorFinding, counted, ok, problem, skipped, warning
+from aspen.errors import AspenError, ClientError, ClientUnavailable, ConfigError, IdentityError
 from aspen.member_names import with_names
 
 if TYPE_CHECKING:
@@ -34,7 +36,7 @@ def doctor(file: ConfigFile, nodes: Nodes) -> None:
     """
     import asyncio
 
-    findings = nodes.run(lambda: asyncio.run(_examine(file.path, nodes.given, nodes.token)))
+    findings = asyncio.run(_examine(file.path, nodes.given, nodes.token))
     problems = sum(finding.level == "problem" for finding in findings)
     told = [{"topic": f.topic, "level": f.level, "says": f.says, "do": f.do or None} for f in findings]
     nodes.show({"problems": problems, "findings": told}, lambda: _print(findings))
@@ -79,7 +81,6 @@ async def _examine(file: Path | None, addrs: list[str], token: str | None) -> li
 def _configuration(file: Path | None) -> tuple[LoadedConfig | None, list[DoctorFinding]]:
     """The configuration, unless it can't be read, and the findings about it."""
     from aspen.cli.node.installed import unit_of
-    from aspen.errors import AspenError, ConfigError
 
     topic, loaded = "configuration", None
     try:
@@ -124,7 +125,6 @@ def _own_address(host: str, port: int) -> str:
 
 def is_stranger(status: dict[str, Any], config: ClusterBootstrapConfig) -> DoctorFinding | None:
     """A problem, if another node than that of this configuration answers."""
-    from aspen.errors import IdentityError
     from aspen.identity import Identity
 
     try:
@@ -146,7 +146,6 @@ async def _node(
 ) -> tuple[dict[str, Any] | None, list[DoctorFinding]]:
     """The status of the node that answers (empty if it is closed to us), and the findings about it."""
     from aspen.client import NodeClient
-    from aspen.errors import ClientError, ClientUnavailable
 
     findings: list[DoctorFinding] = []
     for addr in addrs:
@@ -168,8 +167,6 @@ async def _node(
 
 
 async def _of_node(client: Any, health: dict[str, Any]) -> tuple[dict[str, Any], list[DoctorFinding]]:
-    from aspen.cli.doctor.commands import health_findings, node_findings
-    from aspen.errors import ClientError
 
     try:
         status, peers = await client.status(), await client.peers()
@@ -188,30 +185,21 @@ async def _of_node(client: Any, health: dict[str, Any]) -> tuple[dict[str, Any],
 
 async def _dns(host: str, dns: dict[str, Any]) -> DoctorFinding:
     """Whether the node answers a DNS query for the SOA record of its first origin. `host` has its HTTP."""
-    import asyncio
     from ipaddress import ip_address
 
+    from aspen.cli.doctor.outside import dns_error
     from aspen.dns.client import PlainDns
     from aspen.dns.wire.message import SOA
-    from aspen.dns.wire.name import name_from_text
-    from aspen.errors import NetworkError
-    from aspen.limits import DOCTOR_ASK_MS
 
     bound = ip_address(dns.get("host") or "::")
     host = host if bound.is_unspecified or bound.is_loopback else str(bound)
     port, origin = int(dns["port"]), (dns.get("origins") or ["."])[0]
-    client = PlainDns([(host, port)])
-    try:
-        async with asyncio.timeout(DOCTOR_ASK_MS / 1000):
-            await client.ask(name_from_text(origin), SOA)
-    except (NetworkError, TimeoutError, OSError) as error:
+    if (error := await dns_error(PlainDns([(host, port)]), origin, SOA)) is not None:
         return problem(
             "DNS",
-            f"no answer for {origin} at {host} port {port}: {error or 'it gave no answer'}",
+            f"no answer for {origin} at {host} port {port}: {error}",
             "make sure that firewalls let UDP and TCP to dns_port pass, and see the check `workers`",
         )
-    finally:
-        await client.close()
     return ok("DNS", f"{host} port {port} answers for {origin}")
 
 

@@ -15,6 +15,9 @@ from typing import TYPE_CHECKING, Final
 import aiohttp
 
 from aspen.cli.findings import DoctorFinding, ok, problem, skipped, warning
+from aspen.dns.client import DnsClient, DohDns, PlainDns
+from aspen.dns.wire.message import TXT
+from aspen.dns.wire.name import name_from_text
 from aspen.errors import ConfigError, NetworkError, RelayError
 from aspen.limits import DOCTOR_ASK_MS, GOSSIP_FUTURE_MS
 
@@ -42,11 +45,11 @@ async def outside_findings(config: ClusterBootstrapConfig) -> list[DoctorFinding
     else:
         found.append(skipped("DNS discovery", "iroh.enable_dns_discovery is off"))
     if iroh.enable_pkarr and iroh.enable_pkarr_relay:
-        urls = [url for url in (iroh.pkarr_relay_url, *iroh.pkarr_relay_urls) if url] or [_PKARR_RELAY]
+        urls = [*filter(None, iroh.pkarr_relays)] or [_PKARR_RELAY]
         asked += [pkarr_relay(f"{url.rstrip('/')}/{_NOBODY}") for url in urls]
     else:
         found.append(skipped("pkarr relay", "iroh.enable_pkarr or enable_pkarr_relay is off"))
-    relays = [url for url in (iroh.relay_url, *iroh.relay_urls) if url]
+    relays = [*filter(None, iroh.relays)]
     asked += [relay(url, config) for url in relays]
     if not relays:
         found.append(skipped("relay", "no iroh.relay_url is given"))
@@ -59,24 +62,28 @@ async def outside_findings(config: ClusterBootstrapConfig) -> list[DoctorFinding
 
 
 async def dns_discovery(config: ClusterBootstrapConfig) -> DoctorFinding:
-    from aspen.dns.client import DnsClient, DohDns, PlainDns
-    from aspen.dns.wire.message import TXT
-    from aspen.dns.wire.name import name_from_text
-
     topic = "DNS discovery"
     server = config.iroh.dns_discovery
     assert server is not None
     client: DnsClient = DohDns(server.doh_url) if server.doh_url else PlainDns([(server.host, server.port)])
     where = server.doh_url or f"{server.host}:{server.port}"
+    if (
+        why := await dns_error(client, f"_iroh.{_NOBODY}.{config.dns_server.all_origins[-1]}", TXT)
+    ) is not None:
+        return problem(topic, f"{where} does not answer: {why}", f"{_FIREWALL} (iroh.enable_dns_discovery)")
+    return ok(topic, f"{where} answers")
+
+
+async def dns_error(client: DnsClient, name: str, rrtype: int) -> str | None:
+    """Why the server doesn't answer this question; None if it does. Closes the client."""
     try:
         async with asyncio.timeout(DOCTOR_ASK_MS / 1000):
-            await client.ask(name_from_text(f"_iroh.{_NOBODY}.{config.dns_server.all_origins[-1]}"), TXT)
+            await client.ask(name_from_text(name), rrtype)
     except (NetworkError, TimeoutError, OSError) as error:
-        why = str(error) or "it gave no answer"
-        return problem(topic, f"{where} does not answer: {why}", f"{_FIREWALL} (iroh.enable_dns_discovery)")
+        return str(error) or "it gave no answer"
     finally:
         await client.close()
-    return ok(topic, f"{where} answers")
+    return None
 
 
 async def relay(url: str, config: ClusterBootstrapConfig) -> DoctorFinding:

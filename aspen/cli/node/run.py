@@ -1,6 +1,4 @@
-"""`aspen node run` and `aspen-node`: run one node in this process, until a signal or a failure ends it; and
-`aspen node compact`.
-"""
+"""`aspen node`: `run` (also `aspen-node`) runs one node in this process, `compact` shrinks its store."""
 
 from __future__ import annotations
 
@@ -15,7 +13,8 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from aspen.cli.command import Group
-from aspen.cli.common import EXIT_CODES, Exit, Output, exit_code
+from aspen.cli.common import DataDir, Output
+from aspen.cli.failures import EXIT_CODES, Exit, exit_code
 from aspen.errors import AspenError, ConfigError, InvariantViolation, JoinError, RemovedError, StorageSetBack
 from aspen.limits import STEP_ASIDE_MS
 
@@ -35,6 +34,7 @@ PARENT_VARIABLE: Final = "ASPEN_DEV_PARENT"
 
 def _flag(help_text: str, metavar: str | None = None) -> Any:
     # No `envvar` here: the environment ranks below the TOML file, and `load_config` reads it.
+    # Types and defaults don't come from `aspen.config`: `aspen --help` would have to wait for its import.
     return typer.Option(help=help_text, metavar=metavar)
 
 
@@ -136,8 +136,7 @@ def run(
     Settings also come from ASPEN_* variables and the TOML file. Flags replace the values of the file, and the
     file those of the variables.
     """
-    flags = flags_of(locals())
-    Output().run(lambda: run_node(config, flags, show_joining=show_joining))
+    run_node(config, flags_of(locals()), show_joining=show_joining)
 
 
 def flags_of(given: Mapping[str, Any]) -> dict[str, Any]:
@@ -448,9 +447,7 @@ def remove_pid(file: Path, pid: int) -> None:
 
 
 @app.command()
-def compact(
-    output: Output, data_dir: Annotated[Path, typer.Option(help="The node's data directory.", metavar="DIR")]
-) -> None:
+def compact(output: Output, data_dir: DataDir) -> None:
     """Shrink a stopped node's store to the size of its content.
 
     A store keeps the space of deleted data for later use. This command writes a new store without that space,
@@ -459,6 +456,6 @@ def compact(
     """
     from aspen.services.offline import compact_store
 
-    told = output.run(lambda: compact_store(data_dir)._asdict())
+    told = compact_store(data_dir)._asdict()
     before, after = (size / 1_048_576 for size in told.values())
     output.show(told, f"the store had {before:.1f} MiB and has {after:.1f} MiB now")
