@@ -95,7 +95,8 @@ def list_keys(nodes: Nodes) -> None:
 def remove(nodes: Nodes, name: Name) -> None:
     """Remove a key: what is signed with it is refused from now on. Exits 3 if there is none."""
     removed = nodes.ask(lambda client: client.tsig_key_delete(name))
-    nodes.show(removed, f"removed {removed['name']}")
+    full = removed["name"].removesuffix(".") + "."  # nodes repeat the name as it was typed
+    nodes.show({**removed, "name": full}, f"removed {full}")
 
 
 _SECRET: Final = re.compile(

@@ -525,11 +525,11 @@ def test_a_key_is_printed_once_as_isc_s_and_knot_s_tools_and_programs_read_it(on
     shown = sh.json(ADD)
     assert (knows(shown.pop("secret")), shown) == (True, {"name": "k.", "algorithm": "hmac-sha256"})
     assert sh.json("zone key list") == {"keys": [{"name": "k.", "algorithm": "hmac-sha256"}]}
-    assert sh.json("zone key remove k") == {"name": "k"}
+    assert sh.json("zone key remove k") == {"name": "k."}
     for form, printed in (("", "added k. (hmac-sha256)\n"), ("--knot", f"hmac-sha256:k.:{SECRET}\n")):
         assert sh(f"{ADD} --secret-stdin {form}", stdin=f"{SECRET[:8]}\n{SECRET[8:]}\n").stdout == printed
         assert knows(SECRET)
-    assert sh("zone key remove k").stdout == "removed k\n"
+    assert sh("zone key remove k").stdout == "removed k.\n"
     sh("zone key remove k", 3)
 
 
