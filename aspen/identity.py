@@ -112,11 +112,7 @@ class Identity:
         Raises `FileExistsError` if the file is there already.
         """
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        with os.fdopen(descriptor, "w", encoding="ascii") as file:
-            file.write(self.seed.hex() + "\n")
-            file.flush()
-            os.fsync(file.fileno())
+        _create_file(path, self.seed.hex().encode() + b"\n")
         sync_directory(path.parent)
 
     @classmethod
@@ -142,13 +138,16 @@ def replace_file(path: Path, content: bytes) -> None:
     """Write a file of mode 0600 atomically. It is on disk when this returns. Raises `OSError`."""
     aside = path.with_name(path.name + ".new")
     aside.unlink(missing_ok=True)
-    descriptor = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    with os.fdopen(descriptor, "wb") as file:
+    _create_file(aside, content)
+    os.replace(aside, path)
+    sync_directory(path.parent)
+
+
+def _create_file(path: Path, content: bytes) -> None:
+    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         file.write(content)
         file.flush()
         os.fsync(file.fileno())
-    os.replace(aside, path)
-    sync_directory(path.parent)
 
 
 def parse_endpoint_id(text_untrusted: str) -> EndpointId:

@@ -1,7 +1,7 @@
 """z-base-32 (Zooko O'Whielacronx, 2002): the text form of public keys in names and URLs.
 
 A 32-byte key has 52 characters: 260 bits, of which the last 4 must be zero. Decoding is strict, so that every
-key has exactly one text form, apart from letter case.
+key has exactly one text form.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ def encode_key(key: bytes) -> str:
     return "".join([_PAIRS[number >> shift & 1023] for shift in range(5 * KEY_CHARS - 10, -1, -10)])
 
 
-def decode_key(text_untrusted: str | bytes, *, any_case: bool = False) -> bytes:
-    """Read 52 characters. `any_case` also accepts upper case, for DNS names (RFC 4343).
+def decode_key(text_untrusted: str | bytes) -> bytes:
+    """Read 52 characters.
 
     Raises `IdentityError` on a wrong length, a character outside the alphabet, or padding
     bits that are not zero.
@@ -47,7 +47,7 @@ def decode_key(text_untrusted: str | bytes, *, any_case: bool = False) -> bytes:
         raw = text_untrusted
     if len(raw) != KEY_CHARS:
         raise IdentityError(f"a z-base-32 key has {KEY_CHARS} characters, not {len(raw)}")
-    digits = (raw.lower() if any_case else raw).translate(_TO_DIGITS)
+    digits = raw.translate(_TO_DIGITS)
     try:
         number = int(digits, 32)
     except ValueError:

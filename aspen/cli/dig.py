@@ -74,9 +74,9 @@ def _place(server: str) -> tuple[str, int]:
 def _ask(where: tuple[str, int], name: str, rrtype: str, tcp: bool) -> ShownReply:
     import secrets
 
-    from aspen.dns.text.inspect import build_query
     from aspen.dns.text.presentation import type_number
     from aspen.dns.text.words import parse_name
+    from aspen.dns.wire.message import build_query
 
     qtype = {"ANY": 255, "IXFR": 251, "AXFR": 252}.get(rrtype.upper()) or type_number(rrtype)
     message_id = secrets.randbits(16)

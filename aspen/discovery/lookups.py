@@ -56,7 +56,7 @@ def read_nodes(message: bytes) -> list[Peer]:
     return found[: limits.LOOKUP_NODES]
 
 
-def read_places(message: bytes) -> list[Address]:
+def read_hosts(message: bytes) -> list[Address]:
     """Hosts and ports in the SRV records of a valid message's answer section."""
     found = []
     for record in _answers(message, SRV):
@@ -91,6 +91,8 @@ _DECODER: Final = msgspec.json.Decoder(dict[str, Addresses])
 
 
 class Remembered:
+    """The file with the addresses at which members were reached."""
+
     def __init__(self, data_dir: Path) -> None:
         self._file = data_dir / FILE
         self._written: Known = {}
@@ -207,14 +209,14 @@ class Bootstrap:
 
     def __init__(
         self,
-        places: Sequence[Address],
+        hosts: Sequence[Address],
         probe_key: Callable[[Address], Awaitable[bytes | None]],
         connected: Callable[[], set[Address]],
         own_id: bytes,
         learn: Learn,
     ) -> None:
         """`connected` are the addresses of connected nodes, which needn't be asked."""
-        self._places = places
+        self._hosts = hosts
         self._probe_key = probe_key
         self._connected = connected
         self._own_id = own_id
@@ -222,14 +224,14 @@ class Bootstrap:
         self._free = asyncio.Semaphore(limits.LOOKUP_PROBES)
 
     async def look(self) -> bool:
-        return await self.probe(self._places, self.name)
+        return await self.probe(self._hosts, self.name)
 
-    async def probe(self, places: Sequence[Address], source: str) -> bool:
+    async def probe(self, hosts: Sequence[Address], source: str) -> bool:
         """Ask for the keys at all addresses of these hosts. Raises `NetworkError` if there are none."""
-        resolved = await asyncio.gather(*(_resolve(place) for place in places))
+        resolved = await asyncio.gather(*(_resolve(host) for host in hosts))
         found = dict.fromkeys(address for addresses in resolved for address in addresses)
-        if not found and places:
-            raise NetworkError("unresolved", f"no address for {', '.join(host for host, _ in places)}")
+        if not found and hosts:
+            raise NetworkError("unresolved", f"no address for {', '.join(host for host, _ in hosts)}")
         known = self._connected()
         asked = [address for address in found if address not in known][: limits.LOOKUP_NODES]
         return any(await asyncio.gather(*(self._ask(address, source) for address in asked)))
@@ -242,9 +244,9 @@ class Bootstrap:
         return self._learn(endpoint_id, address, source)
 
 
-async def _resolve(place: Address) -> list[Address]:
+async def _resolve(host: Address) -> list[Address]:
     try:
-        found = await asyncio.get_running_loop().getaddrinfo(*place, type=socket.SOCK_DGRAM)
+        found = await asyncio.get_running_loop().getaddrinfo(*host, type=socket.SOCK_DGRAM)
     except (OSError, UnicodeError):
         return []
     return [(str(address[0]), int(address[1])) for _, _, _, _, address in found]
@@ -296,8 +298,8 @@ class DnsDiscovery:
         new = [self._learn(n.endpoint_id, address, self.name) for n in nodes for address in n.addresses]
         if nodes:
             return len(nodes), any(new)
-        places = read_places(await self._client.ask(name, SRV))
-        return len(places), await self._probe(places, self.name) if places else False
+        hosts = read_hosts(await self._client.ask(name, SRV))
+        return len(hosts), await self._probe(hosts, self.name) if hosts else False
 
     async def _ask_key(self, source: DnsSource, endpoint_id: bytes) -> tuple[int, bool]:
         info = await source.find_info(endpoint_id)

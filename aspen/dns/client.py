@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import secrets
 import socket
-import struct
 from asyncio.staggered import staggered_race
 from collections.abc import Sequence
 from functools import partial
@@ -21,7 +20,7 @@ from yarl import URL
 
 from aspen import limits
 from aspen.dialling import DIAL_NEXT_S, alternating
-from aspen.dns.wire.message import validate_message
+from aspen.dns.wire.message import FLAG_QR, FLAG_RD, FLAG_TC, Rcode, build_query, validate_message
 from aspen.dns.wire.name import HEADER_BYTES
 from aspen.errors import ConfigError, DnsWireError, NetworkError
 from aspen.reading import read_bounded
@@ -30,12 +29,6 @@ RESOLV_CONF: Final = Path("/etc/resolv.conf")
 DNS_PORT: Final = 53
 REFUSED: Final = "dns_refused"
 """The code of a `NetworkError` if the server answers with an error."""
-_HEADER: Final = struct.Struct(">HHHHHH")
-_RECURSION_DESIRED: Final = 0x0100
-_IN, _OPT = 1, 41
-_TRUNCATED: Final = 0x02
-_RESPONSE: Final = 0x80
-_NXDOMAIN: Final = 3
 _MEDIA_TYPE: Final = "application/dns-message"
 
 Server = tuple[str, int]
@@ -87,7 +80,7 @@ class DohDns:
         self._session: aiohttp.ClientSession | None = None
 
     async def ask(self, name: bytes, rrtype: int) -> bytes:
-        query = _query(0, name, rrtype)  # id 0: RFC 8484 §4.1
+        query = build_query(0, name, rrtype, FLAG_RD)  # id 0: RFC 8484 §4.1
         if self._session is None:
             self._session = aiohttp.ClientSession(
                 timeout=aiohttp.ClientTimeout(total=limits.DNS_ASK_MS / 1_000)
@@ -140,17 +133,11 @@ def parse_server(text: str) -> Server:
     return host, int(port)
 
 
-def _query(identifier: int, name: bytes, rrtype: int) -> bytes:
-    opt = b"\0" + struct.pack(">HHIH", _OPT, limits.DNS_UDP_EDNS_BYTES, 0, 0)
-    question = name + struct.pack(">HH", rrtype, _IN)
-    return _HEADER.pack(identifier, _RECURSION_DESIRED, 1, 0, 0, 1) + question + opt
-
-
 async def _ask_one(server: Server, name: bytes, rrtype: int) -> bytes:
-    query = _query(secrets.randbits(16), name, rrtype)
+    query = build_query(secrets.randbits(16), name, rrtype, FLAG_RD)
     async with asyncio.timeout(limits.DNS_ASK_MS / 1_000):
         reply = await _by_udp(server, query)
-        if reply[2] & _TRUNCATED:
+        if reply[2] & FLAG_TC:
             reply = await _by_tcp(server, query)
     return _checked(query, reply)
 
@@ -161,7 +148,7 @@ def _checked(query: bytes, reply_untrusted: bytes) -> bytes:
         raise DnsWireError("not an answer to the query")
     validate_message(reply_untrusted)
     rcode = reply_untrusted[3] & 0x0F
-    if rcode not in (0, _NXDOMAIN):
+    if rcode not in (Rcode.NOERROR, Rcode.NXDOMAIN):
         raise _ErrorAnswer(f"the server answers with RCODE {rcode}")
     return reply_untrusted
 
@@ -172,7 +159,7 @@ def _answers(query: bytes, reply: bytes) -> bool:
     return (
         len(reply) >= end
         and reply[:2] == query[:2]
-        and bool(reply[2] & _RESPONSE)
+        and bool(reply[2] & FLAG_QR)
         and reply[HEADER_BYTES:end].lower() == query[HEADER_BYTES:end].lower()
     )
 

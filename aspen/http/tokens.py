@@ -12,7 +12,7 @@ import math
 import re
 import secrets
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from typing import Annotated, Final
 
@@ -80,9 +80,8 @@ _decoder: Final = msgspec.json.Decoder(_Stored)
 class Tokens:
     """The tokens of the replica."""
 
-    def __init__(self, settings: LmdbSettings, wall_s: Callable[[], float] = time.time) -> None:
+    def __init__(self, settings: LmdbSettings) -> None:
         self._settings = settings
-        self._wall_s = wall_s
 
     def find(self, bearer_untrusted: bytes) -> Access | None:
         """The rights of a token; None if it isn't valid."""
@@ -94,7 +93,7 @@ class Tokens:
         expires_s = stored.expires_s or math.inf
 
         def is_valid() -> bool:
-            return self._wall_s() < expires_s and self._settings.get(PREFIX + name) == value
+            return time.time() < expires_s and self._settings.get(PREFIX + name) == value
 
         return Access(name, stored.rights, is_valid) if is_valid() else None
 

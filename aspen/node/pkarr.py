@@ -25,7 +25,7 @@ from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address, Identity, format_address
 from aspen.limits import PUT_WORKERS
 from aspen.net.reachable import reachable_addresses
-from aspen.pkarr.client import DhtSource, PkarrPlace, PkarrRelayClient, Publisher, Resolver
+from aspen.pkarr.client import DhtSource, PkarrRelayClient, Publisher, RelayOrDht, Resolver
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.core.records import EndpointInfo, parse_address
 from aspen.pkarr.dht import DhtClient, parse_bootstrap
@@ -185,7 +185,7 @@ class NodeDht:
         iroh = self._config.iroh
         if not iroh.enable_pkarr:
             return
-        targets: list[PkarrPlace] = [*self._relays]
+        targets: list[RelayOrDht] = [*self._relays]
         if self._client is not None and iroh.enable_pkarr_dht:
             targets.append(DhtSource(self._client))
         relay_urls = tuple(dict.fromkeys([*([iroh.relay_url] if iroh.relay_url else []), *iroh.relay_urls]))

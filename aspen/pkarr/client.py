@@ -208,7 +208,7 @@ class DhtSource:
         return stored.newer
 
 
-PkarrPlace = PkarrRelayClient | DhtSource
+RelayOrDht = PkarrRelayClient | DhtSource
 """Where packets are published and found."""
 
 
@@ -221,7 +221,7 @@ class Resolver:
 
     def __init__(
         self,
-        sources: Sequence[PkarrPlace],
+        sources: Sequence[RelayOrDht],
         dns: Sequence[DnsSource] = (),
         *,
         timeout_ms: int = limits.PKARR_RESOLVE_MS,
@@ -284,7 +284,7 @@ class Publisher:
     def __init__(
         self,
         identity: Identity,
-        targets: Sequence[PkarrPlace],
+        targets: Sequence[RelayOrDht],
         records: Callable[[], Sequence[str]],
         *,
         wall_us: Callable[[], int],
@@ -338,7 +338,7 @@ class Publisher:
             self._packet = packet = SignedPacket.sign(self._identity, message, timestamp_us)
         return packet
 
-    async def publish_once(self, target: PkarrPlace) -> bool:
+    async def publish_once(self, target: RelayOrDht) -> bool:
         """Publish at one target now. Returns whether it accepted the packet."""
         progress = self.progress[target.name]
         try:
@@ -358,7 +358,7 @@ class Publisher:
             self._everywhere.set()
         return True
 
-    async def _keep(self, target: PkarrPlace) -> None:
+    async def _keep(self, target: RelayOrDht) -> None:
         while True:
             changed = self._changed
             try:
@@ -377,7 +377,7 @@ class Publisher:
             except TimeoutError:
                 pass
 
-    def _failed(self, progress: PublishProgress, target: PkarrPlace, reason: str) -> None:
+    def _failed(self, progress: PublishProgress, target: RelayOrDht, reason: str) -> None:
         progress.failures += 1
         if progress.error != reason:  # log a repeated failure once
             log.warning("not published", target=target.name, reason=reason)

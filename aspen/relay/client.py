@@ -210,7 +210,7 @@ async def _next(socket: aiohttp.ClientWebSocketResponse) -> core.Frame:
 
 
 class RelayPool:
-    """See the module's docstring. Call `deliver_to` and `use`."""
+    """A node's connections to its relays. Call `deliver_to` and `use`."""
 
     def __init__(self, identity: Identity, authenticators: Sequence[Authenticator]) -> None:
         self.receive: Callable[[str, EndpointId, bytes], None] = lambda relay, endpoint_id, datagram: None

@@ -49,6 +49,8 @@ from aspen.tls.certificates import (
 if TYPE_CHECKING:
     from aspen.tls.authority import Authority, Order, Renewal
 
+log = structlog.get_logger("aspen.tls.acme")
+
 Kind = Literal["http-01", "tls-alpn-01", "dns-01"]
 
 CHALLENGE: Final = "tls/acme-challenge/"
@@ -136,7 +138,7 @@ class WantedCertificate(msgspec.Struct, frozen=True, array_like=True):
     profile: str | None
 
 
-class Begun(msgspec.Struct, frozen=True, array_like=True):
+class StoredOrder(msgspec.Struct, frozen=True, array_like=True):
     """An order, as stored in the settings."""
 
     wanted: WantedCertificate
@@ -151,7 +153,7 @@ class Begun(msgspec.Struct, frozen=True, array_like=True):
 
 
 async def fulfil(
-    authority: Authority, begun: Begun, kind: Kind, proposer: Proposer, records: ChallengeRecords
+    authority: Authority, begun: StoredOrder, kind: Kind, proposer: Proposer, records: ChallengeRecords
 ) -> bytes:
     """Do the remaining steps of an order. Returns the chain in PEM. `kind` is the challenge that proves the
     names.
@@ -244,9 +246,6 @@ async def _reason(authority: Authority, order: Order) -> str:
     )
 
 
-log = structlog.get_logger("aspen.tls.acme")
-
-
 def renew_at_s(bundle: Bundle, suggested_s: float | None = None) -> float:
     """The time in seconds since 1970. The authority's suggestion counts, unless it is dangerously late."""
     life_s = bundle.not_after_s - bundle.not_before_s
@@ -275,7 +274,7 @@ class Suggestion:
             after_s = 0
             try:
                 authority = await connect()
-                renewal, after_s = await asyncio.to_thread(authority.renewal, certificate)
+                renewal, after_s = await to_thread(authority.renewal, certificate)
             except CertificateError as error:
                 log.info("the authority suggests no time for the renewal", reason=str(error))
             else:
@@ -388,11 +387,11 @@ class AcmeDuty:
             return None
 
     @property
-    def _begun(self) -> Begun | None:
+    def _begun(self) -> StoredOrder | None:
         """The latest order, if it was for the present names, authority and profile."""
         try:
             content = self._box.open(ORDER, self._settings.get(ORDER) or b"")
-            begun = msgspec.msgpack.decode(content, type=Begun)
+            begun = msgspec.msgpack.decode(content, type=StoredOrder)
         except (CertificateError, *UNDECODABLE):
             return None
         return begun if begun.wanted == self._wanted else None
@@ -401,13 +400,15 @@ class AcmeDuty:
 
     async def _order(self, now_ms: int) -> None:
         # First, so that nothing is ordered that couldn't be stored.
-        begun = await self._remember(self._begun or Begun(self._wanted, now_ms), at_ms=now_ms, pause_ms=0)
+        begun = await self._remember(
+            self._begun or StoredOrder(self._wanted, now_ms), at_ms=now_ms, pause_ms=0
+        )
         began = time.monotonic()
         self._tries += 1
         log.info("ordering a certificate", authority=self._wanted.authority, names=self._wanted.names)
         try:
             async with asyncio.timeout(limits.ACME_ORDER_MS / 1_000):
-                await self._see_through(begun)
+                await self._obtain(begun)
         except RateLimited as error:
             pause_ms = int((time.monotonic() - began + error.retry_after_s) * 1_000)
             await self._remember(self._begun or begun, pause_ms=pause_ms)
@@ -428,15 +429,15 @@ class AcmeDuty:
         self.failures += 1
         log.error("no certificate", reason=reason, next_try_s=max(self._pause_ms // 1_000, retry_after_s))
 
-    async def _see_through(self, begun: Begun) -> None:
+    async def _obtain(self, begun: StoredOrder) -> None:
         """Raises `CertificateError` for every error at the authority."""
         authority = await self._connect()
         contact = (self._https.letsencrypt_contact or "").removeprefix("mailto:")
-        await asyncio.to_thread(authority.sign_in, contact, self._https.acme_binding)
+        await to_thread(authority.sign_in, contact, self._https.acme_binding)
         wanted, current = self._wanted, self._current
         if not await _is_open(authority, begun):
             replaced = None if current is None else current[1].chain[0]
-            url = await asyncio.to_thread(authority.new_order, wanted.names, wanted.profile, replaced)
+            url = await to_thread(authority.new_order, wanted.names, wanted.profile, replaced)
             key = ec.generate_private_key(ec.SECP256R1())
             begun = await self._remember(begun, url=url, key_pem=key_pem(key))
         chain_pem = await fulfil(authority, begun, self._https.acme_challenge, self._proposer, self._records)
@@ -446,7 +447,7 @@ class AcmeDuty:
         await self._remember(begun, url="", key_pem=b"")
 
     async def _connect(self) -> Authority:
-        return await asyncio.to_thread(
+        return await to_thread(
             _session, self._wanted.authority, await self._account_key(), self._https.acme_ca_file
         )
 
@@ -460,15 +461,15 @@ class AcmeDuty:
         """The account's key in PEM. The first leader creates it."""
         name = self._account_name
         if self._settings.get(name) is None:
-            made = key_pem(ec.generate_private_key(ec.SECP256R1()))
-            await self._put_sealed(name, made, only_if_absent=True)
+            new = key_pem(ec.generate_private_key(ec.SECP256R1()))
+            await self._put_sealed(name, new, only_if_absent=True)
             await self._proposer.barrier(Consistency.CONSISTENT)
         sealed = self._settings.get(name)
         if sealed is None:
             raise CertificateError("the account's key was not stored")
         return self._box.open(name, sealed)
 
-    async def _remember(self, begun: Begun, **changes: Any) -> Begun:
+    async def _remember(self, begun: StoredOrder, **changes: Any) -> StoredOrder:
         changed = msgspec.structs.replace(begun, **changes)
         await self._put_sealed(ORDER, msgspec.msgpack.encode(changed))
         return changed
@@ -484,13 +485,13 @@ def _session(directory_url: str, account_key: bytes, ca_file: str | None) -> Aut
     return Authority(directory_url, account_key, ca_file)
 
 
-async def _is_open(authority: Authority, begun: Begun) -> bool:
+async def _is_open(authority: Authority, begun: StoredOrder) -> bool:
     """Whether the authority still has this order. It has just answered other requests, so an error means that
     it hasn't."""
     if not begun.url:
         return False
     try:
-        order = await asyncio.to_thread(authority.order, begun.url)
+        order = await to_thread(authority.order, begun.url)
     except RateLimited:
         raise
     except CertificateError:

@@ -15,7 +15,7 @@ import datetime
 import os
 import ssl
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from ipaddress import ip_address
 from pathlib import Path
@@ -125,10 +125,9 @@ class CertificateSource(Protocol):
 class Certificates:
     """The present certificate and its TLS contexts."""
 
-    def __init__(self, source: CertificateSource, *, wall_s: Callable[[], float] = time.time) -> None:
+    def __init__(self, source: CertificateSource) -> None:
         """Raises `CertificateError` if there is no certificate."""
         self._source = source
-        self._wall_s = wall_s
         self._contexts: dict[tuple[str, ...], ssl.SSLContext] = {}
         self._tasks = Tasks()
         self._problem: str | None = None
@@ -137,7 +136,7 @@ class Certificates:
         """How often the certificate was replaced since the start."""
         self.failures = 0
         """How often a new certificate was unusable."""
-        first = source.load(wall_s())
+        first = source.load(time.time())
         if first is None:
             raise CertificateError("there is no certificate")
         self.bundle = first
@@ -156,7 +155,7 @@ class Certificates:
     def refresh(self) -> bool:
         """Check the source. Returns whether there is a new certificate."""
         try:
-            new = self._source.load(self._wall_s())
+            new = self._source.load(time.time())
             if new is not None:
                 server_context(new, ())  # OpenSSL must be able to use it before it replaces anything
         except CertificateError as error:
@@ -193,11 +192,11 @@ class Certificates:
         log.info(
             "certificate",
             names=list(bundle.names),
-            days_left=int((bundle.not_after_s - self._wall_s()) // _DAY_S),
+            days_left=int((bundle.not_after_s - time.time()) // _DAY_S),
         )
 
     def _watch_expiry(self) -> None:
-        now_s = self._wall_s()
+        now_s = time.time()
         if now_s > self.bundle.not_after_s and now_s - self._expiry_logged_s > _EXPIRY_LOG_S:
             self._expiry_logged_s = now_s
             log.error("the certificate has expired", names=list(self.bundle.names))
@@ -264,11 +263,11 @@ class SelfSigned:
         self._bundle: Bundle | None = None
 
     def load(self, now_s: float) -> Bundle | None:
-        """See `Source`. Raises `CertificateError` if the data directory can't be used."""
+        """See `CertificateSource`. Raises `CertificateError` if the data directory can't be used."""
         if self._bundle is not None and not self._is_due(self._bundle, now_s):
             return None
         try:
-            self._bundle = self._stored(now_s) or self._made(now_s)
+            self._bundle = self._stored(now_s) or self._create(now_s)
         except OSError as error:
             raise CertificateError(f"{self._key_file.parent}: {error.strerror}") from None
         return self._bundle
@@ -288,7 +287,7 @@ class SelfSigned:
             return None
         return bundle
 
-    def _made(self, now_s: float) -> Bundle:
+    def _create(self, now_s: float) -> Bundle:
         self._key_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         private_key = self._key()
         bundle = Bundle((make_self_signed(private_key, self._names, now_s),), private_key)
@@ -364,7 +363,7 @@ class Files:
         self._seen: object = None
 
     def load(self, now_s: float) -> Bundle | None:
-        """See `Source`. Two files can't be replaced at the same time. Until both are new, the key doesn't
+        """Two files can't be replaced at the same time. Until both are new, the key doesn't
         match, which raises `CertificateError`."""
         try:
             states = [file.stat() for file in self._files]
@@ -392,6 +391,8 @@ _CONTEXT: Final = "aspen 2026 private keys in settings v1"
 
 
 class Box:
+    """Encrypts the private keys in the replicated settings, with a key derived from the cluster secret."""
+
     def __init__(self, cookies: ClusterSecrets) -> None:
         self._cookies = cookies
 

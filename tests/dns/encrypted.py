@@ -3,7 +3,6 @@
 import asyncio
 import shutil
 import ssl
-import time
 from pathlib import Path
 
 import pytest
@@ -15,7 +14,7 @@ V4_AND_V6 = ["127.0.0.1", "::1"]
 
 
 def self_signed(directory: Path) -> Certificates:
-    return Certificates(SelfSigned(directory / "tls", ["localhost", "127.0.0.1", "::1"]), wall_s=time.time)
+    return Certificates(SelfSigned(directory / "tls", ["localhost", "127.0.0.1", "::1"]))
 
 
 def ca_file(directory: Path) -> str:

@@ -74,7 +74,7 @@ async def dropped_of(node, query, hosts):
 
 
 async def test_a_flood_leaves_the_event_loop_its_time(tmp_path, monkeypatch):
-    monkeypatch.setattr("aspen.limits.DNS_FORWARDED_PER_S", 0)
+    monkeypatch.setattr("aspen.limits.DNS_FORWARDED_PER_S", 0.001)
     monkeypatch.setattr("aspen.limits.DNS_FORWARDED", 10)
     async with real_node(tmp_path) as node:
         assert (await exchange(node.dns_address[1], UPDATE.to_wire())).rcode() == NOTAUTH

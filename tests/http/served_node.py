@@ -20,7 +20,6 @@ from aspen.http.admin.cluster import CheckReport, MemberCheck
 from aspen.http.admin.health import Check, Health, HealthState
 from aspen.http.server import service
 from aspen.http.server.forwarded import parse_address
-from aspen.http.tokens import Tokens
 from aspen.node import Node, bootstrap_node
 from aspen.node.health import NodeHealth
 from aspen.node.node import reload
@@ -153,8 +152,6 @@ class Nodes:
         bounds = {key: settings.pop(key) for key in [*settings] if key.isupper()}
         self.limit(**{key: value for key, value in bounds.items() if not key.startswith("HTTP_")})
         self._patch.setattr("aspen.node.node.HttpLimits", partial(http_limits, bounds))
-        # Their clock is bound at import, where `turn_clock` doesn't reach it.
-        self._patch.setattr("aspen.node.node.Tokens", partial(Tokens, wall_s=lambda: time.time()))
         folder = self._folder / (name or str(next(self._numbers)))
         return Served(await self._stack.enter_async_context(real_node(folder, **settings)))
 

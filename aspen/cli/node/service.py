@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Final
 import structlog
 
 from aspen import limits
-from aspen.dns.text.inspect import build_query, read_reply
+from aspen.dns.text.inspect import read_reply
+from aspen.dns.wire.message import build_query
 from aspen.errors import DnsWireError
 
 if TYPE_CHECKING:

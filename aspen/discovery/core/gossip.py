@@ -35,7 +35,6 @@ may, only dates announcements.
 
 from __future__ import annotations
 
-import hashlib
 import re
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterable, Sequence
@@ -201,7 +200,7 @@ _BODY_DECODER: Final = msgspec.msgpack.Decoder(Announcement)
 
 def topology_hash(members: bytes) -> bytes:
     """The hash of a membership in its encoded form."""
-    return hashlib.blake2b(members, digest_size=32).digest()
+    return blake2b(members, digest_size=32).digest()
 
 
 def seal(announcement: Announcement, sign: Sign) -> bytes:

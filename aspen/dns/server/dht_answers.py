@@ -13,9 +13,9 @@ from typing import Any, Final
 from aspen.dns.answer.lookup import View
 from aspen.dns.answer.respond import DnsTransport, size_limit
 from aspen.dns.answer.settings import DnsSettings
+from aspen.dns.server.answers import Defer, Send
 from aspen.dns.server.external_source import answering, is_foreign
 from aspen.dns.server.forward import Answer, needs_node
-from aspen.dns.server.stream import Defer, Send
 from aspen.dns.server.udp_answers import UdpAnswers
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.dns.wire.message import EDE_OTHER, ID_BYTES, add_option, extended_error, parse_query
@@ -63,7 +63,6 @@ class WaitingAnswers:
         """`view` is over `FallbackRecords`."""
         self._answers = UdpAnswers(view, policy=settings.cookies, caching=False, waiting=True)
         self._cookies = cookies
-        self._maker: CookieMaker | None = None
         self._otherwise = otherwise
 
     def replace_view(self, view: View) -> None:
@@ -76,7 +75,7 @@ class WaitingAnswers:
         async def once() -> bytes | None:
             answers = self._answers
             if not needs_node(query_untrusted):
-                self._take_up_cookies()
+                answers.use_cookies(self._cookies())
                 reply = answers.reply_to(query_untrusted, unmapped(packed_address(client)))
                 if reply is not None:
                     reply = query_untrusted[:ID_BYTES] + reply
@@ -86,9 +85,3 @@ class WaitingAnswers:
             return await self._otherwise(query_untrusted, client)
 
         return await answering(once, client)
-
-    def _take_up_cookies(self) -> None:
-        maker = self._cookies()
-        if maker is not self._maker:
-            self._maker = maker
-            self._answers.use_cookies(maker)

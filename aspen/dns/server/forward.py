@@ -26,7 +26,7 @@ from aspen.dns.wire.message import AXFR, IXFR, OPCODE_MASK, TSIG
 from aspen.dns.wire.name import HEADER_BYTES, read_name
 from aspen.dns.wire.tsig import read_tsig
 from aspen.errors import DnsWireError
-from aspen.ratelimit import peer_of
+from aspen.ratelimit import Rate, RateLimiter, peer_of
 
 log = structlog.get_logger("aspen.dns.forward")
 
@@ -128,8 +128,8 @@ class ForwardedQueries:
         self.taken = 0
         self.dropped = 0
         """Datagrams that found too many others waiting, or came too fast for all."""
-        self._allowance = float(limits.DNS_FORWARDED)
-        self._allowed_at = 0.0
+        self._limiter = RateLimiter(Rate(limits.DNS_FORWARDED_PER_S, limits.DNS_FORWARDED), peers=1)
+        """A flood must leave the event loop time for consensus."""
 
     def start(self) -> None:
         loop = asyncio.get_running_loop()
@@ -149,7 +149,7 @@ class ForwardedQueries:
         """Have a datagram answered by and by, and the reply sent by the socket it came in at."""
         loop, client = asyncio.get_running_loop(), peer_of(forwarded.client[0])
         room = limits.DNS_FORWARDED - len(self._tasks)
-        if self._clients[client] >= room or not self._has_allowance(loop.time()):
+        if self._clients[client] >= room or self._limiter.take(None, loop.time()):
             self.dropped += 1
             return
         task = loop.create_task(self._reply(udp, forwarded))
@@ -162,15 +162,6 @@ class ForwardedQueries:
         self._clients[client] -= 1
         if not self._clients[client]:
             del self._clients[client]
-
-    def _has_allowance(self, now_s: float) -> bool:
-        """A flood must leave the event loop time for consensus."""
-        grown = self._allowance + (now_s - self._allowed_at) * limits.DNS_FORWARDED_PER_S
-        self._allowance, self._allowed_at = min(grown, limits.DNS_FORWARDED) - 1.0, now_s
-        if self._allowance >= 0:
-            return True
-        self._allowance = 0.0
-        return False
 
     def _take(self, pair: socket.socket, udp: socket.socket) -> None:
         for _ in range(limits.DNS_UDP_BATCH):

@@ -23,9 +23,9 @@ class _Read(NamedTuple):
 
 
 class RegistryReader:
-    def __init__(self, texts: LmdbTexts, monotonic_s: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, texts: LmdbTexts, monotonic_s: Callable[[], float] | None = None) -> None:
         self._texts = texts
-        self._monotonic_s = monotonic_s
+        self._monotonic_s = monotonic_s or time.monotonic
         self._read: dict[bytes, _Read] = {}
         self._count = 0
         """The keys in `_read`."""

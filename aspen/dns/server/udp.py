@@ -222,7 +222,6 @@ class InProcessUdp:
         if self.samples is not None:
             self._sampler = QuerySampler(self.samples[1], settings.log_every)
         self._cookies = cookies
-        self._maker: CookieMaker | None = None
         self._ticker: asyncio.TimerHandle | None = None
 
     async def start(self) -> None:
@@ -261,12 +260,9 @@ class InProcessUdp:
 
     def _take(self, sock: socket.socket, datagrams: Datagrams) -> None:
         """Answer all waiting datagrams. If the send queue is full, replies are dropped, as UDP permits."""
-        answers, maker = self._answers, self._cookies()
-        if maker is not self._maker:
-            self._maker = maker
-            answers.use_cookies(maker)
+        self._answers.use_cookies(self._cookies())
         sizes = datagrams.receive()
-        for slot in answers.serve(datagrams, sizes):
+        for slot in self._answers.serve(datagrams, sizes):
             if self.forwarded is not None:
                 self.forwarded.submit(sock, datagrams.forwarded(slot, sizes[slot]))
         if self._sampler is not None:

@@ -169,8 +169,8 @@ class UdpAnswers:
         caching: bool = True,
         forwards: bool = False,
         waiting: bool = False,
-        wall_s: Callable[[], float] = time.time,
-        monotonic_s: Callable[[], float] = time.monotonic,
+        wall_s: Callable[[], float] | None = None,
+        monotonic_s: Callable[[], float] | None = None,
     ) -> None:
         """`processes` share the rate of `rrl`. `forwards`: there is a node process to pass on to, which
         answers what needs more than the replica. `waiting`: unknown keys are raised, for the caller to wait
@@ -181,9 +181,9 @@ class UdpAnswers:
         self.limiter = ResponseRateLimiter(rrl, processes)
         self.must_pass_on = False
         """Whether the node process must answer the last query (`forward`)."""
-        self._made = ResponseTally()
+        self._responses = ResponseTally()
         self._untimed = [0] * EXTENDED_RCODES
-        """Replies by response code that `_made` doesn't count yet."""
+        """Replies by response code that `_responses` doesn't count yet."""
         self._policy = policy
         self._cookie_required = policy is CookiePolicy.REQUIRED
         self._standings = [0] * len(Standing)
@@ -202,7 +202,7 @@ class UdpAnswers:
         self._waiting = waiting
         self._failure_logged_at_s = -float("inf")
         self._maker: CookieMaker | None = None
-        self._wall_s, self._monotonic_s = wall_s, monotonic_s
+        self._wall_s, self._monotonic_s = wall_s or time.time, monotonic_s or time.monotonic
         self._keys_read: list[bytes] = []
         self.replace_view(view)
 
@@ -220,8 +220,9 @@ class UdpAnswers:
 
     def use_cookies(self, maker: CookieMaker | None) -> None:
         """Use the cluster's current secrets. Without a maker, cookies are ignored like unknown options."""
-        self._maker = maker if self._policy is not CookiePolicy.OFF else None
-        self.cache.clear()
+        if maker is not self._maker and self._policy is not CookiePolicy.OFF:
+            self._maker = maker
+            self.cache.clear()
 
     # --- a batch ------------------------------------------------------------------------------
 
@@ -256,7 +257,7 @@ class UdpAnswers:
                 reply_sizes[slot] = end
             slot += 1
             start += SLOT_BYTES
-        self._made.note_all(self._untimed, time.perf_counter_ns() - began_ns)
+        self._responses.note_all(self._untimed, time.perf_counter_ns() - began_ns)
         self._send(datagrams, unsent, slot)
         if limiter.rate:
             for slot in limiter.sampled(len(sizes)):
@@ -415,8 +416,8 @@ class UdpAnswers:
 
     def totals(self) -> list[int]:
         """What was counted since the beginning: by `WorkerMetric`, then the words of a `ResponseTally`."""
-        self._made.note_all(self._untimed, 0)
-        totals = [*self.tally, *self._made.words()]
+        self._responses.note_all(self._untimed, 0)
+        totals = [*self.tally, *self._responses.words()]
         totals[WorkerMetric.HITS], totals[WorkerMetric.MISSES] = self._hits, self._misses
         online = self._view.online
         totals[WorkerMetric.SIGNATURES], totals[WorkerMetric.UNSIGNED] = online.made, online.delayed

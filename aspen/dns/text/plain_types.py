@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final
 
 from aspen.dns.text.words import is_quoted, octets_of, parse_name, quote_string
-from aspen.dns.wire.name import name_to_text, read_name
+from aspen.dns.wire.name import name_to_text, read_rdata_name
 from aspen.limits import DNS_STRING_BYTES
 
 
@@ -69,8 +69,8 @@ def _parts(text: bytes) -> list[bytes]:
 
 def _write_numbers_and_name(rdata: bytes, numbers: int) -> str:
     start = 2 * numbers
-    name, end = read_name(bytes(12) + rdata, 12 + start)
-    if end - 12 != len(rdata):
+    name, end = read_rdata_name(rdata, start)
+    if end != len(rdata):
         raise ValueError
     words = [str(rdata[at] << 8 | rdata[at + 1]) for at in range(0, start, 2)]
     return " ".join((*words, name_to_text(name)))

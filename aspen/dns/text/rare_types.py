@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 import dns.rdatatype
 
 from aspen.dns.text.words import character_string, octets_of, parse_name, quote_string
-from aspen.dns.wire.name import name_to_text, read_name
+from aspen.dns.wire.name import name_to_text, read_rdata_name
 from aspen.errors import InputError
 
 _IPV6_BITS: Final = 128
@@ -51,8 +51,8 @@ def _digits(word: str, limit: int) -> int:
 
 
 def _write_name(rdata: bytes, at: int) -> tuple[str, int]:
-    name, end = read_name(bytes(12) + rdata, 12 + at)
-    return name_to_text(name), end - 12
+    name, end = read_rdata_name(rdata, at)
+    return name_to_text(name), end
 
 
 def _write_string(rdata: bytes, at: int) -> tuple[str, int]:
@@ -107,10 +107,8 @@ def _write_bitmap(rdata: bytes, at: int) -> tuple[str, int]:
     bits = rdata[at:]
     if bits and (bits[0] & 0x80 or not bits[-1] or len(bits) > _NXT_TYPES // 8):
         raise ValueError("its bitmap lists type 0, ends in zeros or is too long")
-    present = (bit for bit in range(8 * (len(rdata) - at)) if rdata[at + bit // 8] & 0x80 >> bit % 8)
-    return " ".join(
-        dns.rdatatype.RdataType.to_text(dns.rdatatype.RdataType.make(bit)) for bit in present
-    ), len(rdata)
+    present = (bit for bit in range(8 * len(bits)) if bits[bit // 8] & 0x80 >> bit % 8)
+    return " ".join(map(dns.rdatatype.RdataType.to_text, present)), len(rdata)
 
 
 def _read_a6(words: list[str], origin: bytes) -> bytes:

@@ -19,7 +19,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from aspen.dns.text.words import octets_of, quote_string, split_words
-from aspen.dns.wire.name import read_name
+from aspen.dns.wire.name import read_rdata_name
 
 _ECH, _DOHPATH = 5, 7
 _PARAMETER: Final = struct.Struct(">HH")
@@ -99,8 +99,7 @@ def _readable(parameter: str, values: Mapping[int, bytes]) -> str:
 
 
 def _parameters_start(wire: bytes) -> int:
-    _, after = read_name(bytes(12) + wire, 14)
-    return after - 12
+    return read_rdata_name(wire, 2)[1]
 
 
 def _parameters(wire: bytes) -> Iterator[tuple[int, bytes]]:

@@ -8,7 +8,7 @@ from typing import Final
 
 from aspen.dns.text.location import check_location
 from aspen.dns.text.substitution import check_substitution
-from aspen.dns.wire.name import label_offsets, read_name
+from aspen.dns.wire.name import label_offsets, read_rdata_name
 from aspen.errors import InputError
 
 _DIGEST_BYTES: Final = {1: 20, 2: 32, 3: 32, 4: 48}
@@ -33,15 +33,15 @@ def _check_key(rdata: bytes) -> None:
 
 
 def _check_signature(rdata: bytes) -> None:
-    signer, end = read_name(bytes(12) + rdata, 30)
-    if end - 12 == len(rdata):
+    signer, end = read_rdata_name(rdata, 18)
+    if end == len(rdata):
         raise InputError("its signature is missing")
     if len(label_offsets(signer)) - 1 > rdata[3]:
         raise InputError("the signer's name is longer than the name that is signed (RFC 4034 §3.1.3, §3.1.7)")
 
 
 def _check_nsec(rdata: bytes) -> None:
-    if len(rdata) == read_name(bytes(12) + rdata, 12)[1] - 12:
+    if len(rdata) == read_rdata_name(rdata, 0)[1]:
         raise InputError("it lists no type (RFC 4034 §4.1.2)")
 
 
@@ -52,7 +52,7 @@ def _check_nsec3(rdata: bytes) -> None:
 
 def _check_ipseckey(rdata: bytes) -> None:
     gateway = rdata[3:]
-    length = read_name(bytes(12) + gateway, 12)[1] - 12 if rdata[1] == 3 else (0, 4, 16)[rdata[1]]
+    length = read_rdata_name(gateway, 0)[1] if rdata[1] == 3 else (0, 4, 16)[rdata[1]]
     if len(gateway) == length:
         raise InputError("its key is missing")
 

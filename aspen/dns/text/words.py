@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from aspen.dns.wire.name import name_from_text, read_name
+from aspen.dns.wire.name import name_from_text, read_rdata_name
 from aspen.errors import DnsWireError, InputError
 from aspen.limits import DNS_STRING_BYTES
 
@@ -116,7 +116,7 @@ def parse_name(text: str, origin: bytes) -> bytes:
         name = name_from_text(text)
         if not _FINAL_DOT.search(text):
             name = name[:-1] + origin
-        read_name(b"\0" * 12 + name, 12)  # within the limits?
+        read_rdata_name(name, 0)  # within the limits?
     except (DnsWireError, UnicodeEncodeError) as error:
         raise InputError(str(error)) from None
     return name

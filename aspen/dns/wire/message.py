@@ -1,4 +1,4 @@
-"""Reads and checks DNS messages, and makes parts of replies (RFC 1035 §4.1, RFC 6891 §6).
+"""Reads and checks DNS messages, and makes queries and parts of replies (RFC 1035 §4.1, RFC 6891 §6).
 
 `validate_message` checks a complete message, such as that in a packet: after it, all names, lengths and known
 RDATA are valid, and other code needn't check them again.
@@ -93,7 +93,7 @@ _RR_FIXED: Final = struct.Struct(">HHIH")  # type, class, TTL, RDLENGTH
 _RR_FIXED_BYTES: Final = 10
 _QUESTION: Final = struct.Struct(">HH")
 _QUESTION_BYTES: Final = 4
-_REPLY_HEADER: Final = struct.Struct(">HBBHHHH")
+_HEADER: Final = struct.Struct(">HBBHHHH")
 _OPT_RECORD: Final = struct.Struct(">BHHBBHH")
 _OPTION: Final = struct.Struct(">HH")
 OPT_FIXED_BYTES: Final = _OPT_RECORD.size
@@ -288,6 +288,12 @@ def _read_edns(query: bytes, offset: int, plain: int, additional: int) -> Edns |
     return edns
 
 
+def build_query(message_id: int, name: bytes, qtype: int, flags: int = 0) -> bytes:
+    """A query with EDNS for a wire name. `flags` are those of octet 2."""
+    opt = _OPT_RECORD.pack(0, OPT, DNS_UDP_EDNS_BYTES, 0, 0, 0, 0)
+    return _HEADER.pack(message_id, flags, 0, 1, 0, 0, 1) + name + _QUESTION.pack(qtype, CLASS_IN) + opt
+
+
 def reply_header(
     query: bytes,
     rcode: int,
@@ -296,7 +302,7 @@ def reply_header(
 ) -> bytes:
     """A reply's header: id, opcode and RD are copied from the query (RFC 1035 §4.1.1)."""
     first = FLAG_QR | query[2] & (OPCODE_MASK | FLAG_RD) | flags
-    return _REPLY_HEADER.pack(query[0] << 8 | query[1], first, rcode & 0x0F, *counts)
+    return _HEADER.pack(query[0] << 8 | query[1], first, rcode & 0x0F, *counts)
 
 
 def opt_record(edns: Edns, rcode: int = 0, options: bytes = b"", flags: int = 0) -> bytes:

@@ -56,6 +56,12 @@ def read_name(message_untrusted: bytes, offset: int) -> tuple[bytes, int]:
     return name, after if after >= 0 else offset + 1
 
 
+def read_rdata_name(rdata_untrusted: bytes, offset: int) -> tuple[bytes, int]:
+    """As `read_name`, in RDATA that is outside a message."""
+    name, end = read_name(bytes(HEADER_BYTES) + rdata_untrusted, HEADER_BYTES + offset)
+    return name, end - HEADER_BYTES
+
+
 def skip_name(message_untrusted: bytes, offset: int) -> int:
     """The offset after the name at `offset`; where a pointer leads isn't looked at. Raises `IndexError` if
     the message ends in the name."""

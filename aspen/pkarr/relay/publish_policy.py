@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import lru_cache
@@ -64,13 +64,10 @@ class PublishPolicy:
         rules: PublishRules | None = None,
         settings: LmdbSettings | None = None,
         packets: LmdbPackets | None = None,
-        *,
-        now_s: Callable[[], float] = time.monotonic,
     ) -> None:
         self._rules = rules = rules if rules is not None else PublishRules()
         self._settings = settings
         self._packets = packets
-        self._now_s = now_s
         self._addresses = ClientAddress(rules.trusted_proxies)
         self._puts = RateLimiter(rules.put_per_address)
         self._keys = RateLimiter(rules.put_per_key)
@@ -179,7 +176,7 @@ class PublishPolicy:
             self._take(limiter, client, name, f"{what} from your address")
 
     def _take(self, limiter: RateLimiter, peer: str | bytes | None, name: str, what: str) -> None:
-        wait_s = limiter.take(peer, self._now_s())
+        wait_s = limiter.take(peer, time.monotonic())
         if wait_s > 0:
             self.limited[name] += 1
             raise _too_often(f"too many {what}: {limiter.rate.per_s:g} a second are taken", wait_s)

@@ -24,7 +24,7 @@ from aspen.tracing import CURRENT, Trace, check_client
 log = structlog.get_logger("aspen.raft")
 
 
-class Together:
+class _Results:
     """Waits for several results."""
 
     __slots__ = ("_done", "_left", "_results")
@@ -34,8 +34,8 @@ class Together:
         self._left = count
         self._done = done
 
-    def note(self, place: int, result: Any) -> None:
-        self._results[place] = result
+    def note(self, position: int, result: Any) -> None:
+        self._results[position] = result
         self._left -= 1
         if not self._left:
             try:
@@ -44,14 +44,14 @@ class Together:
                 log.exception("results of writes were not passed on")
 
 
-class OneOf:
+class _ResultWaiter:
     """The `Waiter` for one of them. An error is a result, too."""
 
-    __slots__ = ("_place", "_together")
+    __slots__ = ("_all", "_position")
 
-    def __init__(self, together: Together, place: int) -> None:
-        self._together = together
-        self._place = place
+    def __init__(self, results: _Results, position: int) -> None:
+        self._all = results
+        self._position = position
 
     def done(self) -> bool:
         return False
@@ -60,7 +60,7 @@ class OneOf:
         return False
 
     def set_result(self, result: Any, /) -> None:
-        self._together.note(self._place, result)
+        self._all.note(self._position, result)
 
     set_exception = set_result
 
@@ -127,9 +127,9 @@ class ClusterMember:
 
     def propose_all(self, commands: Sequence[bytes], trace: Trace, done: Callable[[list[Any]], None]) -> None:
         """As `propose`, for commands that have arrived together. `done` gets the result or error of each."""
-        together = Together(len(commands), done)
-        for place, command in enumerate(commands):
-            waiter = OneOf(together, place)
+        results = _Results(len(commands), done)
+        for position, command in enumerate(commands):
+            waiter = _ResultWaiter(results, position)
             try:
                 self.driver.propose(command, waiter, trace=trace)
             except ProposalError as error:

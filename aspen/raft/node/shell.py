@@ -178,7 +178,7 @@ class NodeShell:
         self._notices.pass_on(messages)
 
     def fetch(self, message: Message) -> None:
-        self.snapshots.fetch(message)
+        self.snapshots.intake.begin(message)
 
     # --- event loop ---------------------------------------------------------------------------
 

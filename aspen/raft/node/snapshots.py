@@ -263,12 +263,23 @@ class SnapshotIntake:
         self._open_stream = open_stream
         self._on_complete = on_complete
         self._task: asyncio.Task[None] | None = None
+        self._next: Message | None = None
+        """The last SNAP message that arrived during the transfer."""
         self.incoming: Incoming | None = None
 
     def begin(self, message: Message) -> None:
-        """Start a transfer, unless one is running. The leader repeats its offer if necessary."""
+        """Start a transfer. If one is running, this one starts when that has failed: the leader may have
+        withdrawn the earlier offer, and makes no other until this one has expired."""
         if self.incoming is not None:
+            self._next = message
             return
+        self._next = None
+        try:
+            self._start(message)
+        except AspenError as error:
+            member_log.warning("a snapshot can't be fetched", sender=message.sender, reason=str(error))
+
+    def _start(self, message: Message) -> None:
         reference = decode_reference(message)
         folder = self._store.next_folder()
         path = self._store.data_dir / folder
@@ -276,7 +287,7 @@ class SnapshotIntake:
         environment = open_environment(path, read_only=False, map_bytes=self._store.map_bytes)
         tables = open_tables(environment, create=True)
         self.incoming = Incoming(message, reference, folder, environment, tables)
-        self._task = asyncio.ensure_future(self._fetch(self.incoming))
+        self._task = asyncio.ensure_future(self._transfer(self.incoming))
 
     def discard(self) -> None:
         """Discard the received snapshot and its files."""
@@ -296,7 +307,7 @@ class SnapshotIntake:
             await asyncio.gather(self._task, return_exceptions=True)
         self.discard()
 
-    async def _fetch(self, incoming: Incoming) -> None:
+    async def _transfer(self, incoming: Incoming) -> None:
         metadata = incoming.message.snapshot.metadata if incoming.message.snapshot else SnapshotMetadata()
         log.info("snapshot transfer begins", source=incoming.reference.node_id, index=metadata.index)
         started, tries = time.monotonic(), 0
@@ -317,6 +328,8 @@ class SnapshotIntake:
             tries = 0 if incoming.position != before else tries + 1
             await asyncio.sleep(limits.SNAPSHOT_RETRY_MS / 1000)
         self.discard()
+        if self._next is not None:
+            self.begin(self._next)
 
     async def _fetch_some(self, incoming: Incoming) -> bool:
         """Fetch the remaining chunks. Returns False if the offer has ended.
@@ -393,13 +406,6 @@ class CatchUp:
         self._store = store
         self._log_storage = log_storage
         log_storage.offer_snapshot = self.offers.offer
-
-    def fetch(self, message: Message) -> None:
-        """Fetch the snapshot that a SNAP message refers to."""
-        try:
-            self.intake.begin(message)
-        except AspenError as error:
-            member_log.warning("a snapshot can't be fetched", sender=message.sender, reason=str(error))
 
     def _received(self, incoming: Incoming) -> None:
         if not self._driver.fetched(incoming.message):

@@ -135,11 +135,10 @@ class RaftStorage:
         if low <= self._start:
             raise LogCompacted(low)
         invariant(high <= self._last + 1, "entries past the durable log were asked for")
-        if low >= self._tail_first:
-            return _cut([self._tail[index] for index in range(low, high)], max_bytes)
+        is_cached = low >= self._tail_first
         found: list[Entry] = []
         size = 0
-        for entry in self._read(low, high):
+        for entry in map(self._tail.__getitem__, range(low, high)) if is_cached else self._read(low, high):
             size += len(entry.data)
             if found and size > max_bytes:
                 break
@@ -333,12 +332,3 @@ def _read_position(txn: Txn, meta: Any, name: bytes) -> tuple[int, int]:
 
 def _no_snapshot() -> Snapshot:
     raise LogUnavailable(0)
-
-
-def _cut(entries: list[Entry], max_bytes: int) -> list[Entry]:
-    size = 0
-    for count, entry in enumerate(entries):
-        size += len(entry.data)
-        if count and size > max_bytes:
-            return entries[:count]
-    return entries

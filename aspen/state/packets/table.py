@@ -17,7 +17,7 @@ from itertools import islice, starmap, takewhile
 from typing import Any, Final, NamedTuple, cast
 
 from aspen.dns.answer.packet_zone import build_ready_answers
-from aspen.dns.wire.message import read_record, section_counts, skip_questions
+from aspen.dns.wire.message import read_records
 from aspen.errors import invariant
 from aspen.limits import (
     PKARR_CACHE_MAX_MS,
@@ -262,12 +262,8 @@ def cache_ms(message: bytes) -> int:
 
 def answer_ttls(message: bytes) -> Iterator[int]:
     """The TTLs of a DNS message's answers, in seconds."""
-    questions, answers, _, _ = section_counts(message)
-    offset = skip_questions(message, questions)
-    for _ in range(answers):
-        record = read_record(message, offset)
+    for record in read_records(message):
         yield 0 if record.ttl >> 31 else record.ttl  # RFC 2181 §8
-        offset = record.rdata_end
 
 
 def _wall_ms() -> int:

@@ -1,0 +1,26 @@
+"""A member fetches the snapshot that the leader offers last."""
+
+import asyncio
+from unittest.mock import AsyncMock, Mock
+
+from msgspec import msgpack
+
+from aspen.raft.core.messages import Message, MessageType, Snapshot
+from aspen.raft.core.roster import Roster
+from aspen.raft.node.snapshots import Manifest, Reference, SnapshotIntake
+from aspen.state.store.environment import Store
+
+
+async def test_an_offer_that_replaces_the_one_being_fetched_is_not_lost(tmp_path):
+    answers = [msgpack.encode(Manifest(False)), msgpack.encode(Manifest(True)), b""]
+    stream, received = Mock(send=AsyncMock(), receive=AsyncMock(side_effect=answers)), asyncio.Queue()
+    store = Store.open(tmp_path)
+    intake = SnapshotIntake(store, AsyncMock(return_value=stream), received.put_nowait)
+    try:
+        for offer_id in (b"withdrawn", b"valid"):
+            reference = msgpack.encode(Reference(offer_id, 1, Roster()))
+            intake.begin(Message(MessageType.SNAP, snapshot=Snapshot(reference)))
+        assert (await asyncio.wait_for(received.get(), 30)).reference.offer_id == b"valid"
+    finally:
+        await intake.close()
+        store.close()
