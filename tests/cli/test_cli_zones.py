@@ -12,13 +12,13 @@ from typing import Any
 import dns.message
 import dns.query
 import pytest
+from dns_zones import read_master_file
 from documented import blocks_for
 from typer.testing import Result
 from zone_node import break_exports, set_limit
 from zone_world import STAGE, basics, n
 
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.zones.master_file import read_master_file
 from aspen.state.zones.commands import StagedContent, StagedZone, ZoneChunk, ZoneFollow, ZoneNotice
 
 CREATE = "zone create example.com --ns ns1 --record 'ns1 300 A 192.0.2.53'"

@@ -11,7 +11,7 @@ from packets import MemoryRecords, make_packet
 
 from aspen.dns.answer.cluster_records import LiveNodes, PublishedNode
 from aspen.dns.answer.lookup import DnsSettings, View
-from aspen.dns.answer.respond import DnsTransport, respond
+from aspen.dns.answer.respond import DnsTransport, answer
 from aspen.dns.answer.templates import Templates
 from aspen.dns.answer.zone_check import check_zone
 from aspen.dns.dnssec.online import OnlineSigning
@@ -49,7 +49,8 @@ class Answerer:
         self._packets.put(make_packet(records, encode_key(key)), key)
 
     def octets(self, query: bytes, by: str = "TCP") -> bytes:
-        return respond(query, self.view, DnsTransport[by])
+        reply = answer(query, self.view, DnsTransport[by])
+        return reply and reply.message
 
     def ask(self, name: str, rrtype: str, by: str = "TCP", **options: Any) -> dns.message.Message:
         return dns.message.from_wire(self.octets(query_of(name, rrtype, **options), by))
@@ -62,8 +63,8 @@ class Answerer:
         """How many are answered by templates, which must answer as the pipeline does."""
         count = 0
         for query in queries:
-            if (answer := self._templates.answer(query)) is not None:
-                assert query[:2] + answer == self.octets(query, "UDP"), query
+            if (reply := self._templates.answer(query)) is not None:
+                assert query[:2] + reply == self.octets(query, "UDP"), query
                 count += 1
         return count
 

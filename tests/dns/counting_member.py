@@ -6,7 +6,7 @@ from one_member import OneMember
 from packets import MemoryRecords
 
 from aspen.dns.answer.lookup import DnsSettings, View
-from aspen.dns.answer.respond import DnsTransport, respond
+from aspen.dns.answer.respond import DnsTransport, answer
 from aspen.dns.server.udp_answers import UdpAnswers, WorkerMetric
 from aspen.state.store.memory import MemoryEnvironment, MemoryStore, MemoryTxn
 from aspen.state.zones.commands import ZoneCreate
@@ -62,7 +62,7 @@ class Member(OneMember):
     def ask(self, query):
         """The reply, twice; it is that of somebody who has learnt nothing."""
         view = View.build(MemoryRecords(), DnsSettings(), LmdbZones(self.store))
-        expected = respond(query, view, DnsTransport.UDP, CLIENT)[2:]
+        expected = answer(query, view, DnsTransport.UDP, CLIENT).message[2:]
         assert [self.answers.reply_to(query, CLIENT) for _ in range(2)] == [expected] * 2, query
         return expected
 

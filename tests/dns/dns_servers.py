@@ -161,7 +161,7 @@ def unreadable() -> Served:
             raise OSError("disk on fire")
 
     served = Served()
-    served.view = View.build(MemoryRecords(Unreadable()), DnsSettings())
+    served.view = View.build(MemoryRecords(Unreadable()), DnsSettings(), MemoryZones())
     return served
 
 
@@ -231,7 +231,7 @@ class Replica:
         self.page.note_changes({key})
 
     def view(self) -> View:
-        return View.build(LmdbRecords(self.store), DnsSettings())
+        return View.build(LmdbRecords(self.store), DnsSettings(), MemoryZones())
 
     def counted(self, metric: str) -> int:
         """Workers tell every second, and when they end."""

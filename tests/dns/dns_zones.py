@@ -8,6 +8,7 @@ import dns.tokenizer
 import dns.zonefile
 
 from aspen.dns.wire.name import label_offsets, name_from_text
+from aspen.dns.zones.master_file import MasterFileReader, MasterRecord
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import MemoryZone, ZoneReader, ZoneSettings
 from aspen.state.zones.commands import ZoneConfigure, ZoneCreate
@@ -35,6 +36,11 @@ def zone_from_text(apex: str, text: str, settings: ZoneSettings | None = None, *
         for rdata in rrset
     ]
     return zone_of(apex, records, settings or ZoneSettings(**named))
+
+
+def read_master_file(data: bytes, origin: bytes, *default_ttl_s: int) -> list[MasterRecord]:
+    reader = MasterFileReader(origin, *default_ttl_s)
+    return [*reader.feed(data), *reader.finish()]
 
 
 def zone_of(apex: str, records: Iterable[tuple], settings: ZoneSettings | None = None) -> MemoryZone:

@@ -2,10 +2,11 @@
 
 import asyncio
 
+from dns_zones import MemoryZones
 from packets import MemoryRecords
 
 from aspen.dns.answer.lookup import DnsSettings, View
-from aspen.dns.answer.respond import DnsTransport, respond
+from aspen.dns.answer.respond import DnsTransport, answer
 from aspen.dns.server.answers import MessageAnswers
 from aspen.dns.server.dht_answers import WaitingAnswers, waiting_stream
 from aspen.dns.server.external_source import (
@@ -30,7 +31,7 @@ class Elsewhere:
         self.open.set()
         self.ours = MemoryRecords(dict(ours))
         self.records = FallbackRecords(self.ours, self)
-        self.view = View.build(self.records, DnsSettings())
+        self.view = View.build(self.records, DnsSettings(), MemoryZones())
 
     def served(self, public_key):
         self.served_keys.append(public_key)
@@ -54,7 +55,7 @@ class Elsewhere:
 
     def deferred(self):
         async def stream(message, client, send):
-            await send(respond(message, self.view, DnsTransport.TCP))
+            await send(answer(message, self.view, DnsTransport.TCP).message)
 
         return waiting_stream(stream)
 

@@ -12,6 +12,7 @@ from pathlib import Path
 import dns.rdatatype
 import dns.zone
 import pytest
+from dns_zones import read_master_file
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -20,7 +21,7 @@ from aspen.dns.text.words import parse_ttl
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rdata import read_rdata
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.master_file import MasterFileReader, read_master_file, record_text, write_master_file
+from aspen.dns.zones.master_file import MasterFileReader, record_text, write_master_file
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import DnsWireError, InputError, MasterFileError
 from aspen.limits import MASTER_ENTRY_BYTES

@@ -20,7 +20,7 @@ import msgspec
 
 from aspen.dns.answer.packet_answers import CutRRset, add_record, pack_answers
 from aspen.dns.wire.message import AAAA, SRV, TXT, A
-from aspen.dns.zones.zone import Node, SignedZone, ZoneSettings, make_rrset
+from aspen.dns.zones.zone import Node, ZoneReader, make_rrset
 from aspen.limits import DNS_MEMBERS_TTL_S, DNS_STRING_BYTES
 from aspen.z32 import encode_key
 
@@ -85,9 +85,13 @@ class LiveNodes:
             names = self._names[origin] = dict(_service_names(self.nodes, origin))
         return names
 
+    def over(self, own: ZoneReader, owner: bytes, node: Node | None) -> Node | None:
+        """A layer of an origin. Names with records of their own come first."""
+        return node or self.names(own.apex).get(owner, node)
+
 
 class WithNodes:
-    """The packets, and answers for nodes without a packet."""
+    """The packets, and answers for nodes without a packet, so that these aren't looked up in the DHT."""
 
     __slots__ = ("blocks", "records")
 
@@ -98,74 +102,6 @@ class WithNodes:
     def packet_answers(self, public_key: bytes) -> bytes | None:
         block = self.records.packet_answers(public_key)
         return self.blocks.get(public_key) if block is None else block
-
-
-def split(records: PacketSource) -> tuple[PacketSource, Mapping[bytes, bytes]]:
-    """The packets, and the answers for keys without one."""
-    return (records.records, records.blocks) if isinstance(records, WithNodes) else (records, {})
-
-
-class SearchedZone(Protocol):
-    """The part of `ZoneReader` that a search uses."""
-
-    @property
-    def apex(self) -> bytes: ...
-
-    def node(self, owner: bytes) -> Node | None: ...
-
-
-class ServedZone(SearchedZone, Protocol):
-    """The part of `ZoneReader` that answers use."""
-
-    @property
-    def settings(self) -> ZoneSettings: ...
-
-    @property
-    def signed(self) -> SignedZone | None:
-        """None for an unsigned zone."""
-        ...
-
-    @property
-    def expired(self) -> bool: ...
-
-
-class ExtendedZone:
-    """A zone with additional names, which `node` of a subclass looks up."""
-
-    __slots__ = ("zone",)
-
-    def __init__(self, zone: ServedZone) -> None:
-        self.zone = zone
-
-    @property
-    def apex(self) -> bytes:
-        return self.zone.apex
-
-    @property
-    def settings(self) -> ZoneSettings:
-        return self.zone.settings
-
-    @property
-    def signed(self) -> SignedZone | None:
-        return self.zone.signed
-
-    @property
-    def expired(self) -> bool:
-        return self.zone.expired
-
-
-class Overlay(ExtendedZone):
-    """Names of the zone itself have precedence."""
-
-    __slots__ = ("names",)
-
-    def __init__(self, zone: ServedZone, names: Mapping[bytes, Node]) -> None:
-        self.zone = zone
-        self.names = names
-
-    def node(self, owner: bytes) -> Node | None:
-        node = self.zone.node(owner)
-        return node or self.names.get(owner, node)
 
 
 def _texts(*texts: str) -> bytes:

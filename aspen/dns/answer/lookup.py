@@ -2,7 +2,7 @@
 
 - `locate` selects the source. A name below a label that is a key, directly below an origin, belongs to that
   key's packet, whatever zones there are; so the most frequent query costs one read. Other names belong to the
-  zone or origin with the most labels.
+  zone or origin with the most labels, with the `layers` that concern the name.
 - `search` looks up a name in one zone, with the wildcards of RFC 4592.
 - `resolve` follows aliases through all zones and packets, and collects the sections of the reply.
 - `glue` and `addresses` find the additional section.
@@ -15,16 +15,10 @@ from collections.abc import Iterator
 from enum import Enum
 from typing import Final, NamedTuple
 
-from aspen.dns.answer.cluster_records import (
-    LiveNodes,
-    Overlay,
-    PacketSource,
-    SearchedZone,
-    ServedZone,
-    WithNodes,
-)
-from aspen.dns.answer.kv_zone import KeyZone, Texts, WithKeyNames, ZonesAndKeys
-from aspen.dns.answer.online_zone import KeyPlace, ZonePlace, sign_sections
+from aspen.dns.answer.cluster_records import LiveNodes, PacketSource
+from aspen.dns.answer.kv_zone import KeyNames, Texts
+from aspen.dns.answer.layers import ServedZone, with_dnssec_records
+from aspen.dns.answer.online_zone import sign_from_packet, sign_from_zone
 from aspen.dns.answer.origin import Origin, Origins, compile_origins, with_zones
 from aspen.dns.answer.packet_answers import (
     NO_SUCH_NAME,
@@ -35,8 +29,8 @@ from aspen.dns.answer.packet_answers import (
     types_of,
 )
 from aspen.dns.answer.packet_zone import ZONE_VERSION, PacketZone
-from aspen.dns.answer.service_names import Registry, ServiceNames, ZoneWithServices, covers
-from aspen.dns.answer.settings import DnsSettings, Policy, Staleness, Touch, compile_policy
+from aspen.dns.answer.service_names import Registry, ServiceNames, covers
+from aspen.dns.answer.settings import DnsSettings, Policy, Touch, compile_policy
 from aspen.dns.dnssec.online import OnlineSigning, OnlineZone
 from aspen.dns.dnssec.proofs import Proofs
 from aspen.dns.dnssec.records import GENERATED_TYPES, RRSIG, original_ttl
@@ -61,24 +55,13 @@ from aspen.dns.wire.name import HEADER_BYTES, ROOT, label_offsets, relative_to
 from aspen.dns.wire.networks import networks
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.wire.writer import Records, records_of
-from aspen.dns.zones.zone import Consistency, Node, NoZones, SignedZone, Zones, negative_ttl
+from aspen.dns.zones.zone import Consistency, Node, SearchedZone, SignedZone, ZoneReader, Zones, negative_ttl
 from aspen.errors import IdentityError
 from aspen.limits import DNS_CNAME_CHAIN, DNS_NAME_BYTES
 from aspen.z32 import KEY_CHARS, decode_key
 
-__all__ = [
-    "DnsSettings",
-    "KeySource",
-    "Outcome",
-    "PacketMatch",
-    "View",
-    "find_in_packet",
-    "locate",
-    "resolve",
-    "search",
-]
+__all__ = ["DnsSettings", "KeySource", "PacketMatch", "View", "find_in_packet", "locate", "resolve", "search"]
 
-NO_ZONES: Final = NoZones()
 _WILDCARD: Final = b"\x01*"
 # May stand beside a CNAME (RFC 4035 §2.5), so a question for them is about the alias itself.
 _BESIDE_CNAME: Final = frozenset({46, 47})  # RRSIG, NSEC
@@ -91,60 +74,51 @@ _STRICTNESS: Final[dict[Consistency, int]] = {"stale": 0, "consistent": 1, "lead
 
 
 class View(NamedTuple):
-    """The data and settings that answers are made from."""
+    """The data and settings that answers are made from. Copies of a view share the parts that change."""
 
     records: PacketSource
-    origins: dict[bytes, Origin]
-    """The current origins; call `renew` when a zone has changed. Shared by all copies of a view."""
-    zones: Zones = NO_ZONES
-    policy: Policy = Policy()
-    touch: Touch = Touch()
-    """Shared by all copies of a view."""
-    configured: Origins | None = None
+    zones: Zones
+    configured: Origins
     """The origins without authored zones."""
-    live: LiveNodes | None = None
-    """The cluster's own nodes. Shared by all copies of a view."""
-    online: OnlineSigning = OnlineSigning()
-    """The origins that are signed while answering. Shared by all copies of a view."""
-    services: ServiceNames | None = None
+    origins: dict[bytes, Origin]
+    """The current origins; call `renew` when a zone has changed."""
+    policy: Policy
+    touch: Touch
+    live: LiveNodes
+    online: OnlineSigning
+    keys: list[KeyNames]
+    """Those of the longest origin first; none unless the settings say so."""
+    services: ServiceNames | None
 
     @classmethod
     def build(
         cls,
         records: PacketSource,
         settings: DnsSettings,
-        zones: Zones = NO_ZONES,
+        zones: Zones,
         live: LiveNodes | None = None,
         texts: Texts | None = None,
         online: OnlineSigning | None = None,
         registry: Registry | None = None,
     ) -> View:
-        """`texts` are the keys of the key-value store, which are shown if the settings say so. `registry` has
-        the registered services.
+        """`texts` are the keys of the key-value store, `registry` has the registered services.
 
         Raises `ConfigError`.
         """
-        if live is not None:
-            records = WithNodes(records, live)
-        origins = compile_origins(settings)
+        origins, keys = compile_origins(settings), list[KeyNames]()
         if texts is not None and settings.kv_prefix is not None:
-            nodes = {name: origin.zone.node(name) or {} for name, origin in origins.items()}
-            apexes = {name: {SOA: node[SOA], NS: node[NS]} for name, node in nodes.items()}
-            zones = ZonesAndKeys(zones, apexes, texts, settings.kv_prefix.encode())
-        origins_now, online = with_zones(origins, zones), online or OnlineSigning()
+            for name in sorted(origins, key=len, reverse=True):
+                keys.append(KeyNames(origins[name].zone, texts, settings.kv_prefix.encode()))
+        current, policy = with_zones(origins, zones), compile_policy(settings)
+        live, online = live or LiveNodes(), online or OnlineSigning()
         services = None if registry is None else ServiceNames(registry)
-        policy = compile_policy(settings)
-        return cls(records, origins_now, zones, policy, Touch(), origins, live, online, services)
-
-    @property
-    def staleness(self) -> Staleness:
-        return self.touch.staleness
+        return cls(records, zones, origins, current, policy, Touch(), live, online, keys, services)
 
     def renew(self) -> bool:
         """Read the SOAs of the zones that have an origin's name, for this view and all its copies. Returns
         whether one has changed."""
         changed = False
-        for name, origin in with_zones(self.configured or self.origins, self.zones).items():
+        for name, origin in with_zones(self.configured, self.zones).items():
             if origin.negative_soa != self.origins[name].negative_soa:
                 self.origins[name] = origin
                 changed = True
@@ -194,27 +168,53 @@ def locate(view: View, name: bytes, qtype: int) -> KeySource | ServedZone | None
 
 
 def _zone_of(view: View, name: bytes, qtype: int, origin: Origin | None) -> ServedZone | None:
-    """The authored zone of a name or the zone of its origin, whichever has more labels."""
-    zone = view.zones.find(name)
-    keys = None
-    if isinstance(zone, KeyZone) and origin is not None and origin.name in view.online.zones:
-        keys, zone = zone, view.zones.find(origin.name)
-    found: ServedZone | None = zone
-    if origin is not None and (zone is None or len(zone.apex) <= len(origin.name)):
-        found = zone if zone is not None and len(zone.apex) == len(origin.name) else origin.zone
-        of_services = covers(name, origin.name)
-        if view.live is not None and not of_services:
-            found = Overlay(found, view.live.names(origin.name))
-        if keys is not None:
-            found = WithKeyNames(found, keys)
-        if view.services is not None and of_services:
-            found = ZoneWithServices(found, view.services)
-    if qtype == DS and found is not None and found.apex == name and len(name) > 1:
+    own = view.zones.find(name)
+    if origin is not None:
+        found = _with_layers(view, name, origin, own)
+    elif own is not None:
+        found = ServedZone(own)
+    else:
+        return None
+    if qtype == DS and found.apex == name and len(name) > 1:
         # DS belongs to the parent's side of a cut (RFC 4035 §3.1.4.1); if we hold it, it answers.
         parent = locate(view, parent_of(name), 0)
         if parent is not None and not isinstance(parent, KeySource):
             return parent
     return found
+
+
+def _with_layers(view: View, name: bytes, origin: Origin, own: ZoneReader | None) -> ServedZone:
+    """The zone of a name under an origin. `own` is its authored zone, which counts unless it lies above."""
+    if own is not None and len(own.apex) < len(origin.name):
+        own = None
+    keys = _keys_of(view, name, len(origin.name) if own is None else len(own.apex) + 1)
+    if keys is not None and origin.name not in view.online.zones:
+        own = keys.zone  # in a signed origin, this zone would need a delegation
+    zone = ServedZone(origin.zone if own is None else own)
+    if keys is not None:
+        zone.layers.append(keys.over)
+        zone.reads_keys = True
+    if zone.apex == origin.name:
+        if not covers(name, origin.name):
+            zone.layers.append(view.live.over)
+        elif view.services is not None:
+            zone.layers.append(view.services.over)
+            zone.reads_keys = zone.takes_turns = True
+    return zone
+
+
+def _keys_of(view: View, name: bytes, shortest: int) -> KeyNames | None:
+    """The keys that a name stands for, if their apex has at least `shortest` octets."""
+    for keys in view.keys:
+        if len(keys.apex) >= shortest and relative_to(name, keys.apex) is not None:
+            return keys
+    return None
+
+
+def packet_of(view: View, public_key: bytes) -> bytes | None:
+    """The prepared answers of a key's packet, or of the node with this key. Raises `NetworkError`."""
+    block = view.records.packet_answers(public_key)
+    return view.live.blocks.get(public_key) if block is None else block
 
 
 def find_in_packet(block: bytes | None, source: KeySource, name: bytes, qtype: int) -> PacketMatch | None:
@@ -228,7 +228,7 @@ def find_in_packet(block: bytes | None, source: KeySource, name: bytes, qtype: i
     if qtype == ANY and NS in (types := types_of(block, relative) or ()):
         qtype = next((rrtype for rrtype in types if rrtype != NS), NS)
     if qtype == NS:
-        qtype = 0  # see `_WithoutServers`
+        qtype = 0  # see `PacketZone`
     answer = find_any(block, relative) if qtype == ANY else find_answer(block, relative, qtype)
     return PacketMatch(answer, source.origin, source.origin_offset)
 
@@ -456,40 +456,13 @@ def resolve(
     return resolver.resolution
 
 
-class _WithMade:
-    """A signed zone whose DNSSEC records can be queried like others."""
-
-    def __init__(self, zone: SignedZone) -> None:
-        self._zone = zone
-        self.apex = zone.apex
-
-    def node(self, owner: bytes) -> Node | None:
-        node, made = self._zone.node(owner), self._zone.made(owner)
-        if not node or not made:
-            return node
-        return {**node, **made}
-
-
-class _WithoutServers:
-    """A packet as a zone, without its NS records. A resolver that knows these asks the servers that they name
-    for everything below, and no longer the packet."""
-
-    def __init__(self, zone: PacketZone) -> None:
-        self._zone = zone
-        self.apex = zone.apex
-
-    def node(self, owner: bytes) -> Node | None:
-        node = self._zone.node(owner)
-        return node and {rrtype: rrset for rrtype, rrset in node.items() if rrtype != NS}
-
-
 class _Resolver:
     def __init__(self, view: View, qtype: int, client: bytes, dnssec_ok: bool, compact_ok: bool) -> None:
         self.resolution = Resolution()
         self._dnssec_ok, self._compact_ok = dnssec_ok, compact_ok
-        self._reads_made = dnssec_ok or qtype in GENERATED_TYPES
+        self._reads_dnssec = dnssec_ok or qtype in GENERATED_TYPES
         """Whether the answer may contain DNSSEC records."""
-        self._online: dict[bytes, OnlineZone] = view.online.zones if self._reads_made else {}
+        self._online: dict[bytes, OnlineZone] = view.online.zones if self._reads_dnssec else {}
         self._view = view
         self._qtype = qtype
         self._client = client
@@ -509,23 +482,16 @@ class _Resolver:
             source = locate(self._view, folded, self._qtype)
             if source is None or (self._aliases and self._is_outside(source, folded)):
                 return
-            origin = source.origin.name if isinstance(source, KeySource) else source.apex
-            online = self._online.get(origin)
             if isinstance(source, KeySource):
-                if online is None:
-                    name = self._ask_packet(source, name, folded)
-                else:
-                    name = self._ask_online(online, source, name, folded)
-            elif self._may_read(source):
-                signed = source.signed if self._reads_made else None
-                if online is not None:
-                    name = self._ask_online(online, source, name, folded)
-                elif signed is None:
-                    name = self._ask_zone(source, name, folded)
-                else:
-                    name = self._ask_signed_zone(source, signed, name, folded)
-            else:
+                name = self._ask_key(source, name, folded)
+            elif not self._may_read(source):
                 return
+            elif (online := self._online.get(source.apex)) is not None:
+                name = self._ask_online(source, online, name, folded)
+            elif self._reads_dnssec and (signed := source.own.signed) is not None:
+                name = self._ask_signed_zone(source, signed, name, folded)
+            else:
+                name = self._ask_zone(source, name, folded)
 
     def _is_outside(self, source: KeySource | ServedZone, name: bytes) -> bool:
         """Whether an alias leads out of what this server holds. An origin `.` is for public keys without a
@@ -536,12 +502,12 @@ class _Resolver:
 
     def _may_read(self, zone: ServedZone) -> bool:
         """Apply the zone's settings to the answer. False if they refuse the client."""
-        resolution, settings = self.resolution, zone.settings
+        resolution, settings = self.resolution, zone.own.settings
         if _STRICTNESS[settings.consistency] > _STRICTNESS[resolution.consistency]:
             resolution.consistency = settings.consistency
-        if isinstance(zone, ZoneWithServices):
-            resolution.shared = False  # UDP workers aren't told of changed keys
-        if zone.expired:
+        if zone.takes_turns:
+            resolution.shared = False
+        if zone.own.expired:
             resolution.zone_expired = not self._aliases
             return False
         if not settings.query_acl:
@@ -555,13 +521,13 @@ class _Resolver:
         return False
 
     def _ask_signed_zone(
-        self, zone: SearchedZone, signed: SignedZone, name: bytes, folded: bytes
+        self, zone: ServedZone, signed: SignedZone, name: bytes, folded: bytes
     ) -> bytes | None:
         """One round in a signed zone (RFC 4035 §3.1)."""
         resolution = self.resolution
         answer, authority = len(resolution.answer), len(resolution.authority)
         if self._qtype in GENERATED_TYPES:
-            zone = _WithMade(signed)
+            zone.layers = [with_dnssec_records]  # alone: the others have no signatures
         following = self._ask_zone(zone, name, folded)
         if self._qtype == RRSIG:  # each has the TTL of the RRset that it covers (RFC 4034 §3)
             resolution.answer[answer:] = [
@@ -580,24 +546,34 @@ class _Resolver:
             resolution.expired = resolution.expired or proofs.expired
         return following
 
-    def _ask_online(
-        self, online: OnlineZone, source: KeySource | ServedZone, name: bytes, folded: bytes
-    ) -> bytes | None:
-        """One round in an origin that is signed while answering."""
+    def _ask_online(self, zone: ServedZone, online: OnlineZone, name: bytes, folded: bytes) -> bytes | None:
+        """One round in the zone of an origin that is signed while answering."""
         earlier = len(self.resolution.answer), len(self.resolution.authority)
-        place: ZonePlace | KeyPlace
-        if isinstance(source, KeySource):
-            key_name = folded[source.key_offset :]
-            following = self._ask_packet(source, name, folded, key_name)
-            place = KeyPlace(source.origin, self._view.records, source.public_key, key_name)
-        else:
-            place = ZonePlace(source, online)
-            following = self._ask_zone(place, name, folded)
+        zone.layers.append(online.over)
+        following = self._ask_zone(zone, name, folded)
         if self._dnssec_ok:
-            sign_sections(
-                self.resolution, online, place, name, self._qtype, earlier, compact_ok=self._compact_ok
-            )
+            sign_from_zone(self.resolution, earlier, online, zone, name, self._qtype)
+            self._make_compact()
         return following
+
+    def _ask_key(self, source: KeySource, name: bytes, folded: bytes) -> bytes | None:
+        """One round under a key."""
+        resolution, block = self.resolution, packet_of(self._view, source.public_key)
+        online = self._online.get(source.origin.name)
+        if online is None:
+            return self._ask_packet(source, block, name, folded, name[source.key_offset :])
+        earlier, key_name = (len(resolution.answer), len(resolution.authority)), folded[source.key_offset :]
+        following = self._ask_packet(source, block, name, folded, key_name)
+        if self._dnssec_ok:
+            sign_from_packet(resolution, earlier, online, source.origin, block, key_name, name, self._qtype)
+            self._make_compact()
+        return following
+
+    def _make_compact(self) -> None:
+        """Only a client that asks for it is told NXDOMAIN beside a compact denial (RFC 9824 §5.1)."""
+        self.resolution.compact = True
+        if not self._compact_ok and self.resolution.rcode is Rcode.NXDOMAIN:
+            self.resolution.rcode = Rcode.NOERROR
 
     def _ask_zone(
         self, zone: SearchedZone, name: bytes, folded: bytes, origin: Origin | None = None
@@ -651,17 +627,15 @@ class _Resolver:
         self.resolution.authority.append(records_of(owner, SOA, soa))
 
     def _ask_packet(
-        self, source: KeySource, name: bytes, folded: bytes, key_name: bytes = b""
+        self, source: KeySource, block: bytes | None, name: bytes, folded: bytes, key_name: bytes
     ) -> bytes | None:
         """One round in a packet. Returns the next name if an alias leads out of the packet. `key_name` is the
-        key's name as data is to have it that can't be compressed; empty: as in `name`."""
+        key's name as data is to have it that can't be compressed."""
         resolution = self.resolution
-        block = self._view.records.packet_answers(source.public_key)
         found = find_in_packet(block, source, folded, self._qtype)
         if found is None:
             assert block is not None  # for the type checker
-            zone = _WithoutServers(PacketZone(block, key_name or name[source.key_offset :]))
-            return self._ask_zone(zone, name, folded, source.origin)
+            return self._ask_zone(PacketZone(block, key_name), name, folded, source.origin)
         outcome = found.answer.outcome
         last = b""
         for records in expand(found, name):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from aspen.dns.answer.lookup import View
+from aspen.dns.answer.lookup import View, packet_of
 from aspen.dns.answer.packet_answers import READY_VERSION, find_answer
 from aspen.dns.answer.respond import DnsTransport, answer
 from aspen.dns.wire.message import ID_BYTES
@@ -66,7 +66,7 @@ class SignedKeyAnswers:
         kept = self._kept.get((around, label))
         view = self._view
         if kept is not None and view.touch.now_s < kept.until_s:
-            answers = view.records.packet_answers(kept.public_key)
+            answers = packet_of(view, kept.public_key)
             if answers == kept.answers:
                 self.public_key = kept.public_key
                 question = query[HEADER_BYTES : len(query) - self._forms[around].tail_bytes]
@@ -80,7 +80,7 @@ class SignedKeyAnswers:
             public_key = decode_key(label)
         except IdentityError:
             return None  # 52 characters, but not a key
-        answers = view.records.packet_answers(public_key)
+        answers = packet_of(view, public_key)
         if answers is not None:
             if answers[0] != READY_VERSION:
                 return None

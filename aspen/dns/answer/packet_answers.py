@@ -9,7 +9,7 @@ with a single `bytes.find`::
                  count u16 ‖ outcome u8 ‖ start u16 ‖ end u16
 
 `owner` is the relative name under the packet's key, folded. `start:end` are the octets of `count`
-whole resource records, ready to follow the question. Beside an entry for each CutRRset, each name
+whole resource records, ready to follow the question. Beside an entry for each RRset, each name
 that exists (the apex and empty non-terminals among them) has an entry of type 0, which says what
 to answer for types the name has not: nothing (NODATA), or its CNAME, followed as far as this
 packet knows (RFC 1034 §3.6.2, §4.3.2; the outcome is that of the chain's end, RFC 6604 §3). A name
@@ -53,17 +53,14 @@ _RELATIVE_BYTES: Final = DNS_NAME_BYTES - (1 + DNS_LABEL_BYTES) - DNS_ORIGIN_BYT
 
 
 class Outcome(IntEnum):
-    """What a lookup found (RFC 1034 §4.3.2, RFC 2308 §2)."""
+    """What a lookup found (RFC 1034 §4.3.2, RFC 2308 §2). The numbers are stored."""
 
     SUCCESS = 0
     CNAME = 1
     """An alias whose target's data isn't held here: the answer ends with the CNAME."""
-    DELEGATION = 2
     NODATA = 3
     """The name exists, the type doesn't."""
     NXDOMAIN = 4
-    REFUSED = 5
-    """The name is in no zone of ours."""
 
 
 Rdata = tuple[bytes, ...]
@@ -114,7 +111,7 @@ def cut_rdata(fields: list[tuple[int, bytes]], zone: bytes, *, kinds: Container[
 def add_record(
     names: dict[bytes, dict[int, CutRRset]], owner: bytes, rrtype: int, ttl: int, rdata: Rdata
 ) -> None:
-    """Add one record: duplicates fall away and an CutRRset has one TTL, its lowest (RFC 2181 §5)."""
+    """Add one record: duplicates fall away and an RRset has one TTL, its lowest (RFC 2181 §5)."""
     rrsets = names.setdefault(owner, {})
     rrset = rrsets.get(rrtype)
     if rrset is None:
@@ -241,7 +238,7 @@ def find_answer(answers: bytes, owner: bytes, rrtype: int) -> ReadyAnswer:
 
 
 def find_any(answers: bytes, owner: bytes) -> ReadyAnswer:
-    """One CutRRset of a name, for QTYPE ANY (RFC 8482 §4.1): the lowest type, its CNAME if it has one."""
+    """One RRset of a name, for QTYPE ANY (RFC 8482 §4.1): the lowest type, its CNAME if it has one."""
     name = answers[MARK_OFFSET:INDEX_OFFSET] + bytes((len(owner),)) + owner
     # Entries of a name's own RRsets stand before its entry of type 0, and that before its chains'.
     at = answers.find(name, INDEX_OFFSET)

@@ -24,7 +24,7 @@ from aspen.dns.answer.packet_answers import (
     is_data_type,
     pack_answers,
 )
-from aspen.dns.wire.message import CLASS_IN, DNAME, read_record, section_counts, skip_questions
+from aspen.dns.wire.message import CLASS_IN, DNAME, NS, read_record, section_counts, skip_questions
 from aspen.dns.wire.name import parents, relative_to
 from aspen.dns.wire.rdata import NAME, PLAIN_NAME, read_rdata
 from aspen.dns.wire.rrset import RRset
@@ -96,7 +96,11 @@ def pack_zone(names: Names) -> bytes:
 
 
 class PacketZone:
-    """A packet as a zone (`SearchedZone`) under one origin. It has no SOA and no cuts of its own."""
+    """A packet as a zone (`SearchedZone`) under one origin.
+
+    Its NS records are left out. A resolver that knows these asks the servers that they name for everything
+    below, and no longer the packet.
+    """
 
     __slots__ = ("_nodes", "apex")
 
@@ -112,8 +116,9 @@ class PacketZone:
             rrtype, ttl, count = _FIXED.unpack_from(block, offset)
             pieces, offset = _read_pieces(block, offset + _FIXED.size, count)
             node = self._nodes.setdefault(owner + folded, {})
-            known = node[rrtype].rdatas if rrtype in node else ()
-            node[rrtype] = RRset(ttl, (*known, apex.join(pieces)))
+            if rrtype != NS:
+                known = node[rrtype].rdatas if rrtype in node else ()
+                node[rrtype] = RRset(ttl, (*known, apex.join(pieces)))
             for above in parents(owner):
                 self._nodes.setdefault(above + folded, {})
 

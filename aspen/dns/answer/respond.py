@@ -6,7 +6,7 @@ a message that must not be answered, such as an answer. For no input does it rai
 the client can receive.
 
 A `Reply` may have conditions: it may be valid for this client only, or the caller must first wait for a read
-barrier and then call `answer` again. `respond` ignores them.
+barrier and then call `answer` again.
 """
 
 from __future__ import annotations
@@ -16,14 +16,15 @@ from typing import Final, NamedTuple
 
 from aspen.dns.answer.lookup import (
     KeySource,
-    Outcome,
     PacketMatch,
     Resolution,
     View,
     find_in_packet,
     locate,
+    packet_of,
     resolve,
 )
+from aspen.dns.answer.packet_answers import Outcome
 from aspen.dns.answer.settings import Staleness
 from aspen.dns.wire.message import (
     ANY,
@@ -68,7 +69,7 @@ from aspen.dns.zones.zone import Consistency
 from aspen.errors import CannotSign, DnsWireError, NetworkError
 from aspen.limits import DNS_TCP_MESSAGE_BYTES, DNS_UDP_EDNS_BYTES, DNS_UDP_PLAIN_BYTES
 
-__all__ = ["DnsTransport", "Reply", "View", "answer", "respond", "servfail", "size_limit"]
+__all__ = ["DnsTransport", "Reply", "View", "answer", "servfail", "size_limit"]
 
 
 class DnsTransport(Enum):
@@ -88,14 +89,6 @@ class Reply(NamedTuple):
     """Whether it is valid for all clients, so that it may be cached."""
 
 
-_RCODES: Final = {
-    Outcome.SUCCESS: Rcode.NOERROR,
-    Outcome.CNAME: Rcode.NOERROR,
-    Outcome.DELEGATION: Rcode.NOERROR,
-    Outcome.NODATA: Rcode.NOERROR,
-    Outcome.NXDOMAIN: Rcode.NXDOMAIN,
-    Outcome.REFUSED: Rcode.REFUSED,
-}
 _VERSION_AT: Final = 6  # in an OPT record, before DO (RFC 6891 §6.1.3)
 _EDE_PROHIBITED: Final = extended_error(EDE_PROHIBITED)
 _EDE_NOT_OURS: Final = extended_error(EDE_NOT_AUTHORITATIVE)
@@ -109,18 +102,11 @@ _EDE_NOT_SIGNED: Final = extended_error(EDE_OTHER, "this node can't open the key
 _EDE_INVALID_TYPE: Final = extended_error(EDE_INVALID_QUERY_TYPE)
 
 
-def respond(
-    query_untrusted: bytes, view: View, transport: DnsTransport, client: bytes = UNKNOWN
-) -> bytes | None:
-    """The reply to a message, or None for what must not be answered. `client` is a packed address."""
-    reply = answer(query_untrusted, view, transport, client)
-    return None if reply is None else reply.message
-
-
 def answer(
     query_untrusted: bytes, view: View, transport: DnsTransport, client: bytes = UNKNOWN
 ) -> Reply | None:
-    """The reply with its conditions; None for a message that must not be answered."""
+    """The reply with its conditions; None for a message that must not be answered. `client` is a packed
+    address."""
     message = query_untrusted
     if not _is_answerable(message):
         return None
@@ -147,7 +133,7 @@ def answer(
     source = locate(view, query.name, query.qtype)
     if source is None:
         return Reply(_bare(message, query, Rcode.REFUSED, _EDE_NOT_OURS), shared=for_all)
-    if view.staleness is Staleness.SILENT:
+    if view.touch.staleness is Staleness.SILENT:
         return Reply(_bare(message, query, Rcode.SERVFAIL, _EDE_OUT_OF_TOUCH), shared=for_all)
     limit = size_limit(query.edns, transport)
     name, dnssec_ok, compact_ok = message[HEADER_BYTES : query.question_end - 4], False, False
@@ -155,11 +141,9 @@ def answer(
         dnssec_ok, compact_ok = query.edns.dnssec_ok, query.edns.compact_ok
     try:
         if isinstance(source, KeySource) and not (dnssec_ok and source.origin.name in view.online.zones):
-            block = view.records.packet_answers(source.public_key)
-            found = find_in_packet(block, source, query.name, query.qtype)
+            found = find_in_packet(packet_of(view, source.public_key), source, query.name, query.qtype)
             if found is not None and found.answer.outcome is not Outcome.CNAME:
-                options = _options(query, view, _RCODES[found.answer.outcome])
-                return Reply(_write_found(message, query, found, options, limit), shared=for_all)
+                return Reply(_write_found(message, query, view, found, limit), shared=for_all)
         view.online.begin(view.touch.now_s, is_limited=transport is DnsTransport.UDP)
         resolution = resolve(view, name, query.qtype, client, dnssec_ok=dnssec_ok, compact_ok=compact_ok)
     except CannotSign:
@@ -245,7 +229,7 @@ def _options(query: Query, view: View, rcode: Rcode) -> bytes:
     options = b""
     if edns.options and view.policy.nsid and edns.option(NSID_OPTION) is not None:
         options = option(NSID_OPTION, view.policy.nsid)
-    if view.staleness is Staleness.MARKED:
+    if view.touch.staleness is Staleness.MARKED:
         options += _EDE_STALE_NXDOMAIN if rcode is Rcode.NXDOMAIN else _EDE_STALE
     return options
 
@@ -255,14 +239,16 @@ def _flags(query: Query, *, authoritative: bool) -> int:
     return FLAG_AA if authoritative and query.qclass == CLASS_IN else 0
 
 
-def _write_found(query_bytes: bytes, query: Query, found: PacketMatch, options: bytes, limit: int) -> bytes:
+def _write_found(query_bytes: bytes, query: Query, view: View, found: PacketMatch, limit: int) -> bytes:
     """A reply from the prepared answers of a packet. If they don't fit, all are omitted and TC is set (RFC
     2181 §9)."""
     ready, origin = found.answer, found.origin
-    rcode = _RCODES[ready.outcome]
+    rcode = Rcode.NXDOMAIN if ready.outcome is Outcome.NXDOMAIN else Rcode.NOERROR
     flags = _flags(query, authoritative=True)
     question = query_bytes[HEADER_BYTES : query.question_end]
-    additional = opt_record(query.edns, rcode, options) if query.edns is not None else b""
+    additional = (
+        opt_record(query.edns, rcode, _options(query, view, rcode)) if query.edns is not None else b""
+    )
     authority = b""
     if ready.outcome in (Outcome.NODATA, Outcome.NXDOMAIN):
         authority = origin.authority(HEADER_BYTES + found.origin_offset)

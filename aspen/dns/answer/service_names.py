@@ -18,11 +18,10 @@ from operator import attrgetter
 from struct import Struct
 from typing import Final, NamedTuple, Protocol
 
-from aspen.dns.answer.cluster_records import ExtendedZone, ServedZone
 from aspen.dns.wire.message import AAAA, SRV, A
 from aspen.dns.wire.name import label_offsets, relative_to
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.zone import Node
+from aspen.dns.zones.zone import Node, ZoneReader
 from aspen.limits import SERVICE_ANSWERS
 from aspen.registry import INSTANCES_LABEL, ServiceInstance
 
@@ -117,13 +116,21 @@ class ServiceNames:
         """Unless it `takes_turns`, each answer has the first instances."""
         self._registry = registry
         self._instances = registry.instances
-        self.any = registry.any
         self._takes_turns = takes_turns
         self._turn = 0
 
     def without_turns(self) -> ServiceNames:
         """The same names, for one who compares an answer with the last one."""
         return ServiceNames(self._registry, takes_turns=False)
+
+    def over(self, own: ZoneReader, owner: bytes, node: Node | None) -> Node | None:
+        """A layer of an origin."""
+        if node or not covers(owner, own.apex):
+            return node
+        if node is None and not self._registry.any() and own.node(_WILDCARD + own.apex) is not None:
+            return None  # while there are no services, these names are the wildcard's
+        found = self.node(owner, own.apex)
+        return node if found is None else found
 
     def node(self, owner: bytes, origin: bytes) -> Node | None:
         """The records of a folded name that `covers` holds for."""
@@ -177,25 +184,6 @@ class ServiceNames:
         passing = passing[turn % parts :: parts]
         first = turn // parts % len(passing)
         return [*passing[first:], *passing[:first]]
-
-
-class ZoneWithServices(ExtendedZone):
-    """The zone of an origin, with the names of services."""
-
-    __slots__ = ("_services",)
-
-    def __init__(self, zone: ServedZone, services: ServiceNames) -> None:
-        self.zone = zone
-        self._services = services
-
-    def node(self, owner: bytes) -> Node | None:
-        node = self.zone.node(owner)
-        if node or not covers(owner, self.apex):
-            return node
-        if node is None and not self._services.any() and self.zone.node(_WILDCARD + self.apex) is not None:
-            return None  # while there are no services, these names are the wildcard's
-        made = self._services.node(owner, self.apex)
-        return node if made is None else made
 
 
 def _label(text: bytes) -> bytes:

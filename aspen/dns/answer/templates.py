@@ -16,9 +16,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from aspen.dns.answer.cluster_records import Overlay, ServedZone, split
-from aspen.dns.answer.kv_zone import KeyZone, WithKeyNames
-from aspen.dns.answer.lookup import KeySource, View, locate
+from aspen.dns.answer.layers import ServedZone
+from aspen.dns.answer.lookup import KeySource, View, locate, parent_of
 from aspen.dns.answer.online_templates import SignedKeyAnswers
 from aspen.dns.answer.packet_answers import (
     DEFAULT_MARK,
@@ -29,7 +28,6 @@ from aspen.dns.answer.packet_answers import (
     Outcome,
 )
 from aspen.dns.answer.respond import DnsTransport, size_limit
-from aspen.dns.answer.service_names import ZoneWithServices
 from aspen.dns.answer.settings import Staleness
 from aspen.dns.answer.signed_answers import SharedProofs, signature_of
 from aspen.dns.wire.message import (
@@ -58,7 +56,7 @@ from aspen.dns.wire.message import (
 from aspen.dns.wire.name import HEADER_BYTES, ROOT
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.wire.writer import ReplyWriter, records_of
-from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, MemoryZone, Node, negative_ttl
+from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, Node, ZoneReader, negative_ttl
 from aspen.errors import DnsWireError
 from aspen.limits import DNS_LABEL_BYTES, DNS_NAME_BYTES, DNS_PLACES, DNS_PLANS, DNS_TCP_MESSAGE_BYTES
 from aspen.z32 import ALPHABET, KEY_CHARS
@@ -182,10 +180,10 @@ class _Place:
         self.has_wildcard = False
         self.is_signed = False
         self.apex = b""
-        self.zone: MemoryZone | None = None
+        self.zone: ZoneReader | None = None
         """None for a zone of the replica: its reader must not be kept."""
         self.names = _NO_NAMES
-        """Laid over the zone."""
+        """Those of the cluster's nodes."""
         self.soa: RRset = _NO_SOA
         self.soa_names = b""
         """MNAME and RNAME, folded: the SOA of a negative answer would point to a question whose name is in
@@ -206,11 +204,11 @@ class Templates:
     """Answers datagrams from one view, where that can be done by template."""
 
     __slots__ = (
+        "_apexes",
         "_blocks",
         "_forms",
         "_has_zone",
         "_key_forms",
-        "_origins",
         "_packet_answers",
         "_places",
         "_proofs",
@@ -222,10 +220,11 @@ class Templates:
     )
 
     def __init__(self, view: View) -> None:
-        self._view, self._origins = view, view.origins
-        # What stands for a packet that isn't there is looked up here, which saves a call.
-        records, self._blocks = split(view.records)
-        self._packet_answers = records.packet_answers
+        self._view = view
+        self._apexes = {*view.origins, *[keys.apex for keys in view.keys]}
+        """Of the zones that are made from settings."""
+        # The two steps of `packet_of`, which saves a call.
+        self._packet_answers, self._blocks = view.records.packet_answers, view.live.blocks
         self._zone_of, self._has_zone = view.zones.get, view.zones.has
         self._forms: dict[bytes, _Form | None] = {}
         self._key_forms: dict[bytes, _KeyForm | None] = {}
@@ -277,7 +276,7 @@ class Templates:
         """None unless everybody may ask such a query, and it says nothing but its question: neither options
         nor records beside it."""
         view = self._view
-        if view.policy.clients is not None or view.staleness is not Staleness.FRESH:
+        if view.policy.clients is not None or view.touch.staleness is not Staleness.FRESH:
             return None
         if query[2] & (FLAG_QR | OPCODE_MASK) or query[6:11] != bytes(5):
             return None
@@ -378,7 +377,7 @@ class Templates:
         place = self._places.get(parent)
         if place is None or place.seen != self._round:
             place = self._look_at(parent, place)
-        if not place.is_open or owner in self._origins or self._has_zone(owner):
+        if not place.is_open or owner in self._apexes or self._has_zone(owner):
             return None  # closed, or a zone of its own
         zone = self._zone_of(place.apex) if place.zone is None else place.zone
         found = None if zone is None else zone.ready(owner, form.qtype)
@@ -401,7 +400,7 @@ class Templates:
             (count < 0 and place.has_wildcard)
             or owner in place.names
             or owner in place.soa_names
-            or (name != owner and (signed is not None or _parent(name) != parent))
+            or (name != owner and (signed is not None or parent_of(name) != parent))
         ):
             return None
         else:
@@ -432,11 +431,9 @@ class Templates:
             self._places.clear()
         place = self._places[parent] = _Place(edition, self._round)
         found = locate(self._view, parent, 0) if 0 < len(parent) <= _PARENT_BYTES else None
-        if found is None or isinstance(found, KeySource):
-            return place
-        zone = found.zone if isinstance(found, Overlay) else found
-        if isinstance(zone, KeyZone | WithKeyNames | ZoneWithServices):
-            return place  # nobody is told of changed keys: nothing that is known here would hold
+        if found is None or isinstance(found, KeySource) or found.reads_keys:
+            return place  # with keys, nothing that is known here would hold
+        zone, origin = found.own, self._view.origins.get(found.apex)
         settings = zone.settings
         is_plain = settings.consistency == "stale" and not settings.query_acl and not zone.expired
         place.is_open = is_plain and _is_open(found, parent)
@@ -445,10 +442,9 @@ class Templates:
         place.is_signed = zone.signed is not None
         place.soa = (zone.node(zone.apex) or {})[SOA]
         place.soa_names = place.soa.rdatas[0][:-SOA_NUMBERS_BYTES].lower()
-        if isinstance(found, Overlay):
-            place.names = found.names
-        if isinstance(zone, MemoryZone):
-            place.zone = zone
+        if origin is not None:
+            place.names = self._view.live.names(origin.name)
+            place.zone = zone if zone is origin.zone else None
         return place
 
 
@@ -462,8 +458,4 @@ def _is_open(zone: ServedZone, parent: bytes) -> bool:
             return True
         if NS in node:
             return False
-        parent = _parent(parent)
-
-
-def _parent(name: bytes) -> bytes:
-    return name[1 + name[0] :]
+        parent = parent_of(parent)

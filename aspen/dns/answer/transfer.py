@@ -31,33 +31,22 @@ from aspen.dns.wire.message import (
 from aspen.dns.wire.name import HEADER_BYTES
 from aspen.dns.wire.rrset import Record
 from aspen.dns.wire.writer import Records, ReplyWriter
-from aspen.dns.zones.zone import Node, ZoneReader, soa_serial
+from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, Node, ZoneReader, soa_serial
 from aspen.errors import DnsWireError, InvariantViolation, invariant
 from aspen.limits import DNS_TCP_MESSAGE_BYTES, DNS_TRANSFER_MESSAGE_BYTES, DNS_TRANSFER_RECORDS
 
-_SOA_NUMBERS_BYTES: Final = 20
 _SERIAL_MASK: Final = (1 << 32) - 1
 _SERIAL_HALF: Final = 1 << 31
-
-
-class RecordLike(Protocol):
-    @property
-    def owner(self) -> bytes: ...
-    @property
-    def rrtype(self) -> int: ...
-    @property
-    def ttl(self) -> int: ...
-    @property
-    def rdata(self) -> bytes: ...
 
 
 class Difference(Protocol):
     """The difference between two serials. The SOA records are among the records."""
 
     @property
-    def removed(self) -> Sequence[RecordLike]: ...
+    def removed(self) -> Sequence[ZoneRecord]: ...
     @property
-    def added(self) -> Sequence[RecordLike]: ...
+    def added(self) -> Sequence[ZoneRecord]: ...
 
 
 class TransferZone(ZoneReader, Protocol):
@@ -99,7 +88,7 @@ def _find_serial(message: bytes, query: Query, *, in_answer: bool) -> int | None
         record = read_record(message, offset)
         offset = record.rdata_end
         if (index < answers) is in_answer and record.rrtype == SOA and record.owner.lower() == query.name:
-            if record.rdata_end - record.rdata_start < _SOA_NUMBERS_BYTES:
+            if record.rdata_end - record.rdata_start < SOA_NUMBERS_BYTES:
                 raise DnsWireError("an SOA that is too short")
             return soa_serial(message[record.rdata_start : record.rdata_end])
     return None
@@ -123,7 +112,7 @@ class Form(Enum):
 
 class Transfer(NamedTuple):
     form: Form
-    records: Iterator[RecordLike]
+    records: Iterator[Record | ZoneRecord]
 
 
 def plan_transfer(zone: TransferZone, query: Query, serial: int | None, transport: DnsTransport) -> Transfer:
@@ -146,7 +135,7 @@ def soa_of(zone: ZoneReader) -> Record:
     return Record(zone.apex, SOA, rrset.ttl, rrset.rdatas[0])
 
 
-def _whole(zone: TransferZone, soa: Record) -> Iterator[RecordLike]:
+def _whole(zone: TransferZone, soa: Record) -> Iterator[Record | ZoneRecord]:
     """RFC 5936 §2.2."""
     yield soa
     for owner, node in zone.walk_served():
@@ -158,7 +147,7 @@ def _whole(zone: TransferZone, soa: Record) -> Iterator[RecordLike]:
     yield soa
 
 
-def _incremental(soa: Record, steps: Iterable[Difference]) -> Iterator[RecordLike]:
+def _incremental(soa: Record, steps: Iterable[Difference]) -> Iterator[Record | ZoneRecord]:
     """RFC 1995 §4."""
     yield soa
     for step in steps:
@@ -169,7 +158,7 @@ def _incremental(soa: Record, steps: Iterable[Difference]) -> Iterator[RecordLik
 
 
 def transfer_steps(
-    message: bytes, query: Query, records: Iterable[RecordLike], room: int = 0
+    message: bytes, query: Query, records: Iterable[Record | ZoneRecord], room: int = 0
 ) -> Iterator[bytes]:
     """The records in reply messages to a query; each leaves `room` octets for a signature. The question and
     OPT stand in the first message alone (RFC 5936 §2.2.1, §2.2.5). At empty ones others may have their turn.

@@ -12,7 +12,7 @@ import base64
 import hashlib
 from collections.abc import Generator, Iterator
 from functools import lru_cache
-from typing import Final, Protocol
+from typing import Final
 
 from aspen.dns.dnssec.records import NSEC, NSEC3
 from aspen.dns.wire.name import label_offsets, relative_to
@@ -26,30 +26,8 @@ Link = tuple[bytes, Node]
 """The owner of an NSEC or NSEC3, and its DNSSEC records."""
 
 
-class Denial(Protocol):
-    """The proofs of a zone. A record may come twice."""
-
-    rrtype: int
-    """NSEC or NSEC3."""
-
-    def encloser(self, name: bytes) -> bytes:
-        """The longest existing name above one that doesn't exist."""
-        ...
-
-    def no_closer(self, name: bytes) -> Iterator[Link]:
-        """Nothing is closer to a name than the wildcard that stands for it."""
-        ...
-
-    def no_data(self, name: bytes) -> Iterator[Link]:
-        """A name, or the wildcard for it, doesn't have the type."""
-        ...
-
-    def no_name(self, name: bytes) -> Iterator[Link]:
-        """Neither a name exists nor a wildcard for it."""
-        ...
-
-
-def denial_of(zone: SignedZone) -> Denial:
+def denial_of(zone: SignedZone) -> _NsecDenial | _HashedDenial:
+    """The proofs of a zone; both kinds have the same methods. A record may come twice."""
     return _HashedDenial(zone) if zone.nsec3param else _NsecDenial(zone)
 
 
@@ -60,14 +38,16 @@ class _NsecDenial:
         self._zone = zone
 
     def encloser(self, name: bytes) -> bytes:
+        """The longest existing name above one that doesn't exist."""
         return closest_encloser(name, *self._before(name))
 
     def no_closer(self, name: bytes) -> Iterator[Link]:
+        """§3.1.3.3: nothing is closer to a name than the wildcard that stands for it."""
         yield self._before(name)
 
     def no_data(self, name: bytes) -> Iterator[Link]:
-        """§3.1.3.1: the NSEC of the name, or the one before an empty non-terminal; §3.1.3.4: if only a
-        wildcard matches, its NSEC and the proof that nothing closer does."""
+        """A name lacks the type. §3.1.3.1: its NSEC, or the one before an empty non-terminal; §3.1.3.4: if
+        only a wildcard matches, its NSEC and the proof that nothing closer does."""
         made = self._zone.made(name)
         if NSEC in made:
             yield name, made
@@ -80,7 +60,7 @@ class _NsecDenial:
                 yield from self.no_data(wildcard)
 
     def no_name(self, name: bytes) -> Iterator[Link]:
-        """§3.1.3.2."""
+        """§3.1.3.2: neither a name exists nor a wildcard for it."""
         before, covering = self._before(name)
         yield before, covering
         yield self._before(_WILDCARD + closest_encloser(name, before, covering))

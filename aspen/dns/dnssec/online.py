@@ -19,7 +19,7 @@ from aspen.dns.wire.message import AAAA, CNAME, DNAME, NS, NXNAME, TXT, A
 from aspen.dns.wire.name import relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.wire.writer import Records, records_of
-from aspen.dns.zones.zone import make_rrset
+from aspen.dns.zones.zone import Node, ZoneReader, make_rrset
 from aspen.errors import CannotSign
 from aspen.limits import (
     DNS_LABEL_BYTES,
@@ -183,14 +183,17 @@ class OnlineSigning:
 class OnlineZone:
     """Signs the sections of answers from one origin. Each method may raise `CannotSign`."""
 
-    __slots__ = ("_keys", "_signing", "apex", "own_records")
+    __slots__ = ("_keys", "_own_records", "_signing", "apex")
 
     def __init__(self, apex: bytes, keys: SigningKeys | None, signing: OnlineSigning) -> None:
         self.apex = apex
         self._keys = keys
         self._signing = signing
-        self.own_records: Mapping[int, RRset] = {} if keys is None else keys.apex_records(apex)
-        """What the apex has in addition."""
+        self._own_records: Node = {} if keys is None else keys.apex_records(apex)
+
+    def over(self, own: ZoneReader, owner: bytes, node: Node | None) -> Node | None:
+        """A layer with the records of the keys, at the apex."""
+        return node if owner != self.apex else {**(node or {}), **self._own_records}
 
     @property
     def has_keys(self) -> bool:

@@ -37,6 +37,7 @@ _ALIAS: Final = ";aspen "
 """Begins the ALIAS records of exported zones, which are comments to other servers."""
 _TINYDNS: Final = re.compile(r"[.&=+@'^CZ-][\w.*-]+:", re.ASCII)
 _OTHER_BLANK: Final = re.compile(r"[^\S\x00-\x7f]")
+_NAMES_KEPT: Final = 256
 
 
 class MasterRecord(NamedTuple):
@@ -282,19 +283,8 @@ class MasterFileReader:
         return self._default_ttl if self._last_ttl is None else self._last_ttl
 
 
-_NAMES_KEPT: Final = 256
-
-
 def _too_long(line: int) -> MasterFileError:
     return MasterFileError(line, f"a line is longer than {MASTER_ENTRY_BYTES} bytes")
-
-
-def read_master_file(
-    data_untrusted: bytes, origin: bytes, default_ttl_s: int = ZONE_TTL_DEFAULT_S
-) -> list[MasterRecord]:
-    """All records of a master file. Raises `MasterFileError`."""
-    reader = MasterFileReader(origin, default_ttl_s)
-    return [*reader.feed(data_untrusted), *reader.finish()]
 
 
 # --- writing ------------------------------------------------------------------------------------

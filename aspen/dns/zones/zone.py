@@ -3,14 +3,13 @@
 A zone is a tree of nodes below its apex. A node maps types to RRsets. It is empty if the name exists only
 because there are names below it (RFC 4592 §2.2.2). Names are wire names in lower case (RFC 4343), here called
 *folded*. RDATA is uncompressed and keeps its case. `ZoneReader` is the interface; `aspen.state.zones.reader`
-implements it for stored zones, `MemoryZone` for zones in memory, as tests and programs that embed Aspen use
-them.
+implements it for stored zones, `MemoryZone` for those that are made from settings.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, Literal, NamedTuple, Protocol
 
 import msgspec
@@ -64,13 +63,20 @@ class ZoneSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     """Secondaries that receive NOTIFY, as `notification.parse_target` reads them."""
 
 
-class SignedZone(Protocol):
-    """One version of a signed zone. All names are folded."""
+class SearchedZone(Protocol):
+    """What a search needs of a zone. All names are folded."""
 
     @property
     def apex(self) -> bytes: ...
 
-    def node(self, owner: bytes) -> Node | None: ...
+    def node(self, owner: bytes) -> Node | None:
+        """The node of a name at or under the apex: empty for an empty non-terminal, None for a name that does
+        not exist."""
+        ...
+
+
+class SignedZone(SearchedZone, Protocol):
+    """One version of a signed zone."""
 
     def made(self, owner: bytes) -> Node:
         """The DNSSEC records of a name; empty if the name isn't in the NSEC chain."""
@@ -99,16 +105,14 @@ class SignedZone(Protocol):
         ...
 
 
-class ZoneReader(Protocol):
+class ZoneReader(SearchedZone, Protocol):
     """One version of a zone, which doesn't change while it is read."""
 
-    @property
-    def apex(self) -> bytes:
-        """Folded wire name."""
-        ...
-
-    @property
-    def settings(self) -> ZoneSettings: ...
+    settings: ZoneSettings
+    primaries: tuple[str, ...]
+    """The servers that the zone follows; none for a zone that is edited here."""
+    expired: bool
+    """Whether the zone follows primaries and has expired: it must not be served (RFC 1034 §4.3.5)."""
 
     @property
     def serial(self) -> int: ...
@@ -116,27 +120,12 @@ class ZoneReader(Protocol):
     @property
     def edition(self) -> object:
         """Two readers of a zone have the same value if neither its settings nor its records have changed in
-        between. None if changes aren't reported, so that nothing may be cached."""
+        between."""
         ...
 
     @property
     def signed(self) -> SignedZone | None:
         """None for an unsigned zone."""
-        ...
-
-    @property
-    def primaries(self) -> Sequence[str]:
-        """The servers that the zone follows; none for a zone that is edited here."""
-        ...
-
-    @property
-    def expired(self) -> bool:
-        """Whether the zone follows primaries and has expired: it must not be served (RFC 1034 §4.3.5)."""
-        ...
-
-    def node(self, owner: bytes) -> Node | None:
-        """The node of a folded wire name at or under the apex: empty for an empty non-terminal, None
-        for a name that does not exist."""
         ...
 
     def ready(self, owner: bytes, rrtype: int) -> Ready | None:
@@ -172,19 +161,6 @@ class NotifyingZone(NamedTuple):
     targets: tuple[str, ...]
     """As in its settings."""
     serial: int
-
-
-class NoZones:
-    """`Zones` without any zone."""
-
-    def find(self, name: bytes) -> ZoneReader | None:
-        return None
-
-    def get(self, apex: bytes) -> ZoneReader | None:
-        return None
-
-    def has(self, apex: bytes) -> bool:
-        return False
 
 
 def canonical_rdata(rrtype: int, rdata: bytes) -> bytes:
@@ -232,9 +208,9 @@ def negative_ttl(soa: RRset) -> int:
 class MemoryZone:
     """A zone in memory (`ZoneReader`). It doesn't check the rules for records."""
 
-    __slots__ = ("_nodes", "apex", "settings")
-    primaries: Final = ()
-    expired: Final = False
+    primaries: tuple[str, ...] = ()
+    expired = False
+    signed = None
 
     def __init__(
         self,
@@ -301,9 +277,4 @@ class MemoryZone:
             if self._nodes[owner]:
                 yield owner, self._nodes[owner]
 
-    @property
-    def signed(self) -> None:
-        return None
-
-    def walk_served(self) -> Iterator[tuple[bytes, Node]]:
-        return self.walk()
+    walk_served = walk

@@ -57,9 +57,7 @@ _ID_BYTES: Final = len(content_prefix(0))
 
 
 class LmdbZone:
-    """One version of a zone (`aspen.dns.zones.zone.ZoneReader`)."""
-
-    __slots__ = ("_info", "_prefix", "_rrsets", "_store", "_txn", "apex")
+    """One version of a zone (`aspen.dns.zones.zone.ZoneReader`), with the fields of its `ZoneInfo`."""
 
     def __init__(self, store: TableStore, txn: Txn, apex: bytes, info: ZoneInfo) -> None:
         self._store = store
@@ -68,6 +66,13 @@ class LmdbZone:
         self._prefix = content_prefix(info.content_id)
         self._rrsets = store.tables["rrsets"]
         self.apex = apex
+        self.zone_id = info.zone_id
+        self.settings = info.settings
+        self.primaries = info.primaries
+        self.expired = info.expired
+        self.presigned = info.presigned
+        self.signatures_id = info.signatures_id
+        """Changes whenever the whole zone is signed again; 0 for an unsigned zone."""
 
     def __enter__(self) -> LmdbZone:
         return self
@@ -76,28 +81,11 @@ class LmdbZone:
         self._txn.abort()
 
     @property
-    def settings(self) -> ZoneSettings:
-        return self._info.settings
-
-    @property
-    def primaries(self) -> tuple[str, ...]:
-        return self._info.primaries
-
-    @property
-    def expired(self) -> bool:
-        return self._info.expired
-
-    @property
-    def zone_id(self) -> int:
-        """Unique for each zone, even if a deleted one had the same name."""
-        return self._info.zone_id
-
-    @property
     def serial(self) -> int:
         return self.numbers().serial
 
     def numbers(self) -> ZoneNumbers:
-        return ZoneTables(self._store, self._txn).numbers(self._info.zone_id)
+        return ZoneTables(self._store, self._txn).numbers(self.zone_id)
 
     @property
     def edition(self) -> object:
@@ -130,22 +118,12 @@ class LmdbZone:
     @property
     def signed(self) -> LmdbZone | None:
         """`aspen.dns.zones.zone.SignedZone`; None for an unsigned zone."""
-        return self if self._info.signatures_id else None
-
-    @property
-    def presigned(self) -> Presigned | None:
-        """None unless another server has signed the zone."""
-        return self._info.presigned
-
-    @property
-    def signatures_id(self) -> int:
-        """Changes whenever the whole zone is signed again; 0 for an unsigned zone."""
-        return self._info.signatures_id
+        return self if self.signatures_id else None
 
     def made(self, owner: bytes) -> Node:
         """The DNSSEC records of a name: RRSIG, NSEC and, at the apex, DNSKEY. Empty for a name without
         records, or below a delegation."""
-        if not self._info.signatures_id:
+        if not self.signatures_id:
             return {}
         key = self._signatures + name_key(owner[: len(owner) - len(self.apex)])
         value = self._txn.get(key, None, self._rrsets)
@@ -173,8 +151,7 @@ class LmdbZone:
     @property
     def nsec3param(self) -> bytes:
         """How the names of the NSEC3 chain are hashed; empty for a zone with NSEC."""
-        presigned = self._info.presigned
-        return b"" if presigned is None else presigned.nsec3param
+        return b"" if self.presigned is None else self.presigned.nsec3param
 
     def nsec3(self, hashed: bytes) -> tuple[tuple[bytes, Node], bool]:
         """The NSEC3 record of a hash, or the one before it, by owner; and whether it is the hash's own."""
@@ -192,11 +169,11 @@ class LmdbZone:
 
     @property
     def _nsec3_id(self) -> int:
-        return 0 if self._info.presigned is None else self._info.presigned.nsec3_id
+        return 0 if self.presigned is None else self.presigned.nsec3_id
 
     @property
     def _signatures(self) -> bytes:
-        return content_prefix(self._info.signatures_id)
+        return content_prefix(self.signatures_id)
 
     def _cursor_before(self, name: bytes) -> Any:
         cursor = self._txn.cursor(self._rrsets)
@@ -209,8 +186,8 @@ class LmdbZone:
 
     def walk_made(self) -> Iterator[tuple[bytes, Node]]:
         """The names with DNSSEC records, in canonical order."""
-        if self._info.signatures_id:
-            for name, node in walk_content(self._txn, self._rrsets, self._info.signatures_id):
+        if self.signatures_id:
+            for name, node in walk_content(self._txn, self._rrsets, self.signatures_id):
                 yield name + self.apex, node
 
     def walk_nsec3(self) -> Iterator[tuple[bytes, Node]]:
@@ -233,7 +210,7 @@ class LmdbZone:
     @property
     def followed(self) -> FollowedZone | None:
         """None for a zone that follows no primary."""
-        state = ZoneTables(self._store, self._txn).follow_state(self._info.zone_id)
+        state = ZoneTables(self._store, self._txn).follow_state(self.zone_id)
         return None if state is None else _followed(self.apex, self._info, state)
 
     # --- changes ------------------------------------------------------------------------------
@@ -241,11 +218,11 @@ class LmdbZone:
     def differences(self, serial: int) -> Iterator[ZoneDifference] | None:
         """The differences from `serial` to the current one, the oldest first (RFC 1995); None if they aren't
         stored any more."""
-        return ZoneTables(self._store, self._txn).differences(self._info.zone_id, serial)
+        return ZoneTables(self._store, self._txn).differences(self.zone_id, serial)
 
     def kept_differences(self) -> Iterator[ZoneDifference]:
         """All stored differences, the oldest first."""
-        return ZoneTables(self._store, self._txn).kept_differences(self._info.zone_id)
+        return ZoneTables(self._store, self._txn).kept_differences(self.zone_id)
 
 
 class FollowedZone(NamedTuple):
