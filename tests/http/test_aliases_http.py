@@ -92,6 +92,15 @@ async def test_addresses_do_not_go_round_in_a_loop(node):
     assert await node.follow_aliases() == await node.follow_aliases() == 0
 
 
+async def test_a_wildcard_of_an_origin_does_not_stand_for_a_key(node):
+    origin = "aspen.local"
+    await node.create(origin)
+    await node.change(op("set", "*", "A", "192.0.2.1"), zone=f"/v1/zones/{origin}")
+    assert await alias(node, "*", "y" * 52, f"/v1/zones/{origin}") == 200
+    await node.follow_aliases()
+    assert await at(node, "*", zone=f"/v1/zones/{origin}") == ["ALIAS"]  # the key has no address
+
+
 async def test_a_target_has_more_addresses_than_one_request_may_write(node):
     for first in range(0, 250, 50):
         await node.change(op("add", "many", "A", *(f"192.0.2.{first + number}" for number in range(50))))

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 import msgspec
 import structlog
 
-from aspen.dns.answer.lookup import View, locate, parent_of, resolve
+from aspen.dns.answer.lookup import KeySource, View, locate, parent_of, resolve
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.primary.authoring import ZoneAuthor
 from aspen.dns.server.external_source import UnknownKey
@@ -268,9 +268,11 @@ def _leads_back(view: View, alias: Alias, targets: Mapping[tuple[bytes, bytes], 
 
 def _source(view: View, name: bytes) -> tuple[bytes, bytes]:
     """The zone and the name whose records answer for a name: its own, or those of a wildcard (RFC 4592)."""
-    zone = view.zones.find(name)
-    if zone is None or zone.node(name) is not None:
-        return b"" if zone is None else zone.apex, name
+    zone = locate(view, name, A)
+    if zone is None or isinstance(zone, KeySource):
+        return b"", name
+    if zone.node(name) is not None:
+        return zone.apex, name
     while zone.node(name) is None:
         name = parent_of(name)
     return zone.apex, b"\x01*" + name
