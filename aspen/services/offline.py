@@ -1,26 +1,21 @@
 """What can be done with the data of a stopped node: check and restore backups, recover, compact.
 
-**Restoring a backup creates a new cluster.**
-
-A restored data directory is like that of a node whose log was compacted up to the backup's last entry. It
+A *restored* data directory is like that of a node whose log was compacted up to the backup's last entry. It
 belongs to a *new* cluster, with this node as the only voter. So nodes of the old cluster and this one refuse
 each other. Other nodes join it as learners and receive the data.
 
-**Recovery makes one surviving node a new cluster when the majority is lost for good.**
-
-Only this changes the membership without the consent of a majority. So it must be done by hand on a stopped
-node, and writes that only the lost members had are lost.
+*Recovery* makes one surviving node a new cluster when the majority is lost for good. Only this changes the
+membership without the consent of a majority. So it must be done by hand on a stopped node, and writes that
+only the lost members had are lost.
 
 All entries in the survivor's log count as committed, also those whose commit it never learned of:
 acknowledged writes may be among them. Then the log ends, and this node is the only member, under a new
 cluster id. It remembers the old id, so that a member of the old cluster that connects is told that it was
 removed.
 
-**Compaction shrinks the store.**
-
-LMDB reuses the pages of deleted data, but never returns them to the disk. So all data is written to a new
-environment, which then replaces the old one by a rename. The log's applied entries are omitted. After an
-interruption, the node still has the old store.
+*Compaction* shrinks the store. LMDB reuses the pages of deleted data, but never returns them to the disk. So
+all data is written to a new environment, which then replaces the old one by a rename. The log's applied
+entries are omitted. After an interruption, the node still has the old store.
 """
 
 from __future__ import annotations
