@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Self
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
+from itertools import islice
+from typing import Any, Self, TypeVar
 
 from aspen.limits import PACE_REST_MS, PACE_SLICE_MS
+
+_T = TypeVar("_T")
 
 
 class Tasks:
@@ -71,3 +74,13 @@ class Pace:
         if self._taken >= PACE_SLICE_MS / 1_000:
             taken, self._taken = self._taken, 0.0
             await self._sleep(min(times * taken, PACE_REST_MS / 1_000))
+
+    async def batches(self, items: Iterable[_T], size: int) -> AsyncIterator[list[_T]]:
+        """The items in lists of this size. Getting a list and the caller's work on it are one step."""
+        left = iter(items)
+        while True:
+            with self:
+                if not (batch := list(islice(left, size))):
+                    return
+                yield batch
+            await self.rest()

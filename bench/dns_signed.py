@@ -7,15 +7,14 @@ import time
 from pathlib import Path
 
 from aspen.dns.dnssec.rollover import UNCHANGED
-from aspen.dns.primary.signing import Drafts, KeyStore
-from aspen.dns.primary.whole_zones import WholeZones
+from aspen.dns.primary.changes import ZoneChanges
 from aspen.dns.wire.name import name_to_text
 from aspen.identity import ClusterSecrets
 from aspen.state.commands import Command, Result, encode_command
 from aspen.state.level import CLUSTER_SETTING, LEVEL
 from aspen.state.machine import Machine
 from aspen.state.ports import Consistency, Freshness
-from aspen.state.settings import LmdbSettings, SettingPut
+from aspen.state.settings import SettingPut
 from aspen.state.store.environment import Store
 from aspen.state.zones.reader import LmdbZones
 from aspen.tls.certificates import Box
@@ -49,10 +48,8 @@ def sign(store: Store, apex: bytes, file: Path) -> None:
     async def secure() -> None:
         proposer = _Applier(store)
         await proposer.propose(SettingPut(CLUSTER_SETTING, str(LEVEL).encode()))
-        keys = KeyStore(
-            LmdbSettings(store), Box(ClusterSecrets.of(["a secret of the benchmark, long enough"]))
-        )
-        await WholeZones(proposer, store, Drafts(store, keys, time.time)).sign(apex, UNCHANGED)
+        seal = Box(ClusterSecrets.of(["a secret of the benchmark, long enough"]))
+        await ZoneChanges(proposer, store, LmdbZones(store), seal, time.time).sign(apex, UNCHANGED)
 
     asyncio.run(secure())
     zone = LmdbZones(store).get(apex)

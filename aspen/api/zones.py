@@ -56,7 +56,7 @@ class ZoneClient:
 
     def __init__(self, node: Handle) -> None:
         self._node = node
-        self._author = ZoneAuthor(node.proposer, node.zones)
+        self._author = ZoneAuthor(node.zone_changes)
 
     async def create(self, zone: NewZone) -> ZoneResult:
         return await self._author.create(zone)

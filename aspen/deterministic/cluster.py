@@ -15,6 +15,7 @@ from typing import Any, Final
 
 import blake3
 
+from aspen.dns.primary.proposing import PlainChanges
 from aspen.errors import ControlPlaneError, InvariantViolation, NoLeader, NotLeader, invariant
 from aspen.identity import Identity
 from aspen.limits import LEASE_CHECK_MS, RAFT_MEMBERS
@@ -181,6 +182,7 @@ class DeterministicMember(ClusterMember):
         self.zones = LmdbZones(self.replica)
         self.control = MembershipControl(self)
         self.proposer = DeterministicProposer(self)
+        self.zone_changes = PlainChanges(self.proposer, self.zones)
         self.now_s = self.boot_s = time.time
         self.refuses = self._machine.refuses
         self.start()

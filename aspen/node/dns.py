@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
@@ -24,17 +24,12 @@ from aspen.dns.answer.cluster_records import LiveNodes, PacketSource, PublishedN
 from aspen.dns.answer.lookup import KeySource, View, locate
 from aspen.dns.answer.origin import compile_origins
 from aspen.dns.answer.response_stats import ResponseTally
-from aspen.dns.answer.settings import CookiePolicy, DnsSettings, Staleness
+from aspen.dns.answer.settings import CookiePolicy, Staleness
 from aspen.dns.client import PlainDns, parse_server
-from aspen.dns.dnssec.online import SigningKeys
 from aspen.dns.primary.notify import Notifier
-from aspen.dns.primary.origin_rings import OriginRings, OriginRollovers
-from aspen.dns.primary.origin_security import OriginSecurity
 from aspen.dns.primary.other_servers import ServersByDns
 from aspen.dns.primary.primary import Primary
-from aspen.dns.primary.signing import Drafts, KeyStore
-from aspen.dns.primary.signing_duties import KeyRollovers, KeySealing, SignatureRenewal
-from aspen.dns.primary.signing_proposer import SigningProposer
+from aspen.dns.primary.security import ZoneSecurity
 from aspen.dns.secondary.following import Notices
 from aspen.dns.server.answers import MessageAnswers
 from aspen.dns.server.cookie_secret import ClusterCookies, CookieSecretDuty
@@ -58,7 +53,7 @@ from aspen.node.pkarr import packet_life
 from aspen.raft.core.ports import Clock
 from aspen.raft.node.cluster import Consensus
 from aspen.services.groundwork import Groundwork, bound_sockets, dns_settings
-from aspen.services.housekeeping import Duty, Housekeeper
+from aspen.services.housekeeping import Housekeeper
 from aspen.slow import SlowLog
 from aspen.state.kv.reader import LmdbTexts
 from aspen.state.packets.table import LmdbRecords
@@ -191,49 +186,20 @@ class EncryptedDns:
             await self._dot.close()
 
 
-class NodeSigning:
-    """`proposer` is to be used for all changes."""
-
-    renewal: SignatureRenewal
-
-    def __init__(
-        self,
-        proposer: Proposer,
-        store: Store,
-        settings: LmdbSettings,
-        cookies: ClusterSecrets,
-        clock: Clock,
-        resolvers: Sequence[str],
-    ) -> None:
-        """`resolvers` find the servers of parent zones. Raises `ConfigError`."""
-        self._clock = clock
-        self.parents = ServersByDns(PlainDns([parse_server(text) for text in resolvers]))
-        self._settings = settings
-        keys = KeyStore(settings, Box(cookies))
-        self._keys = keys
-        self._drafts = Drafts(store, keys, self._now_s)
-        self.proposer = SigningProposer(proposer, store, self._drafts)
-        self.origins = OriginRings(proposer, settings, keys)
-
-    def duties(self, zones: LmdbZones) -> tuple[Duty, ...]:
-        parts = self.proposer, zones, self._drafts
-        self.renewal, self._rollovers = SignatureRenewal(*parts), KeyRollovers(*parts, self.parents)
-        self._origin_rollovers = OriginRollovers(*parts, self.parents, self.origins)
-        return self.renewal, self._rollovers, self._origin_rollovers, KeySealing(*parts)
-
-    @property
-    def waiting(self) -> int:
-        """Zones and origins that wait for another DS in their parent zone."""
-        return self._rollovers.waiting + self._origin_rollovers.waiting
-
-    def security(self, zones: LmdbZones, dns: DnsSettings) -> OriginSecurity:
-        """Call `duties` before."""
-        origins = {name: origin.zone for name, origin in compile_origins(dns).items()}
-        parts = self.proposer, zones, self._settings, self._keys, self._rollovers, origins, self._now_s
-        return OriginSecurity(*parts, rings=self.origins, ring_rollovers=self._origin_rollovers)
-
-    def _now_s(self) -> float:
-        return self._clock.wall_ms() / 1_000
+def zone_security(
+    config: ClusterBootstrapConfig,
+    proposer: Proposer,
+    store: Store,
+    zones: LmdbZones,
+    cookies: ClusterSecrets,
+    clock: Clock,
+) -> ZoneSecurity:
+    """Raises `ConfigError`."""
+    origins = {name: origin.zone for name, origin in compile_origins(dns_settings(config)).items()}
+    others = ServersByDns(PlainDns([parse_server(text) for text in config.dns_server.resolvers]))
+    return ZoneSecurity(
+        proposer, store, zones, Box(cookies), lambda: clock.wall_ms() / 1_000, origins, others
+    )
 
 
 log = structlog.get_logger("aspen.dns")
@@ -253,16 +219,15 @@ class NodeDns:
         store: Store,
         zones: LmdbZones,
         consensus: Consensus,
-        proposer: Proposer,
+        security: ZoneSecurity,
         clock: Clock,
         page: StatusPage,
         ground: Groundwork,
         addresses_of: Callable[[EndpointId], tuple[Address, ...]],
-        keys_of: Callable[[bytes], SigningKeys],
         elsewhere: ExternalSource | None = None,
         sockets: GivenSockets = NO_SOCKETS,
     ) -> None:
-        """`addresses_of` returns a node's present addresses. `keys_of` returns the keys of a signed origin.
+        """`addresses_of` returns a node's present addresses.
         `elsewhere` is asked for keys that the cluster doesn't have. `sockets` replace those configured.
 
         Raises `ConfigError` for unusable settings.
@@ -276,7 +241,9 @@ class NodeDns:
         registry = RegistryReader(texts)
         self.view = View.build(records, self.settings, zones, self._live, texts, registry=registry)
         self.view.touch.now_s = int(clock.wall_ms() / 1_000)
-        self._origin_keys = OriginKeys(self.view.online, LmdbSettings(store), self.view.origins, keys_of)
+        self._origin_keys = OriginKeys(
+            self.view.online, LmdbSettings(store), self.view.origins, security.keys_of
+        )
         self._origin_keys.look()
         self.answers = MessageAnswers(self.view, Padding.ASKED)
         """Used by DNS over HTTPS."""
@@ -291,7 +258,7 @@ class NodeDns:
         self._store = store
         self._zones = zones
         self._consensus = consensus
-        self._proposer = proposer
+        self._proposer, self._zone_changes = security.changes.proposer, security.changes
         self._clock = clock
         self._page = page
         self._ground = ground
@@ -323,7 +290,9 @@ class NodeDns:
         else:
             udp_sockets, tcp_socket = bound_sockets(self._config, self._sockets, 1)
         settings = LmdbSettings(self._store)
-        self.primary = primary = Primary(self._zones, keys, self._proposer, lambda: self.view, self._now_s)
+        self.primary = primary = Primary(
+            self._zones, keys, self._zone_changes, lambda: self.view, self._now_s
+        )
         primary.transfer_settings = lambda zone: self._zones.transfer_settings(zone.apex)
         primary.notified = Notices(self._proposer, self._zones).notified
         self.local_host = None if is_wildcard(tcp_socket) else tcp_socket.getsockname()[0]

@@ -25,6 +25,7 @@ from aspen.discovery.core.gossip import KINDS
 from aspen.dns.answer.response_stats import LATENCY_BOUNDS_NS, ResponseTally
 from aspen.dns.primary.notify import Notifier
 from aspen.dns.primary.primary import Primary
+from aspen.dns.primary.security import ZoneSecurity
 from aspen.dns.secondary.following import ZoneRefresher
 from aspen.dns.server.udp import UdpWorkers
 from aspen.dns.server.udp_answers import WorkerMetric
@@ -36,7 +37,7 @@ from aspen.limits import METRICS_FOLLOWED_ZONES
 from aspen.metric_shapes import Page, counter, counters, cumulative, gauge, gauges, histogram, histograms
 from aspen.net.endpoint import Endpoint
 from aspen.node.discovery import Discovery
-from aspen.node.dns import NodeDns, NodeSigning
+from aspen.node.dns import NodeDns
 from aspen.node.join_server import JoinServer
 from aspen.node.pkarr import NodeDht, PkarrParts
 from aspen.node.relay import NodeRelays
@@ -240,7 +241,7 @@ class RunningNode(Protocol):
     node_id: int
     refresher: ZoneRefresher | None
     kv: LmdbKv
-    signing: NodeSigning
+    signing: ZoneSecurity
     dht: NodeDht
     http: HttpServer
     join_server: JoinServer
@@ -352,7 +353,7 @@ class NodeMetrics(Page):
         yield gauge(
             "aspen_zones_waiting_for_ds",
             "Signed zones whose parent has to exchange or remove the DS, or has lost it; 0 on other nodes.",
-            node.signing.waiting if node.consensus.is_leader else 0,
+            node.signing.rollovers.waiting if node.consensus.is_leader else 0,
         )
 
         yield from _followed(followed, time.time())

@@ -28,6 +28,8 @@ from aspen.dns.primary.acme_records import AcmeRecords
 from aspen.dns.primary.aliases import AliasDuty, Aliases
 from aspen.dns.primary.authoring import ZoneAuthor
 from aspen.dns.primary.catalog import CatalogDuty
+from aspen.dns.primary.proposing import PlainChanges
+from aspen.dns.primary.security import ZoneSecurity
 from aspen.dns.secondary.following import ZoneRefresher
 from aspen.dns.secondary.transfer_client import TransferClient
 from aspen.dns.zones.tsig_keys import TsigKeys
@@ -51,7 +53,7 @@ from aspen.net.endpoint import ALPN_PROFILE, ALPN_RAFT, Endpoint
 from aspen.net.handshake import INCARNATION_BYTES, AuthenticatedPeer, Hello
 from aspen.net.reachable import reachable_addresses
 from aspen.node.discovery import Discovery, NodeLookups
-from aspen.node.dns import NodeDns, NodeSigning, acme_duty, alpn_answers, open_certificates
+from aspen.node.dns import NodeDns, acme_duty, alpn_answers, open_certificates, zone_security
 from aspen.node.founding import enter, founds, joined_cluster, log_report, promotion_of
 from aspen.node.health import NodeHealth
 from aspen.node.identity import IdentityRotation, take_identity
@@ -72,7 +74,7 @@ from aspen.services.backup import Backups
 from aspen.services.cluster_check import ClusterCheck
 from aspen.services.cluster_level import DASHBOARD_SETTING, PROCESS_SETTING, ClusterLevel, Process
 from aspen.services.cluster_view import NodeView
-from aspen.services.groundwork import Groundwork, dns_settings
+from aspen.services.groundwork import Groundwork
 from aspen.services.housekeeping import Housekeeper, ZoneCollection
 from aspen.services.kv_service import KvService
 from aspen.services.proposer import ClusterProposer
@@ -134,7 +136,8 @@ class Node:
     consensus: Consensus
     control: MembershipControl
     proposer: Proposer
-    signing: NodeSigning
+    signing: ZoneSecurity
+    zone_changes: PlainChanges
     kv: LmdbKv
     kv_beyond: Callable[[int], Awaitable[None]]
     """Returns when the local replica has a change of a key after a revision."""
@@ -198,7 +201,7 @@ class Node:
         """Create a cluster of one node in memory: without disk, network and real time."""
         member = DeterministicCluster([self.node_id])[self.node_id]
         self.identity, self.control, self.proposer = member.identity, member.control, member.proposer
-        self.packets, self.zones = member.packets, member.zones
+        self.packets, self.zones, self.zone_changes = member.packets, member.zones, member.zone_changes
         self.kv, self.kv_beyond = member.kv, member.kv_beyond
 
     # --- starting, bottom up ------------------------------------------------------------------
@@ -220,6 +223,8 @@ class Node:
         self.kv, self.kv_beyond = self._kv_service.reader, self._kv_service.hub.beyond
         self.packets = LmdbPackets(store)
         self.zones = LmdbZones(store)
+        self.signing = zone_security(self.config, self.proposer, store, self.zones, self.cookies, self._clock)
+        self.zone_changes = self.signing.changes
         self.tsig_keys = TsigKeys(self._settings)
         self.transfers = TransferClient(
             self.tsig_keys,
@@ -241,15 +246,15 @@ class Node:
         self.housekeeper.add(
             VoterReplacement(self.consensus, self.proposer, self._settings, self.view.waiting, after_ms)
         )
-        for duty in self.signing.duties(self.zones):
+        for duty in self.signing.duties:
             self.housekeeper.add(duty)
         view = lambda: None if self.dns is None else self.dns.view  # noqa: E731
         self._aliases = Aliases(self._settings, self.proposer, view)
-        author = ZoneAuthor(self.proposer, self.zones)
+        author = ZoneAuthor(self.zone_changes)
         online = lambda: () if self.dns is None else self.dns.view.online.zones  # noqa: E731
-        self.housekeeper.add(CatalogDuty(self.proposer, self.zones, online))
+        self.housekeeper.add(CatalogDuty(self.signing.changes, online))
         self.housekeeper.add(AliasDuty(self._aliases, author))
-        records = AcmeRecords(author, self.zones, self.signing.parents)
+        records = AcmeRecords(author, self.zones, self.signing.others)
         if acme := acme_duty(self.config, self.proposer, self._settings, self.cookies, records):
             self.housekeeper.add(acme)
         https = self.config.dns_server.https_config
@@ -345,12 +350,7 @@ class Node:
         listeners = Listeners(self._dns_changed, self._progressed, self._failed, self._replaced, slow)
         consensus.start(transport, listeners, open_stream=transport.open_stream)
         self._stack.push_async_callback(consensus.stop)
-        self._unsigned = ClusterProposer(consensus, self._settings)
-        resolvers = config.dns_server.resolvers
-        self.signing = NodeSigning(
-            self._unsigned, store, self._settings, self.cookies, self._clock, resolvers
-        )
-        self.proposer = proposer = self.signing.proposer
+        self.proposer = proposer = self._proposer = ClusterProposer(consensus, self._settings)
         dashboard = config.admin_addr if config.admin_addr is not None else config.http_addr
         name = config.node_name or "-".join(socket.gethostname().split())
         promotion = promotion_of(consensus, config, self._on_join)
@@ -402,12 +402,11 @@ class Node:
             store,
             self.zones,
             self.consensus,
-            self.proposer,
+            self.signing,
             self._clock,
             self._page,
             ground,
             self.discovery.addresses_of,
-            self.signing.origins.of,
             self.dht.elsewhere,
             self._sockets,
         )
@@ -439,8 +438,9 @@ class Node:
         add_acme_challenge(self.http.public, self._settings, self.proposer)
         if self._kv_service is not None:
             self._kv_service.add_routes(self.http.admin)
-        security = self.signing.security(self.zones, dns_settings(self.config))
-        zones = ZoneRoutes(self.proposer, self.zones, self.tsig_keys, self.transfers, security, self._aliases)
+        zones = ZoneRoutes(
+            self.proposer, self.zones, self.tsig_keys, self.transfers, self.signing, self._aliases
+        )
         zones.add_routes(self.http.admin)
         cluster.add_status(self.http.admin, self.view.status)
         HealthRoutes(self.health.health).add_routes(self.http.public)
@@ -463,7 +463,7 @@ class Node:
         self.discovery.relays.serve(self.http, self.certificates)
         self._stack.push_async_callback(self.http.close)
         if self._pkarr is not None:
-            workers = put_workers(self.config, self._pkarr.relay, self._unsigned, self.http)
+            workers = put_workers(self.config, self._pkarr.relay, self._proposer, self.http)
             if workers is not None:
                 self.http.offer = workers.offer
                 self._stack.push_async_callback(workers.close)

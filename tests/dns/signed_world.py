@@ -29,13 +29,10 @@ from aspen.dns.dnssec.rollover import UNCHANGED, KeyRing, PolicyChange, Stage, Z
 from aspen.dns.dnssec.signer import ZoneSigner, sign_zone
 from aspen.dns.primary.acme_records import AcmeRecords
 from aspen.dns.primary.authoring import ZoneAuthor
-from aspen.dns.primary.origin_rings import OriginRings, OriginRollovers
-from aspen.dns.primary.origin_security import OriginSecurity
 from aspen.dns.primary.other_servers import ServerAnswer, ServersByDns
 from aspen.dns.primary.primary import Primary
-from aspen.dns.primary.signing import Drafts, KeyStore, new_keys
-from aspen.dns.primary.signing_duties import KeyRollovers, KeySealing, SignatureRenewal
-from aspen.dns.primary.signing_proposer import SigningProposer
+from aspen.dns.primary.security import ZoneSecurity
+from aspen.dns.primary.signing import Drafts, new_keys
 from aspen.dns.server.origin_keys import OriginKeys
 from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import A
@@ -67,7 +64,7 @@ LABELS = ["a", "b", "*", "a.a", "b.a", "a.b", "x.a.b", "*.b", "c.x.a.b", "z"]
 
 
 class ParentZone:
-    """Other servers (`OtherServers`): those of the parent zone with the DS records that each has, and those
+    """Other servers (`ServersByDns`): those of the parent zone with the DS records that each has, and those
     of the zone itself."""
 
     def __init__(self) -> None:
@@ -113,25 +110,24 @@ class SignedWorld(OneMember):
         self.apply(SettingPut(CLUSTER_SETTING, str(LEVEL).encode()))
 
     def restart(self, *origins: str, cookies: Sequence[str] = (COOKIE,)) -> None:
-        self._keys = KeyStore(self._settings, Box(ClusterSecrets.of(cookies)))
-        self._drafts = Drafts(self.store, self._keys, lambda: self.now_s)
-        self._nodes = [SigningProposer(self, self.store, self._drafts) for _ in range(2)]
-        self._author = ZoneAuthor(self._nodes[0], self.zones)
-        self._rings, self._origins = OriginRings(self, self._settings, self._keys), origins
-        self.lead_anew()
         compiled = compile_origins(DnsSettings(origins=origins)) if origins else {}
-        made = {name: each.zone for name, each in compiled.items()}
-        parts = self._nodes[0], self.zones, self._settings, self._keys, self._duties[1], made
-        of_origins = {"rings": self._rings, "ring_rollovers": self._duties[2]}
-        self._security = OriginSecurity(*parts, lambda: self.now_s, **of_origins)
+        self._origins, self._seal = origins, Box(ClusterSecrets.of(cookies))
+        self._made = {name: each.zone for name, each in compiled.items()}
+        self._security = self._node()
+        self._nodes = [self._security.changes, self._node().changes]
+        self._keys, self._author = self._nodes[0].keys, ZoneAuthor(self._nodes[0])
+        self._duties = self._security.duties
         self._online = Answerer(0).view.online
-        self._origin_keys = OriginKeys(self._online, self._settings, made, self._rings.of)
+        self._origin_keys = OriginKeys(self._online, self._settings, self._made, self._security.keys_of)
+
+    def _node(self) -> ZoneSecurity:
+        return ZoneSecurity(
+            self, self.store, self.zones, self._seal, lambda: self.now_s, self._made, self.parent
+        )
 
     def lead_anew(self) -> None:
         """Another node leads, which knows only what is in the state."""
-        parts = self._nodes[0], self.zones, self._drafts
-        rollovers = KeyRollovers(*parts, self.parent), OriginRollovers(*parts, self.parent, self._rings)
-        self._duties = SignatureRenewal(*parts), *rollovers, KeySealing(*parts)
+        self._duties = self._node().duties
 
     def apply(self, *commands: Command) -> Any:
         self.commands += commands
@@ -145,17 +141,17 @@ class SignedWorld(OneMember):
 
     async def submit(self, command: Command, node: int = 0) -> Any:
         """As one of two nodes does with a client's change."""
-        return await self._nodes[node].propose(command)
+        return await self._nodes[node].make(command)
 
     def signed_step(self, edit: Command) -> Any:
         """The command that a node would make of a change."""
-        return self._drafts.update(edit).command
+        return Drafts(self.store, self._keys, lambda: self.now_s).update(edit).command
 
     async def renew(self, after_s: float = 0, times: int = 1, *, seal: bool = False) -> None:
         """What the leader does from time to time. `unrenewed` and `waiting` count zones, as metrics do."""
         for _ in range(times):
             self.now_s += after_s
-            for duty in self._duties[: 4 if seal or self._origins else 2]:
+            for duty in self._duties[: 3 if seal or self._origins else 2]:
                 with suppress(ProposalError):  # as the housekeeper
                     await duty.run(int(self.now_s * 1_000), 0)
         self.unrenewed, self.waiting = self._duties[0].failed, self._duties[1].waiting
@@ -218,7 +214,7 @@ class SignedWorld(OneMember):
         return await self._security.status(name_from_text(zone))
 
     async def import_keys(self, keys: Sequence[Any]) -> Any:
-        return await self._security.stored_keys.bring_in(APEX, keys)
+        return await self._security.import_keys(APEX, keys)
 
     async def take_keys(self, other: "SignedWorld") -> None:
         keys = other.export_keys()
@@ -227,7 +223,7 @@ class SignedWorld(OneMember):
         )
 
     def export_keys(self) -> Any:
-        return self._security.stored_keys.list(APEX, private=True)
+        return self._security.list_keys(APEX, private=True)
 
     def bring_along(self, *roles: str, algorithm: int = 13) -> None:
         """New keys, as of another server."""
@@ -242,7 +238,7 @@ class SignedWorld(OneMember):
 
     def keys(self, origin: str = "") -> ZoneKeys:
         """Of the zone, or of an origin."""
-        return self._rings.of(name_from_text(origin)) if origin else self._keys.of(self.zone_id())
+        return self._security.keys_of(name_from_text(origin)) if origin else self._keys.of(self.zone_id())
 
     def news_for_workers(self) -> tuple[bytes, ...] | None:
         """Answer with the origins' present keys. What UDP workers are sent, if they have changed."""

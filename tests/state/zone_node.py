@@ -48,7 +48,7 @@ class ZoneNode:
         node.proposer.propose = self._watched
         node.proposer.barrier = self.barrier = AsyncMock(wraps=node.proposer.barrier)
         aliases = Aliases(LmdbSettings(node.consensus.store), node.proposer, lambda: node.dns.view)
-        self.aliases = AliasDuty(aliases, ZoneAuthor(node.proposer, node.zones))
+        self.aliases = AliasDuty(aliases, ZoneAuthor(node.zone_changes))
 
     async def _watched(self, command: Any) -> Any:
         if not type(command).__name__.startswith("Zone"):
@@ -113,7 +113,7 @@ class ZoneNode:
         return len(self.commands) - before
 
     async def update_catalog(self) -> None:
-        await CatalogDuty(self.node.proposer, self.node.zones, lambda: ()).run(0, 0)
+        await CatalogDuty(self.node.zone_changes, lambda: ()).run(0, 0)
 
 
 async def watched(node: Node) -> ZoneNode:

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from aspen import limits
 from aspen.dns.primary.importing import ImportResult, ZoneImport
-from aspen.dns.primary.proposing import check_done, check_editable, propose_zone
+from aspen.dns.primary.proposing import PlainChanges, check_done, check_editable
 from aspen.dns.wire.message import CNAME
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.authored_text import (
@@ -27,7 +27,7 @@ from aspen.dns.zones.master_file import record_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import CommandTooLarge, LevelTooLow, ZoneError
-from aspen.state.ports import Consistency, Proposer
+from aspen.state.ports import Consistency
 from aspen.state.zones.commands import (
     OPEN_TTL,
     ChangeKind,
@@ -40,7 +40,6 @@ from aspen.state.zones.commands import (
     ZoneResult,
 )
 from aspen.state.zones.first_level import as_update
-from aspen.state.zones.reader import LmdbZones
 
 _FIRST_SERIAL: Final = 1
 
@@ -48,9 +47,8 @@ _FIRST_SERIAL: Final = 1
 class ZoneAuthor:
     """Every method raises `ZoneError` or `ProposalError`."""
 
-    def __init__(self, proposer: Proposer, zones: LmdbZones) -> None:
-        self._proposer = proposer
-        self._zones = zones
+    def __init__(self, changes: PlainChanges) -> None:
+        self._changes, self._proposer, self._zones = changes, changes.proposer, changes.zones
 
     async def create(self, new: NewZone) -> ZoneResult:
         apex = apex_from_text(new.name)
@@ -120,7 +118,7 @@ class ZoneAuthor:
             await bringing.read(pieces, aliases)
             if aliases:
                 await self._check_aliases(bringing.staged.records.stage_id, aliases)
-            return await bringing.activate(settings, replace)
+            return await bringing.activate(self._changes, settings, replace)
 
     async def _check_aliases(self, stage_id: bytes, aliases: Sequence[RecordChange]) -> None:
         await self._proposer.barrier(Consistency.CONSISTENT)
@@ -145,7 +143,7 @@ class ZoneAuthor:
         review = ImportReview(apex, drop_dnssec=drop_dnssec, presigned=presigned)
         async with await self._begin_import(apex, replace, review, None) as bringing:
             await bringing.receive(batches)
-            return await bringing.activate(None, replace)
+            return await bringing.activate(self._changes, None, replace)
 
     async def _begin_import(
         self, apex: bytes, replace: bool, review: ImportReview, settings: ZoneSettings | None
@@ -161,7 +159,7 @@ class ZoneAuthor:
 
     async def _propose(self, command: ZoneCommand, shown: Sequence[str] = ()) -> ZoneResult:
         try:
-            return check_done(await propose_zone(self._proposer, command), shown)
+            return check_done(await self._changes.make(command), shown)
         except CommandTooLarge as error:
             raise ZoneError.Limit(str(error)) from None
 

@@ -14,16 +14,16 @@ from typing import Any, Final
 import structlog
 
 from aspen.dns.primary.authoring import ZoneAuthor
-from aspen.dns.primary.proposing import propose_zone
+from aspen.dns.primary.changes import ZoneChanges
 from aspen.dns.wire.name import name_to_text, relative_to
 from aspen.dns.zones.authored_text import NewZone, RecordSet, apex_from_text, changed_settings
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneError
 from aspen.limits import CATALOG_CHANGES, CATALOG_CHECK_MS, ZONE_CHECK_NAMES, ZONE_TTL_DEFAULT_S
-from aspen.state.ports import Consistency, Proposer, propose_setting
+from aspen.state.ports import Consistency, propose_setting
 from aspen.state.settings import SettingDelete, SettingPut
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneEdit, ZoneStatus
-from aspen.state.zones.reader import CATALOG_SETTING, LmdbZones
+from aspen.state.zones.reader import CATALOG_SETTING
 from aspen.tasks import Pace
 
 log = structlog.get_logger("aspen.dns.catalog")
@@ -33,19 +33,17 @@ _ZONES: Final = b"\x05zones"
 _NOBODY: Final = "invalid."
 
 
-async def create_catalog(proposer: Proposer, zones: LmdbZones, name: str, settings: dict[str, Any]) -> None:
+async def create_catalog(changes: ZoneChanges, name: str, settings: dict[str, Any]) -> None:
     """Create the catalog zone. Raises `ZoneError` or `ProposalError`."""
-    await proposer.barrier(Consistency.CONSISTENT)
-    catalog = zones.catalog()
+    await changes.proposer.barrier(Consistency.CONSISTENT)
+    catalog = changes.zones.catalog()
     if catalog is not None:
         raise ZoneError.Exists(f"the catalog is {name_to_text(catalog)}: `aspen zone delete` it first")
     version = RecordSet("version", "TXT", ZONE_TTL_DEFAULT_S, ("2",))
     wanted = changed_settings(ZoneSettings(), settings)
     apex = apex_from_text(name)
-    await ZoneAuthor(proposer, zones).create(
-        NewZone(name, (_NOBODY,), _NOBODY, records=(version,), settings=wanted)
-    )
-    await propose_setting(proposer, SettingPut(CATALOG_SETTING, apex))
+    await ZoneAuthor(changes).create(NewZone(name, (_NOBODY,), _NOBODY, records=(version,), settings=wanted))
+    await propose_setting(changes.proposer, SettingPut(CATALOG_SETTING, apex))
 
 
 class CatalogDuty:
@@ -54,13 +52,10 @@ class CatalogDuty:
     name: Final = "catalog zone"
     interval_ms: Final = CATALOG_CHECK_MS
 
-    def __init__(
-        self, proposer: Proposer, zones: LmdbZones, signed_online: Callable[[], Collection[bytes]]
-    ) -> None:
+    def __init__(self, changes: ZoneChanges, signed_online: Callable[[], Collection[bytes]]) -> None:
         """`signed_online` returns the zones that can't be transferred."""
         self._signed_online = signed_online
-        self._proposer = proposer
-        self._zones = zones
+        self._make, self._proposer, self._zones = changes.make, changes.proposer, changes.zones
         self._seen: object = None
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
@@ -83,9 +78,7 @@ class CatalogDuty:
             del nodes  # it holds a read transaction open
             changes = list(self._changes(catalog, parent, there))
             if changes:
-                result = await propose_zone(
-                    self._proposer, ZoneEdit(catalog, tuple(changes[:CATALOG_CHANGES]))
-                )
+                result = await self._make(ZoneEdit(catalog, tuple(changes[:CATALOG_CHANGES])))
                 if result.status is not ZoneStatus.DONE:
                     log.warning("catalog_not_changed", zone=name_to_text(catalog), reason=result.reason)
                     return False

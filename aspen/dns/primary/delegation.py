@@ -4,22 +4,15 @@ below."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from typing import Protocol
-
-import msgspec
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from functools import partial
 
 from aspen.dns.dnssec.records import DS
-from aspen.dns.primary.proposing import propose_zone
-from aspen.dns.primary.signing import Drafts
 from aspen.dns.wire.message import AAAA, A
 from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
 from aspen.dns.zones.rules import NS, ZoneRecord
-from aspen.dns.zones.zone import Node, make_rrset
-from aspen.errors import ZoneError
+from aspen.dns.zones.zone import Node, ZoneReader, make_rrset
 from aspen.limits import DNSSEC_LOOK_NAMES
-from aspen.state.ports import Proposer
-from aspen.state.store.environment import TableStore
 from aspen.state.zones.commands import (
     OPEN_TTL,
     ChangeKind,
@@ -30,24 +23,17 @@ from aspen.state.zones.commands import (
     ZoneEdit,
     ZoneResult,
     ZoneStatus,
-    ZoneStep,
 )
-from aspen.state.zones.content import Content
 from aspen.state.zones.reader import LmdbZone, LmdbZones
-from aspen.state.zones.tables import ZoneTables
 from aspen.tasks import Pace
 
 NodeOf = Callable[[bytes], Node | None]
 """The records of a name in a zone."""
+Make = Callable[[ZoneEdit], Awaitable[ZoneResult]]
+"""`ZoneChanges.make`."""
 
 
-class ZoneLookup(Protocol):
-    """`LmdbZones`."""
-
-    def find(self, name: bytes) -> LmdbZone | None: ...
-
-
-def parent_here(zones: ZoneLookup, apex: bytes) -> LmdbZone | None:
+def parent_here(zones: LmdbZones, apex: bytes) -> LmdbZone | None:
     """The parent zone of a zone. None if it isn't here, or if another zone elsewhere lies in between."""
     parent = zones.find(apex[1 + apex[0] :]) if len(apex) > 1 else None
     if parent is not None:
@@ -57,25 +43,43 @@ def parent_here(zones: ZoneLookup, apex: bytes) -> LmdbZone | None:
     return parent
 
 
-async def delegate(
-    proposer: Proposer, zones: LmdbZones, parents: Iterable[bytes]
-) -> list[tuple[bytes, ZoneResult]]:
+def signed_parent(zones: LmdbZones, origins: Collection[bytes], apex: bytes) -> LmdbZone | None:
+    """The parent zone of a zone, if it is here and signed."""
+    parent = parent_here(zones, apex)
+    return parent if parent is not None and (parent.signatures_id or parent.apex in origins) else None
+
+
+def delegates(zone: ZoneReader, name: bytes) -> bool:
+    between = label_offsets(name)[: -len(label_offsets(zone.apex))]
+    return any(NS in (zone.node(name[offset:]) or {}) for offset in between)
+
+
+def ds_at(parent: LmdbZone, apex: bytes) -> tuple[bytes, ...]:
+    """The DS records that a parent zone has for a zone."""
+    there = (parent.node(apex) or {}).get(DS)
+    return () if there is None else there.rdatas
+
+
+async def not_delegated(zones: LmdbZones, origins: Collection[bytes], zone: ZoneReader) -> list[str]:
+    """The zones and origins here below a zone that it doesn't delegate."""
+    apex, found = zone.apex, list[str]()
+    below = {each for each in origins if each != apex and relative_to(each, apex) is not None}
+    async for batch in Pace().batches(below.union(zones.below(apex)), DNSSEC_LOOK_NAMES):
+        found += [name_to_text(other) for other in batch if not delegates(zone, other)]
+    return sorted(found)
+
+
+async def delegate(make: Make, zones: LmdbZones, parents: Iterable[bytes]) -> list[tuple[bytes, ZoneResult]]:
     """Have these zones delegate the zones here below them. Returns those that can't be delegated, with the
     refusal. Raises `ZoneError` or `ProposalError`."""
     pace, refused = Pace(), list[tuple[bytes, ZoneResult]]()
     for parent in parents:
         with pace:
-            below = zones.below(parent)
+            children = zones.below(parent)
         await pace.rest()
-        for first in range(0, len(below), DNSSEC_LOOK_NAMES):
-            with pace:
-                missing = (
-                    (apex, _missing(zones, apex, parent)) for apex in below[first : first + DNSSEC_LOOK_NAMES]
-                )
-                lacks = [(apex, changes) for apex, changes in missing if changes]
-            await pace.rest()
-            if lacks:
-                refused += await _add(proposer, parent, lacks)
+        async for below in pace.batches(children, DNSSEC_LOOK_NAMES):
+            if lacks := [(apex, changes) for apex in below if (changes := _missing(zones, apex, parent))]:
+                refused += await _add(make, parent, lacks)
     return refused
 
 
@@ -88,72 +92,43 @@ def _missing(zones: LmdbZones, apex: bytes, parent_apex: bytes) -> list[RecordUp
 
 
 async def _add(
-    proposer: Proposer, parent: bytes, lacks: Sequence[tuple[bytes, list[RecordUpdate]]]
+    make: Make, parent: bytes, lacks: Sequence[tuple[bytes, list[RecordUpdate]]]
 ) -> list[tuple[bytes, ZoneResult]]:
     """Make the changes by one command; if that is refused, find out for which zones."""
     edit = ZoneEdit(parent, tuple(change for _, changes in lacks for change in changes))
-    result = await propose_zone(proposer, edit)
+    result = await make(edit)
     if result.status is ZoneStatus.DONE:
         return []
     if len(lacks) == 1:
         return [(lacks[0][0], result)]
     middle = len(lacks) // 2
-    return [*await _add(proposer, parent, lacks[:middle]), *await _add(proposer, parent, lacks[middle:])]
+    return [*await _add(make, parent, lacks[:middle]), *await _add(make, parent, lacks[middle:])]
 
 
 def exchange_ds(parent: LmdbZone, apex: bytes, wanted: Iterable[bytes]) -> ZoneEdit | None:
     """The change of a parent zone after which it has exactly these DS records. Their TTL stays."""
-    there = (parent.node(apex) or {}).get(DS)
-    old, new = set(() if there is None else there.rdatas), set(wanted)
+    old, new = set(ds_at(parent, apex)), set(wanted)
     changes = [RecordUpdate(ChangeKind.ADD, apex, DS, OPEN_TTL, rdata) for rdata in sorted(new - old)]
     changes += [RecordUpdate(ChangeKind.DELETE_RECORD, apex, DS, 0, rdata) for rdata in sorted(old - new)]
     return ZoneEdit(parent.apex, tuple(changes)) if changes else None
 
 
-class Delegations:
-    """Has the signed parent zone follow in the same command when a zone is created or deleted."""
-
-    def __init__(self, store: TableStore, drafts: Drafts) -> None:
-        self._store = store
-        self._drafts = drafts
-
-    def get(self, apex: bytes) -> LmdbZone | None:
-        """Without an index of all zones, which would need much memory for rare commands."""
-        txn = self._store.begin_read()
-        info = ZoneTables(self._store, txn).info(apex)
-        return None if info is None else LmdbZone(self._store, txn, apex, info)
-
-    def find(self, name: bytes) -> LmdbZone | None:
-        zones = (self.get(name[offset:]) for offset in label_offsets(name))
-        return next((zone for zone in zones if zone is not None and zone.settings.enabled), None)
-
-    def step(self, command: ZoneCreate | ZoneActivate | ZoneDelete) -> ZoneStep | None:
-        """The change of the parent zone that contains this command; None if the parent stays as it is. Raises
-        `ZoneError`."""
-        with self._store.read() as txn:
-            content: Content | None = None
-            if isinstance(command, ZoneActivate):
-                tables = ZoneTables(self._store, txn)
-                stage = tables.stage(command.stage_id)
-                if stage is None:
-                    return None
-                apex, content = stage.apex, Content(txn, tables.rrsets, stage.content_id, stage.apex)
-            else:
-                apex = command.apex
-            child, parent = self.get(apex), parent_here(self, apex)
-            if parent is None or isinstance(command, ZoneDelete) != (child is not None):
-                return None
-            if child is not None:
-                changes = _withdraw(parent.node, apex, child.node)
-            elif isinstance(command, ZoneCreate):
-                changes = _delegate(parent.node, apex, _node_of(command.records))
-            else:
-                changes = [] if content is None else _delegate(parent.node, apex, content.get)
-        draft = self._drafts.update(ZoneEdit(parent.apex, tuple(changes))) if changes else None
-        if isinstance(draft, ZoneResult):
-            reason = f"{name_to_text(parent.apex)} can't delegate the zone: {draft.reason}"
-            raise ZoneError.RuleBroken(reason, rule=draft.rule)
-        return None if draft is None else msgspec.structs.replace(draft.command, child=command)
+def parent_edit(
+    zones: LmdbZones, apex: bytes, command: ZoneCreate | ZoneActivate | ZoneDelete
+) -> ZoneEdit | None:
+    """How a signed parent zone follows when the command creates or deletes a zone; None if it needn't."""
+    child, parent = zones.get(apex), parent_here(zones, apex)
+    if parent is None or not parent.signatures_id:
+        return None
+    if isinstance(command, ZoneDelete):
+        changes = [] if child is None else _withdraw(parent.node, apex, child.node)
+    elif child is not None:
+        return None
+    elif isinstance(command, ZoneActivate):
+        changes = _delegate(parent.node, apex, partial(zones.staged, command.stage_id))
+    else:
+        changes = _delegate(parent.node, apex, _node_of(command.records))
+    return ZoneEdit(parent.apex, tuple(changes)) if changes else None
 
 
 def _delegate(parent: NodeOf, apex: bytes, child: NodeOf) -> list[RecordUpdate]:

@@ -14,7 +14,7 @@ import msgspec
 
 from aspen import limits
 from aspen.dns.dnssec.records import NSEC3PARAM, RRSIG, Part, expiration, part_of
-from aspen.dns.primary.proposing import check_done, propose_zone
+from aspen.dns.primary.proposing import PlainChanges, check_done
 from aspen.dns.primary.staging import Stage
 from aspen.dns.text.presentation import check_rdata
 from aspen.dns.zones.authored_text import RecordChange
@@ -99,7 +99,9 @@ class ZoneImport:
             self._expires_s,
         )
 
-    async def activate(self, settings: ZoneSettings | None, replace: bool) -> ImportResult:
+    async def activate(
+        self, changes: PlainChanges, settings: ZoneSettings | None, replace: bool
+    ) -> ImportResult:
         """Make the staged records the content of the zone. Raises `ZoneError` or `ProposalError`."""
         zone = self.staged
         command: ZoneActivate | ZonePresigned
@@ -109,7 +111,7 @@ class ZoneImport:
             command = ZonePresigned(
                 self._apex, zone.records, zone.signatures, 0, zone.nsec3, zone.nsec3param, settings, replace
             )
-        result = check_done(await propose_zone(self._proposer, command))
+        result = check_done(await changes.make(command))
         return ImportResult(**msgspec.structs.asdict(result), warnings=self._review.warnings())
 
     async def __aenter__(self) -> Self:

@@ -7,20 +7,11 @@ import asyncio
 import ipaddress
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from aspen.dns.client import DNS_PORT, REFUSED, DnsClient, PlainDns, Server, parse_server
 from aspen.dns.dnssec.records import DNSKEY, DS
-from aspen.dns.wire.message import (
-    AAAA,
-    CLASS_IN,
-    NS,
-    SOA,
-    TXT,
-    A,
-    RecordView,
-    read_records,
-)
+from aspen.dns.wire.message import AAAA, CLASS_IN, NS, SOA, TXT, A, RecordView, read_records
 from aspen.dns.wire.name import ROOT, label_offsets, name_to_text, read_name, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import make_rrset, soa_serial
@@ -39,30 +30,15 @@ class ServerAnswer(NamedTuple):
     """Why it isn't known whether there are some."""
 
 
-class OtherServers(Protocol):
-    async def ask(self, apex: bytes, servers: Sequence[str]) -> list[ServerAnswer]:
-        """The DS records that these servers (`host:port`) have, or all that the parent zone has. Raises
-        `NetworkError`."""
-        ...
-
-    async def keys(self, apex: bytes, names: Collection[bytes]) -> list[ServerAnswer]:
-        """The DNSKEY records that the name servers of a zone have: these, and those that resolvers find."""
-        ...
-
-    async def has(self, apex: bytes, serial: int, server: Server) -> bool:
-        """Whether a secondary has this version of a zone, or answers that it doesn't serve the zone."""
-        ...
-
-
 class ServersByDns:
-    """`OtherServers` by DNS."""
-
     def __init__(self, resolver: DnsClient, port: int = DNS_PORT) -> None:
         """`resolver` finds the servers; they listen on `port`."""
         self._resolver = resolver
         self._port = port
 
     async def ask(self, apex: bytes, servers: Sequence[str]) -> list[ServerAnswer]:
+        """The DS records that these servers (`host:port`) have, or all that the parent zone has. Raises
+        `NetworkError`."""
         if apex == ROOT:
             return []  # it has no parent
         if not servers:
@@ -70,11 +46,13 @@ class ServersByDns:
         return await asyncio.gather(*(_ask(each, [parse_server(each)], apex, DS) for each in servers))
 
     async def keys(self, apex: bytes, names: Collection[bytes]) -> list[ServerAnswer]:
+        """The DNSKEY records that the name servers of a zone have: these, and those that resolvers find."""
         with suppress(NetworkError):  # the parent zone may still name others
             names = {*map(bytes.lower, names), *await self._servers_of(apex)}
         return await self._ask_all(names, apex, DNSKEY)
 
     async def has(self, apex: bytes, serial: int, server: Server) -> bool:
+        """Whether a secondary has this version of a zone, or answers that it doesn't serve the zone."""
         try:
             reply = await PlainDns([server]).ask(apex, SOA)
         except NetworkError as error:

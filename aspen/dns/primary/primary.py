@@ -27,6 +27,7 @@ from aspen.dns.answer.transfer import (
     plan_transfer,
     transfer_steps,
 )
+from aspen.dns.primary.changes import ZoneChanges
 from aspen.dns.primary.request import NOT_OURS, DnsRequest, Failure
 from aspen.dns.primary.update import RefusedUpdates, Updates, parse_update_zone
 from aspen.dns.wire.message import (
@@ -60,7 +61,7 @@ from aspen.dns.wire.tsig import (
 )
 from aspen.dns.zones.zone import Zones, ZoneSettings
 from aspen.errors import DnsWireError, ProposalError
-from aspen.state.ports import Consistency, Proposer
+from aspen.state.ports import Consistency
 from aspen.tasks import Pace
 
 log = structlog.get_logger("aspen.dns.primary")
@@ -90,7 +91,7 @@ class Primary:
         self,
         zones: TransferZones,
         keys: KnownTsigKeys,
-        proposer: Proposer,
+        changes: ZoneChanges,
         view: Callable[[], View],
         now_s: Callable[[], float],
         *,
@@ -98,12 +99,12 @@ class Primary:
     ) -> None:
         self._zones = zones
         self._keys = keys
-        self._proposer = proposer
+        self._proposer = changes.proposer
         self._view = view
         self._now_s = now_s
         self._slots = asyncio.Semaphore(transfers_max)
         self._refusals = RefusedUpdates(now_s)
-        self._updates = Updates(zones, proposer, now_s, self._refusals)
+        self._updates = Updates(zones, changes, now_s, self._refusals)
         self.notified: Callable[[bytes], Awaitable[None]] = _ignore
         """Called with the apex of a zone whose primary has sent NOTIFY. May raise `ProposalError`."""
         self.transfer_settings: Callable[[TransferZone], ZoneSettings] = lambda zone: zone.settings

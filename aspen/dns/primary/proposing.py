@@ -21,6 +21,7 @@ from aspen.state.ports import Proposer
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.apply import copy_of
 from aspen.state.zones.commands import ZoneCommand, ZoneResult, ZoneSign, ZoneStatus
+from aspen.state.zones.reader import LmdbZones
 
 _ERRORS: Final = {
     ZoneStatus.NO_ZONE: ZoneError.NotFound,
@@ -32,6 +33,22 @@ _ERRORS: Final = {
 }
 
 
+class NotApplied(ZoneError.Limit):  # type: ignore[misc,valid-type]  # mypy takes a kind for a variable
+    """The state machine has rejected a command that the proposer let through."""
+
+
+class PlainChanges:
+    """Proposes changes of zones as they are, for the deterministic cluster, which doesn't sign. A node has
+    `aspen.dns.primary.changes.ZoneChanges`."""
+
+    def __init__(self, proposer: Proposer, zones: LmdbZones) -> None:
+        self.proposer = proposer
+        self.zones = zones
+
+    async def make(self, command: ZoneCommand) -> ZoneResult:
+        return await propose_zone(self.proposer, command)
+
+
 async def propose_zone(proposer: Proposer, command: ZoneCommand) -> ZoneResult:
     """Raises `ProposalError`, `CommandTooLarge`, and `ZoneError.Limit` for a command over another bound."""
     try:
@@ -41,7 +58,7 @@ async def propose_zone(proposer: Proposer, command: ZoneCommand) -> ZoneResult:
     except CommandError as error:
         raise ZoneError.Limit(str(error)) from None
     if isinstance(result, Rejected):
-        raise ZoneError.Limit(result.reason)
+        raise NotApplied(result.reason)
     if not isinstance(result, ZoneResult):
         raise InvariantViolation("a command of zones was answered as if it were another")
     return result

@@ -51,17 +51,17 @@ class Seal(Protocol):
 
 
 class KeyStore:
-    """The private keys of zones. The replicated settings hold them encrypted."""
+    """The private keys of zones and origins. The replicated settings hold them encrypted."""
 
     def __init__(self, settings: LmdbSettings, seal: Seal) -> None:
-        self._settings = settings
+        self.settings = settings
         self._seal = seal
         self._opened: dict[int | str, tuple[bytes, ZoneKeys]] = {}
 
     def of(self, zone_id: int | str) -> ZoneKeys:
-        """Of a zone, or of the origin of this name. Raises `SigningKeyUnusable`."""
+        """Of a zone, or the ring of an origin that has this name. Raises `SigningKeyUnusable`."""
         name = SIGNING_KEY.format(zone_id)
-        sealed = self._settings.get(name)
+        sealed = self.settings.get(name)
         if sealed is None:
             raise SigningKeyUnusable("the key that signs this zone is missing")
         known = self._opened.get(zone_id)
@@ -100,9 +100,13 @@ class KeyStore:
         """The encrypted keys, as the setting holds them."""
         return self._seal.seal(SIGNING_KEY.format(zone_id), msgspec.msgpack.encode(ring))
 
+    def put(self, zone_id: int | str, ring: KeyRing, *, if_absent: bool = False) -> SettingPut:
+        """The command that stores keys."""
+        return SettingPut(SIGNING_KEY.format(zone_id), self.sealed(zone_id, ring), if_absent)
+
     def sealed_anew(self) -> Iterator[SettingPut]:
         """The keys that are encrypted with an old cluster secret, encrypted with the new one."""
-        for name, sealed in self._settings.under(SIGNING_KEY.format("")).items():
+        for name, sealed in self.settings.under(SIGNING_KEY.format("")).items():
             if self._seal.is_old(name, sealed):
                 yield SettingPut(name, self._seal.seal(name, self._seal.open(name, sealed)))
 
@@ -126,7 +130,7 @@ def new_keys(
 
 
 ChangeKeys = Callable[[ZoneKeys], KeyRing | None]
-"""The new keys and rollovers of a zone; None: they stay."""
+"""The new keys and rollovers; None: they stay. It may be called several times, and raise `ZoneError`."""
 
 
 class Draft(NamedTuple):
@@ -148,10 +152,6 @@ class Drafts:
     def signer(self, apex: bytes, keys: ZoneKeys, others: Node) -> ZoneSigner:
         """`others` as for `ZoneSigner`."""
         return ZoneSigner(apex, keys, int(self.now_s()), others)
-
-    def info(self, apex: bytes) -> ZoneInfo | None:
-        with self._store.read() as txn:
-            return ZoneTables(self._store, txn).info(apex)
 
     def staged_apex(self, stage_id: bytes) -> bytes | None:
         with self._store.read() as txn:

@@ -21,6 +21,8 @@ import structlog
 
 from aspen import limits
 from aspen.dns.answer.respond import DnsTransport
+from aspen.dns.primary.changes import ZoneChanges
+from aspen.dns.primary.proposing import NotApplied
 from aspen.dns.primary.request import NOT_OURS, DnsRequest, Failure
 from aspen.dns.text.presentation import RDATA
 from aspen.dns.wire.message import (
@@ -48,14 +50,12 @@ from aspen.dns.zones.master_file import record_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.update_rules import first_forbidden
 from aspen.dns.zones.zone import Zones
-from aspen.errors import CommandError, DnsWireError, OutcomeUnknown, ProposalError, ZoneRuleError
-from aspen.state.ports import Proposer
+from aspen.errors import CommandError, DnsWireError, OutcomeUnknown, ProposalError, ZoneError, ZoneRuleError
 from aspen.state.zones.commands import (
     ChangeKind,
     Prerequisite,
     PrerequisiteKind,
     RecordUpdate,
-    ZoneResult,
     ZoneUpdate,
 )
 
@@ -210,10 +210,10 @@ class Updates:
     """Carries out each update once. `now_s` returns seconds since 1970."""
 
     def __init__(
-        self, zones: Zones, proposer: Proposer, now_s: Callable[[], float], refusals: RefusedUpdates
+        self, zones: Zones, changes: ZoneChanges, now_s: Callable[[], float], refusals: RefusedUpdates
     ) -> None:
         self._zones = zones
-        self._proposer = proposer
+        self._changes = changes
         self._now_s = now_s
         self._refusals = refusals
         self._known: OrderedDict[bytes, tuple[float, asyncio.Task[Failure]]] = OrderedDict()
@@ -296,16 +296,16 @@ class Updates:
             rcode = Rcode.FORMERR if error.rule == RDATA else Rcode.REFUSED
             return Failure(rcode, EDE_OTHER, f"{record}: {error.reason}")
         try:
-            result = await self._proposer.propose(command)
+            result = await self._changes.make(command)
         except OutcomeUnknown:
             log.warning("update_outcome_unknown", zone=name_to_text(apex))
             return Failure(Rcode.SERVFAIL, EDE_OTHER, "it is not known whether the update was made")
         except ProposalError as error:
             return Failure(Rcode.SERVFAIL, EDE_NOT_READY, f"nothing was changed: {error.code}")
-        except CommandError as error:
-            return Failure(Rcode.REFUSED, EDE_OTHER, str(error))
-        if not isinstance(result, ZoneResult):
+        except NotApplied:
             return Failure(Rcode.SERVFAIL)
+        except (CommandError, ZoneError.Limit) as error:
+            return Failure(Rcode.REFUSED, EDE_OTHER, str(error))
         log.info(
             "zone_updated",
             zone=name_to_text(apex),

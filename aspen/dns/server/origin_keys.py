@@ -30,11 +30,10 @@ _MESSAGE: Final = msgspec.msgpack.Decoder(tuple[bytes, msgspec.Raw])
 """An origin, and its keys as they are stored."""
 
 
-def signed_origins(settings: LmdbSettings, origins: Iterable[bytes]) -> frozenset[bytes]:
-    """Those of these origins that are signed."""
+def signed_origins(settings: LmdbSettings) -> frozenset[bytes]:
+    """The origins that are signed, also those that this node doesn't have."""
     prefix = SIGNED_ORIGIN.format("")
-    names = {name_from_text(name.removeprefix(prefix)) for name in settings.under(prefix)}
-    return frozenset(names.intersection(origins))
+    return frozenset(name_from_text(name.removeprefix(prefix)) for name in settings.under(prefix))
 
 
 class ReceivedKeys:
@@ -83,7 +82,7 @@ class OriginKeys:
         online: OnlineSigning,
         settings: LmdbSettings,
         origins: Iterable[bytes],
-        keys_of: Callable[[bytes], SigningKeys],
+        keys_of: Callable[[bytes], SigningKeys | None],
     ) -> None:
         """`keys_of` returns the keys of an origin, or raises `SigningKeyUnusable`."""
         self._online = online
@@ -96,7 +95,7 @@ class OriginKeys:
 
     def look(self) -> bool:
         """Sign with the present keys from now on. Returns whether anything has changed."""
-        found = {origin: self._open(origin) for origin in signed_origins(self._settings, self._origins)}
+        found = {origin: self._open(origin) for origin in signed_origins(self._settings) & self._origins}
         if found == self._known:
             return False
         self._known = found

@@ -217,7 +217,7 @@ class Worker:
     def _look_at_keys(self) -> None:
         """Look which origins are signed, and for their keys."""
         assert self._store is not None  # for the type checker
-        signed = signed_origins(LmdbSettings(self._store), self._view.origins)
+        signed = signed_origins(LmdbSettings(self._store)).intersection(self._view.origins)
         if self._keys.look(signed):
             self._answers.replace_view(self._view)
 

@@ -47,7 +47,7 @@ from aspen.dns.primary.authoring import ZoneAuthor
 from aspen.dns.primary.catalog import create_catalog
 from aspen.dns.primary.importing import ImportResult
 from aspen.dns.primary.proposing import check_editable
-from aspen.dns.primary.security import StoredKeys, ZoneSecurity
+from aspen.dns.primary.security import ZoneSecurity
 from aspen.dns.secondary.following import FollowedZones
 from aspen.dns.secondary.transfer_client import TransferClient, parse_primary
 from aspen.dns.wire.name import label_offsets, name_to_text
@@ -107,16 +107,16 @@ class ZoneRoutes:
         zones: LmdbZones,
         keys: TsigKeys,
         transfers: TransferClient,
-        security: ZoneSecurity | None = None,
+        security: ZoneSecurity,
         aliases: Aliases | None = None,
     ) -> None:
-        """Without `security`, zones can't be signed here."""
+        self._changes = security.changes
         self._proposer = proposer
         self._zones = zones
         self._keys = keys
         self._transfers = transfers
         self._aliases = aliases
-        self._author = ZoneAuthor(proposer, zones)
+        self._author = ZoneAuthor(security.changes)
         self._followed = FollowedZones(proposer, zones, transfers)
         self._below: dict[tuple[str, str], SubHandler] = {
             ("", "GET"): self.show,
@@ -131,15 +131,12 @@ class ZoneRoutes:
             ("catalog", "POST"): self.create_catalog,
             ("export", "GET"): self.export,
             ("check", "GET"): self.check,
+            ("dnssec", "GET"): partial(self.dnssec, security),
+            ("dnssec", "POST"): partial(self.secure, security),
+            ("dnssec", "DELETE"): partial(self.unsecure, security),
+            ("dnssec/keys", "GET"): partial(self.signing_keys, security),
+            ("dnssec/keys", "POST"): partial(self.import_keys, security),
         }
-        if security is not None:
-            self._below |= {
-                ("dnssec", "GET"): partial(self.dnssec, security),
-                ("dnssec", "POST"): partial(self.secure, security),
-                ("dnssec", "DELETE"): partial(self.unsecure, security),
-                ("dnssec/keys", "GET"): partial(self.signing_keys, security.stored_keys),
-                ("dnssec/keys", "POST"): partial(self.import_keys, security.stored_keys),
-            }
 
     def add_routes(self, router: Router) -> None:
         collection = {"GET": self.list_zones, "POST": self.create}
@@ -362,7 +359,7 @@ class ZoneRoutes:
 
     async def create_catalog(self, request: Request, apex: bytes) -> web.StreamResponse:
         wanted = await read_json(request, types.SettingsChange, empty=b'{"settings": {}}')
-        await create_catalog(self._proposer, self._zones, name_to_text(apex), wanted.settings)
+        await create_catalog(self._changes, name_to_text(apex), wanted.settings)
         return self._shown(apex, status=201)
 
     async def export(self, request: Request, apex: bytes) -> web.StreamResponse:
@@ -412,18 +409,18 @@ class ZoneRoutes:
         force = flag_of(query_of(request, frozenset({"force"})), "force")
         return json_response(await security.unsecure(apex, force=force))
 
-    async def signing_keys(self, stored: StoredKeys, request: Request, apex: bytes) -> web.StreamResponse:
+    async def signing_keys(self, security: ZoneSecurity, request: Request, apex: bytes) -> web.StreamResponse:
         query = query_of(request, _READ | {"private"})
         private = flag_of(query, "private")
         if private and access_of(request) is not None:
             raise HttpError(403, "no_right", "a token with limited rights may not read private keys")
         headers = await fresh_headers(self._proposer, query)
-        return json_response(types.KeyList(stored.list(apex, private=private)), headers=headers)
+        return json_response(types.KeyList(security.list_keys(apex, private=private)), headers=headers)
 
-    async def import_keys(self, stored: StoredKeys, request: Request, apex: bytes) -> web.StreamResponse:
+    async def import_keys(self, security: ZoneSecurity, request: Request, apex: bytes) -> web.StreamResponse:
         given = (await read_json(request, types.KeyImport)).keys
         keys = [StoredKey(key.private_key, key.algorithm, Role[key.role.upper()]) for key in given]
-        return json_response(types.KeyList(await stored.bring_in(apex, keys)))
+        return json_response(types.KeyList(await security.import_keys(apex, keys)))
 
     # --- the state ----------------------------------------------------------------------------
 
