@@ -34,7 +34,9 @@ async def take(address: str, *keys: Any, since: Any = None, late_s: int = 0) -> 
 
 def transfer_of(records: list[Any], query: bytes, room: int) -> list[bytes]:
     """The messages of a zone that needn't keep the rules, with room for a signature."""
-    planned = plan_transfer(MemoryZone(APEX, records), parse_query(query), None, DnsTransport.TCP)
+    zone = MemoryZone(APEX, records)
+    zone.walk_served = zone.walk
+    planned = plan_transfer(zone, parse_query(query), None, DnsTransport.TCP)
     return [*filter(None, transfer_steps(query, parse_query(query), planned.records, room))]
 
 

@@ -55,14 +55,22 @@ from aspen.dns.wire.name import HEADER_BYTES, ROOT, label_offsets, relative_to
 from aspen.dns.wire.networks import networks
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.wire.writer import Records, records_of
-from aspen.dns.zones.zone import Consistency, Node, SearchedZone, SignedZone, ZoneReader, Zones, negative_ttl
+from aspen.dns.zones.zone import (
+    WILDCARD,
+    Consistency,
+    Node,
+    SearchedZone,
+    SignedZone,
+    ZoneReader,
+    Zones,
+    negative_ttl,
+)
 from aspen.errors import IdentityError
 from aspen.limits import DNS_CNAME_CHAIN, DNS_NAME_BYTES
 from aspen.z32 import KEY_CHARS, decode_key
 
 __all__ = ["DnsSettings", "KeySource", "PacketMatch", "View", "find_in_packet", "locate", "resolve", "search"]
 
-_WILDCARD: Final = b"\x01*"
 # May stand beside a CNAME (RFC 4035 §2.5), so a question for them is about the alias itself.
 _BESIDE_CNAME: Final = frozenset({46, 47})  # RRSIG, NSEC
 _TARGET_AT: Final = {NS: 0, MX: 2, SRV: 6, SVCB: 2, HTTPS: 2}
@@ -301,7 +309,7 @@ def search(zone: SearchedZone, name: bytes, qtype: int) -> SearchResult:
 
 def _synthesize(zone: SearchedZone, encloser: bytes, qtype: int) -> SearchResult:
     """The answer for a name that does not exist: from its source of synthesis, if there is one."""
-    source = zone.node(_WILDCARD + encloser)
+    source = zone.node(WILDCARD + encloser)
     return _NXDOMAIN if source is None else _match(source, qtype)
 
 

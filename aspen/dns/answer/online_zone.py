@@ -18,9 +18,8 @@ from aspen.dns.dnssec.records import DS, KEY_TYPES, NSEC, RRSIG
 from aspen.dns.wire.message import NS, SOA
 from aspen.dns.wire.name import label_offsets
 from aspen.dns.wire.writer import Records, records_of
-from aspen.dns.zones.zone import SearchedZone, negative_ttl
+from aspen.dns.zones.zone import WILDCARD, SearchedZone, negative_ttl
 
-_WILDCARD: Final = b"\x01*"
 _NOT_UNDER_KEYS: Final = frozenset({NS, SOA, DS, RRSIG, NSEC, *KEY_TYPES, 24, 30, 50, 51})
 """Beside those: SIG, NXT, NSEC3, NSEC3PARAM. In a packet they count as not there. With a signed NSEC record,
 the owner of one key could deny all others; where there are NS records, validators expect another zone."""
@@ -118,7 +117,7 @@ def _types_in(zone: SearchedZone, name: bytes) -> Iterable[int] | None:
     node = zone.node(name)
     for offset in label_offsets(name)[1:] if node is None else ():
         if zone.node(name[offset:]) is not None:
-            return zone.node(_WILDCARD + name[offset:])
+            return zone.node(WILDCARD + name[offset:])
     return node
 
 

@@ -28,7 +28,7 @@ from aspen.dns.wire.message import CLASS_IN, DNAME, NS, read_record, section_cou
 from aspen.dns.wire.name import parents, relative_to
 from aspen.dns.wire.rdata import NAME, PLAIN_NAME, read_rdata
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.zone import Node
+from aspen.dns.zones.zone import WILDCARD, Node
 from aspen.limits import DNS_READY_BYTES
 
 ZONE_VERSION: Final = 2
@@ -78,7 +78,7 @@ def _read_names(message: bytes, zone: bytes, expired_ms: int) -> tuple[Names, bo
 
 def _has_patterns(names: Names) -> bool:
     """Whether some records answer for names that aren't there."""
-    return any(owner.startswith(b"\x01*") or DNAME in rrsets for owner, rrsets in names.items())
+    return any(owner.startswith(WILDCARD) or DNAME in rrsets for owner, rrsets in names.items())
 
 
 def pack_zone(names: Names) -> bytes:

@@ -21,7 +21,7 @@ from typing import Final, NamedTuple, Protocol
 from aspen.dns.wire.message import AAAA, SRV, A
 from aspen.dns.wire.name import label_offsets, relative_to
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.zone import Node, ZoneReader
+from aspen.dns.zones.zone import WILDCARD, Node, ZoneReader
 from aspen.limits import SERVICE_ANSWERS
 from aspen.registry import INSTANCES_LABEL, ServiceInstance
 
@@ -29,7 +29,6 @@ _SERVICE: Final = b"\x07service"
 _PROTOCOLS: Final = frozenset({b"_tcp", b"_udp"})
 _INSTANCES: Final = INSTANCES_LABEL.encode()
 _SRV: Final = Struct(">HHH")
-_WILDCARD: Final = b"\x01*"
 _PRIORITY: Final = 1
 
 
@@ -127,7 +126,7 @@ class ServiceNames:
         """A layer of an origin."""
         if node or not covers(owner, own.apex):
             return node
-        if node is None and not self._registry.any() and own.node(_WILDCARD + own.apex) is not None:
+        if node is None and not self._registry.any() and own.node(WILDCARD + own.apex) is not None:
             return None  # while there are no services, these names are the wildcard's
         found = self.node(owner, own.apex)
         return node if found is None else found

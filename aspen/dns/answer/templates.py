@@ -56,7 +56,7 @@ from aspen.dns.wire.message import (
 from aspen.dns.wire.name import HEADER_BYTES, ROOT
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.wire.writer import ReplyWriter, records_of
-from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, Node, ZoneReader, negative_ttl
+from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, WILDCARD, Node, ZoneReader, negative_ttl
 from aspen.errors import DnsWireError
 from aspen.limits import DNS_LABEL_BYTES, DNS_NAME_BYTES, DNS_PLACES, DNS_PLANS, DNS_TCP_MESSAGE_BYTES
 from aspen.z32 import ALPHABET, KEY_CHARS
@@ -78,7 +78,6 @@ _DIGITS: Final = bytes(
 _SPECIAL_QTYPES: Final = META_QTYPES | {0, NS, NXNAME, ANY, AXFR, IXFR}
 _PLAIN_TYPES: Final = frozenset({A, AAAA, TXT, 13, 29, 44, 52, 61, 256, 257})
 """Beside those: HINFO, LOC, SSHFP, TLSA, OPENPGPKEY, URI, CAA."""
-_WILDCARD: Final = b"\x01*"
 _PARENT_BYTES: Final = DNS_NAME_BYTES - 1 - DNS_LABEL_BYTES
 """A longer name may have names below it that are too long."""
 _NO_NAMES: Final[Mapping[bytes, Node]] = {}
@@ -437,7 +436,7 @@ class Templates:
         settings = zone.settings
         is_plain = settings.consistency == "stale" and not settings.query_acl and not zone.expired
         place.is_open = is_plain and _is_open(found, parent)
-        place.has_wildcard = found.node(_WILDCARD + parent) is not None
+        place.has_wildcard = found.node(WILDCARD + parent) is not None
         place.apex = zone.apex
         place.is_signed = zone.signed is not None
         place.soa = (zone.node(zone.apex) or {})[SOA]

@@ -12,15 +12,12 @@ import base64
 import hashlib
 from collections.abc import Generator, Iterator
 from functools import lru_cache
-from typing import Final
 
 from aspen.dns.dnssec.records import NSEC, NSEC3
 from aspen.dns.wire.name import label_offsets, relative_to
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.zone import Node, SignedZone
+from aspen.dns.zones.zone import WILDCARD, Node, SignedZone
 from aspen.limits import DNSSEC_HASHES
-
-_WILDCARD: Final = b"\x01*"
 
 Link = tuple[bytes, Node]
 """The owner of an NSEC or NSEC3, and its DNSSEC records."""
@@ -55,7 +52,7 @@ class _NsecDenial:
         before, covering = self._before(name)
         yield before, covering
         if relative_to(next_name(covering[NSEC]), name) is None:
-            wildcard = _WILDCARD + closest_encloser(name, before, covering)
+            wildcard = WILDCARD + closest_encloser(name, before, covering)
             if wildcard not in (before, name):
                 yield from self.no_data(wildcard)
 
@@ -63,7 +60,7 @@ class _NsecDenial:
         """§3.1.3.2: neither a name exists nor a wildcard for it."""
         before, covering = self._before(name)
         yield before, covering
-        yield self._before(_WILDCARD + closest_encloser(name, before, covering))
+        yield self._before(WILDCARD + closest_encloser(name, before, covering))
 
     def _before(self, name: bytes) -> Link:
         """The previous name with an NSEC. Those of a followed zone may lack where its primary has a fault."""
@@ -126,12 +123,12 @@ class _HashedDenial:
             return
         encloser = yield from self._below_encloser(name)
         if self._zone.node(name) is None:
-            yield self._find(_WILDCARD + encloser)[0]
+            yield self._find(WILDCARD + encloser)[0]
 
     def no_name(self, name: bytes) -> Iterator[Link]:
         """§7.2.2."""
         encloser = yield from self._below_encloser(name)
-        yield self._find(_WILDCARD + encloser)[0]
+        yield self._find(WILDCARD + encloser)[0]
 
     def _below_encloser(self, name: bytes) -> Generator[Link, None, bytes]:
         """§7.2.1: the nearest name above with an NSEC3, which is returned, and the one that covers the next

@@ -7,15 +7,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final
 
 from aspen.dns.dnssec.denial import Link, denial_of
 from aspen.dns.dnssec.records import DS, RRSIG, seconds_left
 from aspen.dns.wire.writer import Records, records_of
 from aspen.dns.zones.rules import NS, SOA
-from aspen.dns.zones.zone import Node, SignedZone
-
-_WILDCARD: Final = b"\x01*"
+from aspen.dns.zones.zone import WILDCARD, Node, SignedZone
 
 
 class Proofs:
@@ -37,7 +34,7 @@ class Proofs:
             if made:
                 yield from self._signatures(records, made)
                 continue
-            made = self._zone.made(_WILDCARD + self._denial.encloser(owner))
+            made = self._zone.made(WILDCARD + self._denial.encloser(owner))
             # None for the CNAME that a DNAME makes (RFC 6672 §5.3.1).
             found = list(self._signatures(records, made))
             if found:
@@ -68,7 +65,7 @@ class Proofs:
             yield records
             owner = records.owner.lower()
             if self._zone.node(owner) is None:  # a wildcard stands for it
-                owner = _WILDCARD + self._denial.encloser(owner)
+                owner = WILDCARD + self._denial.encloser(owner)
             yield from self._signatures(records, self._zone.made(owner))
 
     def _signatures(self, records: Records, made: Node) -> Iterator[Records]:

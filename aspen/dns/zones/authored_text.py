@@ -14,7 +14,7 @@ import msgspec
 from aspen.dns.text.presentation import parse_rdata, type_name, type_number
 from aspen.dns.text.typed_data import typed_words
 from aspen.dns.text.words import parse_name
-from aspen.dns.wire.name import name_to_text, relative_to
+from aspen.dns.wire.name import ROOT, name_to_text, relative_to
 from aspen.dns.wire.networks import Networks
 from aspen.dns.wire.notification import parse_target
 from aspen.dns.zones.entry_checks import check_place
@@ -23,7 +23,6 @@ from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ConfigError, InputError, ZoneError, ZoneRuleError
 from aspen.limits import DNS_NEGATIVE_S, TTL_MAX_S, ZONE_BATCH_RECORDS
 
-ROOT: Final = b"\0"
 SYNTAX: Final = "syntax"
 """The rule that an unreadable record breaks."""
 SOA_TIMES: Final = (7_200, 900, 1_209_600, DNS_NEGATIVE_S)
@@ -66,15 +65,19 @@ class NewZone(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     settings: ZoneSettings = ZoneSettings()
 
 
+def _refusal(error: InputError, record: str = "", rule: str = SYNTAX) -> ZoneError:
+    """`rule` is for an error that names none."""
+    rule = error.rule if isinstance(error, ZoneRuleError) else rule
+    return ZoneError.RuleBroken(str(error), rule=rule, record=record)
+
+
 def apex_from_text(text: str) -> bytes:
     """Raises `ZoneError.RuleBroken`."""
     try:
         apex = parse_name(text if text.endswith(".") else text + ".", ROOT).lower()
         check_apex(apex)
-    except ZoneRuleError as error:
-        raise ZoneError.RuleBroken(error.reason, rule=error.rule) from None
     except InputError as error:
-        raise ZoneError.RuleBroken(str(error), rule="name") from None
+        raise _refusal(error, rule="name") from None
     return apex
 
 
@@ -110,10 +113,8 @@ def read_record(
         check_record(record, apex, lenient=stored)
         if not stored:
             check_place(record, apex, changes=changes)
-    except ZoneRuleError as error:
-        raise ZoneError.RuleBroken(error.reason, rule=error.rule, record=shown) from None
     except InputError as error:
-        raise ZoneError.RuleBroken(str(error), rule=SYNTAX, record=shown) from None
+        raise _refusal(error, shown) from None
     return record
 
 
@@ -177,10 +178,8 @@ def _read_change(change: RecordChange, apex: bytes, default_ttl_s: int) -> Edit:
     shown = " ".join(filter(None, (change.op, change.name, change.type, *change.data)))
     try:
         owner = owner_from_text(change.name, apex)
-    except ZoneRuleError as error:
-        raise ZoneError.RuleBroken(error.reason, rule=error.rule, record=shown) from None
     except InputError as error:
-        raise ZoneError.RuleBroken(str(error), rule=SYNTAX, record=shown) from None
+        raise _refusal(error, shown) from None
     rrtype = None if change.type is None else read_type(change.type)
     if change.op == "delete":
         if rrtype is None:

@@ -10,7 +10,9 @@ from __future__ import annotations
 from typing import Final
 
 from aspen.dns.text.presentation import check_rdata, type_name
-from aspen.dns.zones.rules import NS, ZoneRecord
+from aspen.dns.wire.message import DS, NS
+from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.zone import WILDCARD
 from aspen.errors import ZoneRuleError
 
 SIGNED: Final = "signed"
@@ -25,9 +27,7 @@ PTR: Final = 12
 REVERSE: Final = b"\4arpa\0"
 """The end of zones whose PTR records name the hosts of addresses."""
 ZONEMD: Final = 63
-_DS: Final = 43
 _DNSKEY: Final = 48
-_WILDCARD: Final = b"\x01*"
 
 
 def check_entry(record: ZoneRecord, apex: bytes, *, changes: bool = False) -> None:
@@ -46,7 +46,7 @@ def check_place(record: ZoneRecord, apex: bytes, *, changes: bool = False) -> No
         raise ZoneRuleError(
             "zonemd", "the digest of a zone that is changed here would soon be wrong (RFC 8976)"
         )
-    if rrtype == _DS and owner == apex:
+    if rrtype == DS and owner == apex:
         raise ZoneRuleError("ds-at-apex", "the DS of a zone belongs to its parent zone (RFC 4035 §2.4)")
-    if rrtype == NS and owner.startswith(_WILDCARD):
+    if rrtype == NS and owner.startswith(WILDCARD):
         raise ZoneRuleError("ns-at-wildcard", "a wildcard can't be delegated (RFC 4592 §4.2)")

@@ -22,6 +22,7 @@ from aspen.errors import DnsWireError
 NS: Final = 2
 CNAME: Final = 5
 SOA: Final = 6
+WILDCARD: Final = b"\x01*"  # the first label of a wildcard, RFC 4592 §2.1.1
 SOA_NUMBERS_BYTES: Final = 20  # SERIAL, REFRESH, RETRY, EXPIRE, MINIMUM end the SOA's RDATA
 # Types younger than RFC 4034 (§6.2 as amended by RFC 6840 §5.1): their RDATA is compared as it stands.
 _CASE_KEPT: Final = frozenset({47, 64, 65, 107})  # NSEC, SVCB, HTTPS, LP
@@ -276,5 +277,3 @@ class MemoryZone:
         for owner in sorted(self._nodes, key=canonical_order):
             if self._nodes[owner]:
                 yield owner, self._nodes[owner]
-
-    walk_served = walk
