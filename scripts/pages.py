@@ -76,8 +76,7 @@ bodies as well; `python scripts/pages.py` writes this page anew.
 
 **Admin routes** are served on a loopback listener, or to those who send the token:
 `Authorization: Bearer <admin_token>`. The others are open to anyone. What GET has, HEAD has too, without the
-body. Not described here: `/relay`, where nodes speak with a [relay](cluster.md#relays) over WebSocket, and
-`/.well-known/acme-challenge/…`, where a [certificate authority](dns.md#certificates) asks.
+body. Not described here: `/relay`, where nodes speak with a [relay](cluster.md#relays) over WebSocket.
 
 Errors are JSON: `{"error": code, "reason": text}`. Further statuses that any route may answer with are 400
 (a request that can't be read), 404, 405, 413, 431, 500 and 503 (`no_leader`, `overloaded`,
@@ -333,7 +332,7 @@ def _default(path: str, field: Any) -> str:
 
 
 SYNC_HIDDEN: Final = {
-    sync.SyncClient: ("pause",),
+    sync.SyncClient: ("pause", "perform"),
     sync.Session: ("changed", "gone", "leave", "living", "patiently", "run", "scan", "take"),
 }
 """Methods that only the package itself needs."""

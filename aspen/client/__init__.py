@@ -2,7 +2,7 @@
 
 `Client` talks to a whole cluster, `NodeClient` to one node and never sends anything twice; `SyncClient` is
 for programs without an event loop. `coordination` has locks, elections and barriers. The
-package shares nothing with the server but errors and limits.
+package shares nothing with the server but errors, limits and the declarations of operations.
 """
 
 from __future__ import annotations

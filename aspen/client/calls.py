@@ -17,6 +17,7 @@ import msgspec
 
 from aspen import errors, kv_types
 from aspen.limits import CLIENT_REQUEST_MS, CONTROL_MS, KV_SCAN_DEFAULT, PROFILE_ASK_MS
+from aspen.operations import Operation, admin, kv, pkarr, zones
 from aspen.reading import UNDECODABLE
 
 if TYPE_CHECKING:
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Query = Mapping[str, str | bytes]
+Json = dict[str, Any]
 
 DEFAULT_ADDR: Final = "http://127.0.0.1:8080"
 
@@ -129,13 +131,28 @@ def sendable(what: str, text: str) -> str:
     return text
 
 
-def query_of(**options: object) -> dict[str, str | bytes]:
-    """Those that are neither None nor False."""
-    return {
-        name: option if isinstance(option, bytes) else "true" if option is True else str(option)
-        for name, option in options.items()
-        if option is not None and option is not False
-    }
+def path_of(operation: Operation, *names: str | bytes | int) -> str:
+    """The path of an operation. The names stand for its parameter."""
+    spelled = [quote(str(name) if isinstance(name, int) else name, safe="") for name in names]
+    # Bare dots would be taken for steps in the path.
+    text = "/".join(each if each.strip(".") else each.replace(".", "%2E") for each in spelled)
+    return operation.path.format_map({each.name: text for each in operation.in_path})
+
+
+def query_of(operation: Operation, **given: object) -> dict[str, str | bytes]:
+    """The query of an operation; `from_` is `from`. None isn't sent, nor is False unless the default is True.
+    Raises `TypeError` for a parameter that the operation doesn't declare."""
+    defaults = {each.name: each.default for each in operation.parameters if each.where == "query"}
+    query: dict[str, str | bytes] = {}
+    for keyword, value in given.items():
+        name = keyword.removesuffix("_")
+        if name not in defaults:
+            raise TypeError(f"{operation.route} has no parameter {name!r}")
+        if isinstance(value, bool):
+            value = "true" if value else "false" if defaults[name] else None
+        if value is not None:
+            query[name] = value if isinstance(value, bytes) else str(value)
+    return query
 
 
 def target(path: str, query: Query | None) -> str:
@@ -166,9 +183,6 @@ def unanswered(base: object, method: str, error: Exception) -> errors.ClientErro
     if method not in ("GET", "HEAD"):
         return errors.ClientOutcomeUnknown(0, "outcome_unknown", reason)
     return errors.ClientUnavailable(0, "unreachable", reason)
-
-
-JSON: Final = {"Accept": "application/json"}
 
 
 def compare(key: bytes, **condition: Any) -> dict[str, Any]:
@@ -208,6 +222,32 @@ class KvCalls:
         that the request may be carried out twice: without an answer, another node may be asked."""
         raise NotImplementedError
 
+    async def perform(
+        self,
+        operation: Operation,
+        kind: type[T],
+        *names: str | bytes | int,
+        body: Any = None,
+        headers: Mapping[str, str] | None = None,
+        once: str | None = None,
+        timeout_ms: int | None = None,
+        **query: object,
+    ) -> T:
+        """Send an operation, with `names` in its path, and read its answer as `kind`. The body becomes JSON
+        unless the operation takes bytes as they are."""
+        if operation.body is not None and not isinstance(operation.body.kind, Mapping):
+            body = msgspec.json.encode(body)
+        answer = await self.call(
+            operation.method,
+            path_of(operation, *names),
+            query_of(operation, **query),
+            body=body,
+            headers=headers if once is None else {**(headers or {}), kv.ONCE.name: once},
+            repeat=operation.repeatable,
+            timeout_ms=timeout_ms,
+        )
+        return answer.read(kind)
+
     def kv_watch(
         self, prefix: bytes = b"", *, key: bytes | None = None, start: int | None = None
     ) -> AsyncGenerator[kv_types.Changes, None]:
@@ -219,8 +259,7 @@ class KvCalls:
         self, key: bytes, consistency: str = "consistent", *, revision: int | None = None
     ) -> kv_types.KvEntry:
         """Raises `ClientNotFound` if there is no such key."""
-        query = query_of(consistency=consistency, revision=revision)
-        return (await self.call("GET", key_path(key), query, headers=JSON)).read(kv_types.KvEntry)
+        return await self.perform(kv.GET, kv_types.KvEntry, key, consistency=consistency, revision=revision)
 
     async def kv_put(
         self,
@@ -235,15 +274,9 @@ class KvCalls:
     ) -> kv_types.KvWritten:
         """Set the key; with `if_value` or `if_mod_revision` (0: if it is absent), raises
         `ClientCompareFailed` if it is not as expected."""
-        query = query_of(
-            if_value=if_value,
-            if_mod_revision=if_mod_revision,
-            lease=lease or None,
-            ttl_ms=ttl_ms or None,
-        )
-        return (await self.call("PUT", key_path(key), query, body=value, headers=_once(once))).read(
-            kv_types.KvWritten
-        )
+        query: Json = {"if_value": if_value, "if_mod_revision": if_mod_revision}
+        query |= {"lease": lease or None, "ttl_ms": ttl_ms or None}
+        return await self.perform(kv.PUT, kv_types.KvWritten, key, body=value, once=once, **query)
 
     async def kv_delete(
         self,
@@ -254,9 +287,8 @@ class KvCalls:
         once: str | None = None,
     ) -> kv_types.KvWritten:
         """Raises `ClientNotFound` if there was no such key, `ClientCompareFailed` if it was another."""
-        query = query_of(if_value=if_value, if_mod_revision=if_mod_revision)
-        written = (await self.call("DELETE", key_path(key), query, headers=_once(once))).read(
-            kv_types.KvWritten
+        written = await self.perform(
+            kv.DELETE, kv_types.KvWritten, key, once=once, if_value=if_value, if_mod_revision=if_mod_revision
         )
         if not written.changed:
             raise errors.ClientNotFound(200, "not_found", "there was no such key")
@@ -266,7 +298,8 @@ class KvCalls:
         self, key: bytes, delta: int = 1, *, once: str | None = None
     ) -> kv_types.KvIncremented:
         """Add to the decimal integer that the value is."""
-        return await self._post(key_path(key), kv_types.IncrementBody(delta), kv_types.KvIncremented, once)
+        body = kv_types.IncrementBody(delta)
+        return await self.perform(kv.INCREMENT, kv_types.KvIncremented, key, body=body, once=once)
 
     # --- several ------------------------------------------------------------------------------
 
@@ -284,26 +317,18 @@ class KvCalls:
         count_only: bool = False,
         descending: bool = False,
         consistency: str = "consistent",
+        **query: Any,
     ) -> kv_types.KvScan:
         """One page of the keys that begin with `prefix`, or from `start` on and before `end`. With the
         `cursor` of the page before, the next one, of the same moment; `ClientCompacted` if that is too
-        long ago."""
-        if cursor is not None:
-            query = query_of(consistency=consistency, limit=limit, cursor=cursor)
-        else:
-            query = query_of(
-                consistency=consistency,
-                limit=limit,
-                prefix=prefix if start is None and end is None else None,
-                start=start,
-                end=end,
-                after=after,
-                revision=revision,
-                keys_only=keys_only,
-                count_only=count_only,
-                order="desc" if descending else None,
-            )
-        return (await self.call("GET", "/v1/kv", query, headers=JSON)).read(kv_types.KvScan)
+        long ago. `query` takes further parameters of `aspen.operations.kv.SCAN`."""
+        if cursor is None:
+            query |= {"prefix": prefix} if start is None and end is None else {"start": start, "end": end}
+            query |= {"after": after, "revision": revision, "order": "desc" if descending else None}
+            query |= {"keys_only": keys_only, "count_only": count_only}
+        return await self.perform(
+            kv.SCAN, kv_types.KvScan, consistency=consistency, limit=limit, cursor=cursor, **query
+        )
 
     async def kv_batch(
         self,
@@ -318,14 +343,13 @@ class KvCalls:
         body = kv_types.BatchBody(
             [kv_types.PairBody(key, value) for key, value in pairs], list(deletes), lease, ttl_ms
         )
-        return await self._post("/v1/kv", body, kv_types.KvWritten, once)
+        return await self.perform(kv.BATCH, kv_types.KvWritten, body=body, once=once)
 
     async def kv_delete_prefix(self, prefix: bytes) -> kv_types.KvWritten:
         """Delete every key under the prefix, in as many commands as it takes; `changed` counts them all."""
         changed = 0
         while True:
-            answer = await self.call("DELETE", "/v1/kv", {"prefix": prefix})
-            written = answer.read(kv_types.KvWritten)
+            written = await self.perform(kv.DELETE_RANGE, kv_types.KvWritten, prefix=prefix)
             changed += written.changed
             if not written.more:
                 return kv_types.KvWritten(written.revision, changed)
@@ -340,45 +364,25 @@ class KvCalls:
     ) -> kv_types.TxnResult:
         """If all comparisons hold, run `success`, else `failure`; see `compare` and `op_…`."""
         request = {"compare": list(compares), "success": list(success), "failure": list(failure)}
-        return await self._post("/v1/txn", request, kv_types.TxnResult, once)
+        return await self.perform(kv.TXN, kv_types.TxnResult, body=request, once=once)
 
     # --- leases -------------------------------------------------------------------------------
 
     async def lease_grant(self, ttl_ms: int, *, once: str | None = None) -> kv_types.LeaseInfo:
-        return await self._post("/v1/leases", kv_types.LeaseBody(ttl_ms), kv_types.LeaseInfo, once)
+        return await self.perform(kv.GRANT, kv_types.LeaseInfo, body=kv_types.LeaseBody(ttl_ms), once=once)
 
     async def lease_keep_alive(self, lease: int, *, timeout_ms: int | None = None) -> kv_types.LeaseInfo:
         """Raises `ClientError` with code `lease_not_found` if it has ended."""
-        path = f"/v1/leases/{lease}"
-        return (await self.call("POST", path, body=b"", repeat=True, timeout_ms=timeout_ms)).read(
-            kv_types.LeaseInfo
-        )
+        return await self.perform(kv.KEEP_ALIVE, kv_types.LeaseInfo, lease, body=b"", timeout_ms=timeout_ms)
 
     async def lease_revoke(self, lease: int) -> kv_types.KvWritten:
-        return (await self.call("DELETE", f"/v1/leases/{lease}")).read(kv_types.KvWritten)
+        return await self.perform(kv.REVOKE, kv_types.KvWritten, lease)
 
     async def lease_get(self, lease: int, consistency: str = "consistent") -> kv_types.LeaseInfo:
-        query = {"consistency": consistency}
-        return (await self.call("GET", f"/v1/leases/{lease}", query)).read(kv_types.LeaseInfo)
+        return await self.perform(kv.LEASE, kv_types.LeaseInfo, lease, consistency=consistency)
 
     async def leases(self, *, after: int = 0, consistency: str = "consistent") -> kv_types.LeaseList:
-        query = {"consistency": consistency, "after": str(after)}
-        return (await self.call("GET", "/v1/leases", query)).read(kv_types.LeaseList)
-
-    async def _post(self, path: str, body: object, kind: type[T], once: str | None) -> T:
-        answer = await self.call("POST", path, body=msgspec.json.encode(body), headers=_once(once))
-        return answer.read(kind)
-
-
-def segment(name: str | bytes) -> str:
-    """A name as a part of a path."""
-    spelled = quote(name, safe="")
-    # Bare dots would be taken for steps in the path.
-    return spelled if spelled.strip(".") else spelled.replace(".", "%2E")
-
-
-def key_path(key: bytes) -> str:
-    return f"/v1/kv/{segment(key)}"
+        return await self.perform(kv.LEASES, kv_types.LeaseList, consistency=consistency, after=after)
 
 
 def read_event(name: str, data: bytes) -> kv_types.Changes:
@@ -389,10 +393,6 @@ def read_event(name: str, data: bytes) -> kv_types.Changes:
         return msgspec.json.decode(data, type=kv_types.Changes)
     except UNDECODABLE as error:
         raise errors.ClientError(200, "bad_answer", f"not an event of an Aspen node: {error}") from None
-
-
-def _once(once: str | None) -> dict[str, str]:
-    return {} if once is None else {"Idempotency-Key": once}
 
 
 class NodeCalls(KvCalls):
@@ -461,15 +461,15 @@ class NodeCalls(KvCalls):
         return await self.ask(method, path, query, body=body, headers=headers, timeout_ms=timeout_ms)
 
     async def status(self) -> dict[str, Any]:
-        return await self.json("GET", "/v1/cluster/status")
+        return await self.perform(admin.STATUS, Json)
 
     async def ticket(self, *, signed: bool = False, ttl_s: int | None = None) -> dict[str, Any]:
         """A `ticket` that tells a new node where the cluster is. With a signed one the node may join, until
         `expires_at_s`."""
-        return await self.json("GET", "/cluster-ticket", query_of(signed=signed, ttl=ttl_s))
+        return await self.perform(admin.TICKET, Json, signed=signed, ttl=ttl_s)
 
     async def peers(self) -> dict[str, Any]:
-        return await self.json("GET", "/v1/peers")
+        return await self.perform(admin.PEERS, Json)
 
     async def control(
         self, action: str, request: dict[str, Any], *, timeout_ms: int = CONTROL_MS
@@ -477,29 +477,29 @@ class NodeCalls(KvCalls):
         """`POST /v1/cluster/<action>`; the cluster has `timeout_ms` to carry it out."""
         request = {**request, "timeout_ms": timeout_ms} if action != "init" else request
         timeout_ms += CLIENT_REQUEST_MS
-        return await self.json("POST", f"/v1/cluster/{action}", value=request, timeout_ms=timeout_ms)
+        return await self.json("POST", f"{admin.CLUSTER_PATH}/{action}", value=request, timeout_ms=timeout_ms)
 
     async def profile(self, seconds: float, node_id: int | None = None) -> dict[str, Any]:
         """Measure for so many seconds where the asked node, or another member, spends its time."""
         wanted: dict[str, Any] = {"seconds": seconds} | ({} if node_id is None else {"node_id": node_id})
         timeout_ms = round(seconds * 1000) + PROFILE_ASK_MS + CLIENT_REQUEST_MS
-        return await self.json("POST", "/v1/cluster/profile", value=wanted, timeout_ms=timeout_ms)
+        return await self.perform(admin.PROFILE, Json, body=wanted, timeout_ms=timeout_ms)
 
     async def ready(self) -> bool:
         """Whether the node serves reads and knows a leader."""
         try:
-            await self.ask("GET", "/readyz")
+            await self.ask("GET", admin.READYZ.path)
         except errors.ClientError:
             return False
         return True
 
     async def health(self) -> dict[str, Any]:
         """`GET /health`, of an unhealthy node too."""
-        return (await self.ask("GET", "/health", accept=(503,))).read(dict[str, Any])
+        return (await self.ask("GET", admin.HEALTH.path, accept=(503,))).read(dict[str, Any])
 
     async def tsig_keys(self) -> list[dict[str, Any]]:
         """Names and algorithms of the TSIG keys."""
-        return list((await self.json("GET", "/v1/tsig-keys"))["keys"])
+        return list((await self.perform(zones.TSIG_KEYS, Json))["keys"])
 
     async def tsig_key_put(
         self,
@@ -517,34 +517,36 @@ class NodeCalls(KvCalls):
         """
         wanted: dict[str, Any] = {"algorithm": algorithm} | ({"only": list(only)} if only else {})
         wanted |= {} if secret is None else {"secret": secret}
-        return await self.json("PUT", _tsig_key_path(name), query_of(replace=replace), value=wanted)
+        return await self.perform(
+            zones.ADD_TSIG_KEY, Json, name.rstrip(".") or ".", replace=replace, body=wanted
+        )
 
     async def tsig_key_delete(self, name: str) -> dict[str, Any]:
         """Raises `ClientNotFound` if there is no such key."""
-        return await self.json("DELETE", _tsig_key_path(name))
+        return await self.perform(zones.REMOVE_TSIG_KEY, Json, name.rstrip(".") or ".")
 
     async def tokens(self) -> list[dict[str, Any]]:
         """The tokens with limited rights, without their secrets."""
-        return list((await self.json("GET", "/v1/tokens"))["tokens"])
+        return list((await self.perform(admin.TOKENS, Json))["tokens"])
 
     async def token_put(self, name: str, new: Mapping[str, Any]) -> dict[str, Any]:
         """Create a token that may `read` and `write` some resources. Only this answer has it.
 
         Raises `ClientError` with status 409 if there is a token of this name.
         """
-        return await self.json("PUT", f"/v1/tokens/{quote(name, safe='')}", value=new)
+        return await self.perform(admin.CREATE_TOKEN, Json, name, body=new)
 
     async def token_delete(self, name: str) -> dict[str, Any]:
         """Raises `ClientNotFound` if there is no such token."""
-        return await self.json("DELETE", f"/v1/tokens/{quote(name, safe='')}")
+        return await self.perform(admin.REVOKE_TOKEN, Json, name)
 
     async def pkarr_put(self, z32: str, payload: bytes) -> None:
         """Publish a signed packet. Raises `ClientError` with status 409 if a more recent one is stored."""
-        await self.ask("PUT", f"/pkarr/{quote(z32, safe='')}", body=payload)
+        await self.ask("PUT", path_of(pkarr.PUT, z32), body=payload)
 
     async def pkarr_get(self, z32: str) -> bytes:
         """The relay payload stored under a key. It is not verified: `SignedPacket.parse` does that."""
-        return (await self.ask("GET", f"/pkarr/{quote(z32, safe='')}")).body
+        return (await self.ask("GET", path_of(pkarr.GET, z32))).body
 
     async def json(
         self,
@@ -558,7 +560,3 @@ class NodeCalls(KvCalls):
         body = None if value is None else msgspec.json.encode(value)
         answer = await self.ask(method, path, query, body=body, timeout_ms=timeout_ms)
         return answer.read(dict[str, Any])
-
-
-def _tsig_key_path(name: str) -> str:
-    return f"/v1/tsig-keys/{quote(name.rstrip('.') or '.', safe='')}"

@@ -16,8 +16,9 @@ from typing import Final
 from aspen import limits
 from aspen.client.calls import HttpAnswer, KvCalls, NodeCalls, Query
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, ConfigError
+from aspen.operations import kv
 
-_WITH_MIN_REVISION: Final = ("/v1/kv", "/v1/leases")
+_WITH_MIN_REVISION: Final = (kv.SCAN.path, kv.LEASES.path)
 _FAILURES: Final = 3
 """More failures in a row than this don't count."""
 
@@ -54,7 +55,7 @@ class ClusterCalls(KvCalls):
         repeat: bool = False,
         timeout_ms: int | None = None,
     ) -> HttpAnswer:
-        may_repeat = repeat or method == "GET" or "Idempotency-Key" in (headers or {})
+        may_repeat = repeat or method == "GET" or kv.ONCE.name in (headers or {})
         monotonic = self._monotonic and method == "GET" and path.startswith(_WITH_MIN_REVISION)
         lacks_revision, consistency = False, dict[str, str]()
         deadline = time.monotonic() + (self._timeout_s if timeout_ms is None else timeout_ms / 1_000)

@@ -28,6 +28,7 @@ from aspen.client.calls import (
 from aspen.errors import ClientError
 from aspen.kv_types import Changes
 from aspen.limits import CLIENT_CONNECT_MS, CLIENT_REQUEST_MS, CLIENT_RESPONSE_BYTES, CLIENT_SILENCE_MS
+from aspen.operations import admin, kv
 
 
 def parse_addr(text: str) -> URL:
@@ -141,9 +142,9 @@ class NodeClient(NodeCalls):
         """Every change under `prefix`, or of `key` alone, from revision `start` on or from now on. `Changes`
         without changes, the first of them at once, say how far the watch has come. Raises `ClientUnavailable`
         when the connection breaks, `ClientCompacted` if the history no longer has `start`."""
-        query = query_of(prefix=prefix if key is None else None, key=key, **{"from": start})
+        query = query_of(kv.WATCH, prefix=prefix if key is None else None, key=key, from_=start)
         name, data = "message", b""
-        async with aclosing(self.stream("/v1/watch", query, silence_ms=silence_ms)) as lines:
+        async with aclosing(self.stream(kv.WATCH.path, query, silence_ms=silence_ms)) as lines:
             async for line in lines:
                 if line.startswith(b"event: "):
                     name = line[7:].decode("ascii", "replace")
@@ -155,7 +156,7 @@ class NodeClient(NodeCalls):
 
     def backup(self) -> AsyncGenerator[bytes, None]:
         """A backup of the node's state, in pieces. Its trailer shows whether it is complete."""
-        return self.parts("/v1/cluster/backup")
+        return self.parts(admin.BACKUP.path)
 
     @asynccontextmanager
     async def _sent(

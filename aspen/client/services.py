@@ -9,16 +9,16 @@ import signal
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final
-from urllib.parse import quote, urlsplit
+from typing import Any, Final
+from urllib.parse import urlsplit
 
-import msgspec
 from msgspec.structs import asdict, replace
 
-from aspen.client.calls import KvCalls, compare, op_delete, op_get, op_put, query_of
+from aspen.client.calls import KvCalls, compare, op_delete, op_get, op_put
 from aspen.dialling import DIAL_NEXT_S
 from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown, ClientUnavailable, InputError
 from aspen.limits import DNS_LABEL_BYTES, SERVICE_OUTPUT_CHARS, SERVICE_TTL_MS
+from aspen.operations import services
 from aspen.registry import (
     DRAINED,
     OWNER,
@@ -32,7 +32,6 @@ from aspen.registry import (
     service_key,
 )
 
-_PATH: Final = "/v1/services"
 _BEATS: Final = 3
 """How often an instance is registered within its time to live."""
 _TRIES: Final = 10
@@ -49,7 +48,7 @@ class Services:
         self._client = client
 
     async def list_all(self, consistency: str = "consistent") -> ServiceList:
-        return (await self._client.call("GET", _PATH, {"consistency": consistency})).read(ServiceList)
+        return await self._client.perform(services.LIST, ServiceList, consistency=consistency)
 
     async def instances(
         self,
@@ -63,13 +62,10 @@ class Services:
     ) -> ServiceInstances:
         """The instances of a service. With `after`, the revision of an earlier answer, wait up to `wait_ms`
         for a change."""
-        query = query_of(consistency=consistency, passing=passing, tag=tag)
-        timeout_ms = None
+        query: dict[str, Any] = {"consistency": consistency, "passing": passing, "tag": tag}
         if after is not None:
-            query |= {"after": str(after), "wait_ms": str(wait_ms)}
-            timeout_ms = wait_ms + SERVICE_TTL_MS
-        path = f"{_PATH}/{quote(service, safe='')}"
-        return (await self._client.call("GET", path, query, timeout_ms=timeout_ms)).read(ServiceInstances)
+            query |= {"after": after, "wait_ms": wait_ms, "timeout_ms": wait_ms + SERVICE_TTL_MS}
+        return await self._client.perform(services.SHOW, ServiceInstances, service, **query)
 
     async def register(
         self,
@@ -84,17 +80,22 @@ class Services:
         """Register an instance, or renew it. It ends after `ttl_ms` without another call. With an `owner`,
         raises `ClientError` with code `taken` while another one renews it."""
         service_key(service, instance_id)
-        body = msgspec.json.encode(checked(instance))
-        query, path = {"ttl_ms": str(ttl_ms)}, _path(service, instance_id)
-        answer = await self._client.call(
-            "PUT", path, query, body=body, headers=_by(owner), repeat=True, timeout_ms=timeout_ms
+        return await self._client.perform(
+            services.REGISTER,
+            ServiceRegistered,
+            service,
+            instance_id,
+            body=checked(instance),
+            headers=_by(owner),
+            timeout_ms=timeout_ms,
+            ttl_ms=ttl_ms,
         )
-        return answer.read(ServiceRegistered)
 
     async def remove(self, service: str, instance_id: str, *, owner: str = "") -> ServiceRemoved:
         """Raises `ClientNotFound` if there is no such instance, or not of this `owner`."""
-        path = _path(service, instance_id)
-        return (await self._client.call("DELETE", path, headers=_by(owner), repeat=True)).read(ServiceRemoved)
+        return await self._client.perform(
+            services.REMOVE, ServiceRemoved, service, instance_id, headers=_by(owner)
+        )
 
     async def drain(self, service: str, instance_id: str) -> int:
         """Keep an instance out of DNS until `undrain`, whoever renews it or registers it again; return the
@@ -274,7 +275,3 @@ async def _run(command: str) -> str | None:
 
 def _by(owner: str) -> dict[str, str]:
     return {OWNER: owner} if owner else {}
-
-
-def _path(service: str, instance_id: str) -> str:
-    return f"{_PATH}/{quote(service, safe='')}/{quote(instance_id, safe='')}"

@@ -100,10 +100,11 @@ class SyncClient:
         count_only: bool = False,
         descending: bool = False,
         consistency: str = "consistent",
+        **query: Any,
     ) -> KvScan:
         """One page of the keys that begin with `prefix`, or from `start` on and before `end`. With the
         `cursor` of the page before, the next one, of the same moment; `ClientCompacted` if that is too
-        long ago."""
+        long ago. `query` takes further parameters of `aspen.operations.kv.SCAN`."""
     def kv_txn(
         self,
         compares: Sequence[Mapping[str, Any]],
@@ -154,10 +155,11 @@ class SyncClient:
         count_only: bool = False,
         descending: bool = False,
         consistency: str = "consistent",
+        **query: Any,
     ) -> KvScan:
         """One page of the keys that begin with `prefix`, or from `start` on and before `end`. With the
         `cursor` of the page before, the next one, of the same moment; `ClientCompacted` if that is too
-        long ago."""
+        long ago. `query` takes further parameters of `aspen.operations.kv.SCAN`."""
     def watch(self, prefix: bytes = b"", *, start: int | None = None) -> Iterator[Changes]:
         """Every change under the prefix, for ever. Close the iterator, or the client, to end it."""
 

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Iterable, Mapping
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
-from aspen.client.calls import NodeCalls, query_of, segment
+from aspen.client.calls import Json, NodeCalls, path_of, query_of
 from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown
 from aspen.limits import CLIENT_REQUEST_MS, CLIENT_SILENCE_MS, DNSSEC_SIGN_MS, ZONE_CHECK_MS
-
-_ZONES: Final = "/v1/zones"
+from aspen.operations import Operation, zones
 
 
 class NodeZones:
@@ -20,7 +19,9 @@ class NodeZones:
 
     def __init__(self, client: NodeCalls) -> None:
         self._client = client
-        self._call = client.json
+
+    async def _call(self, operation: Operation, *zone: str, **options: Any) -> dict[str, Any]:
+        return await self._client.perform(operation, Json, *zone, **options)
 
     async def list_all(self, consistency: str = "consistent") -> list[dict[str, Any]]:
         """All zones, by name."""
@@ -30,34 +31,33 @@ class NodeZones:
         self, consistency: str = "consistent", *, after: str = ""
     ) -> AsyncIterator[list[dict[str, Any]]]:
         """All zones by name, or those after `after`, page by page."""
-        async for page in self._pages(_ZONES, "zones", {"consistency": consistency}, after):
+        async for page in self._pages(zones.LIST, "zones", after=after, consistency=consistency):
             yield page
 
     async def of(self, name: str, consistency: str = "consistent") -> str:
         """The zone that an absolute name is in. Raises `ClientNotFound`."""
-        page = await self._call("GET", _ZONES, {"for": name, "consistency": consistency})
+        page = await self._call(zones.LIST, for_=name, consistency=consistency)
         if not page["zones"]:
             raise ClientNotFound(404, "no_such_zone", f"{name} is in none of the zones")
         return str(page["zones"][0]["name"])
 
     async def create(self, new: Mapping[str, Any]) -> dict[str, Any]:
-        return await self._call("POST", _ZONES, value=new)
+        return await self._call(zones.CREATE, body=new)
 
     async def show(self, zone: str, consistency: str = "consistent") -> dict[str, Any]:
-        return await self._call("GET", _path(zone), {"consistency": consistency})
+        return await self._call(zones.SHOW, zone, consistency=consistency)
 
     async def configure(self, zone: str, settings: Mapping[str, Any]) -> dict[str, Any]:
-        return await self._call("PATCH", _path(zone), value={"settings": settings})
+        return await self._call(zones.CONFIGURE, zone, body={"settings": settings})
 
     async def delete(self, zone: str) -> dict[str, Any]:
-        return await self._call("DELETE", _path(zone))
+        return await self._call(zones.DELETE, zone)
 
     async def records(
         self, zone: str, name: str | None = None, rrtype: str | None = None, consistency: str = "consistent"
     ) -> list[dict[str, Any]]:
         """RRsets in canonical order: all, or those of a name, of a type."""
-        query = query_of(consistency=consistency, name=name, type=rrtype)
-        pages = self._pages(_path(zone, "records"), "records", query, "")
+        pages = self._pages(zones.RECORDS, "records", zone, consistency=consistency, name=name, type=rrtype)
         return [rrset async for page in pages for rrset in page]
 
     async def record_pages(
@@ -71,12 +71,12 @@ class NodeZones:
     ) -> AsyncIterator[list[dict[str, Any]]]:
         """All RRsets of a zone in canonical order, or those after a name, page by page, each of so many
         `names` at most."""
-        query = query_of(consistency=consistency, type=rrtype, limit=names)
-        async for page in self._pages(_path(zone, "records"), "records", query, after):
+        query = {"consistency": consistency, "type": rrtype, "limit": names}
+        async for page in self._pages(zones.RECORDS, "records", zone, after=after, **query):
             yield page
 
     async def change(self, zone: str, changes: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
-        return await self._call("POST", _path(zone, "records"), value={"changes": list(changes)})
+        return await self._call(zones.CHANGE, zone, body={"changes": list(changes)})
 
     async def bring_in(
         self,
@@ -103,9 +103,9 @@ class NodeZones:
                 unreadable = error
                 raise
 
-        query = _import_query(replace, drop_dnssec, presigned)
+        query = query_of(zones.IMPORT, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned)
         try:
-            return await self._import(_path(zone, "import"), zone, query, counted(), lambda: sent)
+            return await self._import(zones.IMPORT, zone, query, counted(), lambda: sent)
         except ClientError:
             if unreadable is not None:
                 raise unreadable from None
@@ -121,25 +121,27 @@ class NodeZones:
         presigned: bool = False,
     ) -> dict[str, Any]:
         """As `bring_in`, but the node transfers the zone from another server: `ADDRESS:PORT#KEY`."""
-        query = {**_import_query(replace, drop_dnssec, presigned), "from": primary}
-        return await self._import(_path(zone, "import"), zone, query, None, lambda: 0)
+        query = query_of(
+            zones.IMPORT, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned, from_=primary
+        )
+        return await self._import(zones.IMPORT, zone, query, None, lambda: 0)
 
     async def follow(self, zone: str, primaries: Iterable[str], *, replace: bool = False) -> dict[str, Any]:
         """Follow these servers. Returns when the zone is transferred, if it followed none before."""
         body = msgspec.json.encode({"primaries": list(primaries), "replace": replace})
-        return await self._import(_path(zone, "primaries"), zone, {}, body, lambda: 0)
+        return await self._import(zones.FOLLOW, zone, {}, body, lambda: 0)
 
     async def create_catalog(self, zone: str, settings: Mapping[str, Any]) -> dict[str, Any]:
         """Create the zone that lists all others for secondaries."""
-        return await self._call("POST", _path(zone, "catalog"), value={"settings": settings})
+        return await self._call(zones.CATALOG, zone, body={"settings": settings})
 
     async def unfollow(self, zone: str) -> dict[str, Any]:
         """Make it a zone that is edited here."""
-        return await self._call("DELETE", _path(zone, "primaries"))
+        return await self._call(zones.UNFOLLOW, zone)
 
     async def _import(
         self,
-        path: str,
+        operation: Operation,
         zone: str,
         query: dict[str, str | bytes],
         body: bytes | AsyncIterable[bytes] | None,
@@ -147,7 +149,10 @@ class NodeZones:
     ) -> dict[str, Any]:
         import asyncio  # the other calls need no event loop, and commands start faster without it
 
-        sending = asyncio.ensure_future(self._client.ask("POST", path, query, body=body, timeout_ms=0))
+        path = path_of(operation, zone)
+        sending = asyncio.ensure_future(
+            self._client.ask(operation.method, path, query, body=body, timeout_ms=0)
+        )
         before: tuple[int, list[Any]] | None = None
         try:
             while not (await asyncio.wait({sending}, timeout=CLIENT_SILENCE_MS / 1_000))[0]:
@@ -169,7 +174,7 @@ class NodeZones:
         return max((each["records"] for each in await self._imports(zone)), default=0)
 
     async def _imports(self, zone: str) -> list[Any]:
-        found: list[Any] = (await self._call("GET", _path(zone, "import")))["imports"]
+        found: list[Any] = (await self._call(zones.IMPORTS, zone))["imports"]
         return found
 
     async def export(self, zone: str, consistency: str = "consistent") -> bytes:
@@ -178,72 +183,59 @@ class NodeZones:
 
     def export_parts(self, zone: str, consistency: str = "consistent") -> AsyncGenerator[bytes, None]:
         """A master file in pieces. Raises `ClientUnavailable` if the connection breaks."""
-        return self._client.parts(_path(zone, "export"), {"consistency": consistency})
+        return self._client.parts(
+            path_of(zones.EXPORT, zone), query_of(zones.EXPORT, consistency=consistency)
+        )
 
     async def check(
         self, zone: str, consistency: str = "consistent", name: str | None = None, *, signatures: bool = True
     ) -> dict[str, Any]:
         """What is wrong with a zone, or with one name in it."""
-        query = query_of(consistency=consistency, name=name, signatures=None if signatures else "false")
+        query = {"consistency": consistency, "name": name, "signatures": signatures}
         timeout_ms = ZONE_CHECK_MS + CLIENT_REQUEST_MS
-        return await self._call("GET", _path(zone, "check"), query, timeout_ms=timeout_ms)
+        return await self._call(zones.CHECK, zone, timeout_ms=timeout_ms, **query)
 
     async def dnssec(self, zone: str) -> dict[str, Any]:
-        return await self._signing("GET", zone)
+        return await self._signing(zones.DNSSEC, zone)
 
     async def secure(self, zone: str, policy: Mapping[str, Any] | None = None) -> dict[str, Any]:
         """Sign a zone. Returns when all of it is signed. `policy` is the kind of keys and their lifetimes."""
-        return await self._signing("POST", zone, value={"policy": policy or {}})
+        return await self._signing(zones.SECURE, zone, body={"policy": policy or {}})
 
     async def roll_over(self, zone: str, role: str = "csk") -> dict[str, Any]:
         """Begin to exchange the keys of a role (`ksk`, `zsk`), or all."""
-        return await self._signing("POST", zone, value={"step": "rollover", "role": role})
+        return await self._signing(zones.SECURE, zone, body={"step": "rollover", "role": role})
 
     async def ds_seen(self, zone: str) -> dict[str, Any]:
         """Sign with the new key: the parent zone has its DS."""
-        return await self._signing("POST", zone, value={"step": "ds-seen"})
+        return await self._signing(zones.SECURE, zone, body={"step": "ds-seen"})
 
     async def key_seen(self, zone: str) -> dict[str, Any]:
         """Go on with a new key: the other providers of the zone publish it."""
-        return await self._signing("POST", zone, value={"step": "key-seen"})
+        return await self._signing(zones.SECURE, zone, body={"step": "key-seen"})
 
     async def unsecure(self, zone: str, *, force: bool = False) -> dict[str, Any]:
         """Stop signing a zone: with `force` at once, else when no validator expects signatures any more."""
-        return await self._signing("DELETE", zone, query_of(force=force))
+        return await self._signing(zones.UNSECURE, zone, force=force)
 
     async def signing_keys(self, zone: str, *, private: bool = False) -> list[dict[str, Any]]:
-        answer = await self._call("GET", _path(zone, "dnssec/keys"), query_of(private=private))
+        answer = await self._call(zones.SIGNING_KEYS, zone, private=private)
         return list(answer["keys"])
 
     async def import_signing_keys(self, zone: str, keys: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
         """Have keys of another server sign a zone, once it is signed."""
-        answer = await self._call("POST", _path(zone, "dnssec/keys"), value={"keys": list(keys)})
+        answer = await self._call(zones.IMPORT_KEYS, zone, body={"keys": list(keys)})
         return list(answer["keys"])
 
-    async def _signing(
-        self,
-        method: str,
-        zone: str,
-        query: dict[str, str | bytes] | None = None,
-        value: Mapping[str, Any] | None = None,
-    ) -> dict[str, Any]:
-        timeout_ms = DNSSEC_SIGN_MS + CLIENT_REQUEST_MS
-        return await self._call(method, _path(zone, "dnssec"), query, value=value, timeout_ms=timeout_ms)
+    async def _signing(self, operation: Operation, zone: str, **options: Any) -> dict[str, Any]:
+        return await self._call(operation, zone, timeout_ms=DNSSEC_SIGN_MS + CLIENT_REQUEST_MS, **options)
 
     async def _pages(
-        self, path: str, what: str, query: dict[str, str | bytes], after: str
+        self, operation: Operation, what: str, *zone: str, after: str = "", **query: object
     ) -> AsyncIterator[list[dict[str, Any]]]:
         while True:
-            page = await self._call("GET", path, {**query, "after": after} if after else query)
+            page = await self._call(operation, *zone, after=after or None, **query)
             yield page[what]
             if not (page["more"] and page[what]):
                 return
             after = page[what][-1]["name"]
-
-
-def _import_query(replace: bool, drop_dnssec: bool, presigned: bool) -> dict[str, str | bytes]:
-    return query_of(replace="true" if replace else "false", drop_dnssec=drop_dnssec, presigned=presigned)
-
-
-def _path(zone: str, part: str = "") -> str:
-    return f"{_ZONES}/{segment(zone)}" + ("/" + part if part else "")

@@ -1,13 +1,12 @@
-"""Tokens with limited rights: what each request needs, and what a token allows.
+"""Tokens with limited rights: what a token allows.
 
 A resource is `zone:example.com`, `zone:*`, `keys:<prefix>`, `packets` or `cluster`. A token that may write
-one may read it, too. What isn't listed here (tokens, TSIG keys, tickets, backups, profiles, the cluster's
-membership) needs the node's own admin token.
+one may read it, too. Each operation declares what it needs (`aspen.operations.Right`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 import msgspec
@@ -15,11 +14,12 @@ import msgspec
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.authored_text import apex_from_text
 from aspen.errors import HttpError, InputError, ZoneError
-from aspen.http.kv.requests import RANGE, cursor_of, key_of, range_of
-from aspen.http.server.operators import MEMBERS_PATH, METRICS_PATH, SERVICES_PATH
-from aspen.http.server.request import query_of, target_of, unquote
-from aspen.http.server.routing import Request
+from aspen.http.kv.requests import one_key, range_of
+from aspen.http.server.request import query_of, unquote
+from aspen.http.server.routing import Caller, Route
+from aspen.http.server.service import Request
 from aspen.limits import KV_KEY_BYTES, TOKEN_RESOURCES
+from aspen.operations import Right
 from aspen.registry import PREFIX as SERVICES
 from aspen.state.kv.reader import KvRange, under
 
@@ -59,34 +59,52 @@ def zone_resource(apex: bytes) -> str:
     return f"zone:{name_to_text(apex).removesuffix('.') or '.'}"
 
 
-class Access:
+class Access(Caller):
     """What one token allows. Its checks raise `HttpError` 403."""
 
+    is_limited = True
+
     def __init__(self, name: str, rights: Rights, is_valid: Callable[[], bool]) -> None:
-        self.name = name
-        self.is_valid = is_valid
+        super().__init__(name, is_valid)
         self._write = frozenset(rights.write)
         self._read = self._write | frozenset(rights.read)
 
-    def check(self, request: Request) -> None:
-        """Check the path and query. Handlers check the keys that a body names (`need_keys`)."""
-        path = target_of(request)[0]
-        is_write = request.method not in _READING
-        for prefix, needed in _ROUTES:
-            if path == prefix or (prefix.endswith("/") and path.startswith(prefix)):
-                needed(self, request, path[len(prefix) :], is_write)
-                return
-        raise self._refusal("use this route")
+    def check(self, route: Route, request: Request, in_path: Sequence[str]) -> None:
+        write = request.method not in _READING
+        rights = {each.name: each.right for each in route.operation.parameters if each.right}
+        given = query_of(request, dict.fromkeys(rights, bytes), ignore_others=True)
+        match next((rights[name] for name in given), route.operation.right):
+            case Right.KEY:
+                self.need_keys(route.path_values(in_path), write=write)
+            case Right.KEY_RANGE:
+                self._need_ranges([range_of(route.query(request))], write=write)
+            case Right.ANY_KEYS:
+                self._need_any("keys", write=write)
+            case Right.SERVICE:
+                service = unquote(in_path[0].partition("/")[0]) + b"/" if any(in_path) else b""
+                self._need_ranges([under(SERVICES + service)], write=write)
+            case Right.ZONE:
+                self.need(zone_resource(route.path_values(in_path)[0]), write=write)
+            case Right.ANY_ZONE:
+                self._need_any("zone", write=write)
+            case Right.ALL_ZONES:
+                self.need(ALL_ZONES, write=write)
+            case Right.PACKETS:
+                self.need("packets", write=write)
+            case Right.CLUSTER if not write:
+                self.need("cluster", write=False)
+            case _:
+                raise self._refusal("use this route")
 
     def need(self, resource: str, *, write: bool) -> None:
         allowed = self._write if write else self._read
         if resource not in allowed and not (resource.startswith("zone:") and ALL_ZONES in allowed):
             raise self._refusal(f"{_verb(write)} {resource}")
 
-    def need_each(self, keys: Iterable[bytes], *, write: bool) -> None:
-        self.need_ranges(map(one_key, keys), write=write)
+    def need_keys(self, keys: Iterable[bytes], *, write: bool) -> None:
+        self._need_ranges(map(one_key, keys), write=write)
 
-    def need_ranges(self, ranges: Iterable[KvRange], *, write: bool) -> None:
+    def _need_ranges(self, ranges: Iterable[KvRange], *, write: bool) -> None:
         allowed = [
             under(each[5:].encode())
             for each in (self._write if write else self._read)
@@ -96,17 +114,13 @@ class Access:
             if not any(_contains(each, wanted) for each in allowed):
                 raise self._refusal(f"{_verb(write)} keys from {wanted.start[:100]!r} on")
 
-    def need_any(self, kind: str, *, write: bool) -> None:
+    def _need_any(self, kind: str, *, write: bool) -> None:
         """Check that there is a right for some resource of this kind, `keys` or `zone`."""
         if not any(each.startswith(f"{kind}:") for each in (self._write if write else self._read)):
             raise self._refusal(f"{_verb(write)} any {kind}")
 
     def _refusal(self, what: str) -> HttpError:
         return HttpError(403, "no_right", f"the token {self.name} may not {what}")
-
-
-def one_key(key: bytes) -> KvRange:
-    return KvRange(key, key + b"\0")
 
 
 def _contains(allowed: KvRange, wanted: KvRange) -> bool:
@@ -117,89 +131,3 @@ def _contains(allowed: KvRange, wanted: KvRange) -> bool:
 
 def _verb(write: bool) -> str:
     return "write" if write else "read"
-
-
-# --- what each route needs ------------------------------------------------------------------------
-
-
-def _key(access: Access, _request: Request, rest: str, is_write: bool) -> None:
-    access.need_ranges([one_key(key_of(rest))], write=is_write)
-
-
-def _keys(access: Access, request: Request, _rest: str, is_write: bool) -> None:
-    """A range of keys. A POST names its keys in the body."""
-    if request.method == "POST":
-        access.need_any("keys", write=True)
-        return
-    query = query_of(request, RANGE | {"after", "order", "cursor", "key"}, ignore_others=True)
-    if "key" in query:
-        range_ = one_key(query["key"])
-    elif (cursor := cursor_of(query)) is not None:
-        range_ = KvRange(cursor.start, cursor.end)
-    else:
-        range_ = range_of(query)
-    access.need_ranges([range_], write=is_write)
-
-
-def _lease(access: Access, _request: Request, _rest: str, is_write: bool) -> None:
-    access.need_any("keys", write=is_write)
-
-
-def _service(access: Access, _request: Request, rest: str, is_write: bool) -> None:
-    prefix = SERVICES + unquote(rest.partition("/")[0])
-    access.need_ranges([under(prefix + b"/" if rest else prefix)], write=is_write)
-
-
-_BEYOND_ZONE: Final = frozenset({"primaries", "catalog"})
-"""With `primaries`, as with an import `from` a server, the node connects to any address, and signs with any
-key of the cluster. A catalog names all zones and says who may transfer them: `ZoneRoutes.one_zone` checks its
-changes."""
-
-
-def _zone(access: Access, request: Request, rest: str, is_write: bool) -> None:
-    raw_name, _, part = rest.partition("/")
-    if part in _BEYOND_ZONE or "from" in query_of(request, frozenset({"from"}), ignore_others=True):
-        access.need(ALL_ZONES, write=is_write)
-        return
-    access.need(zone_resource(apex_from_text(unquote(raw_name).decode("utf-8", "replace"))), write=is_write)
-
-
-def _zones(access: Access, request: Request, _rest: str, is_write: bool) -> None:
-    """The list. With `for`, it tells the zone of a name: the handler checks the zone that it finds."""
-    if is_write or "for" not in query_of(request, frozenset({"for"}), ignore_others=True):
-        access.need(ALL_ZONES, write=is_write)
-    else:
-        access.need_any("zone", write=False)
-
-
-def _only(resource: str, *, reads: bool = False) -> Callable[[Access, Request, str, bool], None]:
-    """`reads`: the route can only be read with limited rights."""
-
-    def needed(access: Access, _request: Request, _rest: str, is_write: bool) -> None:
-        if reads and is_write:
-            raise access._refusal("use this route")
-        access.need(resource, write=is_write)
-
-    return needed
-
-
-_ROUTES: Final[tuple[tuple[str, Callable[[Access, Request, str, bool], None]], ...]] = (
-    ("/v1/kv/", _key),
-    ("/v1/kv", _keys),
-    ("/v1/txn", _keys),
-    ("/v1/watch", _keys),
-    ("/v1/leases/", _lease),
-    ("/v1/leases", _lease),
-    ("/v1/services/", _service),
-    ("/v1/services", _service),
-    (SERVICES_PATH, _service),
-    ("/v1/zones/", _zone),
-    ("/v1/zones", _zones),
-    ("/v1/packets/", _only("packets")),
-    ("/v1/packets", _only("packets")),
-    ("/v1/cluster/status", _only("cluster", reads=True)),
-    ("/v1/peers", _only("cluster", reads=True)),
-    (METRICS_PATH, _only("cluster", reads=True)),
-    (MEMBERS_PATH, _only("cluster", reads=True)),
-)
-"""Path, or prefix with a final slash → what it needs."""

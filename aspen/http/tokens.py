@@ -13,20 +13,16 @@ import re
 import secrets
 import time
 from collections.abc import Iterator
-from functools import partial
 from typing import Annotated, Final
 
 import msgspec
 import structlog
-from aiohttp import web
 
 from aspen.errors import HttpError, InputError
 from aspen.http.rights import Access, Rights, checked_rights
-from aspen.http.server.errors import json_response
-from aspen.http.server.openapi import Parameter, json_operation
-from aspen.http.server.request import query_of, read_json
-from aspen.http.server.routing import Request, Router
-from aspen.limits import HTTP_CONTROL_BYTES, TOKEN_EXPIRES_S, TOKENS
+from aspen.http.server.routing import Call, Router
+from aspen.limits import TOKEN_EXPIRES_S, TOKENS
+from aspen.operations import admin as declared
 from aspen.reading import UNDECODABLE
 from aspen.state.ports import Consistency, Proposer, propose_setting
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
@@ -34,7 +30,6 @@ from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 log = structlog.get_logger("aspen.http")
 
 PREFIX: Final = "token/"
-PATH: Final = "/v1/tokens"
 _NAME: Final = re.compile(r"[a-z0-9]([a-z0-9_-]{0,62})", re.ASCII)
 _SECRET_BYTES: Final = 32
 
@@ -133,32 +128,16 @@ class TokenRoutes:
         self._tokens = tokens
 
     def add_routes(self, router: Router) -> None:
-        json = partial(json_operation, tag="tokens")
-        listed = {"GET": json("List tokens", "All.", TokenList)}
-        router.add(PATH, {"GET": self.get_all}, operations=listed)
-        create = json(
-            "Create a token with limited rights",
-            "Created. `token` is shown only now.",
-            TokenShown,
-            {409: "There is a token of this name, or there are too many."},
-            body=NewToken,
-            needs_body=True,
-            status=201,
-        )
-        revoke = json("Revoke a token", "Revoked.", TokenRevoked, {404: "There is none of this name."})
-        name = Parameter("name", "The token's name: a-z, 0-9, - and _.", where="path")
-        one, operations = {"PUT": self.create, "DELETE": self.revoke}, {"PUT": create, "DELETE": revoke}
-        router.add(PATH + "/", one, operations=operations, parameter=name)
+        router.add({declared.TOKENS: self.get_all, declared.CREATE_TOKEN: self.create})
+        router.add({declared.REVOKE_TOKEN: self.revoke})
 
-    async def get_all(self, request: Request, _rest: str) -> web.StreamResponse:
-        query_of(request)
+    async def get_all(self, call: Call) -> TokenList:
         await self._proposer.barrier(Consistency.CONSISTENT)
-        return json_response(TokenList(tuple(self._tokens.all())), headers={"Cache-Control": "no-store"})
+        return TokenList(tuple(self._tokens.all()))
 
-    async def create(self, request: Request, name: str) -> web.StreamResponse:
+    async def create(self, call: Call, name: str, body: NewToken) -> TokenShown:
         if not _NAME.fullmatch(name):
             raise InputError("a token's name has 1 to 63 characters: a-z, 0-9, - and _")
-        body = await read_json(request, NewToken, HTTP_CONTROL_BYTES)
         rights = checked_rights(Rights(body.read, body.write))
         if self._tokens.count() >= TOKENS:
             raise HttpError(409, "too_many", f"there are {TOKENS} tokens; revoke one")
@@ -169,13 +148,11 @@ class TokenRoutes:
         if not await propose_setting(self._proposer, command):
             raise HttpError(409, "token_exists", f"there is a token {name}; revoke it first")
         log.info("a token was created", access=name, read=rights.read, write=rights.write)
-        shown = _shown(name, stored, f"{name}.{secret}")
-        return json_response(shown, status=201, headers={"Cache-Control": "no-store"})
+        return _shown(name, stored, f"{name}.{secret}")
 
-    async def revoke(self, request: Request, name: str) -> web.StreamResponse:
-        query_of(request)
+    async def revoke(self, call: Call, name: str) -> TokenRevoked:
         command = SettingDelete(PREFIX + name)
         if not _NAME.fullmatch(name) or not await propose_setting(self._proposer, command):
             raise HttpError(404, "not_found", f"there is no token {name[:63]}")
         log.info("a token was revoked", access=name)
-        return json_response(TokenRevoked(name))
+        return TokenRevoked(name)

@@ -28,9 +28,8 @@ from aspen.http.admin.health import add_metrics
 from aspen.http.server.admin_access import AdminGuard, names_loopback
 from aspen.http.server.errors import json_response
 from aspen.http.server.listeners import Listener
-from aspen.http.server.openapi import JSON, Answer, Operation
-from aspen.http.server.routing import Request, Router
-from aspen.http.server.service import HttpLimits, StreamSignal, streaming
+from aspen.http.server.routing import Call, Router
+from aspen.http.server.service import HttpLimits, Request, StreamSignal, streaming
 from aspen.limits import (
     RELAY_FRAME_BYTES,
     RELAY_HANDSHAKE_MS,
@@ -40,6 +39,7 @@ from aspen.limits import (
 )
 from aspen.metric_shapes import Page, counter, counters, gauge
 from aspen.net.refusals import Refusals
+from aspen.operations import JSON, Operation, Right
 from aspen.ratelimit import peer_of
 from aspen.relay import core
 from aspen.tls.certificates import Certificates, certificate_metrics
@@ -49,10 +49,15 @@ log = structlog.get_logger("aspen.relay")
 
 _CLOSE_S: Final = 1.0  # for a client to answer the close
 _OPERATION: Final = Operation(
+    f"GET {core.PATH}",
     "Carry QUIC datagrams between nodes (WebSocket)",
-    {101: Answer("The connection is a relay's from here on.", {})},
+    "The connection is a relay's from here on.",
+    None,
     {426: "Not a WebSocket handshake over HTTP/1.1.", 503: "Too many clients."},
+    right=Right.PUBLIC,
+    status=101,
     tag="relay",
+    ignores_unknown=True,
 )
 
 
@@ -115,7 +120,7 @@ class RelayServer:
         return [*(self._access.names or self._certified())]
 
     def add_routes(self, public: Router) -> None:
-        public.add(core.PATH, {"GET": self.connect}, operations={"GET": _OPERATION})
+        public.add({_OPERATION: self.connect})
 
     async def observe(self, host: str, port: int) -> None:
         """Tell clients their public addresses, too, if the UDP port can be bound."""
@@ -148,7 +153,8 @@ class RelayServer:
         if self._handlers:
             await asyncio.wait(self._handlers, timeout=2 * _CLOSE_S)
 
-    async def connect(self, request: Request, _rest: str) -> web.StreamResponse:
+    async def connect(self, call: Call) -> web.StreamResponse:
+        request = call.request
         socket = web.WebSocketResponse(
             timeout=_CLOSE_S,
             heartbeat=RELAY_HEARTBEAT_MS / 1000,
@@ -325,7 +331,13 @@ class RelayMetrics(Page):
 
 
 _HEALTH: Final = Operation(
-    "Whether the relay serves", {200: Answer("It does.", {JSON: {"type": "object"}})}, tag="about"
+    "GET /healthz",
+    "Whether the relay serves",
+    "It does.",
+    {JSON: {"type": "object"}},
+    right=Right.PUBLIC,
+    tag="about",
+    ignores_unknown=True,
 )
 
 
@@ -349,9 +361,9 @@ class StandaloneRelay:
         self._guard = AdminGuard(tokens)
         self._limits = HttpLimits(streams=limits.clients + RELAY_UNPROVEN)
         self._context = None if certificates is None else certificates.context
-        self._public, self._admin = Router(public=True), Router()
+        self._public, self._admin = Router(), Router()
         self.server.add_routes(self._public)
-        self._public.add("/healthz", {"GET": self._health}, operations={"GET": _HEALTH})
+        self._public.add({_HEALTH: self._health})
         add_metrics(self._admin, RelayMetrics(self.server, certificates).render)
         self._listeners: list[Listener] = []
         self.metrics_address: tuple[str, int] | None = None
@@ -396,7 +408,7 @@ class StandaloneRelay:
         await asyncio.gather(*(listener.close() for listener in self._listeners))
         log.info("relay stopped")
 
-    async def _health(self, _request: Request, _rest: str) -> web.StreamResponse:
+    async def _health(self, call: Call) -> web.StreamResponse:
         hub = self.server.hub
         told = {
             "status": "healthy",

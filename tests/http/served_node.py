@@ -111,7 +111,8 @@ class Served(Lines):
     @property
     def routed_paths(self) -> list[str]:
         """Without their parameters."""
-        return [*self.inside.http.public.joined(self.inside.http.admin).paths]
+        http = self.inside.http
+        return [each.path.partition("{")[0] for each in http.public.handlers | http.admin.handlers]
 
     def reload(self, **settings: Any) -> None:
         reload(self.inside, self.inside.config.replace(**settings))

@@ -215,7 +215,9 @@ class Importing(NodeCalls):
     def __init__(self, steps: int) -> None:
         self.steps, self.looks, self.done = steps, 0, asyncio.Event()
 
-    async def ask(self, method: str, *_: object, body: Any = None, timeout_ms: int = 1) -> HttpAnswer:
+    async def ask(
+        self, method: str, *_: object, body: Any = None, timeout_ms: int = 1, **_more: object
+    ) -> HttpAnswer:
         if method == "POST":
             assert timeout_ms == 0
             assert [piece async for piece in body] == [b"a zone"]

@@ -1,7 +1,6 @@
 """The OpenAPI document: whole, true to the routes, and served."""
 
 JSON = "application/json"
-ACME = "/.well-known/acme-challenge/"  # only authorities ask for it
 
 
 def named(schema: str):
@@ -14,7 +13,7 @@ async def test_the_document_is_that_of_the_listener_and_has_every_route(nodes, n
     assert answer.headers["access-control-allow-origin"] == "*"
     alone = await nodes.start(admin_addr="127.0.0.1:0")
     paths, public = answer.json["paths"], (await alone.get("/openapi.json")).json["paths"]
-    assert set(node.routed_paths) <= {ACME, *(path.partition("{")[0] for path in paths)}
+    assert set(node.routed_paths) <= {path.partition("{")[0] for path in paths}
     assert set(paths) > set(public) >= {"/pkarr/{key}", "/{key}", "/healthz", "/openapi.json"}
     assert "/v1/cluster/status" not in public
     assert set(paths["/pkarr/{key}"]) == {"get", "head", "put", "options", "parameters"}

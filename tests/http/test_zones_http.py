@@ -168,7 +168,7 @@ async def test_requests_that_make_no_sense_are_refused(node):
         assert (await node.send("GET", ZONE + below)).status == status
     assert (await node.get("/v1/zones/a..b"))["rule"] == "name"
     assert (await node.send("PUT", ZONE, b"")).status == 405
-    assert (await node.send("POST", ZONE, b"")).headers["allow"] == "GET, PATCH, DELETE, HEAD"
+    assert (await node.send("POST", ZONE, b"")).headers["allow"] == "DELETE, GET, HEAD, PATCH"
     settings = {"nope": 1, "enabled": "yes", "transfer_acl": ["x"], "notify": ["x:y"], "default_ttl_s": -1}
     for name, value in {**settings, "consistency": "best", "update_keys": ["a..b"]}.items():
         refused = await node.send("PATCH", ZONE, {"settings": {name: value}})

@@ -8,8 +8,7 @@ after all others it was not.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from functools import partial
-from typing import Annotated, Final, Protocol, TypeVar
+from typing import Annotated, Protocol
 from urllib.parse import urlsplit
 
 import msgspec
@@ -26,19 +25,18 @@ from aspen.errors import (
     TicketError,
 )
 from aspen.http.server.admin_access import host_of
-from aspen.http.server.errors import json_response
-from aspen.http.server.openapi import BINARY, Answer, Operation, Parameter, json_operation
-from aspen.http.server.operators import MEMBERS_PATH
-from aspen.http.server.request import bad_query, flag_of, number_of, query_of, read_json
-from aspen.http.server.routing import Handler, Request, Router
+from aspen.http.server.request import bad_query
+from aspen.http.server.routing import Call, Router
 from aspen.http.server.service import StreamSignal, exchange_of, streaming
 from aspen.identity import Address, parse_endpoint_id
+from aspen.operations import OCTETS
+from aspen.operations import admin as declared
 from aspen.profiler import Profile
 from aspen.registry import TargetGroup
 
-CLUSTER_PATH: Final = "/v1/cluster"
+log = structlog.get_logger("aspen.http")
 
-T = TypeVar("T")
+Targets = list[TargetGroup]
 NodeId = Annotated[int, msgspec.Meta(ge=1, le=limits.RAFT_NODE_ID)]
 TimeoutMs = Annotated[int, msgspec.Meta(ge=0, le=limits.CONTROL_MAX_MS)]
 Founder = tuple[int, bytes, tuple[Address, ...]]
@@ -116,34 +114,21 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     """Folder with the data that this node had before it was removed and joined anew; empty without one."""
 
 
-_json: Final = partial(json_operation, tag="cluster")
-STATUS: Final = _json("The cluster as this node sees it", "The status.", ClusterStatus)
-TARGETS: Final = _json(
-    "The members as targets for Prometheus",
-    "The node asked, and those whose `/metrics` other machines can reach. Labels: `__meta_aspen_node_id`, "
-    "`…_name` and `…_role`.",
-    list[TargetGroup],
-)
-
-
 def add_status(admin: Router, status: Callable[[], ClusterStatus]) -> None:
-    async def get(request: Request, _rest: str) -> web.StreamResponse:
-        query_of(request)
-        return json_response(status(), headers={"Cache-Control": "no-store"})
+    async def get(call: Call) -> ClusterStatus:
+        return status()
 
-    async def targets(request: Request, _rest: str) -> web.StreamResponse:
-        query_of(request)
+    async def targets(call: Call) -> Targets:
         now, groups = status(), []
         for member in now.members:
             # The dashboard and `/metrics` have the same listener.
-            own = host_of(request) if member.node_id == now.node_id else ""
+            own = host_of(call.request) if member.node_id == now.node_id else ""
             if target := urlsplit(member.dashboard).netloc or own:
                 labels = {"node_id": str(member.node_id), "name": member.name, "role": member.role}
                 groups.append(TargetGroup((target,), {f"__meta_aspen_{key}": labels[key] for key in labels}))
-        return json_response(groups, headers={"Cache-Control": "no-store"})
+        return groups
 
-    admin.add("/v1/cluster/status", {"GET": get}, operations={"GET": STATUS})
-    admin.add(MEMBERS_PATH, {"GET": targets}, operations={"GET": TARGETS})
+    admin.add({declared.STATUS: get, declared.TARGETS: targets})
 
 
 # --- changes --------------------------------------------------------------------------------
@@ -252,22 +237,6 @@ class _Cut(msgspec.Struct):
     """The first index of the log."""
 
 
-_REFUSED: Final = {409: "The cluster refuses: `reason` says why."}
-_NO_MEMBER: Final = {404: "A node that is named is no member."}
-
-
-def _change(
-    summary: str, body: type[msgspec.Struct], answer: type = ClusterStatus, errors: dict[int, str] = _REFUSED
-) -> Operation:
-    """A change of the membership. The answer is the status after it."""
-    return _json(summary, "Done.", answer, errors, body=body)
-
-
-def _change_of(summary: str, body: type[msgspec.Struct]) -> Operation:
-    """A change that names members."""
-    return _change(summary, body, errors=_REFUSED | _NO_MEMBER)
-
-
 class ControlRoutes:
     def __init__(self, control: ClusterControl, node: LocalNode, status: Callable[[], ClusterStatus]) -> None:
         self._control = control
@@ -275,71 +244,56 @@ class ControlRoutes:
         self._status = status
 
     def add_routes(self, admin: Router) -> None:
-        handlers: dict[str, tuple[Handler, Operation]] = {
-            "init": (self.init, _change("Found a cluster of this node and the members named", _Init)),
-            "add-learner": (self.add_learner, _change("Add a member that doesn't vote", _AddLearner)),
-            "promote": (self.promote, _change_of("Make a learner a voter", _OneNode)),
-            "remove": (self.remove, _change_of("Remove a member", _OneNode)),
-            "change-membership": (self.change_membership, _change_of("Say who votes", _Voters)),
-            "transfer-leader": (self.transfer_leader, _change_of("Hand the lead to a voter", _OneNode)),
-            "snapshot": (self.snapshot, _change("Cut this node's log short", _Nothing, _Cut)),
-            "check": (self.check, _change("Compare the state of all members", _Check, CheckReport)),
-        }
-        for name, (handler, operation) in handlers.items():
-            path = f"{CLUSTER_PATH}/{name}"
-            admin.add(path, {"POST": handler}, operations={"POST": operation})
+        admin.add(
+            {
+                declared.INIT: self.init,
+                declared.ADD_LEARNER: self.add_learner,
+                declared.PROMOTE: self.promote,
+                declared.REMOVE: self.remove,
+                declared.CHANGE_MEMBERSHIP: self.change_membership,
+                declared.TRANSFER_LEADER: self.transfer_leader,
+                declared.SNAPSHOT: self.snapshot,
+                declared.CHECK: self.check,
+            }
+        )
 
-    async def init(self, request: Request, _rest: str) -> web.StreamResponse:
+    async def init(self, call: Call, body: _Init) -> ClusterStatus:
         """Found a cluster of this node and the `members` named."""
-        body = await read_json(request, _Init, limits.HTTP_CONTROL_BYTES)
         others = [member.read() for member in body.members]
         own = self._node.founder()
         try:
             await self._control.found([own, *(member for member in others if member[:2] != own[:2])])
         except ControlPlaneError.Timeout as error:
             raise ControlPlaneError.OutcomeUnknown(str(error)) from None  # founding goes on
-        return self._state()
+        return self._status()
 
-    async def add_learner(self, request: Request, _rest: str) -> web.StreamResponse:
-        body = await read_json(request, _AddLearner, limits.HTTP_CONTROL_BYTES)
-        return await self._done(self._control.add_learner(*body.read(), body.timeout_ms))
+    async def add_learner(self, call: Call, body: _AddLearner) -> ClusterStatus:
+        await self._control.add_learner(*body.read(), body.timeout_ms)
+        return self._status()
 
-    async def promote(self, request: Request, _rest: str) -> web.StreamResponse:
-        return await self._with_node(request, self._control.promote)
+    async def promote(self, call: Call, body: _OneNode) -> ClusterStatus:
+        await self._control.promote(body.node_id, body.timeout_ms)
+        return self._status()
 
-    async def remove(self, request: Request, _rest: str) -> web.StreamResponse:
-        return await self._with_node(request, self._control.remove)
+    async def remove(self, call: Call, body: _OneNode) -> ClusterStatus:
+        await self._control.remove(body.node_id, body.timeout_ms)
+        return self._status()
 
-    async def transfer_leader(self, request: Request, _rest: str) -> web.StreamResponse:
-        return await self._with_node(request, self._control.transfer_leader)
+    async def transfer_leader(self, call: Call, body: _OneNode) -> ClusterStatus:
+        await self._control.transfer_leader(body.node_id, body.timeout_ms)
+        return self._status()
 
-    async def change_membership(self, request: Request, _rest: str) -> web.StreamResponse:
-        body = await read_json(request, _Voters, limits.HTTP_CONTROL_BYTES)
-        return await self._done(self._control.change_membership(frozenset(body.members), body.timeout_ms))
+    async def change_membership(self, call: Call, body: _Voters) -> ClusterStatus:
+        await self._control.change_membership(frozenset(body.members), body.timeout_ms)
+        return self._status()
 
-    async def snapshot(self, request: Request, _rest: str) -> web.StreamResponse:
-        """Compact this node's log."""
-        await read_json(request, _Nothing, limits.HTTP_CONTROL_BYTES)
+    async def snapshot(self, call: Call, _body: _Nothing) -> _Cut:
         first_index = await self._node.compact()
         status = self._status()
-        return json_response(_Cut(status.node_id, status.applied_index, first_index))
+        return _Cut(status.node_id, status.applied_index, first_index)
 
-    async def check(self, request: Request, _rest: str) -> web.StreamResponse:
-        body = await read_json(request, _Check, limits.HTTP_CONTROL_BYTES)
-        return json_response(await self._node.check(body.timeout_ms, body.index))
-
-    async def _with_node(
-        self, request: Request, act: Callable[[int, int], Awaitable[None]]
-    ) -> web.StreamResponse:
-        body = await read_json(request, _OneNode, limits.HTTP_CONTROL_BYTES)
-        return await self._done(act(body.node_id, body.timeout_ms))
-
-    async def _done(self, change: Awaitable[None]) -> web.StreamResponse:
-        await change
-        return self._state()
-
-    def _state(self) -> web.StreamResponse:
-        return json_response(self._status(), headers={"Cache-Control": "no-store"})
+    async def check(self, call: Call, body: _Check) -> CheckReport:
+        return await self._node.check(body.timeout_ms, body.index)
 
 
 def _address(text_untrusted: str) -> Address:
@@ -362,23 +316,13 @@ class _Rotate(msgspec.Struct, forbid_unknown_fields=True):
     timeout_ms: TimeoutMs = limits.CONTROL_MS
 
 
-ROTATE: Final = _json(
-    "Change this node's key: it announces the next one and starts again under it",
-    "The key is announced, and the node is about to start again.",
-    Rotated,
-    _REFUSED,
-    body=_Rotate,
-)
-
-
 def add_rotation(admin: Router, rotate: Callable[[int], Awaitable[Rotated]]) -> None:
     """`rotate` has so many milliseconds. It raises a kind of `ControlPlaneError`."""
 
-    async def post(request: Request, _rest: str) -> web.StreamResponse:
-        wanted = await read_json(request, _Rotate, limits.HTTP_CONTROL_BYTES)
-        return json_response(await rotate(wanted.timeout_ms))
+    async def post(call: Call, wanted: _Rotate) -> Rotated:
+        return await rotate(wanted.timeout_ms)
 
-    admin.add(f"{CLUSTER_PATH}/rotate-identity", {"POST": post}, operations={"POST": ROTATE})
+    admin.add({declared.ROTATE: post})
 
 
 class PeerAddress(msgspec.Struct, frozen=True):
@@ -449,54 +393,26 @@ class PeersView(Protocol):
         ...
 
 
-PEERS: Final = _json("The nodes this one knows of", "The peers.", PeersStatus)
-TICKET: Final = _json(
-    "A ticket that tells a new node where the cluster is; a signed one lets its holder in",
-    "The ticket.",
-    TicketAnswer,
-    {409: "This node belongs to no cluster yet."},
-    Parameter(
-        "signed",
-        "A ticket that lets anyone who has it join, without the cluster secret.",
-        {"type": "boolean"},
-    ),
-    Parameter(
-        "ttl",
-        "Seconds that a signed ticket lives; a day if not given.",
-        {"type": "integer", "minimum": limits.TICKET_LIFE_MIN_S, "maximum": limits.TICKET_LIFE_MAX_S},
-    ),
-)
-
-
 class PeersRoutes:
     def __init__(self, view: PeersView) -> None:
         self._view = view
 
     def add_routes(self, admin: Router) -> None:
-        admin.add("/v1/peers", {"GET": self.peers}, operations={"GET": PEERS})
-        admin.add("/cluster-ticket", {"GET": self.ticket}, operations={"GET": TICKET})
+        admin.add({declared.PEERS: self.peers, declared.TICKET: self.ticket})
 
-    async def ticket(self, request: Request, _rest: str) -> web.StreamResponse:
-        query = query_of(request, frozenset({"signed", "ttl"}))
-        life_s = number_of(query, "ttl", limits.TICKET_LIFE_MAX_S, limits.TICKET_LIFE_MIN_S)
-        signed = flag_of(query, "signed")
+    async def ticket(self, call: Call) -> TicketAnswer:
+        life_s, signed = call.query.get("ttl"), call.query.get("signed")
         if life_s is not None and not signed:
             raise bad_query("ttl is for signed tickets; a plain one doesn't expire")
         try:
             if signed:
-                told = TicketAnswer(*self._view.signed_ticket(life_s or limits.TICKET_LIFE_S))
-            else:
-                told = TicketAnswer(self._view.ticket())
+                return TicketAnswer(*self._view.signed_ticket(life_s or limits.TICKET_LIFE_S))
+            return TicketAnswer(self._view.ticket())
         except TicketError as error:
             raise HttpError(409, "no_cluster", str(error)) from None
-        return json_response(told, headers={"Cache-Control": "no-store"})
 
-    async def peers(self, request: Request, _rest: str) -> web.StreamResponse:
-        query_of(request)
-        return json_response(self._view.peers(), headers={"Cache-Control": "no-store"})
-
-
-PROFILE_PATH: Final = "/v1/cluster/profile"
+    async def peers(self, call: Call) -> PeersStatus:
+        return self._view.peers()
 
 
 class Wanted(msgspec.Struct, forbid_unknown_fields=True):
@@ -507,58 +423,32 @@ class Wanted(msgspec.Struct, forbid_unknown_fields=True):
     """The member to profile; by default the node asked."""
 
 
-PROFILE: Final = _json(
-    "Sample the stacks of a node's threads",
-    "Samples by part, function and stack.",
-    Profile,
-    _NO_MEMBER,
-    body=Wanted,
-    description="503 `overloaded` while another profile of that node is being made; `unavailable` if another "
-    "member doesn't answer the node asked.",
-)
-
-
 def add_profile(admin: Router, profile: Callable[[int | None, float], Awaitable[Profile]]) -> None:
     """`profile` measures a member (None: the node asked) for so many seconds. It raises `HttpError` or
     `ControlPlaneError`."""
 
-    async def post(request: Request, _rest: str) -> web.StreamResponse:
-        wanted = await read_json(request, Wanted, limits.HTTP_CONTROL_BYTES)
-        with streaming(request, StreamSignal()):
-            return json_response(await profile(wanted.node_id, wanted.seconds))
+    async def post(call: Call, wanted: Wanted) -> Profile:
+        with streaming(call.request, StreamSignal()):
+            return await profile(wanted.node_id, wanted.seconds)
 
-    admin.add(PROFILE_PATH, {"POST": post}, operations={"POST": PROFILE})
-
-
-log = structlog.get_logger("aspen.http")
-
-BACKUP_PATH: Final = "/v1/cluster/backup"
-OCTETS: Final = "application/octet-stream"
-BACKUP: Final = Operation(
-    "A backup of this node's state, of one moment",
-    {200: Answer("The file, as `aspen cluster backup` writes it. It holds secrets.", {OCTETS: BINARY})},
-    {409: "This node belongs to no cluster yet."},
-    description="503 `overloaded` while another is being made of this node.",
-    tag="cluster",
-)
+    admin.add({declared.PROFILE: post})
 
 
 def add_backup(admin: Router, stream: Callable[[], AsyncGenerator[bytes, None]]) -> None:
     """`stream` makes a backup. An error before its first bytes becomes the answer."""
 
-    async def get(request: Request, _rest: str) -> web.StreamResponse:
-        query_of(request)
-        exchange = exchange_of(request)
+    async def get(call: Call) -> web.StreamResponse:
+        exchange = exchange_of(call.request)
         headers = {"Content-Type": OCTETS, "Cache-Control": "no-store", **exchange.answer_headers}
-        if request.method == "HEAD":
+        if call.request.method == "HEAD":
             return web.Response(headers=headers)
         pieces, signal = stream(), StreamSignal()
         try:
             first = await anext(pieces)
-            with streaming(request, signal):
+            with streaming(call.request, signal):
                 response = web.StreamResponse(headers=headers)
                 try:
-                    await response.prepare(request)
+                    await response.prepare(call.request)
                     await response.write(first)
                     async for piece in pieces:
                         if signal.ended:
@@ -576,4 +466,4 @@ def add_backup(admin: Router, stream: Callable[[], AsyncGenerator[bytes, None]])
         finally:
             await pieces.aclose()
 
-    admin.add(BACKUP_PATH, {"GET": get}, operations={"GET": BACKUP})
+    admin.add({declared.BACKUP: get})

@@ -11,19 +11,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import StrEnum
-from functools import partial
 from typing import Final
 
 import msgspec
 from aiohttp import web
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 
-from aspen.errors import HttpError
 from aspen.http.server.errors import json_response
-from aspen.http.server.openapi import Answer, Operation, Parameter, json_operation
-from aspen.http.server.operators import METRICS_PATH
-from aspen.http.server.request import query_of
-from aspen.http.server.routing import Request, Router
+from aspen.http.server.routing import Call, Router
+from aspen.operations import admin as declared
 
 
 class HealthState(StrEnum):
@@ -82,53 +78,26 @@ class Checked(msgspec.Struct):
     checks: tuple[Check, ...]
 
 
-_json: Final = partial(json_operation, tag="health")
-HEALTHZ: Final = _json(
-    "Is this process alive?",
-    "It does its work, however well; `reasons` say what is wrong.",
-    Well,
-    {503: "It doesn't: end it."},
-)
-READYZ: Final = _json(
-    "Should this node get requests now?",
-    "It knows a leader and has caught up; `for=dns`: it answers DNS.",
-    Well,
-    {503: "Not ready: it can't write, or lags."},
-    Parameter("for", "`dns` asks about DNS alone.", {"type": "string", "enum": ["all", "dns"]}),
-)
-HEALTH: Final = _json(
-    "Must an operator look at this node?",
-    "Healthy; or degraded, but serving.",
-    Checked,
-    {503: "Unhealthy: now."},
-)
-
-
 class HealthRoutes:
     def __init__(self, look: Callable[[], Health]) -> None:
         self._look = look
 
     def add_routes(self, public: Router) -> None:
-        for path, handler, operation in (
-            ("/healthz", self.healthz, HEALTHZ),
-            ("/healthcheck", self.healthz, HEALTHZ),  # iroh-dns-server's name for it
-            ("/readyz", self.readyz, READYZ),
-            ("/health", self.health, HEALTH),
-        ):
-            public.add(path, {"GET": handler}, operations={"GET": operation})
+        healthcheck = msgspec.structs.replace(declared.HEALTHZ, route="GET /healthcheck")  # iroh-dns-server's
+        public.add({declared.HEALTHZ: self.healthz, healthcheck: self.healthz})
+        public.add({declared.READYZ: self.readyz, declared.HEALTH: self.health})
 
-    async def healthz(self, _request: Request, _rest: str) -> web.StreamResponse:
+    async def healthz(self, call: Call) -> web.StreamResponse:
         health = self._look()
         return _answer(health, health.alive, "unhealthy")
 
-    async def readyz(self, request: Request, _rest: str) -> web.StreamResponse:
-        asked = query_of(request, frozenset({"for"}), ignore_others=True).get("for", b"all")
-        if asked not in (b"all", b"dns"):
-            raise HttpError(400, "bad_query", "for is all or dns")
+    async def readyz(self, call: Call) -> web.StreamResponse:
         health = self._look()
-        return _answer(health, health.answers if asked == b"dns" else health.ready, "not_ready")
+        return _answer(
+            health, health.answers if call.query.get("for") == "dns" else health.ready, "not_ready"
+        )
 
-    async def health(self, _request: Request, _rest: str) -> web.StreamResponse:
+    async def health(self, call: Call) -> web.StreamResponse:
         health = self._look()
         well = health.state is not HealthState.UNHEALTHY
         return _answer(health, well, "unhealthy", checks=health.checks)
@@ -142,20 +111,11 @@ def _answer(health: Health, well: bool, code: str, **more: object) -> web.Respon
     return json_response(answer, status=200 if well else 503, headers={"Cache-Control": "no-store"})
 
 
-TEXT: Final = "text/plain"
-METRICS: Final = Operation(
-    "Counters, gauges and histograms for Prometheus",
-    {200: Answer("Prometheus' text format, version 0.0.4.", {TEXT: {"type": "string"}})},
-    tag="health",
-)
-
-
 def add_metrics(admin: Router, render: Callable[[], bytes]) -> None:
     """`render` returns the current metrics."""
 
-    async def get(request: Request, _rest: str) -> web.StreamResponse:
-        query_of(request)
+    async def get(call: Call) -> web.StreamResponse:
         headers = {"Content-Type": CONTENT_TYPE_PLAIN_0_0_4, "Cache-Control": "no-store"}
         return web.Response(body=render(), headers=headers)
 
-    admin.add(METRICS_PATH, {"GET": get}, operations={"GET": METRICS})
+    admin.add({declared.METRICS: get})

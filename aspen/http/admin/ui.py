@@ -8,6 +8,7 @@ from becoming markup.
 
 from __future__ import annotations
 
+from functools import partial
 from hashlib import blake2b
 from importlib.resources import files
 from importlib.resources.abc import Traversable
@@ -17,9 +18,8 @@ from aiohttp import web
 
 from aspen.errors import HttpError
 from aspen.http.server.listeners import DASHBOARD_PATH as PATH
-from aspen.http.server.openapi import Answer, Operation, Parameter
-from aspen.http.server.request import query_of
-from aspen.http.server.routing import Request, Router
+from aspen.http.server.routing import Call, Router
+from aspen.operations import Operation, PathParameter, Right
 
 INDEX: Final = "index.html"
 _TYPES: Final = {
@@ -66,39 +66,33 @@ class UiRoutes:
     def __init__(self) -> None:
         self._files = {name: _read(name, entry) for name, entry in _entries()}
 
-    @property
-    def names(self) -> list[str]:
-        return sorted(self._files)
-
     def add_routes(self, admin: Router) -> None:
-        page = Operation(
-            "The dashboard", {308: Answer("It is at `/ui/`.", headers={"Location": "Where."})}, tag="ui"
+        page = partial(Operation, right=Right.PAGE, tag="ui")
+        name = PathParameter("file", "Its name; none is the page itself.", {"enum": sorted(self._files)})
+        moved = page(
+            f"GET {PATH}", "The dashboard", "It is at `/ui/`.", status=308, headers={"Location": "Where."}
         )
-        file = Operation(
+        file = page(
+            f"GET {PATH}/{{file}}",
             "A file of the dashboard",
-            {
-                200: Answer("The file.", _SHOWN, {"ETag": "Of its content."}),
-                304: Answer("The client has it."),
-            },
-            {404: "There is no such file."},
-            tag="ui",
+            "The file.",
+            _SHOWN,
+            {304: "The client has it.", 404: "There is no such file."},
+            in_path=(name,),
+            headers={"ETag": "Of its content."},
         )
-        name = Parameter("file", "Its name; none is the page itself.", {"enum": self.names}, where="path")
-        admin.add(PATH, {"GET": self.redirect}, page=True, operations={"GET": page})
-        admin.add(PATH + "/", {"GET": self.get}, page=True, operations={"GET": file}, parameter=name)
+        admin.add({moved: self.redirect, file: self.get})
 
-    async def redirect(self, request: Request, _rest: str) -> web.StreamResponse:
+    async def redirect(self, call: Call) -> web.StreamResponse:
         """The links in the page are relative to `/ui/`."""
-        query_of(request)
         return web.Response(status=308, headers={**_HEADERS, "Location": "ui/"})
 
-    async def get(self, request: Request, name_untrusted: str) -> web.StreamResponse:
-        query_of(request)
+    async def get(self, call: Call, name_untrusted: str) -> web.StreamResponse:
         found = self._files.get(name_untrusted or INDEX)
         if found is None:
             raise HttpError(404, "not_found", "the dashboard doesn't have this file")
         headers = {**_HEADERS, "ETag": f'"{found.etag}"'}
-        if any(tag.value in (found.etag, "*") for tag in request.if_none_match or ()):
+        if any(tag.value in (found.etag, "*") for tag in call.request.if_none_match or ()):
             return web.Response(status=304, headers=headers)
         return web.Response(body=found.body, headers={**headers, "Content-Type": found.media_type})
 

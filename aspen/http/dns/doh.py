@@ -12,6 +12,7 @@ import base64
 import binascii
 import re
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -36,18 +37,16 @@ from aspen.dns.wire.networks import packed_address
 from aspen.errors import DnsWireError, HttpError, InputError
 from aspen.http.server.errors import json_response
 from aspen.http.server.forwarded import ClientAddress
-from aspen.http.server.openapi import BINARY, JSON, Answer, Body, Operation, Parameter
-from aspen.http.server.request import freshness_headers, query_of, read_body
-from aspen.http.server.routing import Request, Router
+from aspen.http.server.request import Query, bad_query, freshness_headers, read_body
+from aspen.http.server.routing import Call, Router
+from aspen.http.server.service import Request
 from aspen.limits import DNS_CACHEABLE_S, DNS_TCP_MESSAGE_BYTES
+from aspen.operations import BINARY, JSON, Body, Operation, Parameter, Right
 from aspen.state.ports import Proposer
 
 DNS_MESSAGE: Final = "application/dns-message"
 DNS_JSON: Final = "application/dns-json"
 
-_WIRE_QUERY: Final = frozenset({"dns"})
-_WORDS: Final = frozenset({"name", "type", "do", "cd", "ct", "rd", "edns_client_subnet", "random_padding"})
-"""The last two are accepted and ignored."""
 _CONTENT_TYPES: Final = {
     DNS_JSON: DNS_JSON,
     JSON: JSON,
@@ -62,38 +61,43 @@ _META_TYPE: Final = re.compile(r"(?:TYPE)?([0-9]{1,5})")
 _QUERY_FLAGS_CD: Final = 0x10
 
 
-_ANSWERS: Final = {
-    200: Answer(
-        "The DNS answer, errors included.",
-        {DNS_MESSAGE: BINARY, DNS_JSON: {"type": "object"}, JSON: {"type": "object"}},
-        {"Cache-Control": "As long as the record that expires first."},
-    )
-}
+_doh: Final = partial(
+    Operation,
+    says="The DNS answer, errors included.",
+    answer={DNS_MESSAGE: BINARY, DNS_JSON: {"type": "object"}, JSON: {"type": "object"}},
+    headers={"Cache-Control": "As long as the record that expires first."},
+    right=Right.PUBLIC,
+    tag="dns",
+)
 _NOT_ACCEPTABLE: Final = {406: "`Accept` allows none of the forms an answer can have"}
 _IN_WORDS: Final = (
     Parameter("name", "A domain name."),
     Parameter("type", "A type's name or number; A if left out."),
     Parameter("do", "DNSSEC OK."),
     Parameter("cd", "Checking disabled."),
-    Parameter("ct", "The answer's content type.", {"enum": list(_CONTENT_TYPES)}),
+    Parameter("ct", "The answer's content type.", schema={"enum": list(_CONTENT_TYPES)}),
     Parameter("rd", "Whatever it says, texts in JSON have no quotes, as clients of iroh-dns-server expect."),
+    Parameter("edns_client_subnet", "Ignored."),
+    Parameter("random_padding", "Ignored."),
 )
-_GET: Final = Operation(
+_GET: Final = _doh(
+    "GET /dns-query",
     "DNS over HTTPS (RFC 8484)",
-    _ANSWERS,
-    _NOT_ACCEPTABLE,
-    (Parameter("dns", "A DNS message in base64url; without it, a question in words."), *_IN_WORDS),
-    tag="dns",
+    errors=_NOT_ACCEPTABLE,
+    parameters=(
+        Parameter("dns", "A DNS message in base64url; without it, a question in words.", bytes),
+        *_IN_WORDS,
+    ),
 )
-_POST: Final = Operation(
+_POST: Final = _doh(
+    "POST /dns-query",
     "DNS over HTTPS (RFC 8484)",
-    _ANSWERS,
-    _NOT_ACCEPTABLE | {413: "more than 65,535 octets", 415: f"the body is not {DNS_MESSAGE}"},
-    body=Body({DNS_MESSAGE: BINARY}),
-    tag="dns",
+    errors=_NOT_ACCEPTABLE | {413: "more than 65,535 octets", 415: f"the body is not {DNS_MESSAGE}"},
+    parameters=tuple(Parameter(each.name, "Ignored.") for each in _IN_WORDS),
+    body=Body({DNS_MESSAGE: BINARY}, 0),
 )
-_RESOLVE: Final = Operation(
-    "DNS by question and answer in words", _ANSWERS, _NOT_ACCEPTABLE, _IN_WORDS, tag="dns"
+_RESOLVE: Final = _doh(
+    "GET /resolve", "DNS by question and answer in words", errors=_NOT_ACCEPTABLE, parameters=_IN_WORDS
 )
 
 
@@ -107,23 +111,20 @@ class DohRoutes:
         self._proposer = proposer
 
     def add_routes(self, public: Router) -> None:
-        public.add(
-            "/dns-query", {"GET": self.get, "POST": self.post}, operations={"GET": _GET, "POST": _POST}
-        )
-        public.add("/resolve", {"GET": self.resolve}, operations={"GET": _RESOLVE})
+        public.add({_GET: self.get, _POST: self.post, _RESOLVE: self.resolve})
 
-    async def get(self, request: Request, _rest: str) -> web.StreamResponse:
+    async def get(self, call: Call) -> web.StreamResponse:
         """Answer a message in `dns`, or a name and type."""
-        parameters = query_of(request, _WIRE_QUERY | _WORDS)
+        request, parameters = call.request, call.query
         if "dns" not in parameters:
-            return await self._in_words(request, parameters)
+            return await self.resolve(call)
         if "name" in parameters:
-            raise HttpError(400, "bad_query", "give dns or name, not both")
+            raise bad_query("give dns or name, not both")
         message = _from_base64url(parameters["dns"])
         return await self._answer(request, message, (DNS_MESSAGE, DNS_JSON, JSON))
 
-    async def post(self, request: Request, _rest: str) -> web.StreamResponse:
-        query_of(request, _WORDS)
+    async def post(self, call: Call) -> web.StreamResponse:
+        request = call.request
         media_type = request.headers.get("Content-Type", "").partition(";")[0].strip().lower()
         if media_type != DNS_MESSAGE:
             raise HttpError(
@@ -132,14 +133,12 @@ class DohRoutes:
         message = await read_body(request, DNS_TCP_MESSAGE_BYTES)
         return await self._answer(request, message, (DNS_MESSAGE, DNS_JSON, JSON))
 
-    async def resolve(self, request: Request, _rest: str) -> web.StreamResponse:
-        return await self._in_words(request, query_of(request, _WORDS))
-
-    async def _in_words(self, request: Request, parameters: dict[str, bytes]) -> web.StreamResponse:
-        given = _text(parameters, "ct")
+    async def resolve(self, call: Call) -> web.StreamResponse:
+        request, parameters = call.request, call.query
+        given = parameters.get("ct", "")
         content_type = _CONTENT_TYPES.get(given) if given else None
         if given and content_type is None:
-            raise HttpError(400, "bad_query", f"ct is one of {', '.join(_CONTENT_TYPES)}")
+            raise bad_query(f"ct is one of {', '.join(_CONTENT_TYPES)}")
         message = query_in_words(parameters)
         offers = (content_type,) if content_type else (JSON, DNS_JSON, DNS_MESSAGE)
         return await self._answer(request, message, offers, quotes="rd" not in parameters)
@@ -166,30 +165,26 @@ class DohRoutes:
         return json_response(json_of(reply, quotes=quotes), headers=headers)
 
 
-def _text(parameters: dict[str, bytes], name: str) -> str:
-    return parameters.get(name, b"").decode("utf-8", "replace")
-
-
 def _from_base64url(text_untrusted: bytes) -> bytes:
     """Decode a message in a URL (RFC 8484 §6). Padding is unusual there, and accepted."""
     text = text_untrusted.rstrip(b"=")
     if not text or not _BASE64URL.fullmatch(text) or len(text) % 4 == 1:
-        raise HttpError(400, "bad_query", "dns is not a message in base64url")
+        raise bad_query("dns is not a message in base64url")
     try:
         return base64.urlsafe_b64decode(text + b"=" * (-len(text) % 4))
     except binascii.Error:
-        raise HttpError(400, "bad_query", "dns is not a message in base64url") from None
+        raise bad_query("dns is not a message in base64url") from None
 
 
-def query_in_words(parameters: dict[str, bytes]) -> bytes:
+def query_in_words(parameters: Query) -> bytes:
     """Build a query from `name`, `type`, `do` and `cd`. Raises `HttpError` 400."""
     if "name" not in parameters:
-        raise HttpError(400, "bad_query", "the query has neither dns nor name")
+        raise bad_query("the query has neither dns nor name")
     try:
-        name = name_from_text(_text(parameters, "name"))
+        name = name_from_text(parameters.get("name", ""))
     except DnsWireError as error:
         raise HttpError(400, "bad_name", str(error)) from None
-    qtype = _qtype(_text(parameters, "type") or "A")
+    qtype = _qtype(parameters.get("type", "") or "A")
     flags = _QUERY_FLAGS_CD if _flag(parameters, "cd") else 0
     dnssec_ok = 0x8000 if _flag(parameters, "do") else 0
     header = bytes((0, 0, FLAG_RD, flags)) + (1).to_bytes(2, "big") + bytes(5) + b"\x01"
@@ -212,10 +207,10 @@ def _qtype(text: str) -> int:
         raise HttpError(400, "bad_type", f"unknown record type {text[:40]!r}") from None
 
 
-def _flag(parameters: dict[str, bytes], name: str) -> bool:
-    text = _text(parameters, name).lower()
+def _flag(parameters: Query, name: str) -> bool:
+    text = parameters.get(name, "").lower()
     if name in parameters and text not in ("", "0", "1", "false", "true"):
-        raise HttpError(400, "bad_query", f"{name} is true or false")
+        raise bad_query(f"{name} is true or false")
     return name in parameters and text in ("", "1", "true")
 
 

@@ -9,14 +9,15 @@ from typing import Final
 import msgspec
 
 from aspen.errors import HttpError, KeyValueStoreError
-from aspen.http.server.request import REVISION_DIGITS, Query, bad_query, unquote
+from aspen.http.server.request import Query, bad_query, unquote
 from aspen.kv_types import CompareBody, OpBody, TxnBody
 from aspen.limits import KV_KEY_BYTES
+from aspen.operations import NUMBER_MAX, kv
 from aspen.reading import UNDECODABLE
 from aspen.state.kv import commands
 from aspen.state.kv.reader import KvRange, under
 
-RANGE: Final = frozenset({"prefix", "start", "end"})
+RANGE: Final = frozenset(each.name for each in kv.RANGE)
 _COMPARISONS: Final = {
     "=": commands.Comparison.EQUAL,
     "!=": commands.Comparison.NOT_EQUAL,
@@ -85,15 +86,20 @@ def _op(body: OpBody) -> commands.TxnOp:
 # --- queries ------------------------------------------------------------------------------------
 
 
+def one_key(key: bytes) -> KvRange:
+    return KvRange(key, key + b"\0")
+
+
 def range_of(query: Query) -> KvRange:
-    """The keys under `prefix`, or from `start` on and before `end`; with `after`, those that follow it."""
-    order = query.get("order", b"asc")
-    if order not in (b"asc", b"desc"):
-        raise bad_query("order is asc or desc")
-    descending = order == b"desc"
-    for name in ("prefix", "start", "end", "after"):
-        if len(query.get(name, b"")) > KV_KEY_BYTES:
-            raise bad_query(f"{name} is at most {KV_KEY_BYTES} bytes")
+    """The keys that a query names: one `key`, the rest of a scan, those under `prefix`, or from `start` on
+    and before `end`; with `after`, those that follow it."""
+    if "key" in query:
+        if RANGE & query.keys():
+            raise bad_query("a key or a range, not both")
+        return one_key(query["key"])
+    if (cursor := cursor_of(query)) is not None:
+        return KvRange(cursor.start, cursor.end, cursor.descending)
+    descending = query.get("order") == "desc"
     after = query.get("after")
     if "start" not in query and "end" not in query:
         return under(query.get("prefix", b""), after=after, descending=descending)
@@ -126,7 +132,7 @@ def cursor_of(query: Query) -> Cursor | None:
     given = query.get("cursor")
     if given is None:
         return None
-    beside = {*RANGE, "after", "order", "revision", "keys_only", "count_only"} & query.keys()
+    beside = query.keys() - {"cursor", "limit", "consistency", "min_revision"}
     if beside:
         raise bad_query(f"a cursor continues its scan, without {', '.join(sorted(beside))}")
     try:
@@ -137,7 +143,7 @@ def cursor_of(query: Query) -> Cursor | None:
         cursor = None
     if (
         cursor is None
-        or not 0 <= cursor.revision < 10**REVISION_DIGITS
+        or not 0 <= cursor.revision <= NUMBER_MAX
         or max(len(cursor.start), len(cursor.end or b"")) > KV_KEY_BYTES + 1
     ):
         raise bad_query("not a cursor that a scan returned")

@@ -16,38 +16,21 @@ from aiohttp import web
 
 from aspen import kv_types, limits
 from aspen.errors import HttpError, KeyValueStoreError
-from aspen.http.kv import api
-from aspen.http.kv.requests import RANGE, Cursor, cursor_of, key_of, lease_of, range_of, txn_of
+from aspen.http.kv import answers
+from aspen.http.kv.requests import Cursor, cursor_of, range_of, txn_of
 from aspen.http.kv.watches import RevisionChanges, Watch, WatchHub
-from aspen.http.server.admin_access import access_of, need_keys
 from aspen.http.server.errors import json_response, problem
-from aspen.http.server.request import (
-    Query,
-    bad_query,
-    consistency_of,
-    flag_of,
-    freshness_headers,
-    number_of,
-    query_of,
-    read_body,
-    read_json,
-)
-from aspen.http.server.routing import Request, Router
+from aspen.http.server.request import Query, bad_query, freshness_headers, read_body, read_number
+from aspen.http.server.routing import Call, Router
 from aspen.http.server.sse import ServerSentEvent, event_stream, resume_point
+from aspen.operations import OCTETS, kv
 from aspen.state.commands import Rejected
 from aspen.state.kv import commands
 from aspen.state.kv.leases import KvLease, LmdbLeases
-from aspen.state.kv.reader import KvRange, LmdbKv
+from aspen.state.kv.reader import LmdbKv
 from aspen.state.ports import Consistency, Proposer, propose_kv
 
 REVISION: Final = "Aspen-Revision"
-_GET: Final = api.query_names(api.ONE_KEY["GET"])
-_PUT: Final = api.query_names(api.ONE_KEY["PUT"])
-_CONDITIONS: Final = api.query_names(api.ONE_KEY["DELETE"])
-_SCAN: Final = api.query_names(api.SEVERAL["GET"])
-_WATCH: Final = api.query_names(api.WATCH["GET"])
-_GET_LEASE: Final = api.query_names(api.ONE_LEASE["GET"])
-_LIST_LEASES: Final = api.query_names(api.LEASES["GET"])
 
 
 class KvRoutes:
@@ -68,36 +51,25 @@ class KvRoutes:
         self._wall_ms = wall_ms
 
     def add_routes(self, router: Router) -> None:
-        one_key = {"GET": self.get, "PUT": self.put, "POST": self.increment, "DELETE": self.delete}
-        router.add("/v1/kv/", one_key, operations=api.ONE_KEY, parameter=api.KEY)
-        several = {"GET": self.scan, "POST": self.change_several, "DELETE": self.delete_range}
-        router.add("/v1/kv", several, operations=api.SEVERAL)
-        router.add("/v1/txn", {"POST": self.txn}, operations=api.TXN)
-        router.add("/v1/watch", {"GET": self.watch}, operations=api.WATCH)
-        lease = {"GET": self.get_lease, "DELETE": self.revoke_lease, "POST": self.keep_lease_alive}
-        router.add("/v1/leases/", lease, operations=api.ONE_LEASE, parameter=api.LEASE)
-        leases = {"GET": self.list_leases, "POST": self.grant_lease}
-        router.add("/v1/leases", leases, operations=api.LEASES)
-        several = {"POST": self.keep_leases_alive}
-        router.add("/v1/leases/keepalive", several, operations=api.KEEP_ALIVE)
+        router.add({kv.GET: self.get, kv.PUT: self.put, kv.INCREMENT: self.increment, kv.DELETE: self.delete})
+        router.add({kv.SCAN: self.scan, kv.BATCH: self.change_several, kv.DELETE_RANGE: self.delete_range})
+        router.add({kv.TXN: self.txn, kv.WATCH: self.watch})
+        router.add({kv.LEASES: self.list_leases, kv.GRANT: self.grant_lease, kv.LEASE: self.get_lease})
+        router.add({kv.KEEP_ALIVE: self.keep_lease_alive, kv.KEEP_SEVERAL_ALIVE: self.keep_leases_alive})
+        router.add({kv.REVOKE: self.revoke_lease})
 
     # --- one key ------------------------------------------------------------------------------
 
-    async def get(self, request: Request, raw_key: str) -> web.StreamResponse:
-        """The entry as JSON, or the bare value; 404 if there is none."""
-        query = query_of(request, _GET)
-        key = key_of(raw_key)
-        revision = number_of(query, "revision")
-        headers = await self._fresh(query)
-        entry, at = self._reader.look(key, revision)
+    async def get(self, call: Call, key: bytes) -> web.StreamResponse:
+        headers = await self._fresh(call.query)
+        entry, at = self._reader.look(key, call.query.get("revision"))
         headers[REVISION] = str(at)
-        headers["Cache-Control"] = "no-store"
         headers["Vary"] = "Accept"
         if entry is None:
             raise HttpError(404, "not_found", "there is no such key", headers=headers)
-        if api.OCTETS not in request.headers.get("Accept", ""):
+        if OCTETS not in call.request.headers.get("Accept", ""):
             return json_response(entry, headers=headers)
-        headers["Content-Type"] = api.OCTETS
+        headers["Content-Type"] = OCTETS
         headers["X-Content-Type-Options"] = "nosniff"
         headers["Aspen-Create-Revision"] = str(entry.create_revision)
         headers["Aspen-Mod-Revision"] = str(entry.mod_revision)
@@ -105,51 +77,38 @@ class KvRoutes:
         headers["Aspen-Lease"] = str(entry.lease)
         return web.Response(body=entry.value, headers=headers)
 
-    async def put(self, request: Request, raw_key: str) -> web.StreamResponse:
-        """Set the key to the body; with `if_…`, only if it is as expected."""
-        query = query_of(request, _PUT)
-        key = key_of(raw_key)
-        lease = number_of(query, "lease") or 0
-        ttl_ms = number_of(query, "ttl_ms", limits.LEASE_TTL_MAX_MS) or 0
-        compares = _CONDITIONS & query.keys()
+    async def put(self, call: Call, key: bytes, value: bytes) -> web.StreamResponse:
+        query = call.query
+        lease, ttl_ms = query.get("lease", 0), query.get("ttl_ms", 0)
+        compares = "if_value" in query or "if_mod_revision" in query
         if compares and ttl_ms:
             raise bad_query("a condition can't be combined with ttl_ms: grant a lease first, and use lease=")
-        value = await read_body(request, limits.KV_VALUE_BYTES, code="value_too_large")
         if compares:
-            return await self._compared(
-                request, commands.compare_and_swap(_expected(key, query), value, lease)
-            )
-        return await self._answer(request, commands.KvSet(((key, value),), lease, ttl_ms), api.WRITTEN)
+            return await self._compared(call, commands.compare_and_swap(_expected(key, query), value, lease))
+        return await self._answer(call, commands.KvSet(((key, value),), lease, ttl_ms))
 
-    async def increment(self, request: Request, raw_key: str) -> web.StreamResponse:
-        """Add to the number under the key: `{"delta": 1}`."""
-        key = key_of(raw_key)
-        body = await read_json(request, kv_types.IncrementBody)
-        return await self._answer(request, commands.KvIncrement(key, body.delta), api.INCREMENTED)
+    async def increment(self, call: Call, key: bytes, body: kv_types.IncrementBody) -> web.StreamResponse:
+        return await self._answer(call, commands.KvIncrement(key, body.delta))
 
-    async def delete(self, request: Request, raw_key: str) -> web.StreamResponse:
-        """Delete the key; `changed` is 0 if there was none."""
-        query = query_of(request, _CONDITIONS)
-        key = key_of(raw_key)
+    async def delete(self, call: Call, key: bytes) -> web.StreamResponse:
+        query = call.query
         if query:
-            return await self._compared(request, commands.compare_and_delete(_expected(key, query)))
-        return await self._answer(request, commands.KvDelete((key,)), api.WRITTEN)
+            return await self._compared(call, commands.compare_and_delete(_expected(key, query)))
+        return await self._answer(call, commands.KvDelete((key,)))
 
-    async def _compared(self, request: Request, command: commands.KvTxn) -> web.StreamResponse:
-        result, headers = await self._write(request, command)
+    async def _compared(self, call: Call, command: commands.KvTxn) -> web.StreamResponse:
+        result, headers = await self._write(call, command)
         if result.succeeded:
-            return json_response(api.fields_of(result, api.WRITTEN), headers=headers)
+            return json_response(answers.fields_of(result, call.route.answer_type), headers=headers)
         current = result.outcomes[0].entry
         reason = "the key is not as expected"
         return problem(409, "compare_failed", reason, headers, revision=result.revision, current=current)
 
     # --- several ------------------------------------------------------------------------------
 
-    async def change_several(self, request: Request, _rest: str) -> web.StreamResponse:
-        """Set and delete several keys, all or none: `{"pairs": [{"key": …, "value": …}], "deletes": […]}`."""
-        body = await read_json(request, kv_types.BatchBody)
+    async def change_several(self, call: Call, body: kv_types.BatchBody) -> web.StreamResponse:
         pairs = tuple((pair.key, pair.value) for pair in body.pairs)
-        need_keys(request, [*(key for key, _ in pairs), *body.deletes], write=True)
+        call.caller.need_keys([*(key for key, _ in pairs), *body.deletes], write=True)
         command: commands.KvPlainCommand
         if not body.deletes:
             command = commands.KvSet(pairs, body.lease, body.ttl_ms)
@@ -159,26 +118,21 @@ class KvRoutes:
             command = commands.KvDelete(tuple(body.deletes))
         else:
             command = commands.batch(pairs, body.deletes, body.lease)
-        return await self._answer(request, command, api.WRITTEN)
+        return await self._answer(call, command)
 
-    async def delete_range(self, request: Request, _rest: str) -> web.StreamResponse:
-        """Delete the first keys of a range, as many as one command may; `more` if there are more."""
-        query = query_of(request, RANGE)
+    async def delete_range(self, call: Call) -> web.StreamResponse:
+        query = call.query
         if not query:
             raise bad_query("say which keys: prefix, or start and end (an empty prefix is all keys)")
         range_ = range_of(query)
-        return await self._answer(
-            request, commands.KvDeleteRange(range_.start, range_.end), api.RANGE_DELETED
-        )
+        return await self._answer(call, commands.KvDeleteRange(range_.start, range_.end))
 
-    async def txn(self, request: Request, _rest: str) -> web.StreamResponse:
-        """Compare, then run one of two lists of operations."""
-        body = await read_json(request, kv_types.TxnBody)
+    async def txn(self, call: Call, body: kv_types.TxnBody) -> web.StreamResponse:
         ops = (*body.success, *body.failure)
-        need_keys(request, [op.key for op in ops if op.op != "get"], write=True)
-        need_keys(request, [each.key for each in body.compare] + [op.key for op in ops], write=False)
+        call.caller.need_keys([op.key for op in ops if op.op != "get"], write=True)
+        call.caller.need_keys([each.key for each in body.compare] + [op.key for op in ops], write=False)
         command = txn_of(body)
-        result, headers = await self._write(request, command)
+        result, headers = await self._write(call, command)
         branch = body.success if result.succeeded else body.failure
         results = [
             {"op": "get", "entry": outcome.entry}
@@ -191,19 +145,17 @@ class KvRoutes:
 
     # --- scans --------------------------------------------------------------------------------
 
-    async def scan(self, request: Request, _rest: str) -> web.StreamResponse:
-        """One page of a range, in order; continue with its `cursor`, at the same revision."""
-        query = query_of(request, _SCAN)
-        cursor = cursor_of(query)
+    async def scan(self, call: Call) -> web.StreamResponse:
+        query = call.query
+        cursor, range_ = cursor_of(query), range_of(query)
         if cursor is None:
-            keys_only, count_only = flag_of(query, "keys_only"), flag_of(query, "count_only")
-            range_, revision = range_of(query), number_of(query, "revision")
+            keys_only, count_only = query.get("keys_only", False), query.get("count_only", False)
+            revision = query.get("revision")
         else:
-            keys_only, count_only = cursor.keys_only, cursor.count_only
-            range_, revision = KvRange(cursor.start, cursor.end, cursor.descending), cursor.revision
+            keys_only, count_only, revision = cursor.keys_only, cursor.count_only, cursor.revision
         most = limits.KV_COUNT_MAX if count_only else limits.KV_SCAN_MAX
         usual = limits.KV_COUNT_MAX if count_only else limits.KV_SCAN_DEFAULT
-        limit = number_of(query, "limit", most, 1) or usual
+        limit = read_number("limit", 1, most, query["limit"]) if "limit" in query else usual
         headers = await self._fresh(query, 0 if cursor is None else cursor.revision)
         without_values = keys_only or count_only
         encoded: list[bytes] = []
@@ -212,13 +164,12 @@ class KvRoutes:
         for part in self._reader.slices(range_, limit, max_bytes, revision, keys_only=without_values):
             count += len(part.entries)
             if part.entries and not count_only:
-                shown = list(map(api.without_value, part.entries)) if without_values else part.entries
+                shown = list(map(answers.without_value, part.entries)) if without_values else part.entries
                 encoded.append(msgspec.json.encode(shown)[1:-1])
             if part.rest is not None and count < limit:
                 await asyncio.sleep(0)  # serves other requests before the next slice
         rest, at = part.rest, part.revision
         headers[REVISION] = str(at)
-        headers["Cache-Control"] = "no-store"
         headers["Content-Type"] = "application/json"
         following = None
         if rest is not None:
@@ -231,18 +182,13 @@ class KvRoutes:
 
     # --- watches ------------------------------------------------------------------------------
 
-    async def watch(self, request: Request, _rest: str) -> web.StreamResponse:
+    async def watch(self, call: Call) -> web.StreamResponse:
         """Every change of the keys in the range, from a revision on (`from`, included) or from now on."""
-        query = query_of(request, _WATCH)
+        query = call.query
+        range_, keys_only = range_of(query), query.get("keys_only", False)
         if "key" in query:
-            if RANGE & query.keys():
-                raise bad_query("a key or a range, not both")
             commands.validate_key(query["key"])
-            range_ = KvRange(query["key"], query["key"] + b"\0")
-        else:
-            range_ = range_of(query)
-        keys_only = flag_of(query, "keys_only")
-        start = resume_point(request, query.get("from"))
+        start = resume_point(call.request, query.get("from"))
         if start is None or "consistency" in query or "min_revision" in query:
             await self._fresh(query)
         elif start - 1 > self._hub.newest:
@@ -252,7 +198,7 @@ class KvRoutes:
         try:
             first = self._hub.since(watch)  # raises before the answer begins
             events = self._events(watch, first, keys_only=keys_only)
-            return await event_stream(request, events, progress=lambda: self._progress(watch))
+            return await event_stream(call.request, events, progress=lambda: self._progress(watch))
         finally:
             watch.close()
 
@@ -270,72 +216,60 @@ class KvRoutes:
 
     # --- leases -------------------------------------------------------------------------------
 
-    async def grant_lease(self, request: Request, _rest: str) -> web.StreamResponse:
-        """A new lease: `{"ttl_ms": 30000}`."""
-        body = await read_json(request, kv_types.LeaseBody, limits.HTTP_CONTROL_BYTES)
-        return await self._answer(request, commands.LeaseGrant(body.ttl_ms), api.GRANTED)
+    async def grant_lease(self, call: Call, body: kv_types.LeaseBody) -> web.StreamResponse:
+        return await self._answer(call, commands.LeaseGrant(body.ttl_ms))
 
-    async def keep_lease_alive(self, request: Request, rest: str) -> web.StreamResponse:
-        """Start the lease's time anew."""
-        query_of(request)
-        await read_body(request, limits.HTTP_CONTROL_BYTES)
-        return await self._answer(request, commands.LeaseKeepAlive((lease_of(rest),)), api.GRANTED)
+    async def keep_lease_alive(self, call: Call, number: int) -> web.StreamResponse:
+        await read_body(call.request, limits.HTTP_CONTROL_BYTES)
+        return await self._answer(call, commands.LeaseKeepAlive((number,)))
 
-    async def keep_leases_alive(self, request: Request, _rest: str) -> web.StreamResponse:
-        """Renew those of the leases that exist: `{"leases": [1, 2]}`."""
-        body = await read_json(request, kv_types.LeasesBody, limits.HTTP_CONTROL_BYTES)
-        return await self._answer(request, commands.LeaseKeepAlive(tuple(body.leases)), api.Renewed)
+    async def keep_leases_alive(self, call: Call, body: kv_types.LeasesBody) -> web.StreamResponse:
+        return await self._answer(call, commands.LeaseKeepAlive(tuple(body.leases)))
 
-    async def revoke_lease(self, request: Request, rest: str) -> web.StreamResponse:
-        """End the lease; `changed` is the number of its keys that were deleted at once."""
-        query_of(request)
-        number = lease_of(rest)
-        await self._need_attached(request, number, write=True)
-        return await self._answer(request, commands.LeaseRevoke(number), api.REVOKED)
+    async def revoke_lease(self, call: Call, number: int) -> web.StreamResponse:
+        await self._need_attached(call, number, write=True)
+        return await self._answer(call, commands.LeaseRevoke(number))
 
-    async def get_lease(self, request: Request, rest: str) -> web.StreamResponse:
-        """The lease and its first keys."""
-        query = query_of(request, _GET_LEASE)
-        number = lease_of(rest)
+    async def get_lease(self, call: Call, number: int) -> web.StreamResponse:
+        query = call.query
         headers = await self._fresh(query)
-        await self._need_attached(request, number, write=False)
+        await self._need_attached(call, number, write=False)
         lease = self._leases.get(number)
         if lease is None:
             raise KeyValueStoreError.LeaseNotFound(f"there is no lease {number}")
         attached = self._leases.keys(number, limits.KV_SCAN_DEFAULT)
-        return _uncached({**self._lease_shown(lease), "attached": attached}, headers)
+        return json_response({**self._lease_shown(lease), "attached": attached}, headers=headers)
 
-    async def list_leases(self, request: Request, _rest: str) -> web.StreamResponse:
-        """Leases in the order of their grants; continue with `after` = the last."""
-        query = query_of(request, _LIST_LEASES)
-        limit = number_of(query, "limit", limits.KV_SCAN_MAX, 1) or limits.KV_SCAN_DEFAULT
-        after = number_of(query, "after") or 0
+    async def list_leases(self, call: Call) -> web.StreamResponse:
+        query = call.query
+        limit, after = query["limit"], query["after"]
         headers = await self._fresh(query)
         found = self._leases.after(after, limit + 1)
-        return _uncached(
-            {"leases": list(map(self._lease_shown, found[:limit])), "more": len(found) > limit}, headers
+        return json_response(
+            {"leases": list(map(self._lease_shown, found[:limit])), "more": len(found) > limit},
+            headers=headers,
         )
 
-    async def _need_attached(self, request: Request, number: int, *, write: bool) -> None:
+    async def _need_attached(self, call: Call, number: int, *, write: bool) -> None:
         """Check the keys of a lease: revoking it deletes them."""
-        if access_of(request) is not None:
+        if call.caller.is_limited:
             await self._proposer.barrier(Consistency.CONSISTENT)
-            need_keys(request, self._leases.keys(number, limits.KV_COUNT_MAX), write=write)
+            call.caller.need_keys(self._leases.keys(number, limits.KV_COUNT_MAX), write=write)
 
     def _lease_shown(self, lease: KvLease) -> dict[str, Any]:
         # Clocks may differ: the leader alone, by another clock, decides when a lease has ended.
         left_ms = lease.renewed_at_ms + lease.ttl_ms - self._wall_ms()
         remaining_ms = 0 if lease.ending else min(max(left_ms, 0), lease.ttl_ms)
-        return api.fields_of(
-            kv_types.LeaseInfo(lease.lease, lease.ttl_ms, remaining_ms, lease.keys), api.LEASE_SHOWN
+        return answers.fields_of(
+            kv_types.LeaseInfo(lease.lease, lease.ttl_ms, remaining_ms, lease.keys), answers.LEASE_SHOWN
         )
 
     # --- the replicated state -----------------------------------------------------------------
 
-    async def _write(self, request: Request, command: commands.KvPlainCommand) -> tuple[Any, dict[str, str]]:
+    async def _write(self, call: Call, command: commands.KvPlainCommand) -> tuple[Any, dict[str, str]]:
         """The command's result and the headers of the answer. With an `Idempotency-Key`, the command is
         applied once. Raises a kind of `KeyValueStoreError` or of `ProposalError`, or `HttpError`."""
-        once = request.headers.get("Idempotency-Key")
+        once = call.request.headers.get(kv.ONCE.name)
         request_id = None if once is None else once.encode("utf-8", "surrogateescape")
         result, replayed = await propose_kv(self._proposer, command, request_id)
         if isinstance(result, Rejected):
@@ -345,12 +279,10 @@ class KvRoutes:
             headers["Aspen-Replayed"] = "true"
         return result, headers
 
-    async def _answer(
-        self, request: Request, command: commands.KvPlainCommand, kind: type[msgspec.Struct]
-    ) -> web.StreamResponse:
-        """Write, and answer with the fields that `kind` has."""
-        result, headers = await self._write(request, command)
-        return json_response(api.fields_of(result, kind), headers=headers)
+    async def _answer(self, call: Call, command: commands.KvPlainCommand) -> web.StreamResponse:
+        """Write, and answer with the fields that the operation declares."""
+        result, headers = await self._write(call, command)
+        return json_response(answers.fields_of(result, call.route.answer_type), headers=headers)
 
     async def _fresh(self, query: Query, revision: int = 0) -> dict[str, str]:
         """Wait until the local replica is as fresh as asked; the headers that say how fresh it is.
@@ -359,8 +291,8 @@ class KvRoutes:
         them or they don't exist; a stale read waits a moment for them. Raises a kind of `ProposalError`, or
         `KeyValueStoreError.FutureRevision`.
         """
-        consistency = consistency_of(query)
-        at_least = max(number_of(query, "min_revision") or 0, revision)
+        consistency = Consistency(query.get("consistency", Consistency.CONSISTENT))
+        at_least = max(query.get("min_revision", 0), revision)
         stale = consistency is Consistency.STALE
         if not stale:
             await self._proposer.barrier(consistency)
@@ -370,14 +302,10 @@ class KvRoutes:
                     await self._hub.beyond(at_least - 1)
             except TimeoutError:
                 raise KeyValueStoreError.FutureRevision(f"revision {at_least} is not known here") from None
-        return freshness_headers(self._proposer)
+        return {**freshness_headers(self._proposer), "Cache-Control": "no-store"}
 
 
 def _expected(key: bytes, query: Query) -> commands.Compare:
     return commands.is_as_expected(
-        key, value=query.get("if_value"), mod_revision=number_of(query, "if_mod_revision")
+        key, value=query.get("if_value"), mod_revision=query.get("if_mod_revision")
     )
-
-
-def _uncached(answer: dict[str, Any], headers: dict[str, str]) -> web.StreamResponse:
-    return json_response(answer, headers={**headers, "Cache-Control": "no-store"})

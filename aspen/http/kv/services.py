@@ -11,32 +11,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
-from typing import Final
 
 import msgspec
-from aiohttp import web
 
 from aspen import limits
 from aspen.errors import HttpError, KeyValueStoreError
-from aspen.http.kv.api import CONSISTENCY
 from aspen.http.kv.watches import WatchHub
-from aspen.http.server.errors import json_response
-from aspen.http.server.openapi import Parameter, json_operation
-from aspen.http.server.operators import SERVICES_PATH
-from aspen.http.server.request import (
-    bad_query,
-    decode_json,
-    flag_of,
-    fresh_headers,
-    number_of,
-    query_of,
-    read_body,
-)
-from aspen.http.server.routing import Request, Router
-from aspen.http.server.service import StreamSignal, streaming
+from aspen.http.server.request import bad_query
+from aspen.http.server.routing import Call, Router
+from aspen.http.server.service import Request, StreamSignal, streaming
 from aspen.identity import format_address
 from aspen.kv_types import KvEntry
+from aspen.operations import services as declared
 from aspen.registry import (
     DRAINED,
     OWNER,
@@ -44,7 +30,6 @@ from aspen.registry import (
     ListedInstance,
     OwnedInstance,
     ServiceBody,
-    ServiceInstances,
     ServiceList,
     ServiceRegistered,
     ServiceRemoved,
@@ -71,58 +56,6 @@ from aspen.state.kv.reader import LmdbKv, under
 from aspen.state.ports import Consistency, Proposer, propose_kv
 from aspen.tasks import Pace
 
-PATH: Final = "/v1/services"
-_SERVICE: Final = Parameter("service", "The service: a DNS label.", where="path")
-_json: Final = partial(json_operation, tag="services")
-_LIST: Final = _json("List services", "All services, by name.", ServiceList, {}, CONSISTENCY)
-_TARGETS: Final = _json(
-    "All instances as targets for Prometheus",
-    "Labels: `__meta_aspen_service`, `…_id`, `…_tags` (with commas around each) and `…_health` (`passing`, "
-    "`failing` or `drained`).",
-    list[TargetGroup],
-    {},
-    CONSISTENCY,
-)
-_SHOW: Final = _json(
-    "List the instances of a service",
-    "The instances, by id. There may be none.",
-    ServiceInstances,
-    {},
-    CONSISTENCY,
-    Parameter("passing", "Only those whose checks pass.", {"type": "string", "enum": ["true", "false"]}),
-    Parameter("tag", "Only those with this tag."),
-    Parameter("after", "Wait for a change after this revision.", {"type": "integer", "minimum": 0}),
-    Parameter(
-        "wait_ms", "Maximum wait.", {"type": "integer", "minimum": 0, "maximum": limits.SERVICE_WAIT_MS}
-    ),
-)
-_PUT: Final = _json(
-    "Register an instance, or renew it",
-    "Registered.",
-    ServiceRegistered,
-    {404: "The path has no id.", 409: "`taken`: another owner has it, and renews it."},
-    Parameter(
-        "ttl_ms",
-        "The instance ends after this time, unless it is registered again; by default "
-        f"{limits.SERVICE_TTL_MS}.",
-        {"type": "integer", "minimum": 1, "maximum": limits.LEASE_TTL_MAX_MS},
-    ),
-    Parameter(
-        OWNER,
-        "Who renews the instance: a DNS label. Others are refused until three fifths of its `ttl_ms` have "
-        "passed without a renewal. Without an owner, the last request counts.",
-        where="header",
-    ),
-    body=ServiceBody,
-)
-_DELETE: Final = _json(
-    "Remove an instance",
-    "Removed.",
-    ServiceRemoved,
-    {404: "There is no such instance."},
-    Parameter(OWNER, "Remove it only if this owner has registered it.", where="header"),
-)
-
 
 class ServiceRoutes:
     """The handlers."""
@@ -147,17 +80,11 @@ class ServiceRoutes:
         node has known that. The nodes' clocks may differ, so the time of the renewal itself says nothing."""
 
     def add_routes(self, router: Router) -> None:
-        router.add(PATH, {"GET": self.list_services}, operations={"GET": _LIST})
-        router.add(SERVICES_PATH, {"GET": self.targets}, operations={"GET": _TARGETS})
-        methods = {"GET": self.show, "PUT": self.register, "DELETE": self.remove}
-        router.add(PATH + "/", methods)
-        router.describe(PATH + "/{service}", {"GET": _SHOW}, _SERVICE)
-        one = {"PUT": _PUT, "DELETE": _DELETE}
-        instance = Parameter("instance", "`<service>/<id>`, both DNS labels.", where="path")
-        router.describe(PATH + "/{instance}", one, instance)
+        router.add({declared.LIST: self.list_services, declared.TARGETS: self.targets})
+        router.add({declared.SHOW: self.show, declared.REGISTER: self.register, declared.REMOVE: self.remove})
 
-    async def list_services(self, request: Request, _rest: str) -> web.StreamResponse:
-        headers = await fresh_headers(self._proposer, query_of(request, frozenset({"consistency"})))
+    async def list_services(self, call: Call) -> ServiceList:
+        await call.fresh(self._proposer)
         revision, found = await self._all()
         summaries, pace = [], Pace()
         for service, instances in found.items():
@@ -167,16 +94,16 @@ class ServiceRoutes:
                 passing = sum(each.passing for each in listed)
                 summaries.append(ServiceSummary(service, len(listed), passing, tuple(tags)))
             await pace.rest()
-        return json_response(ServiceList(revision, tuple(summaries)), headers=headers)
+        return ServiceList(revision, tuple(summaries))
 
-    async def targets(self, request: Request, _rest: str) -> web.StreamResponse:
-        headers = await fresh_headers(self._proposer, query_of(request, frozenset({"consistency"})))
+    async def targets(self, call: Call) -> list[TargetGroup]:
+        await call.fresh(self._proposer)
         groups, pace = [], Pace()
         for service, instances in (await self._all())[1].items():
             with pace:
                 groups += [_target(service, each) for each in instances.values()]
             await pace.rest()
-        return json_response(groups, headers=headers)
+        return groups
 
     async def _all(self) -> tuple[int, dict[str, dict[str, ListedInstance]]]:
         """The revision, and all instances by service and id."""
@@ -193,24 +120,19 @@ class ServiceRoutes:
             await pace.rest()
         return revision, found
 
-    async def show(self, request: Request, rest: str) -> web.StreamResponse:
-        query = query_of(request, frozenset({"consistency", "passing", "tag", "after", "wait_ms"}))
-        prefix = service_key(rest)
-        passing, tag = flag_of(query, "passing"), query.get("tag")
-        after, wait_ms = number_of(query, "after"), number_of(query, "wait_ms", limits.SERVICE_WAIT_MS)
+    async def show(self, call: Call, rest: str) -> dict[str, object]:
+        query, prefix = call.query, service_key(rest)
+        after, wait_ms = query.get("after"), query.get("wait_ms")
         if wait_ms is not None and after is None:
             raise bad_query("wait_ms needs after, the revision of an earlier answer")
-        headers = await fresh_headers(self._proposer, query)
+        await call.fresh(self._proposer)
         if after is not None:
             await self._changed(
-                request, prefix, after, limits.SERVICE_WAIT_MS if wait_ms is None else wait_ms
+                call.request, prefix, after, limits.SERVICE_WAIT_MS if wait_ms is None else wait_ms
             )
         revision, answers = self._read(prefix)
-        wanted = passing, None if tag is None else tag.decode("latin-1")
-        instances = answers.encoded(*wanted)
-        return json_response(
-            {"service": rest, "revision": revision, "instances": msgspec.Raw(instances)}, headers=headers
-        )
+        instances = answers.encoded(query.get("passing", False), query.get("tag"))
+        return {"service": rest, "revision": revision, "instances": msgspec.Raw(instances)}
 
     def _read(self, prefix: bytes) -> tuple[int, _Answers]:
         """The instances of a service, and the revision at which they were read."""
@@ -226,13 +148,12 @@ class ServiceRoutes:
             del self._known[next(iter(self._known))]
         return known
 
-    async def register(self, request: Request, rest: str) -> web.StreamResponse:
-        service, name, key = _instance_of(rest)
-        query = query_of(request, frozenset({"ttl_ms"}))
-        ttl_ms = number_of(query, "ttl_ms", limits.LEASE_TTL_MAX_MS, 1) or limits.SERVICE_TTL_MS
-        owner = _owner_of(request)
-        body = checked(decode_json(await read_body(request, limits.HTTP_BODY_BYTES), ServiceBody))
-        value = msgspec.json.encode(OwnedInstance(**msgspec.structs.asdict(body), owner=owner))
+    async def register(
+        self, call: Call, instance: tuple[str, str, bytes], body: ServiceBody
+    ) -> ServiceRegistered:
+        service, name, key = instance
+        ttl_ms, owner = call.query["ttl_ms"], _owner_of(call.request)
+        value = msgspec.json.encode(OwnedInstance(**msgspec.structs.asdict(checked(body)), owner=owner))
         lease, revision = await self._renew(key, value, ttl_ms)
         if not lease:
             if self._reader.get(key) is None and self._reader.has_as_many(
@@ -245,7 +166,7 @@ class ServiceRoutes:
                 written, _ = await propose_kv(self._proposer, KvSet(((key, value),), 0, ttl_ms))
                 lease, revision = written.lease, written.revision
         drained = self._reader.get(key + DRAINED) is not None
-        return json_response(ServiceRegistered(service, name, lease, ttl_ms, revision, drained))
+        return ServiceRegistered(service, name, lease, ttl_ms, revision, drained)
 
     async def _renew(self, key: bytes, value: bytes, ttl_ms: int) -> tuple[int, int]:
         """The lease and revision of an instance that is registered like this; 0 if it isn't."""
@@ -289,11 +210,10 @@ class ServiceRoutes:
         found = [] if known is None else read_instances([(key, known.value)])
         return known, found[0][1].owner if found else ""
 
-    async def remove(self, request: Request, rest: str) -> web.StreamResponse:
-        query_of(request)
-        service, name, key = _instance_of(rest)
+    async def remove(self, call: Call, instance: tuple[str, str, bytes]) -> ServiceRemoved:
+        service, name, key = instance
         command: KvPlainCommand = KvDelete((key,))
-        if owner := _owner_of(request):
+        if owner := _owner_of(call.request):
             known, other = await self._newest(key)
             if known is None or other != owner:
                 raise HttpError(404, "not_found", f"{owner} hasn't registered {service} {name}")
@@ -301,7 +221,7 @@ class ServiceRoutes:
         written, _ = await propose_kv(self._proposer, command)
         if not written.changed:
             raise HttpError(404, "not_found", f"{service} has no instance {name}")
-        return json_response(ServiceRemoved(service, name, written.revision))
+        return ServiceRemoved(service, name, written.revision)
 
     async def _changed(self, request: Request, prefix: bytes, after: int, wait_ms: int) -> None:
         """Wait until a key has changed after that revision, for `wait_ms`, or until the client or the server
@@ -321,11 +241,11 @@ class ServiceRoutes:
                 changed.result()
 
 
-def _instance_of(rest: str) -> tuple[str, str, bytes]:
+def instance_of(rest: str) -> tuple[str, str, bytes]:
     """The service and the id in a path, and the key. Raises `HttpError`, `InputError`."""
     service, _, name = rest.partition("/")
     if not name:
-        raise HttpError(404, "not_found", f"an instance is at {PATH}/<service>/<id>")
+        raise HttpError(404, "not_found", "an instance is at /v1/services/<service>/<id>")
     return service, name, service_key(service, name)
 
 

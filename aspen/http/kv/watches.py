@@ -21,7 +21,7 @@ import structlog
 
 from aspen import limits
 from aspen.errors import AspenError, KeyValueStoreError
-from aspen.http.kv.api import without_value
+from aspen.http.kv.answers import without_value
 from aspen.http.server.sse import ServerSentEvent, Waker
 from aspen.kv_types import Change
 from aspen.state.kv.reader import KvEvent, KvRange, LmdbKv

@@ -11,21 +11,21 @@ from __future__ import annotations
 import asyncio
 import hmac
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import lru_cache
 from ipaddress import ip_address
 from typing import Final, Protocol
 
 import structlog
-from aiohttp import web
 
 from aspen.errors import ConfigError, HttpError
 from aspen.http.server.operators import NOBODY, Operators, client_uid
 from aspen.http.server.request import target_of
-from aspen.http.server.routing import Request
-from aspen.http.server.service import Exchange, exchange_of
+from aspen.http.server.routing import Caller
+from aspen.http.server.service import Exchange, Request, exchange_of
 from aspen.limits import ADMIN_REFUSALS_LOGGED, TOKEN_CHECK_S
+from aspen.operations import Operation, Right
 
 log = structlog.get_logger("aspen.http")
 
@@ -37,61 +37,15 @@ _OF_PROXIES: Final = re.compile(r"(forwarded$|via$|x-real-ip$|x-forwarded-)[a-z]
 _LIMITED_TOKEN: Final = re.compile(rb"[a-z0-9][a-z0-9_-]{0,62}\.[A-Za-z0-9_-]{43}")
 """The form of tokens with limited rights."""
 
-Permit = Callable[[], bool]
-"""Whether the token that let a request in is still valid."""
-
-
 _DEFAULT_PORTS: Final = {"http": ":80", "https": ":443"}
-
-
-class LimitedAccess(Protocol):
-    """What a token with limited rights allows."""
-
-    name: str
-
-    def is_valid(self) -> bool:
-        """Whether the token is still valid."""
-        ...
-
-    def check(self, request: Request) -> None:
-        """Check the path and query. Raises `HttpError` 403."""
-        ...
-
-    def need(self, resource: str, *, write: bool) -> None:
-        """Check a resource that the path doesn't name. Raises `HttpError` 403."""
-        ...
-
-    def need_each(self, keys: Iterable[bytes], *, write: bool) -> None:
-        """Check keys of the key-value store. Raises `HttpError` 403."""
-        ...
-
-
-_ACCESS: Final[web.RequestKey[LimitedAccess]] = web.RequestKey("access")
+_ANYONE: Final = Caller("anyone")
+_THIS_MACHINE: Final = Caller("this machine")
 
 
 class LimitedTokens(Protocol):
     """The cluster's tokens with limited rights."""
 
-    def find(self, bearer_untrusted: bytes) -> LimitedAccess | None: ...
-
-
-def access_of(request: Request) -> LimitedAccess | None:
-    """The rights that limit a request; None if the client may do everything."""
-    return request.get(_ACCESS)
-
-
-def need(request: Request, resource: str, *, write: bool) -> None:
-    """Check a resource that a request's path doesn't name. Raises `HttpError` 403."""
-    access = access_of(request)
-    if access is not None:
-        access.need(resource, write=write)
-
-
-def need_keys(request: Request, keys: Iterable[bytes], *, write: bool) -> None:
-    """Check keys that a request's body names. Raises `HttpError` 403."""
-    access = access_of(request)
-    if access is not None:
-        access.need_each(keys, write=write)
+    def find(self, bearer_untrusted: bytes) -> Caller | None: ...
 
 
 class AdminGuard:
@@ -103,8 +57,8 @@ class AdminGuard:
         """Each of the tokens is valid. Without one, only requests to this machine's loopback names are."""
         self._tokens = [token.encode() for token in tokens]
         self._operators = Operators()
-        self._open: dict[Exchange, tuple[Permit, str]] = {}
-        """The requests that a token has opened, and its name."""
+        self._open: dict[Exchange, Caller] = {}
+        """The requests that a token has opened."""
         self._timer: asyncio.TimerHandle | None = None
         self._refused: set[object] = set()
         """Senders whose refusal is in the log."""
@@ -124,10 +78,16 @@ class AdminGuard:
         self._tokens = [token.encode() for token in tokens]
         self._operators = Operators()
 
-    def check(self, request: Request) -> Permit | None:
-        """Returns the permit of a request with a token, for `using`."""
+    def check(self, request: Request, operation: Operation) -> Caller:
+        """Find out who asks. The limits of a token are left to `Caller.check`."""
+        if operation.right is Right.PUBLIC:
+            return _ANYONE
+        if not self.shows_pages(request):
+            reason = "admin routes answer only to the name localhost or a loopback address"
+            raise HttpError(403, "forbidden_host", reason)
+        if operation.right is Right.PAGE:  # it contains no data, and other sites may link to it
+            return _ANYONE
         host = host_of(request)
-        self.check_page(request)
         origin = request.headers.get("Origin")
         fetch_site = request.headers.get("Sec-Fetch-Site", "none")
         if fetch_site not in _SAME_ORIGIN or (origin is not None and not _same_origin(origin, host)):
@@ -135,41 +95,29 @@ class AdminGuard:
         authorization = request.headers.get("Authorization", "")
         scheme, _, given = authorization.partition(" ")
         if scheme.lower() == "bearer":
-            permit = self._check_token(request, given.strip().encode("utf-8", "surrogateescape"))
-            if permit is not None:
-                return permit
+            caller = self._check_token(given.strip().encode("utf-8", "surrogateescape"))
+            if caller is not None:
+                return caller
         if self._tokens:
             reason = "the bearer token is not this node's" if authorization else "a bearer token is required"
             raise HttpError(401, "unauthorized", reason, headers=_CHALLENGE)
-        self._check_operator(request)
-        return None
-
-    def check_page(self, request: Request) -> None:
-        """For pages of the dashboard: they contain no data, other sites may link to them, and they ask for
-        the token themselves."""
-        if not self.shows_pages(request):
-            raise HttpError(
-                403, "forbidden_host", "admin routes answer only to the name localhost or a loopback address"
-            )
+        self._check_operator(request, operation)
+        return _THIS_MACHINE
 
     def shows_pages(self, request: Request) -> bool:
         return bool(self._tokens) or names_loopback(host_of(request))
 
-    def _check_token(self, request: Request, given: bytes) -> Permit | None:
+    def _check_token(self, given: bytes) -> Caller | None:
         # A comparison in constant time doesn't reveal how many bytes are right.
         if any([hmac.compare_digest(given, token) for token in self._tokens]):
-            return lambda: given in self._tokens
+            return Caller("admin_token", lambda: given in self._tokens)
         access = None if self.limited is None else self.limited.find(given)
-        if access is not None:
-            access.check(request)
-            request[_ACCESS] = access
-            return access.is_valid
-        if not self._tokens and _LIMITED_TOKEN.fullmatch(given):
+        if access is None and not self._tokens and _LIMITED_TOKEN.fullmatch(given):
             # Its holder must not get all rights instead.
             raise HttpError(403, "no_right", "the token is revoked, has expired, or is another cluster's")
-        return None
+        return access
 
-    def _check_operator(self, request: Request) -> None:
+    def _check_operator(self, request: Request, operation: Operation) -> None:
         """Check a request without a token."""
         header = next(filter(None, map(_OF_PROXIES.match, request.headers)), None)
         if header is not None:
@@ -179,7 +127,7 @@ class AdminGuard:
             if exchange.client_uid is None:
                 exchange.client_uid = client_uid(exchange.transport)
             uid = exchange.client_uid
-            if self._operators.may_use(target_of(request)[0], uid):
+            if self._operators.may_use(uid, monitored=operation.monitored):
                 return
             if uid != NOBODY:
                 self._log_refusal(uid, user=self._operators.name_of(uid))
@@ -196,18 +144,18 @@ class AdminGuard:
             log.warning("an admin request without a token was refused", **shown)
 
     @contextmanager
-    def using(self, permit: Permit, request: Request) -> Iterator[None]:
+    def using(self, caller: Caller, request: Request) -> Iterator[None]:
         """Inside, the request ends with its token, and log entries name a limited token as `access`."""
-        exchange, access = exchange_of(request), access_of(request)
-        self._open[exchange] = permit, "admin_token" if access is None else access.name
+        exchange = exchange_of(request)
+        self._open[exchange] = caller
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(TOKEN_CHECK_S, self._check_open)
         try:
-            if access is None:
+            if not caller.is_limited:
                 yield
             else:
                 # Values named `token` are kept out of logs.
-                with structlog.contextvars.bound_contextvars(access=access.name):
+                with structlog.contextvars.bound_contextvars(access=caller.name):
                     yield
         finally:
             self._open.pop(exchange, None)
@@ -217,9 +165,9 @@ class AdminGuard:
         self._timer = None
         if self._open:
             self._timer = asyncio.get_running_loop().call_later(TOKEN_CHECK_S, self._check_open)
-        for exchange, (permit, name) in tuple(self._open.items()):
-            if not permit():
-                log.info("a request was ended: its token is revoked or has expired", access=name)
+        for exchange, caller in tuple(self._open.items()):
+            if caller.is_valid and not caller.is_valid():
+                log.info("a request was ended: its token is revoked or has expired", access=caller.name)
                 exchange.abort()
 
 

@@ -14,8 +14,8 @@ import msgspec
 from aiohttp import web
 
 from aspen import errors
+from aspen.operations import JSON
 
-JSON: Final = "application/json"
 _RETRY: Final = {"Retry-After": "1"}
 
 

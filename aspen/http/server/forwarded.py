@@ -12,10 +12,10 @@ from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import Final
 
+from aiohttp import web
 from multidict import MultiMapping
 
 from aspen.errors import ConfigError
-from aspen.http.server.routing import Request
 from aspen.limits import RATE_LIMIT_PEERS
 
 Network = IPv4Network | IPv6Network
@@ -37,7 +37,7 @@ class ClientAddress:
     def __init__(self, trusted: Sequence[Network] = ()) -> None:
         self._trusted = tuple(trusted)
 
-    def of(self, request: Request) -> str:
+    def of(self, request: web.BaseRequest) -> str:
         """The client's IP address as text: that of the connection, unless a trusted proxy names another."""
         peer = request.transport.get_extra_info("peername") if request.transport is not None else None
         if not isinstance(peer, tuple):

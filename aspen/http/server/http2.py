@@ -33,8 +33,7 @@ from yarl import URL
 from aspen import limits as bounds
 from aspen.errors import InvariantViolation
 from aspen.http.server.errors import problem
-from aspen.http.server.routing import Request
-from aspen.http.server.service import HttpService, StreamSignal
+from aspen.http.server.service import HttpService, Request, StreamSignal
 
 log = structlog.get_logger("aspen.http")
 

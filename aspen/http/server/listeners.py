@@ -24,13 +24,14 @@ from aspen.http.server.admin_access import AdminGuard, names_loopback
 from aspen.http.server.connection import HttpConnection, Offer, answer_bytes
 from aspen.http.server.errors import answer_to, problem
 from aspen.http.server.http2 import Http2Connection
-from aspen.http.server.openapi import JSON, Answer, Operation, document
+from aspen.http.server.openapi import document
 from aspen.http.server.presence import Presence
-from aspen.http.server.request import query_of, target_of
-from aspen.http.server.routing import Request, Route, Router
-from aspen.http.server.service import SERVER_NAME, HttpLimits, HttpService, exchange_of
+from aspen.http.server.request import target_of
+from aspen.http.server.routing import Call, Resource, Router
+from aspen.http.server.service import SERVER_NAME, HttpLimits, HttpService, Request, exchange_of
 from aspen.http.server.traces import Tracing
 from aspen.limits import HTTP_BACKLOG, SHUTDOWN_MS
+from aspen.operations import JSON, Operation, Right
 from aspen.slow import SlowLog
 from aspen.systemd import NO_SOCKETS, GivenSockets
 from aspen.tls.listener import Choose, TlsListener
@@ -59,8 +60,11 @@ DASHBOARD_PATH: Final = "/ui"
 _ROOT_TEXT: Final = f"This is Aspen, a DNS and pkarr server. {DOCUMENT_PATH} tells what it serves here.\n"
 _ELSEWHERE: Final = "admin routes aren't served at this address: ask the node at its admin_addr, or set one"
 _DOCUMENT_OPERATION: Final = Operation(
+    f"GET {DOCUMENT_PATH}",
     "This document",
-    {200: Answer("OpenAPI 3.1, of the routes that this listener serves.", {JSON: {"type": "object"}})},
+    "OpenAPI 3.1, of the routes that this listener serves.",
+    {JSON: {"type": "object"}},
+    right=Right.PUBLIC,
     tag="about",
 )
 _READING: Final = frozenset({"GET", "HEAD", "OPTIONS"})
@@ -100,7 +104,7 @@ class Listener:
         self._admin = admin or Router()
         self._tracing = tracing or Tracing(SlowLog())
         self._document = b""
-        router.add(DOCUMENT_PATH, {"GET": self._get_document}, operations={"GET": _DOCUMENT_OPERATION})
+        router.add({_DOCUMENT_OPERATION: self._get_document})
         self._guard = guard
         self._limits = limits
         self.service = HttpService(self._answer, limits)
@@ -147,11 +151,10 @@ class Listener:
     def connections(self) -> int:
         return len(self.service.open)
 
-    async def _get_document(self, request: Request, _rest: str) -> web.StreamResponse:
-        query_of(request)
+    async def _get_document(self, call: Call) -> web.StreamResponse:
         if not self._document:
             # It takes a third of a second.
-            made = await asyncio.to_thread(document, self._router.described, version=__version__)
+            made = await asyncio.to_thread(document, self._router.handlers, version=__version__)
             self._document = msgspec.json.encode(made)
         return web.Response(body=self._document, content_type=JSON)
 
@@ -181,7 +184,7 @@ class Listener:
             response = answer_to(error)
         except Exception as error:
             response = _answer_to_bug(request, error, path, trace.request_id)
-        if response.status == 404 and (found is None or found[1] == path[1:]):  # at most `/{key}` matched
+        if response.status == 404 and (found is None or found[1] == (path[1:],)):  # at most `/{key}` matched
             response = self._instead_of_nothing(request, path) or response
         trace.client = None
         if not response.prepared:
@@ -195,33 +198,34 @@ class Listener:
         """For those who only know the address, and those who look for admin routes."""
         if path == "/":
             dashboard = self._router.find(DASHBOARD_PATH)
-            has_page = dashboard is not None and dashboard[0].page and self._guard.shows_pages(request)
+            has_page = dashboard is not None and not dashboard[0].public and self._guard.shows_pages(request)
             if has_page and "text/html" in request.headers.get("Accept", ""):
                 return web.Response(status=302, headers={"Location": DASHBOARD_PATH[1:] + "/"})
             return web.Response(text=_ROOT_TEXT)
         return problem(404, "not_found", _ELSEWHERE) if self._admin.find(path) is not None else None
 
-    async def _handle(self, request: Request, route: Route, rest: str) -> web.StreamResponse:
+    async def _handle(
+        self, request: Request, resource: Resource, in_path: tuple[str, ...]
+    ) -> web.StreamResponse:
         service = self.service
         if service.in_flight >= self._limits.in_flight:
             reason = f"{self._limits.in_flight} requests are being answered; try again"
             raise HttpError(503, "overloaded", reason)
         service.in_flight += 1
         try:
-            if route.page:
-                self._guard.check_page(request)
-            permit = None if route.public or route.page else self._guard.check(request)
             method = request.method
-            handler = route.handlers.get("GET" if method == "HEAD" else method)
-            if handler is not None:
-                if permit is None:
-                    return await handler(request, rest)
-                with self._guard.using(permit, request):
-                    return await handler(request, rest)
+            route = resource.routes.get(method, resource.first)
+            caller = self._guard.check(request, route.operation)
+            caller.check(route, request, in_path)
+            if method in resource.routes:
+                if caller.is_valid is None:
+                    return await route.answer(request, in_path, caller)
+                with self._guard.using(caller, request):
+                    return await route.answer(request, in_path, caller)
         finally:
             service.in_flight -= 1
-        allow = ", ".join(route.methods)
-        if method == "OPTIONS" and route.public:
+        allow = resource.allow
+        if method == "OPTIONS" and resource.public:
             cors = {
                 "Allow": allow,
                 "Access-Control-Allow-Methods": allow,
@@ -274,7 +278,7 @@ class HttpServer:
             raise ConfigError(
                 f"admin_addr {admin_listen[0]} is not loopback: set admin_token, or bind 127.0.0.1"
             )
-        self.public = Router(public=True)
+        self.public = Router()
         self.admin = Router()
         self._listen = listen
         self._admin_listen = admin_listen

@@ -1,89 +1,23 @@
-"""Builds the OpenAPI document (OpenAPI 3.1) from the routes.
+"""Builds the OpenAPI document (OpenAPI 3.1) from the declarations of operations.
 
-Each method of a route in the `Router` has an `Operation`. This module adds what the server provides for all
-of them: HEAD, OPTIONS, and the errors of the parser and of access control. The JSON Schema of a body is
-derived from the msgspec type that decodes or encodes it. All errors have the same body, `Problem`.
+This module adds what the server provides for all of them: HEAD, OPTIONS, and the errors of the parser and of
+access control. The JSON Schema of a body is derived from the msgspec type that decodes or encodes it. All
+errors have the same body, `Problem`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
 from typing import Any, Final
 
 import msgspec
 
-JSON: Final = "application/json"
-BINARY: Final = {"type": "string", "format": "binary"}
-"""A schema: bytes as they are."""
+from aspen.http.server.routing import resolved
+from aspen.operations import JSON, NUMBER_MAX, TEXT, Operation, Parameter, Right
+
 _COMPONENTS: Final = "#/components/schemas/{name}"
-
-
-@dataclass(frozen=True, slots=True)
-class Parameter:
-    """A part of the path or query, or a header."""
-
-    name: str
-    description: str
-    schema: Mapping[str, object] = field(default_factory=lambda: {"type": "string"})
-    """JSON Schema."""
-    where: str = "query"
-    """`path`, `query` or `header`."""
-    required: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class Body:
-    """A request's body: media type → msgspec type or JSON Schema."""
-
-    media: Mapping[str, object]
-    required: bool = True
-
-
-@dataclass(frozen=True, slots=True)
-class Answer:
-    """A successful answer."""
-
-    description: str
-    media: Mapping[str, object] = field(default_factory=dict)
-    """Media type → msgspec type or JSON Schema."""
-    headers: Mapping[str, str] = field(default_factory=dict)
-    """Name → description."""
-
-
-@dataclass(frozen=True, slots=True)
-class Operation:
-    """One method of one route."""
-
-    summary: str
-    answers: Mapping[int, Answer]
-    errors: Mapping[int, str] = field(default_factory=dict)
-    """Status → its reason. 400 and 503 are possible for all operations and needn't be listed."""
-    parameters: tuple[Parameter, ...] = ()
-    body: Body | None = None
-    description: str = ""
-    tag: str = ""
-
-
-def json_operation(
-    summary: str,
-    says: str,
-    kind: object,
-    errors: Mapping[int, str] = {},
-    *parameters: Parameter,
-    body: type[msgspec.Struct] | None = None,
-    needs_body: bool | None = None,
-    status: int = 200,
-    description: str = "",
-    tag: str,
-) -> Operation:
-    """An operation whose answer, and `body` if it has one, are JSON of these types. By default a body may be
-    left out if no field of it is required."""
-    answers = {status: Answer(says, {JSON: kind})}
-    if body is not None and needs_body is None:
-        needs_body = any(field.required for field in msgspec.structs.fields(body))
-    taken = None if body is None else Body({JSON: body}, bool(needs_body))
-    return Operation(summary, answers, errors, parameters, taken, description, tag)
+_FLAG: Final = {"anyOf": [{"type": "boolean"}, {"type": "string", "enum": ["true", "false"]}]}
+"""In a query both are the same text. Released documents had either."""
 
 
 class Problem(msgspec.Struct):
@@ -91,17 +25,6 @@ class Problem(msgspec.Struct):
 
     error: str
     reason: str
-
-
-@dataclass(frozen=True, slots=True)
-class Described:
-    path: str
-    """With `{name}` in place of the route's parameter."""
-    operations: Mapping[str, Operation]
-    """By method, in capitals."""
-    public: bool
-    parameter: Parameter | None = None
-    """The parameter in the path."""
 
 
 _COMMON: Final = {
@@ -120,19 +43,19 @@ _GUARDED: Final = {
 }
 
 
-def document(routes: Iterable[Described], *, version: str) -> dict[str, Any]:
+def document(operations: Iterable[Operation], *, version: str) -> dict[str, Any]:
     """The whole document, to be encoded as JSON."""
-    described = sorted(routes, key=lambda route: route.path)
-    types = [
-        kind for route in described for operation in route.operations.values() for kind in _types(operation)
-    ]
-    _, components = msgspec.json.schema_components(
-        list(dict.fromkeys([Problem, *types])), ref_template=_COMPONENTS
-    )
+    paths: dict[str, dict[str, Any]] = {}
+    types: list[object] = [Problem]
+    for operation in sorted(operations, key=lambda each: each.path):
+        paths.setdefault(operation.path, {}).update(_path_item(operation))
+        for media in _media(operation.answer), _media(operation.body and operation.body.kind):
+            types += [kind for kind in media.values() if not isinstance(kind, Mapping)]
+    _, components = msgspec.json.schema_components(list(dict.fromkeys(types)), ref_template=_COMPONENTS)
     return {
         "openapi": "3.1.0",
         "info": {"title": "Aspen", "version": version, "license": {"name": "Apache-2.0"}},
-        "paths": {route.path: _path_item(route) for route in described},
+        "paths": paths,
         "components": {
             "schemas": components,
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
@@ -140,20 +63,11 @@ def document(routes: Iterable[Described], *, version: str) -> dict[str, Any]:
     }
 
 
-def _types(operation: Operation) -> list[object]:
-    medias = [answer.media for answer in operation.answers.values()]
-    if operation.body is not None:
-        medias.append(operation.body.media)
-    return [kind for media in medias for kind in media.values() if not isinstance(kind, Mapping)]
-
-
-def _path_item(route: Described) -> dict[str, Any]:
-    item: dict[str, Any] = {
-        method.lower(): _operation(route, operation) for method, operation in route.operations.items()
-    }
-    if "GET" in route.operations:
+def _path_item(operation: Operation) -> dict[str, Any]:
+    item: dict[str, Any] = {operation.method.lower(): _operation(operation)}
+    if operation.method == "GET":
         item["head"] = _without_bodies(item["get"])
-    if route.public:
+    if operation.right is Right.PUBLIC:
         item["options"] = {
             "summary": "What is allowed here (CORS)",
             "responses": {
@@ -161,34 +75,42 @@ def _path_item(route: Described) -> dict[str, Any]:
                 **_problems(_COMMON),
             },
         }
-    if route.parameter is not None:
-        item["parameters"] = [_parameter(route.parameter)]
+    if operation.in_path:
+        item["parameters"] = [
+            _parameter(
+                Parameter(each.name, each.description, where="path", required=True, schema=each.schema)
+            )
+            for each in operation.in_path
+        ]
     return item
 
 
-def _operation(route: Described, operation: Operation) -> dict[str, Any]:
+def _operation(operation: Operation) -> dict[str, Any]:
     errors = dict(_COMMON)
     if operation.body is not None:
         errors |= _READS_BODY
-    if not route.public:
+    if operation.right is not Right.PUBLIC:
         errors |= _GUARDED
-    answers = {str(status): _answer(answer) for status, answer in operation.answers.items()}
-    shown: dict[str, Any] = {
-        "summary": operation.summary,
-        "responses": {**answers, **_problems(errors | dict(operation.errors))},
-    }
+    answers = {str(operation.status): _answer(operation.says, operation.answer, operation.headers)}
+    errors |= operation.errors
+    if 304 in errors:  # not an error: it has the headers of the answer, and no body
+        answers["304"] = _answer(errors.pop(304), None, operation.headers)
+    shown: dict[str, Any] = {"summary": operation.summary, "responses": answers | _problems(errors)}
     if operation.description:
         shown["description"] = operation.description
     if operation.tag:
         shown["tags"] = [operation.tag]
     if operation.parameters:
         shown["parameters"] = [_parameter(parameter) for parameter in operation.parameters]
-    if operation.body is not None:
-        shown["requestBody"] = {
-            "required": operation.body.required,
-            "content": _content(operation.body.media),
-        }
-    if not route.public:
+    if (body := operation.body) is not None:
+        required = body.required
+        if required is None:
+            kind = resolved(body.kind)
+            required = isinstance(kind, Mapping) or any(
+                each.required for each in msgspec.structs.fields(kind)
+            )
+        shown["requestBody"] = {"required": required, "content": _content(body.kind)}
+    if operation.right is not Right.PUBLIC:
         shown["security"] = [{}, {"token": []}]  # on loopback, no token is needed
     return shown
 
@@ -203,24 +125,28 @@ def _without_bodies(get: Mapping[str, Any]) -> dict[str, Any]:
 
 def _problems(errors: Mapping[int, str]) -> dict[str, Any]:
     return {
-        str(status): {"description": when, "content": _content({JSON: Problem})}
+        str(status): {"description": when, "content": _content(Problem)}
         for status, when in sorted(errors.items())
     }
 
 
-def _answer(answer: Answer) -> dict[str, Any]:
-    shown: dict[str, Any] = {"description": answer.description}
-    if answer.media:
-        shown["content"] = _content(answer.media)
-    if answer.headers:
-        shown["headers"] = {
-            name: {"description": says, "schema": {"type": "string"}} for name, says in answer.headers.items()
-        }
+def _answer(says: str, kind: object, headers: Mapping[str, str]) -> dict[str, Any]:
+    shown: dict[str, Any] = {"description": says}
+    if kind is not None:
+        shown["content"] = _content(kind)
+    if headers:
+        shown["headers"] = {name: {"description": text, "schema": TEXT} for name, text in headers.items()}
     return shown
 
 
-def _content(media: Mapping[str, object]) -> dict[str, Any]:
-    return {media_type: {"schema": _schema(kind)} for media_type, kind in media.items()}
+def _media(kind: object) -> dict[str, object]:
+    """Media type → msgspec type or JSON Schema."""
+    media = kind if isinstance(kind, Mapping) else {} if kind is None else {JSON: kind}
+    return {media_type: resolved(each) for media_type, each in media.items()}
+
+
+def _content(kind: object) -> dict[str, Any]:
+    return {media_type: {"schema": _schema(each)} for media_type, each in _media(kind).items()}
 
 
 def _schema(kind: object) -> object:
@@ -231,10 +157,21 @@ def _schema(kind: object) -> object:
 
 
 def _parameter(parameter: Parameter) -> dict[str, Any]:
+    schema: dict[str, object] = {**TEXT}
+    if parameter.kind is bool:
+        schema = {**_FLAG}
+    elif parameter.kind is int:
+        schema = {"type": "integer", "minimum": parameter.least, "maximum": parameter.most}
+    elif isinstance(parameter.kind, tuple):
+        schema["enum"] = parameter.kind
+    elif parameter.most != NUMBER_MAX:
+        schema["maxLength"] = parameter.most
+    if parameter.default is not None:
+        schema["default"] = parameter.default
     return {
         "name": parameter.name,
         "in": parameter.where,
-        "required": parameter.required or parameter.where == "path",
+        "required": parameter.required,
         "description": parameter.description,
-        "schema": parameter.schema,
+        "schema": parameter.schema or schema,
     }

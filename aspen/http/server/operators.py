@@ -18,15 +18,11 @@ from typing import Final
 
 from aspen.http.server.forwarded import Address, parse_address
 
-METRICS_PATH: Final = "/metrics"
-MEMBERS_PATH: Final = "/v1/prometheus/members"
-SERVICES_PATH: Final = "/v1/prometheus/services"
 NOBODY: Final = -1
 """Owns a socket that its process has closed, and one that isn't on this machine."""
 
 _GROUPS: Final = ("sudo", "wheel")
 _MONITORING: Final = "prometheus"
-_MONITORED: Final = frozenset({METRICS_PATH, MEMBERS_PATH, SERVICES_PATH})
 _SOCK_DIAG: Final = 4  # the netlink family
 _BY_FAMILY: Final = 20  # the type of questions and answers
 _QUESTION: Final = struct.Struct("=IHHII BBHI HH16s16sIQ")
@@ -54,8 +50,8 @@ class Operators:
                 self._all |= {*map(_uid_of, group.gr_mem)}
         self._monitoring = _uid_of(_MONITORING)
 
-    def may_use(self, path: str, uid: int) -> bool:
-        return uid != NOBODY and (uid in self._all or (path in _MONITORED and uid == self._monitoring))
+    def may_use(self, uid: int, *, monitored: bool) -> bool:
+        return uid != NOBODY and (uid in self._all or (monitored and uid == self._monitoring))
 
     def name_of(self, uid: int) -> str:
         return self._names.get(uid, str(uid))

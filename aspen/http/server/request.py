@@ -9,26 +9,22 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Mapping
-from typing import Final, TypeVar
+from collections.abc import AsyncIterator, Callable, Mapping
+from functools import partial
+from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
-import msgspec
-
 from aspen.errors import HttpError
-from aspen.http.server.routing import Request
-from aspen.http.server.service import Exchange, exchange_of
-from aspen.limits import HTTP_BODY_BYTES, HTTP_BODY_BYTES_PER_S, HTTP_QUERY_PARAMETERS
-from aspen.reading import UNDECODABLE
-from aspen.state.ports import Consistency, Proposer
+from aspen.http.server.service import Exchange, Request, exchange_of
+from aspen.limits import HTTP_BODY_BYTES_PER_S, HTTP_QUERY_PARAMETERS
+from aspen.operations import NUMBER_MAX, Parameter
+from aspen.state.ports import Proposer
 
-T = TypeVar("T")
-Query = Mapping[str, bytes]
+Query = dict[str, Any]
+"""Parameters by name, each of its declared kind."""
 
 _BAD_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
-_CONSISTENCY: Final = {each.encode(): each for each in Consistency}
-REVISION_DIGITS: Final = 19
-"""Of a number in a query, at most."""
+_DIGITS: Final = len(str(NUMBER_MAX))
 _CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 
@@ -59,65 +55,67 @@ def unquote(text_untrusted: str) -> bytes:
 
 
 def query_of(
-    request: Request, allowed: frozenset[str] = frozenset(), *, ignore_others: bool = False
-) -> dict[str, bytes]:
-    """The query's parameters. One that isn't `allowed` is an error, unless others are ignored."""
+    request: Request, readers: Mapping[str, Callable[[bytes], object]], *, ignore_others: bool
+) -> Query:
+    """The query's parameters. One without a reader is an error, unless others are ignored."""
     query = target_of(request)[1]
-    parameters: dict[str, bytes] = {}
-    if not query:
+    parameters: Query = {}
+    if not query or (ignore_others and not readers):
         return parameters
     parts = query.split("&", HTTP_QUERY_PARAMETERS)
     if len(parts) > HTTP_QUERY_PARAMETERS:
-        raise HttpError(400, "bad_query", f"more than {HTTP_QUERY_PARAMETERS} parameters in the query")
+        raise bad_query(f"more than {HTTP_QUERY_PARAMETERS} parameters in the query")
     for part in parts:
         if not part:
             continue
         raw_name, _, raw_value = part.partition("=")
         name = unquote(raw_name).decode("utf-8", "replace")
-        if name not in allowed:
+        if name not in readers:
             if ignore_others:
                 continue
-            known = ", ".join(sorted(allowed)) or "none"
-            raise HttpError(400, "bad_query", f"unknown parameter {name[:40]!r} (known: {known})")
+            known = ", ".join(sorted(readers)) or "none"
+            raise bad_query(f"unknown parameter {name[:40]!r} (known: {known})")
         if name in parameters:
-            raise HttpError(400, "bad_query", f"the parameter {name!r} is given twice")
+            raise bad_query(f"the parameter {name!r} is given twice")
         parameters[name] = unquote(raw_value.replace("+", " "))  # `+` is a space in forms
-    return parameters
+    return {name: readers[name](given) for name, given in parameters.items()}
 
 
 def bad_query(reason: str) -> HttpError:
     return HttpError(400, "bad_query", reason)
 
 
-def consistency_of(query: Query) -> Consistency:
-    consistency = _CONSISTENCY.get(query.get("consistency", b"consistent"))
-    if consistency is None:
-        raise bad_query(f"consistency is one of {', '.join(Consistency)}")
-    return consistency
+def reader_of(parameter: Parameter) -> Callable[[bytes], object]:
+    """The function that reads a parameter's value. It raises `HttpError` 400."""
+    name, kind = parameter.name, parameter.kind
+    if kind is int:
+        return partial(read_number, name, parameter.least, parameter.most)
+    if kind is bytes:
+        return partial(_read_bytes, name, parameter.most)
+    if isinstance(kind, tuple):
+        return partial(_read_choice, name, {each.encode(): each for each in kind})
+    if kind is bool:
+        return partial(_read_choice, name, {b"true": True, b"false": False})
+    return lambda given: given.decode("utf-8", "replace")
 
 
-def number_of(query: Query, name: str, most: int = 10**REVISION_DIGITS - 1, least: int = 0) -> int | None:
-    given = query.get(name)
-    if given is None:
-        return None
-    if not given.isdigit() or len(given) > REVISION_DIGITS or not least <= int(given) <= most:
+def read_number(name: str, least: int, most: int, given: bytes) -> int:
+    if not given.isdigit() or len(given) > _DIGITS or not least <= int(given) <= most:
         raise bad_query(f"{name} is a number from {least} to {most}")
     return int(given)
 
 
-def flag_of(query: Query, name: str, default: bool = False) -> bool:
-    given = query.get(name, b"true" if default else b"false")
-    if given not in (b"true", b"false"):
-        raise bad_query(f"{name} is true or false")
-    return given == b"true"
+def _read_bytes(name: str, most: int, given: bytes) -> bytes:
+    if len(given) > most:
+        raise bad_query(f"{name} is at most {most} bytes")
+    return given
 
 
-async def fresh_headers(proposer: Proposer, query: Query) -> dict[str, str]:
-    """Wait for the consistency that a query asks for. The answer's headers say how old its data may be."""
-    consistency = consistency_of(query)
-    if consistency is not Consistency.STALE:
-        await proposer.barrier(consistency)
-    return {**freshness_headers(proposer), "Cache-Control": "no-store"}
+def _read_choice(name: str, choices: Mapping[bytes, object], given: bytes) -> object:
+    if given not in choices:
+        told = b" or ".join(choices) if len(choices) == 2 else b"one of " + b", ".join(choices)
+        raise bad_query(f"{name} is {told.decode()}")
+    return choices[given]
 
 
 async def read_body(request: Request, max_bytes: int, *, code: str = "too_large") -> bytes:
@@ -139,20 +137,6 @@ async def read_body(request: Request, max_bytes: int, *, code: str = "too_large"
     if flaw is not None:
         raise HttpError(400, "bad_body", flaw, close=True)
     return body
-
-
-def decode_json(body: bytes, kind: type[T]) -> T:
-    """A request's JSON body; an empty one is `{}`. Raises `HttpError` 400."""
-    try:
-        return msgspec.json.decode(body or b"{}", type=kind)
-    except UNDECODABLE as error:
-        raise HttpError(400, "bad_json", f"the body isn't valid for this route: {error}") from None
-
-
-async def read_json(request: Request, kind: type[T], most: int = HTTP_BODY_BYTES, empty: bytes = b"{}") -> T:
-    """The JSON body of a request without parameters; `empty` stands for an empty one. Raises `HttpError`."""
-    query_of(request)
-    return decode_json(await read_body(request, most) or empty, kind)
 
 
 async def body_pieces(request: Request, max_bytes: int, piece_ms: int) -> AsyncIterator[bytes]:

@@ -1,104 +1,185 @@
-"""Finds the handler for a path: an exact match, or else the longest matching prefix.
+"""Finds the operation of a request, parses the request as the operation declares it, and calls the handler.
 
-A handler gets the rest of the path behind the prefix as it was sent, percent escapes included. If it may
-contain any bytes, as a key of the key-value store may, the handler decodes it itself. URL libraries would
-normalise it.
-
-The `operations` of each route describe it in the OpenAPI document.
+A path matches exactly, or else a template with the longest matching prefix. It is matched as it was sent,
+percent escapes included: it may contain any bytes, as a key of the key-value store may, and URL libraries
+would normalise it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
-from typing import NamedTuple
+import re
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from pkgutil import resolve_name
+from typing import Any
 
+import msgspec
 from aiohttp import web
 
-from aspen.errors import invariant
-from aspen.http.server.openapi import Described, Operation, Parameter
+from aspen.errors import HttpError, invariant
+from aspen.http.server.errors import json_response
+from aspen.http.server.request import Query, freshness_headers, query_of, read_body, reader_of
+from aspen.http.server.service import Request
+from aspen.operations import Body, Operation, Right
+from aspen.reading import UNDECODABLE
+from aspen.state.ports import Consistency, Proposer
 
-Request = web.BaseRequest
-Handler = Callable[[Request, str], Awaitable[web.StreamResponse]]
-"""Its arguments are the request and the rest of the path behind the route's prefix."""
+Handler = Callable[..., Awaitable[object]]
+"""Its arguments are the `Call`, the parameters in the path, and the body. It returns a response, or the value
+of the declared answer: None, or what becomes JSON."""
 
 
-class Route(NamedTuple):
-    handlers: Mapping[str, Handler]
-    public: bool
-    page: bool = False
-    """A page of the dashboard: an admin route that needs no token, because the page asks for it."""
+class Caller:
+    """Who asks. This one may do everything; `rights.Access` is a token with limited rights, whose checks
+    raise `HttpError` 403."""
+
+    is_limited = False
+
+    def __init__(self, name: str, is_valid: Callable[[], bool] | None = None) -> None:
+        self.name = name
+        """That of a limited token; else `admin_token`, `this machine`, or on public routes `anyone`."""
+        self.is_valid = is_valid
+        """Whether the token is still valid; None without one."""
+
+    def check(self, route: Route, request: Request, in_path: Sequence[str]) -> None:
+        """Check the right that the operation declares."""
+
+    def need(self, resource: str, *, write: bool) -> None:
+        """Check a resource that only the handler knows."""
+
+    def need_keys(self, keys: Iterable[bytes], *, write: bool) -> None:
+        """Check keys that only the handler knows."""
+
+
+class Call:
+    """A request as its handler gets it."""
+
+    __slots__ = ("caller", "headers", "query", "request", "route")
+
+    def __init__(self, route: Route, request: Request, query: Query, caller: Caller) -> None:
+        self.route = route
+        self.request = request
+        self.query = query
+        self.caller = caller
+        self.headers = {"Cache-Control": "no-store"}
+        """Of the answer, if the handler returns a value."""
+
+    async def fresh(self, proposer: Proposer) -> None:
+        """Wait for the consistency that the query asks for. `headers` then say how old the data may be."""
+        consistency = Consistency(self.query.get("consistency", Consistency.CONSISTENT))
+        if consistency is not Consistency.STALE:
+            await proposer.barrier(consistency)
+        self.headers = freshness_headers(proposer) | self.headers
+
+
+def resolved(kind: object) -> Any:
+    """The type or function that a declaration names or gives."""
+    return resolve_name(kind) if isinstance(kind, str) else kind
+
+
+class Route:
+    """An operation and its handler, with all that parsing needs prepared."""
+
+    def __init__(self, operation: Operation, handler: Handler) -> None:
+        self.operation = operation
+        self.answer_type = resolved(operation.answer)
+        self._handler = handler
+        in_query = [each for each in operation.parameters if each.where == "query"]
+        self._readers = {each.name: reader_of(each) for each in in_query}
+        self._defaults = {each.name: each.default for each in in_query if each.default is not None}
+        self._path_readers = [resolved(each.reader or str) for each in operation.in_path]
+        body = self._body = operation.body if operation.body and operation.body.most else None
+        is_json = body is not None and not isinstance(body.kind, Mapping)
+        self._decoder = msgspec.json.Decoder(resolved(body.kind)) if body and is_json else None
+
+    def query(self, request: Request) -> Query:
+        """Raises `HttpError` 400."""
+        query = query_of(request, self._readers, ignore_others=self.operation.ignores_unknown)
+        return self._defaults | query if self._defaults else query
+
+    def path_values(self, in_path: Sequence[str]) -> list[Any]:
+        return [read(text) for read, text in zip(self._path_readers, in_path, strict=True)]
+
+    async def answer(self, request: Request, in_path: Sequence[str], caller: Caller) -> web.StreamResponse:
+        call = Call(self, request, self.query(request), caller)
+        arguments = self.path_values(in_path)
+        if (body := self._body) is not None:
+            arguments.append(self._decoded(body, await read_body(request, body.most, code=body.too_large)))
+        answer = await self._handler(call, *arguments)
+        if isinstance(answer, web.StreamResponse):
+            return answer
+        if answer is None:
+            return web.Response(status=self.operation.status)
+        return json_response(answer, status=self.operation.status, headers=call.headers)
+
+    def _decoded(self, body: Body, untrusted: bytes) -> object:
+        try:
+            return untrusted if self._decoder is None else self._decoder.decode(untrusted or body.empty)
+        except UNDECODABLE as error:
+            reason = body.invalid or f"the body isn't valid for this route: {error}"
+            raise HttpError(400, "bad_json", reason) from None
+
+
+class Resource:
+    """The routes of one path, by method."""
+
+    def __init__(self, first: Route) -> None:
+        self.first = first
+        """Its right also applies to methods that the path doesn't have."""
+        self.public = first.operation.right is Right.PUBLIC
+        self.routes: dict[str, Route] = {}
 
     @property
-    def methods(self) -> list[str]:
-        """The methods it has, for `Allow`."""
-        methods = set(self.handlers)
-        if "GET" in methods:
-            methods.add("HEAD")
-        if self.public:
-            methods.add("OPTIONS")
-        return sorted(methods)
+    def allow(self) -> str:
+        return ", ".join(sorted([*self.routes, *["OPTIONS"] * self.public]))
 
 
 class Router:
     """A table of routes. Add them all before the server starts."""
 
-    def __init__(self, *, public: bool = False) -> None:
-        """`public` routes are open to anyone, web pages included (CORS `*`). Others are admin routes."""
-        self._public = public
-        self._exact: dict[str, Route] = {}
-        self._prefixes: list[tuple[str, Route]] = []
-        self.described: list[Described] = []
-        """Their descriptions for the OpenAPI document."""
+    def __init__(self) -> None:
+        self.handlers: dict[Operation, Handler] = {}
+        self._exact: dict[str, Resource] = {}
+        self._templates: dict[str, dict[re.Pattern[str], Resource]] = {}
+        """By what comes before their first parameter, the longest first."""
 
-    def add(
-        self,
-        path: str,
-        handlers: Mapping[str, Handler],
-        *,
-        page: bool = False,
-        operations: Mapping[str, Operation] | None = None,
-        parameter: Parameter | None = None,
-    ) -> None:
-        """Serve `path`. If it ends with a slash, it is a prefix.
+    def add(self, handlers: Mapping[Operation, Handler]) -> None:
+        self.handlers |= handlers
+        for operation, handler in handlers.items():
+            route = Route(operation, handler)
+            new = Resource(route)
+            if operation.in_path:
+                templates = self._templates.setdefault(operation.path.partition("{")[0], {})
+                resource = templates.setdefault(_pattern(operation), new)
+            else:
+                resource = self._exact.setdefault(operation.path, new)
+            invariant(resource.public == new.public, f"{operation.path} is public for all methods or none")
+            resource.routes[operation.method] = route
+            if operation.method == "GET":
+                resource.routes["HEAD"] = route
+        self._templates = dict(sorted(self._templates.items(), key=lambda item: -len(item[0])))
 
-        `operations` describes each method, `parameter` the rest of the path behind the prefix.
-        """
-        route = Route(handlers, self._public, page)
-        if operations is not None:
-            invariant(operations.keys() == handlers.keys(), f"{path}: every method has its description")
-            shown = path if parameter is None else f"{path}{{{parameter.name}}}"
-            self.described.append(Described(shown, operations, self._public, parameter))
-        if path.endswith("/"):
-            self._prefixes.append((path, route))
-            self._prefixes.sort(key=lambda item: len(item[0]), reverse=True)
-        else:
-            self._exact[path] = route
-
-    def describe(self, path: str, operations: Mapping[str, Operation], parameter: Parameter) -> None:
-        """Describe a path below a prefix whose handlers parse the rest of the path themselves."""
-        self.described.append(Described(path, operations, self._public, parameter))
-
-    def find(self, path: str) -> tuple[Route, str] | None:
-        """The route of a path, and the rest of the path behind its prefix."""
-        route = self._exact.get(path)
-        if route is not None:
-            return route, ""
-        for prefix, route in self._prefixes:
+    def find(self, path: str) -> tuple[Resource, tuple[str, ...]] | None:
+        """The routes of a path, and its parameters as they were sent."""
+        resource = self._exact.get(path)
+        if resource is not None:
+            return resource, ()
+        for prefix, templates in self._templates.items():
             if path.startswith(prefix):
-                return route, path[len(prefix) :]
+                for pattern, resource in templates.items():
+                    if match := pattern.fullmatch(path):
+                        return resource, match.groups()
+                break
         return None
 
     def joined(self, other: Router) -> Router:
-        """A new public table with the routes of both, which stay what they are."""
-        both = Router(public=True)
-        both._exact = {**self._exact, **other._exact}
-        both._prefixes = sorted(
-            [*self._prefixes, *other._prefixes], key=lambda item: len(item[0]), reverse=True
-        )
-        both.described = [*self.described, *other.described]
+        """A new table with the routes of both."""
+        both = Router()
+        both.add(self.handlers | other.handlers)
         return both
 
-    @property
-    def paths(self) -> list[str]:
-        """The paths and prefixes of all routes."""
-        return [*self._exact, *(prefix for prefix, _ in self._prefixes)]
+
+def _pattern(operation: Operation) -> re.Pattern[str]:
+    pattern = re.escape(operation.path)
+    for each in operation.in_path:
+        pattern = pattern.replace(re.escape(f"{{{each.name}}}"), "(.*)" if each.slashes else "([^/]*)")
+    return re.compile(pattern + "/?" * operation.path.endswith("}"), re.DOTALL)

@@ -21,10 +21,10 @@ from aiohttp.streams import StreamReader
 from aspen import limits as bounds
 from aspen.errors import HttpError
 from aspen.http.server.forwarded import Network, parse_address
-from aspen.http.server.routing import Request
 from aspen.ratelimit import peer_of
 from aspen.tracing import CURRENT
 
+Request = web.BaseRequest
 SERVER_NAME: Final = "aspen"
 _SWEEPS_PER_DEADLINE: Final = 5
 

@@ -23,14 +23,13 @@ from aiohttp import web
 
 from aspen.errors import AspenError, HttpError, InvariantViolation
 from aspen.http.server.errors import answer_to
-from aspen.http.server.routing import Request
-from aspen.http.server.service import Exchange, StreamSignal, exchange_of, streaming
+from aspen.http.server.service import Exchange, Request, StreamSignal, exchange_of, streaming
 from aspen.limits import HTTP_PROBE_MS, HTTP_STREAM_RETRY_MS, WATCHERS_WOKEN
+from aspen.operations import EVENT_STREAM
 from aspen.tasks import Pace
 
 log = structlog.get_logger("aspen.http")
 
-EVENT_STREAM: Final = "text/event-stream"
 _HEARTBEAT: Final = b":\n\n"
 _HEADERS: Final = {
     "Content-Type": EVENT_STREAM,
@@ -65,23 +64,17 @@ def encode_event(event: ServerSentEvent) -> bytes:
     return lines
 
 
-def resume_point(request: Request, given: bytes | None) -> int | None:
+def resume_point(request: Request, given: int | None) -> int | None:
     """The first event that the client wants: the one after `Last-Event-ID` if it is sent, else the query's
     `from`.
 
     `Last-Event-ID` has precedence because a browser that reconnects repeats its first URL. Raises
     `HttpError`.
     """
-    last = request.headers.get("Last-Event-ID")
-    if last is not None and last.strip():
-        return _number(last.strip(), "Last-Event-ID") + 1
-    return None if given is None else _number(given.decode("ascii", "replace"), "from")
-
-
-def _number(text_untrusted: str, name: str) -> int:
-    if not (text_untrusted.isascii() and text_untrusted.isdigit() and len(text_untrusted) <= 19):
-        raise HttpError(400, "bad_query", f"{name} is a number, as an event's id is")
-    return int(text_untrusted)
+    last = request.headers.get("Last-Event-ID", "").strip()
+    if last and not (last.isascii() and last.isdigit() and len(last) <= 19):
+        raise HttpError(400, "bad_query", "Last-Event-ID is a number, as an event's id is")
+    return int(last) + 1 if last else given
 
 
 async def event_stream(

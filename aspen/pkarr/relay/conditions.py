@@ -11,7 +11,7 @@ import re
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
-from aspen.http.server.routing import Request
+from aspen.http.server.service import Request
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.state.packets.table import PacketRecord
 

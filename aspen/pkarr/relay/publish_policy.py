@@ -20,7 +20,7 @@ from multidict import CIMultiDict
 
 from aspen.errors import HttpError
 from aspen.http.server.forwarded import ClientAddress, Network
-from aspen.http.server.routing import Request
+from aspen.http.server.service import Request
 from aspen.limits import PKARR_WATCHES_PER_CLIENT, RATE_LIMIT_PEERS
 from aspen.ratelimit import Rate, RateLimiter, peer_of, retry_after
 from aspen.state.packets.table import LmdbPackets

@@ -27,12 +27,13 @@ from aiohttp import web
 
 from aspen import errors, limits
 from aspen.http.server.errors import problem
-from aspen.http.server.request import freshness_headers, query_of, read_body
-from aspen.http.server.routing import Handler, Request, Router
+from aspen.http.server.request import freshness_headers, read_body
+from aspen.http.server.routing import Call, Handler, Router
+from aspen.http.server.service import Request
+from aspen.operations import pkarr
+from aspen.operations.pkarr import RELAY_PAYLOAD, SIGNED_PACKET
 from aspen.pkarr.core.packet import MESSAGE_START, SIGNATURE_BYTES, SignedPacket, order, parse_key
 from aspen.pkarr.core.records import check_answers
-from aspen.pkarr.relay import api as relay_api
-from aspen.pkarr.relay.api import RELAY_PAYLOAD, SIGNED_PACKET
 from aspen.pkarr.relay.conditions import Conditions, Validated, etag
 from aspen.pkarr.relay.measures import PutMeasures
 from aspen.pkarr.relay.publish_policy import PublishPolicy
@@ -48,7 +49,6 @@ from aspen.z32 import KEY_CHARS
 _KEY_LIKE_CHARS: Final = 40
 """A path of one segment is taken for a key if it is at least this long."""
 _SOURCE: Final = "Aspen-Source"
-_GET_PARAMETERS: Final = frozenset({"policy"})
 
 
 class PacketNetwork(Protocol):
@@ -157,25 +157,17 @@ class Relay:
         self._tasks = Tasks()
 
     def add_routes(self, router: Router) -> None:
-        routes: dict[str, dict[str, Handler]] = {
-            "/pkarr/": {"PUT": self.put, "GET": partial(self.get, SIGNED_PACKET)},
-            "/": {"PUT": _bare(self.put_and_report), "GET": _bare(partial(self.get, RELAY_PAYLOAD))},
-        }
-        for path, handlers in routes.items():
-            router.add(
-                path,
-                handlers,
-                operations={"PUT": relay_api.PUT, "GET": relay_api.GET},
-                parameter=relay_api.KEY,
-            )
+        router.add({pkarr.PUT: self.put, pkarr.GET: partial(self.get, SIGNED_PACKET)})
+        router.add({pkarr.BARE_PUT: _bare(self.put_and_report)})
+        router.add({pkarr.BARE_GET: _bare(partial(self.get, RELAY_PAYLOAD))})
 
     # --- PUT ----------------------------------------------------------------------------------
 
-    async def put(self, request: Request, key_untrusted: str) -> web.StreamResponse:
-        client = self.policy.client_of(request)
+    async def put(self, call: Call, key_untrusted: str) -> web.StreamResponse:
+        client = self.policy.client_of(call.request)
         try:
             self.policy.limit_puts(client)
-            outcome = await self._publish(request, key_untrusted, client)
+            outcome = await self._publish(call.request, key_untrusted, client)
         except errors.AspenError as error:
             self.puts.count(error)
             raise
@@ -187,9 +179,9 @@ class Relay:
         """Whether answers to PUT /{key} may say how many nodes of the DHT have stored the packet."""
         return self._network is not None and self._network.publishes
 
-    async def put_and_report(self, request: Request, key_untrusted: str) -> web.StreamResponse:
+    async def put_and_report(self, call: Call, key_untrusted: str) -> web.StreamResponse:
         """As a pkarr relay answers, whose clients look at the number of nodes."""
-        response = await self.put(request, key_untrusted)
+        response = await self.put(call, key_untrusted)
         nodes = None if self._network is None else await self._network.stored_nodes(parse_key(key_untrusted))
         if nodes is not None:
             response.headers["Pkarr-Dht-Stored-Nodes"] = str(nodes)
@@ -404,12 +396,12 @@ class Relay:
 
     # --- GET ----------------------------------------------------------------------------------
 
-    async def get(self, media_type: str, request: Request, key_untrusted: str) -> web.StreamResponse:
+    async def get(self, media_type: str, call: Call, key_untrusted: str) -> web.StreamResponse:
         """Answer with the most recent packet that the client's policy lets us find."""
-        client = self.policy.client_of(request)
+        client = self.policy.client_of(call.request)
         self.policy.limit_gets(client)
         public_key = parse_key(key_untrusted)
-        policy = _get_policy(query_of(request, _GET_PARAMETERS, ignore_others=True).get("policy"))
+        policy = GetPolicy(call.query["policy"])
         found, failure = None, None
         if policy is GetPolicy.NETWORK_ONLY:
             found, failure = await self._ask_all(public_key, client)
@@ -425,10 +417,10 @@ class Relay:
         known = live if stored is None or not stored.tombstone else stored
         if found is not None and (known is None or order(found.payload) > known.order):
             headers[_SOURCE] = "network"
-            return self._serve(request, found, media_type, headers)
+            return self._serve(call.request, found, media_type, headers)
         if live is not None:
             headers[_SOURCE] = "replica"
-            return self._serve(request, live, media_type, headers)
+            return self._serve(call.request, live, media_type, headers)
         if failure is not None:
             raise failure  # the source that failed may have a packet
         return _not_found(stored, headers)
@@ -527,15 +519,6 @@ def _modified(reason: str, stored_us: int) -> errors.HttpError:
     return errors.HttpError(412, "modified", reason, details={"stored_timestamp_us": stored_us})
 
 
-def _get_policy(given: bytes | None) -> GetPolicy:
-    if given is None:
-        return GetPolicy.CACHE_FIRST
-    try:
-        return GetPolicy(given.decode("ascii", "replace"))
-    except ValueError:
-        raise errors.HttpError(400, "bad_query", f"policy is one of {', '.join(GetPolicy)}") from None
-
-
 def _not_found(stored: PacketRecord | None, headers: dict[str, str]) -> web.Response:
     if stored is not None and stored.tombstone:
         reason = "the packet under this key was unpublished"
@@ -546,11 +529,11 @@ def _not_found(stored: PacketRecord | None, headers: dict[str, str]) -> web.Resp
 def _bare(handler: Handler) -> Handler:
     """A handler for `/{key}`. There, what doesn't look like a key is an unknown path, not a bad key."""
 
-    async def handle(request: Request, segment: str) -> web.StreamResponse:
-        if "/" in segment or (len(segment) < _KEY_LIKE_CHARS and request.method != "PUT"):
+    async def handle(call: Call, segment: str) -> object:
+        if "/" in segment or (len(segment) < _KEY_LIKE_CHARS and call.request.method != "PUT"):
             reason = f"there is nothing at this path (a key has {KEY_CHARS} characters)"
             return problem(404, "not_found", reason)
-        return await handler(request, segment)
+        return await handler(call, segment)
 
     return handle
 

@@ -19,18 +19,15 @@ from typing import Any, Final
 from aiohttp import web
 
 from aspen.errors import HttpError
-from aspen.http.server.request import query_of
-from aspen.http.server.routing import Request, Router
+from aspen.http.server.routing import Call, Router
 from aspen.http.server.sse import ServerSentEvent, Waker, event_stream, resume_point
 from aspen.limits import PKARR_WATCH_BATCH
+from aspen.operations import pkarr
 from aspen.pkarr.core.packet import parse_key
-from aspen.pkarr.relay import api as relay_api
 from aspen.pkarr.relay.publish_policy import PublishPolicy
 from aspen.state.packets.events import LmdbPacketEvents, PacketEvent, PacketEventKind
 from aspen.z32 import encode_key
 
-_ONE_KEY: Final = frozenset({"key", "from"})
-_ALL_KEYS: Final = frozenset({"from"})
 _NAMES: Final = {
     PacketEventKind.STORED: "stored",
     PacketEventKind.UNPUBLISHED: "unpublished",
@@ -55,8 +52,8 @@ class PacketWatch:
         self._waker = Waker()
 
     def add_routes(self, public: Router, admin: Router) -> None:
-        public.add("/v1/packets/watch", {"GET": self.watch_key}, operations={"GET": relay_api.WATCH_KEY})
-        admin.add("/v1/packets/watch/all", {"GET": self.watch_all}, operations={"GET": relay_api.WATCH_ALL})
+        public.add({pkarr.WATCH_KEY: self.watch_key})
+        admin.add({pkarr.WATCH_ALL: self.watch_all})
 
     def progressed(self) -> None:
         """Wake the watchers of keys that have changed."""
@@ -78,25 +75,24 @@ class PacketWatch:
         for key in concerned:
             self._waker.wake(self._waiting.pop(key, ()))
 
-    async def watch_key(self, request: Request, _rest: str) -> web.StreamResponse:
-        query = query_of(request, _ONE_KEY)
-        given = query.get("key")
+    async def watch_key(self, call: Call) -> web.StreamResponse:
+        given = call.query.get("key")
         if given is None:
             raise HttpError(400, "bad_query", "which key? `key` is missing")
-        key = parse_key(given.decode("ascii", "replace"))
-        with self._policy.watching(request):
-            return await self._stream(request, key, resume_point(request, query.get("from")))
+        key = parse_key(given)
+        with self._policy.watching(call.request):
+            return await self._stream(call, key)
 
-    async def watch_all(self, request: Request, _rest: str) -> web.StreamResponse:
-        query = query_of(request, _ALL_KEYS)
-        return await self._stream(request, None, resume_point(request, query.get("from")))
+    async def watch_all(self, call: Call) -> web.StreamResponse:
+        return await self._stream(call, None)
 
-    async def _stream(self, request: Request, key: bytes | None, point: int | None) -> web.StreamResponse:
+    async def _stream(self, call: Call, key: bytes | None) -> web.StreamResponse:
+        point = resume_point(call.request, call.query.get("from"))
         start = self._applied_index() + 1 if point is None else point
         if self._events.page(start, 1) is None:
             raise _compacted(start)
         watcher = _Watcher(self, key, start)
-        return await event_stream(request, watcher.batches(), progress=watcher.progress)
+        return await event_stream(call.request, watcher.batches(), progress=watcher.progress)
 
     def seen_by(self, key: bytes | None, waiting: asyncio.Event) -> int:
         """The index up to which a waiting watcher is up to date; 0 if there is news for it."""
