@@ -30,7 +30,6 @@ from aspen.dns.primary.notify import Notifier
 from aspen.dns.primary.other_servers import ServersByDns
 from aspen.dns.primary.primary import Primary
 from aspen.dns.primary.security import ZoneSecurity
-from aspen.dns.secondary.following import Notices
 from aspen.dns.server.answers import MessageAnswers
 from aspen.dns.server.cookie_secret import ClusterCookies, CookieSecretDuty
 from aspen.dns.server.dht_answers import WaitingAnswers, waiting_stream
@@ -293,8 +292,6 @@ class NodeDns:
         self.primary = primary = Primary(
             self._zones, keys, self._zone_changes, lambda: self.view, self._now_s
         )
-        primary.transfer_settings = lambda zone: self._zones.transfer_settings(zone.apex)
-        primary.notified = Notices(self._proposer, self._zones).notified
         self.local_host = None if is_wildcard(tcp_socket) else tcp_socket.getsockname()[0]
         self.notifier = notifier = Notifier(
             self._zones, keys, self._consensus.leading_term, self._now_s, local_host=self.local_host

@@ -26,7 +26,7 @@ from aspen.dns.answer.response_stats import LATENCY_BOUNDS_NS, ResponseTally
 from aspen.dns.primary.notify import Notifier
 from aspen.dns.primary.primary import Primary
 from aspen.dns.primary.security import ZoneSecurity
-from aspen.dns.secondary.following import ZoneRefresher
+from aspen.dns.secondary.refresh import ZoneRefresher
 from aspen.dns.server.udp import UdpWorkers
 from aspen.dns.server.udp_answers import WorkerMetric
 from aspen.dns.wire.message import Rcode

@@ -30,7 +30,7 @@ from aspen.dns.primary.authoring import ZoneAuthor
 from aspen.dns.primary.catalog import CatalogDuty
 from aspen.dns.primary.proposing import PlainChanges
 from aspen.dns.primary.security import ZoneSecurity
-from aspen.dns.secondary.following import ZoneRefresher
+from aspen.dns.secondary.refresh import ZoneRefresher
 from aspen.dns.secondary.transfer_client import TransferClient
 from aspen.dns.zones.tsig_keys import TsigKeys
 from aspen.errors import ConfigError, ControlPlaneError, StorageFull

@@ -11,8 +11,9 @@ from zone_world import World
 
 from aspen.dns.answer.respond import DnsTransport
 from aspen.dns.answer.transfer import plan_transfer, transfer_steps
-from aspen.dns.primary.notify import Notifier
-from aspen.dns.secondary.following import FollowedZones, Notices, ZoneRefresher
+from aspen.dns.primary.notify import Notices, Notifier
+from aspen.dns.secondary.following import FollowedZones
+from aspen.dns.secondary.refresh import ZoneRefresher
 from aspen.dns.secondary.transfer_client import TransferClient, parse_primary
 from aspen.dns.wire.message import parse_query
 from aspen.dns.zones.zone import MemoryZone

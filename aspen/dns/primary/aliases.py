@@ -72,9 +72,7 @@ _decoder: Final = msgspec.json.Decoder(_Stored)
 class Aliases:
     """Reads and writes the settings."""
 
-    def __init__(
-        self, settings: LmdbSettings, proposer: Proposer, view: Callable[[], View | None] = lambda: None
-    ) -> None:
+    def __init__(self, settings: LmdbSettings, proposer: Proposer, view: Callable[[], View | None]) -> None:
         """`view` returns the data that DNS answers from; None while there is none."""
         self._settings = settings
         self._proposer = proposer

@@ -68,7 +68,7 @@ class ZoneAuthor:
 
     async def change(self, apex: bytes, changes: Sequence[RecordChange]) -> ZoneResult:
         """Make all of the changes, or none."""
-        if self._zones.get(apex) is None:  # perhaps it is only this replica that hasn't heard of it yet
+        if not self._zones.has(apex):  # perhaps it is only this replica that hasn't heard of it yet
             await self._proposer.barrier(Consistency.CONSISTENT)
         steps: list[RecordUpdate] = []
         shown: list[str] = []
@@ -93,8 +93,8 @@ class ZoneAuthor:
         try:
             return await self._propose(command, shown)
         except LevelTooLow:
-            zone = self._zones.get(apex)
-            older = None if zone is None else as_update(command, zone)
+            with self._zones.reading(apex) as zone:
+                older = None if zone is None else as_update(command, zone)
             if older is None:
                 raise
             return await self._propose(older, shown)

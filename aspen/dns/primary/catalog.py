@@ -64,19 +64,12 @@ class CatalogDuty:
             return False
         catalog = self._zones.catalog(existing=False)
         if catalog is not None:
-            zone = self._zones.get(catalog)
-            if zone is None:
+            parent = _ZONES + catalog
+            there = await self._listed(catalog, parent)
+            if there is None:
                 await propose_setting(self._proposer, SettingDelete(CATALOG_SETTING))
                 return False
-            parent = _ZONES + catalog
-            there, pace, nodes = set[bytes](), Pace(), zone.walk(parent)
-            del zone
-            while batch := list(islice(nodes, ZONE_CHECK_NAMES)):
-                with pace:
-                    there.update(owner for owner, _ in batch if relative_to(owner, parent) is not None)
-                await pace.rest()
-            del nodes  # it holds a read transaction open
-            changes = list(self._changes(catalog, parent, there))
+            changes = self._changes(catalog, parent, there)
             if changes:
                 result = await self._make(ZoneEdit(catalog, tuple(changes[:CATALOG_CHANGES])))
                 if result.status is not ZoneStatus.DONE:
@@ -86,6 +79,18 @@ class CatalogDuty:
                     return True
         self._seen = seen
         return False
+
+    async def _listed(self, catalog: bytes, parent: bytes) -> set[bytes] | None:
+        """The names of the catalog's members; None if it was deleted."""
+        with self._zones.reading(catalog) as zone:
+            if zone is None:
+                return None
+            there, pace, nodes = set[bytes](), Pace(), zone.walk(parent)
+            while batch := list(islice(nodes, ZONE_CHECK_NAMES)):
+                with pace:
+                    there.update(owner for owner, _ in batch if relative_to(owner, parent) is not None)
+                await pace.rest()
+        return there
 
     def _changes(self, catalog: bytes, parent: bytes, there: set[bytes]) -> list[RecordUpdate]:
         wanted: dict[bytes, bytes] = {}

@@ -1,4 +1,5 @@
-"""NOTIFY (RFC 1996): the leader informs the secondaries of a zone that it has changed.
+"""NOTIFY (RFC 1996): the leader informs the secondaries of a zone that it has changed (`Notifier`), and
+any node takes the NOTIFY of a followed zone's primary (`Notices`).
 
 All nodes have the same zones, but only the leader sends NOTIFY, so that a secondary receives each change
 once.
@@ -14,36 +15,27 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable, Iterable, Sequence
-from typing import Protocol, cast
+import time
+from collections.abc import Callable, Iterable
+from typing import cast
 
 import structlog
 
 from aspen import limits
-from aspen.dns.answer.transfer import TransferZone, soa_of
+from aspen.dns.answer.transfer import soa_of
+from aspen.dns.primary.proposing import propose_zone
 from aspen.dns.wire.message import Rcode
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.notification import NotifyTarget, answers_notify, notify_message, parse_target
 from aspen.dns.wire.tsig import AnswerVerifier, KnownTsigKeys, TsigError, TsigSigner
 from aspen.dns.zones.zone import NotifyingZone
 from aspen.errors import ConfigError, DnsWireError
+from aspen.state.ports import Proposer
+from aspen.state.zones.commands import ZoneNotice
+from aspen.state.zones.reader import LmdbZones
 from aspen.tasks import Pace, Tasks
 
 log = structlog.get_logger("aspen.dns.notify")
-
-
-class AnnouncedZones(Protocol):
-    """The zones of the local replica."""
-
-    def changes(self) -> int:
-        """A number that changes with every serial and setting of a zone."""
-        ...
-
-    def announced(self) -> Sequence[NotifyingZone]:
-        """The enabled zones that have secondaries to notify."""
-        ...
-
-    def get(self, apex: bytes) -> TransferZone | None: ...
 
 
 class Notifier:
@@ -51,7 +43,7 @@ class Notifier:
 
     def __init__(
         self,
-        zones: AnnouncedZones,
+        zones: LmdbZones,
         keys: KnownTsigKeys,
         leading_term: Callable[[], int | None],
         now_s: Callable[[], float],
@@ -66,7 +58,7 @@ class Notifier:
         self._keys = keys
         self._leading_term = leading_term
         self._now_s = now_s
-        self._local = None if local_host is None else (local_host, 0)
+        self._local_host = local_host
         self._delay_s = delay_ms / 1_000
         self._retry_min_s = retry_min_ms / 1_000
         self._progress = asyncio.Event()
@@ -170,11 +162,10 @@ class Notifier:
 
     async def _send(self, apex: bytes, target: NotifyTarget, wait_s: float) -> int | None:
         """Send one NOTIFY. Returns the RCODE of the answer, or None if there was none within `wait_s`."""
-        reader = self._zones.get(apex)
-        if reader is None:
-            return None
-        message = notify_message(secrets.randbits(16), soa_of(reader))
-        del reader  # it holds a read transaction open
+        with self._zones.reading(apex) as zone:
+            if zone is None:
+                return None
+            message = notify_message(secrets.randbits(16), soa_of(zone))
         verifier = None
         if target.key is not None:
             key = self._keys.get(name_from_text(target.key.lower()))
@@ -188,11 +179,7 @@ class Notifier:
         loop = asyncio.get_running_loop()
         answer: asyncio.Future[int] = loop.create_future()
         endpoint = _Exchange(message, verifier, answer, self._now_s)
-        local = (
-            self._local
-            if self._local is not None and (":" in self._local[0]) == (":" in target.host)
-            else None
-        )
+        local = target.source(self._local_host)
         try:
             transport, _ = await loop.create_datagram_endpoint(
                 lambda: endpoint, remote_addr=(target.host, target.port), local_addr=local
@@ -244,3 +231,33 @@ class _Exchange(asyncio.DatagramProtocol):
 
     def error_received(self, exc: Exception) -> None:
         """Nothing listens at this address now. `_notify` tries again."""
+
+
+class Notices:
+    """Stores that a primary has sent NOTIFY to this node. The leader then refreshes the zone."""
+
+    def __init__(self, proposer: Proposer, zones: LmdbZones) -> None:
+        self._proposer = proposer
+        self._zones = zones
+        self._waiting: dict[bytes, asyncio.Task[None]] = {}
+        self._stored_s: dict[bytes, float] = {}
+
+    async def notified(self, apex: bytes) -> None:
+        """Returns when it is stored. Raises `ProposalError`."""
+        waiting = self._waiting.get(apex)
+        if waiting is None:
+            waiting = self._waiting[apex] = asyncio.create_task(self._store(apex), name="NOTIFY")
+        await asyncio.shield(waiting)
+
+    async def _store(self, apex: bytes) -> None:
+        since_s = time.monotonic() - self._stored_s.get(apex, 0.0)
+        try:
+            await asyncio.sleep(
+                max(limits.ZONE_NOTICE_MS, limits.ZONE_NOTICES_APART_MS - 1_000 * since_s) / 1_000
+            )
+        finally:
+            del self._waiting[apex]  # what comes from now on may be of a later change
+        self._stored_s[apex] = time.monotonic()
+        zone = self._zones.info(apex)
+        if zone is not None:
+            await propose_zone(self._proposer, ZoneNotice(apex, zone.zone_id, notified=True))

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import structlog
 
@@ -28,8 +28,9 @@ from aspen.dns.answer.transfer import (
     transfer_steps,
 )
 from aspen.dns.primary.changes import ZoneChanges
-from aspen.dns.primary.request import NOT_OURS, DnsRequest, Failure
-from aspen.dns.primary.update import RefusedUpdates, Updates, parse_update_zone
+from aspen.dns.primary.notify import Notices
+from aspen.dns.primary.request import NOT_OURS, DnsRequest, Failure, Refusals
+from aspen.dns.primary.update import Updates, parse_update_zone
 from aspen.dns.wire.message import (
     AXFR,
     CLASS_IN,
@@ -59,9 +60,10 @@ from aspen.dns.wire.tsig import (
     unsigned_form,
     verify_request,
 )
-from aspen.dns.zones.zone import Zones, ZoneSettings
 from aspen.errors import DnsWireError, ProposalError
 from aspen.state.ports import Consistency
+from aspen.state.zones.reader import LmdbZones
+from aspen.state.zones.tables import ZoneInfo
 from aspen.tasks import Pace
 
 log = structlog.get_logger("aspen.dns.primary")
@@ -72,11 +74,6 @@ OPCODE_UPDATE: Final = 5
 
 
 Send = Callable[[bytes], Awaitable[None]]
-
-
-class TransferZones(Zones, Protocol):
-    def get(self, apex: bytes) -> TransferZone | None: ...
-
 
 _SIGNED_ONLINE: Final = Failure(
     Rcode.REFUSED, EDE_PROHIBITED, "signed while answering, so there are no signatures to transfer"
@@ -89,26 +86,21 @@ class Primary:
 
     def __init__(
         self,
-        zones: TransferZones,
+        zones: LmdbZones,
         keys: KnownTsigKeys,
         changes: ZoneChanges,
         view: Callable[[], View],
         now_s: Callable[[], float],
-        *,
-        transfers_max: int = limits.DNS_TRANSFERS,
     ) -> None:
         self._zones = zones
         self._keys = keys
         self._proposer = changes.proposer
         self._view = view
         self._now_s = now_s
-        self._slots = asyncio.Semaphore(transfers_max)
-        self._refusals = RefusedUpdates(now_s)
+        self._slots = asyncio.Semaphore(limits.DNS_TRANSFERS)
+        self._refusals = Refusals(now_s)
         self._updates = Updates(zones, changes, now_s, self._refusals)
-        self.notified: Callable[[bytes], Awaitable[None]] = _ignore
-        """Called with the apex of a zone whose primary has sent NOTIFY. May raise `ProposalError`."""
-        self.transfer_settings: Callable[[TransferZone], ZoneSettings] = lambda zone: zone.settings
-        """The settings that say who may transfer a zone."""
+        self._notices = Notices(changes.proposer, zones)
         self.transfers: Counter[Form] = Counter()
         """Completed transfers by kind."""
 
@@ -232,23 +224,29 @@ class Primary:
         query = parse_query(asked.message)
         if query.qtype != SOA:
             raise DnsWireError("a NOTIFY of another type than SOA")
-        zone = self._zones.get(query.name) if query.qclass == CLASS_IN else None
-        failure = Failure(Rcode.NOERROR)
-        if zone is None or not zone.settings.enabled:
+        zone, failure = self._enabled(query), Failure(Rcode.NOERROR)
+        if zone is None:
             failure = NOT_OURS
         elif not zone.primaries:
             failure = Failure(Rcode.REFUSED, EDE_PROHIBITED, "this server is the primary")
-        elif not _is_from_primary(asked, tuple(zone.primaries)):
+        elif not _is_from_primary(asked, zone.primaries):
             self._refusals.note("notify_refused", zone=name_to_text(query.name), client=asked.client_text)
             failure = Failure(Rcode.REFUSED, EDE_PROHIBITED, "not one of the zone's primaries")
-        elif (serial := notified_serial(asked.message, query)) is None or is_newer(serial, zone.serial):
-            del zone  # it holds a read transaction open
+        elif self._is_news(query.name, notified_serial(asked.message, query)):
             try:
-                await self.notified(query.name)
+                await self._notices.notified(query.name)
             except ProposalError:
                 return  # the primary sends it again
         flags = FLAG_AA if failure.rcode == Rcode.NOERROR else 0
         await send(failure.reply(asked.message, query.question_end, query.edns, flags))
+
+    def _enabled(self, query: Query) -> ZoneInfo | None:
+        zone = self._zones.info(query.name) if query.qclass == CLASS_IN else None
+        return zone if zone is not None and zone.settings.enabled else None
+
+    def _is_news(self, apex: bytes, serial: int | None) -> bool:
+        zone = self._zones.get(apex)
+        return serial is None or zone is None or is_newer(serial, zone.serial)
 
     # --- transfers ----------------------------------------------------------------------------
 
@@ -267,19 +265,17 @@ class Primary:
             self._slots.release()
 
     async def _transfer_now(self, asked: DnsRequest, query: Query, send: Send) -> None:
-        """The zone's read transaction is open until this returns."""
         serial = ixfr_serial(asked.message, query) if query.qtype == IXFR else None
-        zone = self._zones.get(query.name) if query.qclass == CLASS_IN else None
-        failure = self._transfer_failure(asked, zone)
-        if zone is not None and failure is None and zone.settings.consistency != "stale":
-            try:
-                await self._proposer.barrier(Consistency(zone.settings.consistency))
-            except ProposalError as error:
-                failure = Failure(Rcode.SERVFAIL, EDE_NO_REACHABLE_AUTHORITY, error.code)
-            zone = self._zones.get(query.name)  # as it is after the barrier
-        if zone is None or failure is not None:
-            await send((failure or NOT_OURS).reply(asked.message, query.question_end, query.edns))
-            return
+        failure = await self._transfer_failure(asked, query)
+        with self._zones.reading(query.name) as zone:
+            if zone is None or failure is not None:
+                await send((failure or NOT_OURS).reply(asked.message, query.question_end, query.edns))
+            else:
+                await self._send_zone(asked, query, zone, serial, send)
+
+    async def _send_zone(
+        self, asked: DnsRequest, query: Query, zone: TransferZone, serial: int | None, send: Send
+    ) -> None:
         transfer = plan_transfer(zone, query, serial, asked.transport)
         room = 0 if asked.signer is None else asked.signer.room
         steps, pace = transfer_steps(asked.message, query, transfer.records, room), Pace()
@@ -301,23 +297,25 @@ class Primary:
                 client=asked.client_text,
             )
 
-    def _transfer_failure(self, asked: DnsRequest, zone: TransferZone | None) -> Failure | None:
-        """RFC 5936 §2.2.1."""
-        if zone is None or not zone.settings.enabled:
+    async def _transfer_failure(self, asked: DnsRequest, query: Query) -> Failure | None:
+        """RFC 5936 §2.2.1. Also waits for the read barrier that the zone requires."""
+        apex, zone = query.name, self._enabled(query)
+        if zone is None:
             return NOT_OURS
-        if zone.apex in self._view().online.zones:
+        if apex in self._view().online.zones:
             return _SIGNED_ONLINE
         if zone.expired:
             return Failure(Rcode.SERVFAIL, EDE_INVALID_DATA)
-        settings = self.transfer_settings(zone)
+        settings = self._zones.transfer_settings(apex)
         if not asked.allowed(settings.transfer_acl, settings.transfer_keys):
-            self._refusals.note("transfer_refused", zone=name_to_text(zone.apex), client=asked.client_text)
+            self._refusals.note("transfer_refused", zone=name_to_text(apex), client=asked.client_text)
             return Failure(Rcode.REFUSED, EDE_PROHIBITED)
+        if zone.settings.consistency != "stale":
+            try:
+                await self._proposer.barrier(Consistency(zone.settings.consistency))
+            except ProposalError as error:
+                return Failure(Rcode.SERVFAIL, EDE_NO_REACHABLE_AUTHORITY, error.code)
         return None
-
-
-async def _ignore(_apex: bytes) -> None:
-    """Nobody follows primaries."""
 
 
 def _is_from_primary(asked: DnsRequest, primaries: tuple[str, ...]) -> bool:

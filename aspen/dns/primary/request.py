@@ -1,9 +1,13 @@
-"""A message that `primary` answers (transfers, updates, signed messages), with its client and TSIG key."""
+"""A message that `primary` answers (transfers, updates, signed messages), and how it is refused."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
+import structlog
+
+from aspen import limits
 from aspen.dns.answer.respond import DnsTransport
 from aspen.dns.wire.message import (
     EDE_NOT_AUTHORITATIVE,
@@ -17,6 +21,8 @@ from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.networks import networks, packed_address
 from aspen.dns.wire.tsig import TsigSigner
 from aspen.errors import ConfigError
+
+log = structlog.get_logger("aspen.dns.updates")
 
 
 class Failure(NamedTuple):
@@ -33,6 +39,24 @@ class Failure(NamedTuple):
 
 
 NOT_OURS: Final = Failure(Rcode.NOTAUTH, EDE_NOT_AUTHORITATIVE)
+
+
+class Refusals:
+    """Logs refused messages: one entry of each kind in a while, with the number of those omitted."""
+
+    def __init__(self, now_s: Callable[[], float]) -> None:
+        self._now_s = now_s
+        self._logged_at: dict[str, float] = {}
+        self._unlogged: dict[str, int] = {}
+
+    def note(self, kind: str, **details: str) -> None:
+        """`kind` must be one of a few constants. Data from the client belongs into `details`."""
+        now_s = self._now_s()
+        if now_s - self._logged_at.get(kind, -float("inf")) < limits.DNS_FAILURE_LOG_MS / 1_000:
+            self._unlogged[kind] = self._unlogged.get(kind, 0) + 1
+            return
+        self._logged_at[kind] = now_s
+        log.info(kind, unlogged=self._unlogged.pop(kind, 0), **details)
 
 
 class DnsRequest(NamedTuple):

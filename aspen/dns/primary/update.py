@@ -23,7 +23,7 @@ from aspen import limits
 from aspen.dns.answer.respond import DnsTransport
 from aspen.dns.primary.changes import ZoneChanges
 from aspen.dns.primary.proposing import NotApplied
-from aspen.dns.primary.request import NOT_OURS, DnsRequest, Failure
+from aspen.dns.primary.request import NOT_OURS, DnsRequest, Failure, Refusals
 from aspen.dns.text.presentation import RDATA
 from aspen.dns.wire.message import (
     ANY,
@@ -47,7 +47,7 @@ from aspen.dns.wire.message import (
 from aspen.dns.wire.name import HEADER_BYTES, name_to_text, read_name, relative_to
 from aspen.dns.zones.entry_checks import check_entry
 from aspen.dns.zones.master_file import record_text
-from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.rules import ZoneRecord, is_data_type
 from aspen.dns.zones.update_rules import first_forbidden
 from aspen.dns.zones.zone import Zones
 from aspen.errors import CommandError, DnsWireError, OutcomeUnknown, ProposalError, ZoneError, ZoneRuleError
@@ -59,7 +59,8 @@ from aspen.state.zones.commands import (
     ZoneUpdate,
 )
 
-_META_TYPES: Final = range(128, 256)  # RFC 6895 §3.1
+log = structlog.get_logger("aspen.dns.updates")
+
 _QUESTION_FIXED_BYTES: Final = 4
 _PREREQUISITES: Final = {
     CLASS_ANY: (PrerequisiteKind.NAME_IN_USE, PrerequisiteKind.RRSET_EXISTS),
@@ -181,36 +182,15 @@ def _owner(record: RecordView, zone: UpdateZone) -> bytes:
 
 
 def _check_data_type(rrtype: int) -> None:
-    if not rrtype or rrtype == OPT or rrtype in _META_TYPES:
+    if not is_data_type(rrtype):
         raise DnsWireError(f"type {rrtype} is no type of data")
-
-
-log = structlog.get_logger("aspen.dns.updates")
-
-
-class RefusedUpdates:
-    """Logs refused updates: one entry of each kind in a while, with the number of those omitted."""
-
-    def __init__(self, now_s: Callable[[], float]) -> None:
-        self._now_s = now_s
-        self._logged_at: dict[str, float] = {}
-        self._unlogged: dict[str, int] = {}
-
-    def note(self, kind: str, **details: str) -> None:
-        """`kind` must be one of a few constants. Data from the client belongs into `details`."""
-        now_s = self._now_s()
-        if now_s - self._logged_at.get(kind, -float("inf")) < limits.DNS_FAILURE_LOG_MS / 1_000:
-            self._unlogged[kind] = self._unlogged.get(kind, 0) + 1
-            return
-        self._logged_at[kind] = now_s
-        log.info(kind, unlogged=self._unlogged.pop(kind, 0), **details)
 
 
 class Updates:
     """Carries out each update once. `now_s` returns seconds since 1970."""
 
     def __init__(
-        self, zones: Zones, changes: ZoneChanges, now_s: Callable[[], float], refusals: RefusedUpdates
+        self, zones: Zones, changes: ZoneChanges, now_s: Callable[[], float], refusals: Refusals
     ) -> None:
         self._zones = zones
         self._changes = changes
@@ -227,7 +207,7 @@ class Updates:
         failure = self._failure(asked, zone.apex, zone.zclass)
         if failure is None:
             try:
-                failure = await self._once(asked, lambda: self._propose(asked, zone.apex))
+                failure = await self._once(asked, lambda: self._propose(asked, zone))
             except DnsWireError as error:
                 failure = Failure(Rcode(error.rcode))
         return failure.reply(message, zone.end, zone.edns)
@@ -271,34 +251,33 @@ class Updates:
         # What was begun is finished, also if this client goes away meanwhile.
         return await asyncio.shield(known[1])
 
-    async def _propose(self, asked: DnsRequest, apex: bytes) -> Failure:
-        command = parse_update(asked.message, parse_update_zone(asked.message))
+    async def _propose(self, asked: DnsRequest, zone: UpdateZone) -> Failure:
+        command = parse_update(asked.message, zone)
+        apex, client = name_to_text(zone.apex), asked.client_text
         if asked.signer is not None and (rules := asked.signer.key.only):
             forbidden = first_forbidden(command.changes, rules)
             if forbidden is not None:
                 name = name_to_text(forbidden.owner)
                 key = name_to_text(asked.signer.key.name)
-                self._refusals.note(
-                    "update_refused", zone=name_to_text(apex), client=asked.client_text, key=key
-                )
+                self._refusals.note("update_refused", zone=apex, client=client, key=key)
                 return Failure(Rcode.REFUSED, EDE_PROHIBITED, f"the key {key} may not change this at {name}")
         refused = _refused_record(command)
         if refused is not None:
             record, error = refused
             log.info(
                 "update_record_refused",
-                zone=name_to_text(apex),
+                zone=apex,
+                client=client,
                 record=record,
                 rule=error.rule,
                 reason=error.reason,
-                client=asked.client_text,
             )
             rcode = Rcode.FORMERR if error.rule == RDATA else Rcode.REFUSED
             return Failure(rcode, EDE_OTHER, f"{record}: {error.reason}")
         try:
             result = await self._changes.make(command)
         except OutcomeUnknown:
-            log.warning("update_outcome_unknown", zone=name_to_text(apex))
+            log.warning("update_outcome_unknown", zone=apex)
             return Failure(Rcode.SERVFAIL, EDE_OTHER, "it is not known whether the update was made")
         except ProposalError as error:
             return Failure(Rcode.SERVFAIL, EDE_NOT_READY, f"nothing was changed: {error.code}")
@@ -306,13 +285,7 @@ class Updates:
             return Failure(Rcode.SERVFAIL)
         except (CommandError, ZoneError.Limit) as error:
             return Failure(Rcode.REFUSED, EDE_OTHER, str(error))
-        log.info(
-            "zone_updated",
-            zone=name_to_text(apex),
-            serial=result.serial,
-            status=result.status.value,
-            client=asked.client_text,
-        )
+        log.info("zone_updated", zone=apex, client=client, serial=result.serial, status=result.status.value)
         return Failure(Rcode(result.rcode), EDE_OTHER if result.reason else None, result.reason)
 
 

@@ -308,10 +308,9 @@ def without_digest(store: TableStore, command: ZoneUpdate | ZoneEdit) -> ZoneUpd
     """The command, which also removes the zone's digest (ZONEMD, RFC 8976), if it has one: secondaries would
     refuse the changed zone."""
     with store.read() as txn:
-        zone = ZoneTables(store, txn).info(command.apex)
-        if zone is None or ZONEMD not in Content(
-            txn, store.tables["rrsets"], zone.content_id, command.apex
-        ).get(command.apex):
+        tables = ZoneTables(store, txn)
+        zone = tables.info(command.apex)
+        if zone is None or ZONEMD not in tables.content(zone.content_id, command.apex).get(command.apex):
             return command
     removal = RecordUpdate(ChangeKind.DELETE_RRSET, command.apex, ZONEMD)
     return msgspec.structs.replace(command, changes=(*command.changes, removal))

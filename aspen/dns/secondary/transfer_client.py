@@ -18,7 +18,6 @@ import tempfile
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import suppress
-from types import TracebackType
 from typing import Final, NamedTuple, Self
 
 from aspen import limits
@@ -95,9 +94,7 @@ class TransferClient:
                 raise ZoneError.TransferFailed(
                     f"there is no TSIG key {primary.key} here: add it with `aspen zone key add {primary.key}`"
                 )
-        host = self._local_host()
-        local = (host, 0) if host is not None and (":" in host) == (":" in primary.host) else None
-        return IncomingTransfer(self, apex, primary, key, soa, local)
+        return IncomingTransfer(self, apex, primary, key, soa, primary.source(self._local_host()))
 
 
 class IncomingTransfer:
@@ -160,19 +157,17 @@ class IncomingTransfer:
                     primary.host, primary.port, limit=limits.DNS_TRANSFER_AHEAD_BYTES, local_addr=self._local
                 )
         except TimeoutError:
-            raise self._failed(f"no server answers at {primary}: it took too long") from None
+            raise ZoneError.TransferFailed(f"no server answers at {primary}: it took too long") from None
         except OSError as error:
             why = os.strerror(error.errno) if error.errno else str(error)
-            raise self._failed(f"no server answers at {primary}: {why}") from None
+            raise ZoneError.TransferFailed(f"no server answers at {primary}: {why}") from None
 
     @property
     def is_connected(self) -> bool:
         """Whether there is a server at the primary's address."""
         return self._streams is not None
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         self._close()
 
     def _close(self) -> None:
@@ -187,7 +182,7 @@ class IncomingTransfer:
         while not self.reader.is_complete:
             await self._next()
         if self._verifier is not None and not self._verifier.is_complete:
-            raise self._failed(f"the last message from {self._primary} isn't signed")
+            raise ZoneError.TransferFailed(f"the last message from {self._primary} isn't signed")
 
     async def batches(self) -> AsyncIterator[Sequence[ZoneRecord]]:
         """The records of the whole zone, message by message, once all have arrived."""
@@ -209,9 +204,11 @@ class IncomingTransfer:
                     if self.reader.form is not Form.IXFR:
                         self._keep(message)
             except DnsWireError as error:
-                raise self._failed(f"the transfer from {self._primary} can't be read: {error}") from None
+                raise ZoneError.TransferFailed(
+                    f"the transfer from {self._primary} can't be read: {error}"
+                ) from None
             except OSError as error:
-                raise self._failed(f"there is no room for the zone: {error.strerror}") from None
+                raise ZoneError.TransferFailed(f"there is no room for the zone: {error.strerror}") from None
             await self._client.pace.rest()
 
     def _keep(self, message: bytes) -> None:
@@ -233,15 +230,17 @@ class IncomingTransfer:
                 message = await reader.readexactly(length)
         except TimeoutError:
             reason = f"{self._primary} has sent nothing or too little for {silence_s:.0f} s, {so_far}"
-            raise self._failed(reason) from None
+            raise ZoneError.TransferFailed(reason) from None
         except (asyncio.IncompleteReadError, OSError):
-            raise self._failed(f"{self._primary} ended the transfer {so_far}") from None
+            raise ZoneError.TransferFailed(f"{self._primary} ended the transfer {so_far}") from None
         left_s = self._patience_s - (time.monotonic() - began_s)
         self._patience_s = min(silence_s, left_s + length / limits.DNS_TRANSFER_BYTES_PER_S)
         self._bytes += length
         if self._bytes > limits.ZONE_IMPORT_BYTES or time.monotonic() > self._ends_s:
             most = f"{limits.ZONE_IMPORT_BYTES >> 20} MiB and {limits.DNS_TRANSFER_MS // 60_000} minutes"
-            raise self._failed(f"the transfer from {self._primary} has no end: it may take {most}")
+            raise ZoneError.TransferFailed(
+                f"the transfer from {self._primary} has no end: it may take {most}"
+            )
         return message
 
     def _check(self, message: bytes) -> None:
@@ -254,16 +253,18 @@ class IncomingTransfer:
         ):
             raise DnsWireError("not an answer to the query")
         if message[3] & 0x0F:
-            raise self._failed(self._refusal(message))
+            raise ZoneError.TransferFailed(self._refusal(message))
         if message[2] & FLAG_TC:
             raise DnsWireError("a truncated message")
         if self._verifier is None:
             return
         error = self._verifier.verify(message, int(self._client.now_s()), in_stream=True)
         if error is TsigError.BADTIME:
-            raise self._failed(self._of_key(error))
+            raise ZoneError.TransferFailed(self._of_key(error))
         if error is not TsigError.NONE:
-            raise self._failed(self._of_key("the answer of {server} isn't signed with the key {key}"))
+            raise ZoneError.TransferFailed(
+                self._of_key("the answer of {server} isn't signed with the key {key}")
+            )
 
     # --- reasons ------------------------------------------------------------------------------
 
@@ -293,9 +294,6 @@ class IncomingTransfer:
     def _of_key(self, reason: TsigError | str) -> str:
         text = _TSIG_REASONS[reason] if isinstance(reason, TsigError) else reason
         return text.replace("{server}", str(self._primary)).replace("{key}", self._primary.key or "")
-
-    def _failed(self, reason: str) -> ZoneError:
-        return ZoneError.TransferFailed(reason)
 
 
 def _query(apex: bytes, soa: ZoneRecord | None) -> bytes:

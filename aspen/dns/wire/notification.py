@@ -29,6 +29,10 @@ class NotifyTarget(NamedTuple):
     key: str | None
     """Name of the TSIG key to sign with."""
 
+    def source(self, host: str | None) -> tuple[str, int] | None:
+        """The address to send from: this host, if it is of the target's family."""
+        return (host, 0) if host is not None and (":" in host) == (":" in self.host) else None
+
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
