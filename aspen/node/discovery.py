@@ -10,66 +10,59 @@ import asyncio
 import os
 import random
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 import structlog
+from prometheus_client.metrics_core import Metric
 
 from aspen import limits
 from aspen.config import ClusterBootstrapConfig, format_address, is_address
 from aspen.discovery.core import gossip
+from aspen.discovery.core.gossip import KINDS
 from aspen.discovery.core.join import NONCE_BYTES, SignedTicket, Ticket, parse_ticket
 from aspen.discovery.lookups import SOURCE as REMEMBERED
 from aspen.discovery.lookups import AddressSource, Bootstrap, DnsDiscovery, Lookups, Remembered
 from aspen.discovery.mdns import Mdns
-from aspen.dns.client import DnsClient, DohDns, PlainDns
+from aspen.dns.client import DohDns, PlainDns
 from aspen.errors import GossipError, JoinError, TicketError
-from aspen.http.admin.cluster import PeerAddress, PeerConnection, PeersStatus, PeerStatus
-from aspen.identity import Address, ClusterSecret, ClusterSecrets, EndpointId, Identity, verify
-from aspen.net.address_book import PROVEN, AddressBook
-from aspen.net.channel import Channel, Service
-from aspen.net.endpoint import ALPN_GOSSIP, ALPN_RAFT, ConnectionStatus, Endpoint
-from aspen.net.handshake import AuthenticatedPeer, Hello
+from aspen.http.admin.cluster import PeerAddress, PeerConnection, PeersRoutes, PeersStatus, PeerStatus
+from aspen.http.admin.health import Check, HealthState
+from aspen.http.server.listeners import HttpServer
+from aspen.identity import Address, ClusterSecret, EndpointId, verify
+from aspen.metric_shapes import counters, gauge
+from aspen.net.address_book import PROVEN
+from aspen.net.channel import Service
+from aspen.net.endpoint import ALPN_GOSSIP, ALPN_RAFT, ConnectionStatus
+from aspen.net.handshake import AuthenticatedPeer
 from aspen.net.probe_key import probe_key
 from aspen.net.reachable import reachable_addresses
+from aspen.node.base import NodeBase, Part
+from aspen.node.network import Network
 from aspen.node.relay import NodeRelays
 from aspen.pkarr.client import Resolver
 from aspen.raft.core.roster import NO_CLUSTER, Roster, encode_roster
-from aspen.raft.node.cluster import Consensus
-from aspen.tasks import Tasks
+from aspen.tls.certificates import Certificates
 from aspen.z32 import encode_key
 
 log = structlog.get_logger("aspen.discovery")
 gossip_log = structlog.get_logger("aspen.gossip")
 
 
-class Discovery:
-    """Gossip, multicast DNS, tickets and relays of one node. Implements
-    `aspen.http.admin.cluster.PeersView`."""
+class Discovery(Part):
+    """Gossip, multicast DNS and tickets. Implements `aspen.http.admin.cluster.PeersView`."""
 
     def __init__(
-        self,
-        config: ClusterBootstrapConfig,
-        identity: Identity,
-        cookies: ClusterSecrets,
-        address_book: AddressBook,
-        consensus: Consensus,
-        own_address: Callable[[], Address],
+        self, node: NodeBase, network: Network, http: HttpServer, certificates: Certificates | None
     ) -> None:
-        self._config = config
-        self._identity = identity
-        self._address_book = address_book
-        self.consensus = consensus
-        self.on_behind: Callable[[bytes], None] = lambda endpoint_id: None
-        """Called with a node that knows a newer membership than this one."""
-        self._own_address = own_address
+        """`http` and `certificates` are for the relay that this node may be."""
+        super().__init__(node)
+        self._network, self._identity, self._address_book = network, node.identity, node.address_book
+        self._consensus, identity = node.consensus, node.identity
         self._topics_of: tuple[ClusterSecret, ...] = ()
         self._topics: tuple[bytes, ...] = ()
         self._roster: Roster | None = None
         self._topology: gossip.Topology
-        self._cookies = cookies
-        self._endpoint: Endpoint | None = None
-        self._mdns: Mdns | None = None
-        self.relays = NodeRelays(config, identity, cookies, lambda: consensus.roster)
+        self._caught_up_at = float("-inf")
         ports = gossip.GossipPorts(
             own_id=identity.endpoint_id,
             topics=self.topics,
@@ -82,13 +75,21 @@ class Discovery:
             wall_ahead_ms=lambda: (time.time_ns() - time.monotonic_ns()) // 1_000_000,
         )
         self.gossip = gossip.GossipCore(ports, random.Random())  # noqa: S311  jitter, not secrecy
-        self._gossip_channel: Channel | None = None
-        self._tasks = Tasks()
+        self.relays = NodeRelays(node, network, self.gossip, http, certificates)
+        if node.config.iroh.enable_gossip:
+            service = Service(
+                alpn=ALPN_GOSSIP,
+                hello=network.hello,
+                admit=self._admit,
+                on_frame=self._gossip_received,
+                on_unreachable=self._unreachable,
+            )
+            network.services.append(service)
 
     def topics(self) -> tuple[bytes, ...]:
         """The gossip topics of the cluster secret in use, and of others that are accepted."""
-        if self._topics_of is not self._cookies.all:
-            self._topics_of = self._cookies.all
+        if self._topics_of is not self.node.cookies.all:
+            self._topics_of = self.node.cookies.all
             self._topics = tuple(cookie.derive(gossip.TOPIC_CONTEXT) for cookie in self._topics_of)
         return self._topics
 
@@ -98,11 +99,11 @@ class Discovery:
 
         Raises `TicketError` on a node that belongs to no cluster.
         """
-        roster = self.consensus.roster
+        roster = self._consensus.roster
         if not roster.members:
             raise TicketError("foreign", "this node belongs to no cluster yet")
         own_id = self._identity.endpoint_id
-        nodes = [gossip.Peer(own_id, reachable_addresses(self._own_address()))]
+        nodes = [gossip.Peer(own_id, reachable_addresses(self.node.quic_address))]
         for member in roster.members:
             addresses = tuple(self._address_book.addresses(member.endpoint_id))
             if member.endpoint_id != own_id and (addresses or self.relays.pool.home):
@@ -130,7 +131,7 @@ class Discovery:
             raise JoinError(error.code, f"ticket: {error}") from None
         if isinstance(read, SignedTicket):
             read = read.ticket
-        roster = self.consensus.roster
+        roster = self._consensus.roster
         own_cluster = roster.cluster_id
         if read.cluster_id in roster.former_clusters:
             log.warning("the ticket is of the cluster that this one was recovered from: it is of no use now")
@@ -145,42 +146,41 @@ class Discovery:
             for address in node.addresses:
                 self._address_book.add(node.endpoint_id, address, "ticket")
 
-    def services(self, hello: Callable[[], Hello]) -> list[Service]:
-        if not self._config.iroh.enable_gossip:
-            return []
-        return [
-            Service(
-                alpn=ALPN_GOSSIP,
-                hello=hello,
-                admit=self._admit,
-                on_frame=self._gossip_received,
-                on_unreachable=self._unreachable,
-            )
-        ]
-
-    def start(self, endpoint: Endpoint) -> None:
-        """Start discovery over an endpoint that has been started. Raises `JoinError`."""
-        config, self._endpoint = self._config, endpoint
+    async def start(self) -> None:
+        """Raises `JoinError` for an unusable ticket."""
+        config = self.node.config
         for peer in config.manual_peers:
             if peer.address is not None:
                 self._address_book.add(peer.endpoint_id, peer.address, "manual")
         if config.ticket:
             self._use_ticket(config.ticket)
-        self.relays.start(endpoint, self.gossip.known, moved=self.gossip.announce_soon)
         if config.iroh.enable_gossip:
-            self._gossip_channel = endpoint.channel(ALPN_GOSSIP)
-            self._tasks.start(self._keep_gossiping(), "gossip")
+            self.run(self._keep_gossiping(), "gossip")
         if config.iroh.enable_mdns:
             own_id = self._identity.endpoint_id
-            self._mdns = Mdns(own_id, self.topics, self._address_book, self._own_address)
-            self._mdns.start()
+            mdns = Mdns(own_id, self.topics, self._address_book, lambda: self.node.quic_address)
+            mdns.start()
+            self.opened.push_async_callback(mdns.stop)
 
-    async def stop(self) -> None:
-        if self._mdns is not None:
-            await self._mdns.stop()
-        await self._tasks.stop()
+    def routes(self, http: HttpServer) -> None:
+        PeersRoutes(self).add_routes(http.admin)
 
-    # --- gossip, also with nodes that aren.t members yet: so they learn the addresses of all -------
+    def checks(self) -> Iterator[Check]:
+        yield check_clock(self.gossip.clocks.ahead_ms())
+
+    def metrics(self) -> Iterator[Metric]:
+        core = self.gossip
+        for name, meaning, counts in (
+            ("aspen_gossip_sent", "Gossip messages sent.", core.sent),
+            ("aspen_gossip_received", "Gossip messages received.", core.received),
+        ):
+            by_kind = {KINDS[message]: count for message, count in counts.items()}
+            yield counters(name, meaning, "kind", by_kind, KINDS.values())
+        yield counters("aspen_gossip_refused", "Announcements refused.", "reason", core.refused)
+        yield gauge("aspen_gossip_known_nodes", "Nodes whose announcement is known.", len(core.known))
+        yield gauge("aspen_gossip_neighbours", "Nodes gossiped with directly.", len(core.peers))
+
+    # --- gossip, also with nodes that aren't members yet: so they learn the addresses of all -------
 
     def _gossip_received(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
         try:
@@ -213,21 +213,33 @@ class Discovery:
                 case gossip.Heard(announcement):
                     self._address_book.replace(announcement.endpoint_id, announcement.addresses, "gossip")
                 case gossip.Behind(endpoint_id):
-                    self.on_behind(endpoint_id)
+                    self._behind(endpoint_id)
         frames: dict[bytes, list[bytes]] = {}
         for to, message in self.gossip.drain():
             frames.setdefault(to, []).append(gossip.encode_message(message))
-        if self._gossip_channel is not None:
-            for to, encoded in frames.items():
-                self._gossip_channel.send(to, encoded)  # the channel reports nodes that it can't reach
+        channel = self._network.endpoint.channel(ALPN_GOSSIP)
+        for to, encoded in frames.items():
+            channel.send(to, encoded)  # the channel reports nodes that it can't reach
+
+    def _behind(self, endpoint_id: EndpointId) -> None:
+        """Another node knows a newer membership. Dial it and every member: one of them is the leader, which
+        may not know this node's address. (A learner, for instance, never starts an election, by which others
+        would notice it.)"""
+        now = time.monotonic()
+        belongs = self._consensus.roster.members and not self._consensus.removed
+        if belongs and now - self._caught_up_at >= limits.BEHIND_MS / 1_000:
+            self._caught_up_at = now
+            log.info("behind another node's membership", endpoint_id=encode_key(endpoint_id))
+            self._network.endpoint.channel(ALPN_RAFT).dial(endpoint_id)
+            self._network.greet_all()
 
     # --- what this node knows ---------------------------------------------------------------------
 
     def describe(self) -> gossip.SelfDescription:
         """What this node announces now."""
-        roster = self.consensus.roster
+        roster = self._consensus.roster
         member = roster.by_endpoint(self._identity.endpoint_id)
-        addresses = dict.fromkeys((*reachable_addresses(self._own_address()), *self.relays.observed))
+        addresses = dict.fromkeys((*reachable_addresses(self.node.quic_address), *self.relays.observed))
         return gossip.SelfDescription(
             node_id=member.node_id if member is not None else 0,
             addresses=tuple(addresses)[: limits.ADDRESSES_PER_PEER],
@@ -246,15 +258,16 @@ class Discovery:
 
     def topology(self) -> gossip.Topology:
         """Version and hash of the membership that this node knows. Computed only when it has changed."""
-        roster = self.consensus.roster
+        roster = self._consensus.roster
         if roster is not self._roster:
             self._roster = roster
             self._topology = gossip.Topology(roster.version, gossip.topology_hash(encode_roster(roster)))
             self.gossip.announce_soon()
         return self._topology
 
-    def members_changed(self, roster: Roster) -> None:
+    def members_changed(self) -> None:
         """Add the members' addresses, and remove those of former members."""
+        roster = self._consensus.roster
         for member in roster.members:
             for address in member.addresses:
                 self._address_book.add(member.endpoint_id, address, "membership")
@@ -263,8 +276,8 @@ class Discovery:
 
     def peers(self) -> PeersStatus:
         """All known nodes except those that were removed from the cluster."""
-        roster, book, core = self.consensus.roster, self._address_book, self.gossip
-        connections = [] if self._endpoint is None else self._endpoint.connections()
+        roster, book, core = self._consensus.roster, self._address_book, self.gossip
+        connections = self._network.endpoint.connections()
         ids = dict.fromkeys(member.endpoint_id for member in roster.members)
         ids.update(dict.fromkeys((*book.peers(), *core.known, *(c.endpoint_id for c in connections))))
         ids.pop(self._identity.endpoint_id, None)
@@ -281,7 +294,7 @@ class Discovery:
         )
 
     def _peer(self, endpoint_id: bytes, connections: Sequence[ConnectionStatus]) -> PeerStatus:
-        member = self.consensus.roster.by_endpoint(endpoint_id)
+        member = self._consensus.roster.by_endpoint(endpoint_id)
         known = self.gossip.known.get(endpoint_id)
         claims = [member.node_id if member else 0, *(c.node_id for c in connections)]
         if known is not None:
@@ -318,18 +331,18 @@ class Discovery:
     def _admit(self, peer: AuthenticatedPeer) -> str | None:
         """Admit all nodes that have proven the cluster secret, except nodes of another cluster and removed
         ones."""
-        roster = self.consensus.roster
+        roster = self._consensus.roster
         if NO_CLUSTER not in (roster.cluster_id, peer.cluster_id) and roster.cluster_id != peer.cluster_id:
             return "foreign_cluster"
         return "removed" if roster.has_removed(peer.endpoint_id) else None
 
     def _bound_to(self, node_id: int) -> bytes | None:
-        member = self.consensus.roster.member(node_id)
+        member = self._consensus.roster.member(node_id)
         return None if member is None else member.endpoint_id
 
     def _contacts(self) -> set[bytes]:
         """Members and all nodes with a known address, except those that were removed from the cluster."""
-        roster = self.consensus.roster
+        roster = self._consensus.roster
         known = {*self._address_book.peers(), *(member.endpoint_id for member in roster.members)}
         return known - {former.endpoint_id for former in roster.removed}
 
@@ -344,68 +357,60 @@ def _now_ms() -> int:
     return time.monotonic_ns() // 1_000_000
 
 
-class NodeLookups:
-    """`start` it when the node's endpoint runs, `stop` it once."""
+def check_clock(off_ms: int) -> Check:
+    """Compares this clock with those of the other nodes. `off_ms` is positive if this one is ahead."""
+    if abs(off_ms) < limits.CLOCK_DIFFERENCE_MS:
+        return Check("clock")
+    way = "ahead of" if off_ms > 0 else "behind"
+    return Check(
+        "clock", HealthState.DEGRADED, f"this clock is {abs(off_ms) / 1000:.1f} s {way} the other nodes'"
+    )
 
-    def __init__(
-        self,
-        config: ClusterBootstrapConfig,
-        endpoint: Endpoint,
-        discovery: Discovery,
-        resolver: Resolver,
-        found: Callable[[], None],
-    ) -> None:
-        """`found` is called when a member may have become reachable, and dials all.
 
-        Raises `ConfigError`.
-        """
-        self._config = config
-        self._endpoint = endpoint
-        self._consensus = discovery.consensus
-        self._found = found
-        self._remembered = Remembered(config.data_path)
-        self._tasks = Tasks()
-        self._caught_up_at = float("-inf")
-        discovery.on_behind = self._behind
-        self._book: AddressBook = endpoint.address_book
-        self._own_id = endpoint.identity.endpoint_id
-        self._dns: DnsClient | None = None
-        self._lookups = Lookups(self._sources(resolver), self._is_anybody_missing, found)
+class NodeLookups(Part):
+    """Looks for missing members, and remembers across restarts where members were reached."""
 
-    def start(self) -> None:
+    def __init__(self, node: NodeBase, network: Network, resolver: Resolver) -> None:
+        super().__init__(node)
+        self._network, self._resolver = network, resolver
+        self._consensus, self._book, self._own_id = (
+            node.consensus,
+            node.address_book,
+            node.identity.endpoint_id,
+        )
+        self._remembered = Remembered(node.config.data_path)
+
+    async def start(self) -> None:
+        lookups = Lookups(self._sources(), self._is_anybody_missing, self._network.greet_all)
         for endpoint_id, addresses in self._remembered.read().items():
             for address in addresses:
                 self._book.add(endpoint_id, address, REMEMBERED)
-        self._found()
-        self._tasks.start(self._keep_remembering())
-        self._lookups.start()
+        self._network.greet_all()
+        self.opened.push_async_callback(self._remember)
+        self.run(self._keep_remembering(), "addresses of members")
+        lookups.start()
+        self.opened.push_async_callback(lookups.stop)
 
-    async def stop(self) -> None:
-        await self._lookups.stop()
-        await self._tasks.stop()
-        await self._remember()
-        if self._dns is not None:
-            await self._dns.close()
-
-    def _sources(self, resolver: Resolver) -> list[AddressSource]:
-        iroh = self._config.iroh
+    def _sources(self) -> list[AddressSource]:
+        iroh = self.node.config.iroh
         # A node without gossip answers the Raft protocol. TLS reveals its key with either.
         alpn = ALPN_GOSSIP if iroh.enable_gossip else ALPN_RAFT
         bootstrap = Bootstrap(
-            self._config.bootstrap_places,
+            self.node.config.bootstrap_places,
             lambda address: probe_key(address, alpn),
-            lambda: {connection.address for connection in self._endpoint.connections()},
+            lambda: {connection.address for connection in self._network.endpoint.connections()},
             self._own_id,
             self._learn,
         )
         sources: list[AddressSource] = [bootstrap] if iroh.bootstrap_nodes else []
         server = iroh.dns_discovery
         if server is not None:
-            self._dns = DohDns(server.doh_url) if server.doh_url else PlainDns([(server.host, server.port)])
-            origins = discovery_origins(self._config, server.host)
-            sources.append(DnsDiscovery(self._dns, origins, self._missing, self._learn, bootstrap.probe))
+            dns = DohDns(server.doh_url) if server.doh_url else PlainDns([(server.host, server.port)])
+            self.opened.push_async_callback(dns.close)
+            origins = discovery_origins(self.node.config, server.host)
+            sources.append(DnsDiscovery(dns, origins, self._missing, self._learn, bootstrap.probe))
         if iroh.enable_pkarr:
-            sources.append(PkarrLookup(resolver, self._missing, self._learn))
+            sources.append(PkarrLookup(self._resolver, self._missing, self._learn))
         return sources
 
     def _learn(self, endpoint_id: EndpointId, address: Address, source: str) -> bool:
@@ -433,30 +438,20 @@ class NodeLookups:
         known = self._book.known(endpoint_id)
         return tuple(each.address for each in known if each.source in PROVEN)[: limits.REMEMBERED_ADDRESSES]
 
-    def _behind(self, endpoint_id: EndpointId) -> None:
-        """Another node knows a newer membership. Dial it and every member: one of them is the leader, which
-        may not know this node's address. (A learner, for instance, never starts an election, by which others
-        would notice it.)"""
-        now = time.monotonic()
-        belongs = self._consensus.roster.members and not self._consensus.removed
-        if belongs and now - self._caught_up_at >= limits.BEHIND_MS / 1_000:
-            self._caught_up_at = now
-            log.info("behind another node's membership", endpoint_id=encode_key(endpoint_id))
-            self._endpoint.channel(ALPN_RAFT).dial(endpoint_id)
-            self._found()
-
     # --- missing nodes ----------------------------------------------------------------------------
 
     def _missing(self) -> list[EndpointId]:
         """Members that aren't connected. Before there are any, the configured peers."""
         expected = [member.endpoint_id for member in self._consensus.roster.members]
-        expected = expected or [peer.endpoint_id for peer in self._config.manual_peers]
-        connected = {connection.endpoint_id for connection in self._endpoint.connections()}
+        expected = expected or [peer.endpoint_id for peer in self.node.config.manual_peers]
+        connected = {connection.endpoint_id for connection in self._network.endpoint.connections()}
         return [each for each in expected if each != self._own_id and each not in connected]
 
     def _is_anybody_missing(self) -> bool:
         """Whether a member isn't connected, or this node knows no members and has no connections."""
-        return bool(self._missing()) or not (self._endpoint.connections() or self._consensus.roster.members)
+        return bool(self._missing()) or not (
+            self._network.endpoint.connections() or self._consensus.roster.members
+        )
 
 
 class PkarrLookup:

@@ -1,8 +1,7 @@
 """How a node joins or founds a cluster at its first start, and how nodes that know only the cluster secret
 found one (`auto_cluster`, the shell of `aspen.discovery.core.founding`).
 
-`enter` runs before the node starts and writes `joined.toml`. `LearnerPromotion` asks for a vote once the
-node has caught up and one is free.
+`enter` runs before the node starts and writes `joined.toml`.
 
 `AutoCluster` has a protocol of its own on the node's QUIC port. It finds other nodes by multicast DNS,
 `bootstrap_nodes`, the addresses of `peers`, and what other nodes tell. Promises are stored in
@@ -43,7 +42,7 @@ from aspen.net.channel import Channel, Service
 from aspen.net.endpoint import ALPN_FOUND
 from aspen.net.handshake import INCARNATION_BYTES, AuthenticatedPeer, Hello
 from aspen.net.probe_key import probe_key
-from aspen.node.join import JoinClient, LearnerPromotion, Report, as_peer, one_service
+from aspen.node.join import JoinClient, Report, as_peer, one_service
 from aspen.raft.core.roster import NO_CLUSTER, Roster
 from aspen.raft.node.cluster import Consensus
 from aspen.raft.node.storage import RaftStorage
@@ -305,12 +304,6 @@ def joined_cluster(data_dir: Path) -> bytes:
     return bytes.fromhex(joined.cluster_id) if joined is not None and joined.cluster_id else NO_CLUSTER
 
 
-def founds(data_dir: Path) -> bool:
-    """Whether this node is the founder of its cluster."""
-    joined = read_joined(data_dir)
-    return joined is not None and joined.init
-
-
 def joins_anew(config: ClusterBootstrapConfig, consensus: Consensus) -> bool:
     """Whether this node, which was removed, joins as a new one by itself. Only if it was away at that time,
     or returned while the leader replaced it: else its own log has the removal, and somebody wants it out. And
@@ -337,13 +330,3 @@ def _check_cluster(data_dir: Path, roster: Roster) -> None:
             f"of {roster.cluster_id.hex()}: one of them was put there by mistake; put back the right one, or "
             "have the node join anew with an empty data directory"
         )
-
-
-def promotion_of(
-    consensus: Consensus, config: ClusterBootstrapConfig, report: Report
-) -> LearnerPromotion | None:
-    """On a node that has joined, what asks for its vote."""
-    # A node that came too late for `auto_cluster` becomes a voter only when one is missing.
-    voters = 0 if config.learner else config.auto_cluster or RAFT_MEMBERS
-    has_joined = read_joined(config.data_path) is not None
-    return LearnerPromotion(consensus, voters=voters, report=report) if has_joined else None

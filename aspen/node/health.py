@@ -1,4 +1,4 @@
-"""The health of this node, as a list of checks.
+"""The health of this node, from the checks of all parts. Those of Raft and of the machine are here.
 
 Each check is a small function that returns what is wrong, with figures. docs/operating.md lists them with
 remedies. HTTP, `aspen health` and the service manager's watchdog (`vital`) use them. Changes that no other
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -18,26 +18,27 @@ import structlog
 
 from aspen import limits
 from aspen.descriptors import DESCRIPTORS
-from aspen.dns.server.worker_heartbeats import WorkerHeartbeats
-from aspen.dns.wire.name import name_to_text
 from aspen.errors import StorageError
-from aspen.http.admin.health import Check, Health, HealthState
-from aspen.node.metrics import RunningNode
+from aspen.http.admin.health import Check, Health, HealthRoutes, HealthState
+from aspen.http.server.listeners import HttpServer
+from aspen.node.base import NodeBase, Part
+from aspen.node.dns import NodeDns
 from aspen.raft.core.driver import Driver
-from aspen.raft.core.ports import Clock
 from aspen.raft.node.cluster import Consensus
 from aspen.raft.node.shell import NodeShell
-from aspen.services.cluster_view import Reach
 from aspen.state.store.environment import Store
-from aspen.state.zones.reader import LmdbZones
-from aspen.tls.certificates import Certificates
 
 log = structlog.get_logger("aspen.health")
 
 _DEGRADED: Final = HealthState.DEGRADED
 _UNHEALTHY: Final = HealthState.UNHEALTHY
-_DAY_S: Final = 86_400
 _LOGGED: Final = frozenset({"clock", "disk", "files", "map"})
+_FOR_READINESS: Final = frozenset({"membership", "leader", "replica"})
+_FIRST: Final = (
+    *("writer", "workers", "membership", "leader", "replica", "members", "disk", "map", "files"),
+    *("certificate", "signatures", "followed"),
+)
+"""The order in which checks are shown. Others follow."""
 
 
 def check_writer(shell: NodeShell) -> Check:
@@ -51,22 +52,6 @@ def check_writer(shell: NodeShell) -> Check:
         return Check(
             name, _UNHEALTHY, f"one transaction has taken {busy_ms / 1000:.0f} s: the disk doesn't respond"
         )
-    return Check(name)
-
-
-def check_workers(pulses: WorkerHeartbeats, started: bool, now_ms: int) -> Check:
-    """The processes that answer DNS over UDP."""
-    name = "workers"
-    silent = pulses.silent(now_ms)
-    if silent:
-        which = ", ".join(map(str, silent))
-        worst = _UNHEALTHY if len(silent) == pulses.workers else _DEGRADED
-        return Check(name, worst, f"UDP workers that don't respond: {which} of {pulses.workers}")
-    if not started:
-        return Check(name, _DEGRADED, "the UDP workers are starting")
-    restarted_ms = pulses.last_restart_ms
-    if restarted_ms is not None and now_ms - restarted_ms < limits.DNS_WORKER_RESTART_SHOWN_MS:
-        return Check(name, _DEGRADED, f"a UDP worker was restarted {(now_ms - restarted_ms) // 1000} s ago")
     return Check(name)
 
 
@@ -84,12 +69,6 @@ def check_leader(consensus: Consensus) -> Check:
     # An election takes a moment. Longer than that, writes are impossible.
     lasts = consensus.driver.leaders.without_ms > limits.LEADERLESS_MS
     return Check("leader", _UNHEALTHY if lasts else _DEGRADED, "no leader is known")
-
-
-def check_members(reach: Reach) -> Check:
-    """Whether this node hears all members. If there is no majority there is no leader either, and
-    `check_leader` reports it."""
-    return Check("members", _DEGRADED if reach.silent else HealthState.HEALTHY, str(reach))
 
 
 def check_replica(consensus: Consensus, out_of_touch_ms: int, max_stale_ms: int) -> Check:
@@ -145,93 +124,21 @@ def _filling(name: str, what: str, used: int, size: int) -> Check:
     return Check(name, worst, f"{what} is {percent:.0f} % full")
 
 
-def check_certificate(certificates: Certificates | None, wall_s: float) -> Check:
-    """The certificate of HTTPS, DoT and DoQ. For short-lived ones the warning comes later."""
-    name = "certificate"
-    if certificates is None:
-        return Check(name)
-    bundle = certificates.bundle
-    left_s = bundle.not_after_s - wall_s
-    if left_s <= 0:
-        return Check(name, _UNHEALTHY, f"the certificate expired {-left_s / _DAY_S:.1f} days ago")
-    if left_s < min(
-        limits.CERTIFICATE_WARN_S, (bundle.not_after_s - bundle.not_before_s) * limits.CERTIFICATE_WARN_PART
-    ):
-        return Check(name, _DEGRADED, f"the certificate expires in {left_s / _DAY_S:.1f} days")
-    return Check(name)
-
-
-def check_signatures(
-    zones: LmdbZones, wall_s: float, without_keys: Sequence[bytes] = (), not_renewed: int = 0
-) -> Check:
-    """Those of zones that another server has signed, which Aspen can't renew; of origins whose keys this node
-    can't open; and of as many zones as this node should have renewed and couldn't."""
-    name = "signatures"
-    if without_keys:
-        reason = f"this node can't open the keys of {name_to_text(without_keys[0])}, which sign its answers"
-        return Check(name, _DEGRADED, reason)
-    if not_renewed:
-        zones_text = "a zone" if not_renewed == 1 else f"{not_renewed} zones"
-        reason = f"signatures of {zones_text} can't be renewed: this node's log says why"
-        return Check(name, _DEGRADED, reason)
-    try:
-        presigned = zones.presigned(followed=False)
-    except (StorageError, lmdb.Error):
-        return Check(name)  # between two environments
-    if not presigned:
-        return Check(name)
-    apex, first = min(presigned.items(), key=lambda each: each[1].expires_s)
-    left_s = first.expires_s - wall_s
-    if left_s <= 0:
-        reason = f"signatures of {name_to_text(apex)} have expired: import the zone again"
-        return Check(name, _UNHEALTHY, reason)
-    if left_s < limits.DNSSEC_WARN_S:
-        reason = f"signatures of {name_to_text(apex)} expire in {left_s / _DAY_S:.1f} days: import it again"
-        return Check(name, _DEGRADED, reason)
-    return Check(name)
-
-
-def check_followed(zones: LmdbZones, wall_ms: int) -> Check:
-    """Zones of other servers whose last refresh failed, or is overdue because it doesn't end. Even an expired
-    one is no fault of this node, which serves all others."""
-    name = "followed"
-    try:
-        failed = [
-            zone
-            for zone in zones.followed()
-            if (state := zone.state).error
-            or state.refreshed_at_ms + 1_000 * (state.refresh_s + state.retry_s) + limits.ZONE_REFRESH_LATE_MS
-            < wall_ms
-        ]
-    except (StorageError, lmdb.Error):
-        return Check(name)  # between two environments
-    if not failed:
-        return Check(name)
-    failed.sort(key=lambda zone: not zone.expired)
-    shown = [name_to_text(each.apex) + " (expired)" * each.expired for each in failed[: limits.HEALTH_ZONES]]
-    if len(failed) > len(shown):
-        shown.append(f"and {len(failed) - len(shown)} more")
-    return Check(name, _DEGRADED, f"not refreshed, `aspen zone show` says why: {', '.join(shown)}")
-
-
-def check_clock(off_ms: int) -> Check:
-    """Compares this clock with those of the other nodes. `off_ms` is positive if this one is ahead."""
-    if abs(off_ms) < limits.CLOCK_DIFFERENCE_MS:
-        return Check("clock")
-    way = "ahead of" if off_ms > 0 else "behind"
-    return Check("clock", _DEGRADED, f"this clock is {abs(off_ms) / 1000:.1f} s {way} the other nodes'")
-
-
-class NodeHealth:
-    def __init__(self, node: RunningNode, store: Store, clock: Clock) -> None:
-        self._node = node
-        self._store = store
-        self._clock = clock
+class NodeHealth(Part):
+    def __init__(self, node: NodeBase, dns: NodeDns | None) -> None:
+        super().__init__(node)
+        self._dns = dns
         self._states: dict[str, HealthState] = {}
         """The last state of each check that is logged."""
         DESCRIPTORS.keep_reserve()
 
-    async def watch(self) -> None:
+    async def start(self) -> None:
+        self.run(self._watch(), "health")
+
+    def routes(self, http: HttpServer) -> None:
+        HealthRoutes(self.health).add_routes(http.public)
+
+    async def _watch(self) -> None:
         """Run the checks periodically, for the log."""
         while True:
             self.health()
@@ -248,56 +155,32 @@ class NodeHealth:
             else:
                 log.warning("check failed", check=check.name, status=check.status, reason=check.reason)
 
+    def checks(self) -> Iterator[Check]:
+        consensus, config = self.node.consensus, self.node.config
+        yield check_membership(consensus)
+        yield check_leader(consensus)
+        out_of_touch_ms = 0 if self._dns is None else self._dns.out_of_touch_ms()
+        yield check_replica(consensus, out_of_touch_ms, config.dns_server.max_stale_ms)
+        yield check_disk(config.data_path, consensus.driver)
+        yield check_map(self.node.store)
+        yield check_files(*DESCRIPTORS.used())
+
     def vital(self) -> list[Check]:
-        """Checks that must pass, or the process should be restarted."""
-        node = self._node
-        checks = [check_writer(node.consensus.shell)]
-        if node.dns is not None:
-            checks.append(check_workers(node.dns.pulses, node.dns.started, self._clock.monotonic_ms()))
-        return checks
+        """The vital checks of the whole node."""
+        others = [check for part in self.node.parts.listed if part is not self for check in part.vital()]
+        return [check_writer(self.node.consensus.shell), *others]
 
     @property
     def alive(self) -> bool:
         return all(check.status is not _UNHEALTHY for check in self.vital())
 
     def health(self) -> Health:
-        node = self._node
-        consensus, config, vital = node.consensus, node.config, self.vital()
-        out_of_touch_ms = 0 if node.dns is None else node.dns.out_of_touch_ms()
-        able = [
-            check_membership(consensus),
-            check_leader(consensus),
-            check_replica(consensus, out_of_touch_ms, config.dns_server.max_stale_ms),
-        ]
-        disk = check_disk(config.data_path, consensus.driver)
-        alive = all(check.status is not _UNHEALTHY for check in vital)
-        answers = alive and node.dns is not None and node.dns.started and not node.dns.refuses
-        # The data of a removed node is outdated.
-        answers = answers and not consensus.removed
-        checks = (
-            *vital,
-            *able,
-            check_members(Reach() if consensus.removed else node.view.reach()),
-            disk,
-            check_map(self._store),
-            check_files(*DESCRIPTORS.used()),
-            check_certificate(node.certificates, self._clock.wall_ms() / 1000),
-            check_signatures(
-                node.zones,
-                self._clock.wall_ms() / 1000,
-                () if node.dns is None else node.dns.view.online.without_keys(),
-                node.signing.renewal.failed if consensus.is_leader else 0,
-            ),
-            check_followed(node.zones, self._clock.wall_ms()),
-            check_clock(node.discovery.gossip.clocks.ahead_ms()),
-        )
+        consensus, dns, alive = self.node.consensus, self._dns, self.alive
+        checks = [*self.vital(), *(check for part in self.node.parts.listed for check in part.checks())]
+        checks.sort(key=lambda check: (*_FIRST, check.name).index(check.name))
         self._log(checks)
-        return Health(
-            checks=checks,
-            alive=alive,
-            answers=answers,
-            ready=(answers or node.dns is None)
-            and alive
-            and consensus.driver.disk_full.error is None
-            and all(check.status is HealthState.HEALTHY for check in able),
-        )
+        # The data of a removed node is outdated.
+        answers = alive and dns is not None and dns.started and not dns.refuses and not consensus.removed
+        able = all(check.status is HealthState.HEALTHY for check in checks if check.name in _FOR_READINESS)
+        ready = alive and able and (answers or dns is None) and consensus.driver.disk_full.error is None
+        return Health(tuple(checks), alive=alive, answers=answers, ready=ready)

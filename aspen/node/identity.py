@@ -9,21 +9,19 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable
-from pathlib import Path
 from typing import Final
 
 import structlog
 
 from aspen.config import ClusterBootstrapConfig
 from aspen.errors import ControlPlaneError
-from aspen.http.admin.cluster import Rotated
+from aspen.http.admin.cluster import Rotated, add_rotation
+from aspen.http.server.listeners import HttpServer
 from aspen.identity import Identity, sync_directory
 from aspen.limits import IDENTITY_RETRY_MS, RESTART_PAUSE_MS
-from aspen.raft.node.cluster import Consensus
+from aspen.node.base import Part
 from aspen.raft.node.storage import RaftStorage
 from aspen.state.store.environment import Store
-from aspen.tasks import Tasks
 
 log = structlog.get_logger("aspen.node")
 
@@ -31,10 +29,11 @@ IDENTITY_FILE: Final = "identity.key"
 NEXT_FILE: Final = "identity.key.next"
 
 
-def take_identity(config: ClusterBootstrapConfig, data_dir: Path, store: Store) -> Identity:
+def take_identity(config: ClusterBootstrapConfig, store: Store) -> Identity:
     """The key to start with: the next one, if the membership has it. Raises `IdentityError`."""
     if config.iroh.secret_key is not None:
         return Identity.from_hex(config.iroh.secret_key)
+    data_dir = config.data_path
     file, next_file = data_dir / IDENTITY_FILE, data_dir / NEXT_FILE
     current = Identity.load_or_create(file)
     if not next_file.exists():
@@ -52,36 +51,23 @@ def take_identity(config: ClusterBootstrapConfig, data_dir: Path, store: Store) 
     return successor
 
 
-class IdentityRotation:
-    def __init__(
-        self,
-        config: ClusterBootstrapConfig,
-        consensus: Consensus,
-        identity: Identity,
-        end_node: Callable[[], Awaitable[None]],
-    ) -> None:
-        self._config = config
-        self._consensus = consensus
-        self._identity = identity
-        self._end_node = end_node
-        self._tasks = Tasks()
-        self.wants_restart = False
-        """Whether the node stops in order to restart with its next key."""
+class IdentityRotation(Part):
+    wants_restart = False
+    """Whether the node stops in order to restart with its next key."""
 
-    def start(self) -> None:
-        """If this node runs with its next key, replace the old one in the membership."""
-        self._tasks.start(self._adopt())
+    async def start(self) -> None:
+        self.run(self._adopt(), "adoption of the identity")
 
-    async def stop(self) -> None:
-        await self._tasks.stop()
+    def routes(self, http: HttpServer) -> None:
+        add_rotation(http.admin, self.rotate)
 
     async def rotate(self, timeout_ms: int) -> Rotated:
         """Make a key, add it to the membership, hand over leadership, and stop the node.
 
         Raises a kind of `ControlPlaneError`.
         """
-        consensus = self._consensus
-        if self._config.iroh.secret_key is not None:
+        consensus = self.node.consensus
+        if self.node.config.iroh.secret_key is not None:
             raise ControlPlaneError.InvalidRequest(
                 "this node's key is given by iroh.secret_key: docs/security.md says how to change such a key"
             )
@@ -94,21 +80,18 @@ class IdentityRotation:
             raise ControlPlaneError.Failed(
                 "the last change of this node's key isn't finished: try again soon"
             )
-        next_file = self._config.data_path / NEXT_FILE
+        next_file = self.node.config.data_path / NEXT_FILE
         successor = await asyncio.to_thread(Identity.load_or_create, next_file)
         await consensus.control.announce_key(consensus.node_id, successor.endpoint_id, timeout_ms)
         await consensus.control.step_aside(timeout_ms)
-        log.info("next identity announced", endpoint_id=self._identity.z32, next=successor.z32)
+        log.info("next identity announced", endpoint_id=self.node.identity.z32, next=successor.z32)
         self.wants_restart = True
-        self._tasks.start(self._end_soon())
-        return Rotated(consensus.node_id, self._identity.z32, successor.z32)
-
-    async def _end_soon(self) -> None:
-        await asyncio.sleep(RESTART_PAUSE_MS / 1000)
-        await asyncio.shield(asyncio.ensure_future(self._end_node()))
+        asyncio.get_running_loop().call_later(RESTART_PAUSE_MS / 1000, self.node.parts.close_soon)
+        return Rotated(consensus.node_id, self.node.identity.z32, successor.z32)
 
     async def _adopt(self) -> None:
-        consensus = self._consensus
+        """If this node runs with its next key, replace the old one in the membership."""
+        consensus = self.node.consensus
         while (member := consensus.roster.member(consensus.node_id)) is not None:
             if member.endpoint_id == consensus.endpoint_id:
                 return

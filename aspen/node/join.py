@@ -12,11 +12,11 @@ import asyncio
 import os
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import structlog
 
-from aspen.config import ClusterBootstrapConfig, format_address
+from aspen.config import ClusterBootstrapConfig, RelayMode, format_address
 from aspen.config.joined import Joined
 from aspen.discovery.core.gossip import TOPIC_CONTEXT
 from aspen.discovery.core.join import (
@@ -32,7 +32,7 @@ from aspen.discovery.core.join import (
     parse_ticket,
 )
 from aspen.errors import ConfigError, ControlPlaneError, InputError, JoinError, TicketError
-from aspen.identity import ClusterSecret, ClusterSecrets, Identity, verify
+from aspen.identity import Address, ClusterSecret, ClusterSecrets, Identity, verify
 from aspen.limits import JOIN_PAUSE_MS, JOIN_REPORT_MS, JOIN_SERVE_MS, JOIN_TRY_MS, NET_DIAL_MS
 from aspen.net.address_book import AddressBook
 from aspen.net.channel import Channel, Service
@@ -41,9 +41,10 @@ from aspen.net.handshake import INCARNATION_BYTES, AuthenticatedPeer, Hello
 from aspen.net.reachable import reachable_addresses
 from aspen.net.refusals import Refusals
 from aspen.net.streams import FrameStream
-from aspen.node.relay import configured_pool
 from aspen.raft.core.roster import NO_CLUSTER
 from aspen.raft.node.cluster import Consensus
+from aspen.relay.client import RelayPool
+from aspen.relay.core import COOKIE_CONTEXT, RelayUrl, parse_relay_url
 from aspen.z32 import encode_key
 
 log = structlog.get_logger("aspen.join")
@@ -60,25 +61,39 @@ async def one_service(
 
     Raises `ConfigError` if it can't be bound.
     """
-    async with configured_pool(config, identity) as relays:
+    cookies = ClusterSecrets.of(config.all_cookies) if config.cookie else None
+    relays = RelayPool(identity, () if cookies is None else cookies.authenticators(COOKIE_CONTEXT))
+    async with AsyncExitStack() as opened:
+        opened.push_async_callback(relays.stop)
+        if config.iroh.relay_mode is not RelayMode.DISABLED:
+            relays.use(configured_relays(config))  # this node knows no announced ones yet
         endpoint = Endpoint(
             identity=identity,
-            cookies=ClusterSecrets.of(config.all_cookies) if service.needs_secret else None,
+            cookies=cookies,
             services=[service],
             address_book=book,
             relays=relays,
             refusals=Refusals(time.monotonic, logged=False),
             is_starting=True,  # members dial a node as soon as they have added it
         )
-        try:
-            bound = await endpoint.start(config.quic_host, config.quic_port)
-        except OSError as error:
-            raise ConfigError(f"QUIC can't bind {config.quic_host}:{config.quic_port}: {error}") from None
+        bound = await bind_quic(endpoint, config)
+        opened.push_async_callback(endpoint.close)
         relays.deliver_to(endpoint)
-        try:
-            yield endpoint.channel(service.alpn), bound
-        finally:
-            await endpoint.close()
+        yield endpoint.channel(service.alpn), bound
+
+
+async def bind_quic(endpoint: Endpoint, config: ClusterBootstrapConfig) -> Address:
+    try:
+        return await endpoint.start(config.quic_host, config.quic_port)
+    except OSError as error:
+        raise ConfigError(f"QUIC can't bind {config.quic_host}:{config.quic_port}: {error}") from None
+
+
+def configured_relays(config: ClusterBootstrapConfig) -> list[RelayUrl]:
+    """`relay_url`, then `relay_urls`. Raises `ConfigError`."""
+    iroh = config.iroh
+    first = [] if iroh.relay_url is None else [parse_relay_url("iroh.relay_url", iroh.relay_url)]
+    return [*first, *(parse_relay_url("iroh.relay_urls", url) for url in iroh.relay_urls)]
 
 
 class JoinClient:
@@ -242,7 +257,6 @@ class LearnerPromotion:
 
     def __init__(self, consensus: Consensus, *, voters: int, report: Report) -> None:
         """A vote is free while the cluster has fewer than `voters`. With 0 the node stays a learner."""
-        self.wants_vote = voters > 0
         self._consensus = consensus
         self._voters = voters
         self._report = report
@@ -273,7 +287,7 @@ class LearnerPromotion:
                 await consensus.control.take_vote(consensus.node_id, self._voters)
             except ControlPlaneError as error:
                 log.info("no vote yet", reason=str(error))
-        return self._votes or (self._caught_up and not self.wants_vote)
+        return self._votes or (self._caught_up and not self._voters)
 
     @property
     def _votes(self) -> bool:

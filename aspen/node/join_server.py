@@ -11,24 +11,26 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
 import structlog
+from prometheus_client.metrics_core import Metric
 
 from aspen import limits
 from aspen.discovery.core import founding, join
 from aspen.errors import ControlPlaneError, InputError, Overloaded, ProposalError, TicketError
 from aspen.identity import verify
-from aspen.net.address_book import AddressBook
+from aspen.metric_shapes import counters
 from aspen.net.channel import Service
-from aspen.net.endpoint import ALPN_FOUND, ALPN_JOIN, ALPN_TICKET, Endpoint
-from aspen.net.handshake import AuthenticatedPeer, Hello
+from aspen.net.endpoint import ALPN_FOUND, ALPN_JOIN, ALPN_TICKET
+from aspen.net.handshake import AuthenticatedPeer
 from aspen.net.streams import FrameStream
+from aspen.node.base import NodeBase, Part
+from aspen.node.network import Network
 from aspen.raft.core.roster import Roster
-from aspen.raft.node.cluster import Consensus
 from aspen.ratelimit import Rate, RateLimiter
 from aspen.z32 import encode_key
 
@@ -48,14 +50,12 @@ class _TicketClient:
     """Disconnects it when it is late to ask, or to read its answer."""
 
 
-class JoinServer:
-    def __init__(self, consensus: Consensus, cookie: Callable[[], str], address_book: AddressBook) -> None:
-        self.answered: Counter[str] = Counter()
+class JoinServer(Part):
+    def __init__(self, node: NodeBase, network: Network) -> None:
+        super().__init__(node)
+        self._consensus, self._network = node.consensus, network
+        self._answered: Counter[str] = Counter()
         """Requests by result: `admitted`, or the code of the refusal."""
-        self._consensus = consensus
-        self._cookie = cookie
-        self._address_book = address_book
-        self._endpoint: Endpoint | None = None
         self._serving: set[bytes] = set()
         self._ticket_clients: dict[bytes, _TicketClient] = {}
         """Clients with a ticket that are connected, or were a moment ago."""
@@ -65,19 +65,19 @@ class JoinServer:
         )
         self._logged = RateLimiter(Rate(limits.JOIN_LOGGED_A_MINUTE / 60, limits.JOIN_LOGGED_A_MINUTE))
         self._paused_until_s = 0.0
-
-    def services(self, hello: Callable[[], Hello]) -> list[Service]:
-        return [
+        network.services += [
             Service(
                 alpn=ALPN_JOIN,
-                hello=hello,
+                hello=network.hello,
                 admit=self._admit,
                 on_stream=partial(self._serve, by_ticket=False),
             ),
-            Service(alpn=ALPN_FOUND, hello=hello, admit=lambda peer: None, on_frame=self._answer_founding),
+            Service(
+                alpn=ALPN_FOUND, hello=network.hello, admit=lambda peer: None, on_frame=self._answer_founding
+            ),
             Service(
                 alpn=ALPN_TICKET,
-                hello=hello,
+                hello=network.hello,
                 admit=self._admit_ticket,
                 needs_secret=False,
                 on_connected=lambda peer: self._start_deadline(peer.endpoint_id),
@@ -85,8 +85,9 @@ class JoinServer:
             ),
         ]
 
-    def start(self, endpoint: Endpoint) -> None:
-        self._endpoint = endpoint
+    def metrics(self) -> Iterator[Metric]:
+        meaning = "Requests of nodes to join the cluster, by result."
+        yield counters("aspen_join_requests", meaning, "result", self._answered)
 
     # --- admission --------------------------------------------------------------------------------
 
@@ -94,8 +95,7 @@ class JoinServer:
         return None if self._consensus.roster.members else "not_admitted"
 
     def _admit_ticket(self, peer: AuthenticatedPeer) -> str | None:
-        endpoint = self._endpoint
-        if endpoint is None or endpoint.channel(ALPN_TICKET).accepted_peers >= limits.JOIN_TICKET_CLIENTS:
+        if self._network.endpoint.channel(ALPN_TICKET).accepted_peers >= limits.JOIN_TICKET_CLIENTS:
             return "too_many"
         return self._admit(peer)
 
@@ -121,16 +121,16 @@ class JoinServer:
 
     def _disconnect(self, endpoint_id: bytes) -> None:
         """Disconnect a client whose time is up, unless its request is being handled."""
-        if self._endpoint is not None and endpoint_id not in self._serving:
+        if endpoint_id not in self._serving:
             del self._ticket_clients[endpoint_id]
-            self._endpoint.channel(ALPN_TICKET).recheck(
+            self._network.endpoint.channel(ALPN_TICKET).recheck(
                 lambda peer: "timeout" if peer.endpoint_id == endpoint_id else None
             )
 
     def _answer_founding(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
         """Tell a node without a cluster (`aspen.discovery.core.founding`) about this one."""
-        roster, endpoint = self._consensus.roster, self._endpoint
-        if endpoint is None or not roster.members:
+        roster, endpoint = self._consensus.roster, self._network.endpoint
+        if not roster.members:
             return
         seats = tuple(founding.Seat(member.node_id, member.endpoint_id) for member in roster.members)
         try:
@@ -169,7 +169,7 @@ class JoinServer:
 
     def _count(self, peer: AuthenticatedPeer, answer: join.Admitted | join.Declined, by_ticket: bool) -> None:
         code = answer.code if isinstance(answer, join.Declined) else "admitted"
-        self.answered[code] += 1
+        self._answered[code] += 1
         says = {"by": "ticket" if by_ticket else "cookie", "endpoint_id": encode_key(peer.endpoint_id)}
         if isinstance(answer, join.Admitted):
             log.info("a node was let in", node_id=answer.node_id, **says)
@@ -231,7 +231,7 @@ class JoinServer:
         return join.Declined("unavailable", refusal)
 
     def _admitted(self, node_id: int, by_ticket: bool) -> join.Admitted:
-        roster, book = self._consensus.roster, self._address_book
+        roster, book = self._consensus.roster, self.node.address_book
         members = tuple(
             join.JoinMember(
                 member.node_id,
@@ -240,7 +240,9 @@ class JoinServer:
             )
             for member in roster.members
         )
-        return join.Admitted(roster.cluster_id, node_id, self._cookie() if by_ticket else "", members)
+        return join.Admitted(
+            roster.cluster_id, node_id, self.node.config.cookie if by_ticket else "", members
+        )
 
 
 def _node_id(roster: Roster, endpoint_id: bytes, wanted: int) -> int | join.Declined:

@@ -11,94 +11,78 @@ from __future__ import annotations
 import ipaddress
 import os
 import sys
-from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack
-from typing import Final, NamedTuple
+from collections.abc import Iterator, Sequence
+from typing import Final
 
-import structlog
+from prometheus_client.metrics_core import Metric
 
-from aspen.config import ClusterBootstrapConfig
+from aspen.config import ClusterBootstrapConfig, format_address
 from aspen.config.sections import PkarrConfig
-from aspen.dns.server.external_source import ExternalSource
 from aspen.http.server.forwarded import parse_networks
 from aspen.http.server.listeners import HttpServer
-from aspen.identity import Address, Identity, format_address
+from aspen.identity import Address
 from aspen.limits import PUT_WORKERS
+from aspen.metric_shapes import counter, counters, gauge, histograms
 from aspen.net.reachable import reachable_addresses
+from aspen.node.base import NodeBase, Part
 from aspen.pkarr.client import DhtSource, PkarrRelayClient, Publisher, RelayOrDht, Resolver
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.core.records import EndpointInfo, parse_address
 from aspen.pkarr.dht import DhtClient, parse_bootstrap
 from aspen.pkarr.dht_network import DhtNetwork, DhtRepublish
 from aspen.pkarr.relay.admin import PacketAdmin
-from aspen.pkarr.relay.publish_policy import PublishPolicy, PublishRules
+from aspen.pkarr.relay.publish_policy import LIMITS, PublishPolicy, PublishRules
 from aspen.pkarr.relay.put_workers import PutWorkers
-from aspen.pkarr.relay.routes import PacketNetwork, Relay, RelayRules
+from aspen.pkarr.relay.routes import Relay, RelayRules
 from aspen.pkarr.relay.watch import PacketWatch
-from aspen.raft.core.ports import Clock
 from aspen.ratelimit import Rate
-from aspen.services.housekeeping import Housekeeper, PacketExpiry
-from aspen.services.proposer import ClusterProposer
+from aspen.services.housekeeping import Duty, PacketExpiry
 from aspen.state.packets.events import LmdbPacketEvents
 from aspen.state.packets.overdue import OverduePackets
-from aspen.state.packets.table import LmdbPackets, PacketLife
-from aspen.state.ports import Proposer
-from aspen.state.settings import LmdbSettings
-from aspen.state.store.environment import Store
+from aspen.state.packets.table import PacketLife
 from aspen.z32 import decode_key
 
-
-class PkarrParts(NamedTuple):
-    relay: Relay
-    policy: PublishPolicy
-    watch: PacketWatch
-    admin: PacketAdmin
-    expiry: PacketExpiry
-
-    def add_routes(self, http: HttpServer) -> None:
-        self.relay.add_routes(http.public)
-        self.watch.add_routes(http.public, http.admin)
-        self.admin.add_routes(http.admin)
+DEFAULT_RELAY: Final = "https://dns.iroh.link/pkarr"
 
 
 def packet_life(config: PkarrConfig) -> PacketLife:
     return PacketLife(config.retention_secs * 1_000, config.strict_ttl)
 
 
-def assemble_pkarr(
-    config: ClusterBootstrapConfig,
-    store: Store,
-    proposer: Proposer,
-    packets: LmdbPackets,
-    applied_index: Callable[[], int],
-    network: PacketNetwork | None = None,
-) -> PkarrParts:
-    """`network` is the DHT, if the node uses it."""
-    pkarr, settings = config.pkarr, LmdbSettings(store)
-    life = packet_life(pkarr)
-    policy = PublishPolicy(_publish_rules(config), settings, packets)
-    rules = RelayRules(life, pkarr.future_secs * 1_000)
-    return PkarrParts(
-        Relay(proposer, packets, rules=rules, policy=policy, network=network),
-        policy,
-        PacketWatch(LmdbPacketEvents(store), applied_index, policy),
-        PacketAdmin(proposer, packets, settings, life),
-        PacketExpiry(proposer, packets, life.retention_ms, pkarr.tombstone_secs * 1_000),
-    )
+class Pkarr(Part):
+    def __init__(self, node: NodeBase) -> None:
+        super().__init__(node)
+        config, iroh = node.config, node.config.iroh
+        for_clients = config.dns_server.enable_dht_fallback or config.publishes_to_dht
+        self.dht = Dht(node, self) if for_clients or (iroh.enable_pkarr and iroh.enable_pkarr_dht) else None
+        self._life = packet_life(config.pkarr)
+        self._policy = policy = PublishPolicy(_publish_rules(config), node.settings, node.packets)
+        rules = RelayRules(self._life, config.pkarr.future_secs * 1_000)
+        network = self.dht if for_clients else None
+        self.relay = Relay(node.proposer, node.packets, rules=rules, policy=policy, network=network)
+        events = LmdbPacketEvents(node.store)
+        self._watch = PacketWatch(events, lambda: node.consensus.driver.applied_index, policy)
 
+    def progressed(self) -> None:
+        self._watch.progressed()
 
-def put_workers(
-    config: ClusterBootstrapConfig, relay: Relay, proposer: ClusterProposer, http: HttpServer
-) -> PutWorkers | None:
-    """Processes that take PUTs: one for each processor but the first. None if the node has no UDP workers
-    either."""
-    if not config.dns_server.workers or sys.platform != "linux":
-        return None
-    count = min(len(os.sched_getaffinity(0)) - 1, PUT_WORKERS)
-    if not count:
-        return None
-    can_propose, idle_s = lambda: proposer.can_propose, config.http_idle_secs
-    return PutWorkers(relay, proposer.propose_all, can_propose, http.tracing, count, idle_s=idle_s)
+    def routes(self, http: HttpServer) -> None:
+        node = self.node
+        self.relay.add_routes(http.public)
+        self._watch.add_routes(http.public, http.admin)
+        PacketAdmin(node.proposer, node.packets, node.settings, self._life).add_routes(http.admin)
+
+    def duties(self) -> Iterator[Duty]:
+        tombstones_ms = self.node.config.pkarr.tombstone_secs * 1_000
+        yield PacketExpiry(self.node.proposer, self.node.packets, self._life.retention_ms, tombstones_ms)
+
+    def metrics(self) -> Iterator[Metric]:
+        puts = self.relay.puts
+        yield counters("aspen_pkarr_puts", "PUTs of packets, by result.", "outcome", puts.outcomes)
+        meaning = "Time a PUT spends in each of its stages."
+        yield histograms("aspen_pkarr_put_stage_seconds", meaning, "stage", puts.stages)
+        meaning = "Requests refused by a rate limit."
+        yield counters("aspen_pkarr_rate_limited", meaning, "limit", self._policy.limited, LIMITS)
 
 
 def _publish_rules(config: ClusterBootstrapConfig) -> PublishRules:
@@ -117,132 +101,62 @@ def _publish_rules(config: ClusterBootstrapConfig) -> PublishRules:
     )
 
 
-log = structlog.get_logger("aspen.pkarr")
+class PutProcesses(Part):
+    """Processes that take PUTs: one for each processor but the first; none if the node has no UDP workers."""
 
-DEFAULT_RELAY: Final = "https://dns.iroh.link/pkarr"
-
-
-class NodeDht:
-    """Call `start` before DNS and HTTP start, and `announce` when the node's address is known."""
-
-    network: PacketNetwork | None = None
-    """For the relay; None if it doesn't use the DHT."""
-    elsewhere: ExternalSource | None = None
-    """For DNS; None if it doesn't use the DHT."""
-    publisher: Publisher | None = None
-    resolver: Resolver
-    relay: Relay | None = None
-    """Its rules apply to packets from the DHT. Must be set before DNS and HTTP start."""
-
-    def __init__(
-        self,
-        config: ClusterBootstrapConfig,
-        identity: Identity,
-        packets: LmdbPackets,
-        clock: Clock,
-    ) -> None:
-        self._config = config
-        self._identity = identity
-        self._packets = packets
-        self._overdue = OverduePackets(packets, clock.wall_ms)
-        self._clock = clock
-        self._stack = AsyncExitStack()
-        self._client: DhtClient | None = None
-        self._relays: list[PkarrRelayClient] = []
-        self.dht: DhtNetwork | None = None
-        """Has counters for the metrics."""
-
-    async def start(self, housekeeper: Housekeeper) -> None:
-        """Raises `ConfigError` for invalid settings, or if the DHT's port is in use."""
-        config = self._config
-        dns, iroh = config.dns_server, config.iroh
-        asks, publishes = dns.enable_dht_fallback, config.publishes_to_dht
-        own_by_dht = iroh.enable_pkarr and iroh.enable_pkarr_dht
-        if asks or publishes or own_by_dht:
-            bootstrap = parse_bootstrap(dns.dht_bootstrap_nodes)
-            self._client = client = DhtClient(bootstrap, host=_dht_host(config.quic_host), port=dns.dht_port)
-            await client.start()
-            self._stack.push_async_callback(client.close)
-            self.dht = dht = DhtNetwork(client, self._clock.monotonic_ms, store=self._store)
-            dht.start()
-            self._stack.push_async_callback(dht.close)
-            checked = _CheckedDht(
-                dht, self._packets, self._admits, self._served, asks=asks, publishes=publishes
-            )
-            self.network = checked if asks or publishes else None
-            self.elsewhere = checked if asks else None
-            if publishes:
-                housekeeper.add(DhtRepublish(dht, self._packets))
-        if iroh.enable_pkarr and iroh.enable_pkarr_relay:
-            given = [url for url in [iroh.pkarr_relay_url, *iroh.pkarr_relay_urls] if url is not None]
-            for url in dict.fromkeys(given or [DEFAULT_RELAY]):
-                self._relays.append(await self._stack.enter_async_context(PkarrRelayClient(url)))
-        source = [DhtSource(self._client)] if self._client is not None and own_by_dht else []
-        self.resolver = Resolver([*self._relays, *source])
-
-    async def announce(self, quic_address: Address) -> None:
-        """Start to publish this node's address, if that is switched on."""
-        iroh = self._config.iroh
-        if not iroh.enable_pkarr:
+    def __init__(self, node: NodeBase, pkarr: Pkarr, http: HttpServer) -> None:
+        super().__init__(node)
+        if not node.config.dns_server.workers or sys.platform != "linux":
             return
-        targets: list[RelayOrDht] = [*self._relays]
-        if self._client is not None and iroh.enable_pkarr_dht:
-            targets.append(DhtSource(self._client))
-        relay_urls = tuple(dict.fromkeys([*([iroh.relay_url] if iroh.relay_url else []), *iroh.relay_urls]))
-
-        def records() -> Sequence[str]:
-            direct = numeric(reachable_addresses(quic_address)) if iroh.include_pkarr_direct_addresses else ()
-            return EndpointInfo(tuple(direct), relay_urls).records()
-
-        self.publisher = Publisher(
-            self._identity,
-            targets,
-            records,
-            wall_us=lambda: self._clock.wall_ms() * 1_000,
-            republish_ms=iroh.pkarr_republish_delay_secs * 1_000,
-        )
-        self.publisher.start()
-        self._stack.push_async_callback(self.publisher.close)
-
-    async def close(self) -> None:
-        await self._stack.aclose()
-
-    async def _store(self, packet: SignedPacket) -> None:
-        """Replicate a packet from the DHT, if that is switched on or a packet of its key is served
-        already."""
-        stored = self._packets.get(packet.public_key)
-        is_served = stored is not None and not stored.tombstone
-        if self.relay is not None and (is_served or self._config.dns_server.store_dht_results):
-            await self.relay.take_found(packet)
-
-    def _served(self, public_key: bytes) -> None:
-        if self.dht is not None and self._overdue.is_due(public_key) and self._admits(public_key):
-            self.dht.look_again(public_key)
-
-    def _admits(self, public_key: bytes) -> bool:
-        return self.relay is None or self.relay.admits(public_key)
+        if count := min(len(os.sched_getaffinity(0)) - 1, PUT_WORKERS):
+            propose, idle_s = node.cluster_proposer.propose_all, node.config.http_idle_secs
+            workers = PutWorkers(
+                pkarr.relay,
+                propose,
+                lambda: node.cluster_proposer.can_propose,
+                http.tracing,
+                count,
+                idle_s=idle_s,
+            )
+            http.offer = workers.offer
+            self.opened.push_async_callback(workers.close)
 
 
-class _CheckedDht:
+class Dht(Part):
     """The DHT for the relay and for DNS, limited to what is switched on and to keys that may publish here."""
 
-    def __init__(
-        self,
-        dht: DhtNetwork,
-        packets: LmdbPackets,
-        admits: Callable[[bytes], bool],
-        served: Callable[[bytes], None],
-        *,
-        asks: bool,
-        publishes: bool,
-    ) -> None:
-        self.asks, self.publishes = asks, publishes
-        self.served = served
-        self.stored_nodes = dht.stored_nodes
-        self.look_up = dht.look_up
-        self._dht = dht
-        self._packets = packets
-        self._admits = admits
+    def __init__(self, node: NodeBase, pkarr: Pkarr) -> None:
+        super().__init__(node)
+        config, dns = node.config, node.config.dns_server
+        self.asks, self.publishes = dns.enable_dht_fallback, config.publishes_to_dht
+        self._pkarr = pkarr
+        self._overdue = OverduePackets(node.packets, node.clock.wall_ms)
+        bootstrap = parse_bootstrap(dns.dht_bootstrap_nodes)
+        self.client = DhtClient(bootstrap, host=_dht_host(config.quic_host), port=dns.dht_port)
+        self._dht = DhtNetwork(self.client, node.clock.monotonic_ms, store=self._store)
+        self.stored_nodes, self.look_up = self._dht.stored_nodes, self._dht.look_up
+
+    async def start(self) -> None:
+        await self.client.start()
+        self.opened.push_async_callback(self.client.close)
+        self._dht.start()
+        self.opened.push_async_callback(self._dht.close)
+
+    def duties(self) -> Iterator[Duty]:
+        if self.publishes:
+            yield DhtRepublish(self._dht, self.node.packets)
+
+    def metrics(self) -> Iterator[Metric]:
+        dht = self._dht
+        yield counter("aspen_dht_lookups", "Look-ups in the BitTorrent DHT.", dht.lookups)
+        yield counter("aspen_dht_found", "Look-ups that found a packet.", dht.found)
+        yield counter("aspen_dht_published", "Packets published to the DHT.", dht.published)
+        yield counter(
+            "aspen_dht_publish_failures", "Packets that no DHT node accepted.", dht.publish_failures
+        )
+        meaning = "Packets not queued because the queue was full."
+        yield counter("aspen_dht_publish_dropped", meaning, dht.publish_dropped)
+        yield gauge("aspen_dht_publish_waiting", "Packets queued to be published.", dht.waiting)
 
     async def resolve(
         self, public_key: bytes, client: str | None = None, *, anew: bool = False
@@ -254,10 +168,23 @@ class _CheckedDht:
             await self._dht.publish(packet)
 
     def known(self, public_key: bytes) -> tuple[bool, bytes | None]:
-        stored = self._packets.get(public_key)
+        stored = self.node.packets.get(public_key)
         if (stored is not None and stored.tombstone) or not self._admits(public_key):
             return True, None
         return self._dht.known(public_key)
+
+    def served(self, public_key: bytes) -> None:
+        if self._overdue.is_due(public_key) and self._admits(public_key):
+            self._dht.look_again(public_key)
+
+    def _admits(self, public_key: bytes) -> bool:
+        return self._pkarr.relay.admits(public_key)
+
+    async def _store(self, packet: SignedPacket) -> None:
+        """Replicate a packet from the DHT, if that is switched on or one of its key is served already."""
+        stored = self.node.packets.get(packet.public_key)
+        if (stored is not None and not stored.tombstone) or self.node.config.dns_server.store_dht_results:
+            await self._pkarr.relay.take_found(packet)
 
 
 def _dht_host(host: str) -> str:
@@ -267,6 +194,43 @@ def _dht_host(host: str) -> str:
     except ValueError:
         return "0.0.0.0"  # noqa: S104
     return str(ip) if ip.version == 4 and not ip.is_loopback else "0.0.0.0"  # noqa: S104
+
+
+class OwnPacket(Part):
+    """Publishes this node's address. `resolver` finds those of other nodes in the same places."""
+
+    def __init__(self, node: NodeBase, dht: Dht | None) -> None:
+        super().__init__(node)
+        iroh = node.config.iroh
+        urls = [url for url in [iroh.pkarr_relay_url, *iroh.pkarr_relay_urls] if url is not None]
+        urls = (urls or [DEFAULT_RELAY]) if iroh.enable_pkarr and iroh.enable_pkarr_relay else []
+        self._relays = [PkarrRelayClient(url) for url in dict.fromkeys(urls)]
+        self._places: list[RelayOrDht] = [*self._relays]
+        if dht is not None and iroh.enable_pkarr and iroh.enable_pkarr_dht:
+            self._places.append(DhtSource(dht.client))
+        self.resolver = Resolver(self._places)
+
+    async def start(self) -> None:
+        node = self.node
+        if not node.config.iroh.enable_pkarr:
+            return
+        for relay in self._relays:
+            await self.opened.enter_async_context(relay)
+        publisher = Publisher(
+            node.identity,
+            self._places,
+            self._records,
+            wall_us=lambda: node.clock.wall_ms() * 1_000,
+            republish_ms=node.config.iroh.pkarr_republish_delay_secs * 1_000,
+        )
+        publisher.start()
+        self.opened.push_async_callback(publisher.close)
+
+    def _records(self) -> Sequence[str]:
+        iroh = self.node.config.iroh
+        relay_urls = tuple(dict.fromkeys([*([iroh.relay_url] if iroh.relay_url else []), *iroh.relay_urls]))
+        direct = reachable_addresses(self.node.quic_address) if iroh.include_pkarr_direct_addresses else ()
+        return EndpointInfo(tuple(numeric(direct)), relay_urls).records()
 
 
 def numeric(addresses: Sequence[Address]) -> list[Address]:

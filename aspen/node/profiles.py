@@ -11,20 +11,21 @@ import asyncio
 import os
 import threading
 from collections import Counter
-from collections.abc import Callable
 from typing import Annotated, Final
 
 import msgspec
 
 from aspen.errors import ControlPlaneError, HttpError
+from aspen.http.admin.cluster import add_profile
+from aspen.http.server.listeners import HttpServer
 from aspen.limits import NET_DIAL_MS, PROFILE_ASK_MS, PROFILE_BYTES, PROFILE_MS, SNAPSHOT_CHUNK_BYTES
 from aspen.net.channel import Service
-from aspen.net.endpoint import ALPN_PROFILE, Endpoint
-from aspen.net.handshake import AuthenticatedPeer, Hello
+from aspen.net.endpoint import ALPN_PROFILE
+from aspen.net.handshake import AuthenticatedPeer
 from aspen.net.streams import FrameStream
-from aspen.node.dns import NodeDns
+from aspen.node.base import NodeBase, Part
+from aspen.node.network import Network
 from aspen.profiler import Profile, profile
-from aspen.raft.node.cluster import Consensus
 from aspen.reading import UNDECODABLE
 
 
@@ -46,21 +47,22 @@ _PROFILE: Final = msgspec.msgpack.Decoder(Profile)
 _TOO_LARGE: Final = "its profile is too large to be sent: ask for fewer seconds, or the node itself"
 
 
-class NodeProfiles:
-    """Give `service` to the endpoint."""
-
-    def __init__(
-        self, consensus: Consensus, endpoint: Callable[[], Endpoint], dns: Callable[[], NodeDns | None]
-    ) -> None:
-        self._consensus = consensus
-        self._endpoint = endpoint
-        self._dns = dns
+class NodeProfiles(Part):
+    def __init__(self, node: NodeBase, network: Network) -> None:
+        super().__init__(node)
+        self._consensus, self._network = node.consensus, network
+        network.services.append(
+            Service(alpn=ALPN_PROFILE, hello=network.hello, admit=self.admit, on_stream=self._serve)
+        )
         self._busy = False
         self._asking: Counter[bytes] = Counter()
         """Present requests to other nodes, by endpoint id."""
 
-    def service(self, hello: Callable[[], Hello]) -> Service:
-        return Service(alpn=ALPN_PROFILE, hello=hello, admit=self.admit, on_stream=self._serve)
+    def routes(self, http: HttpServer) -> None:
+        add_profile(http.admin, self.profile)
+
+    def members_changed(self) -> None:
+        self._network.endpoint.channel(ALPN_PROFILE).recheck(self.admit)
 
     async def profile(self, node_id: int | None, seconds: float) -> Profile:
         """The profile of a member, by default of this node. Raises `HttpError` or `ControlPlaneError`."""
@@ -69,7 +71,7 @@ class NodeProfiles:
         endpoint_id = self._consensus.endpoint_of(node_id)
         if endpoint_id is None or self._consensus.roster.member(node_id) is None:
             raise ControlPlaneError.UnknownNode(f"node {node_id} is not a member")
-        channel = self._endpoint().channel(ALPN_PROFILE)
+        channel = self._network.endpoint.channel(ALPN_PROFILE)
         self._asking[endpoint_id] += 1
         try:
             async with asyncio.timeout(seconds + PROFILE_ASK_MS / 1000):
@@ -94,8 +96,9 @@ class NodeProfiles:
         self._busy = True
         stop = threading.Event()
         try:
-            dns = self._dns()
-            pids = {"node": os.getpid(), **(dns.workers() if dns is not None else {})}
+            workers, pids = self.node.ground.workers, {"node": os.getpid()}
+            if workers is not None:
+                pids |= {f"worker {number}": pid for number, pid in enumerate(workers.pids, 1)}
             return await asyncio.to_thread(profile, seconds, stop, pids)
         finally:
             stop.set()  # the node may be stopping

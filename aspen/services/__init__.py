@@ -1,1 +1,1 @@
-"""What a node does with its log and its store, over Protocols."""
+"""What a node does with its log and its store: proposals, periodic work, backups and recovery."""

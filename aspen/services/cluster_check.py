@@ -26,45 +26,41 @@ _TRIES = 5  # to get a report into the log
 _LOOK_MS = 20  # between two checks for new reports
 
 
+class Hashes:
+    """Passes the hashes of this node's state from the thread that computes them to the event loop."""
+
+    def __init__(self, store: Store) -> None:
+        self.computed: asyncio.Queue[tuple[int, bytes]] = asyncio.Queue()
+        """Index and hash. `ClusterCheck` takes each at once."""
+        soon = asyncio.get_running_loop().call_soon_threadsafe
+
+        def hashed(index: int, digest: bytes) -> None:
+            soon(self.computed.put_nowait, (index, digest))
+
+        self.checkpoints = Checkpoints(store, hashed)
+        """For the state machine."""
+
+
 class ClusterCheck:
     """This node's part in a comparison: it reports its own hash, and collects all of them on request."""
 
-    def __init__(self, store: Store) -> None:
-        """Give `checkpoints` to the machine; `start` before the first command is applied."""
-        self.checkpoints = Checkpoints(store, self._hashed)
-        self._tasks = Tasks()
-        self._stopped = False
-        self._loop: asyncio.AbstractEventLoop
-        self._consensus: Consensus
-        self._proposer: Proposer
-        self._reaches: Callable[[EndpointId], bool]
-
-    def start(
-        self,
-        consensus: Consensus,
-        proposer: Proposer,
-        reaches: Callable[[EndpointId], bool] = lambda _: True,
+    def __init__(
+        self, hashes: Hashes, consensus: Consensus, proposer: Proposer, reaches: Callable[[EndpointId], bool]
     ) -> None:
         """`reaches`: whether this node has a connection to another one."""
-        self._reaches = reaches
-        self._loop = asyncio.get_running_loop()
+        self._hashes = hashes
         self._consensus = consensus
         self._proposer = proposer
+        self._reaches = reaches
 
-    async def stop(self) -> None:
-        self._stopped = True
-        self.checkpoints.give_up()
-        await self._tasks.stop()
-
-    # --- reporting ----------------------------------------------------------------------------
-
-    def _hashed(self, index: int, digest: bytes) -> None:
-        """Called by the thread that computes the hash."""
-        self._loop.call_soon_threadsafe(self._report_soon, index, digest)
-
-    def _report_soon(self, index: int, digest: bytes) -> None:
-        if not self._stopped:
-            self._tasks.start(self._report(index, digest))
+    async def keep_reporting(self) -> None:
+        reports = Tasks()
+        try:
+            while True:
+                reports.start(self._report(*await self._hashes.computed.get()))
+        finally:
+            self._hashes.checkpoints.give_up()
+            await reports.stop()
 
     async def _report(self, index: int, digest: bytes) -> None:
         log.info("state hashed", index=index, hash=digest.hex())
@@ -76,8 +72,6 @@ class ClusterCheck:
             except ProposalError as error:  # a repeated report does no harm
                 log.info("report not in the log yet", index=index, reason=str(error))
                 await asyncio.sleep(CONTROL_PAUSE_MAX_MS / 1000)
-
-    # --- asking -------------------------------------------------------------------------------
 
     async def check(self, timeout_ms: int, index: int = 0) -> CheckReport:
         """Make all members hash their state at one index, and wait for their reports. For members that this
@@ -91,11 +85,12 @@ class ClusterCheck:
         if not members:
             raise ControlPlaneError.NotInitialized("this node belongs to no cluster yet")
         index = index or await self._checkpoint()
-        asked = self._loop.time()
+        now_s = asyncio.get_running_loop().time
+        asked = now_s()
         while True:
-            reports = self.checkpoints.reports(index)
+            reports = self._hashes.checkpoints.reports(index)
             missing = [member for member in members if member.node_id not in reports]
-            waited_ms = (self._loop.time() - asked) * 1000
+            waited_ms = (now_s() - asked) * 1000
             patience_ms = timeout_ms
             if not any(map(self._reached, missing)):
                 patience_ms = min(timeout_ms, CHECKPOINT_UNREACHED_MS)

@@ -5,8 +5,8 @@ cluster's level (`state.level`), and deletes what removed members have stored.""
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Mapping
-from typing import Any, Final
+from collections.abc import Mapping
+from typing import Final
 
 import msgspec
 import structlog
@@ -15,10 +15,9 @@ from aspen.errors import ProposalError
 from aspen.limits import CLUSTER_LEVEL_CHECK_MS, CLUSTER_LEVEL_RISE_MS
 from aspen.logs import members_are
 from aspen.raft.node.cluster import Consensus
-from aspen.state.level import CLUSTER_SETTING, LEVEL, MEMBER_SETTING, cluster_level, member_level
+from aspen.state.level import CLUSTER_SETTING, MEMBER_SETTING, cluster_level, member_level
 from aspen.state.ports import Proposer
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
-from aspen.tasks import running
 
 DASHBOARD_SETTING: Final = "dashboard/{}"
 """The setting with the address of a member's admin listener, as configured (`0.0.0.0:8080`)."""
@@ -52,19 +51,15 @@ class ClusterLevel:
         consensus: Consensus,
         proposer: Proposer,
         settings: LmdbSettings,
-        own: int = LEVEL,
-        told: Mapping[str, bytes] | None = None,
+        own: int,
+        told: Mapping[str, bytes],
     ) -> None:
-        """`told` are this member's values of `DASHBOARD_SETTING` and `PROCESS_SETTING`."""
+        """`own` is its level, `told` are its values of `DASHBOARD_SETTING` and `PROCESS_SETTING`."""
         self._consensus = consensus
         self._proposer = proposer
         self._settings = settings
         self._own = own
-        self._told = told or {}
-
-    def start(self) -> Callable[[], Coroutine[Any, Any, None]]:
-        """Start to check periodically. Returns a function that stops this."""
-        return running(self._keep_looking(), "cluster level")
+        self._told = told
 
     async def look(self) -> None:
         """Propose the settings that are due. Raises `ProposalError`."""
@@ -92,7 +87,7 @@ class ClusterLevel:
     async def _put(self, name: str, value: bytes) -> None:
         await self._proposer.propose(SettingPut(name, value))
 
-    async def _keep_looking(self) -> None:
+    async def keep_looking(self) -> None:
         while True:
             pause_ms = CLUSTER_LEVEL_CHECK_MS
             try:

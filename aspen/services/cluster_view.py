@@ -1,7 +1,4 @@
-"""This node's report about itself and its cluster.
-
-**Which members this node hears, and how many more failures the cluster tolerates.**
-"""
+"""Which members a node hears, how many more failures the cluster tolerates, and the members' dashboards."""
 
 from __future__ import annotations
 
@@ -9,116 +6,9 @@ from collections.abc import Collection, Mapping, Sequence
 from types import MappingProxyType
 from typing import NamedTuple
 
-from aspen import __version__
 from aspen.config import format_address, is_loopback, parse_address
-from aspen.http.admin.cluster import ClusterStatus, DnsStatus, MemberStatus
-from aspen.identity import EndpointId, Identity
-from aspen.limits import NET_SILENT_MS
 from aspen.member_names import with_names
-from aspen.net.endpoint import Endpoint
-from aspen.raft.core.roster import NO_CLUSTER, Member, Roster
-from aspen.raft.node.cluster import Consensus
-from aspen.services.cluster_level import DASHBOARD_SETTING, Process, process_of
-from aspen.services.former_data import former_data
-from aspen.services.replacement import planned
-from aspen.state.settings import LmdbSettings
-from aspen.z32 import encode_key
-
-
-class NodeView:
-    """The cluster's status, from the running parts."""
-
-    def __init__(
-        self,
-        node_id: int,
-        identity: Identity,
-        consensus: Consensus,
-        endpoint: Endpoint,
-        settings: LmdbSettings,
-        process: Process,
-    ) -> None:
-        """`process` is what this member stores in `PROCESS_SETTING`."""
-        self._process = process
-        self._node_id = node_id
-        self._identity = identity
-        self._consensus = consensus
-        self._endpoint = endpoint
-        self._settings = settings
-        self.dns: DnsStatus | None = None
-
-    def reach(self) -> Reach:
-        """Which members are silent, and how many more failures the cluster tolerates."""
-        roster, heard = self._consensus.roster, {key for key, _incarnation in self._heard()}
-        names = {each.node_id: self._process_of(each).name for each in roster.members}
-        return reach_of(roster, {each.node_id for each in roster.members if each.endpoint_id in heard}, names)
-
-    def _process_of(self, member: Member) -> Process:
-        own = member.node_id == self._node_id
-        return self._process if own else process_of(self._settings, member.node_id)
-
-    def _heard(self) -> set[tuple[EndpointId, str]]:
-        """Endpoint id and incarnation of all nodes that this one hears, itself included."""
-        return {(self._identity.endpoint_id, self._process.incarnation)} | {
-            (connection.endpoint_id, connection.incarnation.hex())
-            for connection in self._endpoint.connections()
-            if connection.silent_s * 1000 < NET_SILENT_MS
-        }
-
-    def waiting(self) -> list[int]:
-        """The learners that want a vote and are heard."""
-        heard, roster = self._heard(), self._consensus.roster
-        learners = [each for each in roster.members if each.node_id in roster.conf_state.learners]
-        about = [(each, self._process_of(each)) for each in learners]
-        return [
-            each.node_id
-            for each, process in about
-            if process.wants_vote and (each.endpoint_id, process.incarnation) in heard
-        ]
-
-    def status(self) -> ClusterStatus:
-        consensus = self._consensus
-        driver, roster, reach, heard = consensus.driver, consensus.roster, self.reach(), self._heard()
-        return ClusterStatus(
-            node_id=self._node_id,
-            endpoint_id=self._identity.z32,
-            cluster_id="" if roster.cluster_id == NO_CLUSTER else roster.cluster_id.hex(),
-            role="removed" if consensus.removed else driver.role.name.lower(),
-            leader_id=driver.leader_id,
-            term=driver.raw.term,
-            commit_index=driver.raw.commit_index,
-            applied_index=driver.applied_index,
-            last_contact_ms=consensus.since_contact_ms(),
-            version=__version__,
-            members=tuple(self._member(member, reach, heard) for member in roster.members),
-            dns=self.dns,
-            refusals=dict(sorted(self._endpoint.refusals.items())),
-            voters_heard=reach.voters_heard,
-            losses_borne=reach.spare,
-            outlook=reach.outlook,
-            replacement=planned(self._settings, roster, reach.names),
-            former_data=str(former_data(consensus.store.data_dir) or ""),
-        )
-
-    def _member(
-        self, member: Member, reach: Reach, heard: Collection[tuple[EndpointId, str]]
-    ) -> MemberStatus:
-        process, is_silent = self._process_of(member), member.node_id in reach.silent
-        is_current = is_silent or (member.endpoint_id, process.incarnation) in heard
-        conf_state = self._consensus.roster.conf_state
-        voter = member.node_id in conf_state.voters or member.node_id in conf_state.voters_outgoing
-        return MemberStatus(
-            node_id=member.node_id,
-            endpoint_id=encode_key(member.endpoint_id),
-            role="voter" if voter else "learner",
-            addresses=tuple(map(format_address, member.addresses)),
-            heard=not is_silent,
-            dashboard=dashboard_url(
-                self._settings.get(DASHBOARD_SETTING.format(member.node_id)),
-                [host for host, _port in member.addresses],
-            ),
-            name=process.name,
-            version=process.version if is_current else "",
-        )
+from aspen.raft.core.roster import Roster
 
 
 def dashboard_url(listener: bytes | None, hosts: Sequence[str]) -> str:

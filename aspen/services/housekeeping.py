@@ -8,7 +8,7 @@ turn, so a duty must tolerate being done twice.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import ClassVar, Final, Protocol
 
 import structlog
@@ -56,15 +56,10 @@ class Housekeeper:
         self._leading_term = leading_term
         self._wall_ms = wall_ms
         self._monotonic_ms = monotonic_ms
-        self._duties: list[Duty] = []
         self._tasks = Tasks()
 
-    def add(self, duty: Duty) -> None:
-        """Call this before `start`."""
-        self._duties.append(duty)
-
-    def start(self) -> None:
-        for duty in self._duties:
+    def start(self, duties: Iterable[Duty]) -> None:
+        for duty in duties:
             self._tasks.start(self._keep_doing(duty), duty.name)
 
     async def stop(self) -> None:
@@ -91,7 +86,7 @@ class Housekeeper:
 
 
 class ZoneCollection:
-    """`aspen.services.housekeeping.Duty`: contents out of use, and imports without a chunk for too long."""
+    """A `Duty`: removes contents out of use, and imports without a chunk for too long."""
 
     name: Final = "zone collection"
     interval_ms: ClassVar[int] = limits.ZONE_COLLECT_MS
@@ -108,7 +103,7 @@ class ZoneCollection:
 
 
 class PacketExpiry:
-    """An `aspen.services.housekeeping.Duty`. Proposes a command only if a packet has expired. One command
+    """A `Duty`. Proposes a command only if a packet has expired. One command
     removes a limited number, so that other writes aren't delayed."""
 
     name: Final = "packet expiry"

@@ -69,7 +69,7 @@ class Restored:
     endpoint_id: bytes
 
 
-def verify(file: IO[bytes], progress: Progress = lambda _: None) -> Decoder:
+def verify(file: IO[bytes], progress: Progress) -> Decoder:
     """Read a whole backup. Raises `BackupError` at the first invalid byte."""
     decoder = Decoder()
     for _ in _chunks(file, decoder, progress):
@@ -82,8 +82,8 @@ def restore(
     data_dir: Path,
     node_id: int,
     identity_file: Path,
-    addresses: tuple[tuple[str, int], ...] = (),
-    progress: Progress = lambda _: None,
+    addresses: tuple[tuple[str, int], ...],
+    progress: Progress,
 ) -> Restored:
     """Create the data directory of a new cluster with one member. Never overwrites anything.
 

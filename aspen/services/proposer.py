@@ -21,9 +21,8 @@ from aspen.tracing import Trace
 class ClusterProposer:
     """`aspen.state.ports.Proposer` over this node's `Consensus`."""
 
-    def __init__(self, consensus: Consensus, settings: LmdbSettings | None = None) -> None:
-        """`settings` contain what all members can apply. Without them, only commands of the first release are
-        proposed."""
+    def __init__(self, consensus: Consensus, settings: LmdbSettings) -> None:
+        """`settings` contain what all members can apply."""
         self._consensus = consensus
         self._settings = settings
 
@@ -56,7 +55,7 @@ class ClusterProposer:
         # Watchers are told of one kind of change for each entry.
         is_one = (
             len(commands) > 1
-            and self._level() >= LEVELS[PacketsPut]
+            and cluster_level(self._settings) >= LEVELS[PacketsPut]
             and not any(unpublishes(command.payload) for command in commands)
         )
 
@@ -75,15 +74,12 @@ class ClusterProposer:
         self._consensus.propose_all([*map(encode_command, whole)], trace, answer)
 
     def _check_level(self, needed: int) -> None:
-        level = self._level()
+        level = cluster_level(self._settings)
         if needed > level:
             raise LevelTooLow(
                 f"this needs commands of level {needed}, and the cluster is at {level}: "
                 "not every member runs a version that knows them"
             )
-
-    def _level(self) -> int:
-        return FIRST_LEVEL if self._settings is None else cluster_level(self._settings)
 
     async def barrier(self, consistency: Consistency) -> None:
         """Raises `NotLeader`, `NoLeader` or `Overloaded`."""

@@ -18,7 +18,7 @@ from aspen.dns.secondary.transfer_client import TransferClient, parse_primary
 from aspen.dns.wire.message import parse_query
 from aspen.dns.zones.zone import MemoryZone
 from aspen.errors import NoLeader
-from aspen.node.health import check_followed
+from aspen.node.zones import check_followed
 
 APEX = b"\4zone\7example\0"
 

@@ -23,7 +23,7 @@ from aspen.raft.core.ports import Clock
 from aspen.raft.node.cluster import Consensus, Timing
 from aspen.raft.node.shell import Listeners
 from aspen.raft.node.writer import Retention
-from aspen.services.cluster_check import ClusterCheck
+from aspen.services.cluster_check import ClusterCheck, Hashes
 from aspen.services.cluster_level import DASHBOARD_SETTING, PROCESS_SETTING, ClusterLevel, process_of
 from aspen.services.housekeeping import Housekeeper
 from aspen.services.proposer import ClusterProposer
@@ -35,6 +35,7 @@ from aspen.state.packets.commands import PacketPut
 from aspen.state.packets.table import LmdbPackets
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import STATE_TABLES, Store
+from aspen.tasks import running
 from aspen.tracing import Trace
 
 TIMING = Timing(heartbeat_ms=30, election_min_ms=3_000, election_max_ms=4_500)
@@ -138,13 +139,12 @@ class Member:
         self.replaced = 0
         self.store = store = Store.open(data_dir, map_bytes=64 * 1024**2)
         self.kv, self.packets, self.settings = LmdbKv(store), LmdbPackets(store), LmdbSettings(store)
-        self._check = ClusterCheck(store)
-        self.compare_states = self._check.check
+        hashes = Hashes(store)
         self.consensus = Consensus(
             node_id=node_id,
             endpoint_id=self.identity.endpoint_id,
             store=store,
-            machine=Machine(store, self._check.checkpoints),
+            machine=Machine(store, hashes.checkpoints),
             timing=timing,
             clock=CLOCK,
             known_peers={other: identity_of(other).endpoint_id for other in knows},
@@ -154,7 +154,8 @@ class Member:
         self.consensus.start(network, listeners, open_stream=network.opener(node_id))
         self.control, self.driver = self.consensus.control, self.consensus.driver
         self.proposer = ClusterProposer(self.consensus, self.settings)
-        self._check.start(self.consensus, self.proposer, self._reaches)
+        check = ClusterCheck(hashes, self.consensus, self.proposer, self._reaches)
+        self.compare_states, self._stop_reports = check.check, running(check.keep_reporting(), "reports")
         network.members[node_id] = self
 
     def _failed(self, error: Exception) -> None:
@@ -199,8 +200,7 @@ class Member:
     async def with_duty(self, run: Callable[[int, int], Awaitable[bool]], now_ms=CLOCK.monotonic_ms):
         """Periodic work for a leader, due every millisecond."""
         keeper = Housekeeper(self.consensus.leading_term, CLOCK.wall_ms, now_ms)
-        keeper.add(SimpleNamespace(name="sweep", interval_ms=1, run=run))
-        keeper.start()
+        keeper.start([SimpleNamespace(name="sweep", interval_ms=1, run=run)])
         try:
             yield
         finally:
@@ -216,7 +216,7 @@ class Member:
 
     async def stop(self) -> None:
         del self.network.members[self.node_id]
-        await self._check.stop()
+        await self._stop_reports()
         await self.consensus.stop()
         self.store.close()
 

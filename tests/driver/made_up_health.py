@@ -3,7 +3,8 @@
 from types import SimpleNamespace as Part
 
 from aspen.dns.server.worker_heartbeats import WorkerHeartbeats
-from aspen.node import health
+from aspen.node import discovery, dns, health, status, tls
+from aspen.node.zones import check_signatures
 from aspen.services.cluster_view import Reach
 from aspen.state.zones.tables import Presigned
 
@@ -27,16 +28,16 @@ def verdict(name: str, **facts) -> str:
     zones = Part(presigned=lambda followed: presigned)
     check = {
         "writer": lambda: health.check_writer(shell),
-        "workers": lambda: health.check_workers(pulses, fact("started", True), fact("at_ms", 0)),
+        "workers": lambda: dns.check_workers(pulses, fact("started", True), fact("at_ms", 0)),
         "membership": lambda: health.check_membership(member),
         "leader": lambda: health.check_leader(member),
-        "members": lambda: health.check_members(Reach(fact("silent"), 3, fact("heard"), fact("heard") - 2)),
+        "members": lambda: status.check_members(Reach(fact("silent"), 3, fact("heard"), fact("heard") - 2)),
         "replica": lambda: health.check_replica(member, fact("for_ms", 0), fact("max_stale_ms", 60_000)),
         "disk": lambda: health.check_disk(None, driver),
         "map": lambda: health.check_map(fact("store")),
-        "certificate": lambda: health.check_certificate(Part(bundle=bundle), NOW_S),
-        "signatures": lambda: health.check_signatures(zones, NOW_S, fact("locked", ()), fact("failed", 0)),
-        "clock": lambda: health.check_clock(fact("ahead_ms")),
+        "certificate": lambda: tls.check_certificate(Part(bundle=bundle), NOW_S),
+        "signatures": lambda: check_signatures(zones, NOW_S, fact("locked", ()), fact("failed", 0)),
+        "clock": lambda: discovery.check_clock(fact("ahead_ms")),
     }[name]()
     assert check.name == name
     return f"{check.status}: {check.reason}"

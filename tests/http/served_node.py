@@ -152,7 +152,7 @@ class Nodes:
         """Settings in capitals are constants of `aspen.limits`. The same `name` has the same data."""
         bounds = {key: settings.pop(key) for key in [*settings] if key.isupper()}
         self.limit(**{key: value for key, value in bounds.items() if not key.startswith("HTTP_")})
-        self._patch.setattr("aspen.node.node.HttpLimits", partial(http_limits, bounds))
+        self._patch.setattr("aspen.node.http.HttpLimits", partial(http_limits, bounds))
         folder = self._folder / (name or str(next(self._numbers)))
         return Served(await self._stack.enter_async_context(real_node(folder, **settings)))
 

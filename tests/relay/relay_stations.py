@@ -11,7 +11,7 @@ from aspen.identity import ClusterSecrets, Identity
 from aspen.node.relay import NodeRelays
 from aspen.ratelimit import Rate
 from aspen.relay import core
-from aspen.relay.client import RelayClient
+from aspen.relay.client import RelayClient, RelayPool
 from aspen.relay.server import StandaloneRelay
 from aspen.tls.certificates import Certificates, SelfSigned
 
@@ -45,10 +45,12 @@ async def running(at=("127.0.0.1", 0), admin=None, *, limits=None, tokens=(), ce
 async def relays_of(config, announced) -> tuple[list[str], list[str | None]]:
     """Those that a node would dial; and where it would look for who announced these, and for another."""
     known = {bytes([n]): Mock(announcement=Mock(relay_url=url)) for n, url in enumerate(announced)}
-    relays = NodeRelays(config, Identity.generate(), ClusterSecrets.of([COOKIE]), Mock())
+    node = Mock(config=config, cookies=ClusterSecrets.of([COOKIE]))
+    network = Mock(relays=RelayPool(Identity.generate(), macs(COOKIE)))
+    relays = NodeRelays(node, network, Mock(known=known), Mock(is_open=False), None)
     relays.pool.use = use = Mock()
-    relays.start(Mock(), known, Mock())
-    await relays.stop()
+    await relays.start()
+    await relays.close()
     return [url.name for url in use.call_args_list[0].args[0]], [*map(relays.pool.announced, [*known, b"?"])]
 
 

@@ -1,0 +1,42 @@
+"""The key-value store of a node: routes, watches and the expiry of leases."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from prometheus_client.metrics_core import Metric
+
+from aspen.http.kv.routes import KvRoutes
+from aspen.http.kv.services import ServiceRoutes
+from aspen.http.kv.watches import WatchHub
+from aspen.http.server.listeners import HttpServer
+from aspen.metric_shapes import gauge
+from aspen.node.base import NodeBase, Part
+from aspen.services.housekeeping import Duty
+from aspen.state.kv.leases import LmdbLeases
+from aspen.state.lease_expiry import LeaseExpiry
+
+
+class Keys(Part):
+    def __init__(self, node: NodeBase) -> None:
+        super().__init__(node)
+        self.hub = WatchHub(node.kv)
+        self._leases = LmdbLeases(node.store)
+
+    async def close(self) -> None:
+        self.hub.close()
+
+    def progressed(self) -> None:
+        self.hub.wake()
+
+    def routes(self, http: HttpServer) -> None:
+        shared, clock = (self.node.proposer, self.node.kv, self._leases, self.hub), self.node.clock
+        KvRoutes(*shared, clock.wall_ms).add_routes(http.admin)
+        ServiceRoutes(*shared, clock.monotonic_ms).add_routes(http.admin)
+
+    def duties(self) -> Iterator[Duty]:
+        yield LeaseExpiry(self._leases, self.node.proposer)
+
+    def metrics(self) -> Iterator[Metric]:
+        revision = self.node.kv.revision()
+        yield gauge("aspen_kv_revision", "Revision of the newest change in the key-value store.", revision)

@@ -1,0 +1,120 @@
+"""The node's QUIC endpoint, at which all protocols between nodes are served, and Raft's messages over it."""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from collections.abc import Iterator
+from functools import cached_property
+
+import structlog
+from prometheus_client.metrics_core import Metric
+
+from aspen.identity import EndpointId
+from aspen.metric_shapes import counters, gauge, gauges
+from aspen.net.channel import Service
+from aspen.net.endpoint import ALPN_RAFT, Endpoint
+from aspen.net.handshake import INCARNATION_BYTES, AuthenticatedPeer, Hello
+from aspen.node.base import PROTOCOL_VERSION, NodeBase, Part
+from aspen.node.join import bind_quic
+from aspen.raft.node.transport import RaftTransport
+from aspen.relay.client import RelayPool
+from aspen.relay.core import COOKIE_CONTEXT
+
+log = structlog.get_logger("aspen.node")
+
+
+class Network(Part):
+    """A part with a protocol of its own adds it to `services` in its constructor."""
+
+    def __init__(self, node: NodeBase) -> None:
+        super().__init__(node)
+        self.incarnation = os.urandom(INCARNATION_BYTES)
+        self.relays = RelayPool(node.identity, node.cookies.authenticators(COOKIE_CONTEXT))
+        self.services: list[Service] = []
+
+    @cached_property
+    def endpoint(self) -> Endpoint:
+        """An endpoint's protocols are fixed, so it is created at the start, when all have been added."""
+        node, config = self.node, self.node.config
+        raft = Service(
+            alpn=ALPN_RAFT,
+            hello=self.hello,
+            admit=self.admit,
+            uses_tcp=True,
+            may_repeat=lambda frame: self.transport.may_repeat(frame),
+            on_frame=lambda peer, frame: self.transport.frame_received(peer, frame),
+            on_unreachable=lambda endpoint_id: self.transport.peer_unreachable(endpoint_id),
+            on_refused=node.consensus.refused_by,
+            on_connected=self._connected,
+            on_stream=lambda peer, stream: node.consensus.shell.snapshots.offers.serve(peer.node_id, stream),
+        )
+        return Endpoint(
+            identity=node.identity,
+            cookies=node.cookies,
+            services=[raft, *self.services],
+            address_book=node.address_book,
+            relays=self.relays,
+            # A leader must notice a broken connection before its followers miss it.
+            tcp_silence_ms=max(1, config.election_timeout_min_ms // 3) if config.raft_tcp else 0,
+        )
+
+    @cached_property
+    def transport(self) -> RaftTransport:
+        consensus = self.node.consensus
+        return RaftTransport(
+            self.endpoint.channel(ALPN_RAFT),
+            consensus.node_id,
+            consensus.endpoint_of,
+            on_message=lambda message: consensus.shell.receive(message),
+            on_unreachable=lambda node_id: consensus.shell.unreachable(node_id),
+            on_restarted=lambda node_id: consensus.shell.snapshots.offers.restarted(node_id),
+        )
+
+    async def start(self) -> None:
+        self.node.quic_address = await bind_quic(self.endpoint, self.node.config)
+        self.opened.push_async_callback(self.endpoint.close)
+
+    def hello(self) -> Hello:
+        return Hello(PROTOCOL_VERSION, self.node.consensus.cluster_id, self.node.node_id, self.incarnation)
+
+    def admit(self, peer: AuthenticatedPeer) -> str | None:
+        return self.node.consensus.admit(peer.node_id, peer.endpoint_id, peer.cluster_id)
+
+    def reaches(self, endpoint_id: EndpointId) -> bool:
+        return self.endpoint.reaches(endpoint_id)
+
+    def greet_all(self) -> None:
+        """Dial the configured peers and all members."""
+        consensus = self.node.consensus
+        self.transport.greet([*consensus.known_peers, *(each.node_id for each in consensus.roster.members)])
+
+    def _connected(self, peer: AuthenticatedPeer) -> None:
+        self.node.consensus.connected(peer.node_id, peer.endpoint_id)
+        self.transport.peer_connected(peer)
+
+    def metrics(self) -> Iterator[Metric]:
+        open_now = self.endpoint.connections()
+        by_protocol = dict(sorted(Counter(connection.alpn for connection in open_now).items()))
+        meaning = "Connections to other nodes, by protocol."
+        yield gauges("aspen_quic_connections", meaning, "protocol", by_protocol)
+        relayed = sum(bool(connection.relay) for connection in open_now)
+        yield gauge("aspen_quic_relayed_connections", "Connections to other nodes through a relay.", relayed)
+        by_tcp = sum(connection.uses_tcp for connection in open_now)
+        yield gauge("aspen_tcp_connections", "Members to which Raft messages go over TCP.", by_tcp)
+        yield counters("aspen_quic_refusals", "Peers refused.", "reason", self.endpoint.refusals)
+
+
+class TcpPort(Part):
+    """Accepts Raft's messages by TCP, at the port number of QUIC."""
+
+    def __init__(self, node: NodeBase, network: Network) -> None:
+        super().__init__(node)
+        self._network = network
+
+    async def start(self) -> None:
+        if self.node.config.raft_tcp:
+            try:
+                self._network.endpoint.accept_tcp()
+            except OSError as error:
+                log.warning("members replicate to this node by QUIC: no TCP port", reason=error.strerror)

@@ -1,0 +1,80 @@
+"""Runs Raft, tells the other parts what it has changed, and runs their duties while this node leads."""
+
+from __future__ import annotations
+
+import msgspec
+import structlog
+
+from aspen.node.base import NodeBase, Part
+from aspen.node.network import Network
+from aspen.raft.core.roster import Roster
+from aspen.raft.node.shell import Listeners
+from aspen.services.cluster_check import ClusterCheck
+from aspen.services.cluster_level import DASHBOARD_SETTING, PROCESS_SETTING, ClusterLevel, Process
+from aspen.slow import SlowLog
+from aspen.state.level import LEVEL, check_level
+
+log = structlog.get_logger("aspen.node")
+
+
+class Replication(Part):
+    """Consensus, and what every member does beside it: it stores what others need to know of it, and reports
+    hashes of its state."""
+
+    def __init__(self, node: NodeBase, network: Network, process: Process) -> None:
+        super().__init__(node)
+        self._network = network
+        config = node.config
+        dashboard = config.admin_addr if config.admin_addr is not None else config.http_addr
+        told = {DASHBOARD_SETTING: dashboard.encode(), PROCESS_SETTING: msgspec.json.encode(process)}
+        self._level = ClusterLevel(node.consensus, node.proposer, node.settings, LEVEL, told)
+        self.comparison = ClusterCheck(node.hashes, node.consensus, node.proposer, network.reaches)
+        self._roster: Roster | None = None
+        self._seen: tuple[object, ...] = ()
+        """The progress that all parts have been told of."""
+
+    async def start(self) -> None:
+        consensus, transport = self.node.consensus, self._network.transport
+        slow = SlowLog(self.node.config.slow_operation_ms)
+        listeners = Listeners(self._dns_changed, self._tell_parts, self._failed, self._replaced, slow)
+        consensus.start(transport, listeners, open_stream=transport.open_stream)
+        self._roster = consensus.roster
+        self.opened.push_async_callback(consensus.stop)
+        self.run(self._level.keep_looking(), "cluster level")
+        self.run(self.comparison.keep_reporting(), "reports of hashes")
+
+    def _tell_parts(self) -> None:
+        driver = self.node.consensus.driver
+        now = driver.applied_index, driver.roster, driver.leader_id, driver.role
+        if now == self._seen:
+            return  # most of what the core does concerns the log only
+        self._seen = now
+        for part in self.node.parts.started:
+            part.progressed()
+        if driver.roster is not self._roster:
+            self._roster = driver.roster
+            for part in self.node.parts.started:
+                part.members_changed()
+
+    def _dns_changed(self) -> None:
+        """Called by the writer thread, the only one that changes this value."""
+        self.node.page.note_changes(self.node.machine.take_dns_changes())
+
+    def _replaced(self) -> None:
+        """A snapshot has replaced the state; the writer thread waits. Raises `StorageError`."""
+        check_level(self.node.settings)
+        # The epoch first: a worker that sees a new generation then also sees the new epoch.
+        self.node.page.epoch += 1
+        self.node.page.note_changes(None)
+
+    def _failed(self, error: Exception) -> None:
+        log.critical("node halts", error=str(error))
+        self.node.parts.close_soon()
+
+
+class Duties(Part):
+    async def start(self) -> None:
+        self.node.housekeeper.start(duty for part in self.node.parts.listed for duty in part.duties())
+
+    async def close(self) -> None:
+        await self.node.housekeeper.stop()

@@ -1,0 +1,149 @@
+"""The certificate of HTTPS, DoT and DoQ, and the listeners of DNS over TLS and over QUIC."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Final
+
+import blake3
+from prometheus_client.metrics_core import Metric
+
+from aspen import limits
+from aspen.config import CertMode, ClusterBootstrapConfig, HttpsConfig
+from aspen.dns.primary.acme_records import AcmeRecords
+from aspen.dns.primary.authoring import ZoneAuthor
+from aspen.dns.server.answers import MessageAnswers
+from aspen.dns.server.sockets import adopt_udp, bind_tcp, bind_udp
+from aspen.dns.server.stream import Padding, TcpServer
+from aspen.errors import ConfigError
+from aspen.http.acme_challenge import add_acme_challenge
+from aspen.http.admin.health import Check, HealthState
+from aspen.http.server.listeners import Https, HttpServer
+from aspen.identity import Identity
+from aspen.node.base import NodeBase, Part
+from aspen.node.dns import NodeDns
+from aspen.services.housekeeping import Duty
+from aspen.tls.acme import AcmeDuty, AlpnAnswers
+from aspen.tls.certificates import Box, Certificates, Files, SelfSigned, Shared, certificate_metrics
+from aspen.tls.doq import DoqServer
+from aspen.tls.listener import TlsListener
+
+_RESET_CONTEXT: Final = "aspen 2026 doq reset identity v1"
+_DOT: Final = "dot"  # RFC 7858's registered ALPN
+
+
+class Tls(Part):
+    def __init__(self, node: NodeBase) -> None:
+        """Raises `ConfigError` if the certificate can't be loaded."""
+        super().__init__(node)
+        self.config = https = node.config.dns_server.https_config
+        self.certificates = None if https is None else self._load(https)
+
+    def _load(self, https: HttpsConfig) -> Certificates:
+        if https.mode is CertMode.MANUAL:
+            assert https.cert_file is not None  # `validate` has seen to it
+            assert https.key_file is not None
+            return Certificates(Files(Path(https.cert_file), Path(https.key_file)))
+        node = self.node
+        self_signed = SelfSigned(node.config.data_path / "tls", https.domains or _own_names(node.config))
+        if https.mode is CertMode.LETS_ENCRYPT:
+            return Certificates(Shared(node.settings, Box(node.cookies), self_signed))
+        return Certificates(self_signed)
+
+    def https(self) -> Https | None:
+        """The settings of the HTTPS listener, if there is one."""
+        node, https = self.node, self.config
+        if https is None or self.certificates is None:
+            return None
+        is_asked = https.mode is CertMode.LETS_ENCRYPT and https.acme_challenge == "tls-alpn-01"
+        challenged = AlpnAnswers(node.settings, node.proposer).context if is_asked else None
+        return Https((node.config.https_host, https.port), self.certificates.context, challenged)
+
+    async def start(self) -> None:
+        if self.certificates is not None:
+            self.certificates.start()
+            self.opened.push_async_callback(self.certificates.stop)
+
+    def routes(self, http: HttpServer) -> None:
+        add_acme_challenge(http.public, self.node.settings, self.node.proposer)
+
+    def duties(self) -> Iterator[Duty]:
+        node, https = self.node, self.config
+        if https is not None and https.mode is CertMode.LETS_ENCRYPT:
+            records = AcmeRecords(ZoneAuthor(node.zone_changes), node.zones, node.signing.others)
+            yield AcmeDuty(https, node.proposer, node.settings, Box(node.cookies), records)
+
+    def metrics(self) -> Iterable[Metric]:
+        return () if self.certificates is None else certificate_metrics(self.certificates)
+
+    def checks(self) -> Iterator[Check]:
+        yield check_certificate(self.certificates, self.node.now_s())
+
+
+def _own_names(config: ClusterBootstrapConfig) -> list[str]:
+    """Names for a self-signed certificate, if none are configured."""
+    given = [config.https_host, config.encrypted_dns_host]
+    return ["localhost", "127.0.0.1", "::1", *(host for host in given if host not in ("", "0.0.0.0", "::"))]  # noqa: S104
+
+
+def check_certificate(certificates: Certificates | None, wall_s: float) -> Check:
+    """The certificate of HTTPS, DoT and DoQ. For short-lived ones the warning comes later."""
+    name = "certificate"
+    if certificates is None:
+        return Check(name)
+    bundle = certificates.bundle
+    left_s = bundle.not_after_s - wall_s
+    if left_s <= 0:
+        return Check(name, HealthState.UNHEALTHY, f"the certificate expired {-left_s / 86_400:.1f} days ago")
+    if left_s < min(
+        limits.CERTIFICATE_WARN_S, (bundle.not_after_s - bundle.not_before_s) * limits.CERTIFICATE_WARN_PART
+    ):
+        return Check(name, HealthState.DEGRADED, f"the certificate expires in {left_s / 86_400:.1f} days")
+    return Check(name)
+
+
+class EncryptedDns(Part):
+    """DNS over TLS and DNS over QUIC, if there is a certificate."""
+
+    def __init__(self, node: NodeBase, dns: NodeDns, tls: Tls) -> None:
+        super().__init__(node)
+        self._dns, self._tls = dns, tls
+
+    async def start(self) -> None:
+        https, certificates = self._tls.config, self._tls.certificates
+        if https is not None and certificates is not None:
+            if https.enable_dot:
+                self._start_dot(https.dot_port, certificates)
+            if https.enable_doq:
+                self._start_doq(https.doq_port, certificates)
+
+    def _start_dot(self, port: int, certificates: Certificates) -> None:
+        host, dns = self.node.config.encrypted_dns_host, self._dns
+        try:
+            sock = self.node.sockets.stream("dot") or bind_tcp(host, port)
+        except OSError as error:
+            raise ConfigError(f"DoT can't bind {host}:{port}: {error}") from None
+        dot = TcpServer(dns.view, defer=dns.defer, encrypted=True)
+        dns.add_transport("tls", dot)
+        self.opened.push_async_callback(dot.close)
+        # Clients of RFC 7858 need name no ALPN; DNS is all that is spoken here.
+        listener = TlsListener(lambda: certificates.context(_DOT), lambda _alpn: dot.new_connection())
+        self.opened.push_async_callback(listener.close)
+        listener.start(sock)
+
+    def _start_doq(self, port: int, certificates: Certificates) -> None:
+        host, dns = self.node.config.encrypted_dns_host, self._dns
+        try:
+            given = self.node.sockets.datagram("doq")
+            (sock,) = adopt_udp(given, 1) if given else bind_udp(host, port, 1)
+        except OSError as error:
+            raise ConfigError(f"DoQ can't bind {host}:{port}: {error}") from None
+        answers = MessageAnswers(dns.view, Padding.EDNS, defer=dns.defer)
+        dns.add_transport("quic", answers)
+        # A key of its own: were it the endpoint's, this port could be asked for the tokens that end the
+        # connections between nodes (RFC 9000 §21.11).
+        seed = blake3.blake3(self.node.identity.seed, derive_key_context=_RESET_CONTEXT).digest()
+        doq = DoqServer(answers, certificates, Identity.from_seed(seed))
+        self.opened.callback(doq.close)
+        doq.start(sock)

@@ -1,0 +1,182 @@
+"""Authored and followed zones, and the signing of zones and origins: routes, duties, metrics and checks."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from heapq import nsmallest
+
+import lmdb
+from prometheus_client.core import GaugeMetricFamily
+from prometheus_client.metrics_core import Metric
+
+from aspen import limits
+from aspen.dns.primary.aliases import AliasDuty, Aliases
+from aspen.dns.primary.authoring import ZoneAuthor
+from aspen.dns.primary.catalog import CatalogDuty
+from aspen.dns.secondary.refresh import ZoneRefresher
+from aspen.dns.secondary.transfer_client import TransferClient
+from aspen.dns.wire.name import name_to_text
+from aspen.errors import StorageError
+from aspen.http.admin.health import Check, HealthState
+from aspen.http.server.listeners import HttpServer
+from aspen.http.zones.routes import ZoneRoutes
+from aspen.http.zones.tsig_keys import TsigKeyRoutes
+from aspen.limits import METRICS_FOLLOWED_ZONES
+from aspen.metric_shapes import counters, gauge
+from aspen.node.base import NodeBase, Part
+from aspen.node.dns import NodeDns
+from aspen.services.housekeeping import Duty, ZoneCollection
+from aspen.state.zones.reader import FollowedZone, LmdbZones
+
+
+class Signing(Part):
+    def __init__(self, node: NodeBase, dns: NodeDns | None) -> None:
+        super().__init__(node)
+        self._dns = dns
+
+    def duties(self) -> Iterable[Duty]:
+        return self.node.signing.duties
+
+    def _not_renewed(self) -> int:
+        return self.node.signing.renewal.failed if self.node.consensus.is_leader else 0
+
+    def checks(self) -> Iterator[Check]:
+        without_keys = () if self._dns is None else self._dns.view.online.without_keys()
+        yield check_signatures(self.node.zones, self.node.now_s(), without_keys, self._not_renewed())
+
+    def metrics(self) -> Iterator[Metric]:
+        node = self.node
+        presigned = node.zones.presigned(followed=False).values()
+        origins = 0 if self._dns is None else len(self._dns.view.online.zones)
+        signed = len(node.zones.signed()) + len(presigned) + origins
+        yield gauge("aspen_zones_signed", "Zones and origins signed with DNSSEC.", signed)
+        yield gauge(
+            "aspen_zones_presigned_not_after_timestamp_seconds",
+            "When the first signature of a presigned zone expires, in seconds since 1970, or +Inf.",
+            min((each.expires_s for each in presigned), default=math.inf),
+        )
+        yield gauge(
+            "aspen_zones_not_renewed",
+            "Signed zones whose signatures the leader couldn't renew; 0 on other nodes.",
+            self._not_renewed(),
+        )
+        yield gauge(
+            "aspen_zones_waiting_for_ds",
+            "Signed zones whose parent has to exchange or remove the DS, or has lost it; 0 on other nodes.",
+            node.signing.rollovers.waiting if node.consensus.is_leader else 0,
+        )
+
+
+def check_signatures(
+    zones: LmdbZones, wall_s: float, without_keys: Sequence[bytes] = (), not_renewed: int = 0
+) -> Check:
+    """Those of zones that another server has signed, which Aspen can't renew; of origins whose keys this node
+    can't open; and of as many zones as this node should have renewed and couldn't."""
+    name = "signatures"
+    if without_keys:
+        reason = f"this node can't open the keys of {name_to_text(without_keys[0])}, which sign its answers"
+        return Check(name, HealthState.DEGRADED, reason)
+    if not_renewed:
+        zones_text = "a zone" if not_renewed == 1 else f"{not_renewed} zones"
+        reason = f"signatures of {zones_text} can't be renewed: this node's log says why"
+        return Check(name, HealthState.DEGRADED, reason)
+    try:
+        presigned = zones.presigned(followed=False)
+    except (StorageError, lmdb.Error):
+        return Check(name)  # between two environments
+    if not presigned:
+        return Check(name)
+    apex, first = min(presigned.items(), key=lambda each: each[1].expires_s)
+    left_s = first.expires_s - wall_s
+    if left_s <= 0:
+        reason = f"signatures of {name_to_text(apex)} have expired: import the zone again"
+        return Check(name, HealthState.UNHEALTHY, reason)
+    if left_s < limits.DNSSEC_WARN_S:
+        reason = f"signatures of {name_to_text(apex)} expire in {left_s / 86_400:.1f} days: import it again"
+        return Check(name, HealthState.DEGRADED, reason)
+    return Check(name)
+
+
+class Zones(Part):
+    def __init__(self, node: NodeBase, dns: NodeDns | None) -> None:
+        super().__init__(node)
+        self._dns = dns
+        folder = str(node.config.data_path)
+        self._transfers = TransferClient(
+            node.tsig_keys, time.time, lambda: dns.local_host if dns else None, folder
+        )
+        self._aliases = Aliases(node.settings, node.proposer, lambda: dns.view if dns else None)
+        self._refresher = ZoneRefresher(
+            node.zones, node.proposer, self._transfers, node.consensus.leading_term, node.clock.wall_ms
+        )
+
+    async def start(self) -> None:
+        self._refresher.start()
+        self.opened.push_async_callback(self._refresher.close)
+
+    def progressed(self) -> None:
+        self._refresher.progressed()
+
+    def routes(self, http: HttpServer) -> None:
+        node = self.node
+        zones = ZoneRoutes(
+            node.proposer, node.zones, node.tsig_keys, self._transfers, node.signing, self._aliases
+        )
+        zones.add_routes(http.admin)
+        TsigKeyRoutes(node.proposer, node.tsig_keys).add_routes(http.admin)
+
+    def duties(self) -> Iterator[Duty]:
+        node, dns = self.node, self._dns
+        yield ZoneCollection(node.proposer, node.zones)
+        yield CatalogDuty(node.signing.changes, lambda: () if dns is None else dns.view.online.zones)
+        yield AliasDuty(self._aliases, ZoneAuthor(node.zone_changes))
+
+    def checks(self) -> Iterator[Check]:
+        yield check_followed(self.node.zones, self.node.clock.wall_ms())
+
+    def metrics(self) -> Iterator[Metric]:
+        yield gauge("aspen_zones", "Authored zones, enabled or not.", self.node.zones.count())
+        yield from _followed(self.node.zones.followed(), time.time())
+        yield counters("aspen_zone_refreshes", "Refreshes by this node.", "result", self._refresher.results)
+
+
+def check_followed(zones: LmdbZones, wall_ms: int) -> Check:
+    """Zones of other servers whose last refresh failed, or is overdue because it doesn't end. Even an expired
+    one is no fault of this node, which serves all others."""
+    name = "followed"
+    try:
+        failed = [
+            zone
+            for zone in zones.followed()
+            if (state := zone.state).error
+            or state.refreshed_at_ms + 1_000 * (state.refresh_s + state.retry_s) + limits.ZONE_REFRESH_LATE_MS
+            < wall_ms
+        ]
+    except (StorageError, lmdb.Error):
+        return Check(name)  # between two environments
+    if not failed:
+        return Check(name)
+    failed.sort(key=lambda zone: not zone.expired)
+    shown = [name_to_text(each.apex) + " (expired)" * each.expired for each in failed[: limits.HEALTH_ZONES]]
+    if len(failed) > len(shown):
+        shown.append(f"and {len(failed) - len(shown)} more")
+    return Check(name, HealthState.DEGRADED, f"not refreshed, `aspen zone show` says why: {', '.join(shown)}")
+
+
+def _followed(zones: Sequence[FollowedZone], now_s: float) -> Iterator[Metric]:
+    failing = sum(bool(zone.state.error) for zone in zones)
+    yield gauge("aspen_zones_followed", "Zones that follow other servers.", len(zones))
+    yield gauge("aspen_zones_followed_failing", "… whose last refresh failed.", failing)
+    yield gauge("aspen_zones_followed_expired", "… that aren't served.", sum(zone.expired for zone in zones))
+    ages = GaugeMetricFamily(
+        "aspen_zones_followed_age_seconds",
+        "Time since a primary confirmed a copy.",
+        labels=["zone", "primaries"],
+    )
+    oldest = nsmallest(METRICS_FOLLOWED_ZONES, zones, key=lambda zone: zone.state.refreshed_at_ms)
+    for zone in oldest:
+        age_s = max(0.0, now_s - zone.state.refreshed_at_ms / 1_000)
+        ages.add_metric([name_to_text(zone.apex), ",".join(zone.primaries)], age_s)
+    yield ages
