@@ -15,16 +15,8 @@ import msgspec
 from aspen import limits
 from aspen.dns.dnssec.key_files import new_rsa_secret
 from aspen.dns.dnssec.keys import RANDOM_BYTES, RSASHA256, Role, StoredKey, ZoneKey, as_zsk, new_secret
-from aspen.dns.dnssec.records import DNSKEY, KEY_TYPES, RRSIG, Part, original_ttl, part_of
-from aspen.dns.dnssec.rollover import (
-    UNCHANGED,
-    KeyRing,
-    PolicyChange,
-    Stage,
-    ZoneKeys,
-    others_records,
-    with_alone,
-)
+from aspen.dns.dnssec.records import DNSKEY, KEY_TYPES, Part, part_of
+from aspen.dns.dnssec.rollover import KeyRing, PolicyChange, Stage, ZoneKeys, others_records, with_alone
 from aspen.dns.dnssec.signer import ChangedZone, ZoneSigner, resign
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node
@@ -35,7 +27,7 @@ from aspen.state.store.environment import TableStore, Txn
 from aspen.state.zones.apply import SIGNING_KEY
 from aspen.state.zones.commands import ZoneEdit, ZoneResult, ZoneStatus, ZoneStep, ZoneUpdate
 from aspen.state.zones.content import Content
-from aspen.state.zones.serving import difference_of, put_serial
+from aspen.state.zones.serving import as_sent, difference_of, put_serial
 from aspen.state.zones.tables import ZoneInfo, ZoneNumbers, ZoneTables, next_serial
 from aspen.state.zones.update import make_update
 
@@ -80,8 +72,8 @@ class KeyStore:
     def to_begin_with(
         self,
         zone_id: int | str,
-        wanted: PolicyChange = UNCHANGED,
-        now_s: int = 0,
+        wanted: PolicyChange,
+        now_s: int,
         foreign_ttl_s: int = limits.DNSSEC_CACHED_S,
     ) -> ZoneKeys:
         """The keys for signing a zone: its earlier or imported ones, or new ones. `foreign_ttl_s` is the TTL
@@ -182,7 +174,7 @@ class Drafts:
         step = ZoneStep(apex, info.zone_id, numbers.serial, (*removed, *made[0]), (*added, *made[1]))
         return Draft(step, ZoneResult(ZoneStatus.DONE, update.serial, update.changed))
 
-    def renewal(self, apex: bytes, due: Iterable[bytes], change: ChangeKeys | None = None) -> ZoneStep | None:
+    def renewal(self, apex: bytes, due: Iterable[bytes], change: ChangeKeys | None) -> ZoneStep | None:
         """New signatures for these names, and other keys if they are to change; None if the zone isn't signed
         any more, or its keys stay."""
         with self._store.read() as txn:
@@ -238,9 +230,4 @@ def dnssec_difference(
     had = {owner[:end]: chain.get(owner) for owner in made}
     has = {owner[:end]: node for owner, node in made.items()}
     removed, added = difference_of(apex, had, has)
-    return tuple(map(with_own_ttl, removed)), tuple(map(with_own_ttl, added))
-
-
-def with_own_ttl(record: ZoneRecord) -> ZoneRecord:
-    """A DNSSEC record as it is sent: an RRSIG has the TTL of the RRset that it signs (RFC 4034 §3)."""
-    return record._replace(ttl=original_ttl(record.rdata)) if record.rrtype == RRSIG else record
+    return tuple(map(as_sent, removed)), tuple(map(as_sent, added))

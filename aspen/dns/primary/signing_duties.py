@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Collection, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import ClassVar, Final
 
 import msgspec
@@ -357,9 +357,10 @@ class KeyRollovers:
     async def _after_secondaries(self, apex: bytes, rollover: Rollover, now_s: int) -> Rollover:
         """The rollover after a look whether the secondaries have the change. One that lacks it may answer
         until its copy expires."""
-        zone = parent_here(self._zones, apex) if rollover.stage in AT_PARENT else self._zones.get(apex)
-        changed = None if zone is None else zone.apex
-        del zone  # it holds a read transaction open
+        changed = apex if self._zones.has(apex) else None
+        if rollover.stage in AT_PARENT:
+            with parent_here(self._zones, apex) or nullcontext() as parent:
+                changed = None if parent is None else parent.apex
         if changed is not None and now_s < rollover.expires_s:
             targets = [parse_target(text) for text in self._zones.secondaries(changed)]
             asked = [self._others.has(changed, rollover.serial, (each.host, each.port)) for each in targets]
