@@ -6,16 +6,7 @@ from functools import partial
 from typing import Final
 
 from aspen import limits
-from aspen.operations import (
-    BINARY,
-    OCTETS,
-    TEXT,
-    Body,
-    Operation,
-    Parameter,
-    PathParameter,
-    Right,
-)
+from aspen.operations import BINARY, OCTETS, TEXT, Body, Operation, Parameter, PathParameter, Right
 
 _TYPES: Final = "aspen.http.admin.cluster:"
 _REFUSED: Final = {409: "The cluster refuses: `reason` says why."}

@@ -6,14 +6,7 @@ from functools import partial
 from typing import Final
 
 from aspen import limits
-from aspen.operations import (
-    CONSISTENCY,
-    Body,
-    Operation,
-    Parameter,
-    PathParameter,
-    Right,
-)
+from aspen.operations import CONSISTENCY, Body, Operation, Parameter, PathParameter, Right
 from aspen.registry import (
     OWNER,
     ServiceBody,

@@ -6,15 +6,7 @@ from functools import partial
 from typing import Final
 
 from aspen import limits
-from aspen.operations import (
-    CONSISTENCY,
-    TEXT,
-    Body,
-    Operation,
-    Parameter,
-    PathParameter,
-    Right,
-)
+from aspen.operations import CONSISTENCY, TEXT, Body, Operation, Parameter, PathParameter, Right
 
 MASTER_FILE: Final = "text/dns"
 """RFC 4027."""

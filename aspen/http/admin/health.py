@@ -69,12 +69,9 @@ class Well(msgspec.Struct):
     reasons: tuple[str, ...]
 
 
-class Checked(msgspec.Struct):
+class Checked(Well):
     """The answer of `/health`. A 503 also has `error` and `reason`."""
 
-    status: HealthState
-    ready: bool
-    reasons: tuple[str, ...]
     checks: tuple[Check, ...]
 
 

@@ -102,12 +102,10 @@ _RESOLVE: Final = _doh(
 
 
 class DohRoutes:
-    def __init__(
-        self, answers: MessageAnswers, proposer: Proposer, client: ClientAddress | None = None
-    ) -> None:
-        """`client` knows the trusted proxies; by default there are none."""
+    def __init__(self, answers: MessageAnswers, proposer: Proposer, client: ClientAddress) -> None:
+        """`client` knows the trusted proxies."""
         self._answers = answers
-        self._client = client if client is not None else ClientAddress()
+        self._client = client
         self._proposer = proposer
 
     def add_routes(self, public: Router) -> None:

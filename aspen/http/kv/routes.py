@@ -61,7 +61,7 @@ class KvRoutes:
     # --- one key ------------------------------------------------------------------------------
 
     async def get(self, call: Call, key: bytes) -> web.StreamResponse:
-        headers = await self._fresh(call.query)
+        headers = await self._fresh(call)
         entry, at = self._reader.look(key, call.query.get("revision"))
         headers[REVISION] = str(at)
         headers["Vary"] = "Accept"
@@ -81,19 +81,18 @@ class KvRoutes:
         query = call.query
         lease, ttl_ms = query.get("lease", 0), query.get("ttl_ms", 0)
         compares = "if_value" in query or "if_mod_revision" in query
-        if compares and ttl_ms:
+        if not compares:
+            return await self._answer(call, commands.KvSet(((key, value),), lease, ttl_ms))
+        if ttl_ms:
             raise bad_query("a condition can't be combined with ttl_ms: grant a lease first, and use lease=")
-        if compares:
-            return await self._compared(call, commands.compare_and_swap(_expected(key, query), value, lease))
-        return await self._answer(call, commands.KvSet(((key, value),), lease, ttl_ms))
+        return await self._compared(call, commands.compare_and_swap(_expected(key, query), value, lease))
 
     async def increment(self, call: Call, key: bytes, body: kv_types.IncrementBody) -> web.StreamResponse:
         return await self._answer(call, commands.KvIncrement(key, body.delta))
 
     async def delete(self, call: Call, key: bytes) -> web.StreamResponse:
-        query = call.query
-        if query:
-            return await self._compared(call, commands.compare_and_delete(_expected(key, query)))
+        if call.query:
+            return await self._compared(call, commands.compare_and_delete(_expected(key, call.query)))
         return await self._answer(call, commands.KvDelete((key,)))
 
     async def _compared(self, call: Call, command: commands.KvTxn) -> web.StreamResponse:
@@ -121,10 +120,9 @@ class KvRoutes:
         return await self._answer(call, command)
 
     async def delete_range(self, call: Call) -> web.StreamResponse:
-        query = call.query
-        if not query:
+        if not call.query:
             raise bad_query("say which keys: prefix, or start and end (an empty prefix is all keys)")
-        range_ = range_of(query)
+        range_ = range_of(call.query)
         return await self._answer(call, commands.KvDeleteRange(range_.start, range_.end))
 
     async def txn(self, call: Call, body: kv_types.TxnBody) -> web.StreamResponse:
@@ -156,7 +154,7 @@ class KvRoutes:
         most = limits.KV_COUNT_MAX if count_only else limits.KV_SCAN_MAX
         usual = limits.KV_COUNT_MAX if count_only else limits.KV_SCAN_DEFAULT
         limit = read_number("limit", 1, most, query["limit"]) if "limit" in query else usual
-        headers = await self._fresh(query, 0 if cursor is None else cursor.revision)
+        headers = await self._fresh(call, 0 if cursor is None else cursor.revision)
         without_values = keys_only or count_only
         encoded: list[bytes] = []
         count = 0
@@ -190,10 +188,10 @@ class KvRoutes:
             commands.validate_key(query["key"])
         start = resume_point(call.request, query.get("from"))
         if start is None or "consistency" in query or "min_revision" in query:
-            await self._fresh(query)
+            await self._fresh(call)
         elif start - 1 > self._hub.newest:
             # The client has seen later changes than this replica has, or ones that a restore has lost.
-            await self._fresh(query, start - 1)
+            await self._fresh(call, start - 1)
         watch = self._hub.watch(range_, None if start is None else max(start - 1, 0))
         try:
             first = self._hub.since(watch)  # raises before the answer begins
@@ -230,25 +228,20 @@ class KvRoutes:
         await self._need_attached(call, number, write=True)
         return await self._answer(call, commands.LeaseRevoke(number))
 
-    async def get_lease(self, call: Call, number: int) -> web.StreamResponse:
-        query = call.query
-        headers = await self._fresh(query)
+    async def get_lease(self, call: Call, number: int) -> dict[str, Any]:
+        await self._fresh(call)
         await self._need_attached(call, number, write=False)
         lease = self._leases.get(number)
         if lease is None:
             raise KeyValueStoreError.LeaseNotFound(f"there is no lease {number}")
         attached = self._leases.keys(number, limits.KV_SCAN_DEFAULT)
-        return json_response({**self._lease_shown(lease), "attached": attached}, headers=headers)
+        return {**self._lease_shown(lease), "attached": attached}
 
-    async def list_leases(self, call: Call) -> web.StreamResponse:
-        query = call.query
-        limit, after = query["limit"], query["after"]
-        headers = await self._fresh(query)
-        found = self._leases.after(after, limit + 1)
-        return json_response(
-            {"leases": list(map(self._lease_shown, found[:limit])), "more": len(found) > limit},
-            headers=headers,
-        )
+    async def list_leases(self, call: Call) -> dict[str, Any]:
+        await self._fresh(call)
+        limit = call.query["limit"]
+        found = self._leases.after(call.query["after"], limit + 1)
+        return {"leases": list(map(self._lease_shown, found[:limit])), "more": len(found) > limit}
 
     async def _need_attached(self, call: Call, number: int, *, write: bool) -> None:
         """Check the keys of a lease: revoking it deletes them."""
@@ -284,25 +277,24 @@ class KvRoutes:
         result, headers = await self._write(call, command)
         return json_response(answers.fields_of(result, call.route.answer_type), headers=headers)
 
-    async def _fresh(self, query: Query, revision: int = 0) -> dict[str, str]:
+    async def _fresh(self, call: Call, revision: int = 0) -> dict[str, str]:
         """Wait until the local replica is as fresh as asked; the headers that say how fresh it is.
 
         It must have `min_revision`, and the `revision` at which a cursor continues. After a barrier it has
         them or they don't exist; a stale read waits a moment for them. Raises a kind of `ProposalError`, or
         `KeyValueStoreError.FutureRevision`.
         """
-        consistency = Consistency(query.get("consistency", Consistency.CONSISTENT))
-        at_least = max(query.get("min_revision", 0), revision)
-        stale = consistency is Consistency.STALE
-        if not stale:
-            await self._proposer.barrier(consistency)
+        await call.fresh(self._proposer)
+        at_least = max(call.query.get("min_revision", 0), revision)
         if at_least:
+            stale = call.query.get("consistency") == Consistency.STALE
             try:
                 async with asyncio.timeout(limits.KV_MIN_REVISION_MS / 1_000 if stale else 0):
                     await self._hub.beyond(at_least - 1)
             except TimeoutError:
                 raise KeyValueStoreError.FutureRevision(f"revision {at_least} is not known here") from None
-        return {**freshness_headers(self._proposer), "Cache-Control": "no-store"}
+            call.headers |= freshness_headers(self._proposer)
+        return call.headers
 
 
 def _expected(key: bytes, query: Query) -> commands.Compare:

@@ -79,7 +79,7 @@ def _hops(headers: MultiMapping[str]) -> Iterator[str]:
             yield match[1] if match is not None else "unknown"
     else:
         listed = ",".join(headers.getall("X-Forwarded-For", ()))
-        yield from (part for part in reversed(listed.split(",")))
+        yield from reversed(listed.split(","))
 
 
 def _elements(text: str) -> list[str]:

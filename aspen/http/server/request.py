@@ -78,7 +78,9 @@ def query_of(
         if name in parameters:
             raise bad_query(f"the parameter {name!r} is given twice")
         parameters[name] = unquote(raw_value.replace("+", " "))  # `+` is a space in forms
-    return {name: readers[name](given) for name, given in parameters.items()}
+    for name, given in parameters.items():
+        parameters[name] = readers[name](given)
+    return parameters
 
 
 def bad_query(reason: str) -> HttpError:

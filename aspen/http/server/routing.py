@@ -7,10 +7,11 @@ would normalise it.
 
 from __future__ import annotations
 
+import operator
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from pkgutil import resolve_name
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 from aiohttp import web
@@ -22,6 +23,8 @@ from aspen.http.server.service import Request
 from aspen.operations import Body, Operation, Right
 from aspen.reading import UNDECODABLE
 from aspen.state.ports import Consistency, Proposer
+
+_CONSISTENCY: Final = {each.value: each for each in Consistency}
 
 Handler = Callable[..., Awaitable[object]]
 """Its arguments are the `Call`, the parameters in the path, and the body. It returns a response, or the value
@@ -65,7 +68,7 @@ class Call:
 
     async def fresh(self, proposer: Proposer) -> None:
         """Wait for the consistency that the query asks for. `headers` then say how old the data may be."""
-        consistency = Consistency(self.query.get("consistency", Consistency.CONSISTENT))
+        consistency = _CONSISTENCY[self.query.get("consistency", "consistent")]
         if consistency is not Consistency.STALE:
             await proposer.barrier(consistency)
         self.headers = freshness_headers(proposer) | self.headers
@@ -97,7 +100,7 @@ class Route:
         return self._defaults | query if self._defaults else query
 
     def path_values(self, in_path: Sequence[str]) -> list[Any]:
-        return [read(text) for read, text in zip(self._path_readers, in_path, strict=True)]
+        return [*map(operator.call, self._path_readers, in_path)]
 
     async def answer(self, request: Request, in_path: Sequence[str], caller: Caller) -> web.StreamResponse:
         call = Call(self, request, self.query(request), caller)

@@ -247,12 +247,7 @@ class ZoneRoutes:
         pieces = body_pieces(call.request, limits.ZONE_IMPORT_BYTES, limits.ZONE_IMPORT_PIECE_MS)
         try:
             done = await self._author.bring_in(
-                apex,
-                pieces,
-                replace=replace,
-                drop_dnssec=drop_dnssec,
-                presigned=presigned,
-                aliases=aliases,
+                apex, pieces, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned, aliases=aliases
             )
         except ZoneError:
             async for _ in pieces:  # or a client that is still sending never reads why

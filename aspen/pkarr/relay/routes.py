@@ -401,14 +401,14 @@ class Relay:
         client = self.policy.client_of(call.request)
         self.policy.limit_gets(client)
         public_key = parse_key(key_untrusted)
-        policy = GetPolicy(call.query["policy"])
+        policy = call.query["policy"]
         found, failure = None, None
-        if policy is GetPolicy.NETWORK_ONLY:
+        if policy == GetPolicy.NETWORK_ONLY:
             found, failure = await self._ask_all(public_key, client)
         headers = freshness_headers(self._proposer)
         stored = self._packets.get(public_key)
         live = self._live(stored)
-        if policy is GetPolicy.CACHE_FIRST and self._network is not None and self._network.asks:
+        if policy == GetPolicy.CACHE_FIRST and self._network is not None and self._network.asks:
             if live is None:
                 found = await self._network.resolve(public_key, client)
             else:

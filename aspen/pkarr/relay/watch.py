@@ -40,11 +40,11 @@ class PacketWatch:
     """The handlers. Call `progressed` on the loop when the replica has applied entries."""
 
     def __init__(
-        self, events: LmdbPacketEvents, applied_index: Callable[[], int], policy: PublishPolicy | None = None
+        self, events: LmdbPacketEvents, applied_index: Callable[[], int], policy: PublishPolicy
     ) -> None:
         self._events = events
         self._applied_index = applied_index
-        self._policy = policy if policy is not None else PublishPolicy()
+        self._policy = policy
         self._seen = 0
         """All changes up to this index have been reported to the watchers in `_waiting`."""
         self._waiting: dict[bytes | None, set[asyncio.Event]] = {}
