@@ -155,6 +155,7 @@ def _run(
     if new_session:
         os.setsid()
     end_with_parent()
+    signal.signal(signal.SIGHUP, signal.SIG_DFL)  # `nohup` would have it ignored
     os.environ.clear()
     os.environ.update(environment)
     flags = (os.O_RDONLY, *[os.O_WRONLY | os.O_APPEND | os.O_CREAT] * 2)

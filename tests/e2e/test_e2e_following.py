@@ -120,8 +120,9 @@ def test_a_zone_that_its_primary_signs_is_followed_with_its_signatures(kind, nod
     """The primary counts its serial itself."""
 
     def is_signed() -> bool:
-        here = "\n".join(contents_at(primary.port, signed=True))
-        return " rrsig soa " in here and (" nsec " in here or " nsec3param " in here)
+        """BIND serves a zone that it is still signing. It counts when the apex is in the chain."""
+        rows = map(str.split, contents_at(primary.port, signed=True))
+        return any(row[0] == ZONE and row[3] in ("nsec", "nsec3param") for row in rows)
 
     records, differences = [f"h{i} A 192.0.2.{i}" for i in range(100)], forms(node).count("IXFR")
     with kind(tmp_path, notified=[node.dns_port]) as primary:
