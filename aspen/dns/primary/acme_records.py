@@ -8,8 +8,8 @@ from aspen.dns.primary.authoring import ZoneAuthor
 from aspen.dns.primary.other_servers import ServersByDns
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.authored_text import RecordChange
-from aspen.dns.zones.zone import Zones
 from aspen.errors import CertificateError, NetworkError, ZoneError
+from aspen.state.zones.reader import LmdbZones
 
 _TTL_S = 0
 
@@ -17,7 +17,7 @@ _TTL_S = 0
 class AcmeRecords:
     """See `aspen.tls.acme.ChallengeRecords`."""
 
-    def __init__(self, author: ZoneAuthor, zones: Zones, servers: ServersByDns) -> None:
+    def __init__(self, author: ZoneAuthor, zones: LmdbZones, servers: ServersByDns) -> None:
         self._author = author
         self._zones = zones
         self._servers = servers
@@ -31,9 +31,12 @@ class AcmeRecords:
     async def lacking(self, name: str, text: str) -> list[str]:
         """Servers that can't be asked from here aren't waited for: the authority may reach them."""
         owner = name_from_text(f"_acme-challenge.{name}.")
-        zone = self._zones.find(owner)
+        if (zone := self._zones.find(owner)) is None:
+            return []
+        with zone:
+            apex = zone.apex
         try:
-            answers = [] if zone is None else await self._servers.texts(zone.apex, owner)
+            answers = await self._servers.texts(apex, owner)
         except NetworkError:
             return []
         wanted = bytes((len(text),)) + text.encode()

@@ -105,7 +105,7 @@ class MessageAnswers:
                 return None
             reply = servfail(query_untrusted)
         except Exception as error:
-            # Not the query's fault (respond is total): the replica can't be read just now.
+            # Not the query's fault (`answer` is total): the replica can't be read just now.
             now = asyncio.get_running_loop().time()
             if now - self._failure_logged_at >= DNS_FAILURE_LOG_MS / 1_000:
                 self._failure_logged_at = now

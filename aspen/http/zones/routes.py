@@ -33,7 +33,7 @@ from aspen.dns.zones.authored_text import NewZone, RecordChange, apex_from_text,
 from aspen.dns.zones.import_review import Remark
 from aspen.dns.zones.master_file import write_master_file
 from aspen.dns.zones.tsig_keys import TsigKeys
-from aspen.dns.zones.zone import CNAME, ZoneReader, ZoneSettings
+from aspen.dns.zones.zone import CNAME, ZoneSettings
 from aspen.errors import HttpError, InputError, ZoneError
 from aspen.http.rights import ALL_ZONES, zone_resource
 from aspen.http.server.request import bad_query, body_pieces, freshness_headers
@@ -211,11 +211,11 @@ class ZoneRoutes:
         if len(changes) > 1:
             raise InputError("ALIAS can't be changed together with other records")
         await self._proposer.barrier(Consistency.CONSISTENT)
-        zone = self._zones.existing(apex)
-        check_editable(zone)
-        if changes[0].op != "delete" and CNAME in (zone.node(owner_from_text(changes[0].name, apex)) or ()):
+        with self._zones.existing(apex) as zone:
+            check_editable(zone)
+            node = None if changes[0].op == "delete" else zone.node(owner_from_text(changes[0].name, apex))
+        if CNAME in (node or ()):
             raise ZoneError.RuleBroken("there is a CNAME at this name: delete it first", rule="cname-alone")
-        del zone  # a reader is not to be kept
         changed = int(await self._aliases.change(apex, changes[0]))
         if changed and changes[0].op == "delete":
             left = [RecordChange("delete", changes[0].name, rrtype) for rrtype in ("A", "AAAA")]
@@ -253,9 +253,9 @@ class ZoneRoutes:
             async for _ in pieces:  # or a client that is still sending never reads why
                 pass
             raise
-        zone, before = self._zones.existing(apex), self._aliases.within(apex)
-        replaced = [each.owner for each in before if CNAME in (zone.node(each.owner) or ())]
-        del zone
+        with self._zones.existing(apex) as zone:
+            before = self._aliases.within(apex)
+            replaced = [each.owner for each in before if CNAME in (zone.node(each.owner) or ())]
         await self._aliases.forget(apex, replaced)
         return _imported(apex, done, await self._aliases.replace(apex, aliases))
 
@@ -395,7 +395,7 @@ def _owner(given: str, apex: bytes) -> bytes:
 
 
 async def checked(
-    zone: ZoneReader,
+    zone: LmdbZone,
     name: bytes | None = None,
     others: Iterable[ZoneFinding] = (),
     *,
@@ -411,12 +411,12 @@ async def checked(
 
 
 async def _checked(
-    zone: ZoneReader, name: bytes | None, others: Iterable[ZoneFinding], *, signatures: bool
+    zone: LmdbZone, name: bytes | None, others: Iterable[ZoneFinding], *, signatures: bool
 ) -> ZoneChecked:
     found: Counter[Level] = Counter()
     told: dict[Level, list[ZoneFinding]] = {"problem": [], "warning": []}
     findings, pace = chain(check_zone(zone, name), others), Pace()
-    if signatures and isinstance(zone, LmdbZone) and zone.signatures_id:
+    if signatures and zone.signatures_id:
         renewed = zone.presigned is None
         findings = chain(findings, check_signatures(zone, int(time.time()), renewed=renewed))
     while True:

@@ -4,12 +4,13 @@ The list of zones is cached, and read again only when `zones_version` has change
 affect it.
 
 A reader of a zone holds a read transaction, so it sees one version of the data, and LMDB can't reuse the
-pages of that version. A coroutine therefore reads in a block, whose end ends the transaction::
+pages of that version. A coroutine that waits after it has read therefore uses a block, whose end ends the
+transaction::
 
     with zones.existing(apex) as zone: ...  # raises if there is none
     with zones.reading(apex) as zone: ...  # None if there is none
 
-A function that doesn't wait needs no block: the transaction ends with the last reference to the reader.
+Without a block, the transaction ends with the last reference to the reader.
 `zones.info(apex)` has a zone's id, settings and primaries without a transaction.
 """
 
