@@ -32,7 +32,7 @@ _GET: Final = Operation(
 )
 
 
-def add_acme_challenge(public: Router, settings: LmdbSettings, proposer: Proposer) -> None:
+def add_acme_challenge(router: Router, settings: LmdbSettings, proposer: Proposer) -> None:
     async def get(_call: Call, token_untrusted: str) -> web.StreamResponse:
         answer = None
         if _TOKEN.fullmatch(token_untrusted):
@@ -45,4 +45,4 @@ def add_acme_challenge(public: Router, settings: LmdbSettings, proposer: Propose
         headers = {"Content-Type": OCTETS, "Cache-Control": "no-store"}
         return web.Response(body=answer, headers=headers)
 
-    public.add({_GET: get})
+    router.add({_GET: get})

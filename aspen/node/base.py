@@ -66,7 +66,7 @@ class Part:
         self.opened.push_async_callback(running(work, name))
 
     def routes(self, http: HttpServer) -> None:
-        """Add routes to `http.public` and `http.admin`."""
+        """Add routes to `http.router`."""
 
     def duties(self) -> Iterable[Duty]:
         """Periodic work while this node leads."""

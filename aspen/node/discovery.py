@@ -163,7 +163,7 @@ class Discovery(Part):
             self.opened.push_async_callback(mdns.stop)
 
     def routes(self, http: HttpServer) -> None:
-        PeersRoutes(self).add_routes(http.admin)
+        PeersRoutes(self).add_routes(http.router)
 
     def checks(self) -> Iterator[Check]:
         yield check_clock(self.gossip.clocks.ahead_ms())

@@ -154,7 +154,7 @@ class NodeDns(Part):
 
     def routes(self, http: HttpServer) -> None:
         proxies = parse_networks(self.node.config.trusted_proxies, "trusted_proxies")
-        DohRoutes(self._doh, self.node.proposer, ClientAddress(proxies)).add_routes(http.public)
+        DohRoutes(self._doh, self.node.proposer, ClientAddress(proxies)).add_routes(http.router)
 
     def duties(self) -> Iterator[Duty]:
         yield CookieSecretDuty(self.node.proposer, self.node.settings)

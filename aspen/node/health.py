@@ -136,7 +136,7 @@ class NodeHealth(Part):
         self.run(self._watch(), "health")
 
     def routes(self, http: HttpServer) -> None:
-        HealthRoutes(self.health).add_routes(http.public)
+        HealthRoutes(self.health).add_routes(http.router)
 
     async def _watch(self) -> None:
         """Run the checks periodically, for the log."""

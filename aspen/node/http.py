@@ -42,8 +42,8 @@ class Http(Part):
         self.node.sockets.check_all_taken()
 
     def routes(self, http: HttpServer) -> None:
-        TokenRoutes(self.node.proposer, self._tokens).add_routes(http.admin)
-        UiRoutes().add_routes(http.admin)
+        TokenRoutes(self.node.proposer, self._tokens).add_routes(http.router)
+        UiRoutes().add_routes(http.router)
 
     def metrics(self) -> Iterator[Metric]:
         yield gauge("aspen_http_connections", "HTTP connections open.", self.server.connections)

@@ -59,7 +59,7 @@ class IdentityRotation(Part):
         self.run(self._adopt(), "adoption of the identity")
 
     def routes(self, http: HttpServer) -> None:
-        add_rotation(http.admin, self.rotate)
+        add_rotation(http.router, self.rotate)
 
     async def rotate(self, timeout_ms: int) -> Rotated:
         """Make a key, add it to the membership, hand over leadership, and stop the node.

@@ -34,7 +34,7 @@ class NodeMetrics(Part, Page):
         Page.__init__(self)
 
     def routes(self, http: HttpServer) -> None:
-        add_metrics(http.admin, self.render)
+        add_metrics(http.router, self.render)
 
     def collect(self) -> Iterator[Metric]:
         info = GaugeMetricFamily(

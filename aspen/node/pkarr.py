@@ -68,9 +68,9 @@ class Pkarr(Part):
 
     def routes(self, http: HttpServer) -> None:
         node = self.node
-        self.relay.add_routes(http.public)
-        self._watch.add_routes(http.public, http.admin)
-        PacketAdmin(node.proposer, node.packets, node.settings, self._life).add_routes(http.admin)
+        self.relay.add_routes(http.router)
+        self._watch.add_routes(http.router)
+        PacketAdmin(node.proposer, node.packets, node.settings, self._life).add_routes(http.router)
 
     def duties(self) -> Iterator[Duty]:
         tombstones_ms = self.node.config.pkarr.tombstone_secs * 1_000

@@ -59,7 +59,7 @@ class NodeProfiles(Part):
         """Present requests to other nodes, by endpoint id."""
 
     def routes(self, http: HttpServer) -> None:
-        add_profile(http.admin, self.profile)
+        add_profile(http.router, self.profile)
 
     def members_changed(self) -> None:
         self._network.endpoint.channel(ALPN_PROFILE).recheck(self.admit)

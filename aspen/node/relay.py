@@ -78,7 +78,7 @@ class NodeRelays(Part):
 
     def routes(self, http: HttpServer) -> None:
         if self.server is not None:
-            self.server.add_routes(http.public)
+            self.server.add_routes(http.router)
 
     def metrics(self) -> Iterator[Metric]:
         meaning = "1 for each relay that is connected; 0 for one that isn't."

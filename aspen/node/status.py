@@ -46,7 +46,7 @@ class NodeView(Part):
         node.control.silent = lambda: self.reach().silent
 
     def routes(self, http: HttpServer) -> None:
-        add_status(http.admin, self.status)
+        add_status(http.router, self.status)
 
     def duties(self) -> Iterator[Duty]:
         after_ms = self.node.config.replace_after_secs * 1_000
@@ -143,8 +143,8 @@ class Control(Part):
         self._backups = Backups(node.store, node.consensus, node.clock)
 
     def routes(self, http: HttpServer) -> None:
-        add_backup(http.admin, self._backups.stream)
-        self._routes.add_routes(http.admin)
+        add_backup(http.router, self._backups.stream)
+        self._routes.add_routes(http.router)
 
     def metrics(self) -> Iterator[Metric]:
         backups = self._backups

@@ -66,7 +66,7 @@ class Tls(Part):
             self.opened.push_async_callback(self.certificates.stop)
 
     def routes(self, http: HttpServer) -> None:
-        add_acme_challenge(http.public, self.node.settings, self.node.proposer)
+        add_acme_challenge(http.router, self.node.settings, self.node.proposer)
 
     def duties(self) -> Iterator[Duty]:
         node, https = self.node, self.config

@@ -124,8 +124,8 @@ class Zones(Part):
         zones = ZoneRoutes(
             node.proposer, node.zones, node.tsig_keys, self._transfers, node.signing, self._aliases
         )
-        zones.add_routes(http.admin)
-        TsigKeyRoutes(node.proposer, node.tsig_keys).add_routes(http.admin)
+        zones.add_routes(http.router)
+        TsigKeyRoutes(node.proposer, node.tsig_keys).add_routes(http.router)
 
     def duties(self) -> Iterator[Duty]:
         node, dns = self.node, self._dns

@@ -119,8 +119,8 @@ class RelayServer:
         """The relay's configured names, or those in its certificate."""
         return [*(self._access.names or self._certified())]
 
-    def add_routes(self, public: Router) -> None:
-        public.add({_OPERATION: self.connect})
+    def add_routes(self, router: Router) -> None:
+        router.add({_OPERATION: self.connect})
 
     async def observe(self, host: str, port: int) -> None:
         """Tell clients their public addresses, too, if the UDP port can be bound."""
@@ -361,10 +361,10 @@ class StandaloneRelay:
         self._guard = AdminGuard(tokens)
         self._limits = HttpLimits(streams=limits.clients + RELAY_UNPROVEN)
         self._context = None if certificates is None else certificates.context
-        self._public, self._admin = Router(), Router()
-        self.server.add_routes(self._public)
-        self._public.add({_HEALTH: self._health})
-        add_metrics(self._admin, RelayMetrics(self.server, certificates).render)
+        self._router = Router()
+        self.server.add_routes(self._router)
+        self._router.add({_HEALTH: self._health})
+        add_metrics(self._router, RelayMetrics(self.server, certificates).render)
         self._listeners: list[Listener] = []
         self.metrics_address: tuple[str, int] | None = None
         """The bound address, if metrics are served."""
@@ -379,10 +379,10 @@ class StandaloneRelay:
         if admin is not None and not guarded and not names_loopback(admin[0]):
             raise ConfigError(f"--admin-addr {admin[0]} is not loopback: set a token, or bind 127.0.0.1")
         here = admin is None and (guarded or names_loopback(address[0]))
-        await self._listen(address, self._public.joined(self._admin) if here else self._public, self._context)
+        await self._listen(address, self._router, self._context, admin=here)
         if admin is not None:
             try:
-                await self._listen(admin, Router().joined(self._admin), None)
+                await self._listen(admin, self._router.only(public=False, admin=True), None, admin=True)
             except ConfigError:
                 await self._listeners[0].close()
                 raise
@@ -397,9 +397,14 @@ class StandaloneRelay:
         )
 
     async def _listen(
-        self, address: tuple[str, int], router: Router, context: Callable[..., ssl.SSLContext] | None
+        self,
+        address: tuple[str, int],
+        router: Router,
+        context: Callable[..., ssl.SSLContext] | None,
+        *,
+        admin: bool,
     ) -> None:
-        listener = Listener(router, self._guard, self._limits, context)
+        listener = Listener(router, self._guard, self._limits, context, admin=admin)
         await listener.start(address)
         self._listeners.append(listener)
 

@@ -40,7 +40,7 @@ async def either(request: pytest.FixtureRequest, nodes: Nodes, cluster: FakeClus
     async def start(**bounds: int) -> Lines:
         server = HttpServer(listen=("127.0.0.1", 0), limits=http_limits(bounds))
         stack.push_async_callback(server.close)
-        (relay := Relay(cluster, cluster.packet_reader)).add_routes(server.public)
+        (relay := Relay(cluster, cluster.packet_reader)).add_routes(server.router)
         stack.push_async_callback((await taken_by_workers(cluster, relay, server)).close)
         await server.start()
         return Lines(server.address)

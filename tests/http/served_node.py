@@ -111,8 +111,7 @@ class Served(Lines):
     @property
     def routed_paths(self) -> list[str]:
         """Without their parameters."""
-        http = self.inside.http
-        return [each.path.partition("{")[0] for each in http.public.handlers | http.admin.handlers]
+        return [each.path.partition("{")[0] for each in self.inside.http.router.handlers]
 
     def reload(self, **settings: Any) -> None:
         reload(self.inside, self.inside.config.replace(**settings))

@@ -44,7 +44,7 @@ async def begin(cluster):
             server = HttpServer(listen=("127.0.0.1", 0), slow=SlowLog(1), limits=HttpLimits(**limits))
             packets, workers = cluster.packet_reader, None
             relay = Relay(cluster, packets, wall_us=lambda: NOW_US)
-            relay.add_routes(server.public)
+            relay.add_routes(server.router)
             stack.push_async_callback(server.close)
             if others is not None:
                 workers = await taken_by_workers(cluster, relay, server, others=others)

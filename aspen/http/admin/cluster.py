@@ -114,7 +114,7 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     """Folder with the data that this node had before it was removed and joined anew; empty without one."""
 
 
-def add_status(admin: Router, status: Callable[[], ClusterStatus]) -> None:
+def add_status(router: Router, status: Callable[[], ClusterStatus]) -> None:
     async def get(call: Call) -> ClusterStatus:
         return status()
 
@@ -128,7 +128,7 @@ def add_status(admin: Router, status: Callable[[], ClusterStatus]) -> None:
                 groups.append(TargetGroup((target,), {f"__meta_aspen_{key}": labels[key] for key in labels}))
         return groups
 
-    admin.add({declared.STATUS: get, declared.TARGETS: targets})
+    router.add({declared.STATUS: get, declared.TARGETS: targets})
 
 
 # --- changes --------------------------------------------------------------------------------
@@ -243,8 +243,8 @@ class ControlRoutes:
         self._node = node
         self._status = status
 
-    def add_routes(self, admin: Router) -> None:
-        admin.add(
+    def add_routes(self, router: Router) -> None:
+        router.add(
             {
                 declared.INIT: self.init,
                 declared.ADD_LEARNER: self.add_learner,
@@ -316,13 +316,13 @@ class _Rotate(msgspec.Struct, forbid_unknown_fields=True):
     timeout_ms: TimeoutMs = limits.CONTROL_MS
 
 
-def add_rotation(admin: Router, rotate: Callable[[int], Awaitable[Rotated]]) -> None:
+def add_rotation(router: Router, rotate: Callable[[int], Awaitable[Rotated]]) -> None:
     """`rotate` has so many milliseconds. It raises a kind of `ControlPlaneError`."""
 
     async def post(call: Call, wanted: _Rotate) -> Rotated:
         return await rotate(wanted.timeout_ms)
 
-    admin.add({declared.ROTATE: post})
+    router.add({declared.ROTATE: post})
 
 
 class PeerAddress(msgspec.Struct, frozen=True):
@@ -397,8 +397,8 @@ class PeersRoutes:
     def __init__(self, view: PeersView) -> None:
         self._view = view
 
-    def add_routes(self, admin: Router) -> None:
-        admin.add({declared.PEERS: self.peers, declared.TICKET: self.ticket})
+    def add_routes(self, router: Router) -> None:
+        router.add({declared.PEERS: self.peers, declared.TICKET: self.ticket})
 
     async def ticket(self, call: Call) -> TicketAnswer:
         life_s, signed = call.query.get("ttl"), call.query.get("signed")
@@ -423,7 +423,7 @@ class Wanted(msgspec.Struct, forbid_unknown_fields=True):
     """The member to profile; by default the node asked."""
 
 
-def add_profile(admin: Router, profile: Callable[[int | None, float], Awaitable[Profile]]) -> None:
+def add_profile(router: Router, profile: Callable[[int | None, float], Awaitable[Profile]]) -> None:
     """`profile` measures a member (None: the node asked) for so many seconds. It raises `HttpError` or
     `ControlPlaneError`."""
 
@@ -431,10 +431,10 @@ def add_profile(admin: Router, profile: Callable[[int | None, float], Awaitable[
         with streaming(call.request, StreamSignal()):
             return await profile(wanted.node_id, wanted.seconds)
 
-    admin.add({declared.PROFILE: post})
+    router.add({declared.PROFILE: post})
 
 
-def add_backup(admin: Router, stream: Callable[[], AsyncGenerator[bytes, None]]) -> None:
+def add_backup(router: Router, stream: Callable[[], AsyncGenerator[bytes, None]]) -> None:
     """`stream` makes a backup. An error before its first bytes becomes the answer."""
 
     async def get(call: Call) -> web.StreamResponse:
@@ -466,4 +466,4 @@ def add_backup(admin: Router, stream: Callable[[], AsyncGenerator[bytes, None]])
         finally:
             await pieces.aclose()
 
-    admin.add({declared.BACKUP: get})
+    router.add({declared.BACKUP: get})

@@ -79,10 +79,10 @@ class HealthRoutes:
     def __init__(self, look: Callable[[], Health]) -> None:
         self._look = look
 
-    def add_routes(self, public: Router) -> None:
+    def add_routes(self, router: Router) -> None:
         healthcheck = msgspec.structs.replace(declared.HEALTHZ, route="GET /healthcheck")  # iroh-dns-server's
-        public.add({declared.HEALTHZ: self.healthz, healthcheck: self.healthz})
-        public.add({declared.READYZ: self.readyz, declared.HEALTH: self.health})
+        router.add({declared.HEALTHZ: self.healthz, healthcheck: self.healthz})
+        router.add({declared.READYZ: self.readyz, declared.HEALTH: self.health})
 
     async def healthz(self, call: Call) -> web.StreamResponse:
         health = self._look()
@@ -108,11 +108,11 @@ def _answer(health: Health, well: bool, code: str, **more: object) -> web.Respon
     return json_response(answer, status=200 if well else 503, headers={"Cache-Control": "no-store"})
 
 
-def add_metrics(admin: Router, render: Callable[[], bytes]) -> None:
+def add_metrics(router: Router, render: Callable[[], bytes]) -> None:
     """`render` returns the current metrics."""
 
     async def get(call: Call) -> web.StreamResponse:
         headers = {"Content-Type": CONTENT_TYPE_PLAIN_0_0_4, "Cache-Control": "no-store"}
         return web.Response(body=render(), headers=headers)
 
-    admin.add({declared.METRICS: get})
+    router.add({declared.METRICS: get})

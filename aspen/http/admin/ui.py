@@ -66,7 +66,7 @@ class UiRoutes:
     def __init__(self) -> None:
         self._files = {name: _read(name, entry) for name, entry in _entries()}
 
-    def add_routes(self, admin: Router) -> None:
+    def add_routes(self, router: Router) -> None:
         page = partial(Operation, right=Right.PAGE, tag="ui")
         name = PathParameter("file", "Its name; none is the page itself.", {"enum": sorted(self._files)})
         moved = page(
@@ -81,7 +81,7 @@ class UiRoutes:
             in_path=(name,),
             headers={"ETag": "Of its content."},
         )
-        admin.add({moved: self.redirect, file: self.get})
+        router.add({moved: self.redirect, file: self.get})
 
     async def redirect(self, call: Call) -> web.StreamResponse:
         """The links in the page are relative to `/ui/`."""

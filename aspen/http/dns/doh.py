@@ -108,8 +108,8 @@ class DohRoutes:
         self._client = client
         self._proposer = proposer
 
-    def add_routes(self, public: Router) -> None:
-        public.add({_GET: self.get, _POST: self.post, _RESOLVE: self.resolve})
+    def add_routes(self, router: Router) -> None:
+        router.add({_GET: self.get, _POST: self.post, _RESOLVE: self.resolve})
 
     async def get(self, call: Call) -> web.StreamResponse:
         """Answer a message in `dns`, or a name and type."""

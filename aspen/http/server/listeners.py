@@ -11,6 +11,7 @@ import asyncio
 import socket
 import ssl
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -97,14 +98,15 @@ class Listener:
         context: Callable[..., ssl.SSLContext] | None = None,
         tracing: Tracing | None = None,
         choose: Choose | None = None,
-        admin: Router | None = None,
+        *,
+        admin: bool,
     ) -> None:
-        """`admin` has the node's admin routes, whether this listener serves them or not."""
-        self._router = router
-        self._admin = admin or Router()
+        """Only with `admin` does it serve the admin routes."""
+        self._all = router
+        self._router = router.only(public=True, admin=admin)
         self._tracing = tracing or Tracing(SlowLog())
         self._document = b""
-        router.add({_DOCUMENT_OPERATION: self._get_document})
+        self._router.add({_DOCUMENT_OPERATION: self._get_document})
         self._guard = guard
         self._limits = limits
         self.service = HttpService(self._answer, limits)
@@ -202,7 +204,8 @@ class Listener:
             if has_page and "text/html" in request.headers.get("Accept", ""):
                 return web.Response(status=302, headers={"Location": DASHBOARD_PATH[1:] + "/"})
             return web.Response(text=_ROOT_TEXT)
-        return problem(404, "not_found", _ELSEWHERE) if self._admin.find(path) is not None else None
+        found = self._all.find(path)
+        return None if found is None or found[0].public else problem(404, "not_found", _ELSEWHERE)
 
     async def _handle(
         self, request: Request, resource: Resource, in_path: tuple[str, ...]
@@ -255,7 +258,7 @@ def public_answer(response: web.Response, request_id: str, date: str | None = No
 
 
 class HttpServer:
-    """All listeners of a node. Add routes to `public` and `admin`, then `start` it."""
+    """All listeners of a node. Add routes to `router`, then `start` it."""
 
     def __init__(
         self,
@@ -278,8 +281,7 @@ class HttpServer:
             raise ConfigError(
                 f"admin_addr {admin_listen[0]} is not loopback: set admin_token, or bind 127.0.0.1"
             )
-        self.public = Router()
-        self.admin = Router()
+        self.router = Router()
         self._listen = listen
         self._admin_listen = admin_listen
         self.guard = AdminGuard([admin_token] if admin_token else [])
@@ -298,20 +300,14 @@ class HttpServer:
 
     async def start(self) -> None:
         """Start all listeners, or none. Raises `ConfigError`."""
-        guard = self.guard
-        public = self._routes(self.admin_on_public)
-        listener = Listener(public, guard, self._limits, None, self.tracing, admin=self.admin)
-        plan = [("http", self._listen, listener)]
+        make = partial(Listener, self.router, self.guard, self._limits, tracing=self.tracing)
+        plan = [("http", self._listen, make(admin=self.admin_on_public))]
         if self._admin_listen is not None:
-            admin = Listener(self._routes(True), guard, self._limits, None, self.tracing)
-            plan.append(("admin", self._admin_listen, admin))
-        if self._https is not None:
+            plan.append(("admin", self._admin_listen, make(admin=True)))
+        if (https := self._https) is not None:
             # A loopback address isn't enough here: HTTPS listeners are meant for other machines.
-            router = self._routes(self._admin_listen is None and guard.asks_for_token)
-            https = self._https
-            context, choose = https.context, https.choose
-            listener = Listener(router, guard, self._limits, context, self.tracing, choose, self.admin)
-            plan.append(("https", self._https.address, listener))
+            admin = self._admin_listen is None and self.guard.asks_for_token
+            plan.append(("https", https.address, make(https.context, choose=https.choose, admin=admin)))
         plan[0][2].service.offer = self.offer
         try:
             for name, address, listener in plan:
@@ -322,10 +318,6 @@ class HttpServer:
             raise
         if self.admin_address is None:
             log.warning("admin routes are not served: the listener is not loopback and no token is set")
-
-    def _routes(self, admin: bool) -> Router:
-        """The routes of one listener, with or without the admin routes."""
-        return self.public.joined(self.admin if admin else Router())
 
     @property
     def is_open(self) -> bool:

@@ -174,11 +174,13 @@ class Router:
                 break
         return None
 
-    def joined(self, other: Router) -> Router:
-        """A new table with the routes of both."""
-        both = Router()
-        both.add(self.handlers | other.handlers)
-        return both
+    def only(self, *, public: bool, admin: bool) -> Router:
+        """A new table with the public routes, the admin routes, or both."""
+        table = Router()
+        for operation, handler in self.handlers.items():
+            if public if operation.right is Right.PUBLIC else admin:
+                table.add({operation: handler})
+        return table
 
 
 def _pattern(operation: Operation) -> re.Pattern[str]:

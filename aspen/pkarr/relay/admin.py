@@ -65,11 +65,11 @@ class PacketAdmin:
         self._settings = settings
         self._life = life
 
-    def add_routes(self, admin: Router) -> None:
-        admin.add({pkarr.SHOW: self.show, pkarr.DELETE: self.delete})
+    def add_routes(self, router: Router) -> None:
+        router.add({pkarr.SHOW: self.show, pkarr.DELETE: self.delete})
         for (listed, put_on, take_off), prefix in (pkarr.DENIED, DENIED), (pkarr.ALLOWED, ALLOWED):
-            admin.add({listed: partial(self.listed, prefix), put_on: partial(self.put_on, prefix)})
-            admin.add({take_off: partial(self.take_off, prefix)})
+            router.add({listed: partial(self.listed, prefix), put_on: partial(self.put_on, prefix)})
+            router.add({take_off: partial(self.take_off, prefix)})
 
     async def show(self, call: Call, public_key: bytes) -> PacketInfo:
         stored = self._packets.get(public_key)

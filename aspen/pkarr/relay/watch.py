@@ -51,9 +51,8 @@ class PacketWatch:
         """Events of watchers that are up to date, by key; None for those of all keys."""
         self._waker = Waker()
 
-    def add_routes(self, public: Router, admin: Router) -> None:
-        public.add({pkarr.WATCH_KEY: self.watch_key})
-        admin.add({pkarr.WATCH_ALL: self.watch_all})
+    def add_routes(self, router: Router) -> None:
+        router.add({pkarr.WATCH_KEY: self.watch_key, pkarr.WATCH_ALL: self.watch_all})
 
     def progressed(self) -> None:
         """Wake the watchers of keys that have changed."""
