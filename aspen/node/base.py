@@ -10,7 +10,7 @@ import asyncio
 import time
 from collections.abc import Coroutine, Iterable
 from contextlib import AsyncExitStack
-from typing import Any, Final
+from typing import Any
 
 from prometheus_client.metrics_core import Metric
 
@@ -41,9 +41,6 @@ from aspen.state.zones.reader import LmdbZones
 from aspen.systemd import GivenSockets
 from aspen.tasks import running
 from aspen.tls.certificates import Box
-
-PROTOCOL_VERSION: Final = 1
-"""Version of the protocol between nodes. Nodes with different versions refuse each other."""
 
 
 class Part:

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import os
 import time
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Final
 
@@ -38,11 +39,11 @@ from aspen.limits import (
 )
 from aspen.logs import never_show
 from aspen.net.address_book import AddressBook
-from aspen.net.channel import Channel, Service
+from aspen.net.channel import Service
 from aspen.net.endpoint import ALPN_FOUND
 from aspen.net.handshake import INCARNATION_BYTES, AuthenticatedPeer, Hello
 from aspen.net.probe_key import probe_key
-from aspen.node.join import JoinClient, Report, as_peer, one_service
+from aspen.node.join import PROTOCOL_VERSION, JoinClient, Report, as_peer, one_service
 from aspen.raft.core.roster import NO_CLUSTER, Roster
 from aspen.raft.node.cluster import Consensus
 from aspen.raft.node.storage import RaftStorage
@@ -62,19 +63,10 @@ _TOLD: Final = "told"
 class AutoCluster:
     """One node that waits for others."""
 
-    def __init__(
-        self,
-        config: ClusterBootstrapConfig,
-        identity: Identity,
-        protocol_version: int,
-        join_client: JoinClient,
-        report: Report,
-    ) -> None:
-        """`join_client` joins a cluster if there is one already. Raises `ConfigError` if `founding.json` is
-        damaged."""
+    def __init__(self, config: ClusterBootstrapConfig, identity: Identity, report: Report) -> None:
+        """Raises `ConfigError` if `founding.json` is damaged."""
         self._config = config
         self._identity = identity
-        self._join_client = join_client
         self._report = report
         self._said = ""
         self._file = config.data_path / RECORD_FILE
@@ -93,49 +85,34 @@ class AutoCluster:
         self._topics = tuple(
             cookie.derive(TOPIC_CONTEXT) for cookie in ClusterSecrets.of(config.all_cookies).all
         )
-        self._hello = Hello(protocol_version, NO_CLUSTER, 0, os.urandom(INCARNATION_BYTES))
         self._settled = asyncio.Event()
-        self._channel: Channel | None = None
 
     async def run(self) -> tuple[Joined, int]:
         """Wait until there is a cluster. Returns this node's part in it, and the port whose address others
         know. Raises `JoinError`, `ConfigError`."""
+        hello = Hello(PROTOCOL_VERSION, NO_CLUSTER, 0, os.urandom(INCARNATION_BYTES))
         service = Service(
-            alpn=ALPN_FOUND,
-            hello=lambda: self._hello,
-            admit=lambda peer: None,
-            on_frame=self._received,
+            alpn=ALPN_FOUND, hello=lambda: hello, admit=lambda peer: None, on_frame=self._received
         )
-        async with one_service(self._config, self._identity, service, self._book) as (channel, bound):
-            self._channel = channel
-            mdns, lookups = self._mdns(bound), self._lookups()
+        async with AsyncExitStack() as opened:
+            serving = one_service(self._config, self._identity, service, self._book)
+            self._channel, bound = await opened.enter_async_context(serving)
+            if self._config.iroh.enable_mdns:
+                mdns = Mdns(self._identity.endpoint_id, lambda: self._topics, self._book, lambda: bound)
+                mdns.start()
+                opened.push_async_callback(mdns.stop)
+            lookups = self._lookups()
             lookups.start()
-            try:
-                await self._wait()
-            finally:
-                await lookups.stop()
-                if mdns is not None:
-                    await mdns.stop()
+            opened.push_async_callback(lookups.stop)
+            await self._wait()
         outcome = self._core.outcome
         if isinstance(outcome, TooLate):
             self._report(f"there is a cluster already, {outcome.cluster_id.hex()}: asking to be let in")
-            joined, port = await self._join_client.join(self._ticket(outcome).encode())
-        else:
-            assert outcome is not None
-            joined, port = self._joined(outcome), bound[1]
-        return joined, port
-
-    def _mdns(self, bound: tuple[str, int]) -> Mdns | None:
-        if not self._config.iroh.enable_mdns:
-            return None
-        mdns = Mdns(
-            self._identity.endpoint_id,
-            lambda: self._topics,
-            self._book,
-            lambda: bound,
-        )
-        mdns.start()
-        return mdns
+            return await JoinClient(self._config, self._identity, self._report).join(
+                self._ticket(outcome).encode()
+            )
+        assert outcome is not None
+        return self._joined(outcome), bound[1]
 
     def _lookups(self) -> Lookups:
         """Asks the hosts of `bootstrap_nodes` for their keys until enough nodes are here."""
@@ -202,8 +179,7 @@ class AutoCluster:
                     self._book.add(contact.endpoint_id, address, _TOLD)
         core.told.clear()
         for to, message in core.drain():
-            if self._channel is not None:
-                self._channel.send(to, [encode(message)])
+            self._channel.send(to, [encode(message)])
         if core.outcome is not None:
             self._settled.set()
 
@@ -265,7 +241,7 @@ def log_report(line: str) -> None:
 
 
 async def enter(
-    config: ClusterBootstrapConfig, identity: Identity, store: Store, protocol_version: int, report: Report
+    config: ClusterBootstrapConfig, identity: Identity, store: Store, report: Report
 ) -> ClusterBootstrapConfig:
     """Join or found a cluster, if the node is to. Returns the configuration to start with.
 
@@ -281,13 +257,12 @@ async def enter(
         return config.replace(node_id=storage.node.node_id, data_dir=config.data_path)
     if not is_new or not (config.ticket or config.auto_cluster or founds_alone):
         return config
-    client = JoinClient(config, identity, protocol_version, report)
     if founds_alone:
         joined, port = Joined(node_id=1, init=True), config.quic_port
     elif config.ticket:
-        joined, port = await client.join(config.ticket)
+        joined, port = await JoinClient(config, identity, report).join(config.ticket)
     else:
-        joined, port = await AutoCluster(config, identity, protocol_version, client, report).run()
+        joined, port = await AutoCluster(config, identity, report).run()
     never_show([joined.cookie])
     write_joined(config.data_path, joined)
     # The promise is fulfilled. If the log is lost later, this node must not act on the old record.

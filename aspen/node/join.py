@@ -13,6 +13,7 @@ import os
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
+from typing import Final
 
 import structlog
 
@@ -48,6 +49,9 @@ from aspen.relay.core import COOKIE_CONTEXT, RelayUrl, parse_relay_url
 from aspen.z32 import encode_key
 
 log = structlog.get_logger("aspen.join")
+
+PROTOCOL_VERSION: Final = 1
+"""Version of the protocol between nodes. Nodes with different versions refuse each other."""
 
 Report = Callable[[str], None]
 """Called with each line of progress."""
@@ -99,12 +103,9 @@ def configured_relays(config: ClusterBootstrapConfig) -> list[RelayUrl]:
 class JoinClient:
     """Asks members to add this node to their cluster."""
 
-    def __init__(
-        self, config: ClusterBootstrapConfig, identity: Identity, protocol_version: int, report: Report
-    ) -> None:
+    def __init__(self, config: ClusterBootstrapConfig, identity: Identity, report: Report) -> None:
         self._config = config
         self._identity = identity
-        self._protocol_version = protocol_version
         self._report = report
         self._asking = asyncio.Lock()
         self._unanswered = False
@@ -155,7 +156,7 @@ class JoinClient:
         return ticket, text_untrusted
 
     def _service(self, cluster_id: bytes, *, by_ticket: bool) -> Service:
-        hello = Hello(self._protocol_version, NO_CLUSTER, 0, os.urandom(INCARNATION_BYTES))
+        hello = Hello(PROTOCOL_VERSION, NO_CLUSTER, 0, os.urandom(INCARNATION_BYTES))
 
         def admit(peer: AuthenticatedPeer) -> str | None:
             if peer.cluster_id == cluster_id:

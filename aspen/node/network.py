@@ -15,8 +15,8 @@ from aspen.metric_shapes import counters, gauge, gauges
 from aspen.net.channel import Service
 from aspen.net.endpoint import ALPN_RAFT, Endpoint
 from aspen.net.handshake import INCARNATION_BYTES, AuthenticatedPeer, Hello
-from aspen.node.base import PROTOCOL_VERSION, NodeBase, Part
-from aspen.node.join import bind_quic
+from aspen.node.base import NodeBase, Part
+from aspen.node.join import PROTOCOL_VERSION, bind_quic
 from aspen.raft.node.transport import RaftTransport
 from aspen.relay.client import RelayPool
 from aspen.relay.core import COOKIE_CONTEXT

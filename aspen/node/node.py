@@ -19,7 +19,7 @@ from aspen.deterministic import DeterministicCluster
 from aspen.errors import ControlPlaneError, StorageFull
 from aspen.http.admin.cluster import CheckReport
 from aspen.identity import Address, ClusterSecret, Identity
-from aspen.node.base import PROTOCOL_VERSION, NodeBase, Parts
+from aspen.node.base import NodeBase, Parts
 from aspen.node.discovery import Discovery, NodeLookups
 from aspen.node.dns import NodeDns
 from aspen.node.founding import enter, log_report
@@ -37,7 +37,7 @@ from aspen.node.profiles import NodeProfiles
 from aspen.node.replication import Duties, Replication
 from aspen.node.status import Control, NodeView
 from aspen.node.tls import EncryptedDns, Tls
-from aspen.node.zones import Signing, Zones
+from aspen.node.zones import Zones
 from aspen.raft.core.admission import Founder
 from aspen.services.groundwork import Groundwork
 from aspen.systemd import NO_SOCKETS, GivenSockets
@@ -69,7 +69,7 @@ async def bootstrap_node(
     parts.opened.push_async_callback(ground.close)
     try:
         identity = take_identity(config, ground.store)
-        config = await enter(config, identity, ground.store, PROTOCOL_VERSION, on_join)
+        config = await enter(config, identity, ground.store, on_join)
         node = Node(config, identity, ground, sockets, parts, on_join)
         await parts.start()
     except BaseException:
@@ -113,7 +113,6 @@ class Node(NodeBase):
             self.view,
             NodeProfiles(self, network),
             keys,
-            Signing(self, dns),
             Zones(self, dns),
             tls,
             pkarr.dht,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from heapq import nsmallest
 
 import lmdb
@@ -29,74 +29,6 @@ from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
 from aspen.services.housekeeping import Duty, ZoneCollection
 from aspen.state.zones.reader import FollowedZone, LmdbZones
-
-
-class Signing(Part):
-    def __init__(self, node: NodeBase, dns: NodeDns | None) -> None:
-        super().__init__(node)
-        self._dns = dns
-
-    def duties(self) -> Iterable[Duty]:
-        return self.node.signing.duties
-
-    def _not_renewed(self) -> int:
-        return self.node.signing.renewal.failed if self.node.consensus.is_leader else 0
-
-    def checks(self) -> Iterator[Check]:
-        without_keys = () if self._dns is None else self._dns.view.online.without_keys()
-        yield check_signatures(self.node.zones, self.node.now_s(), without_keys, self._not_renewed())
-
-    def metrics(self) -> Iterator[Metric]:
-        node = self.node
-        presigned = node.zones.presigned(followed=False).values()
-        origins = 0 if self._dns is None else len(self._dns.view.online.zones)
-        signed = len(node.zones.signed()) + len(presigned) + origins
-        yield gauge("aspen_zones_signed", "Zones and origins signed with DNSSEC.", signed)
-        yield gauge(
-            "aspen_zones_presigned_not_after_timestamp_seconds",
-            "When the first signature of a presigned zone expires, in seconds since 1970, or +Inf.",
-            min((each.expires_s for each in presigned), default=math.inf),
-        )
-        yield gauge(
-            "aspen_zones_not_renewed",
-            "Signed zones whose signatures the leader couldn't renew; 0 on other nodes.",
-            self._not_renewed(),
-        )
-        yield gauge(
-            "aspen_zones_waiting_for_ds",
-            "Signed zones whose parent has to exchange or remove the DS, or has lost it; 0 on other nodes.",
-            node.signing.rollovers.waiting if node.consensus.is_leader else 0,
-        )
-
-
-def check_signatures(
-    zones: LmdbZones, wall_s: float, without_keys: Sequence[bytes] = (), not_renewed: int = 0
-) -> Check:
-    """Those of zones that another server has signed, which Aspen can't renew; of origins whose keys this node
-    can't open; and of as many zones as this node should have renewed and couldn't."""
-    name = "signatures"
-    if without_keys:
-        reason = f"this node can't open the keys of {name_to_text(without_keys[0])}, which sign its answers"
-        return Check(name, HealthState.DEGRADED, reason)
-    if not_renewed:
-        zones_text = "a zone" if not_renewed == 1 else f"{not_renewed} zones"
-        reason = f"signatures of {zones_text} can't be renewed: this node's log says why"
-        return Check(name, HealthState.DEGRADED, reason)
-    try:
-        presigned = zones.presigned(followed=False)
-    except (StorageError, lmdb.Error):
-        return Check(name)  # between two environments
-    if not presigned:
-        return Check(name)
-    apex, first = min(presigned.items(), key=lambda each: each[1].expires_s)
-    left_s = first.expires_s - wall_s
-    if left_s <= 0:
-        reason = f"signatures of {name_to_text(apex)} have expired: import the zone again"
-        return Check(name, HealthState.UNHEALTHY, reason)
-    if left_s < limits.DNSSEC_WARN_S:
-        reason = f"signatures of {name_to_text(apex)} expire in {left_s / 86_400:.1f} days: import it again"
-        return Check(name, HealthState.DEGRADED, reason)
-    return Check(name)
 
 
 class Zones(Part):
@@ -129,17 +61,73 @@ class Zones(Part):
 
     def duties(self) -> Iterator[Duty]:
         node, dns = self.node, self._dns
+        yield from node.signing.duties
         yield ZoneCollection(node.proposer, node.zones)
         yield CatalogDuty(node.signing.changes, lambda: () if dns is None else dns.view.online.zones)
         yield AliasDuty(self._aliases, ZoneAuthor(node.zone_changes))
 
+    def _not_renewed(self) -> int:
+        return self.node.signing.renewal.failed if self.node.consensus.is_leader else 0
+
     def checks(self) -> Iterator[Check]:
+        without_keys = () if self._dns is None else self._dns.view.online.without_keys()
+        yield check_signatures(self.node.zones, self.node.now_s(), without_keys, self._not_renewed())
         yield check_followed(self.node.zones, self.node.clock.wall_ms())
 
     def metrics(self) -> Iterator[Metric]:
-        yield gauge("aspen_zones", "Authored zones, enabled or not.", self.node.zones.count())
-        yield from _followed(self.node.zones.followed(), time.time())
+        node = self.node
+        presigned = node.zones.presigned(followed=False).values()
+        origins = 0 if self._dns is None else len(self._dns.view.online.zones)
+        signed = len(node.zones.signed()) + len(presigned) + origins
+        yield gauge("aspen_zones_signed", "Zones and origins signed with DNSSEC.", signed)
+        yield gauge(
+            "aspen_zones_presigned_not_after_timestamp_seconds",
+            "When the first signature of a presigned zone expires, in seconds since 1970, or +Inf.",
+            min((each.expires_s for each in presigned), default=math.inf),
+        )
+        yield gauge(
+            "aspen_zones_not_renewed",
+            "Signed zones whose signatures the leader couldn't renew; 0 on other nodes.",
+            self._not_renewed(),
+        )
+        yield gauge(
+            "aspen_zones_waiting_for_ds",
+            "Signed zones whose parent has to exchange or remove the DS, or has lost it; 0 on other nodes.",
+            node.signing.rollovers.waiting if node.consensus.is_leader else 0,
+        )
+        yield gauge("aspen_zones", "Authored zones, enabled or not.", node.zones.count())
+        yield from _followed(node.zones.followed(), time.time())
         yield counters("aspen_zone_refreshes", "Refreshes by this node.", "result", self._refresher.results)
+
+
+def check_signatures(
+    zones: LmdbZones, wall_s: float, without_keys: Sequence[bytes] = (), not_renewed: int = 0
+) -> Check:
+    """Those of zones that another server has signed, which Aspen can't renew; of origins whose keys this node
+    can't open; and of as many zones as this node should have renewed and couldn't."""
+    name = "signatures"
+    if without_keys:
+        reason = f"this node can't open the keys of {name_to_text(without_keys[0])}, which sign its answers"
+        return Check(name, HealthState.DEGRADED, reason)
+    if not_renewed:
+        zones_text = "a zone" if not_renewed == 1 else f"{not_renewed} zones"
+        reason = f"signatures of {zones_text} can't be renewed: this node's log says why"
+        return Check(name, HealthState.DEGRADED, reason)
+    try:
+        presigned = zones.presigned(followed=False)
+    except (StorageError, lmdb.Error):
+        return Check(name)  # between two environments
+    if not presigned:
+        return Check(name)
+    apex, first = min(presigned.items(), key=lambda each: each[1].expires_s)
+    left_s = first.expires_s - wall_s
+    if left_s <= 0:
+        reason = f"signatures of {name_to_text(apex)} have expired: import the zone again"
+        return Check(name, HealthState.UNHEALTHY, reason)
+    if left_s < limits.DNSSEC_WARN_S:
+        reason = f"signatures of {name_to_text(apex)} expire in {left_s / 86_400:.1f} days: import it again"
+        return Check(name, HealthState.DEGRADED, reason)
+    return Check(name)
 
 
 def check_followed(zones: LmdbZones, wall_ms: int) -> Check:
