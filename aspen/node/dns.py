@@ -80,7 +80,7 @@ class NodeDns(Part):
         view = View.build(
             records, self.settings, node.zones, self._live, texts, registry=RegistryReader(texts)
         )
-        view.touch.now_s = int(node.now_s())
+        view.status.now_s = int(node.now_s())
         self.view = view
         self._origin_keys = OriginKeys(view.online, node.settings, view.origins, node.signing.keys_of)
         self._origin_keys.look()
@@ -198,13 +198,13 @@ class NodeDns(Part):
         if since_ms >= 0:
             # A leader that lost its role was in touch while it led, whatever it heard before.
             self._in_touch_ms = max(self._in_touch_ms, now_ms - since_ms)
-        self.view.touch.now_s = int(self.node.now_s())
+        self.view.status.now_s = int(self.node.now_s())
         dns = self.node.config.dns_server
         staleness = Staleness.FRESH
         if dns.max_stale_ms and now_ms - self._in_touch_ms > dns.max_stale_ms:
             staleness = Staleness.SILENT if dns.stale_answers == "refuse" else Staleness.MARKED
-        if staleness is not self.view.touch.staleness:
-            self.view.touch.staleness = staleness
+        if staleness is not self.view.status.staleness:
+            self.view.status.staleness = staleness
             self._page.dns_staleness = staleness.value  # workers look at it every second
             self._renew_in_process()
 
@@ -215,7 +215,7 @@ class NodeDns(Part):
     @property
     def refuses(self) -> bool:
         """Whether queries are refused because this node's data may be old."""
-        return self.view.touch.staleness is Staleness.SILENT
+        return self.view.status.staleness is Staleness.SILENT
 
     @property
     def started(self) -> bool:

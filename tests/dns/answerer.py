@@ -40,10 +40,10 @@ class Answerer:
     def __init__(self, now_s: float, zones=None, live=None, texts=None, online=None, **settings: Any) -> None:
         self._packets, zones = MemoryRecords(), zones or MemoryZones()
         self.view = View.build(self._packets, DnsSettings(**settings), zones, live, texts, online)
-        self.view.touch.now_s = int(now_s)
+        self.view.status.now_s = int(now_s)
 
     def turn(self, seconds: int) -> None:
-        self.view.touch.now_s += seconds
+        self.view.status.now_s += seconds
 
     def publish(self, records: str, key: bytes) -> None:
         self._packets.put(make_packet(records, encode_key(key)), key)

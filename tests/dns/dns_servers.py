@@ -132,7 +132,7 @@ class Served:
         self.records.put(make_packet(records, encode_key(key)), key)
 
     def become(self, staleness: str) -> None:
-        self.view.touch.staleness = Staleness[staleness.upper()]
+        self.view.status.staleness = Staleness[staleness.upper()]
 
     def ask(self, name: str, rrtype: str = "TXT", *, tcp=False, **options: Any) -> dns.message.Message:
         query = dns.message.make_query(name, rrtype, **options)

@@ -61,7 +61,7 @@ def make_served(*, signed: bool = False) -> Served:
         view = served.view = served.view._replace(online=OnlineSigning(per_s=1 << 30))
         keys = ZoneKeys(KeyRing((StoredKey(bytes(31) + b"\x07"),)))
         view.online.replace(dict.fromkeys(view.origins, keys))
-        view.touch.now_s = 1_800_000_000
+        view.status.now_s = 1_800_000_000
     return served
 
 

@@ -279,7 +279,7 @@ class SignedWorld(OneMember):
         zone = self._zone()
         if anew:
             return dict(sign_zone(APEX, zone.walk(), ZoneSigner(APEX, self.keys(), int(self.now_s))))
-        return {owner: dict(node) for owner, _ in zone.walk() if (node := zone.made(owner))}
+        return {owner: dict(node) for owner, _ in zone.walk() if (node := zone.dnssec_node(owner))}
 
     def node(self, name: str, zone: str = ZONE) -> dict[int, RRset]:
         return dict(self._zone(zone).node(name_from_text(name)) or {})
@@ -295,7 +295,7 @@ class SignedWorld(OneMember):
 
     def published(self, rrtype: int, zone: str = ZONE) -> set[bytes]:
         if rrtype in KEY_TYPES:  # only at the apex, which is quicker
-            return set(self._zone(zone).made(name_from_text(zone)).get(rrtype, RRset(0, ())).rdatas)
+            return set(self._zone(zone).dnssec_node(name_from_text(zone)).get(rrtype, RRset(0, ())).rdatas)
         return {record.rdata for record in self.served(zone) if record.rrtype == rrtype}
 
     def server(self, now_s: float | None = None) -> Answerer:

@@ -47,4 +47,4 @@ class ServedZone:
 
 def with_dnssec_records(own: ZoneReader, owner: bytes, node: Node | None) -> Node | None:
     signed = own.signed
-    return {**node, **signed.made(owner)} if node and signed is not None else node
+    return {**node, **signed.dnssec_node(owner)} if node and signed is not None else node

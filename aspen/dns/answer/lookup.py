@@ -30,7 +30,7 @@ from aspen.dns.answer.packet_answers import (
 )
 from aspen.dns.answer.packet_zone import ZONE_VERSION, PacketZone
 from aspen.dns.answer.service_names import Registry, ServiceNames, covers
-from aspen.dns.answer.settings import DnsSettings, Policy, Touch, compile_policy
+from aspen.dns.answer.settings import DnsSettings, Policy, ViewStatus, compile_policy
 from aspen.dns.dnssec.online import OnlineSigning, OnlineZone
 from aspen.dns.dnssec.proofs import Proofs
 from aspen.dns.dnssec.records import GENERATED_TYPES, RRSIG, original_ttl
@@ -91,7 +91,7 @@ class View(NamedTuple):
     origins: dict[bytes, Origin]
     """The current origins; call `renew` when a zone has changed."""
     policy: Policy
-    touch: Touch
+    status: ViewStatus
     live: LiveNodes
     online: OnlineSigning
     keys: list[KeyNames]
@@ -120,7 +120,7 @@ class View(NamedTuple):
         current, policy = with_zones(origins, zones), compile_policy(settings)
         live, online = live or LiveNodes(), online or OnlineSigning()
         services = None if registry is None else ServiceNames(registry)
-        return cls(records, zones, origins, current, policy, Touch(), live, online, keys, services)
+        return cls(records, zones, origins, current, policy, ViewStatus(), live, online, keys, services)
 
     def renew(self) -> bool:
         """Read the SOAs of the zones that have an origin's name, for this view and all its copies. Returns
@@ -544,7 +544,7 @@ class _Resolver:
                 for rrsig in each.rdatas
             ]
         if self._dnssec_ok:
-            proofs = Proofs(signed, self._view.touch.now_s)
+            proofs = Proofs(signed, self._view.status.now_s)
             sent = resolution.authority[authority:]
             del resolution.authority[authority:]
             resolution.answer[answer:] = proofs.answer(resolution.answer[answer:], resolution.authority)

@@ -65,7 +65,7 @@ class SignedKeyAnswers:
         label = query[key_at + 1 : key_at + 1 + KEY_CHARS].lower()
         kept = self._kept.get((around, label))
         view = self._view
-        if kept is not None and view.touch.now_s < kept.until_s:
+        if kept is not None and view.status.now_s < kept.until_s:
             answers = packet_of(view, kept.public_key)
             if answers == kept.answers:
                 self.public_key = kept.public_key

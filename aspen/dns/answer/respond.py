@@ -133,7 +133,7 @@ def answer(
     source = locate(view, query.name, query.qtype)
     if source is None:
         return Reply(_bare(message, query, Rcode.REFUSED, _EDE_NOT_OURS), shared=for_all)
-    if view.touch.staleness is Staleness.SILENT:
+    if view.status.staleness is Staleness.SILENT:
         return Reply(_bare(message, query, Rcode.SERVFAIL, _EDE_OUT_OF_TOUCH), shared=for_all)
     limit = size_limit(query.edns, transport)
     name, dnssec_ok, compact_ok = message[HEADER_BYTES : query.question_end - 4], False, False
@@ -144,7 +144,7 @@ def answer(
             found = find_in_packet(packet_of(view, source.public_key), source, query.name, query.qtype)
             if found is not None and found.answer.outcome is not Outcome.CNAME:
                 return Reply(_write_found(message, query, view, found, limit), shared=for_all)
-        view.online.begin(view.touch.now_s, is_limited=transport is DnsTransport.UDP)
+        view.online.begin(view.status.now_s, is_limited=transport is DnsTransport.UDP)
         resolution = resolve(view, name, query.qtype, client, dnssec_ok=dnssec_ok, compact_ok=compact_ok)
     except CannotSign:
         return Reply(_not_signed(message, query, transport), shared=False)
@@ -229,7 +229,7 @@ def _options(query: Query, view: View, rcode: Rcode) -> bytes:
     options = b""
     if edns.options and view.policy.nsid and edns.option(NSID_OPTION) is not None:
         options = option(NSID_OPTION, view.policy.nsid)
-    if view.touch.staleness is Staleness.MARKED:
+    if view.status.staleness is Staleness.MARKED:
         options += _EDE_STALE_NXDOMAIN if rcode is Rcode.NXDOMAIN else _EDE_STALE
     return options
 

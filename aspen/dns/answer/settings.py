@@ -89,8 +89,8 @@ class Staleness(Enum):
     """Without contact to the cluster: SERVFAIL with extended error 22 (RFC 8914 §4.23)."""
 
 
-class Touch:
-    """Whether this node has contact with its cluster. All copies of a view share this object."""
+class ViewStatus:
+    """The time, and whether this node has contact with its cluster. All copies of a view share it."""
 
     __slots__ = ("now_s", "staleness")
 

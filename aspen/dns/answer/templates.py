@@ -275,7 +275,7 @@ class Templates:
         """None unless everybody may ask such a query, and it says nothing but its question: neither options
         nor records beside it."""
         view = self._view
-        if view.policy.clients is not None or view.touch.staleness is not Staleness.FRESH:
+        if view.policy.clients is not None or view.status.staleness is not Staleness.FRESH:
             return None
         if query[2] & (FLAG_QR | OPCODE_MASK) or query[6:11] != bytes(5):
             return None
@@ -390,7 +390,7 @@ class Templates:
         count, records = found
         if count > 0:
             if signed is not None:
-                signature = signature_of(signed, owner, form.qtype, records, self._view.touch.now_s)
+                signature = signature_of(signed, owner, form.qtype, records, self._view.status.now_s)
                 if not signature:
                     return None
                 count, records = count + 1, records + signature
@@ -407,7 +407,7 @@ class Templates:
             if signed is None:
                 records = place.denials.get(owner[0]) or place.denial(owner[0], parent)
             else:
-                proof = self._proofs.find(signed, place, owner, count == 0, self._view.touch.now_s)
+                proof = self._proofs.find(signed, place, owner, count == 0, self._view.status.now_s)
                 if proof is None:
                     return None
                 count, records = proof

@@ -45,7 +45,7 @@ class _NsecDenial:
     def no_data(self, name: bytes) -> Iterator[Link]:
         """A name lacks the type. §3.1.3.1: its NSEC, or the one before an empty non-terminal; §3.1.3.4: if
         only a wildcard matches, its NSEC and the proof that nothing closer does."""
-        made = self._zone.made(name)
+        made = self._zone.dnssec_node(name)
         if NSEC in made:
             yield name, made
             return
@@ -64,9 +64,9 @@ class _NsecDenial:
 
     def _before(self, name: bytes) -> Link:
         """The previous name with an NSEC. Those of a followed zone may lack where its primary has a fault."""
-        link = self._zone.made_before(name)
+        link = self._zone.previous_in_chain(name)
         while NSEC not in link[1] and link[0] != self._zone.apex:
-            link = self._zone.made_before(link[0])
+            link = self._zone.previous_in_chain(link[0])
         return link
 
 

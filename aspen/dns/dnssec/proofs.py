@@ -30,11 +30,11 @@ class Proofs:
         for records in sent:
             yield records
             owner = records.owner.lower()
-            made = self._zone.made(owner)
+            made = self._zone.dnssec_node(owner)
             if made:
                 yield from self._signatures(records, made)
                 continue
-            made = self._zone.made(WILDCARD + self._denial.encloser(owner))
+            made = self._zone.dnssec_node(WILDCARD + self._denial.encloser(owner))
             # None for the CNAME that a DNAME makes (RFC 6672 §5.3.1).
             found = list(self._signatures(records, made))
             if found:
@@ -49,7 +49,7 @@ class Proofs:
             yield records
             owner = records.owner.lower()
             if records.rrtype == SOA:
-                yield from self._signatures(records, zone.made(owner))
+                yield from self._signatures(records, zone.dnssec_node(owner))
                 yield from self._links(denial.no_data(name) if exists else denial.no_name(name))
             elif records.rrtype == NS:
                 ds = (zone.node(owner) or {}).get(DS)
@@ -57,7 +57,7 @@ class Proofs:
                     yield from self._links(denial.no_data(owner))
                 else:
                     yield records_of(records.owner, DS, ds)
-                    yield from self._signatures(records_of(records.owner, DS, ds), zone.made(owner))
+                    yield from self._signatures(records_of(records.owner, DS, ds), zone.dnssec_node(owner))
 
     def additional(self, sent: Iterable[Records]) -> Iterator[Records]:
         """The additional section with the signatures there are; addresses below a delegation have none."""
@@ -66,7 +66,7 @@ class Proofs:
             owner = records.owner.lower()
             if self._zone.node(owner) is None:  # a wildcard stands for it
                 owner = WILDCARD + self._denial.encloser(owner)
-            yield from self._signatures(records, self._zone.made(owner))
+            yield from self._signatures(records, self._zone.dnssec_node(owner))
 
     def _signatures(self, records: Records, made: Node) -> Iterator[Records]:
         """The RRSIG records of an RRset. They are sent with its owner and TTL."""

@@ -147,7 +147,7 @@ class ZoneVerifier:
             if cut is not None and relative_to(owner, cut) is not None:
                 continue
             cut = owner if NS in node and owner != apex else None
-            made = zone.made(owner)
+            made = zone.dnssec_node(owner)
             signed += bool(made)
             yield from self._signatures(owner, node, made, at_cut=cut is not None)
             types = set(node) if cut is None else {NS, DS} & node.keys()
@@ -173,7 +173,7 @@ class ZoneVerifier:
 
     def _read_keys(self) -> Fault | None:
         apex = self._zone.apex
-        made = self._zone.made(apex)
+        made = self._zone.dnssec_node(apex)
         if DNSKEY not in made:
             return Fault(apex, DNSKEY, "the zone isn't signed: it has no DNSKEY")
         entry_points: dict[tuple[int, int], list[Verify]] = {}
@@ -265,7 +265,7 @@ class ZoneVerifier:
 
     def _link(self, owner: bytes, types: set[int], following: bytes) -> Iterator[Fault]:
         """Check the NSEC of a name."""
-        nsec = self._zone.made(owner).get(NSEC)
+        nsec = self._zone.dnssec_node(owner).get(NSEC)
         if nsec is None:
             yield Fault(owner, NSEC, _MISSING)
             return

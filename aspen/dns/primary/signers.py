@@ -120,7 +120,7 @@ class Signer(ABC):
         return (
             zone is not None
             and keys is not None
-            and DNSKEY in others_records(self.apex, zone.made(self.apex), keys)
+            and DNSKEY in others_records(self.apex, zone.dnssec_node(self.apex), keys)
         )
 
     async def leave(self, *, force: bool) -> None:

@@ -75,7 +75,7 @@ async def signing_status(signers: Signers, apex: bytes) -> SigningStatus:
 
 async def _of_zone(signers: Signers, zone: LmdbZone) -> SigningStatus:
     apex, name = zone.apex, name_to_text(zone.apex)
-    made = zone.made(apex)
+    made = zone.dnssec_node(apex)
     if not made:
         warnings: tuple[str, ...] = ()
         parent = signed_parent(signers.changes.zones, signers.origins, apex)

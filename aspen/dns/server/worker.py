@@ -197,8 +197,8 @@ class Worker:
         self._view = View.build(
             records, settings, zones, self._live, texts, registry=registry, online=self._online
         )
-        self._view.touch.staleness = Staleness(self._page.dns_staleness)
-        self._view.touch.now_s = int(time.time())
+        self._view.status.staleness = Staleness(self._page.dns_staleness)
+        self._view.status.now_s = int(time.time())
         if before is None:
             self._answers = UdpAnswers(
                 self._view,
@@ -234,10 +234,10 @@ class Worker:
             self._sampler.tick()
         self._read_nodes()
         self._look_at_keys()
-        self._view.touch.now_s = int(time.time())
+        self._view.status.now_s = int(time.time())
         staleness = Staleness(self._page.dns_staleness)
-        if staleness is not self._view.touch.staleness:
-            self._view.touch.staleness = staleness
+        if staleness is not self._view.status.staleness:
+            self._view.status.staleness = staleness
             self._answers.replace_view(self._view)
         if os.getppid() != self._options.parent_pid:
             raise SystemExit(0)

@@ -79,7 +79,7 @@ class SearchedZone(Protocol):
 class SignedZone(SearchedZone, Protocol):
     """One version of a signed zone."""
 
-    def made(self, owner: bytes) -> Node:
+    def dnssec_node(self, owner: bytes) -> Node:
         """The DNSSEC records of a name; empty if the name isn't in the NSEC chain."""
         ...
 
@@ -92,7 +92,7 @@ class SignedZone(SearchedZone, Protocol):
         chain."""
         ...
 
-    def made_before(self, name: bytes) -> tuple[bytes, Node]:
+    def previous_in_chain(self, name: bytes) -> tuple[bytes, Node]:
         """The previous name of the NSEC chain, and its DNSSEC records."""
         ...
 

@@ -121,7 +121,7 @@ class LmdbZone:
         """`aspen.dns.zones.zone.SignedZone`; None for an unsigned zone."""
         return self if self.signatures_id else None
 
-    def made(self, owner: bytes) -> Node:
+    def dnssec_node(self, owner: bytes) -> Node:
         """The DNSSEC records of a name: RRSIG, NSEC and, at the apex, DNSKEY. Empty for a name without
         records, or below a delegation."""
         if not self.signatures_id:
@@ -136,7 +136,7 @@ class LmdbZone:
         value = self._txn.get(key, None, self._rrsets)
         return b"" if value is None else find_rrsig(value, rrtype)
 
-    def made_before(self, name: bytes) -> tuple[bytes, Node]:
+    def previous_in_chain(self, name: bytes) -> tuple[bytes, Node]:
         """The previous name with an NSEC, and its DNSSEC records. They prove that there is no name in
         between. Only for signed zones."""
         key, value = self._cursor_before(name).item()
