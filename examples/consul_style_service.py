@@ -13,7 +13,7 @@ import secrets
 import tempfile
 from pathlib import Path
 
-from dns import asyncquery, message
+from dnslib import DNSRecord
 
 from aspen.api import ClusterNode, InitRequest, RaftControlClient
 from aspen.client import NodeClient, NodeZones, Session
@@ -62,9 +62,9 @@ def _records(name: str, rrtype: str, *data: str) -> dict[str, object]:
 
 async def instances(server: tuple[str, int], service: str) -> list[str]:
     """What a client finds: `host:port` of each instance."""
-    query = message.make_query(f"_{service}._tcp.{ZONE}", "SRV")
-    reply = await asyncquery.udp(query, server[0], port=server[1], timeout=5)
-    return sorted(f"{str(srv.target).rstrip('.')}:{srv.port}" for rrset in reply.answer for srv in rrset)
+    query = DNSRecord.question(f"_{service}._tcp.{ZONE}", "SRV")
+    reply = DNSRecord.parse(await asyncio.to_thread(query.send, *server, timeout=5))
+    return sorted(f"{str(record.rdata.target).rstrip('.')}:{record.rdata.port}" for record in reply.rr)
 
 
 async def until(server: tuple[str, int], service: str, count: int) -> None:

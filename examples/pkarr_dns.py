@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 
 import aiohttp
-from dns import asyncquery, message
+from dnslib import DNSRecord
 
 from aspen.api import ClusterNode, InitRequest, RaftControlClient
 from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig
@@ -32,9 +32,9 @@ def signed(identity: Identity, *records: str) -> SignedPacket:
 
 async def ask(server: tuple[str, int], name: str, rrtype: str) -> str:
     """What a DNS server answers, in short."""
-    query = message.make_query(name, rrtype)
-    reply = await asyncquery.udp(query, server[0], port=server[1], timeout=5)
-    return ", ".join(str(rdata) for rrset in reply.answer for rdata in rrset) or reply.rcode().name
+    query = DNSRecord.question(name, rrtype)
+    reply = DNSRecord.parse(await asyncio.to_thread(query.send, *server, timeout=5))
+    return ", ".join(str(record.rdata) for record in reply.rr) or reply.get_rcode_name()
 
 
 async def publish_and_ask(relay: str, dns: tuple[str, int]) -> None:

@@ -44,7 +44,7 @@ class Repeating(KvCalls):
         return await self._client.call(*request, **{**options, "repeat": True})
 
 
-class QueueEntry:
+class Place:
     def __init__(self, queue: bytes, key: bytes, owner: object, value: bytes) -> None:
         self.queue = queue
         self.key = key
@@ -70,7 +70,7 @@ class Session:
         self.lease = 0
         self.lost = asyncio.Event()
         self.calls = Repeating(client)
-        self.places: dict[bytes, QueueEntry] = {}
+        self.places: dict[bytes, Place] = {}
         """By key. A place stays here until its key is certainly deleted."""
         self._ttl_ms = ttl_ms
         self._lives_until = 0.0
@@ -134,14 +134,14 @@ class Session:
                 raise
             raise session_lost() from None
 
-    async def take(self, queue: bytes, owner: object, value: bytes = b"") -> QueueEntry:
+    async def take(self, queue: bytes, owner: object, value: bytes = b"") -> Place:
         """Put a key under the prefix `queue` that no other task of this session has."""
         first = queue + b"%016x" % self.lease
         for n in count():
             key = first + (b"-%d" % n if n else b"")
             if key in self.places:
                 continue
-            place = self.places[key] = QueueEntry(queue, key, owner, value)
+            place = self.places[key] = Place(queue, key, owner, value)
             try:
                 if await self._put(place):
                     return place
@@ -151,7 +151,7 @@ class Session:
             del self.places[key]
         raise AssertionError("count() has no end")
 
-    def leave(self, place: QueueEntry) -> asyncio.Task[None]:
+    def leave(self, place: Place) -> asyncio.Task[None]:
         """Delete its key in a background task."""
         place.owner = None
         return self._tasks.start(self._leave(place))
@@ -198,7 +198,7 @@ class Session:
 
     # --- in the background --------------------------------------------------------------------
 
-    async def _put(self, place: QueueEntry) -> bool:
+    async def _put(self, place: Place) -> bool:
         """False if another program has put a key of that name."""
         put = op_put(place.key, place.value, self.lease)
         absent = compare(place.key, exists=False)
@@ -210,7 +210,7 @@ class Session:
         place.revision = done.revision if entry is None else entry.create_revision
         return True
 
-    async def _leave(self, place: QueueEntry) -> None:
+    async def _leave(self, place: Place) -> None:
         # Also deleted, with one try, after the session is lost: the lease may still live under a new leader.
         while place.held or not self.lost.is_set():
             try:
@@ -319,7 +319,7 @@ class _Queue:
         queue, _ = await self._session.scan(self._prefix, keys_only=False)
         return queue[0] if queue else None
 
-    async def _before(self, own: QueueEntry) -> tuple[bytes, int] | None:
+    async def _before(self, own: Place) -> tuple[bytes, int] | None:
         """The key before this one in the queue, and the revision at which that was so."""
         queue, revision = await self._session.patiently(lambda: self._session.scan(self._prefix))
         if all(entry.create_revision != own.revision for entry in queue):
@@ -417,7 +417,7 @@ class Barrier:
             finally:
                 session.leave(place)
 
-    async def _closed_at(self, own: QueueEntry) -> int | None:
+    async def _closed_at(self, own: Place) -> int | None:
         """Open the barrier if enough parties wait. Return None if it is open to this one, else the revision
         at which it was closed."""
         session, key = self._session, self._prefix + b"open"

@@ -2,29 +2,20 @@
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Iterator
-from itertools import islice
 from typing import Any, Final, NamedTuple
 
-import dns.flags
-import dns.rdataclass
+from dnslib import CLASS, QTYPE, RCODE, RR, DNSBuffer, DNSError, DNSHeader, DNSQuestion
 
 from aspen.dns.text.presentation import format_rdata, type_name
-from aspen.dns.wire.message import (
-    EDE_OPTION,
-    OPT,
-    Rcode,
-    rdata_of,
-    read_options,
-    read_records,
-    section_counts,
-    skip_questions,
-)
-from aspen.dns.wire.name import HEADER_BYTES, name_to_text, read_name
+from aspen.dns.wire.message import rdata_of, read_record
+from aspen.dns.wire.name import name_to_text
+from aspen.errors import DnsWireError
 
-_RCODES: Final = {code.value: code.name for code in Rcode}
 _SECTIONS: Final = ("answer", "authority", "additional")
+_FLAGS: Final = ("qr", "aa", "tc", "rd", "ra", "ad")
+_BADVERS: Final = 16
+_EDE: Final = 15
 _EXTENDED: Final = {
     3: "stale answer",
     18: "prohibited",
@@ -71,43 +62,43 @@ class ShownReply(NamedTuple):
 
 def read_reply(reply_untrusted: bytes) -> ShownReply:
     """Raises `DnsWireError`."""
-    reply = reply_untrusted
-    questions, *counts = section_counts(reply)
-    records = read_records(reply, len(_SECTIONS))
-    message_id, flags = struct.unpack_from(">HH", reply)
-    rcode = flags & 0x0F
+    buffer = DNSBuffer(reply_untrusted)
+    try:
+        header = DNSHeader.parse(buffer)
+        questions = [DNSQuestion.parse(buffer) for _ in range(header.q)]
+        return _read_records(reply_untrusted, header, questions, buffer)
+    except DNSError as error:
+        raise DnsWireError(str(error)) from None
+
+
+def _read_records(
+    reply_untrusted: bytes, header: DNSHeader, questions: list[DNSQuestion], buffer: DNSBuffer
+) -> ShownReply:
+    rcode = header.rcode
     sections: dict[str, list[str]] = {section: [] for section in _SECTIONS}
     notes: list[str] = []
-    for section, count in zip(_SECTIONS, counts, strict=True):
-        for record in islice(records, count):
-            rdata = rdata_of(reply, record)
-            if record.rrtype == OPT:
-                rcode |= record.ttl >> 24 << 4
-                notes += [_extended_error(data) for code, data in read_options(rdata) if code == EDE_OPTION]
-            else:
-                kind, text = _kind(record.rrclass, record.rrtype), format_rdata(record.rrtype, rdata)
-                sections[section].append(f"{name_to_text(record.owner)} {record.ttl} {kind} {text}")
+    for section, count in zip(_SECTIONS, (header.a, header.auth, header.ar), strict=True):
+        for _ in range(count):
+            record = read_record(reply_untrusted, buffer.offset)
+            if record.rrtype == QTYPE.OPT:
+                opt = RR.parse(buffer)
+                rcode |= opt.ttl >> 24 << 4
+                notes += [_extended_error(option.data) for option in opt.rdata if option.code == _EDE]
+                continue
+            buffer.offset = record.rdata_end
+            text = format_rdata(record.rrtype, rdata_of(reply_untrusted, record))
+            owner, rrclass = name_to_text(record.owner), _class(record.rrclass)
+            sections[section].append(f"{owner} {record.ttl} {rrclass} {type_name(record.rrtype)} {text}")
     return ShownReply(
-        message_id,
-        _RCODES.get(rcode, f"RCODE{rcode}"),
-        tuple(dns.flags.to_text(flags).lower().split()),
-        "; ".join(_questions(reply, questions)),
+        header.id,
+        "BADVERS" if rcode == _BADVERS else RCODE.forward.get(rcode, f"RCODE{rcode}"),
+        tuple(flag for flag in _FLAGS if getattr(header, flag)),
+        "; ".join(
+            f"{question.qname} {_class(question.qclass)} {_type(question.qtype)}" for question in questions
+        ),
         sections,
         notes,
     )
-
-
-def _questions(reply_untrusted: bytes, count: int) -> Iterator[str]:
-    offset, end = HEADER_BYTES, skip_questions(reply_untrusted, count)
-    while offset < end:
-        name, offset = read_name(reply_untrusted, offset)
-        qtype, qclass = struct.unpack_from(">HH", reply_untrusted, offset)
-        offset += 4
-        yield f"{name_to_text(name)} {_kind(qclass, qtype)}"
-
-
-def _kind(rrclass: int, rrtype: int) -> str:
-    return f"{dns.rdataclass.RdataClass.to_text(rrclass)} {type_name(rrtype)}"
 
 
 def _extended_error(data: bytes) -> str:
@@ -115,3 +106,11 @@ def _extended_error(data: bytes) -> str:
     number = int.from_bytes(data[:2], "big")
     named = f" ({_EXTENDED[number]})" if number in _EXTENDED else ""
     return f"extended error {number}{named}" + (f": {text}" if text else "")
+
+
+def _class(number: int) -> str:
+    return str(CLASS.forward.get(number, f"CLASS{number}"))
+
+
+def _type(number: int) -> str:
+    return {251: "IXFR", 252: "AXFR", 255: "ANY"}.get(number) or type_name(number)
