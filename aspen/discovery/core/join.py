@@ -168,7 +168,7 @@ class _Reader:
     def take(self, count: int, what: str) -> bytes:
         taken = self._octets[self._at : self._at + count]
         if len(taken) < count:
-            raise _malformed(f"the ticket ends inside {what}: it was cut off")
+            raise _malformed(f"the ticket ends inside {what}: it was cut off, not copied whole")
         self._at += count
         return taken
 
