@@ -11,28 +11,8 @@ from aspen.errors import CommandError, KeyValueStoreError, NoLeader, NotLeader, 
 from aspen.kv_types import KvEntry
 from aspen.limits import KV_SCAN_BYTES, KV_SCAN_DEFAULT, KV_SCAN_MAX, KV_WATCH_BYTES, KV_WATCH_EVENTS
 from aspen.raft.node.control import MembershipControl
-from aspen.state.kv.commands import (
-    Compare,
-    KvDelete,
-    KvDeleteRange,
-    KvIncrement,
-    KvIncrementResult,
-    KvPlainCommand,
-    KvResult,
-    KvSet,
-    KvTxn,
-    KvTxnResult,
-    LeaseGrant,
-    LeaseKeepAlive,
-    LeaseResult,
-    LeaseRevoke,
-    TxnOp,
-    batch,
-    compare_and_delete,
-    compare_and_swap,
-    is_as_expected,
-    validate_key,
-)
+from aspen.state.kv import commands
+from aspen.state.kv.commands import Compare, KvPlainCommand, KvResult, KvTxnResult, LeaseResult, TxnOp
 from aspen.state.kv.reader import KvEvent, KvPage, KvRange, LmdbKv, under
 from aspen.state.ports import Consistency, Proposer, propose_kv
 from aspen.state.zones.reader import LmdbZones
@@ -153,23 +133,23 @@ def as_replicated(command: AnyWrite) -> KvPlainCommand:
     """The command as it is proposed."""
     match command:
         case WriteCommand.Set(key, value, lease, ttl_ms):
-            return KvSet(((octets(key), octets(value)),), lease, ttl_ms)
+            return commands.KvSet(((octets(key), octets(value)),), lease, ttl_ms)
         case WriteCommand.SetMulti(pairs, lease, ttl_ms):
-            return KvSet(_items(pairs), lease, ttl_ms)
+            return commands.KvSet(_items(pairs), lease, ttl_ms)
         case WriteCommand.Delete(key):
-            return KvDelete((octets(key),))
+            return commands.KvDelete((octets(key),))
         case WriteCommand.DeleteMulti(keys):
-            return KvDelete(tuple(map(octets, keys)))
+            return commands.KvDelete(tuple(map(octets, keys)))
         case WriteCommand.DeletePrefix(prefix):
             range_ = under(octets(prefix))
-            return KvDeleteRange(range_.start, range_.end)
+            return commands.KvDeleteRange(range_.start, range_.end)
         case WriteCommand.CompareAndSwap(key, expected, new_value, lease):
-            there = is_as_expected(octets(key), value=None if expected is None else octets(expected))
-            return compare_and_swap(there, octets(new_value), lease)
+            there = commands.is_as_expected(octets(key), value=None if expected is None else octets(expected))
+            return commands.compare_and_swap(there, octets(new_value), lease)
         case WriteCommand.CompareAndDelete(key, expected):
-            return compare_and_delete(is_as_expected(octets(key), value=octets(expected)))
+            return commands.compare_and_delete(commands.is_as_expected(octets(key), value=octets(expected)))
         case WriteCommand.Batch(pairs, deletes):
-            return batch(_items(pairs), map(octets, deletes))
+            return commands.batch(_items(pairs), map(octets, deletes))
 
 
 T = TypeVar("T")
@@ -218,7 +198,7 @@ class KvClient:
         `.OutcomeUnknown` means that the write may have happened. Commands with the same `idempotency_key`
         are applied once."""
         replicated = as_replicated(command)
-        if not isinstance(replicated, KvTxn):
+        if not isinstance(replicated, commands.KvTxn):
             return await self._propose(replicated, KvResult, idempotency_key)
         result = await self._propose(replicated, KvTxnResult, idempotency_key)
         if result.succeeded:
@@ -233,7 +213,7 @@ class KvClient:
         self, key: Text, consistency: Consistency = Consistency.CONSISTENT, *, revision: int | None = None
     ) -> KvEntry:
         """Raises `KeyValueStoreError.NotFound`, or another kind. With a `revision`: as it was then."""
-        validate_key(octets(key))
+        commands.validate_key(octets(key))
         await self._barrier(consistency)
         entry = self._node.kv.get(octets(key), revision)
         if entry is None:
@@ -268,13 +248,13 @@ class KvClient:
         *,
         idempotency_key: str | None = None,
     ) -> KvTxnResult:
-        command = KvTxn(tuple(compares), tuple(success), tuple(failure))
+        command = commands.KvTxn(tuple(compares), tuple(success), tuple(failure))
         return await self._propose(command, KvTxnResult, idempotency_key)
 
     async def increment(self, key: Text, delta: int = 1, *, idempotency_key: str | None = None) -> int:
         """Add to the decimal integer under `key`; the sum."""
-        command = KvIncrement(octets(key), delta)
-        return (await self._propose(command, KvIncrementResult, idempotency_key)).value
+        command = commands.KvIncrement(octets(key), delta)
+        return (await self._propose(command, commands.KvIncrementResult, idempotency_key)).value
 
     async def watch(
         self, prefix: Text = b"", *, key: Text | None = None, after: int | None = None
@@ -297,14 +277,14 @@ class KvClient:
     # --- leases -------------------------------------------------------------------------------
 
     async def grant(self, ttl_ms: int, *, idempotency_key: str | None = None) -> LeaseResult:
-        return await self._propose(LeaseGrant(ttl_ms), LeaseResult, idempotency_key)
+        return await self._propose(commands.LeaseGrant(ttl_ms), LeaseResult, idempotency_key)
 
     async def keep_alive(self, lease: int) -> LeaseResult:
         """Raises `KeyValueStoreError.LeaseNotFound` if it has ended."""
-        return await self._propose(LeaseKeepAlive((lease,)), LeaseResult)
+        return await self._propose(commands.LeaseKeepAlive((lease,)), LeaseResult)
 
     async def revoke(self, lease: int) -> LeaseResult:
-        return await self._propose(LeaseRevoke(lease), LeaseResult)
+        return await self._propose(commands.LeaseRevoke(lease), LeaseResult)
 
     # --- the node -----------------------------------------------------------------------------
 

@@ -132,6 +132,5 @@ class ZoneClient:
 
 
 async def _pieces(master_file: bytes) -> AsyncIterator[bytes]:
-    size = CLIENT_IMPORT_BYTES
-    for start in range(0, len(master_file), size):
-        yield master_file[start : start + size]
+    for start in range(0, len(master_file), CLIENT_IMPORT_BYTES):
+        yield master_file[start : start + CLIENT_IMPORT_BYTES]

@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from itertools import count
 from typing import Any, Final, Self, TypeVar
 
@@ -93,10 +93,8 @@ class Session:
         """Revoke the lease. If no node answers, it ends by itself."""
         await self.abandon()
         self._end()
-        try:
+        with suppress(errors.ClientError):
             await self.calls.lease_revoke(self.lease)
-        except errors.ClientError:
-            pass
 
     async def abandon(self) -> None:
         """Stop renewing the lease and send nothing more, as if this process had died."""
@@ -429,9 +427,7 @@ class Barrier:
         if opened > own.revision:
             return None
         if sum(entry.create_revision > opened for entry in arrivals) >= self._parties:
-            try:
-                # It opens for all who came before. Another party may be doing the same: hence the condition.
+            # It opens for all who came before. Another party may be doing the same: hence the condition.
+            with suppress(errors.ClientCompareFailed):
                 await session.calls.kv_put(key, b"", if_mod_revision=opened)
-            except errors.ClientCompareFailed:
-                pass
         return revision

@@ -8,6 +8,7 @@ import socket
 import ssl
 import time
 from collections.abc import AsyncIterable, Awaitable, Mapping
+from contextlib import suppress
 from http.client import (
     HTTPConnection,
     HTTPException,
@@ -19,16 +20,7 @@ from http.client import (
 from threading import Timer
 from typing import TypeVar
 
-from aspen.client.calls import (
-    NodeCalls,
-    Query,
-    no_tls,
-    parse_url,
-    sendable,
-    target,
-    unanswered,
-    unreachable,
-)
+from aspen.client.calls import NodeCalls, Query, no_tls, parse_url, sendable, target, unanswered, unreachable
 from aspen.client.failover import ClusterCalls
 from aspen.dialling import connect
 from aspen.errors import ClientError
@@ -122,10 +114,8 @@ def finish(call: Awaitable[T]) -> T:
 
 
 def _break_off(sock: socket.socket) -> None:
-    try:
+    with suppress(OSError):  # it has ended
         sock.shutdown(socket.SHUT_RDWR)
-    except OSError:
-        pass  # it has ended
 
 
 def _read_bounded(response: HTTPResponse) -> bytes:

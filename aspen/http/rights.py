@@ -66,8 +66,8 @@ class Access(Caller):
 
     def __init__(self, name: str, rights: Rights, is_valid: Callable[[], bool]) -> None:
         super().__init__(name, is_valid)
-        self._write = frozenset(rights.write)
-        self._read = self._write | frozenset(rights.read)
+        self._allowed = {True: frozenset(rights.write), False: frozenset(rights.write + rights.read)}
+        """The resources, by whether the request writes."""
 
     def check(self, route: Route, request: Request, in_path: Sequence[str]) -> None:
         write = request.method not in _READING
@@ -97,7 +97,7 @@ class Access(Caller):
                 raise self._refusal("use this route")
 
     def need(self, resource: str, *, write: bool) -> None:
-        allowed = self._write if write else self._read
+        allowed = self._allowed[write]
         if resource not in allowed and not (resource.startswith("zone:") and ALL_ZONES in allowed):
             raise self._refusal(f"{_verb(write)} {resource}")
 
@@ -105,18 +105,14 @@ class Access(Caller):
         self._need_ranges(map(one_key, keys), write=write)
 
     def _need_ranges(self, ranges: Iterable[KvRange], *, write: bool) -> None:
-        allowed = [
-            under(each[5:].encode())
-            for each in (self._write if write else self._read)
-            if each.startswith("keys:")
-        ]
+        allowed = [under(each[5:].encode()) for each in self._allowed[write] if each.startswith("keys:")]
         for wanted in ranges:
             if not any(_contains(each, wanted) for each in allowed):
                 raise self._refusal(f"{_verb(write)} keys from {wanted.start[:100]!r} on")
 
     def _need_any(self, kind: str, *, write: bool) -> None:
         """Check that there is a right for some resource of this kind, `keys` or `zone`."""
-        if not any(each.startswith(f"{kind}:") for each in (self._write if write else self._read)):
+        if not any(each.startswith(f"{kind}:") for each in self._allowed[write]):
             raise self._refusal(f"{_verb(write)} any {kind}")
 
     def _refusal(self, what: str) -> HttpError:

@@ -12,7 +12,6 @@ import math
 import re
 import secrets
 import time
-from collections.abc import Iterator
 from typing import Annotated, Final
 
 import msgspec
@@ -73,9 +72,10 @@ _decoder: Final = msgspec.json.Decoder(_Stored)
 
 
 class Tokens:
-    """The tokens of the replica."""
+    """The tokens of the replica, and their routes, which tokens with limited rights may not use."""
 
-    def __init__(self, settings: LmdbSettings) -> None:
+    def __init__(self, proposer: Proposer, settings: LmdbSettings) -> None:
+        self._proposer = proposer
         self._settings = settings
 
     def find(self, bearer_untrusted: bytes) -> Access | None:
@@ -92,14 +92,36 @@ class Tokens:
 
         return Access(name, stored.rights, is_valid) if is_valid() else None
 
-    def count(self) -> int:
-        return len(self._settings.under(PREFIX))
+    def add_routes(self, router: Router) -> None:
+        router.add({declared.TOKENS: self.get_all, declared.CREATE_TOKEN: self.create})
+        router.add({declared.REVOKE_TOKEN: self.revoke})
 
-    def all(self) -> Iterator[TokenShown]:
-        for name, value in self._settings.under(PREFIX).items():
-            stored = _read(value)
-            if stored is not None:
-                yield _shown(name[len(PREFIX) :], stored)
+    async def get_all(self, call: Call) -> TokenList:
+        await self._proposer.barrier(Consistency.CONSISTENT)
+        found = {name[len(PREFIX) :]: _read(value) for name, value in self._settings.under(PREFIX).items()}
+        return TokenList(tuple(_shown(name, stored) for name, stored in found.items() if stored is not None))
+
+    async def create(self, call: Call, name: str, body: NewToken) -> TokenShown:
+        if not _NAME.fullmatch(name):
+            raise InputError("a token's name has 1 to 63 characters: a-z, 0-9, - and _")
+        rights = checked_rights(Rights(body.read, body.write))
+        if len(self._settings.under(PREFIX)) >= TOKENS:
+            raise HttpError(409, "too_many", f"there are {TOKENS} tokens; revoke one")
+        secret, now_s = secrets.token_urlsafe(_SECRET_BYTES), int(time.time())
+        expires_s = now_s + body.expires_in_s if body.expires_in_s else 0
+        stored = _Stored(_hash(secret), rights, now_s, expires_s)
+        command = SettingPut(PREFIX + name, msgspec.json.encode(stored), only_if_absent=True)
+        if not await propose_setting(self._proposer, command):
+            raise HttpError(409, "token_exists", f"there is a token {name}; revoke it first")
+        log.info("a token was created", access=name, read=rights.read, write=rights.write)
+        return _shown(name, stored, f"{name}.{secret}")
+
+    async def revoke(self, call: Call, name: str) -> TokenRevoked:
+        command = SettingDelete(PREFIX + name)
+        if not _NAME.fullmatch(name) or not await propose_setting(self._proposer, command):
+            raise HttpError(404, "not_found", f"there is no token {name[:63]}")
+        log.info("a token was revoked", access=name)
+        return TokenRevoked(name)
 
 
 def _read(value: bytes) -> _Stored | None:
@@ -118,41 +140,3 @@ def _hash(secret: str) -> bytes:
 def _shown(name: str, stored: _Stored, token: str = "") -> TokenShown:
     rights = stored.rights
     return TokenShown(name, rights.read, rights.write, stored.created_s, stored.expires_s, token)
-
-
-class TokenRoutes:
-    """The handlers. Only the node's own admin token may use them."""
-
-    def __init__(self, proposer: Proposer, tokens: Tokens) -> None:
-        self._proposer = proposer
-        self._tokens = tokens
-
-    def add_routes(self, router: Router) -> None:
-        router.add({declared.TOKENS: self.get_all, declared.CREATE_TOKEN: self.create})
-        router.add({declared.REVOKE_TOKEN: self.revoke})
-
-    async def get_all(self, call: Call) -> TokenList:
-        await self._proposer.barrier(Consistency.CONSISTENT)
-        return TokenList(tuple(self._tokens.all()))
-
-    async def create(self, call: Call, name: str, body: NewToken) -> TokenShown:
-        if not _NAME.fullmatch(name):
-            raise InputError("a token's name has 1 to 63 characters: a-z, 0-9, - and _")
-        rights = checked_rights(Rights(body.read, body.write))
-        if self._tokens.count() >= TOKENS:
-            raise HttpError(409, "too_many", f"there are {TOKENS} tokens; revoke one")
-        secret, now_s = secrets.token_urlsafe(_SECRET_BYTES), int(time.time())
-        expires_s = now_s + body.expires_in_s if body.expires_in_s else 0
-        stored = _Stored(_hash(secret), rights, now_s, expires_s)
-        command = SettingPut(PREFIX + name, msgspec.json.encode(stored), only_if_absent=True)
-        if not await propose_setting(self._proposer, command):
-            raise HttpError(409, "token_exists", f"there is a token {name}; revoke it first")
-        log.info("a token was created", access=name, read=rights.read, write=rights.write)
-        return _shown(name, stored, f"{name}.{secret}")
-
-    async def revoke(self, call: Call, name: str) -> TokenRevoked:
-        command = SettingDelete(PREFIX + name)
-        if not _NAME.fullmatch(name) or not await propose_setting(self._proposer, command):
-            raise HttpError(404, "not_found", f"there is no token {name[:63]}")
-        log.info("a token was revoked", access=name)
-        return TokenRevoked(name)

@@ -25,7 +25,7 @@ from aspen.discovery.lookups import AddressSource, Bootstrap, DnsDiscovery, Look
 from aspen.discovery.mdns import Mdns
 from aspen.dns.client import DohDns, PlainDns
 from aspen.errors import GossipError, JoinError, TicketError
-from aspen.http.admin.cluster import PeerAddress, PeerConnection, PeersRoutes, PeersStatus, PeerStatus
+from aspen.http.admin.cluster import PeerAddress, PeerConnection, PeersStatus, PeerStatus, add_peers
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address, ClusterSecret, EndpointId, verify
@@ -163,7 +163,7 @@ class Discovery(Part):
             self.opened.push_async_callback(mdns.stop)
 
     def routes(self, http: HttpServer) -> None:
-        PeersRoutes(self).add_routes(http.router)
+        add_peers(http.router, self)
 
     def checks(self) -> Iterator[Check]:
         yield check_clock(self.gossip.clocks.ahead_ms())

@@ -19,7 +19,7 @@ import structlog
 from aspen import limits
 from aspen.descriptors import DESCRIPTORS
 from aspen.errors import StorageError
-from aspen.http.admin.health import Check, Health, HealthRoutes, HealthState
+from aspen.http.admin.health import Check, Health, HealthState, add_health
 from aspen.http.server.listeners import HttpServer
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
@@ -136,7 +136,7 @@ class NodeHealth(Part):
         self.run(self._watch(), "health")
 
     def routes(self, http: HttpServer) -> None:
-        HealthRoutes(self.health).add_routes(http.router)
+        add_health(http.router, self.health)
 
     async def _watch(self) -> None:
         """Run the checks periodically, for the log."""

@@ -6,11 +6,11 @@ from collections.abc import Iterator
 
 from prometheus_client.metrics_core import Metric
 
-from aspen.http.admin.ui import UiRoutes
+from aspen.http.admin.ui import add_dashboard
 from aspen.http.server.forwarded import parse_networks
 from aspen.http.server.listeners import HttpServer
 from aspen.http.server.service import HttpLimits
-from aspen.http.tokens import TokenRoutes, Tokens
+from aspen.http.tokens import Tokens
 from aspen.metric_shapes import gauge
 from aspen.node.base import NodeBase, Part
 from aspen.node.tls import Tls
@@ -32,7 +32,8 @@ class Http(Part):
             slow=SlowLog(config.slow_operation_ms),
         )
         self.server.guard.accept(config.admin_tokens)
-        self.server.guard.limited = self._tokens = Tokens(node.settings)
+        self._tokens = Tokens(node.proposer, node.settings)
+        self.server.guard.find_limited = self._tokens.find
 
     async def start(self) -> None:
         for part in self.node.parts.listed:
@@ -42,8 +43,8 @@ class Http(Part):
         self.node.sockets.check_all_taken()
 
     def routes(self, http: HttpServer) -> None:
-        TokenRoutes(self.node.proposer, self._tokens).add_routes(http.router)
-        UiRoutes().add_routes(http.router)
+        self._tokens.add_routes(http.router)
+        add_dashboard(http.router)
 
     def metrics(self) -> Iterator[Metric]:
         yield gauge("aspen_http_connections", "HTTP connections open.", self.server.connections)

@@ -30,7 +30,7 @@ from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.core.records import EndpointInfo, parse_address
 from aspen.pkarr.dht import DhtClient, parse_bootstrap
 from aspen.pkarr.dht_network import DhtNetwork, DhtRepublish
-from aspen.pkarr.relay.admin import PacketAdmin
+from aspen.pkarr.relay.admin import add_packet_admin
 from aspen.pkarr.relay.publish_policy import LIMITS, PublishPolicy, PublishRules
 from aspen.pkarr.relay.put_workers import PutWorkers
 from aspen.pkarr.relay.routes import Relay, RelayRules
@@ -70,7 +70,7 @@ class Pkarr(Part):
         node = self.node
         self.relay.add_routes(http.router)
         self._watch.add_routes(http.router)
-        PacketAdmin(node.proposer, node.packets, node.settings, self._life).add_routes(http.router)
+        add_packet_admin(http.router, node.proposer, node.packets, node.settings, self._life)
 
     def duties(self) -> Iterator[Duty]:
         tombstones_ms = self.node.config.pkarr.tombstone_secs * 1_000

@@ -10,11 +10,11 @@ from aspen import __version__
 from aspen.config import format_address
 from aspen.http.admin.cluster import (
     ClusterStatus,
-    ControlRoutes,
     DnsStatus,
     LocalNode,
     MemberStatus,
     add_backup,
+    add_control,
     add_status,
 )
 from aspen.http.admin.health import Check, HealthState
@@ -139,12 +139,12 @@ def check_members(reach: Reach) -> Check:
 class Control(Part):
     def __init__(self, node: NodeBase, local: LocalNode, view: NodeView) -> None:
         super().__init__(node)
-        self._routes = ControlRoutes(node.control, local, view.status)
+        self._local, self._view = local, view
         self._backups = Backups(node.store, node.consensus, node.clock)
 
     def routes(self, http: HttpServer) -> None:
         add_backup(http.router, self._backups.stream)
-        self._routes.add_routes(http.router)
+        add_control(http.router, self.node.control, self._local, self._view.status)
 
     def metrics(self) -> Iterator[Metric]:
         backups = self._backups

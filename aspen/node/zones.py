@@ -22,7 +22,7 @@ from aspen.errors import StorageError
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import HttpServer
 from aspen.http.zones.routes import ZoneRoutes
-from aspen.http.zones.tsig_keys import TsigKeyRoutes
+from aspen.http.zones.tsig_keys import add_tsig_keys
 from aspen.limits import METRICS_FOLLOWED_ZONES
 from aspen.metric_shapes import counters, gauge
 from aspen.node.base import NodeBase, Part
@@ -57,7 +57,7 @@ class Zones(Part):
             node.proposer, node.zones, node.tsig_keys, self._transfers, node.signing, self._aliases
         )
         zones.add_routes(http.router)
-        TsigKeyRoutes(node.proposer, node.tsig_keys).add_routes(http.router)
+        add_tsig_keys(http.router, node.proposer, node.tsig_keys)
 
     def duties(self) -> Iterator[Duty]:
         node, dns = self.node, self._dns

@@ -15,15 +15,7 @@ import msgspec
 import structlog
 from aiohttp import web
 
-from aspen import limits
-from aspen.errors import (
-    AspenError,
-    ControlPlaneError,
-    HttpError,
-    IdentityError,
-    InvariantViolation,
-    TicketError,
-)
+from aspen import errors, limits
 from aspen.http.server.admin_access import host_of
 from aspen.http.server.request import bad_query
 from aspen.http.server.routing import Call, Router
@@ -174,9 +166,7 @@ class ClusterControl(Protocol):
 class LocalNode(Protocol):
     """Operations on the node asked."""
 
-    def founder(self) -> Founder:
-        """This node as a founding member."""
-        ...
+    def founder(self) -> Founder: ...
 
     async def compact(self) -> int:
         """Compact the log now, and return its first index."""
@@ -197,8 +187,8 @@ class _Member(msgspec.Struct, forbid_unknown_fields=True):
     def read(self) -> Founder:
         try:
             endpoint_id = parse_endpoint_id(self.endpoint_id)
-        except IdentityError as error:
-            raise HttpError(400, "invalid_request", f"node {self.node_id}: {error}") from None
+        except errors.IdentityError as error:
+            raise errors.HttpError(400, "invalid_request", f"node {self.node_id}: {error}") from None
         return self.node_id, endpoint_id, tuple(map(_address, self.addresses))
 
 
@@ -237,69 +227,58 @@ class _Cut(msgspec.Struct):
     """The first index of the log."""
 
 
-class ControlRoutes:
-    def __init__(self, control: ClusterControl, node: LocalNode, status: Callable[[], ClusterStatus]) -> None:
-        self._control = control
-        self._node = node
-        self._status = status
-
-    def add_routes(self, router: Router) -> None:
-        router.add(
-            {
-                declared.INIT: self.init,
-                declared.ADD_LEARNER: self.add_learner,
-                declared.PROMOTE: self.promote,
-                declared.REMOVE: self.remove,
-                declared.CHANGE_MEMBERSHIP: self.change_membership,
-                declared.TRANSFER_LEADER: self.transfer_leader,
-                declared.SNAPSHOT: self.snapshot,
-                declared.CHECK: self.check,
-            }
-        )
-
-    async def init(self, call: Call, body: _Init) -> ClusterStatus:
+def add_control(
+    router: Router, control: ClusterControl, node: LocalNode, status: Callable[[], ClusterStatus]
+) -> None:
+    async def init(call: Call, body: _Init) -> ClusterStatus:
         """Found a cluster of this node and the `members` named."""
         others = [member.read() for member in body.members]
-        own = self._node.founder()
+        own = node.founder()
         try:
-            await self._control.found([own, *(member for member in others if member[:2] != own[:2])])
-        except ControlPlaneError.Timeout as error:
-            raise ControlPlaneError.OutcomeUnknown(str(error)) from None  # founding goes on
-        return self._status()
+            await control.found([own, *(member for member in others if member[:2] != own[:2])])
+        except errors.ControlPlaneError.Timeout as error:
+            raise errors.ControlPlaneError.OutcomeUnknown(str(error)) from None  # founding goes on
+        return status()
 
-    async def add_learner(self, call: Call, body: _AddLearner) -> ClusterStatus:
-        await self._control.add_learner(*body.read(), body.timeout_ms)
-        return self._status()
+    async def add_learner(call: Call, body: _AddLearner) -> ClusterStatus:
+        await control.add_learner(*body.read(), body.timeout_ms)
+        return status()
 
-    async def promote(self, call: Call, body: _OneNode) -> ClusterStatus:
-        await self._control.promote(body.node_id, body.timeout_ms)
-        return self._status()
+    async def promote(call: Call, body: _OneNode) -> ClusterStatus:
+        await control.promote(body.node_id, body.timeout_ms)
+        return status()
 
-    async def remove(self, call: Call, body: _OneNode) -> ClusterStatus:
-        await self._control.remove(body.node_id, body.timeout_ms)
-        return self._status()
+    async def remove(call: Call, body: _OneNode) -> ClusterStatus:
+        await control.remove(body.node_id, body.timeout_ms)
+        return status()
 
-    async def transfer_leader(self, call: Call, body: _OneNode) -> ClusterStatus:
-        await self._control.transfer_leader(body.node_id, body.timeout_ms)
-        return self._status()
+    async def transfer_leader(call: Call, body: _OneNode) -> ClusterStatus:
+        await control.transfer_leader(body.node_id, body.timeout_ms)
+        return status()
 
-    async def change_membership(self, call: Call, body: _Voters) -> ClusterStatus:
-        await self._control.change_membership(frozenset(body.members), body.timeout_ms)
-        return self._status()
+    async def change_membership(call: Call, body: _Voters) -> ClusterStatus:
+        await control.change_membership(frozenset(body.members), body.timeout_ms)
+        return status()
 
-    async def snapshot(self, call: Call, _body: _Nothing) -> _Cut:
-        first_index = await self._node.compact()
-        status = self._status()
-        return _Cut(status.node_id, status.applied_index, first_index)
+    async def snapshot(call: Call, _body: _Nothing) -> _Cut:
+        first_index = await node.compact()
+        now = status()
+        return _Cut(now.node_id, now.applied_index, first_index)
 
-    async def check(self, call: Call, body: _Check) -> CheckReport:
-        return await self._node.check(body.timeout_ms, body.index)
+    async def check(call: Call, body: _Check) -> CheckReport:
+        return await node.check(body.timeout_ms, body.index)
+
+    router.add({declared.INIT: init, declared.ADD_LEARNER: add_learner, declared.PROMOTE: promote})
+    router.add({declared.REMOVE: remove, declared.CHANGE_MEMBERSHIP: change_membership})
+    router.add(
+        {declared.TRANSFER_LEADER: transfer_leader, declared.SNAPSHOT: snapshot, declared.CHECK: check}
+    )
 
 
 def _address(text_untrusted: str) -> Address:
     host, _, port = text_untrusted.rpartition(":")
     if not host or not (port.isascii() and port.isdigit()) or not 0 < int(port) < 65_536:
-        raise HttpError(400, "invalid_request", f"not a host:port address: {text_untrusted[:80]!r}")
+        raise errors.HttpError(400, "invalid_request", f"not a host:port address: {text_untrusted[:80]!r}")
     return host.strip("[]"), int(port)
 
 
@@ -393,26 +372,22 @@ class PeersView(Protocol):
         ...
 
 
-class PeersRoutes:
-    def __init__(self, view: PeersView) -> None:
-        self._view = view
-
-    def add_routes(self, router: Router) -> None:
-        router.add({declared.PEERS: self.peers, declared.TICKET: self.ticket})
-
-    async def ticket(self, call: Call) -> TicketAnswer:
+def add_peers(router: Router, view: PeersView) -> None:
+    async def ticket(call: Call) -> TicketAnswer:
         life_s, signed = call.query.get("ttl"), call.query.get("signed")
         if life_s is not None and not signed:
             raise bad_query("ttl is for signed tickets; a plain one doesn't expire")
         try:
             if signed:
-                return TicketAnswer(*self._view.signed_ticket(life_s or limits.TICKET_LIFE_S))
-            return TicketAnswer(self._view.ticket())
-        except TicketError as error:
-            raise HttpError(409, "no_cluster", str(error)) from None
+                return TicketAnswer(*view.signed_ticket(life_s or limits.TICKET_LIFE_S))
+            return TicketAnswer(view.ticket())
+        except errors.TicketError as error:
+            raise errors.HttpError(409, "no_cluster", str(error)) from None
 
-    async def peers(self, call: Call) -> PeersStatus:
-        return self._view.peers()
+    async def peers(call: Call) -> PeersStatus:
+        return view.peers()
+
+    router.add({declared.PEERS: peers, declared.TICKET: ticket})
 
 
 class Wanted(msgspec.Struct, forbid_unknown_fields=True):
@@ -457,9 +432,9 @@ def add_backup(router: Router, stream: Callable[[], AsyncGenerator[bytes, None]]
                         await response.write(piece)
                 except ConnectionError:
                     log.info("backup: the client is gone")
-                except InvariantViolation:
+                except errors.InvariantViolation:
                     raise
-                except AspenError as error:
+                except errors.AspenError as error:
                     log.warning("backup broken off", reason=str(error))
                     exchange.abort()
                 return response

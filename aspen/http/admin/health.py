@@ -75,42 +75,35 @@ class Checked(Well):
     checks: tuple[Check, ...]
 
 
-class HealthRoutes:
-    def __init__(self, look: Callable[[], Health]) -> None:
-        self._look = look
-
-    def add_routes(self, router: Router) -> None:
-        healthcheck = msgspec.structs.replace(declared.HEALTHZ, route="GET /healthcheck")  # iroh-dns-server's
-        router.add({declared.HEALTHZ: self.healthz, healthcheck: self.healthz})
-        router.add({declared.READYZ: self.readyz, declared.HEALTH: self.health})
-
-    async def healthz(self, call: Call) -> web.StreamResponse:
-        health = self._look()
+def add_health(router: Router, look: Callable[[], Health]) -> None:
+    async def healthz(call: Call) -> web.StreamResponse:
+        health = look()
         return _answer(health, health.alive, "unhealthy")
 
-    async def readyz(self, call: Call) -> web.StreamResponse:
-        health = self._look()
-        return _answer(
-            health, health.answers if call.query.get("for") == "dns" else health.ready, "not_ready"
-        )
+    async def readyz(call: Call) -> web.StreamResponse:
+        health = look()
+        well = health.answers if call.query.get("for") == "dns" else health.ready
+        return _answer(health, well, "not_ready")
 
-    async def health(self, call: Call) -> web.StreamResponse:
-        health = self._look()
+    async def checks(call: Call) -> web.StreamResponse:
+        health = look()
         well = health.state is not HealthState.UNHEALTHY
         return _answer(health, well, "unhealthy", checks=health.checks)
 
+    healthcheck = msgspec.structs.replace(declared.HEALTHZ, route="GET /healthcheck")  # iroh-dns-server's
+    router.add(
+        {declared.HEALTHZ: healthz, healthcheck: healthz, declared.READYZ: readyz, declared.HEALTH: checks}
+    )
+
 
 def _answer(health: Health, well: bool, code: str, **more: object) -> web.Response:
-    answer: dict[str, object] = {"status": health.state, "ready": health.ready, "reasons": health.reasons}
-    answer |= more
+    answer = {"status": health.state, "ready": health.ready, "reasons": health.reasons, **more}
     if not well:
         answer |= {"error": code, "reason": "; ".join(health.reasons) or code.replace("_", " ")}
     return json_response(answer, status=200 if well else 503, headers={"Cache-Control": "no-store"})
 
 
 def add_metrics(router: Router, render: Callable[[], bytes]) -> None:
-    """`render` returns the current metrics."""
-
     async def get(call: Call) -> web.StreamResponse:
         headers = {"Content-Type": CONTENT_TYPE_PLAIN_0_0_4, "Cache-Control": "no-store"}
         return web.Response(body=render(), headers=headers)

@@ -11,8 +11,7 @@ from __future__ import annotations
 from functools import partial
 from hashlib import blake2b
 from importlib.resources import files
-from importlib.resources.abc import Traversable
-from typing import Final, NamedTuple
+from typing import Final
 
 from aiohttp import web
 
@@ -28,19 +27,10 @@ _TYPES: Final = {
     ".js": "text/javascript; charset=utf-8",
     ".svg": "image/svg+xml",
 }
-POLICY: Final = "; ".join(
-    (
-        "default-src 'none'",
-        "script-src 'self'",
-        "style-src 'self'",
-        "connect-src 'self'",
-        "img-src 'self' data:",
-        "base-uri 'none'",
-        "form-action 'none'",
-        "frame-ancestors 'none'",
-        "require-trusted-types-for 'script'",
-        "trusted-types 'none'",
-    )
+POLICY: Final = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; "
+    "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
+    "require-trusted-types-for 'script'; trusted-types 'none'"
 )
 _HEADERS: Final = {
     # Browsers revalidate each time (304), because a node of another version has another page.
@@ -56,56 +46,37 @@ _HEADERS: Final = {
 _SHOWN: Final = {media_type.partition(";")[0]: {"type": "string"} for media_type in _TYPES.values()}
 
 
-class _File(NamedTuple):
-    body: bytes
-    etag: str
-    media_type: str
+def add_dashboard(router: Router) -> None:
+    found: dict[str, tuple[bytes, str, str]] = {}  # content, entity tag and media type
+    for entry in (files("aspen") / "ui").iterdir():
+        if media_type := _TYPES.get("." + entry.name.rpartition(".")[2]):
+            body = entry.read_bytes()
+            found[entry.name] = body, blake2b(body, digest_size=12).hexdigest(), media_type
 
-
-class UiRoutes:
-    def __init__(self) -> None:
-        self._files = {name: _read(name, entry) for name, entry in _entries()}
-
-    def add_routes(self, router: Router) -> None:
-        page = partial(Operation, right=Right.PAGE, tag="ui")
-        name = PathParameter("file", "Its name; none is the page itself.", {"enum": sorted(self._files)})
-        moved = page(
-            f"GET {PATH}", "The dashboard", "It is at `/ui/`.", status=308, headers={"Location": "Where."}
-        )
-        file = page(
-            f"GET {PATH}/{{file}}",
-            "A file of the dashboard",
-            "The file.",
-            _SHOWN,
-            {304: "The client has it.", 404: "There is no such file."},
-            in_path=(name,),
-            headers={"ETag": "Of its content."},
-        )
-        router.add({moved: self.redirect, file: self.get})
-
-    async def redirect(self, call: Call) -> web.StreamResponse:
+    async def redirect(call: Call) -> web.StreamResponse:
         """The links in the page are relative to `/ui/`."""
         return web.Response(status=308, headers={**_HEADERS, "Location": "ui/"})
 
-    async def get(self, call: Call, name_untrusted: str) -> web.StreamResponse:
-        found = self._files.get(name_untrusted or INDEX)
-        if found is None:
+    async def get(call: Call, name_untrusted: str) -> web.StreamResponse:
+        if (name_untrusted or INDEX) not in found:
             raise HttpError(404, "not_found", "the dashboard doesn't have this file")
-        headers = {**_HEADERS, "ETag": f'"{found.etag}"'}
-        if any(tag.value in (found.etag, "*") for tag in call.request.if_none_match or ()):
+        body, etag, media_type = found[name_untrusted or INDEX]
+        headers = {**_HEADERS, "ETag": f'"{etag}"'}
+        if any(tag.value in (etag, "*") for tag in call.request.if_none_match or ()):
             return web.Response(status=304, headers=headers)
-        return web.Response(body=found.body, headers={**headers, "Content-Type": found.media_type})
+        return web.Response(body=body, headers={**headers, "Content-Type": media_type})
 
-
-def _entries() -> list[tuple[str, Traversable]]:
-    folder = files("aspen") / "ui"
-    return [(each.name, each) for each in folder.iterdir() if _suffix(each.name) in _TYPES]
-
-
-def _read(name: str, entry: Traversable) -> _File:
-    body = entry.read_bytes()
-    return _File(body, blake2b(body, digest_size=12).hexdigest(), _TYPES[_suffix(name)])
-
-
-def _suffix(name: str) -> str:
-    return "." + name.rpartition(".")[2]
+    page = partial(Operation, right=Right.PAGE, tag="ui")
+    moved = page(
+        f"GET {PATH}", "The dashboard", "It is at `/ui/`.", status=308, headers={"Location": "Where."}
+    )
+    file = page(
+        f"GET {PATH}/{{file}}",
+        "A file of the dashboard",
+        "The file.",
+        _SHOWN,
+        {304: "The client has it.", 404: "There is no such file."},
+        in_path=(PathParameter("file", "Its name; none is the page itself.", {"enum": sorted(found)}),),
+        headers={"ETag": "Of its content."},
+    )
+    router.add({moved: redirect, file: get})

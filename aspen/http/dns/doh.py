@@ -9,7 +9,6 @@ answer, NXDOMAIN, REFUSED and SERVFAIL included.
 from __future__ import annotations
 
 import base64
-import binascii
 import re
 from collections.abc import Sequence
 from functools import partial
@@ -28,6 +27,7 @@ from aspen.dns.wire.message import (
     Rcode,
     RecordView,
     rdata_of,
+    read_options,
     read_record,
     read_records,
     section_counts,
@@ -133,12 +133,11 @@ class DohRoutes:
 
     async def resolve(self, call: Call) -> web.StreamResponse:
         request, parameters = call.request, call.query
-        given = parameters.get("ct", "")
-        content_type = _CONTENT_TYPES.get(given) if given else None
-        if given and content_type is None:
+        given = parameters.get("ct")
+        if given and given not in _CONTENT_TYPES:
             raise bad_query(f"ct is one of {', '.join(_CONTENT_TYPES)}")
         message = query_in_words(parameters)
-        offers = (content_type,) if content_type else (JSON, DNS_JSON, DNS_MESSAGE)
+        offers = (_CONTENT_TYPES[given],) if given else (JSON, DNS_JSON, DNS_MESSAGE)
         return await self._answer(request, message, offers, quotes="rd" not in parameters)
 
     async def _answer(
@@ -154,12 +153,9 @@ class DohRoutes:
         reply = await self._answers.answer_in_time(message, packed_address(peer), peer)
         if reply is None:
             raise HttpError(400, "bad_message", "the message is not a DNS query")
-        headers["Cache-Control"] = _cache_control(reply)
-        headers["Vary"] = "Accept"
+        headers |= {"Cache-Control": _cache_control(reply), "Vary": "Accept", "Content-Type": media_type}
         if media_type == DNS_MESSAGE:
-            headers["Content-Type"] = DNS_MESSAGE
             return web.Response(body=reply, headers=headers)
-        headers["Content-Type"] = media_type
         return json_response(json_of(reply, quotes=quotes), headers=headers)
 
 
@@ -168,10 +164,7 @@ def _from_base64url(text_untrusted: bytes) -> bytes:
     text = text_untrusted.rstrip(b"=")
     if not text or not _BASE64URL.fullmatch(text) or len(text) % 4 == 1:
         raise bad_query("dns is not a message in base64url")
-    try:
-        return base64.urlsafe_b64decode(text + b"=" * (-len(text) % 4))
-    except binascii.Error:
-        raise bad_query("dns is not a message in base64url") from None
+    return base64.urlsafe_b64decode(text + b"=" * (-len(text) % 4))
 
 
 def query_in_words(parameters: Query) -> bytes:
@@ -206,10 +199,10 @@ def _qtype(text: str) -> int:
 
 
 def _flag(parameters: Query, name: str) -> bool:
-    text = parameters.get(name, "").lower()
-    if name in parameters and text not in ("", "0", "1", "false", "true"):
+    text = parameters.get(name, "false").lower()
+    if text not in ("", "0", "1", "false", "true"):
         raise bad_query(f"{name} is true or false")
-    return name in parameters and text in ("", "1", "true")
+    return text in ("", "1", "true")
 
 
 def _cache_control(reply: bytes) -> str:
@@ -218,28 +211,30 @@ def _cache_control(reply: bytes) -> str:
     rcode = reply[3] & 0x0F
     if rcode not in (Rcode.NOERROR, Rcode.NXDOMAIN):
         return "no-store"
-    answers, least = section_counts(reply)[1], None
+    answers, ttls = section_counts(reply)[1], []
     for index, record in enumerate(read_records(reply, 2)):
         if index < answers:
-            least = record.ttl if least is None else min(least, record.ttl)
+            ttls.append(record.ttl)
         elif record.rrtype == _SOA:
             minimum = int.from_bytes(reply[record.rdata_end - 4 : record.rdata_end], "big")
-            negative = min(record.ttl, minimum)
-            least = negative if least is None else min(least, negative)
-    return "no-store" if least is None else f"max-age={min(least, DNS_CACHEABLE_S)}"
+            ttls.append(min(record.ttl, minimum))
+    return f"max-age={min(*ttls, DNS_CACHEABLE_S)}" if ttls else "no-store"
 
 
 def preferred(accept_untrusted: str | None, offers: Sequence[str]) -> str | None:
     """The offer that `Accept` prefers (RFC 9110 §12.5.1), the first of equals; None if it allows none."""
     if accept_untrusted is None or not accept_untrusted.strip():
         return offers[0]
-    ranges = [_media_range(part) for part in accept_untrusted.split(",") if part.strip()]
-    best, best_quality = None, 0.0
-    for offer in offers:
-        quality = _quality(offer, ranges)
-        if quality > best_quality:
-            best, best_quality = offer, quality
-    return best
+    ranges: dict[str, float] = {}
+    for part in accept_untrusted.split(","):
+        ranges.setdefault(*_media_range(part))
+
+    def quality(offer: str) -> float:
+        """That of the most specific range that covers the offer."""
+        covering = offer, offer.partition("/")[0] + "/*", "*/*"
+        return next((ranges[each] for each in covering if each in ranges), 0.0)
+
+    return max((offer for offer in offers if quality(offer) > 0), key=quality, default=None)
 
 
 def _media_range(text: str) -> tuple[str, float]:
@@ -255,19 +250,8 @@ def _media_range(text: str) -> tuple[str, float]:
     return media_range, quality
 
 
-def _quality(offer: str, ranges: Sequence[tuple[str, float]]) -> float:
-    """That of the most specific range that covers the offer."""
-    group = offer.partition("/")[0] + "/*"
-    for pattern in (offer, group, "*/*"):
-        for media_range, quality in ranges:
-            if media_range == pattern:
-                return quality
-    return 0.0
-
-
 _FIXED_BYTES: Final = 4  # QTYPE and QCLASS
 _SECTIONS: Final = ("Answer", "Authority", "Additional")
-_OPTION_HEAD_BYTES: Final = 4
 
 
 class _Record(msgspec.Struct):
@@ -340,12 +324,7 @@ def _joined(txt: bytes) -> str:
 def _extended_errors(options: bytes) -> list[str]:
     """Extended DNS errors (RFC 8914) as text."""
     found = []
-    offset = 0
-    while offset + _OPTION_HEAD_BYTES <= len(options):
-        code = int.from_bytes(options[offset : offset + 2], "big")
-        end = offset + _OPTION_HEAD_BYTES + int.from_bytes(options[offset + 2 : offset + 4], "big")
-        body = options[offset + _OPTION_HEAD_BYTES : end]
-        offset = end
+    for code, body in read_options(options):
         if code == EDE_OPTION and len(body) >= 2:
             number = int.from_bytes(body[:2], "big")
             text = body[2:].decode("utf-8", "replace")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import base64
-import binascii
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -65,12 +65,8 @@ def _compare(body: CompareBody) -> commands.Compare:
         return commands.Compare(body.key, _NUMBERS[name], comparison, value)
     if body.is_ != "=":
         raise KeyValueStoreError.InvalidRequest("whether a key exists is compared by = alone")
-    return commands.Compare(
-        body.key,
-        commands.CompareTarget.VERSION,
-        commands.Comparison.GREATER if value else commands.Comparison.EQUAL,
-        0,
-    )
+    comparison = commands.Comparison.GREATER if value else commands.Comparison.EQUAL
+    return commands.Compare(body.key, commands.CompareTarget.VERSION, comparison, 0)
 
 
 def _op(body: OpBody) -> commands.TxnOp:
@@ -135,16 +131,10 @@ def cursor_of(query: Query) -> Cursor | None:
     beside = query.keys() - {"cursor", "limit", "consistency", "min_revision"}
     if beside:
         raise bad_query(f"a cursor continues its scan, without {', '.join(sorted(beside))}")
-    try:
-        cursor = msgspec.msgpack.decode(
-            base64.urlsafe_b64decode(given + b"=" * (-len(given) % 4)), type=Cursor
-        )
-    except (binascii.Error, ValueError, *UNDECODABLE):
-        cursor = None
-    if (
-        cursor is None
-        or not 0 <= cursor.revision <= NUMBER_MAX
-        or max(len(cursor.start), len(cursor.end or b"")) > KV_KEY_BYTES + 1
-    ):
-        raise bad_query("not a cursor that a scan returned")
-    return cursor
+    with suppress(ValueError, *UNDECODABLE):
+        packed = base64.urlsafe_b64decode(given + b"=" * (-len(given) % 4))
+        cursor = msgspec.msgpack.decode(packed, type=Cursor)
+        longest = max(len(cursor.start), len(cursor.end or b""))
+        if 0 <= cursor.revision <= NUMBER_MAX and longest <= KV_KEY_BYTES + 1:
+            return cursor
+    raise bad_query("not a cursor that a scan returned")

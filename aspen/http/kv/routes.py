@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
+from dataclasses import dataclass
 from typing import Any, Final
 
 import msgspec
@@ -33,22 +34,14 @@ from aspen.state.ports import Consistency, Proposer, propose_kv
 REVISION: Final = "Aspen-Revision"
 
 
+@dataclass
 class KvRoutes:
-    """The handlers. `wall_ms` is this node's clock, for estimates only."""
-
-    def __init__(
-        self,
-        proposer: Proposer,
-        reader: LmdbKv,
-        leases: LmdbLeases,
-        hub: WatchHub,
-        wall_ms: Callable[[], int],
-    ) -> None:
-        self._proposer = proposer
-        self._reader = reader
-        self._leases = leases
-        self._hub = hub
-        self._wall_ms = wall_ms
+    proposer: Proposer
+    reader: LmdbKv
+    leases: LmdbLeases
+    hub: WatchHub
+    wall_ms: Callable[[], int]
+    """This node's clock, for estimates only."""
 
     def add_routes(self, router: Router) -> None:
         router.add({kv.GET: self.get, kv.PUT: self.put, kv.INCREMENT: self.increment, kv.DELETE: self.delete})
@@ -62,7 +55,7 @@ class KvRoutes:
 
     async def get(self, call: Call, key: bytes) -> web.StreamResponse:
         headers = await self._fresh(call)
-        entry, at = self._reader.look(key, call.query.get("revision"))
+        entry, at = self.reader.look(key, call.query.get("revision"))
         headers[REVISION] = str(at)
         headers["Vary"] = "Accept"
         if entry is None:
@@ -80,8 +73,7 @@ class KvRoutes:
     async def put(self, call: Call, key: bytes, value: bytes) -> web.StreamResponse:
         query = call.query
         lease, ttl_ms = query.get("lease", 0), query.get("ttl_ms", 0)
-        compares = "if_value" in query or "if_mod_revision" in query
-        if not compares:
+        if "if_value" not in query and "if_mod_revision" not in query:
             return await self._answer(call, commands.KvSet(((key, value),), lease, ttl_ms))
         if ttl_ms:
             raise bad_query("a condition can't be combined with ttl_ms: grant a lease first, and use lease=")
@@ -129,8 +121,7 @@ class KvRoutes:
         ops = (*body.success, *body.failure)
         call.caller.need_keys([op.key for op in ops if op.op != "get"], write=True)
         call.caller.need_keys([each.key for each in body.compare] + [op.key for op in ops], write=False)
-        command = txn_of(body)
-        result, headers = await self._write(call, command)
+        result, headers = await self._write(call, txn_of(body))
         branch = body.success if result.succeeded else body.failure
         results = [
             {"op": "get", "entry": outcome.entry}
@@ -159,7 +150,7 @@ class KvRoutes:
         encoded: list[bytes] = []
         count = 0
         max_bytes = limits.KV_COUNT_MAX * limits.KV_KEY_BYTES if count_only else limits.KV_SCAN_BYTES
-        for part in self._reader.slices(range_, limit, max_bytes, revision, keys_only=without_values):
+        for part in self.reader.slices(range_, limit, max_bytes, revision, keys_only=without_values):
             count += len(part.entries)
             if part.entries and not count_only:
                 shown = list(map(answers.without_value, part.entries)) if without_values else part.entries
@@ -189,16 +180,13 @@ class KvRoutes:
         start = resume_point(call.request, query.get("from"))
         if start is None or "consistency" in query or "min_revision" in query:
             await self._fresh(call)
-        elif start - 1 > self._hub.newest:
+        elif start - 1 > self.reader.revision():
             # The client has seen later changes than this replica has, or ones that a restore has lost.
             await self._fresh(call, start - 1)
-        watch = self._hub.watch(range_, None if start is None else max(start - 1, 0))
-        try:
-            first = self._hub.since(watch)  # raises before the answer begins
+        with self.hub.watch(range_, None if start is None else max(start - 1, 0)) as watch:
+            first = self.hub.since(watch)  # raises before the answer begins
             events = self._events(watch, first, keys_only=keys_only)
             return await event_stream(call.request, events, progress=lambda: self._progress(watch))
-        finally:
-            watch.close()
 
     async def _events(
         self, watch: Watch, first: list[RevisionChanges], *, keys_only: bool
@@ -208,7 +196,7 @@ class KvRoutes:
             yield [changes.event(keys_only=keys_only) for changes in await watch.next()]
 
     def _progress(self, watch: Watch) -> ServerSentEvent:
-        last_contact_ms = self._proposer.freshness().last_contact_ms
+        last_contact_ms = self.proposer.freshness().last_contact_ms
         data = {"revision": watch.position, "last_contact_ms": last_contact_ms}
         return ServerSentEvent(data, watch.position, "progress")
 
@@ -231,31 +219,30 @@ class KvRoutes:
     async def get_lease(self, call: Call, number: int) -> dict[str, Any]:
         await self._fresh(call)
         await self._need_attached(call, number, write=False)
-        lease = self._leases.get(number)
+        lease = self.leases.get(number)
         if lease is None:
             raise KeyValueStoreError.LeaseNotFound(f"there is no lease {number}")
-        attached = self._leases.keys(number, limits.KV_SCAN_DEFAULT)
+        attached = self.leases.keys(number, limits.KV_SCAN_DEFAULT)
         return {**self._lease_shown(lease), "attached": attached}
 
     async def list_leases(self, call: Call) -> dict[str, Any]:
         await self._fresh(call)
         limit = call.query["limit"]
-        found = self._leases.after(call.query["after"], limit + 1)
+        found = self.leases.after(call.query["after"], limit + 1)
         return {"leases": list(map(self._lease_shown, found[:limit])), "more": len(found) > limit}
 
     async def _need_attached(self, call: Call, number: int, *, write: bool) -> None:
         """Check the keys of a lease: revoking it deletes them."""
         if call.caller.is_limited:
-            await self._proposer.barrier(Consistency.CONSISTENT)
-            call.caller.need_keys(self._leases.keys(number, limits.KV_COUNT_MAX), write=write)
+            await self.proposer.barrier(Consistency.CONSISTENT)
+            call.caller.need_keys(self.leases.keys(number, limits.KV_COUNT_MAX), write=write)
 
     def _lease_shown(self, lease: KvLease) -> dict[str, Any]:
         # Clocks may differ: the leader alone, by another clock, decides when a lease has ended.
-        left_ms = lease.renewed_at_ms + lease.ttl_ms - self._wall_ms()
+        left_ms = lease.renewed_at_ms + lease.ttl_ms - self.wall_ms()
         remaining_ms = 0 if lease.ending else min(max(left_ms, 0), lease.ttl_ms)
-        return answers.fields_of(
-            kv_types.LeaseInfo(lease.lease, lease.ttl_ms, remaining_ms, lease.keys), answers.LEASE_SHOWN
-        )
+        info = kv_types.LeaseInfo(lease.lease, lease.ttl_ms, remaining_ms, lease.keys)
+        return answers.fields_of(info, answers.LEASE_SHOWN)
 
     # --- the replicated state -----------------------------------------------------------------
 
@@ -264,7 +251,7 @@ class KvRoutes:
         applied once. Raises a kind of `KeyValueStoreError` or of `ProposalError`, or `HttpError`."""
         once = call.request.headers.get(kv.ONCE.name)
         request_id = None if once is None else once.encode("utf-8", "surrogateescape")
-        result, replayed = await propose_kv(self._proposer, command, request_id)
+        result, replayed = await propose_kv(self.proposer, command, request_id)
         if isinstance(result, Rejected):
             raise HttpError(400, "rejected", result.reason)
         headers = {REVISION: str(result.revision)}
@@ -284,16 +271,16 @@ class KvRoutes:
         them or they don't exist; a stale read waits a moment for them. Raises a kind of `ProposalError`, or
         `KeyValueStoreError.FutureRevision`.
         """
-        await call.fresh(self._proposer)
+        await call.fresh(self.proposer)
         at_least = max(call.query.get("min_revision", 0), revision)
         if at_least:
             stale = call.query.get("consistency") == Consistency.STALE
             try:
                 async with asyncio.timeout(limits.KV_MIN_REVISION_MS / 1_000 if stale else 0):
-                    await self._hub.beyond(at_least - 1)
+                    await self.hub.beyond(at_least - 1)
             except TimeoutError:
                 raise KeyValueStoreError.FutureRevision(f"revision {at_least} is not known here") from None
-            call.headers |= freshness_headers(self._proposer)
+            call.headers |= freshness_headers(self.proposer)
         return call.headers
 
 

@@ -14,7 +14,7 @@ from contextlib import suppress
 
 import msgspec
 
-from aspen import limits
+from aspen import limits, registry
 from aspen.errors import HttpError, KeyValueStoreError
 from aspen.http.kv.watches import WatchHub
 from aspen.http.server.request import bad_query
@@ -23,34 +23,9 @@ from aspen.http.server.service import Request, StreamSignal, streaming
 from aspen.identity import format_address
 from aspen.kv_types import KvEntry
 from aspen.operations import services as declared
-from aspen.registry import (
-    DRAINED,
-    OWNER,
-    PREFIX,
-    ListedInstance,
-    OwnedInstance,
-    ServiceBody,
-    ServiceList,
-    ServiceRegistered,
-    ServiceRemoved,
-    ServiceSummary,
-    TargetGroup,
-    add_listed,
-    check_label,
-    checked,
-    read_instances,
-    service_key,
-)
-from aspen.state.kv.commands import (
-    KvDelete,
-    KvPlainCommand,
-    KvSet,
-    LeaseGrant,
-    LeaseKeepAlive,
-    compare_and_delete,
-    compare_and_swap,
-    is_as_expected,
-)
+from aspen.registry import ListedInstance, TargetGroup, service_key
+from aspen.state.kv import commands
+from aspen.state.kv.commands import compare_and_delete, compare_and_swap, is_as_expected
 from aspen.state.kv.leases import KvLease, LmdbLeases
 from aspen.state.kv.reader import LmdbKv, under
 from aspen.state.ports import Consistency, Proposer, propose_kv
@@ -58,8 +33,6 @@ from aspen.tasks import Pace
 
 
 class ServiceRoutes:
-    """The handlers."""
-
     def __init__(
         self,
         proposer: Proposer,
@@ -83,41 +56,32 @@ class ServiceRoutes:
         router.add({declared.LIST: self.list_services, declared.TARGETS: self.targets})
         router.add({declared.SHOW: self.show, declared.REGISTER: self.register, declared.REMOVE: self.remove})
 
-    async def list_services(self, call: Call) -> ServiceList:
+    async def list_services(self, call: Call) -> registry.ServiceList:
         await call.fresh(self._proposer)
         revision, found = await self._all()
-        summaries, pace = [], Pace()
-        for service, instances in found.items():
-            with pace:
-                listed = instances.values()
-                tags = sorted({tag for each in listed for tag in each.tags})
-                passing = sum(each.passing for each in listed)
-                summaries.append(ServiceSummary(service, len(listed), passing, tuple(tags)))
-            await pace.rest()
-        return ServiceList(revision, tuple(summaries))
+        summaries = []
+        async for [(service, instances)] in Pace().batches(found.items(), 1):
+            listed = instances.values()
+            tags = sorted({tag for each in listed for tag in each.tags})
+            passing = sum(each.passing for each in listed)
+            summaries.append(registry.ServiceSummary(service, len(listed), passing, tuple(tags)))
+        return registry.ServiceList(revision, tuple(summaries))
 
     async def targets(self, call: Call) -> list[TargetGroup]:
         await call.fresh(self._proposer)
-        groups, pace = [], Pace()
-        for service, instances in (await self._all())[1].items():
-            with pace:
-                groups += [_target(service, each) for each in instances.values()]
-            await pace.rest()
+        groups = []
+        async for [(service, instances)] in Pace().batches((await self._all())[1].items(), 1):
+            groups += [_target(service, each) for each in instances.values()]
         return groups
 
     async def _all(self) -> tuple[int, dict[str, dict[str, ListedInstance]]]:
         """The revision, and all instances by service and id."""
         found: dict[str, dict[str, ListedInstance]] = {}
-        revision, pace = 0, Pace()
-        parts = self._reader.slices(under(PREFIX), limits.LEASES, limits.LEASES * limits.KV_COMMAND_BYTES)
-        while True:
-            with pace:
-                part = next(parts, None)
-                if part is None:
-                    break
-                revision = part.revision
-                add_listed(found, part.entries)
-            await pace.rest()
+        revision, max_bytes = 0, limits.LEASES * limits.KV_COMMAND_BYTES
+        parts = self._reader.slices(under(registry.PREFIX), limits.LEASES, max_bytes)
+        async for [part] in Pace().batches(parts, 1):
+            revision = part.revision
+            registry.add_listed(found, part.entries)
         return revision, found
 
     async def show(self, call: Call, rest: str) -> dict[str, object]:
@@ -127,9 +91,8 @@ class ServiceRoutes:
             raise bad_query("wait_ms needs after, the revision of an earlier answer")
         await call.fresh(self._proposer)
         if after is not None:
-            await self._changed(
-                call.request, prefix, after, limits.SERVICE_WAIT_MS if wait_ms is None else wait_ms
-            )
+            wait_ms = limits.SERVICE_WAIT_MS if wait_ms is None else wait_ms
+            await self._changed(call.request, prefix, after, wait_ms)
         revision, answers = self._read(prefix)
         instances = answers.encoded(query.get("passing", False), query.get("tag"))
         return {"service": rest, "revision": revision, "instances": msgspec.Raw(instances)}
@@ -149,11 +112,12 @@ class ServiceRoutes:
         return known
 
     async def register(
-        self, call: Call, instance: tuple[str, str, bytes], body: ServiceBody
-    ) -> ServiceRegistered:
+        self, call: Call, instance: tuple[str, str, bytes], body: registry.ServiceBody
+    ) -> registry.ServiceRegistered:
         service, name, key = instance
         ttl_ms, owner = call.query["ttl_ms"], _owner_of(call.request)
-        value = msgspec.json.encode(OwnedInstance(**msgspec.structs.asdict(checked(body)), owner=owner))
+        fields = msgspec.structs.asdict(registry.checked(body))
+        value = msgspec.json.encode(registry.OwnedInstance(**fields, owner=owner))
         lease, revision = await self._renew(key, value, ttl_ms)
         if not lease:
             if self._reader.get(key) is None and self._reader.has_as_many(
@@ -163,10 +127,10 @@ class ServiceRoutes:
             if owner:
                 lease, revision = await self._take(key, value, ttl_ms, owner)
             else:
-                written, _ = await propose_kv(self._proposer, KvSet(((key, value),), 0, ttl_ms))
+                written, _ = await propose_kv(self._proposer, commands.KvSet(((key, value),), 0, ttl_ms))
                 lease, revision = written.lease, written.revision
-        drained = self._reader.get(key + DRAINED) is not None
-        return ServiceRegistered(service, name, lease, ttl_ms, revision, drained)
+        drained = self._reader.get(key + registry.DRAINED) is not None
+        return registry.ServiceRegistered(service, name, lease, ttl_ms, revision, drained)
 
     async def _renew(self, key: bytes, value: bytes, ttl_ms: int) -> tuple[int, int]:
         """The lease and revision of an instance that is registered like this; 0 if it isn't."""
@@ -175,7 +139,7 @@ class ServiceRoutes:
         if lease is None or lease.ttl_ms != ttl_ms:
             return 0, 0
         try:
-            renewed, _ = await propose_kv(self._proposer, LeaseKeepAlive((lease.lease,)))
+            renewed, _ = await propose_kv(self._proposer, commands.LeaseKeepAlive((lease.lease,)))
         except KeyValueStoreError.LeaseNotFound:
             return 0, 0  # it has just ended, with the key
         return lease.lease, renewed.revision
@@ -187,7 +151,7 @@ class ServiceRoutes:
             lease = None if known is None or other in ("", owner) else self._leases.get(known.lease)
             if lease is not None and self._is_renewed(key, lease):
                 raise HttpError(409, "taken", f"registered by {other}, which renews it")
-            granted, _ = await propose_kv(self._proposer, LeaseGrant(ttl_ms))
+            granted, _ = await propose_kv(self._proposer, commands.LeaseGrant(ttl_ms))
             unchanged = is_as_expected(key, mod_revision=0 if known is None else known.mod_revision)
             written, _ = await propose_kv(self._proposer, compare_and_swap(unchanged, value, granted.lease))
             if written.succeeded:
@@ -207,12 +171,12 @@ class ServiceRoutes:
         """An instance as it is now, and its owner."""
         await self._proposer.barrier(Consistency.CONSISTENT)
         known = self._reader.get(key)
-        found = [] if known is None else read_instances([(key, known.value)])
+        found = [] if known is None else registry.read_instances([(key, known.value)])
         return known, found[0][1].owner if found else ""
 
-    async def remove(self, call: Call, instance: tuple[str, str, bytes]) -> ServiceRemoved:
+    async def remove(self, call: Call, instance: tuple[str, str, bytes]) -> registry.ServiceRemoved:
         service, name, key = instance
-        command: KvPlainCommand = KvDelete((key,))
+        command: commands.KvPlainCommand = commands.KvDelete((key,))
         if owner := _owner_of(call.request):
             known, other = await self._newest(key)
             if known is None or other != owner:
@@ -221,21 +185,19 @@ class ServiceRoutes:
         written, _ = await propose_kv(self._proposer, command)
         if not written.changed:
             raise HttpError(404, "not_found", f"{service} has no instance {name}")
-        return ServiceRemoved(service, name, written.revision)
+        return registry.ServiceRemoved(service, name, written.revision)
 
     async def _changed(self, request: Request, prefix: bytes, after: int, wait_ms: int) -> None:
         """Wait until a key has changed after that revision, for `wait_ms`, or until the client or the server
         ends the request."""
-        watch = self._hub.watch(under(prefix), after)
-        changed = asyncio.ensure_future(watch.next())
-        try:
-            signal = StreamSignal()
-            with streaming(request, signal):  # thousands may wait without holding up other requests
-                await signal.wait(changed, wait_ms)
-        finally:
-            changed.cancel()
-            await asyncio.wait({changed})
-            watch.close()
+        with self._hub.watch(under(prefix), after) as watch:
+            changed, signal = asyncio.ensure_future(watch.next()), StreamSignal()
+            try:
+                with streaming(request, signal):  # thousands may wait without holding up other requests
+                    await signal.wait(changed, wait_ms)
+            finally:
+                changed.cancel()
+                await asyncio.wait({changed})
         if not changed.cancelled():
             with suppress(KeyValueStoreError.Compacted):  # the answer shows the present state
                 changed.result()
@@ -264,9 +226,9 @@ def _target(service: str, instance: ListedInstance) -> TargetGroup:
 
 def _owner_of(request: Request) -> str:
     """Empty if the request has none. Raises `InputError`."""
-    owner = request.headers.get(OWNER, "")
+    owner = request.headers.get(registry.OWNER, "")
     if owner:
-        check_label(OWNER, owner)
+        registry.check_label(registry.OWNER, owner)
     return owner
 
 
@@ -282,7 +244,7 @@ class _Answers:
         found = self._encoded.get((passing, tag))
         if found is None:
             services: dict[str, dict[str, ListedInstance]] = {}
-            add_listed(services, self.entries)
+            registry.add_listed(services, self.entries)
             listed = [
                 instance
                 for instances in services.values()

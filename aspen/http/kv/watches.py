@@ -15,6 +15,8 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_left
 from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 import msgspec
 import structlog
@@ -71,8 +73,6 @@ def _change(event: KvEvent, *, keys_only: bool) -> object:
 
 
 class Watch:
-    """One watch, made by `WatchHub.watch`. Call `close` in the end."""
-
     def __init__(self, hub: WatchHub, range_: KvRange, position: int) -> None:
         self.range = range_
         self.position = position
@@ -91,9 +91,6 @@ class Watch:
                 await self._hub.idle(self)
             else:
                 await asyncio.sleep(0)  # many changes in a row, none for this watch
-
-    def close(self) -> None:
-        self._hub.leave(self)
 
 
 class WatchHub:
@@ -114,11 +111,8 @@ class WatchHub:
         self._scheduled = False
         self._closed = False
 
-    @property
-    def newest(self) -> int:
-        return self._history.revision()
-
-    def watch(self, range_: KvRange, after: int | None = None) -> Watch:
+    @contextmanager
+    def watch(self, range_: KvRange, after: int | None) -> Iterator[Watch]:
         """Watch keys after a revision, or from now on. Raises `KeyValueStoreError.TooMany`."""
         if len(self._watches) >= limits.KV_WATCHES or self._closed:
             raise KeyValueStoreError.TooMany(f"{limits.KV_WATCHES} watches on this node; try another")
@@ -126,11 +120,11 @@ class WatchHub:
             self._restart()
         watch = Watch(self, range_, self.through if after is None else after)
         self._watches.add(watch)
-        return watch
-
-    def leave(self, watch: Watch) -> None:
-        self._watches.discard(watch)
-        self._idle.discard(watch)
+        try:
+            yield watch
+        finally:
+            self._watches.discard(watch)
+            self._idle.discard(watch)
 
     async def beyond(self, revision: int) -> None:
         """Return once the replica has a change after `revision`."""

@@ -11,13 +11,14 @@ from __future__ import annotations
 import asyncio
 import hmac
 import re
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 from functools import lru_cache
 from ipaddress import ip_address
-from typing import Final, Protocol
+from typing import Final
 
 import structlog
+from structlog.contextvars import bound_contextvars
 
 from aspen.errors import ConfigError, HttpError
 from aspen.http.server.operators import NOBODY, Operators, client_uid
@@ -42,21 +43,15 @@ _ANYONE: Final = Caller("anyone")
 _THIS_MACHINE: Final = Caller("this machine")
 
 
-class LimitedTokens(Protocol):
-    """The cluster's tokens with limited rights."""
-
-    def find(self, bearer_untrusted: bytes) -> Caller | None: ...
-
-
 class AdminGuard:
     """Checks requests; raises `HttpError` 401 or 403."""
-
-    limited: LimitedTokens | None = None
 
     def __init__(self, tokens: Sequence[str] = ()) -> None:
         """Each of the tokens is valid. Without one, only requests to this machine's loopback names are."""
         self._tokens = [token.encode() for token in tokens]
         self._operators = Operators()
+        self.find_limited: Callable[[bytes], Caller | None] = lambda _: None
+        """Looks up a token with limited rights; only members of a cluster have them."""
         self._open: dict[Exchange, Caller] = {}
         """The requests that a token has opened."""
         self._timer: asyncio.TimerHandle | None = None
@@ -111,7 +106,7 @@ class AdminGuard:
         # A comparison in constant time doesn't reveal how many bytes are right.
         if any([hmac.compare_digest(given, token) for token in self._tokens]):
             return Caller("admin_token", lambda: given in self._tokens)
-        access = None if self.limited is None else self.limited.find(given)
+        access = self.find_limited(given)
         if access is None and not self._tokens and _LIMITED_TOKEN.fullmatch(given):
             # Its holder must not get all rights instead.
             raise HttpError(403, "no_right", "the token is revoked, has expired, or is another cluster's")
@@ -151,12 +146,9 @@ class AdminGuard:
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(TOKEN_CHECK_S, self._check_open)
         try:
-            if not caller.is_limited:
+            # Values named `token` are kept out of logs.
+            with bound_contextvars(access=caller.name) if caller.is_limited else nullcontext():
                 yield
-            else:
-                # Values named `token` are kept out of logs.
-                with structlog.contextvars.bound_contextvars(access=caller.name):
-                    yield
         finally:
             self._open.pop(exchange, None)
 

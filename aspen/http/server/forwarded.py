@@ -46,9 +46,7 @@ class ClientAddress:
 
     def behind(self, host: str, headers: MultiMapping[str]) -> str:
         """The same for a connection from `host` and the headers of a request."""
-        if not self._trusted:
-            return _plain(host)
-        address = parse_address(host)
+        address = parse_address(host) if self._trusted else None
         if address is None or not self._trusts(address):
             return _plain(host)
         for hop in _hops(headers):

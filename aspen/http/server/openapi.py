@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import fields
 
 from aspen.http.server.routing import resolved
 from aspen.operations import JSON, NUMBER_MAX, TEXT, Operation, Parameter, Right
@@ -68,13 +69,8 @@ def _path_item(operation: Operation) -> dict[str, Any]:
     if operation.method == "GET":
         item["head"] = _without_bodies(item["get"])
     if operation.right is Right.PUBLIC:
-        item["options"] = {
-            "summary": "What is allowed here (CORS)",
-            "responses": {
-                "204": {"description": "In `Allow` and `Access-Control-Allow-*`."},
-                **_problems(_COMMON),
-            },
-        }
+        answers = {"204": {"description": "In `Allow` and `Access-Control-Allow-*`."}, **_problems(_COMMON)}
+        item["options"] = {"summary": "What is allowed here (CORS)", "responses": answers}
     if operation.in_path:
         item["parameters"] = [
             _parameter(
@@ -103,12 +99,9 @@ def _operation(operation: Operation) -> dict[str, Any]:
     if operation.parameters:
         shown["parameters"] = [_parameter(parameter) for parameter in operation.parameters]
     if (body := operation.body) is not None:
-        required = body.required
+        required, kind = body.required, resolved(body.kind)
         if required is None:
-            kind = resolved(body.kind)
-            required = isinstance(kind, Mapping) or any(
-                each.required for each in msgspec.structs.fields(kind)
-            )
+            required = isinstance(kind, Mapping) or any(each.required for each in fields(kind))
         shown["requestBody"] = {"required": required, "content": _content(body.kind)}
     if operation.right is not Right.PUBLIC:
         shown["security"] = [{}, {"token": []}]  # on loopback, no token is needed

@@ -122,10 +122,7 @@ def _read_choice(name: str, choices: Mapping[bytes, object], given: bytes) -> ob
 
 async def read_body(request: Request, max_bytes: int, *, code: str = "too_large") -> bytes:
     """The whole body. Raises `HttpError`: 413 with `code`, 408, 415, 417, 501, or 400 if it is cut short."""
-    length = request.content_length
-    if length is not None and length > max_bytes:
-        raise _too_large(max_bytes, code)
-    _refuse_coding(request)
+    _check_head(request, max_bytes, code)
     exchange = exchange_of(request)
     payload = request.content
     if payload.is_eof():  # it arrived with the headers, as small bodies do
@@ -135,8 +132,7 @@ async def read_body(request: Request, max_bytes: int, *, code: str = "too_large"
     else:
         with exchange.service.waiting_for_body():
             body = await _read_slowly(request, exchange, max_bytes, code)
-    flaw = exchange.cut_short(payload)
-    if flaw is not None:
+    if (flaw := exchange.cut_short(payload)) is not None:
         raise HttpError(400, "bad_body", flaw, close=True)
     return body
 
@@ -144,10 +140,7 @@ async def read_body(request: Request, max_bytes: int, *, code: str = "too_large"
 async def body_pieces(request: Request, max_bytes: int, piece_ms: int) -> AsyncIterator[bytes]:
     """The body piece by piece; the client can't send the next ones until one is processed. Raises as
     `read_body` does, and 408 if none arrives for `piece_ms`."""
-    length = request.content_length
-    if length is not None and length > max_bytes:
-        raise _too_large(max_bytes, "too_large")
-    _refuse_coding(request)
+    _check_head(request, max_bytes, "too_large")
     exchange = exchange_of(request)
     payload = request.content
     if not payload.is_eof():
@@ -166,19 +159,18 @@ async def body_pieces(request: Request, max_bytes: int, piece_ms: int) -> AsyncI
         if not piece:
             break
         yield piece
-    flaw = exchange.cut_short(payload)
-    if flaw is not None:
+    if (flaw := exchange.cut_short(payload)) is not None:
         raise HttpError(400, "bad_body", flaw, close=True)
 
 
-def _refuse_coding(request: Request) -> None:
+def _check_head(request: Request, max_bytes: int, code: str) -> None:
+    if (request.content_length or 0) > max_bytes:
+        raise _too_large(max_bytes, code)
     if request.headers.get("Transfer-Encoding", "chunked").strip().lower() != "chunked":
         raise HttpError(501, "transfer_coding", "the only Transfer-Encoding known is chunked", close=True)
-    coding = request.headers.get("Content-Encoding")
-    if coding is not None and coding.strip().lower() != "identity":
-        raise HttpError(
-            415, "content_encoding", "bodies are taken as they are, without a Content-Encoding", close=True
-        )
+    if request.headers.get("Content-Encoding", "identity").strip().lower() != "identity":
+        reason = "bodies are taken as they are, without a Content-Encoding"
+        raise HttpError(415, "content_encoding", reason, close=True)
 
 
 async def _read_slowly(request: Request, exchange: Exchange, max_bytes: int, code: str) -> bytes:

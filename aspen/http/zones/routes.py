@@ -33,7 +33,7 @@ from aspen.dns.zones.authored_text import NewZone, RecordChange, apex_from_text,
 from aspen.dns.zones.import_review import Remark
 from aspen.dns.zones.master_file import write_master_file
 from aspen.dns.zones.tsig_keys import TsigKeys
-from aspen.dns.zones.zone import CNAME, ZoneSettings
+from aspen.dns.zones.zone import CNAME
 from aspen.errors import HttpError, InputError, ZoneError
 from aspen.http.rights import ALL_ZONES, zone_resource
 from aspen.http.server.request import bad_query, body_pieces, freshness_headers
@@ -44,7 +44,6 @@ from aspen.http.zones.types import FollowView, RecordList, ZoneChanged, ZoneChec
 from aspen.operations import Operation, Right
 from aspen.operations import zones as declared
 from aspen.state.ports import Consistency, Proposer
-from aspen.state.zones.commands import ZoneResult
 from aspen.state.zones.reader import FollowedZone, LmdbZone, LmdbZones, ZoneSummary
 from aspen.state.zones.tables import ZoneNumbers
 from aspen.tasks import Pace
@@ -53,8 +52,6 @@ log = structlog.get_logger("aspen.http")
 
 
 class ZoneRoutes:
-    """The handlers, over a way to write, and the zones and TSIG keys of the local replica."""
-
     def __init__(
         self,
         proposer: Proposer,
@@ -113,12 +110,12 @@ class ZoneRoutes:
         await call.fresh(self._proposer)
         if "for" in query:
             name = apex_from_text(query["for"])
-            above = (self._zones.get(name[offset:]) for offset in label_offsets(name))  # disabled ones, too
-            zone = next(filter(None, above), None)
-            if zone is not None:
-                call.caller.need(zone_resource(zone.apex), write=False)
-            found = [] if zone is None else [self._view(zone)]
-            return ZoneList(tuple(found), False)
+            for offset in label_offsets(name):
+                with self._zones.reading(name[offset:]) as zone:  # disabled ones, too
+                    if zone is not None:
+                        call.caller.need(zone_resource(zone.apex), write=False)
+                        return ZoneList((self._view_of(zone),), False)
+            return ZoneList((), False)
         signed, views, pace = {*self._zones.signed(), *self._zones.presigned()}, list[ZoneView](), Pace()
         more = True
         while more and len(views) < limit:
@@ -127,10 +124,8 @@ class ZoneRoutes:
                 summaries = self._zones.summaries(after, count + 1)
                 more = len(summaries) > count
                 for each in summaries[:count]:
-                    after, is_signed = each.apex, each.apex in signed
-                    views.append(
-                        _view(after, each, each.settings, self._keys, each.followed, signed=is_signed)
-                    )
+                    after = each.apex
+                    views.append(self._view(each, each, signed=after in signed))
             await pace.rest()
         return ZoneList(tuple(views), more)
 
@@ -140,7 +135,8 @@ class ZoneRoutes:
 
     async def show(self, call: Call, apex: bytes) -> ZoneView:
         await call.fresh(self._proposer)
-        return self._view(self._zones.existing(apex))
+        with self._zones.existing(apex) as zone:
+            return self._view_of(zone)
 
     async def configure(self, call: Call, apex: bytes, change: types.SettingsChange) -> ZoneView:
         if "notify" in change.settings:  # the node sends to any address, and signs with any key
@@ -151,7 +147,7 @@ class ZoneRoutes:
     async def delete(self, call: Call, apex: bytes) -> ZoneChanged:
         deleted = await self._author.delete(apex)
         await self._aliases.forget(apex)
-        return _changed(apex, deleted)
+        return ZoneChanged(name_to_text(apex), deleted.serial, deleted.changed)
 
     # --- records ------------------------------------------------------------------------------
 
@@ -162,38 +158,31 @@ class ZoneRoutes:
         name = _owner(query["name"], apex) if "name" in query else None
         after = _owner(query["after"], apex) if "after" in query else None
         await call.fresh(self._proposer)
-        zone = self._zones.existing(apex)
-        found: list[types.RecordSetView] = []
-        more = False
-        if after is None and rrtype is None:
-            found += [
-                types.RecordSetView(name_to_text(alias.owner), ALIAS, alias.ttl, (alias.target,))
-                for alias in self._aliases.within(apex)
-                if name in (None, alias.owner)
-            ]
-        if only_aliases:
-            pass
-        elif name is not None:
-            found += types.record_sets(name, zone.node(name) or {}, rrtype)
-        else:
-            names = records = size = 0
-            pace, nodes = Pace(), zone.walk(after)
-            while True:
-                with pace:
-                    item = next(nodes, None)
-                    if item is None:
-                        break
+        with self._zones.existing(apex) as zone:
+            found: list[types.RecordSetView] = []
+            more = False
+            if after is None and rrtype is None:
+                found += [
+                    types.RecordSetView(name_to_text(alias.owner), ALIAS, alias.ttl, (alias.target,))
+                    for alias in self._aliases.within(apex)
+                    if name in (None, alias.owner)
+                ]
+            if only_aliases:
+                pass
+            elif name is not None:
+                found += types.record_sets(name, zone.node(name) or {}, rrtype)
+            else:
+                names = records = size = 0
+                async for [(owner, node)] in Pace().batches(zone.walk(after), 1):
                     more = names == limit or records > limits.ZONE_PAGE_RECORDS or size > limits.KV_SCAN_BYTES
                     if more:
                         break
-                    owner, node = item
                     names += 1
                     for _, rdatas in node.values():
                         records += len(rdatas)
                         size += sum(map(len, rdatas))
                     found += types.record_sets(owner, node, rrtype)
-                await pace.rest()
-        return RecordList(name_to_text(apex), zone.serial, tuple(found), more)
+            return RecordList(name_to_text(apex), zone.serial, tuple(found), more)
 
     async def change(self, call: Call, apex: bytes, body: types.RecordChanges) -> ZoneChanged:
         changes = body.changes
@@ -220,7 +209,8 @@ class ZoneRoutes:
         if changed and changes[0].op == "delete":
             left = [RecordChange("delete", changes[0].name, rrtype) for rrtype in ("A", "AAAA")]
             await self._author.change(apex, left)
-        return ZoneChanged(name_to_text(apex), self._zones.existing(apex).serial, changed)
+        with self._zones.existing(apex) as zone:
+            return ZoneChanged(name_to_text(apex), zone.serial, changed)
 
     # --- whole zones --------------------------------------------------------------------------
 
@@ -273,17 +263,14 @@ class ZoneRoutes:
 
     async def export(self, call: Call, apex: bytes) -> web.StreamResponse:
         await call.fresh(self._proposer)
-        zone = self._zones.existing(apex)
-        headers = call.headers | {
-            "Content-Type": f"{declared.MASTER_FILE}; charset=us-ascii",
-            "Aspen-Zone-Serial": str(zone.serial),
-        }
-        response = web.StreamResponse(headers=headers)
-        await response.prepare(call.request)
-        if call.request.method != "HEAD":
+        with self._zones.existing(apex) as zone:
+            call.headers["Content-Type"] = f"{declared.MASTER_FILE}; charset=us-ascii"
+            call.headers["Aspen-Zone-Serial"] = str(zone.serial)
+            response = web.StreamResponse(headers=call.headers)
+            await response.prepare(call.request)
             try:
-                aliases = self._aliases.within(apex)
-                await _write(response, zone, aliases)
+                if call.request.method != "HEAD":
+                    await _write(response, zone, self._aliases.within(apex))
             except Exception as error:  # the client takes nothing more, or the store's trouble
                 # Half a zone must not look like a whole one: the answer never gets its end.
                 log.warning("an export was cut off", zone=name_to_text(apex), error=repr(error))
@@ -297,7 +284,13 @@ class ZoneRoutes:
         name = _owner(query["name"], apex) if "name" in query else None
         await call.fresh(self._proposer)
         others = self._aliases.findings(apex, name)
-        return await checked(self._zones.existing(apex), name, others, signatures=query["signatures"])
+        try:
+            with self._zones.existing(apex) as zone:
+                async with asyncio.timeout(limits.ZONE_CHECK_MS / 1_000):
+                    return await _checked(zone, name, others, signatures=query["signatures"] and name is None)
+        except TimeoutError:
+            reason = f"the zone wasn't looked through within {limits.ZONE_CHECK_MS // 1_000} seconds"
+            raise HttpError(503, "timeout", reason) from None
 
     # --- signing ------------------------------------------------------------------------------
 
@@ -332,14 +325,35 @@ class ZoneRoutes:
 
     def _shown(self, call: Call, apex: bytes) -> ZoneView:
         call.headers = freshness_headers(self._proposer) | call.headers
-        return self._view(self._zones.existing(apex))
+        with self._zones.existing(apex) as zone:
+            return self._view_of(zone)
 
-    def _view(self, zone: LmdbZone) -> ZoneView:
-        signed = zone.signed is not None
-        return _view(zone.apex, zone.numbers(), zone.settings, self._keys, zone.followed, signed=signed)
+    def _view_of(self, zone: LmdbZone) -> ZoneView:
+        return self._view(zone, zone.numbers(), signed=zone.signed is not None)
+
+    def _view(
+        self, zone: LmdbZone | ZoneSummary, numbers: ZoneNumbers | ZoneSummary, *, signed: bool
+    ) -> ZoneView:
+        return ZoneView(
+            name_to_text(zone.apex),
+            numbers.serial,
+            numbers.records,
+            numbers.changed_at_ms,
+            zone.settings,
+            self._keys.missing(zone.settings),
+            signed,
+            _follows(zone.followed),
+        )
 
 
-async def _write(response: web.StreamResponse, zone: LmdbZone, aliases: Iterable[Alias] = ()) -> None:
+def _follows(zone: FollowedZone | None) -> FollowView | None:
+    if zone is None:
+        return None
+    state = zone.state
+    return FollowView(zone.primaries, state.refreshed_at_ms, zone.expired, state.error, state.failed_at_ms)
+
+
+async def _write(response: web.StreamResponse, zone: LmdbZone, aliases: Iterable[Alias]) -> None:
     written = ((alias.owner, alias.ttl, alias.target) for alias in aliases)
     lines = write_master_file(zone.apex, zone.walk(), written)
     pace = Pace()
@@ -352,39 +366,9 @@ async def _write(response: web.StreamResponse, zone: LmdbZone, aliases: Iterable
         await pace.rest()
 
 
-def _view(
-    apex: bytes,
-    numbers: ZoneNumbers | ZoneSummary,
-    settings: ZoneSettings,
-    keys: TsigKeys,
-    followed: FollowedZone | None,
-    *,
-    signed: bool,
-) -> ZoneView:
-    return ZoneView(
-        name_to_text(apex),
-        numbers.serial,
-        numbers.records,
-        numbers.changed_at_ms,
-        settings,
-        keys.missing(settings),
-        signed,
-        None if followed is None else _follows(followed),
-    )
-
-
-def _follows(zone: FollowedZone) -> FollowView:
-    state = zone.state
-    return FollowView(zone.primaries, state.refreshed_at_ms, zone.expired, state.error, state.failed_at_ms)
-
-
 def _imported(apex: bytes, done: ImportResult, further: Iterable[str] = ()) -> types.ZoneImported:
     warnings = (*done.warnings, *(Remark(0, reason) for reason in further))
     return types.ZoneImported(name_to_text(apex), done.serial, done.changed, warnings)
-
-
-def _changed(apex: bytes, result: ZoneResult) -> ZoneChanged:
-    return ZoneChanged(name_to_text(apex), result.serial, result.changed)
 
 
 def _owner(given: str, apex: bytes) -> bytes:
@@ -394,47 +378,21 @@ def _owner(given: str, apex: bytes) -> bytes:
         raise ZoneError.RuleBroken(str(error), rule="name") from None
 
 
-async def checked(
-    zone: LmdbZone,
-    name: bytes | None = None,
-    others: Iterable[ZoneFinding] = (),
-    *,
-    signatures: bool = True,
-) -> ZoneChecked:
-    """The findings of a zone, or of one name in it, and `others`. Raises `HttpError` if it takes too long."""
-    try:
-        async with asyncio.timeout(limits.ZONE_CHECK_MS / 1_000):
-            return await _checked(zone, name, others, signatures=signatures and name is None)
-    except TimeoutError:
-        reason = f"the zone wasn't looked through within {limits.ZONE_CHECK_MS // 1_000} seconds"
-        raise HttpError(503, "timeout", reason) from None
-
-
 async def _checked(
     zone: LmdbZone, name: bytes | None, others: Iterable[ZoneFinding], *, signatures: bool
 ) -> ZoneChecked:
+    """The findings of a zone, or of one name in it, and `others`."""
     found: Counter[Level] = Counter()
     told: dict[Level, list[ZoneFinding]] = {"problem": [], "warning": []}
-    findings, pace = chain(check_zone(zone, name), others), Pace()
+    findings = chain(check_zone(zone, name), others)
     if signatures and zone.signatures_id:
         renewed = zone.presigned is None
         findings = chain(findings, check_signatures(zone, int(time.time()), renewed=renewed))
-    while True:
-        with pace:
-            step = list(islice(findings, limits.ZONE_CHECK_NAMES))
-        if not step:
-            break
+    async for step in Pace().batches(findings, limits.ZONE_CHECK_NAMES):
         for finding in filter(None, step):
             found[finding.level] += 1
             if len(told[finding.level]) < limits.ZONE_CHECK_FINDINGS:
                 told[finding.level].append(finding)
-        await pace.rest()
     first = tuple(chain(*told.values()))[: limits.ZONE_CHECK_FINDINGS]
-    return ZoneChecked(
-        name_to_text(zone.apex),
-        zone.serial,
-        found["problem"],
-        found["warning"],
-        first,
-        found.total() - len(first),
-    )
+    problems, warnings, more = found["problem"], found["warning"], found.total() - len(first)
+    return ZoneChecked(name_to_text(zone.apex), zone.serial, problems, warnings, first, more)

@@ -52,38 +52,30 @@ class KeyAdded(msgspec.Struct, omit_defaults=True):
     secret: Annotated[bytes | None, msgspec.Meta(description="Only if it was made up by the node.")] = None
 
 
-class TsigKeyRoutes:
-    """The handlers, over a way to write and a way to read."""
-
-    def __init__(self, proposer: Proposer, keys: TsigKeys) -> None:
-        self._proposer = proposer
-        self._keys = keys
-
-    def add_routes(self, router: Router) -> None:
-        router.add(
-            {zones.TSIG_KEYS: self.get_all, zones.ADD_TSIG_KEY: self.put, zones.REMOVE_TSIG_KEY: self.delete}
+def add_tsig_keys(router: Router, proposer: Proposer, keys: TsigKeys) -> None:
+    async def get_all(_call: Call) -> KeysShown:
+        await proposer.barrier(Consistency.CONSISTENT)
+        return KeysShown(
+            [KeyShown(name_to_text(key.name), key.algorithm.text, key.only) for key in keys.all()]
         )
 
-    async def get_all(self, _call: Call) -> KeysShown:
-        await self._proposer.barrier(Consistency.CONSISTENT)
-        keys = [KeyShown(name_to_text(key.name), key.algorithm.text, key.only) for key in self._keys.all()]
-        return KeysShown(keys)
-
-    async def put(self, call: Call, name: str, wanted: _Put) -> KeyAdded:
+    async def put(call: Call, name: str, wanted: _Put) -> KeyAdded:
         secret = wanted.secret
         if secret is None:
             secret = secrets.token_bytes(find_algorithm(wanted.algorithm).mac_bytes)
         key = make_key(name, wanted.algorithm, secret, wanted.only)
         name = name_to_text(key.name)
         command = SettingPut(setting_name(name), encode_key(key), only_if_absent=not call.query["replace"])
-        if not await propose_setting(self._proposer, command):
+        if not await propose_setting(proposer, command):
             raise HttpError(409, "key_exists", "there is a key of this name already")
         return KeyAdded(name, key.algorithm.text, secret if wanted.secret is None else None)
 
-    async def delete(self, _call: Call, name: str) -> KeyRemoved:
-        if not await propose_setting(self._proposer, SettingDelete(setting_name(name))):
+    async def delete(_call: Call, name: str) -> KeyRemoved:
+        if not await propose_setting(proposer, SettingDelete(setting_name(name))):
             raise HttpError(404, "not_found", "there is no such key")
         return KeyRemoved(name)
+
+    router.add({zones.TSIG_KEYS: get_all, zones.ADD_TSIG_KEY: put, zones.REMOVE_TSIG_KEY: delete})
 
 
 def name_of(raw: str) -> str:

@@ -57,11 +57,8 @@ class Conditions(NamedTuple):
             return "" if self.match & names else "what is stored under this key is not what If-Match names"
         if self.none_match is not None and self.none_match & names:
             return "what is stored under this key is what If-None-Match names"
-        if (
-            self.unless_after_us is not None
-            and stored is not None
-            and stored.timestamp_us > self.unless_after_us
-        ):
+        unless_after_us = self.unless_after_us
+        if unless_after_us is not None and stored is not None and stored.timestamp_us > unless_after_us:
             return "a packet later than If-Unmodified-Since is stored under this key"
         return ""
 

@@ -11,7 +11,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import ip_address
 from typing import Final
@@ -47,8 +47,8 @@ class PublishRules:
     limit_loopback: bool = False
     """Whether rates are limited for clients on this machine too."""
     trusted_proxies: Sequence[Network] = ()
-    denied: frozenset[bytes] = field(default_factory=frozenset)
-    allowed: frozenset[bytes] = field(default_factory=frozenset)
+    denied: frozenset[bytes] = frozenset()
+    allowed: frozenset[bytes] = frozenset()
     """If there are any, here or in the cluster's settings, other keys are refused."""
     max_packets: int = 0
     """With so many packets, new keys are refused; 0: no limit."""
@@ -91,10 +91,12 @@ class PublishPolicy:
 
     def limit_puts(self, client: str | None) -> None:
         """Count a PUT for its client. Call it before reading the body."""
-        self._limit_client(client, self._puts, "put_per_address", "packets")
+        if client is not None and not self._puts.rate.unlimited:
+            self._take(self._puts, client, "put_per_address", "packets from your address")
 
     def limit_gets(self, client: str | None) -> None:
-        self._limit_client(client, self._gets, "get_per_address", "lookups")
+        if client is not None and not self._gets.rate.unlimited:
+            self._take(self._gets, client, "get_per_address", "lookups from your address")
 
     @property
     def has_lists(self) -> bool:
@@ -170,10 +172,6 @@ class PublishPolicy:
             self._watching[client] -= 1
             if not self._watching[client]:
                 del self._watching[client]
-
-    def _limit_client(self, client: str | None, limiter: RateLimiter, name: str, what: str) -> None:
-        if client is not None and not limiter.rate.unlimited:
-            self._take(limiter, client, name, f"{what} from your address")
 
     def _take(self, limiter: RateLimiter, peer: str | bytes | None, name: str, what: str) -> None:
         wait_s = limiter.take(peer, time.monotonic())

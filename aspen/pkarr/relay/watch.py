@@ -10,11 +10,11 @@ that it hasn't seen may have been deleted, it gets the error `compacted` and mus
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import groupby
 from operator import attrgetter
-from typing import Any, Final
+from typing import Any
 
 from aiohttp import web
 
@@ -27,13 +27,6 @@ from aspen.pkarr.core.packet import parse_key
 from aspen.pkarr.relay.publish_policy import PublishPolicy
 from aspen.state.packets.events import LmdbPacketEvents, PacketEvent, PacketEventKind
 from aspen.z32 import encode_key
-
-_NAMES: Final = {
-    PacketEventKind.STORED: "stored",
-    PacketEventKind.UNPUBLISHED: "unpublished",
-    PacketEventKind.DELETED: "deleted",
-    PacketEventKind.EXPIRED: "expired",
-}
 
 
 class PacketWatch:
@@ -52,7 +45,7 @@ class PacketWatch:
         self._waker = Waker()
 
     def add_routes(self, router: Router) -> None:
-        router.add({pkarr.WATCH_KEY: self.watch_key, pkarr.WATCH_ALL: self.watch_all})
+        router.add({pkarr.WATCH_KEY: self.watch_key, pkarr.WATCH_ALL: self.stream})
 
     def progressed(self) -> None:
         """Wake the watchers of keys that have changed."""
@@ -65,12 +58,11 @@ class PacketWatch:
         page = self._events.page(first, PKARR_WATCH_BATCH)
         # A watcher that is woken without need reads the replica and waits again.
         if page is None or page.more:
-            concerned: Iterable[bytes | None] = list(self._waiting)
+            concerned = list(self._waiting)
         else:
-            concerned = [
-                *(key for event in page.events for key in event.keys),
-                *([None] if page.events else []),
-            ]
+            concerned = [key for event in page.events for key in event.keys]
+            if page.events:
+                concerned.append(None)
         for key in concerned:
             self._waker.wake(self._waiting.pop(key, ()))
 
@@ -80,12 +72,10 @@ class PacketWatch:
             raise HttpError(400, "bad_query", "which key? `key` is missing")
         key = parse_key(given)
         with self._policy.watching(call.request):
-            return await self._stream(call, key)
+            return await self.stream(call, key)
 
-    async def watch_all(self, call: Call) -> web.StreamResponse:
-        return await self._stream(call, None)
-
-    async def _stream(self, call: Call, key: bytes | None) -> web.StreamResponse:
+    async def stream(self, call: Call, key: bytes | None = None) -> web.StreamResponse:
+        """The changes of one key, or of all."""
         point = resume_point(call.request, call.query.get("from"))
         start = self._applied_index() + 1 if point is None else point
         if self._events.page(start, 1) is None:
@@ -166,7 +156,7 @@ def _told(changes: Sequence[PacketEvent], key: bytes | None) -> ServerSentEvent:
         data["timestamp_us"] = max(stamps.values())
         if len(stamps) > 1:
             data["timestamps_us"] = [*stamps.values()]
-    return ServerSentEvent(data, index, _NAMES[kind])
+    return ServerSentEvent(data, index, kind.name.lower())
 
 
 def _compacted(index: int) -> HttpError:
