@@ -47,7 +47,7 @@ def counter(name: str, meaning: str, value: float) -> Metric:
 
 
 def counters(
-    name: str, meaning: str, label: str, counts: Mapping[str, int], known: Iterable[str] = ()
+    name: str, meaning: str, label: str, counts: Mapping[str, float], known: Iterable[str] = ()
 ) -> Metric:
     """The label values in `known` are shown from the start, with 0. Otherwise a rate would miss their first
     event."""

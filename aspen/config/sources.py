@@ -209,9 +209,8 @@ def _read_environment(environment: Mapping[str, str], wrong: Problems) -> Layer:
     layer: Layer = {}
     unknown = _Unknown(wrong)
     for variable, text in sorted(environment.items()):
-        if not variable.startswith(PREFIX) or variable in _OTHER_VARIABLES:
-            continue
-        if variable.startswith(_OTHER_PREFIXES):
+        is_other = variable in _OTHER_VARIABLES or variable.startswith(_OTHER_PREFIXES)
+        if is_other or not variable.startswith(PREFIX):
             continue
         source = f"environment variable {variable}"
         if variable in names:

@@ -73,11 +73,8 @@ class ControlBackend(StrEnum):
 
     @classmethod
     def _missing_(cls, value: object) -> ControlBackend | None:
-        names = {
-            "raft": cls.RAFT,
-            "raftactor": cls.RAFT,  # the name before Aspen was one process without actors
-            "deterministic": cls.DETERMINISTIC,
-        }
+        # "raftactor" was the name before Aspen was one process without actors.
+        names = {"raft": cls.RAFT, "raftactor": cls.RAFT, "deterministic": cls.DETERMINISTIC}
         return names.get(str(value).lower().replace("_", "").replace("-", ""))
 
 

@@ -11,6 +11,7 @@ import asyncio
 import heapq
 import random
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import count
 from typing import Any, Final
 
 import blake3
@@ -58,7 +59,7 @@ class TimedCall:
 class SimulatedTime:
     def __init__(self) -> None:
         self._now_us = 0
-        self._made = 0
+        self._numbers = count()
         self._events: list[tuple[int, int, TimedCall]] = []
 
     def time(self) -> float:
@@ -73,8 +74,8 @@ class SimulatedTime:
 
     def call_later(self, delay: float, callback: Callable[..., None], *arguments: Any) -> TimedCall:
         event = TimedCall(callback, arguments)
-        self._made += 1
-        heapq.heappush(self._events, (self._now_us + max(0, round(delay * 1_000_000)), self._made, event))
+        due_us = self._now_us + max(0, round(delay * 1_000_000))
+        heapq.heappush(self._events, (due_us, next(self._numbers), event))
         return event
 
     def create_future(self) -> asyncio.Future[Any]:

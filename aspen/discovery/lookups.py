@@ -1,8 +1,8 @@
 """Sources that a node asks for other nodes' addresses: DNS servers, bootstrap hosts, and the file of those at
 which members were reached (shell).
 
-`Lookups` asks each source in a task of its own, so that one that doesn't answer delays no other. While a node
-is missing, a source is asked again after 1, 2, 4 … seconds, at most `LOOKUP_MAX_MS`; otherwise once in
+`keep_looking` asks each source in a task of its own, so that one that doesn't answer delays no other. While a
+node is missing, a source is asked again after 1, 2, 4 … seconds, at most `LOOKUP_MAX_MS`; otherwise once in
 `LOOKUP_REFRESH_MS`. What the sources find goes into the address book.
 """
 
@@ -12,9 +12,9 @@ import asyncio
 import os
 import random
 import socket
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final
 
 import msgspec
 import structlog
@@ -29,7 +29,6 @@ from aspen.identity import Address
 from aspen.pkarr.client import DnsSource
 from aspen.pkarr.core.records import parse_address
 from aspen.reading import UNDECODABLE
-from aspen.tasks import Tasks
 from aspen.z32 import decode_key, encode_key
 
 SERVICE: Final = "_aspen._udp"
@@ -104,10 +103,9 @@ class Remembered:
                 told = _DECODER.decode(file.read(limits.REMEMBERED_BYTES))
             self._written = {decode_key(key): addresses for key, addresses in told.items()}
         except FileNotFoundError:
-            return {}
+            pass
         except (OSError, IdentityError, *UNDECODABLE) as error:
             log.warning("remembered addresses can't be read", reason=str(error))
-            return {}
         return dict(self._written)
 
     def write(self, known: Iterable[tuple[bytes, tuple[Address, ...]]]) -> None:
@@ -130,71 +128,46 @@ class Remembered:
 
 _WATCH_S: Final = 0.5
 
-
-class AddressSource(Protocol):
-    @property
-    def name(self) -> str: ...
-
-    async def look(self) -> bool:
-        """Ask once. Whether it found a new address. Raises `NetworkError`."""
-        ...
-
-
+Look = Callable[[], Awaitable[bool]]
+"""Asks a source once. Returns whether it found a new address. Raises `NetworkError`."""
 Learn = Callable[[bytes, Address, str], bool]
 """Adds an address of an endpoint, from a source, to the address book. Returns whether it is new."""
 
 
-class Lookups:
-    def __init__(
-        self, sources: Sequence[AddressSource], missing: Callable[[], bool], found: Callable[[], None]
-    ) -> None:
-        """`missing` tells whether a node is missing. `found` is called when there are new addresses."""
-        self._sources = sources
-        self._missing = missing
-        self._found = found
-        self._tasks = Tasks()
-        self._failing: set[str] = set()
-        self._rng = random.Random()  # noqa: S311  spread, not secrecy
+async def keep_looking(
+    sources: Mapping[str, Look], missing: Callable[[], bool], found: Callable[[], None]
+) -> None:
+    """`missing` tells whether a node is missing. `found` is called when there are new addresses."""
+    async with asyncio.TaskGroup() as tasks:
+        for name, look in sources.items():
+            tasks.create_task(_keep_asking(name, look, missing, found))
 
-    def start(self) -> None:
-        for source in self._sources:
-            self._tasks.start(self._keep_asking(source))
 
-    async def stop(self) -> None:
-        await self._tasks.stop()
-
-    async def _keep_asking(self, source: AddressSource) -> None:
-        pause_ms = limits.LOOKUP_MIN_MS
-        while True:
-            await self._ask(source)
-            if self._missing():
-                await asyncio.sleep(pause_ms * (0.75 + self._rng.random() / 2) / 1_000)
-                pause_ms = min(2 * pause_ms, limits.LOOKUP_MAX_MS)
-                continue
-            pause_ms = limits.LOOKUP_MIN_MS
-            waited_s = 0.0
-            while waited_s < limits.LOOKUP_REFRESH_MS / 1_000 and not self._missing():
-                await asyncio.sleep(_WATCH_S)
-                waited_s += _WATCH_S
-
-    async def _ask(self, source: AddressSource) -> None:
+async def _keep_asking(name: str, look: Look, missing: Callable[[], bool], found: Callable[[], None]) -> None:
+    pause_ms, is_failing = limits.LOOKUP_MIN_MS, False
+    while True:
         try:
             async with asyncio.timeout(limits.LOOKUP_MS / 1_000):
-                found = await source.look()
+                is_new = await look()
+            if is_failing:
+                log.info("answers again where nodes are", source=name)
+            is_failing = False
+            if is_new:
+                found()
         except (NetworkError, TimeoutError) as error:
-            if source.name not in self._failing:  # log it once, until it answers again
-                self._failing.add(source.name)
-                log.warning(
-                    "can't be asked where nodes are", source=source.name, reason=str(error) or "no answer"
-                )
+            if not is_failing:  # log it once, until it answers again
+                log.warning("can't be asked where nodes are", source=name, reason=str(error) or "no answer")
+            is_failing = True
         except Exception:
-            log.exception("a source of addresses failed", source=source.name)
-        else:
-            if source.name in self._failing:
-                self._failing.discard(source.name)
-                log.info("answers again where nodes are", source=source.name)
-            if found:
-                self._found()
+            log.exception("a source of addresses failed", source=name)
+        if missing():
+            await asyncio.sleep(pause_ms * random.uniform(0.75, 1.25) / 1_000)  # noqa: S311  no secret
+            pause_ms = min(2 * pause_ms, limits.LOOKUP_MAX_MS)
+            continue
+        pause_ms, waited_s = limits.LOOKUP_MIN_MS, 0.0
+        while waited_s < limits.LOOKUP_REFRESH_MS / 1_000 and not missing():
+            await asyncio.sleep(_WATCH_S)
+            waited_s += _WATCH_S
 
 
 class Bootstrap:
@@ -289,7 +262,14 @@ class DnsDiscovery:
             if not isinstance(failure, NetworkError) or len(failed) == len(answers):
                 raise failure
         told = [answer for answer in answers if not isinstance(answer, BaseException)]
-        self._warn_if_empty(any(count for count, _ in told))
+        found_nothing = not any(count for count, _ in told)
+        if found_nothing and not self._found_nothing:
+            log.warning(
+                "the DNS server tells of no node: is its origin the one in iroh.dns_discovery_origin?",
+                server=self._client.host,
+                origins=list(self._services),
+            )
+        self._found_nothing = found_nothing
         return any(new for _, new in told)
 
     async def _ask_service(self, name: bytes) -> tuple[int, bool]:
@@ -307,12 +287,3 @@ class DnsDiscovery:
             return 0, False
         new = [self._learn(endpoint_id, address, self.name) for address in info.addresses]
         return 1, any(new)
-
-    def _warn_if_empty(self, found: bool) -> None:
-        if not found and not self._found_nothing:
-            log.warning(
-                "the DNS server tells of no node: is its origin the one in iroh.dns_discovery_origin?",
-                server=self._client.host,
-                origins=list(self._services),
-            )
-        self._found_nothing = not found

@@ -61,17 +61,10 @@ class Mdns:
         self._tasks = Tasks()
         self._lookups: set[tuple[Zeroconf, str]] = set()
 
-    def start(self) -> None:
-        """Start in the background. Tries again if the network has no multicast."""
-        self._tasks.start(self._run())
-
-    async def stop(self) -> None:
-        await self._tasks.stop()
-
     def _links(self) -> dict[str, list[str]]:
         return dict(islice(link_addresses(self._own_address()[0]).items(), MDNS_LINKS))
 
-    async def _run(self) -> None:
+    async def run(self) -> None:
         """Take part on each link, and anew when the machine's addresses change."""
         while True:
             links, tasks = self._links(), Tasks()
@@ -82,6 +75,8 @@ class Mdns:
                     await asyncio.sleep(MDNS_REFRESH_MS / 1000)
             finally:
                 await tasks.stop()
+                await self._tasks.stop()  # the look-ups on these links
+                self._lookups.clear()
 
     async def _keep_taking_part(self, interface: str, addresses: list[str]) -> None:
         while True:
@@ -95,17 +90,11 @@ class Mdns:
 
     async def _take_part(self, interface: str, addresses: list[str]) -> None:
         """Announce this node's addresses on their link, and browse there (RFC 6762 §6.2)."""
-        zeroconf = AsyncZeroconf(interfaces=addresses[:1], ip_version=IPVersion.V4Only)
-        try:
+        async with AsyncZeroconf(interfaces=addresses[:1], ip_version=IPVersion.V4Only) as zeroconf:
             await zeroconf.zeroconf.async_wait_for_start()
             _hear_one_link(zeroconf.zeroconf, interface)
-            browser = AsyncServiceBrowser(zeroconf.zeroconf, SERVICE, handlers=[self._heard])
-            try:
+            async with AsyncServiceBrowser(zeroconf.zeroconf, SERVICE, handlers=[self._heard]):
                 await self._keep_announcing(zeroconf, addresses)
-            finally:
-                await browser.async_cancel()
-        finally:
-            await zeroconf.async_close()
 
     async def _keep_announcing(self, zeroconf: AsyncZeroconf, addresses: list[str]) -> None:
         announced = None

@@ -157,7 +157,7 @@ class NodeBase:
             retention=Retention(config.log_keep_entries, config.log_keep_mib * 1_048_576),
         )
         self.control = consensus.control
-        self.housekeeper = Housekeeper(consensus.leading_term, self.clock.wall_ms, self.clock.monotonic_ms)
+        self.housekeeper = Housekeeper(consensus.leading_term, self.clock)
         self.proposer: Proposer
         self.proposer = self.cluster_proposer = ClusterProposer(consensus, self.settings)
         origins = {name: origin.zone for name, origin in compile_origins(dns_settings(config)).items()}

@@ -10,7 +10,7 @@ import asyncio
 import os
 import random
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 
 import structlog
 from prometheus_client.metrics_core import Metric
@@ -21,7 +21,7 @@ from aspen.discovery.core import gossip
 from aspen.discovery.core.gossip import KINDS
 from aspen.discovery.core.join import NONCE_BYTES, SignedTicket, Ticket, parse_ticket
 from aspen.discovery.lookups import SOURCE as REMEMBERED
-from aspen.discovery.lookups import AddressSource, Bootstrap, DnsDiscovery, Lookups, Remembered
+from aspen.discovery.lookups import Bootstrap, DnsDiscovery, Look, Remembered, keep_looking
 from aspen.discovery.mdns import Mdns
 from aspen.dns.client import DohDns, PlainDns
 from aspen.errors import GossipError, JoinError, TicketError
@@ -58,6 +58,7 @@ class Discovery(Part):
         super().__init__(node)
         self._network, self._identity, self._address_book = network, node.identity, node.address_book
         self._consensus, identity = node.consensus, node.identity
+        self._now_ms = node.clock.monotonic_ms
         self._topics_of: tuple[ClusterSecret, ...] = ()
         self._topics: tuple[bytes, ...] = ()
         self._roster: Roster | None = None
@@ -159,14 +160,13 @@ class Discovery(Part):
         if config.iroh.enable_mdns:
             own_id = self._identity.endpoint_id
             mdns = Mdns(own_id, self.topics, self._address_book, lambda: self.node.quic_address)
-            mdns.start()
-            self.opened.push_async_callback(mdns.stop)
+            self.run(mdns.run(), "multicast DNS")
 
     def routes(self, http: HttpServer) -> None:
         add_peers(http.router, self)
 
     def checks(self) -> Iterator[Check]:
-        yield check_clock(self.gossip.clocks.ahead_ms())
+        yield check_clock(self.gossip.clock_ahead_ms())
 
     def metrics(self) -> Iterator[Metric]:
         core = self.gossip
@@ -190,7 +190,7 @@ class Discovery(Part):
                 "not a gossip message", endpoint_id=encode_key(peer.endpoint_id), reason=str(error)
             )
             return
-        self.gossip.receive(peer.endpoint_id, message, _now_ms())
+        self.gossip.receive(peer.endpoint_id, message, self._now_ms())
         self._pump_gossip()
 
     def _unreachable(self, endpoint_id: bytes) -> None:
@@ -200,7 +200,7 @@ class Discovery(Part):
     async def _keep_gossiping(self) -> None:
         while True:
             try:
-                self.gossip.tick(_now_ms())
+                self.gossip.tick(self._now_ms())
                 self._pump_gossip()
             except Exception:
                 gossip_log.exception("a turn of gossip failed")
@@ -280,52 +280,34 @@ class Discovery(Part):
         connections = self._network.endpoint.connections()
         ids = dict.fromkeys(member.endpoint_id for member in roster.members)
         ids.update(dict.fromkeys((*book.peers(), *core.known, *(c.endpoint_id for c in connections))))
-        ids.pop(self._identity.endpoint_id, None)
-        for former in roster.removed:
-            ids.pop(former.endpoint_id, None)
-        by_peer: dict[bytes, list[ConnectionStatus]] = {}
-        for connection in connections:
-            by_peer.setdefault(connection.endpoint_id, []).append(connection)
+        left_out = {self._identity.endpoint_id, *(former.endpoint_id for former in roster.removed)}
         return PeersStatus(
             endpoint_id=self._identity.z32,
             neighbours=len(core.peers),
             refused=dict(sorted(core.refused.items())),
-            peers=tuple(self._peer(endpoint_id, by_peer.get(endpoint_id, [])) for endpoint_id in ids),
+            peers=tuple(self._peer(each, connections) for each in ids if each not in left_out),
         )
 
-    def _peer(self, endpoint_id: bytes, connections: Sequence[ConnectionStatus]) -> PeerStatus:
+    def _peer(self, endpoint_id: bytes, open_now: Sequence[ConnectionStatus]) -> PeerStatus:
+        connections = [each for each in open_now if each.endpoint_id == endpoint_id]
         member = self._consensus.roster.by_endpoint(endpoint_id)
         known = self.gossip.known.get(endpoint_id)
         claims = [member.node_id if member else 0, *(c.node_id for c in connections)]
         if known is not None:
             claims.append(known.announcement.node_id)
         now = time.monotonic()
+        addresses = tuple(
+            PeerAddress(format_address(at.address), at.source, at.sources, int((now - at.seen_at) * 1000))
+            for at in self._address_book.known(endpoint_id)
+        )
         return PeerStatus(
             endpoint_id=encode_key(endpoint_id),
             node_id=next((node_id for node_id in claims if node_id), 0),
             member=member is not None,
             path=_path(connections),
-            addresses=tuple(
-                PeerAddress(
-                    format_address(known.address),
-                    known.source,
-                    known.sources,
-                    int((now - known.seen_at) * 1000),
-                )
-                for known in self._address_book.known(endpoint_id)
-            ),
-            connections=tuple(
-                PeerConnection(
-                    c.alpn,
-                    c.dialled,
-                    c.relay or format_address(c.address),
-                    round(c.rtt_ms, 2),
-                    int(c.age_s * 1000),
-                    c.uses_tcp,
-                )
-                for c in connections
-            ),
-            announced_ms_ago=-1 if known is None else _now_ms() - known.at_ms,
+            addresses=addresses,
+            connections=tuple(map(_shown, connections)),
+            announced_ms_ago=-1 if known is None else self._now_ms() - known.at_ms,
         )
 
     def _admit(self, peer: AuthenticatedPeer) -> str | None:
@@ -347,14 +329,15 @@ class Discovery(Part):
         return known - {former.endpoint_id for former in roster.removed}
 
 
+def _shown(status: ConnectionStatus) -> PeerConnection:
+    way, age_ms = status.relay or format_address(status.address), int(status.age_s * 1000)
+    return PeerConnection(status.alpn, status.dialled, way, round(status.rtt_ms, 2), age_ms, status.uses_tcp)
+
+
 def _path(connections: Sequence[ConnectionStatus]) -> str:
     if not connections:
         return "none"
     return "relay" if all(connection.relay for connection in connections) else "direct"
-
-
-def _now_ms() -> int:
-    return time.monotonic_ns() // 1_000_000
 
 
 def check_clock(off_ms: int) -> Check:
@@ -373,25 +356,21 @@ class NodeLookups(Part):
     def __init__(self, node: NodeBase, network: Network, resolver: Resolver) -> None:
         super().__init__(node)
         self._network, self._resolver = network, resolver
-        self._consensus, self._book, self._own_id = (
-            node.consensus,
-            node.address_book,
-            node.identity.endpoint_id,
-        )
+        self._consensus, self._book = node.consensus, node.address_book
+        self._own_id = node.identity.endpoint_id
         self._remembered = Remembered(node.config.data_path)
 
     async def start(self) -> None:
-        lookups = Lookups(self._sources(), self._is_anybody_missing, self._network.greet_all)
+        sources = self._sources()
         for endpoint_id, addresses in self._remembered.read().items():
             for address in addresses:
                 self._book.add(endpoint_id, address, REMEMBERED)
         self._network.greet_all()
         self.opened.push_async_callback(self._remember)
         self.run(self._keep_remembering(), "addresses of members")
-        lookups.start()
-        self.opened.push_async_callback(lookups.stop)
+        self.run(keep_looking(sources, self._is_anybody_missing, self._network.greet_all), "lookups")
 
-    def _sources(self) -> list[AddressSource]:
+    def _sources(self) -> dict[str, Look]:
         iroh = self.node.config.iroh
         # A node without gossip answers the Raft protocol. TLS reveals its key with either.
         alpn = ALPN_GOSSIP if iroh.enable_gossip else ALPN_RAFT
@@ -402,16 +381,27 @@ class NodeLookups(Part):
             self._own_id,
             self._learn,
         )
-        sources: list[AddressSource] = [bootstrap] if iroh.bootstrap_nodes else []
+        sources: dict[str, Look] = {bootstrap.name: bootstrap.look} if iroh.bootstrap_nodes else {}
         server = iroh.dns_discovery
         if server is not None:
             dns = DohDns(server.doh_url) if server.doh_url else PlainDns([(server.host, server.port)])
             self.opened.push_async_callback(dns.close)
             origins = discovery_origins(self.node.config, server.host)
-            sources.append(DnsDiscovery(dns, origins, self._missing, self._learn, bootstrap.probe))
+            by_dns = DnsDiscovery(dns, origins, self._missing, self._learn, bootstrap.probe)
+            sources[by_dns.name] = by_dns.look
         if iroh.enable_pkarr:
-            sources.append(PkarrLookup(self._resolver, self._missing, self._learn))
+            sources["pkarr"] = self._look_by_pkarr
         return sources
+
+    async def _look_by_pkarr(self) -> bool:
+        """Ask pkarr relays and the DHT for the missing nodes."""
+        return any(await asyncio.gather(*map(self._ask_pkarr, self._missing()[: limits.LOOKUP_MISSING])))
+
+    async def _ask_pkarr(self, endpoint_id: EndpointId) -> bool:
+        """The peer at a found address must still prove its key."""
+        info = (await self._resolver.resolve(endpoint_id)).info
+        addresses = () if info is None else info.addresses
+        return any([self._learn(endpoint_id, address, "pkarr") for address in addresses])
 
     def _learn(self, endpoint_id: EndpointId, address: Address, source: str) -> bool:
         if endpoint_id == self._own_id:
@@ -449,34 +439,8 @@ class NodeLookups(Part):
 
     def _is_anybody_missing(self) -> bool:
         """Whether a member isn't connected, or this node knows no members and has no connections."""
-        return bool(self._missing()) or not (
-            self._network.endpoint.connections() or self._consensus.roster.members
-        )
-
-
-class PkarrLookup:
-    """Asks pkarr relays and the DHT for nodes whose keys are known. A source of `Lookups`."""
-
-    name = "pkarr"
-
-    def __init__(
-        self,
-        resolver: Resolver,
-        missing: Callable[[], Sequence[EndpointId]],
-        learn: Callable[[EndpointId, Address, str], bool],
-    ) -> None:
-        self._resolver = resolver
-        self._missing = missing
-        self._learn = learn
-
-    async def look(self) -> bool:
-        return any(await asyncio.gather(*map(self._ask, self._missing()[: limits.LOOKUP_MISSING])))
-
-    async def _ask(self, endpoint_id: EndpointId) -> bool:
-        """The peer at a found address must still prove its key."""
-        info = (await self._resolver.resolve(endpoint_id)).info
-        addresses = () if info is None else info.addresses
-        return any([self._learn(endpoint_id, address, self.name) for address in addresses])
+        knows_others = self._network.endpoint.connections() or self._consensus.roster.members
+        return bool(self._missing()) or not knows_others
 
 
 def discovery_origins(config: ClusterBootstrapConfig, host: str) -> tuple[str, ...]:

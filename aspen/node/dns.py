@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Final
 
 import structlog
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
+from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.process_collector import ProcessCollector
 
@@ -45,7 +46,7 @@ from aspen.http.server.forwarded import ClientAddress, parse_networks
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address
 from aspen.limits import DNS_STALENESS_POLL_MS
-from aspen.metric_shapes import counter, counters, cumulative, gauge
+from aspen.metric_shapes import counter, counters, cumulative, gauge, gauges
 from aspen.node.base import NodeBase, Part
 from aspen.node.discovery import Discovery
 from aspen.node.pkarr import Dht, packet_life
@@ -103,7 +104,7 @@ class NodeDns(Part):
         """Answers of this process, by transport."""
         self._query_log: QueryLog | None = None
         self._generation = self._changes = 0
-        self._in_touch_ms = node.clock.monotonic_ms()
+        self._contact_ms = node.clock.monotonic_ms()
 
     async def start(self) -> None:
         node, ground, config = self.node, self.node.ground, self.node.config
@@ -142,7 +143,7 @@ class NodeDns(Part):
                 self._query_log.read_from(self.udp.samples[0])
         self.add_transport("tcp", self.tcp)
         self.add_transport("https", self._doh)
-        self._watch_touch()
+        self._look()
         self.run(self._keep_watching(), "staleness")
 
     def add_transport(self, name: str, answers: MessageAnswers) -> None:
@@ -186,9 +187,9 @@ class NodeDns(Part):
     async def _keep_watching(self) -> None:
         while True:
             await asyncio.sleep(DNS_STALENESS_POLL_MS / 1_000)
-            self._watch_touch()
+            self._look()
 
-    def _watch_touch(self) -> None:
+    def _look(self) -> None:
         """Check how long ago this node led or heard a leader, and which nodes are known; pass
         this to all that answer."""
         self._look_at_nodes()
@@ -196,21 +197,21 @@ class NodeDns(Part):
         since_ms = self.node.consensus.since_contact_ms()
         now_ms = self.node.clock.monotonic_ms()
         if since_ms >= 0:
-            # A leader that lost its role was in touch while it led, whatever it heard before.
-            self._in_touch_ms = max(self._in_touch_ms, now_ms - since_ms)
+            # A leader that lost its role had contact while it led, whatever it heard before.
+            self._contact_ms = max(self._contact_ms, now_ms - since_ms)
         self.view.status.now_s = int(self.node.now_s())
         dns = self.node.config.dns_server
         staleness = Staleness.FRESH
-        if dns.max_stale_ms and now_ms - self._in_touch_ms > dns.max_stale_ms:
+        if dns.max_stale_ms and now_ms - self._contact_ms > dns.max_stale_ms:
             staleness = Staleness.SILENT if dns.stale_answers == "refuse" else Staleness.MARKED
         if staleness is not self.view.status.staleness:
             self.view.status.staleness = staleness
             self._page.dns_staleness = staleness.value  # workers look at it every second
             self._renew_in_process()
 
-    def out_of_touch_ms(self) -> int:
+    def without_contact_ms(self) -> int:
         """Time since this node led or heard a leader; if it never did, since its start."""
-        return self.node.clock.monotonic_ms() - self._in_touch_ms
+        return self.node.clock.monotonic_ms() - self._contact_ms
 
     @property
     def refuses(self) -> bool:
@@ -233,12 +234,8 @@ class NodeDns(Part):
             self.pulses.look(pulses, self.udp.restarts, self.node.clock.monotonic_ms())
 
     def _look_at_nodes(self) -> None:
-        nodes = [
-            PublishedNode(
-                member.node_id, member.endpoint_id, self._discovery.addresses_of(member.endpoint_id)
-            )
-            for member in self.node.consensus.roster.members
-        ]
+        members, addresses_of = self.node.consensus.roster.members, self._discovery.addresses_of
+        nodes = [PublishedNode(m.node_id, m.endpoint_id, addresses_of(m.endpoint_id)) for m in members]
         if not self._live.replace(nodes):
             return
         self._renew_in_process()
@@ -284,7 +281,10 @@ class NodeDns(Part):
                     )
         yield queries
         yield times
-        yield from _udp(udp)
+        for name, meaning, metric in _UDP:
+            yield counter(name, meaning, udp[metric])
+        cookies = {standing: udp[metric] for standing, metric in _COOKIES.items()}
+        yield counters("aspen_dns_udp_cookies", "Queries with a DNS cookie.", "standing", cookies)
         zones = {} if self._query_log is None else dict(self._query_log.zones)
         yield counters("aspen_dns_zone_queries", "Queries for each zone, estimated.", "zone", zones)
         made = self.view.online.made
@@ -305,14 +305,21 @@ class NodeDns(Part):
         tcp = self.tcp
         yield gauge("aspen_dns_tcp_connections", "Connections open for DNS over TCP.", tcp.connection_count)
         yield counter("aspen_dns_tcp_refused", "DNS over TCP connections over a limit.", tcp.refused)
-        yield from _secondaries(self.primary, self._notifier)
+        forms = {form.value: count for form, count in self.primary.transfers.items()}
+        notifier = self._notifier
+        yield counters("aspen_dns_transfers", "Zone transfers answered, by what they held.", "form", forms)
+        yield counter("aspen_dns_notify_sent", "NOTIFY messages sent, repetitions included.", notifier.sent)
+        yield counter("aspen_dns_notify_answered", "NOTIFY messages answered.", notifier.answered)
 
 
 _NS: Final = 1e9
 _BOUNDS_S: Final = [bound / _NS for bound in LATENCY_BOUNDS_NS]
 _RCODE_NAMES: Final = {code.value: code.name for code in Rcode}
-
-
+_COOKIES: Final = {
+    "new": WorkerMetric.COOKIES_NEW,
+    "good": WorkerMetric.COOKIES_GOOD,
+    "bad": WorkerMetric.COOKIES_BAD,
+}
 _UDP: Final = (
     ("aspen_dns_udp_ready_replies", "Answered from ready replies.", WorkerMetric.HITS),
     ("aspen_dns_udp_looked_up", "Queries looked up in the replica.", WorkerMetric.MISSES),
@@ -328,44 +335,20 @@ _UDP: Final = (
 )
 
 
-def _udp(udp: Sequence[int]) -> Iterator[Metric]:
-    for name, meaning, metric in _UDP:
-        yield counter(name, meaning, udp[metric])
-    cookies = {
-        "new": udp[WorkerMetric.COOKIES_NEW],
-        "good": udp[WorkerMetric.COOKIES_GOOD],
-        "bad": udp[WorkerMetric.COOKIES_BAD],
-    }
-    yield counters("aspen_dns_udp_cookies", "Queries with a DNS cookie.", "standing", cookies)
-
-
-def _secondaries(primary: Primary, notifier: Notifier) -> Iterator[Metric]:
-    transfers = {form.value: count for form, count in primary.transfers.items()}
-    yield counters("aspen_dns_transfers", "Zone transfers answered, by what they held.", "form", transfers)
-    yield counter("aspen_dns_notify_sent", "NOTIFY messages sent, repetitions included.", notifier.sent)
-    yield counter("aspen_dns_notify_answered", "NOTIFY messages answered.", notifier.answered)
-
-
 def _workers(pids: Sequence[int]) -> Iterator[Metric]:
     """What the kernel knows of the worker processes; one that has just ended isn't told of."""
-    memory = GaugeMetricFamily(
-        "aspen_dns_worker_resident_memory_bytes", "Resident memory of a UDP worker.", labels=["worker"]
-    )
-    files = GaugeMetricFamily("aspen_dns_worker_open_fds", "Files open in a UDP worker.", labels=["worker"])
-    cpu = CounterMetricFamily(
-        "aspen_dns_worker_cpu_seconds", "Processor time of a UDP worker.", labels=["worker"]
-    )
-    families: dict[str, GaugeMetricFamily | CounterMetricFamily] = {
-        "process_resident_memory_bytes": memory,
-        "process_open_fds": files,
-        "process_cpu_seconds_total": cpu,
-    }
+    values: defaultdict[str, dict[str, float]] = defaultdict(dict)
     for index, pid in enumerate(pids):
         for found in ProcessCollector(pid=partial(int, pid), registry=None).collect():
             for sample in found.samples:
-                if sample.name in families:
-                    families[sample.name].add_metric([str(index)], sample.value)
-    yield from families.values()
+                values[sample.name][str(index)] = sample.value
+    memory, files = values["process_resident_memory_bytes"], values["process_open_fds"]
+    yield gauges(
+        "aspen_dns_worker_resident_memory_bytes", "Resident memory of a UDP worker.", "worker", memory
+    )
+    yield gauges("aspen_dns_worker_open_fds", "Files open in a UDP worker.", "worker", files)
+    cpu = values["process_cpu_seconds_total"]
+    yield counters("aspen_dns_worker_cpu_seconds", "Processor time of a UDP worker.", "worker", cpu)
 
 
 def check_workers(pulses: WorkerHeartbeats, started: bool, now_ms: int) -> Check:

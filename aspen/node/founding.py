@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Final
 
@@ -23,12 +23,12 @@ import structlog
 from aspen.config import ClusterBootstrapConfig, parse_peer
 from aspen.config.joined import JOINED_FILE, Joined, read_joined, with_joined, write_joined
 from aspen.discovery.core.founding import Decided, Founding, FoundingRecord, TooLate, decode, encode
-from aspen.discovery.core.gossip import TOPIC_CONTEXT, Peer
+from aspen.discovery.core.gossip import Peer
 from aspen.discovery.core.join import Ticket
-from aspen.discovery.lookups import Bootstrap, Lookups
+from aspen.discovery.lookups import Bootstrap, keep_looking
 from aspen.discovery.mdns import Mdns
 from aspen.errors import ConfigError, InputError, JoinError
-from aspen.identity import ClusterSecrets, Identity, replace_file
+from aspen.identity import Identity, replace_file
 from aspen.limits import (
     FOUNDING_PATIENCE_MS,
     FOUNDING_TICK_MS,
@@ -43,7 +43,7 @@ from aspen.net.channel import Service
 from aspen.net.endpoint import ALPN_FOUND
 from aspen.net.handshake import INCARNATION_BYTES, AuthenticatedPeer, Hello
 from aspen.net.probe_key import probe_key
-from aspen.node.join import PROTOCOL_VERSION, JoinClient, Report, as_peer, one_service
+from aspen.node.join import PROTOCOL_VERSION, JoinClient, Report, as_peer, one_service, topics_of
 from aspen.raft.core.roster import NO_CLUSTER, Roster
 from aspen.raft.node.cluster import Consensus
 from aspen.raft.node.storage import RaftStorage
@@ -52,6 +52,7 @@ from aspen.services.former_data import former_data
 from aspen.services.replacement import was_replaced
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import Store
+from aspen.tasks import running
 from aspen.z32 import encode_key
 
 log = structlog.get_logger("aspen.join")
@@ -82,9 +83,7 @@ class AutoCluster:
         for peer in (*config.manual_peers, *map(parse_peer, joined.peers if joined else ())):
             if peer.address is not None:
                 self._book.add(peer.endpoint_id, peer.address, "manual")
-        self._topics = tuple(
-            cookie.derive(TOPIC_CONTEXT) for cookie in ClusterSecrets.of(config.all_cookies).all
-        )
+        self._topics = topics_of(config)
         self._settled = asyncio.Event()
 
     async def run(self) -> tuple[Joined, int]:
@@ -99,23 +98,20 @@ class AutoCluster:
             self._channel, bound = await opened.enter_async_context(serving)
             if self._config.iroh.enable_mdns:
                 mdns = Mdns(self._identity.endpoint_id, lambda: self._topics, self._book, lambda: bound)
-                mdns.start()
-                opened.push_async_callback(mdns.stop)
-            lookups = self._lookups()
-            lookups.start()
-            opened.push_async_callback(lookups.stop)
+                opened.push_async_callback(running(mdns.run(), "multicast DNS"))
+            if self._config.bootstrap_places:
+                opened.push_async_callback(running(self._keep_looking(), "lookups"))
             await self._wait()
         outcome = self._core.outcome
         if isinstance(outcome, TooLate):
             self._report(f"there is a cluster already, {outcome.cluster_id.hex()}: asking to be let in")
-            return await JoinClient(self._config, self._identity, self._report).join(
-                self._ticket(outcome).encode()
-            )
+            client = JoinClient(self._config, self._identity, self._report)
+            return await client.join(self._ticket(outcome).encode())
         assert outcome is not None
         return self._joined(outcome), bound[1]
 
-    def _lookups(self) -> Lookups:
-        """Asks the hosts of `bootstrap_nodes` for their keys until enough nodes are here."""
+    async def _keep_looking(self) -> None:
+        """Ask the hosts of `bootstrap_nodes` for their keys until enough nodes are here."""
 
         def learn(endpoint_id: bytes, address: tuple[str, int], source: str) -> bool:
             self._book.add(endpoint_id, address, source)
@@ -124,14 +120,16 @@ class AutoCluster:
         places = self._config.bootstrap_places
         own_id = self._identity.endpoint_id
         bootstrap = Bootstrap(places, lambda address: probe_key(address, ALPN_FOUND), set, own_id, learn)
-        return Lookups([bootstrap] if places else [], lambda: self._core.here < self._size, lambda: None)
+        await keep_looking(
+            {bootstrap.name: bootstrap.look}, lambda: self._core.here < self._size, lambda: None
+        )
 
     async def _wait(self) -> None:
         """Return when there is an outcome."""
         bound_since_ms = 0
         while not self._settled.is_set():
             now_ms = _now_ms()
-            self._core.tick(now_ms, self._contacts())
+            self._core.tick(now_ms, [Peer(each, self._tellable(each)) for each in self._book.peers()])
             self._pump()
             waits_for = self._core.waits_for
             bound_since_ms = (bound_since_ms or now_ms) if waits_for is not None else 0
@@ -145,13 +143,8 @@ class AutoCluster:
             elif not self._settled.is_set():
                 way = f" ({self._core.in_the_way})" if self._core.in_the_way else ""
                 self._say(f"{self._core.here} of {self._size} nodes are here{way}")
-            try:
+            with suppress(TimeoutError):
                 await asyncio.wait_for(self._settled.wait(), FOUNDING_TICK_MS / 1000)
-            except TimeoutError:
-                continue
-
-    def _contacts(self) -> list[Peer]:
-        return [Peer(endpoint_id, self._tellable(endpoint_id)) for endpoint_id in self._book.peers()]
 
     def _tellable(self, endpoint_id: bytes) -> tuple[tuple[str, int], ...]:
         """The addresses that others accept. Others would refuse a message that contains an invalid one."""
@@ -191,8 +184,8 @@ class AutoCluster:
     # --- the outcome ------------------------------------------------------------------------------
 
     def _joined(self, decided: Decided) -> Joined:
-        own_id = self._identity.endpoint_id
-        node_id = next(seat.node_id for seat in decided.seats if seat.endpoint_id == own_id)
+        node_ids = {seat.endpoint_id: seat.node_id for seat in decided.seats}
+        node_id = node_ids.pop(self._identity.endpoint_id)
         self._report(
             f"founding a cluster of {len(decided.seats)} as node {node_id}"
             if decided.founds
@@ -201,11 +194,7 @@ class AutoCluster:
         return Joined(
             cluster_id=decided.cluster_id.hex(),
             node_id=node_id,
-            peers=tuple(
-                as_peer(seat.node_id, seat.endpoint_id, self._book.addresses(seat.endpoint_id))
-                for seat in decided.seats
-                if seat.endpoint_id != own_id
-            ),
+            peers=tuple(as_peer(number, key, self._book.addresses(key)) for key, number in node_ids.items()),
             init=decided.founds,
         )
 
@@ -295,13 +284,10 @@ def joins_anew(config: ClusterBootstrapConfig, consensus: Consensus) -> bool:
 def _check_cluster(data_dir: Path, roster: Roster) -> None:
     """Refuse to start if `joined.toml` and the data are of different clusters. Only the operator knows which
     is right."""
-    joined = joined_cluster(data_dir)
-    if NO_CLUSTER not in (joined, roster.cluster_id) and joined not in (
-        roster.cluster_id,
-        *roster.former_clusters,
-    ):
+    joined, own = joined_cluster(data_dir), roster.cluster_id
+    if NO_CLUSTER not in (joined, own) and joined not in (own, *roster.former_clusters):
         raise ConfigError(
             f"{data_dir / JOINED_FILE}: it is of the cluster {joined.hex()}, and the data beside it "
-            f"of {roster.cluster_id.hex()}: one of them was put there by mistake; put back the right one, or "
+            f"of {own.hex()}: one of them was put there by mistake; put back the right one, or "
             "have the node join anew with an empty data directory"
         )

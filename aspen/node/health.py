@@ -71,17 +71,17 @@ def check_leader(consensus: Consensus) -> Check:
     return Check("leader", _UNHEALTHY if lasts else _DEGRADED, "no leader is known")
 
 
-def check_replica(consensus: Consensus, out_of_touch_ms: int, max_stale_ms: int) -> Check:
-    """How old the answers may be. `out_of_touch_ms` is the time since this node led, or heard a leader."""
+def check_replica(consensus: Consensus, without_contact_ms: int, max_stale_ms: int) -> Check:
+    """How old the answers may be. `without_contact_ms` is the time since this node led, or heard a leader."""
     driver = consensus.driver
     behind = driver.raw.commit_index - driver.applied_index
     if behind > limits.RAFT_READY_LAG_ENTRIES:
         return Check("replica", _DEGRADED, f"catching up: {behind} entries behind")
-    if max_stale_ms and out_of_touch_ms > max_stale_ms:
+    if max_stale_ms and without_contact_ms > max_stale_ms:
         return Check(
             "replica",
             _DEGRADED,
-            f"no contact with the cluster for {out_of_touch_ms // 1000} s: answers may be outdated",
+            f"no contact with the cluster for {without_contact_ms // 1000} s: answers may be outdated",
         )
     return Check("replica")
 
@@ -159,8 +159,8 @@ class NodeHealth(Part):
         consensus, config = self.node.consensus, self.node.config
         yield check_membership(consensus)
         yield check_leader(consensus)
-        out_of_touch_ms = 0 if self._dns is None else self._dns.out_of_touch_ms()
-        yield check_replica(consensus, out_of_touch_ms, config.dns_server.max_stale_ms)
+        without_contact_ms = 0 if self._dns is None else self._dns.without_contact_ms()
+        yield check_replica(consensus, without_contact_ms, config.dns_server.max_stale_ms)
         yield check_disk(config.data_path, consensus.driver)
         yield check_map(self.node.store)
         yield check_files(*DESCRIPTORS.used())

@@ -19,19 +19,9 @@ import structlog
 
 from aspen.config import ClusterBootstrapConfig, RelayMode, format_address
 from aspen.config.joined import Joined
+from aspen.discovery.core import join as protocol
 from aspen.discovery.core.gossip import TOPIC_CONTEXT
-from aspen.discovery.core.join import (
-    FINAL_CODES,
-    OUTCOME_UNKNOWN,
-    Admitted,
-    Declined,
-    JoinRequest,
-    SignedTicket,
-    Ticket,
-    decode_answer,
-    encode,
-    parse_ticket,
-)
+from aspen.discovery.core.join import Admitted, JoinRequest, SignedTicket, Ticket
 from aspen.errors import ConfigError, ControlPlaneError, InputError, JoinError, TicketError
 from aspen.identity import Address, ClusterSecret, ClusterSecrets, Identity, verify
 from aspen.limits import JOIN_PAUSE_MS, JOIN_REPORT_MS, JOIN_SERVE_MS, JOIN_TRY_MS, NET_DIAL_MS
@@ -41,11 +31,11 @@ from aspen.net.endpoint import ALPN_JOIN, ALPN_TICKET, Endpoint
 from aspen.net.handshake import INCARNATION_BYTES, AuthenticatedPeer, Hello
 from aspen.net.reachable import reachable_addresses
 from aspen.net.refusals import Refusals
-from aspen.net.streams import FrameStream
 from aspen.raft.core.roster import NO_CLUSTER
 from aspen.raft.node.cluster import Consensus
 from aspen.relay.client import RelayPool
 from aspen.relay.core import COOKIE_CONTEXT, RelayUrl, parse_relay_url
+from aspen.tasks import running
 from aspen.z32 import encode_key
 
 log = structlog.get_logger("aspen.join")
@@ -93,6 +83,10 @@ async def bind_quic(endpoint: Endpoint, config: ClusterBootstrapConfig) -> Addre
         raise ConfigError(f"QUIC can't bind {config.quic_host}:{config.quic_port}: {error}") from None
 
 
+def topics_of(config: ClusterBootstrapConfig) -> list[bytes]:
+    return [ClusterSecret(text).derive(TOPIC_CONTEXT) for text in config.all_cookies]
+
+
 def configured_relays(config: ClusterBootstrapConfig) -> list[RelayUrl]:
     """`relay_url`, then `relay_urls`. Raises `ConfigError`."""
     iroh = config.iroh
@@ -131,18 +125,24 @@ class JoinClient:
             request = JoinRequest(shown, self._config.node_id, reachable_addresses(bound))
             admitted = await self._admission(channel, nodes, request)
         self._report(f"let in as node {admitted.node_id}")
-        return self._joined(admitted), bound[1]
+        others = [member for member in admitted.members if member.endpoint_id != self._identity.endpoint_id]
+        joined = Joined(
+            cluster_id=admitted.cluster_id.hex(),
+            node_id=admitted.node_id,
+            cookie=admitted.cookie,
+            peers=tuple(as_peer(member.node_id, member.endpoint_id, member.addresses) for member in others),
+            learner=self._config.learner,
+        )
+        return joined, bound[1]
 
     def _read(self, text_untrusted: str) -> tuple[Ticket, str]:
         """The ticket, and the text to send: empty if this node knows the cluster secret."""
         config = self._config
         try:
-            read = parse_ticket(text_untrusted)
+            read = protocol.parse_ticket(text_untrusted)
             ticket = read.ticket if isinstance(read, SignedTicket) else read
             if config.cookie:
-                if ticket.topic not in [
-                    ClusterSecret(text).derive(TOPIC_CONTEXT) for text in config.all_cookies
-                ]:
+                if ticket.topic not in topics_of(config):
                     raise TicketError("foreign", "it is of a cluster with another secret than this node's")
                 return ticket, ""
             if not isinstance(read, SignedTicket):
@@ -210,7 +210,11 @@ class JoinClient:
             return None
         try:
             async with self._asking:
-                answer = await self._ask(stream, request)
+                await stream.send(protocol.encode(request))
+                frame = await asyncio.wait_for(stream.receive(), (JOIN_SERVE_MS + NET_DIAL_MS) / 1000)
+            if frame is None:
+                raise ConnectionError("it closed the stream without an answer")
+            answer = protocol.decode_answer(frame)
         except (ConnectionError, TimeoutError, InputError) as error:
             self._in_the_way[node] = str(error) or "it did not answer in time"
             self._unanswered = True
@@ -219,33 +223,12 @@ class JoinClient:
             stream.close()
         if isinstance(answer, Admitted):
             return answer
-        if answer.code in FINAL_CODES:
+        if answer.code in protocol.FINAL_CODES:
             raise JoinError(answer.code, answer.reason)
-        self._unanswered |= answer.code == OUTCOME_UNKNOWN
+        self._unanswered |= answer.code == protocol.OUTCOME_UNKNOWN
         self._in_the_way[node] = answer.reason
         self._report(f"node {encode_key(node)[:8]}… can't let this one in now: {answer.reason}")
         return None
-
-    async def _ask(self, stream: FrameStream, request: JoinRequest) -> Admitted | Declined:
-        await stream.send(encode(request))
-        frame = await asyncio.wait_for(stream.receive(), (JOIN_SERVE_MS + NET_DIAL_MS) / 1000)
-        if frame is None:
-            raise ConnectionError("it closed the stream without an answer")
-        return decode_answer(frame)
-
-    def _joined(self, admitted: Admitted) -> Joined:
-        own_id = self._identity.endpoint_id
-        return Joined(
-            cluster_id=admitted.cluster_id.hex(),
-            node_id=admitted.node_id,
-            cookie=admitted.cookie,
-            peers=tuple(
-                as_peer(member.node_id, member.endpoint_id, member.addresses)
-                for member in admitted.members
-                if member.endpoint_id != own_id
-            ),
-            learner=self._config.learner,
-        )
 
 
 def as_peer(node_id: int, endpoint_id: bytes, addresses: Sequence[tuple[str, int]]) -> str:
@@ -267,13 +250,12 @@ class LearnerPromotion:
 
     async def run(self) -> None:
         """Return when there is nothing left to do."""
-        reporting = asyncio.create_task(self._report_progress())
+        stop_reporting = running(self._report_progress(), "progress of the learner")
         try:
             while not await self._arrived():  # noqa: ASYNC110  what is waited for has no event
                 await asyncio.sleep(JOIN_REPORT_MS / 1000)
         finally:
-            reporting.cancel()
-            await asyncio.gather(reporting, return_exceptions=True)
+            await stop_reporting()
         self._say(self._progress())
 
     async def _arrived(self) -> bool:

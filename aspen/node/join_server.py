@@ -21,6 +21,7 @@ from prometheus_client.metrics_core import Metric
 
 from aspen import limits
 from aspen.discovery.core import founding, join
+from aspen.discovery.core.gossip import a_minute
 from aspen.errors import ControlPlaneError, InputError, Overloaded, ProposalError, TicketError
 from aspen.identity import verify
 from aspen.metric_shapes import counters
@@ -31,7 +32,7 @@ from aspen.net.streams import FrameStream
 from aspen.node.base import NodeBase, Part
 from aspen.node.network import Network
 from aspen.raft.core.roster import Roster
-from aspen.ratelimit import Rate, RateLimiter
+from aspen.ratelimit import RateLimiter
 from aspen.z32 import encode_key
 
 log = structlog.get_logger("aspen.join")
@@ -60,10 +61,8 @@ class JoinServer(Part):
         self._ticket_clients: dict[bytes, _TicketClient] = {}
         """Clients with a ticket that are connected, or were a moment ago."""
         self._joining = asyncio.Lock()
-        self._wrong_tickets = RateLimiter(
-            Rate(limits.JOIN_REFUSED_A_MINUTE / 60, limits.JOIN_REFUSED_A_MINUTE)
-        )
-        self._logged = RateLimiter(Rate(limits.JOIN_LOGGED_A_MINUTE / 60, limits.JOIN_LOGGED_A_MINUTE))
+        self._wrong_tickets = RateLimiter(a_minute(limits.JOIN_REFUSED_A_MINUTE))
+        self._logged = RateLimiter(a_minute(limits.JOIN_LOGGED_A_MINUTE))
         self._paused_until_s = 0.0
         network.services += [
             Service(
@@ -167,7 +166,7 @@ class JoinServer(Part):
         self._count(peer, answer, by_ticket)
         await stream.send(join.encode(answer))
 
-    def _count(self, peer: AuthenticatedPeer, answer: join.Admitted | join.Declined, by_ticket: bool) -> None:
+    def _count(self, peer: AuthenticatedPeer, answer: join.Answer, by_ticket: bool) -> None:
         code = answer.code if isinstance(answer, join.Declined) else "admitted"
         self._answered[code] += 1
         says = {"by": "ticket" if by_ticket else "cookie", "endpoint_id": encode_key(peer.endpoint_id)}
@@ -178,7 +177,7 @@ class JoinServer(Part):
 
     async def _answer(
         self, peer: AuthenticatedPeer, request: join.JoinRequest, by_ticket: bool
-    ) -> join.Admitted | join.Declined:
+    ) -> join.Answer:
         try:
             if by_ticket:
                 await self._check_ticket(request)
@@ -206,9 +205,7 @@ class JoinServer(Part):
             self._paused_until_s = now_s + self._wrong_tickets.take("", now_s)
             raise
 
-    async def _let_in(
-        self, endpoint_id: bytes, request: join.JoinRequest, by_ticket: bool
-    ) -> join.Admitted | join.Declined:
+    async def _let_in(self, endpoint_id: bytes, request: join.JoinRequest, by_ticket: bool) -> join.Answer:
         refusal = ""
         for _ in range(_TRIES):
             roster = self._consensus.roster
@@ -233,16 +230,11 @@ class JoinServer(Part):
     def _admitted(self, node_id: int, by_ticket: bool) -> join.Admitted:
         roster, book = self._consensus.roster, self.node.address_book
         members = tuple(
-            join.JoinMember(
-                member.node_id,
-                member.endpoint_id,
-                tuple(book.addresses(member.endpoint_id)) or member.addresses,
-            )
-            for member in roster.members
+            join.JoinMember(m.node_id, m.endpoint_id, tuple(book.addresses(m.endpoint_id)) or m.addresses)
+            for m in roster.members
         )
-        return join.Admitted(
-            roster.cluster_id, node_id, self.node.config.cookie if by_ticket else "", members
-        )
+        cookie = self.node.config.cookie if by_ticket else ""
+        return join.Admitted(roster.cluster_id, node_id, cookie, members)
 
 
 def _node_id(roster: Roster, endpoint_id: bytes, wanted: int) -> int | join.Declined:
@@ -265,13 +257,11 @@ def _node_id(roster: Roster, endpoint_id: bytes, wanted: int) -> int | join.Decl
             "this node's key was removed from the cluster: delete its data directory with identity.key, "
             "and join as a new one",
         )
-    holder = roster.member(wanted)
-    if holder is not None:
+    if roster.member(wanted) is not None:
         return join.Declined(
             "node_id_taken", f"node id {wanted} is another member's: leave it out, or choose another"
         )
-    if join.is_full(len(roster.members)):
+    if len(roster.members) >= limits.RAFT_MEMBERS:
         return join.Declined("full", f"the cluster has {len(roster.members)} members, as many as it may have")
-    return wanted or join.free_node_id(
-        [*(m.node_id for m in roster.members), *(m.node_id for m in roster.removed)]
-    )
+    used = [member.node_id for member in roster.members] + [former.node_id for former in roster.removed]
+    return wanted or join.free_node_id(used)

@@ -12,7 +12,6 @@ from contextlib import suppress
 from typing import Final
 
 import lmdb
-from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 
 from aspen import __version__
@@ -37,10 +36,8 @@ class NodeMetrics(Part, Page):
         add_metrics(http.router, self.render)
 
     def collect(self) -> Iterator[Metric]:
-        info = GaugeMetricFamily(
-            "aspen_node_info", "This node and its version; always 1.", labels=["node_id", "version"]
-        )
-        info.add_metric([str(self.node.node_id), __version__], 1)
+        info = Metric("aspen_node_info", "This node and its version; always 1.", "gauge")
+        info.add_sample(info.name, {"node_id": str(self.node.node_id), "version": __version__}, 1)
         yield info
         yield from self._process.collect()
         yield from _raft(self.node.consensus)

@@ -10,7 +10,6 @@ from functools import cached_property
 import structlog
 from prometheus_client.metrics_core import Metric
 
-from aspen.identity import EndpointId
 from aspen.metric_shapes import counters, gauge, gauges
 from aspen.net.channel import Service
 from aspen.net.endpoint import ALPN_RAFT, Endpoint
@@ -80,9 +79,6 @@ class Network(Part):
 
     def admit(self, peer: AuthenticatedPeer) -> str | None:
         return self.node.consensus.admit(peer.node_id, peer.endpoint_id, peer.cluster_id)
-
-    def reaches(self, endpoint_id: EndpointId) -> bool:
-        return self.endpoint.reaches(endpoint_id)
 
     def greet_all(self) -> None:
         """Dial the configured peers and all members."""

@@ -8,7 +8,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 import os
 import sys
 from collections.abc import Iterator, Sequence
@@ -16,7 +15,7 @@ from typing import Final
 
 from prometheus_client.metrics_core import Metric
 
-from aspen.config import ClusterBootstrapConfig, format_address
+from aspen.config import ClusterBootstrapConfig, format_address, is_address, is_loopback
 from aspen.config.sections import PkarrConfig
 from aspen.http.server.forwarded import parse_networks
 from aspen.http.server.listeners import HttpServer
@@ -189,11 +188,8 @@ class Dht(Part):
 
 def _dht_host(host: str) -> str:
     """The address to bind for the DHT, which uses IPv4: the node's own, unless it is loopback."""
-    try:
-        ip = ipaddress.ip_address(host)
-    except ValueError:
-        return "0.0.0.0"  # noqa: S104
-    return str(ip) if ip.version == 4 and not ip.is_loopback else "0.0.0.0"  # noqa: S104
+    is_ipv4 = is_address(host) and ":" not in host
+    return host if is_ipv4 and not is_loopback(host) else "0.0.0.0"  # noqa: S104
 
 
 class OwnPacket(Part):
@@ -202,8 +198,7 @@ class OwnPacket(Part):
     def __init__(self, node: NodeBase, dht: Dht | None) -> None:
         super().__init__(node)
         iroh = node.config.iroh
-        urls = [url for url in [iroh.pkarr_relay_url, *iroh.pkarr_relay_urls] if url is not None]
-        urls = (urls or [DEFAULT_RELAY]) if iroh.enable_pkarr and iroh.enable_pkarr_relay else []
+        urls = (iroh.pkarr_relays or [DEFAULT_RELAY]) if iroh.enable_pkarr and iroh.enable_pkarr_relay else []
         self._relays = [PkarrRelayClient(url) for url in dict.fromkeys(urls)]
         self._places: list[RelayOrDht] = [*self._relays]
         if dht is not None and iroh.enable_pkarr and iroh.enable_pkarr_dht:
@@ -228,9 +223,8 @@ class OwnPacket(Part):
 
     def _records(self) -> Sequence[str]:
         iroh = self.node.config.iroh
-        relay_urls = tuple(dict.fromkeys([*([iroh.relay_url] if iroh.relay_url else []), *iroh.relay_urls]))
         direct = reachable_addresses(self.node.quic_address) if iroh.include_pkarr_direct_addresses else ()
-        return EndpointInfo(tuple(numeric(direct)), relay_urls).records()
+        return EndpointInfo(tuple(numeric(direct)), tuple(dict.fromkeys(iroh.relays))).records()
 
 
 def numeric(addresses: Sequence[Address]) -> list[Address]:

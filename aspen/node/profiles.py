@@ -11,9 +11,11 @@ import asyncio
 import os
 import threading
 from collections import Counter
+from contextlib import closing
 from typing import Annotated, Final
 
 import msgspec
+from msgspec import msgpack
 
 from aspen.errors import ControlPlaneError, HttpError
 from aspen.http.admin.cluster import add_profile
@@ -40,10 +42,6 @@ class _Answer(msgspec.Struct, frozen=True, array_like=True):
     size: Annotated[int, msgspec.Meta(ge=0, le=PROFILE_BYTES)] = 0
 
 
-_ENCODER: Final = msgspec.msgpack.Encoder()
-_WANTED: Final = msgspec.msgpack.Decoder(_Wanted)
-_ANSWER: Final = msgspec.msgpack.Decoder(_Answer)
-_PROFILE: Final = msgspec.msgpack.Decoder(Profile)
 _TOO_LARGE: Final = "its profile is too large to be sent: ask for fewer seconds, or the node itself"
 
 
@@ -75,11 +73,8 @@ class NodeProfiles(Part):
         self._asking[endpoint_id] += 1
         try:
             async with asyncio.timeout(seconds + PROFILE_ASK_MS / 1000):
-                stream = await channel.open_stream(endpoint_id)
-                try:
+                with closing(await channel.open_stream(endpoint_id)) as stream:
                     return await _ask(stream, node_id, seconds)
-                finally:
-                    stream.close()
         except TimeoutError:
             raise _unavailable("unavailable", node_id, "it did not answer in time") from None
         except ConnectionError as error:
@@ -117,30 +112,30 @@ class NodeProfiles(Part):
     async def _serve(self, _peer: AuthenticatedPeer, stream: FrameStream) -> None:
         frame = await asyncio.wait_for(stream.receive(), NET_DIAL_MS / 1000)
         try:
-            wanted = _WANTED.decode(frame or b"")
+            wanted = msgpack.decode(frame or b"", type=_Wanted)
         except UNDECODABLE:
             raise ConnectionError("it asked for no profile") from None
         try:
-            data = _ENCODER.encode(await self._own(wanted.seconds))
+            data = msgpack.encode(await self._own(wanted.seconds))
             answer = _Answer(size=len(data)) if len(data) <= PROFILE_BYTES else _Answer(_TOO_LARGE)
         except HttpError as error:
             data, answer = b"", _Answer(str(error))
-        await stream.send(_ENCODER.encode(answer))
+        await stream.send(msgpack.encode(answer))
         for start in range(0, answer.size, SNAPSHOT_CHUNK_BYTES):
             await stream.send(data[start : start + SNAPSHOT_CHUNK_BYTES])
 
 
 async def _ask(stream: FrameStream, node_id: int, seconds: float) -> Profile:
     """Raises `ConnectionError` or `HttpError`."""
-    await stream.send(_ENCODER.encode(_Wanted(seconds)))
+    await stream.send(msgpack.encode(_Wanted(seconds)))
     try:
-        answer = _ANSWER.decode(await _next(stream))
+        answer = msgpack.decode(await _next(stream), type=_Answer)
         if answer.refusal:
             raise _unavailable("overloaded", node_id, answer.refusal)
         data = bytearray()
         while len(data) < answer.size:
             data += await _next(stream)
-        return _PROFILE.decode(data)
+        return msgpack.decode(data, type=Profile)
     except UNDECODABLE:
         raise ConnectionError("it answered with something else than a profile") from None
 

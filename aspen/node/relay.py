@@ -14,7 +14,7 @@ from collections.abc import Iterator
 import structlog
 from prometheus_client.metrics_core import Metric
 
-from aspen.config import RelayMode, is_loopback
+from aspen.config import RelayMode, format_address, is_loopback
 from aspen.discovery.core.gossip import GossipCore
 from aspen.errors import ConfigError
 from aspen.http.server.listeners import HttpServer
@@ -72,8 +72,8 @@ class NodeRelays(Part):
         self.run(self._keep_looking(), "relays")
 
     async def close(self) -> None:
-        if self.server is not None and self.server.observer is not None:
-            self.server.observer.close()
+        if self.server is not None:
+            self.server.stop_observing()
         await super().close()
 
     def routes(self, http: HttpServer) -> None:
@@ -150,10 +150,8 @@ class NodeRelays(Part):
             return parse_relay_url("iroh.relay_server_url", given)
         if is_loopback(self.node.config.http_listen[0]):
             return None
-        host, port = reachable_addresses(self._http.address)[0]
-        return parse_relay_url(
-            "http_addr", f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}"
-        )
+        address = reachable_addresses(self._http.address)[0]
+        return parse_relay_url("http_addr", f"http://{format_address(address)}")
 
 
 def _parsed(text_untrusted: str) -> RelayUrl | None:

@@ -115,16 +115,14 @@ class NodeView(Part):
         is_current = is_silent or (member.endpoint_id, process.incarnation) in heard
         conf_state = self._consensus.roster.conf_state
         voter = member.node_id in conf_state.voters or member.node_id in conf_state.voters_outgoing
+        listener = self._settings.get(DASHBOARD_SETTING.format(member.node_id))
         return MemberStatus(
             node_id=member.node_id,
             endpoint_id=encode_key(member.endpoint_id),
             role="voter" if voter else "learner",
             addresses=tuple(map(format_address, member.addresses)),
             heard=not is_silent,
-            dashboard=dashboard_url(
-                self._settings.get(DASHBOARD_SETTING.format(member.node_id)),
-                [host for host, _port in member.addresses],
-            ),
+            dashboard=dashboard_url(listener, [host for host, _port in member.addresses]),
             name=process.name,
             version=process.version if is_current else "",
         )

@@ -96,9 +96,8 @@ def check_certificate(certificates: Certificates | None, wall_s: float) -> Check
     left_s = bundle.not_after_s - wall_s
     if left_s <= 0:
         return Check(name, HealthState.UNHEALTHY, f"the certificate expired {-left_s / 86_400:.1f} days ago")
-    if left_s < min(
-        limits.CERTIFICATE_WARN_S, (bundle.not_after_s - bundle.not_before_s) * limits.CERTIFICATE_WARN_PART
-    ):
+    life_s = bundle.not_after_s - bundle.not_before_s
+    if left_s < min(limits.CERTIFICATE_WARN_S, life_s * limits.CERTIFICATE_WARN_PART):
         return Check(name, HealthState.DEGRADED, f"the certificate expires in {left_s / 86_400:.1f} days")
     return Check(name)
 

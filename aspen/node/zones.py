@@ -101,7 +101,7 @@ class Zones(Part):
 
 
 def check_signatures(
-    zones: LmdbZones, wall_s: float, without_keys: Sequence[bytes] = (), not_renewed: int = 0
+    zones: LmdbZones, wall_s: float, without_keys: Sequence[bytes], not_renewed: int
 ) -> Check:
     """Those of zones that another server has signed, which Aspen can't renew; of origins whose keys this node
     can't open; and of as many zones as this node should have renewed and couldn't."""

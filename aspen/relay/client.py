@@ -22,7 +22,7 @@ from aspen.errors import RelayError
 from aspen.identity import Authenticator, EndpointId, Identity
 from aspen.net.endpoint import Endpoint
 from aspen.relay import core
-from aspen.tasks import Tasks
+from aspen.tasks import Tasks, running
 
 log = structlog.get_logger("aspen.relay")
 
@@ -67,7 +67,6 @@ class RelayClient:
         self._queue = core.DroppingQueue(limits.RELAY_QUEUE_BYTES)
         self._woken = asyncio.Event()
         self._tasks = Tasks()
-        self._rng = random.Random()  # noqa: S311  jitter, not secrecy
 
     def start(self) -> None:
         self._tasks.start(self._stay_connected(), "relay client")
@@ -117,12 +116,12 @@ class RelayClient:
         ceiling = limits.RELAY_RECONNECT_MAX_MS
         if code not in _LASTING:
             ceiling = min(ceiling, limits.RELAY_RECONNECT_MIN_MS << min(failures, 16))
-        return (limits.RELAY_RECONNECT_MIN_MS + ceiling * self._rng.random()) / 1000
+        return (limits.RELAY_RECONNECT_MIN_MS + ceiling * random.random()) / 1000  # noqa: S311  no secret
 
     async def _connect(self, session: aiohttp.ClientSession) -> None:
         """Connect, and return when the connection is lost. Raises if it can't be made."""
         socket, welcome = await _authenticate(session, self.url, self._identity, self._authenticators)
-        writer: asyncio.Task[None] | None = None
+        stop_writing = running(self._write(socket), "relay client writer")
         try:
             peername = socket.get_extra_info("peername")
             if welcome.udp_port and peername is not None:
@@ -131,13 +130,10 @@ class RelayClient:
             self.connected, self.problem = True, ""
             log.info("relay connected", relay=self.url.websocket)
             self._on_connected()
-            writer = asyncio.create_task(self._write(socket), name="relay client writer")
             while True:
                 self._take(await _next(socket))
         finally:
-            if writer is not None:
-                writer.cancel()
-                await asyncio.gather(writer, return_exceptions=True)
+            await stop_writing()
             await socket.close()
 
     def _take(self, frame: core.Frame) -> None:
@@ -239,10 +235,9 @@ class RelayPool:
             task = asyncio.create_task(self._clients.pop(relay).stop())
             self._ending.add(task)
             task.add_done_callback(self._ending.discard)
-        for relay, url in wanted.items():
-            if relay not in self._clients:
-                self._clients[relay] = self._client(url)
-        self._clients = {relay: self._clients[relay] for relay in wanted}
+        self._clients = {
+            relay: self._clients.get(relay) or self._client(url) for relay, url in wanted.items()
+        }
 
     def attach(self, url: core.RelayUrl, hub: core.Hub) -> None:
         """Use the relay in this process, which others know by `url`. Call again when that has changed."""
@@ -250,10 +245,8 @@ class RelayPool:
             return
         if self._own is not None:
             self._own[1].stop()
-        self._own = (
-            url.websocket,
-            LocalRelay(hub, self._identity.endpoint_id, self._receiver(url.websocket)),
-        )
+        relay = url.websocket
+        self._own = relay, LocalRelay(hub, self._identity.endpoint_id, self._receiver(relay))
         self.changed()
 
     async def stop(self) -> None:
@@ -325,7 +318,7 @@ class RelayPool:
         client.start()
         return client
 
-    def _receiver(self, relay: str) -> Callable[[bytes, bytes], None]:
+    def _receiver(self, relay: str) -> Receive:
         def receive(peer: bytes, datagram: bytes) -> None:
             self._gone.pop((relay, peer), None)
             self.receive(relay, peer, datagram)
@@ -342,7 +335,7 @@ class RelayPool:
 class LocalRelay:
     """A connection to the relay in this process, without a WebSocket."""
 
-    def __init__(self, hub: core.Hub, own_id: EndpointId, receive: Callable[[bytes, bytes], None]) -> None:
+    def __init__(self, hub: core.Hub, own_id: EndpointId, receive: Receive) -> None:
         self._hub = hub
         self._receive = receive
         self._loop = asyncio.get_running_loop()

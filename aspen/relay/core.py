@@ -352,39 +352,37 @@ class RelayLimits:
 class DroppingQueue:
     """Frames for one receiver, limited in bytes. When it is full, the oldest are dropped."""
 
-    __slots__ = ("_bytes", "_frames", "_max_bytes", "dropped")
+    __slots__ = ("_frames", "_max_bytes", "size")
 
     def __init__(self, max_bytes: int) -> None:
         self._max_bytes = max_bytes
         self._frames: deque[bytes] = deque()
-        self._bytes = 0
-        self.dropped = 0
+        self.size = 0
+        """In bytes."""
 
     def __len__(self) -> int:
         return len(self._frames)
 
-    @property
-    def size(self) -> int:
-        """In bytes."""
-        return self._bytes
-
-    def push(self, frame: bytes) -> None:
+    def push(self, frame: bytes) -> int:
+        """Returns the number of frames that were dropped."""
         self._frames.append(frame)
-        self._bytes += len(frame)
-        while self._bytes > self._max_bytes and len(self._frames) > 1:
-            self._bytes -= len(self._frames.popleft())
-            self.dropped += 1
+        self.size += len(frame)
+        dropped = 0
+        while self.size > self._max_bytes and len(self._frames) > 1:
+            self.size -= len(self._frames.popleft())
+            dropped += 1
+        return dropped
 
     def pop(self) -> bytes | None:
         if not self._frames:
             return None
         frame = self._frames.popleft()
-        self._bytes -= len(frame)
+        self.size -= len(frame)
         return frame
 
     def clear(self) -> None:
         self._frames.clear()
-        self._bytes = 0
+        self.size = 0
 
 
 class RelaySession:
@@ -405,7 +403,7 @@ class RelaySession:
 
 class Hub:
     def __init__(self, bounds: RelayLimits) -> None:
-        self._limits = bounds
+        self.limits = bounds
         self._sessions: dict[EndpointId, RelaySession] = {}
         self._datagrams = RateLimiter(bounds.datagrams, bounds.clients)
         self._bytes = RateLimiter(bounds.bytes_, bounds.clients)
@@ -424,10 +422,6 @@ class Hub:
         return list(self._sessions.values())
 
     @property
-    def max_clients(self) -> int:
-        return self._limits.clients
-
-    @property
     def queued_bytes(self) -> int:
         """The size of all queues."""
         return sum(session.queue.size for session in self._sessions.values())
@@ -438,17 +432,15 @@ class Hub:
         Raises `RelayError` (`full`).
         """
         older = self._sessions.get(endpoint_id)
-        if older is None and len(self._sessions) >= self._limits.clients:
-            raise RelayError("full", f"this relay has {self._limits.clients} clients already")
-        session = self._sessions[endpoint_id] = RelaySession(endpoint_id, self._limits.queue_bytes, wake)
+        if older is None and len(self._sessions) >= self.limits.clients:
+            raise RelayError("full", f"this relay has {self.limits.clients} clients already")
+        session = self._sessions[endpoint_id] = RelaySession(endpoint_id, self.limits.queue_bytes, wake)
         self.entered += 1
         if older is not None:
             older.end(RelayError("replaced", "a newer connection with the same key took this one's place"))
         return session
 
     def leave(self, session: RelaySession) -> None:
-        self.dropped["queue"] += session.queue.dropped
-        session.queue.dropped = 0
         session.queue.clear()
         if self._sessions.get(session.endpoint_id) is session:
             del self._sessions[session.endpoint_id]
@@ -471,7 +463,5 @@ class Hub:
 
     def give(self, session: RelaySession, frame: bytes) -> None:
         """Queue an encoded frame for a client."""
-        session.queue.push(frame)
-        self.dropped["queue"] += session.queue.dropped
-        session.queue.dropped = 0
+        self.dropped["queue"] += session.queue.push(frame)
         session.wake()

@@ -14,15 +14,14 @@ import ssl
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import Any, Final
 
 import structlog
 from aiohttp import WSMsgType, web
-from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 
-from aspen import __version__
+from aspen import __version__, limits
 from aspen.errors import ConfigError, HttpError, RelayError
 from aspen.http.admin.health import add_metrics
 from aspen.http.server.admin_access import AdminGuard, names_loopback
@@ -30,23 +29,19 @@ from aspen.http.server.errors import json_response
 from aspen.http.server.listeners import Listener
 from aspen.http.server.routing import Call, Router
 from aspen.http.server.service import HttpLimits, Request, StreamSignal, streaming
-from aspen.limits import (
-    RELAY_FRAME_BYTES,
-    RELAY_HANDSHAKE_MS,
-    RELAY_HEARTBEAT_MS,
-    RELAY_UNPROVEN,
-    RELAY_UNPROVEN_PER_ADDRESS,
-)
-from aspen.metric_shapes import Page, counter, counters, gauge
+from aspen.identity import Address
+from aspen.metric_shapes import Page, counter, counters, gauge, gauges
 from aspen.net.refusals import Refusals
 from aspen.operations import JSON, Operation, Right
 from aspen.ratelimit import peer_of
 from aspen.relay import core
+from aspen.tasks import running
 from aspen.tls.certificates import Certificates, certificate_metrics
 from aspen.z32 import encode_key
 
 log = structlog.get_logger("aspen.relay")
 
+_Context = Callable[..., ssl.SSLContext] | None
 _CLOSE_S: Final = 1.0  # for a client to answer the close
 _OPERATION: Final = Operation(
     f"GET {core.PATH}",
@@ -68,22 +63,8 @@ class Observer(asyncio.DatagramProtocol):
     answers over the WebSocket only, so it can't be used to send traffic to a forged address.
     """
 
-    def __init__(self, seen: Callable[[bytes, tuple[str, int]], None]) -> None:
+    def __init__(self, seen: Callable[[bytes, Address], None]) -> None:
         self._seen = seen
-        self._transport: asyncio.DatagramTransport | None = None
-        self.port = 0
-
-    async def start(self, host: str, port: int) -> None:
-        """Raises `OSError` if the port can't be bound."""
-        loop = asyncio.get_running_loop()
-        transport, _ = await loop.create_datagram_endpoint(lambda: self, local_addr=(host, port))
-        self._transport = transport
-        self.port = int(transport.get_extra_info("sockname")[1])
-
-    def close(self) -> None:
-        if self._transport is not None:
-            self._transport.close()
-            self._transport = None
 
     def datagram_received(self, data: bytes, addr: tuple[Any, ...]) -> None:
         if data.startswith(core.PROBE_MAGIC):
@@ -96,13 +77,13 @@ class RelayServer:
     def __init__(
         self,
         access: core.RelayAccess,
-        limits: core.RelayLimits | None = None,
+        bounds: core.RelayLimits | None = None,
         certified: Callable[[], Collection[str]] = lambda: (),
     ) -> None:
         """`certified` returns the names in the current certificate."""
-        self.hub = core.Hub(limits or core.RelayLimits())
+        self.hub = core.Hub(bounds or core.RelayLimits())
         self.refusals = Refusals(time.monotonic)
-        self.observer: Observer | None = None
+        self._probes: asyncio.DatagramTransport | None = None
         self._access = access
         self._certified = certified
         self._tokens: dict[bytes, core.RelaySession] = {}
@@ -124,17 +105,20 @@ class RelayServer:
 
     async def observe(self, host: str, port: int) -> None:
         """Tell clients their public addresses, too, if the UDP port can be bound."""
-        observer = Observer(self._seen)
+        bind = asyncio.get_running_loop().create_datagram_endpoint
         try:
-            await observer.start(host, port)
+            self._probes, _ = await bind(lambda: Observer(self._seen), local_addr=(host, port))
         except OSError as error:
             log.warning(
                 "nodes behind NATs learn no public address here", host=host, port=port, reason=str(error)
             )
-        else:
-            self.observer = observer
 
-    def _seen(self, token_untrusted: bytes, address: tuple[str, int]) -> None:
+    def stop_observing(self) -> None:
+        if self._probes is not None:
+            self._probes.close()
+            self._probes = None
+
+    def _seen(self, token_untrusted: bytes, address: Address) -> None:
         session = self._tokens.get(token_untrusted)
         if session is not None:
             self.hub.give(session, core.encode_frame(core.Observed(*address)))
@@ -146,8 +130,7 @@ class RelayServer:
                 session.end(RelayError("not_allowed", core.REMOVED))
 
     async def close(self) -> None:
-        if self.observer is not None:
-            self.observer.close()
+        self.stop_observing()
         for session in self.hub.sessions:
             session.end(RelayError("stopping", "the relay is stopping"))
         if self._handlers:
@@ -157,8 +140,8 @@ class RelayServer:
         request = call.request
         socket = web.WebSocketResponse(
             timeout=_CLOSE_S,
-            heartbeat=RELAY_HEARTBEAT_MS / 1000,
-            max_msg_size=RELAY_FRAME_BYTES,
+            heartbeat=limits.RELAY_HEARTBEAT_MS / 1000,
+            max_msg_size=limits.RELAY_FRAME_BYTES,
             compress=False,
         )
         if not socket.can_prepare(request).ok:
@@ -166,7 +149,8 @@ class RelayServer:
                 426, "upgrade_required", "a relay speaks WebSocket here", headers={"Upgrade": "websocket"}
             )
         peer = _peer(request)
-        if self.handshakes >= RELAY_UNPROVEN or self._unproven[peer] >= RELAY_UNPROVEN_PER_ADDRESS:
+        of_peer = self._unproven[peer]
+        if self.handshakes >= limits.RELAY_UNPROVEN or of_peer >= limits.RELAY_UNPROVEN_PER_ADDRESS:
             raise HttpError(503, "overloaded", "too many clients are in the handshake")
         self._unproven[peer] += 1
         with ExitStack() as unproven, streaming(request, _ClientStream(request)):
@@ -191,7 +175,7 @@ class RelayServer:
 
     async def _serve(self, socket: web.WebSocketResponse, request: Request, unproven: ExitStack) -> None:
         try:
-            async with asyncio.timeout(RELAY_HANDSHAKE_MS / 1000):
+            async with asyncio.timeout(limits.RELAY_HANDSHAKE_MS / 1000):
                 endpoint_id = await self._prove(socket, request)
         except TimeoutError:
             raise RelayError("timeout", "the client did not authenticate in time") from None
@@ -205,9 +189,9 @@ class RelayServer:
         self._tokens[token] = session
         z32 = encode_key(endpoint_id)
         log.info("relay client connected", endpoint_id=z32, clients=len(self.hub))
-        writer = asyncio.create_task(_write(socket, session, woken), name="relay writer")
+        stop_writing = running(_write(socket, session, woken), "relay writer")
         try:
-            udp_port = 0 if self.observer is None else self.observer.port
+            udp_port = 0 if self._probes is None else self._probes.get_extra_info("sockname")[1]
             await socket.send_bytes(core.encode_frame(core.Welcome(udp_port, token)))
             while (frame := await _next(socket)) is not None:
                 if not isinstance(frame, core.Datagram):
@@ -216,8 +200,7 @@ class RelayServer:
         finally:
             self.hub.leave(session)
             del self._tokens[token]
-            writer.cancel()
-            await asyncio.gather(writer, return_exceptions=True)
+            await stop_writing()
             log.info("relay client disconnected", endpoint_id=z32, clients=len(self.hub))
 
     async def _prove(self, socket: web.WebSocketResponse, request: Request) -> bytes | None:
@@ -289,12 +272,10 @@ async def _write(socket: web.WebSocketResponse, session: core.RelaySession, woke
 
 
 async def _refuse(socket: web.WebSocketResponse, error: RelayError) -> None:
-    try:
+    with suppress(ConnectionError, TimeoutError):
         async with asyncio.timeout(_CLOSE_S):
             await socket.send_bytes(core.encode_frame(core.Refused(error.code, str(error))))
             await socket.close(code=4_000, message=error.code.encode())
-    except (ConnectionError, TimeoutError):
-        pass
 
 
 def relay_metrics(server: RelayServer | None) -> Iterator[Metric]:
@@ -302,7 +283,7 @@ def relay_metrics(server: RelayServer | None) -> Iterator[Metric]:
     server = server or RelayServer(core.RelayAccess())
     hub = server.hub
     yield gauge("aspen_relay_clients", "Nodes connected to this relay.", len(hub))
-    yield gauge("aspen_relay_max_clients", "How many it takes at one time.", hub.max_clients)
+    yield gauge("aspen_relay_max_clients", "How many it takes at one time.", hub.limits.clients)
     yield gauge("aspen_relay_handshakes", "Clients that have not proven themselves yet.", server.handshakes)
     yield counter("aspen_relay_connections", "Clients let in.", hub.entered)
     yield gauge("aspen_relay_queued_bytes", "What waits for clients to take it.", hub.queued_bytes)
@@ -321,9 +302,7 @@ class RelayMetrics(Page):
         self._certificates = certificates
 
     def collect(self) -> Iterator[Metric]:
-        info = GaugeMetricFamily("aspen_relay_info", "This relay's version; always 1.", labels=["version"])
-        info.add_metric([__version__], 1)
-        yield info
+        yield gauges("aspen_relay_info", "This relay's version; always 1.", "version", {__version__: 1})
         yield from self._process.collect()
         yield from relay_metrics(self._server)
         if self._certificates is not None:
@@ -351,29 +330,29 @@ class StandaloneRelay:
     def __init__(
         self,
         access: core.RelayAccess,
-        limits: core.RelayLimits,
-        certificates: Certificates | None = None,
-        tokens: Sequence[str] = (),
+        bounds: core.RelayLimits,
+        certificates: Certificates | None,
+        tokens: Sequence[str],
     ) -> None:
         """With `certificates` it serves TLS. Each of the `tokens` gives access to the metrics."""
         certified = (lambda: ()) if certificates is None else (lambda: certificates.bundle.names)
-        self.server = RelayServer(access, limits, certified)
+        self.server = RelayServer(access, bounds, certified)
         self._guard = AdminGuard(tokens)
-        self._limits = HttpLimits(streams=limits.clients + RELAY_UNPROVEN)
+        self._limits = HttpLimits(streams=bounds.clients + limits.RELAY_UNPROVEN)
         self._context = None if certificates is None else certificates.context
         self._router = Router()
         self.server.add_routes(self._router)
         self._router.add({_HEALTH: self._health})
         add_metrics(self._router, RelayMetrics(self.server, certificates).render)
         self._listeners: list[Listener] = []
-        self.metrics_address: tuple[str, int] | None = None
+        self.metrics_address: Address | None = None
         """The bound address, if metrics are served."""
 
     @property
-    def address(self) -> tuple[str, int]:
+    def address(self) -> Address:
         return self._listeners[0].address
 
-    async def start(self, address: tuple[str, int], admin: tuple[str, int] | None = None) -> None:
+    async def start(self, address: Address, admin: Address | None = None) -> None:
         """`admin` is the address of a separate listener for metrics. Raises `ConfigError`."""
         guarded = self._guard.asks_for_token
         if admin is not None and not guarded and not names_loopback(admin[0]):
@@ -396,14 +375,7 @@ class StandaloneRelay:
             metrics=metrics,
         )
 
-    async def _listen(
-        self,
-        address: tuple[str, int],
-        router: Router,
-        context: Callable[..., ssl.SSLContext] | None,
-        *,
-        admin: bool,
-    ) -> None:
+    async def _listen(self, address: Address, router: Router, context: _Context, *, admin: bool) -> None:
         listener = Listener(router, self._guard, self._limits, context, admin=admin)
         await listener.start(address)
         self._listeners.append(listener)

@@ -19,7 +19,6 @@ from aspen import __version__
 from aspen.errors import HttpError, StorageError
 from aspen.limits import BACKUPS
 from aspen.raft.core.ports import Clock
-from aspen.raft.core.roster import Roster
 from aspen.raft.node.cluster import Consensus
 from aspen.state.kv.revisions import read_state
 from aspen.state.store.backup_format import BackupMember, Encoder, Header
@@ -66,7 +65,7 @@ class Backups:
             pace = Pace()
             while position is not None:
                 with pace:  # the thread holds the interpreter's lock
-                    data, position = await asyncio.to_thread(transaction.use, _reading(encoder, position))
+                    data, position = await asyncio.to_thread(transaction.use, _read, encoder, position)
                 yield data
                 await pace.rest()
             yield encoder.end()
@@ -83,6 +82,7 @@ class Backups:
         index, term, roster = self._consensus.applied_in(txn)
         if index == 0:
             raise HttpError(409, "not_initialized", "this node belongs to no cluster, so it has no data")
+        voters = {*roster.conf_state.voters, *roster.conf_state.voters_outgoing}
         return Header(
             schema=STATE_SCHEMA,
             cluster_id=roster.cluster_id,
@@ -92,7 +92,9 @@ class Backups:
             revision=read_state(self._store, txn).revision,
             created_at_ms=self._clock.wall_ms(),
             aspen_version=__version__,
-            members=_members(roster),
+            members=tuple(
+                BackupMember(m.node_id, m.endpoint_id, m.node_id in voters) for m in roster.members
+            ),
             tables=STATE_TABLES,
             pairs={name: int(txn.stat(tables[name])["entries"]) for name in STATE_TABLES},
         )
@@ -106,11 +108,11 @@ class _ReadTransaction:
         self._tables = store.tables
         self._lock = threading.Lock()
 
-    def use(self, act: Callable[[Txn, dict[str, Any]], Any]) -> Any:
+    def use(self, act: Callable[..., Any], *arguments: object) -> Any:
         with self._lock:
             if self._txn is None:
                 raise StorageError("the backup was interrupted: the store was replaced or closed")
-            return act(self._txn, self._tables)
+            return act(self._txn, self._tables, *arguments)
 
     def close(self) -> None:
         with self._lock:
@@ -119,14 +121,6 @@ class _ReadTransaction:
                 self._txn = None
 
 
-def _reading(encoder: Encoder, position: Position) -> Callable[..., tuple[bytes, Position | None]]:
-    def read(txn: Txn, tables: dict[str, Any]) -> tuple[bytes, Position | None]:
-        chunk = read_chunk(txn, tables, position)
-        return (b"", None) if chunk is None else (encoder.chunk(chunk), chunk.end)
-
-    return read
-
-
-def _members(roster: Roster) -> tuple[BackupMember, ...]:
-    voters = {*roster.conf_state.voters, *roster.conf_state.voters_outgoing}
-    return tuple(BackupMember(m.node_id, m.endpoint_id, m.node_id in voters) for m in roster.members)
+def _read(txn: Txn, tables: dict[str, Any], encoder: Encoder, at: Position) -> tuple[bytes, Position | None]:
+    chunk = read_chunk(txn, tables, at)
+    return (b"", None) if chunk is None else (encoder.chunk(chunk), chunk.end)

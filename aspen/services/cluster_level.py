@@ -69,23 +69,20 @@ class ClusterLevel:
         if not consensus.driver.leader_id or own_id not in members:
             return
         if member_level(settings, own_id) != self._own:
-            await self._put(MEMBER_SETTING.format(own_id), b"%d" % self._own)
+            await self._proposer.propose(SettingPut(MEMBER_SETTING.format(own_id), b"%d" % self._own))
         for setting, value in self._told.items():
             if settings.get(setting.format(own_id)) != value:
-                await self._put(setting.format(own_id), value)
+                await self._proposer.propose(SettingPut(setting.format(own_id), value))
         members_are({node_id: process_of(settings, node_id).name for node_id in members})
         if not consensus.is_leader:
             return
         least = min(member_level(settings, node_id) for node_id in members)
         if least > cluster_level(settings):
-            await self._put(CLUSTER_SETTING, b"%d" % least)
+            await self._proposer.propose(SettingPut(CLUSTER_SETTING, b"%d" % least))
             log.info("every member can apply newer commands", level=least)
         for setting in (MEMBER_SETTING, DASHBOARD_SETTING, PROCESS_SETTING):
             for name in settings.under(setting.format("")).keys() - set(map(setting.format, members)):
                 await self._proposer.propose(SettingDelete(name))
-
-    async def _put(self, name: str, value: bytes) -> None:
-        await self._proposer.propose(SettingPut(name, value))
 
     async def keep_looking(self) -> None:
         while True:

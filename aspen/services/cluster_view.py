@@ -67,10 +67,7 @@ def reach_of(roster: Roster, heard: Collection[int], names: Mapping[int, str] | 
     conf = roster.conf_state
     voters = {*conf.voters, *conf.voters_outgoing}
     # While voters are being changed, the old and the new ones must each have a majority (Raft §6).
-    spare = min(
-        len(group & set(heard)) - (len(group) // 2 + 1)
-        for group in (set(conf.voters), set(conf.voters_outgoing))
-        if group
-    ) if voters else 0  # fmt: skip
+    groups = [set(group) for group in (conf.voters, conf.voters_outgoing) if group]
+    spare = min((len(group & set(heard)) - (len(group) // 2 + 1) for group in groups), default=0)
     silent = tuple(member.node_id for member in roster.members if member.node_id not in heard)
     return Reach(silent, len(voters), len(voters & set(heard)), spare, names or {})

@@ -8,7 +8,7 @@ a start.
 from __future__ import annotations
 
 import socket
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 
 from aspen.config import ClusterBootstrapConfig, ControlBackend
 from aspen.config.joined import read_joined
@@ -58,8 +58,7 @@ class Groundwork:
             lock = DataDirectoryLock(config.data_path)
             stack.callback(lock.release)
             finish(config.data_path)
-            self.store = Store.open(config.data_path)
-            stack.callback(self.store.close)
+            self.store = stack.enter_context(closing(Store.open(config.data_path)))
             if self.store.was_set_back:
                 from aspen.services.offline import apply_again  # takes time to import, and is rarely needed
 

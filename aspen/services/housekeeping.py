@@ -15,6 +15,7 @@ import structlog
 
 from aspen import limits
 from aspen.errors import ProposalError, invariant
+from aspen.raft.core.ports import Clock
 from aspen.state.packets.commands import ExpireResult, PacketsExpire
 from aspen.state.packets.table import LmdbPackets
 from aspen.state.ports import Proposer
@@ -46,16 +47,10 @@ class Duty(Protocol):
 class Housekeeper:
     """Runs the duties while this node is the leader."""
 
-    def __init__(
-        self,
-        leading_term: Callable[[], int | None],
-        wall_ms: Callable[[], int],
-        monotonic_ms: Callable[[], int],
-    ) -> None:
+    def __init__(self, leading_term: Callable[[], int | None], clock: Clock) -> None:
         """`leading_term` returns the term in which this node leads, or None if it doesn't."""
         self._leading_term = leading_term
-        self._wall_ms = wall_ms
-        self._monotonic_ms = monotonic_ms
+        self._clock = clock
         self._tasks = Tasks()
 
     def start(self, duties: Iterable[Duty]) -> None:
@@ -71,12 +66,12 @@ class Housekeeper:
         while True:
             await asyncio.sleep(duty.interval_ms / 1000)
             if self._leading_term() != term:
-                term, since_ms = self._leading_term(), self._monotonic_ms()
+                term, since_ms = self._leading_term(), self._clock.monotonic_ms()
             try:
                 while (
                     term is not None
                     and self._leading_term() == term
-                    and await duty.run(self._wall_ms(), self._monotonic_ms() - since_ms)
+                    and await duty.run(self._clock.wall_ms(), self._clock.monotonic_ms() - since_ms)
                 ):
                     pass
             except ProposalError as error:
@@ -114,17 +109,10 @@ class PacketExpiry:
         self._packets = packets
         self._packets_ms = packets_ms
         self._tombstones_ms = tombstones_ms
-
-    @property
-    def interval_ms(self) -> int:
-        shortest_ms = min(self._packets_ms, self._tombstones_ms)
-        return min(
-            max(shortest_ms // limits.PKARR_RENEW_PART, limits.PKARR_EXPIRE_MIN_MS),
-            limits.PKARR_EXPIRE_MAX_MS,
-        )
+        part_ms = min(packets_ms, tombstones_ms) // limits.PKARR_RENEW_PART
+        self.interval_ms = min(max(part_ms, limits.PKARR_EXPIRE_MIN_MS), limits.PKARR_EXPIRE_MAX_MS)
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        """Remove one batch, and return whether there are more. May raise `ProposalError`."""
         packets_before_ms = now_ms - self._packets_ms
         tombstones_before_ms = now_ms - self._tombstones_ms
         if not self._packets.due(packets_before_ms, tombstones_before_ms):

@@ -24,12 +24,12 @@ import os
 import secrets
 import shutil
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
 
-import msgspec
+from msgspec.structs import replace
 
 from aspen import limits
 from aspen.config.joined import Joined, write_joined
@@ -153,11 +153,8 @@ def _claimed(data_dir: Path, *, is_node: bool = True) -> Iterator[None]:
 def aside(path: Path) -> Iterator[Any]:
     """A new environment. Its files are removed if it can't be filled."""
     try:
-        environment = open_environment(path, read_only=False, map_bytes=limits.LMDB_MAP_BYTES)
-        try:
+        with closing(open_environment(path, read_only=False, map_bytes=limits.LMDB_MAP_BYTES)) as environment:
             yield environment
-        finally:
-            environment.close()
     except BaseException:
         shutil.rmtree(path, ignore_errors=True)
         raise
@@ -213,35 +210,24 @@ class Survivor:
     """When this node last wrote to its disk, which is about when it lost contact."""
 
 
+@contextmanager
+def stopped_node(data_dir: Path) -> Iterator[StoppedNode]:
+    """Raises `ConfigError` if there is no node's state, `StorageError` if the node runs."""
+    with _claimed(data_dir), closing(Store.open(data_dir)) as store:
+        yield StoppedNode(store)
+
+
 class StoppedNode:
-    """The data directory of a stopped node. Use it as a context manager."""
-
-    def __init__(self, data_dir: Path) -> None:
-        """Raises `ConfigError` if there is no node's state, `StorageError` if the node runs."""
-        with ExitStack() as stack:
-            stack.enter_context(_claimed(data_dir))
-            self._store = Store.open(data_dir)
-            stack.callback(self._store.close)
-            files = [self._store.path / "data.mdb", *self._store.path.glob("log-*")]
-            written = max(path.stat().st_mtime_ns for path in files) // 1_000_000
-            self._log = RaftStorage(self._store)
-            self.survivor = self._look(written)
-            self.close = stack.pop_all().close
-
-    def __enter__(self) -> StoppedNode:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-    def _look(self, written_ms: int) -> Survivor:
-        log, machine = self._log, Machine(self._store)
+    def __init__(self, store: Store) -> None:
+        written_ms = max(path.stat().st_mtime_ns for path in _files(store.path)) // 1_000_000
+        log, machine = RaftStorage(store), Machine(store)
         if log.node is None or not log.roster.members:
-            raise ConfigError(f"the node of {self._store.data_dir} belongs to no cluster")
-        with self._store.read() as txn:
+            raise ConfigError(f"the node of {store.data_dir} belongs to no cluster")
+        self._store, self._log, self._node = store, log, log.node
+        with store.read() as txn:
             machine.begin(txn)
         last = log.last_index()
-        return Survivor(
+        self.survivor = Survivor(
             node_id=log.node.node_id,
             roster=log.roster,
             term=log.hard_state.term,
@@ -255,9 +241,7 @@ class StoppedNode:
 
     def recover(self) -> Roster:
         """Make this node a new cluster, completely or not at all. Raises `StorageError`."""
-        log, node = self._log, self._log.node
-        if node is None:
-            raise StorageError("a node without identity")
+        log, node = self._log, self._node
         first, last = log.applied_index + 1, log.last_index()
         roster = log.roster
         if roster.member(node.node_id) is None:
@@ -266,22 +250,19 @@ class StoppedNode:
         with self._store.write() as txn:
             machine.begin(txn)
             for entry in log.entries(first, last + 1, _ALL) if first <= last else ():
-                roster = self._apply(machine, txn, entry, roster)
+                if entry.kind is EntryKind.NORMAL:
+                    _apply_command(machine, txn, entry)
+                    continue
+                # Count the members that this entry adds, so that `recovered` lists them as removed.
+                context = decode_context(decode_conf_change(entry).context)
+                known = {member.node_id: member for member in (*roster.members, *context.members)}
+                roster = replace(roster, members=tuple(known.values()), version=roster.version + 1)
             machine.end(txn)
             roster = roster.recovered(node.node_id, node.endpoint_id, secrets.token_bytes(CLUSTER_ID_BYTES))
             index = move_on(txn, self._store.tables, last)
             own = Installed(index, log.term(last), HardState(log.hard_state.term + 1, 0, index), roster)
             put_own_part(txn, self._store.tables, node, own)
         self._store.sync()
-        return roster
-
-    def _apply(self, machine: Machine, txn: Any, entry: Entry, roster: Roster) -> Roster:
-        if entry.kind is not EntryKind.NORMAL:
-            # Count the members that this entry adds, so that `recovered` lists them as removed.
-            context = decode_context(decode_conf_change(entry).context)
-            known = {member.node_id: member for member in (*roster.members, *context.members)}
-            return msgspec.structs.replace(roster, members=tuple(known.values()), version=roster.version + 1)
-        _apply_command(machine, txn, entry)
         return roster
 
 
@@ -358,5 +339,9 @@ def _copy(store: Store, environment: Any) -> None:
         copy_own_part(log, txn, tables)
 
 
+def _files(folder: Path) -> list[Path]:
+    return [folder / "data.mdb", *folder.glob("log-*")]
+
+
 def _size(folder: Path) -> int:
-    return sum(path.stat().st_size for path in (folder / "data.mdb", *folder.glob("log-*")))
+    return sum(path.stat().st_size for path in _files(folder))

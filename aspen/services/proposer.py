@@ -29,8 +29,12 @@ class ClusterProposer:
     async def propose(self, command: Command) -> Result:
         validate_command(command)
         check_work(self._consensus.store, command)
-        if (needed := LEVELS.get(type(command), FIRST_LEVEL)) > FIRST_LEVEL:
-            self._check_level(needed)
+        needed = LEVELS.get(type(command), FIRST_LEVEL)
+        if needed > FIRST_LEVEL and needed > (level := cluster_level(self._settings)):
+            raise LevelTooLow(
+                f"this needs commands of level {needed}, and the cluster is at {level}: "
+                "not every member runs a version that knows them"
+            )
         result = await self._consensus.propose(encode_command(command))
         if isinstance(result, bytes):  # the leader's refusal (`Driver._checked`)
             raise CommandError(_refused(result))
@@ -72,14 +76,6 @@ class ClusterProposer:
         if is_one:
             whole = [PacketsPut(tuple([(command.public_key, command.payload) for command in commands]))]
         self._consensus.propose_all([*map(encode_command, whole)], trace, answer)
-
-    def _check_level(self, needed: int) -> None:
-        level = cluster_level(self._settings)
-        if needed > level:
-            raise LevelTooLow(
-                f"this needs commands of level {needed}, and the cluster is at {level}: "
-                "not every member runs a version that knows them"
-            )
 
     async def barrier(self, consistency: Consistency) -> None:
         """Raises `NotLeader`, `NoLeader` or `Overloaded`."""

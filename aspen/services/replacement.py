@@ -75,20 +75,14 @@ class VoterReplacement:
         self._since_ms = self._turn_ms = 0
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        """May raise `ProposalError`."""
         consensus, clock_ms = self._consensus, self._consensus.driver.now_ms()
         if clock_ms - self._turn_ms > 3 * self.interval_ms:
             self._since_ms = clock_ms
         self._turn_ms, since_ms = clock_ms, max(self._since_ms, clock_ms - led_for_ms)
         voters, heard_ms = consensus.roster.conf_state.voters, consensus.shell.heard_ms
-        last_ms, gone = min(
-            (
-                (max(heard_ms.get(voter, 0), since_ms), voter)
-                for voter in voters
-                if voter != consensus.node_id
-            ),
-            default=(clock_ms, 0),
-        )
+        others = [voter for voter in voters if voter != consensus.node_id]
+        heard = [(max(heard_ms.get(voter, 0), since_ms), voter) for voter in others]
+        last_ms, gone = min(heard, default=(clock_ms, 0))
         silent_ms = clock_ms - last_ms
         if not self._after_ms or silent_ms < limits.REPLACE_TELL_MS:
             if self._settings.get(REPLACEMENT_SETTING) is not None:

@@ -9,6 +9,7 @@ from stations import RAFT, until
 from aspen.discovery import lookups, mdns
 from aspen.dns.client import DohDns, PlainDns
 from aspen.net.probe_key import probe_key
+from aspen.tasks import running
 
 
 class Found(dict):
@@ -49,12 +50,12 @@ def remembered(folder, *known: dict) -> dict:
 @asynccontextmanager
 async def asking(sources, is_missing, found=lambda: None):
     """Each of the `sources` is a coroutine function, and is called when a node would ask it."""
-    running = lookups.Lookups([Mock(look=source) for source in sources], is_missing, found)
-    running.start()
+    named = {str(number): source for number, source in enumerate(sources)}
+    stop = running(lookups.keep_looking(named, is_missing, found), "lookups")
     try:
         yield
     finally:
-        await running.stop()
+        await stop()
 
 
 class Beacon:
@@ -64,9 +65,8 @@ class Beacon:
         self.id, self.address, self.told = os.urandom(31) + b"\0", ("127.0.0.1", port), set()
         self.tag, book = mdns.cluster_tag(topics[0]), Mock(add=lambda *entry: self.told.add(entry))
         stack.enter_context(patch.object(mdns, "MDNS_REFRESH_MS", 200))
-        running = mdns.Mdns(self.id, lambda: topics, book, lambda: self.address)
-        stack.push_async_callback(running.stop)
-        running.start()
+        beacon = mdns.Mdns(self.id, lambda: topics, book, lambda: self.address)
+        stack.push_async_callback(running(beacon.run(), "mdns"))
 
     async def finds(self, other) -> None:
         await until(lambda: (other.id, other.address, "mdns") in self.told)

@@ -199,7 +199,7 @@ class Member:
     @asynccontextmanager
     async def with_duty(self, run: Callable[[int, int], Awaitable[bool]], now_ms=CLOCK.monotonic_ms):
         """Periodic work for a leader, due every millisecond."""
-        keeper = Housekeeper(self.consensus.leading_term, CLOCK.wall_ms, now_ms)
+        keeper = Housekeeper(self.consensus.leading_term, Clock(now_ms, CLOCK.wall_ms))
         keeper.start([SimpleNamespace(name="sweep", interval_ms=1, run=run)])
         try:
             yield

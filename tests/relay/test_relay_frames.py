@@ -89,13 +89,12 @@ def test_what_is_not_the_url_of_a_relay(text):
 @given(st.lists(st.integers(1, 60), max_size=40), st.integers(60, 200))
 def test_a_queue_keeps_the_newest_that_fit(sizes, max_bytes):
     queue = core.DroppingQueue(max_bytes)
-    for number, size in enumerate(sizes):
-        queue.push(bytes((number,)) * size)
+    dropped = sum(queue.push(bytes((number,)) * size) for number, size in enumerate(sizes))
     kept = [frame for frame in iter(queue.pop, None)]
     assert sum(map(len, kept)) <= max_bytes
     expected = [bytes((number,)) * size for number, size in enumerate(sizes)]
     assert kept == expected[len(expected) - len(kept) :]
-    assert queue.dropped == len(sizes) - len(kept)
+    assert dropped == len(sizes) - len(kept)
 
 
 def test_a_client_may_send_at_its_rate_and_no_more():

@@ -391,9 +391,9 @@ def recover(
     members with their old data: the new cluster refuses them, but together they may be a majority and answer
     clients beside it.
     """
-    from aspen.services.offline import StoppedNode
+    from aspen.services.offline import stopped_node
 
-    with StoppedNode(data_dir) as node:
+    with stopped_node(data_dir) as node:
         told = _survivor(node.survivor)
         if not output.as_json:
             _print_survivor(node.survivor, told)

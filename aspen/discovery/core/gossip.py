@@ -211,18 +211,15 @@ def seal(announcement: Announcement, sign: Sign) -> bytes:
 class Sealed:
     """An announcement that was parsed and not verified yet. Its `claim` allows cheap checks first."""
 
-    __slots__ = ("_body", "_signature", "claim")
-
     def __init__(self, payload_untrusted: bytes) -> None:
         """Raises `GossipError` (`malformed`)."""
         if len(payload_untrusted) > limits.GOSSIP_ANNOUNCEMENT_BYTES:
             raise GossipError("malformed", f"an announcement of {len(payload_untrusted)} bytes")
         try:
-            signed = _SIGNED_DECODER.decode(payload_untrusted)
-            self.claim = _BODY_DECODER.decode(signed.body)
+            self._signed = _SIGNED_DECODER.decode(payload_untrusted)
+            self.claim = _BODY_DECODER.decode(self._signed.body)
         except UNDECODABLE as error:
             raise GossipError("malformed", f"not an announcement: {error}") from None
-        self._body, self._signature = signed.body, signed.signature
 
     def check_time(self, now_us: int) -> None:
         """Raises `GossipError` (`stale` or `future`)."""
@@ -234,7 +231,7 @@ class Sealed:
 
     def open(self, verify: Verify) -> Announcement:
         """Raises `GossipError` (`signature`)."""
-        if not verify(self.claim.endpoint_id, _SIGNED + self._body, self._signature):
+        if not verify(self.claim.endpoint_id, _SIGNED + self._signed.body, self._signed.signature):
             raise GossipError("signature", "an announcement that its author has not signed")
         return self.claim
 
@@ -316,41 +313,11 @@ class KnownNode(NamedTuple):
     """As its author signed it."""
 
 
-class PeerClocks:
-    """How far this node's clock is ahead of each other node's, by the announcements of the last while.
-
-    Announcements that are refused as too old or from the future count too: they show the largest differences.
-    """
-
-    def __init__(self) -> None:
-        self._ahead: OrderedDict[EndpointId, tuple[int, int]] = OrderedDict()
-        """Endpoint id → (milliseconds ahead, when that was measured), the latest last."""
-
-    def note(self, endpoint_id: EndpointId, ahead_ms: int, now_ms: int) -> None:
-        self._ahead[endpoint_id] = (ahead_ms, now_ms)
-        self._ahead.move_to_end(endpoint_id)
-
-    def forget_old(self, now_ms: int) -> None:
-        _forget_old(self._ahead, now_ms)
-
-    def ahead_ms(self) -> int:
-        """How far this clock is ahead of most others; negative if it is behind.
-
-        This is the median; of two values in the middle, the smaller difference. So one wrong clock of three
-        doesn't make the other two look wrong.
-        """
-        differences = sorted(ahead_ms for ahead_ms, _ in self._ahead.values())
-        if not differences:
-            return 0
-        middle = len(differences) // 2
-        return min(differences[middle], differences[-1 - middle], key=abs)
-
-
 def message_id(payload: bytes) -> bytes:
     return blake2b(payload, digest_size=MESSAGE_ID_BYTES).digest()
 
 
-def _a_minute(count: int) -> Rate:
+def a_minute(count: int) -> Rate:
     return Rate(count / 60, count)
 
 
@@ -365,7 +332,9 @@ class GossipCore:
         """Nodes that this one exchanges messages with → when each sent its last."""
         self.known: OrderedDict[EndpointId, KnownNode] = OrderedDict()
         """Nodes whose announcement arrived within `GOSSIP_KNOWN_MS`, the latest last."""
-        self.clocks = PeerClocks()
+        self._ahead: OrderedDict[EndpointId, tuple[int, int]] = OrderedDict()
+        """Node → (milliseconds that this clock is ahead of that one, when it was measured), the latest last.
+        Announcements that are refused as too old or from the future count too: they differ most."""
         self.refused: Counter[str] = Counter()
         """Refused announcements by reason."""
         self.sent: Counter[type[GossipMessage]] = Counter()
@@ -380,9 +349,9 @@ class GossipCore:
         """Contacts → when this node asked them to be peers."""
         self._outbox: deque[tuple[EndpointId, GossipMessage]] = deque(maxlen=limits.GOSSIP_OUTBOX)
         self._events: list[Event] = []
-        self._authors = RateLimiter(_a_minute(limits.GOSSIP_PEER_A_MINUTE), limits.GOSSIP_KNOWN_PEERS)
-        self._all = RateLimiter(_a_minute(limits.GOSSIP_ALL_A_MINUTE))
-        self._invalid = RateLimiter(_a_minute(limits.GOSSIP_INVALID_A_MINUTE))
+        self._authors = RateLimiter(a_minute(limits.GOSSIP_PEER_A_MINUTE), limits.GOSSIP_KNOWN_PEERS)
+        self._all = RateLimiter(a_minute(limits.GOSSIP_ALL_A_MINUTE))
+        self._invalid = RateLimiter(a_minute(limits.GOSSIP_INVALID_A_MINUTE))
         self._next_ask_ms = self._next_offer_ms = self._next_announcement_ms = 0
         self._announced_at_ms = -_PACE_MS
         self._last_us = 0
@@ -409,8 +378,7 @@ class GossipCore:
             case Gossip(_, payload):
                 self._take(sender, payload)
             case IHave(identifiers):
-                unseen = tuple(identifier for identifier in identifiers if identifier not in self._seen)
-                if unseen:
+                if unseen := tuple(identifier for identifier in identifiers if identifier not in self._seen):
                     self._send(sender, Graft(unseen))
             case Graft(identifiers):
                 recent = self._recent()
@@ -437,7 +405,7 @@ class GossipCore:
             self._next_offer_ms = now_ms + limits.GOSSIP_OFFER_MS
             self._send_all(IHave(tuple(self._recent())))
         _forget_old(self.known, now_ms)
-        self.clocks.forget_old(now_ms)
+        _forget_old(self._ahead, now_ms)
 
     def announce_soon(self) -> None:
         """Something about this node has changed."""
@@ -453,6 +421,16 @@ class GossipCore:
         """What has happened since the last call."""
         events, self._events = self._events, []
         return events
+
+    def clock_ahead_ms(self) -> int:
+        """How far this clock is ahead of most others; negative if it is behind.
+
+        This is the median; of two values in the middle, the smaller difference. So one wrong clock of three
+        doesn't make the other two look wrong.
+        """
+        differences = sorted(ahead_ms for ahead_ms, _ in self._ahead.values()) or [0]
+        middle = len(differences) // 2
+        return min(differences[middle], differences[-1 - middle], key=abs)
 
     # --- peers ------------------------------------------------------------------------------------
 
@@ -566,10 +544,8 @@ class GossipCore:
             raise
         if claim.timestamp_us <= self._latest_us.get(endpoint_id, -1):
             raise GossipError("replayed", "an announcement no newer than the last")
-        if claim.node_id:
-            bound = self._ports.bound_to(claim.node_id)
-            if bound is not None and bound != endpoint_id:
-                raise GossipError("node_id", f"node id {claim.node_id} belongs to another key")
+        if claim.node_id and self._ports.bound_to(claim.node_id) not in (None, endpoint_id):
+            raise GossipError("node_id", f"node id {claim.node_id} belongs to another key")
         announcement = sealed.open(self._ports.verify)
         self._charge(endpoint_id)
         self._latest_us[endpoint_id] = claim.timestamp_us
@@ -593,7 +569,8 @@ class GossipCore:
             self._note_clock(claim)
 
     def _note_clock(self, claim: Announcement) -> None:
-        self.clocks.note(claim.endpoint_id, self._wall_ms - claim.timestamp_us // 1_000, self._now_ms)
+        self._ahead[claim.endpoint_id] = self._wall_ms - claim.timestamp_us // 1_000, self._now_ms
+        self._ahead.move_to_end(claim.endpoint_id)
 
     def _charge(self, author: EndpointId) -> None:
         """Charge the author's limit, then that of all. Raises `GossipError` (`peer_rate` or `rate`)."""

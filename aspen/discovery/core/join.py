@@ -24,7 +24,6 @@ again, after a crash on either side, gets the same answer.
 from __future__ import annotations
 
 import base64
-import binascii
 import struct
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
@@ -34,7 +33,7 @@ from typing import Annotated, Final
 import msgspec
 
 from aspen import limits
-from aspen.discovery.core.gossip import Addresses, Peer
+from aspen.discovery.core.gossip import KEY_BYTES, SIGNATURE_BYTES, Addresses, Peer, Sign, Verify
 from aspen.errors import InputError, TicketError
 from aspen.identity import Address
 from aspen.reading import UNDECODABLE
@@ -45,10 +44,8 @@ SIGNED_PREFIX: Final = "aspensigned"
 TOPIC_BYTES: Final = 32
 CLUSTER_ID_BYTES: Final = 16
 NONCE_BYTES: Final = 16
-_KEY_BYTES: Final = 32
 _VERSION: Final = 1
 _TERM: Final = struct.Struct(">QQ16s32s")
-_SIGNATURE_BYTES: Final = 64
 _CONTEXT: Final = b"aspen 2026 signed ticket v1\0"
 
 
@@ -67,12 +64,7 @@ class Ticket:
         return PREFIX + _base32(self._body())
 
     def sign(
-        self,
-        issuer: bytes,
-        sign: Callable[[bytes], bytes],
-        now_s: int,
-        nonce: bytes,
-        life_s: int = limits.TICKET_LIFE_S,
+        self, issuer: bytes, sign: Sign, now_s: int, nonce: bytes, life_s: int = limits.TICKET_LIFE_S
     ) -> SignedTicket:
         """Make a signed ticket that is valid for `life_s` from `now_s`.
 
@@ -114,7 +106,7 @@ class SignedTicket:
     def encode(self) -> str:
         return SIGNED_PREFIX + _base32(self._signed()[len(_CONTEXT) :] + self.signature)
 
-    def check(self, verify: Callable[[bytes, bytes, bytes], bool], now_s: int) -> None:
+    def check(self, verify: Verify, now_s: int) -> None:
         """Check signature and time. Raises `TicketError` (`forged`, `expired`, `not_yet`).
 
         Only a member can check that the issuer is one.
@@ -143,19 +135,13 @@ def parse_ticket(text_untrusted: str) -> Ticket | SignedTicket:
     text = "".join(text_untrusted.split())
     if len(text) > limits.TICKET_CHARS:
         raise _malformed(f"a ticket has at most {limits.TICKET_CHARS} characters")
-    if text.startswith(SIGNED_PREFIX):
-        reader = _Reader(_octets(text[len(SIGNED_PREFIX) :]))
-        ticket = reader.ticket()
-        issued_at_s, expires_at_s, nonce, issuer = _TERM.unpack(reader.take(_TERM.size, "the ticket's term"))
-        signature = reader.take(_SIGNATURE_BYTES, "the signature")
-        reader.end()
-        return SignedTicket(ticket, issued_at_s, expires_at_s, nonce, issuer, signature)
-    if text.startswith(PREFIX):
-        reader = _Reader(_octets(text[len(PREFIX) :]))
-        ticket = reader.ticket()
-        reader.end()
-        return ticket
-    raise _malformed(f'a ticket begins with "{PREFIX}" or "{SIGNED_PREFIX}"')
+    if not text.startswith(PREFIX):
+        raise _malformed(f'a ticket begins with "{PREFIX}" or "{SIGNED_PREFIX}"')
+    is_signed = text.startswith(SIGNED_PREFIX)
+    reader = _Reader(_octets(text.removeprefix(SIGNED_PREFIX if is_signed else PREFIX)))
+    ticket = reader.signed_ticket() if is_signed else reader.ticket()
+    reader.end()
+    return ticket
 
 
 class _Reader:
@@ -186,8 +172,14 @@ class _Reader:
             raise _malformed("the ticket's nodes are not in order")
         return Ticket(topic, cluster_id, nodes)
 
+    def signed_ticket(self) -> SignedTicket:
+        ticket = self.ticket()
+        issued_at_s, expires_at_s, nonce, issuer = _TERM.unpack(self.take(_TERM.size, "the ticket's term"))
+        signature = self.take(SIGNATURE_BYTES, "the signature")
+        return SignedTicket(ticket, issued_at_s, expires_at_s, nonce, issuer, signature)
+
     def _node(self) -> Peer:
-        endpoint_id = self.take(_KEY_BYTES, "an endpoint id")
+        endpoint_id = self.take(KEY_BYTES, "an endpoint id")
         count = self.take(1, "the number of addresses")[0]
         if count > limits.ADDRESSES_PER_PEER:
             raise _malformed(f"a node with {count} addresses; at most {limits.ADDRESSES_PER_PEER} are read")
@@ -196,10 +188,7 @@ class _Reader:
     def _address(self) -> Address:
         octets = self.take(self.take(1, "an address")[0], "an address")
         port = int.from_bytes(self.take(2, "a port"), "big")
-        try:
-            host = octets.decode("ascii")
-        except UnicodeDecodeError:
-            host = ""
+        host = octets.decode() if octets.isascii() else ""
         if not host or not host.isprintable() or " " in host or not port:
             raise _malformed(f"not an address: {octets!r} port {port}")
         return host, port
@@ -217,7 +206,7 @@ def _octets(text: str) -> bytes:
     padded = text.upper() + "=" * (-len(text) % 8)
     try:
         octets = base64.b32decode(padded)
-    except (binascii.Error, ValueError):
+    except ValueError:
         raise _malformed("the ticket isn't base32: was it copied whole?") from None
     if _base32(octets) != text.lower():
         raise _malformed("the ticket's last character can't be right: was it copied whole?")
@@ -266,12 +255,14 @@ class Declined(msgspec.Struct, frozen=True, array_like=True, tag="declined"):
     reason: str
 
 
+Answer = Admitted | Declined
+
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _REQUEST: Final = msgspec.msgpack.Decoder(JoinRequest)
-_ANSWER: Final[msgspec.msgpack.Decoder[Admitted | Declined]] = msgspec.msgpack.Decoder(Admitted | Declined)
+_ANSWER: Final[msgspec.msgpack.Decoder[Answer]] = msgspec.msgpack.Decoder(Answer)
 
 
-def encode(message: JoinRequest | Admitted | Declined) -> bytes:
+def encode(message: JoinRequest | Answer) -> bytes:
     return _ENCODER.encode(message)
 
 
@@ -288,7 +279,7 @@ def decode_request(frame_untrusted: bytes) -> JoinRequest:
     return request
 
 
-def decode_answer(frame_untrusted: bytes) -> Admitted | Declined:
+def decode_answer(frame_untrusted: bytes) -> Answer:
     """Raises `InputError`."""
     try:
         return _ANSWER.decode(frame_untrusted)
@@ -296,9 +287,7 @@ def decode_answer(frame_untrusted: bytes) -> Admitted | Declined:
         raise InputError(f"not an answer to a request to join: {error}") from None
 
 
-def check_term(
-    text_untrusted: str, cluster_id: bytes, verify: Callable[[bytes, bytes, bytes], bool], now_s: int
-) -> SignedTicket:
+def check_term(text_untrusted: str, cluster_id: bytes, verify: Verify, now_s: int) -> SignedTicket:
     """Check all of a ticket that needs no look at the membership. Raises `TicketError`."""
     ticket = parse_ticket(text_untrusted)
     if not isinstance(ticket, SignedTicket):
@@ -341,7 +330,3 @@ def free_node_id(taken: Iterable[int]) -> int:
     if after <= limits.RAFT_NODE_ID:
         return after
     return next(node_id for node_id in range(1, len(used) + 2) if node_id not in used)
-
-
-def is_full(members: int) -> bool:
-    return members >= limits.RAFT_MEMBERS
