@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import email.utils
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Final
 
 import aiohttp
@@ -80,10 +80,14 @@ async def dns_error(client: DnsClient, name: str, rrtype: int) -> str | None:
         async with asyncio.timeout(DOCTOR_ASK_MS / 1000):
             await client.ask(name_from_text(name), rrtype)
     except (NetworkError, TimeoutError, OSError) as error:
-        return str(error) or "it gave no answer"
+        return _why(error)
     finally:
         await client.close()
     return None
+
+
+def _why(error: Exception) -> str:
+    return str(error) or "it gave no answer"  # a `TimeoutError` has no text
 
 
 async def relay(url: str, config: ClusterBootstrapConfig) -> DoctorFinding:
@@ -103,7 +107,7 @@ async def relay(url: str, config: ClusterBootstrapConfig) -> DoctorFinding:
     except RelayError as error:
         return problem("relay", f"{url} refuses this node's cluster secret: {error}", _RELAY_CODES)
     except (aiohttp.ClientError, OSError) as error:
-        return problem("relay", f"{url} is not a relay: {error or 'it gave no answer'}", _RELAY_CODES)
+        return problem("relay", f"{url} is not a relay: {_why(error)}", _RELAY_CODES)
     return ok("relay", f"{url} answers, and accepts the cluster secret")
 
 
@@ -114,15 +118,12 @@ async def pkarr_relay(url: str) -> DoctorFinding:
     if found.level != "ok":
         return found
     try:
-        async with (
-            aiohttp.ClientSession(timeout=_TIMEOUT) as session,
-            session.put(url, data=b"no packet", allow_redirects=False) as response,
-        ):
+        async with aiohttp.request(
+            "PUT", url, data=b"no packet", allow_redirects=False, timeout=_TIMEOUT
+        ) as response:
             status = response.status
     except (aiohttp.ClientError, OSError, TimeoutError) as error:
-        return problem(
-            topic, f"{url} accepts no PUT: {error or 'it gave no answer'}", f"{_FIREWALL} ({setting})"
-        )
+        return problem(topic, f"{url} accepts no PUT: {_why(error)}", f"{_FIREWALL} ({setting})")
     if status in _NO_PUT or status < 400:
         return problem(
             topic,
@@ -135,19 +136,17 @@ async def pkarr_relay(url: str) -> DoctorFinding:
 async def web(topic: str, url: str, setting: str) -> DoctorFinding:
     """Whether a web service answers, with any status except a server error."""
     try:
-        async with (
-            aiohttp.ClientSession(timeout=_TIMEOUT) as session,
-            session.get(url, allow_redirects=False) as response,
-        ):
+        async with aiohttp.request("GET", url, allow_redirects=False, timeout=_TIMEOUT) as response:
             status, date = response.status, response.headers.get("Date", "")
     except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
-        return problem(
-            topic, f"{url} does not answer: {error or 'it gave no answer'}", f"{_FIREWALL} ({setting})"
-        )
+        return problem(topic, f"{url} does not answer: {_why(error)}", f"{_FIREWALL} ({setting})")
     if status >= 500:
         return problem(topic, f"{url} answers with status {status}", "tell its operator, or use another one")
-    off_ms = clock_difference_ms(date, time.time)
-    if off_ms is not None and abs(off_ms) > GOSSIP_FUTURE_MS:
+    try:
+        off_ms = int((time.time() - email.utils.parsedate_to_datetime(date).timestamp()) * 1000)
+    except (ValueError, TypeError, IndexError):
+        off_ms = 0  # there is no Date
+    if abs(off_ms) > GOSSIP_FUTURE_MS:
         way = "ahead of" if off_ms > 0 else "behind"
         return problem(
             "clock",
@@ -155,15 +154,6 @@ async def web(topic: str, url: str, setting: str) -> DoctorFinding:
             "let NTP set it (timedatectl set-ntp true)",
         )
     return ok(topic, f"{url} answers")
-
-
-def clock_difference_ms(date: str, clock: Callable[[], float]) -> int | None:
-    """This clock minus that of a `Date` header; None if there is none."""
-    try:
-        told = email.utils.parsedate_to_datetime(date).timestamp()
-    except (ValueError, TypeError, IndexError):
-        return None
-    return int((clock() - told) * 1000)
 
 
 async def host_name(setting: str, text: str) -> DoctorFinding:
