@@ -87,22 +87,17 @@ class Identity:
     def from_hex(cls, text: str) -> Identity:
         """Read 64 hexadecimal digits."""
         try:
-            seed = bytes.fromhex(text.strip())
-        except ValueError:
+            return cls.from_seed(bytes.fromhex(text.strip()))
+        except (ValueError, IdentityError):
             raise IdentityError("a secret key is 64 hexadecimal digits") from None
-        if len(seed) != SEED_BYTES:
-            raise IdentityError("a secret key is 64 hexadecimal digits")
-        return cls.from_seed(seed)
 
     @classmethod
     def load(cls, path: Path) -> Identity:
         """Read a key file (64 hexadecimal digits). Raises `IdentityError` naming the file."""
         try:
-            text = read_bounded(path, SECRET_FILE_BYTES).decode("ascii", "replace")
+            return cls.from_hex(read_bounded(path, SECRET_FILE_BYTES).decode("ascii", "replace"))
         except OSError as error:
             raise IdentityError(f"can't read the key file {path}: {error.strerror}") from None
-        try:
-            return cls.from_hex(text)
         except IdentityError as error:
             raise IdentityError(f"{path}: {error}") from None
 

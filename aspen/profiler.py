@@ -121,13 +121,16 @@ def profile(seconds: float, stop: threading.Event, pids: dict[str, int]) -> Prof
             if stack not in stacks and len(stacks) >= PROFILE_STACKS:
                 stack = stack[-1:]
             stacks[stack] += 1
+    collapsed: Counter[str] = Counter()
+    for stack, samples in stacks.items():
+        collapsed[";".join(map(_name, stack))] += samples
     return Profile(
         seconds=round(time.monotonic() - began, 3),
         looks=count,
         samples=stacks.total(),
         parts=dict(parts.most_common()),
         functions=_functions(stacks),
-        stacks=dict(_collapsed(stacks).most_common()),
+        stacks=dict(collapsed.most_common()),
         cpu={name: round(_cpu_s(pid) - cpu[name], 2) for name, pid in pids.items()},
     )
 
@@ -152,13 +155,6 @@ def _functions(stacks: Counter[tuple[CodeType, ...]]) -> list[FunctionShare]:
         FunctionShare(_name(code), f"{_file(code)}:{code.co_firstlineno}", own[code], count)
         for code, count in sorted(total.items(), key=lambda item: (-own[item[0]], -item[1], _name(item[0])))
     ]
-
-
-def _collapsed(stacks: Counter[tuple[CodeType, ...]]) -> Counter[str]:
-    collapsed: Counter[str] = Counter()
-    for stack, count in stacks.items():
-        collapsed[";".join(map(_name, stack))] += count
-    return collapsed
 
 
 def _name(code: CodeType) -> str:

@@ -150,11 +150,10 @@ class Nodes(Output):
         from aspen.client import Client, NodeClient
 
         async def run() -> T:
-            if len(self.addrs) == 1:
-                async with NodeClient(self.addrs[0], token=self.token) as client:
-                    return await action(client)
-            async with Client(self.addrs, token=self.token) as cluster:
-                return await action(cluster)
+            first, *others = self.addrs
+            client = Client(self.addrs, token=self.token) if others else NodeClient(first, token=self.token)
+            async with client:
+                return await action(client)
 
         return asyncio.run(run())
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -57,8 +58,6 @@ async def _dns_of(client: NodeCalls) -> tuple[str, int]:
 
 def _place(server: str) -> tuple[str, int]:
     """The server's address. Raises `ConfigError`, and `ClientUnavailable` for an unknown host name."""
-    import socket
-
     from aspen.config import parse_place
     from aspen.dns.client import DNS_PORT
 
@@ -88,8 +87,6 @@ def _ask(where: tuple[str, int], name: str, rrtype: str, tcp: bool) -> ShownRepl
 
 
 def _by_datagram(where: tuple[str, int], query: bytes, message_id: int) -> ShownReply:
-    import socket
-
     from aspen.dns.text.inspect import read_reply
 
     family = socket.getaddrinfo(*where, type=socket.SOCK_DGRAM)[0][0]
@@ -108,8 +105,6 @@ def _by_datagram(where: tuple[str, int], query: bytes, message_id: int) -> Shown
 
 
 def _by_stream(where: tuple[str, int], query: bytes) -> ShownReply:
-    import socket
-
     from aspen.dns.text.inspect import read_reply
 
     try:

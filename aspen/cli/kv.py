@@ -12,11 +12,10 @@ import math
 import os
 import sys
 import time
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from itertools import islice
-from pathlib import Path
 from typing import IO, TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 
 import typer
@@ -117,7 +116,8 @@ def batches(source: IO[bytes]) -> Iterator[ImportBatch]:
     """The keys of a file. Raises `InputError` that names the line."""
     pairs: dict[bytes, bytes] = {}
     size = octets = batch_ttl_ms = 0
-    for number, line in enumerate(_lines(source), 1):
+    lines = iter(lambda: source.readline(limits.KV_JSON_BYTES + 1), b"")  # none much beyond its limit
+    for number, line in enumerate(lines, 1):
         octets += len(line)
         if not line.strip():
             continue
@@ -134,11 +134,6 @@ def batches(source: IO[bytes]) -> Iterator[ImportBatch]:
         size += len(key) + len(value)
     if pairs:
         yield ImportBatch(list(pairs.items()), batch_ttl_ms, octets)
-
-
-def _lines(source: IO[bytes]) -> Iterable[bytes]:
-    """Reads no line much further than its limit."""
-    return iter(lambda: source.readline(limits.KV_JSON_BYTES + 1), b"")
 
 
 def _read(line: bytes) -> tuple[bytes, bytes, int]:
@@ -216,11 +211,9 @@ def get(
 ) -> None:
     """Print the value of KEY. Exits 3 if there is none."""
     entry = nodes.ask_kv(lambda client: client.kv_get(os.fsencode(key), consistency, revision=revision))
-    if output == "-":
-        sys.stdout.buffer.write(entry.value)
-        sys.stdout.buffer.flush()
-    elif output is not None:
-        Path(output).write_bytes(entry.value)
+    if output is not None:
+        with _writing(output) as out:
+            out.write(entry.value)
     elif nodes.as_json:
         print_json(entry_json(entry))
     else:
@@ -258,10 +251,7 @@ def put(
             once=once,
         )
     )
-    nodes.show(
-        {**json_bytes("key", os.fsencode(key)), "revision": written.revision},
-        f"stored at revision {written.revision}",
-    )
+    _show_write(nodes, key, f"stored at revision {written.revision}", revision=written.revision)
 
 
 @app.command()
@@ -280,10 +270,7 @@ def cas(
     written = nodes.ask_kv(
         lambda client: client.kv_put(os.fsencode(key), data, if_value=os.fsencode(expected), once=once)
     )
-    nodes.show(
-        {**json_bytes("key", os.fsencode(key)), "revision": written.revision},
-        f"swapped at revision {written.revision}",
-    )
+    _show_write(nodes, key, f"swapped at revision {written.revision}", revision=written.revision)
 
 
 @app.command()
@@ -295,9 +282,7 @@ def incr(
 ) -> None:
     """Add to the number that KEY holds, and print the sum. A key that doesn't exist counts as 0."""
     sum_ = nodes.ask_kv(lambda client: client.kv_increment(os.fsencode(key), delta, once=once))
-    nodes.show(
-        {**json_bytes("key", os.fsencode(key)), "value": sum_.value, "revision": sum_.revision}, sum_.value
-    )
+    _show_write(nodes, key, str(sum_.value), value=sum_.value, revision=sum_.revision)
 
 
 @app.command()
@@ -323,10 +308,11 @@ def delete(
         )
     )
     what = f"deleted {written.changed} keys by revision" if prefix else "deleted at revision"
-    nodes.show(
-        {**json_bytes("key", octets), "revision": written.revision, "deleted": written.changed},
-        f"{what} {written.revision}",
-    )
+    _show_write(nodes, key, f"{what} {written.revision}", revision=written.revision, deleted=written.changed)
+
+
+def _show_write(nodes: Nodes, key: str, text: str, **numbers: int) -> None:
+    nodes.show({**json_bytes("key", os.fsencode(key)), **numbers}, text)
 
 
 @app.command()
@@ -429,21 +415,18 @@ def txn(
 
     result = nodes.ask_kv(action)
     shown: list[dict[str, Any]] = []
+    lines = [f"{'succeeded' if result.succeeded else 'failed'} at revision {result.revision}"]
     for outcome in result.results:
         if outcome.op == "get":
             shown.append({"op": "get", "entry": entry_json(outcome.entry) if outcome.entry else None})
+            found = "(none)" if outcome.entry is None else shortened(text_or_escaped(outcome.entry.value))
+            lines.append(f"  get: {found}")
         else:
             shown.append({"op": outcome.op, "changed": outcome.changed})
-    if nodes.as_json:
-        print_json({"succeeded": result.succeeded, "revision": result.revision, "results": shown})
-    else:
-        print(f"{'succeeded' if result.succeeded else 'failed'} at revision {result.revision}")
-        for outcome in result.results:
-            if outcome.op == "get":
-                found = "(none)" if outcome.entry is None else shortened(text_or_escaped(outcome.entry.value))
-                print(f"  get: {found}")
-            else:
-                print(f"  {outcome.op}: {outcome.changed} changed")
+            lines.append(f"  {outcome.op}: {outcome.changed} changed")
+    nodes.show(
+        {"succeeded": result.succeeded, "revision": result.revision, "results": shown}, "\n".join(lines)
+    )
     if not result.succeeded:
         raise SystemExit(Exit.COMPARE_FAILED)
 
@@ -593,13 +576,8 @@ async def _seconds_left(client: KvCalls) -> dict[int, int]:
         last = page.leases[-1].lease
 
 
-@contextmanager
-def _reading(file: str) -> Iterator[IO[bytes]]:
-    if file == "-":
-        yield sys.stdin.buffer
-    else:
-        with open(file, "rb") as source:
-            yield source
+def _reading(file: str) -> AbstractContextManager[IO[bytes]]:
+    return nullcontext(sys.stdin.buffer) if file == "-" else open(file, "rb")
 
 
 @contextmanager

@@ -198,11 +198,6 @@ def _readable(field: Field) -> str:
     return f"{field.value} ({when})"
 
 
-def _as_json(field: Field) -> dict[str, object]:
-    said: dict[str, object] = field._asdict()
-    return {name: value for name, value in said.items() if name != "problem" or value}
-
-
 app = Group("Publish and resolve signed records.")
 
 KeyFile = Annotated[
@@ -255,7 +250,11 @@ def show(
 
     fields = explain(data, None if key is None else parse_endpoint_id(key))
     wrong = sum(bool(field.problem) for field in fields)
-    document = {"bytes": len(data), "valid": not wrong, "fields": [_as_json(each) for each in fields]}
+    shown = [
+        {name: value for name, value in each._asdict().items() if name != "problem" or value}
+        for each in fields
+    ]
+    document = {"bytes": len(data), "valid": not wrong, "fields": shown}
     output.show(document, lambda: _print(fields))
     if wrong:
         output.note(f"{wrong} of {len(fields)} fields are wrong")
@@ -375,12 +374,9 @@ def resolve(
         _show_resolution(nodes, _resolve_at(places, key, dns, origin), key)
         return
 
-    async def action(client: NodeCalls) -> SignedPacket:
-        from aspen.pkarr.core.packet import SignedPacket
+    from aspen.pkarr.core.packet import SignedPacket
 
-        return SignedPacket.parse(key, await client.pkarr_get(encode_key(key)))
-
-    _show_packet(nodes, nodes.ask(action))
+    _show_packet(nodes, SignedPacket.parse(key, nodes.ask(lambda client: client.pkarr_get(encode_key(key)))))
 
 
 def _resolve_at(places: Places, key: bytes, server: str | None, origin: str) -> ResolvedKey:

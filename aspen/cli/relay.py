@@ -12,7 +12,7 @@ from aspen.errors import ConfigError, IdentityError
 from aspen.limits import RELAY_BYTES_BURST, RELAY_BYTES_PER_S, RELAY_CLIENTS
 
 if TYPE_CHECKING:
-    from aspen.relay.core import RelayAccess, RelayLimits
+    from aspen.relay.core import RelayAccess
     from aspen.tls.certificates import Certificates
 
 _COOKIE_VARIABLE = "ASPEN_COOKIE"
@@ -77,14 +77,46 @@ def relay(
     You must say who may use it: nodes that know the cluster secret (ASPEN_COOKIE or --cookie-file), nodes
     named by --allow, or with --open all nodes.
     """
+    import asyncio
+
+    import uvloop
+
     from aspen import logs
-    from aspen.config import LogFormat, LogLevel
+    from aspen.cli.node.run import stop_on_signals
+    from aspen.config import LogFormat, LogLevel, parse_address
+    from aspen.config.sources import read_secrets
+    from aspen.ratelimit import Rate
+    from aspen.relay.core import RelayLimits
+    from aspen.relay.server import StandaloneRelay
 
     access = _access(cookie_file, allow, open_, name)
-    tokens = _tokens(admin_token_file)
+    token = os.environ.get(_TOKEN_VARIABLE, "").strip()
+    tokens = [token] if token else []
+    if admin_token_file is not None:
+        tokens = read_secrets("--admin-token-file", admin_token_file)
     logs.configure(LogFormat(log_format), LogLevel.INFO)
     logs.never_show(tokens)
-    _run(listen, admin_addr, access, _limits(clients, mib_per_s), _tls(tls_cert, tls_key), tokens)
+    per_s = RELAY_BYTES_PER_S if mib_per_s is None else mib_per_s * 1_048_576
+    limits = RelayLimits(clients=clients or RELAY_CLIENTS, bytes_=Rate(per_s, RELAY_BYTES_BURST))
+    certificates = _tls(tls_cert, tls_key)
+    address = parse_address("--listen", listen)
+    admin = None if admin_addr is None else parse_address("--admin-addr", admin_addr)
+
+    async def serve() -> None:
+        stop = asyncio.Event()
+        remove_handlers = stop_on_signals(stop)
+        server = StandaloneRelay(access, limits, certificates, tokens)
+        await server.start(address, admin)
+        if certificates is not None:
+            certificates.start()
+        await stop.wait()
+        remove_handlers()  # a second signal ends the process at once
+        await server.close()
+        if certificates is not None:
+            await certificates.stop()
+
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        runner.run(serve())
 
 
 def _access(
@@ -113,16 +145,6 @@ def _access(
     return RelayAccess(open_, endpoint_ids, authenticators, names or ())
 
 
-def _tokens(file: Path | None) -> list[str]:
-    """Raises `ConfigError`."""
-    from aspen.config.sources import read_secrets
-
-    if file is not None:
-        return read_secrets("--admin-token-file", file)
-    given = os.environ.get(_TOKEN_VARIABLE, "").strip()
-    return [given] if given else []
-
-
 def _tls(certificate: Path | None, key: Path | None) -> Certificates | None:
     """Raises `ConfigError`."""
     if certificate is None and key is None:
@@ -132,48 +154,3 @@ def _tls(certificate: Path | None, key: Path | None) -> Certificates | None:
     from aspen.tls.certificates import Certificates, Files
 
     return Certificates(Files(certificate, key))
-
-
-def _limits(clients: int | None, mib_per_s: float | None) -> RelayLimits:
-    from aspen.ratelimit import Rate
-    from aspen.relay.core import RelayLimits
-
-    per_s = RELAY_BYTES_PER_S if mib_per_s is None else mib_per_s * 1_048_576
-    return RelayLimits(clients=clients or RELAY_CLIENTS, bytes_=Rate(per_s, RELAY_BYTES_BURST))
-
-
-def _run(
-    listen: str,
-    admin_addr: str | None,
-    access: RelayAccess,
-    limits: RelayLimits,
-    certificates: Certificates | None,
-    tokens: list[str],
-) -> None:
-    """Serve until a signal. Raises `ConfigError`."""
-    import asyncio
-
-    import uvloop
-
-    from aspen.cli.node.run import stop_on_signals
-    from aspen.config import parse_address
-    from aspen.relay.server import StandaloneRelay
-
-    address = parse_address("--listen", listen)
-    admin = None if admin_addr is None else parse_address("--admin-addr", admin_addr)
-
-    async def serve() -> None:
-        stop = asyncio.Event()
-        remove_handlers = stop_on_signals(stop)
-        relay = StandaloneRelay(access, limits, certificates, tokens)
-        await relay.start(address, admin)
-        if certificates is not None:
-            certificates.start()
-        await stop.wait()
-        remove_handlers()  # a second signal ends the process at once
-        await relay.close()
-        if certificates is not None:
-            await certificates.stop()
-
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.run(serve())

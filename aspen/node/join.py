@@ -288,7 +288,7 @@ class LearnerPromotion:
             return "this node was removed from the cluster"
         if self._votes:
             return f"{'promoted: ' if self._asked else ''}node {node_id} is one of {voters} voters"
-        incoming = consensus.shell.snapshots.intake.incoming
+        incoming = consensus.shell.intake.incoming
         if incoming is not None:
             return f"receiving the state: {incoming.pairs} of {incoming.pairs_total or '?'} pairs"
         if not consensus.roster.members:

@@ -46,7 +46,7 @@ class Network(Part):
             on_unreachable=lambda endpoint_id: self.transport.peer_unreachable(endpoint_id),
             on_refused=node.consensus.refused_by,
             on_connected=self._connected,
-            on_stream=lambda peer, stream: node.consensus.shell.snapshots.offers.serve(peer.node_id, stream),
+            on_stream=lambda peer, stream: node.consensus.shell.offers.serve(peer.node_id, stream),
         )
         return Endpoint(
             identity=node.identity,
@@ -67,7 +67,7 @@ class Network(Part):
             consensus.endpoint_of,
             on_message=lambda message: consensus.shell.receive(message),
             on_unreachable=lambda node_id: consensus.shell.unreachable(node_id),
-            on_restarted=lambda node_id: consensus.shell.snapshots.offers.restarted(node_id),
+            on_restarted=lambda node_id: consensus.shell.offers.restarted(node_id),
         )
 
     async def start(self) -> None:

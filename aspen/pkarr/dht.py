@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 import socket
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -114,21 +114,19 @@ class DhtClient(asyncio.DatagramProtocol):
 
     async def get(self, public_key: bytes, timeout_ms: int = limits.DHT_LOOKUP_MS) -> DhtLookup:
         """The most recent packet that the nodes closest to a key return in time."""
-        walk = _Walk(self, public_key)
-        await walk.run(await self._beginning(public_key), timeout_ms, limits.DHT_SETTLE_MS)
-        return DhtLookup(walk.best, walk.lookup.answers, not walk.lookup.done)
+        lookup, best = await self._walk(public_key, timeout_ms, limits.DHT_SETTLE_MS)
+        return DhtLookup(best, lookup.answers, not lookup.done)
 
     async def put(self, packet: SignedPacket, timeout_ms: int = limits.DHT_LOOKUP_MS) -> Stored:
         """Store a packet at the nodes closest to its key, unless one of them has a more recent one."""
-        walk = _Walk(self, packet.public_key)
-        await walk.run(await self._beginning(packet.public_key), timeout_ms)
-        if walk.best is not None and walk.best.more_recent_than(packet):
-            return Stored(0, walk.best, ())
+        lookup, best = await self._walk(packet.public_key, timeout_ms)
+        if best is not None and best.more_recent_than(packet):
+            return Stored(0, best, ())
         fields = krpc.item_fields(packet)
         said = await asyncio.gather(
             *(
                 self._ask(each.address, partial(krpc.put_query, self.own_id, each.token, fields))
-                for each in walk.lookup.closest
+                for each in lookup.closest
                 if each.token is not None
             )
         )
@@ -142,12 +140,11 @@ class DhtClient(asyncio.DatagramProtocol):
     async def ask_for(self, address: Address, wanted: bytes) -> krpc.DhtAnswer | None:
         """Send a `get` to one node. Returns None if it doesn't answer."""
         said = await self._ask(address, partial(krpc.get_query, self.own_id, wanted))
+        self._nodes.pop(address, None)
         if not isinstance(said, krpc.DhtAnswer):
-            self._nodes.pop(address, None)
             return None
         if said.own_host is not None:
             self._hear_own_host(said.own_host, address[0])
-        self._nodes.pop(address, None)
         self._nodes[address] = said.node_id
         while len(self._nodes) > limits.DHT_NODES:
             del self._nodes[next(iter(self._nodes))]
@@ -170,10 +167,7 @@ class DhtClient(asyncio.DatagramProtocol):
         if self._transport is None:
             return None
         transaction = secrets.token_bytes(_TRANSACTION_BYTES)
-        waiter: asyncio.Future[krpc.DhtAnswer | krpc.DhtError | None] = (
-            asyncio.get_running_loop().create_future()
-        )
-        self._waiting[transaction, address] = waiter
+        waiter = self._waiting[transaction, address] = asyncio.get_running_loop().create_future()
         try:
             self._transport.sendto(query(transaction), address)
             async with asyncio.timeout(limits.DHT_QUERY_MS / 1_000):
@@ -194,14 +188,60 @@ class DhtClient(asyncio.DatagramProtocol):
         if waiter is not None and not waiter.done():
             waiter.set_result(message)
 
-    async def _beginning(self, public_key: bytes) -> tuple[list[krpc.DhtContact], tuple[Address, ...]]:
-        """The first nodes of a lookup: known ones, and bootstrap nodes if there are few."""
-        wanted = int.from_bytes(krpc.target(public_key), "big")
+    async def _walk(
+        self, public_key: bytes, timeout_ms: int, settle_ms: int | None = None
+    ) -> tuple[Lookup, SignedPacket | None]:
+        """Run one lookup. Returns it and the most recent packet. With `settle_ms`, it ends that long after
+        the first packet was found."""
+        target = krpc.target(public_key)
+        lookup = await self._new_lookup(target)
+        best: SignedPacket | None = None
+
+        async def ask(address: Address) -> None:
+            nonlocal best
+            answer = await self.ask_for(address, target)
+            if answer is None:
+                lookup.failed(address)
+                return
+            others = (each for each in answer.contacts if each.node_id != self.own_id)
+            lookup.answered(address, answer.node_id, others, answer.token)
+            try:
+                packet = krpc.read_item(public_key, answer.fields)
+            except PacketError as error:
+                log.debug("a node's item was refused", node=address, check=error.code, reason=str(error))
+                return
+            if packet is not None and (best is None or packet.more_recent_than(best)):
+                best = packet
+
+        asking: set[asyncio.Task[None]] = set()
+        now = asyncio.get_running_loop().time
+        ends_at = now() + timeout_ms / 1_000
+        try:
+            while not lookup.done and now() < ends_at:
+                for address in lookup.next_to_ask(limits.DHT_ASKED_AT_ONCE):
+                    asking.add(asyncio.create_task(ask(address)))
+                if not asking:
+                    break
+                _, asking = await asyncio.wait(
+                    asking, timeout=ends_at - now(), return_when=asyncio.FIRST_COMPLETED
+                )
+                if settle_ms is not None and best is not None:
+                    ends_at = min(ends_at, now() + settle_ms / 1_000)
+                    settle_ms = None
+        finally:
+            for task in asking:
+                task.cancel()
+        return lookup, best
+
+    async def _new_lookup(self, target: bytes) -> Lookup:
+        """It begins at known nodes, and at bootstrap nodes if there are few."""
+        wanted = int.from_bytes(target, "big")
         known = sorted(
             (krpc.DhtContact(node_id, address) for address, node_id in self._nodes.items()),
             key=lambda contact: int.from_bytes(contact.node_id, "big") ^ wanted,
         )[: 2 * limits.DHT_CLOSEST]
-        return known, () if len(self._nodes) >= 2 * limits.DHT_CLOSEST else await self._bootstrap_addresses()
+        are_few = len(known) < 2 * limits.DHT_CLOSEST
+        return Lookup(target, known, await self._bootstrap_addresses() if are_few else ())
 
     async def _bootstrap_addresses(self) -> tuple[Address, ...]:
         loop = asyncio.get_running_loop()
@@ -220,59 +260,3 @@ class DhtClient(asyncio.DatagramProtocol):
                 found.update(((str(info[4][0]), int(info[4][1])), None) for info in each)
         self._bootstrap_found, self._bootstrap_found_at = tuple(found), loop.time()
         return self._bootstrap_found
-
-
-class _Walk:
-    """Runs one lookup and keeps the most recent packet."""
-
-    def __init__(self, client: DhtClient, public_key: bytes) -> None:
-        self._client = client
-        self._public_key = public_key
-        self._target = krpc.target(public_key)
-        self.best: SignedPacket | None = None
-        self.lookup: Lookup
-
-    async def run(
-        self,
-        beginning: tuple[list[krpc.DhtContact], tuple[Address, ...]],
-        timeout_ms: int,
-        settle_ms: int | None = None,
-    ) -> None:
-        """With `settle_ms`, the lookup ends that long after the first packet was found."""
-        self.lookup = lookup = Lookup(self._target, *beginning)
-        asking: set[asyncio.Task[None]] = set()
-        now = asyncio.get_running_loop().time
-        ends_at = now() + timeout_ms / 1_000
-        try:
-            while not lookup.done and now() < ends_at:
-                for address in lookup.next_to_ask(limits.DHT_ASKED_AT_ONCE):
-                    asking.add(asyncio.create_task(self._ask(address)))
-                if not asking:
-                    return
-                _, asking = await asyncio.wait(
-                    asking, timeout=ends_at - now(), return_when=asyncio.FIRST_COMPLETED
-                )
-                if settle_ms is not None and self.best is not None:
-                    ends_at = min(ends_at, now() + settle_ms / 1_000)
-                    settle_ms = None
-        finally:
-            for task in asking:
-                task.cancel()
-
-    async def _ask(self, address: Address) -> None:
-        answer = await self._client.ask_for(address, self._target)
-        if answer is None:
-            self.lookup.failed(address)
-            return
-        others = (each for each in answer.contacts if each.node_id != self._client.own_id)
-        self.lookup.answered(address, answer.node_id, others, answer.token)
-        self._consider(answer.fields, address)
-
-    def _consider(self, fields_untrusted: Mapping[bytes, krpc.Value], address: Address) -> None:
-        try:
-            packet = krpc.read_item(self._public_key, fields_untrusted)
-        except PacketError as error:
-            log.debug("a node's item was refused", node=address, check=error.code, reason=str(error))
-            return
-        if packet is not None and (self.best is None or packet.more_recent_than(self.best)):
-            self.best = packet

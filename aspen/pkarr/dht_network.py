@@ -52,8 +52,7 @@ class DhtNetwork:
         self,
         dht: DhtClient,
         monotonic_ms: Callable[[], int],
-        *,
-        store: Callable[[SignedPacket], Awaitable[object]] | None = None,
+        store: Callable[[SignedPacket], Awaitable[object]],
     ) -> None:
         """`store` is called with each packet found, and may raise `AspenError`."""
         self._dht = dht
@@ -97,9 +96,19 @@ class DhtNetwork:
         if anew:
             if (task := self._lookups.get(public_key)) is not None:
                 await asyncio.wait({task})  # it may have begun before a packet was published
-            return await self._look_up(public_key, client)
-        entry = self._fresh(public_key)
-        return entry.packet if entry is not None else await self._look_up(public_key, client)
+        elif (entry := self._fresh(public_key)) is not None:
+            return entry.packet
+        task = self._lookups.get(public_key)
+        if task is None:
+            if self._now() < self._unreachable_until_ms:
+                raise NetworkError("network_unreachable", "no node of the DHT answers")
+            own, running = list(self._clients.values()).count(client), len(self._lookups)
+            if own >= limits.DHT_LOOKUPS - running:
+                reason = f"{running} keys are being looked up already, {own} of them for you"
+                raise NetworkError("network_busy", reason)
+            task = self._begin_lookup(public_key)
+            self._clients[public_key] = client
+        return await asyncio.shield(task)  # others may wait for it too
 
     def look_again(self, public_key: bytes) -> None:
         """Start a lookup in the background, unless many are running."""
@@ -116,19 +125,6 @@ class DhtNetwork:
     def _fresh(self, public_key: bytes) -> _Entry | None:
         entry = self._cache.get(public_key)
         return entry if entry is not None and self._now() < entry.good_until_ms else None
-
-    async def _look_up(self, public_key: bytes, client: str | None) -> SignedPacket | None:
-        task = self._lookups.get(public_key)
-        if task is None:
-            if self._now() < self._unreachable_until_ms:
-                raise NetworkError("network_unreachable", "no node of the DHT answers")
-            own, running = list(self._clients.values()).count(client), len(self._lookups)
-            if own >= limits.DHT_LOOKUPS - running:
-                reason = f"{running} keys are being looked up already, {own} of them for you"
-                raise NetworkError("network_busy", reason)
-            task = self._begin_lookup(public_key)
-            self._clients[public_key] = client
-        return await asyncio.shield(task)  # others may wait for it too
 
     def _begin_lookup(self, public_key: bytes) -> asyncio.Task[SignedPacket | None]:
         task = self._lookups.get(public_key)
@@ -171,8 +167,6 @@ class DhtNetwork:
             del self._cache[next(iter(self._cache))]
 
     async def _store_found(self, packet: SignedPacket) -> None:
-        if self._store is None:
-            return
         try:
             await self._store(packet)
         except AspenError as error:

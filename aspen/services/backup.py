@@ -79,7 +79,7 @@ class Backups:
             transaction.close()
 
     def _header(self, txn: Txn, tables: dict[str, Any]) -> Header:
-        index, term, roster = self._consensus.applied_in(txn)
+        index, term, roster = self._consensus.log_storage.read_applied(txn)
         if index == 0:
             raise HttpError(409, "not_initialized", "this node belongs to no cluster, so it has no data")
         voters = {*roster.conf_state.voters, *roster.conf_state.voters_outgoing}

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from itertools import islice
 from typing import Any, Final
 
 import blake3
@@ -80,24 +81,14 @@ def hash_state(txn: Txn, tables: dict[str, Any], given_up: threading.Event | Non
     hasher = blake3.blake3()
     for name in STATE_TABLES:
         hasher.update(_framed(name.encode()))
-        for batch in _batches(txn.cursor(db=tables[name])):
+        # With lengths, since a byte could otherwise move from a key to its value without changing the hash.
+        pairs = (_framed(key) + _framed(value) for key, value in txn.cursor(db=tables[name]))
+        while batch := list(islice(pairs, CHECKPOINT_BATCH_PAIRS)):
             if given_up is not None and given_up.is_set():
                 return None
             hasher.update(b"".join(batch))
             time.sleep(CHECKPOINT_PAUSE_MS / 1000)  # lets the event loop run
     return hasher.digest()
-
-
-def _batches(cursor: Any) -> Iterator[list[bytes]]:
-    batch: list[bytes] = []
-    for key, value in cursor:
-        # With lengths, since a byte could otherwise move from a key to its value without changing the hash.
-        batch.append(_framed(key) + _framed(value))
-        if len(batch) == CHECKPOINT_BATCH_PAIRS:
-            yield batch
-            batch = []
-    if batch:
-        yield batch
 
 
 def _framed(data: bytes) -> bytes:

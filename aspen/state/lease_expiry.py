@@ -69,10 +69,7 @@ class LeaseClock:
                 heapq.heappush(self._queue, (ends_ms, number))
                 continue
             lease = self._leases.get(number)
-            if lease is None:
-                del self._renewals[number]
-            elif lease.renewed_index != index:
-                # Renewed since: `_read_renewals` will see that.
+            if lease is None or lease.renewed_index != index:  # `_read_renewals` will see a renewal
                 del self._renewals[number]
             else:
                 expired.append((number, index))

@@ -19,6 +19,7 @@ import time
 from asyncio import to_thread
 from base64 import urlsafe_b64encode
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from ipaddress import ip_address
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
@@ -104,10 +105,8 @@ class AlpnAnswers:
         """The context for a connection with this ClientHello; None if the client isn't an authority."""
         if _OFFERED not in hello:
             return None
-        try:
+        with suppress(ProposalError):
             await self._proposer.barrier(Consistency.CONSISTENT)  # the answer may be a moment old
-        except ProposalError:
-            pass
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.sni_callback = self._choose
         return context

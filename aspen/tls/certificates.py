@@ -16,7 +16,7 @@ import os
 import ssl
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
@@ -295,11 +295,8 @@ class SelfSigned:
         return bundle
 
     def _key(self) -> ec.EllipticCurvePrivateKey:
-        try:
+        with suppress(FileNotFoundError, CertificateError, ValueError, TypeError):
             stored = serialization.load_pem_private_key(_read_bounded(self._key_file), None)
-        except (FileNotFoundError, CertificateError, ValueError, TypeError):
-            pass
-        else:
             if isinstance(stored, ec.EllipticCurvePrivateKey):
                 return stored
         private_key = ec.generate_private_key(ec.SECP256R1())
@@ -404,8 +401,7 @@ class Box:
         """Decrypt a value. Raises `CertificateError` if it was sealed with another cluster secret, or for
         another setting."""
         for cookie in self._cookies.all:
-            value = _opened(cookie, name, sealed)
-            if value is not None:
+            if (value := _opened(cookie, name, sealed)) is not None:
                 return value
         raise CertificateError(f"the setting {name} was sealed with another cluster secret")
 
@@ -466,10 +462,8 @@ class Shared:
         try:
             bundle = opened(self._box, sealed).bundle
         except CertificateError:
-            if self._seen is not None:
-                raise
-            first = self._fallback.load(now_s)  # at the start there must be some certificate
-            if first is None:
+            # At the start there must be some certificate.
+            if self._seen is not None or (first := self._fallback.load(now_s)) is None:
                 raise
             return first
         self._seen = sealed

@@ -85,7 +85,7 @@ class Network:
             near.other, far.other = far, near
             if self.stream_breaks_after:
                 far.breaks_after = self.stream_breaks_after.pop(0)
-            served = self.members[node_id].consensus.shell.snapshots.offers.serve(from_node, far)
+            served = self.members[node_id].consensus.shell.offers.serve(from_node, far)
             self.streams.append(asyncio.ensure_future(served))
             return near
 

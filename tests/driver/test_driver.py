@@ -234,13 +234,13 @@ async def test_a_peer_that_lost_its_offer_is_offered_another_at_once(tmp_path, m
     async with cluster(tmp_path) as members:
         back, leader = await fall_behind(members, tmp_path, 0), members[1]
         with monkeypatch.context() as lost:
-            begin = Mock(wraps=back.consensus.shell.snapshots.intake.begin if how == "restarted" else None)
-            lost.setattr(back.consensus.shell.snapshots.intake, "begin", begin)
+            begin = Mock(wraps=back.consensus.shell.intake.begin if how == "restarted" else None)
+            lost.setattr(back.consensus.shell.intake, "begin", begin)
             await leader.until(lambda: begin.called)
         await asyncio.gather(*back.network.streams, put(leader, b"later", b"v"), return_exceptions=True)
         assert back.replaced == 0
         back.network.stream_breaks_after.clear()
-        getattr(leader.consensus.shell.snapshots.offers, how)(3)
+        getattr(leader.consensus.shell.offers, how)(3)
         await back.until(lambda: back.kv.get(b"k119") is not None)
         assert back.replaced == 1
 

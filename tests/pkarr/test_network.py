@@ -92,7 +92,9 @@ async def test_what_was_found_is_proposed_and_remembered_for_the_life_of_its_rec
 
 
 async def test_a_less_recent_one_does_not_take_the_place_of_what_was_seen(world):
-    world.network = DhtNetwork(world, lambda: world.now_ms)  # which stores nothing
+    world.network = DhtNetwork(
+        world, lambda: world.now_ms, lambda _: asyncio.sleep(0)
+    )  # which stores nothing
     await world.resolve(NEW)
     assert await world.resolve(OLD, DHT_CACHE_MIN_MS) == (NEW, 2)
     assert await world.resolve(None, DHT_CACHE_MIN_MS) == (None, 3)  # the DHT has forgotten, and so do we

@@ -12,7 +12,7 @@ from aspen.state.kv.leases import LmdbLeases
 from aspen.state.lease_expiry import LeaseClock
 from aspen.state.packets.commands import PacketPut
 from aspen.state.packets.events import LmdbPacketEvents
-from aspen.state.packets.table import LmdbPackets, LmdbRecords
+from aspen.state.packets.table import LmdbPackets, LmdbRecords, PacketLife
 
 KEY = b"a" * 32
 
@@ -31,7 +31,7 @@ class Member(OneMember):
         self.due = LeaseClock(leases).due
         """What a leader of so many milliseconds proposes for leases, and whether it has more."""
         self.packet, self.packet_events = LmdbPackets(self.store).get, LmdbPacketEvents(self.store).page
-        self.answers = LmdbRecords(self.store, wall_ms=lambda: self.time_ms).packet_answers
+        self.answers = LmdbRecords(self.store, PacketLife(), wall_ms=lambda: self.time_ms).packet_answers
 
     def put(self, **pairs):
         return self.apply(KvSet(tuple((key.encode(), value.encode()) for key, value in pairs.items())))

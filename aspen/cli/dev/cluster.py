@@ -134,13 +134,9 @@ def prepare(
         )
     laid_out = [
         DevNode(
-            node_id=index + 1,
-            directory=(data_dir / f"node-{index + 1}").absolute(),
-            dns_port=dns_port + index,
-            http_port=http_port + index,
-            quic_port=quic_port + index,
+            at + 1, (data_dir / f"node-{at + 1}").absolute(), dns_port + at, http_port + at, quic_port + at
         )
-        for index in range(nodes)
+        for at in range(nodes)
     ]
     _check_overlaps(laid_out)
     _check_ports(laid_out)
@@ -172,17 +168,10 @@ def _configuration(node: DevNode, peers: list[str], settings: Mapping[str, str])
         **settings,
     }
     # JSON's spelling of strings, numbers, booleans and lists of strings is TOML's too.
-    lines = [f"{name} = {json.dumps(value)}" for name, value in values.items()]
-    lines += [
-        "",
-        "[iroh]",
-        "# `peers` has all nodes already.",
-        "enable_mdns = false",
-        "",
-    ]
+    lines = "".join(f"{name} = {json.dumps(value)}\n" for name, value in values.items())
     return (
         "# Written by `aspen dev` at every start. The cluster secret comes from ASPEN_COOKIE.\n"
-        + "\n".join(lines)
+        f"{lines}\n[iroh]\n# `peers` has all nodes already.\nenable_mdns = false\n"
     )
 
 
@@ -283,9 +272,7 @@ class DevCluster:
         loop = asyncio.get_running_loop()
         for number in _STOP_SIGNALS:
             loop.add_signal_handler(number, self._stopping.set)
-        watchers: list[asyncio.Task[None]] = []
-        for node in self._nodes:
-            watchers.append(asyncio.create_task(self._watch(node, await self._start(node))))
+        watchers = [asyncio.create_task(self._watch(node, await self._start(node))) for node in self._nodes]
         ready = asyncio.create_task(self._announce())
         stopping = asyncio.create_task(self._stopping.wait())
         everyone = asyncio.gather(*watchers)

@@ -18,7 +18,6 @@ from aspen.errors import AspenError, ClientError, ClientUnavailable, ConfigError
 from aspen.member_names import with_names
 
 if TYPE_CHECKING:
-    from aspen.cli.node.installed import Unit
     from aspen.config import ClusterBootstrapConfig
     from aspen.config.sources import LoadedConfig
 
@@ -71,7 +70,8 @@ async def _examine(file: Path | None, addrs: list[str], token: str | None) -> li
             return [*findings, *of_node]  # a node elsewhere, maybe
         if told is not None and not addrs and (stranger := is_stranger(told, loaded.config)):
             if not _names_a_node(file, loaded):
-                return [_of_its_own(told), *findings, *of_node]
+                own = f"node {told.get('node_id')} runs here with its own configuration"
+                return [skipped("this machine", f"{own}; `aspen doctor FILE` checks it"), *findings, *of_node]
             running, of_node = False, [stranger]
         findings += machine_findings(loaded.config, running=running)
         findings += await outside_findings(loaded.config)
@@ -93,13 +93,8 @@ def _configuration(file: Path | None) -> tuple[LoadedConfig | None, list[DoctorF
     except AspenError as error:  # of the unit's environment files
         return None, [skipped(topic, str(error))]
     said = [warning(topic, text, "see docs/configuration.md") for text in (*warnings, *overruled)]
-    return loaded, said or [ok(topic, _of_what(file, unit))]
-
-
-def _of_what(file: Path | None, unit: Unit | None) -> str:
-    if file is None:
-        return "from the environment"
-    return str(file) if unit is None else f"{file}, as {unit.name} reads it"
+    read = str(file or "from the environment") if unit is None else f"{file}, as {unit.name} reads it"
+    return loaded, said or [ok(topic, read)]
 
 
 def _names_a_node(file: Path | None, loaded: LoadedConfig) -> bool:
@@ -107,13 +102,6 @@ def _names_a_node(file: Path | None, loaded: LoadedConfig) -> bool:
     from aspen.config.sources import CONFIG_VARIABLE
 
     return file is not None or CONFIG_VARIABLE in os.environ or bool(_NODES_OWN & loaded.sources.keys())
-
-
-def _of_its_own(told: dict[str, Any]) -> DoctorFinding:
-    return skipped(
-        "this machine",
-        f"node {told.get('node_id')} runs here with its own configuration; `aspen doctor FILE` checks it",
-    )
 
 
 def _own_address(host: str, port: int) -> str:

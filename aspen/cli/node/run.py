@@ -7,6 +7,7 @@ import shutil
 import signal
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -439,11 +440,9 @@ def write_pid(file: Path, pid: int) -> None:
 
 def remove_pid(file: Path, pid: int) -> None:
     """Delete the file, unless another process has written it since."""
-    try:
+    with suppress(OSError):  # already gone
         if file.read_text("ascii").strip() == str(pid):
             file.unlink()
-    except OSError:
-        pass  # already gone
 
 
 @app.command()

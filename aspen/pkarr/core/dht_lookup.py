@@ -12,6 +12,7 @@ number of nodes, and a node at a public address can't name a private one.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Address
 
@@ -29,16 +30,14 @@ class _State(Enum):
     FAILED = 4
 
 
+@dataclass(slots=True)
 class Candidate:
-    __slots__ = ("address", "distance", "node_id", "state", "token")
-
-    def __init__(self, address: Address, node_id: bytes | None, distance: int) -> None:
-        self.address = address
-        self.node_id = node_id
-        """None if only the address is known."""
-        self.distance = distance
-        self.state = _State.NEW
-        self.token: bytes | None = None
+    address: Address
+    node_id: bytes | None
+    """None if only the address is known."""
+    distance: int
+    state: _State = _State.NEW
+    token: bytes | None = None
 
 
 class Lookup:

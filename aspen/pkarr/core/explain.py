@@ -16,7 +16,7 @@ from aspen.errors import DnsWireError, IdentityError
 from aspen.identity import verify
 from aspen.limits import PKARR_PACKET_BYTES
 from aspen.pkarr.core.packet import MESSAGE_START, SIGNATURE_BYTES, TIMESTAMP_MAX_US, signable
-from aspen.z32 import KEY_CHARS, decode_key
+from aspen.z32 import decode_key
 
 _QUESTION_BYTES: Final = 4
 _SECTIONS: Final = ("answer", "authority", "additional")
@@ -74,11 +74,8 @@ def _signature(
 def _key_of(names: list[str]) -> bytes | None:
     """The key whose z-base-32 is the last label of all names."""
     labels = {name.rstrip(".").rpartition(".")[2] for name in names}
-    if len(labels) != 1:
-        return None
-    label = labels.pop()
     try:
-        return decode_key(label) if len(label) == KEY_CHARS else None
+        return decode_key(labels.pop()) if len(labels) == 1 else None
     except IdentityError:
         return None
 

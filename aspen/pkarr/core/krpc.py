@@ -96,7 +96,10 @@ def parse(datagram_untrusted: bytes) -> DhtAnswer | DhtError:
     if not isinstance(transaction, bytes) or len(transaction) > _TRANSACTION_BYTES:
         raise InputError("not a KRPC message: no transaction id")
     if kind == b"e":
-        return _refusal(transaction, message.get(b"e"))
+        match message.get(b"e"):
+            case [int(code), bytes(text), *_]:
+                return DhtError(transaction, code, text.decode("utf-8", "replace")[:200])
+        return DhtError(transaction, 0, "")
     fields = message.get(b"r")
     if kind != b"r" or not isinstance(fields, Mapping):
         raise InputError("not a KRPC message: neither answer nor error")
@@ -111,14 +114,6 @@ def parse(datagram_untrusted: bytes) -> DhtAnswer | DhtError:
     own = message.get(b"ip")
     own_host = str(IPv4Address(own[:4])) if isinstance(own, bytes) and len(own) == _ADDRESS_BYTES else None
     return DhtAnswer(transaction, node_id, contacts, token, fields, own_host)
-
-
-def _refusal(transaction: bytes, error: Value | None) -> DhtError:
-    match error:
-        case [int(code), bytes(text), *_]:
-            return DhtError(transaction, code, text.decode("utf-8", "replace")[:200])
-        case _:
-            return DhtError(transaction, 0, "")
 
 
 def _contacts(compact: bytes) -> Iterator[DhtContact]:

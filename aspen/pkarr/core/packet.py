@@ -78,11 +78,7 @@ class SignedPacket:
 
     @classmethod
     def parse(cls, public_key: bytes, payload_untrusted: bytes) -> Self:
-        """Verify a payload under a key.
-
-        Raises `PacketError` with the code of the check that failed: `key`, `size`, `timestamp`,
-        `signature`, `dns`, in this order.
-        """
+        """Raises as the constructor does."""
         return cls(public_key, payload_untrusted)
 
     @classmethod

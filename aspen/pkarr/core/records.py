@@ -53,7 +53,7 @@ class PkarrRecord(NamedTuple):
     rdata: bytes
 
 
-def build_message(public_key: bytes, records: Iterable[str], *, default_ttl: int = DEFAULT_TTL) -> bytes:
+def build_message(public_key: bytes, records: Iterable[str]) -> bytes:
     """The DNS message that publishes `records` under a key.
 
     Raises `InputError` that names the record and what is wrong with it.
@@ -63,12 +63,16 @@ def build_message(public_key: bytes, records: Iterable[str], *, default_ttl: int
     unique: dict[tuple[bytes, int, bytes], PkarrRecord] = {}
     for text in records:
         try:
-            record = parse_record(text, zone, default_ttl)
+            record = parse_record(text, zone)
         except InputError as error:
             raise InputError(f"in the record {text!r}: {error}") from None
         unique.setdefault((record.owner, record.rrtype, record.rdata), record)
     answers = list(unique.values())
-    _refuse_cname_conflicts(answers)
+    for alias in (record for record in answers if record.rrtype == _CNAME):
+        if sum(record.owner == alias.owner for record in answers) > 1:  # RFC 1034 §3.6.2
+            raise InputError(
+                f"{name_to_text(alias.owner)} has a CNAME and other records; an alias stands alone"
+            )
     message = _Writer().write(answers)
     if len(message) > PKARR_PACKET_BYTES:
         raise InputError(
@@ -81,7 +85,7 @@ def build_message(public_key: bytes, records: Iterable[str], *, default_ttl: int
     return message
 
 
-def parse_record(text: str, zone: bytes, default_ttl: int) -> PkarrRecord:
+def parse_record(text: str, zone: bytes) -> PkarrRecord:
     """Parse one line. Owners are relative to the wire name `zone`. Raises `InputError`."""
     found = list(WORD.finditer(text))
     words = [match.group() for match in found]
@@ -104,10 +108,12 @@ def parse_record(text: str, zone: bytes, default_ttl: int) -> PkarrRecord:
         position += 1
     if position == len(words):
         raise InputError("the type is missing")
-    ttl = default_ttl if ttl is None else ttl
+    ttl = DEFAULT_TTL if ttl is None else ttl
     if not 0 <= ttl <= TTL_MAX:
         raise InputError(f"a TTL is 0 to {TTL_MAX} seconds, not {ttl}")
-    rrtype = presentation.type_number(_unquoted(words[position]))
+    if is_quoted(words[position]):
+        raise InputError(f"the type is missing before {words[position]}")
+    rrtype = presentation.type_number(words[position])
     data = typed_words(rrtype, text[found[position].end() :])
     return PkarrRecord(owner, rrtype, ttl, presentation.parse_rdata(rrtype, data, zone))
 
@@ -153,21 +159,6 @@ def _owner(text: str, zone: bytes) -> bytes:
     if text.endswith("."):
         raise InputError(f"the name {text} is not under the key; without its final dot it will be put there")
     return parse_name(text, zone).lower()
-
-
-def _unquoted(word: str) -> str:
-    if is_quoted(word):
-        raise InputError(f"the type is missing before {word}")
-    return word
-
-
-def _refuse_cname_conflicts(records: list[PkarrRecord]) -> None:
-    """An alias has no data of its own (RFC 1034 §3.6.2)."""
-    for alias in (record for record in records if record.rrtype == _CNAME):
-        if sum(record.owner == alias.owner for record in records) > 1:
-            raise InputError(
-                f"{name_to_text(alias.owner)} has a CNAME and other records; an alias stands alone"
-            )
 
 
 class _Writer:
@@ -246,10 +237,8 @@ class EndpointInfo(NamedTuple):
                 relay_urls[value] = None
             elif name == "user-data":
                 user_data = value
-            elif name == "addr":
-                address = parse_address(value)
-                if address is not None:
-                    addresses[address] = None
+            elif name == "addr" and (address := parse_address(value)) is not None:
+                addresses[address] = None
         return cls(tuple(addresses), tuple(relay_urls), user_data)
 
     @classmethod

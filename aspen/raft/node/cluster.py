@@ -16,14 +16,14 @@ from aspen.limits import ADDRESS_BOOK_PEERS, CONTROL_MS
 from aspen.raft.core.driver import member_config
 from aspen.raft.core.ports import AppendJob, Clock, Transport
 from aspen.raft.core.rawnode import RawNode
-from aspen.raft.core.roster import NO_CLUSTER, Roster
+from aspen.raft.core.roster import NO_CLUSTER
 from aspen.raft.node.control import MembershipControl
 from aspen.raft.node.member import ClusterMember
 from aspen.raft.node.shell import Listeners, NodeShell
 from aspen.raft.node.snapshots import OpenStream
 from aspen.raft.node.storage import RaftStorage
 from aspen.raft.node.writer import Retention, StateMachine
-from aspen.state.store.environment import Store, Txn
+from aspen.state.store.environment import Store
 
 TICKS_PER_HEARTBEAT: Final = 5
 
@@ -79,10 +79,9 @@ class Consensus(ClusterMember):
         self._last_key: dict[int, bytes] = {}
         """Node id → key of its last connection. Used while a member changes its key."""
         self._joining = joining
-        """The id of the cluster that has admitted this node; used until it knows the membership."""
         self.control = MembershipControl(self)
-        self._log_storage = RaftStorage(store)
-        self._log_storage.claim(node_id, endpoint_id)
+        self.log_storage = RaftStorage(store)
+        self.log_storage.claim(node_id, endpoint_id)
 
     def start(
         self,
@@ -98,16 +97,15 @@ class Consensus(ClusterMember):
             election_ticks=timing.ticks(timing.election_min_ms),
             election_ticks_max=timing.ticks(timing.election_max_ms),
             heartbeat_ticks=TICKS_PER_HEARTBEAT,
-            storage=self._log_storage,
+            storage=self.log_storage,
             # Election timeouts must differ between nodes, so each draws its own seed.
             rng=random.Random(secrets.randbits(64)),  # noqa: S311 (spread, not secrecy)
-            applied=self._log_storage.applied_index,
+            applied=self.log_storage.applied_index,
         )
         self.shell = NodeShell(
             raw=RawNode(config),
             endpoint_id=self.endpoint_id,
-            store=self.store,
-            log_storage=self._log_storage,
+            log_storage=self.log_storage,
             machine=self._machine,
             transport=transport,
             clock=self._clock,
@@ -130,14 +128,10 @@ class Consensus(ClusterMember):
     def cluster_id(self) -> bytes:
         return self.driver.roster.cluster_id
 
-    def applied_in(self, txn: Txn) -> tuple[int, int, Roster]:
-        """Index, term and membership of the state that a transaction reads."""
-        return self._log_storage.read_applied(txn)
-
     @property
     def first_index(self) -> int:
         """The oldest entry still in the log."""
-        return self._log_storage.first_index()
+        return self.log_storage.first_index()
 
     async def compact(self) -> int:
         """Remove applied entries from the log now, except the newest ones. Returns the first index left."""

@@ -10,17 +10,14 @@ So are all while a membership change is under way: a removed member can't be rea
 
 from __future__ import annotations
 
+from asyncio import TimerHandle
 from collections.abc import Callable, Sequence
-from typing import Final, Protocol
+from typing import Final
 
 from aspen.limits import RAFT_COMMIT_ASKED_MS, RAFT_COMMIT_NOTICE_MS
 from aspen.raft.core.messages import Message, MessageType
 
 _QUESTIONS: Final = (MessageType.PROP, MessageType.READ_INDEX)
-
-
-class Timer(Protocol):
-    def cancel(self) -> None: ...
 
 
 class CommitNotices:
@@ -29,7 +26,7 @@ class CommitNotices:
     def __init__(
         self,
         send: Callable[[Sequence[Message]], None],
-        call_later: Callable[[float, Callable[[], None]], Timer],
+        call_later: Callable[[float, Callable[[], None]], TimerHandle],
         now_s: Callable[[], float],
         is_changing: Callable[[], bool],
     ) -> None:
@@ -39,7 +36,7 @@ class CommitNotices:
         self._now_s = now_s
         self._is_changing = is_changing
         self._held: dict[int, Message] = {}
-        self._timer: Timer | None = None
+        self._timer: TimerHandle | None = None
         self._asked_s: dict[int, float] = {}
         """Node id → when it last asked for something."""
 

@@ -89,11 +89,7 @@ class MembershipControl:
             ) from None
 
     async def add_learner(
-        self,
-        node_id: int,
-        endpoint_id: bytes,
-        addresses: tuple[Address, ...],
-        timeout_ms: int = CONTROL_MS,
+        self, node_id: int, endpoint_id: bytes, addresses: tuple[Address, ...], timeout_ms: int = CONTROL_MS
     ) -> None:
         """Make a node a member that gets the log but has no vote."""
         await self._reach(AddLearner(node_id, endpoint_id, addresses), timeout_ms)
@@ -148,8 +144,10 @@ class MembershipControl:
         while not await self._hand_over_to(to, deadline):
             await self.member.sleep_ms(CONTROL_PAUSE_MIN_MS)
             if self.member.driver.now_ms() >= deadline:
+                leader_id = self.member.leader_id
+                leader = f"node {leader_id} leads" if leader_id else "no leader is known"
                 raise ControlPlaneError.Timeout(
-                    f"node {to} did not take over; {self._leader_text()}. It may be behind, or out of reach"
+                    f"node {to} did not take over; {leader}. It may be behind, or out of reach"
                 )
 
     # --- one plan -----------------------------------------------------------------------------
@@ -159,14 +157,13 @@ class MembershipControl:
         self._check_founded()
         deadline = member.driver.now_ms() + timeout_ms
         pause_ms = CONTROL_PAUSE_MIN_MS
-        while True:
-            refusal = await self._attempt(plan, deadline)
-            if refusal is None:
-                break
+        while (refusal := await self._attempt(plan, deadline)) is not None:
             if refusal.code is RefusalCode.INVALID:
                 raise ControlPlaneError.InvalidRequest(refusal.reason)
             if member.driver.now_ms() + pause_ms >= deadline:
-                raise _gave_up(refusal)
+                is_behind = refusal.code is RefusalCode.BEHIND
+                kind = ControlPlaneError.Timeout if is_behind else ControlPlaneError.Failed
+                raise kind(f"the members are unchanged: {refusal.reason}")
             await member.sleep_ms(pause_ms)
             pause_ms = min(2 * pause_ms, CONTROL_PAUSE_MAX_MS)
         finished = lambda: not member.roster.joint or member.removed  # noqa: E731
@@ -179,7 +176,7 @@ class MembershipControl:
     async def _attempt(self, plan: Plan, deadline: int) -> ChangeRefusal | None:
         """None if the goal is reached."""
         member = self.member
-        if member.removed and _removes(plan, member):
+        if _has_removed(plan, member):
             return None
         await self._barrier(max(0, deadline - member.driver.now_ms()))
         if member.roster.joint:
@@ -212,7 +209,7 @@ class MembershipControl:
         except ProposalError:
             if not member.removed:
                 return False
-        if member.removed and _removes(plan, member):
+        if _has_removed(plan, member):
             return True
         try:
             return plan.change(member.roster) is None
@@ -249,10 +246,6 @@ class MembershipControl:
                 return True
         return False
 
-    def _leader_text(self) -> str:
-        leader_id = self.member.leader_id
-        return f"node {leader_id} leads" if leader_id else "no leader is known"
-
     # --- waiting ------------------------------------------------------------------------------
 
     def _check_founded(self) -> None:
@@ -287,12 +280,5 @@ class MembershipControl:
         return True
 
 
-def _gave_up(refusal: ChangeRefusal) -> ControlPlaneError:
-    text = f"the members are unchanged: {refusal.reason}"
-    if refusal.code is RefusalCode.BEHIND:
-        return ControlPlaneError.Timeout(text)
-    return ControlPlaneError.Failed(text)
-
-
-def _removes(plan: Plan, member: ClusterMember) -> bool:
-    return isinstance(plan, Remove) and plan.node_id == member.node_id
+def _has_removed(plan: Plan, member: ClusterMember) -> bool:
+    return member.removed and isinstance(plan, Remove) and plan.node_id == member.node_id

@@ -28,6 +28,7 @@ import sys
 import zlib
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from mmap import mmap
 from operator import itemgetter
@@ -271,13 +272,6 @@ def _write(descriptor: int, data: bytes, at: int) -> None:
         data, at = data[written:], at + written
 
 
-def _begin_to_sync(descriptor: int, at: int, size: int) -> None:
-    """Have the kernel write this to disk, without waiting for it."""
-    if sys.platform == "linux":
-        # That is the first thing that this advice does there.
-        os.posix_fadvise(descriptor, at, size, os.POSIX_FADV_DONTNEED)
-
-
 def _failure(path: Path, error: OSError) -> StorageError:
     kind = StorageFull if error.errno in FULL else StorageError
     return kind(f"can't write the log to {path}: {error.strerror}")
@@ -437,15 +431,8 @@ class LogFiles:
         size = sectors * _SECTOR
         body = body.ljust(size - _HEAD.size - _MARK.size, b"\0")
         first = entries[0].index if entries else 0
-        head = _HEAD.pack(
-            0,
-            zlib.crc32(body, segment.salt),
-            sectors,
-            len(encoded),
-            number,
-            *msgspec.structs.astuple(hard_state),
-            first,
-        )[_CHECKSUM.size :]
+        fields = sectors, len(encoded), number, *msgspec.structs.astuple(hard_state), first
+        head = _HEAD.pack(0, zlib.crc32(body, segment.salt), *fields)[_CHECKSUM.size :]
         record = b"".join((_CHECKSUM.pack(zlib.crc32(head, segment.salt)), head, body, segment.mark(number)))
         end = segment.end + size
         try:
@@ -454,7 +441,8 @@ class LogFiles:
             if end > segment.size:
                 record = record.ljust(size + limits.RAFT_LOG_ALLOCATE_BYTES, b"\0")
             _write(self._descriptor, record, segment.end)
-            _begin_to_sync(self._descriptor, segment.end, len(record))
+            if sys.platform == "linux":  # there this advice begins to write to disk, without waiting for it
+                os.posix_fadvise(self._descriptor, segment.end, len(record), os.POSIX_FADV_DONTNEED)
         except OSError as error:
             raise _failure(segment.path, error) from None
         self._unsynced = record, segment.end
@@ -496,10 +484,8 @@ class LogFiles:
         if newest.last - newest.index >= max(
             limits.RAFT_COMPACT_ENTRIES // 2, keep_entries // 8
         ) or newest.end >= min(limits.RAFT_LOG_SEGMENT_BYTES, keep_bytes // 4):
-            try:
+            with suppress(StorageFull):  # the segment grows until there is room for another
                 self.begin(newest.last, self._term(newest.last), self.hard_state)
-            except StorageFull:
-                pass  # the segment grows until there is room for another
         size, count = sum(segment.size for segment in self._segments), 0
         for segment in self._segments[:-1]:
             if segment.last > (applied if size > keep_bytes else applied - keep_entries):

@@ -17,17 +17,16 @@ from typing import Any
 
 import structlog
 
-from aspen.errors import StorageError
+from aspen.errors import InvariantViolation, StorageError
 from aspen.raft.core.driver import Driver
 from aspen.raft.core.messages import HardState, Message, MessageType
 from aspen.raft.core.ports import AppendJob, Clock, Transport, WriteJob
 from aspen.raft.core.rawnode import RawNode
 from aspen.raft.node.commit_notices import CommitNotices
-from aspen.raft.node.snapshots import CatchUp, OpenStream
-from aspen.raft.node.storage import RaftStorage
+from aspen.raft.node.snapshots import Incoming, OpenStream, SnapshotIntake, SnapshotOffers
+from aspen.raft.node.storage import Installed, RaftStorage
 from aspen.raft.node.writer import Install, Retention, StateMachine, StoreWriter
 from aspen.slow import SlowLog
-from aspen.state.store.environment import Store
 
 
 def seconds_since_boot() -> float:
@@ -60,7 +59,6 @@ class NodeShell:
         *,
         raw: RawNode,
         endpoint_id: bytes,
-        store: Store,
         log_storage: RaftStorage,
         machine: StateMachine,
         transport: Transport,
@@ -93,7 +91,7 @@ class NodeShell:
             incarnation=os.urandom(8),
         )
         self.writer = StoreWriter(
-            store,
+            log_storage.store,
             log_storage,
             machine,
             retention,
@@ -109,7 +107,9 @@ class NodeShell:
             self.now_s,
             lambda: raw.raft.pending_conf_index > raw.raft.log.applied,
         )
-        self.snapshots = CatchUp(self.driver, store, log_storage, open_stream, self._loop.time)
+        self.offers = SnapshotOffers(log_storage, self.driver.node_id, self.driver.snapshot_lost)
+        self.intake = SnapshotIntake(log_storage.store, open_stream, self._fetched)
+        log_storage.offer_snapshot = self.offers.offer
 
     # --- life ---------------------------------------------------------------------------------
 
@@ -121,10 +121,10 @@ class NodeShell:
     async def stop(self) -> None:
         """Stop ticking, make durable what is queued, and fail what still waits."""
         self._fall_silent()
-        await self.snapshots.intake.close()
+        await self.intake.close()
         if self.failure is None:
             await asyncio.to_thread(self.writer.stop)
-        self.snapshots.offers.close()
+        self.offers.close()
         self.driver.fail_requests()
 
     def _fall_silent(self) -> None:
@@ -138,7 +138,7 @@ class NodeShell:
 
     def _tick(self, due_s: float) -> None:
         self._arm_tick(self.driver.tick(due_s))
-        self.snapshots.offers.expire()
+        self.offers.expire()
 
     def _guard(self, act: Callable[..., Any], *arguments: Any) -> None:
         """Call the driver. The loop would only log an exception, and go on with a core left half way."""
@@ -169,16 +169,21 @@ class NodeShell:
         """Messages to a member were lost."""
         if not self.driver.stopped:
             self._guard(self.driver.unreachable, node_id)
-            self.snapshots.offers.unreachable(node_id)
+            self.offers.unreachable(node_id)
 
     def send(self, messages: Sequence[Message]) -> None:
         for message in messages:
             if message.type is MessageType.SNAP:
-                self.snapshots.offers.assign(message)
+                self.offers.assign(message)
         self._notices.pass_on(messages)
 
     def fetch(self, message: Message) -> None:
-        self.snapshots.intake.begin(message)
+        self.intake.begin(message)
+
+    def _fetched(self, incoming: Incoming) -> None:
+        if not self.driver.fetched(incoming.message):
+            self.log.info("the snapshot is not needed any more")
+            self.intake.discard()
 
     # --- event loop ---------------------------------------------------------------------------
 
@@ -195,7 +200,13 @@ class NodeShell:
 
     def store(self, job: WriteJob) -> None:
         if isinstance(job, AppendJob) and job.snapshot is not None:
-            job.install = self.snapshots.install_of(job.snapshot, job.hard_state or HardState())
+            incoming, metadata = self.intake.incoming, job.snapshot.metadata
+            if incoming is None:
+                raise InvariantViolation("the core took in a snapshot that was not received")
+            own = Installed(
+                metadata.index, metadata.term, job.hard_state or HardState(), incoming.reference.roster
+            )
+            job.install = Install(incoming.environment, incoming.tables, incoming.folder, own)
         self.writer.submit(job)
 
     def _from_writer(self, act: Callable[..., None], *arguments: Any) -> None:
@@ -220,9 +231,16 @@ class NodeShell:
 
     def _switch(self, install: Install, switched: threading.Event) -> None:
         """Read from the environment that a snapshot was installed in. The writer waits meanwhile."""
+        own = install.own
         try:
-            self.snapshots.switch(install)
+            self.offers.close()  # no transaction of the old environment may be open
+            self._log_storage.store.switch(install.folder)
+            self._log_storage.open_log(own.index)
+            self.intake.incoming = None
+            self.log.info(
+                "snapshot installed", index=own.index, members=[m.node_id for m in own.roster.members]
+            )
             self._listeners.replaced()
         finally:
             switched.set()
-        self.driver.installed(install.own.index, install.own.term, install.own.roster)
+        self.driver.installed(own.index, own.term, own.roster)

@@ -24,13 +24,11 @@ import msgspec
 import structlog
 
 from aspen import limits
-from aspen.errors import AspenError, InvariantViolation, RaftWireError, StorageError
-from aspen.raft.core.driver import Driver
+from aspen.errors import AspenError, RaftWireError, StorageError
 from aspen.raft.core.log import LogUnavailable
-from aspen.raft.core.messages import HardState, Message, Snapshot, SnapshotMetadata
+from aspen.raft.core.messages import Message, Snapshot, SnapshotMetadata
 from aspen.raft.core.roster import Roster
-from aspen.raft.node.storage import Installed, RaftStorage
-from aspen.raft.node.writer import Install
+from aspen.raft.node.storage import RaftStorage
 from aspen.reading import UNDECODABLE
 from aspen.state.store.chunks import (
     Position,
@@ -123,21 +121,14 @@ class SnapshotOffers:
     """The snapshots that members can fetch from this node, each an open read transaction. Their number and
     time are limited, because LMDB can't reuse the pages that they see."""
 
-    def __init__(
-        self,
-        store: Store,
-        log_storage: RaftStorage,
-        node_id: int,
-        clock: Callable[[], float],
-        on_withdrawn: Callable[[int], None],
-    ) -> None:
+    def __init__(self, log_storage: RaftStorage, node_id: int, on_withdrawn: Callable[[int], None]) -> None:
         """`on_withdrawn` is called with the node id of a member whose offer has ended, and that may need
         another one."""
         self._on_withdrawn = on_withdrawn
-        self._store = store
+        self._store = log_storage.store
         self._log_storage = log_storage
         self._node_id = node_id
-        self._clock = clock
+        self._clock = asyncio.get_running_loop().time
         self._offers: dict[bytes, _Offer] = {}
 
     def offer(self) -> Snapshot:
@@ -275,19 +266,17 @@ class SnapshotIntake:
             return
         self._next = None
         try:
-            self._start(message)
+            reference = decode_reference(message)
+            folder = self._store.next_folder()
+            path = self._store.data_dir / folder
+            shutil.rmtree(path, ignore_errors=True)
+            environment = open_environment(path, read_only=False, map_bytes=self._store.map_bytes)
+            self.incoming = Incoming(
+                message, reference, folder, environment, open_tables(environment, create=True)
+            )
+            self._task = asyncio.ensure_future(self._transfer(self.incoming))
         except AspenError as error:
             member_log.warning("a snapshot can't be fetched", sender=message.sender, reason=str(error))
-
-    def _start(self, message: Message) -> None:
-        reference = decode_reference(message)
-        folder = self._store.next_folder()
-        path = self._store.data_dir / folder
-        shutil.rmtree(path, ignore_errors=True)
-        environment = open_environment(path, read_only=False, map_bytes=self._store.map_bytes)
-        tables = open_tables(environment, create=True)
-        self.incoming = Incoming(message, reference, folder, environment, tables)
-        self._task = asyncio.ensure_future(self._transfer(self.incoming))
 
     def discard(self) -> None:
         """Discard the received snapshot and its files."""
@@ -296,10 +285,6 @@ class SnapshotIntake:
             with incoming.writing:
                 incoming.environment.close()
             shutil.rmtree(self._store.data_dir / incoming.folder, ignore_errors=True)
-
-    def installed(self) -> None:
-        """The received snapshot is in use as the store."""
-        self.incoming = None
 
     async def close(self) -> None:
         if self._task is not None:
@@ -384,51 +369,3 @@ def _store_chunk(incoming: Incoming, frame_untrusted: bytes) -> None:
     with incoming.writing, write_to(incoming.environment) as txn:
         incoming.position = write_chunk(txn, incoming.tables, chunk, incoming.position)
     incoming.pairs += len(chunk.pairs)
-
-
-# --- both sides and the core ---------------------------------------------------------------------
-
-
-class CatchUp:
-    """Sends and receives one node's snapshots. All methods are called on the event loop."""
-
-    def __init__(
-        self,
-        driver: Driver,
-        store: Store,
-        log_storage: RaftStorage,
-        open_stream: OpenStream,
-        clock: Callable[[], float],
-    ) -> None:
-        self.offers = SnapshotOffers(store, log_storage, driver.node_id, clock, driver.snapshot_lost)
-        self.intake = SnapshotIntake(store, open_stream, self._received)
-        self._driver = driver
-        self._store = store
-        self._log_storage = log_storage
-        log_storage.offer_snapshot = self.offers.offer
-
-    def _received(self, incoming: Incoming) -> None:
-        if not self._driver.fetched(incoming.message):
-            member_log.info("the snapshot is not needed any more")
-            self.intake.discard()
-
-    def install_of(self, snapshot: Snapshot, hard_state: HardState) -> Install:
-        """The job for the writer to install a snapshot that the core has accepted."""
-        incoming = self.intake.incoming
-        if incoming is None:
-            raise InvariantViolation("the core took in a snapshot that was not received")
-        metadata = snapshot.metadata
-        own = Installed(metadata.index, metadata.term, hard_state, incoming.reference.roster)
-        return Install(incoming.environment, incoming.tables, incoming.folder, own)
-
-    def switch(self, install: Install) -> None:
-        """Make the store use the installed environment. The writer waits meanwhile. No transaction of the old
-        environment may be open, so all offers are ended."""
-        own = install.own
-        self.offers.close()
-        self._store.switch(install.folder)
-        self._log_storage.replaced(own.index)
-        self.intake.installed()
-        member_log.info(
-            "snapshot installed", index=own.index, members=[m.node_id for m in own.roster.members]
-        )

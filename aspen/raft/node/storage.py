@@ -81,10 +81,11 @@ class RaftStorage:
             self.node = None if node is None else msgspec.msgpack.decode(node, type=NodeRecord)
         move_log(store.environment, store.tables, store.path)
         store.use_schema()
-        self._open_log(self.applied_index)
+        self.open_log(self.applied_index)
         store.before_leaving.append(lambda: self._files.close())
 
-    def _open_log(self, applied: int) -> None:
+    def open_log(self, applied: int) -> None:
+        """Open the log beside the state of index `applied`: at the start, and after a snapshot."""
         self._applied = applied
         self._files = files = LogFiles(self.store.path)
         self._start, self._start_term = files.start
@@ -187,10 +188,6 @@ class RaftStorage:
             self._tail_bytes -= len(self._tail.pop(gone).data)
         self._tail_first = max(self._tail_first, index + 1)
         self._start, self._start_term = index, term
-
-    def replaced(self, index: int) -> None:
-        """Report that the store uses a snapshot of `index` now, with a log that begins there."""
-        self._open_log(index)
 
     # --- the writer thread --------------------------------------------------------------------
 

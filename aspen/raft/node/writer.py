@@ -184,7 +184,10 @@ class StoreWriter:
                     job, self._installing = self._installing, None
                     if job.install is not None:
                         self._when_there_is_room(partial(self._make_current, job.install))
-                        self._switch_to(job.install)
+                        job.install.environment.close()
+                        switched = threading.Event()
+                        self._on_installed(job.install, switched)
+                        switched.wait()
                     self._appends.append(job)
                 else:
                     self._write()
@@ -235,12 +238,6 @@ class StoreWriter:
         move_log(install.environment, install.tables, folder)
         install.environment.sync(True)
         make_current(self._store.data_dir, install.folder)
-
-    def _switch_to(self, install: Install) -> None:
-        install.environment.close()
-        switched = threading.Event()
-        self._on_installed(install, switched)
-        switched.wait()
 
     def _write(self) -> None:
         """Write all waiting appends, then one transaction. Report each when it is done."""

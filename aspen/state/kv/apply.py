@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
+from operator import eq, gt, lt, ne
 from typing import Any, Final
 
 import blake3
@@ -64,6 +65,12 @@ from aspen.state.kv.leases import (
 from aspen.state.kv.revisions import HEADER, U64, KvWriter, decode_entry, read_state
 
 _INT64: Final = range(-(2**63), 2**63)
+_COMPARISONS: Final = {
+    Comparison.EQUAL: eq,
+    Comparison.NOT_EQUAL: ne,
+    Comparison.LESS: lt,
+    Comparison.GREATER: gt,
+}
 _NUMBER_BYTES: Final = 20
 """Length of the longest decimal 64-bit integer, with its sign."""
 
@@ -202,15 +209,7 @@ def _holds(compare: Compare, stored: bytes | None) -> bool:
             CompareTarget.LEASE: lease,
         }
         left, right = numbers[compare.target], compare.number
-    match compare.comparison:
-        case Comparison.EQUAL:
-            return bool(left == right)
-        case Comparison.NOT_EQUAL:
-            return bool(left != right)
-        case Comparison.LESS:
-            return bool(left < right)
-        case Comparison.GREATER:
-            return bool(left > right)
+    return bool(_COMPARISONS[compare.comparison](left, right))
 
 
 # --- idempotency keys ---------------------------------------------------------------------------

@@ -296,8 +296,10 @@ def validate_kv_command(command: KvCommand) -> None:
             for key in keys:
                 validate_key(key)
         case KvDeleteRange(start=start, end=end):
-            _validate_bound(start)
-            _validate_bound(end or b"")
+            if max(len(start), len(end or b"")) > limits.KV_KEY_BYTES:
+                raise KeyValueStoreError.KeyTooLarge(
+                    f"a bound of a range is at most {limits.KV_KEY_BYTES} bytes"
+                )
         case KvTxn():
             _validate_txn(command)
         case KvIncrement(key=key, delta=delta):
@@ -330,18 +332,14 @@ def _validate_txn(txn: KvTxn) -> None:
     if not (txn.success or txn.failure):
         raise KeyValueStoreError.InvalidRequest("a transaction without an operation")
     for compare in txn.compares:
-        _validate_compare(compare)
+        validate_key(compare.key)
+        _validate_value(compare.value)
+        _require(compare.number in _UINT64, "what a number is compared with is an unsigned 64-bit integer")
     for branch in (txn.success, txn.failure):
         _validate_branch(branch)
     values = [op.value for op in (*txn.success, *txn.failure) if isinstance(op, TxnPut)]
     keys = [part.key for part in (*txn.compares, *txn.success, *txn.failure)]
     _validate_size(map(len, (*keys, *values, *(compare.value for compare in txn.compares))))
-
-
-def _validate_compare(compare: Compare) -> None:
-    validate_key(compare.key)
-    _validate_value(compare.value)
-    _require(compare.number in _UINT64, "what a number is compared with is an unsigned 64-bit integer")
 
 
 def _validate_branch(branch: Sequence[TxnOp]) -> None:
@@ -362,11 +360,6 @@ def _validate_value(value: bytes) -> None:
         raise KeyValueStoreError.ValueTooLarge(
             f"the value is {len(value)} bytes; at most {limits.KV_VALUE_BYTES} are allowed"
         )
-
-
-def _validate_bound(key: bytes) -> None:
-    if len(key) > limits.KV_KEY_BYTES:
-        raise KeyValueStoreError.KeyTooLarge(f"a bound of a range is at most {limits.KV_KEY_BYTES} bytes")
 
 
 def _validate_batch(count: int) -> None:

@@ -101,18 +101,13 @@ class KvRange(NamedTuple):
 
 def under(prefix: bytes, *, after: bytes | None = None, descending: bool = False) -> KvRange:
     """The keys that begin with `prefix`; with `after`, those that follow it in the order of reading."""
-    end = end_of_prefix(prefix)
+    head = prefix.rstrip(b"\xff")
+    end = head[:-1] + bytes([head[-1] + 1]) if head else None  # the first key after them, if there can be one
     if after is None:
         return KvRange(prefix, end, descending)
     if descending:
         return KvRange(prefix, after if end is None else min(end, after), descending)
     return KvRange(max(prefix, after + b"\0"), end)
-
-
-def end_of_prefix(prefix: bytes) -> bytes | None:
-    """The first key after all that begin with `prefix`; None if there can be none."""
-    head = prefix.rstrip(b"\xff")
-    return head[:-1] + bytes([head[-1] + 1]) if head else None
 
 
 class KvPage(NamedTuple):
@@ -354,5 +349,5 @@ class LmdbTexts:
 
     def first_under(self, prefix: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         with self._store.read() as txn:
-            pairs = islice(_walk(txn.cursor(db=self._store.tables["kv"]), under(prefix)), limit)
+            pairs = islice(pairs_under(txn, self._store.tables["kv"], prefix), limit)
             return [(key, stored[HEADER.size :]) for key, stored in pairs]

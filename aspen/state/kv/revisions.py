@@ -76,18 +76,6 @@ def _event_cost(key: bytes, kept_bytes: int) -> int:
 class KvWriter:
     """Changes keys at the one revision of a command, each key once. Leases are updated by its callers."""
 
-    __slots__ = (
-        "_bytes",
-        "_deleted_bytes",
-        "_events",
-        "_packed",
-        "_store",
-        "_txn",
-        "before",
-        "changed",
-        "revision",
-    )
-
     def __init__(self, store: TableStore, txn: Txn) -> None:
         self._store = store
         self._txn = txn

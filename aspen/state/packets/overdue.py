@@ -4,23 +4,18 @@ recent ones elsewhere, so when one is served, the DHT is asked in the background
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 
 from aspen.limits import DHT_CACHE_ENTRIES
-from aspen.state.packets.table import LmdbPackets, cache_ms
+from aspen.state.packets.table import LmdbPackets, cache_ms, system_wall_ms
 
 _MESSAGE_START = 72
-
-
-def _wall_ms() -> int:
-    return time.time_ns() // 1_000_000
 
 
 class OverduePackets:
     """Remembers when keys were last reported."""
 
-    def __init__(self, packets: LmdbPackets, wall_ms: Callable[[], int] = _wall_ms) -> None:
+    def __init__(self, packets: LmdbPackets, wall_ms: Callable[[], int] = system_wall_ms) -> None:
         self._packets = packets
         self._wall_ms = wall_ms
         self._next_ms: dict[bytes, int] = {}

@@ -79,26 +79,16 @@ class PacketRecord(NamedTuple):
         return self.timestamp_us.to_bytes(8, "big") + _ABOVE_ALL  # above any packet of that time
 
 
-def answer_count(message: bytes) -> int:
-    """The number of answers in a DNS message. A packet without answers unpublishes its key."""
-    return message[6] << 8 | message[7]
-
-
 def unpublishes(payload: bytes) -> bool:
-    return not answer_count(payload[_MESSAGE_START:])
+    """Whether the packet's DNS message has no answers."""
+    return not (payload[_MESSAGE_START + 6] | payload[_MESSAGE_START + 7])
 
 
 def decode_record(public_key: bytes, value: bytes) -> PacketRecord:
     timestamp_us, received_at_ms, flags, answers_bytes = _HEADER.unpack_from(value)
     end = _HEADER.size + answers_bytes
-    return PacketRecord(
-        public_key,
-        timestamp_us,
-        received_at_ms,
-        bool(flags & _TOMBSTONE),
-        value[_HEADER.size : end],
-        value[end:],
-    )
+    answers, payload = value[_HEADER.size : end], value[end:]
+    return PacketRecord(public_key, timestamp_us, received_at_ms, bool(flags & _TOMBSTONE), answers, payload)
 
 
 def encode_record(record: PacketRecord) -> bytes:
@@ -266,7 +256,7 @@ def answer_ttls(message: bytes) -> Iterator[int]:
         yield 0 if record.ttl >> 31 else record.ttl  # RFC 2181 §8
 
 
-def _wall_ms() -> int:
+def system_wall_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
@@ -338,10 +328,10 @@ class LmdbRecords:
     __slots__ = ("_life", "_retention_ms", "_store", "_wall_ms")
 
     def __init__(
-        self, store: TableStore, life: PacketLife | None = None, wall_ms: Callable[[], int] = _wall_ms
+        self, store: TableStore, life: PacketLife, wall_ms: Callable[[], int] = system_wall_ms
     ) -> None:
         self._store = store
-        self._life = life if life is not None else PacketLife()
+        self._life = life
         self._retention_ms = self._life.retention_ms
         self._wall_ms = wall_ms
 
@@ -371,11 +361,11 @@ class SnapshotRecords:
     __slots__ = ("_get", "_life", "_oldest", "_store", "_wall_ms")
 
     def __init__(
-        self, store: TableStore, life: PacketLife | None = None, wall_ms: Callable[[], int] = _wall_ms
+        self, store: TableStore, life: PacketLife, wall_ms: Callable[[], int] = system_wall_ms
     ) -> None:
         """`life` without strict TTLs."""
         self._store = store
-        self._life = life if life is not None else PacketLife()
+        self._life = life
         reason = "strict TTLs need the current time, so reads can't share a transaction"
         invariant(not self._life.strict_ttl, reason)
         self._wall_ms = wall_ms

@@ -148,9 +148,13 @@ class Decoder:
             if len(self._buffer) < _OPENING.size:
                 return
             self._open()
-        while (chunk := self._next()) is not None:
-            if isinstance(chunk, ReadChunk):
-                yield chunk
+        while self.trailer is None and len(self._buffer) >= _FRAME_BYTES:
+            kind, number, length = self._head()
+            if len(self._buffer) < _FRAME_BYTES + length:
+                return
+            yield from self._read_frame(kind, number, length)
+        if self.trailer is not None and self._buffer:
+            raise BackupError("there is something behind the trailer", self.offset)
 
     def finish(self) -> Trailer:
         """Call this at the end of the file. Raises `BackupError` if it is incomplete."""
@@ -180,18 +184,7 @@ class Decoder:
         self.offset += size
         return taken
 
-    def _next(self) -> ReadChunk | bool | None:
-        """Read one frame. Returns the chunk, True for a frame of another kind, or None if it isn't complete
-        yet."""
-        if self.trailer is not None:
-            if self._buffer:
-                raise BackupError("there is something behind the trailer", self.offset)
-            return None
-        if len(self._buffer) < _FRAME_BYTES:
-            return None
-        kind, number, length = self._head()
-        if len(self._buffer) < _FRAME_BYTES + length:
-            return None
+    def _read_frame(self, kind: int, number: int, length: int) -> Iterator[ReadChunk]:
         start, before = self.offset, self._total.digest() if kind == _TRAILER else b""
         frame = self._take(_FRAME_BYTES + length)
         name = f"chunk {number}" if kind == _CHUNK else f"the {_KINDS[kind]}"
@@ -199,22 +192,20 @@ class Decoder:
         if blake3.blake3(frame[: _HEAD.size] + body).digest() != digest:
             raise BackupError(f"the checksum of {name} ({length} bytes) does not match", start)
         if kind == _CHUNK:
-            return ReadChunk(self._chunk(body, name, start), start)
-        if kind == _HEADER:
+            yield ReadChunk(self._chunk(body, name, start), start)
+        elif kind == _HEADER:
             self._read_header(body, start)
         else:
             self._read_trailer(body, start, before)
-        return True
 
     def _head(self) -> tuple[int, int, int]:
         """Kind, number and length of the next frame."""
         kind, number, length = _HEAD.unpack_from(self._buffer)
         if zlib.crc32(self._buffer[: _HEAD.size]) != _CHECK.unpack_from(self._buffer, _HEAD.size)[0]:
             raise BackupError(f"the head of {self._where()} is damaged", self.offset)
-        expected = _HEADER if self.header is None else kind
         count = 0 if self.header is None else self.chunks + 1
         limit = BACKUP_CHUNK_BYTES if kind == _CHUNK else BACKUP_HEADER_BYTES
-        if kind not in _KINDS or kind != expected or (kind == _HEADER) != (self.header is None):
+        if kind not in _KINDS or (kind == _HEADER) != (self.header is None):
             raise BackupError(f"a frame of kind {kind} where {self._where()} should be", self.offset)
         if number != count:
             raise BackupError(f"frame {number} where frame {count} should be", self.offset)

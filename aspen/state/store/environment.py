@@ -387,7 +387,8 @@ class Store:
         if fresh:
             make_current(data_dir, folder)
         if not read_only:
-            store._remove_others()
+            for other in set(data_dir.glob("state-*")) - {store.path}:
+                shutil.rmtree(other, ignore_errors=True)
         return store
 
     def _check_schema(self) -> None:
@@ -408,11 +409,6 @@ class Store:
             self._let_go()
             self.environment.close()
             self._open(self.folder)
-
-    def _remove_others(self) -> None:
-        for path in self.data_dir.glob("state-*"):
-            if path.name != self.folder:
-                shutil.rmtree(path, ignore_errors=True)
 
     @property
     def path(self) -> Path:
@@ -559,11 +555,9 @@ def write_to(environment: Any) -> Iterator[Txn]:
         ) from error
     except lmdb.DiskError as error:
         raise StorageFull(f"the store has no room: {error}") from error
-    except lmdb.PanicError as error:
-        raise StorageError(f"the store could not commit: {error}") from error
     except lmdb.Error as error:
         # If the disk was full in the middle of a write, LMDB reports an I/O error.
-        if not _has_room(Path(environment.path())):
+        if not isinstance(error, lmdb.PanicError) and not _has_room(Path(environment.path())):
             raise StorageFull(f"the disk of the store has no room: {error}") from error
         raise StorageError(f"the store could not commit: {error}") from error
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Any, Self
 
 from aspen.state.store.environment import STATE_TABLES
@@ -122,10 +121,8 @@ class MemoryStore:
     def begin_read(self) -> MemoryTxn:
         return MemoryTxn()
 
-    @contextmanager
-    def read(self) -> Iterator[MemoryTxn]:
-        yield MemoryTxn()
+    def read(self) -> MemoryTxn:
+        return MemoryTxn()
 
-    @contextmanager
-    def write(self) -> Iterator[MemoryTxn]:
-        yield MemoryTxn()
+    def write(self) -> MemoryTxn:
+        return MemoryTxn()

@@ -116,7 +116,7 @@ class StatusPage:
                 size = os.fstat(file.fileno()).st_size
                 if size < _HEADER_WORDS * _WORD_BYTES:
                     raise StorageError(f"{path} is too short for a status page")
-                page = cls._map(file.fileno(), size // _WORD_BYTES)
+                page = cls(mmap.mmap(file.fileno(), size - size % _WORD_BYTES))
         except OSError as error:
             raise StorageError(f"can't open the status page {path}: {error}") from None
         if page.words[WORD_MAGIC] != MAGIC:
@@ -127,11 +127,7 @@ class StatusPage:
     def _make(cls, path: Path, words: int) -> Self:
         with open(path, "w+b", opener=private_opener) as file:
             allocate(file.fileno(), words * _WORD_BYTES)
-            return cls._map(file.fileno(), words)
-
-    @classmethod
-    def _map(cls, descriptor: int, words: int) -> Self:
-        return cls(mmap.mmap(descriptor, words * _WORD_BYTES))
+            return cls(mmap.mmap(file.fileno(), words * _WORD_BYTES))
 
     def note_changes(self, public_keys: Collection[bytes] | None) -> None:
         """Report that the packets of these keys have changed; None means that anything may have changed.
