@@ -167,11 +167,11 @@ class DhtClient(asyncio.DatagramProtocol):
         if self._transport is None:
             return None
         transaction = secrets.token_bytes(_TRANSACTION_BYTES)
-        waiter = self._waiting[transaction, address] = asyncio.get_running_loop().create_future()
+        self._waiting[transaction, address] = asyncio.get_running_loop().create_future()
         try:
             self._transport.sendto(query(transaction), address)
             async with asyncio.timeout(limits.DHT_QUERY_MS / 1_000):
-                return await waiter
+                return await self._waiting[transaction, address]
         except (TimeoutError, OSError):
             return None
         finally:
