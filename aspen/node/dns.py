@@ -85,9 +85,7 @@ class NodeDns(Part):
         self.view = view
         self._origin_keys = OriginKeys(view.online, node.settings, view.origins, node.signing.keys_of)
         self._origin_keys.look()
-        self.primary = primary = Primary(
-            node.zones, node.tsig_keys, node.signing.changes, lambda: view, node.now_s
-        )
+        self.primary = primary = Primary(node.tsig_keys, node.signing.changes, lambda: view, node.now_s)
         self._cookies = ClusterCookies(node.settings, lambda: node.page.generation)
         self._waiting: WaitingAnswers | None = None
         self.defer: Defer = primary.stream

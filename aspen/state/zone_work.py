@@ -13,7 +13,7 @@ from aspen.state.commands import Command
 from aspen.state.store.environment import TableStore
 from aspen.state.zones.commands import ZoneChunk, ZoneEdit, ZoneRefresh, ZoneStage, ZoneStep, ZoneUpdate
 from aspen.state.zones.content import content_prefix, name_key
-from aspen.state.zones.tables import ZoneTables
+from aspen.state.zones.tables import StageInfo, ZoneInfo, ZoneTables
 
 
 def check_work(store: TableStore, command: Command) -> None:
@@ -35,14 +35,12 @@ def check_work(store: TableStore, command: Command) -> None:
     with store.read() as txn:
         tables = ZoneTables(store, txn)
         if isinstance(command, ZoneStage | ZoneChunk):
-            stage = tables.stage(command.stage_id)
-            content_id = None if stage is None else stage.content_id
+            found: StageInfo | ZoneInfo | None = tables.stage(command.stage_id)
         else:
-            info = tables.info(command.apex)
-            content_id = None if info is None else info.content_id
-        if content_id is None:
+            found = tables.info(command.apex)
+        if found is None:
             return
-        prefix, end, size = content_prefix(content_id), -len(command.apex), 0
+        prefix, end, size = content_prefix(found.content_id), -len(command.apex), 0
         for owner in owners:
             size += len(txn.get(prefix + name_key(owner[:end]), db=tables.rrsets) or b"")
             if size > ZONE_REWRITTEN_BYTES and len(owners) > 1:

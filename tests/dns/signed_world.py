@@ -301,7 +301,7 @@ class SignedWorld(OneMember):
     def server(self, now_s: float | None = None) -> Answerer:
         at_s = self.now_s if now_s is None else now_s
         server = Answerer(at_s, self.zones, online=self._online, origins=self._origins or ("aspen.test",))
-        server.primary = Primary(self.zones, {}, self._nodes[0], lambda: server.view, time.time)
+        server.primary = Primary({}, self._nodes[0], lambda: server.view, time.time)
         return server
 
     def findings(self, now_s: float) -> list[Any]:

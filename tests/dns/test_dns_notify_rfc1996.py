@@ -2,6 +2,7 @@
 
 import asyncio
 from typing import Any
+from unittest.mock import patch
 
 import dns.flags
 import dns.message
@@ -56,6 +57,7 @@ async def parties():
     secondaries = [(await listen(Secondary, local_addr=("127.0.0.1", 0)))[1] for _ in range(2)]
     yield leader, *secondaries
     await leader.close()
+    patch.stopall()
     for secondary in secondaries:
         secondary.transport.close()
 

@@ -5,10 +5,11 @@ import asyncio
 import time
 from collections.abc import Callable
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 from zone_world import World
 
+from aspen import limits
 from aspen.dns.answer.respond import DnsTransport
 from aspen.dns.answer.transfer import plan_transfer, transfer_steps
 from aspen.dns.primary.notify import Notices, Notifier
@@ -69,8 +70,10 @@ class Announcer(Leader):
     """It sends NOTIFY."""
 
     def begin(self, *keys: Any, delay_ms: int = 5, retry_min_ms: int = 60_000) -> None:
-        parts = self.zones, {key.name: key for key in keys}, self.leading_term, time.time
-        self.start(notifier := Notifier(*parts, delay_ms=delay_ms, retry_min_ms=retry_min_ms))
+        """Patches the limits until `patch.stopall`."""
+        patch.multiple(limits, NOTIFY_DELAY_MS=delay_ms, NOTIFY_RETRY_MIN_MS=retry_min_ms).start()
+        known = {key.name: key for key in keys}
+        self.start(notifier := Notifier(self.zones, known, self.leading_term, time.time, None))
         self.sent_and_answered, self.tasks = lambda: (notifier.sent, notifier.answered), asyncio.all_tasks()
 
     async def tell(self) -> None:

@@ -31,27 +31,24 @@ class AcmeRecords:
     async def lacking(self, name: str, text: str) -> list[str]:
         """Servers that can't be asked from here aren't waited for: the authority may reach them."""
         owner = name_from_text(f"_acme-challenge.{name}.")
-        if (zone := self._zones.find(owner)) is None:
+        if (apex := self._apex(owner)) is None:
             return []
-        with zone:
-            apex = zone.apex
         try:
             answers = await self._servers.texts(apex, owner)
         except NetworkError:
             return []
         wanted = bytes((len(text),)) + text.encode()
-        return [
-            each.server
-            for each in answers
-            if not each.failure and not (each.found and wanted in each.found.rdatas)
-        ]
+        return [each.server for each in answers if not each.failure and wanted not in each.rdatas]
+
+    def _apex(self, owner: bytes) -> bytes | None:
+        zone = self._zones.find(owner)
+        return None if zone is None else zone.apex
 
     async def _change(self, op: Literal["add", "delete"], name: str, text: str) -> None:
         owner = f"_acme-challenge.{name}."
-        zone = self._zones.find(name_from_text(owner))
-        if zone is None:
+        if (apex := self._apex(name_from_text(owner))) is None:
             raise CertificateError(f"{name} is in none of the cluster's zones, so dns-01 can't prove it")
         try:
-            await self._author.change(zone.apex, [RecordChange(op, owner, "TXT", (text,), _TTL_S)])
+            await self._author.change(apex, [RecordChange(op, owner, "TXT", (text,), _TTL_S)])
         except ZoneError as error:
             raise CertificateError(f"the record {owner} can't be changed: {error}") from None

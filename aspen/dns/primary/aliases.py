@@ -70,8 +70,6 @@ _decoder: Final = msgspec.json.Decoder(_Stored)
 
 
 class Aliases:
-    """Reads and writes the settings."""
-
     def __init__(self, settings: LmdbSettings, proposer: Proposer, view: Callable[[], View | None]) -> None:
         """`view` returns the data that DNS answers from; None while there is none."""
         self._settings = settings

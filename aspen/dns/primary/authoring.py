@@ -149,8 +149,7 @@ class ZoneAuthor:
         self, apex: bytes, replace: bool, review: ImportReview, settings: ZoneSettings | None
     ) -> ZoneImport:
         await self._proposer.barrier(Consistency.CONSISTENT)
-        existing = self._zones.get(apex)
-        if existing is not None:
+        if (existing := self._zones.get(apex)) is not None:
             if not replace:
                 raise ZoneError.Exists(f"there is a zone {name_to_text(apex)} already")
             check_editable(existing)

@@ -8,7 +8,6 @@ label of each is its id, which is never used again. So secondaries notice that a
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from itertools import islice
 from typing import Any, Final
 
 import structlog
@@ -17,6 +16,7 @@ from aspen.dns.primary.authoring import ZoneAuthor
 from aspen.dns.primary.changes import ZoneChanges
 from aspen.dns.wire.name import name_to_text, relative_to
 from aspen.dns.zones.authored_text import NewZone, RecordSet, apex_from_text, changed_settings
+from aspen.dns.zones.entry_checks import PTR
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneError
 from aspen.limits import CATALOG_CHANGES, CATALOG_CHECK_MS, ZONE_CHECK_NAMES, ZONE_TTL_DEFAULT_S
@@ -28,7 +28,6 @@ from aspen.tasks import Pace
 
 log = structlog.get_logger("aspen.dns.catalog")
 
-_PTR: Final = 12
 _ZONES: Final = b"\x05zones"
 _NOBODY: Final = "invalid."
 
@@ -85,11 +84,9 @@ class CatalogDuty:
         with self._zones.reading(catalog) as zone:
             if zone is None:
                 return None
-            there, pace, nodes = set[bytes](), Pace(), zone.walk(parent)
-            while batch := list(islice(nodes, ZONE_CHECK_NAMES)):
-                with pace:
-                    there.update(owner for owner, _ in batch if relative_to(owner, parent) is not None)
-                await pace.rest()
+            there = set[bytes]()
+            async for batch in Pace().batches(zone.walk(parent), ZONE_CHECK_NAMES):
+                there.update(owner for owner, _ in batch if relative_to(owner, parent) is not None)
         return there
 
     def _changes(self, catalog: bytes, parent: bytes, there: set[bytes]) -> list[RecordUpdate]:
@@ -101,7 +98,7 @@ class CatalogDuty:
                 wanted[bytes((len(label),)) + label + parent] = apex
         gone = [RecordUpdate(ChangeKind.DELETE_NAME, owner) for owner in sorted(there - wanted.keys())]
         new = [
-            RecordUpdate(ChangeKind.ADD, owner, _PTR, ZONE_TTL_DEFAULT_S, apex)
+            RecordUpdate(ChangeKind.ADD, owner, PTR, ZONE_TTL_DEFAULT_S, apex)
             for owner, apex in wanted.items()
             if owner not in there
         ]

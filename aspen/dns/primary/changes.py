@@ -21,7 +21,7 @@ from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.primary.delegation import parent_edit
 from aspen.dns.primary.proposing import PlainChanges, propose_zone
 from aspen.dns.primary.signing import ChangeKeys, Draft, Drafts, KeyStore, Seal
-from aspen.dns.primary.whole_zones import SIGNED_ELSEWHERE, PresignedZones, WholeZones, without_digest
+from aspen.dns.primary.whole_zones import SIGNED_ELSEWHERE, WholeZones, without_digest
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.entry_checks import SIGNED
 from aspen.errors import CommandError, CommandTooLarge, Overloaded, ZoneError
@@ -55,8 +55,6 @@ _NOT_SIGNED: Final = ZoneResult(
 
 
 class _Waiting(NamedTuple):
-    """A change, and the future that gets its result."""
-
     command: ZoneUpdate | ZoneEdit
     result: asyncio.Future[ZoneResult]
 
@@ -74,7 +72,6 @@ class ZoneChanges(PlainChanges):
         self._store = store
         self._drafts = Drafts(store, self.keys, now_s)
         self._whole_zones = WholeZones(proposer, store, self._drafts)
-        self._presigned = PresignedZones(proposer, store, now_s)
         self._waiting: dict[bytes, deque[_Waiting]] = {}
         """By zone, while changes of it are under way."""
         self._tasks = Tasks()
@@ -82,7 +79,7 @@ class ZoneChanges(PlainChanges):
     async def make(self, command: ZoneCommand) -> ZoneResult:
         """Carry out a command that was written for an unsigned zone. Raises `CommandTooLarge`, too."""
         if isinstance(command, ZonePresigned):
-            return await self._presigned.serve(command)
+            return await self._whole_zones.serve_presigned(command)
         if isinstance(command, ZoneUpdate | ZoneEdit):
             command = without_digest(self._store, command)
         conflicts = 0

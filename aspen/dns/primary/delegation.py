@@ -35,12 +35,9 @@ Make = Callable[[ZoneEdit], Awaitable[ZoneResult]]
 
 def parent_here(zones: LmdbZones, apex: bytes) -> LmdbZone | None:
     """The parent zone of a zone. None if it isn't here, or if another zone elsewhere lies in between."""
-    parent = zones.find(apex[1 + apex[0] :]) if len(apex) > 1 else None
-    if parent is not None:
-        between = label_offsets(apex)[1 : -len(label_offsets(parent.apex))]
-        if any(NS in (parent.node(apex[offset:]) or {}) for offset in between):
-            return None
-    return parent
+    above = apex[1 + apex[0] :]
+    parent = zones.find(above) if above else None
+    return None if parent is None or delegates(parent, above) else parent
 
 
 def signed_parent(zones: LmdbZones, origins: Collection[bytes], apex: bytes) -> LmdbZone | None:

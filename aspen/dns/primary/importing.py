@@ -7,8 +7,8 @@ Records that break a rule are omitted and the others staged, so that all mistake
 from __future__ import annotations
 
 from collections.abc import AsyncIterable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager
 from itertools import islice
-from typing import Self
 
 import msgspec
 
@@ -22,17 +22,9 @@ from aspen.dns.zones.import_review import ImportReview, Remark
 from aspen.dns.zones.master_file import MasterFileReader, MasterRecord
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings
-from aspen.errors import (
-    MasterFileError,
-    ZoneRuleError,
-)
+from aspen.errors import MasterFileError, ZoneRuleError
 from aspen.state.ports import Proposer
-from aspen.state.zones.commands import (
-    StagedZone,
-    ZoneActivate,
-    ZonePresigned,
-    ZoneResult,
-)
+from aspen.state.zones.commands import StagedZone, ZoneActivate, ZonePresigned, ZoneResult
 from aspen.tasks import Pace
 
 
@@ -40,11 +32,10 @@ class ImportResult(ZoneResult, frozen=True):
     warnings: tuple[Remark, ...] = ()
 
 
-class ZoneImport:
+class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
     """Use it as an async context manager, which ends after the records were put to use."""
 
     def __init__(self, proposer: Proposer, apex: bytes, default_ttl_s: int, review: ImportReview) -> None:
-        self._proposer = proposer
         self._apex = apex
         self._review = review
         self._reader = MasterFileReader(apex, default_ttl_s, review.mistake)
@@ -89,7 +80,6 @@ class ZoneImport:
 
     @property
     def staged(self) -> StagedZone:
-        """What was staged."""
         records, signatures, nsec3 = (stage.staged for stage in self._stages.values())
         return StagedZone(
             records,
@@ -113,9 +103,6 @@ class ZoneImport:
             )
         result = check_done(await changes.make(command))
         return ImportResult(**msgspec.structs.asdict(result), warnings=self._review.warnings())
-
-    async def __aenter__(self) -> Self:
-        return self
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         for stage in self._stages.values():

@@ -47,10 +47,7 @@ class Notifier:
         keys: KnownTsigKeys,
         leading_term: Callable[[], int | None],
         now_s: Callable[[], float],
-        *,
-        local_host: str | None = None,
-        delay_ms: int = limits.NOTIFY_DELAY_MS,
-        retry_min_ms: int = limits.NOTIFY_RETRY_MIN_MS,
+        local_host: str | None,
     ) -> None:
         """`leading_term` returns the term in which this node leads, or None. `local_host` is the source
         address of NOTIFY, by which secondaries recognize their primaries."""
@@ -59,8 +56,6 @@ class Notifier:
         self._leading_term = leading_term
         self._now_s = now_s
         self._local_host = local_host
-        self._delay_s = delay_ms / 1_000
-        self._retry_min_s = retry_min_ms / 1_000
         self._progress = asyncio.Event()
         self._slots = asyncio.Semaphore(limits.NOTIFY_IN_FLIGHT)
         self._running = Tasks()
@@ -86,7 +81,7 @@ class Notifier:
             await self._progress.wait()
             # Several changes share one NOTIFY. Meanwhile the followers, which a secondary may ask for the
             # transfer, apply them, too.
-            await asyncio.sleep(self._delay_s)
+            await asyncio.sleep(limits.NOTIFY_DELAY_MS / 1_000)
             self._progress.clear()
             try:
                 with pace:
@@ -112,10 +107,8 @@ class Notifier:
         for apex in before.keys() - self._sent.keys():
             self._cancel(apex, before[apex].targets)
         for apex, zone in self._sent.items():
-            old = before.get(apex)
-            if old is None:
-                old = NotifyingZone(apex, (), zone.serial)
-            elif old is zone or old == zone:
+            old = before.get(apex) or NotifyingZone(apex, (), zone.serial)
+            if old is zone or old == zone:
                 continue  # nearly all of them
             self._cancel(apex, set(old.targets) - set(zone.targets))
             for target in zone.targets:
@@ -124,8 +117,7 @@ class Notifier:
 
     def _cancel(self, apex: bytes, targets: Iterable[str]) -> None:
         for target in targets:
-            task = self._tasks.get((apex, target))
-            if task is not None:
+            if task := self._tasks.get((apex, target)):
                 task.cancel()
 
     def _start(self, apex: bytes, target: str) -> None:
@@ -148,7 +140,7 @@ class Notifier:
         except ConfigError as error:
             log.warning("notify_target_unusable", zone=zone, error=str(error))
             return
-        pause_s = self._retry_min_s
+        pause_s = limits.NOTIFY_RETRY_MIN_MS / 1_000
         for _ in range(limits.NOTIFY_TRIES):
             async with self._slots:
                 rcode = await self._send(apex, target, pause_s)
@@ -176,13 +168,10 @@ class Notifier:
             signer = TsigSigner(key)
             message = signer.sign(message, int(self._now_s()))
             verifier = AnswerVerifier(key, signer.mac)
-        loop = asyncio.get_running_loop()
-        answer: asyncio.Future[int] = loop.create_future()
-        endpoint = _Exchange(message, verifier, answer, self._now_s)
-        local = target.source(self._local_host)
+        exchange, local = _Exchange(message, verifier, self._now_s), target.source(self._local_host)
         try:
-            transport, _ = await loop.create_datagram_endpoint(
-                lambda: endpoint, remote_addr=(target.host, target.port), local_addr=local
+            transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(
+                lambda: exchange, remote_addr=(target.host, target.port), local_addr=local
             )
         except OSError as error:
             log.info("notify_not_sent", zone=name_to_text(apex), target=str(target), error=str(error))
@@ -191,7 +180,7 @@ class Notifier:
         self.sent += 1
         try:
             async with asyncio.timeout(wait_s):
-                return await answer
+                return await exchange.rcode
         except TimeoutError:
             return None
         finally:
@@ -199,25 +188,19 @@ class Notifier:
 
 
 class _Exchange(asyncio.DatagramProtocol):
-    """One NOTIFY and its answer, on its own connected socket."""
+    """One NOTIFY and its answer, on its own connected socket. Its errors count as no answer."""
 
-    def __init__(
-        self,
-        message: bytes,
-        verifier: AnswerVerifier | None,
-        answer: asyncio.Future[int],
-        now_s: Callable[[], float],
-    ) -> None:
+    def __init__(self, message: bytes, verifier: AnswerVerifier | None, now_s: Callable[[], float]) -> None:
         self._message = message
         self._verifier = verifier
-        self._answer = answer
+        self.rcode = asyncio.Future[int]()
         self._now_s = now_s
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         cast(asyncio.DatagramTransport, transport).sendto(self._message)
 
     def datagram_received(self, data: bytes, addr: object) -> None:
-        if self._answer.done() or not answers_notify(data, self._message):
+        if self.rcode.done() or not answers_notify(data, self._message):
             return
         rcode = data[3] & 0x0F
         if self._verifier is not None:
@@ -227,10 +210,7 @@ class _Exchange(asyncio.DatagramProtocol):
                 return
             if error is not TsigError.NONE and rcode == Rcode.NOERROR:
                 return  # perhaps forged: the secondary's answer may still arrive
-        self._answer.set_result(rcode)
-
-    def error_received(self, exc: Exception) -> None:
-        """Nothing listens at this address now. `_notify` tries again."""
+        self.rcode.set_result(rcode)
 
 
 class Notices:

@@ -21,13 +21,15 @@ from aspen.state.zones.tables import is_newer
 
 
 class ServerAnswer(NamedTuple):
-    """What one server says."""
-
     server: str
     found: RRset | None = None
     """The DS or DNSKEY records; None: there are none."""
     failure: str = ""
     """Why it isn't known whether there are some."""
+
+    @property
+    def rdatas(self) -> tuple[bytes, ...]:
+        return () if self.found is None else self.found.rdatas
 
 
 class ServersByDns:
@@ -41,9 +43,12 @@ class ServersByDns:
         `NetworkError`."""
         if apex == ROOT:
             return []  # it has no parent
-        if not servers:
-            return await self._ask_all(await self._names(apex), apex, DS)
-        return await asyncio.gather(*(_ask(each, [parse_server(each)], apex, DS) for each in servers))
+        if servers:
+            return await asyncio.gather(*(_ask(each, [parse_server(each)], apex, DS) for each in servers))
+        for offset in label_offsets(apex)[1:]:  # the closest zone above
+            if names := await self._servers_of(apex[offset:]):
+                return await self._ask_all(names, apex, DS)
+        raise NetworkError("dns_unreachable", "the resolver doesn't find the parent zone")
 
     async def keys(self, apex: bytes, names: Collection[bytes]) -> list[ServerAnswer]:
         """The DNSKEY records that the name servers of a zone have: these, and those that resolvers find."""
@@ -71,13 +76,6 @@ class ServersByDns:
         names = sorted(names, key=name_to_text)[:DNSSEC_PARENT_SERVERS]
         places = zip(names, await asyncio.gather(*map(self._addresses, names)), strict=True)
         return await asyncio.gather(*(_ask(name_to_text(name), each, apex, rrtype) for name, each in places))
-
-    async def _names(self, apex: bytes) -> set[bytes]:
-        """The servers of the closest zone above."""
-        for offset in label_offsets(apex)[1:]:
-            if names := await self._servers_of(apex[offset:]):
-                return names
-        raise NetworkError("dns_unreachable", "the resolver doesn't find the parent zone")
 
     async def _servers_of(self, apex: bytes) -> set[bytes]:
         reply = await self._resolver.ask(apex, NS)

@@ -62,7 +62,6 @@ from aspen.dns.wire.tsig import (
 )
 from aspen.errors import DnsWireError, ProposalError
 from aspen.state.ports import Consistency
-from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.tables import ZoneInfo
 from aspen.tasks import Pace
 
@@ -85,22 +84,17 @@ class Primary:
     """`now_s` returns seconds since 1970."""
 
     def __init__(
-        self,
-        zones: LmdbZones,
-        keys: KnownTsigKeys,
-        changes: ZoneChanges,
-        view: Callable[[], View],
-        now_s: Callable[[], float],
+        self, keys: KnownTsigKeys, changes: ZoneChanges, view: Callable[[], View], now_s: Callable[[], float]
     ) -> None:
-        self._zones = zones
+        self._zones = changes.zones
         self._keys = keys
         self._proposer = changes.proposer
         self._view = view
         self._now_s = now_s
         self._slots = asyncio.Semaphore(limits.DNS_TRANSFERS)
         self._refusals = Refusals(now_s)
-        self._updates = Updates(zones, changes, now_s, self._refusals)
-        self._notices = Notices(changes.proposer, zones)
+        self._updates = Updates(changes, now_s, self._refusals)
+        self._notices = Notices(changes.proposer, changes.zones)
         self.transfers: Counter[Form] = Counter()
         """Completed transfers by kind."""
 
@@ -138,14 +132,12 @@ class Primary:
             await send(error_reply(message, error.rcode))
             return
         asked = DnsRequest(message, client, transport, signer)
-        if signer is None:
-            await self._answer(asked, send)
-            return
+        await self._answer(asked, lambda reply: send(self._signed(asked, reply)))
 
-        async def send_signed(reply: bytes) -> None:
-            await send(signer.sign(self._fitted(asked, reply, signer.room), int(self._now_s())))
-
-        await self._answer(asked, send_signed)
+    def _signed(self, asked: DnsRequest, reply: bytes) -> bytes:
+        if asked.signer is None:
+            return reply
+        return asked.signer.sign(self._fitted(asked, reply, asked.signer.room), int(self._now_s()))
 
     def _refusal(self, asked: DnsRequest, refusal: TsigRefusal) -> bytes:
         details = {"key": name_to_text(refusal.tsig.name), "client": asked.client_text}
@@ -201,23 +193,23 @@ class Primary:
         if query.qtype in (AXFR, IXFR) and not (query.edns is not None and query.edns.version):
             await self._transfer(asked, query, send)
             return
-        reply = await self._respond(asked)
-        if reply is not None:
-            await send(reply)
-
-    async def _respond(self, asked: DnsRequest) -> bytes | None:
-        """The pipeline's answer, after the read barrier that the zone requires."""
         client = packed_address(asked.client)
         reply = answer(asked.message, self._view(), asked.transport, client)
         if reply is not None and reply.consistency != "stale":
-            try:
-                await self._proposer.barrier(Consistency(reply.consistency))
-            except ProposalError as error:
-                query = parse_query(asked.message)
-                failure = Failure(Rcode.SERVFAIL, EDE_NO_REACHABLE_AUTHORITY, error.code)
-                return failure.reply(asked.message, query.question_end, query.edns)
+            if (failure := await self._barrier(reply.consistency)) is not None:
+                await send(failure.reply(asked.message, query.question_end, query.edns))
+                return
             reply = answer(asked.message, self._view(), asked.transport, client)
-        return None if reply is None else reply.message
+        if reply is not None:
+            await send(reply.message)
+
+    async def _barrier(self, consistency: str) -> Failure | None:
+        """Wait for the read barrier that a zone requires."""
+        try:
+            await self._proposer.barrier(Consistency(consistency))
+        except ProposalError as error:
+            return Failure(Rcode.SERVFAIL, EDE_NO_REACHABLE_AUTHORITY, error.code)
+        return None
 
     async def _notify(self, asked: DnsRequest, send: Send) -> None:
         """Pass a NOTIFY on to the leader, which then asks the primaries (RFC 1996 §3, §4.7)."""
@@ -260,18 +252,15 @@ class Primary:
             await send(_BUSY.reply(asked.message, query.question_end, query.edns))
             return
         try:
-            await self._transfer_now(asked, query, send)
+            serial = ixfr_serial(asked.message, query) if query.qtype == IXFR else None
+            failure = await self._transfer_failure(asked, query)
+            with self._zones.reading(query.name) as zone:
+                if zone is None or failure is not None:
+                    await send((failure or NOT_OURS).reply(asked.message, query.question_end, query.edns))
+                else:
+                    await self._send_zone(asked, query, zone, serial, send)
         finally:
             self._slots.release()
-
-    async def _transfer_now(self, asked: DnsRequest, query: Query, send: Send) -> None:
-        serial = ixfr_serial(asked.message, query) if query.qtype == IXFR else None
-        failure = await self._transfer_failure(asked, query)
-        with self._zones.reading(query.name) as zone:
-            if zone is None or failure is not None:
-                await send((failure or NOT_OURS).reply(asked.message, query.question_end, query.edns))
-            else:
-                await self._send_zone(asked, query, zone, serial, send)
 
     async def _send_zone(
         self, asked: DnsRequest, query: Query, zone: TransferZone, serial: int | None, send: Send
@@ -310,12 +299,8 @@ class Primary:
         if not asked.allowed(settings.transfer_acl, settings.transfer_keys):
             self._refusals.note("transfer_refused", zone=name_to_text(apex), client=asked.client_text)
             return Failure(Rcode.REFUSED, EDE_PROHIBITED)
-        if zone.settings.consistency != "stale":
-            try:
-                await self._proposer.barrier(Consistency(zone.settings.consistency))
-            except ProposalError as error:
-                return Failure(Rcode.SERVFAIL, EDE_NO_REACHABLE_AUTHORITY, error.code)
-        return None
+        consistency = zone.settings.consistency
+        return None if consistency == "stale" else await self._barrier(consistency)
 
 
 def _is_from_primary(asked: DnsRequest, primaries: tuple[str, ...]) -> bool:

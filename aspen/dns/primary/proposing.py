@@ -8,13 +8,7 @@ from typing import Final
 
 from aspen import limits
 from aspen.dns.zones.zone import ZoneReader
-from aspen.errors import (
-    CommandError,
-    CommandTooLarge,
-    InvariantViolation,
-    LevelTooLow,
-    ZoneError,
-)
+from aspen.errors import CommandError, CommandTooLarge, InvariantViolation, LevelTooLow, ZoneError
 from aspen.state.commands import Rejected
 from aspen.state.level import LEVELS, cluster_level
 from aspen.state.ports import Proposer

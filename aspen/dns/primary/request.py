@@ -9,14 +9,7 @@ import structlog
 
 from aspen import limits
 from aspen.dns.answer.respond import DnsTransport
-from aspen.dns.wire.message import (
-    EDE_NOT_AUTHORITATIVE,
-    OPCODE_MASK,
-    Edns,
-    Rcode,
-    bare_reply,
-    extended_error,
-)
+from aspen.dns.wire.message import EDE_NOT_AUTHORITATIVE, OPCODE_MASK, Edns, Rcode, bare_reply, extended_error
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.networks import networks, packed_address
 from aspen.dns.wire.tsig import TsigSigner
@@ -75,8 +68,8 @@ class DnsRequest(NamedTuple):
     def allowed(self, acl: tuple[str, ...], keys: tuple[str, ...]) -> bool:
         """Whether a list of networks permits the client's address, or a list of keys the key that the message
         is signed with."""
-        signer = self.signer
-        if signer is not None and name_to_text(signer.key.name) in (_dotted(key) for key in keys):
+        absolute = (key.lower().rstrip(".") + "." for key in keys)
+        if self.signer is not None and name_to_text(self.signer.key.name) in absolute:
             return True
         try:
             return packed_address(self.client) in networks(acl)
@@ -89,7 +82,3 @@ class DnsRequest(NamedTuple):
             return f"{self.client[0]}:{self.client[1]}"
         except (TypeError, IndexError):
             return "unknown"
-
-
-def _dotted(name: str) -> str:
-    return name.lower().rstrip(".") + "."

@@ -226,7 +226,9 @@ def _as_wanted(wanted: PolicyChange, now_s: int) -> ChangeKeys:
         raise ZoneError.RuleBroken(str(error), rule="parents") from None
 
     def change(keys: ZoneKeys) -> KeyRing | None:
-        ring = _stay(keys.ring)
+        ring = keys.ring
+        if (leaves := ring.at(Stage.LEAVE)) is not None:  # the zone stays signed after all
+            ring = put(ring, leaves, Rollover(Stage.SETTLE, others_ttl_s=leaves.others_ttl_s))
         ring = msgspec.structs.replace(ring, policy=wanted.policy(ring.policy))
         kinds = wanted.kinds(ring.planned)
         if kinds != {(key.role, key.algorithm) for key in ring.planned}:
@@ -234,11 +236,3 @@ def _as_wanted(wanted: PolicyChange, now_s: int) -> ChangeKeys:
         return None if ring == keys.ring else ring
 
     return change
-
-
-def _stay(ring: KeyRing) -> KeyRing:
-    """Cancel the zone's change to unsigned, if one has begun."""
-    leaves = ring.at(Stage.LEAVE)
-    if leaves is None:
-        return ring
-    return put(ring, leaves, Rollover(Stage.SETTLE, others_ttl_s=leaves.others_ttl_s))

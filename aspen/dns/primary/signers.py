@@ -59,10 +59,8 @@ class Signers:
 
     def signed(self) -> list[Signer]:
         zones, origins = self.changes.zones.signed(), signed_origins(self.changes.keys.settings)
-        return [
-            *(SignerOfZone(self, each) for each in zones),
-            *(SignerOfOrigin(self, each) for each in origins),
-        ]
+        of_zones = [SignerOfZone(self, each) for each in zones]
+        return [*of_zones, *(SignerOfOrigin(self, each) for each in origins)]
 
 
 class Signer(ABC):
@@ -71,12 +69,9 @@ class Signer(ABC):
     def __init__(self, signers: Signers, apex: bytes) -> None:
         self.apex = apex
         self.name = name_to_text(apex)
-        self._changes, self._origins = signers.changes, signers.origins
-        self._zones, self._keys, self._proposer = (
-            self._changes.zones,
-            self._changes.keys,
-            self._changes.proposer,
-        )
+        changes = signers.changes
+        self._changes, self._origins = changes, signers.origins
+        self._zones, self._keys, self._proposer = changes.zones, changes.keys, changes.proposer
 
     @abstractmethod
     def is_signed(self) -> bool:
@@ -117,11 +112,9 @@ class Signer(ABC):
     def is_shared(self) -> bool:
         """Whether other providers sign the zone, too: it has their keys."""
         zone, keys = self._zones.get(self.apex), self.keys()
-        return (
-            zone is not None
-            and keys is not None
-            and DNSKEY in others_records(self.apex, zone.dnssec_node(self.apex), keys)
-        )
+        if zone is None or keys is None:
+            return False
+        return DNSKEY in others_records(self.apex, zone.dnssec_node(self.apex), keys)
 
     async def leave(self, *, force: bool) -> None:
         """Ask the parent zone to remove the DS, or with `force` answer unsigned at once."""
@@ -150,9 +143,8 @@ class SignerOfZone(Signer):
 
     def stored_keys(self) -> ZoneKeys | None:
         zone_id = self._zones.existing(self.apex).zone_id
-        return (
-            None if self._keys.settings.get(SIGNING_KEY.format(zone_id)) is None else self._keys.of(zone_id)
-        )
+        sealed = self._keys.settings.get(SIGNING_KEY.format(zone_id))
+        return None if sealed is None else self._keys.of(zone_id)
 
     async def store(self, ring: KeyRing) -> None:
         await self._proposer.propose(self._keys.put(self._zones.existing(self.apex).zone_id, ring))
@@ -166,7 +158,8 @@ class SignerOfZone(Signer):
         for below, refusal in await delegate(self._changes.make, zones, {apex}):
             reason = f"{name_to_text(below)} can't be delegated: {refusal.reason}"
             raise ZoneError.RuleBroken(reason, rule=refusal.rule)
-        await self._check_below(zones.existing(apex))
+        with zones.existing(apex) as zone:
+            await self._check_below(zone)
         if wanted.algorithm is not None and self.is_shared():
             raise ZoneError.RuleBroken(
                 "another provider signs the zone, too, and all must use one algorithm (RFC 8901 §5): take "
@@ -210,15 +203,15 @@ class SignerOfZone(Signer):
             log.info("zone_unsigned", zone=self.name, serial=result.serial)
 
     async def longest_ttl(self, keys: ZoneKeys) -> int | None:
-        zone, longest_s = self._zones.get(self.apex), 0
-        if zone is None:
-            return None
-        async for batch in Pace().batches(zone.walk_made(), limits.DNSSEC_LOOK_NAMES):
-            if not all(keys.have_signed(made) for _, made in batch):
+        longest_s = 0
+        with self._zones.reading(self.apex) as zone:
+            if zone is None:
                 return None
-            longest_s = max(
-                longest_s, *(original_ttl(each) for _, made in batch for each in made[RRSIG].rdatas)
-            )
+            async for batch in Pace().batches(zone.walk_made(), limits.DNSSEC_LOOK_NAMES):
+                if not all(keys.have_signed(node) for _, node in batch):
+                    return None
+                ttls_s = (original_ttl(each) for _, node in batch for each in node[RRSIG].rdatas)
+                longest_s = max(longest_s, *ttls_s)
         return longest_s
 
 

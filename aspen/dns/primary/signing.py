@@ -153,44 +153,42 @@ class Drafts:
     def update(self, command: ZoneUpdate | ZoneEdit) -> Draft | ZoneResult | None:
         """A result if there is nothing to propose; None if the zone isn't signed any more."""
         with self._store.read() as txn:
-            found = self._signed(txn, command.apex)
-            if found is None:
+            if (found := self._signed(txn, command.apex)) is None:
                 return None
             tables, info, numbers = found
             apex = command.apex
-            content = Content(txn, tables.rrsets, info.content_id, apex)
+            content = tables.content(info.content_id, apex)
             # Other providers' keys are among the DNSSEC records, with our own.
-            signatures = Content(txn, tables.rrsets, info.signatures_id, apex)
+            signatures = tables.content(info.signatures_id, apex)
             content.lay_over(apex, others_records(apex, signatures.get(apex), self.keys.of(info.zone_id)))
             update = make_update(content, numbers, info.settings.default_ttl_s, command)
             if isinstance(update, ZoneResult):
                 return update
             others = {rrtype: rrset for rrtype, rrset in content.get(apex).items() if rrtype in KEY_TYPES}
-            made = self._resigned(txn, tables, info, content, content.changed(), others=others)
+            old, new = self._resigned(tables, info, content, content.changed(), others=others)
         removed, added = (
             tuple([record for record in records if part_of(record, apex) is Part.RECORDS])
             for records in (update.removed, update.added)
         )
-        step = ZoneStep(apex, info.zone_id, numbers.serial, (*removed, *made[0]), (*added, *made[1]))
+        step = ZoneStep(apex, info.zone_id, numbers.serial, removed + old, added + new)
         return Draft(step, ZoneResult(ZoneStatus.DONE, update.serial, update.changed))
 
     def renewal(self, apex: bytes, due: Iterable[bytes], change: ChangeKeys | None) -> ZoneStep | None:
         """New signatures for these names, and other keys if they are to change; None if the zone isn't signed
         any more, or its keys stay."""
         with self._store.read() as txn:
-            found = self._signed(txn, apex)
-            if found is None:
+            if (found := self._signed(txn, apex)) is None:
                 return None
             tables, info, numbers = found
             ring = None if change is None else change(self.keys.of(info.zone_id))
             if change is not None and ring is None:
                 return None
-            content = Content(txn, tables.rrsets, info.content_id, apex)
+            content = tables.content(info.content_id, apex)
             put_serial(content, next_serial(numbers.serial))
             removed, added = difference_of(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
-            made = self._resigned(txn, tables, info, content, due, ring)
+            old, new = self._resigned(tables, info, content, due, ring)
         sealed = b"" if ring is None else self.keys.sealed(info.zone_id, ring)
-        return ZoneStep(apex, info.zone_id, numbers.serial, (*removed, *made[0]), (*added, *made[1]), sealed)
+        return ZoneStep(apex, info.zone_id, numbers.serial, removed + old, added + new, sealed)
 
     def _signed(self, txn: Txn, apex: bytes) -> tuple[ZoneTables, ZoneInfo, ZoneNumbers] | None:
         tables = ZoneTables(self._store, txn)
@@ -201,7 +199,6 @@ class Drafts:
 
     def _resigned(
         self,
-        txn: Txn,
         tables: ZoneTables,
         info: ZoneInfo,
         content: Content,
@@ -210,7 +207,7 @@ class Drafts:
         others: Node | None = None,
     ) -> tuple[tuple[ZoneRecord, ...], tuple[ZoneRecord, ...]]:
         apex, keys = content.apex, self.keys.of(info.zone_id)
-        chain = Content(txn, tables.rrsets, info.signatures_id, apex)
+        chain = tables.content(info.signatures_id, apex)
         if not set(chain.get(apex)[DNSKEY].rdatas) >= {key.dnskey for key in keys.published}:
             raise SigningKeyUnusable("the keys that are stored for this zone aren't those that signed it")
         if others is None:
@@ -225,9 +222,9 @@ def dnssec_difference(
 ) -> tuple[tuple[ZoneRecord, ...], tuple[ZoneRecord, ...]]:
     """The DNSSEC records to remove and to add after these names have changed."""
     apex = content.apex
-    made = resign(content, chain, changed, signer)
+    nodes = resign(content, chain, changed, signer)
     end = -len(apex)
-    had = {owner[:end]: chain.get(owner) for owner in made}
-    has = {owner[:end]: node for owner, node in made.items()}
+    had = {owner[:end]: chain.get(owner) for owner in nodes}
+    has = {owner[:end]: node for owner, node in nodes.items()}
     removed, added = difference_of(apex, had, has)
     return tuple(map(as_sent, removed)), tuple(map(as_sent, added))

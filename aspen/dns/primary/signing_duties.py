@@ -138,13 +138,10 @@ class SignatureRenewal:
                 return
         least, due, renewed = _SOONEST_S, list[bytes](), 0
         async for batch in pace.batches(zone.walk_made(), limits.DNSSEC_LOOK_NAMES):
-            for owner, made in batch:
-                lefts = [seconds_left(rrsig, now_s) - limits.DNSSEC_REFRESH_S for rrsig in made[RRSIG].rdatas]
-                if (
-                    min(lefts) < limits.DNSSEC_AHEAD_S
-                    or made[NSEC].ttl != nsec_ttl
-                    or not keys.have_signed(made)
-                ):
+            for owner, node in batch:
+                lefts = [seconds_left(rrsig, now_s) - limits.DNSSEC_REFRESH_S for rrsig in node[RRSIG].rdatas]
+                is_outdated = node[NSEC].ttl != nsec_ttl or not keys.have_signed(node)
+                if is_outdated or min(lefts) < limits.DNSSEC_AHEAD_S:
                     due.append(owner)
                 # Other signatures of a name stay, and may be due soon.
                 least = min([least, *(left for left in lefts if left >= limits.DNSSEC_AHEAD_S)])
@@ -242,11 +239,7 @@ class KeyRollovers:
                 answers = await self._others.ask(apex, keys.ring.policy.parents)
             except NetworkError:
                 return
-        lacks = [
-            lacking(keys, apex, each.server, () if each.found is None else each.found.rdatas)
-            for each in answers
-            if not each.failure
-        ]
+        lacks = [lacking(keys, apex, each.server, each.rdatas) for each in answers if not each.failure]
         if not all(lacks):
             self._with_ds.add(apex)
         elif lacks and apex in self._with_ds:
@@ -327,15 +320,16 @@ class KeyRollovers:
         """The rollover with the time when caches have lost what a change of a zone has replaced: its TTL
         after all servers have the change (RFC 7583 §3.2.1). Secondaries that miss NOTIFY ask after REFRESH,
         and once more after RETRY. Each has the timers of its own copy."""
-        zone = self._zones.get(changed)
+        serial, has_secondaries = 0, False
         versions = list[tuple[int, tuple[int, int, int], int]]()
         """When each was replaced, its timers, and the longest TTL of what matters."""
-        if zone is not None:
-            async for (difference,) in Pace().batches(zone.kept_differences(), 1):
-                versions.append(_replaced(difference, rollover.stage, now_s))
-            versions.append((now_s, soa_timers((zone.node(changed) or {})[SOA].rdatas[0]), ttl_s))
+        with self._zones.reading(changed) as zone:
+            if zone is not None:
+                async for (difference,) in Pace().batches(zone.kept_differences(), 1):
+                    versions.append(_replaced(difference, rollover.stage, now_s))
+                versions.append((now_s, soa_timers((zone.node(changed) or {})[SOA].rdatas[0]), ttl_s))
+                serial, has_secondaries = zone.serial, bool(self._zones.secondaries(changed))
         versions.append((now_s, (0, limits.DNSSEC_PROPAGATION_S, 0), ttl_s))
-        has_secondaries = zone is not None and bool(self._zones.secondaries(changed))
         spread_s = expires_s = until_s = 0
         at_s = now_s
         for signed_s, (refresh_s, retry_s, expire_s), removed_ttl_s in reversed(versions):
@@ -350,7 +344,7 @@ class KeyRollovers:
             until_s=until_s + limits.DNSSEC_CLOCKS_S,
             spread_s=spread_s if has_secondaries else 0,
             expires_s=expires_s,
-            serial=0 if zone is None else zone.serial,
+            serial=serial,
             waits_for="",
         )
 
@@ -419,9 +413,8 @@ class KeyRollovers:
         ttl_s = max([rollover.others_ttl_s, *(each.found.ttl for each in answers if each.found is not None)])
         lacks = ""
         for each in answers:
-            found = () if each.found is None else each.found.rdatas
             failure = each.failure and f"{each.server} {each.failure}"
-            lacks = lacks or failure or lacking(keys, apex, each.server, found)
+            lacks = lacks or failure or lacking(keys, apex, each.server, each.rdatas)
         if not lacks and (rollover.until_s or rollover.stage is Stage.JOIN):
             return with_next_stage(ring, rollover, now_s)
         cached_s = min(ttl_s or limits.DNSSEC_DS_TTL_S, limits.DNSSEC_CACHED_S) + limits.DNSSEC_CLOCKS_S

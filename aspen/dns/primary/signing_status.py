@@ -65,7 +65,8 @@ async def signing_status(signers: Signers, apex: bytes) -> SigningStatus:
     """Of a zone or an origin. Raises `ZoneError.NotFound`, and for an origin `SigningKeyUnusable`."""
     zones, name = signers.changes.zones, name_to_text(apex)
     if apex not in signers.origins:
-        return await _of_zone(signers, zones.existing(apex))
+        with zones.existing(apex) as authored:
+            return await _of_zone(signers, authored)
     zone, keys = zones.get(apex) or signers.origins[apex], signers.of(apex).keys()
     if keys is None:
         return SigningStatus(name, zone.serial, False, _NOT_SIGNED.format(name=name))
@@ -75,8 +76,8 @@ async def signing_status(signers: Signers, apex: bytes) -> SigningStatus:
 
 async def _of_zone(signers: Signers, zone: LmdbZone) -> SigningStatus:
     apex, name = zone.apex, name_to_text(zone.apex)
-    made = zone.dnssec_node(apex)
-    if not made:
+    dnssec = zone.dnssec_node(apex)
+    if not dnssec:
         warnings: tuple[str, ...] = ()
         parent = signed_parent(signers.changes.zones, signers.origins, apex)
         if parent is not None and ds_at(parent, apex):
@@ -94,7 +95,7 @@ async def _of_zone(signers: Signers, zone: LmdbZone) -> SigningStatus:
     expires_s = now_s + least_s
     renews_s = expires_s - DNSSEC_REFRESH_S
     keys: ZoneKeys | None = None
-    dnskey = max(made[DNSKEY].rdatas)  # of several, one with SEP
+    dnskey = max(dnssec[DNSKEY].rdatas)  # of several, one with SEP
     if zone.primaries:
         step = f"{name} is signed by the server that it follows."
     elif zone.presigned is not None:
@@ -107,7 +108,7 @@ async def _of_zone(signers: Signers, zone: LmdbZone) -> SigningStatus:
         else:
             dnskey = keys.submitted[0].dnskey
             step = _step(signers, apex, keys)
-            if keys.ring.expired(now_s) is not None and DNSKEY in others_records(apex, made, keys):
+            if keys.ring.expired(now_s) is not None and DNSKEY in others_records(apex, dnssec, keys):
                 step = (
                     f"A key's lifetime is over. Another provider signs the zone, too: `aspen zone "
                     f"rollover {name}`, then give it the new key."

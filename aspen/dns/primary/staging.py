@@ -9,8 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from contextlib import suppress
-from typing import Self
+from contextlib import AbstractAsyncContextManager, suppress
 
 import msgspec
 
@@ -33,7 +32,7 @@ from aspen.state.zones.first_level import with_lowest_ttls
 from aspen.tasks import Pace
 
 
-class Stage:
+class Stage(AbstractAsyncContextManager["Stage"]):
     """One content on its way. Its methods raise `ZoneError` or `ProposalError`.
 
     `async with` abandons it after a failure. If the cluster takes no changes, that happens after
@@ -86,9 +85,6 @@ class Stage:
         if self.is_used:
             with suppress(ProposalError, ZoneError):  # it is abandoned later anyway
                 await propose_zone(self._proposer, ZoneAbandon(self.staged.stage_id))
-
-    async def __aenter__(self) -> Self:
-        return self
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         if error is not None and not isinstance(error, ProposalError):

@@ -13,8 +13,9 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import struct
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
 import structlog
@@ -49,15 +50,8 @@ from aspen.dns.zones.entry_checks import check_entry
 from aspen.dns.zones.master_file import record_text
 from aspen.dns.zones.rules import ZoneRecord, is_data_type
 from aspen.dns.zones.update_rules import first_forbidden
-from aspen.dns.zones.zone import Zones
 from aspen.errors import CommandError, DnsWireError, OutcomeUnknown, ProposalError, ZoneError, ZoneRuleError
-from aspen.state.zones.commands import (
-    ChangeKind,
-    Prerequisite,
-    PrerequisiteKind,
-    RecordUpdate,
-    ZoneUpdate,
-)
+from aspen.state.zones.commands import ChangeKind, Prerequisite, PrerequisiteKind, RecordUpdate, ZoneUpdate
 
 log = structlog.get_logger("aspen.dns.updates")
 
@@ -69,7 +63,7 @@ _PREREQUISITES: Final = {
 
 
 class UpdateZone(NamedTuple):
-    """The zone section of an UPDATE message."""
+    """The zone section of an UPDATE message, and the records of the next two."""
 
     apex: bytes
     """Folded wire name."""
@@ -77,6 +71,8 @@ class UpdateZone(NamedTuple):
     end: int
     """The section, as the client spelled it, is `message[HEADER_BYTES:end]`."""
     edns: Edns | None
+    prerequisites: list[RecordView]
+    changes: list[RecordView]
 
 
 def parse_update_zone(message_untrusted: bytes) -> UpdateZone:
@@ -92,33 +88,31 @@ def parse_update_zone(message_untrusted: bytes) -> UpdateZone:
     end = offset + _QUESTION_FIXED_BYTES
     if end > len(message):
         raise DnsWireError("the zone section runs past the end of the message")
-    ztype, zclass = message[offset] << 8 | message[offset + 1], message[offset + 2] << 8 | message[offset + 3]
+    ztype, zclass = struct.unpack_from(">HH", message, offset)
     if ztype != SOA:
         raise DnsWireError("the type in the zone section is SOA")
-    offset, edns = end, None
+    offset, edns, records = end, None, []
     plain = prerequisites + changes
     for index in range(plain + additional):
         record = read_record(message, offset)
         offset = record.rdata_end
-        if index >= plain and record.rrtype == OPT:
+        if index < plain:
+            records.append(record)
+        elif record.rrtype == OPT:
             if edns is not None:
                 raise DnsWireError("two OPT records")
             edns = Edns(record.rrclass, record.ttl >> 16 & 0xFF, bool(record.ttl & DNSSEC_OK))
     if offset != len(message):
         raise DnsWireError("bytes after the end of the message")
-    return UpdateZone(name.lower(), zclass, end, edns)
+    return UpdateZone(name.lower(), zclass, end, edns, records[:prerequisites], records[prerequisites:])
 
 
 def parse_update(message_untrusted: bytes, zone: UpdateZone) -> ZoneUpdate:
     """Read prerequisites and changes. Raises `DnsWireError` carrying FORMERR or NOTZONE."""
     message = message_untrusted
-    _, prerequisites, changes, _ = section_counts(message)
-    offset = zone.end
     wanted: list[Prerequisite] = []
     valued: dict[tuple[bytes, int], list[bytes]] = {}
-    for _ in range(prerequisites):
-        record = read_record(message, offset)
-        offset = record.rdata_end
+    for record in zone.prerequisites:
         owner = _owner(record, zone)
         if record.ttl:
             raise DnsWireError("a prerequisite has no TTL")
@@ -131,12 +125,8 @@ def parse_update(message_untrusted: bytes, zone: UpdateZone) -> ZoneUpdate:
         Prerequisite(PrerequisiteKind.RRSET_IS, owner, rrtype, tuple(rdatas))
         for (owner, rrtype), rdatas in valued.items()
     )
-    made: list[RecordUpdate] = []
-    for _ in range(changes):
-        record = read_record(message, offset)
-        offset = record.rdata_end
-        made.append(_change(message, record, _owner(record, zone)))
-    return ZoneUpdate(zone.apex, tuple(wanted), tuple(made))
+    changes = tuple(_change(message, record, _owner(record, zone)) for record in zone.changes)
+    return ZoneUpdate(zone.apex, tuple(wanted), changes)
 
 
 def _prerequisite(record: RecordView, owner: bytes) -> Prerequisite:
@@ -189,10 +179,7 @@ def _check_data_type(rrtype: int) -> None:
 class Updates:
     """Carries out each update once. `now_s` returns seconds since 1970."""
 
-    def __init__(
-        self, zones: Zones, changes: ZoneChanges, now_s: Callable[[], float], refusals: Refusals
-    ) -> None:
-        self._zones = zones
+    def __init__(self, changes: ZoneChanges, now_s: Callable[[], float], refusals: Refusals) -> None:
         self._changes = changes
         self._now_s = now_s
         self._refusals = refusals
@@ -207,7 +194,7 @@ class Updates:
         failure = self._failure(asked, zone.apex, zone.zclass)
         if failure is None:
             try:
-                failure = await self._once(asked, lambda: self._propose(asked, zone))
+                failure = await self._once(asked, zone)
             except DnsWireError as error:
                 failure = Failure(Rcode(error.rcode))
         return failure.reply(message, zone.end, zone.edns)
@@ -215,7 +202,7 @@ class Updates:
     def _failure(self, asked: DnsRequest, apex: bytes, zclass: int) -> Failure | None:
         """Check the permission first, so that other clients learn nothing from prerequisites (RFC 2136 §3.1,
         §3.3)."""
-        zone = self._zones.get(apex) if zclass == CLASS_IN else None
+        zone = self._changes.zones.info(apex) if zclass == CLASS_IN else None
         if zone is None or not zone.settings.enabled:
             return NOT_OURS
         settings = zone.settings
@@ -224,7 +211,7 @@ class Updates:
             return Failure(Rcode.REFUSED, EDE_PROHIBITED)
         return None
 
-    async def _once(self, asked: DnsRequest, do: Callable[[], Awaitable[Failure]]) -> Failure:
+    async def _once(self, asked: DnsRequest, zone: UpdateZone) -> Failure:
         """Carry out an update once, even if the datagram is retransmitted. Retransmissions get the same
         result.
 
@@ -236,7 +223,7 @@ class Updates:
         elif asked.transport is DnsTransport.UDP:
             origin, lifetime_ms = repr(asked.client).encode(), limits.DNS_UPDATES_UNSIGNED_MS
         else:
-            return await do()
+            return await self._propose(asked, zone)
         known_as = hashlib.sha256(origin + b"\0" + asked.message).digest()
         now_s = self._now_s()
         while self._known:
@@ -246,7 +233,7 @@ class Updates:
             del self._known[oldest]
         known = self._known.get(known_as)
         if known is None or known[0] < now_s:
-            task = asyncio.ensure_future(do())
+            task = asyncio.create_task(self._propose(asked, zone))
             known = self._known[known_as] = (now_s + lifetime_ms / 1_000, task)
         # What was begun is finished, also if this client goes away meanwhile.
         return await asyncio.shield(known[1])
@@ -261,19 +248,8 @@ class Updates:
                 key = name_to_text(asked.signer.key.name)
                 self._refusals.note("update_refused", zone=apex, client=client, key=key)
                 return Failure(Rcode.REFUSED, EDE_PROHIBITED, f"the key {key} may not change this at {name}")
-        refused = _refused_record(command)
-        if refused is not None:
-            record, error = refused
-            log.info(
-                "update_record_refused",
-                zone=apex,
-                client=client,
-                record=record,
-                rule=error.rule,
-                reason=error.reason,
-            )
-            rcode = Rcode.FORMERR if error.rule == RDATA else Rcode.REFUSED
-            return Failure(rcode, EDE_OTHER, f"{record}: {error.reason}")
+        if (refusal := _refused_record(command, client)) is not None:
+            return refusal
         try:
             result = await self._changes.make(command)
         except OutcomeUnknown:
@@ -289,15 +265,18 @@ class Updates:
         return Failure(Rcode(result.rcode), EDE_OTHER if result.reason else None, result.reason)
 
 
-def _refused_record(update: ZoneUpdate) -> tuple[str, ZoneRuleError] | None:
-    """The first record that may not be added, and the reason. Any stored record may be deleted."""
+def _refused_record(update: ZoneUpdate, client: str) -> Failure | None:
+    """Log and refuse the first record that may not be added. Any stored record may be deleted."""
     for change in update.changes:
         if change.kind is ChangeKind.ADD:
             record = ZoneRecord(change.owner, change.rrtype, change.ttl, change.rdata)
             try:
                 check_entry(record, update.apex, changes=True)
             except ZoneRuleError as error:
-                shown = record_text(record)
-                most = limits.DNS_REFUSED_RECORD_CHARS
-                return shown if len(shown) <= most else shown[:most] + "…", error
+                text, most = record_text(record), limits.DNS_REFUSED_RECORD_CHARS
+                shown = text if len(text) <= most else text[:most] + "…"
+                details = {"zone": name_to_text(update.apex), "client": client, "record": shown}
+                log.info("update_record_refused", **details, rule=error.rule, reason=error.reason)
+                rcode = Rcode.FORMERR if error.rule == RDATA else Rcode.REFUSED
+                return Failure(rcode, EDE_OTHER, f"{shown}: {error.reason}")
     return None

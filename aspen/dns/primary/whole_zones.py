@@ -46,13 +46,7 @@ from aspen.state.zones.commands import (
     ZoneStatus,
     ZoneUpdate,
 )
-from aspen.state.zones.content import (
-    Content,
-    changed_names,
-    content_prefix,
-    read_node,
-    walk_content,
-)
+from aspen.state.zones.content import Content, changed_names, content_prefix, read_node, walk_content
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.serving import advance_serial, difference_of, put_serial
 from aspen.state.zones.tables import Presigned, ZoneInfo, ZoneTables, next_serial
@@ -62,6 +56,14 @@ _CHUNK_RECORDS: Final = limits.ZONE_STAGE_RECORDS // 8  # whoever writes meanwhi
 _NOT_AT_APEX: Final = SIGNED_TYPES | GENERATED_TYPES
 _NOTHING: Final[Node] = {}
 _T = TypeVar("_T")
+PRESIGNED: Final = "presigned"
+"""The rule that a change of such a zone breaks, and a zone that isn't signed as it should be."""
+SIGNED_ELSEWHERE: Final = ZoneResult(
+    ZoneStatus.REFUSED,
+    rule=PRESIGNED,
+    reason="another server signs this zone: change it there, and import it again with --presigned",
+    rcode=5,
+)
 
 Before = Callable[[bytes], tuple[Node, Node]]
 """A name's own and its DNSSEC records when it was last signed."""
@@ -83,8 +85,6 @@ class _Work(NamedTuple):
 
 
 class WholeZones:
-    """Signs whole zones, reading the local replica."""
-
     def __init__(self, proposer: Proposer, store: TableStore, drafts: Drafts) -> None:
         self._proposer = proposer
         self._store = store
@@ -113,8 +113,8 @@ class WholeZones:
                 if result is None:
                     # More has changed meanwhile than one command holds: once again, with less to sign.
                     now = moments.enter_context(self._store.read())
-                    made = now, self._staged_id(now, stage.staged)
-                    known = self._before(apex, (then, found.content_id), made)
+                    dnssec = now, self._staged_id(now, stage.staged)
+                    known = self._before(apex, (then, found.content_id), dnssec)
                 if result is None or result.status is not ZoneStatus.DONE:
                     await stage.abandon()
                 if result is not None:
@@ -146,7 +146,7 @@ class WholeZones:
             raise ZoneError.RuleBroken(
                 "another server signs this zone. Import its keys first (`aspen zone dnssec-key import`): "
                 "validators would refuse others, because the parent zone's DS refers to those",
-                rule="presigned",
+                rule=PRESIGNED,
             )
         return there
 
@@ -162,14 +162,13 @@ class WholeZones:
             raise ZoneError.ImportLost("the import was abandoned meanwhile: start it again")
         return stage.content_id
 
-    def _before(self, apex: bytes, records: tuple[Txn, int], made: tuple[Txn, int]) -> Before:
+    def _before(self, apex: bytes, records: tuple[Txn, int], dnssec: tuple[Txn, int]) -> Before:
         table, end = self._store.tables["rrsets"], -len(apex)
 
         def before(owner: bytes) -> tuple[Node, Node]:
-            relative = owner[:end]
-            nodes = (read_node(txn, table, content_prefix(of), relative) for txn, of in (records, made))
-            signed, was_made = (node or _NOTHING for node in nodes)
-            return signed, was_made
+            nodes = (read_node(txn, table, content_prefix(of), owner[:end]) for txn, of in (records, dnssec))
+            own, signatures = nodes
+            return own or _NOTHING, signatures or _NOTHING
 
         return before
 
@@ -179,10 +178,10 @@ class WholeZones:
         """Sign a content, and stage the DNSSEC records. The `waiting` stages are kept meanwhile."""
         apex, others = work.apex, self._others(work, work.then, work.zone)
         signer = self._drafts.signer(apex, work.keys, others)
-        made = sign_zone(apex, self._unsigned_nodes(apex, work.then, content_id), signer, before)
+        nodes = sign_zone(apex, self._unsigned_nodes(apex, work.then, content_id), signer, before)
         pace = Pace()
         async with Stage(self._proposer, apex, pace, chunk_records=_CHUNK_RECORDS) as stage:
-            async for owner, node in _paced(made, pace, waiting):
+            async for owner, node in _paced(nodes, pace, waiting):
                 for rrtype, rrset in node.items():
                     for rdata in rrset.rdatas:
                         await stage.add(MasterRecord(0, ZoneRecord(owner, rrtype, rrset.ttl, rdata)))
@@ -247,19 +246,13 @@ class WholeZones:
                 imported = StagedContent(activate.stage_id, activate.chunks)
                 content = signed = tables.content(self._staged_id(txn, imported), apex)
                 advance_serial(content, numbers.serial)
-            removed, added = difference_of(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
             signer = self._drafts.signer(apex, work.keys, self._others(work, txn, now))
-            made = dnssec_difference(_Since(content, signed), chain, changed, signer)
+            removed, added = difference_of(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
+            old, new = dnssec_difference(_Since(content, signed), chain, changed, signer)
+        removed, added, sealed = removed + old, added + new, work.sealed_keys
+        settings = None if activate is None else activate.settings
         return ZoneSign(
-            apex,
-            zone.zone_id,
-            numbers.serial,
-            staged,
-            (*removed, *made[0]),
-            (*added, *made[1]),
-            work.sealed_keys,
-            imported,
-            None if activate is None else activate.settings,
+            apex, zone.zone_id, numbers.serial, staged, removed, added, sealed, imported, settings
         )
 
     def _changed(self, work: _Work, now: Txn) -> set[bytes]:
@@ -271,6 +264,40 @@ class WholeZones:
             table = self._store.tables["rrsets"]
             return {relative + apex for relative in changed_names(then, now, table, zone.content_id)}
         return {record.owner for each in differences for record in (*each.removed, *each.added)}
+
+    # --- zones that another server has signed -------------------------------------------------
+
+    async def serve_presigned(self, command: ZonePresigned) -> ZoneResult:
+        """Verify the records of an import, then make them the content of the zone. Raises `ZoneError` or
+        `ProposalError`."""
+        await wait_until_all_can_sign(LmdbSettings(self._store))
+        staged = [command.content, command.signatures, *([command.nsec3] if command.nsec3 else [])]
+        pace, faults = Pace(), list[Fault]()
+        stages = [Stage(self._proposer, command.apex, pace, each) for each in staged]
+        with self._store.read() as txn:
+            verifier = ZoneVerifier(self._staged_zone(txn, command, staged), int(self._drafts.now_s()))
+            async for fault in _paced(verifier.faults(), pace, stages):
+                if fault:
+                    faults.append(fault)
+                if len(faults) == limits.MASTER_MISTAKES:
+                    break
+        if faults:
+            mistakes = [Remark(0, str(fault), PRESIGNED) for fault in faults]
+            raise ZoneError.RuleBroken(mistakes[0].reason, rule=PRESIGNED, mistakes=mistakes)
+        verified = msgspec.structs.replace(
+            command,
+            content=stages[0].staged,
+            signatures=stages[1].staged,
+            nsec3=stages[2].staged if command.nsec3 else None,
+            expires_s=verifier.expires_s,
+        )
+        return await propose_zone(self._proposer, verified)
+
+    def _staged_zone(self, txn: Txn, command: ZonePresigned, staged: list[StagedContent]) -> VerifiedZone:
+        content_id, signatures_id, nsec3_id = (*(self._staged_id(txn, each) for each in staged), 0)[:3]
+        presigned = Presigned(0, nsec3_id, command.nsec3param)
+        info = ZoneInfo(0, content_id, ZoneSettings(), signatures_id, presigned)
+        return LmdbZone(self._store, txn, command.apex, info)
 
 
 class _Since:
@@ -314,56 +341,3 @@ def without_digest(store: TableStore, command: ZoneUpdate | ZoneEdit) -> ZoneUpd
             return command
     removal = RecordUpdate(ChangeKind.DELETE_RRSET, command.apex, ZONEMD)
     return msgspec.structs.replace(command, changes=(*command.changes, removal))
-
-
-PRESIGNED: Final = "presigned"
-"""The rule that a change of such a zone breaks, and a zone that isn't signed as it should be."""
-SIGNED_ELSEWHERE: Final = ZoneResult(
-    ZoneStatus.REFUSED,
-    rule=PRESIGNED,
-    reason="another server signs this zone: change it there, and import it again with --presigned",
-    rcode=5,
-)
-
-
-class PresignedZones:
-    def __init__(self, proposer: Proposer, store: TableStore, now_s: Callable[[], float]) -> None:
-        self._proposer = proposer
-        self._store = store
-        self._now_s = now_s
-
-    async def serve(self, command: ZonePresigned) -> ZoneResult:
-        """Verify the records of an import, then make them the content of the zone. Raises `ZoneError` or
-        `ProposalError`."""
-        await wait_until_all_can_sign(LmdbSettings(self._store))
-        staged = [command.content, command.signatures, *([command.nsec3] if command.nsec3 else [])]
-        pace, faults = Pace(), list[Fault]()
-        stages = [Stage(self._proposer, command.apex, pace, each) for each in staged]
-        with self._store.read() as txn:
-            verifier = ZoneVerifier(self._staged_zone(txn, command, staged), int(self._now_s()))
-            async for fault in _paced(verifier.faults(), pace, stages):
-                if fault:
-                    faults.append(fault)
-                if len(faults) == limits.MASTER_MISTAKES:
-                    break
-        if faults:
-            mistakes = [Remark(0, str(fault), PRESIGNED) for fault in faults]
-            raise ZoneError.RuleBroken(mistakes[0].reason, rule=PRESIGNED, mistakes=mistakes)
-        verified = msgspec.structs.replace(
-            command,
-            content=stages[0].staged,
-            signatures=stages[1].staged,
-            nsec3=stages[2].staged if command.nsec3 else None,
-            expires_s=verifier.expires_s,
-        )
-        return await propose_zone(self._proposer, verified)
-
-    def _staged_zone(self, txn: Txn, command: ZonePresigned, staged: list[StagedContent]) -> VerifiedZone:
-        tables = ZoneTables(self._store, txn)
-        stages = [stage for each in staged if (stage := tables.stage(each.stage_id)) is not None]
-        if len(stages) < len(staged):
-            raise ZoneError.ImportLost("the import was abandoned meanwhile: start it again")
-        content_id, signatures_id, nsec3_id = (*(stage.content_id for stage in stages), 0)[:3]
-        presigned = Presigned(0, nsec3_id, command.nsec3param)
-        info = ZoneInfo(0, content_id, ZoneSettings(), signatures_id, presigned)
-        return LmdbZone(self._store, txn, command.apex, info)

@@ -15,9 +15,7 @@ from aspen.dns.secondary.transfer_client import IncomingTransfer, TransferClient
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.import_review import ImportReview
 from aspen.dns.zones.zone import ZoneSettings
-from aspen.errors import (
-    ZoneError,
-)
+from aspen.errors import ZoneError
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.commands import StagedZone, ZoneFollow, ZoneResult
 from aspen.state.zones.reader import LmdbZones

@@ -218,7 +218,9 @@ class ZoneRefresher:
     async def _all_primaries_failed(self, zone: FollowedZone, reason: str, took_ms: float) -> None:
         """Set the time of the next try, and store the reason and whether the zone has expired."""
         self.results["failed"] += 1
-        state, left_ms = zone.state, _expires_at_ms(zone) - self._wall_ms()
+        state = zone.state
+        expire_s = max(state.expire_s, state.refresh_s + state.retry_s)  # so that there is a second try
+        left_ms = state.refreshed_at_ms + 1_000 * expire_s - self._wall_ms()
         expires = left_ms <= 0 and not zone.expired
         rest_ms = 0.0
         if took_ms > limits.ZONE_REFRESH_LONG_MS:
@@ -292,13 +294,11 @@ class ZoneRefresher:
                 zone.apex, zone.zone_id, serial, handled, removed=tuple(removed), added=tuple(added)
             )
             try:
-                for first in range(0, len(added), limits.MASTER_PIECE_RECORDS):
-                    with pace:
-                        for record in added[first : first + limits.MASTER_PIECE_RECORDS]:
-                            check_rdata(record.rrtype, record.rdata)
-                            if record.rrtype not in SIGNED_TYPES:
-                                check_place(record, zone.apex)
-                    await pace.rest()
+                async for batch in pace.batches(added, limits.MASTER_PIECE_RECORDS):
+                    for record in batch:
+                        check_rdata(record.rrtype, record.rdata)
+                        if record.rrtype not in SIGNED_TYPES:
+                            check_place(record, zone.apex)
                 serial = await self._propose(command)
             except (CommandTooLarge, ZoneRuleError, ZoneError.RuleBroken) as error:
                 # The whole zone shows whether it is the difference or the zone that is wrong.
@@ -314,10 +314,3 @@ class ZoneRefresher:
         if result.status is ZoneStatus.REFUSED:
             raise ZoneError.RuleBroken(result.reason, rule=result.rule)
         raise Overloaded(result.reason)  # it was changed meanwhile: look again
-
-
-def _expires_at_ms(zone: FollowedZone) -> int:
-    """When the zone expires, unless a primary is reached before. EXPIRE counts as no less than REFRESH and
-    RETRY together, so that there is a second try."""
-    state = zone.state
-    return state.refreshed_at_ms + 1_000 * max(state.expire_s, state.refresh_s + state.retry_s)

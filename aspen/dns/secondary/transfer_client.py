@@ -36,7 +36,7 @@ from aspen.dns.wire.message import (
 )
 from aspen.dns.wire.name import HEADER_BYTES, name_from_text, name_to_text
 from aspen.dns.wire.notification import NotifyTarget, parse_target
-from aspen.dns.wire.tsig import AnswerVerifier, KnownTsigKeys, TsigError, TsigKey, TsigSigner, read_tsig
+from aspen.dns.wire.tsig import AnswerVerifier, KnownTsigKeys, TsigError, TsigSigner, read_tsig
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import soa_serial
 from aspen.errors import ConfigError, DnsWireError, ZoneError
@@ -62,8 +62,6 @@ def parse_primary(text: str) -> NotifyTarget:
 
 
 class TransferClient:
-    """Creates transfers to this node."""
-
     def __init__(
         self,
         keys: KnownTsigKeys,
@@ -73,9 +71,9 @@ class TransferClient:
     ) -> None:
         """`local_host` returns the source address, by which primaries recognize their secondaries. `folder`
         is for large zones while they arrive."""
-        self._keys = keys
+        self.keys = keys
         self.now_s = now_s
-        self._local_host = local_host
+        self.local_host = local_host
         self.folder = folder
         self.turn, self.pace = asyncio.Lock(), Pace()
         """One message is read at a time, so that all transfers together leave half of the time to others."""
@@ -87,14 +85,7 @@ class TransferClient:
 
     def transfer(self, apex: bytes, primary: NotifyTarget, soa: ZoneRecord | None = None) -> IncomingTransfer:
         """An AXFR; with the `soa` that this node has, an IXFR. Raises `ZoneError.TransferFailed`."""
-        key = None
-        if primary.key is not None:
-            key = self._keys.get(name_from_text(primary.key.lower()))
-            if key is None:
-                raise ZoneError.TransferFailed(
-                    f"there is no TSIG key {primary.key} here: add it with `aspen zone key add {primary.key}`"
-                )
-        return IncomingTransfer(self, apex, primary, key, soa, primary.source(self._local_host()))
+        return IncomingTransfer(self, apex, primary, soa)
 
 
 class IncomingTransfer:
@@ -105,14 +96,13 @@ class IncomingTransfer:
     """
 
     def __init__(
-        self,
-        client: TransferClient,
-        apex: bytes,
-        primary: NotifyTarget,
-        key: TsigKey | None,
-        soa: ZoneRecord | None,
-        local: tuple[str, int] | None,
+        self, client: TransferClient, apex: bytes, primary: NotifyTarget, soa: ZoneRecord | None
     ) -> None:
+        self._key = None if primary.key is None else client.keys.get(name_from_text(primary.key.lower()))
+        if primary.key is not None and self._key is None:
+            raise ZoneError.TransferFailed(
+                f"there is no TSIG key {primary.key} here: add it with `aspen zone key add {primary.key}`"
+            )
         self._serial = None if soa is None else soa_serial(soa.rdata)
         self.reader = TransferReader(apex, self._serial)
         self.apex = apex
@@ -122,15 +112,15 @@ class IncomingTransfer:
         self._patience_s = limits.DNS_TRANSFER_SILENCE_MS / 1_000
         """How long to wait for the next message. Each message adds what its length is worth."""
         self._primary = primary
-        self._key = key
-        self._local = local
+        self._local = primary.source(client.local_host())
         self._query = _query(apex, soa)
         self._verifier: AnswerVerifier | None = None
         self._kept = tempfile.SpooledTemporaryFile(  # noqa: SIM115  `__aexit__` closes it
             limits.DNS_TRANSFER_KEPT_BYTES, dir=client.folder
         )
         """The messages of a whole zone, each behind its length."""
-        self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
+        self.is_connected = False
+        """Whether there is a server at the primary's address."""
 
     async def __aenter__(self) -> Self:
         query = self._query
@@ -139,13 +129,14 @@ class IncomingTransfer:
             query = signer.sign(query, int(self._client.now_s()))
             self._verifier = AnswerVerifier(self._key, signer.mac)
         try:
-            self._streams = await self._connect()
-            self._streams[1].write(len(query).to_bytes(2, "big") + query)
+            self._stream, self._writer = await self._connect()
+            self.is_connected = True
+            self._writer.write(len(query).to_bytes(2, "big") + query)
             self._client.open.add(self)
             while self.reader.form is None:
                 await self._next()
         except BaseException:
-            self._close()
+            await self.__aexit__()
             raise
         return self
 
@@ -162,20 +153,12 @@ class IncomingTransfer:
             why = os.strerror(error.errno) if error.errno else str(error)
             raise ZoneError.TransferFailed(f"no server answers at {primary}: {why}") from None
 
-    @property
-    def is_connected(self) -> bool:
-        """Whether there is a server at the primary's address."""
-        return self._streams is not None
-
     async def __aexit__(self, *_: object) -> None:
-        self._close()
-
-    def _close(self) -> None:
         self._client.open.discard(self)
         with suppress(OSError):  # a full disk
             self._kept.close()
-        if self._streams is not None:
-            self._streams[1].close()
+        if self.is_connected:
+            self._writer.close()
 
     async def finish(self) -> None:
         """Receive the rest."""
@@ -219,15 +202,12 @@ class IncomingTransfer:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     async def _receive(self) -> bytes:
-        if self._streams is None:
-            raise RuntimeError("use the transfer as an async context manager")
-        reader = self._streams[0]
         so_far = f"after {self.reader.records} records" if self.reader.records else "before its first record"
         silence_s, began_s = limits.DNS_TRANSFER_SILENCE_MS / 1_000, time.monotonic()
         try:
             async with asyncio.timeout(self._patience_s):
-                length = int.from_bytes(await reader.readexactly(2), "big")
-                message = await reader.readexactly(length)
+                length = int.from_bytes(await self._stream.readexactly(2), "big")
+                message = await self._stream.readexactly(length)
         except TimeoutError:
             reason = f"{self._primary} has sent nothing or too little for {silence_s:.0f} s, {so_far}"
             raise ZoneError.TransferFailed(reason) from None
@@ -260,19 +240,18 @@ class IncomingTransfer:
             return
         error = self._verifier.verify(message, int(self._client.now_s()), in_stream=True)
         if error is TsigError.BADTIME:
-            raise ZoneError.TransferFailed(self._of_key(error))
+            raise ZoneError.TransferFailed(_TSIG_REASONS[error].format(server=self._primary))
         if error is not TsigError.NONE:
-            raise ZoneError.TransferFailed(
-                self._of_key("the answer of {server} isn't signed with the key {key}")
-            )
+            reason = f"the answer of {self._primary} isn't signed with the key {self._primary.key}"
+            raise ZoneError.TransferFailed(reason)
 
     # --- reasons ------------------------------------------------------------------------------
 
     def _refusal(self, message: bytes) -> str:
+        server, zone, rcode = self._primary, name_to_text(self.apex), message[3] & 0x0F
         tsig = read_tsig(message)
         if tsig is not None and tsig.error in _TSIG_REASONS:
-            return self._of_key(TsigError(tsig.error))
-        server, zone, rcode = self._primary, name_to_text(self.apex), message[3] & 0x0F
+            return _TSIG_REASONS[TsigError(tsig.error)].format(server=server, key=server.key or "")
         match rcode:
             case Rcode.REFUSED if self._key is None:
                 return (
@@ -280,7 +259,7 @@ class IncomingTransfer:
                     "and name that after a #"
                 )
             case Rcode.REFUSED:
-                return self._of_key(f"{{server}} refuses to transfer {zone}: allow the key {{key}} there")
+                return f"{server} refuses to transfer {zone}: allow the key {server.key} there"
             case Rcode.NOTAUTH:
                 return (
                     f"{server} is not authoritative for {zone}, or doesn't allow this node's address or key "
@@ -290,10 +269,6 @@ class IncomingTransfer:
                 return f"{server} can't serve {zone} now (SERVFAIL)"
         name = Rcode(rcode).name if rcode in set(Rcode) else str(rcode)
         return f"{server} answers {name} to the transfer of {zone}"
-
-    def _of_key(self, reason: TsigError | str) -> str:
-        text = _TSIG_REASONS[reason] if isinstance(reason, TsigError) else reason
-        return text.replace("{server}", str(self._primary)).replace("{key}", self._primary.key or "")
 
 
 def _query(apex: bytes, soa: ZoneRecord | None) -> bytes:
@@ -316,7 +291,7 @@ class Difference(NamedTuple):
 class TransferReader:
     """Call `feed` with each message until `is_complete`. It raises `DnsWireError`."""
 
-    def __init__(self, apex: bytes, serial: int | None = None) -> None:
+    def __init__(self, apex: bytes, serial: int | None) -> None:
         """`serial` is that of an IXFR query."""
         self._apex = apex
         self._serial = serial

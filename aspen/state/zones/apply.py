@@ -35,12 +35,7 @@ from aspen.state.zones.commands import (
 from aspen.state.zones.content import Content, content_prefix, count_records
 from aspen.state.zones.edit import with_records
 from aspen.state.zones.serving import advance_serial, serve_contents
-from aspen.state.zones.tables import (
-    StageInfo,
-    ZoneInfo,
-    ZoneNumbers,
-    ZoneTables,
-)
+from aspen.state.zones.tables import StageInfo, ZoneInfo, ZoneNumbers, ZoneTables
 
 _SERVFAIL: Final = 2
 _REFUSED: Final = 5
@@ -192,10 +187,8 @@ def apply_zone_stage(context: ApplyContext, tables: ZoneTables, command: ZoneSta
     if not command.sequence:
         tables.new_id()
     records = stage.records + added
-    tables.put_stage(
-        command.stage_id,
-        StageInfo(stage.apex, stage.content_id, stage.next_sequence + 1, records, context.time_ms),
-    )
+    stage = StageInfo(stage.apex, stage.content_id, stage.next_sequence + 1, records, context.time_ms)
+    tables.put_stage(command.stage_id, stage)
     return ZoneResult(ZoneStatus.DONE, changed=records, other_ttls=tuple(other_ttls or ()))
 
 
@@ -214,16 +207,9 @@ def apply_zone_activate(context: ApplyContext, tables: ZoneTables, command: Zone
             return changed_meanwhile(before)
         advance_serial(content, before.serial)
         new = ZoneInfo(old.zone_id, stage.content_id, command.settings or old.settings)
+    apex, serial, ids = stage.apex, content.serial(), [command.stage_id]
     return serve_contents(
-        context,
-        tables,
-        stage.apex,
-        new,
-        content.serial(),
-        stage.records,
-        changed=[content],
-        stage_ids=[command.stage_id],
-        plain_import=True,
+        context, tables, apex, new, serial, stage.records, changed=[content], stage_ids=ids, plain_import=True
     )
 
 
@@ -264,11 +250,7 @@ def apply_zone_collect(context: ApplyContext, tables: ZoneTables, command: ZoneC
 
 
 def _add_records(
-    content: Content,
-    records: Iterable[ZoneRecord],
-    *,
-    complete: bool,
-    other_ttls: list[int] | None = None,
+    content: Content, records: Iterable[ZoneRecord], *, complete: bool, other_ttls: list[int] | None = None
 ) -> int:
     """Add the records of a new content. Returns the number of new ones. Raises `RecordRefused`.
 
@@ -293,14 +275,14 @@ def _add_records(
         there = rrsets.get(rrtype)
         if there is None:
             rrsets[rrtype] = (ttl, [rdata])
-        elif there[0] != ttl and other_ttls is None:
-            reason = f"the records of one RRset have one TTL (RFC 2181 §5.2): {there[0]} or {ttl}"
-            raise RecordRefused(at, ZoneRuleError("rrset-ttl", reason))
-        else:
-            there[1].append(rdata)
-            if there[0] != ttl and other_ttls is not None:
-                other_ttls.append(at)
-                rrsets[rrtype] = (min(there[0], ttl), there[1])
+            continue
+        there[1].append(rdata)
+        if there[0] != ttl:
+            if other_ttls is None:
+                reason = f"the records of one RRset have one TTL (RFC 2181 §5.2): {there[0]} or {ttl}"
+                raise RecordRefused(at, ZoneRuleError("rrset-ttl", reason))
+            other_ttls.append(at)
+            rrsets[rrtype] = (min(there[0], ttl), there[1])
     before = count_records(content.get(owner) for owner in gathered)
     for owner, rrsets in gathered.items():
         node = content.get(owner)

@@ -330,47 +330,31 @@ class ZoneResult(msgspec.Struct, frozen=True):
 
 def validate_zone_command(command: ZoneCommand) -> None:
     """Check what doesn't depend on the zone. Raises `CommandError`."""
-    settings: ZoneSettings | None
     match command:
-        case ZoneCreate(settings=settings, records=records):
-            _check_settings(settings)
+        case ZoneCreate(records=records):
+            _check_settings(command.settings)
             _check_size(len(records), sum(map(_record_bytes, records)), "records")
-        case (
-            ZoneConfigure(settings=settings)
-            | ZoneActivate(settings=settings)
-            | ZonePresigned(settings=settings)
-        ):
-            _check_settings(settings)
+        case ZoneConfigure() | ZoneActivate() | ZonePresigned():
+            _check_settings(command.settings)
         case ZoneUpdate(prerequisites=prerequisites, changes=changes):
-            size = sum(len(change.rdata) + len(change.owner) for change in changes)
+            size = sum(map(_record_bytes, changes))
             size += sum(len(each.owner) + sum(map(len, each.rdatas)) for each in prerequisites)
             _check_size(len(prerequisites) + len(changes), size, "prerequisites and changes")
         case ZoneEdit(changes=changes):
             _check_size(len(changes), sum(map(_record_bytes, changes)), "changes")
         case ZoneStage(records=records) | ZoneChunk(records=records):
-            if (
-                len(records) > limits.ZONE_STAGE_RECORDS
-                or sum(map(_record_bytes, records)) > limits.ZONE_STAGE_BYTES
-            ):
-                raise CommandError(
-                    f"a chunk has at most {limits.ZONE_STAGE_RECORDS} records of "
-                    f"{limits.ZONE_STAGE_BYTES} bytes in all"
-                )
+            most, most_bytes = limits.ZONE_STAGE_RECORDS, limits.ZONE_STAGE_BYTES
+            if len(records) > most or sum(map(_record_bytes, records)) > most_bytes:
+                raise CommandError(f"a chunk has at most {most} records of {most_bytes} bytes in all")
         case ZoneStep(child=child):
             _check_step(command)
             if child is not None:
                 validate_zone_command(child)
-        case ZoneSign(settings=settings):
+        case ZoneSign():
             _check_step(command)
-            _check_settings(settings)
+            _check_settings(command.settings)
         case ZoneFollow(primaries=primaries):
-            if len(primaries) > limits.ZONE_SETTING_ENTRIES or any(
-                len(primary) > limits.ZONE_SETTING_CHARS for primary in primaries
-            ):
-                raise CommandError(
-                    f"a zone has at most {limits.ZONE_SETTING_ENTRIES} primaries of "
-                    f"{limits.ZONE_SETTING_CHARS} characters"
-                )
+            _check_entries(primaries, "a zone", "primaries")
         case ZoneRefresh():
             _check_step(command)
         case ZoneNotice(error=error) if len(error) > limits.ZONE_REFRESH_ERROR_CHARS:
@@ -409,11 +393,11 @@ def _check_settings(settings: ZoneSettings | None) -> None:
     if not 0 <= settings.default_ttl_s <= limits.TTL_MAX_S:
         raise CommandError(f"default_ttl_s is 0 to {limits.TTL_MAX_S}")
     for name, value in msgspec.structs.asdict(settings).items():
-        if isinstance(value, tuple) and (
-            len(value) > limits.ZONE_SETTING_ENTRIES
-            or any(len(entry) > limits.ZONE_SETTING_CHARS for entry in value)
-        ):
-            raise CommandError(
-                f"{name} has at most {limits.ZONE_SETTING_ENTRIES} entries of "
-                f"{limits.ZONE_SETTING_CHARS} characters"
-            )
+        if isinstance(value, tuple):
+            _check_entries(value, name, "entries")
+
+
+def _check_entries(entries: tuple[str, ...], whose: str, what: str) -> None:
+    most, chars = limits.ZONE_SETTING_ENTRIES, limits.ZONE_SETTING_CHARS
+    if len(entries) > most or any(len(entry) > chars for entry in entries):
+        raise CommandError(f"{whose} has at most {most} {what} of {chars} characters")

@@ -25,7 +25,7 @@ from aspen.dns.zones.rules import DNAME, SOA, check_node, dname_above
 from aspen.dns.zones.zone import CNAME, NO_DATA, NS, Node, Ready, soa_serial
 from aspen.errors import ZoneRuleError
 from aspen.limits import DNS_UDP_EDNS_BYTES, ZONE_NODE_BYTES
-from aspen.state.store.environment import Txn
+from aspen.state.store.environment import Txn, pairs_under
 
 _U64: Final = struct.Struct(">Q")
 _RRSET: Final = struct.Struct(">HIH")
@@ -35,6 +35,7 @@ _SEPARATOR: Final = b"\0"
 _QUESTIONED: Final = b"\xc0\x0c"  # an owner: a pointer to the question's name
 _CLASS_IN: Final = b"\x00\x01"
 _ABSENT: Final[Node] = {}
+_END: Final = b"", b""
 
 
 def content_prefix(content_id: int) -> bytes:
@@ -166,20 +167,15 @@ def walk_content(
 def changed_names(one: Txn, other: Txn, table: Any, content_id: int) -> Iterator[bytes]:
     """Relative names whose records in a content differ between two read transactions."""
     prefix = content_prefix(content_id)
-    cursors = one.cursor(db=table), other.cursor(db=table)
-    pairs = [_pair(cursor, cursor.set_range(prefix), prefix) for cursor in cursors]
+    walks = [pairs_under(txn, table, prefix) for txn in (one, other)]
+    pairs = [next(walk, _END) for walk in walks]
     while keys := [key for key, _ in pairs if key]:
         first = min(keys)
         if pairs[0] != pairs[1]:
             yield name_of_key(first[len(prefix) :])
-        for at, cursor in enumerate(cursors):
+        for at, walk in enumerate(walks):
             if pairs[at][0] == first:
-                pairs[at] = _pair(cursor, cursor.next(), prefix)
-
-
-def _pair(cursor: Any, found: bool, prefix: bytes) -> tuple[bytes, bytes]:
-    """The pair at the cursor; an empty key at the end of the content."""
-    return cursor.item() if found and cursor.key().startswith(prefix) else (b"", b"")
+                pairs[at] = next(walk, _END)
 
 
 class Content:
@@ -268,11 +264,7 @@ class Content:
         """All names below an owner that have records, or had some before they were changed."""
         prefix = self._key(owner) + (_SEPARATOR if self._relative(owner) else b"")
         names = {each for each in self._changed if each != owner and self._key(each).startswith(prefix)}
-        cursor = self._txn.cursor(db=self._table)
-        found = cursor.set_range(prefix)
-        while found and cursor.key().startswith(prefix):
-            names.add(self._name(cursor.key()))
-            found = cursor.next()
+        names.update(self._name(key) for key, _ in pairs_under(self._txn, self._table, prefix))
         return sorted(names - {owner}, key=self._key)
 
     def before(self, owner: bytes) -> bytes | None:
@@ -334,12 +326,9 @@ class Content:
         for key in self._keys_with_records[place : place + 2]:
             if key.startswith(prefix) and (name := self._name(key)) != owner:
                 return name
-        cursor = self._txn.cursor(db=self._table)
-        found = cursor.set_range(prefix)
-        while found and cursor.key().startswith(prefix):
-            if self._changed_by_key.get(cursor.key(), True) and (name := self._name(cursor.key())) != owner:
+        for key, _ in pairs_under(self._txn, self._table, prefix):
+            if self._changed_by_key.get(key, True) and (name := self._name(key)) != owner:
                 return name
-            found = cursor.next()
         return None
 
     def _name(self, key: bytes) -> bytes:

@@ -17,31 +17,17 @@ from aspen.errors import ZoneRuleError
 from aspen.limits import ZONES
 from aspen.state.apply import ApplyContext
 from aspen.state.zones.apply import EXISTS, NO_ZONE, TOO_MANY, changed_meanwhile, existing, handlers
-from aspen.state.zones.commands import (
-    StagedZone,
-    ZoneFollow,
-    ZoneNotice,
-    ZoneRefresh,
-    ZoneResult,
-    ZoneStatus,
-)
+from aspen.state.zones.commands import StagedZone, ZoneFollow, ZoneNotice, ZoneRefresh, ZoneResult, ZoneStatus
 from aspen.state.zones.serving import serve_changes, serve_contents
 from aspen.state.zones.signed import ChangedZone, find_stage
-from aspen.state.zones.tables import (
-    FollowState,
-    Presigned,
-    ZoneDifference,
-    ZoneInfo,
-    ZoneNumbers,
-    ZoneTables,
-)
+from aspen.state.zones.tables import FollowState, Presigned, ZoneDifference, ZoneInfo, ZoneNumbers, ZoneTables
 
 
 def apply_zone_follow(context: ApplyContext, tables: ZoneTables, command: ZoneFollow) -> ZoneResult:
     apex, primaries = command.apex, command.primaries
-    old = tables.info(apex)
     if command.content is None:
-        return _exchange_primaries(context, tables, command, old)
+        return _exchange_primaries(context, tables, command)
+    old = tables.info(apex)
     if old is None and tables.count() >= ZONES:
         return TOO_MANY
     if old is not None and not old.primaries:
@@ -54,11 +40,8 @@ def apply_zone_follow(context: ApplyContext, tables: ZoneTables, command: ZoneFo
     return result
 
 
-def _exchange_primaries(
-    context: ApplyContext, tables: ZoneTables, command: ZoneFollow, info: ZoneInfo | None
-) -> ZoneResult:
-    if info is None:
-        return NO_ZONE
+def _exchange_primaries(context: ApplyContext, tables: ZoneTables, command: ZoneFollow) -> ZoneResult:
+    info = existing(tables, command.apex)
     state = tables.follow_state(info.zone_id)
     if state is None:
         raise ZoneRuleError("not-followed", "this zone follows no other server")

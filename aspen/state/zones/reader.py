@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, nullcontext
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from aspen.dns.dnssec.denial import hash_name
@@ -49,7 +50,6 @@ from aspen.state.zones.tables import (
     ZoneNumbers,
     ZoneTables,
     decode_follow_state,
-    decode_info,
 )
 
 CATALOG_SETTING: Final = "catalog-zone"
@@ -156,21 +156,17 @@ class LmdbZone:
 
     def nsec3(self, hashed: bytes) -> tuple[tuple[bytes, Node], bool]:
         """The NSEC3 record of a hash, or the one before it, by owner; and whether it is the hash's own."""
-        cursor, prefix = self._txn.cursor(self._rrsets), content_prefix(self._nsec3_id)
+        cursor, prefix = self._txn.cursor(self._rrsets), content_prefix(self._info.nsec3_id)
         found = cursor.set_range(prefix + hashed)
         has_own = found and cursor.key() == prefix + hashed
         if not has_own and not (found and cursor.prev() and cursor.key().startswith(prefix)):
             # Before the first one is the last.
-            if cursor.set_range(content_prefix(self._nsec3_id + 1)):
+            if cursor.set_range(content_prefix(self._info.nsec3_id + 1)):
                 cursor.prev()
             else:
                 cursor.last()
         key, value = cursor.item()
         return (name_of_key(key[_ID_BYTES:]) + self.apex, decode_node(value)), has_own
-
-    @property
-    def _nsec3_id(self) -> int:
-        return 0 if self.presigned is None else self.presigned.nsec3_id
 
     @property
     def _signatures(self) -> bytes:
@@ -193,18 +189,18 @@ class LmdbZone:
 
     def walk_nsec3(self) -> Iterator[tuple[bytes, Node]]:
         """The NSEC3 records with their signatures, by owner."""
-        if self._nsec3_id:
-            for name, node in walk_content(self._txn, self._rrsets, self._nsec3_id):
+        if self._info.nsec3_id:
+            for name, node in walk_content(self._txn, self._rrsets, self._info.nsec3_id):
                 yield name + self.apex, node
 
     def walk_served(self) -> Iterator[tuple[bytes, Node]]:
         """As `walk`, with the DNSSEC records."""
-        made = self.walk_made()
-        next_made = next(made, None)
+        dnssec = self.walk_made()
+        ahead = next(dnssec, None)
         for owner, node in self.walk():
-            if next_made is not None and next_made[0] == owner:
-                node = {**node, **next_made[1]}
-                next_made = next(made, None)
+            if ahead is not None and ahead[0] == owner:
+                node = {**node, **ahead[1]}
+                ahead = next(dnssec, None)
             yield owner, node
         yield from self.walk_nsec3()
 
@@ -317,22 +313,12 @@ class LmdbZones:
         found: list[ZoneSummary] = []
         with self._store.read() as txn:
             tables = ZoneTables(self._store, txn)
-            for apex, value in tables.infos(after):
-                if limit is not None and len(found) == limit:
-                    break
-                info = decode_info(value)
-                numbers = tables.numbers(info.zone_id)
+            for apex, info in islice(tables.infos(after), limit):
+                serial, records, changed_at_ms = tables.numbers(info.zone_id)[:3]
                 state = tables.follow_state(info.zone_id) if info.primaries else None
+                followed = None if state is None else _followed(apex, info, state)
                 found.append(
-                    ZoneSummary(
-                        apex,
-                        info.zone_id,
-                        info.settings,
-                        numbers.serial,
-                        numbers.records,
-                        numbers.changed_at_ms,
-                        None if state is None else _followed(apex, info, state),
-                    )
+                    ZoneSummary(apex, info.zone_id, info.settings, serial, records, changed_at_ms, followed)
                 )
         return found
 
@@ -460,7 +446,7 @@ class LmdbZones:
         """Read the changed zones again, or all if it isn't known which have changed."""
         moved = tables.moved_since(self._version) if self._version >= 0 else None
         if moved is None:
-            self._index = {apex: decode_info(value) for apex, value in tables.infos()}
+            self._index = dict(tables.infos())
             return
         for apex in moved:
             info = tables.info(apex)

@@ -171,9 +171,8 @@ class ChangedZone:
         self.contents = {Part.RECORDS: self._records, Part.SIGNATURES: self.signatures}
         self._is_ours = info.presigned is None
         """Whether Aspen signs the zone. What another server has signed is that server's concern."""
-        if info.presigned is not None and info.presigned.nsec3_id:
-            nsec3 = tables.content(info.presigned.nsec3_id, apex)
-            self.contents[Part.NSEC3] = nsec3
+        if info.nsec3_id:
+            self.contents[Part.NSEC3] = tables.content(info.nsec3_id, apex)
 
     def change(
         self, command: ZoneStep | ZoneSign | ZoneRefresh, serial: int, records: int

@@ -73,10 +73,13 @@ class ZoneInfo(msgspec.Struct, frozen=True, array_like=True):
     """Whether no primary was reached for the SOA's EXPIRE (RFC 1034 §4.3.5). The zone isn't served then."""
 
     @property
+    def nsec3_id(self) -> int:
+        return 0 if self.presigned is None else self.presigned.nsec3_id
+
+    @property
     def contents(self) -> tuple[int, ...]:
         """The ids of its contents."""
-        nsec3_id = 0 if self.presigned is None else self.presigned.nsec3_id
-        return tuple(filter(None, (self.content_id, self.signatures_id, nsec3_id)))
+        return tuple(filter(None, (self.content_id, self.signatures_id, self.nsec3_id)))
 
 
 class ZoneNumbers(NamedTuple):
@@ -132,12 +135,12 @@ class _From(msgspec.Struct, frozen=True, array_like=True):
     from_serial: int
 
 
-_INFO_ENCODER: Final = msgspec.msgpack.Encoder()
-_INFO_DECODER: Final = msgspec.msgpack.Decoder(ZoneInfo)
+_ENCODER: Final = msgspec.msgpack.Encoder()
 _STAGE_DECODER: Final = msgspec.msgpack.Decoder(StageInfo)
-_FOLLOW_DECODER: Final = msgspec.msgpack.Decoder(FollowState)
 _DIFFERENCE_DECODER: Final = msgspec.msgpack.Decoder(ZoneDifference)
 _FROM_DECODER: Final = msgspec.msgpack.Decoder(_From)
+_INFO_DECODER: Final = msgspec.msgpack.Decoder(ZoneInfo)
+decode_follow_state: Final = msgspec.msgpack.Decoder(FollowState).decode
 
 
 def next_serial(serial: int) -> int:
@@ -251,13 +254,13 @@ class ZoneTables:
         if state is None:
             self._txn.delete(key, db=self.zones)
         else:
-            self._txn.put(key, _INFO_ENCODER.encode(state), db=self.zones)
+            self._txn.put(key, _ENCODER.encode(state), db=self.zones)
         self._add(FOLLOWS, 1)
 
-    def infos(self, after: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
-        """(apex, encoded `ZoneInfo`) of all zones, or those after one, in canonical order."""
+    def infos(self, after: bytes | None = None) -> Iterator[tuple[bytes, ZoneInfo]]:
+        """All zones with their apexes, or those after one, in canonical order."""
         for key, value in self._under(ZONE, b"" if after is None else zone_key(after) + b"\0"):
-            yield apex_of_key(key), value
+            yield apex_of_key(key), _INFO_DECODER.decode(value)
 
     def below(self, apex: bytes) -> Iterator[bytes]:
         """The apexes of the zones below a name, in canonical order."""
@@ -270,7 +273,7 @@ class ZoneTables:
     def add_difference(self, info: ZoneInfo, numbers: ZoneNumbers, difference: ZoneDifference) -> ZoneNumbers:
         """Store a difference, and remove the oldest ones if there are too many. Returns the new numbers. A
         large zone keeps more if it is signed, because its signatures are renewed all the time."""
-        zone_id, value = info.zone_id, _INFO_ENCODER.encode(difference)
+        zone_id, value = info.zone_id, _ENCODER.encode(difference)
         most, most_bytes = ZONE_CHANGES, ZONE_CHANGES_BYTES
         if info.signatures_id:
             most += numbers.records // ZONE_SIGNED_CHANGES
@@ -324,7 +327,7 @@ class ZoneTables:
         return None if value is None else _STAGE_DECODER.decode(value)
 
     def put_stage(self, stage_id: bytes, stage: StageInfo) -> None:
-        self._txn.put(_STAGE + stage_id, _INFO_ENCODER.encode(stage), db=self.zones)
+        self._txn.put(_STAGE + stage_id, _ENCODER.encode(stage), db=self.zones)
 
     def delete_stage(self, stage_id: bytes) -> None:
         """Delete an import, but not its content, which the caller uses or removes."""
@@ -362,12 +365,4 @@ def _encode_info(info: ZoneInfo) -> bytes:
     fields = list(msgspec.structs.astuple(info))
     while not fields[-1]:
         fields.pop()
-    return _INFO_ENCODER.encode(fields)
-
-
-def decode_info(value: bytes) -> ZoneInfo:
-    return _INFO_DECODER.decode(value)
-
-
-def decode_follow_state(value: bytes) -> FollowState:
-    return _FOLLOW_DECODER.decode(value)
+    return _ENCODER.encode(fields)

@@ -19,13 +19,7 @@ from aspen.dns.zones.zone import canonical_rdata, soa_serial
 from aspen.errors import DnsWireError, ZoneRuleError
 from aspen.limits import ZONE_RECORDS, ZONE_TTL_MAX_S, ZONE_TTL_MIN_S
 from aspen.state.apply import ApplyContext
-from aspen.state.zones.apply import (
-    RecordRefused,
-    changed_meanwhile,
-    check_names,
-    editable,
-    handlers,
-)
+from aspen.state.zones.apply import RecordRefused, changed_meanwhile, check_names, editable, handlers
 from aspen.state.zones.commands import (
     OPEN_TTL,
     ChangeKind,
@@ -46,7 +40,7 @@ _SINGLE: Final = frozenset({CNAME, DNAME, SOA})  # one record a name: adding ano
 _BESIDE_CNAME: Final = frozenset({CNAME, 25, 46, 47})
 _AT_APEX: Final = frozenset({SOA, NS})
 
-# RFC 2136 §2.2
+# RFC 2136 §2.2. Not `Rcode`: the results of released versions have plain numbers.
 _FORMERR: Final = 1
 _NXDOMAIN: Final = 3
 _REFUSED: Final = 5
@@ -54,6 +48,8 @@ _YXDOMAIN: Final = 6
 _YXRRSET: Final = 7
 _NXRRSET: Final = 8
 _NOTZONE: Final = 10
+_RCODES: Final = {"out-of-zone": _NOTZONE, "rdata": _FORMERR, "type": _FORMERR}
+"""By the broken rule. The others get REFUSED."""
 
 
 class Update(NamedTuple):
@@ -94,16 +90,13 @@ def make_update(
     if isinstance(command, ZoneUpdate):
         prerequisites, strict, open_ttl_s = command.prerequisites, command.strict, None
     for at, prerequisite in enumerate(prerequisites):
-        failure = _failure(content, prerequisite)
-        if failure is not None:
+        if (failure := _failure(content, prerequisite)) is not None:
             rcode, reason = failure
             return ZoneResult(ZoneStatus.PREREQUISITE, numbers.serial, at=at, reason=reason, rcode=rcode)
     try:
         _make_changes(content, command.changes, strict, open_ttl_s)
     except RecordRefused as refused:
-        rcode = {"out-of-zone": _NOTZONE, "rdata": _FORMERR, "type": _FORMERR}.get(
-            refused.result.rule, _REFUSED
-        )
+        rcode = _RCODES.get(refused.result.rule, _REFUSED)
         return msgspec.structs.replace(refused.result, serial=numbers.serial, rcode=rcode)
     changed = content.changed()
     if not changed:
@@ -179,7 +172,10 @@ def _make_changes(
         if edit is None:
             edit = edits[owner] = NodeEdit(content.get(owner))
         if change.kind is ChangeKind.ADD:
-            _add(content, change, at, edit, strict=strict, default_ttl_s=default_ttl_s)
+            try:
+                _add(content.apex, change, edit, strict=strict, default_ttl_s=default_ttl_s)
+            except ZoneRuleError as error:
+                raise RecordRefused(at, error) from None
         else:
             _delete(content, change, edit, strict=strict)
         last[owner] = at
@@ -189,24 +185,15 @@ def _make_changes(
 
 
 def _add(
-    content: Content,
-    change: RecordUpdate,
-    at: int,
-    edit: NodeEdit,
-    *,
-    strict: bool,
-    default_ttl_s: int | None,
+    apex: bytes, change: RecordUpdate, edit: NodeEdit, *, strict: bool, default_ttl_s: int | None
 ) -> None:
-    """Add a record, unless it is to be ignored (RFC 2136 §3.4.2.2)."""
+    """Add a record, unless it is to be ignored (RFC 2136 §3.4.2.2). Raises `ZoneRuleError`."""
     owner, rrtype, ttl, rdata = change.owner, change.rrtype, change.ttl, change.rdata
     if ttl == OPEN_TTL and default_ttl_s is not None:
         ttl = edit.ttl(rrtype, default_ttl_s)
-    try:
-        check_record(ZoneRecord(owner, rrtype, ttl, rdata), content.apex)
-        if strict and default_ttl_s is None and not ZONE_TTL_MIN_S <= ttl <= ZONE_TTL_MAX_S:
-            raise ZoneRuleError("ttl", f"a TTL is {ZONE_TTL_MIN_S} to {ZONE_TTL_MAX_S} seconds, not {ttl}")
-    except ZoneRuleError as error:
-        raise RecordRefused(at, error) from None
+    check_record(ZoneRecord(owner, rrtype, ttl, rdata), apex)
+    if strict and default_ttl_s is None and not ZONE_TTL_MIN_S <= ttl <= ZONE_TTL_MAX_S:
+        raise ZoneRuleError("ttl", f"a TTL is {ZONE_TTL_MIN_S} to {ZONE_TTL_MAX_S} seconds, not {ttl}")
     if not strict:
         if rrtype == CNAME and edit.has_other_than(_BESIDE_CNAME):
             return
