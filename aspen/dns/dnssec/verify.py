@@ -99,7 +99,7 @@ class VerifiedZone(SignedZone, Protocol):
 
     def walk(self) -> Iterator[tuple[bytes, Node]]: ...
 
-    def walk_made(self) -> Iterator[tuple[bytes, Node]]: ...
+    def walk_dnssec(self) -> Iterator[tuple[bytes, Node]]: ...
 
     def walk_nsec3(self) -> Iterator[tuple[bytes, Node]]: ...
 
@@ -162,7 +162,7 @@ class ZoneVerifier:
             yield from self._hashed_chain()
         else:
             yield from self._link(last, last_types, apex)
-        for _ in zone.walk_made():
+        for _ in zone.walk_dnssec():
             signed -= 1
             yield None
         if signed:

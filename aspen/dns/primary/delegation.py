@@ -52,7 +52,6 @@ def delegates(zone: ZoneReader, name: bytes) -> bool:
 
 
 def ds_at(parent: LmdbZone, apex: bytes) -> tuple[bytes, ...]:
-    """The DS records that a parent zone has for a zone."""
     there = (parent.node(apex) or {}).get(DS)
     return () if there is None else there.rdatas
 
@@ -154,7 +153,6 @@ def _withdraw(parent: NodeOf, apex: bytes, child: NodeOf) -> list[RecordUpdate]:
 
 
 def _inside(apex: bytes, servers: Iterable[bytes]) -> list[bytes]:
-    """The servers that are in the zone."""
     return [name.lower() for name in servers if relative_to(name.lower(), apex) is not None]
 
 

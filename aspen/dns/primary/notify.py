@@ -39,8 +39,6 @@ log = structlog.get_logger("aspen.dns.notify")
 
 
 class Notifier:
-    """Sends NOTIFY while this node is the leader."""
-
     def __init__(
         self,
         zones: LmdbZones,

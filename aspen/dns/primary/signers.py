@@ -42,8 +42,6 @@ _NUMBERED: Final = "{}/{:010}"
 
 
 class Signers:
-    """Finds the signer of a name."""
-
     def __init__(self, changes: ZoneChanges, origins: Mapping[bytes, ZoneReader]) -> None:
         """`origins` have the zones that are used if there is no authored one."""
         self.changes = changes
@@ -207,7 +205,7 @@ class SignerOfZone(Signer):
         with self._zones.reading(self.apex) as zone:
             if zone is None:
                 return None
-            async for batch in Pace().batches(zone.walk_made(), limits.DNSSEC_LOOK_NAMES):
+            async for batch in Pace().batches(zone.walk_dnssec(), limits.DNSSEC_LOOK_NAMES):
                 if not all(keys.have_signed(node) for _, node in batch):
                     return None
                 ttls_s = (original_ttl(each) for _, node in batch for each in node[RRSIG].rdatas)

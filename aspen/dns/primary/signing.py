@@ -93,7 +93,6 @@ class KeyStore:
         return self._seal.seal(SIGNING_KEY.format(zone_id), msgspec.msgpack.encode(ring))
 
     def put(self, zone_id: int | str, ring: KeyRing, *, if_absent: bool = False) -> SettingPut:
-        """The command that stores keys."""
         return SettingPut(SIGNING_KEY.format(zone_id), self.sealed(zone_id, ring), if_absent)
 
     def sealed_anew(self) -> Iterator[SettingPut]:
@@ -106,7 +105,6 @@ class KeyStore:
 def new_keys(
     kinds: Iterable[tuple[Role, int]], now_s: int, present: ZoneKeys | None = None
 ) -> tuple[StoredKey, ...]:
-    """New keys of these roles and algorithms."""
     found: list[StoredKey] = []
     known = set() if present is None else {key.tag for key in (*present.published, *present.zone_signers)}
     for role, algorithm in sorted(kinds):
@@ -134,8 +132,6 @@ class Draft(NamedTuple):
 
 
 class Drafts:
-    """Prepares signed changes from the local replica."""
-
     def __init__(self, store: TableStore, keys: KeyStore, now_s: Callable[[], float]) -> None:
         self._store = store
         self.keys = keys

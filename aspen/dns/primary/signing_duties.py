@@ -126,10 +126,13 @@ class SignatureRenewal:
         return False
 
     async def renew(self, apex: bytes, now_s: int, pace: Pace) -> None:
+        with self._zones.reading(apex) as zone:
+            if zone is not None:
+                await self._renew(zone, now_s, pace)
+
+    async def _renew(self, zone: LmdbZone, now_s: int, pace: Pace) -> None:
+        apex = zone.apex
         with pace:
-            zone = self._zones.get(apex)
-            if zone is None:
-                return
             keys = self._changes.keys.of(zone.zone_id)
             nsec_ttl = negative_ttl((zone.node(apex) or {})[SOA])
             state = zone.signatures_id, nsec_ttl, [key.tag for key in keys.zone_signers]
@@ -137,7 +140,7 @@ class SignatureRenewal:
             if looked is not None and looked[0] == state and now_s < looked[1]:
                 return
         least, due, renewed = _SOONEST_S, list[bytes](), 0
-        async for batch in pace.batches(zone.walk_made(), limits.DNSSEC_LOOK_NAMES):
+        async for batch in pace.batches(zone.walk_dnssec(), limits.DNSSEC_LOOK_NAMES):
             for owner, node in batch:
                 lefts = [seconds_left(rrsig, now_s) - limits.DNSSEC_REFRESH_S for rrsig in node[RRSIG].rdatas]
                 is_outdated = node[NSEC].ttl != nsec_ttl or not keys.have_signed(node)

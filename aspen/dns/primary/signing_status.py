@@ -88,7 +88,7 @@ async def _of_zone(signers: Signers, zone: LmdbZone) -> SigningStatus:
             )
         return SigningStatus(name, zone.serial, False, _NOT_SIGNED.format(name=name), warnings=warnings)
     now_s, least_s = int(signers.changes.now_s()), 1 << 31
-    async for batch in Pace().batches(zone.walk_made(), DNSSEC_LOOK_NAMES):
+    async for batch in Pace().batches(zone.walk_dnssec(), DNSSEC_LOOK_NAMES):
         least_s = min(
             least_s, *(seconds_left(each, now_s) for _, node in batch for each in node[RRSIG].rdatas)
         )

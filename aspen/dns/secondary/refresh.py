@@ -72,8 +72,6 @@ def _two_queues(places: int) -> tuple[asyncio.Semaphore, asyncio.Semaphore]:
 
 
 class ZoneRefresher:
-    """Refreshes zones while this node is the leader."""
-
     def __init__(
         self,
         zones: LmdbZones,

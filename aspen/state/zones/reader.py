@@ -181,7 +181,7 @@ class LmdbZone:
             cursor.last()
         return cursor
 
-    def walk_made(self) -> Iterator[tuple[bytes, Node]]:
+    def walk_dnssec(self) -> Iterator[tuple[bytes, Node]]:
         """The names with DNSSEC records, in canonical order."""
         if self.signatures_id:
             for name, node in walk_content(self._txn, self._rrsets, self.signatures_id):
@@ -195,7 +195,7 @@ class LmdbZone:
 
     def walk_served(self) -> Iterator[tuple[bytes, Node]]:
         """As `walk`, with the DNSSEC records."""
-        dnssec = self.walk_made()
+        dnssec = self.walk_dnssec()
         ahead = next(dnssec, None)
         for owner, node in self.walk():
             if ahead is not None and ahead[0] == owner:
@@ -223,8 +223,6 @@ class LmdbZone:
 
 
 class FollowedZone(NamedTuple):
-    """A zone that follows primaries."""
-
     apex: bytes
     zone_id: int
     primaries: tuple[str, ...]
@@ -398,7 +396,6 @@ class LmdbZones:
             return tables.word(VERSION) + tables.word(FOLLOWS)
 
     def followed(self) -> list[FollowedZone]:
-        """The zones that follow primaries."""
         tables, known = ZoneTables(self._store, self._begin()), self._followed
         self._followed = now = {}
         for apex, info in self._index.items():

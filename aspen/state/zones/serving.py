@@ -108,7 +108,6 @@ def advance_serial(content: Content, before: int) -> int:
 
 
 def put_serial(content: Content, serial: int) -> None:
-    """Write the serial into the SOA."""
     node = content.get(content.apex)
     soa = node[SOA]
     rdata = soa.rdatas[0]
