@@ -166,7 +166,7 @@ def aspen_over(store: Store, folder: Path, workers: int = 1, *, signed: bool = F
     sockets = bind_udp(HOST, 0, workers)
     port = sockets[0].getsockname()[1]
     settings = DnsSettings(origins=(ORIGIN,))
-    udp = UdpWorkers(folder, sockets, settings, folder / "status.page", passes_on=signed)
+    udp = UdpWorkers(folder, sockets, settings, folder / "status.page")
     if signed:
         udp.give_keys(
             [msgspec.msgpack.encode((wire_name(ORIGIN), KeyRing((StoredKey(bytes(31) + b"\x07"),))))]

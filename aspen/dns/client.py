@@ -178,13 +178,15 @@ async def _by_udp(server: Server, query: bytes) -> bytes:
 
 async def _from_one(server: Server, query: bytes) -> bytes:
     loop = asyncio.get_running_loop()
-    protocol = _Waiting(query)
-    transport, _ = await loop.create_datagram_endpoint(lambda: protocol, remote_addr=server)
-    try:
-        transport.sendto(query)
-        return await protocol.answer
-    finally:
-        transport.close()
+    with socket.socket(socket.AF_INET6 if ":" in server[0] else socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        sock.setblocking(False)
+        await loop.sock_connect(sock, server)
+        await loop.sock_sendall(sock, query)
+        while True:
+            reply = await loop.sock_recv(sock, limits.DNS_TCP_MESSAGE_BYTES)
+            if _answers(query, reply):
+                return reply
+            await asyncio.sleep(0)  # a flood of other datagrams must not hold the event loop
 
 
 async def _by_tcp(server: Server, query: bytes) -> bytes:
@@ -207,17 +209,3 @@ async def _bounded(content: aiohttp.StreamReader) -> bytes:
         if len(body) > limits.DNS_TCP_MESSAGE_BYTES:
             raise DnsWireError("longer than a message can be")
     return body
-
-
-class _Waiting(asyncio.DatagramProtocol):
-    def __init__(self, query: bytes) -> None:
-        self._query = query
-        self.answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-
-    def datagram_received(self, data: bytes, addr: tuple[str | int, ...]) -> None:
-        if not self.answer.done() and _answers(self._query, data):
-            self.answer.set_result(data)
-
-    def error_received(self, exc: Exception) -> None:
-        if not self.answer.done():
-            self.answer.set_exception(exc)

@@ -36,9 +36,8 @@ from aspen.dns.server.query_log import QueryLog
 from aspen.dns.server.registry_reader import RegistryReader
 from aspen.dns.server.sockets import is_wildcard
 from aspen.dns.server.stream import Defer, Padding, TcpServer
-from aspen.dns.server.udp import InProcessUdp, UdpWorkers
+from aspen.dns.server.udp import InProcessUdp, UdpWorkers, WorkerHeartbeats
 from aspen.dns.server.udp_answers import COUNTERS, WorkerMetric
-from aspen.dns.server.worker_heartbeats import WorkerHeartbeats
 from aspen.dns.wire.message import Rcode
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.dns.doh import DohRoutes
@@ -285,7 +284,7 @@ class NodeDns(Part):
         yield counters("aspen_dns_udp_cookies", "Queries with a DNS cookie.", "standing", cookies)
         zones = {} if self._query_log is None else dict(self._query_log.zones)
         yield counters("aspen_dns_zone_queries", "Queries for each zone, estimated.", "zone", zones)
-        made = self.view.online.made
+        made = self.view.online.signed
         if isinstance(self.udp, UdpWorkers):  # otherwise the same are counted there
             made += udp[WorkerMetric.SIGNATURES]
         yield counter("aspen_dns_signatures", "Signatures made while answering.", made)

@@ -80,7 +80,6 @@ class Groundwork:
             udp,
             dns_settings(config),
             config.data_path / STATUS_PAGE_FILE,
-            passes_on=True,
             log_format=config.log_format,
             log_level=config.log_level,
             on_end=self.store.forget_dead_readers,

@@ -7,6 +7,7 @@ from typing import Any
 
 import dns.message
 from dns_zones import MemoryZones, zone_from_text
+from loopback import udp_server
 from packets import MemoryRecords, make_packet
 
 from aspen.dns.answer.cluster_records import LiveNodes, PublishedNode
@@ -18,7 +19,6 @@ from aspen.dns.dnssec.online import OnlineSigning
 from aspen.dns.dnssec.rollover import KeyRing, ZoneKeys
 from aspen.dns.server.sockets import bind_udp_and_tcp
 from aspen.dns.server.stream import TcpServer
-from aspen.dns.server.udp import InProcessUdp
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.master_file import write_master_file
 from aspen.dns.zones.zone import MemoryZone
@@ -75,7 +75,7 @@ class Answerer:
     async def serving(self, port: int = 0, within: Any = lambda bind: bind()) -> AsyncIterator[int]:
         """By UDP and TCP, on loopback. `within` binds in another namespace."""
         udp_sockets, tcp_socket = within(lambda: bind_udp_and_tcp("127.0.0.1", port, 1))
-        udp = InProcessUdp(udp_sockets, self.view, self.primary and self.primary.datagram)
+        udp = udp_server(udp_sockets, self.view, self.primary)
         tcp = TcpServer(self.view, defer=self.primary and self.primary.stream)
         _, port = await tcp.start_on(tcp_socket)
         await udp.start()
@@ -107,7 +107,7 @@ class OriginAnswerer(Answerer):
 
     def signatures(self) -> tuple[int, int]:
         """How many were made, and how many were put off."""
-        return self._online.made, self._online.delayed
+        return self._online.signed, self._online.delayed
 
 
 def unsigned(apex: bytes, records: Iterable[Any]) -> Answerer:

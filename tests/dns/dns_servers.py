@@ -238,14 +238,14 @@ class Replica:
         return sum(self.page.worker(index).get(WorkerMetric[metric.upper()]) for index in range(2))
 
     def worker_options(self, descriptor: int) -> str:
-        """The argument of a worker process, but for `parent_pid`."""
+        """The argument of a worker process, but for `parent_pid` and `forward_descriptor`."""
         options = {
             "data_dir": str(self.data_dir),
             "status_page": str(self.page_path),
             "settings": DnsSettings(),
         }
         return msgspec.json.encode(
-            WorkerOptions(index=0, descriptor=descriptor, parent_pid=0, **options)
+            WorkerOptions(index=0, descriptor=descriptor, forward_descriptor=0, parent_pid=0, **options)
         ).decode()
 
     @asynccontextmanager

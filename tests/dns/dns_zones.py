@@ -38,8 +38,12 @@ def zone_from_text(apex: str, text: str, settings: ZoneSettings | None = None, *
     return zone_of(apex, records, settings or ZoneSettings(**named))
 
 
-def read_master_file(data: bytes, origin: bytes, *default_ttl_s: int) -> list[MasterRecord]:
-    reader = MasterFileReader(origin, *default_ttl_s)
+def raising(mistake: Exception) -> None:
+    raise mistake
+
+
+def read_master_file(data: bytes, origin: bytes, default_ttl_s: int = 3_600) -> list[MasterRecord]:
+    reader = MasterFileReader(origin, default_ttl_s, raising)
     return [*reader.feed(data), *reader.finish()]
 
 

@@ -10,17 +10,30 @@ from typing import Any
 import dns.message
 from encrypted import SECONDS
 
-from aspen.dns.answer.lookup import View
+from aspen.dns.answer.lookup import DnsSettings, View
+from aspen.dns.answer.respond import DnsTransport, answer
 from aspen.dns.server.sockets import bind_udp, bind_udp_and_tcp
 from aspen.dns.server.stream import TcpServer
 from aspen.dns.server.udp import InProcessUdp
+from aspen.dns.wire.networks import packed_address
+
+
+def udp_server(sockets, view: View, primary=None, **options: Any) -> InProcessUdp:
+    """Without a `primary`, the view also answers what is passed on."""
+
+    async def from_view(query: bytes, client: Any) -> bytes | None:
+        reply = answer(query, view, DnsTransport.UDP, packed_address(client))
+        return reply and reply.message
+
+    options = {"cookies": lambda: None, "settings": DnsSettings()} | options
+    return InProcessUdp(sockets, view, primary.datagram if primary else from_view, **options)
 
 
 @asynccontextmanager
 async def serving(view: View) -> AsyncIterator[int]:
     """Answer from a view, by UDP and TCP. The port."""
     udp_sockets, tcp_socket = bind_udp_and_tcp("127.0.0.1", 0, 1)
-    udp = InProcessUdp(udp_sockets, view)
+    udp = udp_server(udp_sockets, view)
     tcp = TcpServer(view)
     _, port = await tcp.start_on(tcp_socket)
     await udp.start()
@@ -35,7 +48,7 @@ async def serving(view: View) -> AsyncIterator[int]:
 async def in_process(view: View, host: str = "127.0.0.1", **options: Any) -> AsyncIterator[int]:
     """Answer by UDP alone. The port."""
     sockets = bind_udp(host, 0, 1)
-    udp = InProcessUdp(sockets, view, **options)
+    udp = udp_server(sockets, view, **options)
     await udp.start()
     try:
         yield sockets[0].getsockname()[1]

@@ -96,7 +96,7 @@ async def test_what_finds_the_queue_full_is_dropped_and_counted(tmp_path, monkey
 )
 async def test_a_worker_passes_on_and_the_client_hears_from_the_address_it_asked(replica, host, asked):
     node = Node()
-    async with replica.workers(host, passes_on=True) as (udp, port):
+    async with replica.workers(host) as (udp, port):
         udp.serve_forwarded(node.answer)
         assert (await exchange(port, NOTIFY, host=asked)).rcode() == REFUSED
         assert (await exchange(port, query_for(), host=asked)).answer
@@ -105,7 +105,7 @@ async def test_a_worker_passes_on_and_the_client_hears_from_the_address_it_asked
 
 async def test_a_worker_never_waits_for_the_node_process(replica):
     node, long = Node(), NOTIFY + bytes(4_000)
-    async with replica.workers(passes_on=True) as (udp, port):
+    async with replica.workers() as (udp, port):
         with socket.socket(type=socket.SOCK_DGRAM) as client:
             for number in range(3_000):
                 if number % 10 == 0:

@@ -84,7 +84,7 @@ def test_keys_that_can_not_sign():
 def test_what_rfc_6605_signed():
     owner, address = name_from_text("www.example.net"), RRset(3600, (bytes((192, 0, 2, 1)),))
     zone = name_from_text("example.net")
-    fields = rrsig_fields(owner, A, 3600, 13, 55648, zone, 1_281_607_479, 1_284_026_679)
+    fields = rrsig_fields(owner, A, 3600, 13, 55648, zone, (1_281_607_479, 1_284_026_679))
     public = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), b"\x04" + base64.b64decode(PUBLIC))
     r, s = divmod(int.from_bytes(base64.b64decode(SIGNATURE)), 2**256)
     data = records.signed_data(fields, owner, A, address)
@@ -98,14 +98,14 @@ def test_what_rfc_8080_signed():
     assert key.dnskey[4:] == base64.b64decode("l02Woi0iS8Aa25FQkUd9RMzZHJpBoRQwAQEX1SxZJA4=")
     assert key.tag == 3613
     mx = RRset(3600, (b"\x00\x0a" + b"\x04mail" + APEX,))
-    fields = rrsig_fields(APEX, 15, 3600, 15, 3613, APEX, 1_438_207_200, 1_440_021_600)
+    fields = rrsig_fields(APEX, 15, 3600, 15, 3613, APEX, (1_438_207_200, 1_440_021_600))
     assert key.sign(records.signed_data(fields, APEX, 15, mx)) == base64.b64decode(
         "oL9krJun7xfBOIWcGHi7mag5/hdZrKWw15jPGrHpjQeRAvTdszaPD+QLs3fx8A4M3e23mRZ9VrbpMngwcrqNAg=="
     )
 
 
 def test_fields_of_a_signature():
-    rrsig = rrsig_fields(b"\x01*\x01a" + APEX, A, 60, 13, 7, APEX, NOW_S - 5, NOW_S + 9) + bytes(64)
+    rrsig = rrsig_fields(b"\x01*\x01a" + APEX, A, 60, 13, 7, APEX, (NOW_S - 5, NOW_S + 9)) + bytes(64)
     assert rrsig[3] == 3  # RFC 4034 §3.1.3: without the asterisk
     assert (covered(rrsig), records.original_ttl(rrsig), records.signer_name(rrsig)) == (A, 60, APEX)
     assert (seconds_left(rrsig, NOW_S), records.seconds_valid(rrsig, NOW_S)) == (9, 5)

@@ -12,7 +12,7 @@ from pathlib import Path
 import dns.rdatatype
 import dns.zone
 import pytest
-from dns_zones import read_master_file
+from dns_zones import raising, read_master_file
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -94,7 +94,7 @@ def short(records: Iterable[ZoneRecord]) -> list[str]:
 
 def fed(pieces: Iterable[bytes], mistakes: list[MasterFileError] | None = None) -> list:
     """The records with their lines; mistakes are raised unless there is a list for them."""
-    reader = MasterFileReader(ORIGIN, on_mistake=None if mistakes is None else mistakes.append)
+    reader = MasterFileReader(ORIGIN, 3_600, None if mistakes is None else mistakes.append)
     return [*(each for piece in pieces for each in reader.feed(piece)), *reader.finish()]
 
 
@@ -304,7 +304,7 @@ def test_what_is_too_long_is_named_by_its_line_before_it_ends_and_what_lies_betw
     ):
         for size in (10_000, 10_000_000):
             with pytest.raises(MasterFileError, match=f"^line {line}: {says}"):
-                list(chain.from_iterable(map(MasterFileReader(ORIGIN).feed, cut(data, size))))
+                list(chain.from_iterable(map(MasterFileReader(ORIGIN, 3_600, raising).feed, cut(data, size))))
     between = b"\n" * much + b"; a comment\n" * (much // 8)
     assert [line for line, _ in fed([first + between + first])] == [1, between.count(b"\n") + 2]
 

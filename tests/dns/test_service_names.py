@@ -80,8 +80,8 @@ def test_without_turns_all_answers_are_alike(replica):
 def test_keys_of_another_form_are_no_instances(served, replica):
     names = ("web/a", "web/a/b", "web/" + "x" * 64, "web/A", "web/", "web", "Web/a", "web/\xe9")
     replica.pairs = {b"aspen/services/" + name.encode(): INSTANCE for name in names} | {WEB + b"b": b"{}"}
-    assert [each.name for each in replica.services.instances(b"web").passing()] == ["a"]
-    assert not replica.services.instances(b"Web").passing()
+    assert [each.name for each in replica.services.instances(b"web").passing] == ["a"]
+    assert not replica.services.instances(b"Web").passing
     assert addresses(served, "web.service.aspen.test.") == ["192.0.2.7"]
 
 
@@ -95,8 +95,8 @@ def test_a_change_of_one_instance_is_one_instance_to_read(replica):
     assert replica.services.instances(b"web") is first, "it is read again after a while only"
     replica.now_s += 1
     second = replica.services.instances(b"web")
-    assert [each.name for each in second.passing()] == [f"i{at:03}" for at in range(9) if at != 7]
-    assert {id(each) for each in second.passing()} < {id(each) for each in first.passing()}
+    assert [each.name for each in second.passing] == [f"i{at:03}" for at in range(9) if at != 7]
+    assert {id(each) for each in second.passing} < {id(each) for each in first.passing}
 
 
 def test_a_drained_instance_has_no_records(replica):
@@ -105,7 +105,7 @@ def test_a_drained_instance_has_no_records(replica):
         replica.pairs = {WEB + name.encode(): INSTANCE for name in names}
         replica.pairs |= {WEB + f"{name}/drained".encode(): b"" for name in drained}
         replica.now_s += 1
-        passing = replica.services.instances(b"web").passing()
+        passing = replica.services.instances(b"web").passing
         assert [each.name for each in passing] == [name for name in names if name not in drained]
 
 
@@ -113,5 +113,5 @@ def test_the_instances_of_many_services_are_remembered_up_to_a_bound(replica):
     services = [b"s%d" % number for number in range(SERVICE_CACHE_INSTANCES // 500 + 1)]
     replica.pairs = {b"aspen/services/%b/i%d" % (name, n): INSTANCE for name in services for n in range(500)}
     found = [replica.services.instances(name) for name in services]
-    assert {len(each.passing()) for each in found} == {500}
+    assert {len(each.passing) for each in found} == {500}
     assert [replica.services.instances(services[at]) is found[at] for at in (-1, -2)] == [True, False]

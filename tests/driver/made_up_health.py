@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace as Part
 
-from aspen.dns.server.worker_heartbeats import WorkerHeartbeats
+from aspen.dns.server.udp import WorkerHeartbeats
 from aspen.node import discovery, dns, health, status, tls
 from aspen.node.zones import check_signatures
 from aspen.services.cluster_view import Reach

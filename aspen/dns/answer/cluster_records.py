@@ -140,8 +140,6 @@ def _service_names(nodes: Iterable[PublishedNode], origin: bytes) -> Iterator[tu
             addresses.setdefault(A if address.version == 4 else AAAA, []).append(address.packed)
         yield host, {rrtype: make_rrset(rrtype, DNS_MEMBERS_TTL_S, of) for rrtype, of in addresses.items()}
     if srv:
-        yield (
-            service,
-            {SRV: make_rrset(SRV, DNS_MEMBERS_TTL_S, srv), TXT: make_rrset(TXT, DNS_MEMBERS_TTL_S, txt)},
-        )
+        records = {SRV: srv, TXT: txt}
+        yield service, {rrtype: make_rrset(rrtype, DNS_MEMBERS_TTL_S, of) for rrtype, of in records.items()}
         yield _UDP + origin, {}

@@ -13,10 +13,11 @@ from __future__ import annotations
 from typing import Final, Protocol
 
 from aspen.dns.wire.message import NS, SOA, TXT
-from aspen.dns.wire.name import label_offsets, relative_to
+from aspen.dns.wire.name import labels_of, relative_to
+from aspen.dns.wire.rdata import character_strings
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import MemoryZone, Node, ZoneReader
-from aspen.limits import DNS_KV_TEXT_BYTES, DNS_KV_TTL_S, DNS_STRING_BYTES, KV_KEY_BYTES
+from aspen.limits import DNS_KV_TEXT_BYTES, DNS_KV_TTL_S, KV_KEY_BYTES
 
 _KV: Final = b"\x02kv"
 
@@ -50,9 +51,7 @@ class KeyNames:
             return node
         if not relative:
             return node or {}
-        offsets = label_offsets(relative + b"\x00")[:-1]
-        labels = [relative[at + 1 : at + 1 + relative[at]] for at in offsets]
-        key = self._prefix + b"/".join(reversed(labels))
+        key = self._prefix + b"/".join(reversed(labels_of(relative + b"\x00")))
         if len(key) > KV_KEY_BYTES:
             return None
         value = self._texts.value(key)
@@ -60,10 +59,4 @@ class KeyNames:
             return {} if self._texts.any_under(key + b"/") else None
         if len(value) > DNS_KV_TEXT_BYTES:
             return {}
-        return {TXT: RRset(DNS_KV_TTL_S, (_strings(value),))}
-
-
-def _strings(value: bytes) -> bytes:
-    """The value as the RDATA of one TXT record (RFC 1035 §3.3.14)."""
-    parts = [value[at : at + DNS_STRING_BYTES] for at in range(0, len(value), DNS_STRING_BYTES)] or [b""]
-    return b"".join(bytes((len(part),)) + part for part in parts)
+        return {TXT: RRset(DNS_KV_TTL_S, (character_strings(value),))}

@@ -26,8 +26,6 @@ Layer = Callable[[ZoneReader, bytes, Node | None], Node | None]
 class ServedZone:
     """It holds a reader, so it must not outlive its answer."""
 
-    __slots__ = ("apex", "layers", "own", "reads_keys", "takes_turns")
-
     def __init__(self, own: ZoneReader) -> None:
         self.apex = own.apex
         self.own = own

@@ -69,7 +69,7 @@ from aspen.errors import IdentityError
 from aspen.limits import DNS_CNAME_CHAIN, DNS_NAME_BYTES
 from aspen.z32 import KEY_CHARS, decode_key
 
-__all__ = ["DnsSettings", "KeySource", "PacketMatch", "View", "find_in_packet", "locate", "resolve", "search"]
+__all__ = ["DnsSettings", "KeySource", "View", "find_in_packet", "locate", "resolve", "search"]
 
 # May stand beside a CNAME (RFC 4035 §2.5), so a question for them is about the alias itself.
 _BESIDE_CNAME: Final = frozenset({46, 47})  # RRSIG, NSEC
@@ -134,15 +134,6 @@ class View(NamedTuple):
 
 
 # --- which source -----------------------------------------------------------------------------------
-
-
-class PacketMatch(NamedTuple):
-    """The answer of a packet for a name."""
-
-    answer: ReadyAnswer
-    origin: Origin
-    origin_offset: int
-    """The offset of the origin in the name."""
 
 
 class KeySource(NamedTuple):
@@ -225,11 +216,11 @@ def packet_of(view: View, public_key: bytes) -> bytes | None:
     return view.live.blocks.get(public_key) if block is None else block
 
 
-def find_in_packet(block: bytes | None, source: KeySource, name: bytes, qtype: int) -> PacketMatch | None:
+def find_in_packet(block: bytes | None, source: KeySource, name: bytes, qtype: int) -> ReadyAnswer | None:
     """The prepared answer of a key's packet for a folded name and a type; None if the packet is stored as a
     small zone."""
     if block is None:
-        return PacketMatch(NO_SUCH_NAME, source.origin, source.origin_offset)
+        return NO_SUCH_NAME
     if block[0] == ZONE_VERSION:
         return None
     relative = name[: source.key_offset]
@@ -237,8 +228,7 @@ def find_in_packet(block: bytes | None, source: KeySource, name: bytes, qtype: i
         qtype = next((rrtype for rrtype in types if rrtype != NS), NS)
     if qtype == NS:
         qtype = 0  # see `PacketZone`
-    answer = find_any(block, relative) if qtype == ANY else find_answer(block, relative, qtype)
-    return PacketMatch(answer, source.origin, source.origin_offset)
+    return find_any(block, relative) if qtype == ANY else find_answer(block, relative, qtype)
 
 
 def parent_of(name: bytes) -> bytes:
@@ -256,8 +246,6 @@ def parent_of(name: bytes) -> bytes:
 
 
 class Verdict(Enum):
-    """The kinds of results of `search`."""
-
     DATA = 1
     """The RRset asked for."""
     ALIAS = 2
@@ -297,7 +285,8 @@ def search(zone: SearchedZone, name: bytes, qtype: int) -> SearchResult:
         owner = name[offset:]
         below = zone.node(owner)
         if below is None:
-            return _synthesize(zone, encloser, qtype)
+            wildcard = zone.node(WILDCARD + encloser)
+            return _NXDOMAIN if wildcard is None else _match(wildcard, qtype)
         node, encloser = below, owner
         # The parent answers for DS at the cut, and for nothing else (RFC 4035 §3.1.4.1).
         if NS in node and offset != apex_offset and (offset or qtype != DS):
@@ -305,12 +294,6 @@ def search(zone: SearchedZone, name: bytes, qtype: int) -> SearchResult:
         if offset and DNAME in node:
             return SearchResult(Verdict.REDIRECT, offset, DNAME, node[DNAME])
     return _match(node, qtype)
-
-
-def _synthesize(zone: SearchedZone, encloser: bytes, qtype: int) -> SearchResult:
-    """The answer for a name that does not exist: from its source of synthesis, if there is one."""
-    source = zone.node(WILDCARD + encloser)
-    return _NXDOMAIN if source is None else _match(source, qtype)
 
 
 def _match(node: Node, qtype: int) -> SearchResult:
@@ -410,21 +393,6 @@ def _addresses_at(
 class Resolution:
     """The sections of a reply."""
 
-    __slots__ = (
-        "additional",
-        "answer",
-        "authoritative",
-        "authority",
-        "compact",
-        "consistency",
-        "expired",
-        "forbidden",
-        "glue",
-        "rcode",
-        "shared",
-        "zone_expired",
-    )
-
     def __init__(self) -> None:
         self.answer: list[Records] = []
         self.authority: list[Records] = []
@@ -449,13 +417,7 @@ class Resolution:
 
 
 def resolve(
-    view: View,
-    qname: bytes,
-    qtype: int,
-    client: bytes,
-    *,
-    dnssec_ok: bool = False,
-    compact_ok: bool = False,
+    view: View, qname: bytes, qtype: int, client: bytes, *, dnssec_ok: bool = False, compact_ok: bool = False
 ) -> Resolution:
     """Answer a query for a wire name, in the client's case. `locate` must have a source for it. Raises
     `CannotSign`."""
@@ -644,7 +606,7 @@ class _Resolver:
         if found is None:
             assert block is not None  # for the type checker
             return self._ask_zone(PacketZone(block, key_name), name, folded, source.origin)
-        outcome = found.answer.outcome
+        outcome = found.outcome
         last = b""
         for records in expand(found, name):
             resolution.answer.append(records)
@@ -653,15 +615,14 @@ class _Resolver:
                 self._seen.add(records.owner.lower())
                 (last,) = records.rdatas
         if outcome in (Outcome.NODATA, Outcome.NXDOMAIN):
-            self._deny(found.origin.name, found.origin.soa, name)
+            self._deny(source.origin.name, source.origin.soa, name)
             if outcome is Outcome.NXDOMAIN:
                 resolution.rcode = Rcode.NXDOMAIN
         return last if outcome is Outcome.CNAME else None
 
 
-def expand(found: PacketMatch, name: bytes) -> list[Records]:
+def expand(answer: ReadyAnswer, name: bytes) -> list[Records]:
     """The records of a prepared answer for a wire name, uncompressed, by RRset."""
-    answer = found.answer
     message = bytes(HEADER_BYTES) + name + _QUESTION.pack(0, 1) + answer.records
     offset = HEADER_BYTES + len(name) + _QUESTION.size
     gathered: dict[tuple[bytes, int], tuple[int, list[bytes]]] = {}
@@ -670,7 +631,4 @@ def expand(found: PacketMatch, name: bytes) -> list[Records]:
         offset = record.rdata_end
         rdatas = gathered.setdefault((record.owner, record.rrtype), (record.ttl, []))[1]
         rdatas.append(rdata_of(message, record))
-    return [
-        records_of(owner, rrtype, RRset(ttl, tuple(rdatas)))
-        for (owner, rrtype), (ttl, rdatas) in gathered.items()
-    ]
+    return [Records(owner, rrtype, ttl, tuple(rdatas)) for (owner, rrtype), (ttl, rdatas) in gathered.items()]

@@ -40,10 +40,6 @@ class _Kept(NamedTuple):
 
 
 class SignedKeyAnswers:
-    """Answers from one view."""
-
-    __slots__ = ("_forms", "_kept", "_view", "public_key")
-
     def __init__(self, view: View) -> None:
         self._view = view
         self._forms: dict[bytes, _Form] = {}

@@ -30,6 +30,7 @@ from collections.abc import Container, Iterator, Mapping
 from enum import IntEnum
 from typing import Final, NamedTuple
 
+from aspen.dns.wire.message import CLASS_IN, CNAME
 from aspen.dns.wire.name import HEADER_BYTES, parents, relative_to
 from aspen.dns.wire.rdata import NAME
 from aspen.limits import DNS_CNAME_CHAIN, DNS_LABEL_BYTES, DNS_NAME_BYTES, DNS_ORIGIN_BYTES, DNS_READY_BYTES
@@ -41,10 +42,6 @@ DEFAULT_MARK: Final = b"\xff\xfe"
 ENTRY: Final = struct.Struct(">HBHH")  # count, outcome, start, end: what follows an entry's type
 DEFAULT_TYPE: Final = b"\x00\x00"  # RFC 6895 §3.1: type 0 is reserved, so no record has it
 
-_CNAME: Final = 5
-_OPT: Final = 41
-_CLASS_IN: Final = 1
-_META_TYPES: Final = range(128, 256)  # QTYPEs and meta types, RFC 6895 §3.1: never data
 _RR_FIXED: Final = struct.Struct(">HHI")
 _OWNER: Final = b"\xc0\x0c"  # a pointer to the question's name
 _POINTER: Final = 0xC000
@@ -86,11 +83,6 @@ class ReadyAnswer(NamedTuple):
 NO_SUCH_NAME: Final = ReadyAnswer(Outcome.NXDOMAIN, 0, b"")
 
 
-def is_data_type(rrtype: int) -> bool:
-    """Whether a record of this type is data, not a question's or a message's own type."""
-    return rrtype not in _META_TYPES and rrtype != _OPT and rrtype != 0
-
-
 def cut_rdata(fields: list[tuple[int, bytes]], zone: bytes, *, kinds: Container[int] = (NAME,)) -> Rdata:
     """Cut RDATA fields wherever a name ends in `zone` (a folded wire name); by default, only names that
     may be compressed."""
@@ -117,7 +109,7 @@ def add_record(
     if rrset is None:
         rrsets[rrtype] = CutRRset(ttl, [rdata])
         return
-    if rdata not in rrset.rdatas and rrtype != _CNAME:  # one CNAME a name (RFC 2181 §10.1): the first
+    if rdata not in rrset.rdatas and rrtype != CNAME:  # one CNAME a name (RFC 2181 §10.1): the first
         rrset.rdatas.append(rdata)
     if ttl < rrset.ttl:
         rrsets[rrtype] = CutRRset(ttl, rrset.rdatas)
@@ -138,7 +130,7 @@ def pack_answers(names: Names) -> bytes:
     for owner in tuple(existing):
         existing.update(parents(owner))
     for owner in sorted(existing):
-        if _CNAME in names.get(owner, ()):
+        if CNAME in names.get(owner, ()):
             _pack_chain(packer, names, existing, owner)
         else:
             packer.add(owner, 0, Outcome.NODATA, 0, b"")
@@ -152,20 +144,16 @@ def _pack_chain(packer: _Packer, names: Names, existing: set[bytes], alias: byte
     seen = {alias}
     name = alias
     while True:
-        rrset = names[name][_CNAME]
-        chain += _render(owner, _CNAME, rrset, pointer)
+        rrset = names[name][CNAME]
+        chain += _render(owner, CNAME, rrset, pointer)
         count += 1
         pieces = rrset.rdatas[0]
-        if len(pieces) != 2 or count == DNS_CNAME_CHAIN:  # the target is not under this key
-            packer.add(alias, 0, Outcome.CNAME, count, chain)
-            return
-        owner = pieces[0] + pointer
-        name = pieces[0].lower()
-        if name in seen:
+        owner, name = pieces[0] + pointer, pieces[0].lower()
+        if len(pieces) != 2 or count == DNS_CNAME_CHAIN or name in seen:  # 2: the target is under this key
             packer.add(alias, 0, Outcome.CNAME, count, chain)
             return
         seen.add(name)
-        if _CNAME not in names.get(name, ()):
+        if CNAME not in names.get(name, ()):
             break
     packer.add(alias, 0, Outcome.NODATA if name in existing else Outcome.NXDOMAIN, count, chain)
     rrsets = names.get(name, {})
@@ -181,7 +169,7 @@ def _zone_pointer(owner: bytes) -> bytes:
 
 
 def _render(owner: bytes, rrtype: int, rrset: CutRRset, pointer: bytes) -> bytes:
-    fixed = owner + _RR_FIXED.pack(rrtype, _CLASS_IN, rrset.ttl)
+    fixed = owner + _RR_FIXED.pack(rrtype, CLASS_IN, rrset.ttl)
     records = b""
     for pieces in rrset.rdatas:
         rdata = pointer.join(pieces)

@@ -15,16 +15,16 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-from aspen.dns.answer.packet_answers import (
-    CutRRset,
-    Names,
-    Rdata,
-    add_record,
-    cut_rdata,
+from aspen.dns.answer.packet_answers import CutRRset, Names, Rdata, add_record, cut_rdata, pack_answers
+from aspen.dns.wire.message import (
+    CLASS_IN,
+    DNAME,
+    NS,
     is_data_type,
-    pack_answers,
+    read_record,
+    section_counts,
+    skip_questions,
 )
-from aspen.dns.wire.message import CLASS_IN, DNAME, NS, read_record, section_counts, skip_questions
 from aspen.dns.wire.name import parents, relative_to
 from aspen.dns.wire.rdata import NAME, PLAIN_NAME, read_rdata
 from aspen.dns.wire.rrset import RRset
@@ -47,7 +47,8 @@ def build_ready_answers(message: bytes, zone_label: bytes, *, expired_ms: int = 
     `expired_ms` are left out.
     """
     names, moved = _read_names(message, bytes((len(zone_label),)) + zone_label + b"\x00", expired_ms)
-    return pack_zone(names) if moved or _has_patterns(names) else pack_answers(names)
+    has_patterns = any(owner.startswith(WILDCARD) or DNAME in rrsets for owner, rrsets in names.items())
+    return pack_zone(names) if moved or has_patterns else pack_answers(names)
 
 
 def _read_names(message: bytes, zone: bytes, expired_ms: int) -> tuple[Names, bool]:
@@ -76,11 +77,6 @@ def _read_names(message: bytes, zone: bytes, expired_ms: int) -> tuple[Names, bo
     return names, moved
 
 
-def _has_patterns(names: Names) -> bool:
-    """Whether some records answer for names that aren't there."""
-    return any(owner.startswith(WILDCARD) or DNAME in rrsets for owner, rrsets in names.items())
-
-
 def pack_zone(names: Names) -> bytes:
     """The records as a block. Those that would take it past `DNS_READY_BYTES` are left out."""
     block = bytes((ZONE_VERSION,))
@@ -101,8 +97,6 @@ class PacketZone:
     Its NS records are left out. A resolver that knows these asks the servers that they name for everything
     below, and no longer the packet.
     """
-
-    __slots__ = ("_nodes", "apex")
 
     def __init__(self, block: bytes, apex: bytes) -> None:
         """`apex` is the key's name, in the spelling that names in RDATA are to have."""

@@ -14,17 +14,8 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final, NamedTuple
 
-from aspen.dns.answer.lookup import (
-    KeySource,
-    PacketMatch,
-    Resolution,
-    View,
-    find_in_packet,
-    locate,
-    packet_of,
-    resolve,
-)
-from aspen.dns.answer.packet_answers import Outcome
+from aspen.dns.answer.lookup import KeySource, Resolution, View, find_in_packet, locate, packet_of, resolve
+from aspen.dns.answer.packet_answers import Outcome, ReadyAnswer
 from aspen.dns.answer.settings import Staleness
 from aspen.dns.wire.message import (
     ANY,
@@ -142,8 +133,8 @@ def answer(
     try:
         if isinstance(source, KeySource) and not (dnssec_ok and source.origin.name in view.online.zones):
             found = find_in_packet(packet_of(view, source.public_key), source, query.name, query.qtype)
-            if found is not None and found.answer.outcome is not Outcome.CNAME:
-                return Reply(_write_found(message, query, view, found, limit), shared=for_all)
+            if found is not None and found.outcome is not Outcome.CNAME:
+                return Reply(_write_found(message, query, view, source, found, limit), shared=for_all)
         view.online.begin(view.status.now_s, is_limited=transport is DnsTransport.UDP)
         resolution = resolve(view, name, query.qtype, client, dnssec_ok=dnssec_ok, compact_ok=compact_ok)
     except CannotSign:
@@ -167,8 +158,7 @@ def _not_signed(message: bytes, query: Query, transport: DnsTransport) -> bytes:
     """The reply if it can't be signed now: by datagram TC, so that the client comes by TCP."""
     if transport is DnsTransport.TCP:
         return _bare(message, query, Rcode.SERVFAIL, _EDE_NOT_SIGNED)
-    reply = _bare(message, query, Rcode.NOERROR)
-    return reply[:2] + bytes((reply[2] | FLAG_TC,)) + reply[3:]
+    return bare_reply(message, query.question_end, query.edns, Rcode.NOERROR, flags=FLAG_TC)
 
 
 def servfail(query_untrusted: bytes) -> bytes | None:
@@ -239,19 +229,18 @@ def _flags(query: Query, *, authoritative: bool) -> int:
     return FLAG_AA if authoritative and query.qclass == CLASS_IN else 0
 
 
-def _write_found(query_bytes: bytes, query: Query, view: View, found: PacketMatch, limit: int) -> bytes:
+def _write_found(
+    query_bytes: bytes, query: Query, view: View, source: KeySource, ready: ReadyAnswer, limit: int
+) -> bytes:
     """A reply from the prepared answers of a packet. If they don't fit, all are omitted and TC is set (RFC
     2181 §9)."""
-    ready, origin = found.answer, found.origin
     rcode = Rcode.NXDOMAIN if ready.outcome is Outcome.NXDOMAIN else Rcode.NOERROR
     flags = _flags(query, authoritative=True)
     question = query_bytes[HEADER_BYTES : query.question_end]
-    additional = (
-        opt_record(query.edns, rcode, _options(query, view, rcode)) if query.edns is not None else b""
-    )
+    additional = b"" if query.edns is None else opt_record(query.edns, rcode, _options(query, view, rcode))
     authority = b""
     if ready.outcome in (Outcome.NODATA, Outcome.NXDOMAIN):
-        authority = origin.authority(HEADER_BYTES + found.origin_offset)
+        authority = source.origin.authority(HEADER_BYTES + source.origin_offset)
     counts = (1, ready.record_count, 1 if authority else 0, 1 if additional else 0)
     size = HEADER_BYTES + len(question) + len(ready.records) + len(authority) + len(additional)
     if size > limit:

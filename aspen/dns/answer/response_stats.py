@@ -47,8 +47,6 @@ RESPONSE_WORDS: Final = len(_COUNTED_RCODES) * ROW_WORDS
 class ResponseTally:
     """The answers of one transport since the node started."""
 
-    __slots__ = ("buckets", "sums_ns")
-
     def __init__(self, words: Sequence[int] | None = None) -> None:
         """With what another process has counted (`words`), or nothing."""
         self.buckets = [[0] * LATENCY_BUCKETS for _ in range(EXTENDED_RCODES)]
@@ -72,12 +70,10 @@ class ResponseTally:
 
     def note_all(self, counts: list[int], elapsed_ns: int) -> None:
         """Count answers by response code, with an equal share of the time each. Sets `counts` to zero."""
-        made = 0
-        for count in counts:
-            made += count
-        if not made:
+        total = sum(counts)
+        if not total:
             return
-        share_ns = elapsed_ns // made
+        share_ns = elapsed_ns // total
         bucket = bisect_left(LATENCY_BOUNDS_NS, share_ns)
         for rcode in range(EXTENDED_RCODES):
             count = counts[rcode]
@@ -87,7 +83,6 @@ class ResponseTally:
                 counts[rcode] = 0
 
     def add(self, other: ResponseTally) -> None:
-        """Add the counts of another `ResponseTally`."""
         for rcode, buckets in enumerate(other.buckets):
             self.buckets[rcode] = [a + b for a, b in zip(self.buckets[rcode], buckets, strict=True)]
             self.sums_ns[rcode] += other.sums_ns[rcode]

@@ -41,20 +41,6 @@ class ResponseRateLimiter:
     """The rate limits of one process. Call `sample` for the answers that `sampled` selects, `judge` for those
     to watched networks, and `tick` every second. Clients are packed addresses, with four octets for IPv4."""
 
-    __slots__ = (
-        "_exempt",
-        "_last",
-        "_limit",
-        "_limited",
-        "_samples",
-        "_skipped",
-        "_slip",
-        "_tokens",
-        "rate",
-        "stride",
-        "watched",
-    )
-
     def __init__(self, settings: RrlSettings, processes: int = 1) -> None:
         """`processes` share the rate. Raises `ConfigError` for an invalid exempt network."""
         self.rate = -(-settings.rate // processes)

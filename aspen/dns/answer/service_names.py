@@ -19,7 +19,7 @@ from struct import Struct
 from typing import Final, NamedTuple, Protocol
 
 from aspen.dns.wire.message import AAAA, SRV, A
-from aspen.dns.wire.name import label_offsets, relative_to
+from aspen.dns.wire.name import labels_of, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import WILDCARD, Node, ZoneReader
 from aspen.limits import SERVICE_ANSWERS
@@ -60,20 +60,16 @@ def prepared(name: str, instance: ServiceInstance) -> Instance:
 class Instances:
     """The instances of one service."""
 
-    __slots__ = ("_all", "_passing", "_tagged")
+    __slots__ = ("_all", "_tagged", "passing")
 
     def __init__(self, instances: Sequence[Instance] = ()) -> None:
         """In the order of their ids."""
         self._all = instances
-        self._passing = [each for each in instances if each.passing]
+        self.passing = [each for each in instances if each.passing]
         self._tagged: dict[str, list[Instance]] | None = None
 
     def __bool__(self) -> bool:
         return bool(self._all)
-
-    def passing(self) -> Sequence[Instance]:
-        """Those whose checks pass."""
-        return self._passing
 
     def tagged(self, tag: str) -> Sequence[Instance] | None:
         """Those with a tag whose checks pass; None if none has it, passing or not."""
@@ -94,9 +90,7 @@ class Instances:
 class Registry(Protocol):
     """The services of the local replica."""
 
-    def instances(self, service: bytes) -> Instances:
-        """The instances of a service."""
-        ...
+    def instances(self, service: bytes) -> Instances: ...
 
     def any(self) -> bool:
         """Whether there are services."""
@@ -134,8 +128,7 @@ class ServiceNames:
     def node(self, owner: bytes, origin: bytes) -> Node | None:
         """The records of a folded name that `covers` holds for."""
         relative = owner[: len(owner) - len(_SERVICE) - len(origin)]
-        offsets = label_offsets(relative + b"\x00")[:-1]
-        match [relative[at + 1 : at + 1 + relative[at]] for at in reversed(offsets)]:
+        match labels_of(relative + b"\x00")[::-1]:
             case []:
                 return {}
             case [protocol] if protocol in _PROTOCOLS:
@@ -143,11 +136,11 @@ class ServiceNames:
             case [protocol, service] if protocol in _PROTOCOLS:
                 if not service.startswith(b"_") or not (found := self._instances(service[1:])):
                     return None
-                node = self._node(found.passing(), service[1:], origin)
+                node = self._node(found.passing, service[1:], origin)
                 return {SRV: node[SRV]} if SRV in node else {}
             case [service]:
                 found = self._instances(service)
-                return self._node(found.passing(), service, origin) if found else None
+                return self._node(found.passing, service, origin) if found else None
             case [service, selected] if selected == _INSTANCES:
                 return {} if self._instances(service) else None
             case [service, selected]:

@@ -27,8 +27,6 @@ class CookiePolicy(StrEnum):
 
 
 class RrlSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The settings of response rate limiting."""
-
     rate: int = 0
     """Answers of one kind for one network in a second; 0 means no limit."""
     slip: int = 2

@@ -34,8 +34,6 @@ def signature_of(zone: SignedZone, owner: bytes, rrtype: int, records: bytes, no
 class SharedProofs:
     """The authority sections of negative answers."""
 
-    __slots__ = ("_proofs",)
-
     def __init__(self) -> None:
         self._proofs: dict[tuple[object, bytes, int], tuple[Ready, int]] = {}
         """With the time when they expire."""

@@ -87,19 +87,6 @@ _NO_SOA: Final = RRset(0, ())
 class _Form:
     """What queries have in common that differ in id and name only."""
 
-    __slots__ = (
-        "_end",
-        "_heads",
-        "_start",
-        "dnssec_ok",
-        "in_zones",
-        "limit",
-        "no_data",
-        "no_name",
-        "opt",
-        "qtype",
-    )
-
     def __init__(self, query_bytes: bytes, query: Query) -> None:
         self.qtype = query.qtype
         self.in_zones = query.qtype in _PLAIN_TYPES
@@ -124,8 +111,6 @@ class _Form:
 
 class _KeyForm:
     """What queries have in common that differ in id and key only."""
-
-    __slots__ = ("any_type", "authority", "end", "entry", "form", "found", "head", "start", "tail_bytes")
 
     def __init__(self, form: _Form, relative: bytes, authority: bytes, tail_bytes: int) -> None:
         """`relative` is the folded name before the key, `authority` the SOA of negative answers."""
@@ -154,20 +139,6 @@ class _KeyForm:
 
 class _Place:
     """What is known of the names one label below a name."""
-
-    __slots__ = (
-        "apex",
-        "denials",
-        "edition",
-        "has_wildcard",
-        "is_open",
-        "is_signed",
-        "names",
-        "seen",
-        "soa",
-        "soa_names",
-        "zone",
-    )
 
     def __init__(self, edition: object, seen: int) -> None:
         self.edition = edition
@@ -201,22 +172,6 @@ class _Place:
 
 class Templates:
     """Answers datagrams from one view, where that can be done by template."""
-
-    __slots__ = (
-        "_apexes",
-        "_blocks",
-        "_forms",
-        "_has_zone",
-        "_key_forms",
-        "_packet_answers",
-        "_places",
-        "_proofs",
-        "_round",
-        "_signed_keys",
-        "_view",
-        "_zone_of",
-        "packets",
-    )
 
     def __init__(self, view: View) -> None:
         self._view = view

@@ -24,12 +24,11 @@ from aspen.dns.wire.message import (
     Query,
     Rcode,
     opt_record,
-    read_record,
+    read_records,
     reply_header,
     section_counts,
 )
 from aspen.dns.wire.name import HEADER_BYTES
-from aspen.dns.wire.rrset import Record
 from aspen.dns.wire.writer import Records, ReplyWriter
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, Node, ZoneReader, soa_serial
@@ -82,11 +81,8 @@ def notified_serial(message: bytes, query: Query) -> int | None:
 
 
 def _find_serial(message: bytes, query: Query, *, in_answer: bool) -> int | None:
-    _, answers, authority, _ = section_counts(message)
-    offset = query.question_end
-    for index in range(answers + authority):
-        record = read_record(message, offset)
-        offset = record.rdata_end
+    answers = section_counts(message)[1]
+    for index, record in enumerate(read_records(message, 2)):
         if (index < answers) is in_answer and record.rrtype == SOA and record.owner.lower() == query.name:
             if record.rdata_end - record.rdata_start < SOA_NUMBERS_BYTES:
                 raise DnsWireError("an SOA that is too short")
@@ -112,7 +108,7 @@ class Form(Enum):
 
 class Transfer(NamedTuple):
     form: Form
-    records: Iterator[Record | ZoneRecord]
+    records: Iterator[ZoneRecord]
 
 
 def plan_transfer(zone: TransferZone, query: Query, serial: int | None, transport: DnsTransport) -> Transfer:
@@ -127,15 +123,14 @@ def plan_transfer(zone: TransferZone, query: Query, serial: int | None, transpor
     return Transfer(Form.AXFR, _whole(zone, soa))
 
 
-def soa_of(zone: ZoneReader) -> Record:
-    """The SOA record of a zone."""
+def soa_of(zone: ZoneReader) -> ZoneRecord:
     rrset = (zone.node(zone.apex) or {}).get(SOA)
     if rrset is None:
         raise InvariantViolation("a zone without SOA")
-    return Record(zone.apex, SOA, rrset.ttl, rrset.rdatas[0])
+    return ZoneRecord(zone.apex, SOA, rrset.ttl, rrset.rdatas[0])
 
 
-def _whole(zone: TransferZone, soa: Record) -> Iterator[Record | ZoneRecord]:
+def _whole(zone: TransferZone, soa: ZoneRecord) -> Iterator[ZoneRecord]:
     """RFC 5936 §2.2."""
     yield soa
     for owner, node in zone.walk_served():
@@ -143,11 +138,11 @@ def _whole(zone: TransferZone, soa: Record) -> Iterator[Record | ZoneRecord]:
             if rrtype != SOA:
                 for rdata in rrset.rdatas:
                     ttl = original_ttl(rdata) if rrtype == RRSIG else rrset.ttl
-                    yield Record(owner, rrtype, ttl, rdata)
+                    yield ZoneRecord(owner, rrtype, ttl, rdata)
     yield soa
 
 
-def _incremental(soa: Record, steps: Iterable[Difference]) -> Iterator[Record | ZoneRecord]:
+def _incremental(soa: ZoneRecord, steps: Iterable[Difference]) -> Iterator[ZoneRecord]:
     """RFC 1995 §4."""
     yield soa
     for step in steps:
@@ -158,7 +153,7 @@ def _incremental(soa: Record, steps: Iterable[Difference]) -> Iterator[Record | 
 
 
 def transfer_steps(
-    message: bytes, query: Query, records: Iterable[Record | ZoneRecord], room: int = 0
+    message: bytes, query: Query, records: Iterable[ZoneRecord], room: int = 0
 ) -> Iterator[bytes]:
     """The records in reply messages to a query; each leaves `room` octets for a signature. The question and
     OPT stand in the first message alone (RFC 5936 §2.2.1, §2.2.5). At empty ones others may have their turn.
@@ -171,7 +166,7 @@ def transfer_steps(
     for number, record in enumerate(records, 1):
         if number % DNS_TRANSFER_RECORDS == 0:
             yield b""
-        entry = Records(record.owner, record.rrtype, record.ttl, (record.rdata,), 1)
+        entry = Records(record.owner, record.rrtype, record.ttl, (record.rdata,))
         if not writer.add(entry):
             if count:
                 yield _message(message, question, writer, count, opt)

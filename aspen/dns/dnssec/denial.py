@@ -45,9 +45,9 @@ class _NsecDenial:
     def no_data(self, name: bytes) -> Iterator[Link]:
         """A name lacks the type. §3.1.3.1: its NSEC, or the one before an empty non-terminal; §3.1.3.4: if
         only a wildcard matches, its NSEC and the proof that nothing closer does."""
-        made = self._zone.dnssec_node(name)
-        if NSEC in made:
-            yield name, made
+        dnssec = self._zone.dnssec_node(name)
+        if NSEC in dnssec:
+            yield name, dnssec
             return
         before, covering = self._before(name)
         yield before, covering
@@ -75,10 +75,10 @@ def next_name(nsec: RRset) -> bytes:
     return rdata[: label_offsets(rdata)[-1] + 1]
 
 
-def closest_encloser(name: bytes, before: bytes, made: Node) -> bytes:
+def closest_encloser(name: bytes, before: bytes, dnssec: Node) -> bytes:
     """The longest existing name above one that doesn't exist. The NSEC that covers that one tells: whatever
     exists above it is also above one of the NSEC's two names."""
-    above = {each[offset:] for each in (before, next_name(made[NSEC])) for offset in label_offsets(each)}
+    above = {each[offset:] for each in (before, next_name(dnssec[NSEC])) for offset in label_offsets(each)}
     return next(name[offset:] for offset in label_offsets(name) if name[offset:] in above)
 
 

@@ -10,8 +10,8 @@ name, its data and the day only, so all nodes send the same ones.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple, Protocol
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
 from zlib import crc32
 
 from aspen.dns.dnssec.records import NSEC, RRSIG, nsec_rdata, rrsig_fields, signed_data
@@ -31,37 +31,11 @@ from aspen.limits import (
     DNSSEC_ONLINE_STEP_S,
 )
 
+if TYPE_CHECKING:  # the import takes time and memory, which processes without signed origins do without
+    from aspen.dns.dnssec.rollover import ZoneKeys
+
 _WITHOUT_NAMES: Final = frozenset({A, AAAA, TXT})
 """Frequent types whose data has one spelling."""
-
-
-class SigningKey(Protocol):
-    @property
-    def algorithm(self) -> int: ...
-
-    @property
-    def tag(self) -> int: ...
-
-    @property
-    def sign(self) -> Callable[[bytes], bytes]: ...
-
-
-class SigningKeys(Protocol):
-    """The keys of an origin. Importing their module takes time and memory, which processes without signed
-    origins do without."""
-
-    @property
-    def ring(self) -> Any:
-        """As they are stored."""
-        ...
-
-    def signers(self, rrtype: int) -> Sequence[SigningKey]:
-        """Those that sign RRsets of this type."""
-        ...
-
-    def apex_records(self, apex: bytes) -> Mapping[int, RRset]:
-        """The DNSKEY records, and others that are about keys."""
-        ...
 
 
 class _Signatures(NamedTuple):
@@ -79,25 +53,11 @@ class OnlineSigning:
     """The origins that are signed while answering, and the signatures made so far. All copies of a view share
     this object."""
 
-    __slots__ = (
-        "_cache",
-        "_earlier",
-        "_is_limited",
-        "_left",
-        "_now_s",
-        "_per_s",
-        "_recent",
-        "delayed",
-        "made",
-        "until_s",
-        "zones",
-    )
-
     def __init__(self, cache: int = DNSSEC_ONLINE_CACHE, per_s: int = DNSSEC_ONLINE_PER_S) -> None:
         """`cache` is the number of signatures that are kept, `per_s` that of new ones by datagram."""
         self.zones: dict[bytes, OnlineZone] = {}
         """By the origin's folded name."""
-        self.made = 0
+        self.signed = 0
         """New signatures."""
         self.delayed = 0
         """Answers that weren't sent by UDP because there were too many new signatures."""
@@ -111,14 +71,14 @@ class OnlineSigning:
         self._recent: dict[_Key, _Signatures] = {}
         self._earlier: dict[_Key, _Signatures] = {}
 
-    def replace(self, keys: Mapping[bytes, SigningKeys | None]) -> None:
+    def replace(self, keys: Mapping[bytes, ZoneKeys | None]) -> None:
         """Sign for these origins from now on. None stands for keys that this process doesn't have yet."""
         self.zones = {apex: OnlineZone(apex, found, self) for apex, found in keys.items()}
         self._recent, self._earlier = {}, {}
 
     def without_keys(self) -> list[bytes]:
         """The origins whose keys this process doesn't have."""
-        return [apex for apex, zone in self.zones.items() if not zone.has_keys]
+        return [apex for apex, zone in self.zones.items() if zone.keys is None]
 
     def begin(self, now_s: int, *, is_limited: bool) -> None:
         """The next answer is made at this time (seconds since 1970). `is_limited` if it is sent by datagram:
@@ -129,7 +89,7 @@ class OnlineSigning:
         self.until_s = now_s + DNSSEC_ONLINE_STEP_S
 
     def rrsigs(
-        self, apex: bytes, keys: SigningKeys | None, owner: bytes, rrtype: int, rrset: RRset
+        self, apex: bytes, keys: ZoneKeys | None, owner: bytes, rrtype: int, rrset: RRset
     ) -> tuple[bytes, ...]:
         """The RRSIG records of a folded owner's RRset. Raises `CannotSign`."""
         if rrtype not in _WITHOUT_NAMES or len(rrset.rdatas) > 1:  # answers may rotate
@@ -152,7 +112,7 @@ class OnlineSigning:
         self._recent[key] = signatures
 
     def _sign(
-        self, apex: bytes, keys: SigningKeys | None, owner: bytes, rrtype: int, rrset: RRset
+        self, apex: bytes, keys: ZoneKeys | None, owner: bytes, rrtype: int, rrset: RRset
     ) -> _Signatures:
         now_s = self._now_s
         if keys is None or not now_s:
@@ -162,20 +122,12 @@ class OnlineSigning:
                 self.delayed += 1
                 raise CannotSign("too many new signatures in this second")
             self._left -= 1
-        self.made += 1
+        self.signed += 1
         since_s = now_s - (now_s + crc32(owner)) % DNSSEC_ONLINE_STEP_S
+        valid_s = since_s - DNSSEC_INCEPTION_S, since_s + DNSSEC_ONLINE_S
         rdatas = []
         for key in keys.signers(rrtype):
-            fields = rrsig_fields(
-                owner,
-                rrtype,
-                rrset.ttl,
-                key.algorithm,
-                key.tag,
-                apex,
-                since_s - DNSSEC_INCEPTION_S,
-                since_s + DNSSEC_ONLINE_S,
-            )
+            fields = rrsig_fields(owner, rrtype, rrset.ttl, key.algorithm, key.tag, apex, valid_s)
             rdatas.append(fields + key.sign(signed_data(fields, owner, rrtype, rrset)))
         return _Signatures(since_s, since_s + DNSSEC_ONLINE_STEP_S, tuple(rdatas))
 
@@ -183,11 +135,9 @@ class OnlineSigning:
 class OnlineZone:
     """Signs the sections of answers from one origin. Each method may raise `CannotSign`."""
 
-    __slots__ = ("_keys", "_own_records", "_signing", "apex")
-
-    def __init__(self, apex: bytes, keys: SigningKeys | None, signing: OnlineSigning) -> None:
+    def __init__(self, apex: bytes, keys: ZoneKeys | None, signing: OnlineSigning) -> None:
         self.apex = apex
-        self._keys = keys
+        self.keys = keys
         self._signing = signing
         self._own_records: Node = {} if keys is None else keys.apex_records(apex)
 
@@ -195,14 +145,10 @@ class OnlineZone:
         """A layer with the records of the keys, at the apex."""
         return node if owner != self.apex else {**(node or {}), **self._own_records}
 
-    @property
-    def has_keys(self) -> bool:
-        return self._keys is not None
-
     def signatures(self, records: Records, ttl: int | None = None) -> Records:
         """The RRSIG records of an RRset. `ttl` is its own TTL, if it is sent with a lower one."""
         rrset = RRset(records.ttl if ttl is None else ttl, records.rdatas)
-        rdatas = self._signing.rrsigs(self.apex, self._keys, records.owner.lower(), records.rrtype, rrset)
+        rdatas = self._signing.rrsigs(self.apex, self.keys, records.owner.lower(), records.rrtype, rrset)
         return Records(records.owner, RRSIG, records.ttl, rdatas)
 
     def answer(self, before: Sequence[Records], sent: Iterable[Records]) -> Iterator[Records]:
@@ -219,8 +165,8 @@ class OnlineZone:
 
     def denial(self, name: bytes, types: Iterable[int] | None, ttl: int) -> Iterator[Records]:
         """The NSEC of a name (RFC 9824 §3.1, §3.2). `types` are those it has; None if it doesn't exist."""
-        made = (RRSIG, NSEC, NXNAME) if types is None else (RRSIG, NSEC, *types)
-        yield from self._nsec(name, next_name(name.lower(), self.apex), made, ttl)
+        listed = (RRSIG, NSEC, NXNAME) if types is None else (RRSIG, NSEC, *types)
+        yield from self._nsec(name, next_name(name.lower(), self.apex), listed, ttl)
 
     def no_ds(self, cut: bytes, ttl: int) -> Iterator[Records]:
         """The proof that a delegation is unsigned. It covers no name below (§3.4)."""

@@ -30,13 +30,13 @@ class Proofs:
         for records in sent:
             yield records
             owner = records.owner.lower()
-            made = self._zone.dnssec_node(owner)
-            if made:
-                yield from self._signatures(records, made)
+            dnssec = self._zone.dnssec_node(owner)
+            if dnssec:
+                yield from self._signatures(records, dnssec)
                 continue
-            made = self._zone.dnssec_node(WILDCARD + self._denial.encloser(owner))
+            dnssec = self._zone.dnssec_node(WILDCARD + self._denial.encloser(owner))
             # None for the CNAME that a DNAME makes (RFC 6672 §5.3.1).
-            found = list(self._signatures(records, made))
+            found = list(self._signatures(records, dnssec))
             if found:
                 yield from found
                 authority += self._links(self._denial.no_closer(owner))
@@ -68,9 +68,9 @@ class Proofs:
                 owner = WILDCARD + self._denial.encloser(owner)
             yield from self._signatures(records, self._zone.dnssec_node(owner))
 
-    def _signatures(self, records: Records, made: Node) -> Iterator[Records]:
+    def _signatures(self, records: Records, dnssec: Node) -> Iterator[Records]:
         """The RRSIG records of an RRset. They are sent with its owner and TTL."""
-        there = made.get(RRSIG)
+        there = dnssec.get(RRSIG)
         if there is None:
             return
         covered = records.rrtype.to_bytes(2, "big")
@@ -82,8 +82,8 @@ class Proofs:
     def _links(self, links: Iterable[Link]) -> Iterator[Records]:
         """NSEC or NSEC3 records, each once, with their signatures."""
         rrtype = self._denial.rrtype
-        for owner, made in dict(links).items():
-            if rrtype in made:
-                denying = records_of(owner, rrtype, made[rrtype])
+        for owner, dnssec in dict(links).items():
+            if rrtype in dnssec:
+                denying = records_of(owner, rrtype, dnssec[rrtype])
                 yield denying
-                yield from self._signatures(denying, made)
+                yield from self._signatures(denying, dnssec)

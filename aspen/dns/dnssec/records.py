@@ -10,7 +10,7 @@ from typing import Final
 from aspen.dns.wire.name import label_offsets
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import canonical_rdata
+from aspen.dns.zones.zone import WILDCARD, canonical_rdata
 
 DS: Final = 43
 RRSIG: Final = 46
@@ -40,7 +40,6 @@ class Part(Enum):
 _FIXED: Final = struct.Struct(">HBBIIIH")  # covered, algorithm, labels, TTL, expiration, inception, key tag
 _OWNER: Final = struct.Struct(">HHI")  # type, class, TTL
 _CLASS_IN: Final = 1
-_WILDCARD: Final = b"\x01*"
 _HALF: Final = 1 << 31
 _MASK: Final = (1 << 32) - 1
 
@@ -92,18 +91,11 @@ def signer_name(rrsig: bytes) -> bytes:
 
 
 def rrsig_fields(
-    owner: bytes,
-    rrtype: int,
-    ttl: int,
-    algorithm: int,
-    tag: int,
-    apex: bytes,
-    inception_s: int,
-    expiration_s: int,
+    owner: bytes, rrtype: int, ttl: int, algorithm: int, tag: int, apex: bytes, valid_s: tuple[int, int]
 ) -> bytes:
-    """The RDATA of an RRSIG without its signature."""
-    labels = len(label_offsets(owner)) - 1 - owner.startswith(_WILDCARD)
-    times = expiration_s & _MASK, inception_s & _MASK
+    """The RDATA of an RRSIG without its signature. `valid_s` are its inception and expiration."""
+    labels = len(label_offsets(owner)) - 1 - owner.startswith(WILDCARD)
+    times = valid_s[1] & _MASK, valid_s[0] & _MASK
     return _FIXED.pack(rrtype, algorithm, labels, ttl, *times, tag) + apex
 
 

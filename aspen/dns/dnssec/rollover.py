@@ -245,13 +245,13 @@ def with_next_stage(ring: KeyRing, ended: Rollover, now_s: int) -> KeyRing:
     return msgspec.structs.replace(put(ring, ended), keys=(*kept, *used), foreign_ttl_s=foreign_ttl_s)
 
 
-def others_records(apex: bytes, made: Node, keys: ZoneKeys) -> Node:
+def others_records(apex: bytes, dnssec: Node, keys: ZoneKeys) -> Node:
     """The DNSKEY, CDS and CDNSKEY records that other providers have at the apex of a signed zone (RFC 8901
-    §2.1.2). `made` are the apex' DNSSEC records, and `keys` those that signed them."""
+    §2.1.2). `dnssec` are the apex' DNSSEC records, and `keys` those that signed them."""
     ours = keys.apex_records(apex)
     rest = {
-        rrtype: RRset(made[rrtype].ttl, tuple([each for each in made[rrtype].rdatas if each not in own]))
-        for rrtype in KEY_TYPES & made.keys()
+        rrtype: RRset(dnssec[rrtype].ttl, tuple([each for each in dnssec[rrtype].rdatas if each not in own]))
+        for rrtype in KEY_TYPES & dnssec.keys()
         for own in (ours[rrtype].rdatas if rrtype in ours else (),)
     }
     return {rrtype: rrset for rrtype, rrset in rest.items() if rrset.rdatas}
@@ -315,9 +315,9 @@ class ZoneKeys:
     def signers(self, rrtype: int) -> tuple[ZoneKey, ...]:
         return self.key_signers if rrtype in KEY_TYPES else self.zone_signers
 
-    def have_signed(self, made: Node) -> bool:
+    def have_signed(self, dnssec: Node) -> bool:
         """Whether the signatures of a name are those of the present signers."""
-        tags = {signing_tag(rrsig) for rrsig in made[RRSIG].rdatas if covered(rrsig) not in KEY_TYPES}
+        tags = {signing_tag(rrsig) for rrsig in dnssec[RRSIG].rdatas if covered(rrsig) not in KEY_TYPES}
         return tags == {key.tag for key in self.zone_signers}
 
     def apex_records(self, apex: bytes) -> dict[int, RRset]:

@@ -91,10 +91,10 @@ class ZoneSigner:
         return seconds_left(rrsig, self._now_s) < limits.DNSSEC_REFRESH_S + limits.DNSSEC_AHEAD_S
 
     def sign_name(
-        self, owner: bytes, node: Node, following: bytes, nsec_ttl: int, signed: Node, made: Node
+        self, owner: bytes, node: Node, following: bytes, nsec_ttl: int, signed: Node, dnssec: Node
     ) -> Node:
         """The DNSSEC records of a name, whose own are `node`. `following` is the next name of the chain;
-        `signed` and `made` are the name's own and its DNSSEC records when it was last signed."""
+        `signed` and `dnssec` are the name's own and its DNSSEC records when it was last signed."""
         at_cut = NS in node and owner != self._apex
         at_apex = owner == self._apex
         rrsets = {
@@ -105,11 +105,11 @@ class ZoneSigner:
         types = {NS, *rrsets} if at_cut else set(rrsets)
         result = dict(self._key_records) if at_apex else {}
         result[NSEC] = RRset(nsec_ttl, (nsec_rdata(following, {RRSIG, *types, NSEC, *result}),))
-        there = made[RRSIG].rdatas if made else ()
+        there = dnssec[RRSIG].rdatas if dnssec else ()
         known = {(covered(rrsig), signing_tag(rrsig)): rrsig for rrsig in there if not self.is_due(rrsig)}
         rrsigs = []
         for rrtype, rrset in (*rrsets.items(), *result.items()):
-            is_same = rrset == (made if rrtype in result else signed).get(rrtype)
+            is_same = rrset == (dnssec if rrtype in result else signed).get(rrtype)
             for key in self._keys.signers(rrtype) if at_apex else self._keys.zone_signers:
                 rrsig = known.get((rrtype, key.tag)) if is_same else None
                 rrsigs.append(rrsig or self._sign(key, owner, rrtype, rrset))
@@ -122,10 +122,8 @@ class ZoneSigner:
         # zone that was signed at once would always be renewed at once.
         latest_s = self._now_s + limits.DNSSEC_SIGNATURE_S
         expiration_s = latest_s - (latest_s - crc32(owner)) % limits.DNSSEC_SPREAD_S
-        inception_s = self._now_s - limits.DNSSEC_INCEPTION_S
-        fields = rrsig_fields(
-            owner, rrtype, rrset.ttl, key.algorithm, key.tag, self._apex, inception_s, expiration_s
-        )
+        valid_s = self._now_s - limits.DNSSEC_INCEPTION_S, expiration_s
+        fields = rrsig_fields(owner, rrtype, rrset.ttl, key.algorithm, key.tag, self._apex, valid_s)
         return fields + key.sign(signed_data(fields, owner, rrtype, rrset))
 
 
@@ -185,12 +183,12 @@ def resign(
         return apex if name is None else name
 
     nsec_ttl = negative_ttl(zone.get(apex)[SOA])
-    made: dict[bytes, Node] = dict.fromkeys(gone, _NOTHING)
+    dnssec: dict[bytes, Node] = dict.fromkeys(gone, _NOTHING)
     for owner in relinked:
-        made[owner] = signer.sign_name(
+        dnssec[owner] = signer.sign_name(
             owner, zone.get(owner), following(owner), nsec_ttl, zone.stored(owner), chain.get(owner)
         )
-    return made
+    return dnssec
 
 
 def _below_cut(zone: ChangedZone, owner: bytes) -> bool:

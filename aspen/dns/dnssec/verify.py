@@ -37,7 +37,7 @@ from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.rules import NS
-from aspen.dns.zones.zone import Node, SignedZone
+from aspen.dns.zones.zone import WILDCARD, Node, SignedZone
 from aspen.limits import DNSSEC_ITERATIONS
 
 Verify = Callable[[bytes, bytes], None]
@@ -60,7 +60,6 @@ _ED25519: Final = 15
 _ED448: Final = 16
 _SHA1: Final = 1
 _OPT_OUT: Final = 1
-_WILDCARD: Final = b"\x01*"
 _MISSING: Final = "it is missing"
 _WRONG_NEXT: Final = "its next name isn't that of the zone"
 
@@ -147,16 +146,16 @@ class ZoneVerifier:
             if cut is not None and relative_to(owner, cut) is not None:
                 continue
             cut = owner if NS in node and owner != apex else None
-            made = zone.dnssec_node(owner)
-            signed += bool(made)
-            yield from self._signatures(owner, node, made, at_cut=cut is not None)
+            dnssec = zone.dnssec_node(owner)
+            signed += bool(dnssec)
+            yield from self._signatures(owner, node, dnssec, at_cut=cut is not None)
             types = set(node) if cut is None else {NS, DS} & node.keys()
             if zone.nsec3param:
                 is_unsigned = cut is not None and DS not in types
-                yield from self._hashed_names(owner, last, types | made.keys(), is_unsigned=is_unsigned)
+                yield from self._hashed_names(owner, last, types | dnssec.keys(), is_unsigned=is_unsigned)
             elif owner != apex:
                 yield from self._link(last, last_types, owner)
-            last, last_types = owner, types | made.keys()
+            last, last_types = owner, types | dnssec.keys()
             yield None
         if zone.nsec3param:
             yield from self._hashed_chain()
@@ -173,11 +172,11 @@ class ZoneVerifier:
 
     def _read_keys(self) -> Fault | None:
         apex = self._zone.apex
-        made = self._zone.dnssec_node(apex)
-        if DNSKEY not in made:
+        dnssec = self._zone.dnssec_node(apex)
+        if DNSKEY not in dnssec:
             return Fault(apex, DNSKEY, "the zone isn't signed: it has no DNSKEY")
         entry_points: dict[tuple[int, int], list[Verify]] = {}
-        for dnskey in made[DNSKEY].rdatas:
+        for dnskey in dnssec[DNSKEY].rdatas:
             flags = int.from_bytes(dnskey[:2], "big")
             if flags & _ZONE_KEY and not flags & _REVOKED:
                 try:
@@ -194,33 +193,33 @@ class ZoneVerifier:
         # The parent zone's DS refers to a key with SEP, so such a key must have signed them, if there is one.
         keys, self._keys = self._keys, entry_points or self._keys
         algorithms = {algorithm for algorithm, _ in self._keys}
-        good, reason = self._valid(apex, DNSKEY, made[DNSKEY], made, algorithms)
+        good, reason = self._valid(apex, DNSKEY, dnssec[DNSKEY], dnssec, algorithms)
         self._keys = keys
         self._algorithms = set(good)
         return None if good else Fault(apex, DNSKEY, reason)
 
-    def _signatures(self, owner: bytes, node: Node, made: Node, *, at_cut: bool) -> Iterator[Fault]:
+    def _signatures(self, owner: bytes, node: Node, dnssec: Node, *, at_cut: bool) -> Iterator[Fault]:
         """Check the signatures of a name's RRsets."""
         rrsets = {rrtype: rrset for rrtype, rrset in node.items() if not at_cut or rrtype == DS}
-        rrsets |= {rrtype: rrset for rrtype, rrset in made.items() if rrtype != RRSIG}
+        rrsets |= {rrtype: rrset for rrtype, rrset in dnssec.items() if rrtype != RRSIG}
         for rrtype, rrset in rrsets.items():
-            good, reason = self._valid(owner, rrtype, rrset, made, self._algorithms)
+            good, reason = self._valid(owner, rrtype, rrset, dnssec, self._algorithms)
             if len(good) < len(self._algorithms):
                 yield Fault(owner, rrtype, reason)
             else:
                 self.expires_s = min(self.expires_s, *good.values())
-        for rrtype in {covered(rrsig) for rrsig in made[RRSIG].rdatas} if RRSIG in made else ():
+        for rrtype in {covered(rrsig) for rrsig in dnssec[RRSIG].rdatas} if RRSIG in dnssec else ():
             if rrtype not in rrsets:
                 yield Fault(owner, rrtype, "there is a signature, and no such RRset that could have one")
 
     def _valid(
-        self, owner: bytes, rrtype: int, rrset: RRset, made: Node, algorithms: set[int]
+        self, owner: bytes, rrtype: int, rrset: RRset, dnssec: Node, algorithms: set[int]
     ) -> tuple[dict[int, int], str]:
         """The algorithms with a valid signature, with its expiry, and what is wrong with other ones."""
         good: dict[int, int] = {}
         reason = "its signature is missing"
-        labels = len(label_offsets(owner)) - 1 - owner.startswith(_WILDCARD)
-        for rrsig in made[RRSIG].rdatas if RRSIG in made else ():
+        labels = len(label_offsets(owner)) - 1 - owner.startswith(WILDCARD)
+        for rrsig in dnssec[RRSIG].rdatas if RRSIG in dnssec else ():
             algorithm = rrsig[2]
             if covered(rrsig) != rrtype or algorithm not in algorithms:
                 continue
@@ -256,9 +255,7 @@ class ZoneVerifier:
 
     def _refused_hashing(self) -> Fault | None:
         nsec3param = self._zone.nsec3param
-        if not nsec3param:
-            return None
-        if nsec3param[0] != _SHA1 or iterations_of(nsec3param) > DNSSEC_ITERATIONS:
+        if nsec3param and (nsec3param[0] != _SHA1 or iterations_of(nsec3param) > DNSSEC_ITERATIONS):
             reason = f"names are hashed by SHA-1, at most 1 + {DNSSEC_ITERATIONS} times (RFC 9276 §3)"
             return Fault(self._zone.apex, NSEC3PARAM, reason)
         return None
@@ -289,11 +286,11 @@ class ZoneVerifier:
             self._missing.clear()
 
     def _hashed_name(self, name: bytes, types: set[int], *, may_lack: bool) -> Iterator[Fault]:
-        (_, made), is_own = self._zone.nsec3(hash_name(name, self._zone.nsec3param))
-        if NSEC3 not in made:  # there is only its signature
+        (_, dnssec), is_own = self._zone.nsec3(hash_name(name, self._zone.nsec3param))
+        if NSEC3 not in dnssec:  # there is only its signature
             yield Fault(name, NSEC3, _MISSING)
             return
-        nsec3 = made[NSEC3].rdatas[0]
+        nsec3 = dnssec[NSEC3].rdatas[0]
         if is_own:
             self._hashed += 1
             if nsec3[_hash_end(nsec3) :] != nsec_rdata(b"", types):
@@ -306,16 +303,14 @@ class ZoneVerifier:
     def _hashed_chain(self) -> Iterator[Fault | None]:
         """Check that each NSEC3 leads to the next one, and that none is of another chain."""
         nsec3param, count, first, wanted = self._zone.nsec3param, 0, b"", b""
-        for owner, made in self._zone.walk_nsec3():
+        for owner, dnssec in self._zone.walk_nsec3():
             count += 1
-            yield from self._signatures(owner, {}, made, at_cut=False)
-            if NSEC3 not in made:
+            yield from self._signatures(owner, {}, dnssec, at_cut=False)
+            if NSEC3 not in dnssec:
                 continue
-            label, nsec3 = owner[1 : 1 + owner[0]], made[NSEC3].rdatas[0]
-            if len(made[NSEC3].rdatas) > 1 or (nsec3[:1], nsec3[2 : 5 + nsec3[4]]) != (
-                nsec3param[:1],
-                nsec3param[2:],
-            ):
+            label, nsec3 = owner[1 : 1 + owner[0]], dnssec[NSEC3].rdatas[0]
+            hashing = nsec3[:1], nsec3[2 : 5 + nsec3[4]]  # without the flags
+            if len(dnssec[NSEC3].rdatas) > 1 or hashing != (nsec3param[:1], nsec3param[2:]):
                 yield Fault(owner, NSEC3, "it isn't of the chain that the zone's NSEC3PARAM is about")
             elif wanted and wanted != label:
                 yield Fault(owner, NSEC3, _WRONG_NEXT)

@@ -41,6 +41,7 @@ from aspen.dns.wire.message import (
     Rcode,
     RecordView,
     bare_reply,
+    is_data_type,
     rdata_of,
     read_record,
     section_counts,
@@ -48,8 +49,8 @@ from aspen.dns.wire.message import (
 from aspen.dns.wire.name import HEADER_BYTES, name_to_text, read_name, relative_to
 from aspen.dns.zones.entry_checks import check_entry
 from aspen.dns.zones.master_file import record_text
-from aspen.dns.zones.rules import ZoneRecord, is_data_type
-from aspen.dns.zones.update_rules import first_forbidden
+from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.update_rules import permits
 from aspen.errors import CommandError, DnsWireError, OutcomeUnknown, ProposalError, ZoneError, ZoneRuleError
 from aspen.state.zones.commands import ChangeKind, Prerequisite, PrerequisiteKind, RecordUpdate, ZoneUpdate
 
@@ -242,7 +243,9 @@ class Updates:
         command = parse_update(asked.message, zone)
         apex, client = name_to_text(zone.apex), asked.client_text
         if asked.signer is not None and (rules := asked.signer.key.only):
-            forbidden = first_forbidden(command.changes, rules)
+            forbidden = next(
+                (each for each in command.changes if not permits(rules, each.owner, each.rrtype)), None
+            )
             if forbidden is not None:
                 name = name_to_text(forbidden.owner)
                 key = name_to_text(asked.signer.key.name)

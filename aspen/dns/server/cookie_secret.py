@@ -71,11 +71,10 @@ class CookieSecretDuty:
         maker = read_cookie_maker(self._settings)
         fresh = secrets.token_bytes(SECRET_BYTES)
         if maker is None:
-            first = CookieSecrets(secrets.token_bytes(SECRET_BYTES), fresh, rolled_at_ms=now_ms)
-            await self._put(first)
+            value = CookieSecrets(secrets.token_bytes(SECRET_BYTES), fresh, rolled_at_ms=now_ms)
         elif now_ms - maker.secrets.rolled_at_ms >= DNS_COOKIE_SECRET_MS:
-            await self._put(maker.secrets.rolled(fresh, now_ms))
-        return False
-
-    async def _put(self, value: CookieSecrets) -> None:
+            value = maker.secrets.rolled(fresh, now_ms)
+        else:
+            return False
         await self._proposer.propose(SettingPut(SETTING, msgspec.msgpack.encode(value)))
+        return False

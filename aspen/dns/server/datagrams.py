@@ -119,17 +119,13 @@ class Datagrams:
         """A datagram that somebody else is to answer."""
         at = self._names_at + slot * _NAME_BYTES
         name = self.area[at : at + _NAME_BYTES]
+        port = int.from_bytes(name[2:4], "big")
         client: tuple[Any, ...]
         if self._is_v6:
             flow, scope = int.from_bytes(name[4:8], "big"), int.from_bytes(name[24:28], sys.byteorder)
-            client = (
-                socket.inet_ntop(socket.AF_INET6, name[8:24]),
-                int.from_bytes(name[2:4], "big"),
-                flow,
-                scope,
-            )
+            client = socket.inet_ntop(socket.AF_INET6, name[8:24]), port, flow, scope
         else:
-            client = socket.inet_ntop(socket.AF_INET, name[4:8]), int.from_bytes(name[2:4], "big")
+            client = socket.inet_ntop(socket.AF_INET, name[4:8]), port
         source: Ancillary = []
         if self._is_wildcard:
             info = self._controls_at + slot * _CONTROL_BYTES + _INFO_AT
@@ -144,9 +140,7 @@ class Datagrams:
         its interface: a link-local one."""
         area, info = self.area, self._controls_at + slot * _CONTROL_BYTES + _INFO_AT
         if not self._is_v6:
-            area[info : info + 4] = (
-                _ANY_INTERFACE  # in_pktinfo: interface, local address, header's destination
-            )
+            area[info : info + 4] = _ANY_INTERFACE  # in_pktinfo: interface, local address, destination
         elif area[info] != 0xFE or area[info + 1] & 0xC0 != 0x80:
             area[info + 16 : info + 20] = _ANY_INTERFACE  # in6_pktinfo: address, interface
 

@@ -25,11 +25,6 @@ from aspen.limits import DNS_TCP_MESSAGE_BYTES
 _FOREIGN: Final = extended_error(EDE_OTHER, "from the DHT, not replicated")
 
 
-def _room(query: bytes) -> int:
-    """The maximum size of a datagram for the client."""
-    return size_limit(parse_query(query).edns, DnsTransport.UDP)
-
-
 def waiting_stream(stream: Defer) -> Defer:
     """Wrap a function that answers messages of connections, so that it waits for the lookup of unknown
     keys."""
@@ -54,11 +49,7 @@ class WaitingAnswers:
     """Answers the datagrams from the workers. Its `datagram` is a `forward.Answer`."""
 
     def __init__(
-        self,
-        view: View,
-        settings: DnsSettings,
-        cookies: Callable[[], CookieMaker | None],
-        otherwise: Answer,
+        self, view: View, settings: DnsSettings, cookies: Callable[[], CookieMaker | None], otherwise: Answer
     ) -> None:
         """`view` is over `FallbackRecords`."""
         self._answers = UdpAnswers(view, policy=settings.cookies, caching=False, waiting=True)
@@ -66,7 +57,6 @@ class WaitingAnswers:
         self._otherwise = otherwise
 
     def replace_view(self, view: View) -> None:
-        """Answer from another view from now on."""
         self._answers.replace_view(view)
 
     async def datagram(self, query_untrusted: bytes, client: Any) -> bytes | None:
@@ -79,7 +69,9 @@ class WaitingAnswers:
                 reply = answers.reply_to(query_untrusted, unmapped(packed_address(client)))
                 if reply is not None:
                     reply = query_untrusted[:ID_BYTES] + reply
-                    return marked(reply, _room(query_untrusted)) if is_foreign() else reply
+                    if is_foreign():
+                        return marked(reply, size_limit(parse_query(query_untrusted).edns, DnsTransport.UDP))
+                    return reply
                 if not answers.must_pass_on:
                     return None
             return await self._otherwise(query_untrusted, client)

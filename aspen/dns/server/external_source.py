@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, Final, Protocol, TypeVar
 
@@ -134,12 +135,10 @@ async def answering(answer: Callable[[], Awaitable[T]], client: Any, wait_ms: in
                 return await answer()
             except UnknownKey as unknown:
                 waiting.given_up.add(unknown.public_key)
-                try:
+                with suppress(TimeoutError):
                     async with asyncio.timeout_at(ends_at):
                         if unknown.elsewhere is not None:
                             await unknown.elsewhere.look_up(unknown.public_key, peer_of(client[0]))
-                except TimeoutError:
-                    pass
         raise InvariantViolation("more unknown keys than a chain of aliases can have")
     finally:
         _waiting.reset(token)

@@ -14,6 +14,7 @@ import socket
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -30,8 +31,8 @@ from aspen.ratelimit import Rate, RateLimiter, peer_of
 
 log = structlog.get_logger("aspen.dns.forward")
 
-_AXFR_MARK: Final = AXFR.to_bytes(2, "big") + b"\x00\x01"
 _CLASS_IN: Final = b"\x00\x01"
+_AXFR_MARK: Final = AXFR.to_bytes(2, "big") + _CLASS_IN
 _TSIG_MARK: Final = TSIG.to_bytes(2, "big")
 _IXFR_MARK: Final = IXFR.to_bytes(2, "big") + _CLASS_IN
 _OPCODES: Final = frozenset({4 << 3, 5 << 3})
@@ -51,7 +52,7 @@ class Forwarded(NamedTuple):
 Answer = Callable[[bytes, Any], Awaitable[bytes | None]]
 """Answers a client's datagram. Returns None if it must not be answered."""
 
-_DECODER: Final = msgspec.msgpack.Decoder(tuple[bytes, Any, list[tuple[int, int, bytes]]])
+_DECODER: Final = msgspec.msgpack.Decoder(tuple[bytes, tuple[Any, ...], list[tuple[int, int, bytes]]])
 
 
 def needs_node(query_untrusted: bytes) -> bool:
@@ -125,7 +126,6 @@ class ForwardedQueries:
         """Answers in progress, with their clients."""
         self._clients = Counter[str]()
         self.tally = ResponseTally()
-        self.taken = 0
         self.dropped = 0
         """Datagrams that found too many others waiting, or came too fast for all."""
         self._limiter = RateLimiter(Rate(limits.DNS_FORWARDED_PER_S, limits.DNS_FORWARDED), peers=1)
@@ -169,11 +169,7 @@ class ForwardedQueries:
                 data = pair.recv(limits.DNS_FORWARD_BYTES)
             except OSError:  # BlockingIOError: none left
                 return
-            self.taken += 1
-            query, client, source = _DECODER.decode(data)
-            # MessagePack knows no tuples; a socket takes an address only as one.
-            client = tuple(client) if isinstance(client, list) else client
-            self.submit(udp, Forwarded(query, client, source))
+            self.submit(udp, Forwarded(*_DECODER.decode(data)))
 
     async def _reply(self, udp: socket.socket, forwarded: Forwarded) -> None:
         began_ns = time.perf_counter_ns()
@@ -185,7 +181,5 @@ class ForwardedQueries:
         if reply is None:
             return
         self.tally.note(reply, time.perf_counter_ns() - began_ns)
-        try:
+        with suppress(OSError):  # an unreachable client, or no room: UDP may lose
             udp.sendmsg((reply,), forwarded.source, socket.MSG_DONTWAIT, forwarded.client)
-        except OSError:
-            pass  # an unreachable client, or no room: UDP may lose

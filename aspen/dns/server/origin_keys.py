@@ -10,16 +10,20 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Iterable
-from typing import Final
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 import structlog
 
-from aspen.dns.dnssec.online import OnlineSigning, SigningKeys
+from aspen.dns.dnssec.online import OnlineSigning
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.errors import SigningKeyUnusable
 from aspen.limits import SETTING_VALUE_BYTES
 from aspen.state.settings import LmdbSettings
+
+if TYPE_CHECKING:
+    from aspen.dns.dnssec.rollover import ZoneKeys
 
 log = structlog.get_logger("aspen.dnssec")
 
@@ -39,12 +43,12 @@ def signed_origins(settings: LmdbSettings) -> frozenset[bytes]:
 class ReceivedKeys:
     """The keys in a UDP worker."""
 
-    def __init__(self, online: OnlineSigning, node: socket.socket | None) -> None:
+    def __init__(self, online: OnlineSigning, node: socket.socket) -> None:
         """`node` is the worker's end of its pair with the node process."""
         self._online = online
         self._node = node
         self._signed: frozenset[bytes] = frozenset()
-        self._keys: dict[bytes, SigningKeys] = {}
+        self._keys: dict[bytes, ZoneKeys] = {}
 
     def look(self, signed: frozenset[bytes]) -> bool:
         """Sign for these origins from now on. Returns whether anything has changed."""
@@ -58,19 +62,14 @@ class ReceivedKeys:
     def _receive(self) -> bool:
         """Take the keys that the node process has sent."""
         has_changed = False
-        while self._node is not None:
-            try:
-                message = self._node.recv(SETTING_VALUE_BYTES, socket.MSG_DONTWAIT)
-            except OSError:  # BlockingIOError: none left
-                break
-            if not message:
-                break
-            # Importing it takes 8 MB, which a worker without signed origins does without.
-            from aspen.dns.dnssec.rollover import KeyRing, ZoneKeys
+        with suppress(OSError):  # BlockingIOError: none left
+            while message := self._node.recv(SETTING_VALUE_BYTES, socket.MSG_DONTWAIT):
+                # Importing it takes 8 MB, which a worker without signed origins does without.
+                from aspen.dns.dnssec.rollover import KeyRing, ZoneKeys
 
-            origin, ring = _MESSAGE.decode(message)
-            self._keys[origin] = ZoneKeys(msgspec.msgpack.decode(ring, type=KeyRing))
-            has_changed = True
+                origin, ring = _MESSAGE.decode(message)
+                self._keys[origin] = ZoneKeys(msgspec.msgpack.decode(ring, type=KeyRing))
+                has_changed = True
         return has_changed
 
 
@@ -82,14 +81,14 @@ class OriginKeys:
         online: OnlineSigning,
         settings: LmdbSettings,
         origins: Iterable[bytes],
-        keys_of: Callable[[bytes], SigningKeys | None],
+        keys_of: Callable[[bytes], ZoneKeys | None],
     ) -> None:
         """`keys_of` returns the keys of an origin, or raises `SigningKeyUnusable`."""
         self._online = online
         self._settings = settings
         self._origins = frozenset(origins)
         self._keys_of = keys_of
-        self._known: dict[bytes, SigningKeys | None] = {}
+        self._known: dict[bytes, ZoneKeys | None] = {}
         self.messages: tuple[bytes, ...] = ()
         """For the UDP workers."""
 
@@ -104,16 +103,11 @@ class OriginKeys:
                 "origin_not_signed", origin=name_to_text(origin), reason="this node can't open its keys"
             )
         self._online.replace(found)
-        self.messages = tuple(
-            [
-                msgspec.msgpack.encode((origin, keys.ring))
-                for origin, keys in found.items()
-                if keys is not None
-            ]
-        )
+        rings = [(origin, keys.ring) for origin, keys in found.items() if keys is not None]
+        self.messages = tuple(map(msgspec.msgpack.encode, rings))
         return True
 
-    def _open(self, origin: bytes) -> SigningKeys | None:
+    def _open(self, origin: bytes) -> ZoneKeys | None:
         try:
             return self._keys_of(origin)
         except SigningKeyUnusable:

@@ -22,6 +22,7 @@ Ancillary = list[tuple[int, int, bytes]]
 IP_PKTINFO: Final = getattr(socket, "IP_PKTINFO", 8)
 _INFO_BYTES: Final = 20  # in6_pktinfo, the larger of the two
 ANCILLARY_BYTES: Final = socket.CMSG_SPACE(_INFO_BYTES) * 2
+_ANY_IPV4: Final = "0.0.0.0"  # noqa: S104 -- recognised here, not bound
 _BIND_RETRY_S: Final = 0.05
 _EPHEMERAL_TRIES: Final = 32
 
@@ -32,7 +33,6 @@ def bind_udp(host: str, port: int, count: int) -> list[socket.socket]:
     Raises `OSError` if the port is taken, also by a process that would share it.
     """
     family, address = _resolve(host, port)
-    shared = count > 1
     if port:
         _wait_until_free(family, address)
     sockets: list[socket.socket] = []
@@ -40,12 +40,10 @@ def bind_udp(host: str, port: int, count: int) -> list[socket.socket]:
         for _ in range(max(count, 1)):
             sock = socket.socket(family, socket.SOCK_DGRAM)
             sockets.append(sock)
-            if shared:
+            if count > 1:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, DNS_UDP_BUFFER_BYTES)
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, DNS_UDP_BUFFER_BYTES)
-            if _is_any(address[0]):
-                _enable_packet_info(sock)
+            _take_both_families(sock, address)
+            _prepare(sock, address)
             sock.bind(address)
             address = sock.getsockname()
     except OSError:
@@ -59,10 +57,7 @@ def adopt_udp(given: Sequence[socket.socket], count: int) -> list[socket.socket]
     """Prepare sockets that systemd has bound, as `bind_udp` does. If there are fewer than `count`, several
     workers share one. Raises `OSError`."""
     for sock in given:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, DNS_UDP_BUFFER_BYTES)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, DNS_UDP_BUFFER_BYTES)
-        if is_wildcard(sock):
-            _receive_packet_info(sock)
+        _prepare(sock, sock.getsockname())
     return [*given, *(given[at % len(given)].dup() for at in range(len(given), count))]
 
 
@@ -89,8 +84,7 @@ def bind_tcp(host: str, port: int) -> socket.socket:
     sock = socket.socket(family, socket.SOCK_STREAM)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if family == socket.AF_INET6 and _is_any(address[0]):
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        _take_both_families(sock, address)
         sock.bind(address)
     except OSError:
         sock.close()
@@ -100,7 +94,7 @@ def bind_tcp(host: str, port: int) -> socket.socket:
 
 def is_wildcard(sock: socket.socket) -> bool:
     """Whether a socket is bound to all addresses of this machine."""
-    return _is_any(sock.getsockname()[0])
+    return sock.getsockname()[0] in (_ANY_IPV4, "::")
 
 
 def reply_source(received: Ancillary) -> Ancillary:
@@ -117,22 +111,19 @@ def reply_source(received: Ancillary) -> Ancillary:
     return []
 
 
-def _enable_packet_info(sock: socket.socket) -> None:
-    if sock.family == socket.AF_INET6:
-        # One socket for both families; IPv4 shows as mapped addresses, in packet info too.
+def _take_both_families(sock: socket.socket, address: Any) -> None:
+    """On `::`, IPv4 shows as mapped addresses, in packet info too."""
+    if address[0] == "::":
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-    _receive_packet_info(sock)
 
 
-def _receive_packet_info(sock: socket.socket) -> None:
-    if sock.family == socket.AF_INET6:
-        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
-    else:
-        sock.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, 1)
-
-
-def _is_any(address: str) -> bool:
-    return address in ("0.0.0.0", "::")  # noqa: S104 -- recognised here, not bound
+def _prepare(udp: socket.socket, address: Any) -> None:
+    udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, DNS_UDP_BUFFER_BYTES)
+    udp.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, DNS_UDP_BUFFER_BYTES)
+    if address[0] == "::":
+        udp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
+    elif address[0] == _ANY_IPV4:
+        udp.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, 1)
 
 
 def _resolve(host: str, port: int) -> tuple[socket.AddressFamily, Any]:

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import os
-import signal
 import socket
 import sys
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final
 
 import msgspec
 import structlog
@@ -28,12 +28,15 @@ from aspen.dns.server.udp_answers import UdpAnswers
 from aspen.dns.server.worker import WorkerOptions
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.errors import invariant
-from aspen.limits import DNS_WORKER_RESTART_MAX_MS, DNS_WORKER_RESTART_MIN_MS, DNS_WORKER_STOP_MS
+from aspen.limits import (
+    DNS_WORKER_RESTART_MAX_MS,
+    DNS_WORKER_RESTART_MIN_MS,
+    DNS_WORKER_SILENT_MS,
+    DNS_WORKER_STOP_MS,
+)
 from aspen.tasks import Tasks
 
 log = structlog.get_logger("aspen.dns.udp")
-
-_DEFAULTS: Final = DnsSettings()
 
 
 def sample_pair(every: int) -> tuple[socket.socket, socket.socket] | None:
@@ -56,17 +59,15 @@ class UdpWorkers:
         settings: DnsSettings,
         status_page_path: Path,
         *,
-        passes_on: bool = False,
         log_format: LogFormat = LogFormat.AUTO,
         log_level: LogLevel = LogLevel.INFO,
         on_end: Callable[[], None] = lambda: None,
     ) -> None:
-        """With `passes_on`, queries that workers can't answer wait for `serve_forwarded`. Without it, workers
-        answer all from the replica. `on_end` is called when a worker has crashed: its read transaction may
-        still be open."""
+        """Queries that workers can't answer wait for `serve_forwarded`. `on_end` is called when a worker has
+        crashed: its read transaction may still be open."""
         self._on_end = on_end
         self._sockets = list(sockets)
-        self._pairs = [forward_pair() for _ in self._sockets] if passes_on else []
+        self._pairs = [forward_pair() for _ in self._sockets]
         self.forwarded: ForwardedQueries | None = None
         """Answers the queries from the workers, and counts them."""
         self.samples = sample_pair(settings.log_every)
@@ -75,7 +76,7 @@ class UdpWorkers:
             WorkerOptions(
                 index=index,
                 descriptor=sock.fileno(),
-                forward_descriptor=self._pairs[index][1].fileno() if self._pairs else -1,
+                forward_descriptor=self._pairs[index][1].fileno(),
                 samples_descriptor=samples_descriptor,
                 parent_pid=os.getpid(),
                 data_dir=str(data_dir),
@@ -138,21 +139,14 @@ class UdpWorkers:
             sock.close()
 
     async def _spawn(self, options: WorkerOptions) -> asyncio.subprocess.Process:
+        descriptors = options.descriptor, options.forward_descriptor, options.samples_descriptor
         return await asyncio.create_subprocess_exec(
             sys.executable,
             "-m",
             "aspen.dns.server.worker",
             msgspec.json.encode(options).decode(),
             stdin=asyncio.subprocess.DEVNULL,
-            pass_fds=[
-                descriptor
-                for descriptor in (
-                    options.descriptor,
-                    options.forward_descriptor,
-                    options.samples_descriptor,
-                )
-                if descriptor >= 0
-            ],
+            pass_fds=[descriptor for descriptor in descriptors if descriptor >= 0],
         )
 
     async def _keep(self, options: WorkerOptions) -> None:
@@ -180,19 +174,48 @@ class UdpWorkers:
     async def _end(self, process: asyncio.subprocess.Process) -> None:
         if process.returncode is not None:
             return
-        _signal(process, signal.SIGTERM)
+        with suppress(ProcessLookupError):  # it ended by itself just now
+            process.terminate()
         try:
             await asyncio.wait_for(process.wait(), DNS_WORKER_STOP_MS / 1_000)
         except TimeoutError:
-            _signal(process, signal.SIGKILL)
+            with suppress(ProcessLookupError):
+                process.kill()
             await process.wait()
 
 
-def _signal(process: asyncio.subprocess.Process, number: int) -> None:
-    try:
-        process.send_signal(number)
-    except ProcessLookupError:
-        pass  # it ended by itself just now
+@dataclass
+class WorkerHeartbeats:
+    """Detects workers that run but are stuck: each changes a word of shared memory every second."""
+
+    last_restart_ms: int | None = None
+    _restarts: int = 0
+    _moved: list[tuple[int, int]] = field(default_factory=list)
+    """For each worker, its last heartbeat and the time when that was first seen."""
+
+    def look(self, pulses: Sequence[int], restarts: int, now_ms: int) -> None:
+        """Compare the heartbeats with the last ones. Call this several times within `DNS_WORKER_SILENT_MS`.
+
+        `restarts` is the number of restarts of all workers.
+        """
+        if restarts != self._restarts:
+            self._restarts, self.last_restart_ms = restarts, now_ms
+        before = self._moved or [(-1, now_ms)] * len(pulses)
+        self._moved = [
+            seen if seen[0] == pulse else (pulse, now_ms) for seen, pulse in zip(before, pulses, strict=True)
+        ]
+
+    @property
+    def workers(self) -> int:
+        return len(self._moved)
+
+    def silent(self, now_ms: int) -> list[int]:
+        """The workers that are stuck."""
+        return [
+            worker
+            for worker, (_, since_ms) in enumerate(self._moved)
+            if now_ms - since_ms > DNS_WORKER_SILENT_MS
+        ]
 
 
 class InProcessUdp:
@@ -202,20 +225,16 @@ class InProcessUdp:
         self,
         sockets: Sequence[socket.socket],
         view: View,
-        answer: Answer | None = None,
+        answer: Answer,
         *,
-        cookies: Callable[[], CookieMaker | None] = lambda: None,
-        settings: DnsSettings = _DEFAULTS,
+        cookies: Callable[[], CookieMaker | None],
+        settings: DnsSettings,
     ) -> None:
         """`answer` is called for queries that need more than the replica."""
         self._sockets = list(sockets)
-        self.forwarded = None if answer is None else ForwardedQueries((), answer)
+        self.forwarded = ForwardedQueries((), answer)
         self._answers = UdpAnswers(
-            view,
-            policy=settings.cookies,
-            rrl=settings.rrl,
-            caching=False,
-            forwards=answer is not None,
+            view, policy=settings.cookies, rrl=settings.rrl, caching=False, forwards=True
         )
         self.samples = sample_pair(settings.log_every)
         self._sampler = None
@@ -238,8 +257,7 @@ class InProcessUdp:
         for sock in self._sockets:
             if sock.fileno() >= 0:
                 loop.remove_reader(sock.fileno())
-        if self.forwarded is not None:
-            await self.forwarded.close()
+        await self.forwarded.close()
         for sock in (*self._sockets, *(self.samples or ())):
             sock.close()
 
@@ -249,7 +267,6 @@ class InProcessUdp:
         return self._answers.totals()
 
     def replace_view(self, view: View) -> None:
-        """Answer from another view from now on, because the store's environment was replaced."""
         self._answers.replace_view(view)
 
     def _tick(self) -> None:
@@ -263,7 +280,6 @@ class InProcessUdp:
         self._answers.use_cookies(self._cookies())
         sizes = datagrams.receive()
         for slot in self._answers.serve(datagrams, sizes):
-            if self.forwarded is not None:
-                self.forwarded.submit(sock, datagrams.forwarded(slot, sizes[slot]))
+            self.forwarded.submit(sock, datagrams.forwarded(slot, sizes[slot]))
         if self._sampler is not None:
             self._sampler.take(datagrams, len(sizes))

@@ -15,12 +15,7 @@ import structlog
 from aspen.dns.answer.cluster_records import PacketSource
 from aspen.dns.answer.lookup import View
 from aspen.dns.answer.respond import DnsTransport, answer, error_reply, servfail
-from aspen.dns.answer.response_stats import (
-    EXTENDED_RCODES,
-    RESPONSE_WORDS,
-    ResponseTally,
-    response_code,
-)
+from aspen.dns.answer.response_stats import EXTENDED_RCODES, RESPONSE_WORDS, ResponseTally, response_code
 from aspen.dns.answer.rrl import RateDecision, ResponseRateLimiter, truncated
 from aspen.dns.answer.settings import CookiePolicy, RrlSettings
 from aspen.dns.answer.templates import Templates
@@ -48,8 +43,6 @@ removed together."""
 
 
 class ReplyCache:
-    __slots__ = ("_by_mark", "replies", "truncated")
-
     def __init__(self) -> None:
         self.truncated: dict[bytes, bytes] = {}
         """As `replies`, by the query in lower case: replies from zones that didn't fit. They are short, and
@@ -135,8 +128,6 @@ COUNTERS: Final = len(WorkerMetric) + RESPONSE_WORDS
 class _NotedRecords:
     """Records that note whose packets are read."""
 
-    __slots__ = ("_keys", "_records")
-
     def __init__(self, records: PacketSource, keys: list[bytes]) -> None:
         self._records, self._keys = records, keys
 
@@ -156,8 +147,6 @@ def _folded(query: bytes) -> tuple[bytes, bytes]:
 
 
 class UdpAnswers:
-    """Answers datagrams."""
-
     def __init__(
         self,
         view: View,
@@ -207,7 +196,6 @@ class UdpAnswers:
         self.replace_view(view)
 
     def replace_view(self, view: View) -> None:
-        """Answer from another view from now on."""
         self.cache.clear()
         self._templates = Templates(view)
         self._view = view._replace(records=_NotedRecords(view.records, self._keys_read))
@@ -420,6 +408,6 @@ class UdpAnswers:
         totals = [*self.tally, *self._responses.words()]
         totals[WorkerMetric.HITS], totals[WorkerMetric.MISSES] = self._hits, self._misses
         online = self._view.online
-        totals[WorkerMetric.SIGNATURES], totals[WorkerMetric.UNSIGNED] = online.made, online.delayed
+        totals[WorkerMetric.SIGNATURES], totals[WorkerMetric.UNSIGNED] = online.signed, online.delayed
         totals[WorkerMetric.COOKIES_NEW : WorkerMetric.COOKIES_BAD + 1] = self._standings
         return totals

@@ -50,7 +50,6 @@ from aspen.dns.server.origin_keys import ReceivedKeys, signed_origins
 from aspen.dns.server.query_samples import QuerySampler
 from aspen.dns.server.registry_reader import RegistryReader
 from aspen.dns.server.udp_answers import COUNTERS, UdpAnswers, WorkerMetric
-from aspen.dns.wire.cookies import CookieMaker
 from aspen.errors import AspenError, StorageError, invariant
 from aspen.limits import DNS_CACHE_LIFE_MS, DNS_TICK_MS
 from aspen.logs import configure
@@ -75,8 +74,8 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
     index: int
     descriptor: int
     """The bound UDP socket, inherited."""
-    forward_descriptor: int = -1
-    """The worker's end of its pair with the node process, inherited; none if negative."""
+    forward_descriptor: int
+    """The worker's end of its pair with the node process, inherited."""
     samples_descriptor: int = -1
     """Where samples of answers go, inherited; none if negative."""
     parent_pid: int
@@ -102,8 +101,7 @@ class Worker:
         self._live = LiveNodes()
         self._members = -1
         self._answers: UdpAnswers
-        descriptor = options.forward_descriptor
-        self._node = None if descriptor < 0 else socket.socket(fileno=descriptor)
+        self._node = socket.socket(fileno=options.forward_descriptor)
         self._online = OnlineSigning()
         self._keys = ReceivedKeys(self._online, self._node)
         self._refresh()
@@ -130,9 +128,8 @@ class Worker:
                 if words[CHANGES] != self._changes:
                     self._refresh()
                 for slot in answers.serve(datagrams, sizes):
-                    if self._node is not None:
-                        passed_on = pass_on(self._node, datagrams.forwarded(slot, sizes[slot]))
-                        answers.tally[WorkerMetric.FORWARDED] += passed_on
+                    passed_on = pass_on(self._node, datagrams.forwarded(slot, sizes[slot]))
+                    answers.tally[WorkerMetric.FORWARDED] += passed_on
                 if sampler is not None:
                     sampler.take(datagrams, len(sizes))
                 now_s = time.monotonic()
@@ -157,7 +154,7 @@ class Worker:
         elif marks is None:
             self._answers.tally[WorkerMetric.FLUSHED] += 1
             self._answers.look_again(origins=self._view.renew())
-            self._answers.use_cookies(self._cookies())
+            self._answers.use_cookies(read_cookie_maker(self._replicated))
             self._look_at_keys()
         else:
             self._answers.tally[WorkerMetric.FORGOTTEN] += len(marks)
@@ -180,6 +177,7 @@ class Worker:
             # It was replaced meanwhile. The epoch changes again, and so this is called again.
             log.warning("store_not_reopened", worker=options.index, error=str(error))
             return
+        self._replicated = LmdbSettings(store)
         zones = MomentZones(store)
         settings = options.settings
         life = PacketLife(settings.packet_retention_ms, settings.packet_ttl_strict)
@@ -190,13 +188,11 @@ class Worker:
         else:
             records = moment = SnapshotRecords(store, life)
             self._moments = (zones, moment)
-        if settings.ask_elsewhere and options.forward_descriptor >= 0:
+        if settings.ask_elsewhere:
             records = RaisingRecords(records, OverduePackets(LmdbPackets(store)).is_due)
         texts = LmdbTexts(store)
         registry = RegistryReader(texts)
-        self._view = View.build(
-            records, settings, zones, self._live, texts, registry=registry, online=self._online
-        )
+        self._view = View.build(records, settings, zones, self._live, texts, self._online, registry)
         self._view.status.staleness = Staleness(self._page.dns_staleness)
         self._view.status.now_s = int(time.time())
         if before is None:
@@ -205,25 +201,20 @@ class Worker:
                 policy=settings.cookies,
                 rrl=settings.rrl,
                 processes=self._page.worker_count,
-                forwards=options.forward_descriptor >= 0,
+                forwards=True,
                 cache_life_ms=DNS_TICK_MS if settings.packet_ttl_strict else DNS_CACHE_LIFE_MS,
             )
         else:
             self._answers.replace_view(self._view)
             before.close()
-        self._answers.use_cookies(self._cookies())
+        self._answers.use_cookies(read_cookie_maker(self._replicated))
         self._look_at_keys()
 
     def _look_at_keys(self) -> None:
         """Look which origins are signed, and for their keys."""
-        assert self._store is not None  # for the type checker
-        signed = signed_origins(LmdbSettings(self._store)).intersection(self._view.origins)
+        signed = signed_origins(self._replicated).intersection(self._view.origins)
         if self._keys.look(signed):
             self._answers.replace_view(self._view)
-
-    def _cookies(self) -> CookieMaker | None:
-        assert self._store is not None  # for the type checker
-        return read_cookie_maker(LmdbSettings(self._store))
 
     def _tick(self) -> None:
         """Periodic work, every second."""

@@ -13,7 +13,7 @@ from typing import Final
 
 from aspen.dns.text.words import is_quoted, octets_of, parse_name, quote_string
 from aspen.dns.wire.name import name_to_text, read_rdata_name
-from aspen.limits import DNS_STRING_BYTES
+from aspen.dns.wire.rdata import character_strings
 
 
 def _read_a(words: Sequence[str], _: bytes) -> bytes | None:
@@ -56,15 +56,7 @@ def _read_ds(words: Sequence[str], _: bytes) -> bytes | None:
 def _read_texts(words: Sequence[str], _: bytes) -> bytes | None:
     if not words or any('"' in word and not is_quoted(word) for word in words):
         return None
-    texts = [octets_of(word) for word in words]
-    if max(map(len, texts)) > DNS_STRING_BYTES:  # Knot splits them, too: who reads them joins the strings
-        texts = [part for text in texts for part in _parts(text)]
-    return b"".join([bytes((len(text),)) + text for text in texts])
-
-
-def _parts(text: bytes) -> list[bytes]:
-    starts = range(0, max(1, len(text)), DNS_STRING_BYTES)
-    return [text[start : start + DNS_STRING_BYTES] for start in starts]
+    return b"".join([character_strings(octets_of(word)) for word in words])  # Knot splits long ones, too
 
 
 def _write_numbers_and_name(rdata: bytes, numbers: int) -> str:

@@ -136,12 +136,9 @@ def _octets(words: Sequence[str]) -> bytes:
 
 def _with_whole_groups(words: Sequence[str]) -> str:
     """Zeros in front of a group may be left out (RFC 6742 §2.1.2, §2.3.2)."""
-    groups = words[1].split(":") if len(words) == 2 else []
-    return (
-        " ".join((words[0], ":".join(group and group.zfill(4) for group in groups)))
-        if groups
-        else " ".join(words)
-    )
+    if len(words) != 2:
+        return " ".join(words)
+    return f"{words[0]} " + ":".join(group and group.zfill(4) for group in words[1].split(":"))
 
 
 _VALUELESS: Final = re.compile(r"\A([a-z0-9-]+)=\Z", re.IGNORECASE | re.ASCII)
@@ -189,14 +186,9 @@ def _what_is_wrong(rrtype: int, name: str, words: Sequence[str], error: Exceptio
     kind = dns.rdata.get_rdata_class(_IN, dns.rdatatype.RdataType.make(rrtype))  # type: ignore[no-untyped-call]
     fields = () if kind is dns.rdata.GenericRdata else getattr(kind, "__slots__", ())
     shown = " ".join(words)
-    return "".join(
-        (
-            repr(shown if len(shown) <= _SHOWN else shown[:_SHOWN] + "…") if shown else "nothing",
-            f" is no {name} data",
-            f": {reason}" if reason else "",
-            f" (it has: {', '.join(field.replace('_', ' ') for field in fields)})" if fields else "",
-        )
-    )
+    data = repr(shown if len(shown) <= _SHOWN else shown[:_SHOWN] + "…") if shown else "nothing"
+    has = f" (it has: {', '.join(fields).replace('_', ' ')})" if fields else ""
+    return f"{data} is no {name} data{': ' + reason if reason else ''}{has}"
 
 
 def _wrong_escape(words: Sequence[str]) -> str:

@@ -93,11 +93,9 @@ def quote_string(value: bytes) -> str:
 
 def parse_ttl(text: str) -> int:
     """Seconds, as a number or with units as BIND takes them: `1h30m`, `2W`. Raises `InputError`."""
-    seconds = 0
     if not text.isascii() or len(text) > 40 or not _TTL.fullmatch(text):
         raise InputError(f"{text!r} is not a time in seconds (as in 3600, 1h, 1w2d)")
-    for number, unit in _TTL_PART.findall(text):
-        seconds += int(number) * _TTL_UNITS[unit.lower()]
+    seconds = sum(int(number) * _TTL_UNITS[unit.lower()] for number, unit in _TTL_PART.findall(text))
     if seconds > _TTL_MAX:
         raise InputError(f"{text} is more than {_TTL_MAX} seconds")
     return seconds

@@ -18,10 +18,8 @@ class CookieSecrets(msgspec.Struct, frozen=True, array_like=True):
     rolled_at_ms: int = 0
 
     def __post_init__(self) -> None:
-        if not len(self.current) == len(self.next) == SECRET_BYTES or len(self.previous) not in (
-            0,
-            SECRET_BYTES,
-        ):
+        in_use = (self.current, self.next, self.previous or self.current)
+        if any(len(secret) != SECRET_BYTES for secret in in_use):
             raise ValueError(f"a cookie secret is {SECRET_BYTES} octets")
 
     def rolled(self, fresh: bytes, now_ms: int) -> CookieSecrets:

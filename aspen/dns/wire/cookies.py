@@ -36,12 +36,7 @@ from aspen.dns.wire.message import (
 )
 from aspen.dns.wire.name import HEADER_BYTES, read_name, skip_name
 from aspen.errors import DnsWireError
-from aspen.limits import (
-    DNS_COOKIE_FUTURE_S,
-    DNS_COOKIE_LIFE_S,
-    DNS_COOKIE_RENEW_S,
-    DNS_COOKIES_PROVEN,
-)
+from aspen.limits import DNS_COOKIE_FUTURE_S, DNS_COOKIE_LIFE_S, DNS_COOKIE_RENEW_S, DNS_COOKIES_PROVEN
 
 COOKIE_OPTION: Final = 10
 CLIENT_BYTES: Final = 8
@@ -79,8 +74,6 @@ _GOOD: Final = Standing.GOOD
 class Cookie:
     """A query's cookie, removed from the query and checked."""
 
-    __slots__ = ("octets", "plain", "reply", "standing", "udp_bytes")
-
     def __init__(
         self, standing: Standing, octets: bytes, udp_bytes: int, plain: bytes, reply: bytes | None = None
     ) -> None:
@@ -97,8 +90,6 @@ class Cookie:
 
 class CookieMaker:
     """Makes and checks server cookies with the cluster's secrets. Used by one thread at a time."""
-
-    __slots__ = ("_current", "_digest", "_digest_octets", "_known", "_proven", "secrets")
 
     def __init__(self, secrets: CookieSecrets) -> None:
         self.secrets = secrets

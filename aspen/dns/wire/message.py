@@ -111,6 +111,11 @@ class RecordView(NamedTuple):
     rdata_end: int
 
 
+def is_data_type(rrtype: int) -> bool:
+    """Whether a type is data, not a question's or a message's own (RFC 6895 §3.1). `apply` depends on it."""
+    return 0 < rrtype < 65_536 and not 128 <= rrtype < 256 and rrtype != OPT
+
+
 def section_counts(message_untrusted: bytes) -> tuple[int, int, int, int]:
     """QDCOUNT, ANCOUNT, NSCOUNT, ARCOUNT. Raises `DnsWireError`."""
     if len(message_untrusted) < HEADER_BYTES:
@@ -295,10 +300,7 @@ def build_query(message_id: int, name: bytes, qtype: int, flags: int = 0) -> byt
 
 
 def reply_header(
-    query: bytes,
-    rcode: int,
-    flags: int = 0,
-    counts: tuple[int, int, int, int] = (0, 0, 0, 0),
+    query: bytes, rcode: int, flags: int = 0, counts: tuple[int, int, int, int] = (0, 0, 0, 0)
 ) -> bytes:
     """A reply's header: id, opcode and RD are copied from the query (RFC 1035 §4.1.1)."""
     first = FLAG_QR | query[2] & (OPCODE_MASK | FLAG_RD) | flags

@@ -10,6 +10,7 @@ origin or the key's label): the same bytes, without a closing zero octet; `b""` 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
 from aspen.errors import DnsWireError
@@ -82,6 +83,11 @@ def label_offsets(name: bytes) -> list[int]:
     return offsets
 
 
+def labels_of(name: bytes) -> list[bytes]:
+    """The labels of a wire name without their lengths; the root has none."""
+    return [name[at + 1 : at + 1 + name[at]] for at in label_offsets(name)[:-1]]
+
+
 def relative_to(name: bytes, origin: bytes) -> bytes | None:
     """The labels of `name` before `origin`, both wire names of one case; None if it isn't below it.
 
@@ -114,19 +120,29 @@ def name_from_text(text: str) -> bytes:
     """
     if text in (".", ""):
         return ROOT
-    if "\\" not in text:
-        return _plain_from_text(text)
+    octets = text.encode("utf-8", "surrogateescape")
     wire = bytearray()
+    for label in _unescaped(octets, text) if "\\" in text else octets.removesuffix(b".").split(b"."):
+        if not 0 < len(label) <= DNS_LABEL_BYTES:
+            raise DnsWireError(f"the name {text!r} has a label that is empty or longer than 63 octets")
+        wire.append(len(label))
+        wire += label
+    if len(wire) >= DNS_NAME_BYTES:
+        raise DnsWireError(f"the name {text!r} is longer than 255 octets")
+    return bytes(wire) + ROOT
+
+
+def _unescaped(octets: bytes, text: str) -> Iterator[bytes]:
+    """The labels of a name with escapes: \\DDD is an octet in decimal, \\X is X itself."""
     label = bytearray()
-    body = text.encode("utf-8", "surrogateescape")
     position = 0
-    while position < len(body):
-        octet = body[position]
+    while position < len(octets):
+        octet = octets[position]
         if octet == 0x2E:  # "."
-            _close_label(wire, label, text)
+            yield bytes(label)
             label.clear()
-        elif octet == 0x5C:  # "\": \DDD is an octet in decimal, \X is X itself
-            digits = body[position + 1 : position + 4]
+        elif octet == 0x5C:  # a backslash
+            digits = octets[position + 1 : position + 4]
             if len(digits) == 3 and digits.isdigit() and int(digits) < 256:
                 label.append(int(digits))
                 position += 3
@@ -139,29 +155,7 @@ def name_from_text(text: str) -> bytes:
             label.append(octet)
         position += 1
     if label:
-        _close_label(wire, label, text)
-    wire.append(0)
-    if len(wire) > DNS_NAME_BYTES:
-        raise DnsWireError(f"the name {text!r} is longer than 255 octets")
-    return bytes(wire)
-
-
-def _plain_from_text(text: str) -> bytes:
-    """`name_from_text` of a text without escapes."""
-    labels = text.removesuffix(".").encode("utf-8", "surrogateescape").split(b".")
-    if not all(0 < len(label) <= DNS_LABEL_BYTES for label in labels):
-        raise DnsWireError(f"the name {text!r} has a label that is empty or longer than 63 octets")
-    wire = b"".join([bytes((len(label),)) + label for label in labels]) + ROOT
-    if len(wire) > DNS_NAME_BYTES:
-        raise DnsWireError(f"the name {text!r} is longer than 255 octets")
-    return wire
-
-
-def _close_label(wire: bytearray, label: bytearray, text: str) -> None:
-    if not 1 <= len(label) <= DNS_LABEL_BYTES:
-        raise DnsWireError(f"the name {text!r} has a label that is empty or longer than 63 octets")
-    wire.append(len(label))
-    wire += label
+        yield bytes(label)
 
 
 def name_to_text(name: bytes) -> str:

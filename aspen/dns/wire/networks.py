@@ -19,10 +19,6 @@ UNKNOWN: Final = b""
 
 
 class Networks:
-    """A set of networks."""
-
-    __slots__ = ("_masks",)
-
     def __init__(self, texts: Iterable[str]) -> None:
         """Raises `ConfigError` if a text is neither an address nor a network."""
         masks: dict[tuple[int, int], set[int]] = {}

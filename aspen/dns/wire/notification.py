@@ -11,7 +11,6 @@ from typing import Final, NamedTuple
 
 from aspen.dns.wire.message import CLASS_IN, FLAG_AA, FLAG_QR, OPCODE_MASK, SOA
 from aspen.dns.wire.name import HEADER_BYTES
-from aspen.dns.wire.rrset import Record
 from aspen.dns.wire.writer import Records, ReplyWriter
 from aspen.errors import ConfigError
 from aspen.limits import DNS_UDP_PLAIN_BYTES
@@ -59,12 +58,12 @@ def parse_target(text: str, role: str = "secondary") -> NotifyTarget:
     return NotifyTarget(str(address), int(port), key or None)
 
 
-def notify_message(message_id: int, soa: Record) -> bytes:
+def notify_message(message_id: int, soa: tuple[bytes, int, int, bytes]) -> bytes:
     """Make a NOTIFY message. Its question is the zone's SOA, and its answer section has the new one (RFC 1996
     §3.7)."""
-    question = soa.owner + _QUESTION
-    writer = ReplyWriter(question, DNS_UDP_PLAIN_BYTES)
-    hint = writer.add(Records(soa.owner, soa.rrtype, soa.ttl, (soa.rdata,), 1))
+    apex, rrtype, ttl, rdata = soa
+    writer = ReplyWriter(apex + _QUESTION, DNS_UDP_PLAIN_BYTES)
+    hint = writer.add(Records(apex, rrtype, ttl, (rdata,)))
     head = message_id.to_bytes(2, "big") + bytes((OPCODE | FLAG_AA, 0))
     counts = b"\x00\x01" + (b"\x00\x01" if hint else b"\x00\x00") + bytes(4)
     return head + counts + writer.finish()

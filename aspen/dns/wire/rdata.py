@@ -16,6 +16,7 @@ from typing import Final
 
 from aspen.dns.wire.name import read_name
 from aspen.errors import DnsWireError
+from aspen.limits import DNS_STRING_BYTES
 
 # Fields. A positive number is that many octets.
 NAME: Final = -1  # a name that may be sent compressed
@@ -77,12 +78,16 @@ _FORMS: Final[dict[int, tuple[int, ...]]] = {
     257: (1, STRING, REST),  # CAA, RFC 8659
 }
 
-_COMPRESSIBLE: Final = frozenset(rrtype for rrtype, form in _FORMS.items() if NAME in form)
+COMPRESSIBLE: Final = frozenset(rrtype for rrtype, form in _FORMS.items() if NAME in form)
+"""Types whose RDATA has names that may be sent compressed."""
 
 
-def compressible(rrtype: int) -> bool:
-    """Whether the RDATA of a type has names that may be sent compressed."""
-    return rrtype in _COMPRESSIBLE
+def character_strings(text: bytes) -> bytes:
+    """A text of any length as character strings, which their readers join (RFC 1035 §3.3.14)."""
+    if len(text) <= DNS_STRING_BYTES:
+        return bytes((len(text),)) + text
+    starts = range(0, len(text), DNS_STRING_BYTES)
+    return b"".join([character_strings(text[at : at + DNS_STRING_BYTES]) for at in starts])
 
 
 def read_rdata(message_untrusted: bytes, rrtype: int, start: int, end: int) -> list[tuple[int, bytes]]:

@@ -51,8 +51,6 @@ class TsigError(IntEnum):
 
 
 class Algorithm(NamedTuple):
-    """A hash algorithm for signatures."""
-
     text: str
     wire: bytes
     """The algorithm's wire name, folded."""
@@ -96,16 +94,12 @@ class TsigKey(NamedTuple):
 
 
 class KnownTsigKeys(Protocol):
-    """The known keys."""
-
     def get(self, name: bytes) -> TsigKey | None:
         """The key of a folded wire name."""
         ...
 
 
 class TsigRecord(NamedTuple):
-    """The TSIG record of a message."""
-
     start: int
     """The offset of the record in the message."""
     name: bytes
@@ -169,13 +163,13 @@ def _read_rdata(message: bytes, start: int, name: bytes, rdata_start: int, end: 
 
 def unsigned_form(message: bytes, tsig: TsigRecord) -> bytes:
     """The message as it was before the record was added: what its MAC covers (RFC 8945 §4.3.2)."""
-    count = int.from_bytes(message[ARCOUNT_OFFSET : ARCOUNT_OFFSET + 2], "big") - 1
-    return (
-        tsig.original_id.to_bytes(2, "big")
-        + message[2:ARCOUNT_OFFSET]
-        + count.to_bytes(2, "big")
-        + message[HEADER_BYTES : tsig.start]
-    )
+    return tsig.original_id.to_bytes(2, "big") + _recounted(message[: tsig.start], -1)[2:]
+
+
+def _recounted(message: bytes, more: int) -> bytes:
+    """The message with a header that counts `more` additional records."""
+    count = int.from_bytes(message[ARCOUNT_OFFSET:HEADER_BYTES], "big") + more
+    return message[:ARCOUNT_OFFSET] + count.to_bytes(2, "big") + message[HEADER_BYTES:]
 
 
 def _times(time_s: int, fudge_s: int) -> bytes:
@@ -184,15 +178,8 @@ def _times(time_s: int, fudge_s: int) -> bytes:
 
 def _variables(key: TsigKey, times: bytes, error: int, other: bytes) -> bytes:
     """RFC 8945 §4.3.3."""
-    return (
-        key.name
-        + CLASS_ANY.to_bytes(2, "big")
-        + bytes(4)
-        + key.algorithm.wire
-        + times
-        + _ERROR_AND_OTHER.pack(error, len(other))
-        + other
-    )
+    owner = key.name + CLASS_ANY.to_bytes(2, "big") + bytes(4)  # with class and TTL
+    return owner + key.algorithm.wire + times + _ERROR_AND_OTHER.pack(error, len(other)) + other
 
 
 def _with_length(mac: bytes) -> bytes:
@@ -203,41 +190,22 @@ def _append(
     message: bytes, name: bytes, algorithm: bytes, times: bytes, mac: bytes, error: int, other: bytes
 ) -> bytes:
     """The message with a TSIG record at its end. The message's id is the record's original id."""
-    rdata = (
-        algorithm
-        + times
-        + _MAC_SIZE.pack(len(mac))
-        + mac
-        + message[:2]
-        + _ERROR_AND_OTHER.pack(error, len(other))
-        + other
-    )
-    count = int.from_bytes(message[ARCOUNT_OFFSET : ARCOUNT_OFFSET + 2], "big") + 1
-    return (
-        message[:ARCOUNT_OFFSET]
-        + count.to_bytes(2, "big")
-        + message[HEADER_BYTES:]
-        + name
-        + _RR_FIXED.pack(TSIG, CLASS_ANY, 0, len(rdata))
-        + rdata
-    )
+    tail = message[:2] + _ERROR_AND_OTHER.pack(error, len(other)) + other
+    rdata = algorithm + times + _MAC_SIZE.pack(len(mac)) + mac + tail
+    return _recounted(message, 1) + name + _RR_FIXED.pack(TSIG, CLASS_ANY, 0, len(rdata)) + rdata
 
 
 class TsigSigner:
     """Signs a request, or all messages of an answer."""
 
-    __slots__ = ("_first", "_mac", "key")
+    __slots__ = ("_first", "key", "mac")
 
     def __init__(self, key: TsigKey, request_mac: bytes = b"") -> None:
         """For an answer, `request_mac` is the MAC of the request."""
         self.key = key
-        self._mac = request_mac
-        self._first = True
-
-    @property
-    def mac(self) -> bytes:
+        self.mac = request_mac
         """The MAC of the last signed message."""
-        return self._mac
+        self._first = True
 
     @property
     def room(self) -> int:
@@ -257,11 +225,9 @@ class TsigSigner:
             times, other = _times(request.time_s, request.fudge_s), _other_time(now_s)
         covered = times if not self._first else _variables(self.key, times, error, other)
         algorithm = self.key.algorithm
-        self._mac = hmac.digest(
-            self.key.secret, _with_length(self._mac) + message + covered, algorithm.digest
-        )
+        self.mac = hmac.digest(self.key.secret, _with_length(self.mac) + message + covered, algorithm.digest)
         self._first = False
-        return _append(message, self.key.name, algorithm.wire, times, self._mac, error, other)
+        return _append(message, self.key.name, algorithm.wire, times, self.mac, error, other)
 
 
 def _other_time(now_s: int) -> bytes:

@@ -10,12 +10,12 @@ from __future__ import annotations
 import struct
 from typing import Final, NamedTuple
 
+from aspen.dns.wire.message import CLASS_IN
 from aspen.dns.wire.name import HEADER_BYTES
-from aspen.dns.wire.rdata import NAME, compressible, read_rdata
+from aspen.dns.wire.rdata import COMPRESSIBLE, NAME, read_rdata
 from aspen.dns.wire.rrset import RRset
 
 _FIXED: Final = struct.Struct(">HHI")  # type, class, TTL
-_CLASS_IN: Final = 1
 _POINTER: Final = 0xC000
 _POINTER_SPAN: Final = 0x4000
 
@@ -29,18 +29,15 @@ class Records(NamedTuple):
     ttl: int
     rdatas: tuple[bytes, ...]
     """Uncompressed."""
-    rrclass: int = _CLASS_IN
+    rrclass: int = CLASS_IN
 
 
 def records_of(owner: bytes, rrtype: int, rrset: RRset) -> Records:
-    """An RRset as records for a section."""
     return Records(owner, rrtype, rrset.ttl, rrset.rdatas)
 
 
 class ReplyWriter:
     """The part of a reply after its header. Header included, it has at most `limit` octets."""
-
-    __slots__ = ("_limit", "_names", "_octets")
 
     def __init__(self, question: bytes, limit: int) -> None:
         """`question` is one entry of the question section, its name uncompressed; or empty."""
@@ -60,7 +57,7 @@ class ReplyWriter:
         known = len(self._names)
         owner, rrtype, ttl, rdatas, rrclass = records
         fixed = _FIXED.pack(rrtype, rrclass, ttl)
-        has_names = compressible(rrtype)
+        has_names = rrtype in COMPRESSIBLE
         for rdata in rdatas:
             self._add_name(owner)
             octets += fixed

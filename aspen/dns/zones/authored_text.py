@@ -6,7 +6,7 @@ of records. Errors contain the record as it was written, and the rule that it br
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Any, Final, Literal
 
 import msgspec
@@ -221,28 +221,17 @@ def checked_settings(settings: ZoneSettings) -> ZoneSettings:
         raise ZoneError.RuleBroken(
             f"default_ttl_s is 0 to {TTL_MAX_S} seconds, not {settings.default_ttl_s}", rule="ttl"
         )
-    for field in ("query_acl", "transfer_acl", "update_acl"):
+    keys: dict[str, tuple[str, ...]] = {}
+    for field in ("query_acl", "transfer_acl", "update_acl", "notify", "transfer_keys", "update_keys"):
+        texts = getattr(settings, field)
         try:
-            Networks(getattr(settings, field))
-        except ConfigError as error:
+            if field.endswith("_acl"):
+                Networks(texts)
+            elif field.endswith("_keys"):
+                keys[field] = tuple(name_to_text(parse_name(text, ROOT).lower()) for text in texts)
+            else:
+                for text in texts:
+                    parse_target(text)
+        except (ConfigError, InputError) as error:
             raise ZoneError.RuleBroken(f"{field}: {error}", rule="setting") from None
-    for target in settings.notify:
-        try:
-            parse_target(target)
-        except ConfigError as error:
-            raise ZoneError.RuleBroken(f"notify: {error}", rule="setting") from None
-    return msgspec.structs.replace(
-        settings,
-        transfer_keys=_key_names("transfer_keys", settings.transfer_keys),
-        update_keys=_key_names("update_keys", settings.update_keys),
-    )
-
-
-def _key_names(field: str, texts: Iterable[str]) -> tuple[str, ...]:
-    names = []
-    for text in texts:
-        try:
-            names.append(name_to_text(parse_name(text, ROOT).lower()))
-        except InputError as error:
-            raise ZoneError.RuleBroken(f"{field}: {error}", rule="setting") from None
-    return tuple(names)
+    return msgspec.structs.replace(settings, **keys)

@@ -77,29 +77,18 @@ class ImportReview:
         """Raises `ZoneError.RuleBroken` if there are mistakes."""
         zone = name_to_text(self._apex)
         if not self._taken and self._outside and not self._mistakes:
-            self._mistakes.append(
-                Remark(0, f"none of the file's {self._outside} records is in the zone {zone}", "out-of-zone")
-            )
+            reason = f"none of the file's {self._outside} records is in the zone {zone}"
+            self._refuse(Remark(0, reason, "out-of-zone"))
         elif self._other_soa is not None and self._soa is None:
             other = name_to_text(self._other_soa.record.owner)
             self.refuse(self._other_soa, "soa", f"this is the SOA of {other}, and the zone {zone} has none")
         elif self._taken and not self._mistakes and self._soa is None:
-            self._mistakes.append(
-                Remark(
-                    0,
-                    "the file has no SOA: add `@ SOA ns1.example.net. hostmaster 1 7200 900 1209600 300`",
-                    "soa",
-                )
-            )
+            reason = "the file has no SOA: add `@ SOA ns1.example.net. hostmaster 1 7200 900 1209600 300`"
+            self._refuse(Remark(0, reason, "soa"))
         elif self._soa is not None and not self._mistakes and not self._has_ns:
             first = record_text(self._soa.record).split()[4]
-            self._mistakes.append(
-                Remark(
-                    0,
-                    f"the file has no NS: add a line for each of its name servers, such as `@ NS {first}`",
-                    "ns",
-                )
-            )
+            reason = f"the file has no NS: add a line for each of its name servers, such as `@ NS {first}`"
+            self._refuse(Remark(0, reason, "ns"))
         self._end_if_refused()
 
     def _end_if_refused(self) -> None:
@@ -191,11 +180,8 @@ class ImportReview:
     # --- warnings -----------------------------------------------------------------------------
 
     def other_ttl(self, line: int) -> None:
-        self._add_warning(
-            Remark(
-                line, "its TTL isn't that of its RRset, which takes the lowest (RFC 2181 §5.2)", "rrset-ttl"
-            )
-        )
+        reason = "its TTL isn't that of its RRset, which takes the lowest (RFC 2181 §5.2)"
+        self._add_warning(Remark(line, reason, "rrset-ttl"))
 
     def warnings(self) -> tuple[Remark, ...]:
         warnings = sorted(self._warnings, key=lambda remark: remark.line)

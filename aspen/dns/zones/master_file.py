@@ -26,7 +26,7 @@ from aspen.dns.zones.master_text import MasterText
 from aspen.dns.zones.rules import SOA, ZoneRecord
 from aspen.dns.zones.zone import Node
 from aspen.errors import InputError, MasterFileError, ZoneRuleError
-from aspen.limits import MASTER_ENTRY_BYTES, ZONE_TTL_DEFAULT_S
+from aspen.limits import MASTER_ENTRY_BYTES
 
 _SPECIAL: Final = re.compile(r'["();\\]|[^\x20-\x7e\t\r]')
 _TTL_START: Final = re.compile(r"\d+(?:[wdhmsWDHMS]\d*)*")
@@ -46,18 +46,11 @@ class MasterRecord(NamedTuple):
     record: ZoneRecord
 
 
-def _raise(mistake: MasterFileError) -> None:
-    raise mistake
-
-
 class MasterFileReader:
     """Reads a master file in pieces. Call `feed` for each, then `finish`. Both return records."""
 
     def __init__(
-        self,
-        origin: bytes,
-        default_ttl_s: int = ZONE_TTL_DEFAULT_S,
-        on_mistake: Callable[[MasterFileError], None] = _raise,
+        self, origin: bytes, default_ttl_s: int, on_mistake: Callable[[MasterFileError], None]
     ) -> None:
         """`origin` is a wire name: what relative names are relative to at first. Unless `on_mistake`
         raises, the entry is left out and reading goes on."""
@@ -207,10 +200,10 @@ class MasterFileReader:
                 raise InputError(
                     "$GENERATE is followed by a range, an owner, a type other than ALIAS, and data"
                 )
-            case (("$ORIGIN" | "$TTL"), _):
-                raise InputError(
-                    f"{name} is followed by one {'name' if name.upper() == '$ORIGIN' else 'TTL'}"
-                )
+            case "$ORIGIN", _:
+                raise InputError(f"{name} is followed by one name")
+            case "$TTL", _:
+                raise InputError(f"{name} is followed by one TTL")
             case _:
                 raise InputError(f"{name} is not a directive ($ORIGIN, $TTL, $GENERATE and $INCLUDE are)")
 
@@ -311,9 +304,7 @@ def write_master_file(
 def owner_text(owner: bytes, apex: bytes) -> str:
     """An owner relative to its zone; `@` for the apex."""
     relative = relative_to(owner, apex)
-    if not relative:
-        return "@"
-    return name_to_text(relative + b"\0")[:-1]
+    return name_to_text(relative + b"\0")[:-1] if relative else "@"
 
 
 def record_text(record: ZoneRecord) -> str:

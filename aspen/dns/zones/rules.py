@@ -15,9 +15,9 @@ import ipaddress
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
+from aspen.dns.wire.message import is_data_type
+from aspen.dns.wire.name import labels_of, name_to_text, relative_to
 from aspen.dns.wire.rdata import read_rdata
-from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import Node
 from aspen.errors import DnsWireError, ZoneRuleError
 from aspen.limits import DNS_LABEL_BYTES, DNS_NAME_BYTES, TTL_MAX_S, ZONE_NAME_BYTES, ZONE_RRSET_BYTES
@@ -27,8 +27,6 @@ CNAME: Final = 5
 SOA: Final = 6
 DNAME: Final = 39
 
-_META_TYPES: Final = range(128, 256)  # RFC 6895 §3.1: questions, never data
-_OPT: Final = 41
 _BESIDE_CNAME: Final = frozenset({CNAME, 25, 46, 47})  # KEY, RRSIG, NSEC: RFC 2181 §10.1, RFC 4034
 _TARGETS: Final[Mapping[int, tuple[str, int]]] = {2: ("NS", 0), 15: ("MX", 2), 33: ("SRV", 6)}
 """Type → its name, and where in the RDATA the name of a host begins."""
@@ -84,10 +82,6 @@ def check_record(record: ZoneRecord, apex: bytes, *, lenient: bool = False) -> N
         )
 
 
-def is_data_type(rrtype: int) -> bool:
-    return 0 < rrtype < 65_536 and rrtype not in _META_TYPES and rrtype != _OPT
-
-
 def check_node(
     owner: bytes, node: Node, apex: bytes, *, complete: bool = True, lenient: bool = False
 ) -> None:
@@ -96,12 +90,10 @@ def check_node(
     If it isn't `complete`, more records follow, and the apex may still lack SOA and NS. `lenient` as for
     `check_record`.
     """
-    if CNAME in node:
-        others = sorted(set(node) - _BESIDE_CNAME)
-        if others:
-            raise ZoneRuleError(
-                "cname-alone", f"{name_to_text(owner)} is an alias, which has no other data (RFC 1034 §3.6.2)"
-            )
+    if CNAME in node and not _BESIDE_CNAME.issuperset(node):
+        raise ZoneRuleError(
+            "cname-alone", f"{name_to_text(owner)} is an alias, which has no other data (RFC 1034 §3.6.2)"
+        )
     for single, name in ((CNAME, "CNAME"), (SOA, "SOA"), (DNAME, "DNAME")):
         if single in node and len(node[single].rdatas) > 1:
             raise ZoneRuleError(
@@ -110,15 +102,17 @@ def check_node(
     if not lenient:
         check_delegation(owner, node, apex)
     for rrtype, rrset in node.items():
-        size = rrset_bytes(rrset)
+        size = _RECORD_BYTES * len(rrset.rdatas) + sum(map(len, rrset.rdatas))
         if size > ZONE_RRSET_BYTES:
             raise ZoneRuleError(
                 "rrset-size",
                 f"the RRset of type {rrtype} at {name_to_text(owner)} takes {size} bytes; "
                 f"at most {ZONE_RRSET_BYTES} fit into an answer",
             )
-    if owner == apex and complete:
-        _check_apex_node(node, apex)
+    if owner == apex and complete and SOA not in node:
+        raise ZoneRuleError("soa", f"the zone {name_to_text(apex)} has no SOA at its apex")
+    if owner == apex and complete and NS not in node:
+        raise ZoneRuleError("ns", f"the zone {name_to_text(apex)} has no NS at its apex (RFC 1034 §4.2.1)")
 
 
 def check_delegation(owner: bytes, node: Node, apex: bytes) -> None:
@@ -127,24 +121,12 @@ def check_delegation(owner: bytes, node: Node, apex: bytes) -> None:
         raise ZoneRuleError("dname-and-ns", f"{name_to_text(owner)} has both DNAME and NS (RFC 6672 §2.3)")
 
 
-def rrset_bytes(rrset: RRset) -> int:
-    """The size of an RRset in a message."""
-    return _RECORD_BYTES * len(rrset.rdatas) + sum(map(len, rrset.rdatas))
-
-
 def dname_above(owner: bytes, dname_owner: bytes) -> ZoneRuleError:
     """The error for a name under one that has a DNAME."""
     return ZoneRuleError(
         "below-dname",
         f"{name_to_text(owner)} lies below {name_to_text(dname_owner)}, which has a DNAME (RFC 6672 §2.4)",
     )
-
-
-def _check_apex_node(node: Node, apex: bytes) -> None:
-    if SOA not in node:
-        raise ZoneRuleError("soa", f"the zone {name_to_text(apex)} has no SOA at its apex")
-    if NS not in node:
-        raise ZoneRuleError("ns", f"the zone {name_to_text(apex)} has no NS at its apex (RFC 1034 §4.2.1)")
 
 
 def _check_name(name: bytes, what: str) -> None:
@@ -166,7 +148,7 @@ def check_target(record: ZoneRecord, apex: bytes) -> None:
         return
     kind, start = _TARGETS[record.rrtype]
     target = record.rdata[start:]
-    labels = _labels(target)
+    labels = labels_of(target)
     first_four = b".".join(labels[:4]).decode("latin-1")
     rest = target[sum(1 + len(label) for label in labels[:4]) :].lower()
     address = ""
@@ -180,10 +162,6 @@ def check_target(record: ZoneRecord, apex: bytes) -> None:
             f"the target of {kind} is the address {address}; it must be the name of a host "
             f"that has A or AAAA records",
         )
-
-
-def _labels(name: bytes) -> list[bytes]:
-    return [name[at + 1 : at + 1 + name[at]] for at in label_offsets(name)[:-1]]
 
 
 def _is_address(text: str) -> bool:

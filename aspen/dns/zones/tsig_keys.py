@@ -41,7 +41,7 @@ _DECODER: Final = msgspec.msgpack.Decoder(_Stored)
 
 
 class TsigKeys:
-    """The stored keys (`aspen.dns.wire.tsig.Keys`)."""
+    """The stored keys (`KnownTsigKeys`)."""
 
     def __init__(self, settings: TsigKeySettings) -> None:
         self._settings = settings

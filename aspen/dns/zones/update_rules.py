@@ -8,21 +8,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from typing import Protocol, TypeVar
+from functools import lru_cache
 
 from aspen.dns.text.presentation import type_number
 from aspen.dns.wire.name import name_from_text, name_to_text, relative_to
 from aspen.errors import DnsWireError, InputError
-
-
-class _Change(Protocol):
-    @property
-    def owner(self) -> bytes: ...
-    @property
-    def rrtype(self) -> int: ...
-
-
-ChangeT = TypeVar("ChangeT", bound=_Change)
+from aspen.limits import TSIG_KEY_RULES
 
 _ANY_NAME = b"\x01*\x00"
 _NAME = re.compile(r"\*\.?|(?:\*\.)?[^*@:]+|[^*@:]+\.\*\.?")
@@ -44,18 +35,13 @@ def checked_rule(text: str) -> str:
     return f"{name_to_text(pattern).removesuffix('.') or '.'} {types.upper()}".rstrip()
 
 
-def first_forbidden(changes: Iterable[ChangeT], rules: Iterable[str]) -> ChangeT | None:
-    """The first change that no rule permits."""
-    read = [_read(rule) for rule in rules]
-    for change in changes:
-        if not any(
-            _matches(change.owner, pattern) and (not types or change.rrtype in types)
-            for pattern, types in read
-        ):
-            return change
-    return None
+def permits(rules: Iterable[str], owner: bytes, rrtype: int) -> bool:
+    """Whether one of the rules permits a change of this name and type."""
+    read = map(_read, rules)
+    return any(_matches(owner, pattern) and (not types or rrtype in types) for pattern, types in read)
 
 
+@lru_cache(TSIG_KEY_RULES)
 def _read(rule: str) -> tuple[bytes, frozenset[int]]:
     name, _, types = rule.partition(" ")
     return name_from_text(name), frozenset(map(type_number, types.replace(",", " ").split()))

@@ -14,7 +14,7 @@ from typing import Final, Literal, NamedTuple, Protocol
 
 import msgspec
 
-from aspen.dns.wire.name import label_offsets, relative_to
+from aspen.dns.wire.name import label_offsets, labels_of, relative_to
 from aspen.dns.wire.rdata import NAME, PLAIN_NAME, read_rdata
 from aspen.dns.wire.rrset import RRset
 from aspen.errors import DnsWireError
@@ -175,8 +175,7 @@ def canonical_rdata(rrtype: int, rdata: bytes) -> bytes:
 
 def canonical_order(name: bytes) -> tuple[bytes, ...]:
     """The sort key of a folded wire name (RFC 4034 §6.1): its labels, beginning at the root."""
-    offsets = label_offsets(name)
-    return tuple(name[offset + 1 : offset + 1 + name[offset]] for offset in reversed(offsets[:-1]))
+    return tuple(reversed(labels_of(name)))
 
 
 def make_rrset(rrtype: int, ttl: int, rdatas: Iterable[bytes]) -> RRset:
@@ -191,7 +190,6 @@ def make_rrset(rrtype: int, ttl: int, rdatas: Iterable[bytes]) -> RRset:
 
 
 def soa_serial(rdata: bytes) -> int:
-    """The SERIAL in an SOA's RDATA."""
     return int.from_bytes(rdata[-SOA_NUMBERS_BYTES:][:4], "big")
 
 
@@ -228,21 +226,16 @@ class MemoryZone:
         """
         self.apex = apex.lower()
         self.settings = settings or ZoneSettings()
-        gathered: dict[bytes, dict[int, tuple[int, list[bytes]]]] = {}
+        gathered: dict[tuple[bytes, int], list[tuple[int, bytes]]] = {}
         for owner, rrtype, ttl, rdata in records:
-            name = owner.lower()
-            if relative_to(name, self.apex) is None:
+            if relative_to(owner.lower(), self.apex) is None:
                 raise DnsWireError("an owner outside its zone")
-            rrsets = gathered.setdefault(name, {})
-            lowest, rdatas = rrsets.get(rrtype, (ttl, []))
-            rdatas.append(rdata)
-            rrsets[rrtype] = (min(lowest, ttl), rdatas)
+            gathered.setdefault((owner.lower(), rrtype), []).append((ttl, rdata))
         nodes: dict[bytes, dict[int, RRset]] = {}
-        for name, rrsets in gathered.items():
-            nodes[name] = {
-                rrtype: make_rrset(rrtype, ttl, rdatas) for rrtype, (ttl, rdatas) in rrsets.items()
-            }
-        for name in (*gathered, *empty_names):
+        for (name, rrtype), found in gathered.items():
+            ttls, rdatas = zip(*found, strict=True)
+            nodes.setdefault(name, {})[rrtype] = make_rrset(rrtype, min(ttls), rdatas)
+        for name in (*nodes, *empty_names):
             for offset in label_offsets(name[: len(name) - len(self.apex)] + b"\x00"):
                 nodes.setdefault(name[offset:], {})
         if SOA not in nodes.get(self.apex, {}):

@@ -16,11 +16,10 @@ import struct
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple, Self
 
-from aspen.dns.answer.packet_answers import is_data_type
 from aspen.dns.text import presentation
 from aspen.dns.text.typed_data import typed_words
 from aspen.dns.text.words import WORD, is_quoted, parse_name, quote_string
-from aspen.dns.wire.message import RecordView, rdata_of, read_records, validate_message
+from aspen.dns.wire.message import RecordView, is_data_type, rdata_of, read_records, validate_message
 from aspen.dns.wire.name import ROOT, label_offsets, name_to_text
 from aspen.dns.wire.rdata import NAME, read_rdata
 from aspen.errors import DnsWireError, InputError, PacketError
