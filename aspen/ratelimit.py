@@ -1,23 +1,85 @@
-"""Rate limits by token buckets.
+"""Limits for clients: how much they may have open at a time (`Guard`), and how often they may ask.
 
-A bucket holds up to `burst` tokens and gains `per_s` each second. Each request takes one. Instead of the
-number of tokens, the time is stored at which the bucket will be full again (the "theoretical arrival time" of
-the generic cell rate algorithm, ITU-T I.371). This is a single number, and a full bucket needn't be stored at
-all. Time is an argument, in seconds of any monotonic clock.
+Rates are limited by token buckets. A bucket holds up to `burst` tokens and gains `per_s` each second. Each
+request takes one. Instead of the number of tokens, the time is stored at which the bucket will be full again
+(the "theoretical arrival time" of the generic cell rate algorithm, ITU-T I.371). This is a single number, and
+a full bucket needn't be stored at all. Time is an argument, in seconds of any monotonic clock.
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict
-from collections.abc import Hashable
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Hashable, Iterator
 from dataclasses import dataclass
 from ipaddress import IPv6Address, ip_address
 from math import ceil
-from typing import Final
+from typing import Any, Final, Generic, TypeVar
 
 from aspen.limits import RATE_LIMIT_PEERS
 
 _V6_HOST_BITS: Final = 64
+
+T = TypeVar("T", bound=Hashable)
+
+
+class Guard(Generic[T]):
+    """Holds what is open, such as connections, and limits their number in all and for each client.
+
+    A client is named by `client_of`. The client None is limited only by the number in all.
+    """
+
+    def __init__(self, in_all: int, per_client: int, end_oldest: Callable[[T], None] | None = None) -> None:
+        """With `end_oldest`, a full guard releases and ends its oldest instead of refusing the newest. That
+        suits handshakes, because a correct one takes only a moment."""
+        self._in_all = in_all
+        self._per_client = per_client
+        self._end_oldest = end_oldest
+        self._open: dict[T, str | None] = {}
+        self._counts: Counter[str | None] = Counter()
+        self.refused = 0
+        """How many were refused or ended because of a limit."""
+
+    def __len__(self) -> int:
+        return len(self._open)
+
+    def __contains__(self, held: T) -> bool:
+        return held in self._open
+
+    def __iter__(self) -> Iterator[T]:
+        """The oldest first. They may be released meanwhile."""
+        return iter(list(self._open))
+
+    def count(self, client: str | None) -> int:
+        return self._counts[client]
+
+    def admit(self, new: T, client: str | None) -> bool:
+        """Hold `new` until `release`. False if it exceeds a limit."""
+        if not self.make_room(client):
+            return False
+        self._open[new] = client
+        self._counts[client] += 1
+        return True
+
+    def make_room(self, client: str | None) -> bool:
+        """Whether `admit` will take one more of this client, for callers that must know beforehand."""
+        over_share = client is not None and self._counts[client] >= self._per_client
+        if not over_share and len(self._open) < self._in_all:
+            return True
+        self.refused += 1
+        if over_share or self._end_oldest is None:
+            return False
+        oldest = next(iter(self._open))
+        self.release(oldest)
+        self._end_oldest(oldest)
+        return True
+
+    def release(self, held: T) -> None:
+        """Does nothing if it was refused, or is released already."""
+        if held in self._open:
+            client = self._open.pop(held)
+            self._counts[client] -= 1
+            if not self._counts[client]:
+                del self._counts[client]
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,3 +144,11 @@ def peer_of(address: str) -> str:
     if ip.ipv4_mapped is not None:
         return str(ip.ipv4_mapped)
     return f"{IPv6Address(int(ip) >> _V6_HOST_BITS << _V6_HOST_BITS)}/64"
+
+
+def client_of(socket_address: Any) -> str:
+    """`peer_of` for the address of a socket. Those without an IP address are one client."""
+    try:
+        return peer_of(str(socket_address[0]))
+    except (ValueError, TypeError, IndexError):
+        return "unknown"

@@ -1,10 +1,10 @@
-"""Token buckets, with time as an argument. Whose bucket a request draws from: test_relay_rules."""
+"""Guards, and token buckets with time as an argument. Whose bucket a request draws from: test_relay_rules."""
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from aspen.ratelimit import Rate, RateLimiter, peer_of, retry_after
+from aspen.ratelimit import Guard, Rate, RateLimiter, peer_of, retry_after
 
 
 def test_a_burst_then_the_rate():
@@ -54,3 +54,22 @@ def test_a_v6_network_is_one_peer():
     assert peer_of("192.0.2.7") == peer_of("::ffff:192.0.2.7") == "192.0.2.7"
     assert peer_of("2001:db8:1:2:3:4:5:6") == peer_of("2001:db8:1:2::") == "2001:db8:1:2::/64"
     assert peer_of("fe80::1%eth0") == "fe80::/64"
+
+
+@pytest.mark.parametrize(
+    ("clients", "ends_oldest", "held", "ended"),
+    [
+        (["a", "a", "a", "b"], False, [0, 1, 3], []),
+        ([None, None, None, None], False, [0, 1, 2], []),
+        (["a", "a", "b", "a", "c", "a"], True, [2, 4, 5], [0, 1]),
+    ],
+)
+def test_a_guard_limits_in_all_and_for_each_client(clients, ends_oldest, held, ended):
+    seen = []
+    guard = Guard(3, 2, seen.append if ends_oldest else None)
+    for number, client in enumerate(clients):
+        guard.admit(number, client)
+    assert (list(guard), seen, guard.refused) == (held, ended, len(clients) - len(held))
+    for number in range(len(clients)):
+        guard.release(number)
+    assert len(guard) == guard.count("a") == 0
