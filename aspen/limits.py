@@ -114,15 +114,6 @@ PKARR_EVENTS: Final = 100_000  # changes kept for watchers
 PKARR_REASON_BYTES: Final = 1_024  # the text that says why a key is on a list
 PKARR_WATCHES_PER_CLIENT: Final = 32  # streams open at the same time from one address
 PKARR_WATCH_BATCH: Final = 1_000  # events read before other tasks have their turn
-PUT_WORKERS: Final = 4  # processes that check packets; more would wait for the node's process
-PUT_WORKERS_FROM_PER_S: Final = 50  # PUTs that start them
-PUT_WORKERS_PAUSE_MS: Final = 5_000  # after one has ended by itself, before they are started again
-PUTS_WITHOUT_WORKER: Final = 2  # with so many requests under way, workers check the packets of others
-PUT_WORKER_BATCH: Final = 32  # packets passed to the node together
-PUT_WORKER_WAIT_MS: Final = 2  # for more packets, while the node is busy with earlier ones
-PUT_WORKER_REQUEST_BYTES: Final = 4_096  # a whole PUT; longer ones are for the node's process
-PUT_WORKER_MESSAGE_BYTES: Final = 262_144  # between a worker and the node
-PUT_WORKER_SWEEP_MS: Final = 5_000  # between two checks for idle connections
 RATE_LIMIT_PEERS: Final = 65_536  # clients remembered by one rate limit
 PKARR_CACHE_MIN_MS: Final = 300_000  # `Cache-Control` of GET /{key}, whatever the TTL
 PKARR_CACHE_MAX_MS: Final = 86_400_000
@@ -725,9 +716,6 @@ assert DNS_CHANGES % 4 == 0
 assert DNS_PLACES > ZONES  # room for every zone
 assert DNS_COOKIE_RENEW_S < DNS_COOKIE_LIFE_S
 assert PKARR_PAYLOAD_BYTES == 1_072 < DNS_TCP_MESSAGE_BYTES
-assert PKARR_PAYLOAD_BYTES < PUT_WORKER_REQUEST_BYTES
-assert PUT_WORKER_BATCH * 2 * PUT_WORKER_REQUEST_BYTES <= PUT_WORKER_MESSAGE_BYTES
-assert PUT_WORKER_BATCH <= PKARR_PUT_BATCH  # which is the same in all versions, as members must decide alike
 assert KV_KEY_BYTES < LMDB_KEY_BYTES
 assert DOQ_STREAM_BYTES == 2 + DNS_TCP_MESSAGE_BYTES < DOQ_WINDOW_BYTES
 assert DOQ_RETRY_ABOVE < DOQ_HANDSHAKES < DOQ_CONNECTIONS

@@ -23,7 +23,6 @@ from bench import load, peers
 from bench.nodes import HOST, NodeProcess, now_us, running, sign
 
 CONNECTIONS = 64
-WARM_UPS = 10
 TEMPLATE = sign("relay=https://relay.example./")
 
 
@@ -45,14 +44,6 @@ def packets(node: NodeProcess | peers.IrohDnsServer) -> load.Maker:
             yield load.http_request("PUT", f"/pkarr/{z32}", host, body, "application/octet-stream")
 
     return make
-
-
-def start_workers(node: NodeProcess, folder: Path) -> None:
-    """Publish packets until the node's PUT workers are ready. On a single processor there are none."""
-    for _ in range(WARM_UPS):
-        if len(os.sched_getaffinity(0)) == 1 or "put_workers_ready" in node.log():
-            return
-        load.run(node.addr, packets(node)(30_000), folder, connections=CONNECTIONS, seconds=1)
 
 
 def etcd_puts(member: peers.EtcdMember) -> load.Maker:
@@ -82,7 +73,6 @@ def bench(size: int, folder: Path, *, seconds: int, rounds: int) -> None:
         peers.etcd(folder, size) as theirs,
     ):
         leader = ours.leader()
-        start_workers(leader, folder)
         pids = [node.pid for node in ours]
         us = load.Side("aspen", leader.addr, packets(leader), pids)
         etcd = load.Side("etcd", theirs.client_url, etcd_puts(theirs), theirs.cluster_pids)
@@ -100,7 +90,6 @@ def bench(size: int, folder: Path, *, seconds: int, rounds: int) -> None:
         load.report(f"{name}_lone_p99_ms", lone.p99_ms, etcd_lone.p99_ms, "etcd")
         if size > 1:
             follower = ours.followers()[0]
-            start_workers(follower, folder)
             forwarding = load.Side("follower", follower.addr, packets(follower))
             for connections, label in ((CONNECTIONS, ""), (1, "_lone")):
                 aspen_result, etcd_result = compare(forwarding, connections)

@@ -20,7 +20,7 @@ from bench import dns_load, load, peers
 from bench.dns_servers import ORIGIN, Server, pin
 from bench.endpoints import put
 from bench.nodes import NodeProcess, Published, running, sign
-from bench.put import CONNECTIONS, packets, start_workers
+from bench.put import CONNECTIONS, packets
 
 NAMES = 2_000
 TEXT = "relay=https://relay.example./"
@@ -38,7 +38,6 @@ def bench(folder: Path, *, seconds: int, rounds: int) -> None:
         peers.iroh_dns_server(folder, ORIGIN) as theirs,
     ):
         node = ours.leader()
-        start_workers(node, folder)
         sides = (
             load.Side("aspen", node.addr, packets(node), [node.pid]),
             load.Side("iroh", theirs.addr, packets(theirs), [theirs.pid]),

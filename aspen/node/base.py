@@ -158,8 +158,7 @@ class NodeBase:
         )
         self.control = consensus.control
         self.housekeeper = Housekeeper(consensus.leading_term, self.clock)
-        self.proposer: Proposer
-        self.proposer = self.cluster_proposer = ClusterProposer(consensus, self.settings)
+        self.proposer: Proposer = ClusterProposer(consensus, self.settings)
         origins = {name: origin.zone for name, origin in compile_origins(dns_settings(config)).items()}
         others = ServersByDns(PlainDns([parse_server(text) for text in config.dns_server.resolvers]))
         self.signing = ZoneSecurity(

@@ -32,7 +32,7 @@ from aspen.node.keys import Keys
 from aspen.node.membership import Membership
 from aspen.node.metrics import NodeMetrics
 from aspen.node.network import Network, TcpPort
-from aspen.node.pkarr import OwnPacket, Pkarr, PutProcesses
+from aspen.node.pkarr import OwnPacket, Pkarr
 from aspen.node.profiles import NodeProfiles
 from aspen.node.replication import Duties, Replication
 from aspen.node.status import Control, NodeView
@@ -123,7 +123,6 @@ class Node(NodeBase):
             NodeMetrics(self),
             self.rotation,
             http,
-            PutProcesses(self, pkarr, self.http),
             TcpPort(self, network),  # after all other ports: one of them may have its number
             own_packet,
             NodeLookups(self, network, own_packet.resolver),

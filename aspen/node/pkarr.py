@@ -8,8 +8,6 @@
 
 from __future__ import annotations
 
-import os
-import sys
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -20,7 +18,6 @@ from aspen.config.sections import PkarrConfig
 from aspen.http.server.forwarded import parse_networks
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address
-from aspen.limits import PUT_WORKERS
 from aspen.metric_shapes import counter, counters, gauge, histograms
 from aspen.net.reachable import reachable_addresses
 from aspen.node.base import NodeBase, Part
@@ -31,7 +28,6 @@ from aspen.pkarr.dht import DhtClient, parse_bootstrap
 from aspen.pkarr.dht_network import DhtNetwork, DhtRepublish
 from aspen.pkarr.relay.admin import add_packet_admin
 from aspen.pkarr.relay.publish_policy import LIMITS, PublishPolicy, PublishRules
-from aspen.pkarr.relay.put_workers import PutWorkers
 from aspen.pkarr.relay.routes import Relay, RelayRules
 from aspen.pkarr.relay.watch import PacketWatch
 from aspen.ratelimit import Rate
@@ -98,27 +94,6 @@ def _publish_rules(config: ClusterBootstrapConfig) -> PublishRules:
         max_packets=pkarr.max_packets,
         max_bytes=pkarr.max_mib * 1_048_576,
     )
-
-
-class PutProcesses(Part):
-    """Processes that take PUTs: one for each processor but the first; none if the node has no UDP workers."""
-
-    def __init__(self, node: NodeBase, pkarr: Pkarr, http: HttpServer) -> None:
-        super().__init__(node)
-        if not node.config.dns_server.workers or sys.platform != "linux":
-            return
-        if count := min(len(os.sched_getaffinity(0)) - 1, PUT_WORKERS):
-            propose, idle_s = node.cluster_proposer.propose_all, node.config.http_idle_secs
-            workers = PutWorkers(
-                pkarr.relay,
-                propose,
-                lambda: node.cluster_proposer.can_propose,
-                http.tracing,
-                count,
-                idle_s=idle_s,
-            )
-            http.offer = workers.offer
-            self.opened.push_async_callback(workers.close)
 
 
 class Dht(Part):

@@ -42,12 +42,6 @@ class ClusterProposer:
         answer: Result = result
         return answer
 
-    @property
-    def can_propose(self) -> bool:
-        """Whether a command would be proposed at once."""
-        driver = self._consensus.driver
-        return bool(driver.leader_id) and driver.disk_full.error is None
-
     def propose_all(
         self,
         commands: Sequence[PacketPut],

@@ -76,11 +76,6 @@ def dns_workers(node_pid: int) -> set[int]:
     return {pid for pid in children(node_pid) if "aspen.dns.server.worker" in command_line(pid)}
 
 
-def put_workers(node_pid: int) -> set[int]:
-    """The processes of a node that take PUTs of packets."""
-    return {pid for pid in children(node_pid) if "aspen.pkarr.relay.put_worker" in command_line(pid)}
-
-
 def open_files(pid: int) -> int:
     return len(os.listdir(f"/proc/{pid}/fd"))
 

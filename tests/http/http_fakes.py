@@ -1,4 +1,4 @@
-"""One member that tells what it was asked, and a client that sends exactly the bytes it is told."""
+"""A client that sends exactly the bytes it is told."""
 
 from __future__ import annotations
 
@@ -9,38 +9,7 @@ import socket
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from types import SimpleNamespace
 from typing import Any, ClassVar, NamedTuple
-
-from one_member import OneMember
-
-from aspen.state.commands import Command, Result
-from aspen.state.packets.table import LmdbPackets, PacketUsage
-
-
-class FakeCluster(OneMember):
-    """What a relay with workers needs of a cluster."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.time_ms = 1_700_000_000_000
-        self.packets, reader = self.store.tables["packets"].pairs, LmdbPackets(self.store)
-        self.packet_reader = SimpleNamespace(
-            get=reader.get, get_all=reader.get_all, usage=lambda: PacketUsage(len(self.packets), 0)
-        )
-        self.commands: list[Command] = []
-        self.failure: Exception | None = None
-        """Raised by every proposal."""
-        self.held: asyncio.Event | None = None
-        """Proposals wait for it."""
-
-    async def propose(self, command: Command) -> Result:
-        self.commands.append(command)
-        if self.held is not None:
-            await self.held.wait()
-        if self.failure is not None:
-            raise self.failure
-        return await super().propose(command)
 
 
 class Answer(NamedTuple):

@@ -85,8 +85,8 @@ async def test_a_head_too_large_gets_431(node):
 # --- bodies -----------------------------------------------------------------------------------
 
 
-async def test_each_bad_body_says_what_is_wrong(either):
-    node = await either()
+async def test_each_bad_body_says_what_is_wrong(nodes):
+    node = await nodes.start()
     chunks = (b"100\r\n" + bytes(256) + b"\r\n") * 5
     for rest, status, code in (
         (b"\r\n", 400, "size"),
@@ -129,8 +129,8 @@ async def test_a_body_may_come_in_chunks_or_after_leave_to_send(node):
 # --- clients that leave -----------------------------------------------------------------------
 
 
-async def test_a_half_closed_client_hears_that_its_body_is_incomplete(either):
-    node = await either(HTTP_CONNECTIONS=1)
+async def test_a_half_closed_client_hears_that_its_body_is_incomplete(nodes):
+    node = await nodes.start(HTTP_CONNECTIONS=1)
     line = await node.sent()
     for rest in (LENGTH + b"\r\nonly this", CHUNKED + b"9\r\nonly this\r\n", LENGTH + b"\r\n"):
         await line.send(PUT + rest)
@@ -178,15 +178,11 @@ async def test_a_client_that_vanishes_leaves_nothing_behind(nodes, body):
 
 
 @pytest.mark.parametrize(
-    ("either", "limit", "start"),
-    [
-        ("node", "HTTP_HEAD_MS", GET + b"X: "),
-        *((either, "HTTP_BODY_MS", PUT + b"Content-Length: 1000\r\n\r\n") for either in ("node", "worker")),
-    ],
-    indirect=["either"],
+    ("limit", "start"),
+    [("HTTP_HEAD_MS", GET + b"X: "), ("HTTP_BODY_MS", PUT + b"Content-Length: 1000\r\n\r\n")],
 )
-async def test_a_byte_at_a_time_is_too_slow(either, limit, start):
-    line = await (await either(**{limit: 200}, HTTP_DISCARD_MS=100, HTTP_SEND_MS=200)).sent(start)
+async def test_a_byte_at_a_time_is_too_slow(nodes, limit, start):
+    line = await (await nodes.start(**{limit: 200}, HTTP_DISCARD_MS=100, HTTP_SEND_MS=200)).sent(start)
     answer = asyncio.create_task(line.answer())
     async with asyncio.timeout(30):
         while not answer.done():

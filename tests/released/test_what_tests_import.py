@@ -19,8 +19,6 @@ ALLOWED = {
         state.checkpoint state.settings dns.zones.rules dns.dnssec.rollover""",
     "formats on disk and between processes": """raft.node.log_files raft.node.storage state.store.*
         dns.answer.packet_answers dns.answer.packet_zone dns.server.members_file""",
-    "what a node and its PUT workers pass to each other": """pkarr.relay.put_request pkarr.relay.routes
-        http.server.listeners http.server.service""",
     "what Aspen expects of the system and of aioquic": """systemd dns.server.datagrams dns.server.sockets
         net.quic_internals""",
     "rules with values in and out, whose bounds a client can't hit exactly": """cli.table logs profiler

@@ -16,8 +16,6 @@ from functools import lru_cache
 from ipaddress import ip_address
 from typing import Final
 
-from multidict import CIMultiDict
-
 from aspen.errors import HttpError
 from aspen.http.server.forwarded import ClientAddress, Network
 from aspen.http.server.service import Request
@@ -79,14 +77,7 @@ class PublishPolicy:
 
     def client_of(self, request: Request) -> str | None:
         """The client that a request counts for; None if it isn't limited."""
-        return self._client_at(self._addresses.of(request))
-
-    def client_behind(self, host: str, hops: Sequence[tuple[str, str]]) -> str | None:
-        """The same for a connection from `host` and the headers by which proxies name the client."""
-        return self._client_at(self._addresses.behind(host, CIMultiDict(hops)))
-
-    def _client_at(self, address: str) -> str | None:
-        peer, is_loopback = _known(address)
+        peer, is_loopback = _known(self._addresses.of(request))
         return None if is_loopback and not self._rules.limit_loopback else peer
 
     def limit_puts(self, client: str | None) -> None:
@@ -98,36 +89,24 @@ class PublishPolicy:
         if client is not None and not self._gets.rate.unlimited:
             self._take(self._gets, client, "get_per_address", "lookups from your address")
 
-    @property
-    def has_lists(self) -> bool:
-        """Whether the cluster's settings deny or allow keys."""
-        return self._settings is not None and self._settings.any_under(_LISTS)
-
-    def check(
-        self,
-        public_key: bytes,
-        *,
-        adds_key: bool = False,
-        writer: str | None = None,
-        has_lists: bool | None = None,
-    ) -> None:
-        """Whether packets may be published under a key. `has_lists` spares reading it again.
+    def check(self, public_key: bytes, *, adds_key: bool = False, writer: str | None = None) -> None:
+        """Whether packets may be published under a key.
 
         `adds_key`: there is none yet, so there must be room for one more. `writer`: the client whose packet
         is about to be written, which counts for the limits by key and for all clients.
         """
-        self._check_lists(public_key, self.has_lists if has_lists is None else has_lists)
+        self._check_lists(public_key)
         if adds_key:
             self._check_room()
         if writer is not None:
             self._take(self._keys, public_key, "put_per_key", "packets under this key")
             self._take(self._all, None, "put_in_all", "packets from all clients together")
 
-    def _check_lists(self, public_key: bytes, has_lists: bool) -> None:
+    def _check_lists(self, public_key: bytes) -> None:
         rules, settings = self._rules, self._settings
         if public_key in rules.denied:
             raise HttpError(403, "denied", "this relay accepts no packets under this key")
-        if not has_lists:
+        if settings is not None and not settings.any_under(_LISTS):
             settings = None  # one read instead of three in the usual case
         if settings is None and not rules.allowed:
             return

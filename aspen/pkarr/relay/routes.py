@@ -16,12 +16,12 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from email.utils import formatdate
 from enum import Enum, StrEnum, auto
 from functools import partial
-from typing import Final, NamedTuple, Protocol
+from typing import Final, Protocol
 
 from aiohttp import web
 
@@ -37,13 +37,10 @@ from aspen.pkarr.core.records import check_answers
 from aspen.pkarr.relay.conditions import Conditions, Validated, etag
 from aspen.pkarr.relay.measures import PutMeasures
 from aspen.pkarr.relay.publish_policy import PublishPolicy
-from aspen.pkarr.relay.put_worker import VerifiedPut
 from aspen.state.commands import Rejected, Result
 from aspen.state.packets.commands import PacketOutcome, PacketPut, PacketReplace, PacketResult
 from aspen.state.packets.table import LmdbPackets, PacketLife, PacketRecord, answer_ttls, cache_ms
 from aspen.state.ports import Consistency, Proposer
-from aspen.tasks import Tasks
-from aspen.tracing import Trace
 from aspen.z32 import KEY_CHARS
 
 _KEY_LIKE_CHARS: Final = 40
@@ -113,23 +110,6 @@ class RelayRules:
     """How far a timestamp may be ahead of this node's clock."""
 
 
-class Arrival(NamedTuple):
-    """A PUT whose packet a worker has verified."""
-
-    packet: SignedPacket
-    client: str | None
-    """As `PublishPolicy.client_behind` returns it."""
-    put: VerifiedPut
-
-
-Results = Sequence[Result | Exception]
-ReplicateAll = Callable[[Sequence[PacketPut], Trace, Callable[[Results], None]], None]
-"""Replicates commands that have arrived together, and passes on the result of each."""
-Report = Callable[[Sequence[tuple[Arrival, str | Exception]], Trace | None], None]
-"""Takes the outcome of some PUTs, as in `PutMeasures.outcomes` or the error to answer with, and the trace of
-their replication."""
-
-
 def _wall_us() -> int:
     return time.time_ns() // 1_000
 
@@ -154,7 +134,6 @@ class Relay:
         self._wall_us = wall_us
         self._repeat_delay = RepeatDelay()
         self.puts = PutMeasures()
-        self._tasks = Tasks()
 
     def add_routes(self, router: Router) -> None:
         router.add({pkarr.PUT: self.put, pkarr.GET: partial(self.get, SIGNED_PACKET)})
@@ -173,11 +152,6 @@ class Relay:
             raise
         self.puts.count(outcome)
         return web.Response(status=204)
-
-    @property
-    def reports(self) -> bool:
-        """Whether answers to PUT /{key} may say how many nodes of the DHT have stored the packet."""
-        return self._network is not None and self._network.publishes
 
     async def put_and_report(self, call: Call, key_untrusted: str) -> web.StreamResponse:
         """As a pkarr relay answers, whose clients look at the number of nodes."""
@@ -225,7 +199,6 @@ class Relay:
         now_us: int,
         client: str | None,
         is_named: bool = False,
-        has_lists: bool | None = None,
     ) -> Age:
         """Compare a packet with the replica's, and ask whether it may be published. Only if the client
         `is_named` the packet to be replaced may it be older. Raises the error to answer with."""
@@ -234,7 +207,7 @@ class Relay:
         needs_write = age is not Age.KNOWN and (age is not Age.OLDER or is_named)
         # What needs no write doesn't count against rate limits.
         writer = client if needs_write else None
-        self.policy.check(packet.public_key, adds_key=stored is None, writer=writer, has_lists=has_lists)
+        self.policy.check(packet.public_key, adds_key=stored is None, writer=writer)
         if stored is not None and age is Age.OLDER and not is_named:
             raise _older(stored.timestamp_us)
         return age
@@ -295,83 +268,6 @@ class Relay:
 
     async def _propose(self, command: PacketPut | PacketReplace) -> PacketResult:
         return _checked(await self._proposer.propose(command))
-
-    # --- PUTs whose packets a worker has checked ----------------------------------------------
-
-    def put_all(self, arrivals: Sequence[Arrival], replicate: ReplicateAll, report: Report) -> None:
-        """Publish packets that have arrived together. `report` gets each with its outcome."""
-        now_us = self._wall_us()
-        known: list[tuple[Arrival, str | Exception]] = []
-        new: list[Arrival] = []
-        again: list[Arrival] = []
-        self.puts.stages["receive"].note(0.0, len(arrivals))
-        try:
-            has_lists = self.policy.has_lists
-            stored_packets = self._packets.get_all([arrival.packet.public_key for arrival in arrivals])
-        except Exception as error:
-            self._report([(arrival, error) for arrival in arrivals], report)
-            return
-        for arrival, stored in zip(arrivals, stored_packets, strict=True):
-            self.puts.stages["verify"].note(arrival.put.verified_s - arrival.put.began_s)
-            try:
-                self.policy.limit_puts(arrival.client)
-                age = self._judge(arrival.packet, stored, now_us, arrival.client, has_lists=has_lists)
-            except Exception as error:
-                known.append((arrival, error))
-                continue
-            if age is Age.KNOWN:
-                known.append((arrival, "known"))
-            else:
-                (again if age is Age.SIGNED_AGAIN else new).append(arrival)
-        if known:
-            self._report(known, report)
-        if new:
-            self._replicate_all(new, replicate, report)
-        if again:
-            delay_ms = max([self._repeat_delay.next_ms(now_us // 1_000) for _ in again])
-            asyncio.get_running_loop().call_later(
-                delay_ms / 1_000, partial(self._replicate_all, again, replicate, report, publishes=False)
-            )
-
-    def _replicate_all(
-        self,
-        arrivals: Sequence[Arrival],
-        replicate: ReplicateAll,
-        report: Report,
-        *,
-        publishes: bool = True,
-    ) -> None:
-        trace = Trace("", False, time.monotonic())
-
-        def answer(results: Results) -> None:
-            outcomes: list[tuple[Arrival, str | Exception]] = []
-            for arrival, result in zip(arrivals, results, strict=True):
-                try:
-                    if isinstance(result, Exception):
-                        raise result
-                    _checked(result)
-                except Exception as error:
-                    outcomes.append((arrival, error))
-                    continue
-                if self._network is not None and publishes:
-                    self._tasks.start(self._network.publish(arrival.packet))
-                outcomes.append((arrival, "stored"))
-            stored = sum(outcome == "stored" for _, outcome in outcomes)
-            self.puts.stages["replicate"].note(time.monotonic() - trace.began_s, stored)
-            self._report(outcomes, report, trace)
-
-        commands = [PacketPut(arrival.packet.public_key, arrival.packet.payload) for arrival in arrivals]
-        try:
-            replicate(commands, trace, answer)
-        except Exception as error:  # nothing was proposed
-            answer([error] * len(arrivals))
-
-    def _report(
-        self, outcomes: Sequence[tuple[Arrival, str | Exception]], report: Report, trace: Trace | None = None
-    ) -> None:
-        for _, outcome in outcomes:
-            self.puts.count(outcome)
-        report(outcomes, trace)
 
     # --- packets from the DHT -----------------------------------------------------------------
 

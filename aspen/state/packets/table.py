@@ -275,16 +275,6 @@ class LmdbPackets:
             value = txn.get(public_key, db=store.packets_table)
         return None if value is None else decode_record(public_key, value)
 
-    def get_all(self, public_keys: Sequence[bytes]) -> list[PacketRecord | None]:
-        """The same for several keys, in their order."""
-        store = self._store
-        with store.begin_read() as txn:
-            values = [txn.get(public_key, db=store.packets_table) for public_key in public_keys]
-        return [
-            None if value is None else decode_record(public_key, value)
-            for public_key, value in zip(public_keys, values, strict=True)
-        ]
-
     def payloads(self, after: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         """(public key, payload) of at most `limit` packets under keys after `after` (`b""`: from the first).
 
