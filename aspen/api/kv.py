@@ -6,7 +6,6 @@ from collections.abc import AsyncIterator, Awaitable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import ClassVar, Protocol, TypeVar
 
-from aspen.dns.primary.proposing import PlainChanges
 from aspen.errors import CommandError, KeyValueStoreError, NoLeader, NotLeader, OutcomeUnknown, ProposalError
 from aspen.kv_types import KvEntry
 from aspen.limits import KV_SCAN_BYTES, KV_SCAN_DEFAULT, KV_SCAN_MAX, KV_WATCH_BYTES, KV_WATCH_EVENTS
@@ -32,9 +31,6 @@ class Handle(Protocol):
 
     @property
     def zones(self) -> LmdbZones: ...
-
-    @property
-    def zone_changes(self) -> PlainChanges: ...
 
     def kv_beyond(self, revision: int, /) -> Awaitable[None]:
         """Return once this member's replica has a change after `revision`."""

@@ -8,6 +8,7 @@ from typing import Any, Protocol
 from aspen.api.kv import Handle
 from aspen.dns.primary.authoring import ZoneAuthor
 from aspen.dns.primary.importing import ImportResult
+from aspen.dns.primary.proposing import PlainChanges
 from aspen.dns.text.presentation import format_rdata, type_name, type_number
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.authored_text import NewZone as NewZone
@@ -56,7 +57,8 @@ class ZoneClient:
 
     def __init__(self, node: Handle) -> None:
         self._node = node
-        self._author = ZoneAuthor(node.zone_changes)
+        signing = getattr(node, "zone_changes", None)  # a node has them; `Handle` doesn't ask for them
+        self._author = ZoneAuthor(signing or PlainChanges(node.proposer, node.zones))
 
     async def create(self, zone: NewZone) -> ZoneResult:
         return await self._author.create(zone)
@@ -118,8 +120,8 @@ class ZoneClient:
 
     async def export_zone(self, name: str, consistency: Consistency = Consistency.CONSISTENT) -> str:
         apex = apex_from_text(name)
-        zone = await self._zone(apex, consistency)
-        return "".join(write_master_file(apex, zone.walk()))
+        with await self._zone(apex, consistency) as zone:
+            return "".join(write_master_file(apex, zone.walk()))
 
     async def list_zones(self, consistency: Consistency = Consistency.CONSISTENT) -> list[ZoneSummary]:
         """All zones, by name."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+import msgspec
+
 from aspen import kv_types, limits
 from aspen.operations import (
     BINARY,
@@ -122,6 +124,19 @@ DELETE: Final = _write_key(
     _CONFLICTS,
     parameters=(*_CONDITIONS, ONCE),
 )
+
+
+class Cursor(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """Where a scan continues. It has every parameter of `SCAN` that holds for all pages."""
+
+    revision: int
+    start: bytes
+    end: bytes | None
+    descending: bool
+    keys_only: bool
+    count_only: bool
+
+
 SCAN: Final = _read(
     "GET /v1/kv",
     "Scan a range, page by page",

@@ -1,6 +1,6 @@
-"""The Protocols through which request handlers (HTTP, DNS update, …) reach the replicated state.
+"""The Protocol through which request handlers (HTTP, DNS update, …) change the replicated state.
 
-A handler writes with a `Proposer` and reads the local replica. It doesn't know Raft, LMDB or the network.
+A handler writes with a `Proposer` and reads the local replica. It doesn't know Raft or the network.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The one way by which a zone is changed: `ZoneChanges.make` adds what DNSSEC needs, and proposes the result.
+"""The one way by which authors change a zone: `ZoneChanges.make` adds what DNSSEC needs, and proposes it.
 
 HTTP, the Python interface, UPDATE, imports and the leader's duties all use it. A signed change is valid for
 one serial only: if the zone has changed meanwhile, it is signed again. So a node proposes one command at a
@@ -247,7 +247,7 @@ def check_allowed(result: ZoneResult) -> ZoneResult:
 async def _after_conflict(conflicts: int) -> None:
     """Pause before the next attempt at a signed change. Raises `Overloaded` after the last."""
     if conflicts >= limits.DNSSEC_TRIES:
-        raise Overloaded("this zone is being changed too often: try again")
+        raise Overloaded("this zone or its parent is being changed too often: try again")
     pause_ms = random.uniform(0, conflicts * limits.DNSSEC_CONFLICT_MS)  # noqa: S311  spread, not secrecy
     await asyncio.sleep(pause_ms / 1_000)
 

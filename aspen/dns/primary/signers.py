@@ -109,10 +109,10 @@ class Signer(ABC):
 
     def is_shared(self) -> bool:
         """Whether other providers sign the zone, too: it has their keys."""
-        zone, keys = self._zones.get(self.apex), self.keys()
-        if zone is None or keys is None:
-            return False
-        return DNSKEY in others_records(self.apex, zone.dnssec_node(self.apex), keys)
+        with self._zones.reading(self.apex) as zone:
+            if zone is None or not zone.signatures_id or (keys := self.stored_keys()) is None:
+                return False
+            return DNSKEY in others_records(self.apex, zone.dnssec_node(self.apex), keys)
 
     async def leave(self, *, force: bool) -> None:
         """Ask the parent zone to remove the DS, or with `force` answer unsigned at once."""

@@ -259,7 +259,10 @@ class KeyRollovers:
     async def begin(self, signer: Signer, now_s: int) -> None:
         """Sign at once what a rollover begins with. Otherwise the leader does it some minutes later."""
         keys = signer.keys()
-        if keys is not None and not keys.online and keys.ring.at(Stage.PRESIGN) is not None:
+        if keys is not None and keys.online:
+            await self.go_on(signer, now_s)
+            return
+        if keys is not None and keys.ring.at(Stage.PRESIGN) is not None:
             await self._try(signer, SignatureRenewal(self._changes).renew(signer.apex, now_s, Pace()))
         with suppress(TimeoutError):  # while others are asked: the leader does it, too
             async with asyncio.timeout(limits.DNS_ASK_MS / 1_000):

@@ -7,7 +7,8 @@ REFRESH interval is over, or at once after a NOTIFY.
 2. The next primary is asked (`_ask_primaries`).
 3. If all have failed, the zone is served as it is, and is due again after RETRY. The reason, whose text is
    from `transfer_client`, is logged and stored for operators (`_all_primaries_failed`).
-4. If no refresh has succeeded for EXPIRE, the zone is answered with SERVFAIL until one does.
+4. If no refresh has succeeded for EXPIRE (at least REFRESH + RETRY), the zone is answered with SERVFAIL
+   until one does.
 
 No zone waits for the primary of another: a slow refresh lets the next ones begin, failing zones wait among
 themselves, and after a long refresh that failed a zone rests.

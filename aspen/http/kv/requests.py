@@ -13,6 +13,7 @@ from aspen.http.server.request import Query, bad_query, unquote
 from aspen.kv_types import CompareBody, OpBody, TxnBody
 from aspen.limits import KV_KEY_BYTES
 from aspen.operations import NUMBER_MAX, kv
+from aspen.operations.kv import Cursor
 from aspen.reading import UNDECODABLE
 from aspen.state.kv import commands
 from aspen.state.kv.reader import KvRange, under
@@ -109,18 +110,8 @@ def range_of(query: Query) -> KvRange:
     return KvRange(start, end, descending)
 
 
-class Cursor(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Where a scan continues: the rest of its range, at its revision."""
-
-    revision: int
-    start: bytes
-    end: bytes | None
-    descending: bool
-    keys_only: bool
-    count_only: bool
-
-    def encode(self) -> str:
-        return base64.urlsafe_b64encode(msgspec.msgpack.encode(self)).decode().rstrip("=")
+def cursor_text(cursor: Cursor) -> str:
+    return base64.urlsafe_b64encode(msgspec.msgpack.encode(cursor)).decode().rstrip("=")
 
 
 def cursor_of(query: Query) -> Cursor | None:

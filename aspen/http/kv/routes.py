@@ -18,13 +18,14 @@ from aiohttp import web
 from aspen import kv_types, limits
 from aspen.errors import HttpError, KeyValueStoreError
 from aspen.http.kv import answers
-from aspen.http.kv.requests import Cursor, cursor_of, range_of, txn_of
+from aspen.http.kv.requests import cursor_of, cursor_text, range_of, txn_of
 from aspen.http.kv.watches import RevisionChanges, Watch, WatchHub
 from aspen.http.server.errors import json_response, problem
 from aspen.http.server.request import Query, bad_query, freshness_headers, read_body, read_number
 from aspen.http.server.routing import Call, Router
 from aspen.http.server.sse import ServerSentEvent, event_stream, resume_point
 from aspen.operations import OCTETS, kv
+from aspen.operations.kv import Cursor
 from aspen.state.commands import Rejected
 from aspen.state.kv import commands
 from aspen.state.kv.leases import KvLease, LmdbLeases
@@ -162,7 +163,7 @@ class KvRoutes:
         headers["Content-Type"] = "application/json"
         following = None
         if rest is not None:
-            following = Cursor(at, rest.start, rest.end, rest.descending, keys_only, count_only).encode()
+            following = cursor_text(Cursor(at, rest.start, rest.end, rest.descending, keys_only, count_only))
         tail: dict[str, Any] = {"more": rest is not None, "revision": at, "cursor": following}
         if count_only:
             return web.Response(body=msgspec.json.encode({"count": count, **tail}), headers=headers)

@@ -55,7 +55,7 @@ class DhtAnswer(NamedTuple):
     token: bytes | None
     """Required in a `put` to this node."""
     fields: Mapping[bytes, Value]
-    """All fields of the answer, those of an item included (`bep44.read_item`)."""
+    """All fields of the answer, those of an item included (`read_item`)."""
     own_host: str | None = None
     """The source address of our query, as the node saw it (BEP 42)."""
 

@@ -13,7 +13,8 @@ Without PreVote a follower becomes a candidate at once. The role, the term and e
 term change only here.
 
 **Why was a vote refused?** `ignores_vote_request` and `_refusal` have all reasons. Each ends in
-`RaftState.vote_refusal`, and the driver logs it as "vote refused".
+`RaftState.vote_refusal`, and the driver logs it as "vote refused". Requests that `Driver._is_ignored` drops
+never get here: with a full disk, or from a node that is no member.
 
 Raft paper §5.2, §5.4.1; thesis §9.6 (PreVote), §3.10 (transfer), §6.2 (leader stickiness).
 """
