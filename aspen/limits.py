@@ -469,6 +469,7 @@ ACME_DNS_MS: Final = 3_000  # before the name servers are asked for the records 
 ACME_DNS_MAX_MS: Final = 120_000  # for all of them to have these
 ACME_ORDER_MS: Final = 240_000  # from the order to the certificate
 ACME_REQUEST_MS: Final = 10_000  # for one request to the authority
+ACME_ALPN_NAMES: Final = 8  # that the authority checks with tls-alpn-01 at the same time
 ACME_POLL_MS: Final = 250  # before the state of an order is requested again; doubles
 ACME_POLL_MAX_MS: Final = 4_000
 ACME_REASON_CHARS: Final = 500  # length of the authority's reason in messages
@@ -721,6 +722,7 @@ assert DOQ_STREAM_BYTES == 2 + DNS_TCP_MESSAGE_BYTES < DOQ_WINDOW_BYTES
 assert DOQ_RETRY_ABOVE < DOQ_HANDSHAKES < DOQ_CONNECTIONS
 assert 2 * DNS_STALENESS_POLL_MS < DNS_TICK_MS * 4 < DNS_WORKER_SILENT_MS
 assert CERTIFICATE_WARN_PART < ACME_RENEW_LATEST_PART < ACME_RENEW_PART < ACME_RENEW_SHORT_PART
+assert 3 * ACME_ALPN_NAMES < TLS_HANDSHAKES_PER_CLIENT  # an authority may connect several times for each
 assert ACME_DNS_MAX_MS < ACME_ORDER_MS
 assert ACME_ORDER_MS < ACME_RETRY_MIN_MS  # the previous leader's order has ended by then
 assert TLS_HANDSHAKES_PER_CLIENT < TLS_HANDSHAKES

@@ -202,11 +202,22 @@ async def _prove(
             texts.append((name, text))
         else:
             await proposer.propose(answer(kind, name, challenge.token, key_authorization))
-        answered.append(challenge)
+        answered.append((url, challenge))
     if texts:
         await _published(records, texts)
-    for challenge in answered:
+    for at, (_, challenge) in enumerate(answered):
+        if kind == "tls-alpn-01" and at >= limits.ACME_ALPN_NAMES:
+            # The authority's handshakes may come from one address, and a listener limits those of a client.
+            await _checked(authority, answered[at - limits.ACME_ALPN_NAMES][0])
         await to_thread(authority.ready, challenge)
+
+
+async def _checked(authority: Authority, url: str) -> None:
+    """Wait until the authority has decided on an authorization."""
+    pause_ms = limits.ACME_POLL_MS
+    while (await to_thread(authority.authorization, url)).status == "pending":
+        await asyncio.sleep(pause_ms / 1_000)
+        pause_ms = min(2 * pause_ms, limits.ACME_POLL_MAX_MS)
 
 
 async def _published(records: ChallengeRecords, texts: Sequence[tuple[str, str]]) -> None:

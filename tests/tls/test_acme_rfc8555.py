@@ -11,6 +11,7 @@ import dns.rcode
 import dns.rdatatype
 import dns.rrset
 import pytest
+import requests
 from acme_cluster import ACCOUNT, CERTIFICATE, CHALLENGE, Cluster, duty, now_ms
 from pebble import needs_pebble, running_pebble
 from real_node import real_node, url_of
@@ -150,6 +151,27 @@ async def test_tls_alpn_with_an_external_account(cluster, node, names, tmp_path,
         cluster.is_behind = True  # a new leader
         await duty(cluster, pebble, *good, **settings).run(now_ms(), 0)
         assert set((await loaded(node)).names) == set(good), capsys.readouterr().out
+
+
+@needs_pebble
+async def test_an_authority_checks_few_names_at_a_time(cluster, node, names, tmp_path, monkeypatch):
+    """Its handshakes count against the listener's limit for one client."""
+    monkeypatch.setattr("aspen.limits.ACME_ALPN_NAMES", 1)
+    post, challenges, earlier = requests.Session.request, [], []
+
+    def noting(session, method, url, **options):
+        response = post(session, method, url, **options)
+        if "/chalZ/" in url:
+            challenges.append(len(earlier))
+        elif "/authZ/" in url and response.json()["status"] == "valid":
+            earlier.append(url)
+        return response
+
+    monkeypatch.setattr(requests.Session, "request", noting)
+    with running_pebble(tmp_path, dns_port=names, tls_port=node.http.https_address[1]) as pebble:
+        wanted = ("a.example", "b.example", "c.example")
+        await duty(cluster, pebble, *wanted, acme_challenge="tls-alpn-01").run(now_ms(), 0)
+    assert challenges == [0, 1, 2]  # names that were proved before each challenge
 
 
 def client_context(*alpn: str) -> ssl.SSLContext:
