@@ -1,4 +1,4 @@
-"""Limits for clients: how much they may have open at a time (`Guard`), and how often they may ask.
+"""Bounds on what clients cause: how much is open (`Guard`), how much is remembered, and how often they ask.
 
 Rates are limited by token buckets. A bucket holds up to `burst` tokens and gains `per_s` each second. Each
 request takes one. Instead of the number of tokens, the time is stored at which the bucket will be full again
@@ -20,6 +20,7 @@ from aspen.limits import RATE_LIMIT_PEERS
 _V6_HOST_BITS: Final = 64
 
 T = TypeVar("T", bound=Hashable)
+V = TypeVar("V")
 
 
 class Guard(Generic[T]):
@@ -82,6 +83,14 @@ class Guard(Generic[T]):
                 del self._counts[client]
 
 
+def keep_latest(table: dict[T, V], key: T, value: V, most: int) -> None:
+    """Store an entry as the table's latest, and drop the oldest beyond `most`."""
+    table.pop(key, None)
+    table[key] = value
+    while len(table) > most:
+        del table[next(iter(table))]
+
+
 @dataclass(frozen=True, slots=True)
 class Rate:
     """A rate of 0 means no limit."""
@@ -120,10 +129,7 @@ class RateLimiter:
         wait_s = full_at - now_s - step_s * max(1, rate.burst)
         if wait_s > 1e-9:  # whole numbers of tokens don't always add up in binary
             return wait_s
-        self._full_at[peer] = full_at
-        self._full_at.move_to_end(peer)
-        if len(self._full_at) > self._peers:
-            self._full_at.popitem(last=False)
+        keep_latest(self._full_at, peer, full_at, self._peers)
         return 0.0
 
 

@@ -26,7 +26,7 @@ from aspen.dns.answer.response_stats import LATENCY_BOUNDS_NS, ResponseTally
 from aspen.dns.answer.settings import CookiePolicy, Staleness
 from aspen.dns.primary.notify import Notifier
 from aspen.dns.primary.primary import Primary
-from aspen.dns.server.answers import MessageAnswers
+from aspen.dns.server.answers import Defer, MessageAnswers, Padding
 from aspen.dns.server.cookie_secret import ClusterCookies, CookieSecretDuty
 from aspen.dns.server.dht_answers import WaitingAnswers, waiting_stream
 from aspen.dns.server.external_source import FallbackRecords
@@ -35,7 +35,7 @@ from aspen.dns.server.origin_keys import OriginKeys
 from aspen.dns.server.query_log import QueryLog
 from aspen.dns.server.registry_reader import RegistryReader
 from aspen.dns.server.sockets import is_wildcard
-from aspen.dns.server.stream import Defer, Padding, TcpServer
+from aspen.dns.server.stream import TcpServer
 from aspen.dns.server.udp import InProcessUdp, UdpWorkers, WorkerHeartbeats
 from aspen.dns.server.udp_answers import COUNTERS, WorkerMetric
 from aspen.dns.wire.message import Rcode
@@ -299,8 +299,8 @@ class NodeDns(Part):
         if self.udp.forwarded is not None:
             meaning = "Of those passed on, not answered: too many."
             yield counter("aspen_dns_udp_forwarded_dropped", meaning, self.udp.forwarded.dropped)
-        tcp = self.tcp
-        yield gauge("aspen_dns_tcp_connections", "Connections open for DNS over TCP.", tcp.connection_count)
+        tcp = self.tcp.connections
+        yield gauge("aspen_dns_tcp_connections", "Connections open for DNS over TCP.", len(tcp))
         yield counter("aspen_dns_tcp_refused", "DNS over TCP connections over a limit.", tcp.refused)
         forms = {form.value: count for form, count in self.primary.transfers.items()}
         notifier = self._notifier

@@ -13,9 +13,9 @@ from aspen import limits
 from aspen.config import CertMode, ClusterBootstrapConfig, HttpsConfig
 from aspen.dns.primary.acme_records import AcmeRecords
 from aspen.dns.primary.authoring import ZoneAuthor
-from aspen.dns.server.answers import MessageAnswers
+from aspen.dns.server.answers import MessageAnswers, Padding
 from aspen.dns.server.sockets import adopt_udp, bind_tcp, bind_udp
-from aspen.dns.server.stream import Padding, TcpServer
+from aspen.dns.server.stream import TcpServer
 from aspen.errors import ConfigError
 from aspen.http.acme_challenge import add_acme_challenge
 from aspen.http.admin.health import Check, HealthState

@@ -24,6 +24,7 @@ from aspen.identity import Address
 from aspen.pkarr.core import krpc
 from aspen.pkarr.core.dht_lookup import Lookup
 from aspen.pkarr.core.packet import SignedPacket
+from aspen.ratelimit import keep_latest
 
 log = structlog.get_logger("aspen.pkarr.dht")
 
@@ -145,9 +146,7 @@ class DhtClient(asyncio.DatagramProtocol):
             return None
         if said.own_host is not None:
             self._hear_own_host(said.own_host, address[0])
-        self._nodes[address] = said.node_id
-        while len(self._nodes) > limits.DHT_NODES:
-            del self._nodes[next(iter(self._nodes))]
+        keep_latest(self._nodes, address, said.node_id, limits.DHT_NODES)
         return said
 
     def _hear_own_host(self, host: str, teller: str) -> None:

@@ -26,6 +26,7 @@ from aspen.dns.answer.packet_zone import build_ready_answers
 from aspen.errors import AspenError, NetworkError, PacketError
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.dht import DhtClient
+from aspen.ratelimit import keep_latest
 from aspen.state.packets.table import LmdbPackets, answer_ttls
 from aspen.tasks import Tasks
 
@@ -161,10 +162,8 @@ class DhtNetwork:
             answers = build_ready_answers(packet.message, packet.z32.encode())
             ttl_ms = 1_000 * min(answer_ttls(packet.message), default=0)
             good_ms = min(max(ttl_ms, limits.DHT_CACHE_MIN_MS), limits.DHT_CACHE_MAX_MS)
-        self._cache.pop(public_key, None)
-        self._cache[public_key] = _Entry(packet, answers, self._now() + good_ms)
-        while len(self._cache) > limits.DHT_CACHE_ENTRIES:
-            del self._cache[next(iter(self._cache))]
+        entry = _Entry(packet, answers, self._now() + good_ms)
+        keep_latest(self._cache, public_key, entry, limits.DHT_CACHE_ENTRIES)
 
     async def _store_found(self, packet: SignedPacket) -> None:
         try:
@@ -230,10 +229,8 @@ class DhtNetwork:
             await self._store_found(stored.newer)
         elif stored.nodes:
             self.published += 1
-            self._published.pop(packet.public_key, None)
-            self._published[packet.public_key] = (packet.signature, self._now(), stored.nodes)
-            while len(self._published) > limits.DHT_PUBLISH_WAITING:
-                del self._published[next(iter(self._published))]
+            published = packet.signature, self._now(), stored.nodes
+            keep_latest(self._published, packet.public_key, published, limits.DHT_PUBLISH_WAITING)
         else:
             self.publish_failures += 1
             log.info("no node of the DHT took a packet", key=packet.z32, said=stored.refusals[:3])

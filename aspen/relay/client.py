@@ -12,7 +12,7 @@ import random
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Final, NoReturn
 
 import aiohttp
 import structlog
@@ -21,6 +21,7 @@ from aspen import limits
 from aspen.errors import RelayError
 from aspen.identity import Authenticator, EndpointId, Identity
 from aspen.net.endpoint import Endpoint
+from aspen.ratelimit import keep_latest
 from aspen.relay import core
 from aspen.tasks import Tasks, running
 
@@ -92,7 +93,6 @@ class RelayClient:
                 code = "unreachable"
                 try:
                     await self._connect(session)
-                    failures, problem = 0, "the connection was lost"
                 except RelayError as error:
                     code, problem = error.code, str(error)
                 except (aiohttp.ClientError, OSError, TimeoutError) as error:
@@ -118,8 +118,8 @@ class RelayClient:
             ceiling = min(ceiling, limits.RELAY_RECONNECT_MIN_MS << min(failures, 16))
         return (limits.RELAY_RECONNECT_MIN_MS + ceiling * random.random()) / 1000  # noqa: S311  no secret
 
-    async def _connect(self, session: aiohttp.ClientSession) -> None:
-        """Connect, and return when the connection is lost. Raises if it can't be made."""
+    async def _connect(self, session: aiohttp.ClientSession) -> NoReturn:
+        """Connect, and raise when the connection is lost or can't be made."""
         socket, welcome = await _authenticate(session, self.url, self._identity, self._authenticators)
         stop_writing = running(self._write(socket), "relay client writer")
         try:
@@ -148,8 +148,7 @@ class RelayClient:
 
     async def _write(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         while True:
-            frame = self._queue.pop()
-            if frame is not None:
+            if (frame := self._queue.pop()) is not None:
                 await socket.send_bytes(frame)
             else:
                 self._woken.clear()
@@ -326,10 +325,8 @@ class RelayPool:
         return receive
 
     def _note_gone(self, relay: str, peer: EndpointId) -> None:
-        self._gone[relay, peer] = time.monotonic() + limits.RELAY_GONE_MS / 1000
-        self._gone.move_to_end((relay, peer))
-        if len(self._gone) > limits.RELAY_GONE_PEERS:
-            self._gone.popitem(last=False)
+        until = time.monotonic() + limits.RELAY_GONE_MS / 1000
+        keep_latest(self._gone, (relay, peer), until, limits.RELAY_GONE_PEERS)
 
 
 class LocalRelay:

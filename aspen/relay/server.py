@@ -12,9 +12,8 @@ import asyncio
 import os
 import ssl
 import time
-from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from typing import Any, Final
 
 import structlog
@@ -33,7 +32,7 @@ from aspen.identity import Address
 from aspen.metric_shapes import Page, counter, counters, gauge, gauges
 from aspen.net.refusals import Refusals
 from aspen.operations import JSON, Operation, Right
-from aspen.ratelimit import peer_of
+from aspen.ratelimit import Guard, client_of
 from aspen.relay import core
 from aspen.tasks import running
 from aspen.tls.certificates import Certificates, certificate_metrics
@@ -87,13 +86,10 @@ class RelayServer:
         self._access = access
         self._certified = certified
         self._tokens: dict[bytes, core.RelaySession] = {}
-        self._unproven: Counter[str] = Counter()
-        """Clients in the handshake, by address (IPv6: by /64)."""
+        self.handshakes: Guard[web.WebSocketResponse] = Guard(
+            limits.RELAY_UNPROVEN, limits.RELAY_UNPROVEN_PER_ADDRESS
+        )
         self._handlers: set[asyncio.Task[None] | asyncio.Task[object]] = set()
-
-    @property
-    def handshakes(self) -> int:
-        return self._unproven.total()
 
     @property
     def names(self) -> list[str]:
@@ -148,39 +144,34 @@ class RelayServer:
             raise HttpError(
                 426, "upgrade_required", "a relay speaks WebSocket here", headers={"Upgrade": "websocket"}
             )
-        peer = _peer(request)
-        of_peer = self._unproven[peer]
-        if self.handshakes >= limits.RELAY_UNPROVEN or of_peer >= limits.RELAY_UNPROVEN_PER_ADDRESS:
+        if not self.handshakes.admit(socket, client_of((request.remote,))):
             raise HttpError(503, "overloaded", "too many clients are in the handshake")
-        self._unproven[peer] += 1
-        with ExitStack() as unproven, streaming(request, _ClientStream(request)):
-            unproven.callback(self._proven, peer)
-            await socket.prepare(request)
-            task = asyncio.current_task()
-            assert task is not None
-            self._handlers.add(task)
-            try:
-                await self._serve(socket, request, unproven)
-            except RelayError as error:
-                self.refusals.note(error.code, str(error), peer=request.remote, relay=True)
-                await _refuse(socket, error)
-            except ConnectionError:
-                pass  # gone
-            finally:
-                self._handlers.discard(task)
+        task = asyncio.current_task()
+        assert task is not None
+        try:
+            with streaming(request, _ClientStream(request)):
+                await socket.prepare(request)
+                self._handlers.add(task)
+                try:
+                    await self._serve(socket, request)
+                except RelayError as error:
+                    self.refusals.note(error.code, str(error), peer=request.remote, relay=True)
+                    await _refuse(socket, error)
+                except ConnectionError:
+                    pass  # gone
+        finally:
+            self.handshakes.release(socket)
+            self._handlers.discard(task)
         return socket
 
-    def _proven(self, peer: str) -> None:
-        self._unproven -= Counter((peer,))  # leaves out those without any
-
-    async def _serve(self, socket: web.WebSocketResponse, request: Request, unproven: ExitStack) -> None:
+    async def _serve(self, socket: web.WebSocketResponse, request: Request) -> None:
         try:
             async with asyncio.timeout(limits.RELAY_HANDSHAKE_MS / 1000):
                 endpoint_id = await self._prove(socket, request)
         except TimeoutError:
             raise RelayError("timeout", "the client did not authenticate in time") from None
         finally:
-            unproven.close()
+            self.handshakes.release(socket)
         if endpoint_id is None:
             return
         woken = asyncio.Event()
@@ -213,14 +204,6 @@ class RelayServer:
         if not isinstance(frame, core.Proof):
             raise RelayError("malformed", "a client's first frame is its proof")
         return self._access.check(frame, nonce, (*self._certified(), *_reached_at(request)))
-
-
-def _peer(request: Request) -> str:
-    """The address that a connection counts for."""
-    try:
-        return peer_of(request.remote or "")
-    except ValueError:
-        return ""
 
 
 def _reached_at(request: Request) -> tuple[str, ...]:
@@ -258,17 +241,14 @@ async def _next(socket: web.WebSocketResponse) -> core.Frame | None:
 
 async def _write(socket: web.WebSocketResponse, session: core.RelaySession, woken: asyncio.Event) -> None:
     """Send queued frames until the session ends."""
-    while session.ended is None:
-        frame = session.queue.pop()
-        if frame is not None:
-            try:
+    with suppress(ConnectionError):  # the reader notices it, too
+        while session.ended is None:
+            if (frame := session.queue.pop()) is not None:
                 await socket.send_bytes(frame)
-            except ConnectionError:
-                return  # the reader notices it, too
-        else:
-            woken.clear()
-            await woken.wait()
-    await _refuse(socket, session.ended)
+            else:
+                woken.clear()
+                await woken.wait()
+        await _refuse(socket, session.ended)
 
 
 async def _refuse(socket: web.WebSocketResponse, error: RelayError) -> None:
@@ -284,7 +264,8 @@ def relay_metrics(server: RelayServer | None) -> Iterator[Metric]:
     hub = server.hub
     yield gauge("aspen_relay_clients", "Nodes connected to this relay.", len(hub))
     yield gauge("aspen_relay_max_clients", "How many it takes at one time.", hub.limits.clients)
-    yield gauge("aspen_relay_handshakes", "Clients that have not proven themselves yet.", server.handshakes)
+    handshakes = len(server.handshakes)
+    yield gauge("aspen_relay_handshakes", "Clients that have not proven themselves yet.", handshakes)
     yield counter("aspen_relay_connections", "Clients let in.", hub.entered)
     yield gauge("aspen_relay_queued_bytes", "What waits for clients to take it.", hub.queued_bytes)
     yield counter("aspen_relay_forwarded_datagrams", "Datagrams passed on.", hub.forwarded)

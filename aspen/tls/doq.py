@@ -29,13 +29,13 @@ from aspen import limits
 from aspen.dns.server.answers import MessageAnswers
 from aspen.dns.server.forward import needs_time
 from aspen.dns.server.sockets import ANCILLARY_BYTES, Ancillary, reply_source
-from aspen.dns.server.stream import client_of
 from aspen.dns.wire.networks import packed_address
 from aspen.dns.wire.padding import TCP_KEEPALIVE, option_codes
 from aspen.identity import Identity
 from aspen.net.demultiplexer import Demultiplexer, Timers
 from aspen.net.quic_internals import QueryPipe, QuicPipe, ResetTokens, query_configuration
 from aspen.net.udp import SocketAddress, received_from
+from aspen.ratelimit import client_of
 from aspen.tls.certificates import Bundle, Certificates
 
 AnswerLater = Callable[["DoqConnection", int, bytes], None]

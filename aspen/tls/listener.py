@@ -12,22 +12,31 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from collections import Counter
 from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from contextlib import suppress
+from typing import Final
 
 import structlog
 
 from aspen import limits
-from aspen.dns.server.stream import client_of
+from aspen.ratelimit import Guard, client_of
 from aspen.tasks import Tasks
 
+log = structlog.get_logger("aspen.tls")
+
+MakeProtocol = Callable[[str | None], asyncio.Protocol]
+"""The protocol for a connection, by its ALPN (None: the client named none that is known)."""
+
+Choose = Callable[[bytes], Awaitable[ssl.SSLContext | None]]
+"""The context for a client that only wants to see a certificate, by its ClientHello; None for all others."""
+
+_ACCEPT_RETRY_S: Final = 0.5
 _HEADER_BYTES: Final = 5  # of a record (RFC 8446 §5.1)
 _HANDSHAKE: Final = 22
 _RECORD_BYTES: Final = 16_384
 
 
-async def client_hello(sock: socket.socket) -> bytes:
+async def _client_hello(sock: socket.socket) -> bytes:
     """The first TLS record. It stays in the socket for the handshake. It is incomplete if the client doesn't
     use TLS, or closes the connection early."""
     header = await _seen(sock, _HEADER_BYTES)
@@ -52,17 +61,6 @@ async def _seen(sock: socket.socket, size: int) -> bytes:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
 
 
-log = structlog.get_logger("aspen.tls")
-
-MakeProtocol = Callable[[str | None], asyncio.Protocol]
-"""The protocol for a connection, by its ALPN (None: the client named none that is known)."""
-
-Choose = Callable[[bytes], Awaitable[ssl.SSLContext | None]]
-"""The context for a client that only wants to see a certificate, by its ClientHello; None for all others."""
-
-_ACCEPT_RETRY_S: Final = 0.5
-
-
 class TlsListener:
     """Use it from one event loop."""
 
@@ -77,18 +75,10 @@ class TlsListener:
         self._context = context
         self._make_protocol = make_protocol
         self._choose = choose
-        self.failed = 0
-        """Failed handshakes."""
-        self.refused = 0
-        """Connections cut off because there were too many handshakes."""
-        self._shaking: dict[socket.socket, asyncio.Task[None]] = {}  # the oldest first
-        self._clients: Counter[str] = Counter()
+        self.handshakes = Guard(limits.TLS_HANDSHAKES, limits.TLS_HANDSHAKES_PER_CLIENT, end_oldest=_cut)
+        self._shaking: set[asyncio.Task[None]] = set()
         self._socket: socket.socket | None = None
         self._tasks = Tasks()
-
-    @property
-    def handshakes(self) -> int:
-        return len(self._shaking)
 
     def start(self, sock: socket.socket) -> tuple[str, int]:
         """Listen on a bound socket, which `close` closes. Returns its address."""
@@ -102,9 +92,9 @@ class TlsListener:
     async def close(self) -> None:
         """Stop accepting, and end all handshakes. Connections after their handshake stay open."""
         await self._tasks.stop()
-        for sock in self._shaking:
+        for sock in self.handshakes:
             _cut(sock)
-        await asyncio.gather(*self._shaking.values(), return_exceptions=True)
+        await asyncio.gather(*self._shaking, return_exceptions=True)
         if self._socket is not None:
             self._socket.close()
 
@@ -118,23 +108,14 @@ class TlsListener:
                 log.warning("can't accept", reason=str(error))
                 await asyncio.sleep(_ACCEPT_RETRY_S)
                 continue
-            if not self._begin(sock, client_of(address)):
+            if self.handshakes.admit(sock, client_of(address)):
+                task = asyncio.create_task(self._shake(sock))
+                self._shaking.add(task)
+                task.add_done_callback(self._shaking.discard)
+            else:
                 sock.close()
 
-    def _begin(self, sock: socket.socket, client: str) -> bool:
-        if self._clients[client] >= limits.TLS_HANDSHAKES_PER_CLIENT:
-            self.refused += 1
-            return False
-        if len(self._shaking) >= limits.TLS_HANDSHAKES:
-            self.refused += 1
-            oldest = next(iter(self._shaking))
-            self._shaking[oldest] = self._shaking.pop(oldest)  # its task ends by itself; don't end it twice
-            _cut(oldest)
-        self._clients[client] += 1
-        self._shaking[sock] = asyncio.create_task(self._shake(sock, client))
-        return True
-
-    async def _shake(self, sock: socket.socket, client: str) -> None:
+    async def _shake(self, sock: socket.socket) -> None:
         try:
             shown = await self._shown(sock)
             await asyncio.get_running_loop().connect_accepted_socket(
@@ -144,17 +125,13 @@ class TlsListener:
                 ssl_handshake_timeout=limits.TLS_HANDSHAKE_MS / 1_000,
                 ssl_shutdown_timeout=limits.TLS_CLOSE_MS / 1_000,
             )
-        except (OSError, ssl.SSLError):
-            self.failed += 1
+        except OSError:
+            pass  # the client's fault, or the deadline; `ssl.SSLError` is one too
         except Exception:
-            self.failed += 1
             sock.close()  # no transport has it yet, and the client would wait
             log.exception("a TLS handshake failed")
         finally:
-            del self._shaking[sock]
-            self._clients[client] -= 1
-            if not self._clients[client]:
-                del self._clients[client]
+            self.handshakes.release(sock)
 
     async def _shown(self, sock: socket.socket) -> ssl.SSLContext | None:
         """The context of a client that only wants to see a certificate."""
@@ -162,7 +139,7 @@ class TlsListener:
             return None
         try:
             async with asyncio.timeout(limits.TLS_HANDSHAKE_MS / 1_000):
-                return await self._choose(await client_hello(sock))
+                return await self._choose(await _client_hello(sock))
         except BaseException:
             sock.close()
             raise
@@ -186,9 +163,7 @@ class _End(asyncio.Protocol):
         transport.close()
 
 
-def _cut(sock: Any) -> None:
+def _cut(sock: socket.socket) -> None:
     """Shut down a connection during the handshake, when there is no transport yet. TLS then fails."""
-    try:
+    with suppress(OSError):  # it has ended
         sock.shutdown(socket.SHUT_RDWR)
-    except OSError:
-        pass  # it has ended

@@ -11,9 +11,8 @@ from dns_servers import query_for
 from encrypted import ca_file, self_signed
 from loopback import eventually, framed
 
-from aspen.dns.server.answers import MessageAnswers
+from aspen.dns.server.answers import MessageAnswers, Padding
 from aspen.dns.server.sockets import bind_udp
-from aspen.dns.server.stream import Padding
 from aspen.identity import Identity
 from aspen.tls.doq import DoqServer
 

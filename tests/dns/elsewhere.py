@@ -7,7 +7,7 @@ from packets import MemoryRecords
 
 from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.answer.respond import DnsTransport, answer
-from aspen.dns.server.answers import MessageAnswers
+from aspen.dns.server.answers import MessageAnswers, Padding
 from aspen.dns.server.dht_answers import WaitingAnswers, waiting_stream
 from aspen.dns.server.external_source import (
     FallbackRecords,
@@ -16,7 +16,6 @@ from aspen.dns.server.external_source import (
     answering,
     is_foreign,
 )
-from aspen.dns.server.stream import Padding
 
 CLIENT, WAIT = ("192.0.2.9", 1), "wait"
 

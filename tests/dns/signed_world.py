@@ -24,7 +24,7 @@ from aspen.dns.answer.settings import DnsSettings
 from aspen.dns.answer.zone_check import check_signatures, check_zone
 from aspen.dns.client import PlainDns
 from aspen.dns.dnssec.keys import Role, StoredKey
-from aspen.dns.dnssec.records import DS, KEY_TYPES, RRSIG, original_ttl
+from aspen.dns.dnssec.records import KEY_TYPES, RRSIG, original_ttl
 from aspen.dns.dnssec.rollover import UNCHANGED, KeyRing, PolicyChange, Stage, ZoneKeys
 from aspen.dns.dnssec.signer import ZoneSigner, sign_zone
 from aspen.dns.primary.acme_records import AcmeRecords
@@ -35,11 +35,11 @@ from aspen.dns.primary.security import ZoneSecurity
 from aspen.dns.primary.signing import Drafts, new_keys
 from aspen.dns.server.origin_keys import OriginKeys
 from aspen.dns.text.presentation import type_name
-from aspen.dns.wire.message import A
+from aspen.dns.wire.message import DS, NS, A
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.authored_text import SOA_TIMES, NewZone, RecordChange, RecordSet, new_zone_records
-from aspen.dns.zones.rules import NS, ZoneRecord
+from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings, make_rrset
 from aspen.errors import ProposalError, ZoneError
 from aspen.identity import ClusterSecrets

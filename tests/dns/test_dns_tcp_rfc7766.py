@@ -199,9 +199,9 @@ async def test_a_silent_or_slow_handshake_ends_in_time(door, monkeypatch):
     await door.open(tls=True)
     silent, _ = await door.connect(ssl=None)
     await trickle(*await door.connect(ssl=None), b"\x16\x03\x01\x02\x00\x01\x00" * 70)
-    await rest_of(silent)
+    assert await rest_of(silent) == b""
     await eventually(lambda: door.handshakes == 0)
-    assert door.failed_handshakes == 2
+    assert (door.connections, door.refused_handshakes) == (0, 0)
 
 
 @both_loops

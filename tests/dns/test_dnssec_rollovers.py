@@ -9,12 +9,12 @@ from rollover_model import CONSERVATIVE, DOUBLE_KSK, HOSTS, ROLLOVERS, SPLIT, Ca
 from rollover_model import world as world
 from signed_world import DAY_S, FILE_HEAD, HOUR_S, SPREAD_S, ZONE, ds_for, refused
 
-from aspen.dns.dnssec.records import CDS, DNSKEY, DS, RRSIG
+from aspen.dns.dnssec.records import CDS, DNSKEY, RRSIG
 from aspen.dns.dnssec.rollover import PolicyChange, Stage, when_text
 from aspen.dns.text.presentation import format_rdata
+from aspen.dns.wire.message import DS, NS
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.rules import NS
 from aspen.errors import OutcomeUnknown, SigningKeyUnusable
 
 DONE = "nothing is left to do."

@@ -16,8 +16,8 @@ from signed_world import ZONE
 from structlog.testing import capture_logs
 from validators import delv, resolved, strict_unbound, stub
 
-from aspen.dns.dnssec.records import DS
 from aspen.dns.text.presentation import format_rdata
+from aspen.dns.wire.message import DS
 
 QUESTIONS = [(f"h0.{ZONE}", "A", "NOERROR", 1), (f"h0.{ZONE}", "TXT", "NOERROR", 0)]
 QUESTIONS += [(f"nope.{ZONE}", "A", "NXDOMAIN", 0)]

@@ -13,8 +13,9 @@ from signed_world import world as world
 
 from aspen import limits
 from aspen.dns.dnssec import records as fields
-from aspen.dns.dnssec.records import CDNSKEY, CDS, DNSKEY, DS, GENERATED_TYPES, NSEC, RRSIG, covered
+from aspen.dns.dnssec.records import CDNSKEY, CDS, DNSKEY, GENERATED_TYPES, NSEC, RRSIG, covered
 from aspen.dns.text.presentation import format_rdata
+from aspen.dns.wire.message import DS
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.authored_text import NewZone, RecordSet
 from aspen.dns.zones.rules import ZoneRecord

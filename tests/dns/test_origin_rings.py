@@ -10,10 +10,10 @@ from signed_world import DAY_S, HOUR_S, ZONE, ds_for, refused
 from signed_world import world as world
 from validators import resolved, strict_unbound, stub
 
-from aspen.dns.dnssec.records import CDS, DNSKEY, DS
+from aspen.dns.dnssec.records import CDS, DNSKEY
 from aspen.dns.dnssec.rollover import KeyPolicy, PolicyChange, Stage
+from aspen.dns.wire.message import DS, SOA
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.zones.rules import SOA
 from aspen.limits import DNSSEC_DNSKEY_TTL_S
 from aspen.z32 import encode_key
 

@@ -10,12 +10,12 @@ import pytest
 from rollover_model import HOSTS, NONE, Answer, Rolling, ds_answers
 from signed_world import APEX, DAY_S, ZONE, ds_for
 
-from aspen.dns.dnssec.records import DNSKEY, DS
+from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.text.presentation import format_rdata
+from aspen.dns.wire.message import DS, SOA
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.rules import SOA
 from aspen.errors import OutcomeUnknown, ZoneError
 from aspen.limits import DNSSEC_CACHED_S
 

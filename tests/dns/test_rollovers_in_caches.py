@@ -24,9 +24,10 @@ from rollover_model import HOSTS, ROLLOVERS, Rolling
 from signed_world import APEX, DAY_S, HOUR_S, ZONE, refused
 from validators import resolved, strict_unbound
 
-from aspen.dns.dnssec.records import CDS, DNSKEY, DS
+from aspen.dns.dnssec.records import CDS, DNSKEY
 from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.text.presentation import format_rdata
+from aspen.dns.wire.message import DS
 from aspen.dns.wire.name import name_from_text
 
 pytestmark = pytest.mark.long

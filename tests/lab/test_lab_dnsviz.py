@@ -21,8 +21,8 @@ from lab import Host, in_namespace
 from signed_world import APEX, DAY_S, HOUR_S, SignedWorld, random_changes
 
 from aspen.dns.dnssec.rollover import Stage
+from aspen.dns.wire.message import NS
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.zones.rules import NS
 from aspen.state.zones.commands import ZoneEdit, ZoneStatus
 
 ZONE, SERVER = "example.com.", "ns1.com."

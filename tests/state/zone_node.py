@@ -104,7 +104,7 @@ class ZoneNode:
 
     def connections(self) -> int:
         """Of DNS over TCP."""
-        return self.node.dns.tcp.connection_count
+        return len(self.node.dns.tcp.connections)
 
     async def follow_aliases(self) -> int:
         """How many commands it took."""

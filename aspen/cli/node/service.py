@@ -18,7 +18,7 @@ import structlog
 
 from aspen import limits
 from aspen.dns.text.inspect import read_reply
-from aspen.dns.wire.message import build_query
+from aspen.dns.wire.message import SOA, build_query
 from aspen.errors import DnsWireError
 
 if TYPE_CHECKING:
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
 log = structlog.get_logger("aspen.service")
 
 _ROOT: Final = b"\0"
-_SOA: Final = 6
 _MESSAGES_PER_LIMIT: Final = 3
 """One watchdog message may be late."""
 
@@ -44,7 +43,7 @@ async def answers_dns(address: tuple[str, int]) -> bool:
         sock.setblocking(False)
         try:
             sock.connect((host, port))
-            sock.send(build_query(message_id, _ROOT, _SOA))
+            sock.send(build_query(message_id, _ROOT, SOA))
             async with asyncio.timeout(limits.SERVICE_PROBE_MS / 1000):
                 return (
                     read_reply(await loop.sock_recv(sock, limits.DNS_UDP_EDNS_BYTES)).message_id == message_id

@@ -47,7 +47,7 @@ import msgspec
 from aspen import limits
 from aspen.errors import GossipError
 from aspen.identity import EndpointId
-from aspen.ratelimit import Rate, RateLimiter
+from aspen.ratelimit import Rate, RateLimiter, keep_latest
 from aspen.reading import UNDECODABLE
 
 KEY_BYTES: Final = 32
@@ -503,9 +503,7 @@ class GossipCore:
         return {message_id(payload): payload for payload in payloads[-limits.GOSSIP_IDS :] if payload}
 
     def _see(self, identifier: bytes) -> None:
-        self._seen[identifier] = None
-        if len(self._seen) > limits.GOSSIP_SEEN_MESSAGES:
-            self._seen.popitem(last=False)
+        keep_latest(self._seen, identifier, None, limits.GOSSIP_SEEN_MESSAGES)
 
     def _take(self, sender: EndpointId, payload: bytes) -> None:
         """Accept or refuse an announcement, once."""
@@ -548,10 +546,7 @@ class GossipCore:
             raise GossipError("node_id", f"node id {claim.node_id} belongs to another key")
         announcement = sealed.open(self._ports.verify)
         self._charge(endpoint_id)
-        self._latest_us[endpoint_id] = claim.timestamp_us
-        self._latest_us.move_to_end(endpoint_id)
-        if len(self._latest_us) > limits.GOSSIP_KNOWN_PEERS:
-            self._latest_us.popitem(last=False)
+        keep_latest(self._latest_us, endpoint_id, claim.timestamp_us, limits.GOSSIP_KNOWN_PEERS)
         self._note_clock(claim)
         return announcement
 

@@ -14,8 +14,8 @@ from aspen.dns.answer.origin import Origin
 from aspen.dns.answer.packet_answers import types_of
 from aspen.dns.answer.packet_zone import ZONE_VERSION, PacketZone
 from aspen.dns.dnssec.online import OnlineZone
-from aspen.dns.dnssec.records import DS, KEY_TYPES, NSEC, RRSIG
-from aspen.dns.wire.message import NS, SOA
+from aspen.dns.dnssec.records import KEY_TYPES, NSEC, RRSIG
+from aspen.dns.wire.message import DS, NS, SOA
 from aspen.dns.wire.name import label_offsets
 from aspen.dns.wire.writer import Records, records_of
 from aspen.dns.zones.zone import WILDCARD, SearchedZone, negative_ttl

@@ -90,7 +90,7 @@ def _find_serial(message: bytes, query: Query, *, in_answer: bool) -> int | None
     return None
 
 
-def is_newer(serial: int, than: int) -> bool:
+def may_be_newer(serial: int, than: int) -> bool:
     """RFC 1982 §3.2. Serials exactly half the circle apart count as newer: a transfer then settles it."""
     return 0 < (serial - than) & _SERIAL_MASK <= _SERIAL_HALF
 
@@ -115,7 +115,7 @@ def plan_transfer(zone: TransferZone, query: Query, serial: int | None, transpor
     """The answer to an AXFR or IXFR query. `serial` is that of the sender of an IXFR."""
     soa = soa_of(zone)
     if query.qtype == IXFR and serial is not None:
-        if transport is DnsTransport.UDP or not is_newer(zone.serial, serial):
+        if transport is DnsTransport.UDP or not may_be_newer(zone.serial, serial):
             return Transfer(Form.SOA, iter((soa,)))
         steps = zone.differences(serial)
         if steps is not None:

@@ -19,12 +19,12 @@ from aspen.dns.dnssec.records import RRSIG
 from aspen.dns.dnssec.verify import VerifiedZone, ZoneVerifier
 from aspen.dns.text.doubts import doubt, doubt_of_texts
 from aspen.dns.text.presentation import CHECKED_BY_FORM, RDATA, format_rdata, type_name
-from aspen.dns.wire.message import AAAA, ANY, CNAME, NS, A
+from aspen.dns.wire.message import AAAA, ANY, CNAME, NS, SOA, A
 from aspen.dns.wire.name import ROOT, label_offsets, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.entry_checks import PTR, SIGNED_TYPES, ZONEMD, check_entry, check_place
 from aspen.dns.zones.rules import ZoneRecord, check_delegation, check_node, check_target
-from aspen.dns.zones.zone import SOA, Node, ZoneReader
+from aspen.dns.zones.zone import Node, ZoneReader
 from aspen.errors import ZoneRuleError
 from aspen.limits import DNSSEC_WARN_S, ZONE_CHECK_DATA_CHARS, ZONE_CHECK_TARGETS
 

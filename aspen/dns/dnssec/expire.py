@@ -9,9 +9,10 @@ from __future__ import annotations
 from shlex import quote
 
 from aspen.dns.text.presentation import format_rdata
+from aspen.dns.wire.message import SOA
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.zone import SOA, soa_timers
+from aspen.dns.zones.zone import soa_timers
 from aspen.limits import DNSSEC_EXPIRE_S
 
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from aspen.dns.dnssec.denial import Link, denial_of
-from aspen.dns.dnssec.records import DS, RRSIG, seconds_left
+from aspen.dns.dnssec.records import RRSIG, seconds_left
+from aspen.dns.wire.message import DS, NS, SOA
 from aspen.dns.wire.writer import Records, records_of
-from aspen.dns.zones.rules import NS, SOA
 from aspen.dns.zones.zone import WILDCARD, Node, SignedZone
 
 

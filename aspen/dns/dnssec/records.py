@@ -12,7 +12,6 @@ from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import WILDCARD, canonical_rdata
 
-DS: Final = 43
 RRSIG: Final = 46
 NSEC: Final = 47
 DNSKEY: Final = 48

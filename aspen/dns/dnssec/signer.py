@@ -19,7 +19,6 @@ from aspen import limits
 from aspen.dns.dnssec.keys import ZoneKey
 from aspen.dns.dnssec.records import (
     DNSKEY,
-    DS,
     KEY_TYPES,
     NSEC,
     RRSIG,
@@ -31,9 +30,9 @@ from aspen.dns.dnssec.records import (
     signing_tag,
 )
 from aspen.dns.dnssec.rollover import Stage, ZoneKeys
+from aspen.dns.wire.message import DS, NS, SOA
 from aspen.dns.wire.name import label_offsets, relative_to
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.rules import NS, SOA
 from aspen.dns.zones.zone import Node, canonical_order, make_rrset, negative_ttl
 
 _NOTHING: Final[Node] = {}

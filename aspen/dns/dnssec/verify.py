@@ -19,7 +19,6 @@ from aspen.dns.dnssec.denial import hash_name, iterations_of, next_name
 from aspen.dns.dnssec.keys import key_tag
 from aspen.dns.dnssec.records import (
     DNSKEY,
-    DS,
     NSEC,
     NSEC3,
     NSEC3PARAM,
@@ -34,9 +33,9 @@ from aspen.dns.dnssec.records import (
     signing_tag,
 )
 from aspen.dns.text.presentation import type_name
+from aspen.dns.wire.message import DS, NS
 from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.rules import NS
 from aspen.dns.zones.zone import WILDCARD, Node, SignedZone
 from aspen.limits import DNSSEC_ITERATIONS
 

@@ -7,10 +7,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from functools import partial
 
-from aspen.dns.dnssec.records import DS
-from aspen.dns.wire.message import AAAA, A
+from aspen.dns.wire.message import AAAA, DS, NS, A
 from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
-from aspen.dns.zones.rules import NS, ZoneRecord
+from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node, ZoneReader, make_rrset
 from aspen.limits import DNSSEC_LOOK_NAMES
 from aspen.state.zones.commands import (

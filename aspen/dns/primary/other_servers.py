@@ -10,8 +10,8 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from aspen.dns.client import DNS_PORT, REFUSED, DnsClient, PlainDns, Server, parse_server
-from aspen.dns.dnssec.records import DNSKEY, DS
-from aspen.dns.wire.message import AAAA, CLASS_IN, NS, SOA, TXT, A, RecordView, read_records
+from aspen.dns.dnssec.records import DNSKEY
+from aspen.dns.wire.message import AAAA, CLASS_IN, DS, NS, SOA, TXT, A, RecordView, read_records
 from aspen.dns.wire.name import ROOT, label_offsets, name_to_text, read_name, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import make_rrset, soa_serial

@@ -21,8 +21,8 @@ from aspen.dns.answer.respond import DnsTransport, View, answer, error_reply, si
 from aspen.dns.answer.transfer import (
     Form,
     TransferZone,
-    is_newer,
     ixfr_serial,
+    may_be_newer,
     notified_serial,
     plan_transfer,
     transfer_steps,
@@ -238,7 +238,7 @@ class Primary:
 
     def _is_news(self, apex: bytes, serial: int | None) -> bool:
         zone = self._zones.get(apex)
-        return serial is None or zone is None or is_newer(serial, zone.serial)
+        return serial is None or zone is None or may_be_newer(serial, zone.serial)
 
     # --- transfers ----------------------------------------------------------------------------
 

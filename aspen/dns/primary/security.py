@@ -15,7 +15,7 @@ import structlog
 from aspen.dns.client import parse_server
 from aspen.dns.dnssec.key_files import check_key, with_roles
 from aspen.dns.dnssec.keys import Role, StoredKey, ZoneKey, ds_of
-from aspen.dns.dnssec.records import DNSKEY, DS
+from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.dnssec.rollover import (
     AT_PARENT,
     UNCHANGED,
@@ -38,6 +38,7 @@ from aspen.dns.primary.signing_duties import KeyRollovers, KeySealing, Signature
 from aspen.dns.primary.signing_status import SigningStatus, signing_status
 from aspen.dns.primary.whole_zones import PRESIGNED
 from aspen.dns.text.presentation import format_rdata
+from aspen.dns.wire.message import DS
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.zone import ZoneReader
 from aspen.errors import ConfigError, InputError, ZoneError

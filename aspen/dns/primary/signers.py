@@ -26,9 +26,10 @@ from aspen.dns.primary.proposing import check_editable, propose_zone
 from aspen.dns.primary.signing import ChangeKeys
 from aspen.dns.primary.whole_zones import PRESIGNED
 from aspen.dns.server.origin_keys import SIGNED_ORIGIN, signed_origins
+from aspen.dns.wire.message import SOA
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.authored_text import SOA_TIMES
-from aspen.dns.zones.zone import SOA, ZoneReader, soa_timers
+from aspen.dns.zones.zone import ZoneReader, soa_timers
 from aspen.errors import Overloaded, SigningKeyUnusable, ZoneError
 from aspen.state.ports import propose_setting
 from aspen.state.settings import SettingDelete, SettingPut

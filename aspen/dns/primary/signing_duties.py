@@ -17,7 +17,7 @@ import structlog
 
 from aspen import limits
 from aspen.dns.dnssec.keys import Role, ZoneKey, ds_of, refers_to
-from aspen.dns.dnssec.records import DNSKEY, DS, NSEC, RRSIG, covered, seconds_left, seconds_valid
+from aspen.dns.dnssec.records import DNSKEY, NSEC, RRSIG, covered, seconds_left, seconds_valid
 from aspen.dns.dnssec.rollover import (
     AT_PARENT,
     KeyRing,
@@ -35,9 +35,9 @@ from aspen.dns.primary.delegation import delegate, ds_at, exchange_ds, parent_he
 from aspen.dns.primary.other_servers import ServerAnswer, ServersByDns
 from aspen.dns.primary.signers import Signer, Signers
 from aspen.dns.primary.signing import new_keys
+from aspen.dns.wire.message import DS, NS, SOA
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.notification import parse_target
-from aspen.dns.zones.rules import NS, SOA
 from aspen.dns.zones.zone import negative_ttl, soa_timers
 from aspen.errors import (
     CommandTooLarge,

@@ -9,13 +9,13 @@ import msgspec
 
 from aspen.dns.dnssec.expire import expire_fault
 from aspen.dns.dnssec.keys import Role, ZoneKey, ds_of, key_tag
-from aspen.dns.dnssec.records import DNSKEY, DS, RRSIG, seconds_left
+from aspen.dns.dnssec.records import DNSKEY, RRSIG, seconds_left
 from aspen.dns.dnssec.rollover import Rollover, Stage, ZoneKeys, others_records, when_text
 from aspen.dns.primary.delegation import ds_at, not_delegated, parent_here, signed_parent
 from aspen.dns.primary.signers import Signers
 from aspen.dns.text.presentation import format_rdata
+from aspen.dns.wire.message import DS, SOA
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.zones.rules import SOA
 from aspen.dns.zones.zone import ZoneReader
 from aspen.errors import SigningKeyUnusable
 from aspen.limits import DNSSEC_LOOK_NAMES, DNSSEC_REFRESH_S

@@ -30,7 +30,7 @@ from typing import NamedTuple
 import structlog
 
 from aspen import limits
-from aspen.dns.answer.transfer import Form, is_newer, soa_of
+from aspen.dns.answer.transfer import Form, may_be_newer, soa_of
 from aspen.dns.primary.proposing import propose_zone
 from aspen.dns.secondary.following import staged
 from aspen.dns.secondary.transfer_client import Difference, IncomingTransfer, TransferClient, parse_primary
@@ -266,7 +266,7 @@ class ZoneRefresher:
         if offered == serial:
             self.results["current"] += 1
             return offered
-        if not is_newer(offered, serial):
+        if not may_be_newer(offered, serial):
             raise ZoneError.TransferFailed(f"{primary} has serial {offered}, older than {serial} here")
         await transfer.finish()
         taken: int | None

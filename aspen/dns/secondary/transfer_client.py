@@ -21,7 +21,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple, Self
 
 from aspen import limits
-from aspen.dns.answer.transfer import Form, is_newer
+from aspen.dns.answer.transfer import Form, may_be_newer
 from aspen.dns.wire.message import (
     AXFR,
     CLASS_IN,
@@ -332,7 +332,7 @@ class TransferReader:
             self.soa = record
             if self._serial is None:
                 self.form = Form.AXFR
-            elif not is_newer(soa_serial(record.rdata), self._serial):
+            elif not may_be_newer(soa_serial(record.rdata), self._serial):
                 self.form, self.is_complete = Form.SOA, True
             # The answer to an IXFR query is a whole zone unless an SOA follows.
             return self.form is not Form.SOA
@@ -353,7 +353,7 @@ class TransferReader:
             raise DnsWireError("there are too many differences")
         if is_soa and not self._adding and self.differences:
             self._adding = True
-            if not is_newer(soa_serial(record.rdata), soa_serial(self.differences[-1].removed[0].rdata)):
+            if not may_be_newer(soa_serial(record.rdata), soa_serial(self.differences[-1].removed[0].rdata)):
                 raise DnsWireError("a difference doesn't lead to a newer serial")
         elif is_soa:
             before = self._serial if not self.differences else soa_serial(self.differences[-1].added[0].rdata)

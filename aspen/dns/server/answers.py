@@ -55,7 +55,6 @@ class MessageAnswers:
         self.must_wait = False
         """Whether the last query must wait: for the read barrier that its zone requires, or for the lookup of
         a key."""
-        self.answered = 0
         self.tally = ResponseTally()
         """Response times. An answer of several messages counts once, when the first is ready."""
         self.slow = SlowLog()
@@ -71,7 +70,6 @@ class MessageAnswers:
         reply = self._answer(query_untrusted, client)
         if reply is None:
             return None
-        self.answered += 1
         reply = self.pad(query_untrusted, reply)
         self._note(reply, began_ns)
         if self.on_answer is not None:
@@ -134,7 +132,6 @@ class MessageAnswers:
             reply = message
 
         await self.defer(query_untrusted, peer, self.noting(send))
-        self.answered += reply is not None
         return None if reply is None else self.pad(query_untrusted, reply)
 
     def noting(self, send: Send) -> Send:

@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
-from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
@@ -27,7 +26,7 @@ from aspen.dns.wire.message import AXFR, IXFR, OPCODE_MASK, TSIG
 from aspen.dns.wire.name import HEADER_BYTES, read_name
 from aspen.dns.wire.tsig import read_tsig
 from aspen.errors import DnsWireError
-from aspen.ratelimit import Rate, RateLimiter, peer_of
+from aspen.ratelimit import Guard, Rate, RateLimiter, peer_of
 
 log = structlog.get_logger("aspen.dns.forward")
 
@@ -122,9 +121,8 @@ class ForwardedQueries:
     def __init__(self, sockets: Sequence[tuple[socket.socket, socket.socket]], answer: Answer) -> None:
         self._sockets = list(sockets)
         self._answer = answer
-        self._tasks: dict[asyncio.Task[None], str] = {}
-        """Answers in progress, with their clients."""
-        self._clients = Counter[str]()
+        self._tasks: Guard[asyncio.Task[None]] = Guard(limits.DNS_FORWARDED, limits.DNS_FORWARDED)
+        """Answers in progress."""
         self.tally = ResponseTally()
         self.dropped = 0
         """Datagrams that found too many others waiting, or came too fast for all."""
@@ -149,19 +147,12 @@ class ForwardedQueries:
         """Have a datagram answered by and by, and the reply sent by the socket it came in at."""
         loop, client = asyncio.get_running_loop(), peer_of(forwarded.client[0])
         room = limits.DNS_FORWARDED - len(self._tasks)
-        if self._clients[client] >= room or self._limiter.take(None, loop.time()):
+        if self._tasks.count(client) >= room or self._limiter.take(None, loop.time()):
             self.dropped += 1
             return
         task = loop.create_task(self._reply(udp, forwarded))
-        self._tasks[task] = client
-        self._clients[client] += 1
-        task.add_done_callback(self._replied)
-
-    def _replied(self, task: asyncio.Task[None]) -> None:
-        client = self._tasks.pop(task)
-        self._clients[client] -= 1
-        if not self._clients[client]:
-            del self._clients[client]
+        self._tasks.admit(task, client)
+        task.add_done_callback(self._tasks.release)
 
     def _take(self, pair: socket.socket, udp: socket.socket) -> None:
         for _ in range(limits.DNS_UDP_BATCH):

@@ -12,20 +12,17 @@ their queries, and asyncio can't close only one side.
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 import socket
-from collections import Counter
 from typing import Any, Final, cast
 
 import structlog
 
 from aspen import limits
 from aspen.dns.answer.respond import View
-from aspen.dns.server.answers import Defer, MessageAnswers, Padding, Send
+from aspen.dns.server.answers import Defer, MessageAnswers, Padding
 from aspen.dns.server.forward import needs_time
 from aspen.dns.wire.networks import UNKNOWN, packed_address
-
-__all__ = ["Defer", "MessageAnswers", "Padding", "Send", "TcpServer", "client_of"]
+from aspen.ratelimit import Guard, client_of
 
 log = structlog.get_logger("aspen.dns.stream")
 
@@ -37,102 +34,35 @@ _LAST_TURNS: Final = 8
 class TcpServer(MessageAnswers):
     """A DNS server for TCP and TLS, on the event loop."""
 
-    def __init__(
-        self,
-        view: View,
-        *,
-        idle_ms: int = limits.DNS_TCP_IDLE_MS,
-        read_ms: int = limits.DNS_TCP_READ_MS,
-        write_ms: int = limits.DNS_TCP_WRITE_MS,
-        connections_max: int = limits.DNS_TCP_CONNECTIONS,
-        connections_per_client: int = limits.DNS_TCP_CONNECTIONS_PER_CLIENT,
-        defer: Defer | None = None,
-        encrypted: bool = False,
-    ) -> None:
+    def __init__(self, view: View, *, defer: Defer | None = None, encrypted: bool = False) -> None:
         """`defer` answers what can't be answered at once (`needs_time`): transfers, updates, …
 
         `encrypted`: connections come by TLS, so that padding makes sense, and EOF ends them.
         """
         super().__init__(view, Padding.ASKED if encrypted else Padding.NONE, defer=defer)
         self.encrypted = encrypted
-        self.idle_s = idle_ms / 1_000
-        self.read_s = read_ms / 1_000
-        self.write_s = write_ms / 1_000
-        self.refused = 0
-        """Connections that were refused because of a limit."""
-        self._connections_max = connections_max
-        self._connections_per_client = connections_per_client
-        self._connections: set[_Connection] = set()
-        self._clients: Counter[str] = Counter()
+        self.connections: Guard[_Connection] = Guard(
+            limits.DNS_TCP_CONNECTIONS, limits.DNS_TCP_CONNECTIONS_PER_CLIENT
+        )
         self._server: asyncio.Server | None = None
 
-    @property
-    def connection_count(self) -> int:
-        return len(self._connections)
-
-    async def start(self, host: str, port: int) -> tuple[str, int]:
-        """Bind, listen, and return the bound address. Raises `OSError`."""
-        loop = asyncio.get_running_loop()
-        self._server = await loop.create_server(lambda: _Connection(self), host, port)
-        return self._address()
-
     async def start_on(self, sock: socket.socket) -> tuple[str, int]:
-        """Listen on a bound socket (`bind_udp_and_tcp`); it is closed with the server."""
-        loop = asyncio.get_running_loop()
-        sock.setblocking(False)
-        self._server = await loop.create_server(lambda: _Connection(self), sock=sock)
-        return self._address()
+        """Listen on a bound socket, which `close` closes. Returns its address."""
+        self._server = await asyncio.get_running_loop().create_server(self.new_connection, sock=sock)
+        host, port = sock.getsockname()[:2]
+        return host, port
 
     def new_connection(self) -> asyncio.Protocol:
-        """The protocol for a connection that the caller accepts, such as one with TLS."""
         return _Connection(self)
 
     async def close(self) -> None:
         if self._server is not None:
             self._server.close()
-        for connection in list(self._connections):
+        for connection in self.connections:
             connection.abort()
         if self._server is not None:
             await self._server.wait_closed()
             self._server = None
-
-    def _address(self) -> tuple[str, int]:
-        assert self._server is not None  # for the type checker
-        host, port = self._server.sockets[0].getsockname()[:2]
-        return str(host), int(port)
-
-    def admit(self, connection: _Connection) -> bool:
-        """Count a new connection. False if it exceeds a limit."""
-        over = (
-            len(self._connections) >= self._connections_max
-            or self._clients[connection.client] >= self._connections_per_client
-        )
-        if over:
-            self.refused += 1
-            return False
-        self._connections.add(connection)
-        self._clients[connection.client] += 1
-        return True
-
-    def release(self, connection: _Connection) -> None:
-        if connection in self._connections:
-            self._connections.discard(connection)
-            self._clients[connection.client] -= 1
-            if not self._clients[connection.client]:
-                del self._clients[connection.client]
-
-
-def client_of(address: Any) -> str:
-    """The client that an address belongs to: the IPv4 address, or the /64 of an IPv6 address."""
-    try:
-        ip = ipaddress.ip_address(str(address[0]).partition("%")[0])
-    except (ValueError, TypeError, IndexError):
-        return "unknown"
-    if isinstance(ip, ipaddress.IPv6Address):
-        if ip.ipv4_mapped is not None:
-            return str(ip.ipv4_mapped)
-        return str(ipaddress.ip_network((ip, 64), strict=False))
-    return str(ip)
 
 
 class _Connection(asyncio.Protocol):
@@ -161,21 +91,19 @@ class _Connection(asyncio.Protocol):
         self._writable.set()
         self._peer: Any = None
         self._address = UNKNOWN
-        self.client = ""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)  # uvloop's is one by behaviour alone
         self._peer = transport.get_extra_info("peername")
         self._address = packed_address(self._peer)
-        self.client = client_of(self._peer)
-        if not self._server.admit(self):
+        if not self._server.connections.admit(self, client_of(self._peer)):
             self._transport.abort()
             return
         self._transport.set_write_buffer_limits(high=limits.DNS_TCP_WRITE_BYTES)
-        self._wait(self._server.idle_s)
+        self._wait(limits.DNS_TCP_IDLE_MS)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._server.release(self)
+        self._server.connections.release(self)
         for handle in (self._timer, self._turn):
             if handle is not None:
                 handle.cancel()
@@ -203,7 +131,7 @@ class _Connection(asyncio.Protocol):
         self._blocked = True
         self._writable.clear()
         self._read(False)
-        self._wait(self._server.write_s)
+        self._wait(limits.DNS_TCP_WRITE_MS)
 
     def resume_writing(self) -> None:
         self._blocked = False
@@ -247,18 +175,16 @@ class _Connection(asyncio.Protocol):
             start = offset + _LENGTH_BYTES
             end = start + (received[offset] << 8 | received[offset + 1])
             message = bytes(received[start:end])
-            if self._server.defer is not None and needs_time(message):
+            defer = self._server.defer
+            is_slow = defer is not None and needs_time(message)
+            reply = None if is_slow else self._server.answer(message, self._address)
+            if defer is not None and (is_slow or self._server.must_wait):
                 if len(self._deferred) >= limits.DNS_TCP_DEFERRED:
                     break
                 offset = end
-                self._answer_later(self._server.defer, message)
-                continue
-            reply = self._server.answer(message, self._address)
-            if self._server.must_wait and self._server.defer is not None:
-                if len(self._deferred) >= limits.DNS_TCP_DEFERRED:
-                    break
-                offset = end
-                self._answer_later(self._server.defer, message)
+                task = self._loop.create_task(self._deferred_answer(defer, message))
+                self._deferred.add(task)
+                task.add_done_callback(self._deferred_ended)
                 continue
             offset = end
             if reply is None:
@@ -269,31 +195,23 @@ class _Connection(asyncio.Protocol):
 
     # --- answers that take their time ---------------------------------------------------------
 
-    def _answer_later(self, defer: Defer, message: bytes) -> None:
-        task = self._loop.create_task(self._deferred_answer(defer, message))
-        self._deferred.add(task)
-        task.add_done_callback(self._deferred_ended)
-
     async def _deferred_answer(self, defer: Defer, message: bytes) -> None:
         try:
             await defer(message, self._peer, self._server.noting(self._send))
         except Exception as error:
             # Half an answer must not look like a whole one.
-            log.warning("answer_cut_off", client=self.client, error=repr(error))
+            log.warning("answer_cut_off", client=client_of(self._peer), error=repr(error))
             self._transport.abort()
 
     async def _send(self, reply: bytes) -> None:
         """Send a message when the client has read the earlier ones."""
         await self._writable.wait()
-        self._server.answered += 1
         self._transport.write(len(reply).to_bytes(_LENGTH_BYTES, "big") + reply)
 
     def _deferred_ended(self, task: asyncio.Task[None]) -> None:
         self._deferred.discard(task)
-        if self._transport.is_closing():
-            return
-        if not self._blocked and self._turn is None:
-            self._wait(self._server.idle_s)
+        if not self._transport.is_closing() and not self._blocked and self._turn is None:
+            self._wait(limits.DNS_TCP_IDLE_MS)
             self._answer_some()
 
     # --- the rest -----------------------------------------------------------------------------
@@ -301,10 +219,8 @@ class _Connection(asyncio.Protocol):
     def _has_message(self, offset: int = 0) -> bool:
         """Whether there is a complete message at `offset` of the received data."""
         received = self._received
-        start = offset + _LENGTH_BYTES
-        return start <= len(received) and start + (received[offset] << 8 | received[offset + 1]) <= len(
-            received
-        )
+        size = len(received) - offset - _LENGTH_BYTES
+        return size >= 0 and size >= (received[offset] << 8 | received[offset + 1])
 
     def _read(self, wanted: bool) -> None:
         if wanted != self._reading:
@@ -318,21 +234,21 @@ class _Connection(asyncio.Protocol):
         """Set the deadline for the next query, or for the rest of a message since its first octet."""
         if not self._received:
             if answered or self._inside_message:
-                self._wait(self._server.idle_s)
+                self._wait(limits.DNS_TCP_IDLE_MS)
             self._inside_message = False
         elif answered or not self._inside_message:
-            self._wait(self._server.read_s)
+            self._wait(limits.DNS_TCP_READ_MS)
             self._inside_message = True
 
     def _close_when_done(self) -> None:
         """After the client has closed its side, close the connection when all queries are answered."""
         if self._ended and not self._blocked and self._turn is None and not self._deferred:
             self._transport.close()  # sends what is buffered first
-            self._wait(self._server.write_s)
+            self._wait(limits.DNS_TCP_WRITE_MS)
 
-    def _wait(self, seconds: float) -> None:
+    def _wait(self, wait_ms: int) -> None:
         """Set the deadline. A running timer isn't changed: when it ends, it checks the deadline again."""
-        self._deadline = self._loop.time() + seconds
+        self._deadline = self._loop.time() + wait_ms / 1_000
         if self._timer is None or self._timer.when() > self._deadline:
             if self._timer is not None:
                 self._timer.cancel()
@@ -340,10 +256,10 @@ class _Connection(asyncio.Protocol):
 
     def _watch(self) -> None:
         """Close the connection at its deadline. The timer also limits the time to close it."""
-        if self._loop.time() >= self._deadline and self._deferred and not self._blocked:
-            self._wait(self._server.idle_s)  # the client waits for us
-            self._timer = self._loop.call_at(self._deadline, self._watch)
-        elif self._loop.time() >= self._deadline:
-            self._transport.abort()
-        else:
-            self._timer = self._loop.call_at(self._deadline, self._watch)
+        now = self._loop.time()
+        if now >= self._deadline:
+            if self._blocked or not self._deferred:
+                self._transport.abort()
+                return
+            self._deadline = now + limits.DNS_TCP_IDLE_MS / 1_000  # the client waits for us
+        self._timer = self._loop.call_at(self._deadline, self._watch)

@@ -25,6 +25,7 @@ from aspen.dns.text.plain_types import DELEGATION_SIGNER, PLAIN_READERS, PLAIN_W
 from aspen.dns.text.rare_types import RARE_TYPES, read_rare, write_rare
 from aspen.dns.text.type_checks import FURTHER_CHECKS, LEAST_OCTETS
 from aspen.dns.text.words import octets_of, split_words
+from aspen.dns.wire.message import OPT
 from aspen.dns.wire.name import ROOT
 from aspen.dns.wire.rdata import read_rdata
 from aspen.errors import DnsWireError, InputError, ZoneRuleError
@@ -36,7 +37,6 @@ _STYLE: Final = dns.rdata.RdataStyle(base64_chunk_size=0, hex_chunk_size=0)
 _RARE_NAMES: Final = {number: name for name, (number, _) in RARE_TYPES.items()}
 _LOC: Final = 29
 _CERT: Final = 37
-_OPT: Final = 41
 _UPPER_CASE: Final = frozenset({43, 44, 51, 52, 53, 59, 63, 32_769})
 """Types with hexadecimal data, which dig prints in capitals: DS, SSHFP, TLSA, …"""
 _SERVICES: Final = frozenset({64, 65})
@@ -75,7 +75,7 @@ def type_number(text: str) -> int:
     except (ValueError, dns.exception.DNSException):
         hint = _HINTS.get(name, "any type can be written as TYPEnnn \\# length hex")
         raise InputError(f"unknown record type {text!r} ({hint})") from None
-    if number in (0, _OPT) or 128 <= number <= 255:
+    if number in (0, OPT) or 128 <= number <= 255:
         raise InputError(f"{name} is not a type of record that can be stored (RFC 6895 §3.1)")
     return number
 

@@ -14,11 +14,12 @@ import msgspec
 from aspen.dns.text.presentation import parse_rdata, type_name, type_number
 from aspen.dns.text.typed_data import typed_words
 from aspen.dns.text.words import parse_name
+from aspen.dns.wire.message import NS, SOA
 from aspen.dns.wire.name import ROOT, name_to_text, relative_to
 from aspen.dns.wire.networks import Networks
 from aspen.dns.wire.notification import parse_target
 from aspen.dns.zones.entry_checks import check_place
-from aspen.dns.zones.rules import NS, SOA, ZoneRecord, check_apex, check_record
+from aspen.dns.zones.rules import ZoneRecord, check_apex, check_record
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ConfigError, InputError, ZoneError, ZoneRuleError
 from aspen.limits import DNS_NEGATIVE_S, TTL_MAX_S, ZONE_BATCH_RECORDS

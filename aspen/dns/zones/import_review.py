@@ -7,10 +7,11 @@ from typing import Final
 import msgspec
 
 from aspen.dns.text.doubts import doubt
+from aspen.dns.wire.message import DNAME, NS, SOA
 from aspen.dns.wire.name import ROOT, label_offsets, name_to_text, relative_to
 from aspen.dns.zones.entry_checks import PTR, REVERSE, SIGNED, SIGNED_TYPES, ZONEMD, check_place
 from aspen.dns.zones.master_file import MasterRecord, record_text
-from aspen.dns.zones.rules import DNAME, NS, SOA, ZoneRecord, check_target
+from aspen.dns.zones.rules import ZoneRecord, check_target
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES
 from aspen.errors import MasterFileError, ZoneError, ZoneRuleError
 from aspen.limits import DNS_LABEL_BYTES, DNS_NAME_BYTES, MASTER_MISTAKES, MASTER_WARNINGS, TTL_MAX_S

@@ -19,11 +19,12 @@ from typing import Final, NamedTuple
 
 from aspen.dns.text.presentation import ALIASES, format_rdata, parse_rdata, type_name, type_number
 from aspen.dns.text.words import WORD, parse_name, parse_ttl, split_words
+from aspen.dns.wire.message import SOA
 from aspen.dns.wire.name import name_to_text, relative_to
 from aspen.dns.zones.authored_text import RecordChange
 from aspen.dns.zones.master_generate import generate
 from aspen.dns.zones.master_text import MasterText
-from aspen.dns.zones.rules import SOA, ZoneRecord
+from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node
 from aspen.errors import InputError, MasterFileError, ZoneRuleError
 from aspen.limits import MASTER_ENTRY_BYTES

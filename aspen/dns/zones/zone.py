@@ -14,14 +14,12 @@ from typing import Final, Literal, NamedTuple, Protocol
 
 import msgspec
 
+from aspen.dns.wire.message import CNAME, NS, SOA
 from aspen.dns.wire.name import label_offsets, labels_of, relative_to
 from aspen.dns.wire.rdata import NAME, PLAIN_NAME, read_rdata
 from aspen.dns.wire.rrset import RRset
 from aspen.errors import DnsWireError
 
-NS: Final = 2
-CNAME: Final = 5
-SOA: Final = 6
 WILDCARD: Final = b"\x01*"  # the first label of a wildcard, RFC 4592 §2.1.1
 SOA_NUMBERS_BYTES: Final = 20  # SERIAL, REFRESH, RETRY, EXPIRE, MINIMUM end the SOA's RDATA
 # Types younger than RFC 4034 (§6.2 as amended by RFC 6840 §5.1): their RDATA is compared as it stands.

@@ -20,9 +20,11 @@ from aiohttp import web
 from aspen.dns.server.answers import MessageAnswers
 from aspen.dns.text.presentation import format_rdata, type_number
 from aspen.dns.wire.message import (
+    ANY,
     EDE_OPTION,
     FLAG_RD,
     OPT,
+    SOA,
     TXT,
     Rcode,
     RecordView,
@@ -55,8 +57,6 @@ _CONTENT_TYPES: Final = {
 }
 """Values of `ct` → the answer's content type."""
 _BASE64URL: Final = re.compile(rb"[A-Za-z0-9_-]*")
-_SOA: Final = 6
-_ANY_QTYPE: Final = 255
 _META_TYPE: Final = re.compile(r"(?:TYPE)?([0-9]{1,5})")
 _QUERY_FLAGS_CD: Final = 0x10
 
@@ -191,7 +191,7 @@ def _qtype(text: str) -> int:
     if 1 <= number <= 65_535:
         return number
     if text.upper() in ("ANY", "*"):
-        return _ANY_QTYPE
+        return ANY
     try:
         return type_number(text)
     except InputError:
@@ -215,7 +215,7 @@ def _cache_control(reply: bytes) -> str:
     for index, record in enumerate(read_records(reply, 2)):
         if index < answers:
             ttls.append(record.ttl)
-        elif record.rrtype == _SOA:
+        elif record.rrtype == SOA:
             minimum = int.from_bytes(reply[record.rdata_end - 4 : record.rdata_end], "big")
             ttls.append(min(record.ttl, minimum))
     return f"max-age={min(*ttls, DNS_CACHEABLE_S)}" if ttls else "no-store"

@@ -23,6 +23,7 @@ from aspen.http.server.service import Request, StreamSignal, streaming
 from aspen.identity import format_address
 from aspen.kv_types import KvEntry
 from aspen.operations import services as declared
+from aspen.ratelimit import keep_latest
 from aspen.registry import ListedInstance, TargetGroup, service_key
 from aspen.state.kv import commands
 from aspen.state.kv.commands import compare_and_delete, compare_and_swap, is_as_expected
@@ -106,9 +107,7 @@ class ServiceRoutes:
             if known is None or known[1].entries != entries:
                 known = revision, _Answers(entries)
             known = revision, known[1]
-        self._known[prefix] = known
-        while len(self._known) > limits.SERVICE_ANSWERS_KEPT:
-            del self._known[next(iter(self._known))]
+        keep_latest(self._known, prefix, known, limits.SERVICE_ANSWERS_KEPT)
         return known
 
     async def register(
@@ -162,9 +161,7 @@ class ServiceRoutes:
         now_ms = self._monotonic_ms()
         index, since_ms = self._renewals.pop(key, (0, 0))
         since_ms = since_ms if index == lease.renewed_index else now_ms
-        self._renewals[key] = lease.renewed_index, since_ms
-        while len(self._renewals) > limits.SERVICE_INSTANCES:
-            del self._renewals[next(iter(self._renewals))]
+        keep_latest(self._renewals, key, (lease.renewed_index, since_ms), limits.SERVICE_INSTANCES)
         return now_ms < since_ms + lease.ttl_ms * 3 // 5
 
     async def _newest(self, key: bytes) -> tuple[KvEntry | None, str]:

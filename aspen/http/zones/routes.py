@@ -28,12 +28,12 @@ from aspen.dns.primary.security import ZoneSecurity
 from aspen.dns.primary.signing_status import SigningStatus
 from aspen.dns.secondary.following import FollowedZones
 from aspen.dns.secondary.transfer_client import TransferClient, parse_primary
+from aspen.dns.wire.message import CNAME
 from aspen.dns.wire.name import label_offsets, name_to_text
 from aspen.dns.zones.authored_text import NewZone, RecordChange, apex_from_text, owner_from_text, read_type
 from aspen.dns.zones.import_review import Remark
 from aspen.dns.zones.master_file import write_master_file
 from aspen.dns.zones.tsig_keys import TsigKeys
-from aspen.dns.zones.zone import CNAME
 from aspen.errors import HttpError, InputError, ZoneError
 from aspen.http.rights import ALL_ZONES, zone_resource
 from aspen.http.server.request import bad_query, body_pieces, freshness_headers

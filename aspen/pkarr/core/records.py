@@ -19,7 +19,17 @@ from typing import Final, NamedTuple, Self
 from aspen.dns.text import presentation
 from aspen.dns.text.typed_data import typed_words
 from aspen.dns.text.words import WORD, is_quoted, parse_name, quote_string
-from aspen.dns.wire.message import RecordView, is_data_type, rdata_of, read_records, validate_message
+from aspen.dns.wire.message import (
+    CLASS_IN,
+    CNAME,
+    OPT,
+    TXT,
+    RecordView,
+    is_data_type,
+    rdata_of,
+    read_records,
+    validate_message,
+)
 from aspen.dns.wire.name import ROOT, label_offsets, name_to_text
 from aspen.dns.wire.rdata import NAME, read_rdata
 from aspen.errors import DnsWireError, InputError, PacketError
@@ -35,9 +45,6 @@ TTL_MAX: Final = 2**31 - 1
 _HEADER: Final = struct.Struct(">HHHHHH")
 _RR_FIXED: Final = struct.Struct(">HHI")
 _RESPONSE_AUTHORITATIVE: Final = 0x8400
-_IN: Final = 1
-_CNAME: Final = 5
-_OPT: Final = 41
 _POINTER_MARK: Final = 0xC000
 _POINTER_REACH: Final = 0x3FFF
 _CLASSES: Final = {1: "IN", 3: "CH", 4: "HS"}
@@ -67,7 +74,7 @@ def build_message(public_key: bytes, records: Iterable[str]) -> bytes:
             raise InputError(f"in the record {text!r}: {error}") from None
         unique.setdefault((record.owner, record.rrtype, record.rdata), record)
     answers = list(unique.values())
-    for alias in (record for record in answers if record.rrtype == _CNAME):
+    for alias in (record for record in answers if record.rrtype == CNAME):
         if sum(record.owner == alias.owner for record in answers) > 1:  # RFC 1034 §3.6.2
             raise InputError(
                 f"{name_to_text(alias.owner)} has a CNAME and other records; an alias stands alone"
@@ -123,7 +130,7 @@ def format_message(message: bytes) -> list[str]:
     Raises `DnsWireError` if it isn't one.
     """
     validate_message(message)
-    records = (record for record in read_records(message, 3) if record.rrtype != _OPT)
+    records = (record for record in read_records(message, 3) if record.rrtype != OPT)
     return [_line(record, rdata_of(message, record)) for record in records]
 
 
@@ -133,7 +140,7 @@ def check_answers(message: bytes, record_types: set[int]) -> None:
     if record_types <= presentation.CHECKED_BY_FORM:
         return
     for record in read_records(message):
-        if record.rrclass == _IN and is_data_type(record.rrtype):
+        if record.rrclass == CLASS_IN and is_data_type(record.rrtype):
             rdata = rdata_of(message, record)
             try:
                 presentation.check_rdata(record.rrtype, rdata)
@@ -172,7 +179,7 @@ class _Writer:
         message += _HEADER.pack(0, _RESPONSE_AUTHORITATIVE, 0, len(records) & 0xFFFF, 0, 0)
         for record in records:
             self._name(record.owner)
-            message += _RR_FIXED.pack(record.rrtype, _IN, record.ttl)
+            message += _RR_FIXED.pack(record.rrtype, CLASS_IN, record.ttl)
             length_at = len(message)
             message += b"\0\0"
             for kind, octets in read_rdata(record.rdata, record.rrtype, 0, len(record.rdata)):
@@ -206,7 +213,6 @@ assert len(encode_key(bytes(32))) <= DNS_LABEL_BYTES  # a key fits into one labe
 
 
 LABEL: Final = "_iroh"
-_TXT: Final = 16
 
 
 class EndpointInfo(NamedTuple):
@@ -251,7 +257,7 @@ def texts_at(message: bytes, name: str) -> Sequence[str]:
     wanted = b"".join(bytes((len(label),)) + label.encode() for label in name.split(".")) + b"\0"
     texts = []
     for record in read_records(message):
-        if record.rrtype == _TXT and record.rrclass == _IN and record.owner.lower() == wanted.lower():
+        if record.rrtype == TXT and record.rrclass == CLASS_IN and record.owner.lower() == wanted.lower():
             texts.append(_strings(message[record.rdata_start : record.rdata_end]).decode("utf-8", "replace"))
     return texts
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from aspen.limits import DHT_CACHE_ENTRIES
+from aspen.ratelimit import keep_latest
 from aspen.state.packets.table import LmdbPackets, cache_ms, system_wall_ms
 
 _MESSAGE_START = 72
@@ -31,8 +32,6 @@ class OverduePackets:
             return False
         ttl_ms = cache_ms(stored.payload[_MESSAGE_START:])
         is_due = now_ms - stored.received_at_ms >= ttl_ms
-        self._next_ms.pop(public_key, None)
-        self._next_ms[public_key] = ttl_ms + (now_ms if is_due else stored.received_at_ms)
-        while len(self._next_ms) > DHT_CACHE_ENTRIES:
-            del self._next_ms[next(iter(self._next_ms))]
+        next_ms = ttl_ms + (now_ms if is_due else stored.received_at_ms)
+        keep_latest(self._next_ms, public_key, next_ms, DHT_CACHE_ENTRIES)
         return is_due

@@ -20,9 +20,10 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
+from aspen.dns.wire.message import CNAME, DNAME, NS, SOA
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.rules import DNAME, SOA, check_node, dname_above
-from aspen.dns.zones.zone import CNAME, NO_DATA, NS, Node, Ready, soa_serial
+from aspen.dns.zones.rules import check_node, dname_above
+from aspen.dns.zones.zone import NO_DATA, Node, Ready, soa_serial
 from aspen.errors import ZoneRuleError
 from aspen.limits import DNS_UDP_EDNS_BYTES, ZONE_NODE_BYTES
 from aspen.state.store.environment import Txn, pairs_under

@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 
 from aspen.dns.dnssec.records import DNSKEY, NSEC, NSEC3PARAM, Part, part_of
-from aspen.dns.zones.rules import SOA
+from aspen.dns.wire.message import SOA
 from aspen.dns.zones.zone import Node, ZoneSettings, soa_timers
 from aspen.errors import ZoneRuleError
 from aspen.limits import ZONES

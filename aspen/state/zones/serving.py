@@ -11,8 +11,9 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from aspen.dns.dnssec.records import RRSIG, original_ttl
+from aspen.dns.wire.message import SOA
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.rules import SOA, ZoneRecord
+from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node
 from aspen.limits import ZONE_DIFFERENCE_RECORDS
 from aspen.state.apply import ApplyContext

@@ -14,7 +14,6 @@ from collections.abc import Iterable
 from typing import Final
 
 from aspen.dns.dnssec.records import (
-    DS,
     NSEC3PARAM,
     RRSIG,
     Part,
@@ -25,7 +24,8 @@ from aspen.dns.dnssec.records import (
     seconds_valid,
     signer_name,
 )
-from aspen.dns.zones.rules import NS, ZoneRecord, check_record
+from aspen.dns.wire.message import DS, NS
+from aspen.dns.zones.rules import ZoneRecord, check_record
 from aspen.dns.zones.zone import ZoneSettings, canonical_rdata
 from aspen.errors import ZoneRuleError
 from aspen.limits import DNSSEC_LEAST_S, ZONE_RECORDS

@@ -12,9 +12,10 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from aspen.dns.wire.message import CNAME, DNAME, NS, SOA
 from aspen.dns.wire.name import relative_to
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.rules import CNAME, DNAME, NS, SOA, ZoneRecord, check_record
+from aspen.dns.zones.rules import ZoneRecord, check_record
 from aspen.dns.zones.zone import canonical_rdata, soa_serial
 from aspen.errors import DnsWireError, ZoneRuleError
 from aspen.limits import ZONE_RECORDS, ZONE_TTL_MAX_S, ZONE_TTL_MIN_S
