@@ -7,6 +7,7 @@ packets could use up the limit for all clients together.
 
 from __future__ import annotations
 
+import sys
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -20,7 +21,7 @@ from aspen.errors import HttpError
 from aspen.http.server.forwarded import ClientAddress, Network
 from aspen.http.server.service import Request
 from aspen.limits import PKARR_WATCHES_PER_CLIENT, RATE_LIMIT_PEERS
-from aspen.ratelimit import Rate, RateLimiter, peer_of, retry_after
+from aspen.ratelimit import Guard, Rate, RateLimiter, peer_of, retry_after
 from aspen.state.packets.table import LmdbPackets
 from aspen.state.settings import LmdbSettings
 from aspen.z32 import encode_key
@@ -71,7 +72,7 @@ class PublishPolicy:
         self._keys = RateLimiter(rules.put_per_key)
         self._all = RateLimiter(rules.put_in_all, 1)
         self._gets = RateLimiter(rules.get_per_address)
-        self._watching: Counter[str] = Counter()
+        self._watches: Guard[object] = Guard(sys.maxsize, PKARR_WATCHES_PER_CLIENT)  # listeners limit all
         self.limited: Counter[str] = Counter()
         """Requests refused for coming too often, by the limit they exceeded, of `LIMITS`."""
 
@@ -137,20 +138,14 @@ class PublishPolicy:
     @contextmanager
     def watching(self, request: Request) -> Iterator[None]:
         """Inside, the client has one more stream open. Their number is limited."""
-        client = self.client_of(request)
-        if client is None:
-            yield
-            return
-        if self._watching[client] >= PKARR_WATCHES_PER_CLIENT:
+        watch = object()
+        if not self._watches.admit(watch, self.client_of(request)):
             self.limited["watches"] += 1
             raise _too_often(f"{PKARR_WATCHES_PER_CLIENT} streams to your address are open", 1)
-        self._watching[client] += 1
         try:
             yield
         finally:
-            self._watching[client] -= 1
-            if not self._watching[client]:
-                del self._watching[client]
+            self._watches.release(watch)
 
     def _take(self, limiter: RateLimiter, peer: str | bytes | None, name: str, what: str) -> None:
         wait_s = limiter.take(peer, time.monotonic())
