@@ -32,6 +32,10 @@ class Tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
+    async def wait(self) -> None:
+        """Wait until the present tasks have ended by themselves."""
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
 
 def running(work: Coroutine[Any, Any, None], name: str) -> Callable[[], Coroutine[Any, Any, None]]:
     """Start one task. The returned function stops it."""

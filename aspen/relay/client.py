@@ -131,20 +131,18 @@ class RelayClient:
             log.info("relay connected", relay=self.url.websocket)
             self._on_connected()
             while True:
-                self._take(await _next(socket))
+                match await _next(socket):
+                    case core.Datagram(peer, payload):
+                        self._receive(peer, payload)
+                    case core.Gone(peer):
+                        self._gone(peer)
+                    case core.Observed(host, port):
+                        self.observed = host, port
+                    case _:
+                        raise RelayError("malformed", "the relay sent a frame that a client doesn't expect")
         finally:
             await stop_writing()
             await socket.close()
-
-    def _take(self, frame: core.Frame) -> None:
-        if isinstance(frame, core.Datagram):
-            self._receive(frame.peer, frame.payload)
-        elif isinstance(frame, core.Gone):
-            self._gone(frame.peer)
-        elif isinstance(frame, core.Observed):
-            self.observed = frame.host, frame.port
-        else:
-            raise RelayError("malformed", "the relay sent a frame that a client doesn't expect")
 
     async def _write(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         while True:
@@ -219,7 +217,7 @@ class RelayPool:
         self._clients: dict[str, RelayClient] = {}
         self._own: tuple[str, LocalRelay] | None = None
         self._gone: OrderedDict[tuple[str, EndpointId], float] = OrderedDict()
-        self._ending: set[asyncio.Task[None]] = set()
+        self._ending = Tasks()
 
     def deliver_to(self, endpoint: Endpoint) -> None:
         """Give received datagrams to an endpoint."""
@@ -231,20 +229,18 @@ class RelayPool:
         wanted = {url.websocket: url for url in urls if url.websocket != own}
         wanted = dict(list(wanted.items())[: limits.RELAY_URLS])
         for relay in self._clients.keys() - wanted.keys():
-            task = asyncio.create_task(self._clients.pop(relay).stop())
-            self._ending.add(task)
-            task.add_done_callback(self._ending.discard)
+            self._ending.start(self._clients.pop(relay).stop())
         self._clients = {
             relay: self._clients.get(relay) or self._client(url) for relay, url in wanted.items()
         }
 
     def attach(self, url: core.RelayUrl, hub: core.Hub) -> None:
         """Use the relay in this process, which others know by `url`. Call again when that has changed."""
-        if self._own is not None and self._own[0] == url.websocket:
-            return
-        if self._own is not None:
-            self._own[1].stop()
         relay = url.websocket
+        if self._own is not None:
+            if self._own[0] == relay:
+                return
+            self._own[1].stop()
         self._own = relay, LocalRelay(hub, self._identity.endpoint_id, self._receiver(relay))
         self.changed()
 
@@ -253,7 +249,7 @@ class RelayPool:
         if self._own is not None:
             self._own[1].stop()
             self._own = None
-        await asyncio.gather(*self._ending, return_exceptions=True)
+        await self._ending.wait()
 
     def status(self) -> dict[str, bool]:
         """By relay, whether it is connected."""

@@ -248,10 +248,8 @@ class RelayAccess:
         # Check the MAC first, if it decides: then only a holder of the secret can make this relay verify a
         # signature.
         if not self.open and proof.endpoint_id not in self.endpoint_ids:
-            expected = [
-                mac(_proven(proof.endpoint_id, signed, proof.signature)) for mac in self.authenticators
-            ]
-            if not any([hmac.compare_digest(each, proof.mac) for each in expected]):
+            proven = _proven(proof.endpoint_id, signed, proof.signature)
+            if not any([hmac.compare_digest(mac(proven), proof.mac) for mac in self.authenticators]):
                 raise RelayError(
                     "not_allowed", "the client is on no list of this relay, and knows none of its secrets"
                 )

@@ -12,7 +12,7 @@ import asyncio
 import os
 import ssl
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -56,18 +56,20 @@ _OPERATION: Final = Operation(
 
 
 class Observer(asyncio.DatagramProtocol):
-    """Receives probes by UDP. `seen` is called with each token and the address it came from.
+    """Receives probes by UDP, and tells the client with that token the address that it came from.
 
     Behind a NAT, others can reach a client at that address once it has sent datagrams to theirs. The relay
     answers over the WebSocket only, so it can't be used to send traffic to a forged address.
     """
 
-    def __init__(self, seen: Callable[[bytes, Address], None]) -> None:
-        self._seen = seen
+    def __init__(self, hub: core.Hub, tokens: Mapping[bytes, core.RelaySession]) -> None:
+        self._hub = hub
+        self._tokens = tokens
 
     def datagram_received(self, data: bytes, addr: tuple[Any, ...]) -> None:
-        if data.startswith(core.PROBE_MAGIC):
-            self._seen(data[len(core.PROBE_MAGIC) :], (str(addr[0]).removeprefix("::ffff:"), int(addr[1])))
+        if data.startswith(core.PROBE_MAGIC) and (session := self._tokens.get(data[len(core.PROBE_MAGIC) :])):
+            observed = core.Observed(str(addr[0]).removeprefix("::ffff:"), int(addr[1]))
+            self._hub.give(session, core.encode_frame(observed))
 
 
 class RelayServer:
@@ -103,7 +105,7 @@ class RelayServer:
         """Tell clients their public addresses, too, if the UDP port can be bound."""
         bind = asyncio.get_running_loop().create_datagram_endpoint
         try:
-            self._probes, _ = await bind(lambda: Observer(self._seen), local_addr=(host, port))
+            self._probes, _ = await bind(lambda: Observer(self.hub, self._tokens), local_addr=(host, port))
         except OSError as error:
             log.warning(
                 "nodes behind NATs learn no public address here", host=host, port=port, reason=str(error)
@@ -113,11 +115,6 @@ class RelayServer:
         if self._probes is not None:
             self._probes.close()
             self._probes = None
-
-    def _seen(self, token_untrusted: bytes, address: Address) -> None:
-        session = self._tokens.get(token_untrusted)
-        if session is not None:
-            self.hub.give(session, core.encode_frame(core.Observed(*address)))
 
     def recheck(self) -> None:
         """Disconnect clients that may not use the relay any more."""

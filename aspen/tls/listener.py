@@ -76,7 +76,7 @@ class TlsListener:
         self._make_protocol = make_protocol
         self._choose = choose
         self.handshakes = Guard(limits.TLS_HANDSHAKES, limits.TLS_HANDSHAKES_PER_CLIENT, end_oldest=_cut)
-        self._shaking: set[asyncio.Task[None]] = set()
+        self._shaking = Tasks()
         self._socket: socket.socket | None = None
         self._tasks = Tasks()
 
@@ -94,7 +94,7 @@ class TlsListener:
         await self._tasks.stop()
         for sock in self.handshakes:
             _cut(sock)
-        await asyncio.gather(*self._shaking, return_exceptions=True)
+        await self._shaking.wait()
         if self._socket is not None:
             self._socket.close()
 
@@ -109,9 +109,7 @@ class TlsListener:
                 await asyncio.sleep(_ACCEPT_RETRY_S)
                 continue
             if self.handshakes.admit(sock, client_of(address)):
-                task = asyncio.create_task(self._shake(sock))
-                self._shaking.add(task)
-                task.add_done_callback(self._shaking.discard)
+                self._shaking.start(self._shake(sock))
             else:
                 sock.close()
 

@@ -42,7 +42,7 @@ class Forwarded(NamedTuple):
     """A datagram from a worker."""
 
     query: bytes
-    client: Any
+    client: tuple[Any, ...]
     """The sender's address in the form of the socket."""
     source: Ancillary
     """Ancillary data to send the reply with (`reply_source`)."""
@@ -51,7 +51,7 @@ class Forwarded(NamedTuple):
 Answer = Callable[[bytes, Any], Awaitable[bytes | None]]
 """Answers a client's datagram. Returns None if it must not be answered."""
 
-_DECODER: Final = msgspec.msgpack.Decoder(tuple[bytes, tuple[Any, ...], list[tuple[int, int, bytes]]])
+_DECODER: Final = msgspec.msgpack.Decoder(Forwarded)
 
 
 def needs_node(query_untrusted: bytes) -> bool:
@@ -160,7 +160,7 @@ class ForwardedQueries:
                 data = pair.recv(limits.DNS_FORWARD_BYTES)
             except OSError:  # BlockingIOError: none left
                 return
-            self.submit(udp, Forwarded(*_DECODER.decode(data)))
+            self.submit(udp, _DECODER.decode(data))
 
     async def _reply(self, udp: socket.socket, forwarded: Forwarded) -> None:
         began_ns = time.perf_counter_ns()

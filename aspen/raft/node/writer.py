@@ -40,6 +40,7 @@ from aspen.raft.core.ports import (
     open_envelope,
 )
 from aspen.raft.node.storage import Installed, RaftStorage, move_log
+from aspen.ratelimit import keep_latest
 from aspen.slow import SlowLog
 from aspen.state.store.environment import Store, Txn, make_current, write_to
 
@@ -414,9 +415,8 @@ class AppliedTraces:
 
     def saw_marker(self, command: bytes) -> None:
         if (trace := announced(command)) is not None:
-            self._coming[trace.entry_id] = trace.request_id
-            while len(self._coming) > TRACES_WAITING:  # announced, but the entry never came
-                del self._coming[next(iter(self._coming))]
+            # The entry may never come.
+            keep_latest(self._coming, trace.entry_id, trace.request_id, TRACES_WAITING)
 
     def saw_command(self, entry: Entry, entry_id: bytes, result: Any) -> None:
         if self._coming and entry_id in self._coming:
