@@ -493,6 +493,7 @@ HTTP_HEADERS: Final = 100
 HTTP_READ_BUFFER_BYTES: Final = 65_536  # body of one request, read ahead of its handler
 HTTP_DISCARD_BYTES: Final = 262_144  # read of a refused body, so that the client receives the answer
 HTTP_DISCARD_MS: Final = 1_000
+HTTP_REFUSAL_MS: Final = 10  # for the parser to refuse a part of a head after which the client sends no more
 HTTP_BACKLOG: Final = 1_024  # connections the kernel holds before they are accepted
 HTTP2_STREAMS: Final = 100  # requests of one HTTP/2 connection at the same time (RFC 9113 §6.5.2)
 HTTP2_RESETS: Final = 200  # requests that the client of one HTTP/2 connection may cancel

@@ -24,10 +24,11 @@ from aspen import __version__, limits
 from aspen.errors import ConfigError, HttpError, RelayError
 from aspen.http.admin.health import add_metrics
 from aspen.http.server.admin_access import AdminGuard, names_loopback
+from aspen.http.server.connection import HttpConnection, exchange_of, streaming
 from aspen.http.server.errors import json_response
 from aspen.http.server.listeners import Listener
 from aspen.http.server.routing import Call, Router
-from aspen.http.server.service import HttpLimits, Request, StreamSignal, streaming
+from aspen.http.server.service import HttpLimits, Request, StreamSignal
 from aspen.identity import Address
 from aspen.metric_shapes import Page, counter, counters, gauge, gauges
 from aspen.net.refusals import Refusals
@@ -137,7 +138,8 @@ class RelayServer:
             max_msg_size=limits.RELAY_FRAME_BYTES,
             compress=False,
         )
-        if not socket.can_prepare(request).ok:
+        connection = exchange_of(request)
+        if not isinstance(connection, HttpConnection) or not socket.can_prepare(request).ok:
             raise HttpError(
                 426, "upgrade_required", "a relay speaks WebSocket here", headers={"Upgrade": "websocket"}
             )
@@ -148,6 +150,7 @@ class RelayServer:
         try:
             with streaming(request, _ClientStream(request)):
                 await socket.prepare(request)
+                connection.upgrade()
                 self._handlers.add(task)
                 try:
                     await self._serve(socket, request)

@@ -2,6 +2,7 @@
 connection, the admission of another shows that it has let go of the first."""
 
 import asyncio
+import re
 import socket
 import time
 from contextlib import suppress
@@ -80,6 +81,35 @@ async def test_a_head_too_large_gets_431(node):
         for start in range(0, len(data), 1_000):
             line.writer.write(data[start : start + 1_000])
         assert (await line.answer()).error == (431, "head_too_large"), data[:40]
+
+
+async def test_requests_are_told_apart_however_they_are_framed(node):
+    """Each connection gets these bytes and the end of the client's side, and then has these answers."""
+    put, refused = b"PUT /v1/kv/k HTTP/1.1\r\nHost: localhost\r\n", b"PUT /pkarr/bad HTTP/1.1\r\nHost: a\r\n"
+    upgrade = b"Connection: Upgrade\r\nUpgrade: %b\r\nContent-Length: 1\r\n\r\nx"
+    for data, statuses in (
+        (b"\r\n\r\n" + HEALTH + b"\r\n" + HEALTH, [200, 200]),
+        (HEALTH + b"GET /", [200]),
+        (HEALTH + b"junk\r\n\r\n" + HEALTH, [200, 400]),
+        (b"junk\n", [400]),
+        (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", [400]),
+        (HEALTH.replace(b"GET", b"HEAD") + HEALTH, [200, 200]),
+        (b"GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n" * 2, [200, 200]),
+        (get("/", "Connection: close\r\n") + HEALTH, [200]),
+        (put + upgrade % b"websocket" + HEALTH, [200, 200]),
+        (put + upgrade % b"h2c" + HEALTH, [200, 200]),
+        (put + b"Content-Length: 300000\r\n\r\n" + bytes(300_000) + HEALTH, [200, 200]),
+        (put + CHUNKED + b"1;a=b\r\nx\r\n0\r\nA: b\r\n\r\n" + HEALTH, [200, 200]),
+        (put + CHUNKED + b"1\r\nxyz\r\n" + HEALTH, [400]),
+        (put + CHUNKED + b"1\nx\n0\n\n" + HEALTH, [400]),
+        (put + CHUNKED + b"0\r\n" + HEALTH, [400]),
+        (refused + CHUNKED + b"1\r\nx\r\n0\r\n\r\n" + HEALTH, [400, 200]),
+        (refused + CHUNKED + HEALTH, [400]),
+    ):
+        line = await node.sent(data)
+        line.writer.write_eof()
+        answers = await asyncio.wait_for(line.reader.read(), 30)
+        assert [*map(int, re.findall(rb"HTTP/1\.[01] (\d{3}) ", answers))] == statuses, data[:120]
 
 
 # --- bodies -----------------------------------------------------------------------------------

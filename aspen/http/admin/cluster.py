@@ -17,9 +17,10 @@ from aiohttp import web
 
 from aspen import errors, limits
 from aspen.http.server.admin_access import host_of
+from aspen.http.server.connection import exchange_of, streaming
 from aspen.http.server.request import bad_query
 from aspen.http.server.routing import Call, Router
-from aspen.http.server.service import StreamSignal, exchange_of, streaming
+from aspen.http.server.service import StreamSignal
 from aspen.identity import Address, parse_endpoint_id
 from aspen.operations import OCTETS
 from aspen.operations import admin as declared

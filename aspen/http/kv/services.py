@@ -17,9 +17,10 @@ import msgspec
 from aspen import limits, registry
 from aspen.errors import HttpError, KeyValueStoreError
 from aspen.http.kv.watches import WatchHub
+from aspen.http.server.connection import streaming
 from aspen.http.server.request import bad_query
 from aspen.http.server.routing import Call, Router
-from aspen.http.server.service import Request, StreamSignal, streaming
+from aspen.http.server.service import Request, StreamSignal
 from aspen.identity import format_address
 from aspen.kv_types import KvEntry
 from aspen.operations import services as declared

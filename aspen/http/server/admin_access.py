@@ -21,10 +21,11 @@ import structlog
 from structlog.contextvars import bound_contextvars
 
 from aspen.errors import ConfigError, HttpError
+from aspen.http.server.connection import Exchange, exchange_of
 from aspen.http.server.operators import NOBODY, Operators, client_uid
 from aspen.http.server.request import target_of
 from aspen.http.server.routing import Caller
-from aspen.http.server.service import Exchange, Request, exchange_of
+from aspen.http.server.service import Request
 from aspen.limits import ADMIN_REFUSALS_LOGGED, TOKEN_CHECK_S
 from aspen.operations import Operation, Right
 

@@ -1,367 +1,484 @@
-"""HTTP/1.1 connections: aiohttp's protocol with the bounds that a public server needs.
+"""Connections of HTTP/1.1 (RFC 9112): the bounds that a public server needs, in front of aiohttp.
 
-`HttpConnection` adds a deadline and a size for the request head, an end to bodies that are refused or broken
-off, answers for clients that have closed their sending side, and JSON for every error, those of the parser
-among them. `HttpService` checks the deadlines of all connections in one sweep, without a timer for each
-request.
+    socket ──► HttpConnection ──► aiohttp's protocol ──► Exchange._handle ──► handler
 
-Only this file uses names that aiohttp keeps to itself (`PRIVATE_NAMES`); a test fails when they move.
+aiohttp gets the head of one request at a time, and the body as the handler reads it. So the connection always
+knows what it waits for, and can give that a deadline and a size. It is also aiohttp's transport, and replaces
+the parser's errors by JSON. `Exchange` is the part that streams of HTTP/2 have, too.
+
+Only aiohttp's documented interface is used.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
-from typing import Any, Final, NamedTuple, cast
+import logging
+import re
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from email.utils import formatdate
+from functools import lru_cache
+from typing import Any, Final, cast
 
 import structlog
-from aiohttp import HttpVersion11, web
-from aiohttp.helpers import rfc822_formatted_time
-from aiohttp.http_exceptions import BadHttpMessage, LineTooLong
-from aiohttp.streams import EMPTY_PAYLOAD, StreamReader
-from aiohttp.web_protocol import RequestHandler, _ErrInfo
+from aiohttp import web
 
 from aspen import limits as bounds
+from aspen.errors import HttpError
 from aspen.http.server.errors import problem, raw_problem
-from aspen.http.server.service import SERVER_NAME, HttpService, OpenConnection, StreamSignal
+from aspen.http.server.service import SERVER_NAME, HttpService, Request, StreamSignal
+from aspen.tracing import CURRENT
 
 log = structlog.get_logger("aspen.http")
 
-PRIVATE_NAMES: Final = (
-    "_close",
-    "_force_close",
-    "_keepalive_handle",
-    "_loop",
-    "_messages",
-    "_process_keepalive",
-    "_reading_paused",
-    "_request_count",
-    "_task_handler",
-    "_upgraded",
-    "_waiter",
-)
-"""Attributes of `RequestHandler`. Others are `_ErrInfo`, a queued parse error, and
-`StreamResponse._keep_alive`."""
+_EXCHANGE: Final[web.RequestKey[Exchange]] = web.RequestKey("exchange")
+_OPTIONS: Final[Mapping[str, Any]] = {
+    "keepalive_timeout": 1e8,  # seconds: `sweep` ends idle connections
+    "lingering_time": 0,  # `_answered` drops unread bodies
+    "max_headers": bounds.HTTP_HEADERS,
+    "read_bufsize": bounds.HTTP_READ_BUFFER_BYTES,
+    "auto_decompress": False,
+    "access_log": None,
+    "logger": logging.Logger("aiohttp", logging.CRITICAL),
+}
+_MALFORMED: Final = (400, "bad_request", "the request is not well-formed HTTP/1.1")
 
-_TOO_MANY_HEADERS: Final = "Too many headers received"  # aiohttp has no class for it
-_WITHOUT_BODY: Final = frozenset({204, 304})
-_MALFORMED: Final = "the request is not well-formed HTTP/1.1"
+# The lines of a chunked body (RFC 9112 §7.1).
+_CHUNK_SIZE: Final = re.compile(rb"([0-9A-Fa-f]{1,16})(;[\t -~\x80-\xff]*)?\r\n")
+_CHUNK_END: Final = re.compile(rb"\r\n")
+_TRAILER: Final = re.compile(rb"([-!#-'*+.^`|~\w]+:[\t -~\x80-\xff]*)?\r\n")
 
 
-def _complete(response: web.Response, date: str | None = None) -> bytes:
-    """Add the last headers to an answer. Returns its body."""
-    body = b""
-    if response.status not in _WITHOUT_BODY:
-        body = cast(bytes, response.body or b"")
-        response.headers["Content-Length"] = str(len(body))
-        if body:
-            response.headers.setdefault("Content-Type", "application/octet-stream")
-    response.headers["Date"] = date or rfc822_formatted_time()
-    return body
+class _Sent(web.StreamResponse):
+    """The response that aiohttp gets when the answer has been sent."""
+
+    @property
+    def keep_alive(self) -> bool:
+        return True
+
+    async def prepare(self, request: Request) -> None:
+        pass
+
+    async def write_eof(self, data: bytes = b"") -> None:
+        pass
 
 
-def answer_bytes(response: web.Response, date: str | None = None) -> bytes:
-    """An answer as it is sent on a connection that stays open."""
-    body = _complete(response, date)
-    fields = "".join([f"{name}: {value}\r\n" for name, value in response.headers.items()])
-    return f"HTTP/1.1 {response.status} {response.reason}\r\n{fields}\r\n".encode() + body
+_SENT: Final = _Sent()
 
 
-class Resumed(NamedTuple):
-    """What others leave of a connection that they have served."""
+class Exchange(asyncio.Transport, ABC):
+    """A request and its answer, on a connection of HTTP/1.1 or a stream of HTTP/2."""
 
-    place: OpenConnection
-    """The connection as it was counted until now."""
-    client: str | None
-    """The client that it counted for. If that has gone, the socket doesn't tell any more."""
-    received: bytes
-    """Data that hasn't been processed."""
-    unsent: bytes
-    """The rest of the last answer."""
-
-
-class HttpConnection(RequestHandler):
-    __slots__ = (
-        "_cut_short",
-        "_half_closed",
-        "_resumed",
-        "answer_headers",
-        "client",
-        "client_uid",
-        "discarded",
-        "discarding",
-        "head_began",
-        "head_received",
-        "newest_payload",
-        "service",
-        "signal",
-        "stalled_since",
-    )
-
-    def __init__(self, service: HttpService, resumed: Resumed | None = None) -> None:
-        super().__init__(
-            service,
-            loop=asyncio.get_running_loop(),
-            keepalive_timeout=service.limits.keepalive_ms / 1_000,
-            max_line_size=bounds.HTTP_HEADER_BYTES,
-            max_field_size=bounds.HTTP_HEADER_BYTES,
-            max_headers=bounds.HTTP_HEADERS,
-            lingering_time=service.limits.discard_ms / 1_000,
-            read_bufsize=bounds.HTTP_READ_BUFFER_BYTES,
-            auto_decompress=False,
-            access_log=cast(Any, None),  # declared as a Logger, documented and tested for as None too
-        )
+    def __init__(self, service: HttpService, line_bytes: int) -> None:
         self.service = service
-        self.head_began: float | None = None
-        """When the request head that is being received began; None if none is."""
-        self.head_received = 0
-        self.newest_payload: StreamReader = EMPTY_PAYLOAD
-        """The body of the newest request; those before it are complete."""
-        self._cut_short: tuple[StreamReader, str] | None = None
-        self.discarding = False
-        """The request is answered and the rest of its body is being dropped."""
-        self.discarded = 0
+        self.transport: asyncio.Transport | None = None
+        """None if the client has disconnected."""
+        self.answer_headers: Mapping[str, str] = {}
+        """Headers of every answer. A handler that sends its answer itself adds them."""
+        self.signal: StreamSignal | None = None
+        """Of the long answer that is being sent, if any."""
+        self.client_uid: int | None = None
+        """The client's user on this machine, once a request has needed it (`operators.client_uid`)."""
+        self.body: bytes | None = None
+        """The whole body if it has arrived with the head, as small ones do. Otherwise `read` returns it."""
+        self.sent_ahead = 0
+        """Bytes of the next write that `Presence` has sent already."""
         self.stalled_since: float | None = None
         """Since when the client has read nothing of its answer."""
-        self.client: str | None = None
-        """The client that the connection counts for; None if it isn't limited."""
-        self.client_uid: int | None = None
-        self.signal: StreamSignal | None = None
-        self.answer_headers: Mapping[str, str] = {}
-        self._half_closed = False
-        """Whether the client sends no more, and waits for answers."""
-        self._resumed = resumed
+        self._loop = asyncio.get_running_loop()
+        self._line_bytes = line_bytes
+        server = web.Server(self._handle, max_line_size=line_bytes, max_field_size=line_bytes, **_OPTIONS)
+        self._aiohttp: asyncio.Protocol = server()
+        self._received = bytearray()
+        self._head_bytes = 0
+        """Of `_received`, those that aiohttp has got as the head of a request that hasn't begun."""
+        self._sends_no_more = False
+        self._news = asyncio.Event()
+        self._request: Request | None = None
+        self._answer_begun = False
 
-    # --- beginning and end --------------------------------------------------------------------
+    @abstractmethod
+    async def read(self) -> bytes:
+        """The next piece of the body; empty at its end. Raises `HttpError`, `ConnectionError`."""
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        service = self.service
-        resumed, self._resumed = self._resumed, None
-        if resumed is not None:
-            service.leave(resumed.place, resumed.client)
-        if not service.enter(self, transport):
-            self._force_close = True
-            stream = cast(asyncio.Transport, transport)
-            stream.write(raw_problem(503, "overloaded", "too many connections"))
-            stream.close()
-            return
-        self.client = service.client_of(transport)
-        self.head_began = self._loop.time()
-        super().connection_made(transport)
-        if resumed is not None:
-            if resumed.unsent:
-                cast(asyncio.Transport, transport).write(resumed.unsent)
-            if resumed.received:
-                self._process(resumed.received)
+    @abstractmethod
+    def _send(self, data: bytes) -> None:
+        """Send a part of an answer, which is in the form of HTTP/1."""
 
-    def leave(self, place: OpenConnection) -> None:
-        """Another process has the socket and serves it from now on. `place` is counted instead."""
-        self.service.open.discard(self)
-        self.service.open.add(place)
-        self.abort()
+    def _begin(self, request: Request) -> None:
+        del self._received[: self._head_bytes]
+        self._head_bytes, self._request, self._answer_begun = 0, request, False
+        request[_EXCHANGE] = self
 
-    def pass_on(self, protocol: OpenConnection) -> None:
-        """Another protocol serves the connection from now on, and is counted instead."""
-        self.service.open.discard(self)
-        self.service.open.add(protocol)
-        if self._task_handler is not None:
-            self._task_handler.cancel()  # it may not have begun, and would fail then
-        self.transport = None  # what follows would close it
-        self.connection_lost(None)
+    async def _answered(self, request: Request, keep_alive: bool) -> None:
+        self._finish()
 
-    def connection_lost(self, exc: BaseException | None) -> None:
-        self.head_began = None
-        self.service.leave(self, self.client)
-        if self.signal is not None:
-            self.signal.end()
-        super().connection_lost(exc)
+    def _finish(self) -> None:
+        """Close after a complete answer."""
+        self.close()
 
-    # --- receiving ----------------------------------------------------------------------------
-
-    def data_received(self, data: bytes) -> None:
-        if self.discarding:
-            self.discarded += len(data)
-            if self.discarded > self.service.limits.discard_bytes:
-                self.force_close()
-                return
-        offer = self.service.offer
-        if offer is None or not self._idle() or self.head_received or not offer(self, data):
-            self._process(data)
-
-    def _process(self, data: bytes) -> None:
-        before = self._request_count
+    async def _handle(self, request: Request) -> web.StreamResponse:
+        task = cast("asyncio.Task[object]", asyncio.current_task(self._loop))
+        self.service.tasks.add(task)
         try:
-            super().data_received(data)
+            self._begin(request)
+            response = await self.service.answer(request, self)
+            if self._is_usual(request, response):
+                self._send(_octets(cast(web.Response, response), "HTTP/1.1"))
+                await self._answered(request, keep_alive=True)
+            else:
+                await response.prepare(request)
+                await response.write_eof()
+                await self._answered(request, bool(response.keep_alive))
+        except ConnectionError:
+            self.close()
+        except Exception:
+            log.exception("a request failed")
+            if self._answer_begun:
+                self.abort()
+            else:
+                self._refuse(500, "internal", "an internal error; it is in the log")
+        finally:
+            self.service.tasks.discard(task)
+        return _SENT
+
+    def _is_usual(self, request: Request, response: web.StreamResponse) -> bool:
+        """Whether the answer is complete and keeps the connection open. aiohttp passes an answer through a
+        dozen coroutines; to write these without it saves a seventh of the time that a GET takes."""
+        return (
+            type(response) is web.Response
+            and response.keep_alive is None
+            and request.keep_alive
+            and request.version == (1, 1)
+            and request.method != "HEAD"
+            and self.stalled_since is None
+            and "".join(response.headers.values()).isprintable()  # aiohttp refuses line breaks
+        )
+
+    def _feed(self, data: bytes) -> None:
+        try:
+            self._aiohttp.data_received(data)
         except Exception:
             # A bug in the parser must not cost more than this connection.
             log.exception("the HTTP parser failed")
-            self._end_with(400, "bad_request", _MALFORMED)
-            return
-        if self._request_count != before:
-            self._request_arrived()
-        elif data and self._idle():  # no request is being answered, so this is part of a head
-            if self.head_began is None:
-                self.head_began = self._loop.time()
-            self.head_received += len(data)
-            if self.head_received > self.service.limits.head_bytes:
-                self._end_with(
-                    431, "head_too_large", f"more than {self.service.limits.head_bytes} bytes of headers"
-                )
+            self._end_with(*_MALFORMED)
 
-    def _idle(self) -> bool:
-        """Whether no request is being answered."""
-        if self._waiter is None:  # a request is being answered, unless the connection is new
-            return self._request_count == 0
-        return not self._waiter.done()
+    def _take(self, most: int) -> bytes:
+        taken = bytes(self._received[:most])
+        del self._received[:most]
+        return taken
 
-    def _request_arrived(self) -> None:
-        """A request head is complete, or the parser has found an error. The body may still be incomplete."""
-        self.head_began = None
-        self.head_received = 0
-        message, payload = self._messages[-1]
-        if isinstance(message, _ErrInfo):
-            self._end_body("the body's chunks are malformed")
-        else:
-            self.newest_payload = payload
+    async def _more(self) -> None:
+        """Wait until the client sends more, or ends."""
+        if self.transport is None:
+            raise ConnectionResetError("the client has disconnected")
+        self._news.clear()
+        await self._news.wait()
 
-    def _end_body(self, reason: str) -> None:
-        """End the body that is being received: the rest won't come, for this reason."""
-        if not self.newest_payload.is_eof():
-            self._cut_short = (self.newest_payload, reason)
-            self.newest_payload.feed_eof()
+    def _flaw(self) -> tuple[int, str, str]:
+        """The error for a head that isn't accepted."""
+        lines = self._received[: self._head_bytes].rstrip().split(b"\r\n")
+        if max(map(len, lines)) > self._line_bytes:
+            return 431, "head_too_large", f"a line of headers over {self._line_bytes} bytes"
+        if len(lines) > 1 + bounds.HTTP_HEADERS:
+            return 431, "head_too_large", f"more than {bounds.HTTP_HEADERS} headers"
+        return _MALFORMED
 
-    def cut_short(self, payload: StreamReader) -> str | None:
-        if self._cut_short is None or self._cut_short[0] is not payload:
-            return None
-        return self._cut_short[1]
-
-    def eof_received(self) -> bool:  # type: ignore[override]  # asyncio: true keeps the sending side open
-        """The client sends no more. It may still wait for the answer to what it sent."""
-        if self._force_close or self._idle():
-            return False
-        self._end_body("the client closed the connection before the end of the body")
-        if self.signal is not None:
-            self.signal.half_close()
-        self._half_closed = True
-        self._close = not self._messages  # after the last answer that is due
-        return self.ssl_context is None  # asyncio can't half-close TLS
-
-    def _process_keepalive(self) -> None:
-        """The connection has been idle for long. A request head that has begun has a deadline of its own."""
-        if self.head_received:
-            self._keepalive_handle = None
-        else:
-            super()._process_keepalive()
-
-    def sweep(self, now: float) -> None:
-        limits = self.service.limits
-        if self.head_began is not None and self.head_began < now - limits.head_ms / 1_000:
-            self._head_overdue()
-        elif self.stalled_since is not None and self.stalled_since < now - limits.send_ms / 1_000:
-            self.abort()
-
-    def _head_overdue(self) -> None:
-        if self.head_received:
-            seconds = self.service.limits.head_ms / 1_000
-            self._end_with(408, "timeout", f"the request's headers did not arrive within {seconds:g} seconds")
-        else:
-            self.force_close()
+    def _refuse(self, status: int, code: str, reason: str) -> None:
+        """Answer as HTTP/1.0, because the client's version may be unknown, and close."""
+        headers = {"Connection": "close", "Server": SERVER_NAME}
+        self._send(_octets(problem(status, code, reason, headers), "HTTP/1.0"))
+        self._finish()
 
     def _end_with(self, status: int, code: str, reason: str) -> None:
-        self.head_began = None
-        if self.transport is not None:
-            self.transport.write(raw_problem(status, code, reason))
-        self.force_close()
+        self._send(raw_problem(status, code, reason))
+        self._finish()
 
-    def resume_reading(self, resume_parser: bool = True) -> None:
-        # aiohttp calls this whenever a body is read, and would run the parser again each time.
-        if self._reading_paused:
-            super().resume_reading(resume_parser)
-
-    # --- sending ------------------------------------------------------------------------------
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.transport = None
+        self._news.set()
+        if self.signal is not None:
+            self.signal.end()
+        self._loop.call_soon(self._aiohttp.connection_lost, exc)  # after it has begun what it was fed
 
     def pause_writing(self) -> None:
         self.stalled_since = self._loop.time()
-        super().pause_writing()
+        self._aiohttp.pause_writing()
 
     def resume_writing(self) -> None:
         self.stalled_since = None
-        super().resume_writing()
+        self._aiohttp.resume_writing()
+
+    # --- aiohttp's transport ------------------------------------------------------------------
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        if self._request is None:  # no handler writes, so this is the parser's error
+            self._refuse(*self._flaw())
+        else:
+            self._answer_begun = True
+            self._send(bytes(data))
+
+    def is_closing(self) -> bool:
+        return self.transport is None or self.transport.is_closing()
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        return default if self.transport is None else self.transport.get_extra_info(name, default)
+
+
+class HttpConnection(Exchange, asyncio.Protocol):
+    def __init__(self, service: HttpService) -> None:
+        super().__init__(service, bounds.HTTP_HEADER_BYTES)
+        self._awaits_head = self._is_new = True
+        self._due: float | None = self._after(service.limits.head_ms)
+        """When the next request must have begun, or its head must be complete."""
+        self._left = 0
+        """Bytes of the body, or of its chunk."""
+        self._next_line: re.Pattern[bytes] | None = None
+        """What follows them in a chunked body."""
+        self._has_waited = False
+        """For a part of this body."""
+        self._paused = self._upgraded = self._stopping = False
+
+    def _after(self, ms: int) -> float:
+        return self._loop.time() + ms / 1_000
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+        self._aiohttp.connection_made(self)
+        if not self.service.admit(self, transport):
+            self._end_with(503, "overloaded", "too many connections")
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.service.open.release(self)
+        super().connection_lost(exc)
+
+    def data_received(self, data: bytes) -> None:
+        if self._upgraded:
+            self._feed(data)
+            return
+        self._received += data
+        if self._awaits_head:
+            self._read_head()
+        else:
+            self._news.set()
+            if len(self._received) > bounds.HTTP_READ_BUFFER_BYTES:
+                self.pause_reading()
+
+    def eof_received(self) -> bool:
+        """The client sends no more. It may still wait for the answer to what it sent."""
+        self._sends_no_more = True
+        self._news.set()
+        if self.signal is not None:
+            self.signal.half_close()
+        if self._awaits_head:
+            self._read_head()
+        return not self._upgraded and self.get_extra_info("sslcontext") is None  # TLS can't be half-closed
+
+    def upgrade(self) -> None:
+        """The answer has switched to another protocol (RFC 9110 §7.8): aiohttp gets all that follows."""
+        self._upgraded = True
+        self._go_on_reading()
+        self._feed(self._take(len(self._received)))
+
+    def sweep(self, now: float) -> None:
+        limits = self.service.limits
+        if self.stalled_since is not None and self.stalled_since < now - limits.send_ms / 1_000:
+            self.abort()
+        elif self._due is not None and self._due < now:
+            if self._head_bytes:
+                reason = f"the request's headers did not arrive within {limits.head_ms / 1_000:g} seconds"
+                self._end_with(408, "timeout", reason)
+            self.close()
+
+    def stop(self) -> None:
+        self._stopping = True
+        if self._request is None:
+            self.close()
+        elif self.signal is not None:
+            self.signal.end()
+            if self.stalled_since is not None:
+                self.abort()
+
+    # --- one request after the other ----------------------------------------------------------
+
+    def _read_head(self) -> None:
+        """Give aiohttp what has arrived of the next head, and nothing behind it."""
+        fed, limits = self._head_bytes, self.service.limits
+        if not fed:
+            self._received = self._received.lstrip(b"\r\n")  # RFC 9112 §2.2
+        end = self._received.find(b"\r\n\r\n", max(fed - 3, 0))
+        # The parser would wait for the rest of HTTP/2's preface (RFC 9113 §3.4) before it refuses that.
+        self._awaits_head = end < 0 or self._received.startswith(b"PRI ")
+        self._head_bytes = len(self._received) if self._awaits_head else end + 4
+        if self._head_bytes > fed:
+            if not fed and self._awaits_head and not self._is_new:
+                self._due = self._after(limits.head_ms)
+            self._feed(bytes(self._received[fed : self._head_bytes]))
+        if not self._awaits_head:
+            return
+        if self._head_bytes > limits.head_bytes and self._flaw() is _MALFORMED:
+            self._end_with(431, "head_too_large", f"more than {limits.head_bytes} bytes of headers")
+        elif self._head_bytes > limits.head_bytes:
+            self._refuse(*self._flaw())
+        elif self._sends_no_more:
+            self._loop.call_later(bounds.HTTP_REFUSAL_MS / 1_000 if self._head_bytes else 0, self.close)
+        else:
+            self._go_on_reading()
+
+    def _begin(self, request: Request) -> None:
+        super()._begin(request)
+        self._due = self.body = None
+        self._has_waited = self._is_new = False
+        if not request.body_exists:
+            self.body = b""
+        elif "Transfer-Encoding" in request.headers:  # the parser has checked that the last one is chunked
+            self._next_line = _CHUNK_SIZE
+        else:
+            length = request.content_length or 0
+            if length <= len(self._received) and length <= bounds.HTTP_READ_BUFFER_BYTES:
+                self.body = self._take(length)
+                self._feed(self.body)
+            else:
+                self._left = length
+
+    async def _answered(self, request: Request, keep_alive: bool) -> None:
+        limits = self.service.limits
+        if self._left or self._next_line:
+            # A close with unread data resets the connection, and the client may lose the answer.
+            self._has_waited, room = True, len(self._received) + limits.discard_bytes
+            with suppress(HttpError, TimeoutError):
+                async with asyncio.timeout(limits.discard_ms / 1_000):
+                    while room >= 0 and (piece := await self.read()):
+                        room -= len(piece)
+        # The next request begins only where aiohttp, too, has seen the end of this one.
+        if keep_alive and request.content.is_eof() and not (self._stopping or self.is_closing()):
+            self._request, self.body, self._due = None, None, self._after(limits.keepalive_ms)
+            self._awaits_head = True
+            if self._received or self._sends_no_more or self._paused:
+                self._read_head()
+        else:
+            self.close()
+
+    # --- the body -----------------------------------------------------------------------------
+
+    async def read(self) -> bytes:
+        while self._next_line and not self._left:
+            await self._read_line(self._next_line)
+        while self._left and not self._received:
+            await self._more()
+        piece = self._take(min(self._left, bounds.HTTP_READ_BUFFER_BYTES))
+        self._left -= len(piece)
+        if piece and self._request is not None and not self._next_line:
+            self._feed(piece)  # the parser counts them
+            self._request.content.read_nowait()
+        return piece
+
+    async def _read_line(self, form: re.Pattern[bytes]) -> None:
+        """Chunks are read here, because aiohttp doesn't tell a handler when they are malformed."""
+        await asyncio.sleep(0)  # thousands of small chunks must not hold up other connections
+        while b"\n" not in self._received and len(self._received) < self._line_bytes:
+            await self._more()
+        line = form.match(self._received, 0, self._line_bytes)
+        if line is None:
+            if not self._has_waited:  # it has come with the head
+                self._refuse(*_MALFORMED)
+            raise HttpError(400, "bad_body", "the body's chunks are malformed", close=True)
+        if form is _CHUNK_SIZE:
+            self._left = int(line[1], 16)
+            self._next_line = _CHUNK_END if self._left else _TRAILER
+        elif form is _CHUNK_END:
+            self._next_line = _CHUNK_SIZE
+        elif line[1] is None:
+            self._next_line = None
+            self._feed(b"0\r\n\r\n")
+        del self._received[: line.end()]
+
+    async def _more(self) -> None:
+        request = cast(Request, self._request)
+        first, self._has_waited = not self._has_waited, True
+        if first and (expectation := request.headers.get("Expect")) is not None:
+            # RFC 9110 §10.1.1: the client waits for this before it sends its body.
+            if expectation.strip().lower() != "100-continue":
+                raise HttpError(417, "expectation", "the only expectation known is 100-continue", close=True)
+            if request.version >= (1, 1):
+                self._send(b"HTTP/1.1 100 Continue\r\n\r\n")
+        if self._sends_no_more:
+            reason = "the client closed the connection before the end of the body"
+            raise HttpError(400, "bad_body", reason, close=True)
+        self._go_on_reading()
+        await super()._more()
+
+    # --- the socket ---------------------------------------------------------------------------
+
+    def _send(self, data: bytes) -> None:
+        ahead, self.sent_ahead = self.sent_ahead, 0
+        if self.transport is not None and not self.transport.is_closing():
+            self.transport.write(data[ahead:])
+
+    def pause_reading(self) -> None:
+        if self.transport is not None and not self._paused:
+            self._paused = True
+            self.transport.pause_reading()
+
+    def resume_reading(self) -> None:
+        if self._upgraded:
+            self._go_on_reading()
+
+    def _go_on_reading(self) -> None:
+        if self.transport is not None and self._paused:
+            self._paused = False
+            self.transport.resume_reading()
+
+    def close(self) -> None:
+        if self.transport is not None:
+            self.transport.close()
 
     def abort(self) -> None:
         """Close the connection at once; unsent data is lost."""
         if self.transport is not None:
             self.transport.abort()
 
-    def begin(self, answer_headers: Mapping[str, str]) -> None:
-        self.discarding = False
-        self.answer_headers = answer_headers
-        if self._half_closed and not self._messages:
-            self._close = True
 
-    def end_streams(self) -> None:
-        if self.signal is not None:
-            self.signal.end()
-            if self.stalled_since is not None:
-                self.abort()
-
-    def discard_rest(self) -> None:
-        """Read and drop a limited part of the body, so that the client gets to read the answer."""
-        self.discarding = True
-        self.discarded = 0
-
-    async def finish_response(
-        self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
-    ) -> tuple[web.StreamResponse, bool]:
-        """Write an answer, and return whether the client has disconnected.
-
-        aiohttp passes each answer through a dozen coroutines. Most answers are complete and keep the
-        connection open; to write only these here saves a seventh of the time that a GET takes.
-        """
-        if (
-            type(resp) is not web.Response
-            or resp.prepared
-            or resp.keep_alive is not None
-            or not request.keep_alive
-            or request.version != HttpVersion11
-            or request.method == "HEAD"
-            or self._upgraded
-        ):
-            return await super().finish_response(request, resp, start_time)
-        body = _complete(resp)
-        resp._keep_alive = True
-        try:
-            await request.writer.write_headers(f"HTTP/1.1 {resp.status} {resp.reason}", resp.headers)
-            await request.writer.write_eof(body)
-        except ConnectionError:
-            return resp, True
-        return resp, False
-
-    def handle_error(
-        self,
-        request: web.BaseRequest,
-        status: int = 500,
-        exc: BaseException | None = None,
-        message: str | None = None,
-    ) -> web.StreamResponse:
-        """Answer an error of the parser. Errors of handlers are answered before they get here."""
-        if request.writer.output_size > 0:
-            raise ConnectionError("the answer has begun already")
-        if isinstance(exc, LineTooLong):
-            response = problem(431, "head_too_large", f"a line of headers over {self.max_field_size} bytes")
-        elif isinstance(exc, BadHttpMessage) and exc.message == _TOO_MANY_HEADERS:
-            response = problem(431, "head_too_large", f"more than {bounds.HTTP_HEADERS} headers")
-        elif status < 500:
-            response = problem(400, "bad_request", _MALFORMED)
-        else:
-            log.error("a request failed", exc_info=exc)
-            response = problem(500, "internal", "an internal error; it is in the log")
-        response.force_close()
-        response.headers["Connection"] = "close"  # aiohttp answers what it can't parse as HTTP/1.0
-        response.headers["Server"] = SERVER_NAME
-        return response
+def _octets(response: web.Response, version: str) -> bytes:
+    headers, body = response.headers, b""
+    if response.status not in (204, 304):
+        body = cast(bytes, response.body or b"")
+        headers["Content-Length"] = str(len(body))
+        if body:
+            headers.setdefault("Content-Type", "application/octet-stream")
+    fields = "\r\n".join(map(": ".join, headers.items()))
+    head = f"{version} {response.status} {response.reason}\r\n{fields}\r\nDate: {_date(int(time.time()))}"
+    return head.encode() + b"\r\n\r\n" + body
 
 
-Offer = Callable[[HttpConnection, bytes], bool]
-"""Gets a connection on which a request begins, and its first data. If it returns true, others serve the
-connection from now on."""
+@lru_cache(1)
+def _date(seconds: int) -> str:
+    return formatdate(seconds, usegmt=True)
+
+
+def exchange_of(request: Request) -> Exchange:
+    return request[_EXCHANGE]
+
+
+@contextmanager
+def streaming(request: Request, signal: StreamSignal) -> Iterator[None]:
+    """Inside, the request counts as a stream: neither as in flight nor as slow, because it lasts as long as
+    the client has asked for. Raises `HttpError` if there are too many streams."""
+    exchange = exchange_of(request)
+    service = exchange.service
+    if service.streams >= service.limits.streams:
+        raise HttpError(503, "overloaded", f"{service.limits.streams} streams are open; try again")
+    service.streams += 1
+    service.in_flight -= 1
+    exchange.signal = signal
+    trace, began_s = CURRENT.get(), time.monotonic()
+    try:
+        yield
+    finally:
+        if trace is not None:
+            trace.streamed_s = time.monotonic() - began_s
+        exchange.signal = None
+        service.in_flight += 1
+        service.streams -= 1

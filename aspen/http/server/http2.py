@@ -5,35 +5,30 @@ library handles frames, HPACK and the states of streams. `Http2Connection` adds 
 resets (opening and resetting streams makes the server work for nothing), frames without content, time without
 a request, time without reading an answer.
 
-`Http2Stream` shows each request to the same handlers as aiohttp shows one of HTTP/1.1: a handler reads
-`request.content` and returns a response that writes itself, through `Http2Writer`, which turns status,
-headers and body into frames.
+`Http2Stream` gives aiohttp the head of its request as one of HTTP/1.0, and turns the answer into frames. In
+that version an answer has no chunks, and its end needs no mark.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Mapping
-from typing import Any, Final, cast
+from collections.abc import Sequence
+from contextlib import suppress
+from string import punctuation
+from typing import Final, cast
+from urllib.parse import quote_from_bytes
 
 import structlog
-from aiohttp import HttpVersion11, web
-from aiohttp.abc import AbstractStreamWriter
-from aiohttp.http_parser import RawRequestMessage
-from aiohttp.streams import StreamReader
 from h2 import events
 from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from h2.exceptions import H2Error, ProtocolError
 from h2.settings import SettingCodes, Settings
-from multidict import CIMultiDict, CIMultiDictProxy
-from yarl import URL
 
 from aspen import limits as bounds
-from aspen.errors import InvariantViolation
-from aspen.http.server.errors import problem
-from aspen.http.server.service import HttpService, Request, StreamSignal
+from aspen.http.server.connection import Exchange
+from aspen.http.server.service import HttpService
 
 log = structlog.get_logger("aspen.http")
 
@@ -43,7 +38,7 @@ _FRAME_BYTES: Final = 16_384  # what a peer may send without being told of more 
 _HEADERS: Final = 1
 _CONTINUATION: Final = 9
 _END_HEADERS: Final = 0x4
-_OF_HTTP1: Final = frozenset({"connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade"})
+_OF_HTTP1: Final = (b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade")
 """Headers that concern one connection of HTTP/1.1 only (RFC 9113 §8.2.2)."""
 
 
@@ -86,425 +81,257 @@ class Http2Connection(asyncio.Protocol):
     def __init__(self, service: HttpService) -> None:
         self.service = service
         self._loop = asyncio.get_running_loop()
-        self._h2 = H2Connection(H2Configuration(client_side=False, header_encoding=False))
+        self.h2 = H2Connection(H2Configuration(client_side=False, header_encoding=False))
         self._frames = FrameSizes()
-        self._streams: dict[int, Http2Stream] = {}
+        self.streams: dict[int, Http2Stream] = {}
         self._resets = 0
-        self._idle_frames = 0
+        self.idle_frames = 0
         self._idle_since: float | None = None
         """Since when no request is being answered."""
-        self._blocked_since: float | None = None
+        self.blocked_since: float | None = None
         """Since when the client has read nothing."""
-        self._writable = asyncio.Event()
-        self._writable.set()
         self._ending = False
-        self._client: str | None = None
-        """The client that the connection counts for; None if it isn't limited."""
-        self.client_uid: int | None = None
 
     # --- beginning and end --------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
-        service = self.service
-        if not service.enter(self, transport):
+        if not self.service.admit(self, transport):
             self.transport.abort()
             return
-        self._client = service.client_of(transport)
         self._idle_since = self._loop.time()
-        self._h2.local_settings = Settings(
+        self.h2.local_settings = Settings(
             client=False,
             initial_values={
                 SettingCodes.MAX_CONCURRENT_STREAMS: bounds.HTTP2_STREAMS,
                 SettingCodes.MAX_HEADER_LIST_SIZE: bounds.HTTP_HEAD_BYTES,
             },
         )
-        self._h2.initiate_connection()
-        self._flush()
+        self.h2.initiate_connection()
+        self.flush()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.service.leave(self, self._client)
-        self._ending = True
-        self._writable.set()
-        for stream in list(self._streams.values()):
-            stream.lose("the connection is lost")
-
-    def eof_received(self) -> None:
-        """TLS can't be half-closed: the connection ends."""
+        self.service.open.release(self)
+        for stream_id in list(self.streams):
+            self._forget(stream_id)
 
     def pause_writing(self) -> None:
-        self._blocked_since = self._loop.time()
-        self._writable.clear()
+        self.blocked_since = self._loop.time()
         self.transport.pause_reading()  # no more requests until the client reads its answers
 
     def resume_writing(self) -> None:
-        self._blocked_since = None
-        self._writable.set()
+        self.blocked_since = None
         self.transport.resume_reading()
+        self._send_waiting()
 
     def sweep(self, now: float) -> None:
         limits = self.service.limits
         send_due = now - limits.send_ms / 1_000
-        if self._blocked_since is not None and self._blocked_since < send_due:
-            self.abort()
+        if self.blocked_since is not None and self.blocked_since < send_due:
+            self.transport.abort()
         elif self._idle_since is not None and self._idle_since < now - limits.keepalive_ms / 1_000:
-            self.end()
+            self.close()
         else:
-            for stream in list(self._streams.values()):
+            for stream in list(self.streams.values()):
                 if stream.stalled_since is not None and stream.stalled_since < send_due:
-                    self.reset(stream.stream_id)
+                    stream.abort()
 
-    def end(self, error: ErrorCodes = ErrorCodes.NO_ERROR) -> None:
-        """Send GOAWAY (RFC 9113 §6.8) and close."""
+    def stop(self) -> None:
         self._ending = True
-        try:
-            self._h2.close_connection(error)
-            self._flush()
-        except H2Error:
-            pass  # it is closed already
-        self.transport.close()
-
-    def abort(self) -> None:
-        """Close the connection at once; unsent data is lost."""
-        self.transport.abort()
-
-    def end_streams(self) -> None:
-        for stream in list(self._streams.values()):
+        for stream in list(self.streams.values()):
             if stream.signal is not None:
                 stream.signal.end()
 
-    async def finish(self) -> None:
-        """Wait a limited time for the requests being answered, then close."""
-        self._ending = True
-        tasks = [stream.task for stream in self._streams.values()]
-        if tasks:
-            await asyncio.wait(tasks, timeout=bounds.SHUTDOWN_MS / 1_000)
-        for task in tasks:
-            task.cancel()
-        self.end()
+    def close(self, error: ErrorCodes = ErrorCodes.NO_ERROR) -> None:
+        """Send GOAWAY (RFC 9113 §6.8) and close."""
+        with suppress(H2Error):  # it is closed already
+            self.h2.close_connection(error)
+        self.flush()
+        self.transport.close()
 
     # --- receiving ----------------------------------------------------------------------------
 
     def data_received(self, data: bytes) -> None:
         if not self._frames.are_right(data):
-            self.end(ErrorCodes.FRAME_SIZE_ERROR)
+            self.close(ErrorCodes.FRAME_SIZE_ERROR)
             return
         try:
-            received = self._h2.receive_data(data)
+            received = self.h2.receive_data(data)
         except ProtocolError:
-            self._flush()  # GOAWAY, with the reason
+            self.flush()  # GOAWAY, with the reason
             self.transport.close()
             return
         except Exception:
             # A bug in h2 must not cost more than this connection.
             log.exception("the HTTP/2 parser failed")
-            self.abort()
+            self.transport.abort()
             return
         for event in received:
             self._event(event)
-        self._flush()
-        if self._resets > bounds.HTTP2_RESETS or self._idle_frames > bounds.HTTP2_IDLE_FRAMES:
-            self.end(ErrorCodes.ENHANCE_YOUR_CALM)
+        self.flush()
+        if self._resets > bounds.HTTP2_RESETS or self.idle_frames > bounds.HTTP2_IDLE_FRAMES:
+            self.close(ErrorCodes.ENHANCE_YOUR_CALM)
 
     def _event(self, event: events.Event) -> None:
         if isinstance(event, events.RequestReceived):
-            self._idle_frames = 0
-            self._begin(event.stream_id, cast(Any, event.headers))
-        elif isinstance(event, events.DataReceived):
-            self._idle_frames += not event.data
-            stream = self._streams.get(event.stream_id)
-            if stream is None:  # answered already, or reset
-                self.taken(event.stream_id, event.flow_controlled_length)
+            self.idle_frames = 0
+            if self._ending:
+                self.reset(event.stream_id, ErrorCodes.REFUSED_STREAM)
             else:
-                stream.body_arrived(event.data, event.flow_controlled_length)
+                self._idle_since = None
+                self.streams[event.stream_id] = Http2Stream(self, event.stream_id)
+                self.streams[event.stream_id].head_received(event.headers)
+        elif isinstance(event, events.DataReceived):
+            self.idle_frames += not event.data
+            if event.stream_id in self.streams:
+                self.streams[event.stream_id].body_received(event.data, event.flow_controlled_length)
+            else:  # answered already, or reset
+                self.h2.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
         elif isinstance(event, events.StreamEnded):
-            if event.stream_id in self._streams:
-                self._streams[event.stream_id].end_body()
+            if event.stream_id in self.streams:
+                self.streams[event.stream_id].end_received()
         elif isinstance(event, events.StreamReset):
             self._resets += 1
-            if event.stream_id in self._streams:
-                self._streams[event.stream_id].lose("the client cancelled the request")
+            self._forget(event.stream_id)
         else:
-            self._idle_frames += not isinstance(event, events.TrailersReceived)
+            self.idle_frames += not isinstance(event, events.TrailersReceived)
             if isinstance(event, events.WindowUpdated | events.RemoteSettingsChanged):
-                for stream in self._streams.values():
-                    stream.window_open.set()
-
-    def _begin(self, stream_id: int, headers: list[tuple[bytes, bytes]]) -> None:
-        if self._ending:
-            self._h2.reset_stream(stream_id, ErrorCodes.REFUSED_STREAM)
-            return
-        if len(headers) > bounds.HTTP_HEADERS:
-            self._refuse(
-                stream_id, problem(431, "head_too_large", f"more than {bounds.HTTP_HEADERS} headers")
-            )
-            return
-        decoded = [
-            (name.decode("ascii", "replace"), value.decode("utf-8", "surrogateescape"))
-            for name, value in headers
-        ]
-        self._idle_since = None
-        self._streams[stream_id] = Http2Stream(self, stream_id, decoded)
-
-    def _refuse(self, stream_id: int, response: web.Response) -> None:
-        """Answer a request without handling it."""
-        fields = [(name.lower(), value) for name, value in response.headers.items()]
-        try:
-            self._h2.send_headers(stream_id, [(":status", str(response.status)), *fields])
-            self._h2.send_data(stream_id, cast(bytes, response.body), end_stream=True)
-        except H2Error:
-            pass  # the client's window is too small for it
-        self.reset(stream_id, ErrorCodes.NO_ERROR)  # if the client still sends a body
-
-    async def answer(self, stream: Http2Stream) -> None:
-        """Handle a request and write the answer: the stream's task."""
-        try:
-            response = await self.service.request_handler(stream.request)
-            await response.prepare(stream.request)
-            await response.write_eof()
-        except ConnectionError:
-            pass  # the client has disconnected, or cancelled its request
-        except (Exception, InvariantViolation):
-            log.exception("a request failed")
-            self.reset(stream.stream_id, ErrorCodes.INTERNAL_ERROR)
-        finally:
-            self._ended(stream)
-
-    def _ended(self, stream: Http2Stream) -> None:
-        del self._streams[stream.stream_id]
-        if not stream.body_ended and stream.transport is not None and stream.writer.ended:
-            # RFC 9113 §8.1: the answer is complete, and the rest of the request isn't needed.
-            self.reset(stream.stream_id, ErrorCodes.NO_ERROR)
-        if not self._streams:
-            self._idle_since = self._loop.time()
+                self._send_waiting()
 
     # --- sending ------------------------------------------------------------------------------
 
-    def taken(self, stream_id: int, count: int) -> None:
-        """`count` octets of a stream's body have been processed: open the windows by as many."""
-        try:
-            if count:
-                self._h2.acknowledge_received_data(count, stream_id)
-        except H2Error:
-            return  # the stream, or the connection, is closed
-        self._flush()
+    def _send_waiting(self) -> None:
+        for stream in list(self.streams.values()):
+            if stream.stalled_since is not None:
+                stream.send_frames()
 
-    def send_headers(self, stream_id: int, fields: Iterable[tuple[str, str]]) -> None:
-        self._sent(lambda: self._h2.send_headers(stream_id, fields))
+    def reset(self, stream_id: int, error: ErrorCodes) -> None:
+        """End a stream. Nothing is sent for one that both sides have ended."""
+        with suppress(H2Error):
+            self.h2.reset_stream(stream_id, error)
+        self._forget(stream_id)
+        self.flush()
 
-    def room(self, stream_id: int) -> int:
-        """The octets that may be sent on a stream in one frame. Raises `ConnectionError` if it is closed."""
-        try:
-            window = self._h2.local_flow_control_window(stream_id)
-        except H2Error as error:
-            raise ConnectionResetError(str(error)) from None
-        return min(window, self._h2.max_outbound_frame_size)
+    def _forget(self, stream_id: int) -> None:
+        if (stream := self.streams.pop(stream_id, None)) is not None:
+            stream.open_window()
+            stream.connection_lost(None)
+            if not self.streams:
+                self._idle_since = self._loop.time()
 
-    def send_data(self, stream_id: int, data: bytes, *, end: bool) -> None:
-        self._idle_frames = 0  # the client will send WINDOW_UPDATE for this
-        self._sent(lambda: self._h2.send_data(stream_id, data, end_stream=end))
-
-    def reset(self, stream_id: int, error: ErrorCodes = ErrorCodes.CANCEL) -> None:
-        """End a stream, answered or not."""
-        if stream_id in self._streams:
-            self._streams[stream_id].lose("the stream was reset")
-        try:
-            self._h2.reset_stream(stream_id, error)
-        except H2Error:
-            return  # it is closed already
-        self._flush()
-
-    def _sent(self, send: Any) -> None:
-        try:
-            send()
-        except H2Error as error:
-            raise ConnectionResetError(str(error)) from None
-        self._flush()
-
-    async def drain(self) -> None:
-        await self._writable.wait()
-        if self.transport.is_closing():
-            raise ConnectionResetError("the connection is closed")
-
-    def _flush(self) -> None:
-        data = self._h2.data_to_send()
+    def flush(self) -> None:
+        data = self.h2.data_to_send()
         if data and not self.transport.is_closing():
             self.transport.write(data)
 
 
-class Http2Stream:
-    """One stream and its request, whose `protocol` is this: an `aspen.http.server.service.Exchange`."""
-
-    ssl_context = None
-    connected = True
-
-    def __init__(
-        self, connection: Http2Connection, stream_id: int, headers: Iterable[tuple[str, str]]
-    ) -> None:
-        self.connection = connection
-        self.stream_id = stream_id
-        self.service: HttpService = connection.service
-        self.answer_headers: Mapping[str, str] = {}
-        self.signal: StreamSignal | None = None
-        self.window_open = asyncio.Event()
-        self.stalled_since: float | None = None
-        """Since when the client has no room for the answer."""
-        self.body_ended = False
-        self._broken = ""
+class Http2Stream(Exchange):
+    def __init__(self, connection: Http2Connection, stream_id: int) -> None:
+        super().__init__(connection.service, bounds.HTTP_HEAD_BYTES)
+        self.transport = connection.transport
+        self._connection = connection
+        self._id = stream_id
         self._unread = 0
-        self._reading_paused = False
-        self.transport: asyncio.Transport | None = connection.transport
-        """None once the stream is reset or its connection lost."""
-        self.peername = connection.transport.get_extra_info("peername")
-        self.sockname = connection.transport.get_extra_info("sockname")
-        loop = asyncio.get_running_loop()
-        self.payload = StreamReader(cast(Any, self), bounds.HTTP_READ_BUFFER_BYTES, loop=loop)
-        self.writer = Http2Writer(self)
-        self.task = loop.create_task(connection.answer(self))
-        self.request = _request(self, headers, loop)
+        """What the body has taken from the window and not given back."""
+        self._head_sent = self._closed = False
+        self._unsent = bytearray()
+        self._aiohttp.connection_made(self)
 
-    # --- the body -----------------------------------------------------------------------------
+    def head_received(self, headers: Sequence[tuple[bytes, bytes]]) -> None:
+        """RFC 9113 §8.3.1. `h2` has refused line breaks in names and values."""
+        named = dict(headers)
+        target = quote_from_bytes(named.get(b":path", b""), safe=punctuation).encode()
+        lines = [b"%b %b HTTP/1.0" % (named[b":method"], target)]
+        lines.append(b"Host: " + named.get(b":authority", named.get(b"host", b"")))
+        lines += [b"%b: %b" % field for field in headers if field[0][:1] != b":" and field[0] != b"host"]
+        self._received += b"\r\n".join(lines) + b"\r\n\r\n"
+        self._head_bytes = len(self._received)
+        self._feed(bytes(self._received))
 
-    def body_arrived(self, data: bytes, counted: int) -> None:
-        """`counted` is what the data took from the window, padding included."""
-        if data and not self.body_ended:
-            self.payload.feed_data(data)
-        if self._reading_paused:
-            self._unread += counted
-        else:
-            self.connection.taken(self.stream_id, counted)
+    def body_received(self, data: bytes, counted: int) -> None:
+        """`counted` includes padding. The window stays closed while the handler reads too slowly."""
+        self._received += data
+        self._unread += counted
+        self._news.set()
+        if len(self._received) <= 2 * bounds.HTTP_READ_BUFFER_BYTES:
+            self.open_window()
 
-    def end_body(self, broken: str = "") -> None:
-        if not self.body_ended:
-            self.body_ended = True
-            self._broken = broken
-            self.payload.feed_eof()
+    def end_received(self) -> None:
+        self._sends_no_more = True
+        self._news.set()
 
-    def pause_reading(self) -> None:
-        """Called while the handler reads slower than the client sends: the window stays closed."""
-        self._reading_paused = True
+    def open_window(self) -> None:
+        unread, self._unread = self._unread, 0
+        if unread:
+            self._connection.h2.acknowledge_received_data(unread, self._id)
+            self._connection.flush()
 
-    def resume_reading(self, resume_parser: bool = True) -> None:
-        self._reading_paused = False
-        if self._unread:
-            unread, self._unread = self._unread, 0
-            self.connection.taken(self.stream_id, unread)
+    async def read(self) -> bytes:
+        while not (self._received or self._sends_no_more):
+            await self._more()
+        self.open_window()
+        return self._take(len(self._received))
 
-    def cut_short(self, _payload: StreamReader) -> str | None:
-        return self._broken or None
+    def _send(self, data: bytes) -> None:
+        if not self.is_closing():
+            self._unsent += data
+            self._loop.call_soon(self.send_frames)  # if `close` comes first, the last frame ends the stream
+            if len(self._unsent) > _FRAME_BYTES:
+                self.send_frames()
 
-    # --- `Exchange` ---------------------------------------------------------------------------
+    def send_frames(self) -> None:
+        """Send what the client's flow-control window has room for (RFC 9113 §5.2)."""
+        if self.transport is None:
+            return
+        try:
+            ended = self._send_what_fits()
+        except H2Error:  # the stream or the connection is closed
+            ended = True
+        self._connection.flush()
+        if ended:  # RFC 9113 §8.1: the rest of the request isn't needed
+            self._connection.reset(self._id, ErrorCodes.NO_ERROR)
+        elif (self._unsent or self._closed) and self.stalled_since is None:
+            self.pause_writing()
+        elif not (self._unsent or self._closed) and self.stalled_since is not None:
+            self.resume_writing()
 
-    @property
-    def client_uid(self) -> int | None:
-        return self.connection.client_uid
+    def _send_what_fits(self) -> bool:
+        """Returns whether the answer has ended."""
+        connection, h2 = self._connection, self._connection.h2
+        if not self._head_sent:
+            head, _, self._unsent = self._unsent.partition(b"\r\n\r\n")
+            status, *lines = bytes(head).split(b"\r\n")
+            fields = [(name.lower(), value) for name, _, value in (line.partition(b": ") for line in lines)]
+            kept = [field for field in fields if field[0] not in _OF_HTTP1]
+            h2.send_headers(self._id, [(b":status", status.split()[1]), *kept])
+            self._head_sent = True
+        while connection.blocked_since is None:
+            room = min(h2.local_flow_control_window(self._id), h2.max_outbound_frame_size)
+            ends = self._closed and len(self._unsent) <= room
+            if not ends and (room <= 0 or not self._unsent):
+                break
+            h2.send_data(self._id, bytes(self._unsent[:room]), end_stream=ends)
+            del self._unsent[:room]
+            connection.idle_frames = 0  # the client will send WINDOW_UPDATE for this
+            if self.stalled_since is not None:
+                self.stalled_since = self._loop.time()
+            if ends:
+                return True
+            connection.flush()
+        return False
 
-    @client_uid.setter
-    def client_uid(self, uid: int) -> None:
-        self.connection.client_uid = uid
+    def is_closing(self) -> bool:
+        return self._closed or super().is_closing()
 
-    def begin(self, answer_headers: Mapping[str, str]) -> None:
-        self.answer_headers = answer_headers
+    def close(self) -> None:
+        """aiohttp calls this, too, after a handler that was cancelled: its answer must not seem whole."""
+        if not self._closed:
+            self.abort()
 
-    def discard_rest(self) -> None:
-        """Nothing to do: the stream is reset after the answer."""
+    def _finish(self) -> None:
+        self._closed = True
+        self.send_frames()
 
     def abort(self) -> None:
-        self.connection.reset(self.stream_id)
-
-    def lose(self, reason: str) -> None:
-        """The client has cancelled its request or disconnected."""
-        self.transport = None
-        self.end_body(reason)
-        self.window_open.set()
-        if self.signal is not None:
-            self.signal.end()
-
-
-class Http2Writer(AbstractStreamWriter):
-    """Writes one answer as frames."""
-
-    def __init__(self, stream: Http2Stream) -> None:
-        self._stream = stream
-        self.output_size = 0
-        self.begun = False
-        self.ended = False
-
-    async def write_headers(self, status_line: str, headers: CIMultiDict[str]) -> None:
-        self._check()
-        fields = [(":status", status_line.split(" ", 2)[1])]
-        fields += [(name.lower(), value) for name, value in headers.items() if name.lower() not in _OF_HTTP1]
-        self.begun = True
-        self._stream.connection.send_headers(self._stream.stream_id, fields)
-
-    async def write(self, chunk: bytes | bytearray | memoryview) -> None:
-        await self._send(bytes(chunk), end=False)
-
-    async def write_eof(self, chunk: bytes = b"") -> None:
-        if not self.ended:
-            self.ended = True
-            await self._send(bytes(chunk), end=True)
-
-    async def _send(self, data: bytes, *, end: bool) -> None:
-        """Send within the client's flow-control window, and wait whenever it is full (RFC 9113 §5.2)."""
-        stream, connection = self._stream, self._stream.connection
-        self.output_size += len(data)
-        while True:
-            self._check()
-            room = connection.room(stream.stream_id)
-            if len(data) <= room:
-                connection.send_data(stream.stream_id, data, end=end)
-                await connection.drain()
-                return
-            if room > 0:
-                connection.send_data(stream.stream_id, data[:room], end=False)
-                data = data[room:]
-                await connection.drain()
-                continue
-            stream.window_open.clear()
-            stream.stalled_since = asyncio.get_running_loop().time()
-            await stream.window_open.wait()
-            stream.stalled_since = None
-
-    def _check(self) -> None:
-        if self._stream.transport is None:
-            raise ConnectionResetError("the client has disconnected")
-
-    async def drain(self) -> None:
-        await self._stream.connection.drain()
-
-    def enable_compression(self, encoding: str = "deflate", strategy: int | None = None) -> None:
-        raise NotImplementedError("answers are sent as they are")
-
-    def enable_chunking(self) -> None:
-        """Nothing to do: frames have lengths."""
-
-
-def _request(
-    stream: Http2Stream, fields: Iterable[tuple[str, str]], loop: asyncio.AbstractEventLoop
-) -> Request:
-    """The stream's request in the form of HTTP/1.1 (RFC 9113 §8.3.1)."""
-    pseudo: dict[str, str] = {}
-    headers: CIMultiDict[str] = CIMultiDict()
-    for name, value in fields:
-        if name.startswith(":"):
-            pseudo[name] = value
-        elif name != "expect":  # the window already lets the client send its body
-            headers.add(name, value)
-    if ":authority" in pseudo:
-        headers["Host"] = pseudo[":authority"]
-    target = pseudo.get(":path", "")
-    path, _, query = target.partition("?")
-    message = RawRequestMessage(
-        pseudo[":method"],
-        target,
-        HttpVersion11,
-        CIMultiDictProxy(headers),
-        tuple((name.encode("utf-8", "surrogateescape"), b"") for name in headers),
-        False,
-        None,
-        False,
-        False,
-        URL.build(path=path, query_string=query, encoded=True),
-    )
-    return Request(message, stream.payload, cast(Any, stream), stream.writer, stream.task, loop)
+        if self.transport is not None:
+            self._connection.reset(self._id, ErrorCodes.CANCEL)

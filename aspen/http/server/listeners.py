@@ -8,8 +8,10 @@ own. The HTTPS listener serves the public routes, and the admin routes if a toke
 from __future__ import annotations
 
 import asyncio
+import os
 import socket
 import ssl
+import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -22,21 +24,21 @@ from aspen import __version__
 from aspen.dns.server.sockets import bind_tcp
 from aspen.errors import AspenError, ConfigError, HttpError, InvariantViolation
 from aspen.http.server.admin_access import AdminGuard, names_loopback
-from aspen.http.server.connection import HttpConnection, Offer, answer_bytes
+from aspen.http.server.connection import Exchange, HttpConnection
 from aspen.http.server.errors import answer_to, problem
 from aspen.http.server.http2 import Http2Connection
 from aspen.http.server.openapi import document
 from aspen.http.server.presence import Presence
 from aspen.http.server.request import target_of
 from aspen.http.server.routing import Call, Resource, Router
-from aspen.http.server.service import SERVER_NAME, HttpLimits, HttpService, Request, exchange_of
-from aspen.http.server.traces import Tracing
-from aspen.limits import HTTP_BACKLOG, SHUTDOWN_MS
+from aspen.http.server.service import SERVER_NAME, HttpLimits, HttpService, Request
+from aspen.limits import HTTP_BACKLOG, TRACES, TRACES_PER_S
 from aspen.operations import JSON, Operation, Right
+from aspen.ratelimit import Rate, RateLimiter
 from aspen.slow import SlowLog
 from aspen.systemd import NO_SOCKETS, GivenSockets
 from aspen.tls.listener import Choose, TlsListener
-from aspen.tracing import HEADER
+from aspen.tracing import CURRENT, HEADER, RequestIds, Trace
 
 log = structlog.get_logger("aspen.http")
 
@@ -76,6 +78,8 @@ _PUBLIC_HEADERS: Final = {
     "Access-Control-Expose-Headers": _EXPOSED,
 }
 _ALPN: Final = ("h2", "http/1.1")
+_PATH_CHARS: Final = 200  # in the log
+_PREFIX_BYTES: Final = 4  # of request ids
 
 
 class Https(NamedTuple):
@@ -85,6 +89,47 @@ class Https(NamedTuple):
     context: Callable[..., ssl.SSLContext]
     choose: Choose | None = None
     """Contexts for ACME authorities, which only look at the certificate."""
+
+
+class Tracing:
+    """Gives each request an id and logs slow requests, for all listeners of a node.
+
+    The answer's `X-Request-Id` is the client's if it has sent a valid one, and otherwise generated. A
+    client's id is also sent through the Raft log to all members (`aspen/tracing.py`), and its request is
+    logged. Any client can send ids, so there is a limit per second.
+    """
+
+    def __init__(self, slow: SlowLog) -> None:
+        self.slow = slow
+        self._ids = RequestIds(os.urandom(_PREFIX_BYTES).hex())
+        self._carried = RateLimiter(Rate(TRACES_PER_S, TRACES), peers=1)
+
+    def begin(self, given_untrusted: str | None) -> Trace:
+        """Begin the trace of a request, which may have an id."""
+        request_id, given = self._ids.of(given_untrusted)
+        carried = given and self._carried.take(None, time.monotonic()) == 0
+        trace = Trace(request_id, carried, time.monotonic())
+        CURRENT.set(trace)
+        return trace
+
+    def answered(self, trace: Trace, method: str, path: str, status: int) -> None:
+        """Log the request if it was slow or the client has sent an id. Not called for streams."""
+        now_s = time.monotonic()
+        elapsed_s = now_s - trace.began_s
+        slow = elapsed_s - trace.streamed_s >= self.slow.threshold_s
+        if not (slow or trace.carried):
+            return
+        details = {
+            "request_id": trace.request_id,
+            "method": method,
+            "path": path[:_PATH_CHARS],
+            "status": status,
+            "stages_ms": trace.stages_ms(now_s),
+        }
+        if trace.carried:
+            log.info("request answered", ms=round(elapsed_s * 1000, 1), **details)
+        if slow:
+            self.slow.note("http", elapsed_s, **details)
 
 
 class Listener:
@@ -133,7 +178,7 @@ class Listener:
             kind = "HTTP" if self._tls is None else "HTTPS"
             raise ConfigError(f"{kind} can't listen on {host}:{port}: {error}") from None
         self.address = (at[0], at[1])
-        self.service.start_sweeping()
+        self.service.sweep()
 
     async def close(self) -> None:
         """Accept no more connections, wait a limited time for requests, then close all connections."""
@@ -141,13 +186,7 @@ class Listener:
             self._server.close()
         if self._tls is not None:
             await self._tls.close()
-        self.service.stop_sweeping()
-        self.service.pre_shutdown()
-        self.service.end_streams()
-        multiplexed = [one for one in self.service.open if isinstance(one, Http2Connection)]
-        await asyncio.gather(
-            self.service.shutdown(SHUTDOWN_MS / 1_000), *(one.finish() for one in multiplexed)
-        )
+        await self.service.close()
 
     @property
     def connections(self) -> int:
@@ -166,14 +205,12 @@ class Listener:
 
     # --- one request --------------------------------------------------------------------------
 
-    async def _answer(self, request: Request) -> web.StreamResponse:
-        exchange = exchange_of(request)
+    async def _answer(self, request: Request, exchange: Exchange) -> web.StreamResponse:
         path = target_of(request)[0]
         found = self._router.find(path)
         trace = self._tracing.begin(request.headers.get(HEADER))
         headers = _PUBLIC_HEADERS if found is not None and found[0].public else _HEADERS
-        headers = {**headers, HEADER: trace.request_id}
-        exchange.begin(headers)
+        headers = exchange.answer_headers = {**headers, HEADER: trace.request_id}
         if request.method not in _READING:
             trace.client = Presence(exchange)
         try:
@@ -185,15 +222,13 @@ class Listener:
         except AspenError as error:
             response = answer_to(error)
         except Exception as error:
-            response = _answer_to_bug(request, error, path, trace.request_id)
+            response = _answer_to_bug(request, exchange, error, path, trace.request_id)
         if response.status == 404 and (found is None or found[1] == (path[1:],)):  # at most `/{key}` matched
             response = self._instead_of_nothing(request, path) or response
         trace.client = None
         if not response.prepared:
             response.headers.update(headers)
             self._tracing.answered(trace, request.method, path, response.status)
-        if not request.content.is_eof():
-            exchange.discard_rest()
         return response
 
     def _instead_of_nothing(self, request: Request, path: str) -> web.Response | None:
@@ -239,22 +274,22 @@ class Listener:
         raise HttpError(405, "method_not_allowed", f"{method} is not for this path", headers={"Allow": allow})
 
 
-def _answer_to_bug(request: Request, error: Exception, path: str, request_id: str) -> web.Response:
-    ended = request.transport is None or request.transport.is_closing()
+def _answer_to_bug(
+    request: Request, exchange: Exchange, error: Exception, path: str, request_id: str
+) -> web.Response:
+    ended = exchange.is_closing()
     if isinstance(error, ConnectionResetError):
-        ended = Presence(exchange_of(request)).is_gone()  # the transport may not have noticed yet
+        ended = Presence(exchange).is_gone()  # the transport may not have noticed yet
     if isinstance(error, OSError) and ended:
         return problem(400, "bad_request", "the connection ended")  # not a bug, and no client reads it
     log.error(
-        "a request failed", method=request.method, path=path[:200], request_id=request_id, exc_info=error
+        "a request failed",
+        method=request.method,
+        path=path[:_PATH_CHARS],
+        request_id=request_id,
+        exc_info=error,
     )
     return problem(500, "internal", "an internal error; it is in the log")
-
-
-def public_answer(response: web.Response, request_id: str, date: str | None = None) -> bytes:
-    """The bytes of an answer on a public route, for another process that serves the connection."""
-    response.headers.update({**_PUBLIC_HEADERS, HEADER: request_id})
-    return answer_bytes(response, date)
 
 
 class HttpServer:
@@ -290,8 +325,6 @@ class HttpServer:
         self._sockets = sockets
         self.tracing = Tracing(slow if slow is not None else SlowLog())
         self._listeners: list[Listener] = []
-        self.offer: Offer | None = None
-        """Gets connections of the public HTTP listener that another process may serve."""
 
     @property
     def admin_on_public(self) -> bool:
@@ -308,7 +341,6 @@ class HttpServer:
             # A loopback address isn't enough here: HTTPS listeners are meant for other machines.
             admin = self._admin_listen is None and self.guard.asks_for_token
             plan.append(("https", https.address, make(https.context, choose=https.choose, admin=admin)))
-        plan[0][2].service.offer = self.offer
         try:
             for name, address, listener in plan:
                 await listener.start(address, self._sockets.stream(name))

@@ -11,10 +11,9 @@ from __future__ import annotations
 import asyncio
 import socket
 import struct
-from collections.abc import Iterable
-from typing import Any, Final, NamedTuple, cast
+from typing import Final, NamedTuple
 
-from aspen.http.server.service import Exchange
+from aspen.http.server.connection import Exchange
 from aspen.limits import HTTP_PRESENCE_MS
 
 _FIRST_BYTE: Final = b"H"
@@ -48,7 +47,7 @@ class Presence:
         """Raises `ConnectionResetError` if the client has disconnected."""
         if self.is_gone():
             # With TLS, HTTP/2 included, a client can't close one side only.
-            plain = self._exchange.ssl_context is None and self._look().state == _CLOSE_WAIT
+            plain = self._exchange.get_extra_info("sslcontext") is None and self._look().state == _CLOSE_WAIT
             if not plain or not await self._acknowledges():
                 raise ConnectionResetError("the client has disconnected: the write was not begun")
             self._half_closed = True
@@ -56,9 +55,8 @@ class Presence:
     async def _acknowledges(self) -> bool:
         """Whether the client's system acknowledges the first byte of the answer."""
         before = self._look().acknowledged
-        transport = cast(asyncio.Transport, self._exchange.transport)
-        transport.write(_FIRST_BYTE)
-        self._exchange.transport = cast(asyncio.Transport, _Begun(transport))
+        self._exchange.write(_FIRST_BYTE)
+        self._exchange.sent_ahead = len(_FIRST_BYTE)
         for _ in range(int(HTTP_PRESENCE_MS / 1_000 / _POLL_S)):
             tcp = self._look()
             if tcp.state != _CLOSE_WAIT or tcp.acknowledged > before:
@@ -76,21 +74,3 @@ class Presence:
             return _Tcp(*_TCP_INFO.unpack(told))
         except (AttributeError, OSError, struct.error):
             return _Tcp(_ESTABLISHED)  # not Linux
-
-
-class _Begun:
-    """A transport that has already sent the first byte of the next write."""
-
-    def __init__(self, transport: asyncio.Transport) -> None:
-        self._transport = transport
-        self._ahead = len(_FIRST_BYTE)
-
-    def write(self, data: bytes | bytearray | memoryview) -> None:
-        ahead, self._ahead = self._ahead, 0
-        self._transport.write(data[ahead:])
-
-    def writelines(self, parts: Iterable[bytes | bytearray | memoryview]) -> None:
-        self.write(b"".join(parts))
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._transport, name)

@@ -15,7 +15,8 @@ from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
 from aspen.errors import HttpError
-from aspen.http.server.service import Exchange, Request, exchange_of
+from aspen.http.server.connection import Exchange, exchange_of
+from aspen.http.server.service import Request
 from aspen.limits import HTTP_BODY_BYTES_PER_S, HTTP_QUERY_PARAMETERS
 from aspen.operations import NUMBER_MAX, Parameter
 from aspen.state.ports import Proposer
@@ -25,7 +26,6 @@ Query = dict[str, Any]
 
 _BAD_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _DIGITS: Final = len(str(NUMBER_MAX))
-_CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 
 def target_of(request: Request) -> tuple[str, str, str | None]:
@@ -124,17 +124,7 @@ async def read_body(request: Request, max_bytes: int, *, code: str = "too_large"
     """The whole body. Raises `HttpError`: 413 with `code`, 408, 415, 417, 501, or 400 if it is cut short."""
     _check_head(request, max_bytes, code)
     exchange = exchange_of(request)
-    payload = request.content
-    if payload.is_eof():  # it arrived with the headers, as small bodies do
-        body = payload.read_nowait(-1)
-        if len(body) > max_bytes:
-            raise _too_large(max_bytes, code)
-    else:
-        with exchange.service.waiting_for_body():
-            body = await _read_slowly(request, exchange, max_bytes, code)
-    if (flaw := exchange.cut_short(payload)) is not None:
-        raise HttpError(400, "bad_body", flaw, close=True)
-    return body
+    return await _read_slowly(exchange, max_bytes, code) if exchange.body is None else exchange.body
 
 
 async def body_pieces(request: Request, max_bytes: int, piece_ms: int) -> AsyncIterator[bytes]:
@@ -142,14 +132,13 @@ async def body_pieces(request: Request, max_bytes: int, piece_ms: int) -> AsyncI
     `read_body` does, and 408 if none arrives for `piece_ms`."""
     _check_head(request, max_bytes, "too_large")
     exchange = exchange_of(request)
-    payload = request.content
-    if not payload.is_eof():
-        await _expect(request)
+    if exchange.body:
+        yield exchange.body
     size = 0
     while True:
         try:
             async with asyncio.timeout(piece_ms / 1_000):
-                piece = await payload.readany()
+                piece = await exchange.read()
         except TimeoutError:
             reason = f"nothing of the body arrived for {piece_ms / 1_000:g} seconds"
             raise HttpError(408, "timeout", reason, close=True) from None
@@ -159,8 +148,6 @@ async def body_pieces(request: Request, max_bytes: int, piece_ms: int) -> AsyncI
         if not piece:
             break
         yield piece
-    if (flaw := exchange.cut_short(payload)) is not None:
-        raise HttpError(400, "bad_body", flaw, close=True)
 
 
 def _check_head(request: Request, max_bytes: int, code: str) -> None:
@@ -173,15 +160,14 @@ def _check_head(request: Request, max_bytes: int, code: str) -> None:
         raise HttpError(415, "content_encoding", reason, close=True)
 
 
-async def _read_slowly(request: Request, exchange: Exchange, max_bytes: int, code: str) -> bytes:
-    await _expect(request)
-    payload = request.content
+async def _read_slowly(exchange: Exchange, max_bytes: int, code: str) -> bytes:
     body = bytearray()
     loop = asyncio.get_running_loop()
     began, limit_s = loop.time(), exchange.service.limits.body_ms / 1_000
+    exchange.service.in_flight -= 1  # meanwhile the request uses nothing but its connection
     try:
         async with asyncio.timeout(limit_s) as patience:
-            while chunk := await payload.readany():
+            while chunk := await exchange.read():
                 body += chunk
                 patience.reschedule(began + limit_s + len(body) / HTTP_BODY_BYTES_PER_S)
                 if len(body) > max_bytes:
@@ -189,20 +175,9 @@ async def _read_slowly(request: Request, exchange: Exchange, max_bytes: int, cod
     except TimeoutError:
         reason = f"only {len(body)} bytes of the body arrived within {loop.time() - began:.0f} seconds"
         raise HttpError(408, "timeout", reason, close=True) from None
+    finally:
+        exchange.service.in_flight += 1
     return bytes(body)
-
-
-async def _expect(request: Request) -> None:
-    """Answer `Expect: 100-continue` (RFC 9110 §10.1.1): the client waits for it before it sends its body."""
-    expectation = request.headers.get("Expect")
-    if expectation is None:
-        return
-    if expectation.strip().lower() != "100-continue":
-        raise HttpError(417, "expectation", "the only expectation known is 100-continue", close=True)
-    if request.version >= (1, 1):
-        await request.writer.write(_CONTINUE)
-        # Of the final answer nothing is sent yet.
-        request.writer.output_size = 0
 
 
 def _too_large(max_bytes: int, code: str) -> HttpError:

@@ -36,9 +36,9 @@ from aspen.dns.zones.master_file import write_master_file
 from aspen.dns.zones.tsig_keys import TsigKeys
 from aspen.errors import HttpError, InputError, ZoneError
 from aspen.http.rights import ALL_ZONES, zone_resource
+from aspen.http.server.connection import exchange_of
 from aspen.http.server.request import bad_query, body_pieces, freshness_headers
 from aspen.http.server.routing import Call, Handler, Router
-from aspen.http.server.service import exchange_of
 from aspen.http.zones import types
 from aspen.http.zones.types import FollowView, RecordList, ZoneChanged, ZoneChecked, ZoneList, ZoneView
 from aspen.operations import Operation, Right
