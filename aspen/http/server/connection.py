@@ -108,9 +108,7 @@ class Exchange(asyncio.Transport, ABC):
         """Send a part of an answer, which is in the form of HTTP/1."""
 
     def _begin(self, request: Request) -> None:
-        del self._received[: self._head_bytes]
-        self._head_bytes, self._request, self._answer_begun = 0, request, False
-        request[_EXCHANGE] = self
+        """The head is parsed, and the body may follow."""
 
     async def _answered(self, request: Request, keep_alive: bool) -> None:
         self._finish()
@@ -120,16 +118,31 @@ class Exchange(asyncio.Transport, ABC):
         self.close()
 
     async def _handle(self, request: Request) -> web.StreamResponse:
-        task = cast("asyncio.Task[object]", asyncio.current_task(self._loop))
-        self.service.tasks.add(task)
+        service, task = self.service, asyncio.current_task(self._loop)
+        assert task is not None
+        service.tasks.add(task)
+        del self._received[: self._head_bytes]
+        self._head_bytes, self._request, self._answer_begun = 0, request, False
+        request[_EXCHANGE] = self
         try:
             self._begin(request)
-            response = await self.service.answer(request, self)
-            if self._is_usual(request, response):
-                self._send(_octets(cast(web.Response, response), "HTTP/1.1"))
+            response = await service.answer(request, self)
+            # aiohttp passes each answer through a dozen coroutines. Most answers are complete and keep the
+            # connection open; to write only these here saves a seventh of the time that a GET takes.
+            if (
+                type(response) is web.Response
+                and response.keep_alive is None
+                and request.keep_alive
+                and request.version == (1, 1)
+                and request.method != "HEAD"
+                and self.stalled_since is None
+            ):
+                self._send(_octets(response, "HTTP/1.1", self.answer_headers))
                 await self._answered(request, keep_alive=True)
             else:
-                await response.prepare(request)
+                if not response.prepared:
+                    response.headers.update(self.answer_headers)
+                    await response.prepare(request)
                 await response.write_eof()
                 await self._answered(request, bool(response.keep_alive))
         except ConnectionError:
@@ -141,21 +154,8 @@ class Exchange(asyncio.Transport, ABC):
             else:
                 self._refuse(500, "internal", "an internal error; it is in the log")
         finally:
-            self.service.tasks.discard(task)
+            service.tasks.discard(task)
         return _SENT
-
-    def _is_usual(self, request: Request, response: web.StreamResponse) -> bool:
-        """Whether the answer is complete and keeps the connection open. aiohttp passes an answer through a
-        dozen coroutines; to write these without it saves a seventh of the time that a GET takes."""
-        return (
-            type(response) is web.Response
-            and response.keep_alive is None
-            and request.keep_alive
-            and request.version == (1, 1)
-            and request.method != "HEAD"
-            and self.stalled_since is None
-            and "".join(response.headers.values()).isprintable()  # aiohttp refuses line breaks
-        )
 
     def _feed(self, data: bytes) -> None:
         try:
@@ -189,7 +189,7 @@ class Exchange(asyncio.Transport, ABC):
     def _refuse(self, status: int, code: str, reason: str) -> None:
         """Answer as HTTP/1.0, because the client's version may be unknown, and close."""
         headers = {"Connection": "close", "Server": SERVER_NAME}
-        self._send(_octets(problem(status, code, reason, headers), "HTTP/1.0"))
+        self._send(_octets(problem(status, code, reason), "HTTP/1.0", headers))
         self._finish()
 
     def _end_with(self, status: int, code: str, reason: str) -> None:
@@ -305,19 +305,19 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     def _read_head(self) -> None:
         """Give aiohttp what has arrived of the next head, and nothing behind it."""
-        fed, limits = self._head_bytes, self.service.limits
-        if not fed:
-            self._received = self._received.lstrip(b"\r\n")  # RFC 9112 §2.2
-        end = self._received.find(b"\r\n\r\n", max(fed - 3, 0))
+        received, fed, limits = self._received, self._head_bytes, self.service.limits
+        if not fed and received[:1] in b"\r\n":
+            received = self._received = received.lstrip(b"\r\n")  # RFC 9112 §2.2
+        end = received.find(b"\r\n\r\n", fed - 3 if fed > 3 else 0) + 4
         # The parser would wait for the rest of HTTP/2's preface (RFC 9113 §3.4) before it refuses that.
-        self._awaits_head = end < 0 or self._received.startswith(b"PRI ")
-        self._head_bytes = len(self._received) if self._awaits_head else end + 4
-        if self._head_bytes > fed:
-            if not fed and self._awaits_head and not self._is_new:
-                self._due = self._after(limits.head_ms)
-            self._feed(bytes(self._received[fed : self._head_bytes]))
-        if not self._awaits_head:
+        if end >= 4 and received[:4] != b"PRI ":
+            self._awaits_head, self._head_bytes = False, end
+            self._feed(bytes(received[fed:end]))
             return
+        if received and not fed and not self._is_new:
+            self._due = self._after(limits.head_ms)
+        self._head_bytes = len(received)
+        self._feed(bytes(received[fed:]))
         if self._head_bytes > limits.head_bytes and self._flaw() is _MALFORMED:
             self._end_with(431, "head_too_large", f"more than {limits.head_bytes} bytes of headers")
         elif self._head_bytes > limits.head_bytes:
@@ -328,15 +328,15 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._go_on_reading()
 
     def _begin(self, request: Request) -> None:
-        super()._begin(request)
         self._due = self.body = None
         self._has_waited = self._is_new = False
-        if not request.body_exists:
-            self.body = b""
-        elif "Transfer-Encoding" in request.headers:  # the parser has checked that the last one is chunked
+        headers = request.headers
+        if "Transfer-Encoding" in headers:  # the parser has checked that the last one is chunked
             self._next_line = _CHUNK_SIZE
+        elif "Content-Length" not in headers:
+            self.body = b""
         else:
-            length = request.content_length or 0
+            length = int(headers["Content-Length"])
             if length <= len(self._received) and length <= bounds.HTTP_READ_BUFFER_BYTES:
                 self.body = self._take(length)
                 self._feed(self.body)
@@ -353,7 +353,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
                     while room >= 0 and (piece := await self.read()):
                         room -= len(piece)
         # The next request begins only where aiohttp, too, has seen the end of this one.
-        if keep_alive and request.content.is_eof() and not (self._stopping or self.is_closing()):
+        if keep_alive and request.content.is_eof() and not self._stopping and not self.is_closing():
             self._request, self.body, self._due = None, None, self._after(limits.keepalive_ms)
             self._awaits_head = True
             if self._received or self._sends_no_more or self._paused:
@@ -441,21 +441,28 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self.transport.abort()
 
 
-def _octets(response: web.Response, version: str) -> bytes:
-    headers, body = response.headers, b""
-    if response.status not in (204, 304):
+def _octets(response: web.Response, version: str, more: Mapping[str, str]) -> bytes:
+    """A whole answer, with `more` headers."""
+    headers, status = response.headers, response.status
+    lines = [f"{version} {status} {response.reason}"]
+    if headers:
+        lines += map(": ".join, headers.items())
+        if not "".join(lines).isprintable():
+            raise ValueError("a header of the answer has a control character")
+    lines += map(": ".join, more.items())
+    body = b""
+    if status not in (204, 304):
         body = cast(bytes, response.body or b"")
-        headers["Content-Length"] = str(len(body))
-        if body:
-            headers.setdefault("Content-Type", "application/octet-stream")
-    fields = "\r\n".join(map(": ".join, headers.items()))
-    head = f"{version} {response.status} {response.reason}\r\n{fields}\r\nDate: {_date(int(time.time()))}"
-    return head.encode() + b"\r\n\r\n" + body
+        lines.append(f"Content-Length: {len(body)}")
+        if body and "Content-Type" not in headers:
+            lines.append("Content-Type: application/octet-stream")
+    lines.append(_last_line(time.time() // 1))
+    return "\r\n".join(lines).encode() + body
 
 
 @lru_cache(1)
-def _date(seconds: int) -> str:
-    return formatdate(seconds, usegmt=True)
+def _last_line(seconds: float) -> str:
+    return f"Date: {formatdate(seconds, usegmt=True)}\r\n\r\n"
 
 
 def exchange_of(request: Request) -> Exchange:

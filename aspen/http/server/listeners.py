@@ -210,7 +210,7 @@ class Listener:
         found = self._router.find(path)
         trace = self._tracing.begin(request.headers.get(HEADER))
         headers = _PUBLIC_HEADERS if found is not None and found[0].public else _HEADERS
-        headers = exchange.answer_headers = {**headers, HEADER: trace.request_id}
+        exchange.answer_headers = {**headers, HEADER: trace.request_id}
         if request.method not in _READING:
             trace.client = Presence(exchange)
         try:
@@ -227,7 +227,6 @@ class Listener:
             response = self._instead_of_nothing(request, path) or response
         trace.client = None
         if not response.prepared:
-            response.headers.update(headers)
             self._tracing.answered(trace, request.method, path, response.status)
         return response
 

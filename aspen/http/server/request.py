@@ -151,11 +151,12 @@ async def body_pieces(request: Request, max_bytes: int, piece_ms: int) -> AsyncI
 
 
 def _check_head(request: Request, max_bytes: int, code: str) -> None:
-    if (request.content_length or 0) > max_bytes:
+    headers = request.headers
+    if int(headers.get("Content-Length", 0)) > max_bytes:
         raise _too_large(max_bytes, code)
-    if request.headers.get("Transfer-Encoding", "chunked").strip().lower() != "chunked":
+    if "Transfer-Encoding" in headers and headers["Transfer-Encoding"].strip().lower() != "chunked":
         raise HttpError(501, "transfer_coding", "the only Transfer-Encoding known is chunked", close=True)
-    if request.headers.get("Content-Encoding", "identity").strip().lower() != "identity":
+    if "Content-Encoding" in headers and headers["Content-Encoding"].strip().lower() != "identity":
         reason = "bodies are taken as they are, without a Content-Encoding"
         raise HttpError(415, "content_encoding", reason, close=True)
 

@@ -96,6 +96,8 @@ class Route:
 
     def query(self, request: Request) -> Query:
         """Raises `HttpError` 400."""
+        if "?" not in request.raw_path:
+            return self._defaults.copy()
         query = query_of(request, self._readers, ignore_others=self.operation.ignores_unknown)
         return self._defaults | query if self._defaults else query
 
