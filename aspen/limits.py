@@ -340,7 +340,6 @@ DOQ_WINDOW_BYTES: Final = 262_144  # received on one connection and not handled 
 DOQ_SEND_BYTES: Final = 1_048_576  # answers of one connection without acknowledgement; then it is closed
 DOQ_IDLE_MS: Final = 10_000  # without a datagram
 DOQ_QUIET_MS: Final = 30_000  # without a query, whatever else the client sends
-DOQ_DATAGRAMS_PER_TURN: Final = 64  # read in one turn of the event loop
 
 # --- TLS (RFC 8446): HTTPS, DNS over TLS, DNS over QUIC --------------------------------------------
 TLS_HANDSHAKE_MS: Final = 5_000

@@ -29,7 +29,7 @@ class Guard(Generic[T]):
     A client is named by `client_of`. The client None is limited only by the number in all.
     """
 
-    def __init__(self, in_all: int, per_client: int, end_oldest: Callable[[T], None] | None = None) -> None:
+    def __init__(self, in_all: int, per_client: int, end_oldest: Callable[[T], object] | None = None) -> None:
         """With `end_oldest`, a full guard releases and ends its oldest instead of refusing the newest. That
         suits handshakes, because a correct one takes only a moment."""
         self._in_all = in_all

@@ -49,17 +49,17 @@ class Node:
         self.endpoint = Endpoint(
             identity=mine,
             cookies=ClusterSecrets(ClusterSecret("a cookie for the bench")),
-            services=[
-                Service(
-                    alpn=ALPN_RAFT,
-                    hello=lambda: Hello(1, bytes(16), 1, incarnation),
-                    admit=lambda peer: None,
-                    on_frame=lambda peer, frame: self.on_frame(frame),
-                    uses_tcp=tcp,
-                )
-            ],
             address_book=self.book,
             tcp_silence_ms=1_000 if tcp else 0,
+        )
+        self.endpoint.serve(
+            Service(
+                alpn=ALPN_RAFT,
+                hello=lambda: Hello(1, bytes(16), 1, incarnation),
+                admit=lambda peer: None,
+                on_frame=lambda peer, frame: self.on_frame(frame),
+                uses_tcp=tcp,
+            )
         )
 
     async def start(self) -> tuple[str, int]:

@@ -8,7 +8,7 @@ the key that was dialled. So a false address costs one failed dial.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -41,7 +41,7 @@ class KnownAddress:
     sources: tuple[str, ...]
     """The most trusted first."""
     seen_at: float
-    """By the book's clock, in seconds."""
+    """By `time.monotonic`."""
 
     @property
     def source(self) -> str:
@@ -59,8 +59,7 @@ def _order(known: KnownAddress) -> tuple[int, float]:
 class AddressBook:
     """Addresses of up to `ADDRESS_BOOK_PEERS` peers."""
 
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
-        self._clock = clock
+    def __init__(self) -> None:
         self._peers: dict[EndpointId, list[KnownAddress]] = {}
 
     def add(self, endpoint_id: EndpointId, address: Address, source: str) -> None:
@@ -75,7 +74,7 @@ class AddressBook:
         address = (address[0], address[1])
         rest = [old for old in known if old.address != address]
         sources = {source, *(each for old in known if old.address == address for each in old.sources)}
-        rest.append(KnownAddress(address, tuple(sorted(sources, key=_rank)), self._clock()))
+        rest.append(KnownAddress(address, tuple(sorted(sources, key=_rank)), time.monotonic()))
         known[:] = sorted(rest, key=_order)[:ADDRESSES_PER_PEER]
 
     def replace(self, endpoint_id: EndpointId, addresses: Sequence[Address], source: str) -> None:

@@ -23,13 +23,12 @@ from aspen.errors import HandshakeError
 from aspen.identity import EndpointId
 from aspen.limits import NET_CONNECTIONS, NET_DIAL_MS, RAFT_FRAME_BYTES
 from aspen.net.address_book import AddressBook
-from aspen.net.connection import NodeConnection, State
+from aspen.net.connection import NodeConnection
+from aspen.net.driver import Driver, State
 from aspen.net.handshake import REFUSAL_CODES, AuthenticatedPeer, Hello
-from aspen.net.link import Dialler, Link, LinkState
-from aspen.net.refusals import Refusals
+from aspen.net.link import Dial, Dialler, Link, LinkState
 from aspen.net.streams import KIND_FRAMES, KIND_TCP, KIND_TCP_STREAM, FrameReader, FrameStream
 from aspen.net.tcp import TcpConnections
-from aspen.net.transceiver import Transceiver
 from aspen.net.udp import Relays, plain
 from aspen.tasks import Tasks
 from aspen.z32 import encode_key
@@ -78,30 +77,27 @@ class Channel:
     def __init__(
         self,
         service: Service,
-        transceiver: Transceiver,
+        driver: Driver[NodeConnection],
+        dial: Dial,
         address_book: AddressBook,
         relays: Relays,
-        refusals: Refusals,
         own_id: EndpointId,
         tcp: TcpConnections | None,
     ) -> None:
         """`tcp` is None if frames go by QUIC only."""
         self._service = service
-        self._transceiver = transceiver
+        self._driver = driver
         self._address_book = address_book
-        self._refusals = refusals
         self._own_id = own_id
         self._tcp = tcp
         # Clients that prove only a key could fill the log.
         self._say = log.info if service.needs_secret else log.debug
-        self._on_frame = service.on_frame
-        self._on_stream = service.on_stream
         self._links: dict[EndpointId, Link] = {}
         self._waiting: dict[Link, None] = {}
         self._accepted: dict[EndpointId, list[NodeConnection]] = {}
         """Connections that peers dialled, the newest last."""
         self._tasks = Tasks()
-        self._dialler = Dialler(service.alpn, transceiver, address_book, relays, self._tasks, self._lost)
+        self._dialler = Dialler(service.alpn, driver, dial, address_book, relays, self._tasks, self._lost)
         self._rng = random.Random()  # noqa: S311  jitter, not secrecy
 
     async def stop_tasks(self) -> None:
@@ -110,7 +106,7 @@ class Channel:
         await self._tasks.stop()
 
     def forget_all(self) -> None:
-        """Second step, after the transceiver has stopped."""
+        """Second step, after the driver has stopped."""
         for link in self._links.values():
             link.fail_openers("this node is stopping")
         self._links.clear()
@@ -133,7 +129,7 @@ class Channel:
             self._flush(link)
         else:
             self._waiting[link] = None
-            self._transceiver.flush_soon()
+            self._driver.flush_soon()
         return True
 
     def dial(self, endpoint_id: EndpointId) -> bool:
@@ -184,22 +180,25 @@ class Channel:
 
     def recheck(self, admit: Callable[[AuthenticatedPeer], str | None]) -> None:
         """Close the connections of peers that `admit` refuses now."""
-        for connection in list(self._transceiver.connections):
-            if connection.alpn != self._service.alpn:
-                continue
-            code = None if connection.peer is None else admit(connection.peer)
-            if code is not None and connection.peer is not None:
+        for connection in self._driver.held:
+            peer = connection.peer
+            if (
+                connection.alpn == self._service.alpn
+                and peer is not None
+                and (code := admit(peer)) is not None
+            ):
                 code = code if code in REFUSAL_CODES else "not_admitted"
-                connection.refuse(code, f"node {connection.peer.node_id} is not admitted any more")
-                self._transceiver.mark(connection)
+                connection.refuse(code, f"node {peer.node_id} is not admitted any more")
+                self._driver.mark(connection)
 
     def relays_changed(self) -> None:
-        self._dialler.relays_changed(self._links.values())
+        for link in self._links.values():
+            self._dialler.try_relay(link)
 
     # --- dialling ---------------------------------------------------------------------------------
 
     def _link_to(self, endpoint_id: EndpointId) -> Link | None:
-        if not self._transceiver.is_running:
+        if not self._driver.is_running:
             return None
         link = self._links.get(endpoint_id)
         if link is None:
@@ -214,19 +213,19 @@ class Channel:
         return link
 
     def _lost(self, link: Link) -> None:
-        link.back_off(self._transceiver.now(), self._rng)
+        link.back_off(self._driver.now(), self._rng)
         self._report_unreachable(link)
 
     def _report_unreachable(self, link: Link) -> None:
-        if link.report_due(self._transceiver.now()):
+        if link.report_due(self._driver.now()):
             asyncio.get_running_loop().call_soon(self._service.on_unreachable, link.endpoint_id)
 
-    # --- events from the transceiver --------------------------------------------------------------
+    # --- events from the endpoint -----------------------------------------------------------------
 
     def opened(self, connection: NodeConnection) -> None:
         peer = connection.peer
         assert peer is not None
-        if not connection.is_relayed:
+        if not connection.relay:
             self._learn_address(connection, peer, "connected" if connection.dialled else "inbound")
         self._say(
             "peer connected",
@@ -277,7 +276,7 @@ class Channel:
             self._report_unreachable(link)
         elif link.is_answered:
             return  # both sides dial at the same time
-        elif connection.is_relayed and link.state in _DIALLING:
+        elif connection.relay and link.state in _DIALLING:
             self._dialler.try_relay(link)  # the relay works; the direct dial may, too
             return
         self._redial(link)
@@ -296,14 +295,14 @@ class Channel:
             known = older.peer
             if known is None or known.incarnation != peer.incarnation or len(kept) >= _ACCEPTED:
                 kept.remove(older)
-                self._transceiver.drop(older)
+                self._driver.drop(older)
         kept.append(connection)
 
     def received(self, connection: NodeConnection, frames: list[bytes]) -> None:
         peer = connection.peer
         assert peer is not None
         for frame in frames:
-            self._on_frame(peer, frame)
+            self._service.on_frame(peer, frame)
 
     def accepted(self, connection: NodeConnection, stream: FrameStream) -> None:
         peer = connection.peer
@@ -311,10 +310,10 @@ class Channel:
         if stream.kind in (KIND_TCP, KIND_TCP_STREAM) and self._tcp is not None:
             tcp = self._tcp
             self._tasks.start(self._serve(lambda _, stream: tcp.answer(connection, stream), peer, stream))
-        elif self._on_stream is None or stream.kind != KIND_FRAMES:
+        elif self._service.on_stream is None or stream.kind != KIND_FRAMES:
             stream.abort()
         else:
-            self._tasks.start(self._serve(self._on_stream, peer, stream))
+            self._tasks.start(self._serve(self._service.on_stream, peer, stream))
 
     async def _serve(
         self,
@@ -341,7 +340,7 @@ class Channel:
         again = [frame for frame in frames if self._service.may_repeat(frame)]
         if again and connection.state is State.OPEN:
             connection.send(again)
-            self._transceiver.mark(connection)
+            self._driver.mark(connection)
         link = None if connection.listener_id is None else self._links.get(connection.listener_id)
         if link is not None and link.connection is connection:
             self._report_unreachable(link)
@@ -362,7 +361,7 @@ class Channel:
             link = self._links.get(connection.listener_id)
             if link is not None and self._dialler.closed(link, connection):
                 self._lost(link)
-                if connection.was_reset and self._transceiver.now() - connection.opened_at > _RESET_AGE_S:
+                if connection.was_reset and self._driver.now() - connection.opened_at > _RESET_AGE_S:
                     link.reset_backoff()  # the reset proves that the peer is running again
                     self._dialler.ensure_dialled(link)
 
@@ -381,6 +380,5 @@ class Channel:
             self._flush(link)
 
     def _flush(self, link: Link) -> None:
-        connection = link.flush()
-        if connection is not None:
-            self._transceiver.mark(connection)
+        if (connection := link.flush()) is not None:
+            self._driver.mark(connection)

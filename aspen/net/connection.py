@@ -1,11 +1,7 @@
-"""One QUIC connection to one peer, from its first datagram to its end. No socket, no clock: `now` comes in.
+"""One QUIC connection to another node. No socket, no clock: `now` comes in.
 
-::
-
-    TLS ──► PROVING ──► OPEN ──► CLOSED        (CLOSED from anywhere)
-
-TLS and PROVING have a time limit. In PROVING the `Handshake` runs on the dialler's first bidirectional
-stream. Only OPEN carries frames: from the dialler to the listener on the dialler's first unidirectional
+The handshake has a time limit. After TLS, the `Handshake` runs on the dialler's first bidirectional stream.
+Only an open connection carries frames: from the dialler to the listener on the dialler's first unidirectional
 stream, and both ways on further bidirectional streams, which the dialler opens (`Streams`). Any other data
 closes the connection. A peer that proves only its key may use streams only, and its receive window stays
 small.
@@ -13,9 +9,9 @@ small.
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Callable, Mapping
-from enum import Enum
 from typing import Final, Protocol
 
 from aioquic.quic import events
@@ -24,6 +20,7 @@ from aioquic.tls import AlertDescription
 from aspen import limits
 from aspen.errors import HandshakeError
 from aspen.identity import EndpointId
+from aspen.net.driver import Connection, State
 from aspen.net.handshake import (
     NONCE_BYTES,
     REFUSAL_CODES,
@@ -35,7 +32,7 @@ from aspen.net.handshake import (
 )
 from aspen.net.quic_internals import QuicPipe
 from aspen.net.streams import FrameReader, Streams, encode_frames
-from aspen.net.udp import SocketAddress, relay_of
+from aspen.net.udp import SocketAddress
 
 HANDSHAKE_STREAM: Final = 0  # the dialler's first bidirectional stream (RFC 9000 §2.1)
 FRAME_STREAM: Final = 2  # the dialler's first unidirectional stream
@@ -45,13 +42,6 @@ CLOSE_REFUSED: Final = 1
 # What a close inside the handshake says of itself, whatever its reason (RFC 9000 §10.2.3).
 _APPLICATION_ERROR: Final = 0x0C
 _NO_COMMON_ALPN: Final = 0x100 + AlertDescription.no_application_protocol  # RFC 9001 §4.8
-
-
-class State(Enum):
-    TLS = "tls"
-    PROVING = "proving"
-    OPEN = "open"
-    CLOSED = "closed"
 
 
 class FrameSender(Protocol):
@@ -68,43 +58,30 @@ class FrameSender(Protocol):
         """Have the frames go by QUIC again."""
 
 
-class NodeConnection:
+class NodeConnection(Connection):
     """A connection that this node dialled (`listener_id` is the peer's key) or accepted (`listener_id` is
     None)."""
 
     def __init__(
         self,
         quic: QuicPipe,
-        credentials: Mapping[str, Credentials],
-        *,
         address: SocketAddress,
         now: float,
+        credentials: Mapping[str, Credentials],
+        mark: Callable[[NodeConnection], None],
         alpn: str = "",
         listener_id: EndpointId | None = None,
-        mark: Callable[[NodeConnection], None] = lambda connection: None,
     ) -> None:
         """`credentials` are keyed by ALPN; `alpn` is the dialler's. `mark` is called when a stream has
         something to send."""
-        self.quic = quic
-        self.address = address
+        super().__init__(quic, address, now)
         self.listener_id = listener_id
-        self.state = State.TLS
         self.alpn = alpn
         """The application protocol; empty until the dialler has named it."""
-        self.opened_at = now
-        self.heard_at = now
         self.refusal: tuple[str, str] | None = None
         """Code and reason, if this connection was refused."""
         self.refused_by: EndpointId | None = None
         """The peer that refused this node, if it has proven its key."""
-        self.was_reset = False
-        """Whether it ended with a stateless reset."""
-        self.ends_silently = False
-        """Whether the peer isn't told of the end."""
-        self.announced = False
-        """Whether the owner was told that it is open. Set by the transceiver."""
-        self.moved = False
-        """Whether the peer's address has changed. Reset by the transceiver."""
         self.frames_received: list[bytes] = []
         self.streams = Streams(quic, lambda: mark(self))
         self.tcp: FrameSender | None = None
@@ -112,22 +89,12 @@ class NodeConnection:
         self._credentials = credentials
         self._prove_by = now + (limits.NET_HANDSHAKE_MS if listener_id is None else limits.NET_DIAL_MS) / 1000
         self._unproven_bytes = 0
-        self._key_packets = 0
         self._handshake: Handshake | None = None
         self._reader = FrameReader(limits.RAFT_FRAME_BYTES)
 
     @property
     def dialled(self) -> bool:
         return self.listener_id is not None
-
-    @property
-    def relay(self) -> str:
-        """URL of the relay that it uses; empty if it is direct."""
-        return relay_of(self.address)
-
-    @property
-    def is_relayed(self) -> bool:
-        return bool(self.relay)
 
     @property
     def peer(self) -> AuthenticatedPeer | None:
@@ -152,113 +119,53 @@ class NodeConnection:
         """Whether everything sent was acknowledged, and no stream is open."""
         return self.backlog_bytes() == 0 and self.streams.is_empty
 
+    @property
+    def has_more(self) -> bool:
+        return self.streams.has_more
+
     def is_quiet(self, now: float) -> bool:
-        """Whether there is nothing to send before the `deadline`."""
-        return (
-            self.state is State.OPEN
-            and self.announced
-            and not self.streams.has_more
-            and self.quic.is_quiet(now)
-        )
+        return self.state is State.OPEN and not self.has_more and self.quic.is_quiet(now)
 
     def refuse(self, code: str, reason: str) -> None:
         """Close the connection, and tell the peer the code."""
         if self.state is not State.CLOSED:
-            self.state = State.CLOSED
             self.refusal = (code, reason)
-            self.quic.close(error_code=CLOSE_REFUSED, reason_phrase=code)
+            self.close(CLOSE_REFUSED, code)
 
-    def close(self) -> None:
-        if self.state is not State.CLOSED:
-            self.state = State.CLOSED
-            self.quic.close(error_code=CLOSE_DONE)
-
-    def reset(self) -> None:
-        """The peer has sent a stateless reset: end the connection without a close."""
-        if self.state is not State.CLOSED:
-            self.state = State.CLOSED
-            self.was_reset = True
+    def _failed(self, reason: str) -> None:
+        self.refuse("malformed", reason)
 
     def receive(self, datagram_untrusted: bytes, address: SocketAddress, now: float) -> None:
-        """Take a datagram. Look at `state` and `frames_received` afterwards."""
-        if self.state is State.CLOSED:
-            return
         if self.state is not State.OPEN:
             self._unproven_bytes += len(datagram_untrusted)
             if self._unproven_bytes > limits.NET_UNAUTHENTICATED_BYTES:
                 self.refuse("malformed", "more bytes than a handshake has")
                 return
-        try:
-            self.quic.receive_datagram(datagram_untrusted, address, now)
-        except Exception as error:
-            # aioquic can fail on malformed packets.
-            self.refuse("malformed", f"QUIC: {type(error).__name__}")
-            return
-        if self.quic.is_unstarted and not self.dialled:
-            self.refuse("malformed", "the first datagram holds no valid packet")
-            return
-        self.heard_at = now
-        self._take_events()
-        if self.state is State.OPEN:
-            self.quic.pace_acknowledgements(now)
-            if address != self.address and self.quic.validated_address == address and not self.is_relayed:
-                self.address, self.moved = address, True
+        super().receive(datagram_untrusted, address, now)
 
-    def deadline(self) -> float | None:
-        """When `timer_fired` must be called next."""
-        if self.state is State.CLOSED:
-            return None
-        at = self.quic.get_timer()
-        if self.state is not State.OPEN and (at is None or at > self._prove_by):
-            return self._prove_by
-        return at
+    @property
+    def _expires_at(self) -> float:
+        return math.inf if self.state is State.OPEN else self._prove_by
 
-    def timer_fired(self, now: float) -> None:
-        if self.state is not State.OPEN and now >= self._prove_by:
-            if self.dialled:
-                self.close()  # the peer isn't there, or is too slow: that is no refusal
-            else:
-                self.refuse("timeout", "the handshake was not finished in time")
-            return
-        try:
-            self.quic.handle_timer(now)
-        except Exception as error:
-            self.refuse("malformed", f"QUIC: {type(error).__name__}")
-            return
-        self._take_events()
+    def _expired(self) -> None:
+        if self.dialled:
+            self.close()  # the peer isn't there, or is too slow: that is no refusal
+        else:
+            self.refuse("timeout", "the handshake was not finished in time")
 
     def datagrams(self, now: float) -> list[tuple[bytes, SocketAddress]]:
-        """The datagrams to send now."""
-        if self.was_reset or self.ends_silently or (self.quic.is_unstarted and not self.dialled):
-            return []
         if self.state is State.OPEN:
             self.streams.feed()
-        try:
-            datagrams = self.quic.datagrams_to_send(now)
-        except Exception as error:
-            self.refuse("malformed", f"QUIC: {type(error).__name__}")
-            return []
-        self._take_events()  # the next datagram to arrive may use an id that was issued in these
-        self._key_packets += len(datagrams)
-        if self._key_packets >= limits.NET_KEY_PACKETS:
-            self._key_packets = 0
-            self.quic.request_key_update()
-        return datagrams
+        return super().datagrams(now)
 
-    def _take_events(self) -> None:
+    def _take_events(self, now: float) -> None:
         try:
-            while (event := self.quic.next_event()) is not None:
-                self._event(event)
+            super()._take_events(now)
         except HandshakeError as error:
             self.refuse(error.code, str(error))
         self.streams.settle()
-        closing = self.quic.closing
-        if closing is not None and self.state is not State.CLOSED:
-            self._ended(closing)
 
-    def _event(self, event: events.QuicEvent) -> None:
-        if self.state is State.CLOSED:
-            return  # ignore what arrives after the end
+    def _event(self, event: events.QuicEvent, now: float) -> None:
         if isinstance(event, events.StreamDataReceived):
             self._stream_data(event.stream_id, event.data, event.end_stream)
         elif isinstance(event, events.HandshakeCompleted):
@@ -266,14 +173,14 @@ class NodeConnection:
         elif isinstance(event, events.StreamReset | events.StopSendingReceived):
             if not self._carries_stream(event.stream_id):
                 raise HandshakeError("malformed", "a stream was cut off")
+            stream = self.streams.get(event.stream_id)
             if isinstance(event, events.StreamReset):
-                self.streams.reset(event.stream_id)
+                stream.stop_receiving("the peer cut the stream")
             else:
-                self.streams.stopped(event.stream_id)
+                stream.stop_sending("the peer takes no more of the stream")
 
     def _tls_done(self, alpn: str) -> None:
         self.alpn = alpn
-        self.state = State.PROVING
         nonce = os.urandom(NONCE_BYTES)
         credentials = self._credentials.get(alpn)
         if credentials is None:
@@ -317,11 +224,8 @@ class NodeConnection:
             self.frames_received += self._reader.feed(data_untrusted)
         else:
             raise HandshakeError("malformed", "data on a stream that should have none")
-        self.quic.handled(len(data_untrusted))
 
     def _ended(self, closing: events.ConnectionTerminated) -> None:
-        """QUIC has ended the connection: the peer closed it, it timed out, or the peer violated the
-        protocol."""
         proven = self.state is State.OPEN
         self.state = State.CLOSED
         if closing.error_code == _NO_COMMON_ALPN:

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from enum import Enum
 from typing import Final
 
@@ -31,8 +31,8 @@ from aspen.dialling import DIAL_NEXT_S, alternating
 from aspen.errors import invariant
 from aspen.identity import Address, EndpointId
 from aspen.net.address_book import AddressBook
-from aspen.net.connection import NodeConnection, State
-from aspen.net.transceiver import Transceiver
+from aspen.net.connection import NodeConnection
+from aspen.net.driver import Driver, State
 from aspen.net.udp import Relays, SocketAddress, numeric, relay_address, resolve
 from aspen.tasks import Tasks
 from aspen.z32 import encode_key
@@ -40,6 +40,8 @@ from aspen.z32 import encode_key
 log = structlog.get_logger("aspen.net")
 
 _TICK_S: Final = limits.NET_PROBE_TICK_MS / 1000
+
+Dial = Callable[[EndpointId, SocketAddress], NodeConnection]
 
 
 class LinkState(Enum):
@@ -258,7 +260,8 @@ class Dialler:
     def __init__(
         self,
         alpn: str,
-        transceiver: Transceiver,
+        driver: Driver[NodeConnection],
+        dial: Dial,
         address_book: AddressBook,
         relays: Relays,
         tasks: Tasks,
@@ -266,7 +269,7 @@ class Dialler:
     ) -> None:
         """`tasks` are the channel's. `failed` is called if a host name can't be resolved."""
         self._alpn = alpn
-        self._transceiver = transceiver
+        self._driver, self._connect = driver, dial
         self._address_book = address_book
         self._relays = relays
         self._tasks = tasks
@@ -282,7 +285,7 @@ class Dialler:
         """Dial unless there is a connection or a dial, or it is too early. Whether there is one now."""
         if not link.is_idle:
             return True
-        if self._transceiver.now() < link.retry_at or not self._transceiver.has_room:
+        if self._driver.now() < link.retry_at or not self._driver.has_room:
             return False
         addresses = self._address_book.addresses(link.endpoint_id)
         if not addresses:
@@ -293,12 +296,8 @@ class Dialler:
 
     def try_relay(self, link: Link) -> None:
         """Dial through a relay too, if the direct dial isn't done."""
-        if self._transceiver.is_running and link.state is LinkState.DIALLING:
+        if self._driver.is_running and link.state is LinkState.DIALLING:
             self._dial_relay(link)
-
-    def relays_changed(self, links: Iterable[Link]) -> None:
-        for link in links:
-            self.try_relay(link)
 
     def opened(self, link: Link, connection: NodeConnection) -> bool:
         """A dialled connection is proven. Whether the link uses it."""
@@ -312,7 +311,7 @@ class Dialler:
             self._relayed[link] = None
             self._tick_soon()
         else:
-            self._transceiver.drop(connection)
+            self._driver.drop(connection)
             return False
         return True
 
@@ -322,9 +321,9 @@ class Dialler:
         if relayed is None:
             return
         if link.state is LinkState.DIALLING_BOTH:
-            self._transceiver.drop(relayed)
+            self._driver.drop(relayed)
             return
-        self._retiring[relayed] = self._transceiver.now() + limits.NET_RETIRE_MS / 1000
+        self._retiring[relayed] = self._driver.now() + limits.NET_RETIRE_MS / 1000
         self._tick_soon()
         log.info("peer has a direct path", endpoint_id=encode_key(link.endpoint_id), protocol=self._alpn)
 
@@ -351,14 +350,14 @@ class Dialler:
         link.stop_dialling()
         for connection in link.direct:
             if connection not in kept:
-                self._transceiver.drop(connection)
+                self._driver.drop(connection)
         link.direct = list(kept)
 
     def abandon(self, link: Link) -> None:
         """Close all connections and dials of a link."""
         self._end_direct(link)
         if link.relayed is not None:
-            self._transceiver.drop(link.relayed)
+            self._driver.drop(link.relayed)
             link.relayed = None
         link.state = LinkState.IDLE
         self._relayed.pop(link, None)
@@ -373,7 +372,7 @@ class Dialler:
     def _dial(self, link: Link, addresses: Sequence[Address]) -> None:
         link.step(Step.DIAL)
         for address in addresses:
-            resolved = numeric(self._transceiver.family, address)
+            resolved = numeric(self._driver.family, address)
             if resolved is not None:
                 link.untried.append(resolved)
             else:
@@ -382,7 +381,7 @@ class Dialler:
         self._dial_next(link)
 
     async def _look_up(self, link: Link, address: Address) -> None:
-        lookup = asyncio.to_thread(resolve, self._transceiver.family, address)
+        lookup = asyncio.to_thread(resolve, self._driver.family, address)
         try:
             found = await asyncio.wait_for(lookup, limits.NET_DIAL_MS / 1000)
         except TimeoutError:
@@ -402,22 +401,22 @@ class Dialler:
         if link.next_dial is not None:
             link.next_dial.cancel()
             link.next_dial = None
-        if link.untried and self._transceiver.has_room:
+        if link.untried and self._driver.has_room:
             address = link.untried.pop(0)
-            link.direct.append(self._transceiver.dial(link.endpoint_id, address, self._alpn))
+            link.direct.append(self._connect(link.endpoint_id, address))
             loop = asyncio.get_running_loop()
             link.next_dial = loop.call_later(DIAL_NEXT_S, self._dial_next, link)
 
     def _dial_relay(self, link: Link) -> bool:
         """Whether there is a relay to dial through."""
         relays = self._relays.ways_to(link.endpoint_id)
-        if not relays or not self._transceiver.has_room:
+        if not relays or not self._driver.has_room:
             return False
         relay = relays[link.relay_attempts % len(relays)]
         link.relay_attempts += 1
         link.step(Step.DIAL_RELAY)
         address = relay_address(relay, link.endpoint_id)
-        link.relayed = self._transceiver.dial(link.endpoint_id, address, self._alpn)
+        link.relayed = self._connect(link.endpoint_id, address)
         return True
 
     # --- from a relay to a direct connection ------------------------------------------------------
@@ -428,15 +427,15 @@ class Dialler:
 
     def _tick(self) -> None:
         self._timer = None
-        if not self._transceiver.is_running:
+        if not self._driver.is_running:
             return
-        now = self._transceiver.now()
+        now = self._driver.now()
         for connection, until in list(self._retiring.items()):
             if connection.is_idle or now >= until:
                 del self._retiring[connection]
-                self._transceiver.drop(connection)
+                self._driver.drop(connection)
         for link in list(self._relayed):
-            if link.state is LinkState.RELAYED and self._transceiver.has_room:
+            if link.state is LinkState.RELAYED and self._driver.has_room:
                 addresses = self._address_book.addresses(link.endpoint_id)
                 if link.probe.is_due(addresses, now, self._rng):
                     self._dial(link, addresses)

@@ -1,18 +1,7 @@
-"""The only module that uses aioquic's private attributes.
+"""The only module that uses aioquic's private names, and the configuration of its connections.
 
-aioquic is a sans-IO QUIC (RFC 9000) with a small public interface. Aspen needs more:
-- the peer's certificate, to compare its key with the dialled one;
-- to see at once that a connection is closing, not three probe timeouts later;
-- receive windows that don't keep doubling, so that a peer can't decide how much memory this node uses: one
-  for the connection, and one for each bidirectional stream, which moves on as the stream is read;
-- a small number of bidirectional streams, and to know when both ends are done with one;
-- acknowledgements that wait for data to ride with, since a packet costs about 150 µs of Python;
-- to have acknowledgements acknowledged now and then, or they are kept for ever;
-- how much of a stream is unacknowledged, to limit the backlog;
-- the address that a peer has changed to;
-- a stateless reset token that this node can compute again after a restart.
-
-`tests/net/test_quic_internals.py` shows which of these a new aioquic release has changed.
+aioquic is a sans-IO QUIC (RFC 9000) with a small public interface. Each part of `QuicPipe` says what Aspen
+needs beyond it. `tests/net/test_quic_internals.py` shows which of them a new release of aioquic has changed.
 """
 
 from __future__ import annotations
@@ -20,7 +9,6 @@ from __future__ import annotations
 import datetime
 import logging
 import ssl
-from collections.abc import Sequence
 from typing import Any, Final
 
 import blake3
@@ -32,7 +20,7 @@ from aioquic.quic.connection import (
     QuicConnectionState,
     stream_is_unidirectional,
 )
-from aioquic.quic.events import ConnectionIdIssued, ConnectionIdRetired, ConnectionTerminated, QuicEvent
+from aioquic.quic.events import ConnectionTerminated, QuicEvent, StreamDataReceived, StreamReset
 from aioquic.quic.packet import STATELESS_RESET_TOKEN_SIZE, QuicFrameType, QuicProtocolVersion
 from aioquic.quic.packet_builder import QuicPacketBuilder
 from aioquic.quic.recovery import QuicPacketSpace
@@ -40,13 +28,13 @@ from aioquic.quic.stream import QuicStream
 from aioquic.tls import CipherSuite, Epoch
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
-from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.x509.oid import NameOID
 
 from aspen import limits
 from aspen.identity import EndpointId, Identity
 from aspen.net.udp import SocketAddress
 
+VERSION: Final = QuicProtocolVersion.VERSION_1
 CONNECTION_ID_BYTES: Final = 8
 # The handshake's stream, and room for streams whose last acknowledgement is on its way.
 _ACCEPTED_STREAMS: Final = 1 + 2 * limits.NET_STREAMS
@@ -90,65 +78,36 @@ def certified_key(certificate: x509.Certificate) -> EndpointId | None:
     return key.public_bytes_raw() if isinstance(key, Ed25519PublicKey) else None
 
 
-def listener_configuration(
-    identity: Identity, alpn: list[str], idle_s: float, max_datagram_bytes: int
-) -> QuicConfiguration:
-    """For connections that this node accepts."""
-    certificate, private_key = make_certificate(identity)
-    configuration = _configuration(alpn, idle_s, max_datagram_bytes, is_client=False)
-    configuration.certificate = certificate
-    configuration.private_key = private_key
-    return configuration
-
-
-def query_configuration(
-    chain: Sequence[x509.Certificate], private_key: PrivateKeyTypes, alpn: str, idle_s: float
-) -> QuicConfiguration:
-    """For DNS over QUIC: unknown clients, and a certificate that they can verify."""
-    configuration = _configuration([alpn], idle_s, limits.NET_DATAGRAM_BYTES, is_client=False)
-    configuration.max_data = limits.DOQ_WINDOW_BYTES
-    configuration.certificate = chain[0]
-    configuration.certificate_chain = list(chain[1:])
-    configuration.private_key = private_key
-    return configuration
-
-
-def dialler_configuration(alpn: str, idle_s: float, max_datagram_bytes: int) -> QuicConfiguration:
-    """For connections that this node dials. The peer's key is compared instead of verifying its
-    certificate."""
-    configuration = _configuration([alpn], idle_s, max_datagram_bytes, is_client=True)
-    configuration.verify_mode = ssl.CERT_NONE
-    return configuration
-
-
-def _configuration(
-    alpn: list[str], idle_s: float, max_datagram_bytes: int, *, is_client: bool
-) -> QuicConfiguration:
+def configuration(alpn: list[str], idle_s: float, **settings: Any) -> QuicConfiguration:
+    """For connections between nodes, unless `settings` say otherwise. With a `certificate` it is a server's.
+    A client doesn't verify the certificate: the caller compares its key."""
+    usual: dict[str, Any] = {
+        "max_data": limits.NET_UNAUTHENTICATED_BYTES,
+        "max_stream_data": limits.NET_STREAM_WINDOW_BYTES,
+        "max_datagram_size": limits.NET_DATAGRAM_BYTES,
+    }
     return QuicConfiguration(
-        is_client=is_client,
+        is_client="certificate" not in settings,
         alpn_protocols=alpn,
         cipher_suites=[CipherSuite.AES_128_GCM_SHA256, CipherSuite.CHACHA20_POLY1305_SHA256],
         connection_id_length=CONNECTION_ID_BYTES,
         idle_timeout=idle_s,
-        max_data=limits.NET_UNAUTHENTICATED_BYTES,
-        # For a unidirectional stream. The connection's window, below, is smaller.
-        max_stream_data=limits.NET_RECEIVE_WINDOW_BYTES,
-        max_datagram_size=max_datagram_bytes,
-        supported_versions=[QuicProtocolVersion.VERSION_1],
+        supported_versions=[VERSION],
+        verify_mode=ssl.CERT_NONE,
+        **usual | settings,
     )
 
 
 class ReceiveWindow(Limit):
     """How much a peer may send beyond what this node has handled (RFC 9000 §4.1).
 
-    aioquic doubles its limit whenever half of it is used. This one slides: `value` never exceeds what was
-    handled plus the window, whatever is assigned to it.
+    aioquic's window grows with the traffic, so a peer could decide how much memory this node uses. This one
+    slides, and ignores what aioquic assigns to `value`.
     """
 
     def __init__(self, window_bytes: int) -> None:
-        self._window = window_bytes
+        self._window = self._value = window_bytes
         self._handled = 0
-        self._value = window_bytes
         super().__init__(QuicFrameType.MAX_DATA, "max_data", window_bytes)
 
     @property
@@ -156,17 +115,18 @@ class ReceiveWindow(Limit):
         return self._value
 
     @value.setter
-    def value(self, _doubled: int) -> None:
+    def value(self, _grown: int) -> None:
+        pass
+
+    def handled(self, count: int) -> None:
+        self._handled += count
         ceiling = self._handled + self._window
         if ceiling - self._value >= self._window // 2:  # seldom, as each raise costs a frame
             self._value = ceiling
 
-    def handled(self, count: int) -> None:
-        self._handled += count
-
     def widen(self, window_bytes: int) -> None:
         self._window = window_bytes
-        self._value = max(self._value, self._handled + window_bytes)
+        self._value = max(self._value, window_bytes)
 
 
 class ResetTokens:
@@ -183,37 +143,37 @@ class ResetTokens:
 
 
 class QuicPipe(QuicConnection):
-    """aioquic's connection with the additions listed in the module's docstring."""
+    """aioquic's connection, with what its public interface lacks."""
 
     def __init__(
         self,
         configuration: QuicConfiguration,
-        *,
         reset_tokens: ResetTokens,
-        original_destination_connection_id: bytes | None = None,
-        retry_source_connection_id: bytes | None = None,
+        ids: tuple[bytes | None, bytes | None] = (None, None),
+        streams: tuple[int, int] = (_ACCEPTED_STREAMS, 128),
     ) -> None:
+        """For a server, `ids` are the id that the client chose first and the one of a Retry, and `streams`
+        the numbers of bidirectional and unidirectional streams that the client may have open."""
         super().__init__(
             configuration=configuration,
-            original_destination_connection_id=original_destination_connection_id,
-            retry_source_connection_id=retry_source_connection_id,
+            original_destination_connection_id=ids[0],
+            retry_source_connection_id=ids[1],
         )
-        self._receive_window = ReceiveWindow(limits.NET_UNAUTHENTICATED_BYTES)
-        self._local_max_data = self._receive_window
-        self._local_max_stream_data_bidi_local = limits.NET_STREAM_WINDOW_BYTES
-        self._local_max_stream_data_bidi_remote = limits.NET_STREAM_WINDOW_BYTES
-        # Only the dialler opens streams.
-        accepted = 0 if configuration.is_client else _ACCEPTED_STREAMS
-        self._local_max_streams_bidi = Limit(QuicFrameType.MAX_STREAMS_BIDI, "max_streams_bidi", accepted)
-        self.connection_ids = {self.host_cid}
-        """Ids that the peer may use."""
-        self.ids_retired: list[bytes] = []
-        """Ids no longer in use. The demultiplexer empties the list."""
+        self._local_max_data = self._receive_window = ReceiveWindow(configuration.max_data)
+        # aioquic has one setting for both kinds of streams. Only the connection's window limits Raft frames.
+        self._local_max_stream_data_uni = limits.NET_RECEIVE_WINDOW_BYTES
+        # It has none for their number. Only a client opens bidirectional ones.
+        bidirectional = 0 if configuration.is_client else streams[0]
+        self._local_max_streams_bidi = Limit(
+            QuicFrameType.MAX_STREAMS_BIDI, "max_streams_bidi", bidirectional
+        )
+        self._local_max_streams_uni = Limit(QuicFrameType.MAX_STREAMS_UNI, "max_streams_uni", streams[1])
         self._unacknowledged_datagrams = 0
         self._reset_tokens = reset_tokens
         self._name_reset_tokens()
 
     def _name_reset_tokens(self) -> None:
+        """aioquic's tokens are random, so a restarted process wouldn't know them."""
         for issued in self._host_cids:
             if issued.stateless_reset_token is not None:  # a client's first id has none
                 issued.stateless_reset_token = self._reset_tokens.token(issued.cid)
@@ -223,67 +183,67 @@ class QuicPipe(QuicConnection):
         self._name_reset_tokens()
 
     def next_event(self) -> QuicEvent | None:
+        """Moves the connection's window on. The window of a stream limits what is kept of it."""
         event = super().next_event()
-        if isinstance(event, ConnectionIdIssued):
-            self.connection_ids.add(event.connection_id)
-        elif isinstance(event, ConnectionIdRetired):
-            self.connection_ids.discard(event.connection_id)
-            self.ids_retired.append(event.connection_id)
+        if isinstance(event, StreamDataReceived):
+            self._receive_window.handled(len(event.data))
+        elif isinstance(event, StreamReset) and (stream := self._streams.get(event.stream_id)):
+            # Data that was sent and never arrived counts, too. The event doesn't tell how much that is.
+            self._receive_window.handled(stream.receiver.highest_offset - stream.receiver.starting_offset())
         return event
 
     @property
     def peer_reset_token(self) -> bytes:
-        """The token of the peer's stateless reset; empty if it gave none."""
+        """The token of the peer's stateless reset, which aioquic doesn't recognize; empty if it gave none."""
         return self._peer_cid.stateless_reset_token or b""
 
     @property
     def certified_key(self) -> EndpointId | None:
-        """The Ed25519 key that the listener has proven in the TLS handshake (dialler only)."""
+        """The Ed25519 key that the listener has proven in the TLS handshake (dialler only). aioquic 1.7 has
+        no public way to the certificate."""
         certificate = self.tls._peer_certificate
         return None if certificate is None else certified_key(certificate)
 
     @property
     def closing(self) -> ConnectionTerminated | None:
-        """Set as soon as either side, or a timeout, closes the connection."""
+        """Set as soon as either side, or a timeout, closes the connection. aioquic's event comes three probe
+        timeouts later."""
         return self._close_event
 
     @property
     def closed_here(self) -> bool:
-        """Whether this side closes the connection, and hasn't sent the close yet."""
+        """Whether this side closes the connection, and hasn't sent the close yet. No event tells the side."""
         return self._close_pending
 
     @property
     def is_unstarted(self) -> bool:
-        """Whether nothing valid has been received yet."""
+        """Whether nothing valid has been received yet. aioquic drops invalid packets without an event."""
         return self._state is QuicConnectionState.FIRSTFLIGHT
 
     @property
     def validated_address(self) -> SocketAddress | None:
-        """The peer's address, once it is validated. A dialler's may change (RFC 9000 §9)."""
+        """The peer's address, once it is validated. A dialler's may change (RFC 9000 §9), without an
+        event."""
         path = self._network_paths[0]
         return path.addr if path.is_validated else None
 
     @property
     def rtt_s(self) -> float:
+        """For operators. aioquic tells it only to its log."""
         return self._loss._rtt_smoothed
 
     def unacknowledged_bytes(self, stream_id: int) -> int:
-        """Bytes written to a stream that the peer has not acknowledged."""
+        """Bytes written to a stream that the peer has not acknowledged. aioquic buffers without a limit."""
         stream = self._streams.get(stream_id)
         return 0 if stream is None else len(stream.sender._buffer)
 
-    def received_end(self, stream_id: int) -> int:
-        """The highest offset received on a stream, or its final size if it was reset."""
-        stream = self._streams.get(stream_id)
-        return 0 if stream is None else stream.receiver.highest_offset
-
     def is_stream_finished(self, stream_id: int) -> bool:
-        """Whether both directions of a stream have ended, and both sides know."""
+        """Whether both directions of a stream have ended, and both sides know. No event tells that."""
         stream = self._streams.get(stream_id)
         return stream is None or stream.is_finished
 
     def stop_receiving(self, stream_id: int) -> None:
-        """Ask the peer to stop sending on a stream, unless it has ended."""
+        """Ask the peer to stop sending on a stream, unless it has ended. aioquic 1.7 would raise then."""
         stream = self._streams.get(stream_id)
         if stream is not None and not stream.receiver.is_finished:
             self.stop_stream(stream_id, 0)
@@ -302,8 +262,8 @@ class QuicPipe(QuicConnection):
     def _write_stream_limits(
         self, builder: QuicPacketBuilder, space: QuicPacketSpace, stream: QuicStream
     ) -> None:
-        """For a bidirectional stream, announce the limit that `stream_read` has set. aioquic's would
-        double."""
+        """For a bidirectional stream, announce the limit that `stream_read` has set. aioquic's moves on as
+        data arrives, whether it is read or not."""
         assert stream.stream_id is not None
         if stream_is_unidirectional(stream.stream_id):
             super()._write_stream_limits(builder, space, stream)
@@ -320,19 +280,19 @@ class QuicPipe(QuicConnection):
             stream.max_stream_data_local_sent = stream.max_stream_data_local
 
     def trust(self) -> None:
-        """The peer is authenticated: enlarge its window, and acknowledge less often."""
+        """The peer is authenticated: enlarge its window, and let acknowledgements wait for data to ride
+        with, since a packet costs about 150 µs of Python. aioquic has no setting for the delay."""
         self._receive_window.widen(limits.NET_RECEIVE_WINDOW_BYTES)
         self._ack_delay = limits.NET_ACK_DELAY_MS / 1000
-
-    def handled(self, count: int) -> None:
-        """`count` bytes of stream data were handled: move the window on."""
-        self._receive_window.handled(count)
 
     def pace_acknowledgements(self, now: float) -> None:
         """Call for each received datagram. Acknowledges every `NET_ACK_EVERY` without delay."""
         self._unacknowledged_datagrams += 1
         if self._unacknowledged_datagrams >= limits.NET_ACK_EVERY:
-            self.acknowledge(now)
+            self._unacknowledged_datagrams = 0
+            space = self._spaces[Epoch.ONE_RTT]
+            if space.ack_at is not None:
+                space.ack_at = now
 
     def is_quiet(self, now: float) -> bool:
         """Whether an open connection has nothing to send now: no data, no due acknowledgement, no new limit.
@@ -366,27 +326,3 @@ class QuicPipe(QuicConnection):
         if remembered >= limits.NET_BARE_ACKS and not self._ping_pending:
             self.send_ping(0)
         return super().datagrams_to_send(now)
-
-    def acknowledge(self, now: float) -> None:
-        """Send a pending acknowledgement with the next datagram."""
-        space = self._spaces[Epoch.ONE_RTT]
-        if space.ack_at is not None:
-            space.ack_at = now
-        self._unacknowledged_datagrams = 0
-
-
-class QueryPipe(QuicPipe):
-    """A connection of a DNS client: one small message a stream, a few streams at a time, and windows that
-    never grow (RFC 9250 §4.3, §7.3)."""
-
-    def __init__(self, configuration: QuicConfiguration, **options: Any) -> None:
-        super().__init__(configuration, **options)
-        self._receive_window = ReceiveWindow(limits.DOQ_WINDOW_BYTES)
-        self._local_max_data = self._receive_window
-        self._local_max_stream_data_bidi_remote = limits.DOQ_STREAM_BYTES
-        self._local_max_stream_data_uni = limits.DOQ_STREAM_BYTES
-        self._local_max_streams_bidi = Limit(
-            QuicFrameType.MAX_STREAMS_BIDI, "max_streams_bidi", limits.DOQ_STREAMS
-        )
-        # None may be opened: one is enough to see that it was.
-        self._local_max_streams_uni = Limit(QuicFrameType.MAX_STREAMS_UNI, "max_streams_uni", 1)

@@ -6,8 +6,8 @@ last one.
 
 from __future__ import annotations
 
+import time
 from collections import Counter
-from collections.abc import Callable
 from typing import Any
 
 import structlog
@@ -18,17 +18,16 @@ log = structlog.get_logger("aspen.net")
 
 
 class Refusals:
-    def __init__(self, clock: Callable[[], float], *, logged: bool = True) -> None:
+    def __init__(self, *, logged: bool = True) -> None:
         self._logged = logged
         self.counts: Counter[str] = Counter()
-        self._clock = clock
         self._logged_at: dict[str, float] = {}
         self._logged_count: dict[str, int] = {}
 
     def note(self, code: str, reason: str, **where: Any) -> None:
         """Count a refusal. Log it unless one with the same code was logged within the last minute."""
         self.counts[code] += 1
-        now = self._clock()
+        now = time.monotonic()
         last = self._logged_at.get(code)
         if not self._logged or (last is not None and now - last < NET_REFUSAL_LOG_MS / 1000):
             return

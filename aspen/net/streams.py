@@ -116,7 +116,6 @@ class QuicStream:
         self._send_cut: str | None = None
         self._writable = asyncio.Event()
         self._unread = bytearray()
-        self._arrived_bytes = 0
         self._read_bytes = 0
         self._peer_done = False
         self._receive_cut: str | None = None
@@ -135,8 +134,7 @@ class QuicStream:
                 break
             self._writable.clear()
             await self._writable.wait()
-        self._outgoing += len(frame).to_bytes(LENGTH_BYTES, "big")
-        self._outgoing += frame
+        self._outgoing += encode_frames([frame])
         self._wake()
 
     async def receive(self) -> bytes | None:
@@ -168,35 +166,36 @@ class QuicStream:
         """Reset the stream, so that the peer doesn't take this for its end. Idempotent."""
         if self._send_cut is None and not self._quic.is_stream_finished(self.stream_id):
             self._quic.reset_stream(self.stream_id, _CUT_CODE)
-        self._stop_sending("the stream was cut here")
+        self.stop_sending("the stream was cut here")
         self.close()
 
     # --- for the connection -----------------------------------------------------------------------
 
     def arrived(self, data_untrusted: bytes, ended: bool) -> None:
         """Data has arrived from the peer, in order and within its window."""
-        self._arrived_bytes += len(data_untrusted)
         self._peer_done = self._peer_done or ended
         if not self.is_closed and self._receive_cut is None:
             self._unread += data_untrusted
             if self._peer_done or self._has_frame():
                 self._readable.set()
 
-    def reset(self) -> None:
-        """The peer has reset its direction."""
-        # Data that was sent and never arrived counts as handled, too.
-        self._quic.handled(self._quic.received_end(self.stream_id) - self._arrived_bytes)
-        self._stop_receiving("the peer cut the stream")
+    def stop_sending(self, reason: str) -> None:
+        if self._send_cut is None:
+            self._send_cut = reason
+        self._outgoing.clear()
+        self._notify()
 
-    def stopped(self) -> None:
-        """The peer reads no more."""
-        self._stop_sending("the peer takes no more of the stream")
+    def stop_receiving(self, reason: str) -> None:
+        if self._receive_cut is None:
+            self._receive_cut = reason
+        self._unread.clear()
+        self._notify()
 
     def cut(self, reason: str) -> None:
         """The connection is over. Frames that arrived completely can still be read."""
-        self._stop_sending(reason)
+        self.stop_sending(reason)
         if not self._peer_done:
-            self._stop_receiving(reason)
+            self.stop_receiving(reason)
 
     def skip(self, count: int) -> None:
         """Drop the first `count` bytes: `Streams` has read them."""
@@ -259,18 +258,6 @@ class QuicStream:
             self._wake()
         return frame
 
-    def _stop_sending(self, reason: str) -> None:
-        if self._send_cut is None:
-            self._send_cut = reason
-        self._outgoing.clear()
-        self._notify()
-
-    def _stop_receiving(self, reason: str) -> None:
-        if self._receive_cut is None:
-            self._receive_cut = reason
-        self._unread.clear()
-        self._notify()
-
     def _notify(self) -> None:
         self._writable.set()
         self._readable.set()
@@ -281,7 +268,7 @@ class Streams:
 
     def __init__(self, quic: QuicPipe, wake: Callable[[], None]) -> None:
         self.accepted: list[QuicStream] = []
-        """Streams that the peer has opened. The transceiver takes them from here."""
+        """Streams that the peer has opened. The endpoint takes them from here."""
         self._quic = quic
         self._wake = wake
         self._streams: dict[int, QuicStream] = {}
@@ -306,8 +293,6 @@ class Streams:
     # --- events from QUIC -------------------------------------------------------------------------
 
     def arrived(self, stream_id: int, data_untrusted: bytes, ended: bool) -> None:
-        # For the connection's window. The stream's window limits what is kept.
-        self._quic.handled(len(data_untrusted))
         stream = self._streams.get(stream_id)
         if stream is not None:
             stream.arrived(data_untrusted, ended)
@@ -322,13 +307,8 @@ class Streams:
             stream.skip(1)
             self.accepted.append(stream)
 
-    def reset(self, stream_id: int) -> None:
-        self._ended(stream_id).reset()
-
-    def stopped(self, stream_id: int) -> None:
-        self._ended(stream_id).stopped()
-
-    def _ended(self, stream_id: int) -> QuicStream:
+    def get(self, stream_id: int) -> QuicStream:
+        """The stream that the peer has cut."""
         stream = self._streams.get(stream_id)
         if stream is None:
             stream = self._new(stream_id)  # ended before any data arrived
@@ -337,8 +317,6 @@ class Streams:
 
     def settle(self) -> None:
         """Data may have been acknowledged, or streams have ended."""
-        if not self._streams:
-            return
         for stream in list(self._streams.values()):
             stream.progress()
             if stream.is_closed and self._quic.is_stream_finished(stream.stream_id):

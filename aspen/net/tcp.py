@@ -21,20 +21,35 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from fcntl import ioctl
+from functools import partial
 from termios import TIOCOUTQ
+from typing import Protocol
 
 import structlog
 
 from aspen import limits
 from aspen.errors import HandshakeError, invariant
 from aspen.net import streams
-from aspen.net.connection import NodeConnection, State
+from aspen.net.connection import NodeConnection
+from aspen.net.driver import State
 from aspen.net.records import EMPTY_BYTES, OPENING_BYTES, TOKEN_BYTES, Offer, Opener, Sealer
 from aspen.net.refusals import Refusals
-from aspen.net.transceiver import Owner
-from aspen.net.udp import SocketAddress, plain
+from aspen.net.udp import SocketAddress, describe, plain
+from aspen.ratelimit import Guard
+from aspen.tasks import Tasks
 
 log = structlog.get_logger("aspen.net")
+
+
+class Events(Protocol):
+    """What TCP connections tell the channel of their protocol."""
+
+    def received(self, connection: NodeConnection, frames: list[bytes]) -> None: ...
+
+    def accepted(self, connection: NodeConnection, stream: streams.FrameStream) -> None: ...
+
+    def tcp_lost(self, connection: NodeConnection, unacknowledged: bytes) -> None:
+        """The `unacknowledged` frames may or may not have arrived. Never called while frames are sent."""
 
 
 class TcpSender:
@@ -230,10 +245,10 @@ class TcpStream:
 class TcpConnections:
     """All of one endpoint. Use from one event loop."""
 
-    def __init__(self, owner: Owner, refusals: Refusals, silence_ms: int) -> None:
+    def __init__(self, channel: Callable[[str], Events], refusals: Refusals, silence_ms: int) -> None:
         """A connection on which something is unacknowledged for `silence_ms` counts as broken. With 0 this
         node neither dials nor accepts any."""
-        self._owner = owner
+        self._channel = channel
         self._refusals = refusals
         self._silence_ms = silence_ms
         self._listener: socket.socket | None = None
@@ -242,37 +257,24 @@ class TcpConnections:
         self._receivers: dict[NodeConnection, TcpReceiver] = {}
         self._streams: dict[NodeConnection, list[TcpStream]] = {}
         self._diallers: dict[NodeConnection, asyncio.Task[None]] = {}
-        self._strangers: dict[asyncio.Task[None], None] = {}
-        """Accepted and not proven, the oldest first."""
-        self._accepting: asyncio.Task[None] | None = None
-        self._rng = random.Random()  # noqa: S311  jitter, not secrecy
+        most = limits.NET_UNAUTHENTICATED
+        self._strangers: Guard[asyncio.Task[None]] = Guard(most, most, asyncio.Task.cancel)
+        """Accepted and not proven."""
+        self._tasks = Tasks()
 
     # --- for the endpoint -------------------------------------------------------------------------
 
     def listen(self, address: SocketAddress, family: int) -> None:
         """Accept connections at the address. Raises `OSError` if the port is taken."""
-        listener = socket.socket(family, socket.SOCK_STREAM)
-        try:
-            listener.setblocking(False)
-            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            if family == socket.AF_INET6:
-                listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-            listener.bind(address)
-            listener.listen()
-        except OSError:
-            listener.close()
-            raise
-        self._listener = listener
-        self._accepting = asyncio.get_running_loop().create_task(self._accept(listener))
+        self._listener = socket.create_server(
+            address, family=family, dualstack_ipv6=family == socket.AF_INET6
+        )
+        self._listener.setblocking(False)
+        self._tasks.start(self._accept(self._listener))
 
     async def stop(self) -> None:
         """Take nothing new. Each connection ends with its QUIC connection."""
-        tasks = [*self._diallers.values(), *self._strangers]
-        if self._accepting is not None:
-            tasks.append(self._accepting)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await self._tasks.stop()
         if self._listener is not None:
             self._listener.close()
             self._listener = None
@@ -280,11 +282,10 @@ class TcpConnections:
     def opened(self, connection: NodeConnection) -> None:
         """This node has dialled a connection: have its frames go by TCP as soon and as long as possible."""
         if self._dials(connection):
-            task = asyncio.get_running_loop().create_task(self._keep_dialled(connection))
-            self._diallers[connection] = task
+            self._diallers[connection] = self._tasks.start(self._keep_dialled(connection))
 
     def _dials(self, connection: NodeConnection) -> bool:
-        return self._silence_ms > 0 and not connection.is_relayed
+        return self._silence_ms > 0 and not connection.relay
 
     def removed(self, connection: NodeConnection) -> None:
         """A QUIC connection is over."""
@@ -304,10 +305,9 @@ class TcpConnections:
         """Open a stream to the peer of a dialled connection. Raises `HandshakeError` or `OSError`."""
         if not self._dials(connection):
             raise ConnectionError("this node dials no TCP connection there")
-        async with asyncio.timeout(limits.NET_DIAL_MS / 1000):
-            offer = await _ask(connection, streams.KIND_TCP_STREAM)
-            dialled, sealer, opener = await self._dial(connection, offer)
-        return self._keep_stream(connection, TcpStream(dialled, sealer, opener))
+        return self._keep_stream(
+            connection, TcpStream(*await self._dial(connection, streams.KIND_TCP_STREAM))
+        )
 
     def _keep_stream(self, connection: NodeConnection, stream: TcpStream) -> TcpStream:
         """Have the stream end with the QUIC connection."""
@@ -325,7 +325,7 @@ class TcpConnections:
         while True:
             lasted_s = await self._use_tcp(connection)
             if lasted_s < pause_s:
-                await asyncio.sleep(pause_s * (0.5 + self._rng.random() / 2))
+                await asyncio.sleep(pause_s * random.uniform(0.5, 1))  # noqa: S311  jitter, not secrecy
             elif lasted_s > limits.NET_TCP_RETRY_MAX_MS / 1000:
                 pause_s = limits.NET_TCP_RETRY_MIN_MS / 1000
             pause_s = min(2 * pause_s, limits.NET_TCP_RETRY_MAX_MS / 1000)
@@ -335,9 +335,7 @@ class TcpConnections:
         none."""
         loop = asyncio.get_running_loop()
         try:
-            async with asyncio.timeout(limits.NET_DIAL_MS / 1000):
-                offer = await _ask(connection, streams.KIND_TCP)
-                dialled, sealer, _ = await self._dial(connection, offer)
+            dialled, sealer, _ = await self._dial(connection, streams.KIND_TCP)
         except (HandshakeError, OSError) as error:  # a TimeoutError is an OSError
             log.debug("no TCP connection", address=plain(connection.address), reason=str(error))
             return 0.0
@@ -345,7 +343,7 @@ class TcpConnections:
 
         def lost(unacknowledged: bytes) -> None:
             connection.tcp = None
-            self._owner.channel(connection.alpn).tcp_lost(connection, unacknowledged)
+            self._channel(connection.alpn).tcp_lost(connection, unacknowledged)
             if not over.done():  # nobody waits while the node stops
                 over.set_result(None)
 
@@ -354,22 +352,24 @@ class TcpConnections:
         await over
         return loop.time() - opened_s
 
-    async def _dial(self, connection: NodeConnection, offer: Offer) -> tuple[socket.socket, Sealer, Opener]:
+    async def _dial(self, connection: NodeConnection, kind: bytes) -> tuple[socket.socket, Sealer, Opener]:
+        """Ask for an offer, and use it."""
         loop = asyncio.get_running_loop()
-        host, _, *scope = connection.address
-        family = socket.AF_INET6 if scope else socket.AF_INET
-        dialled = socket.socket(family, socket.SOCK_STREAM)
-        try:
-            dialled.setblocking(False)
-            dialled.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            dialled.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, self._silence_ms)
-            await loop.sock_connect(dialled, (host, offer.port, *scope))
+        async with asyncio.timeout(limits.NET_DIAL_MS / 1000):
+            offer = await _ask(connection, kind)
             sealer, opener = Sealer(offer.dialler_key), Opener(offer.listener_key)
-            await loop.sock_sendall(dialled, offer.token + sealer.seal(b""))
-            opener.check_empty(await _read(dialled, EMPTY_BYTES))
-        except BaseException:
-            dialled.close()
-            raise
+            host, _, *scope = connection.address
+            dialled = socket.socket(socket.AF_INET6 if scope else socket.AF_INET, socket.SOCK_STREAM)
+            try:
+                dialled.setblocking(False)
+                dialled.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                dialled.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, self._silence_ms)
+                await loop.sock_connect(dialled, (host, offer.port, *scope))
+                await loop.sock_sendall(dialled, offer.token + sealer.seal(b""))
+                opener.check_empty(await _read(dialled, EMPTY_BYTES))
+            except BaseException:
+                dialled.close()
+                raise
         return dialled, sealer, opener
 
     # --- the listener's side ----------------------------------------------------------------------
@@ -411,54 +411,51 @@ class TcpConnections:
             except OSError:
                 await asyncio.sleep(limits.NET_TCP_ACCEPT_PAUSE_MS / 1000)
                 continue
-            if len(self._strangers) >= limits.NET_UNAUTHENTICATED:
-                next(iter(self._strangers)).cancel()  # a member takes little time
-            task = loop.create_task(self._prove(accepted, address))
-            self._strangers[task] = None
-            task.add_done_callback(lambda task: self._strangers.pop(task, None))
+            task = self._tasks.start(self._prove(accepted, address))
+            self._strangers.admit(task, None)
+            task.add_done_callback(partial(self._after_proof, accepted, address))
 
-    async def _prove(self, accepted: socket.socket, address: SocketAddress) -> None:
-        """Have the client prove that it has an offer, or close the connection."""
+    def _after_proof(self, accepted: socket.socket, address: SocketAddress, task: asyncio.Task[None]) -> None:
+        """Close the socket of a failed proof. `_prove` can't: it may be cancelled before it starts."""
+        self._strangers.release(task)
         try:
-            async with asyncio.timeout(limits.NET_DIAL_MS / 1000):
-                opening_untrusted = await _read(accepted, OPENING_BYTES)
-                token = opening_untrusted[:TOKEN_BYTES]
-                if token not in self._offers:
-                    raise HandshakeError("malformed", "a TCP connection without an offer")
-                connection, offer, kind = self._offers.pop(token)
-                opener = Opener(offer.dialler_key)
-                opener.check_empty(opening_untrusted[TOKEN_BYTES:])
-                sealer = Sealer(offer.listener_key)
-                await asyncio.get_running_loop().sock_sendall(accepted, sealer.seal(b""))
-            if connection.state is not State.OPEN:
-                raise ConnectionError("the QUIC connection is over")
-            if kind == streams.KIND_TCP_STREAM:
-                stream = self._keep_stream(connection, TcpStream(accepted, sealer, opener))
-                self._owner.channel(connection.alpn).accepted(connection, stream)
-                return
-        except BaseException as error:
+            task.result()
+        except (asyncio.CancelledError, Exception) as error:
             accepted.close()
             if isinstance(error, HandshakeError):
                 self._refuse(address, error)
-            elif not isinstance(error, OSError):
+            elif not isinstance(error, OSError | asyncio.CancelledError):
                 raise
+
+    async def _prove(self, accepted: socket.socket, address: SocketAddress) -> None:
+        """Have the client prove that it has an offer. Raises `HandshakeError` or `OSError`."""
+        async with asyncio.timeout(limits.NET_DIAL_MS / 1000):
+            opening_untrusted = await _read(accepted, OPENING_BYTES)
+            token = opening_untrusted[:TOKEN_BYTES]
+            if token not in self._offers:
+                raise HandshakeError("malformed", "a TCP connection without an offer")
+            connection, offer, kind = self._offers.pop(token)
+            opener = Opener(offer.dialler_key)
+            opener.check_empty(opening_untrusted[TOKEN_BYTES:])
+            sealer = Sealer(offer.listener_key)
+            await asyncio.get_running_loop().sock_sendall(accepted, sealer.seal(b""))
+        if connection.state is not State.OPEN:
+            raise ConnectionError("the QUIC connection is over")
+        if kind == streams.KIND_TCP_STREAM:
+            stream = self._keep_stream(connection, TcpStream(accepted, sealer, opener))
+            self._channel(connection.alpn).accepted(connection, stream)
             return
         if (earlier := self._receivers.get(connection)) is not None:
             earlier.close()
-        self._receivers[connection] = TcpReceiver(
-            accepted,
-            opener,
-            lambda frames: self._received(connection, frames),
-            lambda error: self._refuse(address, error),
-        )
+        received, refused = partial(self._received, connection), partial(self._refuse, address)
+        self._receivers[connection] = TcpReceiver(accepted, opener, received, refused)
 
     def _received(self, connection: NodeConnection, frames: list[bytes]) -> None:
         if connection.state is State.OPEN:  # else the peer was refused in this turn of the loop
-            self._owner.channel(connection.alpn).received(connection, frames)
+            self._channel(connection.alpn).received(connection, frames)
 
     def _refuse(self, address: SocketAddress, error: HandshakeError) -> None:
-        host, port = plain(address)
-        self._refusals.note(error.code, str(error), peer=f"{host}:{port}", dialled=False)
+        self._refusals.note(error.code, str(error), peer=describe(address), dialled=False)
 
 
 async def _ask(connection: NodeConnection, kind: bytes) -> Offer:

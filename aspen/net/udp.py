@@ -1,6 +1,6 @@
 """The UDP socket of the QUIC endpoint, and the addresses of peers: as the socket has them, or behind a relay.
 
-QUIC doesn't depend on what carries its datagrams. The transceiver gives datagrams for a `RelayAddress` to the
+QUIC doesn't depend on what carries its datagrams. The endpoint gives datagrams for a `RelayAddress` to the
 relay client instead of the socket. TLS runs between the two nodes, so a relay can't read what it carries.
 """
 
@@ -21,12 +21,11 @@ SocketAddress = Any
 
 
 def open_udp(host: str, port: int) -> socket.socket:
-    """A bound, non-blocking UDP socket. Raises `OSError`."""
+    """A bound UDP socket. Raises `OSError`."""
     found = socket.getaddrinfo(host or None, port, type=socket.SOCK_DGRAM, flags=socket.AI_PASSIVE)
     family, _, _, _, address = found[0]
     opened = socket.socket(family, socket.SOCK_DGRAM)
     try:
-        opened.setblocking(False)
         if family == socket.AF_INET6:
             opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         # A full buffer loses datagrams, which QUIC takes for congestion.
@@ -126,3 +125,9 @@ def relay_address(relay: str, endpoint_id: EndpointId) -> RelayAddress:
 def relay_of(address: SocketAddress) -> str:
     """The relay in an address; empty for a direct one."""
     return address.relay if isinstance(address, RelayAddress) else ""
+
+
+def describe(address: SocketAddress) -> str:
+    """A peer's address, or its relay, for the log."""
+    host, port = plain(address)
+    return relay_of(address) or f"{host}:{port}"

@@ -1,7 +1,7 @@
 """What a part of a node is, and what all parts share. `aspen.node.node` lists the parts.
 
 A part's constructor creates its objects from the `NodeBase` and from other parts. It binds no port and starts
-no task, and it can't use `consensus.driver` or `Network.endpoint`: these exist once the first part runs.
+no task, and it can't use `consensus.driver`, which exists once the first part runs.
 """
 
 from __future__ import annotations

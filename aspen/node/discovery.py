@@ -85,7 +85,7 @@ class Discovery(Part):
                 on_frame=self._gossip_received,
                 on_unreachable=self._unreachable,
             )
-            network.services.append(service)
+            network.endpoint.serve(service)
 
     def topics(self) -> tuple[bytes, ...]:
         """The gossip topics of the cluster secret in use, and of others that are accepted."""

@@ -30,7 +30,6 @@ from aspen.net.channel import Channel, Service
 from aspen.net.endpoint import ALPN_JOIN, ALPN_TICKET, Endpoint
 from aspen.net.handshake import INCARNATION_BYTES, AuthenticatedPeer, Hello
 from aspen.net.reachable import reachable_addresses
-from aspen.net.refusals import Refusals
 from aspen.raft.core.roster import NO_CLUSTER
 from aspen.raft.node.cluster import Consensus
 from aspen.relay.client import RelayPool
@@ -64,16 +63,15 @@ async def one_service(
         endpoint = Endpoint(
             identity=identity,
             cookies=cookies,
-            services=[service],
             address_book=book,
             relays=relays,
-            refusals=Refusals(time.monotonic, logged=False),
             is_starting=True,  # members dial a node as soon as they have added it
         )
+        channel = endpoint.serve(service)
         bound = await bind_quic(endpoint, config)
         opened.push_async_callback(endpoint.close)
         relays.deliver_to(endpoint)
-        yield endpoint.channel(service.alpn), bound
+        yield channel, bound
 
 
 async def bind_quic(endpoint: Endpoint, config: ClusterBootstrapConfig) -> Address:

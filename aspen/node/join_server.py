@@ -64,7 +64,7 @@ class JoinServer(Part):
         self._wrong_tickets = RateLimiter(a_minute(limits.JOIN_REFUSED_A_MINUTE))
         self._logged = RateLimiter(a_minute(limits.JOIN_LOGGED_A_MINUTE))
         self._paused_until_s = 0.0
-        network.services += [
+        services = [
             Service(
                 alpn=ALPN_JOIN,
                 hello=network.hello,
@@ -83,6 +83,8 @@ class JoinServer(Part):
                 on_stream=partial(self._serve, by_ticket=True),
             ),
         ]
+        for service in services:
+            network.endpoint.serve(service)
 
     def metrics(self) -> Iterator[Metric]:
         meaning = "Requests of nodes to join the cluster, by result."

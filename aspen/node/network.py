@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections import Counter
 from collections.abc import Iterator
-from functools import cached_property
 
 import structlog
 from prometheus_client.metrics_core import Metric
@@ -24,18 +23,21 @@ log = structlog.get_logger("aspen.node")
 
 
 class Network(Part):
-    """A part with a protocol of its own adds it to `services` in its constructor."""
+    """A part with a protocol of its own gives it to `endpoint.serve` in its constructor."""
 
     def __init__(self, node: NodeBase) -> None:
         super().__init__(node)
         self.incarnation = os.urandom(INCARNATION_BYTES)
         self.relays = RelayPool(node.identity, node.cookies.authenticators(COOKIE_CONTEXT))
-        self.services: list[Service] = []
-
-    @cached_property
-    def endpoint(self) -> Endpoint:
-        """An endpoint's protocols are fixed, so it is created at the start, when all have been added."""
-        node, config = self.node, self.node.config
+        config, consensus = node.config, node.consensus
+        self.endpoint = Endpoint(
+            identity=node.identity,
+            cookies=node.cookies,
+            address_book=node.address_book,
+            relays=self.relays,
+            # A leader must notice a broken connection before its followers miss it.
+            tcp_silence_ms=max(1, config.election_timeout_min_ms // 3) if config.raft_tcp else 0,
+        )
         raft = Service(
             alpn=ALPN_RAFT,
             hello=self.hello,
@@ -44,25 +46,12 @@ class Network(Part):
             may_repeat=lambda frame: self.transport.may_repeat(frame),
             on_frame=lambda peer, frame: self.transport.frame_received(peer, frame),
             on_unreachable=lambda endpoint_id: self.transport.peer_unreachable(endpoint_id),
-            on_refused=node.consensus.refused_by,
+            on_refused=consensus.refused_by,
             on_connected=self._connected,
-            on_stream=lambda peer, stream: node.consensus.shell.offers.serve(peer.node_id, stream),
+            on_stream=lambda peer, stream: consensus.shell.offers.serve(peer.node_id, stream),
         )
-        return Endpoint(
-            identity=node.identity,
-            cookies=node.cookies,
-            services=[raft, *self.services],
-            address_book=node.address_book,
-            relays=self.relays,
-            # A leader must notice a broken connection before its followers miss it.
-            tcp_silence_ms=max(1, config.election_timeout_min_ms // 3) if config.raft_tcp else 0,
-        )
-
-    @cached_property
-    def transport(self) -> RaftTransport:
-        consensus = self.node.consensus
-        return RaftTransport(
-            self.endpoint.channel(ALPN_RAFT),
+        self.transport: RaftTransport = RaftTransport(
+            self.endpoint.serve(raft),
             consensus.node_id,
             consensus.endpoint_of,
             on_message=lambda message: consensus.shell.receive(message),
@@ -113,4 +102,7 @@ class TcpPort(Part):
             try:
                 self._network.endpoint.accept_tcp()
             except OSError as error:
-                log.warning("members replicate to this node by QUIC: no TCP port", reason=error.strerror)
+                log.warning(
+                    "members replicate to this node by QUIC: no TCP port",
+                    reason=os.strerror(error.errno or 0),
+                )

@@ -49,7 +49,7 @@ class NodeProfiles(Part):
     def __init__(self, node: NodeBase, network: Network) -> None:
         super().__init__(node)
         self._consensus, self._network = node.consensus, network
-        network.services.append(
+        network.endpoint.serve(
             Service(alpn=ALPN_PROFILE, hello=network.hello, admit=self.admit, on_stream=self._serve)
         )
         self._busy = False

@@ -144,5 +144,5 @@ class EncryptedDns(Part):
         # connections between nodes (RFC 9000 §21.11).
         seed = blake3.blake3(self.node.identity.seed, derive_key_context=_RESET_CONTEXT).digest()
         doq = DoqServer(answers, certificates, Identity.from_seed(seed))
-        self.opened.callback(doq.close)
-        doq.start(sock)
+        self.opened.callback(doq.stop)
+        doq.listen(sock)

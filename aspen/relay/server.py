@@ -84,7 +84,7 @@ class RelayServer:
     ) -> None:
         """`certified` returns the names in the current certificate."""
         self.hub = core.Hub(bounds or core.RelayLimits())
-        self.refusals = Refusals(time.monotonic)
+        self.refusals = Refusals()
         self._probes: asyncio.DatagramTransport | None = None
         self._access = access
         self._certified = certified

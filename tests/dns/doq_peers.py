@@ -1,6 +1,6 @@
 """A server of DNS over QUIC on loopback, and a client that can break every rule."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 
 import dns.message
 from aioquic.asyncio.client import connect
@@ -65,18 +65,24 @@ class Client(QuicConnectionProtocol):
 
 
 class Doq:
-    connections = property(lambda self: self.server.connection_count)
-    answered = property(lambda self: self.server.answered)
-    refused = property(lambda self: self.server.refused)
-    closing_codes = property(lambda self: self.server.errors)
+    connections = property(lambda self: len(self.server.held))
+    answered = property(lambda self: sum(len(client.ended) for client in self.clients))
+    refused = property(lambda self: self.server.held.refused)
+    closing_codes = property(lambda self: Counter(each.quic.closing.error_code for each in self.closed))
 
     def __init__(self, served, folder, host="127.0.0.1", defer=None):
         self.folder, answers = folder, MessageAnswers(served.view, Padding.EDNS, defer=defer)
         self.server = DoqServer(answers, self_signed(folder), Identity.generate())
-        self.port, self.close = self.server.start(bind_udp(host, 0, 1)[0])[1], self.server.close
+        self.port, self.close = self.server.listen(bind_udp(host, 0, 1)[0])[1], self.server.stop
+        self.clients, self.closed = [], []
+        self.server._closed = self.closed.append
+
+    def _new_client(self, quic, **options):
+        self.clients.append(Client(quic, **options))
+        return self.clients[-1]
 
     def client(self, alpn="doq", **options):
         """Its idle time is long: what ends a connection is the server's."""
         trust = {"server_name": "localhost", "cafile": ca_file(self.folder)}
         options["configuration"] = QuicConfiguration(alpn_protocols=[alpn], idle_timeout=36_000, **trust)
-        return connect("127.0.0.1", self.port, create_protocol=Client, **options)
+        return connect("127.0.0.1", self.port, create_protocol=self._new_client, **options)

@@ -25,7 +25,7 @@ from aspen.net import endpoint
 from aspen.net.address_book import AddressBook
 from aspen.net.channel import Service
 from aspen.net.handshake import Credentials, DiallerHandshake, Hello
-from aspen.net.quic_internals import dialler_configuration
+from aspen.net.quic_internals import configuration
 from aspen.net.records import Offer
 from aspen.net.tcp import TcpStream
 
@@ -113,12 +113,11 @@ class Station:
             self.endpoint = endpoint.Endpoint(
                 identity=self.identity,
                 cookies=cookie and ClusterSecrets.of([cookie]),
-                services=[service],
                 address_book=self.book,
                 relays=relay and relay.serve(self),
                 tcp_silence_ms=silence_ms,
             )
-        self.channel, self._transceiver = self.endpoint.channel(service.alpn), self.endpoint._transceiver
+        self.channel = self.endpoint.serve(service)
 
     @asynccontextmanager
     async def at(self, host: str = "127.0.0.1", port: int = 0):
@@ -180,10 +179,10 @@ class Station:
 
     def holds(self) -> SimpleNamespace:
         """How many it has of what must not pile up; unproven connections count, too."""
-        connections, tcp = self._transceiver.connections, self.endpoint._tcp
+        connections, tcp = self.endpoint.held, self.endpoint._tcp
         return SimpleNamespace(
             connections=len(connections),
-            connection_ids=len(self._transceiver._demultiplexer),
+            connection_ids=len(self.endpoint._by_id),
             links=len(self.channel._links),
             streams=sum(len(each.streams._streams) for each in connections),
             tcp=len(tcp._diallers) + len(tcp._receivers),
@@ -192,7 +191,7 @@ class Station:
     @property
     def connection(self):
         """The only one."""
-        (connection,) = self._transceiver.connections
+        (connection,) = self.endpoint.held
         return connection
 
     def sending_key(self) -> bytes:
@@ -201,20 +200,22 @@ class Station:
     def received_bytes(self, stream) -> SimpleNamespace:
         """What has `arrived` on the stream; what is `used` of the connection's window, and `freed` again."""
         window = self.connection.quic._receive_window
-        return SimpleNamespace(arrived=stream._arrived_bytes, used=window.used, freed=window._handled)
+        arrived = stream._read_bytes + len(stream._unread)
+        return SimpleNamespace(arrived=arrived, used=window.used, freed=window._handled)
 
     def begins_handshake(self, other: Station) -> None:
-        self._transceiver.dial(other.id, other.address, RAFT)
+        self.endpoint._dial(RAFT, other.id, other.address)
 
     def tap(self, carry) -> None:
         """From now on its datagrams go to `carry(wire, datagram, address)`."""
-        self._transceiver._put_on_wire = partial(carry, self._transceiver._put_on_wire)
+        wire = partial(self.endpoint._send, ancillary=())
+        self.endpoint._send = lambda datagram, address, ancillary: carry(wire, datagram, address)
 
     def kill(self) -> None:
         """End without a word, as a killed process does: the port is free, nobody was told."""
-        with self._transceiver._socket as udp:
+        with self.endpoint._socket as udp:
             asyncio.get_running_loop().remove_reader(udp.fileno())
-        self._transceiver._socket = None
+        self.endpoint._socket = None
 
     def tcp_socket(self) -> socket.socket:
         return (self.connection.tcp or self.endpoint._tcp._receivers[self.connection])._socket
@@ -229,7 +230,7 @@ class Station:
 
     async def is_offered_tcp(self) -> Offer:
         """An offer that nobody has used, asked for as a member with the setting does."""
-        dialled = next(each for each in self._transceiver.connections if each.dialled)
+        dialled = next(each for each in self.endpoint.held if each.dialled)
         with closing(dialled.streams.open(b"\x02")) as stream:
             return Offer.decode(await soon(stream.receive()))
 
@@ -276,7 +277,7 @@ class Stranger:
     @classmethod
     async def dials(cls, stack: AsyncExitStack, target: Station, alpn: str = RAFT) -> Stranger:
         """TLS is finished, nothing else."""
-        connecting = connect(*target.address, configuration=dialler_configuration(alpn, 60, 1200))
+        connecting = connect(*target.address, configuration=configuration([alpn], 60))
         return cls(await stack.enter_async_context(connecting), target)
 
     def _note(self, event) -> None:

@@ -1,7 +1,5 @@
 """Where peers may be found, best guess first, and no more of it than fits."""
 
-import itertools
-
 from aspen.limits import ADDRESS_BOOK_PEERS, ADDRESSES_PER_PEER
 from aspen.net.address_book import AddressBook
 
@@ -10,7 +8,7 @@ PEER = b"P" * 32
 
 def told(*entries: str) -> AddressBook:
     """Each entry is a host of the peer, and who told of it."""
-    book = AddressBook(itertools.count().__next__)
+    book = AddressBook()
     for host, source in map(str.split, entries):
         book.add(PEER, (host, 1), source)
     return book

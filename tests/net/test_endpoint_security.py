@@ -114,9 +114,10 @@ async def test_a_client_that_never_finishes_its_handshake_times_out(turn_clock, 
     assert not b.holds().connections
 
 
-async def test_in_a_crowd_addresses_are_proven_and_the_oldest_makes_room(a, b, stranger, monkeypatch):
+async def test_in_a_crowd_addresses_are_proven_and_the_oldest_makes_room(a, station, stranger, monkeypatch):
     monkeypatch.setattr("aspen.limits.NET_RETRY_ABOVE", 2)
     monkeypatch.setattr("aspen.limits.NET_UNAUTHENTICATED", 3)
+    b = await station(2)
     crowd = [await stranger(b) for _ in range(3)]
     await a.knows(b).tells(b)
     assert await crowd[0].closed_by_peer() == "too_many"
@@ -124,8 +125,9 @@ async def test_in_a_crowd_addresses_are_proven_and_the_oldest_makes_room(a, b, s
     assert b.holds().connections == 3  # two of the crowd, and a
 
 
-async def test_connections_are_bounded(a, b, stranger, monkeypatch):
+async def test_connections_are_bounded(a, station, stranger, monkeypatch):
     monkeypatch.setattr("aspen.limits.NET_CONNECTIONS", 2)
+    b = await station(2)
     for _ in range(2):
         await stranger(b)
     a.knows(b).send(b, b"late")

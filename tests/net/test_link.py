@@ -21,14 +21,13 @@ def linked(addresses: int = 1):
     network, book = Mock(family=socket.AF_INET, now=lambda: network.time, time=0.0, open=[]), AddressBook()
     network.ways_to, network.drop = lambda _: ["wss://a/relay", "wss://b/relay"], network.open.remove
 
-    def dial(key, address, alpn):
+    def dial(key, address):
         network.open.append(Mock(address=address, announced=False, refused_by=None, is_idle=True))
         return network.open[-1]
 
-    network.dial = dial
     for n in range(addresses):
         book.add(PEER, (f"192.0.2.{n}", 7300), "manual")
-    return network, Dialler("test", network, book, network, Mock(), Mock()), Link(PEER)
+    return network, Dialler("test", network, dial, book, network, Mock(), Mock()), Link(PEER)
 
 
 async def test_a_direct_dial_is_followed_by_the_relay_and_a_direct_connection_replaces_that():

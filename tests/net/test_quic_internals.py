@@ -15,8 +15,14 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from aspen import limits
 from aspen.identity import Identity
-from aspen.net import quic_internals
-from aspen.net.quic_internals import QuicPipe, ReceiveWindow, ResetTokens, certified_key, make_certificate
+from aspen.net.quic_internals import (
+    QuicPipe,
+    ReceiveWindow,
+    ResetTokens,
+    certified_key,
+    configuration,
+    make_certificate,
+)
 
 ADDRESS = ("127.0.0.1", 7300)
 
@@ -26,13 +32,11 @@ class Pair:
 
     def __init__(self):
         self.identity, self.now = Identity.generate(), 100.0
-        dialling = quic_internals.dialler_configuration("x/1", 5, 1200)
-        self.dialler = QuicPipe(dialling, reset_tokens=ResetTokens(Identity.generate()))
-        self.listener = QuicPipe(
-            quic_internals.listener_configuration(self.identity, ["x/1"], 5, 1200),
-            reset_tokens=ResetTokens(self.identity),
-            original_destination_connection_id=self.dialler.original_destination_connection_id,
-        )
+        certificate, key = make_certificate(self.identity)
+        listening = configuration(["x/1"], 5, certificate=certificate, private_key=key)
+        self.dialler = QuicPipe(configuration(["x/1"], 5), ResetTokens(Identity.generate()))
+        ids = self.dialler.original_destination_connection_id, None
+        self.listener = QuicPipe(listening, ResetTokens(self.identity), ids)
         self.dialler.connect(ADDRESS, self.now)
 
     def carry(self, side, other):
@@ -63,7 +67,7 @@ def pair():
 
 def test_the_attributes_exist():
     used = """_ack_delay _close_event _close_pending _handshake_done_pending _host_cids _local_max_data _loss
-        _local_max_stream_data_bidi_local _local_max_stream_data_bidi_remote _local_max_streams_bidi _peer_cid
+        _local_max_stream_data_uni _local_max_streams_bidi _local_max_streams_uni _network_paths _peer_cid
         _on_max_stream_data_delivery _ping_pending _probe_pending _replenish_connection_ids _spaces _state
         _retire_connection_ids _streams _write_stream_limits"""
     plain = QuicConnection(configuration=QuicConfiguration())
@@ -155,9 +159,7 @@ def test_a_bidirectional_stream_is_stopped_by_its_own_window_until_it_is_read(pa
             pair.now += 0.01
             if not pair.carry(pair.dialler, pair.listener) + pair.carry(pair.listener, pair.dialler):
                 break
-        arrived = pair.received_bytes()
-        pair.listener.handled(arrived)
-        got += arrived
+        got += pair.received_bytes()
         assert got == limits.NET_STREAM_WINDOW_BYTES + (read if read > 1 else 0)
 
 
@@ -177,7 +179,7 @@ def test_a_stream_is_finished_when_both_ends_are_and_makes_room_for_another(pair
 def test_a_stream_cut_on_both_ways_is_not_quiet_until_the_peer_knows(pair):
     pair.dialler.send_stream_data(4, bytes(5000))
     pair.settle(2, after_s=1)
-    assert pair.listener.received_end(4) == 5000
+    assert pair.received_bytes() == 5000
     for cut in (lambda: pair.dialler.reset_stream(4, 1), lambda: pair.dialler.stop_receiving(4)):
         assert pair.dialler.is_quiet(pair.now)
         cut()
