@@ -21,7 +21,7 @@ from aspen.identity import Address
 from aspen.metric_shapes import counter, counters, gauge, histograms
 from aspen.net.reachable import reachable_addresses
 from aspen.node.base import NodeBase, Part
-from aspen.pkarr.client import DhtSource, PkarrRelayClient, Publisher, RelayOrDht, Resolver
+from aspen.pkarr.client import DhtSource, PkarrPlace, PkarrRelayClient, Publisher, Resolver
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.core.records import EndpointInfo, parse_address
 from aspen.pkarr.dht import DhtClient, parse_bootstrap
@@ -175,7 +175,7 @@ class OwnPacket(Part):
         iroh = node.config.iroh
         urls = (iroh.pkarr_relays or [DEFAULT_RELAY]) if iroh.enable_pkarr and iroh.enable_pkarr_relay else []
         self._relays = [PkarrRelayClient(url) for url in dict.fromkeys(urls)]
-        self._places: list[RelayOrDht] = [*self._relays]
+        self._places: list[PkarrPlace] = [*self._relays]
         if dht is not None and iroh.enable_pkarr and iroh.enable_pkarr_dht:
             self._places.append(DhtSource(dht.client))
         self.resolver = Resolver(self._places)

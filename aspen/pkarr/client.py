@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Self, TypeVar
 
@@ -17,7 +16,7 @@ import structlog
 from yarl import URL
 
 from aspen import limits
-from aspen.dns.client import DnsClient
+from aspen.dns.client import DnsClient, PlainDns
 from aspen.dns.wire.message import TXT
 from aspen.dns.wire.name import name_from_text
 from aspen.errors import ConfigError, DnsWireError, InputError, NetworkError, PacketError
@@ -32,6 +31,8 @@ log = structlog.get_logger("aspen.pkarr.publisher")
 
 T = TypeVar("T")
 
+DEFAULT_ORIGIN: Final = "dns.iroh.link"
+
 
 class DnsSource:
     """A DNS server, which is asked for TXT records at `_iroh.<key>.<origin>`.
@@ -40,14 +41,14 @@ class DnsSource:
     That is enough to find an address to dial, because the peer there must prove that it has the key.
     """
 
-    def __init__(self, origin: str, client: DnsClient) -> None:
-        """Raises `ConfigError`."""
+    def __init__(self, origin: str = DEFAULT_ORIGIN, client: DnsClient | None = None) -> None:
+        """Without `client`, the servers of `/etc/resolv.conf` are asked. Raises `ConfigError`."""
         self._origin = origin.strip(".")
         try:
             name_from_text(f"{LABEL}.{'y' * 52}.{self._origin}")
         except DnsWireError as error:
             raise ConfigError(f"not the origin of keys: {origin!r}: {error}") from None
-        self._client = client
+        self._client = client or PlainDns()
         self.name = f"dns:{self._origin or '.'}"
 
     async def find_info(self, public_key: bytes) -> EndpointInfo | None:
@@ -69,23 +70,25 @@ class PkarrRelayClient:
     (`https://relay.pkarr.org`). Packets from a relay are verified, and at most the size of one is read.
     """
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, *, timeout_ms: int = limits.PKARR_RELAY_MS) -> None:
         """Raises `ConfigError` if `url` is no HTTP URL."""
         self.url = parse_relay_url(url)
         self.name = str(self.url)
+        self._timeout = aiohttp.ClientTimeout(
+            total=timeout_ms / 1_000, sock_connect=min(limits.CLIENT_CONNECT_MS, timeout_ms) / 1_000
+        )
         self._session: aiohttp.ClientSession | None = None
         self._checked = b""
         """Signature of the last packet that the relay accepted while it had no more recent one."""
 
     async def __aenter__(self) -> Self:
-        timeout = aiohttp.ClientTimeout(
-            limits.PKARR_RELAY_MS / 1_000,
-            sock_connect=min(limits.CLIENT_CONNECT_MS, limits.PKARR_RELAY_MS) / 1_000,
-        )
-        self._session = aiohttp.ClientSession(timeout=timeout)
+        self._session = aiohttp.ClientSession(timeout=self._timeout)
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
         if self._session is not None:
             await self._session.close()
             self._session = None
@@ -103,7 +106,7 @@ class PkarrRelayClient:
             raise self._error(status, body)
         # iroh's relay also answers 204 for an older packet, which it drops.
         try:
-            stored = await self.find(packet.public_key, {"Cache-Control": "no-cache"})
+            stored = await self._find(packet.public_key, {"Cache-Control": "no-cache"})
         except NetworkError:
             if not is_taken:
                 raise
@@ -115,8 +118,11 @@ class PkarrRelayClient:
         self._checked = packet.signature
         return None
 
-    async def find(self, public_key: bytes, headers: Mapping[str, str] | None = None) -> SignedPacket | None:
+    async def find(self, public_key: bytes) -> SignedPacket | None:
         """The packet that the relay has under a key, verified. Raises `NetworkError`."""
+        return await self._find(public_key, {})
+
+    async def _find(self, public_key: bytes, headers: dict[str, str]) -> SignedPacket | None:
         status, body = await self._request("GET", encode_key(public_key), headers=headers)
         if status == 404:
             return None
@@ -202,7 +208,7 @@ class DhtSource:
         return stored.newer
 
 
-RelayOrDht = PkarrRelayClient | DhtSource
+PkarrPlace = PkarrRelayClient | DhtSource
 """Where packets are published and found."""
 
 
@@ -213,10 +219,16 @@ class Resolver:
     up: a fast source may have an old packet. DNS answers count only if no source has a packet.
     """
 
-    def __init__(self, sources: Sequence[RelayOrDht], dns: Sequence[DnsSource] = ()) -> None:
+    def __init__(
+        self,
+        sources: Sequence[PkarrPlace],
+        dns: Sequence[DnsSource] = (),
+        *,
+        timeout_ms: int = limits.PKARR_RESOLVE_MS,
+    ) -> None:
         self._sources = tuple(sources)
         self._dns = tuple(dns)
-        self._timeout_s = limits.PKARR_RESOLVE_MS / 1_000
+        self._timeout_s = timeout_ms / 1_000
 
     async def resolve(self, public_key: bytes) -> ResolvedKey:
         """Never raises: `failures` has a line for each source that failed."""
@@ -272,11 +284,13 @@ class Publisher:
     def __init__(
         self,
         identity: Identity,
-        targets: Sequence[RelayOrDht],
+        targets: Sequence[PkarrPlace],
         records: Callable[[], Sequence[str]],
         *,
         wall_us: Callable[[], int],
-        republish_ms: int,
+        republish_ms: int = limits.PKARR_REPUBLISH_MS,
+        retry_ms: int = limits.PKARR_PUBLISH_RETRY_MS,
+        chance: Callable[[], float] = random.random,
     ) -> None:
         """`records` is called before each publication and returns lines for `build_message`."""
         self._identity = identity
@@ -284,10 +298,12 @@ class Publisher:
         self._records = records
         self._wall_us = wall_us
         self._republish_ms = republish_ms
-        self._retry_ms = min(limits.PKARR_PUBLISH_RETRY_MS, republish_ms)
+        self._retry_ms = min(retry_ms, republish_ms)
+        self._chance = chance
         self._packet: SignedPacket | None = None
         self._floor_us = 0
         self._changed = asyncio.Event()
+        self._everywhere = asyncio.Event()
         self._tasks = Tasks()
         self.progress = {target.name: PublishProgress() for target in self._targets}
 
@@ -297,6 +313,10 @@ class Publisher:
 
     async def close(self) -> None:
         await self._tasks.stop()
+
+    async def wait_published(self) -> None:
+        """Returns once each target has accepted a packet."""
+        await self._everywhere.wait()
 
     def changed(self) -> None:
         """Publish now: `records` may return something else."""
@@ -318,7 +338,7 @@ class Publisher:
             self._packet = packet = SignedPacket.sign(self._identity, message, timestamp_us)
         return packet
 
-    async def publish_once(self, target: RelayOrDht) -> bool:
+    async def publish_once(self, target: PkarrPlace) -> bool:
         """Publish at one target now. Returns whether it accepted the packet."""
         progress = self.progress[target.name]
         try:
@@ -334,9 +354,11 @@ class Publisher:
             return False
         progress.published = packet
         progress.failures, progress.error = 0, ""
+        if all(each.published is not None for each in self.progress.values()):
+            self._everywhere.set()
         return True
 
-    async def _keep(self, target: RelayOrDht) -> None:
+    async def _keep(self, target: PkarrPlace) -> None:
         while True:
             changed = self._changed
             try:
@@ -348,12 +370,14 @@ class Publisher:
             pause_ms = self._republish_ms
             if not published:
                 pause_ms = min(self._retry_ms << min(max(failures - 1, 0), 20), self._republish_ms)
-            pause_s = pause_ms * (0.9 + 0.2 * random.random()) / 1_000  # noqa: S311 (spread, not secrecy)
-            with suppress(TimeoutError):
+            pause_s = pause_ms * (0.9 + 0.2 * self._chance()) / 1_000
+            try:
                 async with asyncio.timeout(pause_s):
                     await changed.wait()
+            except TimeoutError:
+                pass
 
-    def _failed(self, progress: PublishProgress, target: RelayOrDht, reason: str) -> None:
+    def _failed(self, progress: PublishProgress, target: PkarrPlace, reason: str) -> None:
         progress.failures += 1
         if progress.error != reason:  # log a repeated failure once
             log.warning("not published", target=target.name, reason=reason)

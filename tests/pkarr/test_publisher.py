@@ -49,14 +49,12 @@ class Place:
 
 
 @pytest.fixture
-async def world(monkeypatch):
+async def world():
     """A clock and a record, and `start` for a publisher of that."""
 
     def start(*places: Place, republish_ms: int = 600_000, retry_ms: int = 1) -> Publisher:
-        times = {"wall_us": lambda: made.now_us, "republish_ms": republish_ms}
-        monkeypatch.setattr("aspen.limits.PKARR_PUBLISH_RETRY_MS", retry_ms)
-        monkeypatch.setattr("aspen.pkarr.client.random", SimpleNamespace(random=lambda: 0.5))
-        made.publisher = Publisher(ALICE, places, lambda: [made.record], **times)
+        times = {"wall_us": lambda: made.now_us, "republish_ms": republish_ms, "retry_ms": retry_ms}
+        made.publisher = Publisher(ALICE, places, lambda: [made.record], chance=lambda: 0.5, **times)
         made.publisher.start()
         return made.publisher
 
@@ -153,12 +151,11 @@ async def test_what_is_not_the_keys_packet_is_not_believed_nor_read_whole(relay)
             await relay.find(KEY)
 
 
-async def test_a_relay_that_is_away_or_silent_is_unreachable(monkeypatch):
-    monkeypatch.setattr("aspen.limits.PKARR_RELAY_MS", 100)
+async def test_a_relay_that_is_away_or_silent_is_unreachable():
     with socket.socket() as away, socket.create_server(("127.0.0.1", 0)) as silent:
         away.bind(("127.0.0.1", 0))
         for end in (away, silent):
-            async with PkarrRelayClient("http://{}:{}".format(*end.getsockname())) as client:
+            async with PkarrRelayClient("http://{}:{}".format(*end.getsockname()), timeout_ms=100) as client:
                 with refused(NetworkError, "relay_unreachable"):
                     await client.publish(OLD)
 
@@ -180,10 +177,9 @@ async def test_the_most_recent_wins_though_it_comes_last():
     assert found.info == EndpointInfo((("192.0.2.1", 7300),))
 
 
-async def test_a_source_that_fails_or_hangs_is_a_line_and_no_obstacle(monkeypatch):
+async def test_a_source_that_fails_or_hangs_is_a_line_and_no_obstacle():
     places = [Place("failing", fail=1), Place("hanging", NEW, delay_s=60), Place("good", OLD)]
-    monkeypatch.setattr("aspen.limits.PKARR_RESOLVE_MS", 10)
-    found = await Resolver(places).resolve(KEY)  # the others answer before any timer
+    found = await Resolver(places, timeout_ms=10).resolve(KEY)  # the others answer before any timer
     assert found.source == "good"
     assert found.failures == ("failing: nobody there", "hanging: no answer in 0.01 seconds")
 

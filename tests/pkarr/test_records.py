@@ -78,11 +78,10 @@ def test_owners_are_normalised_under_the_key():
             ]
 
 
-def test_ttl_and_class_are_optional_in_any_order_and_a_record_given_twice_is_published_once(monkeypatch):
+def test_ttl_and_class_are_optional_in_any_order_and_a_record_given_twice_is_published_once():
     for middle in ("30 A", "IN A", "30 IN A", "in 30 a"):
         assert packet(f"@ {middle} 192.0.2.1") == packet(A) == packet(A, "@ 60 IN A 192.0.2.1")
-    monkeypatch.setattr("aspen.pkarr.core.records.DEFAULT_TTL", 7)
-    assert format_message(build_message(KEY, [A])) == [f"{Z32}.\t7\tIN\tA\t192.0.2.1"]
+    assert format_message(build_message(KEY, [A], default_ttl=7)) == [f"{Z32}.\t7\tIN\tA\t192.0.2.1"]
     assert format_message(build_message(KEY, [])) == []
 
 

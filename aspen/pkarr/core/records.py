@@ -59,7 +59,7 @@ class PkarrRecord(NamedTuple):
     rdata: bytes
 
 
-def build_message(public_key: bytes, records: Iterable[str]) -> bytes:
+def build_message(public_key: bytes, records: Iterable[str], *, default_ttl: int = DEFAULT_TTL) -> bytes:
     """The DNS message that publishes `records` under a key.
 
     Raises `InputError` that names the record and what is wrong with it.
@@ -69,7 +69,7 @@ def build_message(public_key: bytes, records: Iterable[str]) -> bytes:
     unique: dict[tuple[bytes, int, bytes], PkarrRecord] = {}
     for text in records:
         try:
-            record = parse_record(text, zone)
+            record = parse_record(text, zone, default_ttl)
         except InputError as error:
             raise InputError(f"in the record {text!r}: {error}") from None
         unique.setdefault((record.owner, record.rrtype, record.rdata), record)
@@ -91,7 +91,7 @@ def build_message(public_key: bytes, records: Iterable[str]) -> bytes:
     return message
 
 
-def parse_record(text: str, zone: bytes) -> PkarrRecord:
+def parse_record(text: str, zone: bytes, default_ttl: int) -> PkarrRecord:
     """Parse one line. Owners are relative to the wire name `zone`. Raises `InputError`."""
     found = list(WORD.finditer(text))
     words = [match.group() for match in found]
@@ -114,7 +114,7 @@ def parse_record(text: str, zone: bytes) -> PkarrRecord:
         position += 1
     if position == len(words):
         raise InputError("the type is missing")
-    ttl = DEFAULT_TTL if ttl is None else ttl
+    ttl = default_ttl if ttl is None else ttl
     if not 0 <= ttl <= TTL_MAX:
         raise InputError(f"a TTL is 0 to {TTL_MAX} seconds, not {ttl}")
     if is_quoted(words[position]):
