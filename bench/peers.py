@@ -28,6 +28,7 @@ class EtcdMember:
     pid: int = 0
     cluster_pids: tuple[int, ...] = ()
     """The processes of all members."""
+    followers: tuple[EtcdMember, ...] = ()
 
     @property
     def client_url(self) -> str:
@@ -149,6 +150,7 @@ def etcd(folder: Path, size: int) -> Iterator[EtcdMember]:
             member.pid = processes[-1].pid
         leader = await_leader(members)
         leader.cluster_pids = tuple(member.pid for member in members)
+        leader.followers = tuple(member for member in members if member is not leader)
         yield leader
     finally:
         for process in processes:

@@ -3,7 +3,7 @@
 Both sides take distinct keys over HTTP/1.1 from the same wrk on the same two cores, keep their data on
 the same disk and sync it before they answer. A packet is what an iroh endpoint publishes (about 200 bytes,
 an Ed25519 signature that we verify); etcd gets the same number of bytes under a key of 32. Load goes to
-the leader of either; `follower` sends ours to a node that must forward.
+the leader of either; `follower` sends it to a member of either that must forward.
 """
 
 from __future__ import annotations
@@ -74,30 +74,23 @@ def bench(size: int, folder: Path, *, seconds: int, rounds: int) -> None:
     ):
         leader = ours.leader()
         pids = [node.pid for node in ours]
-        us = load.Side("aspen", leader.addr, packets(leader), pids)
-        etcd = load.Side("etcd", theirs.client_url, etcd_puts(theirs), theirs.cluster_pids)
-
-        def compare(us: load.Side, connections: int) -> tuple[load.Result, load.Result]:
-            return load.compare((us, etcd), folder, connections=connections, seconds=seconds, rounds=rounds)
-
-        aspen_result, etcd_result = compare(us, CONNECTIONS)
-        load.report(f"{name}_rps", aspen_result.rps, etcd_result.rps, "etcd")
-        load.report(f"{name}_cpu_us", aspen_result.cpu_us, etcd_result.cpu_us, "etcd")
-        load.report(f"{name}_p50_ms", aspen_result.p50_ms, etcd_result.p50_ms, "etcd")
-        load.report(f"{name}_p99_ms", aspen_result.p99_ms, etcd_result.p99_ms, "etcd")
-        lone, etcd_lone = compare(us, 1)
-        load.report(f"{name}_lone_p50_ms", lone.p50_ms, etcd_lone.p50_ms, "etcd")
-        load.report(f"{name}_lone_p99_ms", lone.p99_ms, etcd_lone.p99_ms, "etcd")
+        targets = {name: (leader, theirs)}
         if size > 1:
-            follower = ours.followers()[0]
-            forwarding = load.Side("follower", follower.addr, packets(follower))
-            for connections, label in ((CONNECTIONS, ""), (1, "_lone")):
-                aspen_result, etcd_result = compare(forwarding, connections)
-                if connections > 1:
-                    load.report(f"{name}_follower_rps", aspen_result.rps, etcd_result.rps, "etcd leader")
-                load.report(
-                    f"{name}_follower{label}_p50_ms", aspen_result.p50_ms, etcd_result.p50_ms, "etcd leader"
+            targets[f"{name}_follower"] = (ours.followers()[0], theirs.followers[0])
+        for prefix, (node, member) in targets.items():
+            sides = (
+                load.Side("aspen", node.addr, packets(node), pids),
+                load.Side("etcd", member.client_url, etcd_puts(member), theirs.cluster_pids),
+            )
+            for label, connections, figures in (
+                (prefix, CONNECTIONS, ("rps", "cpu_us", "p50_ms", "p99_ms")),
+                (f"{prefix}_lone", 1, ("p50_ms", "p99_ms")),
+            ):
+                us, etcd = load.compare(
+                    sides, folder, connections=connections, seconds=seconds, rounds=rounds
                 )
+                for figure in figures:
+                    load.report(f"{label}_{figure}", getattr(us, figure), getattr(etcd, figure), "etcd")
 
 
 def main() -> int:

@@ -28,7 +28,7 @@ from aspen.pkarr.dht import DhtClient, parse_bootstrap
 from aspen.pkarr.dht_network import DhtNetwork, DhtRepublish
 from aspen.pkarr.relay.admin import add_packet_admin
 from aspen.pkarr.relay.publish_policy import LIMITS, PublishPolicy, PublishRules
-from aspen.pkarr.relay.routes import Relay, RelayRules
+from aspen.pkarr.relay.routes import Relay
 from aspen.pkarr.relay.watch import PacketWatch
 from aspen.ratelimit import Rate
 from aspen.services.housekeeping import Duty, PacketExpiry
@@ -52,9 +52,9 @@ class Pkarr(Part):
         self.dht = Dht(node, self) if for_clients or (iroh.enable_pkarr and iroh.enable_pkarr_dht) else None
         self._life = packet_life(config.pkarr)
         self._policy = policy = PublishPolicy(_publish_rules(config), node.settings, node.packets)
-        rules = RelayRules(self._life, config.pkarr.future_secs * 1_000)
-        network = self.dht if for_clients else None
-        self.relay = Relay(node.proposer, node.packets, rules=rules, policy=policy, network=network)
+        network, future_ms = self.dht if for_clients else None, config.pkarr.future_secs * 1_000
+        self.relay = Relay(node.proposer, node.packets, policy, network, life=self._life, future_ms=future_ms)
+        self.opened.callback(self.relay.close)
         events = LmdbPacketEvents(node.store)
         self._watch = PacketWatch(events, lambda: node.consensus.driver.applied_index, policy)
 
@@ -72,10 +72,10 @@ class Pkarr(Part):
         yield PacketExpiry(self.node.proposer, self.node.packets, self._life.retention_ms, tombstones_ms)
 
     def metrics(self) -> Iterator[Metric]:
-        puts = self.relay.puts
-        yield counters("aspen_pkarr_puts", "PUTs of packets, by result.", "outcome", puts.outcomes)
+        relay = self.relay
+        yield counters("aspen_pkarr_puts", "PUTs of packets, by result.", "outcome", relay.outcomes)
         meaning = "Time a PUT spends in each of its stages."
-        yield histograms("aspen_pkarr_put_stage_seconds", meaning, "stage", puts.stages)
+        yield histograms("aspen_pkarr_put_stage_seconds", meaning, "stage", relay.stages)
         meaning = "Requests refused by a rate limit."
         yield counters("aspen_pkarr_rate_limited", meaning, "limit", self._policy.limited, LIMITS)
 

@@ -36,7 +36,6 @@ from aspen.state.packets.table import LmdbPackets
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import STATE_TABLES, Store
 from aspen.tasks import running
-from aspen.tracing import Trace
 
 TIMING = Timing(heartbeat_ms=30, election_min_ms=3_000, election_max_ms=4_500)
 """A busy machine causes no election, so node 1 leads. Tests that want one call `Member.time_out`."""
@@ -192,9 +191,7 @@ class Member:
         return process.name, process.version
 
     async def publish_together(self, puts: Sequence[PacketPut]) -> Sequence[Any]:
-        results = asyncio.get_running_loop().create_future()
-        self.proposer.propose_all(puts, Trace("", False, 0.0), results.set_result)
-        return await results
+        return await asyncio.gather(*map(self.proposer.propose, puts))
 
     @asynccontextmanager
     async def with_duty(self, run: Callable[[int, int], Awaitable[bool]], now_ms=CLOCK.monotonic_ms):

@@ -63,7 +63,7 @@ async def test_packets_that_arrive_together_are_one_entry_once_all_members_know_
         await member.announce(LEVEL)
         assert await entries() == 1
         puts[0] = PacketPut(keys[0], bytes(71) + b"\2" + build_message(keys[0], []))  # it unpublishes the key
-        assert await entries() == 3
+        assert await entries() == 2
         assert [member.packets.get(key) is not None for key in keys] == [True] * 3
 
 

@@ -68,6 +68,15 @@ def test_a_leader_that_slept_does_not_answer_from_the_past(cluster):
     assert leader.read("slept") == (200, b"new")
 
 
+async def test_a_node_that_stops_under_load_loses_nothing(single):
+    (node,), packets = single, [sign(f"put={i}") for i in range(BURST)]
+    outcome = await put_all(packets, [node], kill_after=BURST // 3, kill=node.process.terminate)
+    assert node.process.wait(30) == 0
+    wait_until(lambda: not session_members(node.pid), "all of the node's processes have ended", 30)
+    single.restore()
+    assert await missing_at(node, outcome.acknowledged) == []
+
+
 async def burst(cluster, kill_after, kill):
     """PUTs are in flight at a kill. Returns those that were acknowledged, which every node has afterwards."""
     packets = [sign(f"put={i}") for i in range(BURST)]

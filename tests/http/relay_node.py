@@ -5,9 +5,10 @@ import sys
 import time
 from contextlib import AsyncExitStack, suppress
 
-from http_fakes import Client, Line
+from http_fakes import Answer, Line
 from real_node import real_node
-from signed_packets import KEY, NOW_US, PAYLOAD
+from served_node import Lines
+from signed_packets import KEY, NOW_US, PATH, PAYLOAD
 
 from aspen.config.sections import PkarrConfig
 from aspen.errors import LevelTooLow
@@ -21,7 +22,12 @@ def set_limit(monkeypatch, name: str, value: int) -> None:
             monkeypatch.setattr(module, name, value)
 
 
-class RelayNode(Client):
+def put(payload: bytes, path: str = PATH, fields: str = "") -> bytes:
+    head = f"PUT {path} HTTP/1.1\r\nHost: relay.test\r\n{fields}Content-Length: {len(payload)}\r\n\r\n"
+    return head.encode() + payload
+
+
+class RelayNode(Lines):
     """A client of the node. `write` proposes behind the relay's back."""
 
     def __init__(self, node) -> None:
@@ -38,9 +44,20 @@ class RelayNode(Client):
 
     @property
     def written(self) -> list[bytes]:
-        """The payloads that were proposed, alone or together."""
-        batches = (getattr(each, "packets", None) or [(KEY, each.payload)] for each in self.commands)
-        return [payload for batch in batches for _, payload in batch]
+        """The payloads that were proposed."""
+        return [each.payload for each in self.commands]
+
+    @property
+    def entries(self) -> int:
+        """In the log so far."""
+        return self.node.consensus.driver.applied_index
+
+    async def together(self, *requests: bytes) -> list[Answer]:
+        """The answers to requests that the node reads in one turn of the event loop."""
+        lines = [await self.admitted() for _ in requests]
+        for line, request in zip(lines, requests, strict=True):
+            line.writer.write(request)
+        return [await line.answer() for line in lines]
 
     async def propose(self, command):
         self.commands.append(command)

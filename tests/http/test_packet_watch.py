@@ -9,6 +9,7 @@ from relay_node import relays, set_limit
 from signed_packets import ALICE, BOB, KEY, A, put, somebody
 
 from aspen.limits import HTTP_HEARTBEAT_MS, PKARR_WATCHES_PER_CLIENT
+from aspen.state.commands import encode_command
 from aspen.state.kv.commands import KvSet
 from aspen.state.packets.commands import PacketDelete, PacketsExpire, PacketsPut
 
@@ -27,7 +28,8 @@ class Member:
         self.relay, self.base = relay, relay.node.proposer.freshness().applied_index
 
     async def apply(self, *commands) -> None:
-        await asyncio.gather(*map(self.relay.write, commands))
+        """Each in an entry of its own."""
+        await asyncio.gather(*map(self.relay.node.consensus.propose, map(encode_command, commands)))
 
     async def open(self, target: str, first: int | None = None, **headers: str) -> EventLine:
         if first is not None:

@@ -8,8 +8,21 @@ import dns.message
 import pytest
 import small_dht
 from http_fakes import Line, within
-from relay_node import relays, set_limit
-from signed_packets import ALICE, BOB, KEY, NOW_US, PACKET, PATH, PAYLOAD, edited, later, packet, signed
+from relay_node import put, relays, set_limit
+from signed_packets import (
+    ALICE,
+    BOB,
+    KEY,
+    NOW_US,
+    PACKET,
+    PATH,
+    PAYLOAD,
+    edited,
+    later,
+    packet,
+    signed,
+    somebody,
+)
 
 from aspen.api import Consistency
 from aspen.errors import NoLeader
@@ -331,6 +344,20 @@ async def test_what_is_accepted_is_published_unless_its_records_are_there_alread
     assert client.written == [later(number) for number in range(3)]
     as_to_a_pkarr_relay = await client.put(f"/{ALICE.z32}", packet(later_us=9).payload)
     assert (as_to_a_pkarr_relay.headers["pkarr-dht-stored-nodes"], dht.puts) == ("1", [NOW_US, NOW_US + 9])
+
+
+async def test_of_packets_that_arrive_together_only_those_with_new_records_are_published(dht, start):
+    client, owners = await start(dht.told), [*map(somebody, range(4))]
+    for owner in owners:
+        await client.write(PacketPut(owner.endpoint_id, packet(by=owner).payload))
+    records = [(), ("@ TXT new",)] * 2
+    made = [packet(*records[n], later_us=n + 1, by=owner) for n, owner in enumerate(owners)]
+    answers = await client.together(*(put(each.payload, f"/pkarr/{each.z32}") for each in made))
+    for answer, each in zip(answers, made, strict=True):
+        assert (answer.status, (await client.get(f"/{each.z32}")).body) == (204, each.payload)
+    await client.put(f"/{ALICE.z32}", later(9))  # it is answered when the DHT has it, after the others
+    await within(30, lambda: len(dht.puts) >= 3)
+    assert sorted(dht.puts) == [NOW_US + 2, NOW_US + 4, NOW_US + 9]
 
 
 async def test_what_is_found_elsewhere_is_replicated_by_the_rules_of_a_put(dht, start):

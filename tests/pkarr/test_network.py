@@ -1,6 +1,7 @@
 """The DHT as the relay and DNS see it: memory, bounds, coalescing, publication in turn and in rounds."""
 
 import asyncio
+import copy
 from types import SimpleNamespace
 
 import pytest
@@ -167,7 +168,8 @@ async def test_what_is_remembered_and_what_waits_for_publication_are_bounded(wor
         await world.network.resolve(key)
     assert sum(world.network.known(key)[0] for key in KEYS) == limits.DHT_CACHE_ENTRIES
     for key in KEYS[: limits.DHT_PUBLISH_WAITING + 1]:
-        await world.network.publish(SignedPacket.verified(key, OLD.payload))
+        (other := copy.copy(OLD)).public_key = key  # to sign so many would take long
+        await world.network.publish(other)
     assert (world.network.waiting, world.network.publish_dropped) == (limits.DHT_PUBLISH_WAITING, 1)
 
 

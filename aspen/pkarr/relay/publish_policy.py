@@ -32,39 +32,32 @@ ALLOWED: Final = _LISTS + "allowed/"
 """Settings of the whole cluster: these prefixes and a key's z-base-32; the value is a reason."""
 LIMITS: Final = ("put_per_address", "put_per_key", "put_in_all", "get_per_address", "watches")
 
-UNLIMITED: Final = Rate(0, 0)
-
 
 @dataclass(frozen=True, slots=True)
 class PublishRules:
     """Settings of this node."""
 
-    put_per_address: Rate = UNLIMITED
-    put_per_key: Rate = UNLIMITED
-    put_in_all: Rate = UNLIMITED
-    get_per_address: Rate = UNLIMITED
-    limit_loopback: bool = False
+    put_per_address: Rate
+    put_per_key: Rate
+    put_in_all: Rate
+    get_per_address: Rate
+    limit_loopback: bool
     """Whether rates are limited for clients on this machine too."""
-    trusted_proxies: Sequence[Network] = ()
-    denied: frozenset[bytes] = frozenset()
-    allowed: frozenset[bytes] = frozenset()
+    trusted_proxies: Sequence[Network]
+    denied: frozenset[bytes]
+    allowed: frozenset[bytes]
     """If there are any, here or in the cluster's settings, other keys are refused."""
-    max_packets: int = 0
+    max_packets: int
     """With so many packets, new keys are refused; 0: no limit."""
-    max_bytes: int = 0
+    max_bytes: int
     """The same for their size on disk."""
 
 
 class PublishPolicy:
     """Every check raises `HttpError`: 403, 429 or 507."""
 
-    def __init__(
-        self,
-        rules: PublishRules | None = None,
-        settings: LmdbSettings | None = None,
-        packets: LmdbPackets | None = None,
-    ) -> None:
-        self._rules = rules = rules if rules is not None else PublishRules()
+    def __init__(self, rules: PublishRules, settings: LmdbSettings, packets: LmdbPackets) -> None:
+        self._rules = rules
         self._settings = settings
         self._packets = packets
         self._addresses = ClientAddress(rules.trusted_proxies)
@@ -107,24 +100,20 @@ class PublishPolicy:
         rules, settings = self._rules, self._settings
         if public_key in rules.denied:
             raise HttpError(403, "denied", "this relay accepts no packets under this key")
-        if settings is not None and not settings.any_under(_LISTS):
-            settings = None  # one read instead of three in the usual case
-        if settings is None and not rules.allowed:
-            return
+        if not rules.allowed and not settings.any_under(_LISTS):
+            return  # one read instead of three in the usual case
         z32 = encode_key(public_key)
-        if settings is not None and (reason := settings.get(DENIED + z32)) is not None:
+        if (reason := settings.get(DENIED + z32)) is not None:
             text = reason.decode("utf-8", "replace")
             raise HttpError(403, "denied", text or "this relay accepts no packets under this key")
-        restricted = bool(rules.allowed) or (settings is not None and settings.any_under(ALLOWED))
-        if not restricted or public_key in rules.allowed:
-            return
-        if settings is None or settings.get(ALLOWED + z32) is None:
+        is_restricted = bool(rules.allowed) or settings.any_under(ALLOWED)
+        if is_restricted and public_key not in rules.allowed and settings.get(ALLOWED + z32) is None:
             raise HttpError(403, "not_allowed", "this relay accepts packets only under the keys on its list")
 
     def _check_room(self) -> None:
         """Packets that are being replicated aren't counted yet, so the limit may be exceeded by a few."""
         rules = self._rules
-        if self._packets is None or not (rules.max_packets or rules.max_bytes):
+        if not (rules.max_packets or rules.max_bytes):
             return
         usage = self._packets.usage()
         if rules.max_packets and usage.packets >= rules.max_packets:

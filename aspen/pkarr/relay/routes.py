@@ -16,8 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
-from dataclasses import dataclass, field
+from collections import Counter
 from email.utils import formatdate
 from enum import Enum, StrEnum, auto
 from functools import partial
@@ -26,6 +25,7 @@ from typing import Final, Protocol
 from aiohttp import web
 
 from aspen import errors, limits
+from aspen.histogram import Histogram
 from aspen.http.server.errors import problem
 from aspen.http.server.request import freshness_headers, read_body
 from aspen.http.server.routing import Call, Handler, Router
@@ -33,14 +33,14 @@ from aspen.http.server.service import Request
 from aspen.operations import pkarr
 from aspen.operations.pkarr import RELAY_PAYLOAD, SIGNED_PACKET
 from aspen.pkarr.core.packet import MESSAGE_START, SIGNATURE_BYTES, SignedPacket, order, parse_key
-from aspen.pkarr.core.records import check_answers
 from aspen.pkarr.relay.conditions import Conditions, Validated, etag
-from aspen.pkarr.relay.measures import PutMeasures
 from aspen.pkarr.relay.publish_policy import PublishPolicy
-from aspen.state.commands import Rejected, Result
+from aspen.pkarr.relay.verifier import Verifier
+from aspen.state.commands import Rejected
 from aspen.state.packets.commands import PacketOutcome, PacketPut, PacketReplace, PacketResult
 from aspen.state.packets.table import LmdbPackets, PacketLife, PacketRecord, answer_ttls, cache_ms
 from aspen.state.ports import Consistency, Proposer
+from aspen.tracing import CURRENT
 from aspen.z32 import KEY_CHARS
 
 _KEY_LIKE_CHARS: Final = 40
@@ -103,37 +103,33 @@ class Age(Enum):
     OLDER = auto()
 
 
-@dataclass(frozen=True, slots=True)
-class RelayRules:
-    life: PacketLife = field(default_factory=PacketLife)
-    future_ms: int = limits.PKARR_FUTURE_MS
-    """How far a timestamp may be ahead of this node's clock."""
-
-
-def _wall_us() -> int:
-    return time.time_ns() // 1_000
-
-
 class Relay:
     def __init__(
         self,
         proposer: Proposer,
         packets: LmdbPackets,
+        policy: PublishPolicy,
+        network: PacketNetwork | None,
         *,
-        rules: RelayRules | None = None,
-        policy: PublishPolicy | None = None,
-        network: PacketNetwork | None = None,
-        wall_us: Callable[[], int] = _wall_us,
+        life: PacketLife,
+        future_ms: int,
     ) -> None:
-        """`wall_us` returns microseconds since 1970."""
+        """`future_ms`: how far a timestamp may be ahead of this node's clock."""
         self._proposer = proposer
         self._packets = packets
-        self._rules = rules if rules is not None else RelayRules()
-        self.policy = policy if policy is not None else PublishPolicy()
+        self._policy = policy
         self._network = network
-        self._wall_us = wall_us
+        self._life = life
+        self._future_ms = future_ms
         self._repeat_delay = RepeatDelay()
-        self.puts = PutMeasures()
+        self._verifier = Verifier()
+        self.stages = {name: Histogram() for name in ("receive", "verify", "replicate")}
+        """Of PUTs: until the body has arrived; its checks; until it is on a majority's disks and applied."""
+        self.outcomes: Counter[str] = Counter()
+        """Of PUTs: `stored`, `known` (this packet was stored already), or the code of an error."""
+
+    def close(self) -> None:
+        self._verifier.close()
 
     def add_routes(self, router: Router) -> None:
         router.add({pkarr.PUT: self.put, pkarr.GET: partial(self.get, SIGNED_PACKET)})
@@ -143,14 +139,14 @@ class Relay:
     # --- PUT ----------------------------------------------------------------------------------
 
     async def put(self, call: Call, key_untrusted: str) -> web.StreamResponse:
-        client = self.policy.client_of(call.request)
+        client = self._policy.client_of(call.request)
         try:
-            self.policy.limit_puts(client)
+            self._policy.limit_puts(client)
             outcome = await self._publish(call.request, key_untrusted, client)
         except errors.AspenError as error:
-            self.puts.count(error)
+            self.outcomes[getattr(error, "code", "failed")] += 1
             raise
-        self.puts.count(outcome)
+        self.outcomes[outcome] += 1
         return web.Response(status=204)
 
     async def put_and_report(self, call: Call, key_untrusted: str) -> web.StreamResponse:
@@ -165,67 +161,66 @@ class Relay:
         """Returns the outcome if the packet is replicated; raises the `AspenError` to answer with if not."""
         # 1. Read the body.
         public_key = parse_key(key_untrusted)
-        with self.puts.stage("receive"):
-            payload_untrusted = await read_body(request, limits.PKARR_PAYLOAD_BYTES, code="size")
+        began_s = time.monotonic()
+        payload_untrusted = await read_body(request, limits.PKARR_PAYLOAD_BYTES, code="size")
+        received_s = self._ended("receive", began_s)
+        if (trace := CURRENT.get()) is not None:
+            trace.received_s = received_s
 
         # 2. Check its size, signature, DNS message and timestamp.
-        with self.puts.stage("verify"):
-            packet = SignedPacket(public_key, payload_untrusted)
-            check_answers(packet.message, packet.record_types)
+        packet = await self._verifier.verify(public_key, payload_untrusted)
+        verified_s = self._ended("verify", received_s)
+        if trace is not None:
+            trace.verified_s = verified_s
+        now_us = _wall_us()
+        self._check_future(packet, now_us)
 
-        # 3. and 4. Compare it with the replica, and ask whether it may be published.
+        # 3. Compare it with the replica. If the client names the packet to be replaced, the cluster decides.
         conditions = Conditions.of(request)
-        now_us = self._wall_us()
         stored = self._packets.get(public_key)
-        age = self._judge(packet, stored, now_us, client, conditions.name_packets)
+        age = Age.NEWER if stored is None else self._age(packet, stored, now_us // 1_000)
+        is_refused = age is Age.OLDER and not conditions.name_packets
 
-        # 5. Replicate it.
+        # 4. Ask whether it may be published. What needs no write doesn't count against rate limits.
+        writer = None if is_refused or age is Age.KNOWN else client
+        self._policy.check(public_key, adds_key=stored is None, writer=writer)
+        if stored is not None and is_refused:
+            raise _older(stored.timestamp_us)
         if age is Age.KNOWN:
             return "known"
+
+        # 5. Replicate it. The proposer makes one command of the packets that come together.
         if age is Age.SIGNED_AGAIN:
             await asyncio.sleep(self._repeat_delay.next_ms(now_us // 1_000) / 1_000)
-        with self.puts.stage("replicate"):
-            await self._replicate(packet, conditions)
+        began_s = time.monotonic()
+        await self._replicate(packet, conditions)
+        self._ended("replicate", began_s)
 
         # 6. Publish it in the DHT too. The leader regularly republishes what has been there before.
         if self._network is not None and age is not Age.SIGNED_AGAIN:
             await self._network.publish(packet)
         return "stored"
 
-    def _judge(
-        self,
-        packet: SignedPacket,
-        stored: PacketRecord | None,
-        now_us: int,
-        client: str | None,
-        is_named: bool = False,
-    ) -> Age:
-        """Compare a packet with the replica's, and ask whether it may be published. Only if the client
-        `is_named` the packet to be replaced may it be older. Raises the error to answer with."""
-        self._check_future(packet, now_us)
-        age = Age.NEWER if stored is None else self._age(packet, stored, now_us // 1_000)
-        needs_write = age is not Age.KNOWN and (age is not Age.OLDER or is_named)
-        # What needs no write doesn't count against rate limits.
-        writer = client if needs_write else None
-        self.policy.check(packet.public_key, adds_key=stored is None, writer=writer)
-        if stored is not None and age is Age.OLDER and not is_named:
-            raise _older(stored.timestamp_us)
-        return age
+    def _ended(self, stage: str, began_s: float) -> float:
+        """Note the duration of a stage. Returns the time."""
+        now_s = time.monotonic()
+        self.stages[stage].note(now_s - began_s)
+        return now_s
 
     def _check_future(self, packet: SignedPacket, now_us: int) -> None:
         ahead_us = packet.timestamp_us - now_us
-        if ahead_us > self._rules.future_ms * 1_000:
+        if ahead_us > self._future_ms * 1_000:
             raise errors.PacketError(
                 "timestamp",
                 f"the packet's timestamp is {ahead_us // 1_000_000} seconds ahead of this node's clock; "
-                f"at most {self._rules.future_ms // 1_000} are accepted",
+                f"at most {self._future_ms // 1_000} are accepted",
             )
 
     def _age(self, packet: SignedPacket, stored: PacketRecord, now_ms: int) -> Age:
         new, old = order(packet.payload), stored.order
         if new < old:
             return Age.OLDER
-        if new == old and now_ms - stored.received_at_ms < self._rules.life.renew_ms(stored):
+        if new == old and now_ms - stored.received_at_ms < self._life.renew_ms(stored):
             return Age.KNOWN
         has_same_records = not stored.tombstone and stored.payload[MESSAGE_START:] == packet.message
         return Age.SIGNED_AGAIN if has_same_records else Age.NEWER
@@ -267,7 +262,15 @@ class Relay:
             is_current = True  # this replica has applied the command
 
     async def _propose(self, command: PacketPut | PacketReplace) -> PacketResult:
-        return _checked(await self._proposer.propose(command))
+        """The command's result, unless it is an error."""
+        result = await self._proposer.propose(command)
+        if isinstance(result, Rejected):
+            raise errors.HttpError(400, "rejected", result.reason)
+        if not isinstance(result, PacketResult):
+            raise errors.InvariantViolation("the result is that of another command")
+        if result.outcome is PacketOutcome.OLDER:
+            raise _older(result.timestamp_us)
+        return result
 
     # --- packets from the DHT -----------------------------------------------------------------
 
@@ -276,16 +279,16 @@ class Relay:
 
         Raises `AspenError` if they refuse it, or if it can't be proposed now.
         """
-        self._check_future(packet, self._wall_us())
+        self._check_future(packet, _wall_us())
         stored = self._packets.get(packet.public_key)
-        self.policy.check(packet.public_key, adds_key=stored is None)
+        self._policy.check(packet.public_key, adds_key=stored is None)
         if stored is None or order(packet.payload) > stored.order:
             await self._proposer.propose(PacketPut(packet.public_key, packet.payload))
 
     def admits(self, public_key: bytes) -> bool:
         """Whether a key may publish. If not, its packets aren't fetched from the DHT either."""
         try:
-            self.policy.check(public_key)
+            self._policy.check(public_key)
         except errors.HttpError:
             return False
         return True
@@ -294,8 +297,8 @@ class Relay:
 
     async def get(self, media_type: str, call: Call, key_untrusted: str) -> web.StreamResponse:
         """Answer with the most recent packet that the client's policy lets us find."""
-        client = self.policy.client_of(call.request)
-        self.policy.limit_gets(client)
+        client = self._policy.client_of(call.request)
+        self._policy.limit_gets(client)
         public_key = parse_key(key_untrusted)
         policy = call.query["policy"]
         found, failure = None, None
@@ -344,7 +347,7 @@ class Relay:
 
     def _live(self, stored: PacketRecord | None) -> PacketRecord | None:
         """The stored packet; None if it is unpublished or expired."""
-        if stored is None or stored.tombstone or self._rules.life.is_over(stored, self._wall_us() // 1_000):
+        if stored is None or stored.tombstone or self._life.is_over(stored, _wall_us() // 1_000):
             return None
         return stored
 
@@ -352,7 +355,7 @@ class Relay:
         self, request: Request, found: Validated, media_type: str, headers: dict[str, str]
     ) -> web.StreamResponse:
         headers["ETag"] = tag = etag(found)
-        modified_us = min(found.timestamp_us, self._wall_us())
+        modified_us = min(found.timestamp_us, _wall_us())
         headers["Last-Modified"] = formatdate(modified_us // 1_000_000, usegmt=True)
         headers["Cache-Control"] = f"public, max-age={self._cache_seconds(found, media_type)}"
         headers["Vary"] = "Accept"
@@ -364,14 +367,14 @@ class Relay:
     def _cache_seconds(self, found: Validated, media_type: str) -> int:
         """How long the answer may be cached: for the lowest TTL, or with strict TTLs for the rest of it. At
         `/{key}` there is a minimum, as in the pkarr relay."""
-        message, is_strict = found.payload[MESSAGE_START:], self._rules.life.strict_ttl
+        message, is_strict = found.payload[MESSAGE_START:], self._life.strict_ttl
         if media_type == RELAY_PAYLOAD and not is_strict:
             return cache_ms(message) // 1_000
         if not isinstance(found, PacketRecord):
             return 0  # this node may have kept it for its TTL already
         left_ms = min(1_000 * min(answer_ttls(message), default=0), limits.PKARR_CACHE_MAX_MS)
         if is_strict:
-            left_ms -= self._wall_us() // 1_000 - found.received_at_ms
+            left_ms -= _wall_us() // 1_000 - found.received_at_ms
         return max(0, left_ms) // 1_000
 
 
@@ -395,15 +398,8 @@ class RepeatDelay:
         return 0 if is_alone else -now_ms % limits.PKARR_TOGETHER_MS
 
 
-def _checked(result: Result) -> PacketResult:
-    """The result of a `PacketPut` or `PacketReplace`, unless it is an error."""
-    if isinstance(result, Rejected):
-        raise errors.HttpError(400, "rejected", result.reason)
-    if not isinstance(result, PacketResult):
-        raise errors.InvariantViolation("the result is that of another command")
-    if result.outcome is PacketOutcome.OLDER:
-        raise _older(result.timestamp_us)
-    return result
+def _wall_us() -> int:
+    return time.time_ns() // 1_000
 
 
 def _older(stored_us: int) -> errors.HttpError:

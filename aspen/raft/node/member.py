@@ -7,62 +7,16 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
-import structlog
-
-from aspen.errors import ProposalError
 from aspen.raft.core.admission import ChangeRefusal, Founder, read_marker
 from aspen.raft.core.driver import Driver
 from aspen.raft.core.messages import ConfChangeV2
 from aspen.raft.core.ports import MARKER
 from aspen.raft.core.rawnode import Role
 from aspen.raft.core.roster import CLUSTER_ID_BYTES, Roster
-from aspen.tracing import CURRENT, Trace, check_client
-
-log = structlog.get_logger("aspen.raft")
-
-
-class _Results:
-    """Waits for several results."""
-
-    __slots__ = ("_done", "_left", "_results")
-
-    def __init__(self, count: int, done: Callable[[list[Any]], None]) -> None:
-        self._results: list[Any] = [None] * count
-        self._left = count
-        self._done = done
-
-    def note(self, position: int, result: Any) -> None:
-        self._results[position] = result
-        self._left -= 1
-        if not self._left:
-            try:
-                self._done(self._results)
-            except Exception:  # the driver, which calls this, must go on
-                log.exception("results of writes were not passed on")
-
-
-class _ResultWaiter:
-    """The `Waiter` for one of them. An error is a result, too."""
-
-    __slots__ = ("_all", "_position")
-
-    def __init__(self, results: _Results, position: int) -> None:
-        self._all = results
-        self._position = position
-
-    def done(self) -> bool:
-        return False
-
-    def cancelled(self) -> bool:
-        return False
-
-    def set_result(self, result: Any, /) -> None:
-        self._all.note(self._position, result)
-
-    set_exception = set_result
+from aspen.tracing import CURRENT, check_client
 
 
 class ClusterMember:
@@ -124,16 +78,6 @@ class ClusterMember:
         self.driver.propose(command, result, change=change, trace=CURRENT.get())
         self._pass_time(result)
         return await result
-
-    def propose_all(self, commands: Sequence[bytes], trace: Trace, done: Callable[[list[Any]], None]) -> None:
-        """As `propose`, for commands that have arrived together. `done` gets the result or error of each."""
-        results = _Results(len(commands), done)
-        for position, command in enumerate(commands):
-            waiter = _ResultWaiter(results, position)
-            try:
-                self.driver.propose(command, waiter, trace=trace)
-            except ProposalError as error:
-                waiter.set_exception(error)
 
     async def propose_change(self, change: ConfChangeV2) -> ChangeRefusal | None:
         """Replicate a membership change; None once it is in effect on this node, or why it never will be.

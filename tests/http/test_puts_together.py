@@ -1,0 +1,210 @@
+"""PUTs of packets that arrive together: each has its own answer, however they come and their clients go."""
+
+import asyncio
+import random
+import socket
+
+import pytest
+from http_fakes import Line, within
+from relay_node import put, relays
+from served_node import get
+from signed_packets import BOB, PATH, PAYLOAD, edited, later, packet, somebody
+
+from aspen.errors import StorageError
+from aspen.limits import PKARR_PUT_BATCH
+
+NO_ORDERLY_END = (socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
+
+start = pytest.fixture(relays)
+
+
+def put_of(number: int, *records: str, fields: str = "") -> bytes:
+    made = packet(*records, by=somebody(number))
+    return put(made.payload, f"/pkarr/{made.z32}", fields)
+
+
+async def statuses(line: Line, *requests: bytes) -> list[int]:
+    """Of requests that are sent together on one connection."""
+    await line.send(b"".join(requests))
+    return [(await line.answer()).status for _ in requests]
+
+
+async def test_each_has_its_own_answer_and_those_that_are_written_share_an_entry(start):
+    client = await start(denied_keys=[BOB.z32])
+    await client.put(PATH, PAYLOAD)
+    other = packet(later_us=5).payload
+    cases = [
+        (put_of(1), 204, "stored"),
+        (put(PAYLOAD), 204, "known"),
+        (put(later(-1)), 409, "older"),
+        (put(b"garbage"), 400, "size"),
+        (put(edited(71, b"\1")), 400, "signature"),
+        (put(packet(by=BOB).payload, f"/{BOB.z32}"), 403, "denied"),
+        (put(other), 204, "stored"),
+        (put_of(2), 204, "stored"),
+    ]
+    before = client.entries
+    answers = await client.together(*(request for request, _, _ in cases))
+    for answer, (_, status, outcome) in zip(answers, cases, strict=True):
+        assert answer.status == status if status == 204 else answer.error == (status, outcome)
+        expected = {"stored": 4}.get(outcome, 1)
+        assert await client.metric(f'pkarr_puts_total{{outcome="{outcome}"}}') == expected
+    assert (client.entries - before, (await client.get(PATH)).body) == (1, other)
+
+
+async def test_the_cluster_refuses_one_packet_of_an_entry(start):
+    client = await start()
+    client.open.clear()
+    lines = []
+    for payload in (later(2), later(1), later(3)):
+        lines.append(await client.sent(put(payload)))
+        await within(30, lambda: len(client.commands) == len(lines))
+    before = client.entries
+    client.open.set()
+    assert ([(await line.answer()).status for line in lines], client.entries - before) == ([204, 409, 204], 1)
+
+
+async def test_what_an_entry_for_several_cannot_express_has_its_own(start):
+    client = await start()
+    date = "If-Unmodified-Since: Tue, 14 Nov 2023 22:13:20 GMT\r\n"
+    for number, (fields, entries) in enumerate((("", 1), (date, 2), ("X-Request-Id: mine\r\n", 3))):
+        before = client.entries
+        answers = await client.together(
+            put_of(number, fields=fields), put_of(10 + number), put_of(20 + number)
+        )
+        assert ({answer.status for answer in answers}, client.entries - before) == ({204}, entries), fields
+
+
+async def test_more_of_the_longest_packets_than_an_entry_takes(start):
+    client, count = await start(), PKARR_PUT_BATCH + 2
+    client.open.clear()
+    lines = [await client.sent(put_of(n, "@ TXT " + " ".join(["a" * 250] * 3))) for n in range(count)]
+    await within(30, lambda: len(client.commands) == count)
+    before = client.entries
+    client.open.set()
+    assert ({(await line.answer()).status for line in lines}, client.entries - before) == ({204}, 2)
+
+
+async def test_a_failure_is_answered_to_all_that_it_concerns(start, monkeypatch):
+    def fail(*_):
+        raise failure
+
+    client = await start()
+    for failure, name, status in (  # noqa: B007
+        (StorageError("the disk is gone"), "state.packets.table.LmdbPackets.get", 503),
+        (RuntimeError("a bug"), "pkarr.relay.verifier.check_answers", 500),
+    ):
+        with monkeypatch.context() as patch:
+            patch.setattr(f"aspen.{name}", fail)
+            assert [answer.status for answer in await client.together(put_of(1), put_of(2))] == [status] * 2
+    with monkeypatch.context() as patch:
+        patch.setattr("aspen.limits.RAFT_PENDING_PROPOSALS", 0)
+        assert {each.error for each in await client.together(put_of(1), put_of(2))} == {(503, "overloaded")}
+    assert [answer.status for answer in await client.together(put_of(1), put_of(2))] == [204] * 2
+
+
+async def test_requests_that_come_in_pieces_or_on_one_connection_are_all_answered(node):
+    line, request = await node.sent(), put(later(1))
+    for piece in (request[:30], request[30:-9]):
+        await line.send(piece)
+        await node.get("/")  # so that the piece is read by itself
+    assert await statuses(line, request[-9:]) == [204]
+    assert await statuses(line, *map(put_of, range(7))) == [204] * 7
+
+
+async def test_a_client_that_sends_no_more_gets_its_answers(nodes):
+    node = await nodes.start(HTTP_CONNECTIONS=1)
+    node.held = asyncio.Event()
+    line = await node.sent(put_of(1))
+    await within(30, lambda: bool(node.commands))
+    await line.send(put_of(2))
+    line.writer.write_eof()
+    node.held.set()
+    assert [(await line.answer()).status for _ in range(2)] == [204, 204]
+    assert await asyncio.wait_for(line.ended(), 20)  # an idle connection stays longer
+    await node.admitted()
+
+
+async def test_a_client_that_has_gone_before_it_is_accepted_harms_no_other(nodes):
+    node = await nodes.start(HTTP_CONNECTIONS=2)
+    with socket.create_connection(node.address) as gone:
+        gone.sendall(put_of(1))
+        gone.setsockopt(*NO_ORDERLY_END)
+    assert (await node.exchange(put_of(2))).status == 204
+    await node.admitted()
+
+
+async def test_a_client_that_goes_before_its_answer_is_not_counted_any_more(nodes):
+    nodes.clients_come_from("192.0.2.1")
+    node = await nodes.start(HTTP_CONNECTIONS=1, HTTP_CONNECTIONS_PER_CLIENT=1)
+    node.held = asyncio.Event()
+    line = await node.sent(put_of(1))
+    line.writer.get_extra_info("socket").setsockopt(*NO_ORDERLY_END)
+    await within(30, lambda: bool(node.commands))
+    await line.close()
+    node.held.set()
+    await node.admitted()
+
+
+async def test_a_request_that_is_not_answered_in_time_ends_with_the_node(nodes):
+    node = await nodes.start(SHUTDOWN_MS=200)
+    node.held = asyncio.Event()
+    line = await node.sent(put_of(1))
+    await within(30, lambda: bool(node.commands))
+    await node.stop()
+    assert await asyncio.wait_for(line.ended(), 20)
+
+
+async def use_in_any_way(node, number: int, chance: random.Random) -> None:
+    """Send requests of all kinds on eight connections, and check that each is answered once and in order."""
+    identity, newest = somebody(number), 0
+    path = f"/pkarr/{identity.z32}"
+
+    def request(kind: str) -> tuple[bytes, int, bytes | None]:
+        """With the status and body of its answer. Errors have any body."""
+        nonlocal newest
+        newest += kind == "new"
+        payload = packet(f"@ TXT {newest}", later_us=0 if kind == "older" else newest, by=identity).payload
+        return {
+            "new": (put(payload, path), 204, b""),
+            "older": (put(payload, path), 409, None),
+            "invalid": (put(payload[:-1], path), 400, None),
+            "get": (get(path), 200, payload),
+        }[kind]
+
+    async def read() -> None:
+        while unanswered:
+            (_, status, body), answer = unanswered.pop(0), await line.answer()
+            assert (answer.status, None if body is None else answer.body) == (status, body)
+
+    for end in chance.choices(["leave", "half-close", "read"], k=8):
+        unanswered = [request("new")]
+        line = await node.sent(unanswered[0][0])
+        for count in chance.choices([1, 1, 1, 2, 5], k=chance.randrange(6)):
+            together = [*map(request, chance.choices(["new"] * 3 + ["older", "invalid", "get"], k=count))]
+            data = b"".join(each[0] for each in together)
+            cut = chance.choice([0, 0, chance.randrange(len(data))])
+            for piece in (data[:cut], data[cut:]):
+                await line.send(piece)
+                await asyncio.sleep(0)
+            unanswered += together
+            if chance.random() < 0.7:
+                await read()
+        if end == "half-close":
+            line.writer.write_eof()
+        if end != "leave":
+            await read()
+        assert end != "half-close" or await line.ended()
+        await line.close()
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_each_request_is_answered_once_and_in_order(nodes, seed):
+    nodes.clients_come_from("192.0.2.1")
+    node, chance = await nodes.start(HTTP_CONNECTIONS_PER_CLIENT=48), random.Random(seed)
+    async with asyncio.timeout(60):
+        await asyncio.gather(*(use_in_any_way(node, number, chance) for number in range(6)))
+    await within(30, lambda: not node.connections)
+    for _ in range(48):  # none of the others counts for the client any more
+        await node.admitted()
+    assert (await node.exchange(b"")).status == 503
