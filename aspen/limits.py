@@ -285,6 +285,21 @@ MASTER_MISTAKES: Final = 50  # errors listed; then reading ends
 MASTER_WARNINGS: Final = 50  # listed; the others are counted
 ZONE_COLLECT_NAMES: Final = 2_000  # names of replaced or deleted zones removed by one command
 ZONE_COLLECT_MS: Final = 1_000  # between two checks for such zones
+ZONE_REWRITE_RECORDS: Final = (
+    100_000  # of a zone that is written anew, for a change too large for one command
+)
+ZONE_REWRITE_TRIES: Final = 3  # … while others change it
+HISTORY_AUTHOR_CHARS: Final = 2_048  # a key's name with every octet escaped fits
+HISTORY_MS: Final = 90 * 86_400_000  # an entry is kept
+HISTORY_ZONE_ENTRIES: Final = (
+    10_000  # of one zone; more while it has an import or a deletion of the last week
+)
+HISTORY_ZONE_BYTES: Final = 16 * 1_048_576  # … likewise; several of the largest steps
+HISTORY_BYTES: Final = 512 * 1_048_576  # entries of all zones
+HISTORY_KEPT_MS: Final = 7 * 86_400_000  # replaced and deleted contents are kept
+HISTORY_KEPT_RECORDS: Final = ZONE_RECORDS  # … of all zones; the largest one fits
+HISTORY_CHECK_MS: Final = 60_000  # between two checks of these bounds
+HISTORY_FORGET_ENTRIES: Final = 2_000  # removed by one command
 
 # --- DNSSEC (RFC 4034) ---------------------------------------------------------------------------
 DNSSEC_SIGNATURE_S: Final = 21 * 86_400  # maximum validity of a signature
@@ -739,6 +754,7 @@ assert HTTP_HEARTBEAT_MS < HTTP_SEND_MS
 assert ZONE_RRSET_BYTES < DNS_TCP_MESSAGE_BYTES - DNS_NAME_BYTES - 200  # header, question, SOA, OPT
 assert 3 * 2 * ZONE_REFRESHES_WHOLE < ZONE_STAGES  # records, signatures, NSEC3; and room for imports
 assert 2 * ZONE_STAGE_KEEP_MS < CLIENT_SILENCE_MS  # a client sees that its import is worked on
+assert HISTORY_KEPT_MS < 1_000 * (DNSSEC_REFRESH_S - DNSSEC_LEAST_S)  # a restored zone has valid signatures
 assert ZONE_STAGE_BYTES < ZONE_UPDATE_BYTES < ZONE_STEP_BYTES < RAFT_ENTRY_BYTES
 assert SETTING_VALUE_BYTES < DNS_FORWARD_BUFFER_BYTES // 2  # a worker gets an origin's keys in one message
 assert DNSSEC_ONLINE_STEP_S < DNSSEC_ONLINE_S < DNSSEC_CACHED_S

@@ -20,7 +20,7 @@ from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import InputError, ZoneError
 from aspen.limits import CLIENT_IMPORT_BYTES
 from aspen.state.ports import Consistency
-from aspen.state.zones.commands import ZoneResult
+from aspen.state.zones.commands import Author, Way, ZoneResult
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
 
 
@@ -58,7 +58,9 @@ class ZoneClient:
     def __init__(self, node: Handle) -> None:
         self._node = node
         signing = getattr(node, "zone_changes", None)  # a node has them; `Handle` doesn't ask for them
-        self._author = ZoneAuthor(signing or PlainChanges(node.proposer, node.zones))
+        self._author = ZoneAuthor(
+            signing or PlainChanges(node.proposer, node.zones), Author("this process", Way.PYTHON)
+        )
 
     async def create(self, zone: NewZone) -> ZoneResult:
         return await self._author.create(zone)

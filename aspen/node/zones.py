@@ -27,6 +27,7 @@ from aspen.limits import METRICS_FOLLOWED_ZONES
 from aspen.metric_shapes import counters, gauge
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
+from aspen.services.history_expiry import HistoryExpiry
 from aspen.services.housekeeping import Duty, ZoneCollection
 from aspen.state.zones.reader import FollowedZone, LmdbZones
 
@@ -63,6 +64,7 @@ class Zones(Part):
         node, dns = self.node, self._dns
         yield from node.signing.duties
         yield ZoneCollection(node.proposer, node.zones)
+        yield HistoryExpiry(node.proposer, node.zones.store)
         yield CatalogDuty(node.signing.changes, lambda: () if dns is None else dns.view.online.zones)
         yield AliasDuty(self._aliases, ZoneAuthor(node.zone_changes))
 

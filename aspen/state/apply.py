@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from aspen.state.store.environment import TableStore, Txn
+from aspen.state.zones.tables import ZoneDifference
 
 
 class ApplyContext:
     """Applying a command may depend on this, on the command and on the state only."""
 
-    __slots__ = ("changed_packets", "dns_changed", "index", "store", "time_ms", "txn")
+    __slots__ = ("changed_packets", "dns_changed", "index", "store", "time_ms", "txn", "zone_difference")
 
     def __init__(self, store: TableStore, txn: Txn, index: int, time_ms: int) -> None:
         self.store = store
@@ -21,3 +22,5 @@ class ApplyContext:
         """True if anything changed that DNS answers depend on, except single packets."""
         self.changed_packets: list[bytes] = []
         """Public keys whose packets changed in a way that changes DNS answers."""
+        self.zone_difference: ZoneDifference | None = None
+        """Between the two serials of the zone that was changed last, if it was worked out."""

@@ -20,19 +20,22 @@ from aspen.state.packets.commands import PacketReplace, PacketsPut
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore
 from aspen.state.zones.commands import (
+    ZoneBy,
     ZoneChunk,
     ZoneEdit,
     ZoneFollow,
+    ZoneForget,
     ZoneNotice,
     ZonePresigned,
     ZoneRefresh,
+    ZoneRestore,
     ZoneSign,
     ZoneStep,
     ZoneUnsign,
 )
 
 FIRST_LEVEL: Final = 1
-LEVEL: Final = 4
+LEVEL: Final = 5
 """Of this version. Raised with `LEVELS`."""
 LEVELS: Final[dict[type[Command], int]] = {
     ZoneEdit: 2,
@@ -46,6 +49,9 @@ LEVELS: Final[dict[type[Command], int]] = {
     ZoneRefresh: 3,
     ZoneNotice: 3,
     PacketsPut: 4,
+    ZoneBy: 5,
+    ZoneRestore: 5,
+    ZoneForget: 5,
 }
 """Types of commands above the first level."""
 CLUSTER_SETTING: Final = "cluster-level"

@@ -32,7 +32,7 @@ from aspen.state.kv import apply as kv
 from aspen.state.packets import table as packets
 from aspen.state.store.environment import TableStore, Txn
 from aspen.state.zones import apply as zones
-from aspen.state.zones import following, signed, update
+from aspen.state.zones import following, recording, signed, update
 
 _U64: Final = struct.Struct(">Q")
 _TIME: Final = b"time_ms"
@@ -47,6 +47,7 @@ _HANDLERS: Final[dict[type, Callable[[ApplyContext, Any], Result]]] = {
     **update.HANDLERS,
     **signed.HANDLERS,
     **following.HANDLERS,
+    **recording.HANDLERS,
 }
 """All kinds of commands but those of checkpoints, which change nothing."""
 

@@ -11,7 +11,15 @@ from aspen.errors import CommandTooLarge
 from aspen.limits import ZONE_REWRITTEN_BYTES, ZONE_STEP_RECORDS
 from aspen.state.commands import Command
 from aspen.state.store.environment import TableStore
-from aspen.state.zones.commands import ZoneChunk, ZoneEdit, ZoneRefresh, ZoneStage, ZoneStep, ZoneUpdate
+from aspen.state.zones.commands import (
+    ZoneBy,
+    ZoneChunk,
+    ZoneEdit,
+    ZoneRefresh,
+    ZoneStage,
+    ZoneStep,
+    ZoneUpdate,
+)
 from aspen.state.zones.content import content_prefix, name_key
 from aspen.state.zones.tables import StageInfo, ZoneInfo, ZoneTables
 
@@ -19,7 +27,11 @@ from aspen.state.zones.tables import StageInfo, ZoneInfo, ZoneTables
 def check_work(store: TableStore, command: Command) -> None:
     """Raises `CommandTooLarge` for a command of too many records, or that names records of too much size, by
     this replica."""
+    if isinstance(command, ZoneBy):
+        command = command.command
     if isinstance(command, ZoneUpdate | ZoneEdit):
+        if len(command.changes) > ZONE_STEP_RECORDS:
+            raise CommandTooLarge(f"this change has more than {ZONE_STEP_RECORDS} records")
         owners = {change.owner for change in command.changes}
     elif isinstance(command, ZoneStep | ZoneRefresh):
         if len(command.removed) + len(command.added) > ZONE_STEP_RECORDS:

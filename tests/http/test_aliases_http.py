@@ -76,11 +76,10 @@ async def test_a_target_that_the_cluster_does_not_hold_is_told(node):
     assert (found["name"], found["type"], found["rule"]) == ("away.example.com.", "ALIAS", "no-address")
 
 
-async def test_an_alias_comes_alone_with_one_target_that_does_not_lead_back(node):
+async def test_an_alias_has_one_target_that_does_not_lead_back(node):
     for name, target, status in (("a", "a", 400), ("a", "b", 200), ("b", "c", 200), ("c", "a", 400)):
         assert await alias(node, name, target) == status
     assert (await node.change(op("set", "d", "ALIAS", "b", "c"))).status == 400
-    assert (await node.change(op("set", "d", "ALIAS", "b"), op("delete", "x"))).status == 400
 
 
 async def test_addresses_do_not_go_round_in_a_loop(node):

@@ -25,7 +25,7 @@ from aspen.errors import LevelTooLow
 from aspen.node import Node
 from aspen.state.level import LEVEL, LEVELS
 from aspen.state.settings import LmdbSettings
-from aspen.state.zones.commands import ZoneNotice
+from aspen.state.zones.commands import ZoneBy, ZoneNotice
 from aspen.tasks import Pace
 
 ZONE = "/v1/zones/example.com"
@@ -56,7 +56,7 @@ class ZoneNode:
         if LEVELS.get(type(command), 1) > self.level:
             raise LevelTooLow(f"the cluster is at {self.level}")
         result = await (self.instead or self.propose)(command)
-        self.commands.append(command)
+        self.commands.append(command.command if isinstance(command, ZoneBy) else command)
         return result
 
     def run(self, coroutine: Coroutine[Any, Any, Any]) -> Any:

@@ -1,72 +1,42 @@
 """ALIAS: a name that has the addresses of another one, also at the apex of a zone, where CNAME can't be.
 
-An alias is a setting of the cluster, `alias/<zone> <name>`. The leader looks up the target in its replica and
-writes the addresses into the zone when they differ. So they are signed, transferred and answered like other
-records.
+An alias is a setting of the cluster, which `ZoneAuthor` changes. The leader looks up the target in its
+replica and writes the addresses into the zone when they differ. So they are signed, transferred and answered
+like other records.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-import msgspec
 import structlog
 
 from aspen.dns.answer.lookup import KeySource, View, locate, parent_of, resolve
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.primary.authoring import ZoneAuthor
 from aspen.dns.server.external_source import UnknownKey
-from aspen.dns.text.words import parse_name
 from aspen.dns.wire.message import AAAA, CNAME, A, Rcode
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.networks import UNKNOWN
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.authored_text import RecordChange, owner_from_text
 from aspen.dns.zones.zone import make_rrset
 from aspen.errors import InputError, ZoneError
 from aspen.limits import (
     ALIAS_CHANGES,
     ALIAS_CHECK_MS,
     ALIAS_RETRY_MS,
-    ALIAS_TTL_S,
-    ALIASES,
-    SETTING_NAME_BYTES,
 )
-from aspen.reading import UNDECODABLE
 from aspen.state.ports import Proposer, propose_setting
-from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
+from aspen.state.settings import LmdbSettings, SettingDelete
+from aspen.state.zones.aliases import PREFIX, Alias, alias_setting, read_aliases
 from aspen.state.zones.commands import ChangeKind, RecordUpdate
 from aspen.tasks import Pace
 
 log = structlog.get_logger("aspen.dns.aliases")
 
-PREFIX: Final = "alias/"
 TYPE: Final = "ALIAS"
-
-
-class _Stored(msgspec.Struct, frozen=True):
-    target: str
-    ttl: int
-
-
-class Alias(msgspec.Struct, frozen=True):
-    apex: bytes
-    """Of the zone that it was written into. There may be another one below it that has the owner, too."""
-    owner: bytes
-    """Folded wire name."""
-    target: str
-    """Absolute."""
-    ttl: int
-    """Maximum TTL of the addresses."""
-
-    @property
-    def folded_target(self) -> bytes:
-        return name_from_text(self.target).lower()
-
-
-_decoder: Final = msgspec.json.Decoder(_Stored)
 
 
 class Aliases:
@@ -81,7 +51,7 @@ class Aliases:
 
     def within(self, apex: bytes) -> list[Alias]:
         """Those of a zone, in the order of names."""
-        return list(self._under(_name(apex)))
+        return list(self._under(alias_setting(apex)))
 
     def findings(self, apex: bytes, owner: bytes | None) -> Iterator[ZoneFinding]:
         """As `check_zone`."""
@@ -93,67 +63,13 @@ class Aliases:
 
     def has(self, alias: Alias) -> bool:
         """Whether it is still as it was read."""
-        return alias in self._under(_name(alias.apex, alias.owner))
+        return alias in self._under(alias_setting(alias.apex, alias.owner))
 
     def _under(self, prefix: str) -> Iterator[Alias]:
-        for name, value in self._settings.under(prefix).items():
-            try:
-                stored = _decoder.decode(value)
-            except UNDECODABLE:
-                continue  # a later version has stored it in another form
-            apex, _, owner = name[len(PREFIX) :].partition(" ")
-            yield Alias(name_from_text(apex), name_from_text(owner), stored.target, stored.ttl)
+        return read_aliases(self._settings.under(prefix).items())
 
-    async def change(self, apex: bytes, change: RecordChange) -> bool:
-        """Set or delete an alias. Returns whether it has changed. Raises `ZoneError`, `InputError`."""
-        owner = owner_from_text(change.name, apex)
-        name = _name(apex, owner)
-        if change.op == "delete":
-            return await propose_setting(self._proposer, SettingDelete(name))
-        if change.op == "add" or len(change.data) != 1:
-            raise InputError("a name has one ALIAS: set it to one target")
-        target = parse_name(change.data[0], apex)
-        targets, at = {alias.owner: alias.folded_target for alias in self.all()}, target.lower()
-        while at != owner and at in targets:
-            at = targets.pop(at)
-        if at == owner:
-            raise InputError("a name can't be an ALIAS of itself, nor of one whose ALIAS leads back to it")
-        if len(name.encode()) > SETTING_NAME_BYTES:
-            raise InputError("the name is too long for an ALIAS")
-        if len(self._settings.under(PREFIX)) >= ALIASES:
-            raise InputError(f"there are {ALIASES} names with ALIAS")
-        stored = _Stored(name_to_text(target), ALIAS_TTL_S if change.ttl is None else change.ttl)
-        return await propose_setting(self._proposer, SettingPut(name, msgspec.json.encode(stored)))
-
-    async def replace(self, apex: bytes, changes: Sequence[RecordChange]) -> list[str]:
-        """Set the aliases of an imported file. Without any, the zone keeps those it has. Returns warnings."""
-        before, warnings = {alias.owner for alias in self.within(apex)}, list[str]()
-        for change in changes:
-            try:
-                await self.change(apex, change)
-                before.discard(owner_from_text(change.name, apex))
-            except InputError as error:
-                warnings.append(f"the ALIAS at {change.name} was left out: {error}")
-        if changes:
-            await self.forget(apex, before)
-        elif before:
-            names = ", ".join(map(name_to_text, sorted(before)))
-            warnings.append(f"the zone keeps its ALIAS at {names}, which the file doesn't mention")
-        return warnings
-
-    async def forget(self, apex: bytes, owners: Iterable[bytes] | None = None) -> int:
-        """Delete the aliases of a zone, or of some names in it. Returns how many there were."""
-        chosen = None if owners is None else set(owners)
-        gone = 0
-        for alias in self.within(apex):
-            if chosen is None or alias.owner in chosen:
-                gone += await propose_setting(self._proposer, SettingDelete(_name(apex, alias.owner)))
-        return gone
-
-
-def _name(apex: bytes, owner: bytes = b"") -> str:
-    """The setting of an alias, or the prefix of all those of a zone. A space in a name is written `\\032`."""
-    return f"{PREFIX}{name_to_text(apex)} {name_to_text(owner) if owner else ''}"
+    async def forget(self, alias: Alias) -> None:
+        await propose_setting(self._proposer, SettingDelete(alias_setting(alias.apex, alias.owner)))
 
 
 class AliasDuty:
@@ -191,7 +107,7 @@ class AliasDuty:
                 self._fail(alias, now_ms, error)
                 continue
             if steps is None:  # a dynamic update has put a CNAME there
-                await self._aliases.forget(alias.apex, [alias.owner])
+                await self._aliases.forget(alias)
             elif steps:
                 waiting.setdefault(alias.apex, []).append(_Change(alias, steps))
                 sizes[alias.apex] += len(steps)

@@ -22,7 +22,7 @@ from aspen.errors import ZoneError
 from aspen.limits import CATALOG_CHANGES, CATALOG_CHECK_MS, ZONE_CHECK_NAMES, ZONE_TTL_DEFAULT_S
 from aspen.state.ports import Consistency, propose_setting
 from aspen.state.settings import SettingDelete, SettingPut
-from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneEdit, ZoneStatus
+from aspen.state.zones.commands import Author, ChangeKind, RecordUpdate, ZoneEdit, ZoneStatus
 from aspen.state.zones.reader import CATALOG_SETTING
 from aspen.tasks import Pace
 
@@ -32,7 +32,7 @@ _ZONES: Final = b"\x05zones"
 _NOBODY: Final = "invalid."
 
 
-async def create_catalog(changes: ZoneChanges, name: str, settings: dict[str, Any]) -> None:
+async def create_catalog(changes: ZoneChanges, name: str, settings: dict[str, Any], by: Author) -> None:
     """Create the catalog zone. Raises `ZoneError` or `ProposalError`."""
     await changes.proposer.barrier(Consistency.CONSISTENT)
     catalog = changes.zones.catalog()
@@ -41,7 +41,9 @@ async def create_catalog(changes: ZoneChanges, name: str, settings: dict[str, An
     version = RecordSet("version", "TXT", ZONE_TTL_DEFAULT_S, ("2",))
     wanted = changed_settings(ZoneSettings(), settings)
     apex = apex_from_text(name)
-    await ZoneAuthor(changes).create(NewZone(name, (_NOBODY,), _NOBODY, records=(version,), settings=wanted))
+    await ZoneAuthor(changes, by).create(
+        NewZone(name, (_NOBODY,), _NOBODY, records=(version,), settings=wanted)
+    )
     await propose_setting(changes.proposer, SettingPut(CATALOG_SETTING, apex))
 
 

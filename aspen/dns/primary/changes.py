@@ -2,7 +2,7 @@
 
 HTTP, the Python interface, UPDATE, imports and the leader's duties all use it. A signed change is valid for
 one serial only: if the zone has changed meanwhile, it is signed again. So a node proposes one command at a
-time for each signed zone, and changes that wait meanwhile share the next command.
+time for each signed zone, and changes of one author that wait meanwhile share the next command.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from aspen import limits
 from aspen.dns.dnssec.records import DNSKEY, Part, part_of
 from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.primary.delegation import parent_edit
-from aspen.dns.primary.proposing import PlainChanges, propose_zone
+from aspen.dns.primary.proposing import DERIVED, PlainChanges, Terms, propose_zone
 from aspen.dns.primary.signing import ChangeKeys, Draft, Drafts, KeyStore, Seal
 from aspen.dns.primary.whole_zones import SIGNED_ELSEWHERE, WholeZones, without_digest
 from aspen.dns.wire.name import name_to_text
@@ -44,6 +44,7 @@ from aspen.state.zones.commands import (
     ZoneUpdate,
 )
 from aspen.state.zones.reader import LmdbZones
+from aspen.state.zones.recording import other_serial
 from aspen.tasks import Tasks
 
 _NOT_SIGNED: Final = ZoneResult(
@@ -56,6 +57,7 @@ _NOT_SIGNED: Final = ZoneResult(
 
 class _Waiting(NamedTuple):
     command: ZoneUpdate | ZoneEdit
+    terms: Terms
     result: asyncio.Future[ZoneResult]
 
 
@@ -76,15 +78,15 @@ class ZoneChanges(PlainChanges):
         """By zone, while changes of it are under way."""
         self._tasks = Tasks()
 
-    async def make(self, command: ZoneCommand) -> ZoneResult:
+    async def make(self, command: ZoneCommand, terms: Terms = DERIVED) -> ZoneResult:
         """Carry out a command that was written for an unsigned zone. Raises `CommandTooLarge`, too."""
         if isinstance(command, ZonePresigned):
-            return await self._whole_zones.serve_presigned(command)
+            return await self._whole_zones.serve_presigned(command, terms)
         if isinstance(command, ZoneUpdate | ZoneEdit):
             command = without_digest(self._store, command)
         conflicts = 0
         while True:
-            answer = await self._attempt(command)
+            answer = await self._attempt(command, terms)
             if isinstance(answer, ZoneActivate):
                 command = answer
             elif answer.status is not ZoneStatus.CONFLICT:
@@ -112,13 +114,13 @@ class ZoneChanges(PlainChanges):
             await _after_conflict(conflicts := conflicts + 1)
         return False
 
-    async def _attempt(self, command: ZoneCommand) -> ZoneResult | ZoneActivate:
+    async def _attempt(self, command: ZoneCommand, terms: Terms) -> ZoneResult | ZoneActivate:
         """The result, or the command that is to be tried next."""
         if isinstance(command, ZoneUpdate | ZoneEdit):
-            return await self._change_records(command)
+            return await self._change_records(command, terms)
         if (step := await self._step_of_parent(command)) is not None:
-            return await propose_zone(self.proposer, step)
-        result = await propose_zone(self.proposer, command)
+            return await propose_zone(self.proposer, step, terms)
+        result = await propose_zone(self.proposer, command, terms)
         if not isinstance(command, ZoneActivate) or result.status is not ZoneStatus.CONFLICT:
             return result
         # Nothing is wrong with the import, but it replaces a signed zone.
@@ -126,7 +128,7 @@ class ZoneChanges(PlainChanges):
         info = None if apex is None else self.zones.info(apex)
         if info is not None and info.presigned is not None:
             return SIGNED_ELSEWHERE
-        return result if apex is None else await self._whole_zones.replace(apex, command)
+        return result if apex is None else await self._whole_zones.replace(apex, command, terms)
 
     async def _step_of_parent(self, command: ZoneCommand) -> ZoneStep | None:
         """The change of a signed parent zone that contains this command; None if it needs none."""
@@ -146,17 +148,17 @@ class ZoneChanges(PlainChanges):
 
     # --- changes of records -------------------------------------------------------------------
 
-    async def _change_records(self, command: ZoneUpdate | ZoneEdit) -> ZoneResult:
+    async def _change_records(self, command: ZoneUpdate | ZoneEdit, terms: Terms) -> ZoneResult:
         apex = command.apex
         info = self.zones.info(apex)
         if info is None or not info.signatures_id or info.primaries:
             if any(each.rrtype == DNSKEY and each.kind is ChangeKind.ADD for each in command.changes):
                 return _NOT_SIGNED
-            return await propose_zone(self.proposer, command)
+            return await propose_zone(self.proposer, command, terms)
         if info.presigned is not None:
             return SIGNED_ELSEWHERE
         try:
-            validate_command(command)  # the proposer sees only what is made of it
+            validate_command(terms.around(command))  # the proposer sees only what is made of it
         except CommandError as error:
             raise error if isinstance(error, CommandTooLarge) else ZoneError.Limit(str(error)) from None
         check_work(self._store, command)
@@ -166,7 +168,7 @@ class ZoneChanges(PlainChanges):
             self._tasks.start(self._work_off(apex, waiting), "changes of a signed zone")
         elif len(waiting) >= limits.DNSSEC_WAITING:
             raise Overloaded("too many changes of this zone are waiting: try again")
-        change = _Waiting(command, asyncio.get_running_loop().create_future())
+        change = _Waiting(command, terms, asyncio.get_running_loop().create_future())
         waiting.append(change)
         return await change.result
 
@@ -185,9 +187,9 @@ class ZoneChanges(PlainChanges):
         commands = [change.command for change in changes]
         try:
             results = (
-                await self._together(commands)
+                await self._together(commands, changes[0].terms)
                 if len(commands) > 1
-                else [await self._alone(each) for each in commands]
+                else [await self._alone(each.command, each.terms) for each in changes]
             )
         except Exception as error:
             for change in changes:
@@ -200,14 +202,16 @@ class ZoneChanges(PlainChanges):
             elif not change.result.done():
                 change.result.set_result(results[at])
 
-    async def _together(self, commands: Sequence[ZoneUpdate | ZoneEdit]) -> list[ZoneResult] | None:
+    async def _together(
+        self, commands: Sequence[ZoneUpdate | ZoneEdit], terms: Terms
+    ) -> list[ZoneResult] | None:
         """Make changes of different names by one command; None if each must be looked at by itself."""
         steps = tuple(step for command in commands for step in command.changes)
         try:
             draft = await self._draft(msgspec.structs.replace(commands[0], changes=steps))
             if not isinstance(draft, Draft):
                 return None  # one breaks a rule, or nothing is to be done
-            result = await propose_zone(self.proposer, draft.command)
+            result = await propose_zone(self.proposer, draft.command, terms)
         except CommandTooLarge:
             return None
         if result.status is not ZoneStatus.DONE:
@@ -219,16 +223,22 @@ class ZoneChanges(PlainChanges):
             for owners in map(_owners, commands)
         ]
 
-    async def _alone(self, command: ZoneUpdate | ZoneEdit) -> ZoneResult:
+    async def _alone(self, command: ZoneUpdate | ZoneEdit, terms: Terms) -> ZoneResult:
         draft = await self._draft(command)
         if isinstance(draft, ZoneResult):  # by this replica, which may be late
             await self.proposer.barrier(Consistency.CONSISTENT)
             draft = await self._draft(command)
         if draft is None:
-            return await propose_zone(self.proposer, command)
+            return await propose_zone(self.proposer, command, terms)
         if isinstance(draft, ZoneResult):
-            return draft
-        result = await propose_zone(self.proposer, draft.command)
+            if terms.serial is not None and terms.serial != draft.serial:
+                return other_serial(terms.serial, draft.serial)
+            if draft.status is not ZoneStatus.DONE or not terms.aliases:
+                return draft
+            step = self._drafts.renewal(command.apex, (), None)  # only ALIAS and the serial change
+            result = await propose_zone(self.proposer, step or command, terms)
+            return msgspec.structs.replace(result, changed=0)
+        result = await propose_zone(self.proposer, draft.command, terms)
         return draft.result if result.status is ZoneStatus.DONE else result
 
     async def _draft(self, command: ZoneUpdate | ZoneEdit) -> Draft | ZoneResult | None:
@@ -253,10 +263,11 @@ async def _after_conflict(conflicts: int) -> None:
 
 
 def _take(waiting: deque[_Waiting]) -> list[_Waiting]:
-    """The first change, and those behind it that can go with it: of other names, and without conditions."""
+    """The first change, and those behind it that can go with it: of the same author, of other names,
+    and without conditions."""
     first = waiting.popleft()
     taken, owners, size = [first], _owners(first.command), len(first.command.changes)
-    while waiting and owners:
+    while waiting and owners and first.terms == waiting[0].terms == Terms(first.terms.author):
         more = _owners(waiting[0].command)
         size += len(waiting[0].command.changes)
         if (

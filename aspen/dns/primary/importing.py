@@ -14,7 +14,7 @@ import msgspec
 
 from aspen import limits
 from aspen.dns.dnssec.records import NSEC3PARAM, RRSIG, Part, expiration, part_of
-from aspen.dns.primary.proposing import PlainChanges, check_done
+from aspen.dns.primary.proposing import PlainChanges, Terms, check_done
 from aspen.dns.primary.staging import Stage
 from aspen.dns.text.presentation import check_rdata
 from aspen.dns.zones.authored_text import RecordChange
@@ -90,7 +90,7 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         )
 
     async def activate(
-        self, changes: PlainChanges, settings: ZoneSettings | None, replace: bool
+        self, changes: PlainChanges, settings: ZoneSettings | None, replace: bool, terms: Terms
     ) -> ImportResult:
         """Make the staged records the content of the zone. Raises `ZoneError` or `ProposalError`."""
         zone = self.staged
@@ -101,7 +101,7 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
             command = ZonePresigned(
                 self._apex, zone.records, zone.signatures, 0, zone.nsec3, zone.nsec3param, settings, replace
             )
-        result = check_done(await changes.make(command))
+        result = check_done(await changes.make(command, terms))
         return ImportResult(**msgspec.structs.asdict(result), warnings=self._review.warnings())
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:

@@ -4,17 +4,26 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from aspen import limits
+from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneReader
 from aspen.errors import CommandError, CommandTooLarge, InvariantViolation, LevelTooLow, ZoneError
 from aspen.state.commands import Rejected
 from aspen.state.level import LEVELS, cluster_level
-from aspen.state.ports import Proposer
-from aspen.state.settings import LmdbSettings
+from aspen.state.ports import Proposer, propose_setting
+from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 from aspen.state.zones.apply import copy_of
-from aspen.state.zones.commands import ZoneCommand, ZoneResult, ZoneSign, ZoneStatus
+from aspen.state.zones.commands import (
+    Author,
+    AuthoredCommand,
+    ZoneBy,
+    ZoneCommand,
+    ZoneResult,
+    ZoneSign,
+    ZoneStatus,
+)
 from aspen.state.zones.reader import LmdbZones
 
 _ERRORS: Final = {
@@ -31,6 +40,27 @@ class NotApplied(ZoneError.Limit):  # type: ignore[misc,valid-type]  # mypy take
     """The state machine has rejected a command that the proposer let through."""
 
 
+class Terms(NamedTuple):
+    """What goes with a command that someone has asked for: the other fields of `ZoneBy`."""
+
+    author: Author | None = None
+    """None for what nodes derive: it leaves no entry in the history."""
+    serial: int | None = None
+    aliases: tuple[SettingPut | SettingDelete, ...] = ()
+    displaced: tuple[ZoneRecord, ...] = ()
+    at_once: bool = False
+    """Whether it must be refused while the cluster's level is too low for `ZoneBy`. Otherwise the command
+    goes out alone then, and the aliases follow it."""
+
+    def around(self, command: ZoneCommand) -> ZoneCommand:
+        if self.author is None or not isinstance(command, AuthoredCommand):
+            return command
+        return ZoneBy(command, self.author, self.serial, self.aliases, self.displaced)
+
+
+DERIVED: Final = Terms()
+
+
 class PlainChanges:
     """Proposes changes of zones as they are, for the deterministic cluster, which doesn't sign. A node has
     `aspen.dns.primary.changes.ZoneChanges`."""
@@ -39,12 +69,25 @@ class PlainChanges:
         self.proposer = proposer
         self.zones = zones
 
-    async def make(self, command: ZoneCommand) -> ZoneResult:
-        return await propose_zone(self.proposer, command)
+    async def make(self, command: ZoneCommand, terms: Terms = DERIVED) -> ZoneResult:
+        return await propose_zone(self.proposer, command, terms)
 
 
-async def propose_zone(proposer: Proposer, command: ZoneCommand) -> ZoneResult:
+async def propose_zone(proposer: Proposer, command: ZoneCommand, terms: Terms = DERIVED) -> ZoneResult:
     """Raises `ProposalError`, `CommandTooLarge`, and `ZoneError.Limit` for a command over another bound."""
+    if (whole := terms.around(command)) is not command:
+        try:
+            return await _propose(proposer, whole)
+        except LevelTooLow:
+            if terms.at_once or terms.serial is not None:
+                raise
+    result = await _propose(proposer, command)
+    for alias in terms.aliases if result.status is ZoneStatus.DONE else ():
+        await propose_setting(proposer, alias)
+    return result
+
+
+async def _propose(proposer: Proposer, command: ZoneCommand) -> ZoneResult:
     try:
         result = await proposer.propose(command)
     except CommandTooLarge:

@@ -23,7 +23,7 @@ import structlog
 from aspen import limits
 from aspen.dns.answer.respond import DnsTransport
 from aspen.dns.primary.changes import ZoneChanges
-from aspen.dns.primary.proposing import NotApplied
+from aspen.dns.primary.proposing import NotApplied, Terms
 from aspen.dns.primary.request import NOT_OURS, DnsRequest, Failure, Refusals
 from aspen.dns.text.presentation import RDATA
 from aspen.dns.wire.message import (
@@ -52,7 +52,15 @@ from aspen.dns.zones.master_file import record_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.update_rules import permits
 from aspen.errors import CommandError, DnsWireError, OutcomeUnknown, ProposalError, ZoneError, ZoneRuleError
-from aspen.state.zones.commands import ChangeKind, Prerequisite, PrerequisiteKind, RecordUpdate, ZoneUpdate
+from aspen.state.zones.commands import (
+    Author,
+    ChangeKind,
+    Prerequisite,
+    PrerequisiteKind,
+    RecordUpdate,
+    Way,
+    ZoneUpdate,
+)
 
 log = structlog.get_logger("aspen.dns.updates")
 
@@ -253,8 +261,9 @@ class Updates:
                 return Failure(Rcode.REFUSED, EDE_PROHIBITED, f"the key {key} may not change this at {name}")
         if (refusal := _refused_record(command, client)) is not None:
             return refusal
+        who = f"key {name_to_text(asked.signer.key.name)}" if asked.signer else client.rsplit(":", 1)[0]
         try:
-            result = await self._changes.make(command)
+            result = await self._changes.make(command, Terms(Author(who, Way.UPDATE)))
         except OutcomeUnknown:
             log.warning("update_outcome_unknown", zone=apex)
             return Failure(Rcode.SERVFAIL, EDE_OTHER, "it is not known whether the update was made")

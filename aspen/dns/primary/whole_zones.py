@@ -21,7 +21,7 @@ from aspen.dns.dnssec.records import DNSKEY, GENERATED_TYPES
 from aspen.dns.dnssec.rollover import PolicyChange, ZoneKeys, others_records
 from aspen.dns.dnssec.signer import sign_zone
 from aspen.dns.dnssec.verify import Fault, VerifiedZone, ZoneVerifier
-from aspen.dns.primary.proposing import propose_zone, wait_until_all_can_sign
+from aspen.dns.primary.proposing import DERIVED, Terms, propose_zone, wait_until_all_can_sign
 from aspen.dns.primary.signing import Drafts, dnssec_difference
 from aspen.dns.primary.staging import Stage
 from aspen.dns.wire.rrset import RRset
@@ -121,7 +121,7 @@ class WholeZones:
                     return result
         raise Overloaded("this zone changes faster than it can be signed: try again")
 
-    async def replace(self, apex: bytes, command: ZoneActivate) -> ZoneResult | ZoneActivate:
+    async def replace(self, apex: bytes, command: ZoneActivate, terms: Terms) -> ZoneResult | ZoneActivate:
         """Carry out an import into a signed zone. If the zone was changed meanwhile, returns the command that
         is to be tried next."""
         with self._store.read() as then:
@@ -133,7 +133,7 @@ class WholeZones:
             known = self._before(apex, (then, zone.content_id), (then, zone.signatures_id))
             stage = await self._stage(work, self._staged_id(then, imported.staged), known, imported)
             command = msgspec.structs.replace(command, chunks=imported.staged.chunks)
-            result = await self._use(work._replace(imported=command), stage.staged)
+            result = await self._use(work._replace(imported=command), stage.staged, terms)
         if result is None or result.status is not ZoneStatus.DONE:
             await stage.abandon()
         return result or command
@@ -207,14 +207,14 @@ class WholeZones:
 
     # --- putting to use -----------------------------------------------------------------------
 
-    async def _use(self, work: _Work, staged: StagedContent) -> ZoneResult | None:
+    async def _use(self, work: _Work, staged: StagedContent, terms: Terms = DERIVED) -> ZoneResult | None:
         """Serve the zone with what was staged for it; None if that can't be done any more."""
         for _ in range(limits.DNSSEC_TRIES):
             command = await asyncio.to_thread(self._finished, work, staged)
             if command is None:
                 return None
             try:
-                result = await propose_zone(self._proposer, command)
+                result = await propose_zone(self._proposer, command, terms)
             except CommandTooLarge:
                 return None
             if result.status is not ZoneStatus.CONFLICT:
@@ -267,7 +267,7 @@ class WholeZones:
 
     # --- zones that another server has signed -------------------------------------------------
 
-    async def serve_presigned(self, command: ZonePresigned) -> ZoneResult:
+    async def serve_presigned(self, command: ZonePresigned, terms: Terms) -> ZoneResult:
         """Verify the records of an import, then make them the content of the zone. Raises `ZoneError` or
         `ProposalError`."""
         await wait_until_all_can_sign(LmdbSettings(self._store))
@@ -291,7 +291,7 @@ class WholeZones:
             nsec3=stages[2].staged if command.nsec3 else None,
             expires_s=verifier.expires_s,
         )
-        return await propose_zone(self._proposer, verified)
+        return await propose_zone(self._proposer, verified, terms)
 
     def _staged_zone(self, txn: Txn, command: ZonePresigned, staged: list[StagedContent]) -> VerifiedZone:
         content_id, signatures_id, nsec3_id = (*(self._staged_id(txn, each) for each in staged), 0)[:3]

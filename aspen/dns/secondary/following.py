@@ -10,14 +10,14 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
 from aspen.dns.primary.importing import ZoneImport
-from aspen.dns.primary.proposing import check_done, propose_zone
+from aspen.dns.primary.proposing import DERIVED, Terms, check_done, propose_zone
 from aspen.dns.secondary.transfer_client import IncomingTransfer, TransferClient, parse_primary
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.import_review import ImportReview
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneError
 from aspen.state.ports import Consistency, Proposer
-from aspen.state.zones.commands import StagedZone, ZoneFollow, ZoneResult
+from aspen.state.zones.commands import Author, StagedZone, ZoneFollow, ZoneResult
 from aspen.state.zones.reader import LmdbZones
 
 
@@ -29,7 +29,9 @@ class FollowedZones:
         self._zones = zones
         self._transfers = transfers
 
-    async def follow(self, apex: bytes, primaries: Sequence[str], *, replace: bool = False) -> ZoneResult:
+    async def follow(
+        self, apex: bytes, primaries: Sequence[str], by: Author, *, replace: bool = False
+    ) -> ZoneResult:
         """Follow these primaries instead of those before. Unless the zone follows some already, it is
         transferred first; an ordinary zone is then replaced only with `replace`."""
         servers = [parse_primary(text) for text in primaries]
@@ -50,7 +52,8 @@ class FollowedZones:
                 async with self._transfers.transfer(apex, server) as transfer:
                     await transfer.finish()
                     async with staged(self._proposer, apex, transfer) as zone_sent:
-                        return await self._propose(ZoneFollow(apex, tuple(primaries), zone_sent, replace))
+                        command = ZoneFollow(apex, tuple(primaries), zone_sent, replace)
+                        return await self._propose(command, Terms(by))
             except ZoneError.TransferFailed as error:
                 reasons.append(str(error))
         raise ZoneError.TransferFailed("; ".join(reasons))
@@ -59,8 +62,8 @@ class FollowedZones:
         """Make it an ordinary zone, with the records that it has."""
         return await self._propose(ZoneFollow(apex, ()))
 
-    async def _propose(self, command: ZoneFollow) -> ZoneResult:
-        return check_done(await propose_zone(self._proposer, command))
+    async def _propose(self, command: ZoneFollow, terms: Terms = DERIVED) -> ZoneResult:
+        return check_done(await propose_zone(self._proposer, command, terms))
 
 
 @asynccontextmanager

@@ -31,7 +31,7 @@ import structlog
 
 from aspen import limits
 from aspen.dns.answer.transfer import Form, may_be_newer, soa_of
-from aspen.dns.primary.proposing import propose_zone
+from aspen.dns.primary.proposing import DERIVED, Terms, propose_zone
 from aspen.dns.secondary.following import staged
 from aspen.dns.secondary.transfer_client import Difference, IncomingTransfer, TransferClient, parse_primary
 from aspen.dns.text.presentation import check_rdata
@@ -49,7 +49,7 @@ from aspen.errors import (
     ZoneRuleError,
 )
 from aspen.state.ports import Proposer
-from aspen.state.zones.commands import ZoneNotice, ZoneRefresh, ZoneStatus
+from aspen.state.zones.commands import Author, Way, ZoneNotice, ZoneRefresh, ZoneStatus
 from aspen.state.zones.reader import FollowedZone, LmdbZones
 from aspen.tasks import Pace, Tasks
 
@@ -270,13 +270,14 @@ class ZoneRefresher:
             raise ZoneError.TransferFailed(f"{primary} has serial {offered}, older than {serial} here")
         await transfer.finish()
         taken: int | None
+        terms = Terms(Author(str(primary), Way.TRANSFER))
         if form is Form.IXFR:
-            taken = await self._take_differences(zone, serial, transfer.reader.differences)
+            taken = await self._take_differences(zone, serial, transfer.reader.differences, terms)
         else:
             is_large = transfer.reader.records > limits.ZONE_DIFFERENCE_RECORDS
             async with self._whole[is_large], staged(self._proposer, zone.apex, transfer) as sent:
                 command = ZoneRefresh(zone.apex, zone.zone_id, serial, zone.state.handled, sent)
-                taken = await self._propose(command)
+                taken = await self._propose(command, terms)
         if taken is not None:
             self.results[form.name.lower()] += 1
             name = name_to_text(zone.apex)
@@ -284,7 +285,7 @@ class ZoneRefresher:
         return taken
 
     async def _take_differences(
-        self, zone: FollowedZone, serial: int, differences: Sequence[Difference]
+        self, zone: FollowedZone, serial: int, differences: Sequence[Difference], terms: Terms
     ) -> int | None:
         """Returns the new serial; None if a difference can't be applied."""
         handled, pace = zone.state.handled, Pace()
@@ -298,16 +299,16 @@ class ZoneRefresher:
                         check_rdata(record.rrtype, record.rdata)
                         if record.rrtype not in SIGNED_TYPES:
                             check_place(record, zone.apex)
-                serial = await self._propose(command)
+                serial = await self._propose(command, terms)
             except (CommandTooLarge, ZoneRuleError, ZoneError.RuleBroken) as error:
                 # The whole zone shows whether it is the difference or the zone that is wrong.
                 log.info("difference_refused", zone=name_to_text(zone.apex), serial=serial, reason=str(error))
                 return None
         return serial
 
-    async def _propose(self, command: ZoneRefresh) -> int:
+    async def _propose(self, command: ZoneRefresh, terms: Terms = DERIVED) -> int:
         """Returns the serial."""
-        result = await propose_zone(self._proposer, command)
+        result = await propose_zone(self._proposer, command, terms)
         if result.status is ZoneStatus.DONE:
             return result.serial
         if result.status is ZoneStatus.REFUSED:

@@ -25,7 +25,7 @@ from aspen.dns.text.plain_types import DELEGATION_SIGNER, PLAIN_READERS, PLAIN_W
 from aspen.dns.text.rare_types import RARE_TYPES, read_rare, write_rare
 from aspen.dns.text.type_checks import FURTHER_CHECKS, LEAST_OCTETS
 from aspen.dns.text.words import octets_of, split_words
-from aspen.dns.wire.message import OPT
+from aspen.dns.wire.message import ALIAS, CNAME, OPT
 from aspen.dns.wire.name import ROOT
 from aspen.dns.wire.rdata import read_rdata
 from aspen.errors import DnsWireError, InputError, ZoneRuleError
@@ -81,6 +81,8 @@ def type_number(text: str) -> int:
 
 
 def type_name(number: int) -> str:
+    if number == ALIAS:
+        return "ALIAS"
     return _RARE_NAMES.get(number) or dns.rdatatype.to_text(dns.rdatatype.RdataType.make(number))
 
 
@@ -228,6 +230,8 @@ _REASONS: Final = (
 
 def format_rdata(rrtype: int, rdata: bytes) -> str:
     """The text of uncompressed RDATA. If it doesn't fit its type, it is written as octets."""
+    if rrtype == ALIAS:
+        rrtype = CNAME
     try:
         plain = PLAIN_WRITERS.get(rrtype)
         text = None if plain is None else plain(rdata)

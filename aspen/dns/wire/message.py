@@ -31,6 +31,7 @@ CLASS_IN: Final = 1
 CLASS_CHAOS: Final = 3
 CLASS_NONE: Final = 254
 CLASS_ANY: Final = 255
+ALIAS: Final = 1 << 16  # in changes of zones and their history; no message can have this type
 
 A: Final = 1
 NS: Final = 2

@@ -14,7 +14,7 @@ import msgspec
 from aspen.dns.text.presentation import parse_rdata, type_name, type_number
 from aspen.dns.text.typed_data import typed_words
 from aspen.dns.text.words import parse_name
-from aspen.dns.wire.message import NS, SOA
+from aspen.dns.wire.message import ALIAS, NS, SOA
 from aspen.dns.wire.name import ROOT, name_to_text, relative_to
 from aspen.dns.wire.networks import Networks
 from aspen.dns.wire.notification import parse_target
@@ -155,11 +155,13 @@ class Edit(msgspec.Struct, frozen=True):
     """The TTL of the added records; None if the author gave none."""
 
 
-def read_changes(changes: Sequence[RecordChange], apex: bytes, default_ttl_s: int) -> list[Edit]:
-    """Raises `ZoneError.RuleBroken`, or `ZoneError.Limit`."""
+def read_changes(
+    changes: Sequence[RecordChange], apex: bytes, default_ttl_s: int, most: int = ZONE_BATCH_RECORDS
+) -> list[Edit]:
+    """Raises `ZoneError.RuleBroken` or `ZoneError.Limit`; for an ALIAS, `InputError`."""
     count = sum(max(1, len(change.data)) for change in changes)
-    if not 1 <= count <= ZONE_BATCH_RECORDS:
-        raise ZoneError.Limit(f"{count} records in one batch; 1 to {ZONE_BATCH_RECORDS} are allowed")
+    if not 1 <= count <= most:
+        raise ZoneError.Limit(f"{count} records in one batch; 1 to {most} are allowed")
     edits = [_read_change(change, apex, default_ttl_s) for change in changes]
     ttls: dict[tuple[bytes, int], int] = {}
     for edit in edits:
@@ -177,6 +179,8 @@ def read_changes(changes: Sequence[RecordChange], apex: bytes, default_ttl_s: in
 
 def _read_change(change: RecordChange, apex: bytes, default_ttl_s: int) -> Edit:
     shown = " ".join(filter(None, (change.op, change.name, change.type, *change.data)))
+    if (change.type or "").upper() == "ALIAS":
+        return read_alias(change, apex)
     try:
         owner = owner_from_text(change.name, apex)
     except InputError as error:
@@ -198,6 +202,19 @@ def _read_change(change: RecordChange, apex: bytes, default_ttl_s: int) -> Edit:
     ttl = default_ttl_s if change.ttl is None and change.op == "set" else change.ttl
     records = tuple(read_record(change.name, rrtype, ttl, data, apex, changes=True) for data in change.data)
     return Edit(owner, rrtype, "rrset" if change.op == "set" else "nothing", records, shown, ttl)
+
+
+def read_alias(change: RecordChange, apex: bytes) -> Edit:
+    """Raises `InputError`."""
+    owner = owner_from_text(change.name, apex)
+    if change.op == "delete":
+        return Edit(owner, ALIAS, "rrset", (), "")
+    if change.op == "add" or len(change.data) != 1:
+        raise InputError("a name has one ALIAS: set it to one target")
+    if not 0 <= (change.ttl or 0) <= TTL_MAX_S:
+        raise InputError(f"a TTL is 0 to {TTL_MAX_S} seconds, not {change.ttl}")
+    record = ZoneRecord(owner, ALIAS, change.ttl or 0, parse_name(change.data[0], apex))
+    return Edit(owner, ALIAS, "nothing", (record,), "", change.ttl)
 
 
 # --- settings -----------------------------------------------------------------------------------

@@ -43,6 +43,11 @@ class Caller:
         self.is_valid = is_valid
         """Whether the token is still valid; None without one."""
 
+    @property
+    def who(self) -> str:
+        """As the history of zones names it."""
+        return f"token {self.name}" if self.is_limited else self.name.replace("_", " ")
+
     def check(self, route: Route, request: Request, in_path: Sequence[str]) -> None:
         """Check the right that the operation declares."""
 

@@ -19,19 +19,16 @@ from aspen import limits
 from aspen.dns.answer.zone_check import Level, ZoneFinding, check_signatures, check_zone
 from aspen.dns.dnssec.keys import Role, StoredKey
 from aspen.dns.primary.aliases import TYPE as ALIAS
-from aspen.dns.primary.aliases import Alias, Aliases
+from aspen.dns.primary.aliases import Aliases
 from aspen.dns.primary.authoring import ZoneAuthor
 from aspen.dns.primary.catalog import create_catalog
 from aspen.dns.primary.importing import ImportResult
-from aspen.dns.primary.proposing import check_editable
 from aspen.dns.primary.security import ZoneSecurity
 from aspen.dns.primary.signing_status import SigningStatus
 from aspen.dns.secondary.following import FollowedZones
 from aspen.dns.secondary.transfer_client import TransferClient, parse_primary
-from aspen.dns.wire.message import CNAME
 from aspen.dns.wire.name import label_offsets, name_to_text
 from aspen.dns.zones.authored_text import NewZone, RecordChange, apex_from_text, owner_from_text, read_type
-from aspen.dns.zones.import_review import Remark
 from aspen.dns.zones.master_file import write_master_file
 from aspen.dns.zones.tsig_keys import TsigKeys
 from aspen.errors import HttpError, InputError, ZoneError
@@ -43,7 +40,9 @@ from aspen.http.zones import types
 from aspen.http.zones.types import FollowView, RecordList, ZoneChanged, ZoneChecked, ZoneList, ZoneView
 from aspen.operations import Operation, Right
 from aspen.operations import zones as declared
-from aspen.state.ports import Consistency, Proposer
+from aspen.state.ports import Proposer
+from aspen.state.zones.aliases import Alias
+from aspen.state.zones.commands import Author, Way
 from aspen.state.zones.reader import FollowedZone, LmdbZone, LmdbZones, ZoneSummary
 from aspen.state.zones.tables import ZoneNumbers
 from aspen.tasks import Pace
@@ -130,7 +129,7 @@ class ZoneRoutes:
         return ZoneList(tuple(views), more)
 
     async def create(self, call: Call, new: NewZone) -> ZoneView:
-        await self._author.create(new)
+        await self._author.by(_author(call)).create(new)
         return self._shown(call, apex_from_text(new.name))
 
     async def show(self, call: Call, apex: bytes) -> ZoneView:
@@ -145,8 +144,7 @@ class ZoneRoutes:
         return self._shown(call, apex)
 
     async def delete(self, call: Call, apex: bytes) -> ZoneChanged:
-        deleted = await self._author.delete(apex)
-        await self._aliases.forget(apex)
+        deleted = await self._author.by(_author(call)).delete(apex)
         return ZoneChanged(name_to_text(apex), deleted.serial, deleted.changed)
 
     # --- records ------------------------------------------------------------------------------
@@ -185,32 +183,11 @@ class ZoneRoutes:
             return RecordList(name_to_text(apex), zone.serial, tuple(found), more)
 
     async def change(self, call: Call, apex: bytes, body: types.RecordChanges) -> ZoneChanged:
-        changes = body.changes
-        aliases = [change for change in changes if (change.type or "").upper() == ALIAS]
-        if not aliases:
-            done, gone = await self._author.change(apex, changes), 0
-            replaced = [
-                owner_from_text(each.name, apex)
-                for each in changes
-                if each.type is None or (each.type.upper() == "CNAME" and each.op != "delete")
-            ]
-            if replaced:
-                gone = await self._aliases.forget(apex, replaced)
-            return ZoneChanged(name_to_text(apex), done.serial, done.changed + gone)
-        if len(changes) > 1:
-            raise InputError("ALIAS can't be changed together with other records")
-        await self._proposer.barrier(Consistency.CONSISTENT)
-        with self._zones.existing(apex) as zone:
-            check_editable(zone)
-            node = None if changes[0].op == "delete" else zone.node(owner_from_text(changes[0].name, apex))
-        if CNAME in (node or ()):
-            raise ZoneError.RuleBroken("there is a CNAME at this name: delete it first", rule="cname-alone")
-        changed = int(await self._aliases.change(apex, changes[0]))
-        if changed and changes[0].op == "delete":
-            left = [RecordChange("delete", changes[0].name, rrtype) for rrtype in ("A", "AAAA")]
-            await self._author.change(apex, left)
-        with self._zones.existing(apex) as zone:
-            return ZoneChanged(name_to_text(apex), zone.serial, changed)
+        done = await self._author.by(_author(call)).change(apex, body.changes)
+        is_alias = [(each.type or "").upper() for each in body.changes] == [ALIAS]  # counts without addresses
+        return ZoneChanged(
+            name_to_text(apex), done.serial, min(done.changed, 1) if is_alias else done.changed
+        )
 
     # --- whole zones --------------------------------------------------------------------------
 
@@ -229,28 +206,24 @@ class ZoneRoutes:
         if "from" in query:
             primary = parse_primary(query["from"])
             async with self._transfers.transfer(apex, primary) as transfer:
-                done = await self._author.transfer(
+                done = await self._author.by(_author(call)).transfer(
                     apex, transfer.batches(), replace=replace, drop_dnssec=drop_dnssec, presigned=presigned
                 )
             return _imported(apex, done)
         aliases = list[RecordChange]()
         pieces = body_pieces(call.request, limits.ZONE_IMPORT_BYTES, limits.ZONE_IMPORT_PIECE_MS)
         try:
-            done = await self._author.bring_in(
+            done = await self._author.by(_author(call)).bring_in(
                 apex, pieces, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned, aliases=aliases
             )
         except ZoneError:
             async for _ in pieces:  # or a client that is still sending never reads why
                 pass
             raise
-        with self._zones.existing(apex) as zone:
-            before = self._aliases.within(apex)
-            replaced = [each.owner for each in before if CNAME in (zone.node(each.owner) or ())]
-        await self._aliases.forget(apex, replaced)
-        return _imported(apex, done, await self._aliases.replace(apex, aliases))
+        return _imported(apex, done)
 
     async def follow(self, call: Call, apex: bytes, wanted: types.Primaries) -> ZoneView:
-        await self._followed.follow(apex, wanted.primaries, replace=wanted.replace)
+        await self._followed.follow(apex, wanted.primaries, _author(call), replace=wanted.replace)
         return self._shown(call, apex)
 
     async def unfollow(self, call: Call, apex: bytes) -> ZoneView:
@@ -258,7 +231,7 @@ class ZoneRoutes:
         return self._shown(call, apex)
 
     async def create_catalog(self, call: Call, apex: bytes, wanted: types.SettingsChange) -> ZoneView:
-        await create_catalog(self._security.changes, name_to_text(apex), wanted.settings)
+        await create_catalog(self._security.changes, name_to_text(apex), wanted.settings, _author(call))
         return self._shown(call, apex)
 
     async def export(self, call: Call, apex: bytes) -> web.StreamResponse:
@@ -366,9 +339,12 @@ async def _write(response: web.StreamResponse, zone: LmdbZone, aliases: Iterable
         await pace.rest()
 
 
-def _imported(apex: bytes, done: ImportResult, further: Iterable[str] = ()) -> types.ZoneImported:
-    warnings = (*done.warnings, *(Remark(0, reason) for reason in further))
-    return types.ZoneImported(name_to_text(apex), done.serial, done.changed, warnings)
+def _author(call: Call) -> Author:
+    return Author(call.caller.who, Way.HTTP)
+
+
+def _imported(apex: bytes, done: ImportResult) -> types.ZoneImported:
+    return types.ZoneImported(name_to_text(apex), done.serial, done.changed, done.warnings)
 
 
 def _owner(given: str, apex: bytes) -> bytes:

@@ -9,6 +9,8 @@
   change records get `CONFLICT`.
 - **Presigned zones**, which another server has signed, are replaced whole by `ZonePresigned`, or follow that
   server's changes by `ZoneStep`.
+- **The history** gets an entry for each command that stands in a `ZoneBy`. `ZoneRestore` brings a deleted
+  zone back, and `ZoneForget` removes what is old.
 
 While a cluster is at level 1 (`aspen.state.level`), `ZoneUpdate` and `ZoneStage` are used instead of
 `ZoneEdit` and `ZoneChunk`.
@@ -27,6 +29,7 @@ from aspen import limits
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import CommandError, CommandTooLarge
+from aspen.state.settings import SettingDelete, SettingPut, validate_setting_command
 
 STAGE_ID_BYTES: Final = 16
 OPEN_TTL: Final = -1
@@ -271,6 +274,66 @@ class ZoneNotice(msgspec.Struct, frozen=True, tag=58, array_like=True, forbid_un
     """Why the last refresh failed."""
 
 
+class ZoneRestore(msgspec.Struct, frozen=True, tag=81, array_like=True, forbid_unknown_fields=True):
+    """Serve a deleted zone again as it was: id, serial, records, signatures, keys, settings, primaries."""
+
+    apex: bytes
+    number: int
+    """Of the deletion's entry in the history."""
+
+
+class ZoneForget(msgspec.Struct, frozen=True, tag=82, array_like=True, forbid_unknown_fields=True):
+    """Remove the oldest of a zone's history, by the numbers of entries."""
+
+    apex: bytes
+    entries_before: int
+    kept_before: int
+    """These entries may stay, but lose the contents that they replaced or deleted."""
+
+
+class Way(StrEnum):
+    HTTP = "http"
+    POWERDNS = "powerdns"
+    DYNDNS = "dyndns"
+    UPDATE = "update"
+    TRANSFER = "transfer"
+    PYTHON = "python"
+
+
+class Author(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    who: str
+    """`token NAME`, `admin token`, `this machine`, `key NAME`, an address, or `this process`."""
+    way: Way
+
+
+AuthoredCommand = (
+    ZoneCreate
+    | ZoneDelete
+    | ZoneUpdate
+    | ZoneActivate
+    | ZoneEdit
+    | ZoneStep
+    | ZoneSign
+    | ZonePresigned
+    | ZoneFollow
+    | ZoneRefresh
+    | ZoneRestore
+)
+
+
+class ZoneBy(msgspec.Struct, frozen=True, tag=80, array_like=True, forbid_unknown_fields=True):
+    """Carry out a command and change the zone's ALIAS, all or none, and enter it into the zone's history. A
+    `ZoneEdit` within it may be as large as a `ZoneStep`."""
+
+    command: AuthoredCommand
+    author: Author
+    serial: int | None = None
+    """If the zone has another one, the result is `PREREQUISITE`."""
+    aliases: tuple[SettingPut | SettingDelete, ...] = ()
+    displaced: tuple[ZoneRecord, ...] = ()
+    """Addresses that those of a new ALIAS will replace. The entry lists them as removed."""
+
+
 ZoneCommand = (
     ZoneCreate
     | ZoneConfigure
@@ -289,6 +352,9 @@ ZoneCommand = (
     | ZoneFollow
     | ZoneRefresh
     | ZoneNotice
+    | ZoneBy
+    | ZoneRestore
+    | ZoneForget
 )
 
 
@@ -359,11 +425,39 @@ def validate_zone_command(command: ZoneCommand) -> None:
             _check_step(command)
         case ZoneNotice(error=error) if len(error) > limits.ZONE_REFRESH_ERROR_CHARS:
             raise CommandError(f"the reason has at most {limits.ZONE_REFRESH_ERROR_CHARS} characters")
+        case ZoneBy():
+            _check_by(command)
+        case ZoneRestore(apex=apex, number=number):
+            _check_entry(apex, number)
+        case ZoneForget(apex=apex):
+            _check_entry(apex, command.entries_before, command.kept_before)
         case ZoneCollect(names=names) if not 1 <= names <= limits.ZONE_COLLECT_NAMES:
             raise CommandError(f"1 to {limits.ZONE_COLLECT_NAMES} names are collected at a time")
     stage_id = getattr(command, "stage_id", None)
     if stage_id is not None and len(stage_id) != STAGE_ID_BYTES:
         raise CommandError(f"an import's id is {STAGE_ID_BYTES} bytes")
+
+
+def _check_by(by: ZoneBy) -> None:
+    if not 1 <= len(by.author.who) <= limits.HISTORY_AUTHOR_CHARS:
+        raise CommandError(f"an author's name has 1 to {limits.HISTORY_AUTHOR_CHARS} characters")
+    command, size = by.command, sum(map(_record_bytes, by.displaced))
+    for alias in by.aliases:
+        validate_setting_command(alias)
+        size += len(alias.name) + (len(alias.value) if isinstance(alias, SettingPut) else 0)
+    if isinstance(command, ZoneEdit):
+        size += sum(map(_record_bytes, command.changes))
+    else:
+        validate_zone_command(command)
+    if isinstance(command, ZoneStep) and size:
+        size += sum(map(_record_bytes, (*command.removed, *command.added)))
+    if size > limits.ZONE_STEP_BYTES:
+        raise CommandTooLarge(f"this change has more than {limits.ZONE_STEP_BYTES} bytes of records")
+
+
+def _check_entry(apex: bytes, *numbers: int) -> None:
+    if not 1 <= len(apex) <= limits.DNS_NAME_BYTES or min(numbers) < 0:
+        raise CommandError("no zone's history has such an entry")
 
 
 def _record_bytes(record: ZoneRecord | RecordUpdate) -> int:

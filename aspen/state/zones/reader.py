@@ -28,6 +28,7 @@ from aspen.errors import ZoneError
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore, Txn
 from aspen.state.zones.content import (
+    Content,
     content_prefix,
     decode_node,
     find_rrsig,
@@ -107,6 +108,10 @@ class LmdbZone:
         if value is not None:
             return ready_records(value, rrtype)
         return NO_DATA if has_below(self._txn, self._rrsets, key) else NO_NAME
+
+    def draft(self) -> Content:
+        """Its records, for changes that are worked out and never written."""
+        return Content(self._txn, self._rrsets, self._info.content_id, self.apex)
 
     def walk(self, after: bytes | None = None) -> Iterator[tuple[bytes, Node]]:
         """Owners and their records in canonical order, from the apex or after an owner."""
@@ -260,6 +265,10 @@ class LmdbZones:
         self._announced: dict[bytes, NotifyingZone] = {}
         self._followed: dict[bytes, tuple[bytes, ZoneInfo, FollowedZone]] = {}
         """With what it was made of."""
+
+    @property
+    def store(self) -> TableStore:
+        return self._store
 
     def count(self) -> int:
         """The number of zones, enabled or not."""

@@ -58,7 +58,8 @@ def serve_contents(
         removed, added = difference_of(apex, had, _nodes(context, tables, new))
         if not plain_import:
             removed, added = tuple(map(as_sent, removed)), tuple(map(as_sent, added))
-        numbers = tables.add_difference(new, numbers, ZoneDifference(before.serial, serial, removed, added))
+        context.zone_difference = ZoneDifference(before.serial, serial, removed, added)
+        numbers = tables.add_difference(new, numbers, context.zone_difference)
     for stage_id in stage_ids:
         tables.delete_stage(stage_id)
     if old is not None:
@@ -82,6 +83,7 @@ def serve_changes(
         content.flush()
     numbers = numbers._replace(serial=difference.to_serial, changed_at_ms=context.time_ms)
     tables.put_numbers(info.zone_id, tables.add_difference(info, numbers, difference))
+    context.zone_difference = difference
     context.dns_changed = True
 
 

@@ -9,6 +9,7 @@
                   "g" ‖ content id u64     → nothing: a content out of use
                   "v" ‖ version u64        → apex: whose `ZoneInfo` moved the version to this; the newest
     zone_changes  zone id u64 ‖ number u64 → ZoneDifference, the newest of each zone
+                  0xFF ‖ …                 → `aspen.state.zones.history`
 
 In table `machine`: `zones_version` moves whenever a `ZoneInfo` does, so that readers keep an index
 of them; `zones_serials` whenever a serial may have; `zones_follows` whenever a `FollowState` does;
