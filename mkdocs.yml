@@ -53,6 +53,7 @@ nav:
       - performance.md
   - What it serves:
       - zones.md
+      - powerdns-api.md
       - dnssec.md
       - dns.md
       - pkarr.md

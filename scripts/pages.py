@@ -59,6 +59,7 @@ TAGS: Final = {
     "packets": "Packets, for operators",
     "dns": "DNS over HTTPS",
     "zones": "Zones",
+    "powerdns": "The PowerDNS API",
     "kv": "Keys, leases and transactions",
     "cluster": "The cluster",
     "health": "Health and metrics",

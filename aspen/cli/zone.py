@@ -88,6 +88,20 @@ def catalog(settings: ZoneSettings, nodes: Nodes, name: Name) -> None:
     _print_zone(zone, nodes, f"created {zone['name']}")
 
 
+@app.command()
+def defaults(
+    nodes: Nodes,
+    nameserver: Annotated[
+        list[str] | None,
+        typer.Option("--ns", metavar="NAME", help="A nameserver's full name (repeatable); '' for none."),
+    ] = None,
+) -> None:
+    """Show or set the nameservers of zones that the PowerDNS API creates without any."""
+    wanted = [*map(name_argument, " ".join(nameserver).replace(",", " ").split())] if nameserver else None
+    stored = nodes.ask_zones(lambda zones: zones.default_nameservers(wanted))
+    nodes.show(stored, "\n".join(stored["nameservers"]) or "there are no default nameservers")
+
+
 @app.command(name="list")
 def list_zones(nodes: Nodes, consistency: Consistency = "consistent") -> None:
     """List all zones."""

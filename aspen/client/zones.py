@@ -44,6 +44,12 @@ class NodeZones:
     async def create(self, new: Mapping[str, Any]) -> dict[str, Any]:
         return await self._call(zones.CREATE, body=new)
 
+    async def default_nameservers(self, wanted: Iterable[str] | None = None) -> dict[str, Any]:
+        """Those of zones that are created by the PowerDNS API without any. With `wanted`, set them first."""
+        if wanted is None:
+            return await self._call(zones.DEFAULTS)
+        return await self._call(zones.SET_DEFAULTS, body={"nameservers": [*wanted]})
+
     async def show(self, zone: str, consistency: str = "consistent") -> dict[str, Any]:
         return await self._call(zones.SHOW, zone, consistency=consistency)
 

@@ -87,6 +87,8 @@ class Access(Caller):
                 self.need(zone_resource(route.path_values(in_path)[0]), write=write)
             case Right.ANY_ZONE:
                 self._need_any("zone", write=write)
+            case Right.POWERDNS:
+                self._need_any("zone", write=False)
             case Right.ALL_ZONES:
                 self.need(ALL_ZONES, write=write)
             case Right.PACKETS:

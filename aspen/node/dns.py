@@ -65,7 +65,7 @@ class NodeDns(Part):
     local_host: str | None = None
     """The source address of NOTIFY and transfers; None if DNS is bound to all addresses."""
     udp: UdpWorkers | InProcessUdp
-    _notifier: Notifier
+    notifier: Notifier
 
     def __init__(self, node: NodeBase, discovery: Discovery, dht: Dht | None) -> None:
         """Raises `ConfigError` for unusable settings."""
@@ -111,11 +111,11 @@ class NodeDns(Part):
         else:
             udp_sockets, tcp_socket = bound_sockets(config, node.sockets, 1)
         self.local_host = None if is_wildcard(tcp_socket) else tcp_socket.getsockname()[0]
-        self._notifier = Notifier(
+        self.notifier = Notifier(
             node.zones, node.tsig_keys, node.consensus.leading_term, node.now_s, local_host=self.local_host
         )
-        self._notifier.start()
-        self.opened.push_async_callback(self._notifier.close)
+        self.notifier.start()
+        self.opened.push_async_callback(self.notifier.close)
         self.opened.push_async_callback(self.tcp.close)
         self.address = await self.tcp.start_on(tcp_socket)
         datagram = (self._waiting or self.primary).datagram
@@ -177,7 +177,7 @@ class NodeDns(Part):
                 self.view.renew()
                 self._origin_keys.look()
                 self._renew_in_process()
-        self._notifier.progressed()
+        self.notifier.progressed()
 
     # --- staleness ----------------------------------------------------------------------------
 
@@ -303,7 +303,7 @@ class NodeDns(Part):
         yield gauge("aspen_dns_tcp_connections", "Connections open for DNS over TCP.", len(tcp))
         yield counter("aspen_dns_tcp_refused", "DNS over TCP connections over a limit.", tcp.refused)
         forms = {form.value: count for form, count in self.primary.transfers.items()}
-        notifier = self._notifier
+        notifier = self.notifier
         yield counters("aspen_dns_transfers", "Zone transfers answered, by what they held.", "form", forms)
         yield counter("aspen_dns_notify_sent", "NOTIFY messages sent, repetitions included.", notifier.sent)
         yield counter("aspen_dns_notify_answered", "NOTIFY messages answered.", notifier.answered)

@@ -18,9 +18,11 @@ from aspen.dns.primary.catalog import CatalogDuty
 from aspen.dns.secondary.refresh import ZoneRefresher
 from aspen.dns.secondary.transfer_client import TransferClient
 from aspen.dns.wire.name import name_to_text
-from aspen.errors import StorageError
+from aspen.errors import InputError, StorageError
 from aspen.http.admin.health import Check, HealthState
+from aspen.http.pdns.routes import PowerDnsRoutes
 from aspen.http.server.listeners import HttpServer
+from aspen.http.zones.defaults import ZoneDefaults
 from aspen.http.zones.routes import ZoneRoutes
 from aspen.http.zones.tsig_keys import add_tsig_keys
 from aspen.limits import METRICS_FOLLOWED_ZONES
@@ -58,7 +60,17 @@ class Zones(Part):
             node.proposer, node.zones, node.tsig_keys, self._transfers, node.signing, self._aliases
         )
         zones.add_routes(http.router)
+        defaults = ZoneDefaults(node.proposer, node.settings)
+        defaults.add_routes(http.router)
+        PowerDnsRoutes(node.signing, self._transfers, self._aliases, defaults, self._notify).add_routes(
+            http.router
+        )
         add_tsig_keys(http.router, node.proposer, node.tsig_keys)
+
+    def _notify(self, apex: bytes) -> None:
+        if self._dns is None:
+            raise InputError("this node doesn't serve DNS: ask one that does")
+        self._dns.notifier.notify_now(apex)
 
     def duties(self) -> Iterator[Duty]:
         node, dns = self.node, self._dns

@@ -21,6 +21,7 @@ from aspen.limits import HTTP_BODY_BYTES
 JSON: Final = "application/json"
 OCTETS: Final = "application/octet-stream"
 EVENT_STREAM: Final = "text/event-stream"
+API_KEY: Final = "X-API-Key"
 BINARY: Final = {"type": "string", "format": "binary"}
 TEXT: Final = {"type": "string"}
 NUMBER_MAX: Final = 10**19 - 1
@@ -49,6 +50,8 @@ class Right(Enum):
     ANY_ZONE = auto()
     """Some zone. The handler checks the one that it finds."""
     ALL_ZONES = auto()
+    POWERDNS = auto()
+    """Some zone to read, and the handler checks the rest. The token may be in `X-API-Key`."""
     PACKETS = auto()
     CLUSTER = auto()
 

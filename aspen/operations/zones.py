@@ -212,6 +212,23 @@ IMPORT_KEYS: Final = _zone(
     {**_NO_ZONE, 422: "They aren't keys for a zone, or the zone is signed already."},
     body=Body(_TYPES + "KeyImport"),
 )
+_DEFAULTS: Final = "aspen.http.zones.defaults:Defaults"
+DEFAULTS: Final = _zones(
+    "GET /v1/zone-defaults",
+    "Name servers of zones that the PowerDNS API creates without any",
+    "Their names.",
+    _DEFAULTS,
+    {},
+    (CONSISTENCY,),
+)
+SET_DEFAULTS: Final = _zones(
+    "PUT /v1/zone-defaults",
+    "Set these name servers",
+    "They are stored.",
+    _DEFAULTS,
+    body=Body(_DEFAULTS),
+    repeatable=True,
+)
 
 _tsig: Final = partial(Operation, tag="zones")
 TSIG_KEYS: Final = _tsig(

@@ -321,8 +321,8 @@ class SigningBind(Bind):
     more = "dnssec-policy default; inline-signing yes;"
 
 
-class CatalogPowerDns(Server):
-    """Transfers the zones of the catalog into a database of SQLite, without the key of the catalog."""
+class PowerDns(Server):
+    """With a database of SQLite, which `pdnsutil` fills."""
 
     command = "pdns_server --config-dir={}"
     schema = Path("/usr/share/pdns-backend-sqlite3/schema/schema.sqlite3.sql")
@@ -334,25 +334,33 @@ gsqlite3-database={self.folder}/database
 gsqlite3-dnssec=yes
 local-address={HOST}
 local-port={self.port}
-secondary=yes
-xfr-cycle-interval=1
 allow-axfr-ips={HOST}
 socket-dir={self.folder}
 receiver-threads=1
 security-poll-suffix=
+{self.more}
 """
 
-    def start(self) -> None:
+    def start(self, *pdnsutil: str) -> None:
         if not self.schema.exists():
             pytest.skip("PowerDNS with SQLite is not installed")
         (self.folder / "pdns.conf").write_text(self.configuration())
         with closing(sqlite3.connect(self.folder / "database")) as database:
             database.executescript(self.schema.read_text())
-        for arguments in (
+        for arguments in pdnsutil:
+            run("pdnsutil", f"--config-dir={self.folder}", *arguments.split())
+        super().start()
+
+
+class CatalogPowerDns(PowerDns):
+    """Transfers the zones of the catalog, without the key of the catalog."""
+
+    more = "secondary=yes\nxfr-cycle-interval=1"
+
+    def start(self) -> None:
+        super().start(
             f"import-tsig-key {KEY_NAME} hmac-sha256 {_SECRET}",
             f"create-secondary-zone {CATALOG} {HOST}:{self.primary}",
             f"set-kind {CATALOG} consumer",
             f"activate-tsig-key {CATALOG} {KEY_NAME} consumer",
-        ):
-            run("pdnsutil", f"--config-dir={self.folder}", *arguments.split())
-        super().start()
+        )

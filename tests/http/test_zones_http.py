@@ -184,7 +184,7 @@ async def test_all_of_it_is_in_the_openapi_document(node):
     below |= dict.fromkeys(("/records", "/import", "/dnssec/keys"), "get post")
     assert shown.pop("/v1/zones") == {"get", "post"}
     expected = {"/v1/zones/{zone}" + path: set(methods.split()) for path, methods in below.items()}
-    assert {path: methods for path, methods in shown.items() if "zones" in path} == expected
+    assert {path: methods for path, methods in shown.items() if "/v1/zones" in path} == expected
 
 
 async def test_a_check_counts_all_and_tells_the_first_problems_before_warnings(node):

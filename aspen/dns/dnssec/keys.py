@@ -138,10 +138,10 @@ def key_tag(dnskey: bytes) -> int:
     return (total + (total >> 16)) & 0xFFFF
 
 
-def ds_of(apex: bytes, dnskey: bytes) -> bytes:
-    """RDATA of the DS that the parent needs: with a SHA-256 digest (RFC 4509)."""
-    digest = hashlib.sha256(apex + dnskey).digest()
-    return key_tag(dnskey).to_bytes(2, "big") + bytes((dnskey[3], _DIGEST_SHA256)) + digest
+def ds_of(apex: bytes, dnskey: bytes, digest_type: int = _DIGEST_SHA256) -> bytes:
+    """RDATA of the DS that the parent needs: by default with a SHA-256 digest (RFC 4509)."""
+    digest = _DIGESTS[digest_type](apex + dnskey).digest()
+    return key_tag(dnskey).to_bytes(2, "big") + bytes((dnskey[3], digest_type)) + digest
 
 
 def refers_to(ds: bytes, apex: bytes, dnskey: bytes) -> bool:

@@ -225,27 +225,35 @@ class ZoneAuthor:
         presigned: bool = False,
         settings: ZoneSettings | None = None,
         aliases: list[RecordChange] | None = None,
+        exact: bool = False,
     ) -> ImportResult:
         """Import a master file, received in pieces. Creates the zone, or replaces its records. With
         `presigned`, the file's signatures are served, too. `aliases` receives the ALIAS records, which are
-        mistakes without it."""
+        mistakes without it. If `exact`, no ALIAS of the zone is kept, and none of the file is left out."""
         review = ImportReview(apex, drop_dnssec=drop_dnssec, presigned=presigned)
         async with await self._begin_import(apex, replace, review, settings) as bringing:
             await bringing.read(pieces, aliases)
             terms, remarks = self._terms, list[Remark]()
             if aliases is not None:
                 await self._proposer.barrier(Consistency.CONSISTENT)
-                terms = self._imported_aliases(apex, bringing.staged.records.stage_id, aliases, remarks)
+                terms = self._imported_aliases(
+                    apex, bringing.staged.records.stage_id, aliases, remarks, exact
+                )
             done = await bringing.activate(self._changes, settings, replace, terms)
         return msgspec.structs.replace(done, warnings=(*done.warnings, *remarks))
 
     def _imported_aliases(
-        self, apex: bytes, stage_id: bytes, aliases: Sequence[RecordChange], warnings: list[Remark]
+        self,
+        apex: bytes,
+        stage_id: bytes,
+        aliases: Sequence[RecordChange],
+        warnings: list[Remark],
+        exact: bool,
     ) -> Terms:
         """The ALIAS of a file replace the zone's. Without any, it keeps those that no CNAME replaces."""
         edit = AliasEdit(self._zones, apex)
         for owner in edit.before:
-            if aliases or CNAME in (self._zones.staged(stage_id, owner) or ()):
+            if aliases or exact or CNAME in (self._zones.staged(stage_id, owner) or ()):
                 del edit.now[owner]
         if edit.now:
             names = ", ".join(map(name_to_text, sorted(edit.now)))
@@ -261,6 +269,8 @@ class ZoneAuthor:
                 (record,) = read_alias(each, apex).records
                 edit.set(record.owner, record.rdata, OPEN_TTL if each.ttl is None else each.ttl)
             except InputError as error:
+                if exact:
+                    raise
                 warnings.append(Remark(0, f"the ALIAS at {each.name} was left out: {error}"))
         return edit.within(self._terms)
 

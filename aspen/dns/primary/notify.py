@@ -73,6 +73,11 @@ class Notifier:
         """Call this when the state may have changed. It only wakes the task that compares the zones."""
         self._progress.set()
 
+    def notify_now(self, apex: bytes) -> None:
+        """Send NOTIFY from this node, whether it leads or not, and though the zone hasn't changed."""
+        for target in self._zones.secondaries(apex):
+            self._start(apex, target)
+
     async def _watch(self) -> None:
         pace = Pace()
         while True:

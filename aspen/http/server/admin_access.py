@@ -27,7 +27,7 @@ from aspen.http.server.request import target_of
 from aspen.http.server.routing import Caller
 from aspen.http.server.service import Request
 from aspen.limits import ADMIN_REFUSALS_LOGGED, TOKEN_CHECK_S
-from aspen.operations import Operation, Right
+from aspen.operations import API_KEY, Operation, Right
 
 log = structlog.get_logger("aspen.http")
 
@@ -88,12 +88,22 @@ class AdminGuard:
         fetch_site = request.headers.get("Sec-Fetch-Site", "none")
         if fetch_site not in _SAME_ORIGIN or (origin is not None and not _same_origin(origin, host)):
             raise HttpError(403, "cross_origin", "admin routes don't answer to web pages of another origin")
+        if operation.right is Right.POWERDNS and (key := request.headers.get(API_KEY)):
+            caller = self._check_token(key.encode("utf-8", "surrogateescape"))
+            if caller is None:  # also on this machine: whoever sends a key expects its rights
+                raise HttpError(
+                    401, "unauthorized", f"{API_KEY} is none of this node's tokens", headers=_CHALLENGE
+                )
+            return caller
         authorization = request.headers.get("Authorization", "")
         scheme, _, given = authorization.partition(" ")
         if scheme.lower() == "bearer":
-            caller = self._check_token(given.strip().encode("utf-8", "surrogateescape"))
-            if caller is not None:
+            token = given.strip().encode("utf-8", "surrogateescape")
+            if (caller := self._check_token(token)) is not None:
                 return caller
+            if not self._tokens and _LIMITED_TOKEN.fullmatch(token):
+                # Its holder must not get all rights instead.
+                raise HttpError(403, "no_right", "the token is revoked, has expired, or is another cluster's")
         if self._tokens:
             reason = "the bearer token is not this node's" if authorization else "a bearer token is required"
             raise HttpError(401, "unauthorized", reason, headers=_CHALLENGE)
@@ -107,11 +117,7 @@ class AdminGuard:
         # A comparison in constant time doesn't reveal how many bytes are right.
         if any([hmac.compare_digest(given, token) for token in self._tokens]):
             return Caller("admin_token", lambda: given in self._tokens)
-        access = self.find_limited(given)
-        if access is None and not self._tokens and _LIMITED_TOKEN.fullmatch(given):
-            # Its holder must not get all rights instead.
-            raise HttpError(403, "no_right", "the token is revoked, has expired, or is another cluster's")
-        return access
+        return self.find_limited(given)
 
     def _check_operator(self, request: Request, operation: Operation) -> None:
         """Check a request without a token."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from http import HTTPStatus
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 from aiohttp import web
@@ -17,6 +17,7 @@ from aspen import errors
 from aspen.operations import JSON
 
 _RETRY: Final = {"Retry-After": "1"}
+_HIDDEN_BY_CLIENTS: Final = frozenset({400, 413, 424})
 
 
 def json_response(
@@ -44,6 +45,20 @@ def raw_problem(status: int, code: str, reason: str) -> bytes:
         f"Content-Length: {len(body)}\r\nConnection: close\r\n\r\n"
     )
     return head.encode() + body
+
+
+def in_powerdns_form(response: web.Response) -> web.Response:
+    """An error's answer for clients of PowerDNS: `{"error": text}`. They show the text of a 422 only."""
+    told = msgspec.json.decode(cast(bytes, response.body))
+    body = {"error": told["reason"]}
+    if len(mistakes := told.get("mistakes", ())) > 1:
+        body["errors"] = [each["reason"] for each in mistakes]
+    response.body = msgspec.json.encode(body)
+    if told["error"] == "no_operator":
+        response.set_status(401)
+    elif told["error"] == "no_right" or response.status in _HIDDEN_BY_CLIENTS:
+        response.set_status(422)
+    return response
 
 
 def answer_to(error: errors.AspenError) -> web.Response:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import socket
 import ssl
 import time
@@ -25,7 +26,7 @@ from aspen.dns.server.sockets import bind_tcp
 from aspen.errors import AspenError, ConfigError, HttpError, InvariantViolation
 from aspen.http.server.admin_access import AdminGuard, names_loopback
 from aspen.http.server.connection import Exchange, HttpConnection
-from aspen.http.server.errors import answer_to, problem
+from aspen.http.server.errors import answer_to, in_powerdns_form, problem
 from aspen.http.server.http2 import Http2Connection
 from aspen.http.server.openapi import document
 from aspen.http.server.presence import Presence
@@ -60,6 +61,7 @@ _EXPOSED: Final = ", ".join(
 _PREFLIGHT_SECONDS: Final = "86400"
 DOCUMENT_PATH: Final = "/openapi.json"
 DASHBOARD_PATH: Final = "/ui"
+_POWERDNS_PATH: Final = re.compile(r"/api(/|$)")
 _ROOT_TEXT: Final = f"This is Aspen, a DNS and pkarr server. {DOCUMENT_PATH} tells what it serves here.\n"
 _ELSEWHERE: Final = "admin routes aren't served at this address: ask the node at its admin_addr, or set one"
 _DOCUMENT_OPERATION: Final = Operation(
@@ -225,6 +227,8 @@ class Listener:
             response = _answer_to_bug(request, exchange, error, path, trace.request_id)
         if response.status == 404 and (found is None or found[1] == (path[1:],)):  # at most `/{key}` matched
             response = self._instead_of_nothing(request, path) or response
+        if response.status >= 400 and _POWERDNS_PATH.match(path) and isinstance(response, web.Response):
+            response = in_powerdns_form(response)
         trace.client = None
         if not response.prepared:
             self._tracing.answered(trace, request.method, path, response.status)

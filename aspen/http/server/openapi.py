@@ -2,7 +2,7 @@
 
 This module adds what the server provides for all of them: HEAD, OPTIONS, and the errors of the parser and of
 access control. The JSON Schema of a body is derived from the msgspec type that decodes or encodes it. All
-errors have the same body, `Problem`.
+errors have the same body, `Problem`, but for those of the PowerDNS API.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import fields
 
 from aspen.http.server.routing import resolved
-from aspen.operations import JSON, NUMBER_MAX, TEXT, Operation, Parameter, Right
+from aspen.operations import API_KEY, JSON, NUMBER_MAX, TEXT, Operation, Parameter, Right
 
 _COMPONENTS: Final = "#/components/schemas/{name}"
 _FLAG: Final = {"anyOf": [{"type": "boolean"}, {"type": "string", "enum": ["true", "false"]}]}
@@ -26,6 +26,12 @@ class Problem(msgspec.Struct):
 
     error: str
     reason: str
+
+
+class PowerDnsProblem(msgspec.Struct):
+    """Every error below `/api`."""
+
+    error: str
 
 
 _COMMON: Final = {
@@ -47,7 +53,7 @@ _GUARDED: Final = {
 def document(operations: Iterable[Operation], *, version: str) -> dict[str, Any]:
     """The whole document, to be encoded as JSON."""
     paths: dict[str, dict[str, Any]] = {}
-    types: list[object] = [Problem]
+    types: list[object] = [Problem, PowerDnsProblem]
     for operation in sorted(operations, key=lambda each: each.path):
         paths.setdefault(operation.path, {}).update(_path_item(operation))
         for media in _media(operation.answer), _media(operation.body and operation.body.kind):
@@ -59,7 +65,10 @@ def document(operations: Iterable[Operation], *, version: str) -> dict[str, Any]
         "paths": paths,
         "components": {
             "schemas": components,
-            "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
+            "securitySchemes": {
+                "token": {"type": "http", "scheme": "bearer"},
+                "key": {"type": "apiKey", "in": "header", "name": API_KEY},
+            },
         },
     }
 
@@ -91,7 +100,9 @@ def _operation(operation: Operation) -> dict[str, Any]:
     errors |= operation.errors
     if 304 in errors:  # not an error: it has the headers of the answer, and no body
         answers["304"] = _answer(errors.pop(304), None, operation.headers)
-    shown: dict[str, Any] = {"summary": operation.summary, "responses": answers | _problems(errors)}
+    powerdns = operation.right is Right.POWERDNS
+    answers |= _problems(errors, PowerDnsProblem if powerdns else Problem)
+    shown: dict[str, Any] = {"summary": operation.summary, "responses": answers}
     if operation.description:
         shown["description"] = operation.description
     if operation.tag:
@@ -104,7 +115,7 @@ def _operation(operation: Operation) -> dict[str, Any]:
             required = isinstance(kind, Mapping) or any(each.required for each in fields(kind))
         shown["requestBody"] = {"required": required, "content": _content(body.kind)}
     if operation.right is not Right.PUBLIC:
-        shown["security"] = [{}, {"token": []}]  # on loopback, no token is needed
+        shown["security"] = [{}, {"token": []}, *[{"key": []}] * powerdns]  # on loopback, no token is needed
     return shown
 
 
@@ -116,9 +127,9 @@ def _without_bodies(get: Mapping[str, Any]) -> dict[str, Any]:
     return {**get, "summary": get["summary"] + ": the headers only", "responses": responses}
 
 
-def _problems(errors: Mapping[int, str]) -> dict[str, Any]:
+def _problems(errors: Mapping[int, str], kind: type = Problem) -> dict[str, Any]:
     return {
-        str(status): {"description": when, "content": _content(Problem)}
+        str(status): {"description": when, "content": _content(kind)}
         for status, when in sorted(errors.items())
     }
 

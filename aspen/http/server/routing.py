@@ -54,6 +54,13 @@ class Caller:
     def need(self, resource: str, *, write: bool) -> None:
         """Check a resource that only the handler knows."""
 
+    def may_read(self, resource: str) -> bool:
+        try:
+            self.need(resource, write=False)
+        except HttpError:
+            return False
+        return True
+
     def need_keys(self, keys: Iterable[bytes], *, write: bool) -> None:
         """Check keys that only the handler knows."""
 

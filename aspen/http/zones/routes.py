@@ -41,7 +41,6 @@ from aspen.http.zones.types import FollowView, RecordList, ZoneChanged, ZoneChec
 from aspen.operations import Operation, Right
 from aspen.operations import zones as declared
 from aspen.state.ports import Proposer
-from aspen.state.zones.aliases import Alias
 from aspen.state.zones.commands import Author, Way
 from aspen.state.zones.reader import FollowedZone, LmdbZone, LmdbZones, ZoneSummary
 from aspen.state.zones.tables import ZoneNumbers
@@ -237,20 +236,10 @@ class ZoneRoutes:
     async def export(self, call: Call, apex: bytes) -> web.StreamResponse:
         await call.fresh(self._proposer)
         with self._zones.existing(apex) as zone:
-            call.headers["Content-Type"] = f"{declared.MASTER_FILE}; charset=us-ascii"
             call.headers["Aspen-Zone-Serial"] = str(zone.serial)
-            response = web.StreamResponse(headers=call.headers)
-            await response.prepare(call.request)
-            try:
-                if call.request.method != "HEAD":
-                    await _write(response, zone, self._aliases.within(apex))
-            except Exception as error:  # the client takes nothing more, or the store's trouble
-                # Half a zone must not look like a whole one: the answer never gets its end.
-                log.warning("an export was cut off", zone=name_to_text(apex), error=repr(error))
-                exchange_of(call.request).abort()
-                return response
-        await response.write_eof()
-        return response
+            aliases = [(alias.owner, alias.ttl, alias.target) for alias in self._aliases.within(apex)]
+            lines = write_master_file(apex, zone.walk(), aliases)
+            return await send_zone(call, apex, f"{declared.MASTER_FILE}; charset=us-ascii", lines)
 
     async def check(self, call: Call, apex: bytes) -> ZoneChecked:
         query = call.query
@@ -326,17 +315,27 @@ def _follows(zone: FollowedZone | None) -> FollowView | None:
     return FollowView(zone.primaries, state.refreshed_at_ms, zone.expired, state.error, state.failed_at_ms)
 
 
-async def _write(response: web.StreamResponse, zone: LmdbZone, aliases: Iterable[Alias]) -> None:
-    written = ((alias.owner, alias.ttl, alias.target) for alias in aliases)
-    lines = write_master_file(zone.apex, zone.walk(), written)
-    pace = Pace()
-    while True:
-        with pace:
-            text = "".join(islice(lines, limits.ZONE_EXPORT_LINES)).encode("ascii")
-        if not text:
-            return
-        await response.write(text)
-        await pace.rest()
+async def send_zone(call: Call, apex: bytes, media_type: str, pieces: Iterable[str]) -> web.StreamResponse:
+    """Answer with a text of any length, with pauses for other requests."""
+    headers = call.headers | {"Content-Type": media_type}
+    response = web.StreamResponse(status=call.route.operation.status, headers=headers)
+    await response.prepare(call.request)
+    pace, left = Pace(), iter(() if call.request.method == "HEAD" else pieces)
+    try:
+        while True:
+            with pace:
+                batch = list(islice(left, limits.ZONE_EXPORT_LINES))
+            if not batch:
+                break
+            await response.write("".join(batch).encode("ascii"))
+            await pace.rest()
+    except Exception as error:  # the client takes nothing more, or the store's trouble
+        # Half a zone must not look like a whole one: the answer never gets its end.
+        log.warning("an export was cut off", zone=name_to_text(apex), error=repr(error))
+        exchange_of(call.request).abort()
+        return response
+    await response.write_eof()
+    return response
 
 
 def _author(call: Call) -> Author:

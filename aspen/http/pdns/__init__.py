@@ -1,0 +1,1 @@
+"""The HTTP API of PowerDNS, as far as Aspen has what it names (docs/powerdns-api.md)."""
