@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from aspen.state.store.environment import TableStore, Txn
-from aspen.state.zones.tables import ZoneDifference
 
 
 class ApplyContext:
@@ -22,5 +23,5 @@ class ApplyContext:
         """True if anything changed that DNS answers depend on, except single packets."""
         self.changed_packets: list[bytes] = []
         """Public keys whose packets changed in a way that changes DNS answers."""
-        self.zone_difference: ZoneDifference | None = None
-        """Between the two serials of the zone that was changed last, if it was worked out."""
+        self.zone_difference: Any = None
+        """The `ZoneDifference` of the zone that was changed last; None if it wasn't worked out."""

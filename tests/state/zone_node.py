@@ -23,9 +23,11 @@ from aspen.dns.primary.authoring import ZoneAuthor
 from aspen.dns.primary.catalog import CatalogDuty
 from aspen.errors import LevelTooLow
 from aspen.node import Node
+from aspen.services.history_expiry import HistoryExpiry
 from aspen.state.level import LEVEL, LEVELS
 from aspen.state.settings import LmdbSettings
-from aspen.state.zones.commands import ZoneBy, ZoneNotice
+from aspen.state.zones.commands import Author, Way, ZoneBy, ZoneNotice
+from aspen.state.zones.history import ZoneHistory
 from aspen.tasks import Pace
 
 ZONE = "/v1/zones/example.com"
@@ -48,6 +50,7 @@ class ZoneNode:
         node.proposer.propose = self._watched
         node.proposer.barrier = self.barrier = AsyncMock(wraps=node.proposer.barrier)
         aliases = Aliases(LmdbSettings(node.consensus.store), node.proposer, lambda: node.dns.view)
+        self.author = ZoneAuthor(node.zone_changes, Author("a test", Way.PYTHON))
         self.aliases = AliasDuty(aliases, ZoneAuthor(node.zone_changes))
 
     async def _watched(self, command: Any) -> Any:
@@ -111,6 +114,14 @@ class ZoneNode:
         before = len(self.commands)
         assert not await self.aliases.run(0, 0)
         return len(self.commands) - before
+
+    def history(self, apex: bytes) -> ZoneHistory:
+        return ZoneHistory(self.node.zones.store, apex)
+
+    async def expire_history(self, days: float = 0) -> None:
+        """As the leader would, so many days from now."""
+        now_ms = self.node.clock.wall_ms() + int(days * 86_400_000)
+        await HistoryExpiry(self.node.proposer, self.node.zones.store).run(now_ms, 0)
 
     async def update_catalog(self) -> None:
         await CatalogDuty(self.node.zone_changes, lambda: ()).run(0, 0)

@@ -87,7 +87,7 @@ class Stage(AbstractAsyncContextManager["Stage"]):
                 await propose_zone(self._proposer, ZoneAbandon(self.staged.stage_id))
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        if error is not None and not isinstance(error, ProposalError):
+        if isinstance(error, LevelTooLow) or not isinstance(error, ProposalError | None):
             await self.abandon()
 
     async def _send(self, records: list[MasterRecord]) -> None:

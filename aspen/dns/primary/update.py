@@ -287,8 +287,10 @@ def _refused_record(update: ZoneUpdate, client: str) -> Failure | None:
             except ZoneRuleError as error:
                 text, most = record_text(record), limits.DNS_REFUSED_RECORD_CHARS
                 shown = text if len(text) <= most else text[:most] + "…"
-                details = {"zone": name_to_text(update.apex), "client": client, "record": shown}
-                log.info("update_record_refused", **details, rule=error.rule, reason=error.reason)
+                zone, rule, reason = name_to_text(update.apex), error.rule, error.reason
+                log.info(
+                    "update_record_refused", zone=zone, client=client, record=shown, rule=rule, reason=reason
+                )
                 rcode = Rcode.FORMERR if error.rule == RDATA else Rcode.REFUSED
                 return Failure(rcode, EDE_OTHER, f"{shown}: {error.reason}")
     return None

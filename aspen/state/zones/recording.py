@@ -64,11 +64,11 @@ def apply_zone_by(context: ApplyContext, tables: ZoneTables, by: ZoneBy) -> Zone
     aliases, new = _change_aliases(context, by.aliases), tables.info(apex)
     if aliases and new is not None and isinstance(command, ZoneEdit) and result.serial == before.serial:
         result = ZoneResult(ZoneStatus.DONE, _move_serial(context, tables, apex, new))
-    kind, kept, difference = Kind.CHANGED, None, context.zone_difference
+    kind, kept, difference = Kind.CHANGED, None, context.zone_difference if command is by.command else None
     if old is None:
-        kind, difference = Kind.RESTORED if isinstance(command, ZoneRestore) else Kind.CREATED, None
+        kind = Kind.RESTORED if isinstance(command, ZoneRestore) else Kind.CREATED
     elif new is None:
-        kind, difference = Kind.DELETED, None
+        kind = Kind.DELETED
         lost = _authored(by.command.apex, by.command.removed) if isinstance(by.command, ZoneStep) else ()
         delegation = tuple(record for record in lost if record.rrtype != SOA)
         kept = Kept(context.time_ms, old, before.serial, before.records, True, follow, delegation)

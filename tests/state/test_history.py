@@ -1,0 +1,205 @@
+"""The history of zones: its entries, what it keeps for how long, and changes that go with it in one step."""
+
+import asyncio
+
+import dns.update
+import pytest
+from zone_node import HEAD, KEYRING, OPEN, ZONE, op, set_limit, zone_node
+from zone_world import n
+
+from aspen.dns.text.presentation import format_rdata, type_name
+from aspen.dns.zones.authored_text import RecordChange
+from aspen.errors import LevelTooLow, ZoneError
+from aspen.state.zones.commands import ZoneCollect
+
+APEX, LOW = n("example.com."), n("low.example.com.")
+SIGNED = pytest.mark.parametrize("node", [False, True], ids=["unsigned", "signed"], indirect=True)
+
+
+@pytest.fixture
+async def node(tmp_path, request):
+    async with zone_node(tmp_path) as node:
+        await node.create(settings={**OPEN, "update_keys": ["transfer.example"]})
+        if getattr(request, "param", False):
+            assert (await node.send("POST", ZONE + "/dnssec")).status == 200
+        yield node
+
+
+def entries(node, apex=APEX):
+    with node.history(apex) as history:
+        return list(history.entries())
+
+
+def told(entry):
+    moved = [*(("-", each) for each in entry.removed), *(("+", each) for each in entry.added)]
+    return [f"{sign}{type_name(kind)} {format_rdata(kind, data)}" for sign, (_, kind, _, data) in moved]
+
+
+def kept(node, apex=APEX):
+    """The numbers of names in the contents that are kept, the newest first."""
+    with node.history(apex) as history:
+        return [len([*zone.walk()]) for zone in map(history.before, history.entries()) if zone]
+
+
+async def bring_in(node, hosts, zone="example.com"):
+    text = HEAD.format(1) + "".join(f"h{at} A 192.0.2.9\n" for at in range(hosts))
+    return await node.zones.import_zone(zone, text.encode())
+
+
+def texts(count, text="x"):
+    return [RecordChange("set", f"t{at}", "TXT", (text,)) for at in range(count)]
+
+
+@SIGNED
+async def test_each_way_names_its_author_also_when_changes_come_together(node):
+    await node.add_key()
+    updates = [dns.update.Update("example.com.", keyring=key) for key in (None, KEYRING)]
+    for name, update in zip("ab", updates, strict=True):
+        update.add(name, 60, "TXT", name)
+    await asyncio.gather(
+        *(node.datagram(update.to_wire()) for update in updates),
+        node.zones.change("example.com", [RecordChange("add", "c", "TXT", ("c",))]),
+        node.change(op("add", "d", "TXT", "d")),
+    )
+    await node.change(op("add", "d", "TXT", "d"))  # changes nothing
+    assert {(each.author.who, each.author.way, *told(each)) for each in entries(node)[:-1]} == {
+        ("127.0.0.1", "update", '+TXT "a"'),
+        ("key transfer.example.", "update", '+TXT "b"'),
+        ("this process", "python", '+TXT "c"'),
+        ("this machine", "http", '+TXT "d"'),
+    }
+    done = await bring_in(node, 1)
+    newest, *_, oldest = entries(node)
+    assert (newest.kind, newest.serial, oldest.kind, oldest.number) == ("imported", done.serial, "created", 1)
+    assert {'-TXT "a"', "+A 192.0.2.9"} < set(told(newest))
+    assert {each.split()[0][1:] for each in told(newest)} == {"SOA", "NS", "A", "TXT"}
+
+
+@SIGNED
+async def test_a_copy_names_its_primary_and_follows_it_again_when_it_is_restored(node, tmp_path):
+    async with zone_node(tmp_path / "copy") as copy:
+        primary = "{}:{}".format(*node.address)
+        assert (await copy.send("POST", ZONE + "/primaries", {"primaries": [primary]})).status == 200
+        await copy.author.delete(APEX)
+        await copy.author.restore(APEX, entries(copy)[0])
+        await node.change(op("add", "a", "TXT", "a"))
+        await copy.send("POST", ZONE + "/primaries", {"primaries": [primary]})  # it asks at once
+        async with asyncio.timeout(60):
+            while len(found := entries(copy)) < 4:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+    assert [each.kind for each in found] == ["changed", "restored", "deleted", "created"]
+    assert (found[0].author.who, found[0].author.way, told(found[0])) == (primary, "transfer", ['+TXT "a"'])
+
+
+@SIGNED
+async def test_alias_and_records_change_in_one_step_and_addresses_leave_no_entry(node):
+    await node.change(op("set", "www", "A", "192.0.2.1"))
+    alias = op("set", "www", "ALIAS", "ns1")
+    assert (await node.change(alias, op("add", "ns1", "CNAME", "x"))).status == 422
+    assert (await node.change(alias, op("add", "www", "CNAME", "x"))).status == 422
+    serial = (await node.change(alias)).json["serial"]
+    assert await node.follow_aliases() == 1
+    assert (await node.change(op("delete", "www", "ALIAS"), op("set", "www", "CNAME", "ns1"))).status == 200
+    second, first, before, _ = entries(node)
+    assert first.serial == serial == before.serial + 1
+    assert told(first) == ["-A 192.0.2.1", "+ALIAS ns1.example.com."]
+    assert told(second) == ["-A 192.0.2.53", "-ALIAS ns1.example.com.", "+CNAME ns1.example.com."]
+
+
+@SIGNED
+@pytest.mark.parametrize("step_records", [40_000, 130], ids=["one command", "written anew"])
+async def test_a_large_change_is_made_whole_or_not_at_all(node, monkeypatch, step_records):
+    set_limit(monkeypatch, "ZONE_UPDATE_CHANGES", 100)
+    set_limit(monkeypatch, "ZONE_STEP_RECORDS", step_records)
+    serial, changes = (
+        (await node.get(ZONE))["serial"],
+        [*texts(120), RecordChange("set", "@", "ALIAS", ("t1",))],
+    )
+    with pytest.raises(ZoneError.RuleBroken, match=r"t7\.example\.com\. IN CNAME"):
+        await node.author.change(APEX, [*changes, RecordChange("add", "t7", "CNAME", ("x",))], large=True)
+    with pytest.raises(ZoneError.PrerequisiteFailed, match=f"has serial {serial} now, not 77"):
+        await node.author.change(APEX, changes, large=True, serial=77)
+    done = await node.author.change(APEX, changes, large=True, serial=serial)
+    assert (done.serial, done.changed, len(told(entries(node)[0]))) == (serial + 1, 121, 121)
+    assert (await node.get(ZONE + "/check?signatures=true"))["problems"] == 0
+    assert (await node.get(ZONE + "/import"))["imports"] == []
+    set_limit(monkeypatch, "ZONE_STEP_RECORDS", 130)
+    set_limit(monkeypatch, "ZONE_REWRITE_RECORDS", 100)
+    with pytest.raises(ZoneError.Limit, match="too large for one step in a zone of more than 100 records"):
+        await node.author.change(APEX, texts(120, "y"), large=True)
+
+
+@pytest.mark.parametrize("node", [True], indirect=True)
+async def test_a_deleted_zone_comes_back_with_keys_alias_and_delegation_for_a_week(node):
+    low = "/v1/zones/low.example.com"
+    await node.create("low.example.com")
+    await node.change(op("set", "@", "ALIAS", "ns1"), zone=low)
+    ds = (await node.send("POST", low + "/dnssec")).json["ds"]
+    await node.change(op("set", "low", "DS", ds.rpartition("DS ")[2]))
+    paths = low + "/records", low + "/dnssec/keys?private=true", ZONE + "/records?name=low"
+    before = [{**await node.get(path), "serial": 0} for path in paths]
+    await node.send("DELETE", low)
+    assert (await node.get(paths[2]))["records"] == []
+    await node.expire_history(6.9)
+    await node.propose(ZoneCollect())
+    await node.author.restore(LOW, deletion := entries(node, LOW)[0])
+    assert [{**await node.get(path), "serial": 0} for path in paths] == before
+    assert (await node.change(op("add", "a", "TXT", "a"), zone=low)).status == 200
+    assert (await node.get(low + "/check?signatures=true"))["problems"] == 0
+    with pytest.raises(ZoneError.Exists):
+        await node.author.restore(LOW, deletion)
+    await node.send("DELETE", low)
+    await node.expire_history(7.1)
+    with pytest.raises(ZoneError.NotFound, match="isn't kept any more"):
+        await node.author.restore(LOW, entries(node, LOW)[0])
+    assert (await node.propose(ZoneCollect())).changed == 6  # three names, and their signatures
+    assert len(node.node.settings.under("dnssec/key/")) == 1
+    await node.expire_history(90.1)
+    assert entries(node, LOW) == entries(node) == []
+
+
+@SIGNED
+async def test_an_import_and_all_after_it_stay_for_a_week_whatever_the_bounds_of_the_zone(node, monkeypatch):
+    set_limit(monkeypatch, "ZONE_DIFFERENCE_RECORDS", 0)
+    set_limit(monkeypatch, "HISTORY_ZONE_ENTRIES", 2)
+    set_limit(monkeypatch, "HISTORY_FORGET_ENTRIES", 2)
+    for hosts in (10, 20):
+        await bring_in(node, hosts)
+    for change in texts(3):
+        await node.author.change(APEX, [change])
+    for days, numbers, names in ((6.9, [6, 5, 4, 3, 2], [12, 2]), (7.1, [6, 5], [])):
+        await node.expire_history(days)
+        await node.propose(ZoneCollect())
+        assert ([each.number for each in entries(node)], kept(node)) == (numbers, names)
+
+
+async def test_at_the_bounds_of_all_zones_the_largest_and_the_repeated_lose_first(node, monkeypatch):
+    set_limit(monkeypatch, "ZONE_DIFFERENCE_RECORDS", 0)
+    await bring_in(node, 10, "low.example.com")
+    await node.author.delete(LOW)
+    for _ in range(3):
+        await bring_in(node, 10)
+    for most, left in ((42, ([12], [12, 12])), (28, ([12], [12])), (14, ([], [12]))):
+        set_limit(monkeypatch, "HISTORY_KEPT_RECORDS", most)
+        await node.expire_history()
+        assert (kept(node, LOW), kept(node)) == left
+    for change in texts(5, "x" * 1_000):
+        await node.author.change(APEX, [change])
+    set_limit(monkeypatch, "HISTORY_BYTES", 3_000)
+    await node.expire_history()
+    assert (len(entries(node, LOW)), len(entries(node)), kept(node)) == (2, 2, [])
+
+
+@SIGNED
+async def test_below_level_5_changes_go_out_as_before_and_what_needs_it_says_so(node, monkeypatch):
+    node.level, alias = 4, RecordChange("set", "www", "ALIAS", ("ns1",))
+    for change in (*texts(1), alias):
+        assert (await node.author.change(APEX, [change])).changed == 1
+    assert (await node.get(ZONE + "/records?type=ALIAS"))["records"]
+    set_limit(monkeypatch, "ZONE_STEP_RECORDS", 130)
+    for changes, more in (([alias, *texts(2)], {}), (texts(2), {"serial": 1}), (texts(99), {"large": True})):
+        with pytest.raises(LevelTooLow):
+            await node.author.change(APEX, changes, **more)
+    assert (await node.get(ZONE + "/import"))["imports"] == []
+    await node.author.delete(APEX)
+    assert (len(entries(node)), node.node.settings.under("alias/")) == (1, {})
