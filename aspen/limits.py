@@ -253,6 +253,7 @@ ZONE_CHECK_MS: Final = 600_000  # for a check of a whole zone
 ZONE_CHECK_NAMES: Final = 5  # checked before other tasks have their turn
 ZONE_CHECK_FINDINGS: Final = 200  # listed by one check
 ZONE_CHECK_UNASKED: Final = 100_000  # records of an imported zone that is checked at once, in about 2 s
+DRY_RUN_RRSETS: Final = 1_000  # listed by a dry run; others are counted
 ZONE_CHECK_DATA_CHARS: Final = 120  # length of a record's data in a finding
 ZONE_CHECK_TARGETS: Final = 4_096  # host names whose addresses a check remembers
 ZONE_CHANGES: Final = 1_000  # differences of one zone, kept for IXFR

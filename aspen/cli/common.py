@@ -118,9 +118,12 @@ class Nodes(Output):
         return finish(self._ask(lambda addr: nullcontext(PlainNode(addr, token=self.token)), action))
 
     def ask_zones(self, action: Callable[[NodeZones], Awaitable[T]]) -> T:
+        return self.ask(lambda client: action(self._zones(client)))
+
+    def _zones(self, client: NodeCalls) -> NodeZones:
         from aspen.client.zones import NodeZones
 
-        return self.ask(lambda client: action(NodeZones(client)))
+        return NodeZones(client)
 
     def ask_kv(self, action: Callable[[KvCalls], Awaitable[T]]) -> T:
         """Run `action` with a client of all nodes. A request that one node didn't carry out goes to the next;
@@ -139,9 +142,7 @@ class Nodes(Output):
         return asyncio.run(self._ask(lambda addr: NodeClient(addr, token=self.token), action))
 
     def talk_zones(self, action: Callable[[NodeZones], Awaitable[T]]) -> T:
-        from aspen.client.zones import NodeZones
-
-        return self.talk(lambda client: action(NodeZones(client)))
+        return self.talk(lambda client: action(self._zones(client)))
 
     def talk_kv(self, action: Callable[[KvCalls], Awaitable[T]]) -> T:
         """`ask_kv` for such an action."""

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
 from aspen.cli.command import Group
-from aspen.cli.common import Consistency, JsonList, Nodes, Output, printable
+from aspen.cli.common import Consistency, JsonList, Nodes, Output
+from aspen.cli.dry_run import Changing, record_lines
 from aspen.cli.findings import of_change, warn
 from aspen.cli.names import (
     TypedNames,
@@ -70,7 +71,7 @@ _DASHES: Final = {"ignore_unknown_options": True}
 
 @app.command(name="set", context_settings=_DASHES)
 def set_records(
-    nodes: Nodes,
+    nodes: Changing,
     name: Owner,
     rrtype: Type,
     data: Data,
@@ -96,7 +97,7 @@ def set_records(
 
 @app.command(context_settings=_DASHES)
 def delete(
-    nodes: Nodes,
+    nodes: Changing,
     name: Owner,
     rrtype: OnlyType = None,
     data: Annotated[
@@ -223,9 +224,3 @@ def _print_changed(done: dict[str, Any], output: Output) -> None:
 def _print_records(records: Iterable[dict[str, Any]]) -> None:
     for line in record_lines(records):
         print(line)
-
-
-def record_lines(records: Iterable[dict[str, Any]]) -> Iterator[str]:
-    for record in records:
-        for data in record["data"]:
-            yield printable(f"{record['name']} {record['ttl']} IN {record['type']} {data}")

@@ -13,10 +13,10 @@ import typer
 from aspen.cli import zone_dnssec, zone_key
 from aspen.cli.command import Group
 from aspen.cli.common import Consistency, JsonList, Nodes, Output, print_json, print_table
+from aspen.cli.dry_run import Changing, record_lines
 from aspen.cli.failures import Exit
 from aspen.cli.findings import MARKS, counted, of_change, warn
 from aspen.cli.names import mailbox_argument, name_argument, new_records
-from aspen.cli.record import record_lines
 from aspen.cli.zone_import import follow, import_zone, standing, unfollow
 from aspen.cli.zone_options import Name, ZoneSettings
 from aspen.limits import ZONE_SHOWN_RECORDS, ZONE_TTL_DEFAULT_S
@@ -32,7 +32,7 @@ _RECORD_HELP = "A record to begin with, as in a master file: 'www 300 A 192.0.2.
 @app.command()
 def create(
     settings: ZoneSettings,
-    nodes: Nodes,
+    nodes: Changing,
     name: Name,
     nameserver: Annotated[
         list[str],
@@ -73,7 +73,7 @@ def create(
         "settings": settings.given,
     }
     zone = nodes.ask_zones(lambda zones: zones.create(new))
-    _print_zone(zone, nodes, f"created {zone['name']}")
+    nodes.show(zone, lambda: _print_zone(zone, nodes, f"created {zone['name']}"))
     if not nodes.as_json:
         warn(nodes.ask_zones(lambda zones: of_change(zones, name)))
 
@@ -161,7 +161,7 @@ def configure(
 
 
 @app.command()
-def delete(nodes: Nodes, name: Name) -> None:
+def delete(nodes: Changing, name: Name) -> None:
     """Delete a zone and its records; zones below it stay. Exits 3 if there is none."""
     done = nodes.ask_zones(lambda zones: zones.delete(name))
     nodes.show(done, f"deleted {done['zone']} and its {done['changed']} records")

@@ -3,9 +3,11 @@ transfer the zone from another server; `follow` and `unfollow` are for replicate
 
 from __future__ import annotations
 
+import shutil
 import sys
+import tempfile
 import time
-from collections.abc import AsyncIterator, Coroutine, Iterator
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Annotated, Any
@@ -13,6 +15,7 @@ from typing import IO, TYPE_CHECKING, Annotated, Any
 import typer
 
 from aspen.cli.common import Nodes, json_text, progress
+from aspen.cli.dry_run import Changing
 from aspen.cli.failures import Exit
 from aspen.cli.findings import of_change, remark_line, warn
 from aspen.cli.includes import MasterFiles
@@ -25,7 +28,7 @@ if TYPE_CHECKING:
 
 
 def import_zone(
-    nodes: Nodes,
+    nodes: Changing,
     name: Name,
     file: Annotated[
         Path | None, typer.Argument(metavar="FILE", help="A master file; - is standard input.")
@@ -39,8 +42,13 @@ def import_zone(
         ),
     ] = None,
     replace: Annotated[
-        bool, typer.Option("--replace/--no-replace", help="Whether a zone that exists may be replaced.")
-    ] = True,
+        bool | None,
+        typer.Option(
+            "--replace/--no-replace",
+            help="Replace a zone that exists without asking, or never. By default the command asks if the "
+            "zone would lose more than a third of its records.",
+        ),
+    ] = None,
     include: Annotated[
         list[Path] | None,
         typer.Option(metavar="FOLDER", help="Read included files from this folder, too. Repeatable."),
@@ -63,11 +71,10 @@ def import_zone(
 
     Included files are read from the folder of FILE and below, from beside it, and from those of --include.
     """
-    how = {"replace": replace, "drop_dnssec": drop_dnssec, "presigned": presigned}
+    how = {"replace": replace is not False, "drop_dnssec": drop_dnssec, "presigned": presigned}
     if source is not None and file is None:
-        _show(
-            nodes, nodes.talk_zones(lambda zones: _watched(zones, name, zones.transfer(name, source, **how)))
-        )
+        done = _import(nodes, name, replace, lambda zones: zones.transfer(name, source, **how))
+        _show(nodes, done)
         return
     if file is None or source is not None:
         raise InputError("name either a FILE or a server with --from")
@@ -80,9 +87,7 @@ def import_zone(
             for piece in files.pieces(opened):
                 yield piece
 
-        done = nodes.talk_zones(
-            lambda zones: _watched(zones, name, zones.bring_in(name, pieces(), **how), lines)
-        )
+        done = _import(nodes, name, replace, lambda zones: zones.bring_in(name, pieces(), **how), lines)
     for remark in (*done.get("mistakes", ()), *done.get("warnings", ())):
         if remark["line"]:
             remark["reason"] = files.not_included.get(remark["line"], remark["reason"])
@@ -94,6 +99,41 @@ def import_zone(
     if "mistakes" in done:
         done["reason"] = remark_line(done["mistakes"][0])
     _show(nodes, done)
+
+
+def _import(
+    nodes: Changing,
+    name: str,
+    replace: bool | None,
+    send: Callable[[NodeZones], Coroutine[Any, Any, dict[str, Any]]],
+    lines: int | None = None,
+) -> dict[str, Any]:
+    """Import. If the user hasn't said whether to `replace` a zone, a dry run first finds what it loses."""
+
+    def run(on: Nodes) -> dict[str, Any]:
+        return on.talk_zones(lambda zones: _watched(zones, name, send(zones), lines))
+
+    if replace is not None or nodes.dry_run:
+        return run(nodes)
+    trial = Changing(True, nodes.as_json, nodes.addrs, nodes.token)
+    try:
+        nodes.ask_zones(lambda zones: zones.show(name))
+        if "mistakes" in (refused := run(trial)):
+            return refused
+    except ClientError as error:
+        if error.code == "no_such_zone":
+            return run(nodes)
+        if error.code != "no_dry_run":
+            raise
+        with tempfile.NamedTemporaryFile(prefix="aspen-", suffix=".zone", delete=False) as kept:
+            kept.write(nodes.talk_zones(lambda zones: zones.export(name)))
+        reason = f"{error}, so nothing asks before records are lost: {kept.name} has the zone as it was"
+        print(f"warning: {reason}", file=sys.stderr)
+        return run(nodes)
+    if 3 * (lost := trial.found["lost"]) > (records := trial.found["records"]):
+        facts = f"The import takes away {lost} of the {records} records of {name}; --dry-run shows which."
+        nodes.confirm(facts, "Replace the zone?", "--replace")
+    return run(nodes)
 
 
 def _show(nodes: Nodes, done: dict[str, Any]) -> None:
@@ -131,9 +171,6 @@ def _end_if_refused(done: dict[str, Any], as_json: bool) -> None:
 @contextmanager
 def _opened(file: Path) -> Iterator[tuple[IO[bytes], int]]:
     """The file, which can be read more than once, and the number of its lines."""
-    import shutil
-    import tempfile
-
     is_input = str(file) == "-"
     with ExitStack() as stack:
         opened: IO[bytes] = sys.stdin.buffer if is_input else stack.enter_context(file.open("rb"))
@@ -171,7 +208,7 @@ async def _watched(
 
 
 def follow(
-    nodes: Nodes,
+    nodes: Changing,
     name: Name,
     primary: Annotated[
         list[str],

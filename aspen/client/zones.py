@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Iterable, Mapping
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -245,3 +246,34 @@ class NodeZones:
             if not (page["more"] and page[what]):
                 return
             after = page[what][-1]["name"]
+
+
+class DryZones(NodeZones):
+    """Changes nothing, and returns what the real calls would. `found` receives the node's whole answer to the
+    last change, with the difference. Raises `ClientError` `no_dry_run` if the node is too old."""
+
+    def __init__(self, client: NodeCalls, found: dict[str, Any]) -> None:
+        super().__init__(client)
+        self.found = found
+
+    async def _dry(self, real: Operation) -> Operation:
+        # Asked first: an older node's refusal doesn't say why, and may cut off a file that is being sent.
+        dry = zones.DRY_RUNS[real]
+        with suppress(ClientNotFound):
+            if dry.path.encode() in (await self._client.call("GET", "/openapi.json")).body:
+                return dry
+        raise ClientError(0, "no_dry_run", f"the version at {self._client.base} has no dry runs")
+
+    async def _call(self, operation: Operation, *zone: str, **options: Any) -> dict[str, Any]:
+        if operation.method == "GET":
+            return await super()._call(operation, *zone, **options)
+        options["timeout_ms"] = ZONE_CHECK_MS + CLIENT_REQUEST_MS
+        self.found |= await super()._call(await self._dry(operation), *zone, **options)
+        return dict(self.found["answer"])
+
+    async def _import(self, operation: Operation, *others: Any) -> dict[str, Any]:
+        self.found |= await super()._import(await self._dry(operation), *others)
+        return dict(self.found["answer"])
+
+    async def check(self, *_: Any, **__: Any) -> dict[str, Any]:
+        return dict(self.found["check"])

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Iterator, Sequence
+from functools import partial
 from heapq import nsmallest
 
 import lmdb
@@ -15,6 +16,7 @@ from aspen import limits
 from aspen.dns.primary.aliases import AliasDuty, Aliases
 from aspen.dns.primary.authoring import ZoneAuthor
 from aspen.dns.primary.catalog import CatalogDuty
+from aspen.dns.primary.security import ZoneSecurity
 from aspen.dns.secondary.refresh import ZoneRefresher
 from aspen.dns.secondary.transfer_client import TransferClient
 from aspen.dns.wire.name import name_to_text
@@ -22,7 +24,9 @@ from aspen.errors import InputError, StorageError
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.pdns.routes import PowerDnsRoutes
 from aspen.http.server.listeners import HttpServer
+from aspen.http.server.routing import Router
 from aspen.http.zones.defaults import ZoneDefaults
+from aspen.http.zones.dry_run import Trial, add_dry_runs
 from aspen.http.zones.routes import ZoneRoutes
 from aspen.http.zones.tsig_keys import add_tsig_keys
 from aspen.limits import METRICS_FOLLOWED_ZONES
@@ -31,7 +35,10 @@ from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
 from aspen.services.history_expiry import HistoryExpiry
 from aspen.services.housekeeping import Duty, ZoneCollection
+from aspen.services.proposer import check_proposal
+from aspen.state.settings import LmdbSettings
 from aspen.state.zones.reader import FollowedZone, LmdbZones
+from aspen.tls.certificates import Box
 
 
 class Zones(Part):
@@ -66,6 +73,17 @@ class Zones(Part):
             http.router
         )
         add_tsig_keys(http.router, node.proposer, node.tsig_keys)
+        add_dry_runs(http.router, self._begin_trial)
+
+    def _begin_trial(self) -> tuple[Trial, Router]:
+        node, router = self.node, Router()
+        check = partial(check_proposal, node.store, node.settings)
+        trial = Trial(node.store, node.proposer, check, node.clock.wall_ms)
+        store, zones = trial.store, LmdbZones(trial.store)
+        signing = ZoneSecurity(trial, store, zones, Box(node.cookies), node.now_s, {}, node.signing.others)
+        aliases = Aliases(LmdbSettings(store), trial, self._aliases.view)
+        ZoneRoutes(trial, zones, node.tsig_keys, self._transfers, signing, aliases).add_routes(router)
+        return trial, router
 
     def _notify(self, apex: bytes) -> None:
         if self._dns is None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
 from aspen import limits
 from aspen.operations import CONSISTENCY, TEXT, Body, Operation, Parameter, PathParameter, Right
 
@@ -229,6 +231,20 @@ SET_DEFAULTS: Final = _zones(
     body=Body(_DEFAULTS),
     repeatable=True,
 )
+
+DRY_RUNS: Final = {
+    real: replace(
+        real,
+        route=real.route.replace("/v1/", "/v1/dry-run/"),
+        summary=f"What `{real.route}` would do",
+        says="The difference. Nothing was changed.",
+        answer=_TYPES + "DryRun",
+        status=200,
+        description="",
+    )
+    for real in (CREATE, DELETE, CHANGE, IMPORT, FOLLOW)
+}
+"""Paths of their own: released versions ignore unknown parameters of some, and would make the change."""
 
 _tsig: Final = partial(Operation, tag="zones")
 TSIG_KEYS: Final = _tsig(

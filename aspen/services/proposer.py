@@ -21,6 +21,7 @@ from aspen.state.packets.commands import PacketPut, PacketsPut, PacketsResult
 from aspen.state.packets.table import unpublishes
 from aspen.state.ports import Consistency, Freshness
 from aspen.state.settings import LmdbSettings
+from aspen.state.store.environment import TableStore
 from aspen.state.zone_work import check_work
 from aspen.tracing import CURRENT, Trace, check_client
 
@@ -42,14 +43,7 @@ class ClusterProposer:
         """Those of this turn of the event loop."""
 
     async def propose(self, command: Command) -> Result:
-        validate_command(command)
-        check_work(self._consensus.store, command)
-        needed = LEVELS.get(type(command), FIRST_LEVEL)
-        if needed > FIRST_LEVEL and needed > (level := cluster_level(self._settings)):
-            raise LevelTooLow(
-                f"this needs commands of level {needed}, and the cluster is at {level}: "
-                "not every member runs a version that knows them"
-            )
+        check_proposal(self._consensus.store, self._settings, command)
         if isinstance(command, PacketPut) and self._may_share_entry(command):
             await check_client()
             result = await self._collect(command)
@@ -111,6 +105,18 @@ class ClusterProposer:
         consensus = self._consensus
         driver = consensus.driver
         return Freshness(driver.applied_index, driver.leader_id, consensus.since_contact_ms())
+
+
+def check_proposal(store: TableStore, settings: LmdbSettings, command: Command) -> None:
+    """Raises what `Proposer.propose` does for a command that may not be proposed."""
+    validate_command(command)
+    check_work(store, command)
+    needed = LEVELS.get(type(command), FIRST_LEVEL)
+    if needed > FIRST_LEVEL and needed > (level := cluster_level(settings)):
+        raise LevelTooLow(
+            f"this needs commands of level {needed}, and the cluster is at {level}: "
+            "not every member runs a version that knows them"
+        )
 
 
 def _share(puts: Sequence[_Proposal], common: Trace, done: asyncio.Future[Any]) -> None:

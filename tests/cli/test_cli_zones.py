@@ -1,6 +1,7 @@
 """`aspen zone`, `aspen record` and `aspen dig`, against a node."""
 
 import json
+import re
 import shlex
 import shutil
 import subprocess
@@ -15,7 +16,7 @@ import pytest
 from dns_zones import read_master_file
 from documented import blocks_for
 from typer.testing import Result
-from zone_node import break_exports, set_limit
+from zone_node import break_exports, set_limit, without_dry_runs
 from zone_world import STAGE, basics, n
 
 from aspen.dns.wire.name import name_to_text
@@ -379,7 +380,7 @@ def test_aliases_are_exported_and_imported(sh):
         sh("record set b.example ALIAS ns1")
     sh.bring(HEAD, says="keeps its ALIAS at a.example., b.example., example., which")
     left_out = "the ALIAS at d.example.net. was left out: the owner d.example.net. is not in the zone"
-    sh.bring(HEAD + "c 300 IN ALIAS ns1\nd.example.net. ANAME ns1\n", says=left_out)
+    sh.bring(HEAD + "c 300 IN ALIAS ns1\nd.example.net. ANAME ns1\n", 0, left_out, "example --replace")
     assert sh.records("example", "ALIAS") == ["c.example. ns1.example."]
     for both in ("x ALIAS ns1\nx CNAME ns1\n", "X CNAME ns1\n;aspen x 60 IN ALIAS ns1.example.\n"):
         assert "x.example. ALIAS ns1.example." in sh.bring(HEAD + both, 1, "the name has a CNAME, too").stderr
@@ -472,7 +473,7 @@ def test_what_readers_will_not_see_as_meant_is_warned_of(sh):
         assert sh.bring(f"{HEAD}{line}\n", says=reason).stderr.count("warning: ") == 1
     fine = '@ TXT "v=spf1 mx" " -all"\n@ TXT "v=DKIM1; k=rsa; p=MI" "I"\nt TXT v=spf1\n@ TXT "größer"\n'
     assert sh.bring(HEAD + fine).stderr == ""
-    told = json.loads(sh.bring(HEAD + "@ MX 10 mail\n", to="example --json").stdout)
+    told = json.loads(sh.bring(HEAD + "@ MX 10 mail\n", to="example --json --replace").stdout)
     assert [each["rule"] for each in told["warnings"]] == ["no-address"]
 
 
@@ -500,8 +501,92 @@ def test_files_that_people_brought(sh):
     refused, warned = ("ds-apex", "many-mistakes", "mnemonics"), ("cloudflare", "missing-dot", "rrset-ttls")
     for name in (*refused, *warned, "generate", "loc", "ttl-windows", "txt-equals", "utf16"):
         zone = "dot.example" if name == "missing-dot" else "example"
-        done = sh(f"zone import {zone} '{SHARED / name}.zone'", int(name in refused))
+        done = sh(f"zone import {zone} '{SHARED / name}.zone' --replace", int(name in refused))
         assert ("warning" in done.stderr) == (name in warned), name
+
+
+# --- dry runs -----------------------------------------------------------------------------------------
+
+HOSTS = "".join(f"h{i} A 192.0.2.{i}\n" for i in range(6))
+FILES = {
+    "other": HEAD + "h0 A 192.0.2.9\nh0 9 A 192.0.2.8\n@ MX 1 none\nnew ALIAS h0\nsame ALIAS ns1\n",
+    "wrong": HEAD + "a A 300.0.0.1\na CNAME b\na CNAME c\n",
+    "no-soa": "a 60 A 192.0.2.1\n",
+    "clash": HEAD + "a ALIAS ns1\na CNAME ns1\n",
+}
+STEPS = [
+    ("record set h0.example A 192.0.2.0 192.0.2.9 --ttl 300", 0),
+    ("record set h0.example A 192.0.2.0 192.0.2.9 --ttl 300", 0),
+    ("record set example MX '1 none'", 0),
+    ("record set h1.example CNAME h2", 1),
+    ("record delete h2.example", 0),
+    ("record delete h2.example", 3),
+    ("record delete example NS", 1),
+    ("record set same.example ALIAS ns1.example.", 0),
+    ("record set loop.example ALIAS loop.example.", 1),
+    ("record set gone.example ALIAS elsewhere.test.", 0),
+    ("record delete gone.example ALIAS", 0),
+    *((f"zone import example {name} --replace", int(name != "other")) for name in FILES),
+    ("zone import example other --no-replace", 1),
+    ("zone create sub.example --ns ns1", 0),
+    ("zone create sub.example --ns ns1", 1),
+    ("zone delete sub.example", 0),
+    ("zone delete sub.example", 3),
+]
+
+
+def authored(text):
+    """Lines of records, without the serial and the addresses of ALIAS, which the leader writes later."""
+    text = re.sub(r"(?m)^(same|new)\S* \d+ IN A .*\n", "", text)
+    return set(re.sub(r"(SOA \S+ \S+) \d+", r"\1", text).splitlines())
+
+
+@pytest.mark.parametrize("signed", [False, True])
+def test_a_dry_run_says_what_the_command_then_does(sh, signed):
+    for name, text in FILES.items():
+        Path(name).write_text(text)
+    sh.bring(HEAD + HOSTS)
+    if signed:
+        sh("zone secure example")
+    for line, code in STEPS:
+        listing = "record", "list", "sub.example" if "sub." in line else "example"
+        before = authored(sh.aspen(*listing).stdout)
+        dry = sh(f"{line} --dry-run", code)
+        assert authored(sh.aspen(*listing).stdout) == before, line
+        assert sh(line, code).stderr == dry.stderr, line
+        after = authored(sh.aspen(*listing).stdout)
+        made = {f"-{each}" for each in before - after} | {f"+{each}" for each in after - before}
+        assert authored(dry.stdout.partition("dry run")[0]) == made, line
+
+
+def test_an_import_asks_before_it_takes_away_more_than_a_third(sh):
+    sh.bring(HEAD + HOSTS)
+    sh.bring(HEAD + HOSTS.replace("192.0.2", "10.0.0"))
+    two, three = ("".join(HOSTS.splitlines(keepends=True)[:count]) for count in (2, 3))
+    refused = sh.bring(HEAD + two + HOSTS.replace("h", "x"), 1, "add --replace")
+    assert "takes away 4 of the 9 records" in refused.stderr
+    found = sh.json("zone import example a.zone --dry-run")["dry_run"]
+    assert [found[key] for key in ("records", "lost", "removed", "added")] == [9, 4, 6, 8]
+    assert len(sh.records("example", "A")) == 7
+    sh.bring(HEAD + three)
+    sh.bring(HEAD, 1, "3 of the 6")
+    sh.bring(HEAD, to="example --replace")
+    assert len(sh.records("example", "A")) == 1
+
+
+@pytest.fixture
+def older(monkeypatch):
+    without_dry_runs(monkeypatch)
+
+
+def test_a_node_without_dry_runs_imports_and_the_old_zone_is_saved(older, sh, monkeypatch, tmp_path):
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    sh.bring(HEAD + HOSTS)
+    sh("record delete h0.example --dry-run", 1, "has no dry runs")
+    warning = sh.bring(HEAD).stderr
+    [saved] = tmp_path.glob("aspen-*.zone")
+    assert str(saved) in warning
+    assert sh(f"zone import example {saved}").stdout.startswith("imported 9 records")
 
 
 # --- TSIG keys ------------------------------------------------------------------------------------

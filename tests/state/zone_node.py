@@ -161,6 +161,11 @@ def rests_of_transfers(monkeypatch: Any) -> AsyncMock:
     return rest
 
 
+def without_dry_runs(monkeypatch: Any) -> None:
+    """Nodes that start from now on lack them, as released ones do."""
+    monkeypatch.setattr("aspen.node.zones.add_dry_runs", lambda *_: None)
+
+
 def break_exports(monkeypatch: Any) -> None:
     """They fail after a thousand lines."""
 

@@ -108,6 +108,29 @@ class ZoneChecked(msgspec.Struct, frozen=True):
     """Findings that are counted only."""
 
 
+class RRsetDifference(msgspec.Struct, frozen=True):
+    before: RecordSetView | None
+    after: RecordSetView | None
+
+
+class DryRun(msgspec.Struct):
+    """What an operation would do."""
+
+    answer: Any
+    """That of the real operation."""
+    records: int = 0
+    """In the zone now. An ALIAS counts instead of its addresses."""
+    removed: int = 0
+    added: int = 0
+    lost: int = 0
+    """By how many records RRsets shrink. One that gets other data loses none."""
+    rrsets: list[RRsetDifference] = []
+    more: bool = False
+    """Further RRsets differ."""
+    check: Any = None
+    """What `check` would answer afterwards, without signatures; for a single change, of its name."""
+
+
 class RecordChanges(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Made all or none."""
 
