@@ -107,6 +107,10 @@ PKARR_RETENTION_MS: Final = 7 * 86_400_000  # a packet expires so long after it 
 PKARR_RENEW_PART: Final = 10  # publishing the same packet again within a tenth of it needs no log entry
 PKARR_TOGETHER_MS: Final = 500  # packets that repeat the stored records are written together at this interval
 PKARR_PUT_BATCH: Final = 256  # packets stored by one log entry
+PKARR_VERIFIED_TOGETHER: Final = 32  # packets; they share a log entry
+PKARR_VERIFIER_FROM: Final = 8  # packets in one turn of the event loop that start the verifying process
+PKARR_VERIFIER_MS: Final = 2_000  # for its answer to one batch; then it is ended
+PKARR_VERIFIER_PAUSE_MS: Final = 10_000  # before another one is started
 PKARR_EXPIRE_BATCH: Final = 256  # packets removed by one log entry
 PKARR_EXPIRE_MIN_MS: Final = 100  # between two checks for expired packets
 PKARR_EXPIRE_MAX_MS: Final = 60_000
@@ -508,6 +512,8 @@ HTTP_SEND_MS: Final = 60_000  # then a client that doesn't read its answer is di
 HTTP_KEEPALIVE_MS: Final = 620_000  # without a request; load balancers keep connections for up to 600 seconds
 HTTP_IN_FLIGHT: Final = 2_048  # requests being answered; those whose body is still arriving don't count
 HTTP_HEAD_BYTES: Final = 65_536  # request line and headers together
+HTTP_USUAL_PUT_BYTES: Final = 4_096  # head and body of a PUT that needs no handler
+HTTP_USUAL_HEADS: Final = 1_024  # heads of such PUTs that are remembered
 HTTP_HEADERS: Final = 100
 HTTP_READ_BUFFER_BYTES: Final = 65_536  # body of one request, read ahead of its handler
 HTTP_DISCARD_BYTES: Final = 262_144  # read of a refused body, so that the client receives the answer
@@ -731,6 +737,7 @@ DOCTOR_ASK_MS: Final = 5_000  # for one external service to answer
 # Relations that must hold whatever is tuned above.
 assert DNS_UDP_PLAIN_BYTES <= DNS_UDP_EDNS_BYTES <= DNS_QUERY_BYTES <= DNS_TCP_MESSAGE_BYTES
 assert DNS_UPDATES_REMEMBERED_MS >= 2_000 * TSIG_FUDGE_S
+assert PKARR_VERIFIED_TOGETHER <= PKARR_PUT_BATCH
 assert TSIG_KEY_NAME_CHARS + 8 < SETTING_NAME_BYTES
 assert DNS_QUERY_BYTES + 1_024 < DNS_FORWARD_BYTES
 assert DNS_CHANGES % 4 == 0

@@ -30,6 +30,8 @@ class Written(Protocol):
 
 
 class RequestClient(Protocol):
+    def has_closed(self) -> bool: ...
+
     def is_gone(self) -> bool: ...
 
     async def check(self) -> None:

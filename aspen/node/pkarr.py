@@ -8,6 +8,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -27,8 +28,10 @@ from aspen.pkarr.core.records import EndpointInfo, parse_address
 from aspen.pkarr.dht import DhtClient, parse_bootstrap
 from aspen.pkarr.dht_network import DhtNetwork, DhtRepublish
 from aspen.pkarr.relay.admin import add_packet_admin
+from aspen.pkarr.relay.intake import Intake
 from aspen.pkarr.relay.publish_policy import LIMITS, PublishPolicy, PublishRules
 from aspen.pkarr.relay.routes import Relay
+from aspen.pkarr.relay.verifier import Verifier
 from aspen.pkarr.relay.watch import PacketWatch
 from aspen.ratelimit import Rate
 from aspen.services.housekeeping import Duty, PacketExpiry
@@ -53,8 +56,11 @@ class Pkarr(Part):
         self._life = packet_life(config.pkarr)
         self._policy = policy = PublishPolicy(_publish_rules(config), node.settings, node.packets)
         network, future_ms = self.dht if for_clients else None, config.pkarr.future_secs * 1_000
-        self.relay = Relay(node.proposer, node.packets, policy, network, life=self._life, future_ms=future_ms)
-        self.opened.callback(self.relay.close)
+        verifier = Verifier(may_start_process=config.dns_server.workers > 0 and (os.cpu_count() or 1) > 1)
+        self.intake = Intake(
+            node.proposer, node.packets, policy, network, verifier, life=self._life, future_ms=future_ms
+        )
+        self.opened.push_async_callback(self.intake.close)
         events = LmdbPacketEvents(node.store)
         self._watch = PacketWatch(events, lambda: node.consensus.driver.applied_index, policy)
 
@@ -63,7 +69,7 @@ class Pkarr(Part):
 
     def routes(self, http: HttpServer) -> None:
         node = self.node
-        self.relay.add_routes(http.router)
+        Relay(node.proposer, node.packets, self.intake).add_routes(http.router)
         self._watch.add_routes(http.router)
         add_packet_admin(http.router, node.proposer, node.packets, node.settings, self._life)
 
@@ -72,10 +78,9 @@ class Pkarr(Part):
         yield PacketExpiry(self.node.proposer, self.node.packets, self._life.retention_ms, tombstones_ms)
 
     def metrics(self) -> Iterator[Metric]:
-        relay = self.relay
-        yield counters("aspen_pkarr_puts", "PUTs of packets, by result.", "outcome", relay.outcomes)
+        yield counters("aspen_pkarr_puts", "PUTs of packets, by result.", "outcome", self.intake.outcomes)
         meaning = "Time a PUT spends in each of its stages."
-        yield histograms("aspen_pkarr_put_stage_seconds", meaning, "stage", relay.stages)
+        yield histograms("aspen_pkarr_put_stage_seconds", meaning, "stage", self.intake.stages)
         meaning = "Requests refused by a rate limit."
         yield counters("aspen_pkarr_rate_limited", meaning, "limit", self._policy.limited, LIMITS)
 
@@ -152,13 +157,13 @@ class Dht(Part):
             self._dht.look_again(public_key)
 
     def _admits(self, public_key: bytes) -> bool:
-        return self._pkarr.relay.admits(public_key)
+        return self._pkarr.intake.admits(public_key)
 
     async def _store(self, packet: SignedPacket) -> None:
         """Replicate a packet from the DHT, if that is switched on or one of its key is served already."""
         stored = self.node.packets.get(packet.public_key)
         if (stored is not None and not stored.tombstone) or self.node.config.dns_server.store_dht_results:
-            await self._pkarr.relay.take_found(packet)
+            await self._pkarr.intake.take_found(packet)
 
 
 def _dht_host(host: str) -> str:

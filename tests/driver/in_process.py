@@ -11,7 +11,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
 
 import msgspec
 
@@ -31,7 +30,6 @@ from aspen.services.replacement import VoterReplacement
 from aspen.state.kv.commands import KvResult, KvSet
 from aspen.state.kv.reader import LmdbKv
 from aspen.state.machine import Machine
-from aspen.state.packets.commands import PacketPut
 from aspen.state.packets.table import LmdbPackets
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import STATE_TABLES, Store
@@ -189,9 +187,6 @@ class Member:
         """Name and version."""
         process = process_of(self.settings, node_id)
         return process.name, process.version
-
-    async def publish_together(self, puts: Sequence[PacketPut]) -> Sequence[Any]:
-        return await asyncio.gather(*map(self.proposer.propose, puts))
 
     @asynccontextmanager
     async def with_duty(self, run: Callable[[int, int], Awaitable[bool]], now_ms=CLOCK.monotonic_ms):

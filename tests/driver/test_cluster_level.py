@@ -7,10 +7,8 @@ import pytest
 from in_process import cluster, put
 
 from aspen.errors import ProposalError, StorageError
-from aspen.pkarr.core.records import build_message
 from aspen.state.kv.commands import KvSet
 from aspen.state.level import LEVEL, LEVELS, cluster_level, member_level
-from aspen.state.packets.commands import PacketPut, PacketResult
 
 
 async def test_the_cluster_s_level_is_the_least_of_its_members(tmp_path):
@@ -45,26 +43,6 @@ async def test_nobody_proposes_what_not_all_can_apply(tmp_path, monkeypatch):
             await put(member, b"k", b"v")
         await member.announce(2)
         await put(member, b"k", b"v")
-
-
-async def test_packets_that_arrive_together_are_one_entry_once_all_members_know_it(tmp_path):
-    keys = [bytes([number]) * 32 for number in range(3)]
-    puts = [PacketPut(key, bytes(71) + b"\1" + build_message(key, ["@ A 192.0.2.1"])) for key in keys]
-    async with cluster(tmp_path, size=1) as members:
-        (member,) = members.values()
-
-        async def entries() -> int:
-            before = member.driver.raw.commit_index
-            results = await member.publish_together(puts)
-            assert [type(result) for result in results] == [PacketResult] * 3
-            return int(member.driver.raw.commit_index - before)
-
-        assert await entries() == 3
-        await member.announce(LEVEL)
-        assert await entries() == 1
-        puts[0] = PacketPut(keys[0], bytes(71) + b"\2" + build_message(keys[0], []))  # it unpublishes the key
-        assert await entries() == 2
-        assert [member.packets.get(key) is not None for key in keys] == [True] * 3
 
 
 async def test_a_member_that_meets_a_newer_command_halts_and_the_log_goes_no_further(tmp_path):

@@ -1,17 +1,22 @@
 """PUTs of packets that arrive together: each has its own answer, however they come and their clients go."""
 
 import asyncio
+import os
 import random
+import signal
 import socket
+from pathlib import Path
 
 import pytest
 from http_fakes import Line, within
-from relay_node import put, relays
+from relay_node import put, relays, set_limit
 from served_node import get
-from signed_packets import BOB, PATH, PAYLOAD, edited, later, packet, somebody
+from signed_packets import BOB, PATH, PAYLOAD, edited, later, packet, signed, somebody
+from structlog.testing import capture_logs
 
-from aspen.errors import StorageError
-from aspen.limits import PKARR_PUT_BATCH
+from aspen.errors import LevelTooLow, StorageError
+from aspen.limits import PKARR_VERIFIED_TOGETHER
+from aspen.state.packets.commands import PacketsPut
 
 NO_ORDERLY_END = (socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
 
@@ -21,6 +26,12 @@ start = pytest.fixture(relays)
 def put_of(number: int, *records: str, fields: str = "") -> bytes:
     made = packet(*records, by=somebody(number))
     return put(made.payload, f"/pkarr/{made.z32}", fields)
+
+
+def verifying_process() -> int:
+    children = Path(f"/proc/self/task/{os.getpid()}/children").read_text().split()
+    (pid,) = (each for each in children if "verifier" in Path(f"/proc/{each}/cmdline").read_text())
+    return int(pid)
 
 
 async def statuses(line: Line, *requests: bytes) -> list[int]:
@@ -54,14 +65,9 @@ async def test_each_has_its_own_answer_and_those_that_are_written_share_an_entry
 
 async def test_the_cluster_refuses_one_packet_of_an_entry(start):
     client = await start()
-    client.open.clear()
-    lines = []
-    for payload in (later(2), later(1), later(3)):
-        lines.append(await client.sent(put(payload)))
-        await within(30, lambda: len(client.commands) == len(lines))
     before = client.entries
-    client.open.set()
-    assert ([(await line.answer()).status for line in lines], client.entries - before) == ([204, 409, 204], 1)
+    answers = await client.together(put(later(2)), put(later(1)), put(later(3)))
+    assert ([answer.status for answer in answers], client.entries - before) == ([204, 409, 204], 1)
 
 
 async def test_what_an_entry_for_several_cannot_express_has_its_own(start):
@@ -75,14 +81,51 @@ async def test_what_an_entry_for_several_cannot_express_has_its_own(start):
         assert ({answer.status for answer in answers}, client.entries - before) == ({204}, entries), fields
 
 
+async def test_each_has_its_own_entry_if_it_unpublishes_or_a_member_is_too_old(start):
+    async def at_level_three(command):
+        if isinstance(command, PacketsPut):
+            raise LevelTooLow("a member is older")
+        return await write(command)
+
+    client = await start()
+    before, write = client.entries, client.write
+    answers = await client.together(put(signed(bytes(12))), put_of(1), put_of(2))
+    assert client.entries - before == 2
+    client.write = at_level_three
+    answers += await client.together(put_of(3), put_of(4), put_of(5))
+    assert ({answer.status for answer in answers}, client.entries - before) == ({204}, 5)
+
+
+@pytest.mark.skipif(os.cpu_count() == 1, reason="a single processor verifies in place")
+@pytest.mark.parametrize("harm", [signal.SIGKILL, signal.SIGSTOP])
+async def test_under_load_a_process_verifies_and_may_fail(start, monkeypatch, harm):
+    async def publish(first: int) -> None:
+        answers = await client.together(put(edited(71, b"\1")), *map(put_of, range(first, first + 9)))
+        assert (answers[0].error, {each.status for each in answers[1:]}) == ((400, "signature"), {204})
+
+    def told(event: str) -> int:
+        return [entry["event"] for entry in logged].count(event)
+
+    set_limit(monkeypatch, "PKARR_VERIFIER_PAUSE_MS", 0)
+    client = await start(dns={"workers": 1})
+    with capture_logs() as logged:
+        await publish(1)
+        await within(30, lambda: told("put_workers_ready"))
+        await publish(10)
+        assert (await client.get(f"/pkarr/{somebody(18).z32}")).body == packet(by=somebody(18)).payload
+        set_limit(monkeypatch, "PKARR_VERIFIER_MS", 50)
+        os.kill(verifying_process(), harm)
+        await publish(20)
+        await within(30, lambda: told("put_worker_ended"))
+        await publish(30)
+        await within(30, lambda: told("put_workers_ready") == 2)
+
+
 async def test_more_of_the_longest_packets_than_an_entry_takes(start):
-    client, count = await start(), PKARR_PUT_BATCH + 2
-    client.open.clear()
-    lines = [await client.sent(put_of(n, "@ TXT " + " ".join(["a" * 250] * 3))) for n in range(count)]
-    await within(30, lambda: len(client.commands) == count)
+    client, text = await start(), "@ TXT " + " ".join(["a" * 250] * 3)
     before = client.entries
-    client.open.set()
-    assert ({(await line.answer()).status for line in lines}, client.entries - before) == ({204}, 2)
+    answers = await client.together(*(put_of(number, text) for number in range(PKARR_VERIFIED_TOGETHER + 2)))
+    assert ({answer.status for answer in answers}, client.entries - before) == ({204}, 2)
 
 
 async def test_a_failure_is_answered_to_all_that_it_concerns(start, monkeypatch):

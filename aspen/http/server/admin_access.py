@@ -11,13 +11,13 @@ from __future__ import annotations
 import asyncio
 import hmac
 import re
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from collections.abc import Awaitable, Callable, Sequence
 from functools import lru_cache
 from ipaddress import ip_address
 from typing import Final
 
 import structlog
+from aiohttp import web
 from structlog.contextvars import bound_contextvars
 
 from aspen.errors import ConfigError, HttpError
@@ -83,10 +83,10 @@ class AdminGuard:
             raise HttpError(403, "forbidden_host", reason)
         if operation.right is Right.PAGE:  # it contains no data, and other sites may link to it
             return _ANYONE
-        host = host_of(request)
         origin = request.headers.get("Origin")
         fetch_site = request.headers.get("Sec-Fetch-Site", "none")
-        if fetch_site not in _SAME_ORIGIN or (origin is not None and not _same_origin(origin, host)):
+        is_other = origin is not None and not _same_origin(origin, host_of(request))
+        if is_other or fetch_site not in _SAME_ORIGIN:
             raise HttpError(403, "cross_origin", "admin routes don't answer to web pages of another origin")
         if operation.right is Right.POWERDNS and (key := request.headers.get(API_KEY)):
             caller = self._check_token(key.encode("utf-8", "surrogateescape"))
@@ -145,17 +145,18 @@ class AdminGuard:
             self._refused.add(sender)
             log.warning("an admin request without a token was refused", **shown)
 
-    @contextmanager
-    def using(self, caller: Caller, request: Request) -> Iterator[None]:
-        """Inside, the request ends with its token, and log entries name a limited token as `access`."""
-        exchange = exchange_of(request)
+    async def using(
+        self, caller: Caller, exchange: Exchange, answering: Awaitable[web.StreamResponse]
+    ) -> web.StreamResponse:
+        """Meanwhile the request ends with its token, and log entries name a limited token as `access`."""
         self._open[exchange] = caller
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(TOKEN_CHECK_S, self._check_open)
         try:
-            # Values named `token` are kept out of logs.
-            with bound_contextvars(access=caller.name) if caller.is_limited else nullcontext():
-                yield
+            if not caller.is_limited:
+                return await answering
+            with bound_contextvars(access=caller.name):  # values named `token` are kept out of logs
+                return await answering
         finally:
             self._open.pop(exchange, None)
 

@@ -4,7 +4,8 @@
 
 aiohttp gets the head of one request at a time, and the body as the handler reads it. So the connection always
 knows what it waits for, and can give that a deadline and a size. It is also aiohttp's transport, and replaces
-the parser's errors by JSON. `Exchange` is the part that streams of HTTP/2 have, too.
+the parser's errors by JSON. Only a usual PUT (`usual_put.py`) passes aiohttp by. `Exchange` is the part that
+streams of HTTP/2 have, too.
 
 Only aiohttp's documented interface is used.
 """
@@ -29,6 +30,7 @@ from aspen import limits as bounds
 from aspen.errors import HttpError
 from aspen.http.server.errors import problem, raw_problem
 from aspen.http.server.service import SERVER_NAME, HttpService, Request, StreamSignal
+from aspen.http.server.usual_put import read_put
 from aspen.tracing import CURRENT
 
 log = structlog.get_logger("aspen.http")
@@ -94,9 +96,11 @@ class Exchange(asyncio.Transport, ABC):
         self._received = bytearray()
         self._head_bytes = 0
         """Of `_received`, those that aiohttp has got as the head of a request that hasn't begun."""
-        self._sends_no_more = False
+        self.sends_no_more = False
         self._news = asyncio.Event()
         self._request: Request | None = None
+        self._put: asyncio.Future[None] | None = None
+        """Instead of `_request`, while a usual PUT is being answered."""
         self._answer_begun = False
 
     @abstractmethod
@@ -137,7 +141,7 @@ class Exchange(asyncio.Transport, ABC):
                 and request.method != "HEAD"
                 and self.stalled_since is None
             ):
-                self._send(_octets(response, "HTTP/1.1", self.answer_headers))
+                self._send(octets_of(response, "HTTP/1.1", self.answer_headers))
                 await self._answered(request, keep_alive=True)
             else:
                 if not response.prepared:
@@ -189,7 +193,7 @@ class Exchange(asyncio.Transport, ABC):
     def _refuse(self, status: int, code: str, reason: str) -> None:
         """Answer as HTTP/1.0, because the client's version may be unknown, and close."""
         headers = {"Connection": "close", "Server": SERVER_NAME}
-        self._send(_octets(problem(status, code, reason), "HTTP/1.0", headers))
+        self._send(octets_of(problem(status, code, reason), "HTTP/1.0", headers))
         self._finish()
 
     def _end_with(self, status: int, code: str, reason: str) -> None:
@@ -214,7 +218,7 @@ class Exchange(asyncio.Transport, ABC):
     # --- aiohttp's transport ------------------------------------------------------------------
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        if self._request is None:  # no handler writes, so this is the parser's error
+        if self._request is None and self._put is None:  # no handler writes, so this is the parser's error
             self._refuse(*self._flaw())
         else:
             self._answer_begun = True
@@ -268,7 +272,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     def eof_received(self) -> bool:
         """The client sends no more. It may still wait for the answer to what it sent."""
-        self._sends_no_more = True
+        self.sends_no_more = True
         self._news.set()
         if self.signal is not None:
             self.signal.half_close()
@@ -294,7 +298,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     def stop(self) -> None:
         self._stopping = True
-        if self._request is None:
+        if self._request is None and self._put is None:
             self.close()
         elif self.signal is not None:
             self.signal.end()
@@ -308,6 +312,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
         received, fed, limits = self._received, self._head_bytes, self.service.limits
         if not fed and received[:1] in b"\r\n":
             received = self._received = received.lstrip(b"\r\n")  # RFC 9112 §2.2
+        if not fed and received[:4] == b"PUT " and self._takes_put():
+            return
         end = received.find(b"\r\n\r\n", fed - 3 if fed > 3 else 0) + 4
         # The parser would wait for the rest of HTTP/2's preface (RFC 9113 §3.4) before it refuses that.
         if end >= 4 and received[:4] != b"PRI ":
@@ -322,10 +328,29 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._end_with(431, "head_too_large", f"more than {limits.head_bytes} bytes of headers")
         elif self._head_bytes > limits.head_bytes:
             self._refuse(*self._flaw())
-        elif self._sends_no_more:
+        elif self.sends_no_more:
             self._loop.call_later(bounds.HTTP_REFUSAL_MS / 1_000 if self._head_bytes else 0, self.close)
         else:
             self._go_on_reading()
+
+    def _takes_put(self) -> bool:
+        put, service = read_put(self._received), self.service
+        if put is None or self.stalled_since is not None or not service.take_usual_put(self, put):
+            return False
+        self._received.clear()
+        self._awaits_head = self._is_new = False
+        self._due, self._put = None, self._loop.create_future()
+        service.tasks.add(self._put)
+        service.in_flight += 1
+        return True
+
+    def answer_put(self, octets: bytes) -> None:
+        answered, self._put = cast("asyncio.Future[None]", self._put), None
+        answered.cancel()  # a server that stops waits for this
+        self.service.tasks.discard(answered)
+        self.service.in_flight -= 1
+        self._send(octets)
+        self._await_next(keep_alive=True)
 
     def _begin(self, request: Request) -> None:
         self._due = self.body = None
@@ -353,10 +378,13 @@ class HttpConnection(Exchange, asyncio.Protocol):
                     while room >= 0 and (piece := await self.read()):
                         room -= len(piece)
         # The next request begins only where aiohttp, too, has seen the end of this one.
-        if keep_alive and request.content.is_eof() and not self._stopping and not self.is_closing():
-            self._request, self.body, self._due = None, None, self._after(limits.keepalive_ms)
+        self._await_next(keep_alive=keep_alive and request.content.is_eof())
+
+    def _await_next(self, *, keep_alive: bool) -> None:
+        if keep_alive and not self._stopping and not self.is_closing():
+            self._request, self.body, self._due = None, None, self._after(self.service.limits.keepalive_ms)
             self._awaits_head = True
-            if self._received or self._sends_no_more or self._paused:
+            if self._received or self.sends_no_more or self._paused:
                 self._read_head()
         else:
             self.close()
@@ -404,7 +432,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
                 raise HttpError(417, "expectation", "the only expectation known is 100-continue", close=True)
             if request.version >= (1, 1):
                 self._send(b"HTTP/1.1 100 Continue\r\n\r\n")
-        if self._sends_no_more:
+        if self.sends_no_more:
             reason = "the client closed the connection before the end of the body"
             raise HttpError(400, "bad_body", reason, close=True)
         self._go_on_reading()
@@ -441,7 +469,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self.transport.abort()
 
 
-def _octets(response: web.Response, version: str, more: Mapping[str, str]) -> bytes:
+def octets_of(response: web.Response, version: str, more: Mapping[str, str]) -> bytes:
     """A whole answer, with `more` headers."""
     headers, status = response.headers, response.status
     lines = [f"{version} {status} {response.reason}"]

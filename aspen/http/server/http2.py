@@ -257,7 +257,7 @@ class Http2Stream(Exchange):
             self.open_window()
 
     def end_received(self) -> None:
-        self._sends_no_more = True
+        self.sends_no_more = True
         self._news.set()
 
     def open_window(self) -> None:
@@ -267,7 +267,7 @@ class Http2Stream(Exchange):
             self._connection.flush()
 
     async def read(self) -> bytes:
-        while not (self._received or self._sends_no_more):
+        while not (self._received or self.sends_no_more):
             await self._more()
         self.open_window()
         return self._take(len(self._received))

@@ -14,7 +14,7 @@ import socket
 import ssl
 import time
 from collections.abc import Callable
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -25,7 +25,7 @@ from aspen import __version__
 from aspen.dns.server.sockets import bind_tcp
 from aspen.errors import AspenError, ConfigError, HttpError, InvariantViolation
 from aspen.http.server.admin_access import AdminGuard, names_loopback
-from aspen.http.server.connection import Exchange, HttpConnection
+from aspen.http.server.connection import Exchange, HttpConnection, octets_of
 from aspen.http.server.errors import answer_to, in_powerdns_form, problem
 from aspen.http.server.http2 import Http2Connection
 from aspen.http.server.openapi import document
@@ -33,6 +33,7 @@ from aspen.http.server.presence import Presence
 from aspen.http.server.request import target_of
 from aspen.http.server.routing import Call, Resource, Router
 from aspen.http.server.service import SERVER_NAME, HttpLimits, HttpService, Request
+from aspen.http.server.usual_put import UsualPut
 from aspen.limits import HTTP_BACKLOG, TRACES, TRACES_PER_S
 from aspen.operations import JSON, Operation, Right
 from aspen.ratelimit import Rate, RateLimiter
@@ -156,7 +157,7 @@ class Listener:
         self._router.add({_DOCUMENT_OPERATION: self._get_document})
         self._guard = guard
         self._limits = limits
-        self.service = HttpService(self._answer, limits)
+        self.service = HttpService(self._answer, self._take_usual_put, limits)
         self._server: asyncio.Server | None = None
         self._tls = (
             None if context is None else TlsListener(lambda: context(*_ALPN), self._protocol, choose=choose)
@@ -207,6 +208,30 @@ class Listener:
 
     # --- one request --------------------------------------------------------------------------
 
+    def _take_usual_put(self, connection: HttpConnection, put: UsualPut) -> bool:
+        """As `_answer`, without a handler. Returns whether `connection.answer_put` will be called."""
+        take, peer = self._all.take_usual_put, connection.get_extra_info("peername")
+        if take is None or not isinstance(peer, tuple) or self.service.in_flight >= self._limits.in_flight:
+            return False
+        trace = self._tracing.begin(None)
+        trace.client = Presence(connection)
+        return take(put, peer[0], trace, partial(self._answer_put, connection, put.path, trace))
+
+    def _answer_put(
+        self, connection: HttpConnection, path: str, trace: Trace, error: Exception | None
+    ) -> None:
+        if error is None:
+            status, octets = 204, _done(time.time() // 1) % trace.request_id.encode()
+        else:
+            if isinstance(error, AspenError) and not isinstance(error, InvariantViolation):
+                response = answer_to(error)
+            else:
+                response = _answer_to_bug("PUT", connection, error, path, trace.request_id)
+            headers = {**_PUBLIC_HEADERS, HEADER: trace.request_id}
+            status, octets = response.status, octets_of(response, "HTTP/1.1", headers)
+        self._tracing.answered(trace, "PUT", path, status)
+        connection.answer_put(octets)
+
     async def _answer(self, request: Request, exchange: Exchange) -> web.StreamResponse:
         path = target_of(request)[0]
         found = self._router.find(path)
@@ -218,13 +243,13 @@ class Listener:
         try:
             if found is None:
                 raise HttpError(404, "not_found", "there is nothing at this path")
-            response = await self._handle(request, *found)
+            response = await self._handle(request, exchange, *found)
         except InvariantViolation:
             raise
         except AspenError as error:
             response = answer_to(error)
         except Exception as error:
-            response = _answer_to_bug(request, exchange, error, path, trace.request_id)
+            response = _answer_to_bug(request.method, exchange, error, path, trace.request_id)
         if response.status == 404 and (found is None or found[1] == (path[1:],)):  # at most `/{key}` matched
             response = self._instead_of_nothing(request, path) or response
         if response.status >= 400 and _POWERDNS_PATH.match(path) and isinstance(response, web.Response):
@@ -246,7 +271,7 @@ class Listener:
         return None if found is None or found[0].public else problem(404, "not_found", _ELSEWHERE)
 
     async def _handle(
-        self, request: Request, resource: Resource, in_path: tuple[str, ...]
+        self, request: Request, exchange: Exchange, resource: Resource, in_path: tuple[str, ...]
     ) -> web.StreamResponse:
         service = self.service
         if service.in_flight >= self._limits.in_flight:
@@ -259,10 +284,10 @@ class Listener:
             caller = self._guard.check(request, route.operation)
             caller.check(route, request, in_path)
             if method in resource.routes:
-                if caller.is_valid is None:
-                    return await route.answer(request, in_path, caller)
-                with self._guard.using(caller, request):
-                    return await route.answer(request, in_path, caller)
+                answering = route.answer(request, in_path, caller)
+                return await (
+                    self._guard.using(caller, exchange, answering) if caller.is_valid else answering
+                )
         finally:
             service.in_flight -= 1
         allow = resource.allow
@@ -277,8 +302,14 @@ class Listener:
         raise HttpError(405, "method_not_allowed", f"{method} is not for this path", headers={"Allow": allow})
 
 
+@lru_cache(1)
+def _done(_second: float) -> bytes:
+    """The answer to a usual PUT in this second, with `%s` for the request id."""
+    return octets_of(web.Response(status=204), "HTTP/1.1", {**_PUBLIC_HEADERS, HEADER: "%s"})
+
+
 def _answer_to_bug(
-    request: Request, exchange: Exchange, error: Exception, path: str, request_id: str
+    method: str, exchange: Exchange, error: Exception, path: str, request_id: str
 ) -> web.Response:
     ended = exchange.is_closing()
     if isinstance(error, ConnectionResetError):
@@ -287,7 +318,7 @@ def _answer_to_bug(
         return problem(400, "bad_request", "the connection ended")  # not a bug, and no client reads it
     log.error(
         "a request failed",
-        method=request.method,
+        method=method,
         path=path[:_PATH_CHARS],
         request_id=request_id,
         exc_info=error,

@@ -37,6 +37,10 @@ class Presence:
         self._exchange = exchange
         self._half_closed = False
 
+    def has_closed(self) -> bool:
+        """Whether this process has read of it already. That takes no system call."""
+        return self._exchange.sends_no_more or self._exchange.is_closing()
+
     def is_gone(self) -> bool:
         """Whether the client has disconnected. Until `check`, this is also true if it has only closed its
         sending side."""

@@ -49,6 +49,8 @@ def target_of(request: Request) -> tuple[str, str, str | None]:
 def unquote(text_untrusted: str) -> bytes:
     """The bytes that a percent-escaped part of a target stands for (RFC 3986 §2.1)."""
     raw = text_untrusted.encode("utf-8", "surrogateescape")
+    if "%" not in text_untrusted:
+        return raw
     if _BAD_ESCAPE.search(raw):
         raise HttpError(400, "bad_escape", "a percent sign in the URL lacks its two hexadecimal digits")
     return unquote_to_bytes(raw)

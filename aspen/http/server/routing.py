@@ -20,15 +20,19 @@ from aspen.errors import HttpError, invariant
 from aspen.http.server.errors import json_response
 from aspen.http.server.request import Query, freshness_headers, query_of, read_body, reader_of
 from aspen.http.server.service import Request
+from aspen.http.server.usual_put import UsualPut
 from aspen.operations import Body, Operation, Right
 from aspen.reading import UNDECODABLE
 from aspen.state.ports import Consistency, Proposer
+from aspen.tracing import Trace
 
 _CONSISTENCY: Final = {each.value: each for each in Consistency}
 
 Handler = Callable[..., Awaitable[object]]
 """Its arguments are the `Call`, the parameters in the path, and the body. It returns a response, or the value
 of the declared answer: None, or what becomes JSON."""
+Answer = Callable[[Exception | None], None]
+"""Answers a usual PUT: with 204, or with an error."""
 
 
 class Caller:
@@ -155,6 +159,8 @@ class Router:
 
     def __init__(self) -> None:
         self.handlers: dict[Operation, Handler] = {}
+        self.take_usual_put: Callable[[UsualPut, str, Trace, Answer], bool] | None = None
+        """Gets public requests that need no handler, with the client's host; returns whether it answers."""
         self._exact: dict[str, Resource] = {}
         self._templates: dict[str, dict[re.Pattern[str], Resource]] = {}
         """By what comes before their first parameter, the longest first."""
@@ -180,12 +186,11 @@ class Router:
         resource = self._exact.get(path)
         if resource is not None:
             return resource, ()
-        for prefix, templates in self._templates.items():
-            if path.startswith(prefix):
-                for pattern, resource in templates.items():
-                    if match := pattern.fullmatch(path):
-                        return resource, match.groups()
-                break
+        for prefix in filter(path.startswith, self._templates):
+            for pattern, resource in self._templates[prefix].items():
+                if match := pattern.fullmatch(path):
+                    return resource, match.groups()
+            break
         return None
 
     def only(self, *, public: bool, admin: bool) -> Router:

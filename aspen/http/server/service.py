@@ -89,16 +89,22 @@ class OpenConnection(Hashable, Protocol):
 
 
 class HttpService:
-    def __init__(self, answer: Callable[..., Awaitable[web.StreamResponse]], limits: HttpLimits) -> None:
-        """`answer` gets each request and its `Exchange`."""
+    def __init__(
+        self,
+        answer: Callable[..., Awaitable[web.StreamResponse]],
+        take_usual_put: Callable[..., bool],
+        limits: HttpLimits,
+    ) -> None:
+        """`answer` gets each request and its `Exchange`, unless `take_usual_put` has taken it."""
         self.answer = answer
+        self.take_usual_put = take_usual_put
         self.limits = limits
         self.in_flight = 0
         """Requests being answered. Those whose body is still arriving don't count."""
         self.streams = 0
         """Requests answered by a stream of events; they don't count as in flight."""
         self.open = Guard[OpenConnection](limits.connections, limits.connections_per_client)
-        self.tasks: set[asyncio.Task[object]] = set()
+        self.tasks: set[asyncio.Future[Any]] = set()
         """Those of all requests."""
         self._sweep_timer: asyncio.TimerHandle | None = None
 

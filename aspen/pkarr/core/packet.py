@@ -82,6 +82,14 @@ class SignedPacket:
         return cls(public_key, payload_untrusted)
 
     @classmethod
+    def verified(cls, public_key: bytes, payload: bytes) -> Self:
+        """A packet that another process of this node has verified. Its record types are unknown."""
+        packet = cls.__new__(cls)
+        packet.public_key, packet.payload = public_key, payload
+        packet.timestamp_us = int.from_bytes(payload[SIGNATURE_BYTES:MESSAGE_START], "big")
+        return packet
+
+    @classmethod
     def sign(cls, identity: Identity, message: bytes, timestamp_us: int) -> Self:
         """Sign a DNS message. Raises `PacketError` if it is invalid."""
         if not 0 < timestamp_us <= TIMESTAMP_MAX_US:

@@ -63,6 +63,9 @@ class Conditions(NamedTuple):
         return ""
 
 
+NO_CONDITIONS: Final = Conditions(None, None, None)
+
+
 def _tags(request: Request, name: str, *, weakly: bool = False) -> frozenset[str] | None:
     """The entity tags in a header, those without quotes included; None if there is no such header."""
     if name not in request.headers:

@@ -17,6 +17,8 @@ from functools import lru_cache
 from ipaddress import ip_address
 from typing import Final
 
+from multidict import MultiMapping
+
 from aspen.errors import HttpError
 from aspen.http.server.forwarded import ClientAddress, Network
 from aspen.http.server.service import Request
@@ -71,7 +73,14 @@ class PublishPolicy:
 
     def client_of(self, request: Request) -> str | None:
         """The client that a request counts for; None if it isn't limited."""
-        peer, is_loopback = _known(self._addresses.of(request))
+        return self._client(self._addresses.of(request))
+
+    def client_at(self, host: str, headers: MultiMapping[str]) -> str | None:
+        """The same for a connection from `host` and the headers of a request."""
+        return self._client(self._addresses.behind(host, headers))
+
+    def _client(self, address: str) -> str | None:
+        peer, is_loopback = _known(address)
         return None if is_loopback and not self._rules.limit_loopback else peer
 
     def limit_puts(self, client: str | None) -> None:
@@ -83,25 +92,31 @@ class PublishPolicy:
         if client is not None and not self._gets.rate.unlimited:
             self._take(self._gets, client, "get_per_address", "lookups from your address")
 
-    def check(self, public_key: bytes, *, adds_key: bool = False, writer: str | None = None) -> None:
-        """Whether packets may be published under a key.
+    def has_lists(self) -> bool:
+        """Whether keys are allowed by a list, or the cluster's settings deny some."""
+        return bool(self._rules.allowed) or self._settings.any_under(_LISTS)
+
+    def check(
+        self, public_key: bytes, *, adds_key: bool = False, writer: str | None = None, has_lists: bool = True
+    ) -> None:
+        """Whether packets may be published under a key. Without `has_lists` that takes no read.
 
         `adds_key`: there is none yet, so there must be room for one more. `writer`: the client whose packet
         is about to be written, which counts for the limits by key and for all clients.
         """
-        self._check_lists(public_key)
+        self._check_lists(public_key, has_lists)
         if adds_key:
             self._check_room()
         if writer is not None:
             self._take(self._keys, public_key, "put_per_key", "packets under this key")
             self._take(self._all, None, "put_in_all", "packets from all clients together")
 
-    def _check_lists(self, public_key: bytes) -> None:
+    def _check_lists(self, public_key: bytes, has_lists: bool) -> None:
         rules, settings = self._rules, self._settings
         if public_key in rules.denied:
             raise HttpError(403, "denied", "this relay accepts no packets under this key")
-        if not rules.allowed and not settings.any_under(_LISTS):
-            return  # one read instead of three in the usual case
+        if not has_lists:
+            return
         z32 = encode_key(public_key)
         if (reason := settings.get(DENIED + z32)) is not None:
             text = reason.decode("utf-8", "replace")

@@ -1,72 +1,129 @@
-"""Verifies the packets that clients publish, those of one turn of the event loop together in a thread.
+"""Verifies the packets that clients publish: under load in a process of its own, otherwise in place.
 
-The signature takes nearly all of the time, and libsodium checks it without the interpreter's lock. So the
-event loop reads and answers other requests meanwhile.
+The signature takes nearly half of a PUT's time. A thread would gain little, because it needs the
+interpreter's lock after each one. The process gets keys and payloads on its standard input, and answers one
+byte for each. It only saves time: what it refuses, and all that it has when it fails, is verified in place.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
-from typing import NamedTuple
+import signal
+import struct
+import sys
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Final
 
-from aspen.pkarr.core.packet import SignedPacket
+import structlog
+
+from aspen import limits
+from aspen.pkarr.core.packet import KEY_BYTES, SignedPacket
 from aspen.pkarr.core.records import check_answers
+from aspen.tasks import Tasks
 
+log = structlog.get_logger("aspen.pkarr")
 
-class _Waiting(NamedTuple):
-    public_key: bytes
-    payload_untrusted: bytes
-    packet: asyncio.Future[SignedPacket]
+_HEAD: Final = struct.Struct(f"{KEY_BYTES}sH?")
+"""The key, the length of the payload, and whether it is the last of its batch."""
+
+Unverified = tuple[bytes, bytes]
+"""A public key and a payload."""
+Then = Callable[[Sequence[SignedPacket | Exception]], None]
 
 
 class Verifier:
-    """Each request waits for one packet, so the bound of requests is that of packets."""
+    def __init__(self, *, may_start_process: bool) -> None:
+        self._may_start = may_start_process
+        self._input: asyncio.StreamWriter | None = None
+        """That of the process, while it is ready."""
+        self._sent: deque[tuple[Sequence[Unverified], Then]] = deque()
+        self._has_sent = asyncio.Event()
+        self._tasks = Tasks()
 
-    def __init__(self) -> None:
-        self._waiting: list[_Waiting] = []
-        # Not the loop's own threads: they may all be waiting for a disk or a name server.
-        self._thread = ThreadPoolExecutor(1, "aspen-verifier")
+    def verify(self, batch: Sequence[Unverified], then: Then) -> None:
+        """Check size, signature, DNS message and records. `then` gets the packet or the error of each."""
+        if len(batch) >= limits.PKARR_VERIFIER_FROM and self._may_start:
+            self._may_start = False
+            self._tasks.start(self._keep_running(), "verifier")
+        # The way to the process and back takes longer than one signature.
+        if self._input is None or (len(batch) == 1 and not self._sent):
+            then([_verified(*each) for each in batch])
+            return
+        last = len(batch) - 1
+        frames = [_HEAD.pack(key, len(body), at == last) + body for at, (key, body) in enumerate(batch)]
+        self._input.write(b"".join(frames))
+        self._sent.append((batch, then))
+        self._has_sent.set()
 
-    def verify(self, public_key: bytes, payload_untrusted: bytes) -> asyncio.Future[SignedPacket]:
-        """Check size, signature, DNS message and records. The future raises `PacketError`."""
-        loop = asyncio.get_running_loop()
-        if not self._waiting:
-            loop.call_soon(self._begin, loop)
-        packet = loop.create_future()
-        self._waiting.append(_Waiting(public_key, payload_untrusted, packet))
-        return packet
+    async def close(self) -> None:
+        await self._tasks.stop()
 
-    def _begin(self, loop: asyncio.AbstractEventLoop) -> None:
-        batch, self._waiting = self._waiting, []
-        if len(batch) == 1:  # the way to the thread and back takes longer than one signature
-            _pass_on(batch, _verified(batch))
-        else:
-            self._thread.submit(lambda: loop.call_soon_threadsafe(_pass_on, batch, _verified(batch)))
-
-    def close(self) -> None:
-        self._thread.shutdown()
-
-
-def _verified(batch: Sequence[_Waiting]) -> list[SignedPacket | Exception]:
-    results: list[SignedPacket | Exception] = []
-    for public_key, payload_untrusted, _ in batch:
+    async def _keep_running(self) -> None:
         try:
-            packet = SignedPacket(public_key, payload_untrusted)
-            check_answers(packet.message, packet.record_types)
-        except Exception as error:  # even a bug concerns one request only
-            results.append(error)
-        else:
-            results.append(packet)
-    return results
+            log.warning("put_worker_ended", status=await self._run())
+        except OSError as error:
+            log.error("put_worker_cannot_start", error=str(error))
+        await asyncio.sleep(limits.PKARR_VERIFIER_PAUSE_MS / 1_000)
+        self._may_start = True
+
+    async def _run(self) -> int:
+        """Returns the exit status of the process."""
+        pipe = asyncio.subprocess.PIPE
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, "-m", __name__, stdin=pipe, stdout=pipe
+        )
+        assert process.stdout is not None
+        try:
+            await process.stdout.readexactly(1)
+            self._input = process.stdin
+            log.info("put_workers_ready", workers=1)
+            while await self._has_sent.wait():
+                async with asyncio.timeout(limits.PKARR_VERIFIER_MS / 1_000):
+                    verdicts = await process.stdout.readexactly(len(self._sent[0][0]))
+                batch, then = self._sent.popleft()
+                if not self._sent:
+                    self._has_sent.clear()
+                pairs = zip(batch, verdicts, strict=True)
+                then([SignedPacket.verified(*each) if good else _verified(*each) for each, good in pairs])
+        except (asyncio.IncompleteReadError, TimeoutError):
+            pass
+        finally:
+            self._input = None
+            self._has_sent.clear()
+            while self._sent:
+                self.verify(*self._sent.popleft())
+            if process.returncode is None:
+                process.kill()
+            await process.communicate()
+        return process.returncode or 0
 
 
-def _pass_on(batch: Sequence[_Waiting], results: Sequence[SignedPacket | Exception]) -> None:
-    for (_, _, packet), result in zip(batch, results, strict=True):
-        if packet.cancelled():
-            continue
-        if isinstance(result, Exception):
-            packet.set_exception(result)
-        else:
-            packet.set_result(result)
+def _verified(public_key: bytes, payload_untrusted: bytes) -> SignedPacket | Exception:
+    try:
+        packet = SignedPacket(public_key, payload_untrusted)
+        check_answers(packet.message, packet.record_types)
+    except Exception as error:  # even a bug concerns one request only
+        return error
+    return packet
+
+
+def main() -> None:
+    """The process. It ends with its input."""
+    for number in signal.SIGTERM, signal.SIGINT:  # they go to all processes, and the node still answers
+        signal.signal(number, signal.SIG_IGN)
+    source, verdicts = sys.stdin.buffer, sys.stdout.buffer
+    verdicts.write(b"\1")
+    verdicts.flush()
+    batch = bytearray()
+    while len(head := source.read(_HEAD.size)) == _HEAD.size:
+        key, size, is_last = _HEAD.unpack(head)
+        batch.append(isinstance(_verified(key, source.read(size)), SignedPacket))
+        if is_last:
+            verdicts.write(batch)
+            verdicts.flush()
+            batch.clear()
+
+
+if __name__ == "__main__":
+    main()

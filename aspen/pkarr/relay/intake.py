@@ -1,0 +1,376 @@
+"""The way of every packet that a client publishes, from its request to the log.
+
+1. `Intake.take` collects the packets of one turn of the event loop.
+2. `Verifier` checks their size, signature and DNS message.
+3. `_judge` compares each with the replica, and asks whether it may be published. The replica only decides
+   what is certain: a packet older than its own is refused, and one that it has needs no log entry. All other
+   decisions are made when the command is applied, on all members alike.
+4. `_publish` proposes them as one command, because an entry costs each member more time than the packet in
+   it. Then they are answered, and go to the DHT too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Callable, Sequence
+from enum import Enum, auto
+from functools import partial
+from typing import NamedTuple, Protocol, cast
+
+from aspen import errors, limits
+from aspen.histogram import Histogram
+from aspen.pkarr.core.packet import MESSAGE_START, SIGNATURE_BYTES, SignedPacket, order
+from aspen.pkarr.relay.conditions import NO_CONDITIONS, Conditions
+from aspen.pkarr.relay.publish_policy import PublishPolicy
+from aspen.pkarr.relay.verifier import Verifier
+from aspen.state.commands import Rejected
+from aspen.state.packets.commands import (
+    PacketOutcome,
+    PacketPut,
+    PacketReplace,
+    PacketResult,
+    PacketsPut,
+    PacketsResult,
+)
+from aspen.state.packets.table import LmdbPackets, PacketLife, PacketRecord, unpublishes
+from aspen.state.ports import Consistency, Proposer
+from aspen.tasks import Tasks
+from aspen.tracing import CURRENT, Trace
+
+
+class PacketNetwork(Protocol):
+    """The DHT, as far as the relay uses it."""
+
+    @property
+    def asks(self) -> bool:
+        """Whether packets are looked up there."""
+        ...
+
+    @property
+    def publishes(self) -> bool:
+        """Whether packets are published there."""
+        ...
+
+    async def resolve(
+        self, public_key: bytes, client: str | None = None, *, anew: bool = False
+    ) -> SignedPacket | None:
+        """The most recent packet found, verified; None if there is none.
+
+        The result may come from a cache unless `anew`. Raises `NetworkError` if there are too many lookups,
+        in all or for the client, or if no node answers.
+        """
+        ...
+
+    def served(self, public_key: bytes) -> None:
+        """The replica's packet was served. Once its TTL has passed, look for a more recent one."""
+        ...
+
+    async def publish(self, packet: SignedPacket) -> None:
+        """Queue a packet for publication. It is dropped if a more recent one follows or the queue is full."""
+        ...
+
+    async def stored_nodes(self, public_key: bytes) -> int | None:
+        """How many nodes have stored the key's last packet; None if that isn't known within a moment."""
+        ...
+
+
+class Age(Enum):
+    """A packet compared with the one that the replica has under its key."""
+
+    NEWER = auto()
+    SIGNED_AGAIN = auto()
+    """Newer, but its records are the same."""
+    KNOWN = auto()
+    """The same packet, published so recently that its lifetime needs no renewal."""
+    OLDER = auto()
+
+
+class Put(NamedTuple):
+    public_key: bytes
+    payload_untrusted: bytes
+    client: str | None
+    """Whose rate limits it counts for."""
+    conditions: Conditions
+    trace: Trace
+    answer: Callable[[Exception | None], None]
+    """Called once, in a later turn: with None if the packet is replicated."""
+
+
+_Verified = tuple[Put, SignedPacket]
+
+
+class Intake:
+    """Each request has one packet here, so the bound of requests is that of packets."""
+
+    def __init__(
+        self,
+        proposer: Proposer,
+        packets: LmdbPackets,
+        policy: PublishPolicy,
+        network: PacketNetwork | None,
+        verifier: Verifier,
+        *,
+        life: PacketLife,
+        future_ms: int,
+    ) -> None:
+        """`future_ms`: how far a timestamp may be ahead of this node's clock."""
+        self._proposer = proposer
+        self._packets = packets
+        self.policy, self.network, self.life = policy, network, life
+        self._future_ms = future_ms
+        self._repeat_delay = RepeatDelay()
+        self._arrived: list[Put] = []
+        self._verifier = verifier
+        self._tasks = Tasks()
+        self.stages = {name: Histogram() for name in ("receive", "verify", "replicate")}
+        """Of PUTs: until the body has arrived; its checks; until it is on a majority's disks and applied."""
+        self.outcomes: Counter[str] = Counter()
+        """Of PUTs: `stored`, `known` (this packet was stored already), or the code of an error."""
+
+    async def close(self) -> None:
+        await self._verifier.close()
+        await self._tasks.stop()
+
+    def count(self, error: Exception) -> None:
+        if isinstance(error, errors.AspenError):
+            self.outcomes[getattr(error, "code", "failed")] += 1
+
+    def take(self, put: Put) -> None:
+        put.trace.received_s = time.monotonic()
+        if not self._arrived:
+            asyncio.get_running_loop().call_soon(self._verify)
+        self._arrived.append(put)
+
+    def _verify(self) -> None:
+        puts, self._arrived = self._arrived, []
+        # In parts, so that the first are replicated while the others are verified.
+        for start in range(0, len(puts), limits.PKARR_VERIFIED_TOGETHER):
+            some = puts[start : start + limits.PKARR_VERIFIED_TOGETHER]
+            self._verifier.verify([put[:2] for put in some], partial(self._judge, some))
+
+    def _judge(self, puts: Sequence[Put], packets: Sequence[SignedPacket | Exception]) -> None:
+        now_s, now_us = time.monotonic(), wall_us()
+        # A write that waits for a leader is dropped when its own client leaves.
+        may_share = len(puts) > 1 and self._proposer.freshness().leader_id != 0
+        shared: dict[Age, list[_Verified]] = {}
+        has_lists: bool | None = None
+        for put, packet in zip(puts, packets, strict=True):
+            trace = put.trace
+            self.stages["receive"].note(trace.received_s - trace.began_s)
+            try:
+                if isinstance(packet, Exception):
+                    raise packet
+                trace.verified_s = now_s
+                self.stages["verify"].note(now_s - trace.received_s)
+                has_lists = self.policy.has_lists() if has_lists is None else has_lists
+                age = self._admit(put, packet, now_us, has_lists)
+            except Exception as error:
+                self._refuse(put, error)
+                continue
+            if age is Age.KNOWN:
+                self.outcomes["known"] += 1
+                put.answer(None)
+            elif may_share and _fits_shared_entry(put, packet):
+                shared.setdefault(age, []).append((put, packet))
+            else:
+                self._tasks.start(self._publish([(put, packet)], age))
+        for age, group in shared.items():
+            self._tasks.start(self._publish(group, age))
+
+    def _admit(self, put: Put, packet: SignedPacket, now_us: int, has_lists: bool) -> Age:
+        """Raises the `AspenError` to answer with."""
+        self._check_future(packet, now_us)
+        stored = self._packets.get(put.public_key)
+        age = Age.NEWER if stored is None else self._age(packet, stored, now_us // 1_000)
+        # If the client names the packet to be replaced, the cluster decides.
+        is_refused = age is Age.OLDER and not put.conditions.name_packets
+        # What needs no write doesn't count against rate limits.
+        writer = None if is_refused or age is Age.KNOWN else put.client
+        self.policy.check(put.public_key, adds_key=stored is None, writer=writer, has_lists=has_lists)
+        if stored is not None and is_refused:
+            raise _older(stored.timestamp_us)
+        return age
+
+    async def _publish(self, group: Sequence[_Verified], age: Age) -> None:
+        if age is Age.SIGNED_AGAIN:
+            now_ms = wall_us() // 1_000
+            await asyncio.sleep(max([self._repeat_delay.next_ms(now_ms) for _ in group]) / 1_000)
+        began_s = time.monotonic()
+        failures = await (self._replicate_all(group) if len(group) > 1 else self._replicate_each(*group))
+        self.stages["replicate"].note(time.monotonic() - began_s, failures.count(None))
+        for (put, packet), failure in zip(group, failures, strict=True):
+            if failure is not None:
+                self._refuse(put, failure)
+                continue
+            # The leader regularly republishes what has been in the DHT before.
+            if self.network is not None and age is not Age.SIGNED_AGAIN:
+                await self.network.publish(packet)
+            self.outcomes["stored"] += 1
+            put.answer(None)
+
+    async def _replicate_all(self, group: Sequence[_Verified]) -> list[Exception | None]:
+        """Propose one command. Returns the error of each packet, or None."""
+        CURRENT.set(common := Trace("", False, 0.0))
+        try:
+            whole = await self._proposer.propose(PacketsPut(tuple([put[:2] for put, _ in group])))
+        except errors.LevelTooLow:
+            return [each for (each,) in await asyncio.gather(*map(self._replicate_each, group))]
+        except Exception as error:
+            return [error] * len(group)
+        for put, _ in group:
+            put.trace.queued_s, put.trace.written = common.queued_s, common.written
+        return [*map(_failure, whole.results if isinstance(whole, PacketsResult) else [whole] * len(group))]
+
+    async def _replicate_each(self, verified: _Verified) -> list[Exception | None]:
+        put, packet = verified
+        CURRENT.set(put.trace)
+        try:
+            await self._replicate(packet, put.conditions)
+        except Exception as error:
+            return [error]
+        return [None]
+
+    def _refuse(self, put: Put, error: Exception) -> None:
+        self.count(error)
+        put.answer(error)
+
+    def _check_future(self, packet: SignedPacket, now_us: int) -> None:
+        ahead_us = packet.timestamp_us - now_us
+        if ahead_us > self._future_ms * 1_000:
+            raise errors.PacketError(
+                "timestamp",
+                f"the packet's timestamp is {ahead_us // 1_000_000} seconds ahead of this node's clock; "
+                f"at most {self._future_ms // 1_000} are accepted",
+            )
+
+    def _age(self, packet: SignedPacket, stored: PacketRecord, now_ms: int) -> Age:
+        new, old = order(packet.payload), stored.order
+        if new < old:
+            return Age.OLDER
+        if new == old and now_ms - stored.received_at_ms < self.life.renew_ms(stored):
+            return Age.KNOWN
+        has_same_records = not stored.tombstone and stored.payload[MESSAGE_START:] == packet.message
+        return Age.SIGNED_AGAIN if has_same_records else Age.NEWER
+
+    async def _replicate(self, packet: SignedPacket, conditions: Conditions) -> None:
+        """Raises `HttpError` 409 if a more recent packet is stored, 412 if a condition doesn't hold."""
+        key, payload = packet.public_key, packet.payload
+        if not conditions.name_packets:
+            result = await self._propose(PacketPut(key, payload, conditions.unless_after_us))
+            if result.outcome is PacketOutcome.MODIFIED:
+                reason = "a packet later than If-Unmodified-Since is stored under this key"
+                raise _modified(reason, result.timestamp_us)
+            return
+        # The conditions are checked against this replica, and the command names the packet found there. If
+        # another one is stored when the command is applied, they are checked again.
+        is_current = False
+        while True:
+            stored = self._packets.get(key)
+            stored_us = 0 if stored is None else stored.timestamp_us
+            # If this packet is already stored, it was published before, and its conditions held then.
+            if stored is None or order(payload) != stored.order:
+                reason = conditions.failure(stored, self.live(stored) is not None)
+                if reason and not is_current:
+                    await self._proposer.barrier(Consistency.CONSISTENT)
+                    is_current = True
+                    continue
+                if reason:
+                    raise _modified(reason, stored_us)
+                if stored is not None and order(payload) < stored.order:
+                    raise _older(stored_us)
+            replaced = b"" if stored is None else stored.payload[:SIGNATURE_BYTES]
+            try:
+                result = await self._propose(PacketReplace(key, payload, replaced))
+            except errors.LevelTooLow:
+                # Older members compare timestamps only, which nearly always gives the same result.
+                result = await self._propose(PacketPut(key, payload, stored_us))
+            if result.outcome is not PacketOutcome.MODIFIED:
+                return
+            is_current = True  # this replica has applied the command
+
+    async def _propose(self, command: PacketPut | PacketReplace) -> PacketResult:
+        """The command's result, unless it is an error."""
+        result = await self._proposer.propose(command)
+        if (failure := _failure(result)) is not None:
+            raise failure
+        return cast(PacketResult, result)
+
+    def live(self, stored: PacketRecord | None) -> PacketRecord | None:
+        """The stored packet; None if it is unpublished or expired."""
+        if stored is None or stored.tombstone or self.life.is_over(stored, wall_us() // 1_000):
+            return None
+        return stored
+
+    # --- packets from the DHT -----------------------------------------------------------------
+
+    async def take_found(self, packet: SignedPacket) -> None:
+        """Replicate a packet from the DHT under the rules of a PUT.
+
+        Raises `AspenError` if they refuse it, or if it can't be proposed now.
+        """
+        self._check_future(packet, wall_us())
+        stored = self._packets.get(packet.public_key)
+        self.policy.check(packet.public_key, adds_key=stored is None)
+        if stored is None or order(packet.payload) > stored.order:
+            await self._proposer.propose(PacketPut(packet.public_key, packet.payload))
+
+    def admits(self, public_key: bytes) -> bool:
+        """Whether a key may publish. If not, its packets aren't fetched from the DHT either."""
+        try:
+            self.policy.check(public_key)
+        except errors.HttpError:
+            return False
+        return True
+
+
+class RepeatDelay:
+    """Delays packets that repeat the stored records under a new signature, so that several share one write.
+
+    iroh's endpoints sign their packet again every five minutes, changed or not. Each of them must go into the
+    log: otherwise an older packet with other records could arrive late and win, a client's next `If-Match`
+    would name a timestamp that isn't stored, and other nodes would keep the packet before. But the records
+    served don't change, so these packets can wait.
+    """
+
+    def __init__(self) -> None:
+        self._last_ms = 0
+
+    def next_ms(self, now_ms: int) -> int:
+        """How long to delay a packet that has arrived now: not at all if none came shortly before, else until
+        the next multiple of `PKARR_TOGETHER_MS`, which is the same moment on all nodes."""
+        is_alone = now_ms - self._last_ms >= limits.PKARR_TOGETHER_MS
+        self._last_ms = now_ms
+        return 0 if is_alone else -now_ms % limits.PKARR_TOGETHER_MS
+
+
+def _fits_shared_entry(put: Put, packet: SignedPacket) -> bool:
+    client = put.trace.client
+    return (
+        put.conditions == NO_CONDITIONS
+        and not unpublishes(packet.payload)  # watchers are told of one kind of change for each entry
+        and not put.trace.carried  # the log has one request id for each entry
+        and not (client is not None and client.has_closed())  # the proposer looks closer
+    )
+
+
+def _failure(result: object) -> Exception | None:
+    if isinstance(result, PacketResult):
+        return _older(result.timestamp_us) if result.outcome is PacketOutcome.OLDER else None
+    if isinstance(result, Rejected):
+        return errors.HttpError(400, "rejected", result.reason)
+    return errors.InvariantViolation("the result is that of another command")
+
+
+def wall_us() -> int:
+    return time.time_ns() // 1_000
+
+
+def _older(stored_us: int) -> errors.HttpError:
+    reason = "a more recent packet is stored under this key, or was deleted"
+    return errors.HttpError(409, "older", reason, details={"stored_timestamp_us": stored_us})
+
+
+def _modified(reason: str, stored_us: int) -> errors.HttpError:
+    return errors.HttpError(412, "modified", reason, details={"stored_timestamp_us": stored_us})
