@@ -231,6 +231,11 @@ def zone_argument(text: str) -> str:
     return name_argument(text)
 
 
+def rule_argument(text: str) -> str:
+    """`NAME TYPE,TYPE`."""
+    return " ".join(map(ascii_name, text.split()))
+
+
 def resource_argument(text: str) -> str:
     """What a token may reach, with the name of a zone as `zone_argument` reads it."""
     kind, _, name = text.partition(":")

@@ -9,7 +9,7 @@ import typer
 
 from aspen.cli.command import Group
 from aspen.cli.common import Nodes
-from aspen.cli.names import resource_argument
+from aspen.cli.names import resource_argument, rule_argument
 
 app = Group("Tokens that may read or write only some things. They are used like the admin token.")
 
@@ -30,9 +30,20 @@ def create(
         typer.Option(metavar="WHAT", help="May read and write: as for --read.", parser=resource_argument),
     ] = None,
     days: Annotated[int, typer.Option(min=0, max=3_650, help="Valid for so many days; 0: for ever.")] = 0,
+    only: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="'NAME TYPE'",
+            help="In the zones of --write, it may change only these records, as in '_acme-challenge.* TXT' "
+            "or 'home.example.com A,AAAA'; repeat it for more.",
+            parser=rule_argument,
+        ),
+    ] = None,
 ) -> None:
     """Create a token and print it. It is shown only now."""
     new = {"read": read or [], "write": write or [], "expires_in_s": days * 86_400}
+    if only:  # earlier versions refuse the field
+        new["only"] = only
     created = nodes.ask(lambda client: client.token_put(name, new))
     nodes.show(created, created["token"])
 
@@ -42,10 +53,10 @@ def list_tokens(nodes: Nodes) -> None:
     """List the tokens with their rights, without their secrets."""
     tokens: list[dict[str, Any]] = nodes.ask(lambda client: client.tokens())
     rows = [
-        (each["name"], " ".join(each["read"]), " ".join(each["write"]), _until(each.get("expires_s", 0)))
+        (each["name"], " ".join(each["read"]), " ".join(each["write"]), _until(each), _only(each))
         for each in tokens
     ]
-    nodes.show_table({"tokens": tokens}, ("token", "reads", "writes", "until"), rows)
+    nodes.show_table({"tokens": tokens}, ("token", "reads", "writes", "until", "only"), rows)
 
 
 @app.command()
@@ -55,7 +66,12 @@ def revoke(nodes: Nodes, name: Name) -> None:
     nodes.show(revoked, f"revoked {name}")
 
 
-def _until(expires_s: int) -> str:
+def _only(token: dict[str, Any]) -> str:
+    return "; ".join(token.get("only", ()))
+
+
+def _until(token: dict[str, Any]) -> str:
+    expires_s = token.get("expires_s", 0)
     if not expires_s:
         return ""
     date = time.strftime("%Y-%m-%d", time.localtime(expires_s))

@@ -15,7 +15,7 @@ import typer
 
 from aspen.cli.command import Group
 from aspen.cli.common import Nodes, input_text
-from aspen.cli.names import ascii_name
+from aspen.cli.names import rule_argument
 from aspen.errors import InputError
 from aspen.limits import TSIG_FILE_BYTES
 
@@ -56,6 +56,7 @@ def add(
             metavar="'NAME TYPE'",
             help="Names and types that it may change by dynamic update, as in '_acme-challenge.* TXT' or "
             "'*.dyn.example.com A,AAAA'; repeat it for more. By default everything.",
+            parser=rule_argument,
         ),
     ] = None,
     replace: Annotated[bool, typer.Option("--replace", help="Exchange a key that is there.")] = False,
@@ -68,7 +69,7 @@ def add(
 ) -> None:
     """Add a key. Prints it as a clause for BIND's tools (nsupdate -k, dig -k) if the secret is new."""
     secret, of_file = _read_secret() if stdin else (None, "")
-    rules = [" ".join(map(ascii_name, rule.split())) for rule in only or ()]
+    rules = only or ()
     added = nodes.ask(
         lambda client: client.tsig_key_put(name, of_file or algorithm, secret, replace=replace, only=rules)
     )

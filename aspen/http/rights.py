@@ -2,23 +2,28 @@
 
 A resource is `zone:example.com`, `zone:*`, `keys:<prefix>`, `packets` or `cluster`. A token that may write
 one may read it, too. Each operation declares what it needs (`aspen.operations.Right`).
+
+A token with rules (`update_rules`) may write no zone as a whole, so `need` refuses it. Only `need_records`
+lets it change records.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
 
 import msgspec
 
+from aspen.dns.wire.message import AAAA, ANY, A
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.zones.authored_text import apex_from_text
+from aspen.dns.zones.authored_text import apex_from_text, read_type
+from aspen.dns.zones.update_rules import checked_rule, permits
 from aspen.errors import HttpError, InputError, ZoneError
 from aspen.http.kv.requests import one_key, range_of
 from aspen.http.server.request import query_of, unquote
 from aspen.http.server.routing import Caller, Route
 from aspen.http.server.service import Request
-from aspen.limits import KV_KEY_BYTES, TOKEN_RESOURCES
+from aspen.limits import KV_KEY_BYTES, TOKEN_RESOURCES, TSIG_KEY_RULES
 from aspen.operations import Right
 from aspen.registry import PREFIX as SERVICES
 from aspen.state.kv.reader import KvRange, under
@@ -32,13 +37,24 @@ class Rights(msgspec.Struct, frozen=True):
 
     read: tuple[str, ...] = ()
     write: tuple[str, ...] = ()
+    edit: tuple[str, ...] = ()
+    """The zones in which it may change what `only` permits. They aren't in `write`, because earlier versions
+    ignore both of these fields: there the token has no right to these zones."""
+    only: tuple[str, ...] = ()
 
 
-def checked_rights(rights: Rights) -> Rights:
-    """The rights with the names of zones in their usual form. Raises `InputError`."""
-    if not 1 <= len(rights.read) + len(rights.write) <= TOKEN_RESOURCES:
+def checked_rights(read: Sequence[str], write: Sequence[str], only: Sequence[str]) -> Rights:
+    """The rights, with zones and rules in their usual form. Raises `InputError`."""
+    if not 1 <= len(read) + len(write) <= TOKEN_RESOURCES:
         raise InputError(f"a token has rights for 1 to {TOKEN_RESOURCES} resources")
-    return Rights(*(tuple(dict.fromkeys(map(_resource, each))) for each in (rights.read, rights.write)))
+    if len(only) > TSIG_KEY_RULES:
+        raise InputError(f"a token has at most {TSIG_KEY_RULES} rules")
+    read, write = (tuple(dict.fromkeys(map(_resource, each))) for each in (read, write))
+    edit = tuple(each for each in write if only and each.startswith("zone:"))
+    if only and not edit:
+        raise InputError("`only` limits changes of zones: let the token write zone:NAME or zone:*")
+    whole = tuple(each for each in write if each not in edit)
+    return Rights(tuple(read), whole, edit, tuple(map(checked_rule, only)))
 
 
 def _resource(text: str) -> str:
@@ -66,7 +82,9 @@ class Access(Caller):
 
     def __init__(self, name: str, rights: Rights, is_valid: Callable[[], bool]) -> None:
         super().__init__(name, is_valid)
-        self._allowed = {True: frozenset(rights.write), False: frozenset(rights.write + rights.read)}
+        self._rights = rights
+        readable = frozenset(rights.write + rights.edit + rights.read)
+        self._allowed = {True: frozenset(rights.write), False: readable}
         """The resources, by whether the request writes."""
 
     def check(self, route: Route, request: Request, in_path: Sequence[str]) -> None:
@@ -85,6 +103,8 @@ class Access(Caller):
                 self._need_ranges([under(SERVICES + service)], write=write)
             case Right.ZONE:
                 self.need(zone_resource(route.path_values(in_path)[0]), write=write)
+            case Right.RECORDS:
+                self.need_records(route.path_values(in_path)[0], ())
             case Right.ANY_ZONE:
                 self._need_any("zone", write=write)
             case Right.POWERDNS:
@@ -99,9 +119,17 @@ class Access(Caller):
                 raise self._refusal("use this route")
 
     def need(self, resource: str, *, write: bool) -> None:
-        allowed = self._allowed[write]
-        if resource not in allowed and not (resource.startswith("zone:") and ALL_ZONES in allowed):
-            raise self._refusal(f"{_verb(write)} {resource}")
+        if not _includes(self._allowed[write], resource):
+            limited = _includes(self._rights.edit, resource)
+            raise self._refusal(f"{_verb(write)} {resource}" + limited * " as a whole, only some records")
+
+    def need_records(self, apex: bytes, changed: Iterable[tuple[bytes, str | None]]) -> None:
+        if not _includes(self._rights.edit, zone_resource(apex)):
+            self.need(zone_resource(apex), write=True)
+            return
+        for owner, kind in changed:
+            if not all(permits(self._rights.only, owner, rrtype) for rrtype in _types(kind)):
+                raise self._refusal(f"change {kind or 'all types'} at {name_to_text(owner)}")
 
     def need_keys(self, keys: Iterable[bytes], *, write: bool) -> None:
         self._need_ranges(map(one_key, keys), write=write)
@@ -119,6 +147,17 @@ class Access(Caller):
 
     def _refusal(self, what: str) -> HttpError:
         return HttpError(403, "no_right", f"the token {self.name} may not {what}")
+
+
+def _includes(allowed: Collection[str], resource: str) -> bool:
+    return resource in allowed or (resource.startswith("zone:") and ALL_ZONES in allowed)
+
+
+def _types(kind: str | None) -> tuple[int, ...]:
+    """Those that a change touches. Only a rule without types permits ANY."""
+    if kind is None:
+        return (ANY,)
+    return (A, AAAA) if kind.upper() == "ALIAS" else (read_type(kind),)
 
 
 def _contains(allowed: KvRange, wanted: KvRange) -> bool:

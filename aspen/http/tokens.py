@@ -48,6 +48,8 @@ class NewToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     write: tuple[str, ...] = ()
     expires_in_s: Annotated[int, msgspec.Meta(ge=0, le=TOKEN_EXPIRES_S)] = 0
     """0: never."""
+    only: tuple[str, ...] = ()
+    """Names and types that it may change in its zones, as `NAME TYPE,TYPE`; empty: everything."""
 
 
 class TokenShown(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -58,6 +60,7 @@ class TokenShown(msgspec.Struct, frozen=True, omit_defaults=True):
     expires_s: int = 0
     token: str = ""
     """Only in the answer to the request that created it."""
+    only: tuple[str, ...] = ()
 
 
 class TokenList(msgspec.Struct, frozen=True):
@@ -104,7 +107,7 @@ class Tokens:
     async def create(self, call: Call, name: str, body: NewToken) -> TokenShown:
         if not _NAME.fullmatch(name):
             raise InputError("a token's name has 1 to 63 characters: a-z, 0-9, - and _")
-        rights = checked_rights(Rights(body.read, body.write))
+        rights = checked_rights(body.read, body.write, body.only)
         if len(self._settings.under(PREFIX)) >= TOKENS:
             raise HttpError(409, "too_many", f"there are {TOKENS} tokens; revoke one")
         secret, now_s = secrets.token_urlsafe(_SECRET_BYTES), int(time.time())
@@ -113,8 +116,9 @@ class Tokens:
         command = SettingPut(PREFIX + name, msgspec.json.encode(stored), only_if_absent=True)
         if not await propose_setting(self._proposer, command):
             raise HttpError(409, "token_exists", f"there is a token {name}; revoke it first")
-        log.info("a token was created", access=name, read=rights.read, write=rights.write)
-        return _shown(name, stored, f"{name}.{secret}")
+        shown = _shown(name, stored, f"{name}.{secret}")
+        log.info("a token was created", access=name, read=shown.read, write=shown.write, only=shown.only)
+        return shown
 
     async def revoke(self, call: Call, name: str) -> TokenRevoked:
         command = SettingDelete(PREFIX + name)
@@ -139,4 +143,5 @@ def _hash(secret: str) -> bytes:
 
 def _shown(name: str, stored: _Stored, token: str = "") -> TokenShown:
     rights = stored.rights
-    return TokenShown(name, rights.read, rights.write, stored.created_s, stored.expires_s, token)
+    write = rights.edit + rights.write
+    return TokenShown(name, rights.read, write, stored.created_s, stored.expires_s, token, rights.only)

@@ -47,6 +47,8 @@ class Right(Enum):
     """The keys of the service in the path, or of all services."""
     ZONE = auto()
     """The zone in the path."""
+    RECORDS = auto()
+    """Some records of the zone in the path. The handler checks those that it changes (`need_records`)."""
     ANY_ZONE = auto()
     """Some zone. The handler checks the one that it finds."""
     ALL_ZONES = auto()

@@ -91,6 +91,7 @@ CHANGE: Final = _zone(
     _TYPES + "ZoneChanged",
     {**_NO_ZONE, **_RULES},
     body=Body(_TYPES + "RecordChanges"),
+    right=Right.RECORDS,
     description="Data is written as in a master file, but texts of TXT, SPF and CAA need no quotes. "
     "Without a `ttl`, `add` keeps that of the records there; what is new or set takes the zone's default.",
 )

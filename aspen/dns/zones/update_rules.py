@@ -1,4 +1,4 @@
-"""Rules that limit a TSIG key to some names and types in dynamic updates.
+"""Rules that limit the changes of a TSIG key or a token to some names and types.
 
 A rule is `NAME` or `NAME TYPE,TYPE…`. The name is absolute; `*.dyn.example.com` stands for all names below
 `dyn.example.com`, `_acme-challenge.*` for that label in front of any name.

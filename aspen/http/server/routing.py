@@ -68,6 +68,9 @@ class Caller:
     def need_keys(self, keys: Iterable[bytes], *, write: bool) -> None:
         """Check keys that only the handler knows."""
 
+    def need_records(self, apex: bytes, changed: Iterable[tuple[bytes, str | None]]) -> None:
+        """Check changes in a zone: the owner of each, and its type as text, ALIAS too, or None for all."""
+
 
 class Call:
     """A request as its handler gets it."""

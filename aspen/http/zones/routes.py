@@ -91,7 +91,7 @@ class ZoneRoutes:
             declared.IMPORT_KEYS: self.import_keys,
         }
         for operation, handler in handlers.items():
-            changes_zone = operation.right is Right.ZONE and operation.method != "GET"
+            changes_zone = operation.right in (Right.ZONE, Right.RECORDS) and operation.method != "GET"
             router.add({operation: partial(self._changing, handler) if changes_zone else handler})
 
     async def _changing(self, handler: Handler, call: Call, apex: bytes, *body: object) -> object:
@@ -182,6 +182,7 @@ class ZoneRoutes:
             return RecordList(name_to_text(apex), zone.serial, tuple(found), more)
 
     async def change(self, call: Call, apex: bytes, body: types.RecordChanges) -> ZoneChanged:
+        call.caller.need_records(apex, ((_owner(each.name, apex), each.type) for each in body.changes))
         done = await self._author.by(_author(call)).change(apex, body.changes)
         is_alias = [(each.type or "").upper() for each in body.changes] == [ALIAS]  # counts without addresses
         return ZoneChanged(
