@@ -23,10 +23,12 @@ from aspen.dns.wire.name import name_to_text
 from aspen.errors import InputError, StorageError
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.pdns.routes import PowerDnsRoutes
+from aspen.http.server.forwarded import ClientAddress, parse_networks
 from aspen.http.server.listeners import HttpServer
 from aspen.http.server.routing import Router
 from aspen.http.zones.defaults import ZoneDefaults
 from aspen.http.zones.dry_run import Trial, add_dry_runs
+from aspen.http.zones.dyndns import UPDATE, DynDns
 from aspen.http.zones.routes import ZoneRoutes
 from aspen.http.zones.tsig_keys import add_tsig_keys
 from aspen.limits import METRICS_FOLLOWED_ZONES
@@ -74,6 +76,9 @@ class Zones(Part):
         )
         add_tsig_keys(http.router, node.proposer, node.tsig_keys)
         add_dry_runs(http.router, self._begin_trial)
+        clients = ClientAddress(parse_networks(node.config.trusted_proxies, "trusted_proxies"))
+        dyndns = DynDns(node.signing.changes, self._aliases, http.guard.find_limited, clients)
+        http.router.add({UPDATE: dyndns.update})
 
     def _begin_trial(self) -> tuple[Trial, Router]:
         node, router = self.node, Router()

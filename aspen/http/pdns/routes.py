@@ -88,7 +88,11 @@ class PowerDnsRoutes:
         if not (call.caller.may_read(zone_resource(apex)) and self._zones.has(apex)):
             raise ZoneError.NotFound(f"there is no zone {name_to_text(apex)}")
         if call.route.operation.method != "GET":
-            call.caller.need(zone_resource(apex), write=True)
+            # Clients send the latter two after a change of records.
+            if call.route.operation in (declared.CHANGE, declared.NOTIFY, declared.RECTIFY):
+                call.caller.need_records(apex, ())
+            else:
+                call.caller.need(zone_resource(apex), write=True)
             if apex == self._zones.catalog():  # it reaches all zones and their secondaries
                 call.caller.need(ALL_ZONES, write=True)
         return await handler(call, apex, *more)
@@ -193,6 +197,7 @@ class PowerDnsRoutes:
     async def change(self, call: Call, apex: bytes, body: bytes) -> None:
         aliased = {name_to_text(alias.owner) for alias in self._aliases.within(apex)}
         changes = await bodies.changes_of(decoded(body, PowerDnsChanges).rrsets, apex, aliased)
+        call.caller.need_records(apex, ((parse_name(each.name, ROOT), each.type) for each in changes))
         if changes:
             await self._author.by(_author(call)).change(apex, changes, large=True)
 

@@ -1,0 +1,30 @@
+"""What docs/migrating.md tells users of PowerDNS."""
+
+import os
+import sqlite3
+import subprocess
+from contextlib import closing
+
+import pytest
+from documented import BIN, blocks_for
+from secondaries import CatalogPowerDns
+
+BEFORE = """pdnsutil() { command pdnsutil --config-dir=. "$@"; }
+pdnsutil create-zone example.com ns.example.net; pdnsutil secure-zone example.com
+pdnsutil generate-tsig-key transfer hmac-sha256
+"""
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not CatalogPowerDns.schema.exists(), reason="needs PowerDNS with SQLite")
+def test_zones_and_keys_come_from_powerdns(request, single, tmp_path):
+    (tmp_path / "pdns.conf").write_text("launch=gsqlite3\ngsqlite3-database=db\ngsqlite3-dnssec=yes\n")
+    with closing(sqlite3.connect(tmp_path / "db")) as database:
+        database.executescript(CatalogPowerDns.schema.read_text())
+    script = "".join([BEFORE, *blocks_for(request)["migrating.md"], "pdnsutil export-zone-ds example.com"])
+    settings = {**os.environ, "ASPEN_ADDR": single.leader().addr, "PATH": f"{BIN}:{os.environ['PATH']}"}
+    printed = subprocess.check_output(
+        ["bash", "-ec", script], cwd=tmp_path, env=settings, text=True, timeout=90
+    )
+    digest = printed.partition(" ; ( SHA256")[0].split()[-1]
+    assert digest.upper() in str(single.leader().told("zone", "dnssec", "example.com"))
