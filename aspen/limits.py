@@ -298,6 +298,7 @@ MASTER_MISTAKES: Final = 50  # errors listed; then reading ends
 MASTER_WARNINGS: Final = 50  # listed; the others are counted
 ZONE_COLLECT_NAMES: Final = 2_000  # names of replaced or deleted zones removed by one command
 ZONE_COLLECT_MS: Final = 1_000  # between two checks for such zones
+ZONE_EDIT_CHANGES: Final = 15_000  # in one command with an author: applied in half a second
 ZONE_REWRITE_RECORDS: Final = (
     100_000  # of a zone that is written anew, for a change too large for one command
 )

@@ -8,7 +8,7 @@ never where it is applied: what is in the log must be applied by all alike.
 from __future__ import annotations
 
 from aspen.errors import CommandTooLarge
-from aspen.limits import ZONE_REWRITTEN_BYTES, ZONE_STEP_RECORDS
+from aspen.limits import ZONE_EDIT_CHANGES, ZONE_REWRITTEN_BYTES, ZONE_STEP_RECORDS
 from aspen.state.commands import Command
 from aspen.state.store.environment import TableStore
 from aspen.state.zones.commands import (
@@ -30,8 +30,8 @@ def check_work(store: TableStore, command: Command) -> None:
     if isinstance(command, ZoneBy):
         command = command.command
     if isinstance(command, ZoneUpdate | ZoneEdit):
-        if len(command.changes) > ZONE_STEP_RECORDS:
-            raise CommandTooLarge(f"this change has more than {ZONE_STEP_RECORDS} records")
+        if len(command.changes) > ZONE_EDIT_CHANGES:
+            raise CommandTooLarge(f"at most {ZONE_EDIT_CHANGES} changes in one command")
         owners = {change.owner for change in command.changes}
     elif isinstance(command, ZoneStep | ZoneRefresh):
         if len(command.removed) + len(command.added) > ZONE_STEP_RECORDS:

@@ -4,6 +4,7 @@ come and go, and why a transfer of differences was given up."""
 import asyncio
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 from unittest.mock import Mock, patch
 
@@ -20,6 +21,7 @@ from aspen.dns.wire.message import parse_query
 from aspen.dns.zones.zone import MemoryZone
 from aspen.errors import NoLeader
 from aspen.node.zones import check_followed
+from aspen.state.zones.commands import Author, Way
 
 APEX = b"\4zone\7example\0"
 
@@ -93,7 +95,8 @@ class Follower(Leader):
         """Commands that find no leader, once each."""
         transfers = Mock(wraps=TransferClient({}, time.time))
         followed = FollowedZones(self, self.zones, transfers)
-        self.follow, self.unfollow, self.asked = followed.follow, followed.unfollow, transfers.transfer
+        self.follow = partial(followed.follow, by=Author("a test", Way.PYTHON))
+        self.unfollow, self.asked = followed.unfollow, transfers.transfer
         self.notified = Notices(self, self.zones).notified
         refresher = ZoneRefresher(self.zones, self, transfers, self.leading_term, lambda: self.time_ms)
         self.results = refresher.results

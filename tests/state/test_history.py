@@ -10,7 +10,7 @@ from zone_world import n
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.zones.authored_text import RecordChange
 from aspen.errors import LevelTooLow, ZoneError
-from aspen.state.zones.commands import ZoneCollect
+from aspen.state.zones.commands import ZoneChunk, ZoneCollect
 
 APEX, LOW = n("example.com."), n("low.example.com.")
 SIGNED = pytest.mark.parametrize("node", [False, True], ids=["unsigned", "signed"], indirect=True)
@@ -107,10 +107,10 @@ async def test_alias_and_records_change_in_one_step_and_addresses_leave_no_entry
 
 
 @SIGNED
-@pytest.mark.parametrize("step_records", [40_000, 130], ids=["one command", "written anew"])
-async def test_a_large_change_is_made_whole_or_not_at_all(node, monkeypatch, step_records):
+@pytest.mark.parametrize("most", [15_000, 130], ids=["one command", "written anew"])
+async def test_a_large_change_is_made_whole_or_not_at_all(node, monkeypatch, most):
     set_limit(monkeypatch, "ZONE_UPDATE_CHANGES", 100)
-    set_limit(monkeypatch, "ZONE_STEP_RECORDS", step_records)
+    set_limit(monkeypatch, "ZONE_EDIT_CHANGES", most)
     serial, changes = (
         (await node.get(ZONE))["serial"],
         [*texts(120), RecordChange("set", "@", "ALIAS", ("t1",))],
@@ -123,10 +123,24 @@ async def test_a_large_change_is_made_whole_or_not_at_all(node, monkeypatch, ste
     assert (done.serial, done.changed, len(told(entries(node)[0]))) == (serial + 1, 121, 121)
     assert (await node.get(ZONE + "/check?signatures=true"))["problems"] == 0
     assert (await node.get(ZONE + "/import"))["imports"] == []
-    set_limit(monkeypatch, "ZONE_STEP_RECORDS", 130)
+    set_limit(monkeypatch, "ZONE_EDIT_CHANGES", 130)
     set_limit(monkeypatch, "ZONE_REWRITE_RECORDS", 100)
     with pytest.raises(ZoneError.Limit, match="too large for one step in a zone of more than 100 records"):
         await node.author.change(APEX, texts(120, "y"), large=True)
+
+
+@SIGNED
+async def test_a_zone_that_is_written_anew_keeps_what_others_change_meanwhile(node, monkeypatch):
+    async def meanwhile(command):
+        if isinstance(command, ZoneChunk):
+            node.instead = None
+            await node.change(op("add", "other", "TXT", "o"))
+        return await node.propose(command)
+
+    set_limit(monkeypatch, "ZONE_STEP_BYTES", 3_000)
+    node.instead = meanwhile
+    await node.author.change(APEX, texts(20, "x" * 200), large=True)
+    assert [(each.kind, len(told(each))) for each in entries(node)[:2]] == [("imported", 20), ("changed", 1)]
 
 
 @pytest.mark.parametrize("node", [True], indirect=True)
@@ -196,7 +210,7 @@ async def test_below_level_5_changes_go_out_as_before_and_what_needs_it_says_so(
     for change in (*texts(1), alias):
         assert (await node.author.change(APEX, [change])).changed == 1
     assert (await node.get(ZONE + "/records?type=ALIAS"))["records"]
-    set_limit(monkeypatch, "ZONE_STEP_RECORDS", 130)
+    set_limit(monkeypatch, "ZONE_EDIT_CHANGES", 130)
     for changes, more in (([alias, *texts(2)], {}), (texts(2), {"serial": 1}), (texts(99), {"large": True})):
         with pytest.raises(LevelTooLow):
             await node.author.change(APEX, changes, **more)

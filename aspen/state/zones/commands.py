@@ -323,7 +323,7 @@ AuthoredCommand = (
 
 class ZoneBy(msgspec.Struct, frozen=True, tag=80, array_like=True, forbid_unknown_fields=True):
     """Carry out a command and change the zone's ALIAS, all or none, and enter it into the zone's history. A
-    `ZoneEdit` within it may be as large as a `ZoneStep`."""
+    `ZoneEdit` within it may have as many bytes as a `ZoneStep`."""
 
     command: AuthoredCommand
     author: Author
