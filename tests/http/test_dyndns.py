@@ -42,6 +42,7 @@ async def node(nodes):
             "192.0.2.1 ::1:1",
         ),
         ("hostname=a.lan.dyn.test&myip=::1:2", "nohost", "192.0.2.1 ::1:1"),
+        ("hostname=b%C3%BCcher.lan.dyn.test", "notfqdn", "192.0.2.1 ::1:1"),
         (HOME + ",a.lan.dyn.test" * 20, "numhost", "192.0.2.1 ::1:1"),
     ],
 )

@@ -127,8 +127,8 @@ class DynDns:
 
     def _changes_of(self, caller: Caller, name: str, wanted: Wanted) -> tuple[bytes, list[RecordChange]]:
         """The zone of a name, and what differs there. Raises `InputError`, `HttpError`, `ZoneError`."""
-        if "." not in name.strip("."):
-            raise InputError("not a full name")
+        if "." not in name.strip(".") or not name.isascii():
+            raise InputError("not a full name in ASCII")
         owner = parse_name(name, ROOT).lower()
         apex = next(filter(self._zones.has, (owner[offset:] for offset in label_offsets(owner))), None)
         if apex is None:  # the log doesn't get the name: it may be a token in the wrong field
