@@ -4,12 +4,10 @@ import re
 import socket
 
 from ports import free_port
-from powerdns_requests import ROWS, ask
+from powerdns_requests import ROWS, TOKEN, ask, one_node
 from processes import wait_until
-from real_node import node_in_thread, url_of
 from secondaries import HOST, PowerDns
 
-TOKEN = "a-token-for-the-operators-of-this-test"
 DIFFERENT = {
     r"\.version$": "Aspen names itself",
     r"(LUA|uptime): (?!status)": "settings and statistics are each server's own",
@@ -52,14 +50,14 @@ def answer_of(url, row):
 
 
 def test_powerdns_answers_the_same(tmp_path):
-    with PowerDns(tmp_path) as real, node_in_thread(tmp_path / "node", admin_token=TOKEN) as beside:
+    with PowerDns(tmp_path) as real, one_node(tmp_path / "node") as aspen:
         port = free_port()
         real.more = f"api=yes\napi-key={TOKEN}\nwebserver-address={HOST}\nwebserver-port={port}"
         real.start()
         wait_until(lambda: listens(port), "PowerDNS listens", 60)
         found = {}
         for row in ROWS:
-            ours, theirs = (answer_of(url, row) for url in (url_of(beside.node), f"http://{HOST}:{port}"))
+            ours, theirs = (answer_of(url, row) for url in (aspen, f"http://{HOST}:{port}"))
             for field in ours.keys() | theirs.keys():
                 if ours.get(field, ...) != theirs.get(field, ...):
                     found[f"{row.why}: {field}"] = ours.get(field, ...), theirs.get(field, ...)

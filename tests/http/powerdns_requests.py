@@ -1,15 +1,21 @@
 """What clients of PowerDNS send, in one table, and what each relies on in the answer.
 
 Send the rows in order, to any nodes of a cluster: `for row in ROWS: check(row, ask(url, key, row))`.
-They need no default name servers, and delete the zones that they create.
+The cluster must have its level. They need no default name servers, and delete the zones that they create.
 """
 
 import json
 import re
+from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 import requests
+from processes import wait_until
+from real_node import node_in_thread, url_of
 
+from aspen.state.level import LEVEL, cluster_level
+
+TOKEN = "a-token-for-the-operators-of-this-test"
 SERVER = "/api/v1/servers/localhost"
 NAME, NS = "pdns.test.", "ns.example.net."
 ZONES, ZONE = f"{SERVER}/zones", f"{SERVER}/zones/{NAME}"
@@ -122,7 +128,7 @@ ROWS = [
     Row("dnscontrol signs", f"POST {ZONE}/cryptokeys", 201, KEY, KEY | {"flags": 257, "bits": 256}),
     Row("and reads the DS", f"GET {ZONE}/cryptokeys", has=r'"ds": ?\[.*"\d+ 13 2 [0-9a-f]{64}"'),
     Row("PowerDNS-Admin rectifies", f"PUT {ZONE}/rectify", has={"result": "Rectified"}),
-    holds("signatures aren't shown", "www", CNAME),
+    Row("what signing adds isn't shown", f"GET {ZONE}", has=r"\A(?!.*(RRSIG|NSEC|DNSKEY|CDS)).*SOA"),
     Row("a key is unknown", f"GET {ZONE}/cryptokeys/65536", 404),
     refused(
         "PowerDNS-Admin knows these words",
@@ -141,6 +147,14 @@ ROWS = [
     Row("with its own SOA", f"POST {ZONES}", 201, NEW | {"nameservers": [], "rrsets": WHOLE}, {"serial": 7}),
     Row("nothing is left", f"DELETE {ZONE}", 204),
 ]
+
+
+@contextmanager
+def one_node(folder):
+    """The URL of a node that has `TOKEN`. A new cluster has its level a moment after its start."""
+    with node_in_thread(folder, admin_token=TOKEN) as beside:
+        wait_until(lambda: cluster_level(beside.node.settings) == LEVEL, "the level is raised", 60)
+        yield url_of(beside.node)
 
 
 def ask(url: str, key: str, row: Row) -> requests.Response:

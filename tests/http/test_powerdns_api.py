@@ -1,18 +1,182 @@
 """The PowerDNS API of a real node. `powerdns_requests` has what its clients send."""
 
-import pytest
-from powerdns_requests import ROWS, ask, check
-from real_node import node_in_thread, url_of
+import socket
 
-TOKEN = "a-token-for-the-operators-of-this-test"
+import dns.message
+import dns.opcode
+import pytest
+import requests
+from powerdns_requests import (
+    ALIAS,
+    DELETE,
+    NAME,
+    NEW,
+    NS,
+    ROWS,
+    SERVER,
+    TOKEN,
+    WHOLE,
+    WWW,
+    ZONE,
+    ZONES,
+    Row,
+    ask,
+    check,
+    holds,
+    one_node,
+    patch,
+    refused,
+    rrset,
+)
+from real_node import HOST, node_in_thread, url_of
+from typer.testing import CliRunner
+
+from aspen import limits
+from aspen.cli.main import app
+
+BEARER, OWN = {"Authorization": f"Bearer {TOKEN}"}, f"/v1/zones/{NAME}"
+CREATE, BARE = Row("", f"POST {ZONES}", 201, NEW), NEW | {"nameservers": []}
+OTHER = Row("", f"POST {ZONES}", 201, NEW | {"name": "other.test."})
 
 
 @pytest.fixture
 def url(tmp_path):
-    with node_in_thread(tmp_path / "node", admin_token=TOKEN) as beside:
-        yield url_of(beside.node)
+    with one_node(tmp_path / "node") as url:
+        yield url
+
+
+def send(url, *rows, key=TOKEN):
+    """Returns the last answer."""
+    for row in rows:
+        check(row, answer := ask(url, key, row))
+    return answer
+
+
+def admin(url, request, **body):
+    method, path = request.split()
+    answer = requests.request(method, url + path, json=body or None, headers=BEARER, timeout=60)
+    assert answer.ok, answer.text
+    return answer.json()
 
 
 def test_clients_get_what_they_rely_on(url):
-    for row in ROWS:
-        check(row, ask(url, TOKEN, row))
+    send(url, *ROWS)
+
+
+def test_a_key_that_is_sent_must_be_valid_and_counts_below_api_only(url, tmp_path):
+    for key in ("", "wrong"):
+        send(url, Row("", f"GET {ZONES}", 401, has="X-API-Key"), key=key)
+    assert requests.get(f"{url}/v1/zones", headers={"X-API-Key": TOKEN}, timeout=60).status_code == 401
+    with node_in_thread(tmp_path / "without a token") as beside:
+        for key, status in ("", 200), ("wrong", 401), ("gone." + "x" * 43, 401):
+            send(url_of(beside.node), Row(key, f"GET {ZONES}", status), key=key)
+
+
+def test_a_limited_token_sees_and_does_what_it_may(url):
+    send(url, CREATE, OTHER)
+    reader = admin(url, "PUT /v1/tokens/reader", read=[f"zone:{NAME}"])["token"]
+    writer = admin(url, "PUT /v1/tokens/writer", write=[f"zone:{NAME}"])["token"]
+    for key in reader, writer:
+        send(
+            url,
+            Row("its zone", f"GET {ZONES}", has=[{"name": NAME}]),
+            Row("no other", f"GET {ZONES}?zone=other.test.", has=[]),
+            Row("nor found", f"GET {SERVER}/search-data?q={NS}", has=[{"zone": NAME}]),
+            *(Row("nor known", f"{method} {ZONES}/other.test.", 404) for method in ("GET", "DELETE")),
+            Row("no new one", f"POST {ZONES}", 422, NEW, r"zone:\*"),
+            Row("no primaries", f"PUT {ZONE}", 422, {"kind": "Slave", "masters": [HOST]}, "may not write"),
+            key=key,
+        )
+    send(url, refused("it only reads", has="may not write"), key=reader)
+    send(url, patch("it writes", WWW), key=writer)
+    key = admin(url, "PUT /v1/tokens/www", write=["zone:*"], only=[f"www.{NAME} A"])["token"]
+    send(url, patch("", WWW), refused("another name", has="never"), Row("", f"DELETE {ZONE}", 422), key=key)
+
+
+def test_whole_zones_with_default_name_servers_and_alias(url):
+    send(url, Row("", f"POST {ZONES}", 422, BARE, "aspen zone defaults"))
+    for line in "zone defaults --ns NS.example.net", "zone defaults":
+        done = CliRunner().invoke(app, line.split(), env={"ASPEN_ADDR": url, "ASPEN_ADMIN_TOKEN": TOKEN})
+        assert NS in done.stdout.splitlines()
+    address, loop = rrset("app", "A", "192.0.2.1"), rrset("app", "ALIAS", f"app.{NAME}")
+    send(
+        url,
+        Row("a loop", f"POST {ZONES}", 422, BARE | {"rrsets": [loop]}, "itself"),
+        Row(
+            "two lines",
+            f"POST {ZONES}",
+            422,
+            BARE | {"rrsets": [rrset("a", "A", "192.0.2.1\nb A 192.0.2.2")]},
+        ),
+        Row("no NSEC3", f"POST {ZONES}", 422, BARE | {"nsec3param": "1 0 0 -"}, "NSEC"),
+        Row("", f"POST {ZONES}", 201, BARE | {"rrsets": [ALIAS]}, f'"content":"{NS}".*"ALIAS"'),
+        refused("it would be hidden", address, has="has an ALIAS"),
+        patch("in any order", address | {"ttl": "300"}, ALIAS | DELETE),
+        holds("", "app", address),
+        patch("and back", ALIAS),
+        holds("its addresses are hidden", "app", ALIAS),
+        Row("all is replaced", f"PUT {ZONE}", 204, {"rrsets": WHOLE}),
+        holds("the ALIAS too", "app"),
+        Row("unknown for every method", f"POST {SERVER}x/zones", 404),
+    )
+
+
+def test_keys(url):
+    send(url, CREATE, Row("", f"POST {ZONE}/cryptokeys", 422, {"privatekey": "x"}, "dnssec-key import"))
+    wanted = {"keytype": "ksk", "algorithm": "ed25519"}
+    key = send(url, Row("", f"POST {ZONE}/cryptokeys", 201, wanted, {"algorithm": "ED25519"})).json()
+    path = f"{ZONE}/cryptokeys/{key['id']}"
+    assert key["ds"][0] == admin(url, f"GET {OWN}/dnssec")["ds"].lower()
+    send(
+        url,
+        Row("", f"GET {path}", has=key),
+        Row("", f"POST {ZONE}/cryptokeys", 422, wanted, "rollover"),
+        Row("", f"PUT {path}", 204, {"active": True}),
+        Row("", f"PUT {path}", 422, {"active": False}),
+        Row("", f"DELETE {path}", 204),
+    )
+    for dnssec in True, False:
+        assert ("unsigned once" in admin(url, f"GET {OWN}/dnssec")["next"]) is dnssec
+        send(url, Row("", f"PUT {ZONE}", 204, {"dnssec": dnssec}))
+
+
+def test_a_zone_follows_notifies_and_is_released(url, tmp_path):
+    with (
+        node_in_thread(tmp_path / "primary", admin_token=TOKEN) as primary,
+        socket.socket(type=socket.SOCK_DGRAM) as told,
+    ):
+        send(other := url_of(primary.node), CREATE)
+        admin(other, f"PATCH {OWN}", settings={"transfer_acl": [HOST]})
+        copy = {"kind": "Slave", "masters": ["{}:{}".format(*primary.node.dns.address)]}
+        send(url, Row("", f"POST {ZONES}", 201, BARE | copy, copy), refused("a copy", has=HOST))
+        send(
+            url,
+            Row("", f"PUT {ZONE}/axfr-retrieve"),
+            Row("", f"PUT {ZONE}", 204, {"kind": "Native"}),
+            patch("", WWW),
+        )
+        told.bind((HOST, 0))
+        told.settimeout(60)
+        admin(url, f"PATCH {OWN}", settings={"notify": ["{}:{}".format(*told.getsockname())]})
+        for _ in "the new secondary", "the request":
+            data, sender = told.recvfrom(512)
+            message = dns.message.from_wire(data)
+            assert message.opcode() == dns.opcode.NOTIFY
+            told.sendto(dns.message.make_response(message).to_wire(), sender)
+            send(url, Row("", f"PUT {ZONE}/notify"))
+
+
+@pytest.mark.long
+def test_thousands_of_rrsets_are_one_change_and_a_search_is_bounded(url, monkeypatch):
+    many = [rrset(f"host{at}", "A", "192.0.2.1", "192.0.2.2") for at in range(5_000)]
+    send(
+        url,
+        CREATE,
+        refused("the last is wrong", *many, rrset("host0", "CNAME", NS), has="host0"),
+        patch("", *many),
+    )
+    zone = send(url, Row("", f"GET {ZONE}", has={"serial": 2})).json()
+    assert len(zone["rrsets"]) == 5_002
+    assert len(send(url, Row("", f"GET {SERVER}/search-data?q=host*")).json()) == 100
+    monkeypatch.setattr(limits, "ZONE_SEARCH_MS", 0)
+    send(url, Row("", f"GET {SERVER}/search-data?q=none", 503), Row("", f"GET {SERVER}/search-data", 422))

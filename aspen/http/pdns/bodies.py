@@ -105,7 +105,7 @@ class PowerDnsKey(msgspec.Struct, frozen=True):
 
 def decoded(untrusted: bytes, kind: type[_T]) -> _T:
     try:
-        return msgspec.json.decode(untrusted, type=kind)
+        return msgspec.json.decode(untrusted, type=kind, strict=False)  # Perl may send numbers as texts
     except UNDECODABLE as error:
         raise InputError(f"the body isn't valid for this route: {error}") from None
 
@@ -190,16 +190,16 @@ async def master_file(
         servers = (*map(_absolute, given.nameservers or ()), *named.data) or tuple(defaults)
         if not servers:
             raise InputError("a zone needs `nameservers`: send them, or set `aspen zone defaults --ns NAME`")
-        records = new_zone_records(NewZone("", servers, ttl=named.ttl), apex, 1)
-        yield "".join(record_text(each) + "\n" for each in records["SOA" in at_apex :]).encode()
-    async for batch in Pace().batches(changes, limits.ZONE_EXPORT_LINES):
-        yield "".join(_line(change, data, apex) for change in batch for data in change.data).encode()
+        soa, *ns = new_zone_records(NewZone("", servers, ttl=named.ttl), apex, 1)
+        yield "".join(record_text(each) + "\n" for each in (ns if "SOA" in at_apex else (soa, *ns))).encode()
+    lines = (_line(change, data, apex) for change in changes for data in change.data)
+    yield "".join(
+        ["".join(batch) async for batch in Pace().batches(lines, limits.ZONE_EXPORT_LINES)]
+    ).encode()
 
 
 def _line(change: RecordChange, data: str, apex: bytes) -> str:
     """The data is read and written again: as it was sent, it might be several lines."""
-    if change.type != ALIAS:
-        return (
-            record_text(read_record(change.name, read_type(change.type or ""), change.ttl, data, apex)) + "\n"
-        )
-    return f"{change.name} {change.ttl} IN {ALIAS} {name_to_text(parse_name(data, apex))}\n"
+    if change.type == ALIAS:
+        return f"{change.name} {change.ttl} IN {ALIAS} {name_to_text(parse_name(data, apex))}\n"
+    return record_text(read_record(change.name, read_type(change.type or ""), change.ttl, data, apex)) + "\n"

@@ -106,6 +106,7 @@ class AdminGuard:
                 raise HttpError(403, "no_right", "the token is revoked, has expired, or is another cluster's")
         if self._tokens:
             reason = "the bearer token is not this node's" if authorization else "a bearer token is required"
+            reason += f", or {API_KEY}" * (operation.right is Right.POWERDNS and not authorization)
             raise HttpError(401, "unauthorized", reason, headers=_CHALLENGE)
         self._check_operator(request, operation)
         return _THIS_MACHINE

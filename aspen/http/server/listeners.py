@@ -234,7 +234,9 @@ class Listener:
 
     async def _answer(self, request: Request, exchange: Exchange) -> web.StreamResponse:
         path = target_of(request)[0]
-        found = self._router.find(path)
+        found, powerdns = self._router.find(path), _POWERDNS_PATH.match(path)
+        if powerdns and found is not None and found[0].public:
+            found = None  # only `/{key}` has matched
         trace = self._tracing.begin(request.headers.get(HEADER))
         headers = _PUBLIC_HEADERS if found is not None and found[0].public else _HEADERS
         exchange.answer_headers = {**headers, HEADER: trace.request_id}
@@ -252,7 +254,7 @@ class Listener:
             response = _answer_to_bug(request.method, exchange, error, path, trace.request_id)
         if response.status == 404 and (found is None or found[1] == (path[1:],)):  # at most `/{key}` matched
             response = self._instead_of_nothing(request, path) or response
-        if response.status >= 400 and _POWERDNS_PATH.match(path) and isinstance(response, web.Response):
+        if response.status >= 400 and powerdns and isinstance(response, web.Response):
             response = in_powerdns_form(response)
         trace.client = None
         if not response.prepared:

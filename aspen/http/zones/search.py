@@ -74,10 +74,9 @@ class ZoneSearch:
     ) -> None:
         with self._zones.reading(apex) as zone:
             rrsets = () if zone is None else authored_sets(zone, self._aliases.within(apex))
-            async for batch in pace.batches(rrsets, limits.ZONE_EXPORT_LINES):
+            async for [each] in pace.batches(rrsets, 1):
                 found += [
                     Found(name_to_text(apex), RecordSetView(each.name, each.type, each.ttl, (data,)))
-                    for each in batch
                     for data in (each.data if matches(each.name) else filter(matches, each.data))
                 ]
                 if len(found) >= most:
