@@ -338,6 +338,9 @@ class ZoneError(StatusError):
     ImportLost: ClassVar[type[ZoneError]] = _kind("import_lost", 409)
     Limit: ClassVar[type[ZoneError]] = _kind("limit", 413)
     TransferFailed: ClassVar[type[ZoneError]] = _kind("transfer_failed", 424)
+    NoChange: ClassVar[type[ZoneError]] = _kind("no_such_change", 404)
+    ChangedSince: ClassVar[type[ZoneError]] = _kind("changed_since", 409)
+    NotKept: ClassVar[type[ZoneError]] = _kind("not_kept", 409)
 
     def __init__(
         self, reason: str, *, rule: str = "", record: str = "", line: int = 0, mistakes: Sequence[Any] = ()

@@ -313,6 +313,10 @@ HISTORY_BYTES: Final = 512 * 1_048_576  # entries of all zones
 HISTORY_KEPT_MS: Final = 7 * 86_400_000  # replaced and deleted contents are kept
 HISTORY_KEPT_RECORDS: Final = ZONE_RECORDS  # … of all zones; the largest one fits
 HISTORY_CHECK_MS: Final = 60_000  # between two checks of these bounds
+HISTORY_PAGE: Final = 100  # entries in one answer
+HISTORY_SHOWN_RECORDS: Final = 100  # removed by each of them, and as many added
+HISTORY_ROW_RECORDS: Final = 2  # … in a row of `aspen zone log`
+UNDO_RETRY_MS: Final = 30_000  # so long an undo starts again if the zone has changed meanwhile
 HISTORY_FORGET_ENTRIES: Final = 2_000  # removed by one command
 
 # --- DNSSEC (RFC 4034) ---------------------------------------------------------------------------

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from aspen.cli import zone_dnssec, zone_key
+from aspen.cli import zone_dnssec, zone_history, zone_key
 from aspen.cli.command import Group
 from aspen.cli.common import Consistency, JsonList, Nodes, Output, print_json, print_table
 from aspen.cli.dry_run import Changing, record_lines
@@ -170,6 +170,8 @@ def delete(nodes: Changing, name: Name) -> None:
 app.command(name="import")(import_zone)
 app.command()(follow)
 app.command()(unfollow)
+app.command()(zone_history.log)
+app.command()(zone_history.undo)
 
 
 @app.command()

@@ -40,7 +40,9 @@ _NOT_PROPOSED: Final = {
     "not_ready",
 }
 _NOTHING_DONE: Final = _NOT_PROPOSED | {"timeout", "unavailable", "too_many", "future_revision"}
-_NOT_FOUND: Final = frozenset({"not_found", "no_such_zone", "lease_not_found", "unknown_node", "http_404"})
+_NOT_FOUND: Final = frozenset(
+    {"not_found", "no_such_zone", "no_such_change", "lease_not_found", "unknown_node", "http_404"}
+)
 
 
 _HOST: Final = re.compile(r"[\w.-]+|[0-9a-f:.]+(%\w+)?")

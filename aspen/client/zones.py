@@ -202,6 +202,20 @@ class NodeZones:
         timeout_ms = ZONE_CHECK_MS + CLIENT_REQUEST_MS
         return await self._call(zones.CHECK, zone, timeout_ms=timeout_ms, **query)
 
+    async def history(self, zone: str, consistency: str = "consistent", **query: Any) -> dict[str, Any]:
+        """A page of changes, the newest first: `limit` of them `before` a number, or that of a `serial`."""
+        timeout_ms = ZONE_CHECK_MS + CLIENT_REQUEST_MS if query.get("serial") else None
+        return await self._call(zones.HISTORY, zone, timeout_ms=timeout_ms, consistency=consistency, **query)
+
+    async def undo(
+        self, zone: str, serial: int | None = None, *, number: int | None = None, since: bool = False
+    ) -> dict[str, Any]:
+        """Undo the change with this serial or number, or else the newest; with `since`, all later ones,
+        too."""
+        return await self._signing(
+            zones.UNDO, zone, body={"serial": serial, "number": number, "since": since}
+        )
+
     async def dnssec(self, zone: str) -> dict[str, Any]:
         return await self._signing(zones.DNSSEC, zone)
 

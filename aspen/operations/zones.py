@@ -14,6 +14,7 @@ MASTER_FILE: Final = "text/dns"
 """RFC 4027."""
 _TYPES: Final = "aspen.http.zones.types:"
 _ROUTES: Final = "aspen.http.zones.routes:"
+_HISTORY: Final = "aspen.http.zones.history:"
 _KEY_TYPES: Final = "aspen.http.zones.tsig_keys:"
 _ZONE: Final = PathParameter(
     "zone", "The zone's name; a slash in it as %2F.", reader=_TYPES + "apex_of", slashes=False
@@ -172,6 +173,31 @@ CHECK: Final = _zone(
         CONSISTENCY,
     ),
 )
+HISTORY: Final = _zone(
+    "GET /v1/zones/{zone}/history",
+    "Who changed a zone, when, and how",
+    "A page of changes, the newest first.",
+    _HISTORY + "ChangeList",
+    {404: "There is no such zone or change."},
+    (
+        Parameter("serial", "Only the change with this serial, and more of its records.", int),
+        Parameter("before", "Only changes before the one with this `number`.", int),
+        Parameter("limit", "Changes at most.", int, 1, limits.HISTORY_PAGE, limits.HISTORY_PAGE),
+        CONSISTENCY,
+    ),
+)
+UNDO: Final = _zone(
+    "POST /v1/zones/{zone}/undo",
+    "Undo a change by a new one",
+    "Durable on a quorum.",
+    _HISTORY + "Undone",
+    {
+        404: "There is no such zone or change.",
+        409: "A later change has touched the same RRset, the records aren't kept, or the name is taken.",
+        422: "The zone can't be edited here, or the earlier records would break a rule.",
+    },
+    body=Body(_HISTORY + "Undo"),
+)
 DNSSEC: Final = _zone(
     "GET /v1/zones/{zone}/dnssec",
     "How the signing of a zone stands",
@@ -243,7 +269,7 @@ DRY_RUNS: Final = {
         status=200,
         description="",
     )
-    for real in (CREATE, DELETE, CHANGE, IMPORT, FOLLOW)
+    for real in (CREATE, DELETE, CHANGE, IMPORT, FOLLOW, UNDO)
 }
 """Paths of their own: released versions ignore unknown parameters of some, and would make the change."""
 

@@ -633,3 +633,17 @@ def test_a_secret_comes_in_a_key_file_and_what_is_none_is_not_repeated(one, sh):
         assert sh("zone key add k --secret-stdin", stdin=file).stdout == "added k. (hmac-sha512)\n"
         assert one.run(one.knows("k.", SECRET, "hmac-sha512"))
         sh("zone key remove k")
+
+
+def test_a_change_is_shown_and_undone(sh):
+    sh(CREATE)
+    sh("record set www.example.com A 192.0.2.1 --ttl 60")
+    assert "this machine   http   +www.example.com. 60 IN A 192.0.2.1" in sh("zone log example.com").stdout
+    sh("zone undo example.com", 1, "add --yes")
+    sh("zone undo example.com 9", 3, "has no change with serial 9")
+    assert "1 to remove" in sh("zone undo example.com --dry-run").stdout
+    undone = sh("zone undo example.com 2").stdout
+    assert undone == "-www.example.com. 60 IN A 192.0.2.1\nundid serial 2: 1 changed, serial 3\n"
+    sh("zone undo example.com 2", 1, "www.example.com. A was changed again in serial 3 by this machine")
+    sh("zone delete example.com")
+    assert "restored example.com. and its 3 records" in sh("zone undo example.com --yes").stdout

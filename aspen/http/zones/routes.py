@@ -37,6 +37,7 @@ from aspen.http.server.connection import exchange_of
 from aspen.http.server.request import bad_query, body_pieces, freshness_headers
 from aspen.http.server.routing import Call, Handler, Router
 from aspen.http.zones import types
+from aspen.http.zones.history import HistoryRoutes
 from aspen.http.zones.types import FollowView, RecordList, ZoneChanged, ZoneChecked, ZoneList, ZoneView
 from aspen.operations import Operation, Right
 from aspen.operations import zones as declared
@@ -69,6 +70,7 @@ class ZoneRoutes:
         self._security = security
 
     def add_routes(self, router: Router) -> None:
+        past = HistoryRoutes(self._proposer, self._zones, self._author)
         handlers: dict[Operation, Handler] = {
             declared.LIST: self.list_zones,
             declared.CREATE: self.create,
@@ -84,6 +86,8 @@ class ZoneRoutes:
             declared.CATALOG: self.create_catalog,
             declared.EXPORT: self.export,
             declared.CHECK: self.check,
+            declared.HISTORY: past.history,
+            declared.UNDO: past.undo,
             declared.DNSSEC: self.dnssec,
             declared.SECURE: self.secure,
             declared.UNSECURE: self.unsecure,

@@ -1,0 +1,230 @@
+"""The history of zones over HTTP, and the undo of each kind of change."""
+
+import random
+from base64 import b64encode
+from json import dumps
+
+import dns.update
+import pytest
+from http_fakes import Client
+from validators import resolved, strict_unbound, stub
+from zone_node import HEAD, OPEN, ZONE, op, set_limit, zone_node
+
+from aspen.state.zones.commands import ZoneBy
+
+NAME, WWW = "example.com.", "www.example.com."
+FIRST = "www A 192.0.2.1\nwww TXT old\nmail CNAME www\nodd MX 10 192.0.2.1.\n"
+MANY = "$GENERATE 1-60 h$ A 192.0.2.$\n"
+KEY = "256 3 13 " + b64encode(bytes(range(64))).decode()
+
+
+@pytest.fixture
+async def node(tmp_path, monkeypatch):
+    """With a zone. 50 records are a large import."""
+    for name in ("ZONE_DIFFERENCE_RECORDS", "ZONE_UPDATE_CHANGES"):
+        set_limit(monkeypatch, name, 50)
+    async with zone_node(tmp_path / "node") as node:
+        await node.load(FIRST, zone=NAME, **OPEN)
+        yield node
+
+
+async def content(node):
+    """(name, type) → TTL and data, without the serial; None without a zone."""
+    await node.follow_aliases()
+    if (records := (await node.get(f"{ZONE}/records")).get("records")) is None:
+        return None
+    found = {(each["name"], each["type"]): (each["ttl"], *each["data"]) for each in records}
+    ttl, soa = found[NAME, "SOA"]
+    return found | {(NAME, "SOA"): (ttl, soa.split()[:2], soa.split()[3:])}
+
+
+async def log(node, query=""):
+    return (await node.get(f"{ZONE}/history?{query}"))["changes"]
+
+
+async def undo(node, **which):
+    return await node.send("POST", f"{ZONE}/undo", which)
+
+
+async def bring(node, text):
+    return await node.send("POST", f"{ZONE}/import", (HEAD.format(1) + text).encode())
+
+
+async def token(node, name, **rights):
+    return (await node.send("PUT", f"/v1/tokens/{name}", rights)).json["token"]
+
+
+async def send(node, method, path, body=None, **headers):
+    client = Client(node.node.http.address)
+    try:
+        return await client.request(method, path, body and dumps(body).encode(), **headers)
+    finally:
+        await client.close()
+
+
+async def by_update(node):
+    update = dns.update.UpdateMessage(NAME)
+    update.replace("www", 60, "A", "192.0.2.2")
+    await node.datagram(update.to_wire())
+
+
+async def by_powerdns(node):
+    patch = {"rrsets": [{"name": WWW, "type": "TXT", "changetype": "DELETE"}]}
+    headers = {"X-API-Key": await token(node, "lego", write=["zone:*"])}
+    await send(node, "PATCH", f"/api/v1/servers/localhost/zones/{NAME}", patch, **headers)
+
+
+async def by_dyndns(node):
+    basic = b64encode(f"x:{await token(node, 'router', write=['zone:*'])}".encode()).decode()
+    await send(node, "GET", f"/nic/update?hostname={WWW}&myip=192.0.2.3", Authorization=f"Basic {basic}")
+
+
+KINDS = [
+    ("http", lambda node: node.change(op("add", "www", "A", "192.0.2.2", ttl=60), op("delete", "mail"))),
+    ("http", lambda node: node.change(op("set", "@", "SOA", "ns1 other 1 2 3 4 5"), op("delete", "odd"))),
+    ("update", by_update),
+    ("powerdns", by_powerdns),
+    ("dyndns", by_dyndns),
+    ("http", lambda node: node.change(op("set", "www", "ALIAS", "ns1"))),
+    ("http", lambda node: bring(node, "www CNAME ns1\n")),
+    ("http", lambda node: bring(node, MANY + "www ALIAS h7\n")),
+    ("http", lambda node: node.send("DELETE", ZONE)),
+    ("http", lambda node: undo(node, serial=1, since=True)),  # of the creation
+]
+
+
+@pytest.mark.parametrize("signed", [False, pytest.param(True, marks=pytest.mark.long)])
+async def test_each_kind_of_change_is_undone_and_so_is_its_undo(node, signed, tmp_path):
+    anchors = (
+        [f"DS {(await node.send('POST', f'{ZONE}/dnssec', {})).json['ds'].split(' DS ')[-1]}"]
+        if signed
+        else []
+    )
+    await node.change(op("set", "@", "ALIAS", "ns1"))
+    first = await content(node)
+    for way, change in KINDS:
+        await change(node)
+        changed, (entry,) = await content(node), await log(node, "limit=1")
+        assert (changed != first, entry["way"]) == (True, way)
+        for which, expected in (({"serial": entry["serial"]}, first), ({}, changed), ({}, first)):
+            assert (await undo(node, **which)).status == 200
+            assert await content(node) == expected
+            if signed and expected:
+                (folder := tmp_path / str(len(await log(node)))).mkdir()
+                with strict_unbound(folder, NAME, anchors, stub(NAME, node.address[1])) as resolver:
+                    for name, rrtype in (*first, (f"h7.{NAME}", "A"), (f"nope.{NAME}", "A")):
+                        if rrtype != "ALIAS":
+                            _, is_secure, rrsets = await resolved(resolver, name, rrtype)
+                            assert is_secure
+                            assert rrsets or (name, rrtype) not in expected
+
+
+@pytest.mark.parametrize("signed", [False, True])
+async def test_random_changes_and_undos_agree_with_a_model(node, signed):
+    rng, names = random.Random(7 + signed), ("a", "b", "c", "a.b", "d", "e")
+    if signed:
+        await node.send("POST", f"{ZONE}/dnssec", {})
+    states, numbers, outcomes = [await content(node)], [1], set()
+
+    def differing(at):
+        return {
+            key for key in {*states[at - 1], *states[at]} if states[at - 1].get(key) != states[at].get(key)
+        }
+
+    for _ in range(70):
+        name, ttl, data, dice = rng.choice(names), rng.choice((60, 300)), str(rng.randrange(3)), rng.random()
+        if dice < 0.4 or len(states) == 1:
+            await node.change(op(rng.choice(("set", "add", "delete")), name, "TXT", data, ttl=ttl))
+        elif dice < 0.55:
+            kept = [(key, each) for key, each in states[-1].items() if key[1] == "TXT" and rng.random() < 0.8]
+            text = "".join(f"{key[0]} {ttl} TXT {data}\n" for key, (ttl, *datas) in kept for data in datas)
+            await bring(node, text + rng.choice(("", MANY)))
+        else:
+            at, since = rng.randrange(max(1, len(states) - 6), len(states)), dice > 0.93
+            later = {key for each in range(at + 1, len(states)) for key in differing(each)}
+            keys, is_refused = (
+                differing(at) | (later if since else set()),
+                differing(at) & later and not since,
+            )
+            status = (await undo(node, number=numbers[at], since=since)).status
+            assert status == (409 if is_refused else 200)
+            expected = states[-1] | {key: states[at - 1].get(key) for key in keys if not is_refused}
+            assert await content(node) == {key: each for key, each in expected.items() if each}
+            outcomes.add(status)
+        if (number := (await log(node, "limit=1"))[0]["number"]) != numbers[-1]:
+            states.append(await content(node))
+            numbers.append(number)
+    assert outcomes == {200, 409}
+
+
+async def test_a_change_that_comes_during_an_undo_is_kept_or_refuses_it(node):
+    for text, name, status in (("", "late", 200), (MANY, "later", 200), (MANY, "h1", 409)):
+        await bring(node, text)
+
+        async def interfering(command, name=name):
+            if isinstance(command, ZoneBy):
+                node.instead = None
+                await node.change(op("set", name, "A", "192.0.2.99", ttl=5))
+            return await node.propose(command)
+
+        node.instead = interfering
+        assert (await undo(node)).status == status
+        assert (await content(node))[f"{name}.{NAME}", "A"] == (5, "192.0.2.99")
+
+
+async def test_the_key_of_another_provider_is_undone(node):
+    await node.send("POST", f"{ZONE}/dnssec", {})
+    await node.change(op("add", "@", "DNSKEY", KEY))
+    assert (await undo(node)).json["changed"] == 1
+    assert [each["type"] for each in (await log(node))[0]["removed"]] == ["DNSKEY"]
+
+
+async def test_what_cannot_be_undone_is_refused_with_the_reason(node):
+    async def refusal(**which):
+        return "{error}: {reason}".format(**(await undo(node, **which)).json)
+
+    await node.change(op("delete", "mail"))
+    await node.change(op("set", "mail", "TXT", "x"))
+    await node.change(op("set", "mail", "TXT", "y"))
+    assert await refusal(serial=3) == (
+        f"changed_since: mail.{NAME} TXT was changed again in serial 4 by this machine"
+    )
+    assert "rule_broken" in await refusal(serial=2)
+    assert "the zone was changed again in serial 4" in await refusal(serial=1)
+    assert "no_such_change" in await refusal(serial=9)
+    assert "bad_request" in await refusal(serial=2, number=2)
+    await node.send("DELETE", ZONE)
+    assert "deleted later" in await refusal(serial=3)
+    await node.create()
+    assert "zone_exists" in await refusal(serial=4)
+    assert "another zone" in await refusal(serial=3)
+    assert [(await undo(node, serial=serial)).status for serial in (1, 4, 4)] == [200] * 3
+    assert (await content(node))[f"mail.{NAME}", "TXT"][1] == '"x"'
+    await bring(node, MANY)
+    await node.expire_history(days=8)
+    assert "not_kept" in await refusal()
+
+
+async def test_the_log_has_pages_and_the_records_of_a_large_import(node):
+    await bring(node, FIRST + MANY)
+    await node.change(op("delete", "h1"))
+    assert [(each["serial"], each["kind"], each["complete"]) for each in await log(node, "before=3")] == [
+        (2, "imported", False),
+        (1, "created", False),
+    ]
+    (entry,) = await log(node, "serial=2")
+    assert (len(entry["added"]), entry["removed"], entry["complete"]) == (60, [], True)
+    assert (await node.get("/v1/zones/other.example/history"))["error"] == "no_such_zone"
+
+
+async def test_a_limited_token_undoes_what_it_could_do_itself(node):
+    await node.zones.configure(NAME, notify=("127.0.0.1:9",), enabled=False)
+    await node.change(op("delete", "mail"))
+    rights = [{"write": ["zone:other.example"]}, {"read": [f"zone:{NAME}"]}, {"write": [f"zone:{NAME}"]}]
+    for number, statuses in enumerate(([403, 403], [200, 403], [200, 200])):
+        headers = {"Authorization": f"Bearer {await token(node, f't{number}', **rights[number])}"}
+        asked = ("GET", f"{ZONE}/history"), ("POST", f"{ZONE}/undo")
+        assert [(await send(node, *each, **headers)).status for each in asked] == statuses
+    assert (await log(node))[0]["by"] == "token t2"
+    await node.send("DELETE", ZONE)
+    assert (await send(node, "POST", f"{ZONE}/undo", **headers)).status == 403  # the zone sends NOTIFY
