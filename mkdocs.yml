@@ -54,6 +54,7 @@ nav:
   - What it serves:
       - zones.md
       - powerdns-api.md
+      - powerdns-clients.md
       - dnssec.md
       - dns.md
       - pkarr.md

@@ -82,6 +82,7 @@ def lego(node: NodeProcess, pebble: Pebble, secret: str, folder: Path) -> tuple[
     }
 
 
+@pytest.mark.long
 @needs_pebble
 @pytest.mark.parametrize("client", [certbot, lego])
 def test_an_acme_client_gets_a_certificate(node, tmp_path, client):
