@@ -5,9 +5,11 @@ import os
 import random
 import signal
 import socket
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
+import uvloop
 from http_fakes import Line, within
 from relay_node import put, relays, set_limit
 from served_node import get
@@ -119,6 +121,26 @@ async def test_under_load_a_process_verifies_and_may_fail(start, monkeypatch, ha
         await within(30, lambda: told("put_worker_ended"))
         await publish(30)
         await within(30, lambda: told("put_workers_ready") == 2)
+
+
+@pytest.mark.skipif(os.cpu_count() == 1, reason="a single processor verifies in place")
+def test_the_verifying_process_may_end_while_it_is_idle(tmp_path, monkeypatch):
+    """Under uvloop, which raises for a write to a closed pipe."""
+
+    async def publish_twice() -> list[int]:
+        async with asynccontextmanager(relays)(tmp_path, monkeypatch) as start, asyncio.timeout(30):
+            client = await start(dns={"workers": 1})
+            with capture_logs() as logged:
+                await client.together(*map(put_of, range(10)))
+                await within(30, lambda: any(entry["event"] == "put_workers_ready" for entry in logged))
+            os.kill(pid := verifying_process(), signal.SIGKILL)
+            await within(30, lambda: not Path(f"/proc/{pid}").exists())
+            answers = await client.together(*map(put_of, range(10, 20)))
+            while Line.opened:
+                await Line.opened.pop().close()
+            return [answer.status for answer in answers]
+
+    assert uvloop.run(publish_twice()) == [204] * 10
 
 
 async def test_more_of_the_longest_packets_than_an_entry_takes(start):

@@ -52,7 +52,8 @@ class Verifier:
             return
         last = len(batch) - 1
         frames = [_HEAD.pack(key, len(body), at == last) + body for at, (key, body) in enumerate(batch)]
-        self._input.write(b"".join(frames))
+        if not self._input.is_closing():  # uvloop would raise; `_run` finds that the process has ended
+            self._input.write(b"".join(frames))
         self._sent.append((batch, then))
         self._has_sent.set()
 
