@@ -17,7 +17,7 @@ from multidict import CIMultiDict
 from aspen.limits import HTTP_HEADERS, HTTP_USUAL_HEADS, HTTP_USUAL_PUT_BYTES
 
 _START: Final = re.compile(rb"PUT (/[/a-z0-9]*) HTTP/1\.1\r\n")
-_FIELD: Final = re.compile(r"([A-Za-z0-9-]+):[ \t]*([ -~]*)")
+_FIELD: Final = re.compile(r"([A-Za-z0-9-]+):[ \t]*+([ -~]*)")  # `*+`: or many spaces take quadratic time
 _ONCE: Final = frozenset({"host", "content-length", "connection"})
 _WITHOUT_EFFECT: Final = re.compile(
     r"accept(-encoding|-language)?|authorization|cache-control|content-type|cookie|origin|pragma|priority"
