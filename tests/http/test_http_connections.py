@@ -69,6 +69,25 @@ async def test_malformed_requests_get_400_as_json_and_the_connection_ends(node):
         assert await line.ended()
 
 
+async def test_a_body_whose_end_is_in_doubt_is_not_taken_for_a_request(node):
+    for data in (
+        b"CONNECT a:1 HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n" % len(HEALTH) + HEALTH,
+        b"CONNECT a:1 HTTP/1.1\r\nHost: a\r\n" + CHUNKED + b"0\r\n\r\n",
+        GET + b"Transfer-Encoding: \r\n\r\n0\r\n\r\n",
+        GET + b"Transfer-Encoding: \t\r\nContent-Length: 5\r\n\r\n1\r\nx\r\n0\r\n\r\n",
+        GET + b"Content-Length: " + b"0" * 5_000 + b"1\r\n\r\nx",
+    ):
+        line = await node.sent(data + HEALTH)
+        assert ((await line.answer()).error, await line.ended()) == ((400, "bad_request"), True), data[:80]
+
+
+async def test_rfc9110_5_5_a_header_of_an_answer_may_have_a_tab_but_no_line_break(node, monkeypatch):
+    for value, status, sent in (("a\tb", 404, "a\tb"), ("a\r\nb: c", 500, None)):
+        monkeypatch.setattr("aspen.pkarr.relay.routes.freshness_headers", lambda _, v=value: {"X": v})
+        answer = await node.exchange(get(PATH))
+        assert (answer.status, answer.headers.get("x")) == (status, sent)
+
+
 async def test_a_head_too_large_gets_431(node):
     for data in (
         get("/" + "a" * 9_000),

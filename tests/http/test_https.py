@@ -15,6 +15,7 @@ from h2 import events
 from h2.errors import ErrorCodes
 from http_fakes import Line, within
 from served_node import get
+from signed_packets import PATH
 
 from aspen.errors import ConfigError
 from aspen.limits import HTTP2_IDLE_FRAMES, HTTP2_RESETS, HTTP2_STREAMS, KV_VALUE_BYTES
@@ -203,6 +204,18 @@ async def test_requests_share_a_connection_which_outlives_their_errors(peer, nod
         await peer.answer(stream)
         assert (stream.status, json.loads(stream.body)["ready"]) == (200, True)
         assert (stream.headers["server"], stream.headers["access-control-allow-origin"]) == ("aspen", "*")
+
+
+async def test_an_unknown_method_is_not_allowed(peer):
+    for method in ("BREW", "get", "TRACE"):
+        stream = await peer.request("/healthz", method)
+        assert (stream.error, "GET" in stream.headers["allow"]) == ((405, "method_not_allowed"), True)
+
+
+async def test_a_bug_while_an_answer_is_written_resets_its_stream(peer, monkeypatch):
+    for headers in ({"X": "a\nb"}, {"TE": "gzip"}):  # aiohttp refuses the first, and h2 the second
+        monkeypatch.setattr("aspen.pkarr.relay.routes.freshness_headers", lambda _, given=headers: given)
+        assert (await peer.request(PATH)).reset == ErrorCodes.INTERNAL_ERROR
 
 
 async def test_rfc9113_8_2_2_nothing_of_http_1_1_is_said(peer):

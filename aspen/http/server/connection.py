@@ -46,6 +46,7 @@ _OPTIONS: Final[Mapping[str, Any]] = {
     "logger": logging.Logger("aiohttp", logging.CRITICAL),
 }
 _MALFORMED: Final = (400, "bad_request", "the request is not well-formed HTTP/1.1")
+_CONTROL: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")  # RFC 9110 §5.5 allows a tab in a value
 
 # The lines of a chunked body (RFC 9112 §7.1).
 _CHUNK_SIZE: Final = re.compile(rb"([0-9A-Fa-f]{1,16})(;[\t -~\x80-\xff]*)?\r\n")
@@ -111,8 +112,9 @@ class Exchange(asyncio.Transport, ABC):
     def _send(self, data: bytes) -> None:
         """Send a part of an answer, which is in the form of HTTP/1."""
 
-    def _begin(self, request: Request) -> None:
-        """The head is parsed, and the body may follow."""
+    def _begin(self, request: Request) -> bool:
+        """The head is parsed, and the body may follow. Returns whether it is certain where that ends."""
+        return True
 
     async def _answered(self, request: Request, keep_alive: bool) -> None:
         self._finish()
@@ -120,6 +122,10 @@ class Exchange(asyncio.Transport, ABC):
     def _finish(self) -> None:
         """Close after a complete answer."""
         self.close()
+
+    @abstractmethod
+    def _fail(self) -> None:
+        """End after a bug that no handler has answered."""
 
     async def _handle(self, request: Request) -> web.StreamResponse:
         service, task = self.service, asyncio.current_task(self._loop)
@@ -129,7 +135,9 @@ class Exchange(asyncio.Transport, ABC):
         self._head_bytes, self._request, self._answer_begun = 0, request, False
         request[_EXCHANGE] = self
         try:
-            self._begin(request)
+            if not self._begin(request):
+                self._refuse(*_MALFORMED)
+                return _SENT
             response = await service.answer(request, self)
             # aiohttp passes each answer through a dozen coroutines. Most answers are complete and keep the
             # connection open; to write only these here saves a seventh of the time that a GET takes.
@@ -153,10 +161,7 @@ class Exchange(asyncio.Transport, ABC):
             self.close()
         except Exception:
             log.exception("a request failed")
-            if self._answer_begun:
-                self.abort()
-            else:
-                self._refuse(500, "internal", "an internal error; it is in the log")
+            self._fail()
         finally:
             service.tasks.discard(task)
         return _SENT
@@ -352,21 +357,34 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._send(octets)
         self._await_next(keep_alive=True)
 
-    def _begin(self, request: Request) -> None:
+    def _begin(self, request: Request) -> bool:
         self._due = self.body = None
         self._has_waited = self._is_new = False
         headers = request.headers
-        if "Transfer-Encoding" in headers:  # the parser has checked that the last one is chunked
+        if "Transfer-Encoding" in headers:
             self._next_line = _CHUNK_SIZE
-        elif "Content-Length" not in headers:
+            # The parser has checked that the last one is chunked, but it ignores an empty one.
+            return all(headers.getall("Transfer-Encoding")) and not request.content.is_eof()
+        try:
+            length = int(headers.get("Content-Length", 0))
+        except ValueError:  # thousands of leading zeros
+            return False
+        if not length:
             self.body = b""
+        elif request.content.is_eof():  # as for CONNECT: the parser would take the body for a request
+            return False
+        elif length <= len(self._received) and length <= bounds.HTTP_READ_BUFFER_BYTES:
+            self.body = self._take(length)
+            self._feed(self.body)
         else:
-            length = int(headers["Content-Length"])
-            if length <= len(self._received) and length <= bounds.HTTP_READ_BUFFER_BYTES:
-                self.body = self._take(length)
-                self._feed(self.body)
-            else:
-                self._left = length
+            self._left = length
+        return True
+
+    def _fail(self) -> None:
+        if self._answer_begun:
+            self.abort()
+        else:
+            self._refuse(500, "internal", "an internal error; it is in the log")
 
     async def _answered(self, request: Request, keep_alive: bool) -> None:
         limits = self.service.limits
@@ -475,7 +493,7 @@ def octets_of(response: web.Response, version: str, more: Mapping[str, str]) -> 
     lines = [f"{version} {status} {response.reason}"]
     if headers:
         lines += map(": ".join, headers.items())
-        if not "".join(lines).isprintable():
+        if _CONTROL.search("".join(lines)):
             raise ValueError("a header of the answer has a control character")
     lines += map(": ".join, more.items())
     body = b""

@@ -19,6 +19,7 @@ from typing import Final, cast
 from urllib.parse import quote_from_bytes
 
 import structlog
+from aiohttp import web
 from h2 import events
 from h2.config import H2Configuration
 from h2.connection import H2Connection
@@ -28,7 +29,7 @@ from h2.settings import SettingCodes, Settings
 
 from aspen import limits as bounds
 from aspen.http.server.connection import Exchange
-from aspen.http.server.service import HttpService
+from aspen.http.server.service import HttpService, Request
 
 log = structlog.get_logger("aspen.http")
 
@@ -40,6 +41,7 @@ _CONTINUATION: Final = 9
 _END_HEADERS: Final = 0x4
 _OF_HTTP1: Final = (b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade")
 """Headers that concern one connection of HTTP/1.1 only (RFC 9113 §8.2.2)."""
+_PARSED_METHODS: Final = (b"GET", b"HEAD", b"POST", b"PUT", b"PATCH", b"DELETE", b"OPTIONS")
 
 
 class FrameSizes:
@@ -235,18 +237,27 @@ class Http2Stream(Exchange):
         """What the body has taken from the window and not given back."""
         self._head_sent = self._closed = False
         self._unsent = bytearray()
+        self._other_method: str | None = None
+        """The parser refuses methods that it doesn't know, so it gets GET instead of this one."""
         self._aiohttp.connection_made(self)
 
     def head_received(self, headers: Sequence[tuple[bytes, bytes]]) -> None:
         """RFC 9113 §8.3.1. `h2` has refused line breaks in names and values."""
         named = dict(headers)
         target = quote_from_bytes(named.get(b":path", b""), safe=punctuation).encode()
-        lines = [b"%b %b HTTP/1.0" % (named[b":method"], target)]
+        if (method := named[b":method"]) not in _PARSED_METHODS:
+            method, self._other_method = b"GET", method.decode("ascii", "replace")
+        lines = [b"%b %b HTTP/1.0" % (method, target)]
         lines.append(b"Host: " + named.get(b":authority", named.get(b"host", b"")))
         lines += [b"%b: %b" % field for field in headers if field[0][:1] != b":" and field[0] != b"host"]
         self._received += b"\r\n".join(lines) + b"\r\n\r\n"
         self._head_bytes = len(self._received)
         self._feed(bytes(self._received))
+
+    async def _handle(self, request: Request) -> web.StreamResponse:
+        if self._other_method is not None:
+            request = request.clone(method=self._other_method)
+        return await super()._handle(request)
 
     def body_received(self, data: bytes, counted: int) -> None:
         """`counted` includes padding. The window stays closed while the handler reads too slowly."""
@@ -285,8 +296,9 @@ class Http2Stream(Exchange):
             return
         try:
             ended = self._send_what_fits()
-        except H2Error:  # the stream or the connection is closed
-            ended = True
+        except H2Error:  # `h2` refuses the answer; or the stream is closed, and nothing is sent
+            self._fail()
+            return
         self._connection.flush()
         if ended:  # RFC 9113 §8.1: the rest of the request isn't needed
             self._connection.reset(self._id, ErrorCodes.NO_ERROR)
@@ -331,6 +343,10 @@ class Http2Stream(Exchange):
     def _finish(self) -> None:
         self._closed = True
         self.send_frames()
+
+    def _fail(self) -> None:
+        if self.transport is not None:
+            self._connection.reset(self._id, ErrorCodes.INTERNAL_ERROR)
 
     def abort(self) -> None:
         if self.transport is not None:
