@@ -305,9 +305,7 @@ ZONE_REWRITE_RECORDS: Final = (
 ZONE_REWRITE_TRIES: Final = 3  # … while others change it
 HISTORY_AUTHOR_CHARS: Final = 2_048  # a key's name with every octet escaped fits
 HISTORY_MS: Final = 90 * 86_400_000  # an entry is kept
-HISTORY_ZONE_ENTRIES: Final = (
-    10_000  # of one zone; more while it has an import or a deletion of the last week
-)
+HISTORY_ZONE_ENTRIES: Final = 10_000  # of one zone; more while its last week has an import or a deletion
 HISTORY_ZONE_BYTES: Final = 16 * 1_048_576  # … likewise; several of the largest steps
 HISTORY_BYTES: Final = 512 * 1_048_576  # entries of all zones
 HISTORY_KEPT_MS: Final = 7 * 86_400_000  # replaced and deleted contents are kept

@@ -110,6 +110,8 @@ def _hint(error: AspenError) -> str:
             return "Add --replace to replace it."
         case ClientError(code="certificate"):
             return "The system's certificate authorities are trusted, and those in the file SSL_CERT_FILE."
+        case ClientError(code="no_right"):
+            return "Give a token with this right, or the admin token: --token or ASPEN_ADMIN_TOKEN."
         case ClientError(status=401 | 403) if error.code not in ("reserved_key", "no_operator"):
             return "This route needs the node's admin token: --token or ASPEN_ADMIN_TOKEN."
         case ClientCompareFailed():

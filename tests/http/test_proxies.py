@@ -189,7 +189,8 @@ def test_the_configurations_of_the_manual(request, behind, name, tmp_path):
         assert events.readline().startswith(b"retry: ")
         # Each client has a limit of its own.
         for address, each, status in ((mine, packet, 204), (mine, sign("b"), 429), (other, sign("c"), 204)):
-            assert ask(Https(port, address), "PUT", each.path, each.payload).status == status
+            forged = {"Forwarded": f"for=192.0.2.{status % 200}"}
+            assert ask(Https(port, address), "PUT", each.path, each.payload, **forged).status == status
         assert b"event: stored\n" in iter(events.readline, b"")
         assert ask(Https(port), "GET", packet.path).body == packet.payload
         query = dns.message.make_query(packet.name(), "TXT").to_wire()
