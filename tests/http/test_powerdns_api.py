@@ -111,6 +111,7 @@ def test_whole_zones_with_default_name_servers_and_alias(url):
         Row("no NSEC3", f"POST {ZONES}", 422, BARE | {"nsec3param": "1 0 0 -"}, "NSEC"),
         Row("", f"POST {ZONES}", 201, BARE | {"rrsets": [ALIAS]}, f'"content":"{NS}".*"ALIAS"'),
         refused("it would be hidden", address, has="has an ALIAS"),
+        refused("it would have no address", rrset("lb", "ALIAS", "example.net."), has="the cluster holds"),
         patch("in any order", address | {"ttl": "300"}, ALIAS | DELETE),
         holds("", "app", address),
         patch("and back", ALIAS),

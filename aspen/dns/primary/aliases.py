@@ -55,11 +55,15 @@ class Aliases:
 
     def findings(self, apex: bytes, owner: bytes | None) -> Iterator[ZoneFinding]:
         """As `check_zone`."""
-        view = self.view()
         for alias in self.within(apex):
-            if view and owner in (None, alias.owner) and not locate(view, alias.folded_target, A):
+            if owner in (None, alias.owner) and self.is_outside(alias.folded_target):
                 reason = f"the cluster doesn't hold the name {alias.target}, so the ALIAS gives no addresses"
                 yield ZoneFinding("warning", name_to_text(alias.owner), TYPE, "no-address", reason)
+
+    def is_outside(self, target: bytes) -> bool:
+        """Whether the cluster doesn't hold a name. A node without DNS can't tell."""
+        view = self.view()
+        return view is not None and not locate(view, target, A)
 
     def has(self, alias: Alias) -> bool:
         """Whether it is still as it was read."""
