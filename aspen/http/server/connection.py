@@ -255,6 +255,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
+        self.host: str = (transport.get_extra_info("peername") or ("",))[0]
         self._aiohttp.connection_made(self)
         if not self.service.admit(self, transport):
             self._end_with(503, "overloaded", "too many connections")

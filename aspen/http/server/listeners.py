@@ -210,12 +210,12 @@ class Listener:
 
     def _take_usual_put(self, connection: HttpConnection, put: UsualPut) -> bool:
         """As `_answer`, without a handler. Returns whether `connection.answer_put` will be called."""
-        take, peer = self._all.take_usual_put, connection.get_extra_info("peername")
-        if take is None or not isinstance(peer, tuple) or self.service.in_flight >= self._limits.in_flight:
+        take = self._all.take_usual_put
+        if take is None or not connection.host or self.service.in_flight >= self._limits.in_flight:
             return False
         trace = self._tracing.begin(None)
         trace.client = Presence(connection)
-        return take(put, peer[0], trace, partial(self._answer_put, connection, put.path, trace))
+        return take(put, connection.host, trace, partial(self._answer_put, connection, put.path, trace))
 
     def _answer_put(
         self, connection: HttpConnection, path: str, trace: Trace, error: Exception | None
