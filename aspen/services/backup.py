@@ -104,7 +104,7 @@ class _ReadTransaction:
     """A read transaction. One thread at a time can use it, and it can be closed between two uses."""
 
     def __init__(self, store: Store) -> None:
-        self._txn: Txn | None = store.begin_read()
+        self._txn: Txn | None = store.read()
         self._tables = store.tables
         self._lock = threading.Lock()
 

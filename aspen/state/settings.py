@@ -65,7 +65,7 @@ class LmdbSettings:
         self._store = store
 
     def get(self, name: str) -> bytes | None:
-        with self._store.begin_read() as txn:
+        with self._store.read() as txn:
             value: bytes | None = txn.get(name.encode(), db=self._store.tables["settings"])
         return value
 
@@ -78,7 +78,7 @@ class LmdbSettings:
     def any_under(self, prefix: str) -> bool:
         """Whether there is a setting whose name begins with `prefix`."""
         start = prefix.encode()
-        with self._store.begin_read() as txn:
+        with self._store.read() as txn:
             cursor = txn.cursor(db=self._store.tables["settings"])
             return bool(cursor.set_range(start)) and bytes(cursor.key()).startswith(start)
 

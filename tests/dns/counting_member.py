@@ -35,7 +35,7 @@ class CountingStore(MemoryStore):
         super().__init__()
         self.environment = CountingEnvironment()
 
-    def begin_read(self):
+    def read(self):
         return CountingTxn()
 
 

@@ -156,7 +156,6 @@ class Listener:
         self._document = b""
         self._router.add({_DOCUMENT_OPERATION: self._get_document})
         self._guard = guard
-        self._limits = limits
         self.service = HttpService(self._answer, self._take_usual_put, limits)
         self._server: asyncio.Server | None = None
         self._tls = (
@@ -191,10 +190,6 @@ class Listener:
             await self._tls.close()
         await self.service.close()
 
-    @property
-    def connections(self) -> int:
-        return len(self.service.open)
-
     async def _get_document(self, call: Call) -> web.StreamResponse:
         if not self._document:
             # It takes a third of a second.
@@ -210,8 +205,8 @@ class Listener:
 
     def _take_usual_put(self, connection: HttpConnection, put: UsualPut) -> bool:
         """As `_answer`, without a handler. Returns whether `connection.answer_put` will be called."""
-        take = self._all.take_usual_put
-        if take is None or not connection.host or self.service.in_flight >= self._limits.in_flight:
+        take, service = self._all.take_usual_put, self.service
+        if take is None or not connection.host or service.in_flight >= service.limits.in_flight:
             return False
         trace = self._tracing.begin(None)
         trace.client = Presence(connection)
@@ -276,8 +271,8 @@ class Listener:
         self, request: Request, exchange: Exchange, resource: Resource, in_path: tuple[str, ...]
     ) -> web.StreamResponse:
         service = self.service
-        if service.in_flight >= self._limits.in_flight:
-            reason = f"{self._limits.in_flight} requests are being answered; try again"
+        if service.in_flight >= service.limits.in_flight:
+            reason = f"{service.limits.in_flight} requests are being answered; try again"
             raise HttpError(503, "overloaded", reason)
         service.in_flight += 1
         try:
@@ -409,7 +404,7 @@ class HttpServer:
 
     @property
     def connections(self) -> int:
-        return sum(listener.connections for listener in self._listeners)
+        return sum(len(listener.service.open) for listener in self._listeners)
 
     async def close(self) -> None:
         await asyncio.gather(*(listener.close() for listener in self._listeners))

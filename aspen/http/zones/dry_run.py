@@ -56,7 +56,7 @@ class Trial:
             self.stages[command.stage_id] = Stage(self._real, command.apex, Pace(), staged)
         else:
             self._check(command)
-            layer, machine = self.store.layer or Layer(self.store.begin_read()), Machine(self.store)
+            layer, machine = self.store.layer or Layer(self.store.read()), Machine(self.store)
             machine.begin(layer)
             result = await asyncio.to_thread(machine.apply, layer, 0, self._now_ms(), encode_command(command))
             self.store.layer = layer if layer.written else None  # else later chunks must become visible
@@ -93,7 +93,7 @@ async def _run(begin: Callable[[], tuple[Trial, Router]], real: Operation, call:
 
 async def _compare(found: DryRun, trial: Trial, apex: bytes, names: list[bytes]) -> None:
     """Enter what differs at these names, or without any in the whole zone."""
-    layer = trial.store.layer = trial.store.layer or Layer(trial.store.begin_read())
+    layer = trial.store.layer = trial.store.layer or Layer(trial.store.read())
     stores = Overlay(trial.store.real, Layer(layer.base)), trial.store
     old, new = (
         {each.owner: each for each in Aliases(LmdbSettings(store), trial, lambda: None).within(apex)}

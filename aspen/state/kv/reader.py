@@ -153,7 +153,7 @@ class LmdbKv:
     def look(self, key: bytes, revision: int | None = None) -> tuple[KvEntry | None, int]:
         """The key, and the revision at which it was read. Raises as `get`."""
         store = self._store
-        with store.begin_read() as txn:
+        with store.read() as txn:
             state = read_state(store, txn)
             at = self._checked(txn, state, revision)
             stored = txn.get(key, db=store.tables["kv"])
@@ -190,7 +190,7 @@ class LmdbKv:
         entries: list[KvEntry] = []
         left = min(max_bytes, limits.KV_SLICE_BYTES)
         value_end = HEADER.size if keys_only else None
-        with store.begin_read() as txn:
+        with store.read() as txn:
             state = read_state(store, txn)
             at = self._checked(txn, state, revision)
             as_now = at == state.revision

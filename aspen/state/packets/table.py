@@ -271,7 +271,7 @@ class LmdbPackets:
     def get(self, public_key: bytes) -> PacketRecord | None:
         """The packet stored under a key, even if it has expired or is a tombstone."""
         store = self._store
-        with store.begin_read() as txn:
+        with store.read() as txn:
             value = txn.get(public_key, db=store.packets_table)
         return None if value is None else decode_record(public_key, value)
 

@@ -45,7 +45,7 @@ import threading
 import time
 import zlib
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from mmap import mmap
 from operator import itemgetter
 from pathlib import Path
@@ -247,9 +247,7 @@ class TableStore(Protocol):
     @property
     def environment(self) -> Any: ...
 
-    def begin_read(self) -> Txn: ...
-
-    def read(self) -> AbstractContextManager[Txn]: ...
+    def read(self) -> Txn: ...
 
 
 SCHEMA: Final = 3
@@ -437,21 +435,12 @@ class Store:
                 target=shutil.rmtree, args=(path, True), name="aspen-remove", daemon=True
             ).start()
 
-    @contextmanager
-    def read(self) -> Iterator[Txn]:
-        """A read transaction, which sees one version of the data. Keep it short.
-
-        Raises `StorageError` if the store has failed.
-        """
-        with self.begin_read() as txn:
-            yield txn
-
     def forget_dead_readers(self) -> None:
         """Release the pages that killed processes were reading."""
         self.environment.reader_check()
 
-    def begin_read(self) -> Txn:
-        """As `read`, without the cost of a context manager in Python. Raises `StorageError`."""
+    def read(self) -> Txn:
+        """A read transaction, which sees one version of the data. Keep it short. Raises `StorageError`."""
         try:
             return self.environment.begin()
         except lmdb.Error as error:

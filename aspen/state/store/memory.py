@@ -118,9 +118,6 @@ class MemoryStore:
         self.packets_table = self.tables["packets"]
         self.environment = MemoryEnvironment()
 
-    def begin_read(self) -> MemoryTxn:
-        return MemoryTxn()
-
     def read(self) -> MemoryTxn:
         return MemoryTxn()
 

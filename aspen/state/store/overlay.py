@@ -17,10 +17,8 @@ class Overlay:
         self.tables, self.packets_table, self.environment = store.tables, store.packets_table, None
         self.real, self.layer = store, layer
 
-    def begin_read(self) -> Txn:
-        return self.layer or self.real.begin_read()
-
-    read = begin_read
+    def read(self) -> Txn:
+        return self.layer or self.real.read()
 
 
 class Layer(AbstractContextManager["Layer"]):

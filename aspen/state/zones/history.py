@@ -166,7 +166,7 @@ class ZoneHistory:
     which the readers that it returns share: use `with` for it, and not for them."""
 
     def __init__(self, store: TableStore, apex: bytes) -> None:
-        self._store, self._txn, self.apex = store, store.begin_read(), apex
+        self._store, self._txn, self.apex = store, store.read(), apex
         self._table = HistoryTable(store, self._txn)
         self.span = self._table.span(apex)
         info = ZoneTables(store, self._txn).info(apex)

@@ -440,7 +440,7 @@ class LmdbZones:
 
     def _begin(self) -> Txn:
         """A read transaction. The list of zones is read again if it has changed."""
-        txn = self._store.begin_read()
+        txn = self._store.read()
         tables = ZoneTables(self._store, txn)
         version = tables.word(VERSION)
         if version != self._version:
