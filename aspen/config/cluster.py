@@ -15,7 +15,7 @@ import re
 import shutil
 from collections.abc import Callable, Collection, Iterator
 from functools import cache
-from ipaddress import ip_network
+from ipaddress import IPv4Network, IPv6Network, ip_network
 from pathlib import Path
 from typing import Annotated, Any, Final, Self
 from urllib.parse import urlsplit
@@ -187,6 +187,10 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     def data_path(self) -> Path:
         default = f"aspen-node-{self.node_id}" if self.node_id else "aspen-node"
         return Path(self.data_dir if self.data_dir is not None else default)
+
+    @property
+    def proxy_networks(self) -> tuple[IPv4Network | IPv6Network, ...]:
+        return tuple(ip_network(text.strip()) for text in self.trusted_proxies)
 
     @property
     def all_cookies(self) -> tuple[str, ...]:

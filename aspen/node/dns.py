@@ -41,7 +41,7 @@ from aspen.dns.server.udp_answers import COUNTERS, WorkerMetric
 from aspen.dns.wire.message import Rcode
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.dns.doh import DohRoutes
-from aspen.http.server.forwarded import ClientAddress, parse_networks
+from aspen.http.server.forwarded import ClientAddress
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address
 from aspen.limits import DNS_STALENESS_POLL_MS
@@ -151,8 +151,8 @@ class NodeDns(Part):
             answers.on_answer = partial(self._query_log.answered, name)
 
     def routes(self, http: HttpServer) -> None:
-        proxies = parse_networks(self.node.config.trusted_proxies, "trusted_proxies")
-        DohRoutes(self._doh, self.node.proposer, ClientAddress(proxies)).add_routes(http.router)
+        clients = ClientAddress(self.node.config.proxy_networks)
+        DohRoutes(self._doh, self.node.proposer, clients).add_routes(http.router)
 
     def duties(self) -> Iterator[Duty]:
         yield CookieSecretDuty(self.node.proposer, self.node.settings)

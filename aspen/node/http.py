@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from prometheus_client.metrics_core import Metric
 
 from aspen.http.admin.ui import add_dashboard
-from aspen.http.server.forwarded import parse_networks
 from aspen.http.server.listeners import HttpServer
 from aspen.http.server.service import HttpLimits
 from aspen.http.tokens import Tokens
@@ -20,14 +19,13 @@ from aspen.slow import SlowLog
 class Http(Part):
     def __init__(self, node: NodeBase, tls: Tls) -> None:
         super().__init__(node)
-        config = node.config
-        proxies = parse_networks(config.trusted_proxies, "trusted_proxies")
+        config, idle_ms = node.config, node.config.http_idle_secs * 1_000
         self.server = HttpServer(
             listen=config.http_listen,
             admin_listen=config.admin_listen,
             admin_token=config.admin_token,
             https=tls.https(),
-            limits=HttpLimits(unlimited_clients=proxies, keepalive_ms=config.http_idle_secs * 1_000),
+            limits=HttpLimits(unlimited_clients=config.proxy_networks, keepalive_ms=idle_ms),
             sockets=node.sockets,
             slow=SlowLog(config.slow_operation_ms),
         )

@@ -16,7 +16,6 @@ from prometheus_client.metrics_core import Metric
 
 from aspen.config import ClusterBootstrapConfig, format_address, is_address, is_loopback
 from aspen.config.sections import PkarrConfig
-from aspen.http.server.forwarded import parse_networks
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address
 from aspen.metric_shapes import counter, counters, gauge, histograms
@@ -93,7 +92,7 @@ def _publish_rules(config: ClusterBootstrapConfig) -> PublishRules:
         put_in_all=Rate(pkarr.puts_in_all, pkarr.puts_in_all_burst),
         get_per_address=Rate(pkarr.gets_per_address, pkarr.gets_per_address_burst),
         limit_loopback=pkarr.limit_loopback,
-        trusted_proxies=parse_networks(config.trusted_proxies, "trusted_proxies"),
+        trusted_proxies=config.proxy_networks,
         denied=frozenset(map(decode_key, pkarr.denied_keys)),
         allowed=frozenset(map(decode_key, pkarr.allowed_keys)),
         max_packets=pkarr.max_packets,

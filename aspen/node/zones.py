@@ -23,7 +23,7 @@ from aspen.dns.wire.name import name_to_text
 from aspen.errors import InputError, StorageError
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.pdns.routes import PowerDnsRoutes
-from aspen.http.server.forwarded import ClientAddress, parse_networks
+from aspen.http.server.forwarded import ClientAddress
 from aspen.http.server.listeners import HttpServer
 from aspen.http.server.routing import Router
 from aspen.http.zones.defaults import ZoneDefaults
@@ -76,7 +76,7 @@ class Zones(Part):
         )
         add_tsig_keys(http.router, node.proposer, node.tsig_keys)
         add_dry_runs(http.router, self._begin_trial)
-        clients = ClientAddress(parse_networks(node.config.trusted_proxies, "trusted_proxies"))
+        clients = ClientAddress(node.config.proxy_networks)
         dyndns = DynDns(node.signing.changes, self._aliases, http.guard.find_limited, clients)
         http.router.add({UPDATE: dyndns.update})
 

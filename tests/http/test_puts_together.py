@@ -17,7 +17,7 @@ from signed_packets import BOB, PATH, PAYLOAD, edited, later, packet, signed, so
 from structlog.testing import capture_logs
 
 from aspen.errors import LevelTooLow, StorageError
-from aspen.limits import PKARR_VERIFIED_TOGETHER
+from aspen.limits import PKARR_PUT_BATCH
 from aspen.state.packets.commands import PacketsPut
 
 NO_ORDERLY_END = (socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
@@ -146,8 +146,9 @@ def test_the_verifying_process_may_end_while_it_is_idle(tmp_path, monkeypatch):
 async def test_more_of_the_longest_packets_than_an_entry_takes(start):
     client, text = await start(), "@ TXT " + " ".join(["a" * 250] * 3)
     before = client.entries
-    answers = await client.together(*(put_of(number, text) for number in range(PKARR_VERIFIED_TOGETHER + 2)))
-    assert ({answer.status for answer in answers}, client.entries - before) == ({204}, 2)
+    answers = await client.together(*(put_of(number, text) for number in range(2 * PKARR_PUT_BATCH)))
+    assert {answer.status for answer in answers} == {204}
+    assert 2 <= client.entries - before < 20
 
 
 async def test_a_failure_is_answered_to_all_that_it_concerns(start, monkeypatch):

@@ -9,13 +9,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 from typing import Final
 
 from aiohttp import web
 from multidict import MultiMapping
 
-from aspen.errors import ConfigError
 from aspen.limits import RATE_LIMIT_PEERS
 
 Network = IPv4Network | IPv6Network
@@ -23,14 +22,6 @@ Address = IPv4Address | IPv6Address
 
 # A `for` parameter of a `Forwarded` element, its value a token or a quoted string (RFC 7239 §4).
 _FOR: Final = re.compile(r'(?:^|;)\s*for\s*=\s*("(?:[^"\\]|\\.)*"|[^;,\s"]*)\s*(?=;|$)', re.IGNORECASE)
-
-
-def parse_networks(texts: Sequence[str], setting: str) -> tuple[Network, ...]:
-    """Parse networks in CIDR notation, or addresses. Raises `ConfigError` naming the setting."""
-    try:
-        return tuple(ip_network(text.strip()) for text in texts)
-    except ValueError as error:
-        raise ConfigError(f"{setting}: {error}") from None
 
 
 class ClientAddress:

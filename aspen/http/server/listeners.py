@@ -82,7 +82,6 @@ _PUBLIC_HEADERS: Final = {
 }
 _ALPN: Final = ("h2", "http/1.1")
 _PATH_CHARS: Final = 200  # in the log
-_PREFIX_BYTES: Final = 4  # of request ids
 
 
 class Https(NamedTuple):
@@ -104,7 +103,7 @@ class Tracing:
 
     def __init__(self, slow: SlowLog) -> None:
         self.slow = slow
-        self._ids = RequestIds(os.urandom(_PREFIX_BYTES).hex())
+        self._ids = RequestIds(os.urandom(4).hex())
         self._carried = RateLimiter(Rate(TRACES_PER_S, TRACES), peers=1)
 
     def begin(self, given_untrusted: str | None) -> Trace:
@@ -333,9 +332,9 @@ class HttpServer:
         admin_listen: Address | None = None,
         admin_token: str | None = None,
         https: Https | None = None,
-        limits: HttpLimits | None = None,
+        limits: HttpLimits,
         sockets: GivenSockets = NO_SOCKETS,
-        slow: SlowLog | None = None,
+        slow: SlowLog,
     ) -> None:
         """`sockets` from systemd replace the addresses given.
 
@@ -351,21 +350,17 @@ class HttpServer:
         self._listen = listen
         self._admin_listen = admin_listen
         self.guard = AdminGuard([admin_token] if admin_token else [])
+        self._admin_on_public = admin_listen is None and (bool(admin_token) or names_loopback(listen[0]))
         self._https = https
-        self._limits = limits if limits is not None else HttpLimits()
+        self._limits = limits
         self._sockets = sockets
-        self.tracing = Tracing(slow if slow is not None else SlowLog())
+        self.tracing = Tracing(slow)
         self._listeners: list[Listener] = []
-
-    @property
-    def admin_on_public(self) -> bool:
-        """Whether admin routes are served on the public listener."""
-        return self._admin_listen is None and (self.guard.asks_for_token or names_loopback(self._listen[0]))
 
     async def start(self) -> None:
         """Start all listeners, or none. Raises `ConfigError`."""
         make = partial(Listener, self.router, self.guard, self._limits, tracing=self.tracing)
-        plan = [("http", self._listen, make(admin=self.admin_on_public))]
+        plan = [("http", self._listen, make(admin=self._admin_on_public))]
         if self._admin_listen is not None:
             plan.append(("admin", self._admin_listen, make(admin=True)))
         if (https := self._https) is not None:
@@ -396,7 +391,7 @@ class HttpServer:
         """The address that serves the admin routes, if any does."""
         if self._admin_listen is not None:
             return self._listeners[1].address
-        return self._listeners[0].address if self.admin_on_public else None
+        return self._listeners[0].address if self._admin_on_public else None
 
     @property
     def https_address(self) -> Address | None:

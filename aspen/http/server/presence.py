@@ -38,7 +38,7 @@ class Presence:
         self._half_closed = False
 
     def has_closed(self) -> bool:
-        """Whether this process has read of it already. That takes no system call."""
+        """As far as this process has read. That takes no system call."""
         return self._exchange.sends_no_more or self._exchange.is_closing()
 
     def is_gone(self) -> bool:

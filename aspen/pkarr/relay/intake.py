@@ -122,6 +122,8 @@ class Intake:
         self._future_ms = future_ms
         self._repeat_delay = RepeatDelay()
         self._arrived: list[Put] = []
+        self._new: list[_Verified] = []
+        self._timer: asyncio.TimerHandle | None = None
         self._verifier = verifier
         self._tasks = Tasks()
         self.stages = {name: Histogram() for name in ("receive", "verify", "replicate")}
@@ -131,6 +133,7 @@ class Intake:
 
     async def close(self) -> None:
         await self._verifier.close()
+        self._new.clear()
         await self._tasks.stop()
 
     def count(self, error: Exception) -> None:
@@ -153,8 +156,8 @@ class Intake:
     def _judge(self, puts: Sequence[Put], packets: Sequence[SignedPacket | Exception]) -> None:
         now_s, now_us = time.monotonic(), wall_us()
         # A write that waits for a leader is dropped when its own client leaves.
-        may_share = len(puts) > 1 and self._proposer.freshness().leader_id != 0
-        shared: dict[Age, list[_Verified]] = {}
+        may_share = self._proposer.freshness().leader_id != 0
+        again: list[_Verified] = []
         has_lists: bool | None = None
         for put, packet in zip(puts, packets, strict=True):
             trace = put.trace
@@ -173,11 +176,23 @@ class Intake:
                 self.outcomes["known"] += 1
                 put.answer(None)
             elif may_share and _fits_shared_entry(put, packet):
-                shared.setdefault(age, []).append((put, packet))
+                (self._new if age is Age.NEWER else again).append((put, packet))
             else:
                 self._tasks.start(self._publish([(put, packet)], age))
-        for age, group in shared.items():
-            self._tasks.start(self._publish(group, age))
+        if again:
+            self._tasks.start(self._publish(again, Age.SIGNED_AGAIN))
+        if self._timer is None or len(self._new) + limits.PKARR_VERIFIED_TOGETHER > limits.PKARR_PUT_BATCH:
+            self._publish_new()
+
+    def _publish_new(self, _ended: object = None) -> None:
+        """Those that come next wait for this entry, but not long, and so share a larger one."""
+        if self._timer is not None:
+            self._timer.cancel()
+        group, self._new, self._timer = self._new, [], None
+        if group:
+            self._tasks.start(self._publish(group, Age.NEWER)).add_done_callback(self._publish_new)
+            wait_s = limits.PKARR_ENTRY_WAIT_MS / 1_000
+            self._timer = asyncio.get_running_loop().call_later(wait_s, self._publish_new)
 
     def _admit(self, put: Put, packet: SignedPacket, now_us: int, has_lists: bool) -> Age:
         """Raises the `AspenError` to answer with."""
