@@ -494,7 +494,7 @@ def octets_of(response: web.Response, version: str, more: Mapping[str, str]) -> 
     lines = [f"{version} {status} {response.reason}"]
     if headers:
         lines += map(": ".join, headers.items())
-        if _CONTROL.search("".join(lines)):
+        if not (text := "".join(lines)).isprintable() and _CONTROL.search(text):
             raise ValueError("a header of the answer has a control character")
     lines += map(": ".join, more.items())
     body = b""

@@ -129,7 +129,7 @@ class Route:
         if (body := self._body) is not None:
             arguments.append(self._decoded(body, await read_body(request, body.most, code=body.too_large)))
         answer = await self._handler(call, *arguments)
-        if isinstance(answer, web.StreamResponse):
+        if type(answer) is web.Response or isinstance(answer, web.StreamResponse):  # the latter is slow
             return answer
         if answer is None:
             return web.Response(status=self.operation.status)

@@ -174,15 +174,19 @@ class ZoneRoutes:
                 found += types.record_sets(name, zone.node(name) or {}, rrtype)
             else:
                 names = records = size = 0
-                async for [(owner, node)] in Pace().batches(zone.walk(after), 1):
+                pace = Pace()
+                for owner, node in zone.walk(after):
                     more = names == limit or records > limits.ZONE_PAGE_RECORDS or size > limits.KV_SCAN_BYTES
                     if more:
                         break
-                    names += 1
-                    for _, rdatas in node.values():
-                        records += len(rdatas)
-                        size += sum(map(len, rdatas))
-                    found += types.record_sets(owner, node, rrtype)
+                    with pace:
+                        names += 1
+                        for _, rdatas in node.values():
+                            records += len(rdatas)
+                            size += sum(map(len, rdatas))
+                        found += types.record_sets(owner, node, rrtype)
+                    if not names % 16:
+                        await pace.rest()
             return RecordList(name_to_text(apex), zone.serial, tuple(found), more)
 
     async def change(self, call: Call, apex: bytes, body: types.RecordChanges) -> ZoneChanged:
