@@ -300,9 +300,7 @@ MASTER_WARNINGS: Final = 50  # listed; the others are counted
 ZONE_COLLECT_NAMES: Final = 2_000  # names of replaced or deleted zones removed by one command
 ZONE_COLLECT_MS: Final = 1_000  # between two checks for such zones
 ZONE_EDIT_CHANGES: Final = 15_000  # in one command with an author: applied in half a second
-ZONE_REWRITE_RECORDS: Final = (
-    100_000  # of a zone that is written anew, for a change too large for one command
-)
+ZONE_REWRITE_RECORDS: Final = 100_000  # of a zone that is written anew for a change beyond one command
 ZONE_REWRITE_TRIES: Final = 3  # … while others change it
 HISTORY_AUTHOR_CHARS: Final = 2_048  # a key's name with every octet escaped fits
 HISTORY_MS: Final = 90 * 86_400_000  # an entry is kept

@@ -180,7 +180,7 @@ async def test_all_of_it_is_in_the_openapi_document(node):
     paths = (await node.get("/openapi.json"))["paths"]
     shown = {path: set(item) & {"get", "post", "patch", "delete"} for path, item in paths.items()}
     below = {"": "get patch delete", "/primaries": "post delete", "/catalog": "post", "/export": "get"}
-    below |= {"/check": "get", "/dnssec": "get post delete"}
+    below |= {"/check": "get", "/dnssec": "get post delete", "/history": "get", "/undo": "post"}
     below |= dict.fromkeys(("/records", "/import", "/dnssec/keys"), "get post")
     assert shown.pop("/v1/zones") == {"get", "post"}
     expected = {"/v1/zones/{zone}" + path: set(methods.split()) for path, methods in below.items()}
