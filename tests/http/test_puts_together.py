@@ -157,7 +157,7 @@ async def test_a_failure_is_answered_to_all_that_it_concerns(start, monkeypatch)
 
     client = await start()
     for failure, name, status in (  # noqa: B007
-        (StorageError("the disk is gone"), "state.packets.table.LmdbPackets.get", 503),
+        (StorageError("the disk is gone"), "state.settings.LmdbSettings.any_under", 503),
         (RuntimeError("a bug"), "pkarr.relay.verifier.check_answers", 500),
     ):
         with monkeypatch.context() as patch:

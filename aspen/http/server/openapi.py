@@ -100,6 +100,8 @@ def _operation(operation: Operation) -> dict[str, Any]:
     errors |= operation.errors
     if 304 in errors:  # not an error: it has the headers of the answer, and no body
         answers["304"] = _answer(errors.pop(304), None, operation.headers)
+    if operation.right is Right.PUBLIC and 401 in errors:  # it checks a token itself, by its own protocol
+        answers["401"] = _answer(errors.pop(401), operation.answer, {})
     powerdns = operation.right is Right.POWERDNS
     answers |= _problems(errors, PowerDnsProblem if powerdns else Problem)
     shown: dict[str, Any] = {"summary": operation.summary, "responses": answers}
