@@ -167,8 +167,8 @@ def test_three_machines_are_a_cluster_after_the_page_s_steps(request, installed,
         one, *others = machines
         with ThreadPoolExecutor() as together:  # each waits for the others
             assert all("is valid" in told for told in together.map(lambda each: each.block(start), machines))
-        for each in machines:  # a node answers DNS, and so is ready, before it has the leader's log
-            each.block("timeout 60 sh -c 'until aspen kv scan none; do sleep 0.2; done'")
+        # A node answers DNS, and so is ready, before it has the leader's log or snapshot.
+        one.block("timeout 60 sh -c 'until timeout 5 aspen cluster check; do sleep 0.2; done'")
         assert one.block(check).count("alike") == 3
         assert "0 problems" in one.do("/usr/local/bin/aspen", "doctor", "/etc/aspen/aspen.toml")
 

@@ -41,7 +41,8 @@ UPDATE: Final = Operation(
     "Set the addresses of names (dyndns2)",
     "A line for each name: `good` or `nochg` with the addresses, `notfqdn`, `nohost` or `dnserr`.",
     {"text/plain": TEXT},
-    {401: "`badauth`: the token isn't valid.", 403: "A web page has sent it.", 429: "Too many requests."},
+    {401: "`badauth`: the token isn't valid.", 403: "A web page has sent it."}
+    | {405: "HEAD changes nothing.", 429: "Too many requests."},
     (
         Parameter("hostname", f"Up to {limits.DYNDNS_NAMES} names, with commas; by default the user name."),
         Parameter("myip", "Addresses of both families, with commas; by default the client's."),
