@@ -5,6 +5,7 @@ is gone ends with its lease, and watches, backups and rights for a prefix of key
 
 An instance may name its owner, the process that renews it. Other owners wait until that has missed a renewal.
 While there is a key `aspen/services/<service>/<id>/drained`, the instance isn't in DNS, whoever registers it.
+Its value may be anything; a node writes who asked for it, and when, as `{"by": …, "at_ms": …}`.
 """
 
 from __future__ import annotations
@@ -131,6 +132,18 @@ class ServiceRegistered(msgspec.Struct, frozen=True):
     ttl_ms: int
     revision: int
     drained: bool = False
+
+
+class DrainBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    drained: bool
+    """True takes the instance out of DNS, false puts it back."""
+
+
+class ServiceDrained(msgspec.Struct, frozen=True):
+    service: str
+    id: str
+    revision: int
+    drained: bool
 
 
 class ServiceRemoved(msgspec.Struct, frozen=True):

@@ -14,15 +14,16 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import asdict, replace
 
-from aspen.client.calls import KvCalls, compare, op_delete, op_get, op_put
+from aspen.client.calls import KvCalls
 from aspen.dialling import DIAL_NEXT_S
 from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown, ClientUnavailable, InputError
 from aspen.limits import DNS_LABEL_BYTES, SERVICE_OUTPUT_CHARS, SERVICE_TTL_MS
 from aspen.operations import services
 from aspen.registry import (
-    DRAINED,
     OWNER,
+    DrainBody,
     ListedInstance,
+    ServiceDrained,
     ServiceInstance,
     ServiceInstances,
     ServiceList,
@@ -100,19 +101,15 @@ class Services:
     async def drain(self, service: str, instance_id: str) -> int:
         """Keep an instance out of DNS until `undrain`, whoever renews it or registers it again; return the
         revision. Raises `ClientNotFound` if there is no such instance."""
-        key = service_key(service, instance_id)
-        done = await self._client.kv_txn(
-            [compare(key, exists=True)], [op_put(key + DRAINED, b"")], [op_get(key)]
-        )
-        if not done.succeeded:
-            raise ClientNotFound(200, "not_found", f"{service} has no instance {instance_id}")
-        return done.revision
+        return await self._set_drained(service, instance_id, DrainBody(drained=True))
 
     async def undrain(self, service: str, instance_id: str) -> int:
         """Raises `ClientNotFound` if the instance isn't drained."""
-        done = await self._client.kv_txn([], [op_delete(service_key(service, instance_id) + DRAINED)])
-        if not done.results[0].changed:
-            raise ClientNotFound(200, "not_found", f"{service} {instance_id} isn't drained")
+        return await self._set_drained(service, instance_id, DrainBody(drained=False))
+
+    async def _set_drained(self, service: str, instance_id: str, body: DrainBody) -> int:
+        service_key(service, instance_id)
+        done = await self._client.perform(services.DRAIN, ServiceDrained, service, instance_id, body=body)
         return done.revision
 
     async def keep(

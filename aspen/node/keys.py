@@ -32,7 +32,7 @@ class Keys(Part):
     def routes(self, http: HttpServer) -> None:
         shared, clock = (self.node.proposer, self.node.kv, self._leases, self.hub), self.node.clock
         KvRoutes(*shared, clock.wall_ms).add_routes(http.router)
-        ServiceRoutes(*shared, clock.monotonic_ms).add_routes(http.router)
+        ServiceRoutes(*shared, clock.monotonic_ms, clock.wall_ms).add_routes(http.router)
 
     def duties(self) -> Iterator[Duty]:
         yield LeaseExpiry(self._leases, self.node.proposer)

@@ -9,7 +9,9 @@ from aspen import limits
 from aspen.operations import CONSISTENCY, Body, Operation, Parameter, PathParameter, Right
 from aspen.registry import (
     OWNER,
+    DrainBody,
     ServiceBody,
+    ServiceDrained,
     ServiceInstances,
     ServiceList,
     ServiceRegistered,
@@ -75,6 +77,15 @@ REGISTER: Final = _service(
     body=Body(ServiceBody),
     in_path=(_INSTANCE,),
     repeatable=True,
+)
+DRAIN: Final = _service(
+    "PATCH /v1/services/{instance}",
+    "Drain an instance, or put it back",
+    "Done. A drained instance stays out of DNS, whoever renews it or registers it again.",
+    ServiceDrained,
+    {404: "There is no such instance to drain, or the one to put back isn't drained."},
+    body=Body(DrainBody, limits.HTTP_CONTROL_BYTES),
+    in_path=(_INSTANCE,),
 )
 REMOVE: Final = _service(
     "DELETE /v1/services/{instance}",

@@ -30,6 +30,10 @@ async def shown(node, query: str = "", *fields: str) -> list[Any]:
     return [itemgetter("id", *fields)(each) for each in instances]
 
 
+async def drain(node, name: str, drained: object) -> Any:
+    return await node.request("PATCH", f"/v1/services/web/{name}", json.dumps({"drained": drained}).encode())
+
+
 async def test_those_who_wait_hold_up_nobody_and_hear_of_a_change_or_that_the_server_stops(nodes):
     node = await nodes.start(HTTP_IN_FLIGHT=1)
     line = await node.sent(WAIT % 0)
@@ -121,13 +125,22 @@ async def test_a_drained_instance_stays_drained_while_it_is_renewed(node):
     for name in ("a", "a-b", "drained"):
         assert (await node.put(f"/v1/services/web/{name}", INSTANCE)).json["drained"] is False
     assert await shown(node, "?passing=true") == ["a", "a-b", "drained"]
-    await store(node, {"web/a/drained": b""})
+    assert (await drain(node, "a", True)).json == {
+        "service": "web",
+        "id": "a",
+        "revision": 4,
+        "drained": True,
+    }
+    assert (await node.request("DELETE", "/v1/services/web/a")).status == 200
     for body in (INSTANCE, b'{"addresses":["192.0.2.8"]}'):
         assert (await node.put("/v1/services/web/a", body)).json["drained"] is True
         states = [("a", False, True), ("a-b", True, False), ("drained", True, False)]
         assert await shown(node, "", "passing", "drained") == states
         assert await shown(node, "?passing=true") == ["a-b", "drained"]
         assert [each["passing"] for each in (await node.get("/v1/services")).json["services"]] == [2]
+    for name, drained, status in (("a", "no", 400), ("a", False, 200), ("a", False, 404), ("b", True, 404)):
+        assert (await drain(node, name, drained)).status == status
+    assert await shown(node, "?passing=true") == ["a", "a-b", "drained"]
 
 
 async def test_prometheus_is_told_of_every_instance(node):

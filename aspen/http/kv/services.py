@@ -42,12 +42,14 @@ class ServiceRoutes:
         leases: LmdbLeases,
         hub: WatchHub,
         monotonic_ms: Callable[[], int],
+        wall_ms: Callable[[], int],
     ) -> None:
         self._proposer = proposer
         self._reader = reader
         self._leases = leases
         self._hub = hub
         self._monotonic_ms = monotonic_ms
+        self._wall_ms = wall_ms
         self._known: dict[bytes, tuple[int, _Answers]] = {}
         """Services that were asked for last: a thousand clients may wait for the same change."""
         self._renewals: dict[bytes, tuple[int, int]] = {}
@@ -55,7 +57,9 @@ class ServiceRoutes:
         node has known that. The nodes' clocks may differ, so the time of the renewal itself says nothing."""
 
     def add_routes(self, router: Router) -> None:
-        router.add({declared.LIST: self.list_services, declared.TARGETS: self.targets})
+        router.add(
+            {declared.LIST: self.list_services, declared.TARGETS: self.targets, declared.DRAIN: self.drain}
+        )
         router.add({declared.SHOW: self.show, declared.REGISTER: self.register, declared.REMOVE: self.remove})
 
     async def list_services(self, call: Call) -> registry.ServiceList:
@@ -171,6 +175,21 @@ class ServiceRoutes:
         known = self._reader.get(key)
         found = [] if known is None else registry.read_instances([(key, known.value)])
         return known, found[0][1].owner if found else ""
+
+    async def drain(
+        self, call: Call, instance: tuple[str, str, bytes], body: registry.DrainBody
+    ) -> registry.ServiceDrained:
+        service, name, key = instance
+        command: commands.KvPlainCommand = commands.KvDelete((key + registry.DRAINED,))
+        if body.drained:
+            exists = commands.Compare(key, commands.CompareTarget.VERSION, commands.Comparison.GREATER)
+            note = msgspec.json.encode({"by": call.caller.who, "at_ms": self._wall_ms()})
+            command = commands.KvTxn((exists,), (commands.TxnPut(key + registry.DRAINED, note),))
+        written, _ = await propose_kv(self._proposer, command)
+        if not written.changed:
+            reason = f"has no instance {name}" if body.drained else f"{name} isn't drained"
+            raise HttpError(404, "not_found", f"{service} {reason}")
+        return registry.ServiceDrained(service, name, written.revision, body.drained)
 
     async def remove(self, call: Call, instance: tuple[str, str, bytes]) -> registry.ServiceRemoved:
         service, name, key = instance
