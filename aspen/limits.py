@@ -233,7 +233,7 @@ ZONE_TTL_MIN_S: Final = 60  # while the cluster is at level 1
 ZONE_TTL_MAX_S: Final = 604_800
 ZONE_TTL_DEFAULT_S: Final = 3_600
 ZONE_RECORDS: Final = 5_000_000
-ZONE_BATCH_RECORDS: Final = 100  # changes in one HTTP request
+ZONE_BATCH_RECORDS: Final = 100  # in one change by `ZoneClient`; those of larger ones are read in a thread
 ZONE_UPDATE_CHANGES: Final = 10_000  # in one command; a DNS update message holds a few thousand
 ZONE_UPDATE_BYTES: Final = 1_048_576
 ZONE_REWRITTEN_BYTES: Final = 8 * 1_048_576  # all records of the names that one command changes
@@ -313,7 +313,7 @@ HISTORY_CHECK_MS: Final = 60_000  # between two checks of these bounds
 HISTORY_PAGE: Final = 100  # entries in one answer
 HISTORY_SHOWN_RECORDS: Final = 100  # removed by each of them, and as many added
 HISTORY_ROW_RECORDS: Final = 2  # … in a row of `aspen zone log`
-UNDO_RETRY_MS: Final = 30_000  # so long an undo starts again if the zone has changed meanwhile
+UNDO_RETRY_MS: Final = 30_000  # so long an undo, or a change with `was`, starts again if the zone has changed
 HISTORY_FORGET_ENTRIES: Final = 2_000  # removed by one command
 
 # --- DNSSEC (RFC 4034) ---------------------------------------------------------------------------

@@ -90,7 +90,11 @@ CHANGE: Final = _zone(
     "Set, add and delete records, all or none",
     "Durable on a quorum.",
     _TYPES + "ZoneChanged",
-    {**_NO_ZONE, **_RULES},
+    {
+        **_NO_ZONE,
+        409: "An RRset differs from its `was`. `conflicts` has each: `name`, `type`, `now`, `by`, `at_ms`.",
+        **_RULES,
+    },
     body=Body(_TYPES + "RecordChanges"),
     right=Right.RECORDS,
     description="Data is written as in a master file, but texts of TXT, SPF and CAA need no quotes. "

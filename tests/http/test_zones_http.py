@@ -12,7 +12,7 @@ from zone_world import add, n
 from aspen.api import Consistency
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import OutcomeUnknown
-from aspen.limits import ZONE_CHECK_FINDINGS, ZONE_SLICE
+from aspen.limits import ZONE_CHECK_FINDINGS, ZONE_SLICE, ZONE_STEP_RECORDS
 from aspen.state.zones.commands import ZoneChunk, ZoneEdit, ZoneStage, ZoneUpdate
 
 APEX, A = n("example.com."), op("add", "www", "A", "192.0.2.1")
@@ -157,9 +157,46 @@ async def test_what_breaks_a_rule_is_422_with_the_record_and_the_rule(node):
     assert (await node.get(ZONE))["serial"] == 1
 
 
+async def test_only_an_rrset_that_differs_from_its_was_is_a_conflict(node):
+    await node.create()
+    soa = (await node.get(ZONE + "/records?type=SOA"))["records"][0]
+    await node.change(A, op("set", "shop", "ALIAS", "ns1", ttl=60))
+    new, now = op("set", "new", "A", "192.0.2.9", was={}), {"data": ["192.0.2.1"], "ttl": 3600}
+    for was in ({}, {**now, "ttl": 60}, {**now, "data": ["192.0.2.1", "192.0.2.2"]}):
+        refused = await node.change(new, op("delete", "www", "A", was=was))
+        [conflict] = refused.json["conflicts"]
+        assert (*refused.error, conflict.pop("at_ms") > 0) == (409, "changed_since", True)
+        assert conflict == {"name": "www.example.com.", "type": "A", "now": now, "by": "this machine"}
+
+    async def after_another(command):
+        node.instead = None
+        await node.change(op("add", "other", "A", "192.0.2.3"))
+        return await node.propose(command)
+
+    node.instead = after_another
+    alias = op("delete", "shop", "ALIAS", was={"data": ["ns1.example.com."], "ttl": 60})
+    soa = op("set", "@", "SOA", *soa["data"], ttl=60, was={"data": soa["data"], "ttl": soa["ttl"]})
+    many = [op("set", f"h{number}", "TXT", "x", was={}) for number in range(200)]
+    assert (await node.change(new, op("delete", "www", "A", was=now), alias, soa, *many)).json["serial"] == 4
+    assert list(await ttls(node)) == ["new", "ns1", "other"]
+
+
+async def test_a_dry_run_warns_of_what_the_change_brings(node):
+    await node.create()
+    await node.change(A, op("add", "@", "MX", "10 www"), op("add", "@", "MX", "20 old"))
+    for change, said in (
+        (op("add", "@", "MX", "30 backup"), ["30 backup.example.com."]),
+        (op("delete", "www"), ["10 www.example.com."]),
+        (op("add", "@", "TXT", "harmless"), []),
+    ):
+        found = await node.change(change, zone="/v1/dry-run/zones/example.com")
+        assert [each["reason"].partition(":")[0] for each in found.json["warnings"]] == said
+
+
 async def test_requests_that_make_no_sense_are_refused(node):
     await node.create()
-    assert (await node.change(*({**A, "data": [f"192.0.2.{i}"]} for i in range(101)))).status == 413
+    assert (await node.change({**A, "data": ["192.0.2.1"] * (ZONE_STEP_RECORDS + 1)})).status == 413
+    assert (await node.change(op("delete", "www", was={}))).status == 422
     assert (await node.change()).status == 413
     assert (await node.change({**A, "operation": 1})).json["error"] == "bad_json"
     assert (await node.send("POST", ZONE + "/records", b"nonsense")).json["error"] == "bad_json"

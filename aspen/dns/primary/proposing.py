@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+import time
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple
 
 from aspen import limits
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneReader
-from aspen.errors import CommandError, CommandTooLarge, InvariantViolation, LevelTooLow, ZoneError
+from aspen.errors import CommandError, CommandTooLarge, InvariantViolation, LevelTooLow, Overloaded, ZoneError
 from aspen.state.commands import Rejected
 from aspen.state.level import LEVELS, cluster_level
 from aspen.state.ports import Proposer, propose_setting
@@ -108,6 +109,19 @@ def check_done(result: ZoneResult, shown: Sequence[str] = ()) -> ZoneResult:
         record = shown[result.at] if 0 <= result.at < len(shown) else ""
         raise _ERRORS[result.status](result.reason, rule=result.rule, record=record)
     return result
+
+
+async def at_newest_serial(attempt: Callable[[], Awaitable[ZoneResult]]) -> ZoneResult:
+    """Repeat a change that holds for the serial that it reads, while other changes come before it."""
+    end_s = 0.0
+    while True:
+        try:
+            return await attempt()
+        except ZoneError.PrerequisiteFailed:
+            # This replica has applied the refused command, and so the change that came before it.
+            end_s = end_s or time.monotonic() + limits.UNDO_RETRY_MS / 1_000
+            if time.monotonic() > end_s:
+                raise Overloaded("this zone changes faster than this can be done: try again") from None
 
 
 async def wait_until_all_can_sign(settings: LmdbSettings) -> None:

@@ -6,7 +6,6 @@ records, and takes back one entry after the other. The new change holds for the 
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Iterator
 from heapq import merge
 from itertools import chain
@@ -16,7 +15,7 @@ from aspen import limits
 from aspen.dns.dnssec.records import KEY_TYPES
 from aspen.dns.primary.alias_edit import AliasEdit
 from aspen.dns.primary.authoring import ZoneAuthor
-from aspen.dns.primary.proposing import check_done, check_editable
+from aspen.dns.primary.proposing import at_newest_serial, check_done, check_editable
 from aspen.dns.primary.whole_zones import SIGNED_ELSEWHERE
 from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import AAAA, ALIAS, CNAME, DS, NS, SOA, A
@@ -26,7 +25,7 @@ from aspen.dns.zones.difference import ChangedRRset, compare
 from aspen.dns.zones.entry_checks import ZONEMD
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node, canonical_order, make_rrset
-from aspen.errors import Overloaded, ZoneError
+from aspen.errors import ZoneError
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneResult
 from aspen.state.zones.history import Entry, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZone, LmdbZones
@@ -70,16 +69,12 @@ def _of_this_zone(history: ZoneHistory) -> Iterator[Entry]:
 
 async def undo(author: ZoneAuthor, zones: LmdbZones, apex: bytes, entry: Entry, *, since: bool) -> ZoneResult:
     """Undo a change; with `since`, all later ones, too. Raises `ZoneError` or `ProposalError`."""
-    end_s = 0.0
-    while True:
-        try:
-            with ZoneHistory(zones.store, apex) as history:
-                return await _attempt(author, zones, history, entry, since)
-        except ZoneError.PrerequisiteFailed:
-            # This replica has applied the refused command, and so the change that came before it.
-            end_s = end_s or time.monotonic() + limits.UNDO_RETRY_MS / 1_000
-            if time.monotonic() > end_s:
-                raise Overloaded("this zone changes faster than this can be undone: try again") from None
+
+    async def attempt() -> ZoneResult:
+        with ZoneHistory(zones.store, apex) as history:
+            return await _attempt(author, zones, history, entry, since)
+
+    return await at_newest_serial(attempt)
 
 
 async def _attempt(

@@ -9,9 +9,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import chain
 from typing import Any
 
 from aspen import limits
+from aspen.dns.answer.zone_check import check_zone
 from aspen.dns.dnssec.records import KEY_TYPES
 from aspen.dns.primary.aliases import TYPE as ALIAS
 from aspen.dns.primary.aliases import Aliases
@@ -34,7 +36,7 @@ from aspen.state.store.environment import TableStore
 from aspen.state.store.overlay import Layer, Overlay
 from aspen.state.zones.aliases import Alias
 from aspen.state.zones.commands import StagedContent, ZoneAbandon, ZoneChunk, ZoneStage
-from aspen.state.zones.reader import LmdbZones
+from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.tasks import Pace
 
 
@@ -80,6 +82,9 @@ async def _run(begin: Callable[[], tuple[Trial, Router]], real: Operation, call:
         names = [owner_from_text(each.name, apex) for each in changes]
         await _compare(found, trial, apex, names)
         if (zone := LmdbZones(trial.store).get(apex)) is not None:
+            if names:
+                with LmdbZones(trial.store.real).existing(apex) as before:
+                    await _warn(found, before, zone, names)
             call.query = {"signatures": False}
             if len(names) == 1 or zone.numbers().records > limits.ZONE_CHECK_UNASKED:
                 call.query["name"] = name_to_text(names[0] if len(names) == 1 else apex)
@@ -111,6 +116,18 @@ async def _compare(found: DryRun, trial: Trial, apex: bytes, names: list[bytes])
             _enter(found, *(each and next(iter(record_sets(owner, {rrtype: each}))) for each in rrsets))
         for stage in trial.stages.values():
             await stage.keep()  # the client takes this as progress
+
+
+async def _warn(found: DryRun, before: LmdbZone, zone: LmdbZone, names: list[bytes]) -> None:
+    """Enter the new findings. What is removed may be missed at any other name."""
+    whole = found.lost and zone.numbers().records <= limits.ZONE_CHECK_UNASKED
+    findings = chain.from_iterable(check_zone(zone, name) for name in ([None] if whole else {*names}))
+    async for batch in Pace().batches(findings, limits.ZONE_CHECK_NAMES):
+        for each in filter(None, batch):
+            if each not in check_zone(before, owner_from_text(each.name, zone.apex)):
+                found.warnings.append(each)
+        if len(found.warnings) >= limits.ZONE_CHECK_FINDINGS:
+            break
 
 
 def _nodes(

@@ -23,6 +23,7 @@ from aspen.dns.primary.aliases import Aliases
 from aspen.dns.primary.authoring import ZoneAuthor
 from aspen.dns.primary.catalog import create_catalog
 from aspen.dns.primary.importing import ImportResult
+from aspen.dns.primary.proposing import at_newest_serial
 from aspen.dns.primary.security import ZoneSecurity
 from aspen.dns.primary.signing_status import SigningStatus
 from aspen.dns.secondary.following import FollowedZones
@@ -37,12 +38,13 @@ from aspen.http.server.connection import exchange_of
 from aspen.http.server.request import bad_query, body_pieces, freshness_headers
 from aspen.http.server.routing import Call, Handler, Router
 from aspen.http.zones import types
+from aspen.http.zones.conflicts import serial_as_seen
 from aspen.http.zones.history import HistoryRoutes
 from aspen.http.zones.types import FollowView, RecordList, ZoneChanged, ZoneChecked, ZoneList, ZoneView
 from aspen.operations import Operation, Right
 from aspen.operations import zones as declared
-from aspen.state.ports import Proposer
-from aspen.state.zones.commands import Author, Way
+from aspen.state.ports import Consistency, Proposer
+from aspen.state.zones.commands import Author, Way, ZoneResult
 from aspen.state.zones.reader import FollowedZone, LmdbZone, LmdbZones, ZoneSummary
 from aspen.state.zones.tables import ZoneNumbers
 from aspen.tasks import Pace
@@ -191,7 +193,16 @@ class ZoneRoutes:
 
     async def change(self, call: Call, apex: bytes, body: types.RecordChanges) -> ZoneChanged:
         call.caller.need_records(apex, ((_owner(each.name, apex), each.type) for each in body.changes))
-        done = await self._author.by(_author(call)).change(apex, body.changes)
+        large = sum(max(1, len(each.data)) for each in body.changes) > limits.ZONE_BATCH_RECORDS
+
+        async def attempt() -> ZoneResult:
+            serial = None
+            if any(each.was for each in body.changes):
+                await self._proposer.barrier(Consistency.CONSISTENT)
+                serial = await serial_as_seen(self._zones, self._aliases, apex, body.changes)
+            return await self._author.by(_author(call)).change(apex, body.changes, serial=serial, large=large)
+
+        done = await at_newest_serial(attempt)
         is_alias = [(each.type or "").upper() for each in body.changes] == [ALIAS]  # counts without addresses
         return ZoneChanged(
             name_to_text(apex), done.serial, min(done.changed, 1) if is_alias else done.changed

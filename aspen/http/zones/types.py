@@ -129,12 +129,26 @@ class DryRun(msgspec.Struct):
     """Further RRsets differ."""
     check: Any = None
     """What `check` would answer afterwards, without signatures; for a single change, of its name."""
+    warnings: list[ZoneFinding] = []
+    """For changes of records: the findings that the zone doesn't have yet."""
+
+
+class Seen(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """An RRset, as `GET …/records` gives it. Without data there is none."""
+
+    data: tuple[str, ...] = ()
+    ttl: int = 0
+
+
+class Change(RecordChange, frozen=True):
+    was: Seen | None = None
+    """Make the changes only if the RRset of this name and type is still so."""
 
 
 class RecordChanges(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Made all or none."""
 
-    changes: tuple[RecordChange, ...]
+    changes: tuple[Change, ...]
 
 
 class SigningStep(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
