@@ -83,9 +83,13 @@ def key_seen(nodes: Nodes, name: Name) -> None:
     _show(nodes, nodes.ask_zones(lambda zones: zones.key_seen(name)))
 
 
-def dnssec(nodes: Nodes, name: Name) -> None:
+def dnssec(
+    nodes: Nodes,
+    name: Name,
+    look: Annotated[bool, typer.Option("--look", help="Ask the parent zone first.")] = False,
+) -> None:
     """Say how the signing of a zone stands: what happens next, when, and what it waits for."""
-    _show(nodes, nodes.ask_zones(lambda zones: zones.dnssec(name)))
+    _show(nodes, nodes.ask_zones(lambda zones: zones.look(name) if look else zones.dnssec(name)))
 
 
 def ds(nodes: Nodes, name: Name) -> None:

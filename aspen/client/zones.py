@@ -227,6 +227,10 @@ class NodeZones:
         """Begin to exchange the keys of a role (`ksk`, `zsk`), or all."""
         return await self._signing(zones.SECURE, zone, body={"step": "rollover", "role": role})
 
+    async def look(self, zone: str) -> dict[str, Any]:
+        """Ask the parent zone now."""
+        return await self._signing(zones.SECURE, zone, body={"step": "look"})
+
     async def ds_seen(self, zone: str) -> dict[str, Any]:
         """Sign with the new key: the parent zone has its DS."""
         return await self._signing(zones.SECURE, zone, body={"step": "ds-seen"})

@@ -218,8 +218,9 @@ SECURE: Final = _zone(
     {**_NO_ZONE, 422: "It can't be done yet: `reason` says what to do first."},
     body=Body(_TYPES + "SigningStep"),
     description="`secure` returns when the whole zone is signed; meanwhile it is served and can be changed. "
-    "`rollover` publishes a new key; `ds-seen` says that the parent zone has its DS, "
-    "`key-seen` that the zone's other providers publish it.",
+    "`rollover` publishes a new key. `look` asks the parent zone now; if that doesn't know the domain yet, "
+    "the DS is ready at once. `ds-seen` says that the parent zone has the DS, "
+    "`key-seen` that the zone's other providers publish the key.",
 )
 UNSECURE: Final = _zone(
     "DELETE /v1/zones/{zone}/dnssec",

@@ -1,9 +1,11 @@
 """`aspen zone secure`, `dnssec`, `ds`, `rollover`, `ds-seen`, `key-seen` and `unsecure`, as they are used."""
 
 import asyncio
+import json
 import shlex
 
 import pytest
+from dns.rcode import NOERROR, NXDOMAIN, SERVFAIL
 from name_servers import NameServer
 from real_node import real_node, url_of
 from structlog.testing import capture_logs
@@ -113,6 +115,32 @@ async def test_the_life_of_a_signed_zone(node, parent, turn_clock):
     assert (code, said) == (1, "")
     assert "once its parent zone has removed the DS" in next_step
     assert "example.com. is not signed" in (await aspen("unsecure", ZONE, "--force"))[1]
+
+
+async def steps(*command: str) -> str:
+    """Stages that are done, the [present] one, and (later) ones."""
+    found = json.loads((await aspen(*command, "--json"))[1])["steps"]
+    forms = {"done": "{}", "now": "[{}]", "later": "({})"}
+    return " ".join(forms[each["state"]].format(each["stage"]) for each in found)
+
+
+async def test_a_domain_that_its_parent_doesnt_know_has_its_ds_at_once(node, parent):
+    look = "dnssec", ZONE, "--look"
+    assert await steps(*look) == ""
+    assert await steps("secure", ZONE, "--parent", parent.address) == "[settle] (join)"
+    for parent.rcode in (NOERROR, SERVFAIL):
+        assert await steps(*look) == "[settle] (join)"
+    parent.rcode = NXDOMAIN
+    await aspen("configure", ZONE, "--notify", parent.address)  # a secondary may have the unsigned zone
+    assert await steps(*look) == "[settle] (join)"
+    await aspen("configure", ZONE, "--notify", "")
+    assert await steps(*look) == "settle [join]"
+
+    parent.rcode = NOERROR
+    parent.records[f"{ZONE}.", "DS"] = [json.loads((await aspen("ds", ZONE, "--json"))[1])["ds"]]
+    assert await steps(*look) == "settle join"
+    assert await steps("rollover", ZONE) == "presign [publish] (submit) (resign)"
+    assert await steps("unsecure", ZONE) == "[leave]"
 
 
 async def test_the_operator_tells_that_another_provider_publishes_the_new_key(node, turn_clock):

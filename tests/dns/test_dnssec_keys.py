@@ -148,3 +148,9 @@ async def test_a_zone_of_powerdns_keeps_its_ds(algorithm, roles, world, tmp_path
     await world.import_keys(keys)
     assert f" DS {(await world.secure()).ds.lower()} ;" in powerdns("export-zone-ds", ZONE)
     assert {format_rdata(DNSKEY, rdata) for rdata in world.published(DNSKEY)} == dnskeys
+
+
+async def test_the_parent_may_have_the_ds_of_imported_keys_already(world):
+    await world.create()
+    world.bring_along("csk")
+    assert "already, leave it there. If not, add it on 20" in (await world.secure()).next

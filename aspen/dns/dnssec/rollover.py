@@ -168,6 +168,14 @@ class KeyRing(msgspec.Struct, frozen=True, array_like=True):
         """Whether another server has signed with these keys, and perhaps still does."""
         return any(not key.since_s for key in self.keys)
 
+    @property
+    def may_have_ds(self) -> bool:
+        """Whether the parent zone may have the DS from before `SETTLE`: the keys came along, or the zone was
+        about to become unsigned."""
+        return self.came_along or any(
+            each.others_ttl_s for each in self.rollovers if each.stage is Stage.SETTLE
+        )
+
     def rollover(self, roles: int) -> Rollover | None:
         """The one that replaces keys of these roles."""
         return next((each for each in self.rollovers if each.roles & roles), None)

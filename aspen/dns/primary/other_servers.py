@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from aspen.dns.client import DNS_PORT, REFUSED, DnsClient, PlainDns, Server, parse_server
 from aspen.dns.dnssec.records import DNSKEY
-from aspen.dns.wire.message import AAAA, CLASS_IN, DS, NS, SOA, TXT, A, RecordView, read_records
+from aspen.dns.wire.message import AAAA, CLASS_IN, DS, NS, SOA, TXT, A, Rcode, RecordView, read_records
 from aspen.dns.wire.name import ROOT, label_offsets, name_to_text, read_name, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import make_rrset, soa_serial
@@ -26,6 +26,8 @@ class ServerAnswer(NamedTuple):
     """The DS or DNSKEY records; None: there are none."""
     failure: str = ""
     """Why it isn't known whether there are some."""
+    is_unknown: bool = False
+    """The parent zone doesn't have the name at all (NXDOMAIN)."""
 
     @property
     def rdatas(self) -> tuple[bytes, ...]:
@@ -113,7 +115,7 @@ async def _ask(name: str, addresses: Sequence[Server], apex: bytes, rrtype: int)
     # A server of the zone itself would say that there is no DS, whatever the parent has.
     above = [record.owner.lower() for record in _records(reply, SOA)]
     if any(zone != apex and relative_to(apex, zone) is not None for zone in above):
-        return ServerAnswer(name)
+        return ServerAnswer(name, is_unknown=reply[3] & 0x0F == Rcode.NXDOMAIN)
     return ServerAnswer(name, failure="doesn't serve the parent zone")
 
 

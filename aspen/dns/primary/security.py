@@ -120,6 +120,12 @@ class ZoneSecurity:
 
         return await self._change_keys(apex, change)
 
+    async def look(self, apex: bytes) -> SigningStatus:
+        """Ask the servers that the next step waits for, now."""
+        await self.changes.proposer.barrier(Consistency.CONSISTENT)
+        await self.rollovers.look(self._signers.in_use(apex), self._now_s())
+        return await self.status(apex)
+
     async def ds_seen(self, apex: bytes) -> SigningStatus:
         """Go on: the parent zone has the DS of the present key, and no other."""
 

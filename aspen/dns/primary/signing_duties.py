@@ -268,6 +268,31 @@ class KeyRollovers:
             async with asyncio.timeout(limits.DNS_ASK_MS / 1_000):
                 await self._try(signer, self.go_on(signer, now_s))
 
+    async def look(self, signer: Signer, now_s: int) -> None:
+        """Ask other servers now, whenever they were asked last."""
+        self._asked = {of: asked for of, asked in self._asked.items() if of[0] != signer.apex}
+        async with self._slots:
+            keys = signer.keys()
+            settle = None if keys is None else keys.ring.at(Stage.SETTLE)
+            if keys is not None and settle is not None and await self._is_new(signer.apex, keys.ring):
+                await _exchange(signer, keys.ring, with_next_stage(keys.ring, settle, now_s))
+            await self.go_on(signer, now_s)
+
+    async def _is_new(self, apex: bytes, ring: KeyRing) -> bool:
+        """Whether no resolver can have or get unsigned answers: the parent zone doesn't know the domain.
+
+        Only an operator has this asked: resolvers find a private zone without its parent.
+        """
+        has_secondaries = self._zones.has(apex) and self._zones.secondaries(apex)
+        with parent_here(self._zones, apex) or nullcontext() as parent:
+            if parent is not None or ring.may_have_ds or has_secondaries:
+                return False
+        try:
+            answers = await self._others.ask(apex, ring.policy.parents)
+        except NetworkError:
+            return False
+        return bool(answers) and all(each.is_unknown for each in answers)
+
     async def go_on(self, signer: Signer, now_s: int) -> None:
         """Take the rollovers of a signer as far as they can go now."""
         for _ in range(2 * len(Stage)):
@@ -397,7 +422,7 @@ class KeyRollovers:
         if rollover.waits_for and not self._may_ask(apex, keys.ring, rollover.stage, now_s):
             return rollover
         ttl_s, lacks = rollover.others_ttl_s, ""
-        for server, found, failure in await self._others.keys(apex, names):
+        for server, found, failure, _ in await self._others.keys(apex, names):
             if found is not None:
                 ttl_s = max(ttl_s, found.ttl)
                 missing = [key.tag for key in needed if key.dnskey not in found.rdatas]

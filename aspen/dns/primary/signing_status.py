@@ -1,16 +1,16 @@
-"""How the signing of a zone stands: its keys, the DS for the parent zone, and one sentence that says what
-happens next, when, and what it waits for."""
+"""How the signing of a zone stands: its keys, the DS for the parent zone, and what happens next, when,
+and what it waits for, as steps and as one sentence."""
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 
 from aspen.dns.dnssec.expire import expire_fault
 from aspen.dns.dnssec.keys import Role, ZoneKey, ds_of, key_tag
 from aspen.dns.dnssec.records import DNSKEY, RRSIG, seconds_left
-from aspen.dns.dnssec.rollover import Rollover, Stage, ZoneKeys, others_records, when_text
+from aspen.dns.dnssec.rollover import KeyRing, Rollover, Stage, ZoneKeys, others_records, when_text
 from aspen.dns.primary.delegation import ds_at, not_delegated, parent_here, signed_parent
 from aspen.dns.primary.signers import Signers
 from aspen.dns.text.presentation import format_rdata
@@ -35,6 +35,21 @@ class KeyStatus(msgspec.Struct, frozen=True):
     """`csk`, `ksk` or `zsk`."""
     published: bool
     signs: bool
+    since_ms: int
+    """0 for a key of another server."""
+    lifetime_s: int
+    """After this time it is exchanged; 0: never."""
+
+
+class StepStatus(msgspec.Struct, frozen=True):
+    stage: str
+    """Of signing: `settle`, `join`. Of a rollover: `presign`, `publish`, `submit`, `resign`, `withdraw`.
+    Before the zone becomes unsigned: `leave`."""
+    state: Literal["done", "now", "later"]
+    until_ms: int = 0
+    """When it ends; 0: that isn't known yet."""
+    waits_for: str = ""
+    """Which server lacks what, for people."""
 
 
 class SigningStatus(msgspec.Struct, frozen=True):
@@ -59,6 +74,10 @@ class SigningStatus(msgspec.Struct, frozen=True):
     warnings: tuple[str, ...] = ()
     """What will make validators refuse answers, and what to do."""
     keys: tuple[KeyStatus, ...] = ()
+    steps: tuple[StepStatus, ...] = ()
+    """Of what `next` speaks of; none unless Aspen signs."""
+    parent: str = ""
+    """The parent zone, if Aspen enters the DS there."""
 
 
 async def signing_status(signers: Signers, apex: bytes) -> SigningStatus:
@@ -129,6 +148,7 @@ async def _signed(
     """What zones and origins have in common. `keys` are None if this node doesn't sign with them."""
     name = name_to_text(zone.apex)
     leaves = keys is not None and keys.ring.at(Stage.LEAVE) is not None
+    parent = parent_here(signers.changes.zones, zone.apex)
     return SigningStatus(
         name,
         zone.serial,
@@ -144,6 +164,8 @@ async def _signed(
             for other in await not_delegated(signers.changes.zones, signers.origins, zone)
         ),
         keys=() if keys is None else _key_statuses(keys),
+        steps=() if keys is None else _steps(keys.ring),
+        parent="" if parent is None or parent.presigned or parent.primaries else name_to_text(parent.apex),
     )
 
 
@@ -153,23 +175,45 @@ def _step(signers: Signers, apex: bytes, keys: ZoneKeys) -> str:
     is_waiting, parent = not rollovers or keys.ring.at(Stage.JOIN) is not None, parent_here(zones, apex)
     if is_waiting and parent is not None and signed_parent(zones, signers.origins, apex) is None:
         return f"Validators trust the zone once you run `aspen zone secure {name_to_text(parent.apex)}`."
-    if not rollovers:
-        return ""
-    # First what has no time: an operator may have to do something.
-    first = keys.ring.at(Stage.LEAVE, Stage.SETTLE) or min(rollovers, key=lambda each: each.until_s)
-    return _sentence(name_to_text(apex), first)
+    return _sentence(name_to_text(apex), _first(keys.ring), keys.ring.may_have_ds) if rollovers else ""
+
+
+def _first(ring: KeyRing) -> Rollover:
+    """First what has no time: an operator may have to do something."""
+    return ring.at(Stage.LEAVE, Stage.SETTLE) or min(ring.rollovers, key=lambda each: each.until_s)
+
+
+def _steps(ring: KeyRing) -> tuple[StepStatus, ...]:
+    stages = [Stage.SETTLE, Stage.JOIN]
+    if not ring.rollovers:
+        return tuple(StepStatus(stage.name.lower(), "done") for stage in stages)
+    now = _first(ring)
+    if now.stage is Stage.LEAVE:
+        stages = [Stage.LEAVE]
+    elif now.new:
+        stages = [Stage.PRESIGN, Stage.PUBLISH, *([Stage.SUBMIT] if now.roles & Role.KSK else [])]
+        if now.changes_algorithm or now.roles & Role.ZSK:
+            stages.append(Stage.WITHDRAW if now.changes_algorithm else Stage.RESIGN)
+    return tuple(
+        StepStatus(stage.name.lower(), "now", now.until_s * 1_000, now.waits_for)
+        if stage is now.stage
+        else StepStatus(stage.name.lower(), "done" if stage < now.stage else "later")
+        for stage in stages
+    )
 
 
 def _key_statuses(keys: ZoneKeys) -> tuple[KeyStatus, ...]:
     def status(key: ZoneKey) -> KeyStatus:
         role = Role(key.role).name.lower()
         signs = key in keys.zone_signers or (key in keys.key_signers and key.role is Role.KSK)
-        return KeyStatus(key.tag, key.algorithm, role, key in keys.published, signs)
+        policy, since_ms = keys.ring.policy, key.stored.since_s * 1_000
+        lifetime_s = policy.ksk_lifetime_s if key.role & Role.KSK else policy.zsk_lifetime_s
+        return KeyStatus(key.tag, key.algorithm, role, key in keys.published, signs, since_ms, lifetime_s)
 
     return tuple(status(key) for key in dict.fromkeys((*keys.published, *keys.zone_signers)))
 
 
-def _sentence(name: str, rollover: Rollover) -> str:
+def _sentence(name: str, rollover: Rollover, may_have_ds: bool) -> str:
     """Without a time, the stage waits for something else."""
     on = f"On {when_text(rollover.until_s)}" if rollover.until_s else ""
     lacks = f" ({rollover.waits_for})" if rollover.waits_for else ""
@@ -177,6 +221,9 @@ def _sentence(name: str, rollover: Rollover) -> str:
     if rollover.spread_s and lacks:
         return f"The next step waits: {rollover.waits_for}."
     match rollover.stage:
+        case Stage.SETTLE if may_have_ds:
+            later = f"on {when_text(rollover.until_s)}" if on else "later"
+            return f"If the parent zone has {ds} already, leave it there. If not, add it {later}."
         case Stage.SETTLE if on:
             return f"{on}, when no cache has unsigned answers any more, the parent zone can get {ds}."
         case Stage.SETTLE:

@@ -283,6 +283,8 @@ class ZoneRoutes:
     async def secure(self, call: Call, apex: bytes, wanted: types.SigningStep) -> SigningStatus:
         if wanted.step == "rollover":
             return await self._security.roll_over(apex, Role[wanted.role.upper()])
+        if wanted.step == "look":
+            return await self._security.look(apex)
         if wanted.step == "ds-seen":
             return await self._security.ds_seen(apex)
         if wanted.step == "key-seen":

@@ -152,7 +152,7 @@ class RecordChanges(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class SigningStep(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    step: Literal["secure", "rollover", "ds-seen", "key-seen"] = "secure"
+    step: Literal["secure", "rollover", "look", "ds-seen", "key-seen"] = "secure"
     policy: PolicyChange = PolicyChange()
     """For `secure`: the kind of keys and their lifetimes. A signed zone exchanges its keys for such ones."""
     role: Literal["csk", "ksk", "zsk"] = "csk"
