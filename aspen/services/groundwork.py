@@ -18,7 +18,8 @@ from aspen.dns.server.sockets import adopt_udp, bind_udp_and_tcp
 from aspen.dns.server.udp import UdpWorkers
 from aspen.errors import ConfigError
 from aspen.services.former_data import finish
-from aspen.state.level import settings_within_level
+from aspen.state.level import check_level
+from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import DataDirectoryLock, Store
 from aspen.state.store.status_page import STATUS_PAGE_FILE, StatusPage
 from aspen.systemd import GivenSockets
@@ -63,7 +64,8 @@ class Groundwork:
                 from aspen.services.offline import apply_again  # takes time to import, and is rarely needed
 
                 apply_again(self.store)
-            self.settings = settings_within_level(self.store)
+            self.settings = LmdbSettings(self.store)
+            check_level(self.settings)
             self._stack = stack.pop_all()
 
     def make_page(self, config: ClusterBootstrapConfig, sockets: GivenSockets) -> StatusPage:

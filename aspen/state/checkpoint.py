@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable
 from itertools import islice
-from typing import Any, Final
+from typing import Any
 
 import blake3
 import structlog
@@ -21,8 +21,6 @@ from aspen.state.commands import CheckpointReport
 from aspen.state.store.environment import STATE_TABLES, Store, Txn
 
 log = structlog.get_logger("aspen.state")
-
-_LENGTH_BYTES: Final = 8
 
 
 class Checkpoints:
@@ -56,15 +54,12 @@ class Checkpoints:
             self._thread.join()
 
     def _hash(self, index: int, txn: Txn, tables: dict[str, Any], given_up: threading.Event) -> None:
-        try:
+        with txn:
             digest = hash_state(txn, tables, given_up)
-        finally:
-            txn.abort()
         if digest is not None:
             self._on_hash(index, digest)
 
     def reported(self, report: CheckpointReport) -> None:
-        """A report was applied."""
         reports = self._reports.setdefault(report.index, {})
         if report.node_id in reports or len(reports) < 2 * RAFT_MEMBERS:
             reports[report.node_id] = report.digest
@@ -92,4 +87,4 @@ def hash_state(txn: Txn, tables: dict[str, Any], given_up: threading.Event | Non
 
 
 def _framed(data: bytes) -> bytes:
-    return len(data).to_bytes(_LENGTH_BYTES, "big") + data
+    return len(data).to_bytes(8, "big") + data

@@ -16,13 +16,7 @@ import msgspec
 from aspen.errors import CommandError, StorageError
 from aspen.reading import UNDECODABLE
 from aspen.state.kv.commands import KvCommand, KvCommandResult, validate_kv_command
-from aspen.state.packets.commands import (
-    ExpireResult,
-    PacketCommand,
-    PacketResult,
-    PacketsResult,
-    validate_packet_command,
-)
+from aspen.state.packets.commands import PacketCommand, PacketCommandResult, validate_packet_command
 from aspen.state.settings import SettingCommand, SettingResult, validate_setting_command
 from aspen.state.zones.commands import ZoneCommand, ZoneResult, validate_zone_command
 
@@ -57,16 +51,7 @@ class Rejected(msgspec.Struct, frozen=True):
     reason: str
 
 
-Result = (
-    PacketResult
-    | PacketsResult
-    | ExpireResult
-    | KvCommandResult
-    | SettingResult
-    | ZoneResult
-    | CheckpointResult
-    | Rejected
-)
+Result = PacketCommandResult | KvCommandResult | SettingResult | ZoneResult | CheckpointResult | Rejected
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _DECODER: Final[msgspec.msgpack.Decoder[Command]] = msgspec.msgpack.Decoder(Command)
@@ -121,8 +106,5 @@ _VALIDATORS: Final[dict[type, Callable[[Any], None]]] = {
 
 
 def validate_command(command: Command) -> None:
-    """Check a command against the limits before it is proposed.
-
-    Raises a kind of `KeyValueStoreError`, or `CommandError`.
-    """
+    """Check a command against the limits. Raises a kind of `KeyValueStoreError`, or `CommandError`."""
     _VALIDATORS[type(command)](command)

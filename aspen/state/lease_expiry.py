@@ -1,7 +1,7 @@
 """The leader finds expired leases with its monotonic clock, and proposes to end them.
 
 A lease's time starts when the leader sees its renewal applied, which is later than the client sent it: so no
-lease ends early. A new leader sees all leases for the first time and gives each its full time.
+lease ends early, and no step of a wall clock counts. A new leader gives each lease its full time.
 
 The command that ends a lease names its last renewal. If the lease was renewed before the command is applied,
 it continues.
@@ -40,12 +40,6 @@ class LeaseClock:
             self._renewals.clear()
             self._queue.clear()
         self._now_ms = now_ms
-        more = self._read_renewals(now_ms)
-        expired = self._expired(now_ms)
-        return (LeaseExpire(tuple(expired)) if expired else None), more or len(expired) == LEASE_BATCH
-
-    def _read_renewals(self, now_ms: int) -> bool:
-        """Read the renewals since the last call; whether there are more."""
         renewed = self._leases.renewed_after(self._seen_index, LEASE_READ)
         for lease in renewed:
             ends_ms = now_ms + (0 if lease.ending else lease.ttl_ms)
@@ -53,9 +47,10 @@ class LeaseClock:
             self._renewals[lease.lease] = ends_ms, lease.renewed_index
             if known is None or ends_ms < known[0]:
                 heapq.heappush(self._queue, (ends_ms, lease.lease))
-        if renewed:
-            self._seen_index = renewed[-1].renewed_index
-        return len(renewed) >= LEASE_READ
+            self._seen_index = lease.renewed_index
+        expired = self._expired(now_ms)
+        more = len(renewed) >= LEASE_READ or len(expired) == LEASE_BATCH
+        return (LeaseExpire(tuple(expired)) if expired else None), more
 
     def _expired(self, now_ms: int) -> list[tuple[int, int]]:
         expired: list[tuple[int, int]] = []
@@ -69,7 +64,7 @@ class LeaseClock:
                 heapq.heappush(self._queue, (ends_ms, number))
                 continue
             lease = self._leases.get(number)
-            if lease is None or lease.renewed_index != index:  # `_read_renewals` will see a renewal
+            if lease is None or lease.renewed_index != index:  # `due` will see a renewal
                 del self._renewals[number]
             else:
                 expired.append((number, index))

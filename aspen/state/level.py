@@ -18,40 +18,26 @@ from aspen.errors import StorageError
 from aspen.state.commands import Command
 from aspen.state.packets.commands import PacketReplace, PacketsPut
 from aspen.state.settings import LmdbSettings
-from aspen.state.store.environment import TableStore
-from aspen.state.zones.commands import (
-    ZoneBy,
-    ZoneChunk,
-    ZoneEdit,
-    ZoneFollow,
-    ZoneForget,
-    ZoneNotice,
-    ZonePresigned,
-    ZoneRefresh,
-    ZoneRestore,
-    ZoneSign,
-    ZoneStep,
-    ZoneUnsign,
-)
+from aspen.state.zones import commands as zones
 
 FIRST_LEVEL: Final = 1
 LEVEL: Final = 5
 """Of this version. Raised with `LEVELS`."""
 LEVELS: Final[dict[type[Command], int]] = {
-    ZoneEdit: 2,
-    ZoneChunk: 2,
+    zones.ZoneEdit: 2,
+    zones.ZoneChunk: 2,
     PacketReplace: 2,
-    ZoneStep: 3,
-    ZoneSign: 3,
-    ZonePresigned: 3,
-    ZoneUnsign: 3,
-    ZoneFollow: 3,
-    ZoneRefresh: 3,
-    ZoneNotice: 3,
+    zones.ZoneStep: 3,
+    zones.ZoneSign: 3,
+    zones.ZonePresigned: 3,
+    zones.ZoneUnsign: 3,
+    zones.ZoneFollow: 3,
+    zones.ZoneRefresh: 3,
+    zones.ZoneNotice: 3,
     PacketsPut: 4,
-    ZoneBy: 5,
-    ZoneRestore: 5,
-    ZoneForget: 5,
+    zones.ZoneBy: 5,
+    zones.ZoneRestore: 5,
+    zones.ZoneForget: 5,
 }
 """Types of commands above the first level."""
 CLUSTER_SETTING: Final = "cluster-level"
@@ -76,13 +62,6 @@ def check_level(settings: LmdbSettings, own: int = LEVEL) -> None:
             f"this cluster has moved on to commands of level {needed}, and this version of Aspen knows "
             f"level {own}: start the newer version again (docs/operating.md, “Upgrade”)"
         )
-
-
-def settings_within_level(store: TableStore) -> LmdbSettings:
-    """The settings of a store, if this version may use it. Raises `StorageError`."""
-    settings = LmdbSettings(store)
-    check_level(settings)
-    return settings
 
 
 def _level(value: bytes | None) -> int:

@@ -21,6 +21,7 @@ from aspen.state.apply import ApplyContext
 from aspen.state.checkpoint import Checkpoints
 from aspen.state.commands import (
     Checkpoint,
+    CheckpointReport,
     CheckpointResult,
     Rejected,
     Result,
@@ -31,22 +32,15 @@ from aspen.state.commands import (
 from aspen.state.kv import apply as kv
 from aspen.state.packets import table as packets
 from aspen.state.store.environment import TableStore, Txn
-from aspen.state.zones import apply as zones
-from aspen.state.zones import following, recording, signed, update
+from aspen.state.zones import recording
 
 _U64: Final = struct.Struct(">Q")
 _TIME: Final = b"time_ms"
 """In table `machine`."""
-
-
 _HANDLERS: Final[dict[type, Callable[[ApplyContext, Any], Result]]] = {
     **packets.HANDLERS,
     **kv.HANDLERS,
     **settings.HANDLERS,
-    **zones.HANDLERS,
-    **update.HANDLERS,
-    **signed.HANDLERS,
-    **following.HANDLERS,
     **recording.HANDLERS,
 }
 """All kinds of commands but those of checkpoints, which change nothing."""
@@ -60,21 +54,17 @@ class Machine:
     def __init__(self, store: TableStore, checkpoints: Checkpoints | None = None) -> None:
         self._store = store
         self._checkpoints = checkpoints
-        self._time_ms = 0
+        self.time_ms = 0
+        """The highest time that a leader has given a command."""
         self._time_stored_ms = 0
         self._dns_changed = False
         self._changed_packets: set[bytes] = set()
         self._moved = False
 
-    @property
-    def time_ms(self) -> int:
-        """The highest time that a leader has given a command."""
-        return self._time_ms
-
     def begin(self, txn: Txn) -> None:
         """Read the time stored in `txn`. Call it first in every transaction that applies commands."""
         value = txn.get(_TIME, db=self._store.tables["machine"])
-        self._time_ms = self._time_stored_ms = 0 if value is None else _U64.unpack(value)[0]
+        self.time_ms = self._time_stored_ms = 0 if value is None else _U64.unpack(value)[0]
         self._moved = False
 
     @staticmethod
@@ -92,7 +82,7 @@ class Machine:
         An invalid command is `Rejected` and changes nothing. Raises `StorageError` for a command of a newer
         version: other members can apply it, so this node must not skip it.
         """
-        self._time_ms = max(self._time_ms, proposed_at_ms)
+        self.time_ms = max(self.time_ms, proposed_at_ms)
         try:
             command = decode_command(data)
             validate_command(command)
@@ -100,24 +90,20 @@ class Machine:
             return Rejected(f"log index {index}: {error}")
         except StorageError as error:
             raise StorageError(f"log index {index} holds {error}; start the newer version") from None
-        handler = _HANDLERS.get(type(command))
-        if handler is None:
-            return self._check(index, command)
-        context = ApplyContext(self._store, txn, index, self._time_ms)
-        result = handler(context, command)
+        if isinstance(command, Checkpoint):
+            return CheckpointResult(index)
+        if isinstance(command, CheckpointReport):
+            if self._checkpoints is not None:
+                self._checkpoints.reported(command)
+            return CheckpointResult(command.index)
+        context = ApplyContext(self._store, txn, index, self.time_ms)
+        result = _HANDLERS[type(command)](context, command)
         self._moved |= context.dns_changed or bool(context.changed_packets)
         self._dns_changed |= context.dns_changed
         self._changed_packets.update(context.changed_packets)
         if len(self._changed_packets) > DNS_CHANGES:
             self._dns_changed, self._changed_packets = True, set()
         return result
-
-    def _check(self, index: int, command: Any) -> CheckpointResult:
-        if isinstance(command, Checkpoint):
-            return CheckpointResult(index)
-        if self._checkpoints is not None:
-            self._checkpoints.reported(command)
-        return CheckpointResult(command.index)
 
     def checkpoint(self, index: int) -> None:
         """Hash the state: the transaction that ends with the checkpoint at `index` is committed."""
@@ -126,8 +112,8 @@ class Machine:
 
     def end(self, txn: Txn) -> bool:
         """Store the time; return whether anything changed that DNS answers depend on."""
-        if self._time_ms != self._time_stored_ms:
-            txn.put(_TIME, _U64.pack(self._time_ms), db=self._store.tables["machine"])
+        if self.time_ms != self._time_stored_ms:
+            txn.put(_TIME, _U64.pack(self.time_ms), db=self._store.tables["machine"])
         return self._moved
 
     def take_dns_changes(self) -> set[bytes] | None:

@@ -6,7 +6,6 @@ The module that owns a name defines its value.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
@@ -14,7 +13,7 @@ import msgspec
 from aspen.errors import CommandError
 from aspen.limits import SETTING_NAME_BYTES, SETTING_VALUE_BYTES
 from aspen.state.apply import ApplyContext
-from aspen.state.store.environment import TableStore, pairs_under
+from aspen.state.store.environment import StoreReader, pairs_under
 
 
 class SettingPut(msgspec.Struct, frozen=True, tag=60, array_like=True, forbid_unknown_fields=True):
@@ -43,27 +42,20 @@ def validate_setting_command(command: SettingCommand) -> None:
         raise CommandError(f"a setting is at most {SETTING_VALUE_BYTES} bytes")
 
 
-def apply_setting_put(context: ApplyContext, command: SettingPut) -> SettingResult:
-    table = context.store.tables["settings"]
-    changed = context.txn.put(
-        command.name.encode(), command.value, overwrite=not command.only_if_absent, db=table
-    )
+def apply_setting(context: ApplyContext, command: SettingCommand) -> SettingResult:
+    name, table = command.name.encode(), context.store.tables["settings"]
+    if isinstance(command, SettingPut):
+        changed = context.txn.put(name, command.value, overwrite=not command.only_if_absent, db=table)
+    else:
+        changed = context.txn.delete(name, db=table)
     context.dns_changed |= changed
     return SettingResult(changed)
 
 
-def apply_setting_delete(context: ApplyContext, command: SettingDelete) -> SettingResult:
-    changed = context.txn.delete(command.name.encode(), db=context.store.tables["settings"])
-    context.dns_changed |= changed
-    return SettingResult(changed)
+HANDLERS: Final[dict[type, Any]] = {SettingPut: apply_setting, SettingDelete: apply_setting}
 
 
-class LmdbSettings:
-    __slots__ = ("_store",)
-
-    def __init__(self, store: TableStore) -> None:
-        self._store = store
-
+class LmdbSettings(StoreReader):
     def get(self, name: str) -> bytes | None:
         with self._store.read() as txn:
             value: bytes | None = txn.get(name.encode(), db=self._store.tables["settings"])
@@ -81,9 +73,3 @@ class LmdbSettings:
         with self._store.read() as txn:
             cursor = txn.cursor(db=self._store.tables["settings"])
             return bool(cursor.set_range(start)) and bytes(cursor.key()).startswith(start)
-
-
-HANDLERS: Final[dict[type, Callable[[ApplyContext, Any], SettingResult]]] = {
-    SettingPut: apply_setting_put,
-    SettingDelete: apply_setting_delete,
-}

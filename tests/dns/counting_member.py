@@ -8,7 +8,7 @@ from packets import MemoryRecords
 from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.answer.respond import DnsTransport, answer
 from aspen.dns.server.udp_answers import UdpAnswers, WorkerMetric
-from aspen.state.store.memory import MemoryEnvironment, MemoryStore, MemoryTxn
+from aspen.state.store.memory import MemoryStore, MemoryTxn
 from aspen.state.zones.commands import ZoneCreate
 from aspen.state.zones.reader import LmdbZones, MomentZones
 
@@ -23,20 +23,13 @@ class CountingTxn(MemoryTxn):
         return super().get(key, default, db)
 
 
-class CountingEnvironment(MemoryEnvironment):
-    def begin(self):
-        return CountingTxn()
-
-
 class CountingStore(MemoryStore):
     """Counts what is read outside of commands."""
 
-    def __init__(self):
-        super().__init__()
-        self.environment = CountingEnvironment()
-
     def read(self):
         return CountingTxn()
+
+    begin = read
 
 
 class Member(OneMember):

@@ -34,7 +34,7 @@ from aspen.dns.zones.authored_text import (
 from aspen.dns.zones.import_review import ImportReview, Remark
 from aspen.dns.zones.master_file import MasterRecord, record_text
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import Node, ZoneSettings
+from aspen.dns.zones.zone import Node, ZoneReader, ZoneSettings
 from aspen.errors import CommandTooLarge, InputError, LevelTooLow, Overloaded, ZoneError
 from aspen.state.ports import Consistency
 from aspen.state.zones.commands import (
@@ -50,8 +50,8 @@ from aspen.state.zones.commands import (
     ZoneEdit,
     ZoneRestore,
     ZoneResult,
+    ZoneUpdate,
 )
-from aspen.state.zones.first_level import as_update
 from aspen.state.zones.history import Entry, ZoneHistory
 from aspen.state.zones.update import make_update
 from aspen.tasks import Pace
@@ -330,3 +330,29 @@ def _steps(
 def _shown(record: ZoneRecord, ttl: int | None) -> str:
     text = record_text(record)
     return text if ttl is not None else text.replace(f" {record.ttl} IN ", " IN ", 1)
+
+
+def as_update(edit: ZoneEdit, zone: ZoneReader) -> ZoneUpdate | None:
+    """The `ZoneUpdate` that replaces an edit while the cluster is at level 1, with missing TTLs taken from
+    this replica. None if it can't have these TTLs."""
+    ttls: dict[bytes, dict[int, int]] = {}
+    """The TTLs of each name's RRsets after the earlier changes."""
+    changes = []
+    for change in edit.changes:
+        owner, rrtype = change.owner, change.rrtype
+        if owner not in ttls:
+            ttls[owner] = {kind: rrset.ttl for kind, rrset in (zone.node(owner) or {}).items()}
+        if change.kind is ChangeKind.DELETE_NAME:
+            ttls[owner] = {}
+        elif change.kind is ChangeKind.DELETE_RRSET:
+            ttls[owner].pop(rrtype, None)
+        elif change.kind is ChangeKind.ADD:
+            ttl = change.ttl
+            if ttl == OPEN_TTL:
+                ttl = ttls[owner].get(rrtype, zone.settings.default_ttl_s)
+            if not limits.ZONE_TTL_MIN_S <= ttl <= limits.ZONE_TTL_MAX_S:
+                return None
+            ttls[owner][rrtype] = ttl
+            change = RecordUpdate(ChangeKind.ADD, owner, rrtype, ttl, change.rdata)
+        changes.append(change)
+    return ZoneUpdate(edit.apex, (), tuple(changes), strict=True)

@@ -17,6 +17,7 @@ from aspen import limits
 from aspen.dns.primary.proposing import check_done, propose_zone
 from aspen.dns.zones.import_review import ImportReview
 from aspen.dns.zones.master_file import MasterRecord
+from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import CommandTooLarge, LevelTooLow, ProposalError, ZoneError
 from aspen.state.ports import Proposer
 from aspen.state.zones.commands import (
@@ -28,7 +29,6 @@ from aspen.state.zones.commands import (
     ZoneStage,
     ZoneStatus,
 )
-from aspen.state.zones.first_level import with_lowest_ttls
 from aspen.tasks import Pace
 
 
@@ -130,3 +130,17 @@ class Stage(AbstractAsyncContextManager["Stage"]):
             records, other_ttls = with_lowest_ttls(chunk.records)
             older = ZoneStage(chunk.stage_id, chunk.apex, chunk.sequence, records)
             return msgspec.structs.replace(await propose_zone(self._proposer, older), other_ttls=other_ttls)
+
+
+def with_lowest_ttls(records: tuple[ZoneRecord, ...]) -> tuple[tuple[ZoneRecord, ...], tuple[int, ...]]:
+    """For a `ZoneStage`: the records with the lowest TTL of each RRset, and the places of other TTLs."""
+    lowest: dict[tuple[bytes, int], int] = {}
+    others = []
+    for at, (owner, rrtype, ttl, _) in enumerate(records):
+        known = lowest.setdefault((owner, rrtype), ttl)
+        if known != ttl:
+            others.append(at)
+            lowest[owner, rrtype] = min(known, ttl)
+    if not others:
+        return records, ()
+    return tuple(each._replace(ttl=lowest[each.owner, each.rrtype]) for each in records), tuple(others)

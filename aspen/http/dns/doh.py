@@ -10,30 +10,16 @@ from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Sequence
+import struct
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
-import msgspec
 from aiohttp import web
 
 from aspen.dns.server.answers import MessageAnswers
 from aspen.dns.text.presentation import format_rdata, type_number
-from aspen.dns.wire.message import (
-    ANY,
-    EDE_OPTION,
-    FLAG_RD,
-    OPT,
-    SOA,
-    TXT,
-    Rcode,
-    RecordView,
-    rdata_of,
-    read_options,
-    read_record,
-    read_records,
-    section_counts,
-)
+from aspen.dns.wire import message as wire
 from aspen.dns.wire.name import HEADER_BYTES, name_from_text, name_to_text, read_name
 from aspen.dns.wire.networks import packed_address
 from aspen.errors import DnsWireError, HttpError, InputError
@@ -58,7 +44,9 @@ _CONTENT_TYPES: Final = {
 """Values of `ct` → the answer's content type."""
 _BASE64URL: Final = re.compile(rb"[A-Za-z0-9_-]*")
 _META_TYPE: Final = re.compile(r"(?:TYPE)?([0-9]{1,5})")
-_QUERY_FLAGS_CD: Final = 0x10
+_FLAGS: Final = {"TC": 0x200, "RD": 0x100, "RA": 0x80, "AA": 0x400, "AD": 0x20, "CD": 0x10}
+"""In octets 2 and 3 of a message."""
+_SECTIONS: Final = ("Answer", "Authority", "Additional")
 
 
 _doh: Final = partial(
@@ -113,13 +101,12 @@ class DohRoutes:
 
     async def get(self, call: Call) -> web.StreamResponse:
         """Answer a message in `dns`, or a name and type."""
-        request, parameters = call.request, call.query
-        if "dns" not in parameters:
+        if "dns" not in call.query:
             return await self.resolve(call)
-        if "name" in parameters:
+        if "name" in call.query:
             raise bad_query("give dns or name, not both")
-        message = _from_base64url(parameters["dns"])
-        return await self._answer(request, message, (DNS_MESSAGE, DNS_JSON, JSON))
+        message = _from_base64url(call.query["dns"])
+        return await self._answer(call.request, message, (DNS_MESSAGE, DNS_JSON, JSON))
 
     async def post(self, call: Call) -> web.StreamResponse:
         request = call.request
@@ -176,13 +163,11 @@ def query_in_words(parameters: Query) -> bytes:
     except DnsWireError as error:
         raise HttpError(400, "bad_name", str(error)) from None
     qtype = _qtype(parameters.get("type", "") or "A")
-    flags = _QUERY_FLAGS_CD if _flag(parameters, "cd") else 0
-    dnssec_ok = 0x8000 if _flag(parameters, "do") else 0
-    header = bytes((0, 0, FLAG_RD, flags)) + (1).to_bytes(2, "big") + bytes(5) + b"\x01"
-    question = name + qtype.to_bytes(2, "big") + b"\x00\x01"
-    # EDNS with the largest size, so that the answer isn't truncated.
-    opt = b"\x00" + OPT.to_bytes(2, "big") + b"\xff\xff" + dnssec_ok.to_bytes(4, "big") + b"\x00\x00"
-    return header + question + opt
+    flags = _FLAGS["CD"] if _flag(parameters, "cd") else 0
+    dnssec_ok = wire.DNSSEC_OK if _flag(parameters, "do") else 0
+    header = struct.pack(">HBBHHHH", 0, wire.FLAG_RD, flags, 1, 0, 0, 1)
+    opt = struct.pack(">BHHIH", 0, wire.OPT, 65_535, dnssec_ok, 0)  # so large that no answer is truncated
+    return header + name + struct.pack(">HH", qtype, wire.CLASS_IN) + opt
 
 
 def _qtype(text: str) -> int:
@@ -191,7 +176,7 @@ def _qtype(text: str) -> int:
     if 1 <= number <= 65_535:
         return number
     if text.upper() in ("ANY", "*"):
-        return ANY
+        return wire.ANY
     try:
         return type_number(text)
     except InputError:
@@ -209,13 +194,13 @@ def _cache_control(reply: bytes) -> str:
     """How long HTTP caches may keep the answer (RFC 8484 §5.1): for the lowest TTL of its records; if there
     are none, for the negative TTL (RFC 2308 §5); a failure not at all."""
     rcode = reply[3] & 0x0F
-    if rcode not in (Rcode.NOERROR, Rcode.NXDOMAIN):
+    if rcode not in (wire.Rcode.NOERROR, wire.Rcode.NXDOMAIN):
         return "no-store"
-    answers, ttls = section_counts(reply)[1], []
-    for index, record in enumerate(read_records(reply, 2)):
+    answers, ttls = wire.section_counts(reply)[1], []
+    for index, record in enumerate(wire.read_records(reply, 2)):
         if index < answers:
             ttls.append(record.ttl)
-        elif record.rrtype == SOA:
+        elif record.rrtype == wire.SOA:
             minimum = int.from_bytes(reply[record.rdata_end - 4 : record.rdata_end], "big")
             ttls.append(min(record.ttl, minimum))
     return f"max-age={min(*ttls, DNS_CACHEABLE_S)}" if ttls else "no-store"
@@ -250,65 +235,44 @@ def _media_range(text: str) -> tuple[str, float]:
     return media_range, quality
 
 
-_FIXED_BYTES: Final = 4  # QTYPE and QCLASS
-_SECTIONS: Final = ("Answer", "Authority", "Additional")
-
-
-class _Record(msgspec.Struct):
-    name: str
-    type: int
-    TTL: int
-    data: str
-
-
 def json_of(message: bytes, *, quotes: bool = True) -> dict[str, Any]:
     """Convert a reply of our own, which is valid, to the JSON of public resolvers (not that of RFC 8427):
     `{"Status": 0, "TC": false, …, "Question": [{"name": "a.example.", "type": 1}], "Answer": [{"name":
     "a.example.", "type": 1, "TTL": 60, "data": "192.0.2.1"}]}`. `data` is in master file format, but without
     `quotes` the strings of a TXT are one text."""
-    questions, *counts = section_counts(message)
-    first, second = message[2], message[3]
-    said: dict[str, Any] = {
-        "Status": second & 0x0F,
-        "TC": bool(first & 0x02),
-        "RD": bool(first & 0x01),
-        "RA": bool(second & 0x80),
-        "AA": bool(first & 0x04),
-        "AD": bool(second & 0x20),
-        "CD": bool(second & 0x10),
-        "Question": [],
-    }
+    questions, *counts = wire.section_counts(message)
+    flags = int.from_bytes(message[2:4], "big")
+    said: dict[str, Any] = {"Status": flags & 0x0F}
+    said |= {name: bool(flags & bit) for name, bit in _FLAGS.items()}
+    said["Question"] = []
     offset = HEADER_BYTES
     for _ in range(questions):
         name, offset = read_name(message, offset)
         number = int.from_bytes(message[offset : offset + 2], "big")
         said["Question"].append({"name": name_to_text(name), "type": number})
-        offset += _FIXED_BYTES
+        offset += 4  # QTYPE and QCLASS
     comments: list[str] = []
     for section, count in zip(_SECTIONS, counts, strict=True):
-        records = []
         for _ in range(count):
-            record = read_record(message, offset)
+            record = wire.read_record(message, offset)
             offset = record.rdata_end
-            if record.rrtype == OPT:
+            if record.rrtype == wire.OPT:
                 said["Status"] |= record.ttl >> 24 << 4
                 comments += _extended_errors(message[record.rdata_start : record.rdata_end])
             else:
-                records.append(_shown(message, record, quotes))
-        if records:
-            said[section] = records
+                said.setdefault(section, []).append(_shown(message, record, quotes))
     if comments:
         said["Comment"] = "; ".join(comments)
     return said
 
 
-def _shown(message: bytes, record: RecordView, quotes: bool) -> _Record:
+def _shown(message: bytes, record: wire.RecordView, quotes: bool) -> dict[str, object]:
     try:
-        rdata = rdata_of(message, record)
+        rdata = wire.rdata_of(message, record)
     except DnsWireError:
         rdata = message[record.rdata_start : record.rdata_end]
-    data = _joined(rdata) if record.rrtype == TXT and not quotes else format_rdata(record.rrtype, rdata)
-    return _Record(name_to_text(record.owner), record.rrtype, record.ttl, data)
+    data = _joined(rdata) if record.rrtype == wire.TXT and not quotes else format_rdata(record.rrtype, rdata)
+    return {"name": name_to_text(record.owner), "type": record.rrtype, "TTL": record.ttl, "data": data}
 
 
 def _joined(txt: bytes) -> str:
@@ -321,12 +285,10 @@ def _joined(txt: bytes) -> str:
     return text.decode("utf-8", "replace")
 
 
-def _extended_errors(options: bytes) -> list[str]:
+def _extended_errors(options: bytes) -> Iterator[str]:
     """Extended DNS errors (RFC 8914) as text."""
-    found = []
-    for code, body in read_options(options):
-        if code == EDE_OPTION and len(body) >= 2:
+    for code, body in wire.read_options(options):
+        if code == wire.EDE_OPTION and len(body) >= 2:
             number = int.from_bytes(body[:2], "big")
             text = body[2:].decode("utf-8", "replace")
-            found.append(f"EDE {number}: {text}" if text else f"EDE {number}")
-    return found
+            yield f"EDE {number}: {text}" if text else f"EDE {number}"

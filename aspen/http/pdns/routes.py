@@ -120,11 +120,10 @@ class PowerDnsRoutes:
                     return []
                 return [forms.zone(zone, signed=bool(zone.signed), catalog=self._zones.catalog())]
         signed, catalog = {*self._zones.signed(), *self._zones.presigned()}, self._zones.catalog()
+        batches = Pace().batches(await readable_zones(self._zones, call.caller), limits.ZONE_SLICE)
         return [
             forms.zone(each, signed=each.apex in signed, catalog=catalog)
-            async for batch in Pace().batches(
-                await readable_zones(self._zones, call.caller), limits.ZONE_SLICE
-            )
+            async for batch in batches
             for each in batch
         ]
 

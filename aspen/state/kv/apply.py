@@ -26,50 +26,22 @@ from msgspec.structs import astuple
 
 from aspen import limits
 from aspen.state.apply import ApplyContext
-from aspen.state.kv.commands import (
-    Compare,
-    CompareTarget,
-    Comparison,
-    KvDelete,
-    KvDeleteRange,
-    KvIncrement,
-    KvIncrementResult,
-    KvOnce,
-    KvPlainResult,
-    KvRefused,
-    KvReplayed,
-    KvResult,
-    KvSet,
-    KvTxn,
-    KvTxnResult,
-    LeaseExpire,
-    LeaseGrant,
-    LeaseKeepAlive,
-    LeaseRevoke,
-    OpResult,
-    TxnDelete,
-    TxnGet,
-    TxnOp,
-    TxnPut,
-)
-from aspen.state.kv.leases import (
-    OWN,
-    apply_lease_expire,
-    apply_lease_grant,
-    apply_lease_keep_alive,
-    apply_lease_revoke,
-    grant,
-    move_to_lease,
-    takes_keys,
-)
-from aspen.state.kv.revisions import HEADER, U64, KvWriter, decode_entry, read_state
+from aspen.state.kv import commands as kv
+from aspen.state.kv import leases
+from aspen.state.kv.revisions import HEADER, U64, KvWriter, decode_entry, refused
 
 _INT64: Final = range(-(2**63), 2**63)
-_COMPARISONS: Final = {
-    Comparison.EQUAL: eq,
-    Comparison.NOT_EQUAL: ne,
-    Comparison.LESS: lt,
-    Comparison.GREATER: gt,
+_IN_HEADER: Final = (
+    kv.CompareTarget.CREATE_REVISION,
+    kv.CompareTarget.MOD_REVISION,
+    kv.CompareTarget.VERSION,
+    kv.CompareTarget.LEASE,
+)
+_COMPARISONS: Final[dict[kv.Comparison, Callable[[Any, Any], bool]]] = {
+    kv.Comparison.EQUAL: eq,
+    kv.Comparison.NOT_EQUAL: ne,
+    kv.Comparison.LESS: lt,
+    kv.Comparison.GREATER: gt,
 }
 _NUMBER_BYTES: Final = 20
 """Length of the longest decimal 64-bit integer, with its sign."""
@@ -85,48 +57,43 @@ class _Keys:
     def put(self, key: bytes, value: bytes, lease: int) -> None:
         old = self.writer.stored(key)
         self.writer.put(key, value, lease, old)
-        move_to_lease(self._context, key, _lease_of(old), lease)
+        leases.move_to_lease(self._context, key, _lease_of(old), lease)
 
     def delete(self, key: bytes) -> bool:
         """Whether there was such a key."""
         old = self.writer.stored(key)
         if old is not None:
             self.writer.delete(key, old)
-            move_to_lease(self._context, key, _lease_of(old), 0)
+            leases.move_to_lease(self._context, key, _lease_of(old), 0)
         return old is not None
-
-    def refused(self, code: str, reason: str) -> KvRefused:
-        return KvRefused(code, reason, self.writer.before.revision)
 
 
 def _lease_of(stored: bytes | None) -> int:
     return 0 if stored is None else int(HEADER.unpack_from(stored)[3])
 
 
-def apply_kv_set(context: ApplyContext, command: KvSet) -> KvResult | KvRefused:
+def apply_kv_set(context: ApplyContext, command: kv.KvSet) -> kv.KvResult | kv.KvRefused:
     keys, lease = _Keys(context), command.lease
-    if lease and not takes_keys(context, lease):
-        return keys.refused("lease_not_found", f"there is no lease {lease}")
+    if lease and not leases.takes_keys(context, lease):
+        return refused(context, "lease_not_found", f"there is no lease {lease}")
     if command.ttl_ms:
-        own = grant(context, command.ttl_ms, OWN)
+        own = leases.grant(context, command.ttl_ms, leases.OWN)
         if own is None:
-            return keys.refused("too_many", f"there are {limits.LEASES} leases already")
+            return refused(context, "too_many", f"there are {limits.LEASES} leases already")
         lease = own
-    # Of pairs with the same key, the last counts.
     for key, value in dict(command.pairs).items():
         keys.put(key, value, lease)
-    return KvResult(keys.writer.end(), keys.writer.changed, lease=lease if command.ttl_ms else 0)
+    return kv.KvResult(keys.writer.end(), keys.writer.changed, lease=lease if command.ttl_ms else 0)
 
 
-def apply_kv_delete(context: ApplyContext, command: KvDelete) -> KvResult:
-    """Delete the keys that exist. Deleting nothing leaves the revision where it was."""
+def apply_kv_delete(context: ApplyContext, command: kv.KvDelete) -> kv.KvResult:
     keys = _Keys(context)
     for key in command.keys:
         keys.delete(key)
-    return KvResult(keys.writer.end(), keys.writer.changed)
+    return kv.KvResult(keys.writer.end(), keys.writer.changed)
 
 
-def apply_kv_delete_range(context: ApplyContext, command: KvDeleteRange) -> KvResult:
+def apply_kv_delete_range(context: ApplyContext, command: kv.KvDeleteRange) -> kv.KvResult:
     keys = _Keys(context)
     cursor = context.txn.cursor(db=context.store.tables["kv"])
     start, end = command.start or b"\0", command.end
@@ -135,81 +102,69 @@ def apply_kv_delete_range(context: ApplyContext, command: KvDeleteRange) -> KvRe
         if end is not None and key >= end:
             break
         if keys.writer.deleted_enough:
-            return KvResult(keys.writer.end(), keys.writer.changed, more=True)
+            return kv.KvResult(keys.writer.end(), keys.writer.changed, more=True)
         keys.delete(key)
         start = key
-    return KvResult(keys.writer.end(), keys.writer.changed)
+    return kv.KvResult(keys.writer.end(), keys.writer.changed)
 
 
-def apply_kv_increment(context: ApplyContext, command: KvIncrement) -> KvIncrementResult | KvRefused:
+def apply_kv_increment(context: ApplyContext, command: kv.KvIncrement) -> kv.KvIncrementResult | kv.KvRefused:
     keys = _Keys(context)
     stored = keys.writer.stored(command.key)
     value = command.delta
     if stored is not None:
         text = stored[HEADER.size :]
         if len(text) > _NUMBER_BYTES or not text.removeprefix(b"-").isdigit():
-            return keys.refused("not_a_number", "the value is not a decimal integer")
+            return refused(context, "not_a_number", "the value is not a decimal integer")
         value += int(text)
     if value not in _INT64:
-        return keys.refused("not_a_number", "the sum is beyond a signed 64-bit integer")
+        return refused(context, "not_a_number", "the sum is beyond a signed 64-bit integer")
     keys.put(command.key, b"%d" % value, _lease_of(stored))
-    return KvIncrementResult(keys.writer.end(), value)
+    return kv.KvIncrementResult(keys.writer.end(), value)
 
 
 # --- transactions -------------------------------------------------------------------------------
 
 
-def apply_kv_txn(context: ApplyContext, command: KvTxn) -> KvTxnResult | KvRefused:
+def apply_kv_txn(context: ApplyContext, command: kv.KvTxn) -> kv.KvTxnResult | kv.KvRefused:
     keys = _Keys(context)
     succeeded = all(_holds(compare, keys.writer.stored(compare.key)) for compare in command.compares)
     branch = command.success if succeeded else command.failure
-    for lease in sorted({op.lease for op in branch if isinstance(op, TxnPut) and op.lease}):
-        if not takes_keys(context, lease):
-            return keys.refused("lease_not_found", f"there is no lease {lease}")
+    for lease in sorted({op.lease for op in branch if isinstance(op, kv.TxnPut) and op.lease}):
+        if not leases.takes_keys(context, lease):
+            return refused(context, "lease_not_found", f"there is no lease {lease}")
     if _result_bytes(keys, branch) > limits.KV_SCAN_BYTES:
-        return keys.refused(
-            "result_too_large", f"the transaction would get more than {limits.KV_SCAN_BYTES} bytes"
-        )
+        reason = f"the transaction would get more than {limits.KV_SCAN_BYTES} bytes"
+        return refused(context, "result_too_large", reason)
     outcomes = tuple(_carry_out(keys, op) for op in branch)
-    return KvTxnResult(keys.writer.end(), succeeded, outcomes, keys.writer.changed)
+    return kv.KvTxnResult(keys.writer.end(), succeeded, outcomes, keys.writer.changed)
 
 
-def _result_bytes(keys: _Keys, branch: tuple[TxnOp, ...]) -> int:
+def _result_bytes(keys: _Keys, branch: tuple[kv.TxnOp, ...]) -> int:
     """An upper bound of what the gets return: the present values and those that the transaction puts."""
-    gets = [op.key for op in branch if isinstance(op, TxnGet)]
-    put = sum(len(op.value) for op in branch if isinstance(op, TxnPut)) if gets else 0
+    gets = [op.key for op in branch if isinstance(op, kv.TxnGet)]
+    put = sum(len(op.value) for op in branch if isinstance(op, kv.TxnPut)) if gets else 0
     return put + sum(len(keys.writer.stored(key) or b"") for key in gets)
 
 
-def _carry_out(keys: _Keys, op: TxnOp) -> OpResult:
+def _carry_out(keys: _Keys, op: kv.TxnOp) -> kv.OpResult:
     match op:
-        case TxnGet(key=key):
+        case kv.TxnGet(key=key):
             stored = keys.writer.stored(key)
-            return OpResult(found=None if stored is None else astuple(decode_entry(key, stored)))
-        case TxnPut(key=key, value=value, lease=lease):
+            return kv.OpResult(found=None if stored is None else astuple(decode_entry(key, stored)))
+        case kv.TxnPut(key=key, value=value, lease=lease):
             keys.put(key, value, lease)
-            return OpResult(1)
-        case TxnDelete(key=key):
-            return OpResult(int(keys.delete(key)))
+            return kv.OpResult(1)
+        case kv.TxnDelete(key=key):
+            return kv.OpResult(int(keys.delete(key)))
 
 
-def _holds(compare: Compare, stored: bytes | None) -> bool:
-    left: Any
-    right: Any
-    if compare.target is CompareTarget.VALUE:
-        if stored is None:
-            return False
-        left, right = stored[HEADER.size :], compare.value
-    else:
-        create, modified, version, lease = (0, 0, 0, 0) if stored is None else HEADER.unpack_from(stored)
-        numbers = {
-            CompareTarget.VERSION: version,
-            CompareTarget.CREATE_REVISION: create,
-            CompareTarget.MOD_REVISION: modified,
-            CompareTarget.LEASE: lease,
-        }
-        left, right = numbers[compare.target], compare.number
-    return bool(_COMPARISONS[compare.comparison](left, right))
+def _holds(compare: kv.Compare, stored: bytes | None) -> bool:
+    holds = _COMPARISONS[compare.comparison]
+    if compare.target is kv.CompareTarget.VALUE:
+        return stored is not None and holds(stored[HEADER.size :], compare.value)
+    numbers = (0, 0, 0, 0) if stored is None else HEADER.unpack_from(stored)
+    return holds(numbers[_IN_HEADER.index(compare.target)], compare.number)
 
 
 # --- idempotency keys ---------------------------------------------------------------------------
@@ -217,10 +172,10 @@ def _holds(compare: Compare, stored: bytes | None) -> bool:
 _DIGEST_BYTES: Final = 16
 _HEAD: Final = struct.Struct(f">Q{_DIGEST_BYTES}s")
 _ENCODER: Final = msgspec.msgpack.Encoder()
-_RESULTS: Final[msgspec.msgpack.Decoder[KvPlainResult]] = msgspec.msgpack.Decoder(KvPlainResult)
+_RESULTS: Final[msgspec.msgpack.Decoder[kv.KvPlainResult]] = msgspec.msgpack.Decoder(kv.KvPlainResult)
 
 
-def apply_once(context: ApplyContext, once: KvOnce) -> KvPlainResult | KvReplayed:
+def apply_once(context: ApplyContext, once: kv.KvOnce) -> kv.KvPlainResult | kv.KvReplayed:
     """Apply the command, or repeat its earlier result."""
     store, txn = context.store, context.txn
     table = store.tables["requests"]
@@ -229,19 +184,17 @@ def apply_once(context: ApplyContext, once: KvOnce) -> KvPlainResult | KvReplaye
     known = txn.get(once.request_id, db=table)
     if known is not None and _HEAD.unpack_from(known)[0] + limits.KV_REQUEST_MS > context.time_ms:
         if _HEAD.unpack_from(known)[1] != digest:
-            revision = read_state(store, txn).revision
-            return KvRefused("request_reused", "the idempotency key stood for another request", revision)
-        return KvReplayed(_RESULTS.decode(known[_HEAD.size :]))
+            return refused(context, "request_reused", "the idempotency key stood for another request")
+        return kv.KvReplayed(_RESULTS.decode(known[_HEAD.size :]))
     if known is not None:
         _remove_request(context, known[: U64.size] + once.request_id)
     elif txn.stat(table)["entries"] >= limits.KV_REQUESTS:
-        reason = f"{limits.KV_REQUESTS} requests are remembered; try again later"
-        return KvRefused("too_many", reason, read_state(store, txn).revision)
-    result: KvPlainResult = HANDLERS[type(once.command)](context, once.command)
+        return refused(context, "too_many", f"{limits.KV_REQUESTS} requests are remembered; try again later")
+    result: kv.KvPlainResult = HANDLERS[type(once.command)](context, once.command)
     encoded = _ENCODER.encode(result)
     if len(encoded) > limits.KV_REQUEST_RESULT_BYTES:
         reason = "the request was carried out before, but its answer was too long to be remembered"
-        encoded = _ENCODER.encode(KvRefused("result_too_large", reason, read_state(store, txn).revision))
+        encoded = _ENCODER.encode(refused(context, "result_too_large", reason))
     txn.put(once.request_id, _HEAD.pack(context.time_ms, digest) + encoded, db=table)
     txn.put(U64.pack(context.time_ms) + once.request_id, b"", db=store.tables["requests_by_time"])
     return result
@@ -264,18 +217,15 @@ def _remove_request(context: ApplyContext, time_key: bytes) -> None:
     context.txn.delete(time_key[U64.size :], db=context.store.tables["requests"])
 
 
-# --- all commands -------------------------------------------------------------------------------
-
-
 HANDLERS: Final[dict[type, Callable[[ApplyContext, Any], Any]]] = {
-    KvSet: apply_kv_set,
-    KvDelete: apply_kv_delete,
-    KvDeleteRange: apply_kv_delete_range,
-    KvTxn: apply_kv_txn,
-    KvIncrement: apply_kv_increment,
-    LeaseGrant: apply_lease_grant,
-    LeaseKeepAlive: apply_lease_keep_alive,
-    LeaseRevoke: apply_lease_revoke,
-    LeaseExpire: apply_lease_expire,
-    KvOnce: apply_once,
+    kv.KvSet: apply_kv_set,
+    kv.KvDelete: apply_kv_delete,
+    kv.KvDeleteRange: apply_kv_delete_range,
+    kv.KvTxn: apply_kv_txn,
+    kv.KvIncrement: apply_kv_increment,
+    kv.LeaseGrant: leases.apply_lease_grant,
+    kv.LeaseKeepAlive: leases.apply_lease_keep_alive,
+    kv.LeaseRevoke: leases.apply_lease_revoke,
+    kv.LeaseExpire: leases.apply_lease_expire,
+    kv.KvOnce: apply_once,
 }

@@ -136,17 +136,8 @@ class LeaseExpire(msgspec.Struct, frozen=True, tag=26, array_like=True, forbid_u
     leases: tuple[tuple[int, int], ...]
 
 
-KvPlainCommand = (
-    KvSet
-    | KvDelete
-    | KvDeleteRange
-    | KvTxn
-    | KvIncrement
-    | LeaseGrant
-    | LeaseKeepAlive
-    | LeaseRevoke
-    | LeaseExpire
-)
+_LeaseCommand = LeaseGrant | LeaseKeepAlive | LeaseRevoke | LeaseExpire
+KvPlainCommand = KvSet | KvDelete | KvDeleteRange | KvTxn | KvIncrement | _LeaseCommand
 
 
 class KvOnce(msgspec.Struct, frozen=True, tag=30, array_like=True, forbid_unknown_fields=True):
@@ -246,13 +237,11 @@ def is_as_expected(key: bytes, *, value: bytes | None = None, mod_revision: int 
 
 def compare_and_swap(expected: Compare, value: bytes, lease: int = 0) -> KvTxn:
     """If the comparison fails, the result has the entry."""
-    key = expected.key
-    return KvTxn((expected,), (TxnPut(key, value, lease),), (TxnGet(key),))
+    return KvTxn((expected,), (TxnPut(expected.key, value, lease),), (TxnGet(expected.key),))
 
 
 def compare_and_delete(expected: Compare) -> KvTxn:
-    key = expected.key
-    return KvTxn((expected,), (TxnDelete(key),), (TxnGet(key),))
+    return KvTxn((expected,), (TxnDelete(expected.key),), (TxnGet(expected.key),))
 
 
 def batch(pairs: Iterable[tuple[bytes, bytes]], deletes: Iterable[bytes], lease: int = 0) -> KvTxn:
@@ -329,8 +318,7 @@ def _validate_txn(txn: KvTxn) -> None:
                 f"{len(part)} comparisons or operations in a part of a transaction; "
                 f"at most {limits.KV_BATCH_KEYS} are allowed"
             )
-    if not (txn.success or txn.failure):
-        raise KeyValueStoreError.InvalidRequest("a transaction without an operation")
+    _require(bool(txn.success or txn.failure), "a transaction without an operation")
     for compare in txn.compares:
         validate_key(compare.key)
         _validate_value(compare.value)

@@ -7,9 +7,7 @@
     leases_by_renewal  log index of the last renewal ‖ lease → –
 
 The state doesn't say when a lease ends, only at which log index it was last renewed. The leader counts the
-time since each renewal with its own monotonic clock (`aspen.state.lease_expiry`) and proposes to end expired
-leases, with the index of that renewal. So no step of any node's clock ends a lease early. A new leader sees
-all renewals for the first time and gives each lease its full time again.
+time since then (`aspen.state.lease_expiry`).
 
 A lease's number is the log index of its grant. It is never reused and grows, so it is a fencing token too.
 
@@ -25,16 +23,9 @@ from typing import Final, NamedTuple
 
 from aspen import limits
 from aspen.state.apply import ApplyContext
-from aspen.state.kv.commands import (
-    KvRefused,
-    LeaseExpire,
-    LeaseGrant,
-    LeaseKeepAlive,
-    LeaseResult,
-    LeaseRevoke,
-)
-from aspen.state.kv.revisions import U64, KvWriter, read_state
-from aspen.state.store.environment import TableStore, Txn, pairs_under
+from aspen.state.kv import commands as kv
+from aspen.state.kv.revisions import U64, KvWriter, read_state, refused
+from aspen.state.store.environment import StoreReader, TableStore, Txn, pairs_under
 
 _LEASE: Final = struct.Struct(">QQQQB")
 OWN: Final = 1
@@ -75,13 +66,12 @@ def _remove(context: ApplyContext, lease: KvLease) -> None:
     context.txn.delete(_renewal_key(lease), db=tables["leases_by_renewal"])
 
 
-def _renew(context: ApplyContext, lease: KvLease, flags: int) -> KvLease:
+def _renew(context: ApplyContext, lease: KvLease, flags: int) -> None:
     table = context.store.tables["leases_by_renewal"]
     context.txn.delete(_renewal_key(lease), db=table)
     renewed = lease._replace(renewed_index=context.index, renewed_at_ms=context.time_ms, flags=flags)
     context.txn.put(_renewal_key(renewed), b"", db=table)
     _put(context, renewed)
-    return renewed
 
 
 def grant(context: ApplyContext, ttl_ms: int, flags: int = 0) -> int | None:
@@ -117,18 +107,15 @@ def move_to_lease(context: ApplyContext, key: bytes, old: int, new: int) -> None
         _put(context, lease._replace(keys=lease.keys + 1))
 
 
-# --- commands -----------------------------------------------------------------------------------
+def apply_lease_grant(context: ApplyContext, command: kv.LeaseGrant) -> kv.LeaseResult | kv.KvRefused:
+    if (lease := grant(context, command.ttl_ms)) is None:
+        return refused(context, "too_many", f"there are {limits.LEASES} leases already")
+    return kv.LeaseResult(lease, command.ttl_ms, read_state(context.store, context.txn).revision)
 
 
-def apply_lease_grant(context: ApplyContext, command: LeaseGrant) -> LeaseResult | KvRefused:
-    revision = read_state(context.store, context.txn).revision
-    lease = grant(context, command.ttl_ms)
-    if lease is None:
-        return KvRefused("too_many", f"there are {limits.LEASES} leases already", revision)
-    return LeaseResult(lease, command.ttl_ms, revision)
-
-
-def apply_lease_keep_alive(context: ApplyContext, command: LeaseKeepAlive) -> LeaseResult | KvRefused:
+def apply_lease_keep_alive(
+    context: ApplyContext, command: kv.LeaseKeepAlive
+) -> kv.LeaseResult | kv.KvRefused:
     """Renew those leases that exist. If none does, the command is refused."""
     revision = read_state(context.store, context.txn).revision
     renewed: list[int] = []
@@ -140,29 +127,28 @@ def apply_lease_keep_alive(context: ApplyContext, command: LeaseKeepAlive) -> Le
             renewed.append(number)
             ttl_ms = lease.ttl_ms
     if not renewed:
-        return KvRefused("lease_not_found", _no_lease(command.leases[0]), revision)
+        return _no_lease(context, command.leases[0])
     only = command.leases[0] if len(command.leases) == 1 else 0
-    return LeaseResult(only, ttl_ms if only else 0, revision, renewed=tuple(renewed))
+    return kv.LeaseResult(only, ttl_ms if only else 0, revision, renewed=tuple(renewed))
 
 
-def apply_lease_revoke(context: ApplyContext, command: LeaseRevoke) -> LeaseResult | KvRefused:
+def apply_lease_revoke(context: ApplyContext, command: kv.LeaseRevoke) -> kv.LeaseResult | kv.KvRefused:
     lease = read_lease(context.store, context.txn, command.lease)
     if lease is None:
-        revision = read_state(context.store, context.txn).revision
-        return KvRefused("lease_not_found", _no_lease(command.lease), revision)
+        return _no_lease(context, command.lease)
     writer = KvWriter(context.store, context.txn)
     _end(context, writer, lease)
-    return LeaseResult(command.lease, 0, writer.end(), writer.changed)
+    return kv.LeaseResult(command.lease, 0, writer.end(), writer.changed)
 
 
-def apply_lease_expire(context: ApplyContext, command: LeaseExpire) -> LeaseResult:
+def apply_lease_expire(context: ApplyContext, command: kv.LeaseExpire) -> kv.LeaseResult:
     """End leases, except those renewed after the renewal that the command names."""
     writer = KvWriter(context.store, context.txn)
     for number, renewed_index in command.leases:
         lease = read_lease(context.store, context.txn, number)
         if lease is not None and lease.renewed_index == renewed_index and not writer.deleted_enough:
             _end(context, writer, lease)
-    return LeaseResult(0, 0, writer.end(), writer.changed)
+    return kv.LeaseResult(0, 0, writer.end(), writer.changed)
 
 
 def _end(context: ApplyContext, writer: KvWriter, lease: KvLease) -> None:
@@ -186,19 +172,12 @@ def _end(context: ApplyContext, writer: KvWriter, lease: KvLease) -> None:
     _remove(context, lease)
 
 
-def _no_lease(lease: int) -> str:
-    return f"there is no lease {lease}: never granted, expired or revoked"
+def _no_lease(context: ApplyContext, lease: int) -> kv.KvRefused:
+    reason = f"there is no lease {lease}: never granted, expired or revoked"
+    return refused(context, "lease_not_found", reason)
 
 
-# --- reading ------------------------------------------------------------------------------------
-
-
-class LmdbLeases:
-    __slots__ = ("_store",)
-
-    def __init__(self, store: TableStore) -> None:
-        self._store = store
-
+class LmdbLeases(StoreReader):
     def get(self, lease: int) -> KvLease | None:
         with self._store.read() as txn:
             return read_lease(self._store, txn, lease)

@@ -25,7 +25,7 @@ from aspen.state.kv.revisions import (
     read_state,
     revision_after_loss,
 )
-from aspen.state.store.environment import TableStore, Txn, pairs_under
+from aspen.state.store.environment import StoreReader, TableStore, Txn, pairs_under
 
 
 class KvEvent(NamedTuple):
@@ -84,9 +84,6 @@ def event_at(store: TableStore, txn: Txn, event_key: bytes, event: bytes) -> KvE
     return KvEvent(KvChange.PUT, decode_entry(key, stored))
 
 
-_unpack = HEADER.unpack_from
-
-
 class KvRange(NamedTuple):
     """Keys from `start` on and before `end`; without an end, to the last."""
 
@@ -97,6 +94,10 @@ class KvRange(NamedTuple):
 
     def has(self, key: bytes) -> bool:
         return key >= self.start and (self.end is None or key < self.end)
+
+    def rest(self, key: bytes) -> KvRange:
+        """From `key` on."""
+        return self._replace(end=key + b"\0") if self.descending else self._replace(start=key)
 
 
 def under(prefix: bytes, *, after: bytes | None = None, descending: bool = False) -> KvRange:
@@ -133,12 +134,7 @@ class KvEvents(NamedTuple):
     """The batches are complete up to this revision."""
 
 
-class LmdbKv:
-    __slots__ = ("_store",)
-
-    def __init__(self, store: TableStore) -> None:
-        self._store = store
-
+class LmdbKv(StoreReader):
     def state(self) -> KvState:
         with self._store.read() as txn:
             return read_state(self._store, txn)
@@ -189,7 +185,7 @@ class LmdbKv:
         store = self._store
         entries: list[KvEntry] = []
         left = min(max_bytes, limits.KV_SLICE_BYTES)
-        value_end = HEADER.size if keys_only else None
+        value_end, unpack = HEADER.size if keys_only else None, HEADER.unpack_from
         with store.read() as txn:
             state = read_state(store, txn)
             at = self._checked(txn, state, revision)
@@ -202,11 +198,11 @@ class LmdbKv:
                     left -= len(stored or b"")
                 left -= len(key) + len(newest or b"")
                 if stored is not None:
-                    entries.append(KvEntry(key, stored[HEADER.size : value_end], *_unpack(stored)))
+                    entries.append(KvEntry(key, stored[HEADER.size : value_end], *unpack(stored)))
                 if left <= 0 or len(entries) == limit:
                     break
             following = next(pairs, None)
-        return KvSlice(entries, None if following is None else _rest(range_, following[0]), at)
+        return KvSlice(entries, None if following is None else range_.rest(following[0]), at)
 
     def has_as_many(self, range_: KvRange, count: int) -> bool:
         """Whether a range has at least so many keys: a few thousand at most, for they are counted."""
@@ -302,13 +298,6 @@ def compacted(revision: int, state: KvState) -> KeyValueStoreError:
     )
 
 
-def _rest(range_: KvRange, key: bytes) -> KvRange:
-    """The range from `key` on."""
-    if range_.descending:
-        return range_._replace(end=key + b"\0")
-    return range_._replace(start=key)
-
-
 def _walk(cursor: Any, range_: KvRange) -> Iterator[tuple[bytes, bytes]]:
     start, end, descending = range_
     if descending:
@@ -329,13 +318,8 @@ def _walk(cursor: Any, range_: KvRange) -> Iterator[tuple[bytes, bytes]]:
         there = cursor.next()
 
 
-class LmdbTexts:
+class LmdbTexts(StoreReader):
     """Keys as DNS shows them (`aspen.dns.answer.kv_zone.Texts`)."""
-
-    __slots__ = ("_store",)
-
-    def __init__(self, store: TableStore) -> None:
-        self._store = store
 
     def value(self, key: bytes) -> bytes | None:
         with self._store.read() as txn:

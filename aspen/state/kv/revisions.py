@@ -32,6 +32,8 @@ from typing import Any, Final, NamedTuple
 
 from aspen import limits
 from aspen.kv_types import KvEntry
+from aspen.state.apply import ApplyContext
+from aspen.state.kv.commands import KvRefused
 from aspen.state.store.environment import TableStore, Txn
 
 HEADER: Final = struct.Struct(">QQQQ")
@@ -69,8 +71,8 @@ def decode_entry(key: bytes, stored: bytes) -> KvEntry:
     return KvEntry(key, stored[HEADER.size :], *HEADER.unpack_from(stored))
 
 
-def _event_cost(key: bytes, kept_bytes: int) -> int:
-    return _EVENT_BYTES + len(key) + kept_bytes
+def refused(context: ApplyContext, code: str, reason: str) -> KvRefused:
+    return KvRefused(code, reason, read_state(context.store, context.txn).revision)
 
 
 class KvWriter:
@@ -79,14 +81,14 @@ class KvWriter:
     def __init__(self, store: TableStore, txn: Txn) -> None:
         self._store = store
         self._txn = txn
-        self.before = read_state(store, txn)
-        self.revision = self.before.revision + 1
+        self._before = read_state(store, txn)
+        self.revision = self._before.revision + 1
         """The revision of this command's changes."""
         self._packed = U64.pack(self.revision)
         self.changed = 0
         self._deleted_bytes = 0
-        self._events = self.before.events
-        self._bytes = self.before.event_bytes
+        self._events = self._before.events
+        self._bytes = self._before.event_bytes
 
     @property
     def deleted_enough(self) -> bool:
@@ -131,14 +133,14 @@ class KvWriter:
             self._txn.put(U64.pack(replaced) + key, old, db=tables["kv_history"])
         self._txn.put(self._packed + key, EVENT.pack(change, replaced, kept_bytes), db=tables["kv_events"])
         self._events += 1
-        self._bytes += _event_cost(key, kept_bytes)
+        self._bytes += _EVENT_BYTES + len(key) + kept_bytes
         self.changed += 1
 
     def end(self) -> int:
         """Finish the command; return the store's revision after it."""
         if not self.changed:
-            return self.before.revision
-        compacted = self.before.compacted
+            return self._before.revision
+        compacted = self._before.compacted
         if self._events > limits.KV_HISTORY_EVENTS or self._bytes > limits.KV_HISTORY_BYTES:
             compacted = self._collect(compacted)
         state = _STATE.pack(self.revision, compacted, self._events, self._bytes)
@@ -165,7 +167,7 @@ class KvWriter:
                 txn.delete(key, db=tables["kv_tombstones"])
             compacted = U64.unpack(packed)[0]
             self._events -= 1
-            self._bytes -= _event_cost(key, kept_bytes)
+            self._bytes -= _EVENT_BYTES + len(key) + kept_bytes
         return compacted
 
 
@@ -192,15 +194,14 @@ def move_on(txn: Txn, tables: Mapping[str, Any], index: int) -> int:
 
 
 def gaps(store: TableStore, txn: Txn) -> list[Gap]:
-    known = txn.get(_GAPS_KEY, db=store.tables["machine"])
-    return [] if known is None else [Gap(*numbers) for numbers in _GAP.iter_unpack(known)]
+    known = txn.get(_GAPS_KEY, b"", store.tables["machine"])
+    return [Gap(*numbers) for numbers in _GAP.iter_unpack(known)]
 
 
 def revision_after_loss(store: TableStore, txn: Txn, revision: int) -> int:
     """If the change of this revision was lost, the first revision after the gap; else 0."""
-    return next(
-        (gap.next_revision for gap in gaps(store, txn) if gap.revision < revision < gap.next_revision), 0
-    )
+    after = (gap.next_revision for gap in gaps(store, txn) if gap.revision < revision < gap.next_revision)
+    return next(after, 0)
 
 
 def index_was_lost(store: TableStore, txn: Txn, index: int) -> bool:

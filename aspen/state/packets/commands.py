@@ -95,6 +95,9 @@ class ExpireResult(msgspec.Struct, frozen=True):
     """Whether the limit was reached."""
 
 
+PacketCommandResult = PacketResult | PacketsResult | ExpireResult
+
+
 def validate_packet_command(command: PacketCommand) -> None:
     """Raises `CommandError`."""
     match command:

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from aspen.limits import PKARR_EVENTS
 from aspen.state.apply import ApplyContext
 from aspen.state.kv.revisions import index_was_lost
-from aspen.state.store.environment import TableStore
+from aspen.state.store.environment import StoreReader
 
 _INDEX: Final = struct.Struct(">Q")
 _HEAD: Final = struct.Struct(">BQ")
@@ -69,14 +69,7 @@ def append_events(context: ApplyContext, rows: Sequence[bytes]) -> None:
         txn.delete(bytes(cursor.key()), db=table)
 
 
-class LmdbPacketEvents:
-    """Reads events from the local replica."""
-
-    __slots__ = ("_store",)
-
-    def __init__(self, store: TableStore) -> None:
-        self._store = store
-
+class LmdbPacketEvents(StoreReader):
     def page(self, from_index: int, limit: int) -> EventPage | None:
         """Up to `limit` events from a log index on, and then the rest of the last entry's.
 

@@ -29,6 +29,7 @@ from aspen.limits import (
 from aspen.state.apply import ApplyContext
 from aspen.state.packets.commands import (
     ExpireResult,
+    PacketCommandResult,
     PacketDelete,
     PacketOutcome,
     PacketPut,
@@ -99,14 +100,13 @@ def encode_record(record: PacketRecord) -> bytes:
 
 def apply_packet_put(context: ApplyContext, command: PacketPut) -> PacketResult:
     """Store a packet unless a more recent one is stored. If it is the same one, only its time of publication
-    is updated. Deterministic."""
+    is updated."""
     result, event = _put(context, command)
     append_events(context, event)
     return result
 
 
 def apply_packets_put(context: ApplyContext, command: PacketsPut) -> PacketsResult:
-    """Deterministic."""
     done = [_put(context, PacketPut(public_key, payload)) for public_key, payload in command.packets]
     append_events(context, [row for _, event in done for row in event])
     return PacketsResult(tuple([result for result, _ in done]))
@@ -148,7 +148,7 @@ def _put(context: ApplyContext, command: PacketPut) -> tuple[PacketResult, Seque
 
 
 def apply_packet_replace(context: ApplyContext, command: PacketReplace) -> PacketResult:
-    """Apply a `PacketPut` if the packet to be replaced is the one that is stored. Deterministic."""
+    """Apply a `PacketPut` if the packet to be replaced is the one that is stored."""
     key, payload = command.public_key, command.payload
     value = context.txn.get(key, db=context.store.tables["packets"])
     if value is not None:
@@ -163,7 +163,7 @@ def apply_packet_replace(context: ApplyContext, command: PacketReplace) -> Packe
 
 
 def apply_packet_delete(context: ApplyContext, command: PacketDelete) -> PacketResult:
-    """Replace a packet by a tombstone without payload. Deterministic."""
+    """Replace a packet by a tombstone without payload."""
     txn, tables = context.txn, context.store.tables
     packets, by_age = tables["packets"], tables["packets_by_age"]
     key = command.public_key
@@ -184,8 +184,7 @@ def apply_packet_delete(context: ApplyContext, command: PacketDelete) -> PacketR
 
 
 def apply_packets_expire(context: ApplyContext, command: PacketsExpire) -> ExpireResult:
-    """Remove what was last published before the times given, the oldest first, up to the limit.
-    Deterministic."""
+    """Remove what was last published before the times given, the oldest first, up to the limit."""
     txn, tables = context.txn, context.store.tables
     packets, by_age = tables["packets"], tables["packets_by_age"]
     expired: list[bytes] = []
@@ -263,8 +262,6 @@ def system_wall_ms() -> int:
 class LmdbPackets:
     """Reads packets from the local replica."""
 
-    __slots__ = ("_store",)
-
     def __init__(self, store: TableStore) -> None:
         self._store = store
 
@@ -315,14 +312,12 @@ class PacketUsage(NamedTuple):
 class LmdbRecords:
     """Prepared DNS answers by key (a `cluster_records.PacketSource`), except those of expired packets."""
 
-    __slots__ = ("_life", "_retention_ms", "_store", "_wall_ms")
-
     def __init__(
         self, store: TableStore, life: PacketLife, wall_ms: Callable[[], int] = system_wall_ms
     ) -> None:
         self._store = store
         self._life = life
-        self._retention_ms = self._life.retention_ms
+        self._retention_ms = life.retention_ms
         self._wall_ms = wall_ms
 
     def packet_answers(self, public_key: bytes) -> bytes | None:
@@ -348,16 +343,12 @@ class SnapshotRecords:
     caller must release it whenever data has changed, and every second.
     """
 
-    __slots__ = ("_get", "_life", "_oldest", "_store", "_wall_ms")
-
     def __init__(
         self, store: TableStore, life: PacketLife, wall_ms: Callable[[], int] = system_wall_ms
     ) -> None:
-        """`life` without strict TTLs."""
         self._store = store
+        invariant(not life.strict_ttl, "strict TTLs need the current time: reads can't share a transaction")
         self._life = life
-        reason = "strict TTLs need the current time, so reads can't share a transaction"
-        invariant(not self._life.strict_ttl, reason)
         self._wall_ms = wall_ms
         self._oldest = b""
         self._get: Callable[[bytes], bytes | None] = self._begin
@@ -392,7 +383,7 @@ def _answers_still_valid(record: PacketRecord, age_ms: int) -> bytes | None:
     return build_ready_answers(message, encode_key(record.public_key).encode(), expired_ms=age_ms)
 
 
-HANDLERS: Final[dict[type, Callable[[ApplyContext, Any], PacketResult | PacketsResult | ExpireResult]]] = {
+HANDLERS: Final[dict[type, Callable[[ApplyContext, Any], PacketCommandResult]]] = {
     PacketPut: apply_packet_put,
     PacketsPut: apply_packets_put,
     PacketReplace: apply_packet_replace,

@@ -19,9 +19,9 @@ from __future__ import annotations
 
 import struct
 import zlib
+from collections import Counter
 from collections.abc import Iterator
-from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 import blake3
 import msgspec
@@ -88,12 +88,10 @@ class Trailer(msgspec.Struct, frozen=True):
     """BLAKE3 of the file before the trailer."""
 
 
-@dataclass(frozen=True, slots=True)
-class ReadChunk:
-    """A chunk and its offset in the file."""
-
+class ReadChunk(NamedTuple):
     chunk: Chunk
     offset: int
+    """In the file."""
 
 
 class Encoder:
@@ -136,15 +134,14 @@ class Decoder:
         """The number of bytes that were read and are valid."""
         self.chunks = 0
         self.pairs = 0
-        self._table_pairs: dict[str, int] = {}
+        self._table_pairs = Counter[str]()
         self._buffer = bytearray()
         self._total = blake3.blake3()
-        self._begun = False
 
     def feed(self, data_untrusted: bytes) -> Iterator[ReadChunk]:
         """Add bytes of the file. Returns the chunks that are complete now. Raises `BackupError`."""
         self._buffer += data_untrusted
-        if not self._begun:
+        if not self.offset:
             if len(self._buffer) < _OPENING.size:
                 return
             self._open()
@@ -160,7 +157,7 @@ class Decoder:
         """Call this at the end of the file. Raises `BackupError` if it is incomplete."""
         if self.trailer is None:
             end = self.offset + len(self._buffer)
-            if not self._begun:
+            if not self.offset:
                 raise BackupError("not a backup of Aspen: the file is too short", end)
             raise BackupError(f"the file is cut short, in {self._where()} which begins at {self.offset}", end)
         return self.trailer
@@ -174,7 +171,6 @@ class Decoder:
             raise BackupError("not a backup of Aspen")
         if version != VERSION:
             raise BackupError(f"a backup of format {version}; this version reads {VERSION}", len(MAGIC))
-        self._begun = True
         self._take(_OPENING.size)
 
     def _take(self, size: int) -> bytes:
@@ -194,7 +190,7 @@ class Decoder:
         if kind == _CHUNK:
             yield ReadChunk(self._chunk(body, name, start), start)
         elif kind == _HEADER:
-            self._read_header(body, start)
+            self.header = _header(body, start)
         else:
             self._read_trailer(body, start, before)
 
@@ -213,13 +209,6 @@ class Decoder:
             raise BackupError(f"a {_KINDS[kind]} of {length} bytes, more than {limit}", self.offset)
         return kind, number, length
 
-    def _read_header(self, body: bytes, start: int) -> None:
-        header = _decoded(body, Header, "header", start)
-        unknown = [name for name in header.tables if name not in STATE_TABLES]
-        if unknown:
-            raise BackupError(f"it has tables that this version does not know: {', '.join(unknown)}", start)
-        self.header = header
-
     def _chunk(self, body: bytes, name: str, start: int) -> Chunk:
         inflate = zlib.decompressobj()
         try:
@@ -235,7 +224,7 @@ class Decoder:
         table = tables[chunk.table]
         self.chunks += 1
         self.pairs += len(chunk.pairs)
-        self._table_pairs[table] = self._table_pairs.get(table, 0) + len(chunk.pairs)
+        self._table_pairs[table] += len(chunk.pairs)
         # By this version's tables from here on.
         return msgspec.structs.replace(chunk, table=STATE_TABLES.index(table))
 
@@ -247,6 +236,13 @@ class Decoder:
         if (trailer.chunks, trailer.pairs) != (self.chunks, self.pairs) or told != self._table_pairs:
             raise BackupError("chunks are missing: there are fewer pairs than the header says", start)
         self.trailer = trailer
+
+
+def _header(body: bytes, start: int) -> Header:
+    header = _decoded(body, Header, "header", start)
+    if unknown := [name for name in header.tables if name not in STATE_TABLES]:
+        raise BackupError(f"it has tables that this version does not know: {', '.join(unknown)}", start)
+    return header
 
 
 def _decoded(body: bytes, kind: type[T], name: str, start: int) -> T:

@@ -41,12 +41,8 @@ class Chunk(msgspec.Struct, frozen=True, array_like=True):
         return Position(self.sequence + 1, self.table, self.pairs[-1][0])
 
 
-_ENCODER: Final = msgspec.msgpack.Encoder()
-_DECODER: Final = msgspec.msgpack.Decoder(Chunk)
-
-
 def encode_chunk(chunk: Chunk) -> bytes:
-    data = _ENCODER.encode(chunk)
+    data = msgspec.msgpack.encode(chunk)
     return _CHECKSUM.pack(zlib.crc32(data)) + data
 
 
@@ -58,7 +54,7 @@ def decode_chunk(frame_untrusted: bytes) -> Chunk:
     if _CHECKSUM.unpack_from(frame_untrusted)[0] != zlib.crc32(data):
         raise StorageError("a snapshot chunk's checksum does not match")
     try:
-        chunk = _DECODER.decode(data)
+        chunk = msgspec.msgpack.decode(data, type=Chunk)
     except UNDECODABLE as error:
         raise StorageError(f"not a snapshot chunk: {error}") from None
     if not chunk.pairs or not 0 <= chunk.table < len(STATE_TABLES):
@@ -73,8 +69,8 @@ def count_pairs(txn: Txn, tables: dict[str, Any]) -> int:
 
 def read_chunk(txn: Txn, tables: dict[str, Any], position: Position) -> Chunk | None:
     """The chunk at `position`; None at the end."""
-    table, after = position.table, position.after
-    while table < len(STATE_TABLES):
+    for table in range(position.table, len(STATE_TABLES)):
+        after = position.after if table == position.table else None
         cursor = txn.cursor(db=tables[STATE_TABLES[table]])
         found = cursor.first() if after is None else cursor.set_range(after + b"\0")
         pairs: list[tuple[bytes, bytes]] = []
@@ -86,7 +82,6 @@ def read_chunk(txn: Txn, tables: dict[str, Any], position: Position) -> Chunk | 
             found = cursor.next()
         if pairs:
             return Chunk(position.sequence, table, tuple(pairs))
-        table, after = table + 1, None
     return None
 
 

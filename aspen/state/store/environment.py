@@ -44,8 +44,9 @@ import sys
 import threading
 import time
 import zlib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
 from mmap import mmap
 from operator import itemgetter
 from pathlib import Path
@@ -74,7 +75,7 @@ class DurableRoot:
         self._environment = environment
         self._meta_bytes = 2 * environment.stat()["psize"]
         found = _read(folder / ROOT_FILE)
-        self._number, self._saved = found if found is not None else (0, b"")
+        self._number, self._saved = found or (0, b"")
         self._data = os.open(folder / "data.mdb", os.O_RDONLY | os.O_CLOEXEC)
         self._file = os.open(folder / ROOT_FILE, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
         if found is None:
@@ -238,16 +239,18 @@ FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 class TableStore(Protocol):
     """The parts of a store that the state machine and its readers use."""
 
-    @property
-    def tables(self) -> Mapping[str, Any]: ...
-
-    @property
-    def packets_table(self) -> Any: ...
-
-    @property
-    def environment(self) -> Any: ...
+    tables: dict[str, Any]
+    packets_table: Any
+    environment: Any
 
     def read(self) -> Txn: ...
+
+
+class StoreReader:
+    """Base of the classes that read a part of the local replica."""
+
+    def __init__(self, store: TableStore) -> None:
+        self._store = store
 
 
 SCHEMA: Final = 3
@@ -256,34 +259,16 @@ SCHEMA_WITH_LOG: Final = 2
 """The schema of version 0.1.0, with the Raft log in LMDB. `aspen.raft.node.storage` moves it to files."""
 STATE_SCHEMA: Final = 2
 """The schema of `STATE_TABLES`, which a backup contains."""
-KV_TABLES: Final = (
-    "kv",
-    "kv_events",
-    "kv_history",
-    "kv_tombstones",
-    "leases",
-    "lease_keys",
-    "leases_by_renewal",
-    "requests",
-    "requests_by_time",
-)
-STATE_TABLES: Final = (
-    "machine",
-    "settings",
-    "packets",
-    "packets_by_age",
-    "packet_events",
-    *KV_TABLES,
-    "zones",
-    "rrsets",
-    "zone_changes",
-)
+_PACKET_TABLES: Final = ("packets", "packets_by_age", "packet_events")
+_KEY_TABLES: Final = ("kv", "kv_events", "kv_history", "kv_tombstones")
+_LEASE_TABLES: Final = ("leases", "lease_keys", "leases_by_renewal")
+KV_TABLES: Final = (*_KEY_TABLES, *_LEASE_TABLES, "requests", "requests_by_time")
+STATE_TABLES: Final = ("machine", "settings", *_PACKET_TABLES, *KV_TABLES, "zones", "rrsets", "zone_changes")
 """The replicated state: equal on all members at the same applied index. Snapshots contain these tables."""
-LOCAL_TABLES: Final = ("meta", "log")
-"""This node's own data."""
-TABLES: Final = LOCAL_TABLES + STATE_TABLES
+TABLES: Final = ("meta", "log", *STATE_TABLES)
+"""The first two have this node's own data."""
 CURRENT_FILE: Final = "current"
-_FOLDER: Final = re.compile(r"state-(\d+)")
+_FOLDER: Final = re.compile(r"state-\d+")
 _META_SCHEMA: Final = b"schema"
 
 
@@ -310,20 +295,13 @@ def make_private(folder: Path) -> None:
         folder.chmod(stat.S_IMODE(found.st_mode) & 0o700)
 
 
-def _is_ours(data_dir: Path) -> bool:
-    """Whether the directory belongs to a node, is empty, or doesn't exist, so that its mode may be
-    changed."""
-    if not data_dir.exists() or any((data_dir / name).exists() for name in (CURRENT_FILE, "identity.key")):
-        return True
-    return not any(data_dir.iterdir())
-
-
 class DataDirectoryLock:
     """An exclusive claim on a data directory, held for the life of the process."""
 
     def __init__(self, data_dir: Path) -> None:
         """Raises `StorageError` naming the holder if another process has the directory."""
-        if _is_ours(data_dir):
+        is_of_a_node = any((data_dir / name).exists() for name in (CURRENT_FILE, "identity.key"))
+        if is_of_a_node or not data_dir.exists() or not any(data_dir.iterdir()):  # others keep their mode
             make_private(data_dir)
         self._path = data_dir / "lock"
         self._descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -375,15 +353,12 @@ class Store:
         """
         data_dir = Path(data_dir)
         folder = current_folder(data_dir)
-        fresh = folder is None
-        if folder is None:
-            if read_only:
-                raise StorageError(f"can't open the store in {data_dir}: there is none")
-            folder = "state-1"
-        store = cls(data_dir, folder, read_only=read_only, map_bytes=map_bytes)
+        if folder is None and read_only:
+            raise StorageError(f"can't open the store in {data_dir}: there is none")
+        store = cls(data_dir, folder or "state-1", read_only=read_only, map_bytes=map_bytes)
         store._check_schema()
-        if fresh:
-            make_current(data_dir, folder)
+        if folder is None:
+            make_current(data_dir, store.folder)
         if not read_only:
             for other in set(data_dir.glob("state-*")) - {store.path}:
                 shutil.rmtree(other, ignore_errors=True)
@@ -415,8 +390,7 @@ class Store:
 
     def next_folder(self) -> str:
         """A folder name for the environment that is to follow this one."""
-        match = _FOLDER.fullmatch(self.folder)
-        return f"state-{int(match[1]) + 1 if match else 1}"
+        return f"state-{int(self.folder.removeprefix('state-')) + 1}"
 
     def switch(self, folder: str) -> None:
         """Use the environment in `folder` from now on, and delete the old one.
@@ -424,16 +398,14 @@ class Store:
         No transaction of the old one may be open, and `folder` must already be named in the file `current`.
         """
         self._let_go()
-        old, old_folder = self.environment, self.folder
+        old, old_path = self.environment, self.path
         self._open(folder)
         old.close()
         if not self._read_only:
             # Other processes still read the old file until they see the new epoch. A thread deletes it:
             # this takes long for a large file.
-            path = self.data_dir / old_folder
-            threading.Thread(
-                target=shutil.rmtree, args=(path, True), name="aspen-remove", daemon=True
-            ).start()
+            remove = partial(shutil.rmtree, old_path, ignore_errors=True)
+            threading.Thread(target=remove, name="aspen-remove", daemon=True).start()
 
     def forget_dead_readers(self) -> None:
         """Release the pages that killed processes were reading."""

@@ -9,15 +9,14 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator
-from typing import Any, Self
+from contextlib import AbstractContextManager
+from typing import Any
 
 from aspen.state.store.environment import STATE_TABLES
 
 
 class MemoryTable:
     """Pairs in key order."""
-
-    __slots__ = ("keys", "pairs")
 
     def __init__(self) -> None:
         self.pairs: dict[bytes, bytes] = {}
@@ -33,8 +32,7 @@ class MemoryCursor:
         return iter([(key, self._table.pairs[key]) for key in self._table.keys])
 
     def first(self) -> bool:
-        self._at = 0
-        return self._is_inside()
+        return self.set_range(b"")
 
     def last(self) -> bool:
         self._at = max(0, len(self._table.keys) - 1)
@@ -67,14 +65,13 @@ class MemoryCursor:
         return self._at < len(self._table.keys)
 
 
-class MemoryTxn:
+class MemoryTxn(AbstractContextManager["MemoryTxn"]):
     """A transaction that reads and writes the tables directly."""
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
+    def abort(self, *_: object) -> None:
         pass
+
+    __exit__ = abort
 
     def get(self, key: bytes, default: bytes | None = None, db: Any = None) -> bytes | None:
         found: bytes | None = db.pairs.get(key, default)
@@ -101,14 +98,6 @@ class MemoryTxn:
         pages = {"branch_pages": 0, "leaf_pages": 0, "overflow_pages": 0, "psize": 0}  # there is no disk
         return {"entries": len(table.keys), **pages}
 
-    def abort(self) -> None:
-        pass
-
-
-class MemoryEnvironment:
-    def begin(self) -> MemoryTxn:
-        return MemoryTxn()
-
 
 class MemoryStore:
     """`aspen.state.store.environment.TableStore` without a disk."""
@@ -116,10 +105,9 @@ class MemoryStore:
     def __init__(self) -> None:
         self.tables = {name: MemoryTable() for name in STATE_TABLES}
         self.packets_table = self.tables["packets"]
-        self.environment = MemoryEnvironment()
+        self.environment = self
 
     def read(self) -> MemoryTxn:
         return MemoryTxn()
 
-    def write(self) -> MemoryTxn:
-        return MemoryTxn()
+    begin = write = read

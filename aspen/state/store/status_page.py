@@ -12,7 +12,7 @@ import mmap
 import os
 from collections.abc import Collection
 from pathlib import Path
-from typing import Final, Self
+from typing import Final, NamedTuple, Self
 
 from aspen.errors import StorageError, invariant
 from aspen.limits import DNS_CHANGES, DNS_WORKERS
@@ -47,40 +47,37 @@ PULSE: Final = COUNTERS_PER_WORKER - 1
 _WORD_BYTES: Final = 8
 
 
-class WorkerCounters:
+class WorkerCounters(NamedTuple):
     """The words of one worker, which only this worker writes."""
 
-    __slots__ = ("_base", "_words")
-
-    def __init__(self, words: memoryview, base: int) -> None:
-        self._words = words
-        self._base = base
+    words: memoryview
+    base: int
 
     def add(self, counter: int, amount: int) -> None:
         invariant(0 <= counter < COUNTERS_PER_WORKER, "counter index out of its block")
-        self._words[self._base + counter] += amount
+        self.words[self.base + counter] += amount
 
     def get(self, counter: int) -> int:
-        return int(self._words[self._base + counter])
+        return int(self.words[self.base + counter])
 
 
-def _word(index: int, meaning: str) -> property:
+def _word(index: int) -> property:
     def read(page: StatusPage) -> int:
         return int(page.words[index])
 
     def write(page: StatusPage, value: int) -> None:
         page.words[index] = value
 
-    return property(read, write, doc=meaning)
+    return property(read, write)
 
 
 class StatusPage:
     """The mapped page. For frequent reads, use `words` directly: `page.words[GENERATION]`."""
 
-    generation = _word(GENERATION, "Changes of what DNS can see.")
-    epoch = _word(EPOCH, "Changes of the LMDB environment.")
-    dns_staleness = _word(DNS_STALENESS, "Whether answers must say that they may be old.")
-    members = _word(MEMBERS, "Changes of what is known of the cluster's nodes.")
+    generation = _word(GENERATION)
+    epoch = _word(EPOCH)
+    dns_staleness = _word(DNS_STALENESS)
+    members = _word(MEMBERS)
 
     def __init__(self, mapping: mmap.mmap) -> None:
         self._mapping = mapping
@@ -134,17 +131,12 @@ class StatusPage:
 
         The marks are written before the generation changes, so a worker that sees the change finds them.
         """
-        words = self.words
-        at = int(words[CHANGES])
-        if public_keys is None or len(public_keys) > DNS_CHANGES // 4:
-            words[_RING_START + at % DNS_CHANGES] = _EVERYTHING
-            at += 1
-        else:
-            for key in public_keys:
-                mark = int.from_bytes(key[:CHANGE_MARK_BYTES], "big")
-                words[_RING_START + at % DNS_CHANGES] = mark
-                at += 1
-        words[CHANGES] = at
+        words, marks = self.words, [_EVERYTHING]
+        if public_keys is not None and len(public_keys) <= DNS_CHANGES // 4:
+            marks = [int.from_bytes(key[:CHANGE_MARK_BYTES], "big") for key in public_keys]
+        for at, mark in enumerate(marks, words[CHANGES]):
+            words[_RING_START + at % DNS_CHANGES] = mark
+        words[CHANGES] += len(marks)
         words[GENERATION] += 1
 
     def changes_since(self, seen: int) -> tuple[int, list[bytes] | None]:

@@ -44,9 +44,6 @@ class Alias(msgspec.Struct, frozen=True):
         return msgspec.json.encode(_Stored(self.target, self.ttl))
 
 
-_DECODER: Final = msgspec.json.Decoder(_Stored)
-
-
 def alias_setting(apex: bytes, owner: bytes = b"") -> str:
     """The setting of an alias, or the prefix of all those of a zone. A space in a name is written `\\032`."""
     return f"{PREFIX}{name_to_text(apex)} {name_to_text(owner) if owner else ''}"
@@ -55,7 +52,7 @@ def alias_setting(apex: bytes, owner: bytes = b"") -> str:
 def read_aliases(settings: Iterable[tuple[str, bytes]]) -> Iterator[Alias]:
     for name, value in settings:
         try:
-            stored = _DECODER.decode(value)
+            stored = msgspec.json.decode(value, type=_Stored)
         except UNDECODABLE:
             continue  # a later version has stored it in another form
         apex, _, owner = name[len(PREFIX) :].partition(" ")

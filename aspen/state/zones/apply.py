@@ -21,6 +21,7 @@ from aspen.limits import ZONE_RECORDS, ZONE_STAGE_MS, ZONE_STAGES, ZONES
 from aspen.state.apply import ApplyContext
 from aspen.state.store.environment import pairs_under
 from aspen.state.zones.commands import (
+    StagedContent,
     ZoneAbandon,
     ZoneActivate,
     ZoneChunk,
@@ -129,7 +130,18 @@ def replaceable(tables: ZoneTables, apex: bytes, replace: bool) -> ZoneInfo | No
     return editable(tables, apex)
 
 
-# --- zones --------------------------------------------------------------------------------------
+def find_stages(
+    tables: ZoneTables, apex: bytes, *staged: StagedContent | None
+) -> tuple[list[bytes], list[StageInfo]]:
+    """The ids and stages of those that aren't None. Raises `Refused` if a part of one is missing."""
+    ids, stages = [], []
+    for each in filter(None, staged):
+        stage = tables.stage(each.stage_id)
+        if stage is None or (stage.apex, stage.next_sequence) != (apex, each.chunks):
+            raise Refused(LOST)
+        ids.append(each.stage_id)
+        stages.append(stage)
+    return ids, stages
 
 
 def apply_zone_create(context: ApplyContext, tables: ZoneTables, command: ZoneCreate) -> ZoneResult:
@@ -144,11 +156,10 @@ def apply_zone_create(context: ApplyContext, tables: ZoneTables, command: ZoneCr
 
 def apply_zone_configure(context: ApplyContext, tables: ZoneTables, command: ZoneConfigure) -> ZoneResult:
     info = existing(tables, command.apex)
-    numbers = tables.numbers(info.zone_id)
     if info.settings != command.settings:
         tables.put_info(command.apex, msgspec.structs.replace(info, settings=command.settings))
         context.dns_changed = True
-    return ZoneResult(ZoneStatus.DONE, numbers.serial)
+    return ZoneResult(ZoneStatus.DONE, tables.serial(info.zone_id))
 
 
 def apply_zone_delete(context: ApplyContext, tables: ZoneTables, command: ZoneDelete) -> ZoneResult:
@@ -158,9 +169,6 @@ def apply_zone_delete(context: ApplyContext, tables: ZoneTables, command: ZoneDe
     context.txn.delete(SIGNING_KEY.format(info.zone_id).encode(), db=context.store.tables["settings"])
     context.dns_changed = True
     return ZoneResult(ZoneStatus.DONE, numbers.serial, numbers.records)
-
-
-# --- imports ------------------------------------------------------------------------------------
 
 
 def apply_zone_stage(context: ApplyContext, tables: ZoneTables, command: ZoneStage | ZoneChunk) -> ZoneResult:
@@ -217,22 +225,14 @@ def apply_zone_abandon(context: ApplyContext, tables: ZoneTables, command: ZoneA
     stage = tables.stage(command.stage_id)
     if stage is None:
         return LOST
-    _give_up(tables, command.stage_id, stage)
+    tables.give_up(command.stage_id, stage)
     return ZoneResult(ZoneStatus.DONE, changed=stage.records)
-
-
-def _give_up(tables: ZoneTables, stage_id: bytes, stage: StageInfo) -> None:
-    tables.delete_stage(stage_id)
-    tables.put_garbage(stage.content_id)
-
-
-# --- what is out of use -------------------------------------------------------------------------
 
 
 def apply_zone_collect(context: ApplyContext, tables: ZoneTables, command: ZoneCollect) -> ZoneResult:
     for stage_id, stage in tables.stages():
         if stage.at_ms + ZONE_STAGE_MS < context.time_ms:
-            _give_up(tables, stage_id, stage)
+            tables.give_up(stage_id, stage)
     removed = 0
     while (content_id := tables.first_garbage()) is not None:
         pairs = pairs_under(context.txn, tables.rrsets, content_prefix(content_id))
@@ -244,9 +244,6 @@ def apply_zone_collect(context: ApplyContext, tables: ZoneTables, command: ZoneC
             return ZoneResult(ZoneStatus.DONE, changed=removed, more=True)
         tables.delete_garbage(content_id)
     return ZoneResult(ZoneStatus.DONE, changed=removed)
-
-
-# --- records ------------------------------------------------------------------------------------
 
 
 def _add_records(
@@ -285,11 +282,9 @@ def _add_records(
             rrsets[rrtype] = (min(there[0], ttl), there[1])
     before = count_records(content.get(owner) for owner in gathered)
     for owner, rrsets in gathered.items():
-        node = content.get(owner)
-        content.put(
-            owner,
-            {kind: with_records(kind, ttl, node.get(kind), rdatas) for kind, (ttl, rdatas) in rrsets.items()},
-        )
+        old = content.get(owner)
+        node = {kind: with_records(kind, ttl, old.get(kind), new) for kind, (ttl, new) in rrsets.items()}
+        content.put(owner, node)
     if complete:
         last.setdefault(content.apex, -1)
     check_names(content, last, complete=complete, lenient=lenient)

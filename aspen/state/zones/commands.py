@@ -306,19 +306,9 @@ class Author(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     way: Way
 
 
-AuthoredCommand = (
-    ZoneCreate
-    | ZoneDelete
-    | ZoneUpdate
-    | ZoneActivate
-    | ZoneEdit
-    | ZoneStep
-    | ZoneSign
-    | ZonePresigned
-    | ZoneFollow
-    | ZoneRefresh
-    | ZoneRestore
-)
+_OfRecords = ZoneUpdate | ZoneEdit | ZoneStep | ZoneRefresh
+_OfWholeZones = ZoneCreate | ZoneDelete | ZoneActivate | ZoneSign | ZonePresigned | ZoneFollow | ZoneRestore
+AuthoredCommand = _OfRecords | _OfWholeZones
 
 
 class ZoneBy(msgspec.Struct, frozen=True, tag=80, array_like=True, forbid_unknown_fields=True):
@@ -334,28 +324,8 @@ class ZoneBy(msgspec.Struct, frozen=True, tag=80, array_like=True, forbid_unknow
     """Addresses that those of a new ALIAS will replace. The entry lists them as removed."""
 
 
-ZoneCommand = (
-    ZoneCreate
-    | ZoneConfigure
-    | ZoneDelete
-    | ZoneUpdate
-    | ZoneStage
-    | ZoneActivate
-    | ZoneAbandon
-    | ZoneCollect
-    | ZoneEdit
-    | ZoneChunk
-    | ZoneStep
-    | ZoneSign
-    | ZonePresigned
-    | ZoneUnsign
-    | ZoneFollow
-    | ZoneRefresh
-    | ZoneNotice
-    | ZoneBy
-    | ZoneRestore
-    | ZoneForget
-)
+_OfStages = ZoneStage | ZoneChunk | ZoneAbandon | ZoneCollect
+ZoneCommand = AuthoredCommand | _OfStages | ZoneConfigure | ZoneUnsign | ZoneNotice | ZoneBy | ZoneForget
 
 
 class ZoneStatus(StrEnum):

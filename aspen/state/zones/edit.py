@@ -7,7 +7,6 @@ bisection: k changes of an RRset of n records read about k log n of them, not k 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Set as AbstractSet
 from typing import Final
 
 from aspen.dns.wire.rrset import RRset
@@ -30,31 +29,11 @@ _EMPTY: Final = RRset(0, ())
 class NodeEdit:
     """Changes one node. `node` returns the result. The original node isn't changed."""
 
-    __slots__ = ("_rrsets",)
+    __slots__ = ("rrsets",)
 
     def __init__(self, node: Node) -> None:
-        self._rrsets: dict[int, RRset | _Draft] = dict(node)
-
-    def __contains__(self, rrtype: int) -> bool:
-        return rrtype in self._rrsets
-
-    def ttl(self, rrtype: int, default: int) -> int:
-        """The TTL of an RRset; `default` if there is none."""
-        rrset = self._rrsets.get(rrtype)
-        return default if rrset is None else rrset.ttl
-
-    def has_other_than(self, rrtypes: AbstractSet[int]) -> bool:
-        """Whether there is an RRset of another type than these."""
-        return any(rrtype not in rrtypes for rrtype in self._rrsets)
-
-    def first(self, rrtype: int) -> bytes:
-        """The first RDATA of an existing RRset."""
-        return self._rrsets[rrtype].rdatas[0]
-
-    def is_only(self, rrtype: int, canonical: bytes) -> bool:
-        """Whether an existing RRset consists of this record."""
-        rdatas = self._rrsets[rrtype].rdatas
-        return len(rdatas) == 1 and canonical_rdata(rrtype, rdatas[0]) == canonical
+        self.rrsets: dict[int, RRset | _Draft] = dict(node)
+        """By type. Callers may delete some."""
 
     def add(self, rrtype: int, ttl: int, rdata: bytes) -> bool:
         """Add a record. The RRset gets its TTL. If the record exists in another case, it gets the new one.
@@ -68,35 +47,26 @@ class NodeEdit:
             draft.rdatas.insert(place, rdata)
         return not is_there
 
-    def delete(self, rrtype: int) -> None:
-        self._rrsets.pop(rrtype, None)
-
     def delete_record(self, rrtype: int, canonical: bytes) -> bool:
-        """Delete a record, given by its canonical RDATA, from an existing RRset. Returns whether it
-        existed."""
-        place, is_there = _find(rrtype, self._rrsets[rrtype].rdatas, canonical)
+        """Delete a record, given by its canonical RDATA. Returns whether it existed."""
+        place, is_there = _find(rrtype, self.rrsets.get(rrtype, _EMPTY).rdatas, canonical)
         if is_there:
             draft = self._draft(rrtype)
             del draft.rdatas[place]
             if not draft.rdatas:
-                self.delete(rrtype)
+                del self.rrsets[rrtype]
         return is_there
-
-    def keep_only(self, rrtypes: AbstractSet[int]) -> None:
-        """Delete all RRsets but those of these types."""
-        rrsets = self._rrsets
-        self._rrsets = {rrtype: rrsets[rrtype] for rrtype in sorted(rrtypes) if rrtype in rrsets}
 
     def node(self) -> Node:
         return {
             rrtype: rrset if isinstance(rrset, RRset) else RRset(rrset.ttl, tuple(rrset.rdatas))
-            for rrtype, rrset in self._rrsets.items()
+            for rrtype, rrset in self.rrsets.items()
         }
 
     def _draft(self, rrtype: int) -> _Draft:
-        rrset = self._rrsets.get(rrtype, _EMPTY)
+        rrset = self.rrsets.get(rrtype, _EMPTY)
         if isinstance(rrset, RRset):
-            rrset = self._rrsets[rrtype] = _Draft(rrset)
+            rrset = self.rrsets[rrtype] = _Draft(rrset)
         return rrset
 
 

@@ -16,11 +16,11 @@ from aspen.dns.zones.zone import Node, ZoneSettings, soa_timers
 from aspen.errors import ZoneRuleError
 from aspen.limits import ZONES
 from aspen.state.apply import ApplyContext
-from aspen.state.zones.apply import EXISTS, NO_ZONE, TOO_MANY, changed_meanwhile, existing, handlers
+from aspen.state.zones import apply
 from aspen.state.zones.commands import StagedZone, ZoneFollow, ZoneNotice, ZoneRefresh, ZoneResult, ZoneStatus
-from aspen.state.zones.serving import serve_changes, serve_contents
-from aspen.state.zones.signed import ChangedZone, find_stage
-from aspen.state.zones.tables import FollowState, Presigned, ZoneDifference, ZoneInfo, ZoneNumbers, ZoneTables
+from aspen.state.zones.serving import serve_contents
+from aspen.state.zones.signed import ChangedZone
+from aspen.state.zones.tables import FollowState, Presigned, ZoneInfo, ZoneNumbers, ZoneTables
 
 
 def apply_zone_follow(context: ApplyContext, tables: ZoneTables, command: ZoneFollow) -> ZoneResult:
@@ -29,10 +29,10 @@ def apply_zone_follow(context: ApplyContext, tables: ZoneTables, command: ZoneFo
         return _exchange_primaries(context, tables, command)
     old = tables.info(apex)
     if old is None and tables.count() >= ZONES:
-        return TOO_MANY
+        return apply.TOO_MANY
     if old is not None and not old.primaries:
         if not command.replace:
-            return EXISTS
+            return apply.EXISTS
         if old.signatures_id and old.presigned is None:
             raise ZoneRuleError("signed", "this zone is signed here: `aspen zone unsecure` it first")
     result = _replace(context, tables, apex, old, primaries, command.content)
@@ -41,7 +41,7 @@ def apply_zone_follow(context: ApplyContext, tables: ZoneTables, command: ZoneFo
 
 
 def _exchange_primaries(context: ApplyContext, tables: ZoneTables, command: ZoneFollow) -> ZoneResult:
-    info = existing(tables, command.apex)
+    info = apply.existing(tables, command.apex)
     state = tables.follow_state(info.zone_id)
     if state is None:
         raise ZoneRuleError("not-followed", "this zone follows no other server")
@@ -56,10 +56,10 @@ def _exchange_primaries(context: ApplyContext, tables: ZoneTables, command: Zone
 
 def apply_zone_refresh(context: ApplyContext, tables: ZoneTables, command: ZoneRefresh) -> ZoneResult:
     apex = command.apex
-    info = existing(tables, apex)
+    info = apply.existing(tables, apex)
     numbers = tables.numbers(info.zone_id)
     if not info.primaries or (info.zone_id, numbers.serial) != (command.zone_id, command.serial):
-        return changed_meanwhile(numbers)
+        return apply.changed_meanwhile(numbers)
     result = ZoneResult(ZoneStatus.DONE, numbers.serial)
     if command.content is not None:
         result = _replace(context, tables, apex, info, info.primaries, command.content)
@@ -76,7 +76,7 @@ def apply_zone_notice(context: ApplyContext, tables: ZoneTables, command: ZoneNo
     info = tables.info(command.apex)
     state = None if info is None else tables.follow_state(info.zone_id)
     if info is None or state is None or info.zone_id != command.zone_id:
-        return NO_ZONE
+        return apply.NO_ZONE
     if command.notified:
         state = msgspec.structs.replace(state, notices=state.notices + 1)
     if command.error:
@@ -90,15 +90,12 @@ def apply_zone_notice(context: ApplyContext, tables: ZoneTables, command: ZoneNo
 
 def _refreshed(context: ApplyContext, tables: ZoneTables, apex: bytes, handled: int) -> None:
     """Store that the zone is the primary's current one."""
-    info = existing(tables, apex)
+    info = apply.existing(tables, apex)
     soa = tables.content(info.content_id, apex).get(apex)[SOA]
     before = tables.follow_state(info.zone_id)
     notices = 0 if before is None else before.notices
     state = FollowState(context.time_ms, *soa_timers(soa.rdatas[0]), notices, handled)
     tables.put_follow_state(info.zone_id, state)
-
-
-# --- records ------------------------------------------------------------------------------------
 
 
 def _replace(
@@ -110,8 +107,7 @@ def _replace(
     sent: StagedZone,
 ) -> ZoneResult:
     """Make staged records the zone's content, with their serial."""
-    staged = list(filter(None, (sent.records, sent.signatures, sent.nsec3)))
-    records, *dnssec = (find_stage(tables, apex, each) for each in staged)
+    ids, (records, *dnssec) = apply.find_stages(tables, apex, sent.records, sent.signatures, sent.nsec3)
     content = tables.content(records.content_id, apex)
     content.check(apex)
     zone_id, settings = (tables.new_id(), ZoneSettings()) if old is None else (old.zone_id, old.settings)
@@ -123,7 +119,6 @@ def _replace(
         signatures_id = 0
         tables.put_garbage(*(stage.content_id for stage in dnssec))
     new = ZoneInfo(zone_id, records.content_id, settings, signatures_id, presigned, primaries)
-    ids = [each.stage_id for each in staged]
     return serve_contents(context, tables, apex, new, content.serial(), records.records, stage_ids=ids)
 
 
@@ -141,16 +136,13 @@ def _change(
     if not info.signatures_id and any(part_of(each, apex) is not Part.RECORDS for each in moved):
         raise ZoneRuleError("signed", "the zone has become a signed one")
     zone = ChangedZone(context, tables, apex, info)
-    serial, records = zone.change(command, numbers.serial, numbers.records)
+    after = zone.change(command, numbers)
     if info.presigned is not None and not _has_chain(zone.signatures.get(apex), info.presigned.nsec3_id):
         raise ZoneRuleError("signed", "the zone has become an unsigned one")
-    difference = ZoneDifference(numbers.serial, serial, command.removed, command.added)
-    serve_changes(
-        context, tables, info, numbers._replace(records=records), difference, zone.contents.values()
-    )
-    return ZoneResult(ZoneStatus.DONE, serial, len(moved))
+    zone.serve(command, after)
+    return ZoneResult(ZoneStatus.DONE, after.serial, len(moved))
 
 
-HANDLERS: Final = handlers(
+HANDLERS: Final = apply.handlers(
     {ZoneFollow: apply_zone_follow, ZoneRefresh: apply_zone_refresh, ZoneNotice: apply_zone_notice}
 )

@@ -14,10 +14,12 @@ ALIAS, delegations, the catalog, challenges for certificates. So the serials of 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import AbstractContextManager
 from enum import StrEnum
 from typing import Final
 
 import msgspec
+from msgspec.msgpack import decode, encode
 
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.state.store.environment import TableStore, Txn, pairs_under
@@ -90,13 +92,6 @@ class Kept(msgspec.Struct, frozen=True, array_like=True):
     """What a signed parent zone lost with it."""
 
 
-_ENCODER: Final = msgspec.msgpack.Encoder()
-_HEAD_DECODER: Final = msgspec.msgpack.Decoder(Head)
-_ENTRY_DECODER: Final = msgspec.msgpack.Decoder(Entry)
-_SPAN_DECODER: Final = msgspec.msgpack.Decoder(Span)
-_KEPT_DECODER: Final = msgspec.msgpack.Decoder(Kept)
-
-
 def _key(kind: bytes, apex: bytes, number: int) -> bytes:
     return kind + apex + number.to_bytes(_NUMBER_BYTES, "big")
 
@@ -110,17 +105,17 @@ class HistoryTable:
 
     def span(self, apex: bytes) -> Span:
         value = self._txn.get(_SPAN + apex, db=self._table)
-        return Span() if value is None else _SPAN_DECODER.decode(value)
+        return Span() if value is None else decode(value, type=Span)
 
     def spans(self) -> Iterator[tuple[bytes, Span]]:
         for key, value in pairs_under(self._txn, self._table, _SPAN):
-            yield key[len(_SPAN) :], _SPAN_DECODER.decode(value)
+            yield key[len(_SPAN) :], decode(value, type=Span)
 
     def head(self, apex: bytes, number: int) -> Head:
-        return _HEAD_DECODER.decode(self._txn.get(_key(_ENTRY, apex, number), db=self._table))
+        return decode(self._txn.get(_key(_ENTRY, apex, number), db=self._table), type=Head)
 
     def entry(self, apex: bytes, number: int) -> Entry:
-        return _ENTRY_DECODER.decode(self._txn.get(_key(_ENTRY, apex, number), db=self._table))
+        return decode(self._txn.get(_key(_ENTRY, apex, number), db=self._table), type=Entry)
 
     def size(self, apex: bytes, number: int) -> int:
         """What an entry counts in `Span.size`."""
@@ -128,10 +123,10 @@ class HistoryTable:
         return len(key) + len(self._txn.get(key, db=self._table))
 
     def append(self, apex: bytes, span: Span, entry: Entry) -> None:
-        key, value = _key(_ENTRY, apex, span.end), _ENCODER.encode(entry)
+        key, value = _key(_ENTRY, apex, span.end), encode(entry)
         self._txn.put(key, value, db=self._table)
         longer = Span(span.first, span.end + 1, span.size + len(key) + len(value))
-        self._txn.put(_SPAN + apex, _ENCODER.encode(longer), db=self._table)
+        self._txn.put(_SPAN + apex, encode(longer), db=self._table)
 
     def remove_before(self, apex: bytes, number: int) -> None:
         span = self.span(apex)
@@ -142,26 +137,26 @@ class HistoryTable:
         if first == span.end:
             self._txn.delete(_SPAN + apex, db=self._table)
         else:
-            self._txn.put(_SPAN + apex, _ENCODER.encode(Span(first, span.end, size)), db=self._table)
+            self._txn.put(_SPAN + apex, encode(Span(first, span.end, size)), db=self._table)
 
     def kept(self, apex: bytes, number: int) -> Kept | None:
         value = self._txn.get(_key(_KEPT, apex, number), db=self._table)
-        return None if value is None else _KEPT_DECODER.decode(value)
+        return None if value is None else decode(value, type=Kept)
 
     def all_kept(self, apex: bytes = b"") -> Iterator[tuple[bytes, int, Kept]]:
         """With apex and number: those of one name, or of all; each name's oldest first."""
         for key, value in pairs_under(self._txn, self._table, _KEPT + apex):
             number = int.from_bytes(key[-_NUMBER_BYTES:], "big")
-            yield key[len(_KEPT) : -_NUMBER_BYTES], number, _KEPT_DECODER.decode(value)
+            yield key[len(_KEPT) : -_NUMBER_BYTES], number, decode(value, type=Kept)
 
     def put_kept(self, apex: bytes, number: int, kept: Kept | None) -> None:
         if kept is None:
             self._txn.delete(_key(_KEPT, apex, number), db=self._table)
         else:
-            self._txn.put(_key(_KEPT, apex, number), _ENCODER.encode(kept), db=self._table)
+            self._txn.put(_key(_KEPT, apex, number), encode(kept), db=self._table)
 
 
-class ZoneHistory:
+class ZoneHistory(AbstractContextManager["ZoneHistory"]):
     """One version of a name's history and of its zone, in the local replica. It holds a read transaction,
     which the readers that it returns share: use `with` for it, and not for them."""
 
@@ -172,9 +167,6 @@ class ZoneHistory:
         info = ZoneTables(store, self._txn).info(apex)
         self.zone = None if info is None else LmdbZone(store, self._txn, apex, info)
         """As it is now; None if there is none."""
-
-    def __enter__(self) -> ZoneHistory:
-        return self
 
     def __exit__(self, kind: object, error: object, traceback: object) -> None:
         self._txn.abort()

@@ -116,8 +116,12 @@ class LmdbZone:
     def walk(self, after: bytes | None = None) -> Iterator[tuple[bytes, Node]]:
         """Owners and their records in canonical order, from the apex or after an owner."""
         relative = None if after is None else after[: len(after) - len(self.apex)]
-        for name, node in walk_content(self._txn, self._rrsets, self._info.content_id, relative):
-            yield name + self.apex, node
+        return self._walk(self._info.content_id, relative)
+
+    def _walk(self, content_id: int, after: bytes | None = None) -> Iterator[tuple[bytes, Node]]:
+        if content_id:
+            for name, node in walk_content(self._txn, self._rrsets, content_id, after):
+                yield name + self.apex, node
 
     # --- signatures ---------------------------------------------------------------------------
 
@@ -131,13 +135,13 @@ class LmdbZone:
         records, or below a delegation."""
         if not self.signatures_id:
             return {}
-        key = self._signatures + name_key(owner[: len(owner) - len(self.apex)])
+        key = content_prefix(self.signatures_id) + name_key(owner[: len(owner) - len(self.apex)])
         value = self._txn.get(key, None, self._rrsets)
         return {} if value is None else decode_node(value)
 
     def rrsig(self, owner: bytes, rrtype: int) -> bytes:
         """The signature of an RRset; empty if there is none or several."""
-        key = self._signatures + name_key(owner[: len(owner) - len(self.apex)])
+        key = content_prefix(self.signatures_id) + name_key(owner[: len(owner) - len(self.apex)])
         value = self._txn.get(key, None, self._rrsets)
         return b"" if value is None else find_rrsig(value, rrtype)
 
@@ -173,14 +177,10 @@ class LmdbZone:
         key, value = cursor.item()
         return (name_of_key(key[_ID_BYTES:]) + self.apex, decode_node(value)), has_own
 
-    @property
-    def _signatures(self) -> bytes:
-        return content_prefix(self.signatures_id)
-
     def _cursor_before(self, name: bytes) -> Any:
         cursor = self._txn.cursor(self._rrsets)
         relative = name[: len(name) - len(self.apex)]
-        if cursor.set_range(self._signatures + name_key(relative)):
+        if cursor.set_range(content_prefix(self.signatures_id) + name_key(relative)):
             cursor.prev()
         else:
             cursor.last()
@@ -188,15 +188,11 @@ class LmdbZone:
 
     def walk_dnssec(self) -> Iterator[tuple[bytes, Node]]:
         """The names with DNSSEC records, in canonical order."""
-        if self.signatures_id:
-            for name, node in walk_content(self._txn, self._rrsets, self.signatures_id):
-                yield name + self.apex, node
+        return self._walk(self.signatures_id)
 
     def walk_nsec3(self) -> Iterator[tuple[bytes, Node]]:
         """The NSEC3 records with their signatures, by owner."""
-        if self._info.nsec3_id:
-            for name, node in walk_content(self._txn, self._rrsets, self._info.nsec3_id):
-                yield name + self.apex, node
+        return self._walk(self._info.nsec3_id)
 
     def walk_served(self) -> Iterator[tuple[bytes, Node]]:
         """As `walk`, with the DNSSEC records."""
@@ -214,8 +210,6 @@ class LmdbZone:
         """None for a zone that follows no primary."""
         state = ZoneTables(self._store, self._txn).follow_state(self.zone_id)
         return None if state is None else _followed(self.apex, self._info, state)
-
-    # --- changes ------------------------------------------------------------------------------
 
     def differences(self, serial: int) -> Iterator[ZoneDifference] | None:
         """The differences from `serial` to the current one, the oldest first (RFC 1995); None if they aren't
@@ -255,20 +249,14 @@ class ZoneSummary(NamedTuple):
 class LmdbZones:
     """The zones of the local replica (`aspen.dns.zones.zone.Zones`)."""
 
-    __slots__ = ("_announced", "_followed", "_index", "_store", "_version")
-
     def __init__(self, store: TableStore) -> None:
-        self._store = store
+        self.store = store
         self._version = -1
         self._index: dict[bytes, ZoneInfo] = {}
         # What `announced` and `followed` have returned: few zones change between two calls.
         self._announced: dict[bytes, NotifyingZone] = {}
         self._followed: dict[bytes, tuple[bytes, ZoneInfo, FollowedZone]] = {}
         """With what it was made of."""
-
-    @property
-    def store(self) -> TableStore:
-        return self._store
 
     def count(self) -> int:
         """The number of zones, enabled or not."""
@@ -281,13 +269,13 @@ class LmdbZones:
         for offset in label_offsets(name) if index else ():
             info = index.get(name[offset:])
             if info is not None and info.settings.enabled:
-                return LmdbZone(self._store, txn, name[offset:], info)
+                return LmdbZone(self.store, txn, name[offset:], info)
         return None
 
     def get(self, apex: bytes) -> LmdbZone | None:
         txn = self._begin()
         info = self._index.get(apex)
-        return None if info is None else LmdbZone(self._store, txn, apex, info)
+        return None if info is None else LmdbZone(self.store, txn, apex, info)
 
     def existing(self, apex: bytes) -> LmdbZone:
         """Raises `ZoneError.NotFound`."""
@@ -312,21 +300,19 @@ class LmdbZones:
 
     def below(self, apex: bytes) -> list[bytes]:
         """The apexes of the zones below a name, enabled or not, in canonical order."""
-        with self._store.read() as txn:
-            return list(ZoneTables(self._store, txn).below(apex))
+        with self.store.read() as txn:
+            return list(ZoneTables(self.store, txn).below(apex))
 
     def summaries(self, after: bytes | None = None, limit: int | None = None) -> list[ZoneSummary]:
         """A page of zones in the order of their names, after the zone `after`."""
         found: list[ZoneSummary] = []
-        with self._store.read() as txn:
-            tables = ZoneTables(self._store, txn)
+        with self.store.read() as txn:
+            tables = ZoneTables(self.store, txn)
             for apex, info in islice(tables.infos(after), limit):
-                serial, records, changed_at_ms = tables.numbers(info.zone_id)[:3]
+                serial, records, at_ms = tables.numbers(info.zone_id)[:3]
                 state = tables.follow_state(info.zone_id) if info.primaries else None
                 followed = None if state is None else _followed(apex, info, state)
-                found.append(
-                    ZoneSummary(apex, info.zone_id, info.settings, serial, records, changed_at_ms, followed)
-                )
+                found.append(ZoneSummary(apex, info.zone_id, info.settings, serial, records, at_ms, followed))
         return found
 
     def signed(self) -> list[bytes]:
@@ -345,13 +331,11 @@ class LmdbZones:
 
     def changes(self) -> int:
         """A number that changes with every serial and setting of a zone."""
-        with self._store.read() as txn:
-            tables = ZoneTables(self._store, txn)
-            return tables.word(VERSION) + tables.word(SERIALS)
+        return self._sum(VERSION, SERIALS)
 
     def announced(self) -> list[NotifyingZone]:
         """The enabled zones with secondaries to notify. Those that name none have those of the catalog."""
-        tables, known = ZoneTables(self._store, self._begin()), self._announced
+        tables, known = ZoneTables(self.store, self._begin()), self._announced
         catalog = self._index.get(self.catalog() or b"")
         others = () if catalog is None else catalog.settings.notify
         self._announced = now = {}
@@ -375,7 +359,7 @@ class LmdbZones:
     def catalog(self, *, existing: bool = True) -> bytes | None:
         """The apex of the catalog zone; None if there is none. It may have been deleted unless it must be
         `existing`."""
-        apex = LmdbSettings(self._store).get(CATALOG_SETTING)
+        apex = LmdbSettings(self.store).get(CATALOG_SETTING)
         return apex if apex is None or not existing or self.has(apex) else None
 
     def transfer_settings(self, apex: bytes) -> ZoneSettings:
@@ -393,19 +377,20 @@ class LmdbZones:
 
     def version(self) -> int:
         """A number that changes when a zone is created, deleted or configured."""
-        with self._store.read() as txn:
-            return ZoneTables(self._store, txn).word(VERSION)
+        return self._sum(VERSION)
+
+    def _sum(self, *words: bytes) -> int:
+        with self.store.read() as txn:
+            return sum(map(ZoneTables(self.store, txn).word, words))
 
     # --- zones that follow primaries ----------------------------------------------------------
 
     def follow_changes(self) -> int:
         """A number that changes with the result of `followed`."""
-        with self._store.read() as txn:
-            tables = ZoneTables(self._store, txn)
-            return tables.word(VERSION) + tables.word(FOLLOWS)
+        return self._sum(VERSION, FOLLOWS)
 
     def followed(self) -> list[FollowedZone]:
-        tables, known = ZoneTables(self._store, self._begin()), self._followed
+        tables, known = ZoneTables(self.store, self._begin()), self._followed
         self._followed = now = {}
         for apex, info in self._index.items():
             if info.primaries and (value := tables.follow_value(info.zone_id)) is not None:
@@ -417,31 +402,31 @@ class LmdbZones:
 
     def imports(self, apex: bytes) -> list[StageInfo]:
         """The running imports."""
-        with self._store.read() as txn:
-            stages = ZoneTables(self._store, txn).stages()
+        with self.store.read() as txn:
+            stages = ZoneTables(self.store, txn).stages()
         return [stage for _, stage in stages if stage.apex == apex]
 
     def staged(self, stage_id: bytes, owner: bytes) -> Node | None:
         """What a running import has brought for a name."""
-        with self._store.read() as txn:
-            stage = ZoneTables(self._store, txn).stage(stage_id)
+        with self.store.read() as txn:
+            stage = ZoneTables(self.store, txn).stage(stage_id)
             relative = None if stage is None else relative_to(owner, stage.apex)
             if stage is None or relative is None:
                 return None
-            return read_node(txn, self._store.tables["rrsets"], content_prefix(stage.content_id), relative)
+            return read_node(txn, self.store.tables["rrsets"], content_prefix(stage.content_id), relative)
 
     def has_garbage(self, before_ms: int) -> bool:
         """Whether a replaced content, or an import without a chunk since then, must be removed."""
-        with self._store.read() as txn:
-            tables = ZoneTables(self._store, txn)
+        with self.store.read() as txn:
+            tables = ZoneTables(self.store, txn)
             return tables.first_garbage() is not None or any(
                 stage.at_ms < before_ms for _, stage in tables.stages()
             )
 
     def _begin(self) -> Txn:
         """A read transaction. The list of zones is read again if it has changed."""
-        txn = self._store.read()
-        tables = ZoneTables(self._store, txn)
+        txn = self.store.read()
+        tables = ZoneTables(self.store, txn)
         version = tables.word(VERSION)
         if version != self._version:
             self._take_up(tables)
@@ -469,8 +454,6 @@ class MomentZones(LmdbZones):
     call `release` after each change of the data, and every second. Its readers share the transaction, so they
     aren't for `with` blocks.
     """
-
-    __slots__ = ("_readers", "_txn")
 
     def __init__(self, store: TableStore) -> None:
         super().__init__(store)

@@ -7,7 +7,6 @@ later version may have other bounds.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Final
 
 from aspen.dns.dnssec.records import KEY_TYPES, Part, part_of
@@ -15,11 +14,10 @@ from aspen.dns.wire.message import SOA
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES
 from aspen.state.apply import ApplyContext
-from aspen.state.settings import SettingDelete, SettingPut, apply_setting_delete, apply_setting_put
+from aspen.state.settings import apply_setting
 from aspen.state.zones import apply, following, signed, update
 from aspen.state.zones.apply import LOST, SIGNING_KEY, existing, handlers, replaceable
 from aspen.state.zones.commands import (
-    AuthoredCommand,
     ZoneActivate,
     ZoneBy,
     ZoneEdit,
@@ -57,11 +55,11 @@ def apply_zone_by(context: ApplyContext, tables: ZoneTables, by: ZoneBy) -> Zone
     keys_name = SIGNING_KEY.format(0 if old is None else old.zone_id).encode()
     keys = context.txn.get(keys_name, db=settings)
     follow = tables.follow_state(old.zone_id) if old is not None and old.primaries else None
-    result = _INNER[type(by.command)](context, by.command)
+    result = HANDLERS[type(by.command)](context, by.command)
     if result.status is not ZoneStatus.DONE:
         return result
 
-    aliases, new = _change_aliases(context, by.aliases), tables.info(apex)
+    aliases, new = _change_aliases(context, by), tables.info(apex)
     if aliases and new is not None and isinstance(command, ZoneEdit) and result.serial == before.serial:
         result = ZoneResult(ZoneStatus.DONE, _move_serial(context, tables, apex, new))
     kind, kept, difference = Kind.CHANGED, None, context.zone_difference if command is by.command else None
@@ -70,8 +68,7 @@ def apply_zone_by(context: ApplyContext, tables: ZoneTables, by: ZoneBy) -> Zone
     elif new is None:
         kind = Kind.DELETED
         lost = _authored(by.command.apex, by.command.removed) if isinstance(by.command, ZoneStep) else ()
-        delegation = tuple(record for record in lost if record.rrtype != SOA)
-        kept = Kept(context.time_ms, old, before.serial, before.records, True, follow, delegation)
+        kept = Kept(context.time_ms, old, before.serial, before.records, True, follow, _without_soa(lost))
         if keys is not None:  # they keep their name, so that a new cluster secret seals them again
             context.txn.put(keys_name, keys, db=settings)
     elif new.content_id != old.content_id:
@@ -82,7 +79,8 @@ def apply_zone_by(context: ApplyContext, tables: ZoneTables, by: ZoneBy) -> Zone
     elif difference is None:
         return result
 
-    removed, added = ((), ()) if difference is None else _listed(apex, command, difference)
+    is_step = isinstance(command, ZoneStep)
+    removed, added = ((), ()) if difference is None else _listed(apex, difference, is_step=is_step)
     if difference is not None and not (removed or added or aliases):
         return result
     history = HistoryTable(context.store, context.txn)
@@ -96,17 +94,12 @@ def apply_zone_by(context: ApplyContext, tables: ZoneTables, by: ZoneBy) -> Zone
     return result
 
 
-def _change_aliases(
-    context: ApplyContext, commands: Iterable[SettingPut | SettingDelete]
-) -> tuple[tuple[str, bytes, bytes], ...]:
+def _change_aliases(context: ApplyContext, by: ZoneBy) -> tuple[tuple[str, bytes, bytes], ...]:
     """Returns `Entry.aliases`."""
     changed, table = [], context.store.tables["settings"]
-    for command in commands:
+    for command in by.aliases:
         before = context.txn.get(command.name.encode(), b"", table)
-        if isinstance(command, SettingPut):
-            apply_setting_put(context, command)
-        else:
-            apply_setting_delete(context, command)
+        apply_setting(context, command)
         if (after := context.txn.get(command.name.encode(), b"", table)) != before:
             changed.append((command.name, before, after))
     return tuple(changed)
@@ -121,18 +114,17 @@ def _move_serial(context: ApplyContext, tables: ZoneTables, apex: bytes, info: Z
     return serial
 
 
-def _listed(apex: bytes, command: AuthoredCommand, difference: ZoneDifference) -> tuple[_Records, _Records]:
+def _listed(apex: bytes, difference: ZoneDifference, *, is_step: bool) -> tuple[_Records, _Records]:
     """`Entry.removed` and `Entry.added`. Keys that change in an author's step are other providers'."""
-    removed, added = (
-        _authored(apex, records, with_keys=isinstance(command, ZoneStep))
-        for records in (difference.removed, difference.added)
-    )
+    removed = _authored(apex, difference.removed, with_keys=is_step)
+    added = _authored(apex, difference.added, with_keys=is_step)
     at = -SOA_NUMBERS_BYTES
     soas = {(ttl, data[:at], data[at + 4 :]) for _, rrtype, ttl, data in removed + added if rrtype == SOA}
-    if len(soas) > 1:
-        return removed, added
-    removed, added = (tuple([each for each in records if each.rrtype != SOA]) for records in (removed, added))
-    return removed, added
+    return (removed, added) if len(soas) > 1 else (_without_soa(removed), _without_soa(added))
+
+
+def _without_soa(records: _Records) -> _Records:
+    return tuple([each for each in records if each.rrtype != SOA])
 
 
 def _authored(apex: bytes, records: _Records, *, with_keys: bool = False) -> _Records:
@@ -165,7 +157,8 @@ def apply_zone_forget(context: ApplyContext, tables: ZoneTables, command: ZoneFo
     return ZoneResult(ZoneStatus.DONE)
 
 
-HANDLERS: Final = handlers(
+_OWN: Final = handlers(
     {ZoneBy: apply_zone_by, ZoneRestore: apply_zone_restore, ZoneForget: apply_zone_forget}
 )
-_INNER: Final = {**apply.HANDLERS, **update.HANDLERS, **signed.HANDLERS, **following.HANDLERS, **HANDLERS}
+HANDLERS: Final = apply.HANDLERS | update.HANDLERS | signed.HANDLERS | following.HANDLERS | _OWN
+"""Of all commands of zones."""

@@ -31,18 +31,8 @@ from aspen.errors import ZoneRuleError
 from aspen.limits import DNSSEC_LEAST_S, ZONE_RECORDS
 from aspen.state.apply import ApplyContext
 from aspen.state.zones import apply
-from aspen.state.zones.apply import (
-    LOST,
-    SIGNING_KEY,
-    Refused,
-    changed_meanwhile,
-    editable,
-    existing,
-    handlers,
-    replaceable,
-)
+from aspen.state.zones.apply import changed_meanwhile, editable, existing, find_stages, handlers, replaceable
 from aspen.state.zones.commands import (
-    StagedContent,
     ZonePresigned,
     ZoneRefresh,
     ZoneResult,
@@ -56,9 +46,9 @@ from aspen.state.zones.edit import NodeEdit
 from aspen.state.zones.serving import put_serial, serve_changes, serve_contents
 from aspen.state.zones.tables import (
     Presigned,
-    StageInfo,
     ZoneDifference,
     ZoneInfo,
+    ZoneNumbers,
     ZoneTables,
     is_newer,
     next_serial,
@@ -73,17 +63,14 @@ def apply_zone_step(context: ApplyContext, tables: ZoneTables, command: ZoneStep
     if not info.signatures_id or (info.zone_id, numbers.serial) != (command.zone_id, command.serial):
         return changed_meanwhile(numbers)
     zone = ChangedZone(context, tables, command.apex, info)
-    serial, records = zone.change(command, numbers.serial, numbers.records)
-    result = ZoneResult(ZoneStatus.DONE, serial, len(command.removed) + len(command.added))
+    after = zone.change(command, numbers)
+    result = ZoneResult(ZoneStatus.DONE, after.serial, len(command.removed) + len(command.added))
     if command.child is not None:
         result = apply.HANDLERS[type(command.child)](context, command.child)
         if result.status is not ZoneStatus.DONE:
             return result
     _put_keys(context, info.zone_id, command.keys)
-    difference = ZoneDifference(numbers.serial, serial, command.removed, command.added)
-    serve_changes(
-        context, tables, info, numbers._replace(records=records), difference, zone.contents.values()
-    )
+    zone.serve(command, after)
     return result
 
 
@@ -92,24 +79,22 @@ def apply_zone_sign(context: ApplyContext, tables: ZoneTables, command: ZoneSign
     numbers = tables.numbers(old.zone_id)
     if (old.zone_id, numbers.serial) != (command.zone_id, command.serial):
         return changed_meanwhile(numbers)
-    staged = list(filter(None, (command.signatures, command.content)))
-    signatures, *imported = (find_stage(tables, command.apex, each) for each in staged)
+    ids, (signatures, *imported) = find_stages(tables, command.apex, command.signatures, command.content)
     content_id = imported[0].content_id if imported else old.content_id
     new = ZoneInfo(old.zone_id, content_id, command.settings or old.settings, signatures.content_id)
     zone = ChangedZone(context, tables, command.apex, new)
-    serial, records = zone.change(
-        command, numbers.serial, imported[0].records if imported else numbers.records
-    )
+    before = numbers._replace(records=imported[0].records) if imported else numbers
+    serial, records, *_ = zone.change(command, before)
     _put_keys(context, new.zone_id, command.keys)
-    changed, ids = zone.contents.values(), [each.stage_id for each in staged]
+    changed = zone.contents.values()
     return serve_contents(context, tables, command.apex, new, serial, records, changed=changed, stage_ids=ids)
 
 
 def apply_zone_presigned(context: ApplyContext, tables: ZoneTables, command: ZonePresigned) -> ZoneResult:
     apex = command.apex
     old = replaceable(tables, apex, command.replace)
-    staged = list(filter(None, (command.content, command.signatures, command.nsec3)))
-    records, signatures, *nsec3 = (find_stage(tables, apex, each) for each in staged)
+    ids, stages = find_stages(tables, apex, command.content, command.signatures, command.nsec3)
+    records, signatures, *nsec3 = stages
     content = tables.content(records.content_id, apex)
     before = 0 if old is None else tables.serial(old.zone_id)
     try:
@@ -130,7 +115,6 @@ def apply_zone_presigned(context: ApplyContext, tables: ZoneTables, command: Zon
         signatures.content_id,
         Presigned(command.expires_s, nsec3[0].content_id if nsec3 else 0, command.nsec3param),
     )
-    ids = [each.stage_id for each in staged]
     return serve_contents(context, tables, apex, new, serial, records.records, stage_ids=ids)
 
 
@@ -149,23 +133,15 @@ def apply_zone_unsign(context: ApplyContext, tables: ZoneTables, command: ZoneUn
 
 def _put_keys(context: ApplyContext, zone_id: int, sealed: bytes) -> None:
     if sealed:
-        context.txn.put(SIGNING_KEY.format(zone_id).encode(), sealed, db=context.store.tables["settings"])
-
-
-def find_stage(tables: ZoneTables, apex: bytes, staged: StagedContent) -> StageInfo:
-    """Raises `Refused` if a part of it is missing."""
-    stage = tables.stage(staged.stage_id)
-    if stage is None or (stage.apex, stage.next_sequence) != (apex, staged.chunks):
-        raise Refused(LOST)
-    return stage
+        name = apply.SIGNING_KEY.format(zone_id).encode()
+        context.txn.put(name, sealed, db=context.store.tables["settings"])
 
 
 class ChangedZone:
     """The contents of a zone, with the changes of a command."""
 
     def __init__(self, context: ApplyContext, tables: ZoneTables, apex: bytes, info: ZoneInfo) -> None:
-        self._apex = apex
-        self._now_s = context.time_ms // 1_000
+        self._context, self._tables, self._apex, self._info = context, tables, apex, info
         self._records = tables.content(info.content_id, apex)
         self.signatures = tables.content(info.signatures_id, apex)
         self.contents = {Part.RECORDS: self._records, Part.SIGNATURES: self.signatures}
@@ -174,21 +150,23 @@ class ChangedZone:
         if info.nsec3_id:
             self.contents[Part.NSEC3] = tables.content(info.nsec3_id, apex)
 
-    def change(
-        self, command: ZoneStep | ZoneSign | ZoneRefresh, serial: int, records: int
-    ) -> tuple[int, int]:
-        """Make the changes in memory. Takes and returns the zone's serial and number of records. Raises
-        `ZoneRuleError`."""
+    def change(self, command: ZoneStep | ZoneSign | ZoneRefresh, before: ZoneNumbers) -> ZoneNumbers:
+        """Make the changes in memory. Returns the zone's numbers afterwards. Raises `ZoneRuleError`."""
         self._edit(command.removed, command.added)
         self._records.check(self._apex)  # of an import, nothing else has looked at it
-        if not is_newer(self._records.serial(), serial):
+        if not is_newer(self._records.serial(), before.serial):
             raise ZoneRuleError("serial", "the serial doesn't move on")
         changed = self._records.changed()
-        records += count_records(map(self._records.get, changed))
+        records = before.records + count_records(map(self._records.get, changed))
         records -= count_records(map(self._records.stored, changed))
         if records > ZONE_RECORDS:
             raise ZoneRuleError("records", f"a zone has at most {ZONE_RECORDS} records")
-        return self._records.serial(), records
+        return before._replace(serial=self._records.serial(), records=records)
+
+    def serve(self, command: ZoneStep | ZoneRefresh, after: ZoneNumbers) -> None:
+        """Write the changes."""
+        difference = ZoneDifference(command.serial, after.serial, command.removed, command.added)
+        serve_changes(self._context, self._tables, self._info, after, difference, self.contents.values())
 
     def _edit(self, removed: Iterable[ZoneRecord], added: Iterable[ZoneRecord]) -> None:
         edits: dict[tuple[bytes, Part], NodeEdit] = {}
@@ -208,9 +186,7 @@ class ChangedZone:
             return edits[key]
 
         for record in removed:
-            edit = edit_of(record)
-            canonical = canonical_rdata(record.rrtype, record.rdata)
-            if record.rrtype not in edit or not edit.delete_record(record.rrtype, canonical):
+            if not edit_of(record).delete_record(record.rrtype, canonical_rdata(record.rrtype, record.rdata)):
                 raise ZoneRuleError("not-exact", "a record to remove is not there")
         for record in added:
             ttl = 0 if record.rrtype == RRSIG else record.ttl  # each tells its own
@@ -230,7 +206,8 @@ class ChangedZone:
             return
         if signer_name(rrsig) != self._apex:
             raise ZoneRuleError(_SIGNATURE, "a signature is not the zone's own")
-        if seconds_valid(rrsig, self._now_s) < 0 or seconds_left(rrsig, self._now_s) < DNSSEC_LEAST_S:
+        now_s = self._context.time_ms // 1_000
+        if seconds_valid(rrsig, now_s) < 0 or seconds_left(rrsig, now_s) < DNSSEC_LEAST_S:
             raise ZoneRuleError(
                 _SIGNATURE,
                 "a new signature isn't valid yet, or expires within a day: the clock of the node that signed "

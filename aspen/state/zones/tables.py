@@ -165,8 +165,6 @@ class ZoneTables:
         self.zones, self.rrsets = tables["zones"], tables["rrsets"]
         self.changes, self.machine = tables["zone_changes"], tables["machine"]
 
-    # --- words --------------------------------------------------------------------------------
-
     def word(self, name: bytes) -> int:
         value = self._txn.get(name, db=self.machine)
         return 0 if value is None else int(_U64.unpack(value)[0])
@@ -260,12 +258,13 @@ class ZoneTables:
 
     def infos(self, after: bytes | None = None) -> Iterator[tuple[bytes, ZoneInfo]]:
         """All zones with their apexes, or those after one, in canonical order."""
-        for key, value in self._under(ZONE, b"" if after is None else zone_key(after) + b"\0"):
+        start = b"" if after is None else zone_key(after) + b"\0"
+        for key, value in pairs_under(self._txn, self.zones, ZONE, start):
             yield apex_of_key(key), _INFO_DECODER.decode(value)
 
     def below(self, apex: bytes) -> Iterator[bytes]:
         """The apexes of the zones below a name, in canonical order."""
-        for key, _ in self._under(zone_key(apex) + b"\0" if len(apex) > 1 else ZONE):
+        for key, _ in pairs_under(self._txn, self.zones, zone_key(apex) + b"\0" if len(apex) > 1 else ZONE):
             if key != ZONE:  # the root's
                 yield apex_of_key(key)
 
@@ -285,9 +284,8 @@ class ZoneTables:
         first, end = numbers.first_change, numbers.next_change + 1
         size = numbers.change_bytes + len(value)
         while end - first > most or size > most_bytes:
-            key = _CHANGE_KEY.pack(zone_id, first)
-            size -= len(self._txn.get(key, db=self.changes))
-            self._txn.delete(key, db=self.changes)
+            size -= len(self._change(zone_id, first))
+            self._txn.delete(_CHANGE_KEY.pack(zone_id, first), db=self.changes)
             first += 1
         return numbers._replace(first_change=first, next_change=end, change_bytes=size)
 
@@ -306,16 +304,14 @@ class ZoneTables:
             if number < numbers.first_change:
                 return None
             reached = _FROM_DECODER.decode(self._change(zone_id, number)).from_serial
-        return self._differences(zone_id, number, numbers.next_change)
+        return self.kept_differences(zone_id, number)
 
-    def kept_differences(self, zone_id: int) -> Iterator[ZoneDifference]:
-        """All stored differences, the oldest first."""
+    def kept_differences(self, zone_id: int, first: int | None = None) -> Iterator[ZoneDifference]:
+        """All stored differences, the oldest first, or those from a number on."""
         numbers = self.numbers(zone_id)
-        return self._differences(zone_id, numbers.first_change, numbers.next_change)
-
-    def _differences(self, zone_id: int, first: int, end: int) -> Iterator[ZoneDifference]:
+        wanted = range(numbers.first_change if first is None else first, numbers.next_change)
         # One at a time: those of a large zone are larger than memory should be.
-        return (_DIFFERENCE_DECODER.decode(self._change(zone_id, number)) for number in range(first, end))
+        return (_DIFFERENCE_DECODER.decode(self._change(zone_id, number)) for number in wanted)
 
     def _change(self, zone_id: int, number: int) -> bytes:
         value: bytes = self._txn.get(_CHANGE_KEY.pack(zone_id, number), db=self.changes)
@@ -331,11 +327,16 @@ class ZoneTables:
         self._txn.put(_STAGE + stage_id, _ENCODER.encode(stage), db=self.zones)
 
     def delete_stage(self, stage_id: bytes) -> None:
-        """Delete an import, but not its content, which the caller uses or removes."""
+        """Delete an import, but not its content."""
         self._txn.delete(_STAGE + stage_id, db=self.zones)
 
+    def give_up(self, stage_id: bytes, stage: StageInfo) -> None:
+        self.delete_stage(stage_id)
+        self.put_garbage(stage.content_id)
+
     def stages(self) -> list[tuple[bytes, StageInfo]]:
-        return [(key[1:], _STAGE_DECODER.decode(value)) for key, value in self._under(_STAGE)]
+        pairs = pairs_under(self._txn, self.zones, _STAGE)
+        return [(key[1:], _STAGE_DECODER.decode(value)) for key, value in pairs]
 
     def put_garbage(self, *content_ids: int) -> None:
         for content_id in content_ids:
@@ -345,12 +346,9 @@ class ZoneTables:
         self._txn.delete(_GARBAGE + _U64.pack(content_id), db=self.zones)
 
     def first_garbage(self) -> int | None:
-        for key, _ in self._under(_GARBAGE):
+        for key, _ in pairs_under(self._txn, self.zones, _GARBAGE):
             return int(_U64.unpack(key[1:])[0])
         return None
-
-    def _under(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        return pairs_under(self._txn, self.zones, prefix, start)
 
 
 def zone_key(apex: bytes) -> bytes:

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from aspen.dns.wire.message import CNAME, DNAME, NS, SOA
+from aspen.dns.wire.message import CNAME, DNAME, NS, SOA, Rcode
 from aspen.dns.wire.name import relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.rules import ZoneRecord, check_record
@@ -39,18 +39,8 @@ from aspen.state.zones.tables import ZoneDifference, ZoneNumbers, ZoneTables, is
 
 _SINGLE: Final = frozenset({CNAME, DNAME, SOA})  # one record a name: adding another replaces it
 _BESIDE_CNAME: Final = frozenset({CNAME, 25, 46, 47})
-_AT_APEX: Final = frozenset({SOA, NS})
-
-# RFC 2136 §2.2. Not `Rcode`: the results of released versions have plain numbers.
-_FORMERR: Final = 1
-_NXDOMAIN: Final = 3
-_REFUSED: Final = 5
-_YXDOMAIN: Final = 6
-_YXRRSET: Final = 7
-_NXRRSET: Final = 8
-_NOTZONE: Final = 10
-_RCODES: Final = {"out-of-zone": _NOTZONE, "rdata": _FORMERR, "type": _FORMERR}
-"""By the broken rule. The others get REFUSED."""
+_RCODES: Final = {"out-of-zone": Rcode.NOTZONE, "rdata": Rcode.FORMERR, "type": Rcode.FORMERR}
+"""By the broken rule; the others get REFUSED. Results have plain numbers, as those of released versions."""
 
 
 class Update(NamedTuple):
@@ -85,19 +75,18 @@ def make_update(
     content: Content, numbers: ZoneNumbers, default_ttl_s: int, command: ZoneUpdate | ZoneEdit
 ) -> Update | ZoneResult:
     """Make the changes of a command in `content`. Returns a `ZoneResult` if there is nothing to write."""
-    prerequisites: tuple[Prerequisite, ...] = ()
-    strict = True
-    open_ttl_s: int | None = default_ttl_s
     if isinstance(command, ZoneUpdate):
         prerequisites, strict, open_ttl_s = command.prerequisites, command.strict, None
+    else:
+        prerequisites, strict, open_ttl_s = (), True, default_ttl_s
     for at, prerequisite in enumerate(prerequisites):
         if (failure := _failure(content, prerequisite)) is not None:
-            rcode, reason = failure
+            rcode, reason = int(failure[0]), failure[1]
             return ZoneResult(ZoneStatus.PREREQUISITE, numbers.serial, at=at, reason=reason, rcode=rcode)
     try:
         _make_changes(content, command.changes, strict, open_ttl_s)
     except RecordRefused as refused:
-        rcode = _RCODES.get(refused.result.rule, _REFUSED)
+        rcode = int(_RCODES.get(refused.result.rule, Rcode.REFUSED))
         return msgspec.structs.replace(refused.result, serial=numbers.serial, rcode=rcode)
     changed = content.changed()
     if not changed:
@@ -112,7 +101,7 @@ def make_update(
     records = numbers.records + count_records(has.values()) - count_records(had.values())
     if records > ZONE_RECORDS:
         reason = f"a zone has at most {ZONE_RECORDS} records"
-        return ZoneResult(ZoneStatus.LIMIT, numbers.serial, reason=reason, rcode=_REFUSED)
+        return ZoneResult(ZoneStatus.LIMIT, numbers.serial, reason=reason, rcode=int(Rcode.REFUSED))
     removed, added = difference_of(apex, had, has)
     # The SOA is in both: it moved with the serial.
     return Update(serial, records, removed, added, len(removed) + len(added) - 2 + soa_changed)
@@ -126,37 +115,31 @@ def _is_changed(soa: RRset, before: RRset, *, whole: bool) -> bool:
     return (now[:-20], now[-16:]) != (then[:-20], then[-16:])
 
 
-# --- prerequisites ------------------------------------------------------------------------------
-
-
-def _failure(content: Content, prerequisite: Prerequisite) -> tuple[int, str] | None:
+def _failure(content: Content, prerequisite: Prerequisite) -> tuple[Rcode, str] | None:
     """(RCODE, reason) if the prerequisite isn't met (RFC 2136 §3.2.5)."""
     owner, rrtype = prerequisite.owner, prerequisite.rrtype
     if relative_to(owner, content.apex) is None:
-        return _NOTZONE, "the name is outside the zone"
+        return Rcode.NOTZONE, "the name is outside the zone"
     node = content.stored(owner)
     match prerequisite.kind:
         case PrerequisiteKind.RRSET_EXISTS:
-            return None if rrtype in node else (_NXRRSET, "there is no such RRset")
+            return None if rrtype in node else (Rcode.NXRRSET, "there is no such RRset")
         case PrerequisiteKind.RRSET_ABSENT:
-            return (_YXRRSET, "there is such an RRset") if rrtype in node else None
+            return (Rcode.YXRRSET, "there is such an RRset") if rrtype in node else None
         case PrerequisiteKind.NAME_IN_USE:
-            return None if node else (_NXDOMAIN, "the name is not in use")
+            return None if node else (Rcode.NXDOMAIN, "the name is not in use")
         case PrerequisiteKind.NAME_NOT_IN_USE:
-            return (_YXDOMAIN, "the name is in use") if node else None
+            return (Rcode.YXDOMAIN, "the name is in use") if node else None
         case PrerequisiteKind.RRSET_IS:
             try:
                 wanted = {canonical_rdata(rrtype, rdata) for rdata in prerequisite.rdatas}
             except DnsWireError as error:
-                return _FORMERR, str(error)
+                return Rcode.FORMERR, str(error)
             there = node.get(rrtype)
             rdatas = () if there is None else there.rdatas
             # The records of an RRset differ: if there are more or fewer of them, none needs a closer look.
             same = len(wanted) == len(rdatas) and wanted == {canonical_rdata(rrtype, each) for each in rdatas}
-            return None if same else (_NXRRSET, "the RRset is another")
-
-
-# --- changes ------------------------------------------------------------------------------------
+            return None if same else (Rcode.NXRRSET, "the RRset is another")
 
 
 def _make_changes(
@@ -190,44 +173,44 @@ def _add(
 ) -> None:
     """Add a record, unless it is to be ignored (RFC 2136 §3.4.2.2). Raises `ZoneRuleError`."""
     owner, rrtype, ttl, rdata = change.owner, change.rrtype, change.ttl, change.rdata
+    there = edit.rrsets
     if ttl == OPEN_TTL and default_ttl_s is not None:
-        ttl = edit.ttl(rrtype, default_ttl_s)
+        ttl = there[rrtype].ttl if rrtype in there else default_ttl_s
     check_record(ZoneRecord(owner, rrtype, ttl, rdata), apex)
     if strict and default_ttl_s is None and not ZONE_TTL_MIN_S <= ttl <= ZONE_TTL_MAX_S:
         raise ZoneRuleError("ttl", f"a TTL is {ZONE_TTL_MIN_S} to {ZONE_TTL_MAX_S} seconds, not {ttl}")
     if not strict:
-        if rrtype == CNAME and edit.has_other_than(_BESIDE_CNAME):
+        if rrtype == CNAME and not _BESIDE_CNAME.issuperset(there):
             return
-        if rrtype not in _BESIDE_CNAME and CNAME in edit:
+        if rrtype not in _BESIDE_CNAME and CNAME in there:
             return
-        if rrtype == SOA and not is_newer(soa_serial(rdata), soa_serial(edit.first(SOA))):
+        if rrtype == SOA and not is_newer(soa_serial(rdata), soa_serial(there[SOA].rdatas[0])):
             return
     if rrtype == SOA or (rrtype in _SINGLE and not strict):
-        edit.delete(rrtype)
+        there.pop(rrtype, None)
     edit.add(rrtype, ttl, rdata)
 
 
 def _delete(content: Content, change: RecordUpdate, edit: NodeEdit, *, strict: bool) -> None:
     """Delete a name, an RRset or a record, unless that is to be ignored (RFC 2136 §3.4.2.3, §3.4.2.4)."""
-    rrtype = change.rrtype
+    rrtype, there = change.rrtype, edit.rrsets
     at_apex = change.owner == content.apex
     if change.kind is ChangeKind.DELETE_NAME:
-        edit.keep_only(_AT_APEX if at_apex else frozenset())
+        edit.rrsets = {kind: there[kind] for kind in (NS, SOA) if at_apex and kind in there}
         return
-    if rrtype not in edit:
+    if rrtype not in there:
         return
-    kept = at_apex and rrtype in _AT_APEX and not strict
+    kept = at_apex and rrtype in (NS, SOA) and not strict
     if change.kind is ChangeKind.DELETE_RRSET:
         if not kept:
-            edit.delete(rrtype)
+            del there[rrtype]
         return
     try:
         unwanted = canonical_rdata(rrtype, change.rdata)
     except DnsWireError:
         return  # no record has such RDATA
-    if kept and (rrtype == SOA or edit.is_only(rrtype, unwanted)):
-        return
-    edit.delete_record(rrtype, unwanted)
+    if not (kept and (rrtype == SOA or len(there[rrtype].rdatas) == 1)):
+        edit.delete_record(rrtype, unwanted)
 
 
 HANDLERS: Final = handlers({ZoneUpdate: apply_zone_update, ZoneEdit: apply_zone_update})
