@@ -99,8 +99,10 @@ def test_whole_zones_with_default_name_servers_and_alias(url):
         done = CliRunner().invoke(app, line.split(), env={"ASPEN_ADDR": url, "ASPEN_ADMIN_TOKEN": TOKEN})
         assert NS in done.stdout.splitlines()
     address, loop = rrset("app", "A", "192.0.2.1"), rrset("app", "ALIAS", f"app.{NAME}")
+    outside = rrset("lb", "ALIAS", "example.net.") | {"changetype": "DELETE"}
     send(
         url,
+        Row("changetype is ignored", f"POST {ZONES}", 422, BARE | {"rrsets": [outside]}, "the cluster holds"),
         Row("a loop", f"POST {ZONES}", 422, BARE | {"rrsets": [loop]}, "itself"),
         Row(
             "two lines",

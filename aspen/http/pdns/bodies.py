@@ -175,13 +175,12 @@ def _data(rrset: PowerDnsRRset, how: str, apex: bytes) -> Iterator[str]:
 
 
 async def master_file(
-    given: PowerDnsZone, apex: bytes, defaults: Sequence[str] | None
+    given: PowerDnsZone, changes: Sequence[RecordChange], apex: bytes, defaults: Sequence[str] | None
 ) -> AsyncIterator[bytes]:
-    """The content of a zone, for an import. A new one has `defaults`, and gets the SOA and NS it lacks."""
+    """A zone with its RRsets as `changes`. A new one has `defaults`, and gets the SOA and NS it lacks."""
     if given.zone:
         yield given.zone.encode()
         return
-    changes = await changes_of(given.rrsets or (), apex, changetype="REPLACE")
     if defaults is not None:
         at_apex = {
             change.type: change for change in changes if change.data and change.name == name_to_text(apex)

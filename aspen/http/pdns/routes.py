@@ -20,7 +20,7 @@ from aspen.dns.secondary.following import FollowedZones
 from aspen.dns.secondary.transfer_client import TransferClient
 from aspen.dns.text.words import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text, relative_to
-from aspen.dns.zones.authored_text import apex_from_text
+from aspen.dns.zones.authored_text import RecordChange, apex_from_text
 from aspen.errors import HttpError, InputError, ZoneError
 from aspen.http.pdns import bodies, forms
 from aspen.http.pdns import operations as declared
@@ -184,8 +184,9 @@ class PowerDnsRoutes:
         self, call: Call, apex: bytes, given: PowerDnsZone, defaults: Sequence[str] | None
     ) -> None:
         """Import the content of a new zone, which has `defaults`, or else of an existing one."""
-        self._check_targets(apex, given.rrsets or ())
-        author, text = self._author.by(_author(call)), bodies.master_file(given, apex, defaults)
+        changes = await bodies.changes_of(given.rrsets or (), apex, changetype="REPLACE")
+        self._check_targets(apex, changes)
+        author, text = self._author.by(_author(call)), bodies.master_file(given, changes, apex, defaults)
         try:
             await author.bring_in(apex, text, replace=defaults is None, aliases=[], exact=True)
         except ZoneError.RuleBroken as error:
@@ -196,22 +197,20 @@ class PowerDnsRoutes:
 
     async def change(self, call: Call, apex: bytes, body: bytes) -> None:
         aliased = {name_to_text(alias.owner) for alias in self._aliases.within(apex)}
-        rrsets = decoded(body, PowerDnsChanges).rrsets
-        changes = await bodies.changes_of(rrsets, apex, aliased)
-        self._check_targets(apex, rrsets)
+        changes = await bodies.changes_of(decoded(body, PowerDnsChanges).rrsets, apex, aliased)
+        self._check_targets(apex, changes)
         call.caller.need_records(apex, ((parse_name(each.name, ROOT), each.type) for each in changes))
         if changes:
             await self._author.by(_author(call)).change(apex, changes, large=True)
 
-    def _check_targets(self, apex: bytes, rrsets: Sequence[bodies.PowerDnsRRset]) -> None:
+    def _check_targets(self, apex: bytes, changes: Sequence[RecordChange]) -> None:
         """PowerDNS follows an ALIAS to any name. Aspen can't, and this API has no warnings."""
-        for rrset in rrsets:
-            if rrset.type.upper() == "ALIAS" and (rrset.changetype or "").upper() != "DELETE":
-                for record in rrset.records or ():
-                    target = parse_name(record.content, apex).lower()
-                    if relative_to(target, apex) is None and self._aliases.is_outside(target):
-                        name = name_to_text(target)
-                        raise InputError(f"an ALIAS follows only names that the cluster holds, not {name}")
+        for change in changes:
+            if change.type == "ALIAS" and change.data:
+                target = parse_name(change.data[0], apex).lower()
+                if relative_to(target, apex) is None and self._aliases.is_outside(target):
+                    name = name_to_text(target)
+                    raise InputError(f"an ALIAS follows only names that the cluster holds, not {name}")
 
     async def delete(self, call: Call, apex: bytes) -> None:
         await self._author.by(_author(call)).delete(apex)
