@@ -82,7 +82,7 @@ class Access(Caller):
 
     def __init__(self, name: str, rights: Rights, is_valid: Callable[[], bool]) -> None:
         super().__init__(name, is_valid)
-        self._rights = rights
+        self.rights = rights
         readable = frozenset(rights.write + rights.edit + rights.read)
         self._allowed = {True: frozenset(rights.write), False: readable}
         """The resources, by whether the request writes."""
@@ -92,6 +92,8 @@ class Access(Caller):
         rights = {each.name: each.right for each in route.operation.parameters if each.right}
         given = query_of(request, dict.fromkeys(rights, bytes), ignore_others=True)
         match next((rights[name] for name in given), route.operation.right):
+            case Right.ANY_TOKEN:
+                pass
             case Right.KEY:
                 self.need_keys(route.path_values(in_path), write=write)
             case Right.KEY_RANGE:
@@ -120,15 +122,15 @@ class Access(Caller):
 
     def need(self, resource: str, *, write: bool) -> None:
         if not _includes(self._allowed[write], resource):
-            limited = _includes(self._rights.edit, resource)
+            limited = _includes(self.rights.edit, resource)
             raise self._refusal(f"{_verb(write)} {resource}" + limited * " as a whole, only some records")
 
     def need_records(self, apex: bytes, changed: Iterable[tuple[bytes, str | None]]) -> None:
-        if not _includes(self._rights.edit, zone_resource(apex)):
+        if not _includes(self.rights.edit, zone_resource(apex)):
             self.need(zone_resource(apex), write=True)
             return
         for owner, kind in changed:
-            if not all(permits(self._rights.only, owner, rrtype) for rrtype in _types(kind)):
+            if not all(permits(self.rights.only, owner, rrtype) for rrtype in _types(kind)):
                 raise self._refusal(f"change {kind or 'all types'} at {name_to_text(owner)}")
 
     def need_keys(self, keys: Iterable[bytes], *, write: bool) -> None:

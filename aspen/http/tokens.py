@@ -63,6 +63,16 @@ class TokenShown(msgspec.Struct, frozen=True, omit_defaults=True):
     only: tuple[str, ...] = ()
 
 
+class Holder(msgspec.Struct, frozen=True):
+    name: str
+    """Of a token with limited rights; else `admin_token` or `this machine`."""
+    admin: bool
+    """Whether it may do everything. Then the lists are empty."""
+    read: tuple[str, ...] = ()
+    write: tuple[str, ...] = ()
+    only: tuple[str, ...] = ()
+
+
 class TokenList(msgspec.Struct, frozen=True):
     tokens: tuple[TokenShown, ...]
 
@@ -75,7 +85,7 @@ _decoder: Final = msgspec.json.Decoder(_Stored)
 
 
 class Tokens:
-    """The tokens of the replica, and their routes, which tokens with limited rights may not use."""
+    """The tokens of the replica, and their routes. A token with limited rights may only ask for its own."""
 
     def __init__(self, proposer: Proposer, settings: LmdbSettings) -> None:
         self._proposer = proposer
@@ -97,7 +107,7 @@ class Tokens:
 
     def add_routes(self, router: Router) -> None:
         router.add({declared.TOKENS: self.get_all, declared.CREATE_TOKEN: self.create})
-        router.add({declared.REVOKE_TOKEN: self.revoke})
+        router.add({declared.REVOKE_TOKEN: self.revoke, declared.OWN_TOKEN: _get_own})
 
     async def get_all(self, call: Call) -> TokenList:
         await self._proposer.barrier(Consistency.CONSISTENT)
@@ -126,6 +136,15 @@ class Tokens:
             raise HttpError(404, "not_found", f"there is no token {name[:63]}")
         log.info("a token was revoked", access=name)
         return TokenRevoked(name)
+
+
+async def _get_own(call: Call, name: str) -> Holder:
+    if name != "self":
+        raise HttpError(404, "not_found", "only /v1/tokens/self can be read; /v1/tokens lists all")
+    if not isinstance(call.caller, Access):
+        return Holder(call.caller.name, admin=True)
+    rights = call.caller.rights
+    return Holder(call.caller.name, False, rights.read, rights.edit + rights.write, rights.only)
 
 
 def _read(value: bytes) -> _Stored | None:

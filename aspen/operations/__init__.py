@@ -28,8 +28,8 @@ NUMBER_MAX: Final = 10**19 - 1
 
 
 class Right(Enum):
-    """What a request needs. From `KEY` on, a token with limited rights can have it (`http/rights.py`): to
-    read for GET, to write for other methods."""
+    """What a request needs. From `ANY_TOKEN` on, a token with limited rights can have it (`http/rights.py`):
+    to read for GET, to write for other methods."""
 
     PUBLIC = auto()
     """Nothing: it is open to anyone, web pages included (CORS `*`)."""
@@ -37,6 +37,8 @@ class Right(Enum):
     """A page of the dashboard: an admin route that needs no token, because the page asks for it."""
     ADMIN = auto()
     """The node's own admin token, or without one an administrator of this machine."""
+    ANY_TOKEN = auto()
+    """Any token that is valid."""
     KEY = auto()
     """The key in the path."""
     KEY_RANGE = auto()

@@ -135,6 +135,15 @@ _token: Final = partial(
     Operation, tag="tokens", in_path=(PathParameter("name", "The token's name: a-z, 0-9, - and _."),)
 )
 TOKENS: Final = Operation("GET /v1/tokens", "List tokens", "All.", _ACCESS_TYPES + "TokenList", tag="tokens")
+OWN_TOKEN: Final = _token(
+    "GET /v1/tokens/{name}",  # a path of its own would hide a token named `self` from PUT and DELETE
+    "Who asks, and with which rights",
+    "The rights.",
+    _ACCESS_TYPES + "Holder",
+    in_path=(PathParameter("name", "Always `self`.", {"enum": ["self"]}),),
+    right=Right.ANY_TOKEN,
+    description="`GET /v1/tokens/self`, for the holder of any token.",
+)
 CREATE_TOKEN: Final = _token(
     "PUT /v1/tokens/{name}",
     "Create a token with limited rights",

@@ -1,17 +1,22 @@
-// Requests to the node that served the page, and to no other. Where it wants its token, the page asks for it;
-// it goes into a header, never into a URL, and is kept in memory or, if so wished, until the tab is closed.
+// Requests to the node that served the page, and to no other: `json` and `get` read, `send` changes, `watch` follows.
+// Where the node wants a token, the page asks for it. It goes into a header, never into a URL, and is kept in memory
+// or, if so wished, until the tab is closed.
 
 import { askToken } from "./token.js";
 
 const KEPT = "aspen-token";
-const PATIENCE_MS = 10_000;
+const READ_MS = 10_000;
+const WRITE_MS = 60_000;
+const AGAIN_MS = 500;
+const NOT_BEGUN = ["no_leader", "not_leader", "overloaded"]; // nothing was changed, and it may work soon
+const UNKNOWN = "it isn’t known whether the change was made. Look before you try again";
 
 let token = kept();
 let asking = null;
 let declined = false;
-const listeners = new Set();
 
-/** What a node answers that is no success: `code` for programs, `reason` for people. */
+/** What a node answers that is no success: `code` for programs, `reason` for people, `body` with all details.
+    `status` is 0 without an answer. After the code `outcome_unknown` a change may have been made; after others not. */
 export class ApiError extends Error {
   constructor(status, code, reason, body) {
     super(reason);
@@ -32,83 +37,100 @@ export function hasToken() {
   return token !== null;
 }
 
-/** Hear when a token comes into use or goes. */
-export function onToken(listener) {
-  listeners.add(listener);
-}
-
-/** Let the next request that is refused for want of a token ask for one again. */
-export function askAgain() {
-  declined = false;
-}
-
 /** Use a token from now on (null: none), and remember it until the tab is closed if `keep`. */
 export function useToken(text, keep) {
-  token = text;
+  [token, declined] = [text, false];
   try {
-    if (text !== null && keep) sessionStorage.setItem(KEPT, text);
+    if (keep) sessionStorage.setItem(KEPT, text);
     else sessionStorage.removeItem(KEPT);
   } catch {
     // Then it lasts as long as the page.
   }
-  listeners.forEach((listener) => listener());
 }
 
-async function ask(path, { signal, patience = PATIENCE_MS, headers = {} } = {}) {
-  for (;;) {
-    const used = token;
-    const slow = patience ? AbortSignal.timeout(patience) : null;
-    const signals = [signal, slow].filter(Boolean);
-    let response;
-    try {
-      response = await fetch(path, {
-        signal: signals.length ? AbortSignal.any(signals) : undefined,
-        headers: used === null ? headers : { ...headers, Authorization: `Bearer ${used}` },
-        cache: "no-store",
-        redirect: "error",
-        referrerPolicy: "no-referrer",
-      });
-    } catch (error) {
-      if (signal?.aborted) throw error;
-      const reason = slow?.aborted
-        ? `the node didn’t answer within ${patience / 1_000} seconds`
-        : "the node can’t be reached";
-      throw new ApiError(0, "unreachable", reason);
-    }
-    if (response.status !== 401) return response;
-    if (used === token) {
-      if (!declined) {
-        asking ??= askToken(used !== null).finally(() => (asking = null));
-        const answer = await asking;
-        if (answer === null) declined = true;
-        else if (token === used) useToken(answer.token, answer.keep);
-      }
-      if (declined) throw new ApiError(401, "unauthorized", "this node wants its admin token");
-    }
+/** Ask for a token, in one dialog for all requests that wait. */
+export function signIn(wrong = false) {
+  asking ??= askToken(wrong).then((answer) => {
+    asking = null;
+    if (answer) useToken(answer.token, answer.keep);
+    else declined = true;
+  });
+  return asking;
+}
+
+async function once(path, { signal, patience, headers, also = [], method, body }) {
+  const used = token;
+  const signals = [signal, patience && AbortSignal.timeout(patience)].filter(Boolean);
+  const response = await fetch(path, {
+    method,
+    body,
+    signal: AbortSignal.any(signals),
+    headers: used === null ? headers : { ...headers, Authorization: `Bearer ${used}` },
+    cache: "no-store",
+    redirect: "error",
+  }).catch((error) => {
     signal?.throwIfAborted();
+    const reason = error.name === "TimeoutError" ? "didn’t answer in time" : "can’t be reached";
+    throw new ApiError(0, "unreachable", `the node ${reason}`);
+  });
+  if (response.ok || also.includes(response.status)) return response;
+  if (response.status === 401 && used === token && !declined) await signIn(used !== null);
+  if (response.status === 401 && used !== token) return once(...arguments);
+  const told = await response.json().catch(() => ({}));
+  const reason = told.reason ?? `the node answered ${response.status}`;
+  throw new ApiError(response.status, told.error ?? "error", reason, told);
+}
+
+/** Repeats a request while `again(error)` holds and its patience lasts. */
+async function patiently(path, options, again) {
+  const until = Date.now() + options.patience;
+  for (;;) {
+    try {
+      return await once(path, options);
+    } catch (error) {
+      if (!again(error) || Date.now() >= until) throw error;
+    }
+    await new Promise((resolve) => setTimeout(resolve, AGAIN_MS));
   }
 }
 
-async function refusal(response) {
-  const body = await response.json().catch(() => ({}));
-  return new ApiError(
-    response.status,
-    body.error ?? "error",
-    body.reason ?? `the node answered ${response.status}`,
-    body,
-  );
-}
-
-/** The answer to a GET. Statuses in `also` are answers too. */
-export async function get(path, { also = [], ...options } = {}) {
-  const response = await ask(path, options);
-  if (!response.ok && !also.includes(response.status)) throw await refusal(response);
-  return response;
+/** The response to a GET, after a leader's change if need be. Options: `signal`, `headers`, `patience` in milliseconds,
+    and `also`, statuses that are answers too. */
+export function get(path, options) {
+  return patiently(path, { patience: READ_MS, ...options }, ({ code }) => NOT_BEGUN.includes(code));
 }
 
 /** The answer to a GET, as JSON. */
 export async function json(path, options) {
   return (await get(path, options)).json();
+}
+
+/** Change something: `send("PUT", path, body)` gives the answer's JSON, or null. A plain object is sent as JSON; text,
+    bytes and files as they are. It waits out a leader's change. A write that may have been made is sent again only if
+    it is `repeatable`, or has an Idempotency-Key, as those of the key-value store get here. Other options as of `get`. */
+export async function send(method, path, body, { repeatable = false, ...options } = {}) {
+  const [isJson, isKeyed] = [body?.constructor === Object, /^\/v1\/kv\b/.test(path)];
+  const headers = { ...(isJson && { "Content-Type": "application/json" }), ...options.headers };
+  if (isKeyed) headers["Idempotency-Key"] = crypto.getRandomValues(new Uint32Array(4)).join("-");
+  const request = {
+    patience: WRITE_MS,
+    ...options,
+    method,
+    headers,
+    body: isJson ? JSON.stringify(body) : body,
+  };
+  let isOpen = false; // whether an attempt may have had its effect
+  const again = ({ status, code }) => {
+    // `error` is the code of an answer that isn't the node's, but a proxy's.
+    const isUnknown = status === 0 || code === "outcome_unknown" || (status >= 500 && code === "error");
+    isOpen ||= isUnknown;
+    return isUnknown ? repeatable || isKeyed : NOT_BEGUN.includes(code);
+  };
+  const response = await patiently(path, request, again).catch((error) => {
+    if (!isOpen || (error.status >= 400 && error.status < 500)) throw error;
+    throw new ApiError(error.status, "outcome_unknown", `${error.reason}; ${UNKNOWN}`);
+  });
+  return response.headers.get("Content-Type")?.includes("json") ? response.json() : null;
 }
 
 /** Events of a stream (HTML Living Standard §9.2.6), as long as it lasts: `{name, id, data}`. */

@@ -1,32 +1,24 @@
-// Elements from values. All text becomes text nodes: nothing here, or anywhere in this folder, parses HTML.
+// Elements from values, and the parts that only show something. All text becomes text nodes: nothing here, or anywhere
+// in this folder, parses HTML. Parts that do something are in form.js, dialog.js and changes.js.
+
+import { sentence } from "./format.js";
 
 const SVG = "http://www.w3.org/2000/svg";
 
+const present = (children) => children.flat(4).filter((child) => (child ?? false) !== false);
+
 function fill(element, properties, children) {
   for (const [name, value] of Object.entries(properties ?? {})) {
-    if (value === undefined || value === null || value === false) continue;
+    if ((value ?? false) === false) continue;
     if (name.startsWith("on")) element.addEventListener(name.slice(2), value);
     else element.setAttribute(name, value === true ? "" : value);
   }
-  element.append(
-    ...children.flat(3).filter((child) => child !== null && child !== undefined && child !== false),
-  );
-  return element;
+  return show(element, children);
 }
 
-/** An HTML element: `h("td", {class: "number"}, 5)`. */
+/** An HTML element: `h("td", {class: "number"}, 5)`. Children that are null, undefined or false are left out. */
 export function h(tag, properties, ...children) {
   return fill(document.createElement(tag), properties, children);
-}
-
-/** What a view begins with: its title, and what it shows. */
-export function heading(title, verdict) {
-  return h(
-    "div",
-    { class: "head" },
-    h("h1", { tabindex: "-1" }, title),
-    h("p", { class: "verdict" }, verdict),
-  );
 }
 
 /** An SVG element. */
@@ -36,9 +28,7 @@ export function s(tag, properties, ...children) {
 
 /** Put `children` in place of what an element holds. */
 export function show(element, ...children) {
-  element.replaceChildren(
-    ...children.flat(3).filter((child) => child !== null && child !== undefined && child !== false),
-  );
+  element.replaceChildren(...present(children));
   return element;
 }
 
@@ -64,6 +54,22 @@ function patch(old, fresh) {
   return undefined;
 }
 
+/** As `show(element, make())`, but only if `data` has changed and no menu is open there. The focus goes to the element
+    with the same `data-key`. For elements with listeners. */
+export function redraw(element, data, make) {
+  const text = JSON.stringify(data);
+  if (element.drawn === text || element.querySelector(":popover-open")) return;
+  element.drawn = text;
+  const focused = element.contains(document.activeElement) && document.activeElement;
+  show(element, make());
+  if (focused) refocus(element.querySelector(`[data-key="${CSS.escape(focused.dataset.key)}"]`));
+}
+
+/** Give the focus to an element; if it is gone, to the page's title. */
+export function refocus(element) {
+  (element?.isConnected ? element : document.querySelector("h1"))?.focus({ preventScroll: true });
+}
+
 /** Change an element's text only if it is another: screen readers and selections stay undisturbed. */
 export function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
@@ -76,84 +82,75 @@ export function say(text) {
   setTimeout(() => (region.textContent = text), 50);
 }
 
-/** A table: `columns` are `[title, class, explanation]`, `rows` arrays of cells (or null, left out). A click on the
-    title of a column shows its explanation. */
-export function table(caption, columns, rows, properties) {
+/** What a page begins with: its title, what stands beside it (a sentence or badges), and buttons at the right. */
+export function heading(title, state, ...buttons) {
+  const end = h("div", { class: "buttons" }, buttons);
   return h(
     "div",
-    { class: "scroll", tabindex: "0", role: "region", "aria-label": caption },
-    h(
-      "table",
-      properties,
-      h("caption", { class: "hidden" }, caption),
-      h(
-        "thead",
-        null,
-        h(
-          "tr",
-          null,
-          columns.map(([title, kind, meaning]) =>
-            h("th", { class: kind, scope: "col" }, meaning ? explained(title, meaning, caption) : title),
-          ),
-        ),
-      ),
-      h(
-        "tbody",
-        null,
-        rows.filter(Boolean).map((cells) => row(columns, cells)),
-      ),
-    ),
+    { class: "head" },
+    h("h1", { tabindex: "-1" }, title),
+    h("p", { class: "state" }, state),
+    end,
   );
 }
 
-function explained(title, meaning, caption) {
-  const id = `${caption} ${title}`.replace(/\W+/g, "-");
-  return [
-    h("button", { type: "button", class: "what", popovertarget: id, title: meaning }, title),
-    h("span", { id, class: "explanation", popover: "auto" }, meaning),
-  ];
+/** The way back, above a heading: `crumbs(["Zones", "#/zones"])`. */
+export function crumbs(...places) {
+  const links = places.map(([text, href]) => h("li", null, h("a", { href }, text)));
+  return h("nav", { class: "crumbs", "aria-label": "Where you are" }, h("ol", null, links));
+}
+
+/** Tabs as links: `[[text, href], …]`, of which `current` is the href that is open. */
+export function tabLinks(label, parts, current) {
+  const link = ([text, href]) => h("a", { href, "aria-current": href === current && "page" }, text);
+  return h("nav", { class: "parts", "aria-label": label }, parts.filter(Boolean).map(link));
+}
+
+/** A table: `columns` are `[title, classes]`; `rows` are lists of cells, or what `row` has made. On a phone rows become
+    blocks; tables.css says what the classes do. */
+export function table(caption, columns, rows, properties) {
+  const title = ([text, kind]) => h("th", { class: kind, scope: "col" }, h("span", null, text));
+  const head = h("thead", null, h("tr", null, columns.map(title)));
+  const body = rows.filter(Boolean).map((cells) => (Array.isArray(cells) ? row(columns, cells) : cells));
+  const named = h("caption", { class: "hidden" }, caption);
+  return h("div", { class: "box" }, h("table", properties, named, head, h("tbody", null, body)));
 }
 
 /** One row of such a table; cells may be text, nodes or lists of them. */
 export function row(columns, cells, properties) {
-  return h(
-    "tr",
-    properties,
-    cells.map((cell, at) => h("td", { class: columns[at][1], "data-title": columns[at][0] }, cell)),
-  );
+  const cell = (content, at) => h("td", { class: columns[at][1], "data-title": columns[at][0] }, content);
+  return h("tr", properties, cells.map(cell));
 }
 
 /** Pairs of a name and what it is. */
 export function facts(pairs, kind = "facts") {
-  return h(
-    "dl",
-    { class: kind },
-    pairs.filter(Boolean).map(([name, value]) => h("div", null, h("dt", null, name), h("dd", null, value))),
-  );
+  const pair = ([name, value]) => h("div", null, h("dt", null, name), h("dd", null, value));
+  return h("dl", { class: kind }, pairs.filter(Boolean).map(pair));
+}
+
+/** A line in small print, such as why a button is missing. */
+export function note(...text) {
+  return h("p", { class: "note quiet" }, text);
+}
+
+/** What stands in a place until its data comes. Tests wait until there is none. */
+export function loading() {
+  return h("p", { class: "quiet", "aria-busy": "true" }, "Loading…");
 }
 
 /** What a place says that has nothing to show: what is so, and what to do. */
 export function empty(title, ...advice) {
-  return h(
-    "div",
-    { class: "empty" },
-    h("p", { class: "empty-title" }, title),
-    advice.length ? h("p", null, advice) : null,
-  );
+  return h("div", { class: "empty" }, h("strong", null, title), h("div", null, advice));
 }
 
 /** What a place says where something failed. */
 export function failed(what, error, again) {
-  return h(
-    "div",
-    { class: "empty failed", role: "alert" },
-    h("p", { class: "empty-title" }, what),
-    h("p", null, error.reason ?? error.message),
-    again ? h("p", null, h("button", { type: "button", onclick: again }, "Try again")) : null,
-  );
+  const retry = again && h("p", { class: "buttons" }, h("button", { onclick: again }, "Try again"));
+  const why = h("p", null, sentence(error.message));
+  return h("div", { class: "empty failed", role: "alert" }, h("strong", null, what), why, retry);
 }
 
-/** A state as a word with a mark before it: no meaning by colour alone. */
+/** A state as a word with a mark before it (`well`, `warn`, `bad`, `off`): no meaning by colour alone. */
 export function badge(kind, text, title) {
   return h("span", { class: `badge ${kind}`, title }, text);
 }
@@ -169,45 +166,37 @@ export function id(text, href) {
   return href ? h("a", { class: "id-link", href }, shown) : shown;
 }
 
-async function copy(text) {
+/** A button "Copy". `what` completes its name for screen readers; `text` may be a function. */
+export function copier(text, what, kind = "plain") {
+  const onclick = async ({ currentTarget: button }) => {
+    const copied = await copy(typeof text === "function" ? text() : text, button);
+    button.textContent = copied ? "Copied" : "Can’t copy here";
+    say(`${button.textContent}: ${what}`);
+    setTimeout(() => (button.textContent = "Copy"), 1_500);
+  };
+  return h("button", { type: "button", class: kind, "aria-label": `Copy ${what}`, onclick }, "Copy");
+}
+
+async function copy(text, button) {
   try {
     await navigator.clipboard.writeText(text);
     return true;
   } catch {
     // Browsers have `clipboard` only on HTTPS and loopback pages.
-    const before = document.activeElement;
-    const field = h("textarea", { class: "hidden", "aria-hidden": "true" }, text);
-    document.body.append(field);
+    const field = h("textarea", { class: "hidden" }, text);
+    button.after(field);
     field.select();
     const copied = document.execCommand("copy");
     field.remove();
-    before?.focus();
+    button.focus();
     return copied;
   }
 }
 
-/** A button that copies. */
-export function copier(text, what) {
-  const button = h(
-    "button",
-    { type: "button", class: "plain", "aria-label": `Copy ${what}` },
-    `Copy ${what}`,
-  );
-  button.addEventListener("click", async () => {
-    const copied = await copy(text);
-    button.textContent = copied ? "Copied" : "Can’t copy here";
-    if (copied) say(`${what} copied`);
-    setTimeout(() => (button.textContent = `Copy ${what}`), 1_500);
-  });
-  return button;
-}
-
-/** A command for a shell that changes what the page only shows. */
-export function command(purpose, text) {
-  const addr = location.host === "127.0.0.1:8080" ? "" : ` --addr ${location.origin}`;
-  const whole = text + addr;
-  const shown = h("code", null, whole);
-  return h("p", { class: "quiet note" }, purpose, " ", shown, " ", copier(whole, "the command"));
+/** Text to take elsewhere, with what it is for: a command, lines for another server, a token. */
+export function command(purpose, text, what = "the command") {
+  const box = h("div", { class: "command" }, h("code", null, text), copier(text, what, "small"));
+  return h("div", null, h("p", null, purpose), box);
 }
 
 /** Have the browser save bytes as a file. */
@@ -239,41 +228,4 @@ export function roving(container, selector, { horizontal = false } = {}) {
   const refresh = () => mark(items().find((item) => item.getAttribute("tabindex") === "0") ?? items()[0]);
   refresh();
   return refresh;
-}
-
-/** Tabs (WAI-ARIA authoring practices): `[[title, () => content], …]`; the one titled `first` is open, and `chosen`
-    hears of others. */
-export function tabs(label, parts, { first, chosen = () => {} } = {}) {
-  const panel = h("div", { class: "panel", role: "tabpanel", tabindex: "0", id: `panel-${label}` });
-  const list = h("div", { class: "tabs", role: "tablist", "aria-label": label });
-  const choose = (chosen, content) => {
-    for (const tab of list.children) {
-      tab.setAttribute("aria-selected", String(tab === chosen));
-      tab.tabIndex = tab === chosen ? 0 : -1;
-    }
-    panel.setAttribute("aria-labelledby", chosen.id);
-    show(panel, content());
-  };
-  parts.forEach(([title, content], at) => {
-    const tab = h(
-      "button",
-      { type: "button", role: "tab", id: `tab-${label}-${at}`, "aria-controls": panel.id },
-      title,
-    );
-    const open = () => {
-      if (tab.getAttribute("aria-selected") === "true") return;
-      choose(tab, content);
-      chosen(title);
-    };
-    tab.addEventListener("click", open);
-    tab.addEventListener("focus", open);
-    list.append(tab);
-  });
-  roving(list, "[role=tab]", { horizontal: true });
-  const begin = Math.max(
-    0,
-    parts.findIndex(([title]) => title === first),
-  );
-  choose(list.children[begin], parts[begin][1]);
-  return h("div", null, list, panel);
 }

@@ -5,12 +5,27 @@ const UTF8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 /** 1234567 → 1,234,567. */
 export function count(value) {
-  return value === undefined || value === null || Number.isNaN(value) ? "–" : COUNT.format(value);
+  return !Number.isFinite(value) ? "–" : COUNT.format(value);
+}
+
+/** 1 zone, 2 zones; `several` where an s doesn't make the plural. */
+export function counted(many, one, several = `${one}s`) {
+  return `${count(many)} ${many === 1 ? one : several}`;
+}
+
+/** A reason of the API as a sentence. A name or an address at its start stays as it is. */
+export function sentence(text) {
+  return text.replace(/^[a-z](?=[a-z’']*[ ,])/, (first) => first.toUpperCase()).replace(/(?<![.?!])$/, ".");
+}
+
+/** A name in DNS without its last dot. */
+export function bare(name) {
+  return name.replace(/(?<=[^\\])\.$/, "");
 }
 
 /** A rate or a big number, in three figures: 0.4, 12.5, 980, 1.24 k. */
 export function short(value) {
-  if (value === undefined || value === null || Number.isNaN(value)) return "–";
+  if (!Number.isFinite(value)) return "–";
   for (const [size, unit] of [
     [1e9, " G"],
     [1e6, " M"],
@@ -37,7 +52,7 @@ export function size(octets) {
 
 /** A latency in seconds: 25 µs, 1.4 ms, 2.1 s. */
 export function latency(seconds) {
-  if (seconds === undefined || seconds === null || Number.isNaN(seconds)) return "–";
+  if (!Number.isFinite(seconds)) return "–";
   if (seconds < 0.001) return `${Math.round(seconds * 1e6)} µs`;
   if (seconds < 1) return `${(seconds * 1e3).toPrecision(seconds < 0.1 ? 2 : 3)} ms`;
   return `${seconds.toPrecision(2)} s`;

@@ -1,64 +1,23 @@
-// The dialog that asks for the node's admin token.
+// The dialog that asks for a token.
 
+import { dialog } from "./dialog.js";
 import { h } from "./dom.js";
+import { check, field, input, mistake } from "./form.js";
+
+const HINT = "Use the one that you were given, or the node’s admin_token. It is sent to this node only.";
 
 /** `{token, keep}`, or null if it was dismissed. `wrong`: another one was refused just now. */
 export function askToken(wrong) {
-  const input = h("input", {
-    id: "token",
-    type: "password",
-    autocomplete: "off",
-    spellcheck: "false",
-    required: true,
-    "aria-describedby": "token-why",
-  });
-  const keep = h("input", { id: "token-keep", type: "checkbox" });
-  const form = h(
-    "form",
-    { method: "dialog" },
-    h("h2", { id: "token-title" }, "This node asks for its token"),
-    wrong
-      ? h(
-          "p",
-          { class: "problem", role: "alert" },
-          "That token is not this node’s. Is it another node’s, or an older one?",
-        )
-      : null,
-    h(
-      "p",
-      { id: "token-why" },
-      "It stands in the node’s configuration as ",
-      h("code", null, "admin_token"),
-      ". It is sent to this node only, in a header.",
-    ),
-    h("p", null, h("label", { for: "token" }, "Token"), input),
-    h(
-      "p",
-      { class: "check" },
-      keep,
-      h("label", { for: "token-keep" }, "Remember it until this tab is closed"),
-    ),
-    h(
-      "p",
-      { class: "buttons" },
-      h("button", { type: "submit", class: "primary" }, "Use it"),
-      h("button", { type: "button", onclick: () => dialog.close() }, "Not now"),
-    ),
-  );
-  const dialog = h("dialog", { class: "dialog", "aria-labelledby": "token-title" }, form);
-  document.body.append(dialog);
-  dialog.showModal();
-  input.focus();
-  return new Promise((resolve) => {
-    let answer = null;
-    form.addEventListener("submit", (event) => {
-      event.preventDefault();
-      answer = { token: input.value.trim(), keep: keep.checked };
-      dialog.close();
-    });
-    dialog.addEventListener("close", () => {
-      dialog.remove();
-      resolve(answer);
-    });
-  });
+  const [secret, keep] = [input({ type: "password", required: true }), input({ type: "checkbox" })];
+  const refused = "This node doesn’t accept that token. It may be mistyped, revoked or expired.";
+  const content = [
+    wrong && h("p", { class: "problem", role: "alert" }, refused),
+    field("Token", secret, HINT),
+    check("Remember it until this tab is closed", keep),
+  ];
+  const run = () => {
+    if (/[^ -~]/.test(secret.value)) throw mistake(secret, "A token has only ASCII characters");
+    return { token: secret.value.trim(), keep: keep.checked };
+  };
+  return dialog("Sign in with a token", content, { action: "Sign in", cancel: "Not now", run });
 }

@@ -41,3 +41,28 @@ def single(_one):
     _one.restore()
     yield _one
     _one.restore()
+
+
+@pytest.fixture(scope="module")
+def browser():
+    """Not for the session: while Playwright runs, no other event loop can."""
+    from browser import chromium  # only the dashboard's tests need Playwright
+
+    with chromium() as one:
+        yield one
+
+
+@pytest.fixture
+def node(single):
+    return single.nodes[0]
+
+
+@pytest.fixture(params=[1400, 390])
+def page(browser, node, request):
+    """The dashboard of `node`, on a desk and on a phone. Both runs share the node, so names of what a test
+    makes should have `page.viewport_size["width"]` in them."""
+    from browser import opened, ui
+
+    with opened(browser, ui(node), request.param) as one:
+        one.locator("h1").wait_for()
+        yield one

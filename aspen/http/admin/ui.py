@@ -48,10 +48,13 @@ _SHOWN: Final = {media_type.partition(";")[0]: {"type": "string"} for media_type
 
 def add_dashboard(router: Router) -> None:
     found: dict[str, tuple[bytes, str, str]] = {}  # content, entity tag and media type
-    for entry in (files("aspen") / "ui").iterdir():
-        if media_type := _TYPES.get("." + entry.name.rpartition(".")[2]):
+    entries = [(entry.name, entry) for entry in (files("aspen") / "ui").iterdir()]
+    for name, entry in entries:
+        if entry.is_dir():
+            entries += [(f"{name}/{each.name}", each) for each in entry.iterdir()]
+        elif media_type := _TYPES.get("." + name.rpartition(".")[2]):
             body = entry.read_bytes()
-            found[entry.name] = body, blake2b(body, digest_size=12).hexdigest(), media_type
+            found[name] = body, blake2b(body, digest_size=12).hexdigest(), media_type
 
     async def redirect(call: Call) -> web.StreamResponse:
         """The links in the page are relative to `/ui/`."""

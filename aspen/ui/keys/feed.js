@@ -1,7 +1,7 @@
 // The newest changes as they are told, newest first, and how the stream stands. Rows are made of those alone that
 // will be seen: a stream may bring thousands in a second.
 
-import { h, roving, row, setText, show, table } from "./dom.js";
+import { h, roving, row, setText, show, table } from "../dom.js";
 
 const DRAW_MS = 100;
 

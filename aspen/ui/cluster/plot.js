@@ -1,7 +1,7 @@
 // A plot over time, drawn by hand: a line for each series, the first with its area; values by pointer or arrow keys.
 
-import { h, s, setText } from "./dom.js";
-import { EVERY_MS, SPAN_MS } from "./live.js";
+import { h, s, setText } from "../dom.js";
+import { EVERY_MS, SPAN_MS } from "../live.js";
 
 const [HEIGHT, TOP, BOTTOM, LEFT, RIGHT] = [132, 10, 18, 52, 8];
 

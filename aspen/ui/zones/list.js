@@ -1,6 +1,6 @@
 // Zones, and the records of one.
 
-import { get, json } from "./api.js";
+import { get, json } from "../api.js";
 import {
   aside,
   badge,
@@ -17,9 +17,9 @@ import {
   setText,
   show,
   table,
-} from "./dom.js";
-import { ago, count, moment } from "./format.js";
-import { live } from "./live.js";
+} from "../dom.js";
+import { ago, count, moment } from "../format.js";
+import { live } from "../live.js";
 
 export const title = "Zones";
 
@@ -350,7 +350,8 @@ function zonePage(root, zone, { signal, query }) {
         json(`/v1/zones/${encodeURIComponent(zone)}/records?consistency=stale&name=@&type=SOA`, { signal }),
       ]);
       const signing =
-        view.signed && (await json(`/v1/zones/${encodeURIComponent(zone)}/dnssec`, { signal }).catch(() => null));
+        view.signed &&
+        (await json(`/v1/zones/${encodeURIComponent(zone)}/dnssec`, { signal }).catch(() => null));
       about.removeAttribute("aria-busy");
       show(about, facts(zoneFacts(view, soa.records[0], queries, signing), "facts across"));
     } catch (error) {
@@ -370,7 +371,10 @@ function zonePage(root, zone, { signal, query }) {
   };
   live.follow(() => {
     const found = queriesByZone();
-    setText(queries, found.size ? `about ${count(found.get(zone) ?? 0)} since the node started` : "not counted");
+    setText(
+      queries,
+      found.size ? `about ${count(found.get(zone) ?? 0)} since the node started` : "not counted",
+    );
   }, signal);
   head();
   records();

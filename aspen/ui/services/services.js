@@ -1,9 +1,9 @@
 // Registered services with their instances, and who may read or write what: tokens and TSIG keys.
 
-import { json } from "./api.js";
-import { badge, command, empty, failed, h, row, show, table, update } from "./dom.js";
-import { asText, octets } from "./format.js";
-import { live } from "./live.js";
+import { json } from "../api.js";
+import { badge, command, empty, failed, h, row, show, table, update } from "../dom.js";
+import { asText, octets } from "../format.js";
+import { live } from "../live.js";
 
 export const title = "Services";
 

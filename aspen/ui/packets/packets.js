@@ -1,6 +1,6 @@
 // pkarr: look a public key up, see what its packet says and whether its signature holds, and what changes.
 
-import { ApiError, json, watch } from "./api.js";
+import { ApiError, json, watch } from "../api.js";
 import {
   aside,
   badge,
@@ -17,11 +17,11 @@ import {
   setText,
   show,
   table,
-  tabs,
-} from "./dom.js";
-import { Feed } from "./feed.js";
-import { ago, count, dump, moment, octets } from "./format.js";
-import { live } from "./live.js";
+} from "../dom.js";
+import { tabs } from "../keys/tabs.js";
+import { Feed } from "../keys/feed.js";
+import { ago, count, dump, moment, octets } from "../format.js";
+import { live } from "../live.js";
 
 export const title = "Packets";
 

@@ -1,8 +1,9 @@
 // One key of the key-value store: its value as whatever it is, its revisions and its lease.
 
-import { json } from "./api.js";
-import { command, copier, download, empty, facts, failed, h, say, setText, show, tabs } from "./dom.js";
-import { asText, count, dump, duration, keyQuery, keyText, octets, size } from "./format.js";
+import { json } from "../api.js";
+import { command, copier, download, empty, facts, failed, h, say, setText, show } from "../dom.js";
+import { tabs } from "./tabs.js";
+import { asText, count, dump, duration, keyQuery, keyText, octets, size } from "../format.js";
 
 const TEXT = 65_536; // octets of a value that are shown as text
 const PREVIEW_MAX = 8 * 2 ** 20;

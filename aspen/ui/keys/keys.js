@@ -1,13 +1,13 @@
 // The key-value store: folders made of keys' prefixes, values of any octets, and every change as it happens.
 // Only reads: to write, there are `aspen kv` and the API.
 
-import { json, watch } from "./api.js";
-import { badge, empty, failed, h, heading, roving, row, show, table } from "./dom.js";
+import { json, watch } from "../api.js";
+import { badge, empty, failed, h, heading, roving, row, show, table } from "../dom.js";
 import { Feed } from "./feed.js";
-import { asText, count, keyOf, keyPath, keyQuery, keyText, keyTyped } from "./format.js";
+import { asText, count, keyOf, keyPath, keyQuery, keyText, keyTyped } from "../format.js";
 import { Value } from "./value.js";
 
-export const title = "Keys";
+export const title = "Key-value";
 
 const ROWS = 200; // of a listing, at once
 const REQUESTS = 25; // for one listing, at most
