@@ -15,24 +15,11 @@ from typing import Final
 from aspen.identity import Address, EndpointId
 from aspen.limits import ADDRESS_BOOK_PEERS, ADDRESSES_PER_PEER
 
-# Most trusted first. A source that isn't named here comes last.
-SOURCES: Final = (
-    "connected",
-    "inbound",
-    "manual",
-    "ticket",
-    "remembered",
-    "membership",
-    "gossip",
-    "mdns",
-    "bootstrap",
-    "dns",
-    "pkarr",
-)
-PROVEN: Final = frozenset({"connected", "inbound"})
-"""Sources that name the address of a proven connection."""
-# Both proven sources rank equally, so that the newer address comes first.
-_RANK: Final = {source: 0 if source in PROVEN else rank for rank, source in enumerate(SOURCES)}
+PROVEN: Final = ("connected", "inbound")
+"""Sources that name the address of a proven connection. They rank equally, so that the newer comes first."""
+_TOLD: Final = ("manual", "ticket", "remembered", "membership", "gossip", "mdns", "bootstrap", "dns", "pkarr")
+"""The other sources, the most trusted first. One that isn't named here comes last."""
+_RANK: Final = dict.fromkeys(PROVEN, 0) | {source: rank for rank, source in enumerate(_TOLD, 1)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +36,7 @@ class KnownAddress:
 
 
 def _rank(source: str) -> int:
-    return _RANK.get(source, len(SOURCES))
+    return _RANK.get(source, len(_RANK))
 
 
 def _order(known: KnownAddress) -> tuple[int, float]:
@@ -64,13 +51,12 @@ class AddressBook:
 
     def add(self, endpoint_id: EndpointId, address: Address, source: str) -> None:
         """Add an address. If it is known already, this adds the source and renews the age."""
-        known = self._peers.get(endpoint_id)
-        if known is None:
-            if len(self._peers) >= ADDRESS_BOOK_PEERS:
-                self._forget_one(_rank(source))
-            if len(self._peers) >= ADDRESS_BOOK_PEERS:
+        if endpoint_id not in self._peers and len(self._peers) >= ADDRESS_BOOK_PEERS:
+            least_trusted = max(self._peers, key=lambda each: _order(self._peers[each][0]))
+            if _rank(self._peers[least_trusted][0].source) < _rank(source):
                 return
-            known = self._peers[endpoint_id] = []
+            del self._peers[least_trusted]
+        known = self._peers.setdefault(endpoint_id, [])
         address = (address[0], address[1])
         rest = [old for old in known if old.address != address]
         sources = {source, *(each for old in known if old.address == address for each in old.sources)}
@@ -87,8 +73,7 @@ class AddressBook:
         """Remove a peer's addresses: all, or those that have no source but this one."""
         kept = []
         for known in self._peers.get(endpoint_id, ()) if source is not None else ():
-            others = tuple(each for each in known.sources if each != source)
-            if others:
+            if others := tuple(each for each in known.sources if each != source):
                 kept.append(KnownAddress(known.address, others, known.seen_at))
         if kept:
             self._peers[endpoint_id] = sorted(kept, key=_order)
@@ -105,10 +90,3 @@ class AddressBook:
 
     def peers(self) -> list[EndpointId]:
         return list(self._peers)
-
-    def _forget_one(self, rank: int) -> None:
-        """Make room for an address of `rank`: remove the peer with the least trusted address, unless that one
-        is more trusted."""
-        worst_id, worst = max(self._peers.items(), key=lambda item: _order(item[1][0]))
-        if _order(worst[0])[0] >= rank:
-            del self._peers[worst_id]

@@ -12,7 +12,6 @@ stateless reset. In both cases this node dials again at once.
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -22,15 +21,13 @@ import structlog
 from aspen.errors import HandshakeError
 from aspen.identity import EndpointId
 from aspen.limits import NET_CONNECTIONS, NET_DIAL_MS, RAFT_FRAME_BYTES
-from aspen.net.address_book import AddressBook
 from aspen.net.connection import NodeConnection
-from aspen.net.driver import Driver, State
-from aspen.net.handshake import REFUSAL_CODES, AuthenticatedPeer, Hello
-from aspen.net.link import Dial, Dialler, Link, LinkState
+from aspen.net.driver import State
+from aspen.net.handshake import REFUSAL_CODES, Admit, AuthenticatedPeer, Hello
+from aspen.net.link import Dialler, Link, LinkState
 from aspen.net.streams import KIND_FRAMES, KIND_TCP, KIND_TCP_STREAM, FrameReader, FrameStream
 from aspen.net.tcp import TcpConnections
-from aspen.net.udp import Relays, plain
-from aspen.tasks import Tasks
+from aspen.net.udp import plain
 from aspen.z32 import encode_key
 
 log = structlog.get_logger("aspen.net")
@@ -38,6 +35,8 @@ log = structlog.get_logger("aspen.net")
 _ACCEPTED: Final = 2  # connections from one process of a peer
 _DIALLING: Final = (LinkState.DIALLING, LinkState.DIALLING_BOTH)
 _RESET_AGE_S: Final = 0.5  # after the reset of a younger connection, the usual wait applies
+
+OnStream = Callable[[AuthenticatedPeer, FrameStream], Awaitable[None]]
 
 
 def _ignore(*_: object) -> None:
@@ -50,8 +49,7 @@ class Service:
 
     alpn: str
     hello: Callable[[], Hello]
-    admit: Callable[[AuthenticatedPeer], str | None]
-    """Called for each proven peer. Returns None to admit it, or a refusal code."""
+    admit: Admit
     uses_tcp: bool = False
     """Whether frames go by TCP where that is possible."""
     may_repeat: Callable[[bytes], bool] = lambda frame: False
@@ -64,7 +62,7 @@ class Service:
     """Never called from inside `send`."""
     on_connected: Callable[[AuthenticatedPeer], None] = _ignore
     """Called for each connection that a peer dialled, before anything that arrives on it."""
-    on_stream: Callable[[AuthenticatedPeer, FrameStream], Awaitable[None]] | None = None
+    on_stream: OnStream | None = None
     """Called in a task of its own for each stream that a peer opened. The stream is closed when it returns,
     and reset when it raises. Without it, streams are refused."""
     on_refused: Callable[[EndpointId, str], None] = _ignore
@@ -75,30 +73,17 @@ class Channel:
     """The connections of one service. Use from one event loop."""
 
     def __init__(
-        self,
-        service: Service,
-        driver: Driver[NodeConnection],
-        dial: Dial,
-        address_book: AddressBook,
-        relays: Relays,
-        own_id: EndpointId,
-        tcp: TcpConnections | None,
+        self, service: Service, dialler: Dialler, own_id: EndpointId, tcp: TcpConnections | None
     ) -> None:
         """`tcp` is None if frames go by QUIC only."""
-        self._service = service
-        self._driver = driver
-        self._address_book = address_book
-        self._own_id = own_id
-        self._tcp = tcp
+        self._service, self._own_id, self._tcp = service, own_id, tcp
+        self._dialler, self._driver, self._tasks = dialler, dialler.driver, dialler.tasks
         # Clients that prove only a key could fill the log.
         self._say = log.info if service.needs_secret else log.debug
         self._links: dict[EndpointId, Link] = {}
         self._waiting: dict[Link, None] = {}
         self._accepted: dict[EndpointId, list[NodeConnection]] = {}
         """Connections that peers dialled, the newest last."""
-        self._tasks = Tasks()
-        self._dialler = Dialler(service.alpn, driver, dial, address_book, relays, self._tasks, self._lost)
-        self._rng = random.Random()  # noqa: S311  jitter, not secrecy
 
     async def stop_tasks(self) -> None:
         """First step of closing: start nothing new."""
@@ -123,7 +108,7 @@ class Channel:
         if link is None:
             return False
         if not self._dialler.ensure_dialled(link) or not link.offer(frames):
-            self._report_unreachable(link)
+            self._dialler.report_unreachable(link)
             return False
         if link.uses_tcp:
             self._flush(link)
@@ -158,8 +143,7 @@ class Channel:
             except TimeoutError:
                 raise ConnectionError("the peer did not answer in time") from None
             finally:
-                if opener in link.openers:
-                    link.openers.remove(opener)
+                link.openers.remove(opener)
         if self._tcp is not None:
             try:  # even if no frames go by TCP yet: a stream keeps its way to the end
                 return await self._tcp.open_stream(connection)
@@ -169,8 +153,7 @@ class Channel:
 
     def hang_up(self, endpoint_id: EndpointId) -> None:
         """Close the connection that this node dialled to a peer."""
-        link = self._links.get(endpoint_id)
-        if link is not None:
+        if (link := self._links.get(endpoint_id)) is not None:
             self._dialler.abandon(link)
 
     @property
@@ -178,15 +161,11 @@ class Channel:
         """The number of proven peers whose connections this node has accepted."""
         return len(self._accepted)
 
-    def recheck(self, admit: Callable[[AuthenticatedPeer], str | None]) -> None:
+    def recheck(self, admit: Admit) -> None:
         """Close the connections of peers that `admit` refuses now."""
         for connection in self._driver.held:
-            peer = connection.peer
-            if (
-                connection.alpn == self._service.alpn
-                and peer is not None
-                and (code := admit(peer)) is not None
-            ):
+            peer = connection.peer if connection.alpn == self._service.alpn else None
+            if peer is not None and (code := admit(peer)) is not None:
                 code = code if code in REFUSAL_CODES else "not_admitted"
                 connection.refuse(code, f"node {peer.node_id} is not admitted any more")
                 self._driver.mark(connection)
@@ -195,15 +174,11 @@ class Channel:
         for link in self._links.values():
             self._dialler.try_relay(link)
 
-    # --- dialling ---------------------------------------------------------------------------------
-
     def _link_to(self, endpoint_id: EndpointId) -> Link | None:
-        if not self._driver.is_running:
+        if not self._driver.is_running or endpoint_id == self._own_id:
             return None
         link = self._links.get(endpoint_id)
         if link is None:
-            if endpoint_id == self._own_id:
-                return None
             if len(self._links) >= NET_CONNECTIONS:
                 idle = next((link for link in self._links.values() if link.is_idle), None)
                 if idle is None:
@@ -212,29 +187,15 @@ class Channel:
             link = self._links[endpoint_id] = Link(endpoint_id)
         return link
 
-    def _lost(self, link: Link) -> None:
-        link.back_off(self._driver.now(), self._rng)
-        self._report_unreachable(link)
-
-    def _report_unreachable(self, link: Link) -> None:
-        if link.report_due(self._driver.now()):
-            asyncio.get_running_loop().call_soon(self._service.on_unreachable, link.endpoint_id)
-
     # --- events from the endpoint -----------------------------------------------------------------
 
     def opened(self, connection: NodeConnection) -> None:
-        peer = connection.peer
-        assert peer is not None
+        peer = connection.proven_peer
         if not connection.relay:
             self._learn_address(connection, peer, "connected" if connection.dialled else "inbound")
-        self._say(
-            "peer connected",
-            node_id=peer.node_id,
-            endpoint_id=encode_key(peer.endpoint_id),
-            dialled=connection.dialled,
-            protocol=connection.alpn,
-            path=connection.relay or "direct",
-        )
+        endpoint_id, path = encode_key(peer.endpoint_id), connection.relay or "direct"
+        how = {"dialled": connection.dialled, "protocol": connection.alpn, "path": path}
+        self._say("peer connected", node_id=peer.node_id, endpoint_id=endpoint_id, **how)
         if connection.dialled:
             link = self._links[peer.endpoint_id]
             if self._dialler.opened(link, connection):
@@ -248,13 +209,12 @@ class Channel:
 
     def _learn_address(self, connection: NodeConnection, peer: AuthenticatedPeer, source: str) -> None:
         if connection.dialled or self._service.needs_secret:  # else any client could fill the book
-            self._address_book.add(peer.endpoint_id, plain(connection.address), source)
+            self._dialler.address_book.add(peer.endpoint_id, plain(connection.address), source)
 
     def moved(self, connection: NodeConnection) -> None:
         """A peer that dialled this node has another address now. A direct connection to it leads to the old
         one."""
-        peer = connection.peer
-        assert peer is not None
+        peer = connection.proven_peer
         self._learn_address(connection, peer, "inbound")
         self._say("peer moved", node_id=peer.node_id, endpoint_id=encode_key(peer.endpoint_id))
         link = self._links.get(peer.endpoint_id)
@@ -273,7 +233,7 @@ class Channel:
             if known.incarnation == peer.incarnation:
                 return
             link.drop_waiting()  # the frames were for a process that is gone
-            self._report_unreachable(link)
+            self._dialler.report_unreachable(link)
         elif link.is_answered:
             return  # both sides dial at the same time
         elif connection.relay and link.state in _DIALLING:
@@ -292,35 +252,26 @@ class Channel:
         and closes the old connection itself when all has arrived."""
         kept = self._accepted.setdefault(peer.endpoint_id, [])
         for older in list(kept):
-            known = older.peer
-            if known is None or known.incarnation != peer.incarnation or len(kept) >= _ACCEPTED:
+            if older.proven_peer.incarnation != peer.incarnation or len(kept) >= _ACCEPTED:
                 kept.remove(older)
                 self._driver.drop(older)
         kept.append(connection)
 
     def received(self, connection: NodeConnection, frames: list[bytes]) -> None:
-        peer = connection.peer
-        assert peer is not None
+        peer = connection.proven_peer
         for frame in frames:
             self._service.on_frame(peer, frame)
 
     def accepted(self, connection: NodeConnection, stream: FrameStream) -> None:
-        peer = connection.peer
-        assert peer is not None
-        if stream.kind in (KIND_TCP, KIND_TCP_STREAM) and self._tcp is not None:
-            tcp = self._tcp
+        peer, tcp = connection.proven_peer, self._tcp
+        if stream.kind in (KIND_TCP, KIND_TCP_STREAM) and tcp is not None:
             self._tasks.start(self._serve(lambda _, stream: tcp.answer(connection, stream), peer, stream))
         elif self._service.on_stream is None or stream.kind != KIND_FRAMES:
             stream.abort()
         else:
             self._tasks.start(self._serve(self._service.on_stream, peer, stream))
 
-    async def _serve(
-        self,
-        on_stream: Callable[[AuthenticatedPeer, FrameStream], Awaitable[None]],
-        peer: AuthenticatedPeer,
-        stream: FrameStream,
-    ) -> None:
+    async def _serve(self, on_stream: OnStream, peer: AuthenticatedPeer, stream: FrameStream) -> None:
         try:
             await on_stream(peer, stream)
         except ConnectionError as error:
@@ -343,41 +294,30 @@ class Channel:
             self._driver.mark(connection)
         link = None if connection.listener_id is None else self._links.get(connection.listener_id)
         if link is not None and link.connection is connection:
-            self._report_unreachable(link)
+            self._dialler.report_unreachable(link)
 
     def closed(self, connection: NodeConnection) -> None:
         if connection.refusal is not None and connection.refused_by is not None:
             self._service.on_refused(connection.refused_by, connection.refusal[0])
-        peer = connection.peer
-        if peer is not None:
-            self._say(
-                "peer disconnected",
-                node_id=peer.node_id,
-                dialled=connection.dialled,
-                protocol=connection.alpn,
-            )
-            self._forget_accepted(connection, peer)
-        if connection.listener_id is not None:
-            link = self._links.get(connection.listener_id)
-            if link is not None and self._dialler.closed(link, connection):
-                self._lost(link)
-                if connection.was_reset and self._driver.now() - connection.opened_at > _RESET_AGE_S:
-                    link.reset_backoff()  # the reset proves that the peer is running again
-                    self._dialler.ensure_dialled(link)
-
-    def _forget_accepted(self, connection: NodeConnection, peer: AuthenticatedPeer) -> None:
-        kept = self._accepted.get(peer.endpoint_id, [])
-        if connection in kept:
-            kept.remove(connection)
-            if not kept:
-                del self._accepted[peer.endpoint_id]
+        if (peer := connection.peer) is not None:
+            how = {"dialled": connection.dialled, "protocol": connection.alpn}
+            self._say("peer disconnected", node_id=peer.node_id, **how)
+            if connection in (kept := self._accepted.get(peer.endpoint_id, [])):
+                kept.remove(connection)
+                if not kept:
+                    del self._accepted[peer.endpoint_id]
+        link = None if connection.listener_id is None else self._links.get(connection.listener_id)
+        if link is not None and self._dialler.closed(link, connection):
+            self._dialler.back_off(link)
+            if connection.was_reset and self._driver.now() - connection.opened_at > _RESET_AGE_S:
+                link.reset_backoff()  # the reset proves that the peer is running again
+                self._dialler.ensure_dialled(link)
 
     def flushing(self) -> None:
-        if not self._waiting:
-            return
-        waiting, self._waiting = self._waiting, {}
-        for link in waiting:
-            self._flush(link)
+        if self._waiting:
+            waiting, self._waiting = self._waiting, {}
+            for link in waiting:
+                self._flush(link)
 
     def _flush(self, link: Link) -> None:
         if (connection := link.flush()) is not None:

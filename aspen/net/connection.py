@@ -20,16 +20,9 @@ from aioquic.tls import AlertDescription
 from aspen import limits
 from aspen.errors import HandshakeError
 from aspen.identity import EndpointId
+from aspen.net import handshake
 from aspen.net.driver import Connection, State
-from aspen.net.handshake import (
-    NONCE_BYTES,
-    REFUSAL_CODES,
-    AuthenticatedPeer,
-    Credentials,
-    DiallerHandshake,
-    Handshake,
-    ListenerHandshake,
-)
+from aspen.net.handshake import AuthenticatedPeer, Credentials, DiallerHandshake, Handshake, ListenerHandshake
 from aspen.net.quic_internals import QuicPipe
 from aspen.net.streams import FrameReader, Streams, encode_frames
 from aspen.net.udp import SocketAddress
@@ -89,6 +82,8 @@ class NodeConnection(Connection):
         self._credentials = credentials
         self._prove_by = now + (limits.NET_HANDSHAKE_MS if listener_id is None else limits.NET_DIAL_MS) / 1000
         self._unproven_bytes = 0
+        self.proven_peer: AuthenticatedPeer
+        """`peer`, from when the connection is open."""
         self._handshake: Handshake | None = None
         self._reader = FrameReader(limits.RAFT_FRAME_BYTES)
 
@@ -181,7 +176,7 @@ class NodeConnection(Connection):
 
     def _tls_done(self, alpn: str) -> None:
         self.alpn = alpn
-        nonce = os.urandom(NONCE_BYTES)
+        nonce = os.urandom(handshake.NONCE_BYTES)
         credentials = self._credentials.get(alpn)
         if credentials is None:
             raise HandshakeError("version", "no application protocol in common")
@@ -190,9 +185,8 @@ class NodeConnection(Connection):
             return
         if self.quic.certified_key != self.listener_id:
             raise HandshakeError("wrong_key", "another key answers at the address of the dialled peer")
-        handshake = DiallerHandshake(credentials, alpn, nonce, self.listener_id)
-        self._handshake = handshake
-        self.quic.send_stream_data(HANDSHAKE_STREAM, handshake.start())
+        self._handshake = DiallerHandshake(credentials, alpn, nonce, self.listener_id)
+        self.quic.send_stream_data(HANDSHAKE_STREAM, self._handshake.start())
 
     def _carries_stream(self, stream_id: int) -> bool:
         """Whether this is one of the dialler's bidirectional streams (RFC 9000 §2.1) beside the first."""
@@ -200,27 +194,22 @@ class NodeConnection(Connection):
 
     @property
     def _needs_secret(self) -> bool:
-        return self._credentials[self.alpn].needs_secret
-
-    def _carries_frames(self, stream_id: int) -> bool:
-        open_here = self.state is State.OPEN and not self.dialled
-        return stream_id == FRAME_STREAM and open_here and self._needs_secret
+        return self._credentials[self.alpn].cookies is not None
 
     def _stream_data(self, stream_id: int, data_untrusted: bytes, ended: bool) -> None:
+        is_open = self.state is State.OPEN
         if self._carries_stream(stream_id):
             self.streams.arrived(stream_id, data_untrusted, ended)
-            return
-        if ended:
+        elif ended:
             raise HandshakeError("malformed", "a stream ended")
-        if stream_id == HANDSHAKE_STREAM and self._handshake is not None:
-            reply = self._handshake.receive(data_untrusted)
-            if reply:
+        elif stream_id == HANDSHAKE_STREAM and self._handshake is not None:
+            if reply := self._handshake.receive(data_untrusted):
                 self.quic.send_stream_data(HANDSHAKE_STREAM, reply)
             if self._handshake.peer is not None:
-                self.state = State.OPEN
+                self.state, self.proven_peer = State.OPEN, self._handshake.peer
                 if self._needs_secret:
                     self.quic.trust()
-        elif self._carries_frames(stream_id):
+        elif stream_id == FRAME_STREAM and is_open and not self.dialled and self._needs_secret:
             self.frames_received += self._reader.feed(data_untrusted)
         else:
             raise HandshakeError("malformed", "data on a stream that should have none")
@@ -232,7 +221,7 @@ class NodeConnection(Connection):
             self.refusal = ("version", "no application protocol in common")
         elif self.quic.closed_here:
             self.refusal = ("malformed", "the peer violated the QUIC protocol")
-        elif closing.frame_type is None and closing.reason_phrase in REFUSAL_CODES:
+        elif closing.frame_type is None and closing.reason_phrase in handshake.REFUSAL_CODES:
             self.refusal = (closing.reason_phrase, "the peer refused this node")
             if self.dialled:
                 self.refused_by = None if self._handshake is None else self.listener_id  # TLS has proven it

@@ -217,9 +217,8 @@ class Driver(ABC, Generic[C]):
         self._socket: socket.socket | None = None
         self._buffer = memoryview(bytearray(_DATAGRAM_MAX_BYTES))
 
-    @abstractmethod
     def _accept(self, address: SocketAddress, now: float, ids: tuple[bytes, bytes | None]) -> C | None:
-        """A connection for a new client. `ids` are for its `QuicPipe`."""
+        """A connection for a new client, if this is a server. `ids` are for its `QuicPipe`."""
 
     @abstractmethod
     def _removed(self, connection: C) -> None:

@@ -8,7 +8,6 @@ may use it: a node that may gossip isn't a member yet.
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
@@ -22,10 +21,12 @@ from aspen.net.channel import Channel, Service
 from aspen.net.connection import NodeConnection
 from aspen.net.driver import Ancillary, Datagram, Driver, State
 from aspen.net.handshake import Credentials
+from aspen.net.link import Dialler
 from aspen.net.quic_internals import QuicPipe, configuration, make_certificate
 from aspen.net.refusals import Refusals
 from aspen.net.tcp import TcpConnections
 from aspen.net.udp import SocketAddress
+from aspen.tasks import Tasks
 
 ALPN_RAFT: Final = "aspen-raft/1"
 ALPN_GOSSIP: Final = "aspen-gossip/1"
@@ -86,13 +87,15 @@ class Endpoint(Driver[NodeConnection]):
             handshakes=limits.NET_UNAUTHENTICATED,
             retry_above=limits.NET_RETRY_ABOVE,
         )
-        self.identity, self.address_book = identity, address_book
+        self._identity, self._address_book = identity, address_book
         self._cookies, self._is_starting = cookies, is_starting
-        self._certificate, self._private_key = make_certificate(identity)
-        self._relays = relays or udp.NoRelays()
+        self._certified = make_certificate(identity)
+        self._relays = relays or udp.Relays()
         self._relayed: list[Datagram] = []
         """What has arrived through relays in this turn of the loop."""
         self._refusals = Refusals(logged=not is_starting)
+        self.refusals = self._refusals.counts
+        """The number of refused peers by code."""
         self._tcp = TcpConnections(self.channel, self._refusals, tcp_silence_ms)
         self._channels: dict[str, Channel] = {}
         self._credentials: dict[str, Credentials] = {}
@@ -103,21 +106,15 @@ class Endpoint(Driver[NodeConnection]):
         """Add a protocol."""
         cookies = self._cookies if service.needs_secret else None
         invariant(cookies is not None or not service.needs_secret, "a service needs the cluster secret")
-        self._credentials[service.alpn] = Credentials(self.identity, cookies, service.hello, service.admit)
-        dial, tcp = partial(self._dial, service.alpn), self._tcp if service.uses_tcp else None
-        channel = Channel(
-            service, self, dial, self.address_book, self._relays, self.identity.endpoint_id, tcp
-        )
-        self._channels[service.alpn] = channel
-        return channel
+        alpn, tcp = service.alpn, self._tcp if service.uses_tcp else None
+        self._credentials[alpn] = Credentials(self._identity, cookies, service.hello, service.admit)
+        dial = partial(self._dial, alpn)
+        dialler = Dialler(alpn, self, dial, self._address_book, self._relays, Tasks(), service.on_unreachable)
+        self._channels[alpn] = Channel(service, dialler, self._identity.endpoint_id, tcp)
+        return self._channels[alpn]
 
     def channel(self, alpn: str) -> Channel:
         return self._channels[alpn]
-
-    @property
-    def refusals(self) -> Counter[str]:
-        """The number of refused peers by code."""
-        return self._refusals.counts
 
     async def start(self, host: str, port: int) -> tuple[str, int]:
         """Bind and serve. Returns the bound address. Raises `OSError`."""
@@ -188,16 +185,14 @@ class Endpoint(Driver[NodeConnection]):
 
     # --- connections ------------------------------------------------------------------------------
 
-    def _dial(self, alpn: str, listener_id: EndpointId, address: SocketAddress) -> NodeConnection:
+    def _dial(self, alpn: str, peer_id: EndpointId, address: SocketAddress) -> NodeConnection:
         quic = self._pipe([alpn], address, (None, None))
-        return self.connect(
-            NodeConnection(quic, address, self.now(), self._credentials, self.mark, alpn, listener_id)
-        )
+        connection = NodeConnection(quic, address, self.now(), self._credentials, self.mark, alpn, peer_id)
+        return self.connect(connection)
 
     def _accept(self, address: SocketAddress, now: float, ids: tuple[bytes, bytes | None]) -> NodeConnection:
-        quic = self._pipe(
-            list(self._channels), address, ids, certificate=self._certificate, private_key=self._private_key
-        )
+        certificate, key = self._certified
+        quic = self._pipe(list(self._channels), address, ids, certificate=certificate, private_key=key)
         return NodeConnection(quic, address, now, self._credentials, self.mark)
 
     def _pipe(
@@ -205,9 +200,8 @@ class Endpoint(Driver[NodeConnection]):
     ) -> QuicPipe:
         if udp.is_loopback(address):
             settings["max_datagram_size"] = self._loopback_bytes
-        return QuicPipe(
-            configuration(alpn, self._idle_s * _SILENCE_PART, **settings), self._reset_tokens, ids
-        )
+        silence_s = self._idle_s * _SILENCE_PART
+        return QuicPipe(configuration(alpn, silence_s, **settings), self._reset_tokens, ids)
 
     def _has_room_for(self, address: SocketAddress) -> bool:
         self._unproven.make_room(None)  # first, so that strangers can't hold the last places
@@ -258,11 +252,8 @@ class Endpoint(Driver[NodeConnection]):
     def _ping_the_silent(self) -> None:
         now, ping_s = self.now(), self._idle_s * _PING_PART
         for connection in self.held:
-            if (
-                connection.dialled
-                and connection.state is State.OPEN
-                and now - connection.heard_at >= ping_s * 0.9
-            ):
+            is_silent = now - connection.heard_at >= ping_s * 0.9
+            if connection.dialled and connection.state is State.OPEN and is_silent:
                 connection.quic.send_ping(0)
                 self.mark(connection)
         self._keepalive = self._loop.call_later(ping_s, self._ping_the_silent)

@@ -39,20 +39,9 @@ from aspen.identity import Authenticator, ClusterSecrets, EndpointId, Identity, 
 from aspen.limits import NET_HELLO_BYTES
 
 COOKIE_CONTEXT: Final = "aspen 2026 quic handshake v1"
-REFUSAL_CODES: Final = frozenset(
-    {
-        "wrong_cookie",
-        "wrong_key",
-        "node_id_claimed",
-        "foreign_cluster",
-        "not_admitted",
-        "removed",
-        "version",
-        "malformed",
-        "timeout",
-        "too_many",
-    }
-)
+_UNPROVEN: Final = ("wrong_cookie", "wrong_key", "version", "malformed", "timeout", "too_many")
+_NOT_ADMITTED: Final = ("node_id_claimed", "foreign_cluster", "not_admitted", "removed")
+REFUSAL_CODES: Final = frozenset(_UNPROVEN + _NOT_ADMITTED)
 INCARNATION_BYTES: Final = 8
 NONCE_BYTES: Final = 32
 
@@ -95,23 +84,15 @@ class AuthenticatedPeer:
     incarnation: bytes
 
 
+@dataclass(frozen=True, slots=True, repr=False)
 class Credentials:
     """What a node needs for the handshakes of one protocol."""
 
-    __slots__ = ("admit", "hello", "identity", "macs", "needs_secret")
-
-    def __init__(
-        self, identity: Identity, cookies: ClusterSecrets | None, hello: Callable[[], Hello], admit: Admit
-    ) -> None:
-        """`cookies` are the cluster secrets. With None, peers prove only their keys."""
-        self.identity = identity
-        self.needs_secret = cookies is not None
-        self.macs: Sequence[Authenticator] = (
-            [_no_secret] if cookies is None else cookies.authenticators(COOKIE_CONTEXT)
-        )
-        """A dialler uses the first. A listener accepts any, and answers with the same."""
-        self.hello = hello
-        self.admit = admit
+    identity: Identity
+    cookies: ClusterSecrets | None
+    """The cluster secrets. With None, peers prove only their keys."""
+    hello: Callable[[], Hello]
+    admit: Admit
 
 
 class Handshake:
@@ -124,6 +105,11 @@ class Handshake:
         self._nonce = nonce
         self._hello = credentials.hello()
         self._buffer = b""
+        cookies = credentials.cookies
+        self._macs = [_no_secret] if cookies is None else cookies.authenticators(COOKIE_CONTEXT)
+        """A dialler uses the first. A listener accepts any, and answers with the same."""
+        self._claimed: AuthenticatedPeer | None = None
+        self._transcript = b""
 
     def receive(self, data_untrusted: bytes) -> bytes:
         """Take bytes from the stream; return bytes to send. Raises `HandshakeError`."""
@@ -155,6 +141,11 @@ class Handshake:
             raise HandshakeError("version", f"the peer speaks protocol version {version}, this node {ours}")
         return message_untrusted[_HEAD.size :]
 
+    def _agree(self, dialler: EndpointId, listener: EndpointId, hello: bytes, challenge: bytes) -> None:
+        """Set the transcript. Each part follows its length."""
+        parts = (_TRANSCRIPT_CONTEXT, self._alpn, dialler, listener, hello, challenge)
+        self._transcript = blake3.blake3(b"".join(map(_framed, parts))).digest()
+
     def _check_mac(
         self, known: Iterable[Authenticator], role: bytes, proven: bytes, mac_untrusted: bytes
     ) -> Authenticator:
@@ -168,8 +159,7 @@ class Handshake:
         """Set `peer`, unless the node refuses it."""
         if peer.endpoint_id == self._credentials.identity.endpoint_id:
             raise HandshakeError("wrong_key", "the peer holds this node's own identity key")
-        reason = self._credentials.admit(peer)
-        if reason is not None:
+        if (reason := self._credentials.admit(peer)) is not None:
             code = reason if reason in REFUSAL_CODES else "not_admitted"
             raise HandshakeError(code, f"node {peer.node_id} is not admitted: {reason}")
         self.peer = peer
@@ -185,9 +175,8 @@ class DiallerHandshake(Handshake):
         self._first = _HEAD.pack(_HELLO, hello.protocol_version) + _HELLO_BODY.pack(
             hello.cluster_id, hello.node_id, hello.incarnation, own, nonce
         )
-        self._claimed: AuthenticatedPeer | None = None
         self._proven = b""
-        self._mac = credentials.macs[0]
+        self._mac = self._macs[0]
 
     def start(self) -> bytes:
         """The first bytes to send."""
@@ -206,22 +195,14 @@ class DiallerHandshake(Handshake):
         cluster_id, node_id, incarnation, _nonce = _read(_CHALLENGE_BODY, body, "challenge")
         self._claimed = AuthenticatedPeer(self._listener_id, node_id, cluster_id, incarnation)
         identity = self._credentials.identity
-        transcript = _transcript(
-            self._alpn, identity.endpoint_id, self._listener_id, self._first, message_untrusted
-        )
-        signature = identity.sign(_SIGNATURE_CONTEXT + transcript)
-        self._proven = transcript + signature
-        mac = self._mac(_DIALLER + self._proven)
-        return _framed(_PROOF_BODY.pack(_PROOF, signature, mac))
+        self._agree(identity.endpoint_id, self._listener_id, self._first, message_untrusted)
+        signature = identity.sign(_SIGNATURE_CONTEXT + self._transcript)
+        self._proven = self._transcript + signature
+        return _framed(_PROOF_BODY.pack(_PROOF, signature, self._mac(_DIALLER + self._proven)))
 
 
 class ListenerHandshake(Handshake):
     """The side that was dialled."""
-
-    def __init__(self, credentials: Credentials, alpn: str, nonce: bytes) -> None:
-        super().__init__(credentials, alpn, nonce)
-        self._claimed: AuthenticatedPeer | None = None
-        self._transcript = b""
 
     def _message(self, message_untrusted: bytes) -> bytes:
         if self._claimed is None:
@@ -236,8 +217,7 @@ class ListenerHandshake(Handshake):
         challenge = _HEAD.pack(_CHALLENGE, hello.protocol_version) + _CHALLENGE_BODY.pack(
             hello.cluster_id, hello.node_id, hello.incarnation, self._nonce
         )
-        own = self._credentials.identity.endpoint_id
-        self._transcript = _transcript(self._alpn, endpoint_id, own, message_untrusted, challenge)
+        self._agree(endpoint_id, self._credentials.identity.endpoint_id, message_untrusted, challenge)
         return _framed(challenge)
 
     def _proof(self, claimed: AuthenticatedPeer, message_untrusted: bytes) -> bytes:
@@ -245,7 +225,7 @@ class ListenerHandshake(Handshake):
         # Check the MAC first: it is cheap, and only a holder of the secret can make this node verify a
         # signature.
         proven = self._transcript + signature
-        authenticator = self._check_mac(self._credentials.macs, _DIALLER, proven, mac)
+        authenticator = self._check_mac(self._macs, _DIALLER, proven, mac)
         if not verify(claimed.endpoint_id, _SIGNATURE_CONTEXT + self._transcript, signature):
             raise HandshakeError("wrong_key", "the peer does not hold the identity key it named")
         self._welcome(claimed)
@@ -266,9 +246,3 @@ def _no_secret(message: bytes) -> bytes:
 
 def _framed(message: bytes) -> bytes:
     return _LENGTH.pack(len(message)) + message
-
-
-def _transcript(alpn: bytes, dialler: bytes, listener: bytes, hello: bytes, challenge: bytes) -> bytes:
-    """A hash over everything both sides have agreed on. Each part follows its length."""
-    parts = (_TRANSCRIPT_CONTEXT, alpn, dialler, listener, hello, challenge)
-    return blake3.blake3(b"".join(_LENGTH.pack(len(part)) + part for part in parts)).digest()

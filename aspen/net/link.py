@@ -21,6 +21,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from enum import Enum
 from typing import Final
 
@@ -40,8 +41,6 @@ from aspen.z32 import encode_key
 log = structlog.get_logger("aspen.net")
 
 _TICK_S: Final = limits.NET_PROBE_TICK_MS / 1000
-
-Dial = Callable[[EndpointId, SocketAddress], NodeConnection]
 
 
 class LinkState(Enum):
@@ -96,9 +95,6 @@ class Probe:
     """Tells when to dial the addresses of a peer behind a relay."""
 
     def __init__(self) -> None:
-        self.reset()
-
-    def reset(self) -> None:
         self._addresses: frozenset[Address] = frozenset()
         self._at = 0.0
         self._interval_ms = limits.NET_PROBE_MIN_MS
@@ -107,7 +103,7 @@ class Probe:
         """Whether to dial now. A wait follows, which a new address ends."""
         known = frozenset(addresses)
         if not known <= self._addresses:
-            self.reset()
+            self._at, self._interval_ms = 0.0, limits.NET_PROBE_MIN_MS
         self._addresses = known
         if not addresses or now < self._at:
             return False
@@ -166,23 +162,12 @@ class Link:
         """Whether the peer has answered a connection or dial."""
         return any(each is not None and not each.quic.is_unstarted for each in (*self.direct, self.relayed))
 
-    def stop_dialling(self) -> None:
-        """Dial no further address."""
-        self.untried = []
-        if self.next_dial is not None:
-            self.next_dial.cancel()
-            self.next_dial = None
-        lookups, self.lookups = self.lookups, {}
-        for lookup in lookups.values():
-            lookup.cancel()
-
     def offer(self, frames: Sequence[bytes]) -> bool:
         """Queue frames in order. False, and nothing queued, if they exceed the limit."""
         size = sum(map(len, frames))
         if size > limits.RAFT_FRAME_BYTES:
-            invariant(
-                max(map(len, frames)) <= limits.RAFT_FRAME_BYTES, "a frame is larger than any peer accepts"
-            )
+            largest = max(map(len, frames))
+            invariant(largest <= limits.RAFT_FRAME_BYTES, "a frame is larger than any peer accepts")
         connection = self.connection
         if connection is not None:
             over = self.waiting_bytes + size + connection.backlog_bytes() > limits.NET_SEND_BACKLOG_BYTES
@@ -218,15 +203,13 @@ class Link:
         self.reset_backoff()
         self._reported_at = float("-inf")  # the peer was reached, so report its loss however soon it comes
         self.relay_attempts = 0
-        openers, self.openers = self.openers, []
-        for opener in openers:
+        for opener in self.openers:
             if not opener.done():
                 opener.set_result(connection)
 
     def fail_openers(self, reason: str) -> None:
         """Tell callers that wait for a connection that there will be none."""
-        openers, self.openers = self.openers, []
-        for opener in openers:
+        for opener in self.openers:
             if not opener.done():
                 opener.set_exception(ConnectionError(reason))
 
@@ -254,26 +237,20 @@ class Link:
         return True
 
 
+@dataclass(eq=False)
 class Dialler:
     """Dials for the links of one channel. Use from one event loop."""
 
-    def __init__(
-        self,
-        alpn: str,
-        driver: Driver[NodeConnection],
-        dial: Dial,
-        address_book: AddressBook,
-        relays: Relays,
-        tasks: Tasks,
-        failed: Callable[[Link], None],
-    ) -> None:
-        """`tasks` are the channel's. `failed` is called if a host name can't be resolved."""
-        self._alpn = alpn
-        self._driver, self._connect = driver, dial
-        self._address_book = address_book
-        self._relays = relays
-        self._tasks = tasks
-        self._failed = failed
+    alpn: str
+    driver: Driver[NodeConnection]
+    connect: Callable[[EndpointId, SocketAddress], NodeConnection]
+    address_book: AddressBook
+    relays: Relays
+    tasks: Tasks
+    """The channel stops them."""
+    on_unreachable: Callable[[EndpointId], None]
+
+    def __post_init__(self) -> None:
         self._relayed: dict[Link, None] = {}
         """Links that use a relay, and look for a direct way."""
         self._retiring: dict[NodeConnection, float] = {}
@@ -285,9 +262,9 @@ class Dialler:
         """Dial unless there is a connection or a dial, or it is too early. Whether there is one now."""
         if not link.is_idle:
             return True
-        if self._driver.now() < link.retry_at or not self._driver.has_room:
+        if self.driver.now() < link.retry_at or not self.driver.has_room:
             return False
-        addresses = self._address_book.addresses(link.endpoint_id)
+        addresses = self.address_book.addresses(link.endpoint_id)
         if not addresses:
             return self._dial_relay(link)
         self._dial(link, addresses)
@@ -296,7 +273,7 @@ class Dialler:
 
     def try_relay(self, link: Link) -> None:
         """Dial through a relay too, if the direct dial isn't done."""
-        if self._driver.is_running and link.state is LinkState.DIALLING:
+        if self.driver.is_running and link.state is LinkState.DIALLING:
             self._dial_relay(link)
 
     def opened(self, link: Link, connection: NodeConnection) -> bool:
@@ -305,13 +282,13 @@ class Dialler:
             self._end_direct(link, kept=[connection])
             self._replace_relayed(link)
             link.step(Step.PROVEN)
-            link.probe.reset()
+            link.probe = Probe()
         elif connection is link.relayed:
             link.step(Step.RELAY_PROVEN)
             self._relayed[link] = None
             self._tick_soon()
         else:
-            self._driver.drop(connection)
+            self.driver.drop(connection)
             return False
         return True
 
@@ -321,11 +298,11 @@ class Dialler:
         if relayed is None:
             return
         if link.state is LinkState.DIALLING_BOTH:
-            self._driver.drop(relayed)
+            self.driver.drop(relayed)
             return
-        self._retiring[relayed] = self._driver.now() + limits.NET_RETIRE_MS / 1000
+        self._retiring[relayed] = self.driver.now() + limits.NET_RETIRE_MS / 1000
         self._tick_soon()
-        log.info("peer has a direct path", endpoint_id=encode_key(link.endpoint_id), protocol=self._alpn)
+        log.info("peer has a direct path", endpoint_id=encode_key(link.endpoint_id), protocol=self.alpn)
 
     def closed(self, link: Link, connection: NodeConnection) -> bool:
         """A dialled connection is over. Whether the link has none left, and must back off."""
@@ -341,23 +318,34 @@ class Dialler:
         self._retiring.pop(connection, None)
         return False
 
+    def back_off(self, link: Link) -> None:
+        link.back_off(self.driver.now(), self._rng)
+        self.report_unreachable(link)
+
+    def report_unreachable(self, link: Link) -> None:
+        if link.report_due(self.driver.now()):
+            asyncio.get_running_loop().call_soon(self.on_unreachable, link.endpoint_id)
+
     def _direct_lost(self, link: Link, *, try_relay: bool) -> bool:
         self._end_direct(link)
         link.step(Step.LOST)
         return link.state is LinkState.BACKING_OFF and not (try_relay and self._dial_relay(link))
 
     def _end_direct(self, link: Link, kept: Sequence[NodeConnection] = ()) -> None:
-        link.stop_dialling()
+        link.untried = []
+        self._dial_next(link)  # none is left, so this only cancels the timer
+        while link.lookups:
+            link.lookups.popitem()[1].cancel()
         for connection in link.direct:
             if connection not in kept:
-                self._driver.drop(connection)
+                self.driver.drop(connection)
         link.direct = list(kept)
 
     def abandon(self, link: Link) -> None:
         """Close all connections and dials of a link."""
         self._end_direct(link)
         if link.relayed is not None:
-            self._driver.drop(link.relayed)
+            self.driver.drop(link.relayed)
             link.relayed = None
         link.state = LinkState.IDLE
         self._relayed.pop(link, None)
@@ -372,16 +360,15 @@ class Dialler:
     def _dial(self, link: Link, addresses: Sequence[Address]) -> None:
         link.step(Step.DIAL)
         for address in addresses:
-            resolved = numeric(self._driver.family, address)
-            if resolved is not None:
+            if (resolved := numeric(self.driver.family, address)) is not None:
                 link.untried.append(resolved)
             else:
-                link.lookups[address] = self._tasks.start(self._look_up(link, address))
+                link.lookups[address] = self.tasks.start(self._look_up(link, address))
         link.untried = alternating(link.untried)
         self._dial_next(link)
 
     async def _look_up(self, link: Link, address: Address) -> None:
-        lookup = asyncio.to_thread(resolve, self._driver.family, address)
+        lookup = asyncio.to_thread(resolve, self.driver.family, address)
         try:
             found = await asyncio.wait_for(lookup, limits.NET_DIAL_MS / 1000)
         except TimeoutError:
@@ -390,7 +377,7 @@ class Dialler:
         dialled = [connection.address for connection in link.direct]
         link.untried = alternating([*link.untried, *(each for each in found if each not in dialled)])
         if link.next_dial is None and not self._goes_on(link) and self._direct_lost(link, try_relay=True):
-            self._failed(link)
+            self.back_off(link)
 
     def _goes_on(self, link: Link) -> bool:
         """Dial the next address at once. Whether anything may still come of this dial."""
@@ -401,22 +388,19 @@ class Dialler:
         if link.next_dial is not None:
             link.next_dial.cancel()
             link.next_dial = None
-        if link.untried and self._driver.has_room:
-            address = link.untried.pop(0)
-            link.direct.append(self._connect(link.endpoint_id, address))
-            loop = asyncio.get_running_loop()
-            link.next_dial = loop.call_later(DIAL_NEXT_S, self._dial_next, link)
+        if link.untried and self.driver.has_room:
+            link.direct.append(self.connect(link.endpoint_id, link.untried.pop(0)))
+            link.next_dial = asyncio.get_running_loop().call_later(DIAL_NEXT_S, self._dial_next, link)
 
     def _dial_relay(self, link: Link) -> bool:
         """Whether there is a relay to dial through."""
-        relays = self._relays.ways_to(link.endpoint_id)
-        if not relays or not self._driver.has_room:
+        relays = self.relays.ways_to(link.endpoint_id)
+        if not relays or not self.driver.has_room:
             return False
         relay = relays[link.relay_attempts % len(relays)]
         link.relay_attempts += 1
         link.step(Step.DIAL_RELAY)
-        address = relay_address(relay, link.endpoint_id)
-        link.relayed = self._connect(link.endpoint_id, address)
+        link.relayed = self.connect(link.endpoint_id, relay_address(relay, link.endpoint_id))
         return True
 
     # --- from a relay to a direct connection ------------------------------------------------------
@@ -427,16 +411,16 @@ class Dialler:
 
     def _tick(self) -> None:
         self._timer = None
-        if not self._driver.is_running:
+        if not self.driver.is_running:
             return
-        now = self._driver.now()
+        now = self.driver.now()
         for connection, until in list(self._retiring.items()):
             if connection.is_idle or now >= until:
                 del self._retiring[connection]
-                self._driver.drop(connection)
+                self.driver.drop(connection)
         for link in list(self._relayed):
-            if link.state is LinkState.RELAYED and self._driver.has_room:
-                addresses = self._address_book.addresses(link.endpoint_id)
+            if link.state is LinkState.RELAYED and self.driver.has_room:
+                addresses = self.address_book.addresses(link.endpoint_id)
                 if link.probe.is_due(addresses, now, self._rng):
                     self._dial(link, addresses)
         if self._relayed or self._retiring:

@@ -7,7 +7,6 @@ dialled by it, and both sides authenticate.
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 
 from aioquic.quic import events
 
@@ -23,10 +22,10 @@ async def probe_key(address: Address, alpn: str) -> EndpointId | None:
     # Nothing is accepted or reset here, so any identity will do.
     prober = _Prober(Identity.generate(), in_all=1, per_client=1, handshakes=1, retry_above=1)
     try:
-        with suppress(OSError):  # a TimeoutError is one
-            prober.listen(open_udp("::" if ":" in address[0] else "0.0.0.0", 0))  # noqa: S104  any source address
-            async with asyncio.timeout(NET_DIAL_MS / 1_000):
-                return await prober.ask(address, alpn)
+        prober.listen(open_udp("::" if ":" in address[0] else "0.0.0.0", 0))  # noqa: S104  any source address
+        async with asyncio.timeout(NET_DIAL_MS / 1_000):
+            return await prober.ask(address, alpn)
+    except OSError:  # a TimeoutError is one
         return None
     finally:
         prober.stop()
@@ -52,9 +51,6 @@ class _Prober(Driver[_Probe]):
         probe = self.connect(_Probe(quic, resolved, self.now()))
         await probe.done.wait()
         return probe.key
-
-    def _accept(self, address: SocketAddress, now: float, ids: tuple[bytes, bytes | None]) -> None:
-        return None
 
     def _removed(self, connection: _Probe) -> None:
         connection.done.set()

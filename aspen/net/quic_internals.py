@@ -12,14 +12,9 @@ import ssl
 from typing import Any, Final
 
 import blake3
+from aioquic.quic import connection
 from aioquic.quic.configuration import QuicConfiguration
-from aioquic.quic.connection import (
-    MAX_STREAM_DATA_FRAME_CAPACITY,
-    Limit,
-    QuicConnection,
-    QuicConnectionState,
-    stream_is_unidirectional,
-)
+from aioquic.quic.connection import Limit, QuicConnection, QuicConnectionState
 from aioquic.quic.events import ConnectionTerminated, QuicEvent, StreamDataReceived, StreamReset
 from aioquic.quic.packet import STATELESS_RESET_TOKEN_SIZE, QuicFrameType, QuicProtocolVersion
 from aioquic.quic.packet_builder import QuicPacketBuilder
@@ -163,10 +158,8 @@ class QuicPipe(QuicConnection):
         # aioquic has one setting for both kinds of streams. Only the connection's window limits Raft frames.
         self._local_max_stream_data_uni = limits.NET_RECEIVE_WINDOW_BYTES
         # It has none for their number. Only a client opens bidirectional ones.
-        bidirectional = 0 if configuration.is_client else streams[0]
-        self._local_max_streams_bidi = Limit(
-            QuicFrameType.MAX_STREAMS_BIDI, "max_streams_bidi", bidirectional
-        )
+        bidi = 0 if configuration.is_client else streams[0]
+        self._local_max_streams_bidi = Limit(QuicFrameType.MAX_STREAMS_BIDI, "max_streams_bidi", bidi)
         self._local_max_streams_uni = Limit(QuicFrameType.MAX_STREAMS_UNI, "max_streams_uni", streams[1])
         self._unacknowledged_datagrams = 0
         self._reset_tokens = reset_tokens
@@ -265,13 +258,13 @@ class QuicPipe(QuicConnection):
         """For a bidirectional stream, announce the limit that `stream_read` has set. aioquic's moves on as
         data arrives, whether it is read or not."""
         assert stream.stream_id is not None
-        if stream_is_unidirectional(stream.stream_id):
+        if connection.stream_is_unidirectional(stream.stream_id):
             super()._write_stream_limits(builder, space, stream)
         elif stream.max_stream_data_local_sent != stream.max_stream_data_local:
             if not stream.receiver.is_finished:
                 frame = builder.start_frame(
                     QuicFrameType.MAX_STREAM_DATA,
-                    capacity=MAX_STREAM_DATA_FRAME_CAPACITY,
+                    capacity=connection.MAX_STREAM_DATA_FRAME_CAPACITY,
                     handler=self._on_max_stream_data_delivery,
                     handler_args=(stream,),
                 )

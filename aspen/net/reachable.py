@@ -62,11 +62,8 @@ def _interfaces(*, ipv6: bool) -> dict[str, list[str]]:
     for adapter in ifaddr.get_adapters():
         for ip in adapter.ips:
             text = ip.ip if isinstance(ip.ip, str) else ip.ip[0]
-            if _is_usable(ipaddress.ip_address(text), ipv6):
+            address = ipaddress.ip_address(text)
+            is_special = address.is_loopback or address.is_link_local or address.is_unspecified
+            if not is_special and (address.version == 4 or ipv6):
                 found.setdefault(adapter.name.partition(":")[0], []).append(text)  # `eth0:1` is a label
     return found
-
-
-def _is_usable(address: ipaddress.IPv4Address | ipaddress.IPv6Address, ipv6: bool) -> bool:
-    is_special = address.is_loopback or address.is_link_local or address.is_unspecified
-    return not is_special and (address.version == 4 or ipv6)

@@ -21,17 +21,14 @@ class Refusals:
     def __init__(self, *, logged: bool = True) -> None:
         self._logged = logged
         self.counts: Counter[str] = Counter()
-        self._logged_at: dict[str, float] = {}
-        self._logged_count: dict[str, int] = {}
+        self._last_line: dict[str, tuple[float, int]] = {}
+        """Code → when it was logged, and its count then."""
 
     def note(self, code: str, reason: str, **where: Any) -> None:
         """Count a refusal. Log it unless one with the same code was logged within the last minute."""
         self.counts[code] += 1
-        now = time.monotonic()
-        last = self._logged_at.get(code)
-        if not self._logged or (last is not None and now - last < NET_REFUSAL_LOG_MS / 1000):
-            return
-        unlogged = self.counts[code] - self._logged_count.get(code, 0) - 1
-        self._logged_at[code] = now
-        self._logged_count[code] = self.counts[code]
-        log.warning("peer refused", code=code, reason=reason, unlogged=unlogged, **where)
+        now, count = time.monotonic(), self.counts[code]
+        logged_at, logged = self._last_line.get(code, (float("-inf"), 0))
+        if self._logged and now - logged_at >= NET_REFUSAL_LOG_MS / 1000:
+            self._last_line[code] = now, count
+            log.warning("peer refused", code=code, reason=reason, unlogged=count - logged - 1, **where)

@@ -87,11 +87,9 @@ class FrameStream(Protocol):
     async def send(self, frame: bytes) -> None:
         """Queue a frame, and wait while too much is under way. Raises `ConnectionError` if the stream is
         over."""
-        ...
 
     async def receive(self) -> bytes | None:
         """The next frame, or None at the end of the stream. Raises `ConnectionError` if it was cut."""
-        ...
 
     def close(self) -> None:
         """End this direction after everything that was sent, and read no more. Idempotent."""
@@ -113,12 +111,12 @@ class QuicStream:
         self._wake = wake
         self._outgoing = bytearray()
         self._fin_sent = False
-        self._send_cut: str | None = None
+        self._send_cut = ""
         self._writable = asyncio.Event()
         self._unread = bytearray()
         self._read_bytes = 0
         self._peer_done = False
-        self._receive_cut: str | None = None
+        self._receive_cut = ""
         self._readable = asyncio.Event()
 
     # --- for the stream's user --------------------------------------------------------------------
@@ -126,11 +124,9 @@ class QuicStream:
     async def send(self, frame: bytes) -> None:
         invariant(len(frame) <= limits.SNAPSHOT_FRAME_BYTES, "a frame is larger than any peer accepts")
         while True:
-            if self._send_cut is not None:
-                raise ConnectionError(self._send_cut)
-            if self.is_closed:
-                raise ConnectionError("the stream is closed")
-            if self._pending_bytes <= limits.NET_STREAM_SEND_BYTES:
+            if self._send_cut or self.is_closed:
+                raise ConnectionError(self._send_cut or "the stream is closed")
+            if self._has_room:
                 break
             self._writable.clear()
             await self._writable.wait()
@@ -139,10 +135,8 @@ class QuicStream:
 
     async def receive(self) -> bytes | None:
         while True:
-            if self._receive_cut is not None:
-                raise ConnectionError(self._receive_cut)
-            if self.is_closed:
-                raise ConnectionError("the stream is closed")
+            if self._receive_cut or self.is_closed:
+                raise ConnectionError(self._receive_cut or "the stream is closed")
             if (frame := self._take()) is not None:
                 return frame
             if self._peer_done:
@@ -157,14 +151,14 @@ class QuicStream:
             return
         self.is_closed = True
         self._unread.clear()
-        if not self._peer_done and self._receive_cut is None:
+        if not self._peer_done and not self._receive_cut:
             self._quic.stop_receiving(self.stream_id)
         self._notify()
         self._wake()
 
     def abort(self) -> None:
         """Reset the stream, so that the peer doesn't take this for its end. Idempotent."""
-        if self._send_cut is None and not self._quic.is_stream_finished(self.stream_id):
+        if not self._send_cut and not self._quic.is_stream_finished(self.stream_id):
             self._quic.reset_stream(self.stream_id, _CUT_CODE)
         self.stop_sending("the stream was cut here")
         self.close()
@@ -174,20 +168,18 @@ class QuicStream:
     def arrived(self, data_untrusted: bytes, ended: bool) -> None:
         """Data has arrived from the peer, in order and within its window."""
         self._peer_done = self._peer_done or ended
-        if not self.is_closed and self._receive_cut is None:
+        if not self.is_closed and not self._receive_cut:
             self._unread += data_untrusted
             if self._peer_done or self._has_frame():
                 self._readable.set()
 
     def stop_sending(self, reason: str) -> None:
-        if self._send_cut is None:
-            self._send_cut = reason
+        self._send_cut = self._send_cut or reason
         self._outgoing.clear()
         self._notify()
 
     def stop_receiving(self, reason: str) -> None:
-        if self._receive_cut is None:
-            self._receive_cut = reason
+        self._receive_cut = self._receive_cut or reason
         self._unread.clear()
         self._notify()
 
@@ -205,16 +197,14 @@ class QuicStream:
     @property
     def has_more(self) -> bool:
         """Whether `feed` has something for QUIC."""
-        if self._fin_sent or self._send_cut is not None:
+        if self._fin_sent or self._send_cut:
             return False
         if self._outgoing:
             return self._unacknowledged_bytes < limits.NET_STREAM_SEND_BYTES
         return self.is_closed
 
     def feed(self, budget: int) -> None:
-        """Hand up to `budget` waiting bytes to QUIC."""
-        if not self.has_more:
-            return
+        """Hand up to `budget` waiting bytes to QUIC. Call it if the stream `has_more`."""
         count = min(budget, limits.NET_STREAM_SEND_BYTES - self._unacknowledged_bytes, len(self._outgoing))
         data = bytes(self._outgoing[:count])
         del self._outgoing[:count]
@@ -223,7 +213,7 @@ class QuicStream:
 
     def progress(self) -> None:
         """Acknowledgements may have arrived."""
-        if not self._writable.is_set() and self._pending_bytes <= limits.NET_STREAM_SEND_BYTES:
+        if not self._writable.is_set() and self._has_room:
             self._writable.set()
 
     # --- internal ---------------------------------------------------------------------------------
@@ -233,8 +223,8 @@ class QuicStream:
         return self._quic.unacknowledged_bytes(self.stream_id)
 
     @property
-    def _pending_bytes(self) -> int:
-        return len(self._outgoing) + self._unacknowledged_bytes
+    def _has_room(self) -> bool:
+        return len(self._outgoing) + self._unacknowledged_bytes <= limits.NET_STREAM_SEND_BYTES
 
     def _has_frame(self) -> bool:
         """Whether there is a complete frame, or one that is too long."""
@@ -293,8 +283,7 @@ class Streams:
     # --- events from QUIC -------------------------------------------------------------------------
 
     def arrived(self, stream_id: int, data_untrusted: bytes, ended: bool) -> None:
-        stream = self._streams.get(stream_id)
-        if stream is not None:
+        if (stream := self._streams.get(stream_id)) is not None:
             stream.arrived(data_untrusted, ended)
             return
         is_full = self._in_use >= limits.NET_STREAMS
@@ -309,11 +298,9 @@ class Streams:
 
     def get(self, stream_id: int) -> QuicStream:
         """The stream that the peer has cut."""
-        stream = self._streams.get(stream_id)
-        if stream is None:
-            stream = self._new(stream_id)  # ended before any data arrived
-            stream.close()
-        return stream
+        if stream_id not in self._streams:
+            self._new(stream_id).close()  # ended before any data arrived
+        return self._streams[stream_id]
 
     def settle(self) -> None:
         """Data may have been acknowledged, or streams have ended."""

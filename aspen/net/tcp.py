@@ -19,7 +19,8 @@ import socket
 import sys
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
+from dataclasses import dataclass
 from fcntl import ioctl
 from functools import partial
 from termios import TIOCOUTQ
@@ -135,34 +136,28 @@ class TcpSender:
             self.give_up()
 
 
+@dataclass(eq=False)
 class TcpReceiver:
     """The listener's end, which receives frames."""
 
-    def __init__(
-        self,
-        accepted: socket.socket,
-        opener: Opener,
-        received: Callable[[list[bytes]], None],
-        refused: Callable[[HandshakeError], None],
-    ) -> None:
+    _socket: socket.socket
+    _opener: Opener
+    _received: Callable[[list[bytes]], None]
+    _refused: Callable[[HandshakeError], None]
+
+    def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._socket = accepted
-        self._opener = opener
-        self._received = received
-        self._refused = refused
         self._reader = streams.FrameReader(limits.RAFT_FRAME_BYTES)
-        self._loop.add_reader(accepted.fileno(), self._readable)
+        self._loop.add_reader(self._socket.fileno(), self._readable)
 
     @property
     def is_open(self) -> bool:
         """Whether neither side has closed the connection, as far as is known here."""
-        if self._socket.fileno() < 0:
-            return False
         try:
             return self._socket.recv(1, socket.MSG_PEEK) != b""
         except BlockingIOError:
             return True
-        except OSError:
+        except OSError:  # also if it was closed here
             return False
 
     def close(self) -> None:
@@ -266,9 +261,8 @@ class TcpConnections:
 
     def listen(self, address: SocketAddress, family: int) -> None:
         """Accept connections at the address. Raises `OSError` if the port is taken."""
-        self._listener = socket.create_server(
-            address, family=family, dualstack_ipv6=family == socket.AF_INET6
-        )
+        is_ipv6 = family == socket.AF_INET6
+        self._listener = socket.create_server(address, family=family, dualstack_ipv6=is_ipv6)
         self._listener.setblocking(False)
         self._tasks.start(self._accept(self._listener))
 
@@ -305,9 +299,8 @@ class TcpConnections:
         """Open a stream to the peer of a dialled connection. Raises `HandshakeError` or `OSError`."""
         if not self._dials(connection):
             raise ConnectionError("this node dials no TCP connection there")
-        return self._keep_stream(
-            connection, TcpStream(*await self._dial(connection, streams.KIND_TCP_STREAM))
-        )
+        stream = TcpStream(*await self._dial(connection, streams.KIND_TCP_STREAM))
+        return self._keep_stream(connection, stream)
 
     def _keep_stream(self, connection: NodeConnection, stream: TcpStream) -> TcpStream:
         """Have the stream end with the QUIC connection."""
@@ -339,17 +332,16 @@ class TcpConnections:
         except (HandshakeError, OSError) as error:  # a TimeoutError is an OSError
             log.debug("no TCP connection", address=plain(connection.address), reason=str(error))
             return 0.0
-        over = loop.create_future()
+        over = asyncio.Event()
 
         def lost(unacknowledged: bytes) -> None:
             connection.tcp = None
             self._channel(connection.alpn).tcp_lost(connection, unacknowledged)
-            if not over.done():  # nobody waits while the node stops
-                over.set_result(None)
+            over.set()
 
         connection.tcp = TcpSender(dialled, sealer, lost)
         opened_s = loop.time()
-        await over
+        await over.wait()
         return loop.time() - opened_s
 
     async def _dial(self, connection: NodeConnection, kind: bytes) -> tuple[socket.socket, Sealer, Opener]:
@@ -391,11 +383,11 @@ class TcpConnections:
         If it still looks open here, the network carries no TCP between the two any more. Then this node
         needn't wait until its own connection to the peer times out.
         """
-        receiver, peer = self._receivers.pop(connection, None), connection.peer
+        receiver, peer = self._receivers.pop(connection, None), connection.proven_peer
         if receiver is not None and receiver.is_open:
             receiver.close()
             for dialled in list(self._diallers):
-                if peer is not None and dialled.listener_id == peer.endpoint_id and dialled.tcp is not None:
+                if dialled.listener_id == peer.endpoint_id and dialled.tcp is not None:
                     dialled.tcp.give_up()
 
     def _withdraw(self, connection: NodeConnection, kind: bytes) -> None:
@@ -460,11 +452,8 @@ class TcpConnections:
 
 async def _ask(connection: NodeConnection, kind: bytes) -> Offer:
     """Ask the peer for an offer. One that doesn't know this protocol cuts the stream."""
-    stream = connection.streams.open(kind)
-    try:
+    with closing(connection.streams.open(kind)) as stream:
         frame_untrusted = await stream.receive()
-    finally:
-        stream.close()
     if frame_untrusted is None:
         raise ConnectionError("the peer offers no TCP connection")
     return Offer.decode(frame_untrusted)
@@ -475,8 +464,7 @@ async def _read(opened: socket.socket, count: int) -> bytes:
     loop = asyncio.get_running_loop()
     data = b""
     while len(data) < count:
-        more = await loop.sock_recv(opened, count - len(data))
-        if not more:
+        if not (more := await loop.sock_recv(opened, count - len(data))):
             raise ConnectionError("the TCP connection ended too early")
         data += more
     return data

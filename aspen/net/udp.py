@@ -11,7 +11,7 @@ import ipaddress
 import socket
 from collections.abc import Sequence
 from functools import lru_cache
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple
 
 from aspen.identity import Address, EndpointId
 from aspen.limits import NET_SOCKET_BUFFER_BYTES
@@ -64,8 +64,7 @@ def received_from(address: SocketAddress) -> SocketAddress:
 
 def plain(address: SocketAddress) -> Address:
     """Host and port of a socket's address."""
-    host = str(address[0])
-    return host.removeprefix("::ffff:"), int(address[1])
+    return str(address[0]).removeprefix("::ffff:"), int(address[1])
 
 
 def is_loopback(address: SocketAddress) -> bool:
@@ -93,26 +92,15 @@ class RelayAddress(NamedTuple):
     """The peer's."""
 
 
-class Relays(Protocol):
-    """The relays that this node is connected to."""
+class Relays:
+    """The relays that this node is connected to: none, unless a subclass has some."""
 
     def ways_to(self, endpoint_id: EndpointId) -> Sequence[str]:
         """URLs of relays through which a peer may be reachable, the likeliest first."""
-        ...
-
-    def send(self, relay: str, endpoint_id: EndpointId, datagram: bytes) -> None:
-        """Never blocks. Drops what it can't send."""
-        ...
-
-
-class NoRelays:
-    """For a node without relays."""
-
-    def ways_to(self, endpoint_id: EndpointId) -> Sequence[str]:
         return ()
 
     def send(self, relay: str, endpoint_id: EndpointId, datagram: bytes) -> None:
-        pass
+        """Never blocks. Drops what it can't send."""
 
 
 @lru_cache(_CACHED)

@@ -1,5 +1,4 @@
-"""The relays that a node uses, and the client of each (shell). `RelayPool` implements
-`aspen.net.udp.Relays`.
+"""The relays that a node uses, and the client of each (shell).
 
 A node stays connected to all of them, so that peers can reach it through any. Each dial chooses a relay; one
 that has just reported the peer as not connected comes last.
@@ -21,6 +20,7 @@ from aspen import limits
 from aspen.errors import RelayError
 from aspen.identity import Authenticator, EndpointId, Identity
 from aspen.net.endpoint import Endpoint
+from aspen.net.udp import Relays
 from aspen.ratelimit import keep_latest
 from aspen.relay import core
 from aspen.tasks import Tasks, running
@@ -202,7 +202,7 @@ async def _next(socket: aiohttp.ClientWebSocketResponse) -> core.Frame:
     return frame
 
 
-class RelayPool:
+class RelayPool(Relays):
     """A node's connections to its relays. Call `deliver_to` and `use`."""
 
     def __init__(self, identity: Identity, authenticators: Sequence[Authenticator]) -> None:
