@@ -11,6 +11,7 @@ import asyncio
 import heapq
 import random
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from itertools import count
 from typing import Any, Final
 
@@ -43,14 +44,12 @@ START_MS: Final = 1_700_000_000_000
 """The time of day at which a simulation begins."""
 
 
+@dataclass(eq=False, slots=True)
 class TimedCall:
     """A call at some time, unless it is cancelled."""
 
-    __slots__ = ("act", "arguments")
-
-    def __init__(self, act: Callable[..., None], arguments: tuple[Any, ...]) -> None:
-        self.act: Callable[..., None] | None = act
-        self.arguments = arguments
+    act: Callable[..., None] | None
+    arguments: tuple[Any, ...]
 
     def cancel(self) -> None:
         self.act = None

@@ -13,6 +13,7 @@ import os
 import random
 import socket
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -27,7 +28,7 @@ from aspen.dns.wire.name import ROOT, name_from_text, name_to_text, read_name
 from aspen.errors import IdentityError, NetworkError
 from aspen.identity import Address
 from aspen.pkarr.client import DnsSource
-from aspen.pkarr.core.records import parse_address
+from aspen.pkarr.core.records import parse_address, strings_of
 from aspen.reading import UNDECODABLE
 from aspen.z32 import decode_key, encode_key
 
@@ -41,8 +42,8 @@ def read_nodes(message: bytes) -> list[Peer]:
     found = []
     for record in _answers(message, TXT):
         endpoint_id, addresses = None, []
-        for text in _strings(message[record.rdata_start : record.rdata_end]):
-            name, _, value = text.partition("=")
+        for text in strings_of(message, record):
+            name, _, value = text.decode("utf-8", "replace").partition("=")
             if name == "id":
                 try:
                     endpoint_id = decode_key(value)
@@ -69,14 +70,6 @@ def read_hosts(message: bytes) -> list[Address]:
 
 def _answers(message: bytes, rrtype: int) -> Iterator[RecordView]:
     return (each for each in read_records(message) if each.rrtype == rrtype and each.rrclass == CLASS_IN)
-
-
-def _strings(rdata: bytes) -> Iterator[str]:
-    at = 0
-    while at < len(rdata):
-        end = at + 1 + rdata[at]
-        yield rdata[at + 1 : end].decode("utf-8", "replace")
-        at = end
 
 
 log = structlog.get_logger("aspen.discovery")
@@ -170,6 +163,7 @@ async def _keep_asking(name: str, look: Look, missing: Callable[[], bool], found
             waited_s += _WATCH_S
 
 
+@dataclass(eq=False)
 class Bootstrap:
     """Hosts that the operator has named, without keys.
 
@@ -180,20 +174,14 @@ class Bootstrap:
 
     name = "bootstrap"
 
-    def __init__(
-        self,
-        hosts: Sequence[Address],
-        probe_key: Callable[[Address], Awaitable[bytes | None]],
-        connected: Callable[[], set[Address]],
-        own_id: bytes,
-        learn: Learn,
-    ) -> None:
-        """`connected` are the addresses of connected nodes, which needn't be asked."""
-        self._hosts = hosts
-        self._probe_key = probe_key
-        self._connected = connected
-        self._own_id = own_id
-        self._learn = learn
+    _hosts: Sequence[Address]
+    _probe_key: Callable[[Address], Awaitable[bytes | None]]
+    _connected: Callable[[], set[Address]]
+    """The addresses of connected nodes, which needn't be asked."""
+    _own_id: bytes
+    _learn: Learn
+
+    def __post_init__(self) -> None:
         self._free = asyncio.Semaphore(limits.LOOKUP_PROBES)
 
     async def look(self) -> bool:
@@ -225,6 +213,7 @@ async def _resolve(host: Address) -> list[Address]:
     return [(str(address[0]), int(address[1])) for _, _, _, _, address in found]
 
 
+@dataclass(eq=False)
 class DnsDiscovery:
     """Asks a DNS server, under each origin, for all nodes and for missing ones.
 
@@ -234,21 +223,17 @@ class DnsDiscovery:
 
     name = "dns"
 
-    def __init__(
-        self,
-        client: DnsClient,
-        origins: Sequence[str],
-        missing: Callable[[], Iterable[bytes]],
-        learn: Learn,
-        probe: Callable[[Sequence[Address], str], Awaitable[bool]],
-    ) -> None:
-        """`missing` are the keys of nodes that aren't connected. `probe` asks hosts for their keys."""
-        self._client = client
-        self._services = {origin: name_from_text(f"{SERVICE}.{origin}".rstrip(".")) for origin in origins}
-        self._keys = [DnsSource(origin, client) for origin in origins]
-        self._missing = missing
-        self._learn = learn
-        self._probe = probe
+    _client: DnsClient
+    _origins: Sequence[str]
+    _missing: Callable[[], Iterable[bytes]]
+    """The keys of nodes that aren't connected."""
+    _learn: Learn
+    _probe: Callable[[Sequence[Address], str], Awaitable[bool]]
+    """Asks hosts for their keys."""
+
+    def __post_init__(self) -> None:
+        self._services = {each: name_from_text(f"{SERVICE}.{each}".rstrip(".")) for each in self._origins}
+        self._keys = [DnsSource(origin, self._client) for origin in self._origins]
         self._found_nothing = False
 
     async def look(self) -> bool:
@@ -257,11 +242,10 @@ class DnsDiscovery:
         asked = [self._ask_service(name) for name in self._services.values()]
         asked += [self._ask_key(source, key) for source in self._keys for key in missing]
         answers = await asyncio.gather(*asked, return_exceptions=True)
-        failed = [answer for answer in answers if isinstance(answer, BaseException)]
-        for failure in failed:
-            if not isinstance(failure, NetworkError) or len(failed) == len(answers):
-                raise failure
         told = [answer for answer in answers if not isinstance(answer, BaseException)]
+        for answer in answers:
+            if isinstance(answer, BaseException) and not (told and isinstance(answer, NetworkError)):
+                raise answer
         found_nothing = not any(count for count, _ in told)
         if found_nothing and not self._found_nothing:
             log.warning(

@@ -15,6 +15,7 @@ import socket
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
@@ -43,21 +44,17 @@ def cluster_tag(topic: bytes) -> str:
     return hashlib.blake2b(topic, digest_size=_TAG_BYTES, person=b"aspen mdns").hexdigest()
 
 
+@dataclass(eq=False)
 class Mdns:
-    def __init__(
-        self,
-        endpoint_id: bytes,
-        topics: Callable[[], Sequence[bytes]],
-        address_book: AddressBook,
-        own_address: Callable[[], Address],
-    ) -> None:
-        """`own_address` is the address that QUIC is bound to. `topics` are the cluster's; the first is
-        announced."""
-        self._endpoint_id = endpoint_id
-        self._name = f"{encode_key(endpoint_id)}.{SERVICE}"
-        self._topics = topics
-        self._address_book = address_book
-        self._own_address = own_address
+    _endpoint_id: bytes
+    _topics: Callable[[], Sequence[bytes]]
+    """The cluster's; the first is announced."""
+    _address_book: AddressBook
+    _own_address: Callable[[], Address]
+    """The address that QUIC is bound to."""
+
+    def __post_init__(self) -> None:
+        self._name = f"{encode_key(self._endpoint_id)}.{SERVICE}"
         self._tasks = Tasks()
         self._lookups: set[tuple[Zeroconf, str]] = set()
 

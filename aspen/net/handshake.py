@@ -207,7 +207,15 @@ class ListenerHandshake(Handshake):
     def _message(self, message_untrusted: bytes) -> bytes:
         if self._claimed is None:
             return self._greeted(message_untrusted)
-        return self._proof(self._claimed, message_untrusted)
+        signature, mac = _read(_PROOF_BODY, message_untrusted, "proof", _PROOF)
+        # Check the MAC first: it is cheap, and only a holder of the secret can make this node verify a
+        # signature.
+        proven = self._transcript + signature
+        authenticator = self._check_mac(self._macs, _DIALLER, proven, mac)
+        if not verify(self._claimed.endpoint_id, _SIGNATURE_CONTEXT + self._transcript, signature):
+            raise HandshakeError("wrong_key", "the peer does not hold the identity key it named")
+        self._welcome(self._claimed)
+        return _framed(_WELCOME_BODY.pack(_WELCOME, authenticator(_LISTENER + proven)))
 
     def _greeted(self, message_untrusted: bytes) -> bytes:
         body = self._check_version(message_untrusted, _HELLO)
@@ -219,17 +227,6 @@ class ListenerHandshake(Handshake):
         )
         self._agree(endpoint_id, self._credentials.identity.endpoint_id, message_untrusted, challenge)
         return _framed(challenge)
-
-    def _proof(self, claimed: AuthenticatedPeer, message_untrusted: bytes) -> bytes:
-        signature, mac = _read(_PROOF_BODY, message_untrusted, "proof", _PROOF)
-        # Check the MAC first: it is cheap, and only a holder of the secret can make this node verify a
-        # signature.
-        proven = self._transcript + signature
-        authenticator = self._check_mac(self._macs, _DIALLER, proven, mac)
-        if not verify(claimed.endpoint_id, _SIGNATURE_CONTEXT + self._transcript, signature):
-            raise HandshakeError("wrong_key", "the peer does not hold the identity key it named")
-        self._welcome(claimed)
-        return _framed(_WELCOME_BODY.pack(_WELCOME, authenticator(_LISTENER + proven)))
 
 
 def _read(layout: struct.Struct, body_untrusted: bytes, name: str, kind: int | None = None) -> Sequence[Any]:

@@ -216,8 +216,6 @@ class QuicStream:
         if not self._writable.is_set() and self._has_room:
             self._writable.set()
 
-    # --- internal ---------------------------------------------------------------------------------
-
     @property
     def _unacknowledged_bytes(self) -> int:
         return self._quic.unacknowledged_bytes(self.stream_id)

@@ -201,8 +201,8 @@ class JoinServer(Part):
         try:
             ticket = join.check_term(request.ticket, consensus.cluster_id, verify, int(time.time()))
             await consensus.read_barrier()  # the issuer may have become a member a moment ago
-            join.check_issuer(ticket, {member.endpoint_id for member in consensus.roster.members})
-            join.check_nodes(ticket, consensus.roster.has_removed)
+            members = {member.endpoint_id for member in consensus.roster.members}
+            join.check_nodes(ticket, members, consensus.roster.has_removed)
         except TicketError:
             self._paused_until_s = now_s + self._wrong_tickets.take("", now_s)
             raise

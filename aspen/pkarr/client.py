@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Self, TypeVar
 
@@ -371,11 +372,9 @@ class Publisher:
             if not published:
                 pause_ms = min(self._retry_ms << min(max(failures - 1, 0), 20), self._republish_ms)
             pause_s = pause_ms * (0.9 + 0.2 * self._chance()) / 1_000
-            try:
+            with suppress(TimeoutError):
                 async with asyncio.timeout(pause_s):
                     await changed.wait()
-            except TimeoutError:
-                pass
 
     def _failed(self, progress: PublishProgress, target: PkarrPlace, reason: str) -> None:
         progress.failures += 1

@@ -124,13 +124,9 @@ class DhtClient(asyncio.DatagramProtocol):
         if best is not None and best.more_recent_than(packet):
             return Stored(0, best, ())
         fields = krpc.item_fields(packet)
-        said = await asyncio.gather(
-            *(
-                self._ask(each.address, partial(krpc.put_query, self.own_id, each.token, fields))
-                for each in lookup.closest
-                if each.token is not None
-            )
-        )
+        tokens = {each.address: each.token for each in lookup.closest if each.token is not None}
+        puts = {at: partial(krpc.put_query, self.own_id, token, fields) for at, token in tokens.items()}
+        said = await asyncio.gather(*(self._ask(address, put) for address, put in puts.items()))
         refusals = tuple(
             "a more recent packet is there" if each.code == krpc.TOO_OLD else f"{each.code} {each.text}"
             for each in said
@@ -226,7 +222,6 @@ class DhtClient(asyncio.DatagramProtocol):
                 )
                 if settle_ms is not None and best is not None:
                     ends_at = min(ends_at, now() + settle_ms / 1_000)
-                    settle_ms = None
         finally:
             for task in asking:
                 task.cancel()
@@ -246,16 +241,9 @@ class DhtClient(asyncio.DatagramProtocol):
         loop = asyncio.get_running_loop()
         if self._bootstrap_found and loop.time() - self._bootstrap_found_at < limits.DHT_BOOTSTRAP_MS / 1_000:
             return self._bootstrap_found
-        found: dict[Address, None] = {}
-        answers = await asyncio.gather(
-            *(
-                loop.getaddrinfo(*each, family=socket.AF_INET, type=socket.SOCK_DGRAM)
-                for each in self._bootstrap
-            ),
-            return_exceptions=True,
-        )
-        for each in answers:
-            if not isinstance(each, BaseException):
-                found.update(((str(info[4][0]), int(info[4][1])), None) for info in each)
-        self._bootstrap_found, self._bootstrap_found_at = tuple(found), loop.time()
+        resolve = partial(loop.getaddrinfo, family=socket.AF_INET, type=socket.SOCK_DGRAM)
+        answers = await asyncio.gather(*(resolve(*each) for each in self._bootstrap), return_exceptions=True)
+        found = (info[4] for each in answers if not isinstance(each, BaseException) for info in each)
+        self._bootstrap_found = tuple(dict.fromkeys((str(at[0]), int(at[1])) for at in found))
+        self._bootstrap_found_at = loop.time()
         return self._bootstrap_found

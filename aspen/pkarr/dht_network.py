@@ -50,14 +50,11 @@ class DhtNetwork:
     """Implements `aspen.pkarr.relay.routes.PacketNetwork`."""
 
     def __init__(
-        self,
-        dht: DhtClient,
-        monotonic_ms: Callable[[], int],
-        store: Callable[[SignedPacket], Awaitable[object]],
+        self, dht: DhtClient, now_ms: Callable[[], int], store: Callable[[SignedPacket], Awaitable[object]]
     ) -> None:
-        """`store` is called with each packet found, and may raise `AspenError`."""
+        """`now_ms` is monotonic. `store` is called with each packet found, and may raise `AspenError`."""
         self._dht = dht
-        self._now = monotonic_ms
+        self._now = now_ms
         self._store = store
         self._cache: dict[bytes, _Entry] = {}
         self._lookups: dict[bytes, asyncio.Task[SignedPacket | None]] = {}
@@ -79,10 +76,6 @@ class DhtNetwork:
 
     async def close(self) -> None:
         await self._tasks.stop()
-        lookups = list(self._lookups.values())
-        for task in lookups:
-            task.cancel()
-        await asyncio.gather(*lookups, return_exceptions=True)
 
     # --- looking up ---------------------------------------------------------------------------
 
@@ -99,8 +92,7 @@ class DhtNetwork:
                 await asyncio.wait({task})  # it may have begun before a packet was published
         elif (entry := self._fresh(public_key)) is not None:
             return entry.packet
-        task = self._lookups.get(public_key)
-        if task is None:
+        if (task := self._lookups.get(public_key)) is None:
             if self._now() < self._unreachable_until_ms:
                 raise NetworkError("network_unreachable", "no node of the DHT answers")
             own, running = list(self._clients.values()).count(client), len(self._lookups)
@@ -128,9 +120,8 @@ class DhtNetwork:
         return entry if entry is not None and self._now() < entry.good_until_ms else None
 
     def _begin_lookup(self, public_key: bytes) -> asyncio.Task[SignedPacket | None]:
-        task = self._lookups.get(public_key)
-        if task is None:
-            task = self._lookups[public_key] = asyncio.create_task(self._lookup(public_key))
+        if (task := self._lookups.get(public_key)) is None:
+            task = self._lookups[public_key] = self._tasks.start(self._lookup(public_key))
             task.add_done_callback(lambda done: self._looked_up(public_key, done))
         return task
 
@@ -146,8 +137,7 @@ class DhtNetwork:
         if not found.nodes_answered:
             self._unreachable_until_ms = self._now() + limits.DHT_UNREACHABLE_MS
         packet = found.result()
-        before = self._cache.get(public_key)
-        older = before.packet if before is not None else None
+        older = self._cache[public_key].packet if public_key in self._cache else None
         if packet is not None and older is not None and older.more_recent_than(packet):
             packet = older  # the nodes that have it didn't answer this time
         self._remember(public_key, packet)

@@ -11,6 +11,8 @@ import random
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
 from typing import Final, NoReturn
 
 import aiohttp
@@ -37,34 +39,27 @@ _LAST_TURN_S: Final = 0.01
 _LASTING: Final = frozenset({"version", "wrong_name", "wrong_key", "not_allowed", "replaced"})
 
 
+@dataclass(eq=False, repr=False)
 class RelayClient:
     """A connection to one relay. `send` drops datagrams while there is none."""
 
-    def __init__(
-        self,
-        url: core.RelayUrl,
-        identity: Identity,
-        authenticators: Sequence[Authenticator],
-        receive: Receive,
-        gone: Callable[[bytes], None],
-        connected: Callable[[], None],
-    ) -> None:
-        """`authenticators` prove the cluster secret if the relay asks for it. `gone` is called with each peer
-        that isn't connected to the relay, `connected` each time the relay has accepted this node."""
-        self.url = url
+    url: core.RelayUrl
+    _identity: Identity
+    _authenticators: Sequence[Authenticator]
+    """They prove the cluster secret if the relay asks for it."""
+    _receive: Receive
+    _gone: Callable[[bytes], None]
+    """Called with each peer that isn't connected to the relay."""
+    _on_connected: Callable[[], None]
+
+    def __post_init__(self) -> None:
         self.connected = False
         self.problem = ""
         """Why the last attempt failed, or the connection was lost."""
         self.probe: tuple[tuple[str, int], bytes] | None = None
-        """UDP address of the relay, and the datagram to send there, so that it can report this node's
-        address."""
+        """See `RelayPool.probes`."""
         self.observed: tuple[str, int] | None = None
         """This node's address, as the relay reported it last."""
-        self._identity = identity
-        self._authenticators = authenticators
-        self._receive = receive
-        self._gone = gone
-        self._on_connected = connected
         self._queue = core.DroppingQueue(limits.RELAY_QUEUE_BYTES)
         self._woken = asyncio.Event()
         self._tasks = Tasks()
@@ -178,9 +173,8 @@ async def _authenticate(
             challenge = await _next(socket)
             if not isinstance(challenge, core.RelayChallenge):
                 raise RelayError("malformed", "the server there is not a relay")
-            await socket.send_bytes(
-                core.encode_frame(core.prove(identity, challenge, url.name, authenticators))
-            )
+            proof = core.prove(identity, challenge, url.name, authenticators)
+            await socket.send_bytes(core.encode_frame(proof))
             welcome = await _next(socket)
             if not isinstance(welcome, core.Welcome):
                 raise RelayError("malformed", "the relay's answer to the proof is not a welcome")
@@ -215,7 +209,8 @@ class RelayPool(Relays):
         self._identity = identity
         self._authenticators = authenticators
         self._clients: dict[str, RelayClient] = {}
-        self._own: tuple[str, LocalRelay] | None = None
+        self._own: dict[str, LocalRelay] = {}
+        """The relay in this process, if there is one."""
         self._gone: OrderedDict[tuple[str, EndpointId], float] = OrderedDict()
         self._ending = Tasks()
 
@@ -225,30 +220,26 @@ class RelayPool(Relays):
 
     def use(self, urls: Sequence[core.RelayUrl]) -> None:
         """Connect to the first `RELAY_URLS` of these, and disconnect from all others."""
-        own = None if self._own is None else self._own[0]
-        wanted = {url.websocket: url for url in urls if url.websocket != own}
+        wanted = {url.websocket: url for url in urls if url.websocket not in self._own}
         wanted = dict(list(wanted.items())[: limits.RELAY_URLS])
         for relay in self._clients.keys() - wanted.keys():
             self._ending.start(self._clients.pop(relay).stop())
-        self._clients = {
-            relay: self._clients.get(relay) or self._client(url) for relay, url in wanted.items()
-        }
+        self._clients = {relay: self._clients.get(relay) or self._client(wanted[relay]) for relay in wanted}
 
     def attach(self, url: core.RelayUrl, hub: core.Hub) -> None:
         """Use the relay in this process, which others know by `url`. Call again when that has changed."""
-        relay = url.websocket
-        if self._own is not None:
-            if self._own[0] == relay:
-                return
-            self._own[1].stop()
-        self._own = relay, LocalRelay(hub, self._identity.endpoint_id, self._receiver(relay))
-        self.changed()
+        if (relay := url.websocket) not in self._own:
+            self._detach()
+            self._own[relay] = LocalRelay(hub, self._identity.endpoint_id, partial(self._received, relay))
+            self.changed()
+
+    def _detach(self) -> None:
+        if self._own:
+            self._own.popitem()[1].stop()
 
     async def stop(self) -> None:
         self.use(())
-        if self._own is not None:
-            self._own[1].stop()
-            self._own = None
+        self._detach()
         await self._ending.wait()
 
     def status(self) -> dict[str, bool]:
@@ -277,48 +268,27 @@ class RelayPool(Relays):
         """The relay to announce: the first that is connected."""
         return next((relay for relay, client in self._connections() if client.connected), None)
 
-    # --- for the endpoint -------------------------------------------------------------------------
-
     def ways_to(self, endpoint_id: EndpointId) -> Sequence[str]:
-        announced = self.announced(endpoint_id)
-        now = time.monotonic()
-        ways = [
-            (now < self._gone.get((relay, endpoint_id), 0.0), relay != announced, relay)
-            for relay, client in self._connections()
-            if client.connected
-        ]
-        return [relay for *_, relay in sorted(ways, key=lambda way: way[:2])]
+        announced, now = self.announced(endpoint_id), time.monotonic()
+        ways = [relay for relay, client in self._connections() if client.connected]
+        return sorted(ways, key=lambda way: (now < self._gone.get((way, endpoint_id), 0.0), way != announced))
 
     def send(self, relay: str, endpoint_id: EndpointId, datagram: bytes) -> None:
-        client = self._own[1] if self._own is not None and self._own[0] == relay else self._clients.get(relay)
-        if client is not None:
+        if (client := self._own.get(relay) or self._clients.get(relay)) is not None:
             client.send(endpoint_id, datagram)
 
-    # --- internal ---------------------------------------------------------------------------------
-
     def _connections(self) -> list[tuple[str, RelayClient | LocalRelay]]:
-        own = [] if self._own is None else [self._own]
-        return [*own, *self._clients.items()]
+        return [*self._own.items(), *self._clients.items()]
 
     def _client(self, url: core.RelayUrl) -> RelayClient:
-        relay = url.websocket
-        client = RelayClient(
-            url,
-            self._identity,
-            self._authenticators,
-            self._receiver(relay),
-            gone=lambda peer: self._note_gone(relay, peer),
-            connected=lambda: self.changed(),
-        )
+        receive, gone = partial(self._received, url.websocket), partial(self._note_gone, url.websocket)
+        client = RelayClient(url, self._identity, self._authenticators, receive, gone, lambda: self.changed())
         client.start()
         return client
 
-    def _receiver(self, relay: str) -> Receive:
-        def receive(peer: bytes, datagram: bytes) -> None:
-            self._gone.pop((relay, peer), None)
-            self.receive(relay, peer, datagram)
-
-        return receive
+    def _received(self, relay: str, peer: bytes, datagram: bytes) -> None:
+        self._gone.pop((relay, peer), None)
+        self.receive(relay, peer, datagram)
 
     def _note_gone(self, relay: str, peer: EndpointId) -> None:
         until = time.monotonic() + limits.RELAY_GONE_MS / 1000

@@ -1,7 +1,6 @@
 """The protocol between a relay and its clients, who may use a relay, and how it routes datagrams (core).
 
-Each frame is one binary WebSocket message. Its first byte is
-its kind::
+Each frame is one binary WebSocket message. Its first byte is its kind::
 
     relay → client   CHALLENGE  version u8 ‖ nonce (32) ‖ wants the cluster's key u8
     client → relay   PROOF      version u8 ‖ endpoint id (32) ‖ signature (64) ‖ MAC (32) ‖ relay's name
@@ -38,7 +37,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from aspen import limits
@@ -161,14 +160,23 @@ def decode_frame(data_untrusted: bytes) -> Frame:
         raise RelayError("too_large", f"a frame of {len(data_untrusted)} bytes")
     kind = data_untrusted[0]
     if kind == _DATAGRAM:
-        return _datagram(data_untrusted)
+        size = len(data_untrusted) - _DATAGRAM_AT
+        if size < 1:
+            raise RelayError("malformed", "a datagram without a payload")
+        if size > limits.RELAY_DATAGRAM_BYTES:
+            raise RelayError("too_large", f"a datagram of {size} bytes, over {limits.RELAY_DATAGRAM_BYTES}")
+        return Datagram(data_untrusted[1:_DATAGRAM_AT], data_untrusted[_DATAGRAM_AT:])
     if kind in (_CHALLENGE, _PROOF, _WELCOME) and len(data_untrusted) > 1 and data_untrusted[1] != VERSION:
         raise RelayError("version", f"the other side speaks relay version {data_untrusted[1]}, not {VERSION}")
     try:
         if kind == _CHALLENGE:
             return RelayChallenge(*_CHALLENGE_BODY.unpack(data_untrusted)[2:])
         if kind == _PROOF:
-            return _proof(data_untrusted)
+            head, name = data_untrusted[: _PROOF_BODY.size], data_untrusted[_PROOF_BODY.size :]
+            if len(name) > limits.RELAY_NAME_BYTES:
+                raise RelayError("malformed", "a relay's name is never so long")
+            _, _, endpoint_id, signature, mac = _PROOF_BODY.unpack(head)
+            return Proof(endpoint_id, signature, mac, name.decode())
         if kind == _WELCOME:
             return Welcome(*_WELCOME_BODY.unpack(data_untrusted)[2:])
         if kind == _OBSERVED:
@@ -184,24 +192,6 @@ def decode_frame(data_untrusted: bytes) -> Frame:
     except (struct.error, IndexError, ValueError):  # UnicodeDecodeError is one
         raise RelayError("malformed", f"not a frame of kind {kind}") from None
     raise RelayError("malformed", f"no frame is of kind {kind}")
-
-
-def _datagram(data_untrusted: bytes) -> Datagram:
-    size = len(data_untrusted) - _DATAGRAM_AT
-    if size < 1:
-        raise RelayError("malformed", "a datagram without a payload")
-    if size > limits.RELAY_DATAGRAM_BYTES:
-        raise RelayError("too_large", f"a datagram of {size} bytes, over {limits.RELAY_DATAGRAM_BYTES}")
-    return Datagram(data_untrusted[1:_DATAGRAM_AT], data_untrusted[_DATAGRAM_AT:])
-
-
-def _proof(data_untrusted: bytes) -> Proof:
-    size = _PROOF_BODY.size
-    name = data_untrusted[size:]
-    if len(name) > limits.RELAY_NAME_BYTES:
-        raise RelayError("malformed", "a relay's name is never so long")
-    _, _, endpoint_id, signature, mac = _PROOF_BODY.unpack(data_untrusted[:size])
-    return Proof(endpoint_id, signature, mac, name.decode())
 
 
 COOKIE_CONTEXT: Final = "aspen 2026 relay access v1"
@@ -250,9 +240,8 @@ class RelayAccess:
         if not self.open and proof.endpoint_id not in self.endpoint_ids:
             proven = _proven(proof.endpoint_id, signed, proof.signature)
             if not any([hmac.compare_digest(mac(proven), proof.mac) for mac in self.authenticators]):
-                raise RelayError(
-                    "not_allowed", "the client is on no list of this relay, and knows none of its secrets"
-                )
+                reason = "the client is on no list of this relay, and knows none of its secrets"
+                raise RelayError("not_allowed", reason)
         if not verify(proof.endpoint_id, signed, proof.signature):
             raise RelayError("wrong_key", "the client does not hold the key of its endpoint id")
         if self.refuses(proof.endpoint_id):
@@ -332,19 +321,16 @@ def _proven(endpoint_id: EndpointId, signed: bytes, signature: bytes) -> bytes:
     return endpoint_id + signature + signed
 
 
-DATAGRAMS: Final = Rate(limits.RELAY_DATAGRAMS_PER_S, limits.RELAY_DATAGRAMS_BURST)
-BYTES: Final = Rate(limits.RELAY_BYTES_PER_S, limits.RELAY_BYTES_BURST)
 DROPS: Final = ("gone", "queue", "rate")
 
 
-@dataclass(frozen=True, slots=True)
-class RelayLimits:
+class RelayLimits(NamedTuple):
+    """All but the first are for each client."""
+
     clients: int = limits.RELAY_CLIENTS
     queue_bytes: int = limits.RELAY_QUEUE_BYTES
-    datagrams: Rate = DATAGRAMS
-    """For each client."""
-    bytes_: Rate = BYTES
-    """For each client."""
+    datagrams: Rate = Rate(limits.RELAY_DATAGRAMS_PER_S, limits.RELAY_DATAGRAMS_BURST)
+    bytes_: Rate = Rate(limits.RELAY_BYTES_PER_S, limits.RELAY_BYTES_BURST)
 
 
 class DroppingQueue:
@@ -383,15 +369,13 @@ class DroppingQueue:
         self.size = 0
 
 
+@dataclass(eq=False, slots=True)
 class RelaySession:
-    __slots__ = ("ended", "endpoint_id", "queue", "wake")
-
-    def __init__(self, endpoint_id: EndpointId, queue_bytes: int, wake: Callable[[], None]) -> None:
-        self.endpoint_id = endpoint_id
-        self.queue = DroppingQueue(queue_bytes)
-        self.wake = wake
-        """Called when there is something in the queue, or the session has ended."""
-        self.ended: RelayError | None = None
+    endpoint_id: EndpointId
+    queue: DroppingQueue
+    wake: Callable[[], None]
+    """Called when there is something in the queue, or the session has ended."""
+    ended: RelayError | None = None
 
     def end(self, why: RelayError) -> None:
         """Let the connection be closed with this reason."""
@@ -421,7 +405,6 @@ class Hub:
 
     @property
     def queued_bytes(self) -> int:
-        """The size of all queues."""
         return sum(session.queue.size for session in self._sessions.values())
 
     def enter(self, endpoint_id: EndpointId, wake: Callable[[], None]) -> RelaySession:
@@ -432,7 +415,8 @@ class Hub:
         older = self._sessions.get(endpoint_id)
         if older is None and len(self._sessions) >= self.limits.clients:
             raise RelayError("full", f"this relay has {self.limits.clients} clients already")
-        session = self._sessions[endpoint_id] = RelaySession(endpoint_id, self.limits.queue_bytes, wake)
+        queue = DroppingQueue(self.limits.queue_bytes)
+        session = self._sessions[endpoint_id] = RelaySession(endpoint_id, queue, wake)
         self.entered += 1
         if older is not None:
             older.end(RelayError("replaced", "a newer connection with the same key took this one's place"))

@@ -89,10 +89,8 @@ class RelayServer:
         self._access = access
         self._certified = certified
         self._tokens: dict[bytes, core.RelaySession] = {}
-        self.handshakes: Guard[web.WebSocketResponse] = Guard(
-            limits.RELAY_UNPROVEN, limits.RELAY_UNPROVEN_PER_ADDRESS
-        )
-        self._handlers: set[asyncio.Task[None] | asyncio.Task[object]] = set()
+        self.handshakes = Guard[object](limits.RELAY_UNPROVEN, limits.RELAY_UNPROVEN_PER_ADDRESS)
+        self._handlers: set[asyncio.Task[Any]] = set()
 
     @property
     def names(self) -> list[str]:
@@ -172,8 +170,6 @@ class RelayServer:
             raise RelayError("timeout", "the client did not authenticate in time") from None
         finally:
             self.handshakes.release(socket)
-        if endpoint_id is None:
-            return
         woken = asyncio.Event()
         session = self.hub.enter(endpoint_id, woken.set)
         token = os.urandom(core.TOKEN_BYTES)
@@ -184,23 +180,20 @@ class RelayServer:
         try:
             udp_port = 0 if self._probes is None else self._probes.get_extra_info("sockname")[1]
             await socket.send_bytes(core.encode_frame(core.Welcome(udp_port, token)))
-            while (frame := await _next(socket)) is not None:
-                if not isinstance(frame, core.Datagram):
-                    raise RelayError("malformed", "the client sent a frame that isn't a datagram")
+            while isinstance(frame := await _next(socket), core.Datagram):
                 self.hub.forward(session, frame, time.monotonic())
+            raise RelayError("malformed", "the client sent a frame that isn't a datagram")
         finally:
             self.hub.leave(session)
             del self._tokens[token]
             await stop_writing()
             log.info("relay client disconnected", endpoint_id=z32, clients=len(self.hub))
 
-    async def _prove(self, socket: web.WebSocketResponse, request: Request) -> bytes | None:
-        """Authenticate the client. Returns None if it has disconnected."""
+    async def _prove(self, socket: web.WebSocketResponse, request: Request) -> bytes:
+        """Authenticate the client. Returns its endpoint id."""
         nonce = os.urandom(core.NONCE_BYTES)
         await socket.send_bytes(core.encode_frame(core.RelayChallenge(nonce, self._access.wants_key)))
         frame = await _next(socket)
-        if frame is None:
-            return None
         if not isinstance(frame, core.Proof):
             raise RelayError("malformed", "a client's first frame is its proof")
         return self._access.check(frame, nonce, (*self._certified(), *_reached_at(request)))
@@ -218,8 +211,6 @@ def _reached_at(request: Request) -> tuple[str, ...]:
 class _ClientStream(StreamSignal):
     """Closes the connection when the client has closed its side."""
 
-    __slots__ = ("_request",)
-
     def __init__(self, request: Request) -> None:
         super().__init__()
         self._request = request
@@ -229,14 +220,14 @@ class _ClientStream(StreamSignal):
             self._request.transport.close()
 
 
-async def _next(socket: web.WebSocketResponse) -> core.Frame | None:
-    """The client's next frame; None at the end. Raises `RelayError`."""
+async def _next(socket: web.WebSocketResponse) -> core.Frame:
+    """The client's next frame. Raises `RelayError`, and `ConnectionError` at the end."""
     message = await socket.receive()
     if message.type is WSMsgType.BINARY:
         return core.decode_frame(message.data)
     if message.type is WSMsgType.TEXT:
         raise RelayError("malformed", "frames are binary messages")
-    return None
+    raise ConnectionError("the client closed the connection")
 
 
 async def _write(socket: web.WebSocketResponse, session: core.RelaySession, woken: asyncio.Event) -> None:
@@ -274,22 +265,6 @@ def relay_metrics(server: RelayServer | None) -> Iterator[Metric]:
     yield counters("aspen_relay_refused", "Clients refused.", "reason", server.refusals.counts)
 
 
-class RelayMetrics(Page):
-    """The metrics page of `aspen relay`."""
-
-    def __init__(self, server: RelayServer, certificates: Certificates | None) -> None:
-        super().__init__()
-        self._server = server
-        self._certificates = certificates
-
-    def collect(self) -> Iterator[Metric]:
-        yield gauges("aspen_relay_info", "This relay's version; always 1.", "version", {__version__: 1})
-        yield from self._process.collect()
-        yield from relay_metrics(self._server)
-        if self._certificates is not None:
-            yield from certificate_metrics(self._certificates)
-
-
 _HEALTH: Final = Operation(
     "GET /healthz",
     "Whether the relay serves",
@@ -301,7 +276,7 @@ _HEALTH: Final = Operation(
 )
 
 
-class StandaloneRelay:
+class StandaloneRelay(Page):
     """A listener with the relay and its health, and one for metrics.
 
     As on a node, metrics need a loopback address or a token. They have a listener of their own, or share the
@@ -316,15 +291,15 @@ class StandaloneRelay:
         tokens: Sequence[str],
     ) -> None:
         """With `certificates` it serves TLS. Each of the `tokens` gives access to the metrics."""
-        certified = (lambda: ()) if certificates is None else (lambda: certificates.bundle.names)
-        self.server = RelayServer(access, bounds, certified)
+        super().__init__()
+        self.server = RelayServer(access, bounds, lambda: certificates.bundle.names if certificates else ())
         self._guard = AdminGuard(tokens)
         self._limits = HttpLimits(streams=bounds.clients + limits.RELAY_UNPROVEN)
-        self._context = None if certificates is None else certificates.context
+        self._certificates = certificates
         self._router = Router()
         self.server.add_routes(self._router)
         self._router.add({_HEALTH: self._health})
-        add_metrics(self._router, RelayMetrics(self.server, certificates).render)
+        add_metrics(self._router, self.render)
         self._listeners: list[Listener] = []
         self.metrics_address: Address | None = None
         """The bound address, if metrics are served."""
@@ -339,7 +314,8 @@ class StandaloneRelay:
         if admin is not None and not guarded and not names_loopback(admin[0]):
             raise ConfigError(f"--admin-addr {admin[0]} is not loopback: set a token, or bind 127.0.0.1")
         here = admin is None and (guarded or names_loopback(address[0]))
-        await self._listen(address, self._router, self._context, admin=here)
+        context = None if self._certificates is None else self._certificates.context
+        await self._listen(address, self._router, context, admin=here)
         if admin is not None:
             try:
                 await self._listen(admin, self._router.only(public=False, admin=True), None, admin=True)
@@ -349,12 +325,8 @@ class StandaloneRelay:
         self.metrics_address = self._listeners[-1].address if here or admin is not None else None
         await self.server.observe(*address)
         metrics = "nowhere" if self.metrics_address is None else "{}:{}".format(*self.metrics_address)
-        log.info(
-            "relay started",
-            address="{}:{}".format(*self.address),
-            called=self.server.names or "by the address it is reached at",
-            metrics=metrics,
-        )
+        called = self.server.names or "by the address it is reached at"
+        log.info("relay started", address="{}:{}".format(*self.address), called=called, metrics=metrics)
 
     async def _listen(self, address: Address, router: Router, context: _Context, *, admin: bool) -> None:
         listener = Listener(router, self._guard, self._limits, context, admin=admin)
@@ -365,6 +337,13 @@ class StandaloneRelay:
         await self.server.close()
         await asyncio.gather(*(listener.close() for listener in self._listeners))
         log.info("relay stopped")
+
+    def collect(self) -> Iterator[Metric]:
+        yield gauges("aspen_relay_info", "This relay's version; always 1.", "version", {__version__: 1})
+        yield from self._process.collect()
+        yield from relay_metrics(self.server)
+        if self._certificates is not None:
+            yield from certificate_metrics(self._certificates)
 
     async def _health(self, call: Call) -> web.StreamResponse:
         hub = self.server.hub

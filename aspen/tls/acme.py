@@ -18,10 +18,10 @@ import ssl
 import time
 from asyncio import to_thread
 from base64 import urlsafe_b64encode
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from ipaddress import ip_address
-from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
 
 import msgspec
@@ -36,19 +36,11 @@ from aspen.identity import fingerprint
 from aspen.reading import UNDECODABLE
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
-from aspen.tls.certificates import (
-    CERTIFICATE,
-    Box,
-    Bundle,
-    SharedCertificate,
-    key_pem,
-    make_self_signed,
-    opened,
-    server_context,
-)
+from aspen.tls import certificates
+from aspen.tls.certificates import CERTIFICATE, Box, Bundle, SharedCertificate, key_pem
 
 if TYPE_CHECKING:
-    from aspen.tls.authority import Authority, Order, Renewal
+    from aspen.tls.authority import Authority, Order
 
 log = structlog.get_logger("aspen.tls.acme")
 
@@ -78,20 +70,6 @@ class ChallengeRecords(Protocol):
 
     async def lacking(self, name: str, text: str) -> Sequence[str]:
         """The name servers that answer without the record."""
-        ...
-
-
-def record_text(key_authorization: str) -> str:
-    """The text of the record that answers DNS-01 (RFC 8555 §8.4)."""
-    return urlsafe_b64encode(hashlib.sha256(key_authorization.encode()).digest()).decode().rstrip("=")
-
-
-def answer(kind: Kind, name: str, token: str, key_authorization: str) -> SettingPut:
-    """The command that makes every node answer the challenge for `name`, a domain name or an address."""
-    if kind == "http-01":
-        return SettingPut(CHALLENGE + token, key_authorization.encode())
-    asked_for = ip_address(name).reverse_pointer if is_address(name) else name  # RFC 8738 §6
-    return SettingPut(_ALPN_CHALLENGE + asked_for, f"{name} {key_authorization}".encode())
 
 
 class AlpnAnswers:
@@ -118,7 +96,7 @@ class AlpnAnswers:
         found = self._settings.get(_ALPN_CHALLENGE + name.lower()) if name else None
         if found is None:
             return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
-        connection.context = server_context(_proof(*found.decode().split()), (ALPN,))
+        connection.context = certificates.server_context(_proof(*found.decode().split()), (ALPN,))
         return None
 
 
@@ -127,7 +105,7 @@ def _proof(name: str, key_authorization: str) -> Bundle:
     digest = hashlib.sha256(key_authorization.encode()).digest()
     extension = x509.UnrecognizedExtension(_ACME_IDENTIFIER, _OCTET_STRING_OF_32 + digest)
     key = ec.generate_private_key(ec.SECP256R1())
-    return Bundle((make_self_signed(key, [name], time.time(), [extension]),), key)
+    return Bundle((certificates.make_self_signed(key, [name], time.time(), [extension]),), key)
 
 
 class WantedCertificate(msgspec.Struct, frozen=True, array_like=True):
@@ -191,17 +169,19 @@ async def _prove(
         challenge = next((one for one in authorization.challenges if one.type == kind), None)
         if challenge is None:
             offered = ", ".join(one.type for one in authorization.challenges)
-            raise CertificateError(
-                f"ACME: {name} can't be proved with {kind}; the authority offers {offered}"
-            )
-        key_authorization = authority.key_authorization(challenge.token)
-        if kind == "dns-01":
-            text = record_text(key_authorization)
+            reason = f"{name} can't be proved with {kind}; the authority offers {offered}"
+            raise CertificateError(f"ACME: {reason}")
+        response = authority.key_authorization(challenge.token)
+        if kind == "dns-01":  # RFC 8555 §8.4
+            text = urlsafe_b64encode(hashlib.sha256(response.encode()).digest()).decode().rstrip("=")
             await proposer.propose(SettingPut(f"{DNS_CHALLENGE}{name}/{text}", b""))
             await records.add(name, text)
             texts.append((name, text))
+        elif kind == "http-01":
+            await proposer.propose(SettingPut(CHALLENGE + challenge.token, response.encode()))
         else:
-            await proposer.propose(answer(kind, name, challenge.token, key_authorization))
+            asked_for = ip_address(name).reverse_pointer if is_address(name) else name  # RFC 8738 §6
+            await proposer.propose(SettingPut(_ALPN_CHALLENGE + asked_for, f"{name} {response}".encode()))
         answered.append((url, challenge))
     if texts:
         await _published(records, texts)
@@ -222,41 +202,34 @@ async def _checked(authority: Authority, url: str) -> None:
 
 async def _published(records: ChallengeRecords, texts: Sequence[tuple[str, str]]) -> None:
     """Wait until secondaries have the records, too: the authority may ask any name server."""
-    deadline, before = time.monotonic() + limits.ACME_DNS_MAX_MS / 1_000, set[str]()
+    deadline, before = time.monotonic() + limits.ACME_DNS_MAX_MS / 1_000, list[str]()
     while True:
         await asyncio.sleep(limits.ACME_DNS_MS / 1_000)
         found = await asyncio.gather(*(records.lacking(name, text) for name, text in texts))
-        lacking = set(chain(*found))
-        if not lacking:
+        servers = sorted({server for lacking in found for server in lacking})
+        if not servers:
             return
-        servers = sorted(lacking)
         if time.monotonic() >= deadline:
             raise CertificateError(f"name servers lack the record for dns-01: {', '.join(servers)}")
-        if lacking != before:
+        if servers != before:
             log.warning("name servers lack the record for dns-01; waiting", servers=servers)
-            before = lacking
+            before = servers
 
 
 async def _reason(authority: Authority, order: Order) -> str:
-    """Why an order failed: the names that could not be proved, or the authority's error for the whole
-    order."""
+    """Why an order failed: the names that could not be proved, or else the error of the whole order."""
     problems = []
     for url in order.authorizations:
         authorization = await to_thread(authority.authorization, url)
-        problems += [
-            f"{authorization.identifier.value}: {one.error.detail}"
-            for one in authorization.challenges
-            if one.error is not None
-        ]
+        name = authorization.identifier.value
+        problems += [f"{name}: {one.error.detail}" for one in authorization.challenges if one.error]
     if not problems and order.error is not None:
         problems = [order.error.detail]
-    return (
-        "; ".join(problems)[: limits.ACME_REASON_CHARS]
-        or "the order is invalid, and the authority doesn't say why"
-    )
+    reason = "; ".join(problems)[: limits.ACME_REASON_CHARS]
+    return reason or "the order is invalid, and the authority doesn't say why"
 
 
-def renew_at_s(bundle: Bundle, suggested_s: float | None = None) -> float:
+def renew_at_s(bundle: Bundle, suggested_s: float | None) -> float:
     """The time in seconds since 1970. The authority's suggestion counts, unless it is dangerously late."""
     life_s = bundle.not_after_s - bundle.not_before_s
     if suggested_s is not None:
@@ -265,49 +238,13 @@ def renew_at_s(bundle: Bundle, suggested_s: float | None = None) -> float:
     return bundle.not_after_s - part * life_s
 
 
-class Suggestion:
-    """The authority's suggestion for the renewal, requested periodically."""
+@dataclass(slots=True)
+class _Suggestion:
+    """When the authority suggests to renew the certificate with this serial. In seconds since 1970."""
 
-    def __init__(self) -> None:
-        self._serial = -1
-        self._at_s: float | None = None
-        self._ask_at_s = 0.0
-
-    async def at_s(
-        self, bundle: Bundle, now_s: float, connect: Callable[[], Awaitable[Authority]]
-    ) -> float | None:
-        """When to renew, in seconds since 1970; None if the authority suggests nothing."""
-        certificate = bundle.chain[0]
-        if certificate.serial_number != self._serial:
-            self._serial, self._at_s, self._ask_at_s = certificate.serial_number, None, 0.0
-        if self._ask_at_s <= now_s < bundle.not_after_s:
-            after_s = 0
-            try:
-                authority = await connect()
-                renewal, after_s = await to_thread(authority.renewal, certificate)
-            except CertificateError as error:
-                log.info("the authority suggests no time for the renewal", reason=str(error))
-            else:
-                if renewal is not None:
-                    self._take(renewal)
-            after_s = min(
-                max(after_s or limits.ACME_SUGGESTION_S, limits.ACME_SUGGESTION_MIN_S),
-                limits.ACME_SUGGESTION_MAX_S,
-            )
-            self._ask_at_s = now_s + after_s
-        return self._at_s
-
-    def _take(self, renewal: Renewal) -> None:
-        """Choose a time in the suggested window. It depends on the certificate, so that every leader chooses
-        the same."""
-        start_s, end_s = (moment.timestamp() for moment in (renewal.window.start, renewal.window.end))
-        self._at_s = start_s + (end_s - start_s) * (self._serial % 1_000 / 1_000)
-        if renewal.explanation:
-            log.info(
-                "the authority suggests a time for the renewal",
-                at=renewal.window.start,
-                why=renewal.explanation,
-            )
+    serial: int
+    at_s: float | None = None
+    ask_at_s: float = 0.0
 
 
 ACCOUNT: Final = "tls/acme-account/"
@@ -316,29 +253,25 @@ ORDER: Final = "tls/acme-order"
 """The setting with the latest order, sealed."""
 
 
+@dataclass(eq=False, repr=False)
 class AcmeDuty:
     """A duty of the leader: order the certificate, and renew it in time."""
 
     name = "acme"
     interval_ms = limits.ACME_CHECK_MS
 
-    def __init__(
-        self,
-        https: HttpsConfig,
-        proposer: Proposer,
-        settings: LmdbSettings,
-        box: Box,
-        records: ChallengeRecords,
-    ) -> None:
-        self._https = https
-        self._records = records
+    _https: HttpsConfig
+    _proposer: Proposer
+    _settings: LmdbSettings
+    _box: Box
+    _records: ChallengeRecords
+
+    def __post_init__(self) -> None:
+        https = self._https
         names = [name.lower().rstrip(".") for name in https.domains]
         names = [str(ip_address(name)) if is_address(name) else name for name in names]
         self._wanted = WantedCertificate(https.directory_url, tuple(dict.fromkeys(names)), https.acme_profile)
-        self._proposer = proposer
-        self._settings = settings
-        self._box = box
-        self._suggestion = Suggestion()
+        self._suggestion = _Suggestion(-1)
         self._tries = 0
         """Orders since the last usable certificate."""
         self.failures = 0
@@ -376,22 +309,43 @@ class AcmeDuty:
         return int(min(limits.ACME_RETRY_MIN_MS * 2 ** max(self._tries - 1, 0), limits.ACME_RETRY_MAX_MS))
 
     async def _is_due(self, now_ms: int) -> bool:
-        """Whether a new certificate is needed: from another authority, for more names, or for a longer
-        time."""
+        """Whether a new certificate is needed: from another authority, for more names, or for more time."""
         wanted, current = self._wanted, self._current
         if current is None:
             return True
         profile, bundle = current
         if profile != wanted.profile or not set(wanted.names) <= set(bundle.names):
             return True
-        suggested_s = await self._suggestion.at_s(bundle, now_ms / 1_000, self._connect)
-        return now_ms / 1_000 >= renew_at_s(bundle, suggested_s)
+        certificate, now_s = bundle.chain[0], now_ms / 1_000
+        if certificate.serial_number != self._suggestion.serial:
+            self._suggestion = _Suggestion(certificate.serial_number)
+        if self._suggestion.ask_at_s <= now_s < bundle.not_after_s:
+            after_s = await self._ask_suggestion(certificate) or limits.ACME_SUGGESTION_S
+            after_s = min(max(after_s, limits.ACME_SUGGESTION_MIN_S), limits.ACME_SUGGESTION_MAX_S)
+            self._suggestion.ask_at_s = now_s + after_s
+        return now_s >= renew_at_s(bundle, self._suggestion.at_s)
+
+    async def _ask_suggestion(self, certificate: x509.Certificate) -> int:
+        """Returns after how many seconds to ask again; 0 if the authority doesn't say."""
+        try:
+            renewal, after_s = await to_thread((await self._connect()).renewal, certificate)
+        except CertificateError as error:
+            log.info("the authority suggests no time for the renewal", reason=str(error))
+            return 0
+        if renewal is not None:
+            start, end = renewal.window.start, renewal.window.end
+            # The time in the window depends on the certificate, so that every leader chooses the same.
+            part = certificate.serial_number % 1_000 / 1_000
+            self._suggestion.at_s = start.timestamp() + (end.timestamp() - start.timestamp()) * part
+            if renewal.explanation:
+                log.info("the authority suggests a time for the renewal", at=start, why=renewal.explanation)
+        return after_s
 
     @property
     def _current(self) -> tuple[str | None, Bundle] | None:
         """The latest certificate from this authority, and its profile."""
         try:
-            stored = opened(self._box, self._settings.get(CERTIFICATE) or b"")
+            stored = certificates.opened(self._box, self._settings.get(CERTIFICATE) or b"")
             return (stored.profile, stored.bundle) if stored.authority == self._wanted.authority else None
         except CertificateError:
             return None
@@ -409,10 +363,9 @@ class AcmeDuty:
     # --- an order -------------------------------------------------------------------------------
 
     async def _order(self, now_ms: int) -> None:
+        begun = self._begun or StoredOrder(self._wanted, now_ms)
         # First, so that nothing is ordered that couldn't be stored.
-        begun = await self._remember(
-            self._begun or StoredOrder(self._wanted, now_ms), at_ms=now_ms, pause_ms=0
-        )
+        begun = await self._remember(begun, at_ms=now_ms, pause_ms=0)
         began = time.monotonic()
         self._tries += 1
         log.info("ordering a certificate", authority=self._wanted.authority, names=self._wanted.names)
@@ -457,9 +410,8 @@ class AcmeDuty:
         await self._remember(begun, url="", key_pem=b"")
 
     async def _connect(self) -> Authority:
-        return await to_thread(
-            _session, self._wanted.authority, await self._account_key(), self._https.acme_ca_file
-        )
+        account_key = await self._account_key()
+        return await to_thread(_session, self._wanted.authority, account_key, self._https.acme_ca_file)
 
     # --- what the settings hold -----------------------------------------------------------------
 

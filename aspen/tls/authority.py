@@ -146,9 +146,8 @@ class Authority:
                 wanted["externalAccountBinding"] = acme.messages.ExternalAccountBinding.from_data(
                     self._key.public_key(), *binding, directory
                 )
-        account = acme.messages.Registration()
         url = self._make(self._directory.new_account, wanted)
-        self._network.account = acme.messages.RegistrationResource(body=account, uri=url)
+        self._network.account = acme.messages.RegistrationResource(body=acme.messages.Registration(), uri=url)
 
     def new_order(self, names: Sequence[str], profile: str | None, replaced: x509.Certificate | None) -> str:
         """Order a certificate. Returns the order's URL. `replaced` is the certificate that it replaces."""

@@ -16,7 +16,7 @@ import os
 import ssl
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
@@ -47,7 +47,6 @@ log = structlog.get_logger("aspen.tls")
 PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey | ed25519.Ed25519PrivateKey
 
 _DAY_S: Final = 86_400
-_EXPIRY_LOG_S: Final = 86_400
 
 
 class Bundle(NamedTuple):
@@ -119,7 +118,6 @@ class CertificateSource(Protocol):
 
         This is called on the event loop, so it must be quick. Raises `CertificateError`.
         """
-        ...
 
 
 class Certificates:
@@ -128,7 +126,6 @@ class Certificates:
     def __init__(self, source: CertificateSource) -> None:
         """Raises `CertificateError` if there is no certificate."""
         self._source = source
-        self._contexts: dict[tuple[str, ...], ssl.SSLContext] = {}
         self._tasks = Tasks()
         self._problem: str | None = None
         self._expiry_logged_s = -float("inf")
@@ -139,7 +136,6 @@ class Certificates:
         first = source.load(time.time())
         if first is None:
             raise CertificateError("there is no certificate")
-        self.bundle = first
         self._adopt(first)
 
     def context(self, *alpn: str) -> ssl.SSLContext:
@@ -147,15 +143,15 @@ class Certificates:
 
         Call this for each connection, because the context changes with the certificate.
         """
-        context = self._contexts.get(alpn)
-        if context is None:
-            context = self._contexts[alpn] = server_context(self.bundle, alpn)
-        return context
+        if alpn not in self._contexts:
+            self._contexts[alpn] = server_context(self.bundle, alpn)
+        return self._contexts[alpn]
 
     def refresh(self) -> bool:
         """Check the source. Returns whether there is a new certificate."""
+        now_s = time.time()
         try:
-            new = self._source.load(time.time())
+            new = self._source.load(now_s)
             if new is not None:
                 server_context(new, ())  # OpenSSL must be able to use it before it replaces anything
         except CertificateError as error:
@@ -167,7 +163,9 @@ class Certificates:
         self._problem = None
         if new is not None:
             self._adopt(new)
-        self._watch_expiry()
+        if now_s > self.bundle.not_after_s and now_s - self._expiry_logged_s > _DAY_S:
+            self._expiry_logged_s = now_s
+            log.error("the certificate has expired", names=list(self.bundle.names))
         return new is not None
 
     def start(self) -> None:
@@ -187,19 +185,10 @@ class Certificates:
 
     def _adopt(self, bundle: Bundle) -> None:
         self.bundle = bundle
-        self._contexts = {}
+        self._contexts: dict[tuple[str, ...], ssl.SSLContext] = {}
         self.loads += 1
-        log.info(
-            "certificate",
-            names=list(bundle.names),
-            days_left=int((bundle.not_after_s - time.time()) // _DAY_S),
-        )
-
-    def _watch_expiry(self) -> None:
-        now_s = time.time()
-        if now_s > self.bundle.not_after_s and now_s - self._expiry_logged_s > _EXPIRY_LOG_S:
-            self._expiry_logged_s = now_s
-            log.error("the certificate has expired", names=list(self.bundle.names))
+        days_left = int((bundle.not_after_s - time.time()) // _DAY_S)
+        log.info("certificate", names=list(bundle.names), days_left=days_left)
 
 
 def server_context(bundle: Bundle, alpn: Sequence[str]) -> ssl.SSLContext:
@@ -209,39 +198,27 @@ def server_context(bundle: Bundle, alpn: Sequence[str]) -> ssl.SSLContext:
     context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_RENEGOTIATION
     if alpn:
         context.set_alpn_protocols(list(alpn))
-    with _readable(bundle.chain_pem + bundle.key_pem) as path:
-        try:
-            context.load_cert_chain(path)
-        except ssl.SSLError as error:
-            raise CertificateError(f"OpenSSL can't use the certificate: {error.reason}") from None
-    return context
-
-
-@contextmanager
-def _readable(content: bytes) -> Iterator[str]:
-    """The path of a file in memory with this content. OpenSSL wants a file, and keys must not be written to
-    disk."""
+    # OpenSSL wants a file, and keys must not be written to disk. So the file is in memory.
     # Pythons that are built for older systems, such as conda's, lack `os.memfd_create`. 1 is MFD_CLOEXEC.
     descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(b"certificate", 1)
     if descriptor < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     try:
-        os.write(descriptor, content)
-        yield f"/proc/self/fd/{descriptor}"
+        os.write(descriptor, bundle.chain_pem + bundle.key_pem)
+        context.load_cert_chain(f"/proc/self/fd/{descriptor}")
+    except ssl.SSLError as error:
+        raise CertificateError(f"OpenSSL can't use the certificate: {error.reason}") from None
     finally:
         os.close(descriptor)
+    return context
 
 
 def certificate_metrics(certificates: Certificates) -> Iterator[Metric]:
-    yield gauge(
-        "aspen_tls_certificate_not_after_timestamp_seconds",
-        "When the certificate in use expires, in seconds since 1970.",
-        certificates.bundle.not_after_s,
-    )
+    meaning = "When the certificate in use expires, in seconds since 1970."
+    yield gauge("aspen_tls_certificate_not_after_timestamp_seconds", meaning, certificates.bundle.not_after_s)
     yield counter("aspen_tls_certificate_loads", "Certificates loaded.", certificates.loads)
-    yield counter(
-        "aspen_tls_certificate_failures", "Certificates that could not be loaded.", certificates.failures
-    )
+    meaning = "Certificates that could not be loaded."
+    yield counter("aspen_tls_certificate_failures", meaning, certificates.failures)
 
 
 _BACKDATED: Final = datetime.timedelta(hours=1)  # for clients whose clock is behind
@@ -283,9 +260,7 @@ class SelfSigned:
         except CertificateError as error:
             log.warning("the self-signed certificate is made anew", reason=str(error))
             return None
-        if self._is_due(bundle, now_s) or set(bundle.names) != set(self._names):
-            return None
-        return bundle
+        return None if self._is_due(bundle, now_s) or set(bundle.names) != set(self._names) else bundle
 
     def _create(self, now_s: float) -> Bundle:
         self._key_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -407,10 +382,8 @@ class Box:
 
     def is_old(self, name: str, sealed: bytes) -> bool:
         """Whether it was sealed with an older cluster secret that is still accepted."""
-        older = self._cookies.all[1:]
-        if not older or _opened(self._cookies.current, name, sealed) is not None:
-            return False
-        return any(_opened(cookie, name, sealed) is not None for cookie in older)
+        opens = any(_opened(cookie, name, sealed) is not None for cookie in self._cookies.all[1:])
+        return opens and _opened(self._cookies.current, name, sealed) is None
 
 
 def _aead(cookie: ClusterSecret) -> nacl.secret.Aead:

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
 from contextlib import suppress
 from enum import IntEnum
 from typing import Final
@@ -38,10 +37,7 @@ log = structlog.get_logger("aspen.dns.doq")
 
 ALPN: Final = "doq"
 _LENGTH_BYTES: Final = 2
-_STREAM_IS_OVER: Final = (
-    RuntimeError,
-    ValueError,
-)  # aioquic raises them for a stream that was ended or reset
+_STREAM_IS_OVER: Final = (RuntimeError, ValueError)  # aioquic raises them after a stream's end or reset
 
 
 class DoqError(IntEnum):
@@ -55,21 +51,13 @@ class DoqError(IntEnum):
 
 
 class DoqConnection(Connection):
-    def __init__(
-        self,
-        quic: QuicPipe,
-        address: SocketAddress,
-        now: float,
-        answers: MessageAnswers,
-        mark: Callable[[DoqConnection], None],
-    ) -> None:
-        """`mark` is called when a delayed answer has something to send."""
+    def __init__(self, quic: QuicPipe, address: SocketAddress, now: float, server: DoqServer) -> None:
         super().__init__(quic, address, now)
         self.delayed: set[asyncio.Task[None]] = set()
         """Answers that take their time: one for each stream at most."""
         self.news = asyncio.Event()
         """Set when the client's datagrams may have made room for more of them."""
-        self._answers, self._mark = answers, mark
+        self._answers, self._mark = server.answers, server.mark
         self._client = packed_address(address)
         self._asked_at = now
         self._queries: dict[int, tuple[float, bytearray]] = {}
@@ -168,19 +156,16 @@ class DoqConnection(Connection):
                 raise ConnectionResetError("the client cancelled the query") from None
             self._mark(self)
 
-        whole = False
         try:
             await self._answers.defer(query, self.address, self._answers.noting(send))
-            whole = True
-        except ConnectionError:
-            pass  # the client has gone, or cancelled the query
         except Exception as error:
-            log.warning("answer_cut_off", client=client_of(self.address), error=repr(error))
-        with suppress(*_STREAM_IS_OVER):
-            if whole:
-                self.quic.send_stream_data(stream_id, b"", end_stream=True)
-            else:
+            if not isinstance(error, ConnectionError):  # else the client has gone, or cancelled the query
+                log.warning("answer_cut_off", client=client_of(self.address), error=repr(error))
+            with suppress(*_STREAM_IS_OVER):
                 self.quic.reset_stream(stream_id, DoqError.INTERNAL_ERROR)  # so that the client notices
+        else:
+            with suppress(*_STREAM_IS_OVER):
+                self.quic.send_stream_data(stream_id, b"", end_stream=True)
         self._mark(self)
 
     async def _room(self) -> None:
@@ -207,7 +192,7 @@ class DoqServer(Driver[DoqConnection]):
             handshakes=limits.DOQ_HANDSHAKES,
             retry_above=limits.DOQ_RETRY_ABOVE,
         )
-        self._answers, self._certificates = answers, certificates
+        self.answers, self._certificates = answers, certificates
 
     def _accept(self, address: SocketAddress, now: float, ids: tuple[bytes, bytes | None]) -> DoqConnection:
         bundle = self._certificates.bundle
@@ -222,7 +207,7 @@ class DoqServer(Driver[DoqConnection]):
         )
         # No unidirectional stream may be opened: one is enough to see that it was.
         quic = QuicPipe(settings, self._reset_tokens, ids, streams=(limits.DOQ_STREAMS, 1))
-        return DoqConnection(quic, address, now, self._answers, self.mark)
+        return DoqConnection(quic, address, now, self)
 
     def _crowd_out(self, connection: DoqConnection) -> None:
         connection.close(DoqError.EXCESSIVE_LOAD)

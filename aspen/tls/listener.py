@@ -65,11 +65,7 @@ class TlsListener:
     """Use it from one event loop."""
 
     def __init__(
-        self,
-        context: Callable[[], ssl.SSLContext],
-        make_protocol: MakeProtocol,
-        *,
-        choose: Choose | None = None,
+        self, context: Callable[[], ssl.SSLContext], make_protocol: MakeProtocol, choose: Choose | None = None
     ) -> None:
         """`context` is called for each connection."""
         self._context = context
@@ -117,7 +113,7 @@ class TlsListener:
         try:
             shown = await self._shown(sock)
             await asyncio.get_running_loop().connect_accepted_socket(
-                lambda: _Switch(self._make_protocol if shown is None else lambda _alpn: _End()),
+                lambda: _Switch(self._make_protocol) if shown is None else _End(),
                 sock,
                 ssl=shown or self._context(),
                 ssl_handshake_timeout=limits.TLS_HANDSHAKE_MS / 1_000,

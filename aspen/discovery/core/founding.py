@@ -115,12 +115,11 @@ class TooLate:
 
 _SAME_NODE_ID: Final = "two of the nodes here are given the same node id: leave out the setting node_id"
 
-_ENCODER: Final = msgspec.msgpack.Encoder()
 _DECODER: Final[msgspec.msgpack.Decoder[FoundingMessage]] = msgspec.msgpack.Decoder(FoundingMessage)
 
 
 def encode(message: FoundingMessage) -> bytes:
-    return _ENCODER.encode(message)
+    return msgspec.msgpack.encode(message)
 
 
 def decode(frame_untrusted: bytes) -> FoundingMessage:
@@ -211,9 +210,7 @@ class Founding:
         known = {contact.endpoint_id: contact for contact in contacts if contact.endpoint_id != self._own_id}
         told_at = {endpoint_id: self._told_at.get(endpoint_id, 0) for endpoint_id in known}
         always = sorted(self._alive().keys() & known.keys())[: limits.RAFT_MEMBERS]
-        others = sorted(
-            known.keys() - set(always), key=lambda endpoint_id: (told_at[endpoint_id], endpoint_id)
-        )
+        others = sorted(known.keys() - set(always), key=lambda each: (told_at[each], each))
         now = [*always, *others[: limits.FOUNDING_SEEN - len(always)]]
         self._turn += 1
         self._told_at = told_at | dict.fromkeys(now, self._turn)
@@ -272,30 +269,21 @@ class Founding:
         if self._now_ms < self._settled_at_ms:
             return  # another node, with a lower id perhaps, may be heard in a moment
         others = sorted(alive, key=lambda endpoint_id: (endpoint_id in self._unwilling, endpoint_id))
-        seats = self._seats([self._own_id, *others[: self._size - 1]], alive)
-        if seats is None:
+        given = {each: alive[each].node_id for each in others[: self._size - 1]}
+        given[self._own_id] = self._node_id
+        taken = [node_id for node_id in given.values() if node_id]
+        if len(set(taken)) != len(taken):
+            self.in_the_way = _SAME_NODE_ID
             return
+        # Nodes that were given no node id get the lowest free ones.
+        free = (node_id for node_id in range(1, 2 * len(given) + 1) if node_id not in taken)
+        seats = tuple(sorted(Seat(given[key] or next(free), key) for key in sorted(given)))
         self.record = msgspec.structs.replace(self.record, ballot=self.record.ballot + 1)
         self._proposal = Propose(self.record.ballot, seats)
         self._proposed_at_ms = self._now_ms
         self._promised = {self._own_id}
         self._ask(self._proposal)
         self._decide_if_all(self._proposal)
-
-    def _seats(
-        self, endpoint_ids: list[EndpointId], alive: dict[EndpointId, _Heard]
-    ) -> tuple[Seat, ...] | None:
-        """Assign node ids: those that nodes were given, and the lowest free ones to the others."""
-        given = {
-            endpoint_id: self._node_id if endpoint_id == self._own_id else alive[endpoint_id].node_id
-            for endpoint_id in endpoint_ids
-        }
-        taken = [node_id for node_id in given.values() if node_id]
-        if len(set(taken)) != len(taken):
-            self.in_the_way = _SAME_NODE_ID
-            return None
-        free = (node_id for node_id in range(1, 2 * len(given) + 1) if node_id not in taken)
-        return tuple(sorted(Seat(given[key] or next(free), key) for key in sorted(given)))
 
     def _ask(self, proposal: Propose) -> None:
         for seat in proposal.seats:

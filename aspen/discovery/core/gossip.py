@@ -40,7 +40,7 @@ from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from hashlib import blake2b
-from typing import Annotated, Any, Final, NamedTuple, Protocol, get_args
+from typing import Annotated, Final, NamedTuple, Protocol, get_args
 
 import msgspec
 
@@ -129,19 +129,8 @@ class Prune(msgspec.Struct, frozen=True, array_like=True, tag=19):
     """Version 0.1 only: asks for ids instead of announcements."""
 
 
-GossipMessage = (
-    Join
-    | ForwardJoin
-    | Neighbour
-    | NeighbourReply
-    | Disconnect
-    | Shuffle
-    | ShuffleReply
-    | Gossip
-    | IHave
-    | Graft
-    | Prune
-)
+_Ignored = ForwardJoin | Shuffle | ShuffleReply | Prune
+GossipMessage = Join | Neighbour | NeighbourReply | Disconnect | Gossip | IHave | Graft | _Ignored
 KINDS: Final[dict[type[GossipMessage], str]] = {
     kind: re.sub("(?<!^)([A-Z])", r"_\1", kind.__name__).lower() for kind in get_args(GossipMessage)
 }
@@ -330,9 +319,9 @@ class GossipCore:
         self._now_ms = 0
         self.peers: dict[EndpointId, int] = {}
         """Nodes that this one exchanges messages with → when each sent its last."""
-        self.known: OrderedDict[EndpointId, KnownNode] = OrderedDict()
+        self.known: dict[EndpointId, KnownNode] = {}
         """Nodes whose announcement arrived within `GOSSIP_KNOWN_MS`, the latest last."""
-        self._ahead: OrderedDict[EndpointId, tuple[int, int]] = OrderedDict()
+        self._ahead: dict[EndpointId, tuple[int, int]] = {}
         """Node → (milliseconds that this clock is ahead of that one, when it was measured), the latest last.
         Announcements that are refused as too old or from the future count too: they differ most."""
         self.refused: Counter[str] = Counter()
@@ -393,9 +382,7 @@ class GossipCore:
     def tick(self, now_ms: int) -> None:
         """Call every few hundred milliseconds."""
         self._now_ms = now_ms
-        for endpoint_id, heard_ms in list(self.peers.items()):
-            if now_ms - heard_ms > limits.GOSSIP_SILENT_MS:
-                del self.peers[endpoint_id]
+        self.peers = {each: at for each, at in self.peers.items() if now_ms - at <= limits.GOSSIP_SILENT_MS}
         if now_ms >= self._next_ask_ms:
             self._next_ask_ms = now_ms + limits.GOSSIP_ASK_MS
             self._ask_contacts()
@@ -404,8 +391,9 @@ class GossipCore:
         if now_ms >= self._next_offer_ms:
             self._next_offer_ms = now_ms + limits.GOSSIP_OFFER_MS
             self._send_all(IHave(tuple(self._recent())))
-        _forget_old(self.known, now_ms)
-        _forget_old(self._ahead, now_ms)
+        since_ms = now_ms - limits.GOSSIP_KNOWN_MS
+        self.known = {each: known for each, known in self.known.items() if known.at_ms >= since_ms}
+        self._ahead = {each: measured for each, measured in self._ahead.items() if measured[1] >= since_ms}
 
     def announce_soon(self) -> None:
         """Something about this node has changed."""
@@ -469,9 +457,8 @@ class GossipCore:
     def _announce(self) -> None:
         self._announced_at_ms = self._now_ms
         # Up to a tenth sooner or later, so that nodes started together don't stay in step.
-        self._next_announcement_ms = self._now_ms + int(
-            limits.GOSSIP_ANNOUNCE_MS * (0.9 + 0.2 * self._rng.random())
-        )
+        pause_ms = int(limits.GOSSIP_ANNOUNCE_MS * (0.9 + 0.2 * self._rng.random()))
+        self._next_announcement_ms = self._now_ms + pause_ms
         described, topology = self._ports.describe(), self._ports.topology()
         now_us = self._wall_ms * 1_000
         # Timestamps must grow, even if the clock was set back. If it was so far ahead that no node accepted
@@ -519,8 +506,8 @@ class GossipCore:
             if is_invalid and self._invalid.take(sender, self._now_ms / 1_000):
                 self._disconnect(sender)
             return
-        self.known[announcement.endpoint_id] = KnownNode(announcement, self._now_ms, payload)
-        self.known.move_to_end(announcement.endpoint_id)
+        known = KnownNode(announcement, self._now_ms, payload)
+        keep_latest(self.known, announcement.endpoint_id, known, limits.GOSSIP_KNOWN_PEERS)
         self._events.append(Heard(announcement))
         ours, theirs = self._ports.topology(), announcement.topology_version
         if theirs > ours.version or (theirs == ours.version and announcement.topology_hash != ours.digest):
@@ -535,50 +522,33 @@ class GossipCore:
             raise GossipError("topic", "an announcement of another cluster")
         if endpoint_id == self._ports.own_id:
             raise GossipError("own", "an announcement of this node's own")
+        is_newer = claim.timestamp_us > self._latest_us.get(endpoint_id, -1)
         try:
             sealed.check_time(self._wall_ms * 1_000)
         except GossipError:
-            self._compare_clocks(sealed)
+            is_member = claim.node_id and self._ports.bound_to(claim.node_id) == endpoint_id
+            if is_member and is_newer:  # its clock counts although its announcement is refused
+                self._verify(sealed)
             raise
-        if claim.timestamp_us <= self._latest_us.get(endpoint_id, -1):
+        if not is_newer:
             raise GossipError("replayed", "an announcement no newer than the last")
         if claim.node_id and self._ports.bound_to(claim.node_id) not in (None, endpoint_id):
             raise GossipError("node_id", f"node id {claim.node_id} belongs to another key")
-        announcement = sealed.open(self._ports.verify)
-        self._charge(endpoint_id)
+        self._verify(sealed)
         keep_latest(self._latest_us, endpoint_id, claim.timestamp_us, limits.GOSSIP_KNOWN_PEERS)
-        self._note_clock(claim)
-        return announcement
+        return claim
 
     @property
     def _wall_ms(self) -> int:
         return self._now_ms + self._ports.wall_ahead_ms()
 
-    def _compare_clocks(self, sealed: Sealed) -> None:
-        """Note a member's clock although its announcement is refused. Raises `GossipError`."""
-        claim = sealed.claim
-        is_member = claim.node_id and self._ports.bound_to(claim.node_id) == claim.endpoint_id
-        if is_member and claim.timestamp_us > self._latest_us.get(claim.endpoint_id, -1):
-            sealed.open(self._ports.verify)
-            self._charge(claim.endpoint_id)
-            self._note_clock(claim)
-
-    def _note_clock(self, claim: Announcement) -> None:
-        self._ahead[claim.endpoint_id] = self._wall_ms - claim.timestamp_us // 1_000, self._now_ms
-        self._ahead.move_to_end(claim.endpoint_id)
-
-    def _charge(self, author: EndpointId) -> None:
-        """Charge the author's limit, then that of all. Raises `GossipError` (`peer_rate` or `rate`)."""
-        if self._authors.take(author, self._now_ms / 1_000):
+    def _verify(self, sealed: Sealed) -> None:
+        """Verify the signature, charge the author's limit and then that of all, and note the author's clock.
+        Raises `GossipError`."""
+        claim = sealed.open(self._ports.verify)
+        if self._authors.take(claim.endpoint_id, self._now_ms / 1_000):
             raise GossipError("peer_rate", "a node announces itself too often")
         if self._all.take(None, self._now_ms / 1_000):
             raise GossipError("rate", "too many announcements in all")
-
-
-def _forget_old(latest_last: OrderedDict[EndpointId, Any], now_ms: int) -> None:
-    """Drop entries whose second field is over `GOSSIP_KNOWN_MS` ago, and those over `GOSSIP_KNOWN_PEERS`."""
-    while latest_last:
-        entry = next(iter(latest_last.values()))
-        if now_ms - entry[1] <= limits.GOSSIP_KNOWN_MS and len(latest_last) <= limits.GOSSIP_KNOWN_PEERS:
-            break
-        latest_last.popitem(last=False)
+        ahead_ms = self._wall_ms - claim.timestamp_us // 1_000
+        keep_latest(self._ahead, claim.endpoint_id, (ahead_ms, self._now_ms), limits.GOSSIP_KNOWN_PEERS)

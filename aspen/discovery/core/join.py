@@ -27,6 +27,7 @@ import base64
 import struct
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
+from io import BytesIO
 from itertools import pairwise
 from typing import Annotated, Final
 
@@ -115,15 +116,10 @@ class SignedTicket:
             raise TicketError("forged", "the ticket's signature isn't its issuer's")
         if self.expires_at_s - self.issued_at_s > limits.TICKET_LIFE_MAX_S:
             raise TicketError("forged", "the ticket claims a longer life than tickets have")
-        if now_s > self.expires_at_s + limits.TICKET_SKEW_S:
-            raise TicketError(
-                "expired", f"the ticket expired {now_s - self.expires_at_s} s ago: ask for a new one"
-            )
-        if now_s < self.issued_at_s - limits.TICKET_SKEW_S:
-            ahead_s = self.issued_at_s - now_s
-            raise TicketError(
-                "not_yet", f"the ticket is of {ahead_s} s from now: compare the machines' clocks"
-            )
+        if (ago_s := now_s - self.expires_at_s) > limits.TICKET_SKEW_S:
+            raise TicketError("expired", f"the ticket expired {ago_s} s ago: ask for a new one")
+        if (in_s := self.issued_at_s - now_s) > limits.TICKET_SKEW_S:
+            raise TicketError("not_yet", f"the ticket is of {in_s} s from now: compare the machines' clocks")
 
     def _signed(self) -> bytes:
         term = _TERM.pack(self.issued_at_s, self.expires_at_s, self.nonce, self.issuer)
@@ -140,22 +136,18 @@ def parse_ticket(text_untrusted: str) -> Ticket | SignedTicket:
     is_signed = text.startswith(SIGNED_PREFIX)
     reader = _Reader(_octets(text.removeprefix(SIGNED_PREFIX if is_signed else PREFIX)))
     ticket = reader.signed_ticket() if is_signed else reader.ticket()
-    reader.end()
+    if rest := reader.read():
+        raise _malformed(f"{len(rest)} octets too many behind the ticket")
     return ticket
 
 
-class _Reader:
+class _Reader(BytesIO):
     """Parses a ticket's octets. Every error names the field that was being read."""
 
-    def __init__(self, octets: bytes) -> None:
-        self._octets = octets
-        self._at = 0
-
     def take(self, count: int, what: str) -> bytes:
-        taken = self._octets[self._at : self._at + count]
+        taken = self.read(count)
         if len(taken) < count:
             raise _malformed(f"the ticket ends inside {what}: it was cut off, not copied whole")
-        self._at += count
         return taken
 
     def ticket(self) -> Ticket:
@@ -192,10 +184,6 @@ class _Reader:
         if not host or not host.isprintable() or " " in host or not port:
             raise _malformed(f"not an address: {octets!r} port {port}")
         return host, port
-
-    def end(self) -> None:
-        if self._at != len(self._octets):
-            raise _malformed(f"{len(self._octets) - self._at} octets too many behind the ticket")
 
 
 def _base32(octets: bytes) -> str:
@@ -256,14 +244,11 @@ class Declined(msgspec.Struct, frozen=True, array_like=True, tag="declined"):
 
 
 Answer = Admitted | Declined
-
-_ENCODER: Final = msgspec.msgpack.Encoder()
-_REQUEST: Final = msgspec.msgpack.Decoder(JoinRequest)
 _ANSWER: Final[msgspec.msgpack.Decoder[Answer]] = msgspec.msgpack.Decoder(Answer)
 
 
 def encode(message: JoinRequest | Answer) -> bytes:
-    return _ENCODER.encode(message)
+    return msgspec.msgpack.encode(message)
 
 
 def decode_request(frame_untrusted: bytes) -> JoinRequest:
@@ -271,7 +256,7 @@ def decode_request(frame_untrusted: bytes) -> JoinRequest:
     try:
         if len(frame_untrusted) > limits.JOIN_FRAME_BYTES:
             raise InputError(f"a request of {len(frame_untrusted)} bytes, over {limits.JOIN_FRAME_BYTES}")
-        request = _REQUEST.decode(frame_untrusted)
+        request = msgspec.msgpack.decode(frame_untrusted, type=JoinRequest)
     except UNDECODABLE as error:
         raise InputError(f"not a request to join: {error}") from None
     if not all(host.isprintable() for host, _ in request.addresses):
@@ -292,34 +277,22 @@ def check_term(text_untrusted: str, cluster_id: bytes, verify: Verify, now_s: in
     ticket = parse_ticket(text_untrusted)
     if not isinstance(ticket, SignedTicket):
         raise _malformed("a plain ticket isn't enough to join: this node must know the cluster secret")
-    if ticket.ticket.cluster_id != cluster_id:
-        raise TicketError(
-            "foreign",
-            f"the ticket is for the cluster {ticket.ticket.cluster_id.hex()}, and this is {cluster_id.hex()}",
-        )
+    if (its := ticket.ticket.cluster_id.hex()) != (ours := cluster_id.hex()):
+        raise TicketError("foreign", f"the ticket is for the cluster {its}, and this is {ours}")
     ticket.check(verify, now_s)
     return ticket
 
 
-def check_issuer(ticket: SignedTicket, members: Iterable[bytes]) -> None:
-    """Check that the ticket's issuer is a member. Raises `TicketError`."""
+def check_nodes(ticket: SignedTicket, members: Iterable[bytes], has_removed: Callable[[bytes], bool]) -> None:
+    """Check that the ticket's issuer is a member, and that no node in it was removed from the cluster: its
+    holder may have sent the ticket to that node, which could use it to return. Raises `TicketError`."""
     if ticket.issuer not in members:
-        raise TicketError(
-            "forged",
-            f"the ticket's issuer {encode_key(ticket.issuer)} is no member of this cluster: "
-            "ask for a ticket from one that is",
-        )
-
-
-def check_nodes(ticket: SignedTicket, has_removed: Callable[[bytes], bool]) -> None:
-    """Check that no node in the ticket was removed from the cluster: its holder may have sent the ticket to
-    that node, which could use it to return. Raises `TicketError`."""
-    gone = [node.endpoint_id for node in ticket.ticket.nodes if has_removed(node.endpoint_id)]
-    if gone:
-        raise TicketError(
-            "forged",
-            f"the ticket names a node that was removed since, {encode_key(gone[0])}: ask for a new one",
-        )
+        reason = f"the ticket's issuer {encode_key(ticket.issuer)} is no member of this cluster"
+        raise TicketError("forged", f"{reason}: ask for a ticket from one that is")
+    for node in ticket.ticket.nodes:
+        if has_removed(node.endpoint_id):
+            reason = f"the ticket names a node that was removed since, {encode_key(node.endpoint_id)}"
+            raise TicketError("forged", f"{reason}: ask for a new one")
 
 
 def free_node_id(taken: Iterable[int]) -> int:

@@ -50,7 +50,6 @@ class Lookup:
         self._candidates: dict[Address, Candidate] = {}
         self._at_host: dict[str, Address] = {}
         """Public address → the node that is used there."""
-        self._in_flight = 0
         self.asked = 0
         self.answers = 0
         for contact in seeds:
@@ -61,13 +60,11 @@ class Lookup:
 
     def next_to_ask(self, at_once: int) -> list[Address]:
         """The nodes to ask now, so that no more than `at_once` queries are open. They count as asked."""
-        if self.asked >= DHT_LOOKUP_QUERIES:
-            return []
+        in_flight = sum(each.state is _State.ASKED for each in self._candidates.values())
         chosen = [each for each in self._closest_alive() if each.state is _State.NEW]
-        chosen = chosen[: max(0, min(at_once - self._in_flight, DHT_LOOKUP_QUERIES - self.asked))]
+        chosen = chosen[: max(0, min(at_once - in_flight, DHT_LOOKUP_QUERIES - self.asked))]
         for candidate in chosen:
             candidate.state = _State.ASKED
-        self._in_flight += len(chosen)
         self.asked += len(chosen)
         return [candidate.address for candidate in chosen]
 
@@ -118,7 +115,6 @@ class Lookup:
         if candidate is None or candidate.state is not _State.ASKED:
             return None
         candidate.state = state
-        self._in_flight -= 1
         return candidate
 
     def _add(self, contact: DhtContact) -> None:

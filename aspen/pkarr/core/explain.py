@@ -19,7 +19,7 @@ from aspen.pkarr.core.packet import MESSAGE_START, SIGNATURE_BYTES, TIMESTAMP_MA
 from aspen.z32 import decode_key
 
 _QUESTION_BYTES: Final = 4
-_SECTIONS: Final = ("answer", "authority", "additional")
+_SECTIONS: Final = ("question", "answer", "authority", "additional")
 _CLASSES: Final = {1: "IN", 3: "CH", 4: "HS"}
 
 
@@ -38,7 +38,6 @@ def explain(payload_untrusted: bytes, public_key: bytes | None = None) -> list[F
     records' names. Doesn't raise, whatever the payload.
     """
     payload = payload_untrusted
-    fields: list[Field] = []
     if len(payload) < MESSAGE_START:
         missing = "signature" if len(payload) < SIGNATURE_BYTES else "timestamp"
         reason = f"the payload ends at octet {len(payload)}, inside the {missing}"
@@ -46,7 +45,13 @@ def explain(payload_untrusted: bytes, public_key: bytes | None = None) -> list[F
     timestamp_us = int.from_bytes(payload[SIGNATURE_BYTES:MESSAGE_START], "big")
     message = payload[MESSAGE_START:]
     message_fields, names = _message(message)
-    fields.append(_signature(payload, timestamp_us, message, public_key, names))
+    key, problem = _key_of(names) if public_key is None else public_key, ""
+    if key is None:
+        problem = "not verified: no key was given, and the records name none"
+    elif not verify(key, signable(timestamp_us, message), payload[:SIGNATURE_BYTES]):
+        whose = "the key that the records stand under" if public_key is None else "the key"
+        problem = f"not a signature by {whose} over this timestamp and message"
+    fields = [Field(0, SIGNATURE_BYTES, "signature", payload[:SIGNATURE_BYTES].hex(), problem)]
     problem = "" if 0 < timestamp_us <= TIMESTAMP_MAX_US else "a timestamp is 1 to 2^63 - 1"
     fields.append(Field(SIGNATURE_BYTES, 8, "timestamp", f"{timestamp_us} microseconds since 1970", problem))
     problem = ""
@@ -54,21 +59,6 @@ def explain(payload_untrusted: bytes, public_key: bytes | None = None) -> list[F
         problem = f"{len(message) - PKARR_PACKET_BYTES} octets more than the {PKARR_PACKET_BYTES} allowed"
     fields.append(Field(MESSAGE_START, len(message), "message", f"{len(message)} octets", problem))
     return fields + message_fields
-
-
-def _signature(
-    payload: bytes, timestamp_us: int, message: bytes, public_key: bytes | None, names: list[str]
-) -> Field:
-    signature = payload[:SIGNATURE_BYTES]
-    value, problem = signature.hex(), ""
-    guessed = _key_of(names) if public_key is None else None
-    key = public_key if public_key is not None else guessed
-    if key is None:
-        problem = "not verified: no key was given, and the records name none"
-    elif not verify(key, signable(timestamp_us, message), signature):
-        whose = "the key that the records stand under" if guessed else "the key"
-        problem = f"not a signature by {whose} over this timestamp and message"
-    return Field(0, SIGNATURE_BYTES, "signature", value, problem)
 
 
 def _key_of(names: list[str]) -> bytes | None:
@@ -92,19 +82,17 @@ def _message(message: bytes) -> tuple[list[Field], list[str]]:
     fields = [Field(MESSAGE_START, HEADER_BYTES, "header", value)]
     names: list[str] = []
     offset = HEADER_BYTES
-    plan = [("question", number[2]), *zip(_SECTIONS, number[3:], strict=True)]
-    for section, count in plan:
+    for section, count in zip(_SECTIONS, number[2:], strict=True):
         for position in range(count):
             title = f"{section} {position + 1} of {count}"
             try:
-                field, after, owner = _entry(message, offset, title, question=section == "question")
+                field, offset, owner = _entry(message, offset, title, question=section == "question")
             except DnsWireError as error:
                 rest = len(message) - offset
                 reason = str(error) if rest else "the message ends here"
                 fields.append(Field(MESSAGE_START + offset, rest, title, f"{rest} octets left", reason))
                 return fields, names
             fields.append(field)
-            offset = after
             if owner:
                 names.append(owner)
     if offset != len(message):
@@ -125,12 +113,9 @@ def _entry(message: bytes, offset: int, title: str, *, question: bool) -> tuple[
         value = f"{name_to_text(name)} {rrtype}"
         return Field(MESSAGE_START + offset, end - offset, title, value), end, ""
     record = read_record(message, offset)
-    kind = type_name(record.rrtype)
-    owner = name_to_text(record.owner)
-    rrclass = _CLASSES.get(record.rrclass, f"CLASS{record.rrclass}")
-    head = f"{owner} {record.ttl} {rrclass} {kind}"
-    size = record.rdata_end - offset
-    where = MESSAGE_START + offset
+    owner, rrclass = name_to_text(record.owner), _CLASSES.get(record.rrclass, f"CLASS{record.rrclass}")
+    head = f"{owner} {record.ttl} {rrclass} {type_name(record.rrtype)}"
+    where, size = MESSAGE_START + offset, record.rdata_end - offset
     try:
         parts = read_rdata(message, record.rrtype, record.rdata_start, record.rdata_end)
     except DnsWireError as error:

@@ -206,7 +206,8 @@ def _integer(digits: bytes, at: int) -> int:
 _POLYNOMIAL: Final = 0x82F63B78
 """Castagnoli's, lowest bit first."""
 _ADDRESS_MASK: Final = 0x030F3FFF
-_PREFIX_SHIFT: Final = 160 - 21
+_PREFIX_BITS: Final = 21
+_PREFIX_SHIFT: Final = 8 * ID_BYTES - _PREFIX_BITS
 
 
 @lru_cache(DHT_NODES)
@@ -217,28 +218,23 @@ def is_public(host: str) -> bool:
 
 def is_valid(node_id: bytes, host: str) -> bool:
     """Whether a node at this IPv4 address may have this id. On private networks it may have any."""
-    return not is_public(host) or _prefix(node_id) == _prefix(_hash(host, node_id[-1]))
+    return not is_public(host) or node_id == make_id(host, node_id)
 
 
 def make_id(host: str, chance: bytes) -> bytes:
     """A valid id for a node at this address, from 20 random octets."""
-    wanted = _prefix(_hash(host, chance[-1]))
+    wanted = _crc32c(int(IPv4Address(host)) & _ADDRESS_MASK | (chance[-1] & 7) << 29) >> (32 - _PREFIX_BITS)
     rest = int.from_bytes(chance, "big") & ((1 << _PREFIX_SHIFT) - 1)
-    return (wanted << _PREFIX_SHIFT | rest).to_bytes(20, "big")
+    return (wanted << _PREFIX_SHIFT | rest).to_bytes(ID_BYTES, "big")
 
 
-def _prefix(node_id: bytes) -> int:
-    return int.from_bytes(node_id, "big") >> _PREFIX_SHIFT
-
-
-def _hash(host: str, chance: int) -> bytes:
-    """CRC32-C of the masked address and three random bits, in the first octets of an id."""
+def _crc32c(word: int) -> int:
     crc = 0xFFFFFFFF
-    for octet in (int(IPv4Address(host)) & _ADDRESS_MASK | (chance & 7) << 29).to_bytes(4, "big"):
+    for octet in word.to_bytes(4, "big"):
         crc ^= octet
         for _ in range(8):
             crc = crc >> 1 ^ (_POLYNOMIAL if crc & 1 else 0)
-    return (crc ^ 0xFFFFFFFF).to_bytes(4, "big") + bytes(16)
+    return crc ^ 0xFFFFFFFF
 
 
 def target(public_key: bytes) -> bytes:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import ipaddress
 import struct
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple, Self
 
 from aspen.dns.text import presentation
@@ -79,7 +79,7 @@ def build_message(public_key: bytes, records: Iterable[str], *, default_ttl: int
             raise InputError(
                 f"{name_to_text(alias.owner)} has a CNAME and other records; an alias stands alone"
             )
-    message = _Writer().write(answers)
+    message = _write_message(answers)
     if len(message) > PKARR_PACKET_BYTES:
         raise InputError(
             f"the records take {len(message)} bytes; at most {PKARR_PACKET_BYTES} fit into a packet"
@@ -167,46 +167,31 @@ def _owner(text: str, zone: bytes) -> bytes:
     return parse_name(text, zone).lower()
 
 
-class _Writer:
-    """Writes a message with compressed names (RFC 1035 §4.1.4), since a packet may have only 1000 bytes."""
+def _write_message(records: list[PkarrRecord]) -> bytes:
+    """With compressed names (RFC 1035 §4.1.4), since a packet may have only 1000 bytes."""
+    message = bytearray(_HEADER.pack(0, _RESPONSE_AUTHORITATIVE, 0, len(records) & 0xFFFF, 0, 0))
+    places: dict[bytes, int] = {}
+    for record in records:
+        message += _compressed(record.owner, len(message), places)
+        message += _RR_FIXED.pack(record.rrtype, CLASS_IN, record.ttl) + b"\0\0"
+        start = len(message)
+        for kind, octets in read_rdata(record.rdata, record.rrtype, 0, len(record.rdata)):
+            message += _compressed(octets, len(message), places) if kind == NAME else octets
+        if (length := len(message) - start) > 0xFFFF:
+            raise InputError(f"a {presentation.type_name(record.rrtype)} record of {length} bytes")
+        message[start - 2 : start] = length.to_bytes(2, "big")
+    return bytes(message)
 
-    def __init__(self) -> None:
-        self._message = bytearray()
-        self._places: dict[bytes, int] = {}
 
-    def write(self, records: list[PkarrRecord]) -> bytes:
-        message = self._message
-        message += _HEADER.pack(0, _RESPONSE_AUTHORITATIVE, 0, len(records) & 0xFFFF, 0, 0)
-        for record in records:
-            self._name(record.owner)
-            message += _RR_FIXED.pack(record.rrtype, CLASS_IN, record.ttl)
-            length_at = len(message)
-            message += b"\0\0"
-            for kind, octets in read_rdata(record.rdata, record.rrtype, 0, len(record.rdata)):
-                if kind == NAME:
-                    self._name(octets)
-                else:
-                    message += octets
-            length = len(message) - length_at - 2
-            if length > 0xFFFF:
-                raise InputError(f"a {presentation.type_name(record.rrtype)} record of {length} bytes")
-            message[length_at : length_at + 2] = length.to_bytes(2, "big")
-        return bytes(message)
-
-    def _name(self, name: bytes) -> None:
-        offset = 0
-        while name[offset]:
-            suffix = name[offset:].lower()
-            place = self._places.get(suffix)
-            if place is not None:
-                self._message += (_POINTER_MARK | place).to_bytes(2, "big")
-                return
-            if len(self._message) <= _POINTER_REACH:
-                self._places[suffix] = len(self._message)
-            end = offset + 1 + name[offset]
-            self._message += name[offset:end]
-            offset = end
-        self._message += ROOT
+def _compressed(name: bytes, at: int, places: dict[bytes, int]) -> bytes:
+    """A name for this offset of a message. `places` has the offsets of earlier names, and gets its own."""
+    for offset in label_offsets(name)[:-1]:
+        suffix = name[offset:].lower()
+        if suffix in places:
+            return name[:offset] + (_POINTER_MARK | places[suffix]).to_bytes(2, "big")
+        if at + offset <= _POINTER_REACH:
+            places[suffix] = at + offset
+    return name
 
 
 assert len(encode_key(bytes(32))) <= DNS_LABEL_BYTES  # a key fits into one label
@@ -258,7 +243,7 @@ def texts_at(message: bytes, name: str) -> Sequence[str]:
     texts = []
     for record in read_records(message):
         if record.rrtype == TXT and record.rrclass == CLASS_IN and record.owner.lower() == wanted.lower():
-            texts.append(_strings(message[record.rdata_start : record.rdata_end]).decode("utf-8", "replace"))
+            texts.append(b"".join(strings_of(message, record)).decode("utf-8", "replace"))
     return texts
 
 
@@ -278,10 +263,9 @@ def parse_address(text_untrusted: str) -> Address | None:
     return str(ip), int(port)
 
 
-def _strings(rdata: bytes) -> bytes:
-    parts, at = [], 0
-    while at < len(rdata):
-        end = at + 1 + rdata[at]
-        parts.append(rdata[at + 1 : end])
-        at = end
-    return b"".join(parts)
+def strings_of(message: bytes, record: RecordView) -> Iterator[bytes]:
+    """The character strings of a TXT record in a valid message."""
+    rdata = message[record.rdata_start : record.rdata_end]
+    while rdata:
+        yield rdata[1 : 1 + rdata[0]]
+        rdata = rdata[1 + rdata[0] :]
