@@ -26,6 +26,18 @@ _PLAIN: Final[dict[str, Any]] = {
 F = TypeVar("F", bound=Callable[..., None])
 
 
+def option(usage: str = "", help: str | None = None, **settings: Any) -> Any:
+    """Declares an option as --help shows it. `usage` is `--from ADDRESS`, `--all` for a flag, or `ADDRESS` if
+    the option has its parameter's name. The settings are those of typer."""
+    names = [word for word in usage.split() if word.startswith("-")]
+    value = " ".join(usage.split()[len(names) :])
+    return typer.Option(*names, metavar=value or None, help=help, **settings)
+
+
+def argument(usage: str, help: str, **settings: Any) -> Any:
+    return typer.Argument(metavar=usage, help=help, **settings)
+
+
 class Options:
     """Options that several commands share: the parameters of the constructor."""
 
@@ -115,7 +127,7 @@ def _with_options(function: Callable[..., None]) -> Callable[..., None]:
             }
             function(**made, **given)
 
-    parameters = [*own, *(option for options in shared.values() for option in options.values())]
+    parameters = [*own, *(each for options in shared.values() for each in options.values())]
     keyword = inspect.Parameter.KEYWORD_ONLY
     command.__signature__ = signature.replace(parameters=[each.replace(kind=keyword) for each in parameters])  # type: ignore[attr-defined]
     command.__annotations__ = {each.name: each.annotation for each in parameters}
@@ -183,7 +195,7 @@ class _Command(TyperCommand):
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         if ctx.ignore_unknown_options and not ctx.allow_extra_args:
-            known = {option for each in self.get_params(ctx) for option in (*each.opts, *each.secondary_opts)}
+            known = {name for each in self.get_params(ctx) for name in (*each.opts, *each.secondary_opts)}
             given = {word.partition("=")[0] for word in args if word.startswith("--")}
             ctx.ignore_unknown_options = given <= known
         return super().parse_args(ctx, args)

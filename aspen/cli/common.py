@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeVar
 
 import typer
 
-from aspen.cli.command import Options
+from aspen.cli.command import Options, option
 from aspen.cli.failures import reported
 from aspen.cli.table import print_table as print_table
 from aspen.cli.table import printable as printable
@@ -36,31 +36,28 @@ C = TypeVar("C", bound="NodeCalls")
 
 DEFAULT_ADDR = "http://127.0.0.1:8080"
 
-Json = Annotated[bool, typer.Option("--json", help="Print one JSON document, for programs.")]
+Json = Annotated[bool, option("--json", "Print one JSON document, for programs.")]
 Addrs = Annotated[
     list[str] | None,
-    typer.Option(
-        "--addr",
+    option(
+        "--addr URL",
+        "HTTP address of a node. If you name several (with commas or by repeating "
+        "--addr), the next one is asked when one can't answer.",
         envvar="ASPEN_ADDR",
         show_envvar=True,
-        help="HTTP address of a node. If you name several (with commas or by repeating "
-        "--addr), the next one is asked when one can't answer.",
-        metavar="URL",
         show_default=DEFAULT_ADDR,
     ),
 ]
 Token = Annotated[
     str | None,
-    typer.Option(
-        "--token", envvar="ASPEN_ADMIN_TOKEN", help="Bearer token of the admin routes.", show_envvar=True
-    ),
+    option("--token", "Bearer token of the admin routes.", envvar="ASPEN_ADMIN_TOKEN", show_envvar=True),
 ]
-DataDir = Annotated[Path, typer.Option(help="The node's data directory.", metavar="DIR")]
+DataDir = Annotated[Path, option("DIR", "The node's data directory.")]
 Consistency = Annotated[
     Literal["consistent", "leader", "stale"],
-    typer.Option(
+    option(
         help="How fresh the answer is: consistent (linearizable), leader (only the leader answers), "
-        "stale (the node's own copy).",
+        "stale (the node's own copy)."
     ),
 ]
 

@@ -8,9 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
-import typer
-
-from aspen.cli.command import Group, Options
+from aspen.cli.command import Group, Options, argument, option
 from aspen.cli.common import Output, print_json, print_table
 from aspen.errors import CertificateError, ConfigError, TicketError
 from aspen.limits import CONFIG_TEXT_CHARS
@@ -36,15 +34,13 @@ _NAME: Final = re.compile(r"[a-z_]+")
 class ConfigFile(Options):
     def __init__(
         self,
-        file: Annotated[Path | None, typer.Argument(metavar="FILE", help="The node's TOML file.")] = None,
-        config: Annotated[
-            Path | None, typer.Option("--config", metavar="FILE", help="Another way to name FILE.")
-        ] = None,
+        file: Annotated[Path | None, argument("FILE", "The node's TOML file.")] = None,
+        config: Annotated[Path | None, option("--config FILE", "Another way to name FILE.")] = None,
     ) -> None:
         self.path = config or file
 
 
-Origin = Annotated[bool, typer.Option("--origin", help="Show all settings, and the source of each value.")]
+Origin = Annotated[bool, option("--origin", "Show all settings, and the source of each value.")]
 
 
 @app.command()

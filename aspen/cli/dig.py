@@ -5,8 +5,7 @@ from __future__ import annotations
 import socket
 from typing import TYPE_CHECKING, Annotated
 
-import typer
-
+from aspen.cli.command import argument, option
 from aspen.cli.common import Nodes, print_json, printable
 from aspen.cli.failures import Exit
 from aspen.cli.names import name_argument, reverse_name
@@ -22,14 +21,13 @@ _TRIES = 2
 
 def dig(
     nodes: Nodes,
-    name: Annotated[str, typer.Argument(metavar="NAME", help="The whole name.", parser=name_argument)],
-    rrtype: Annotated[str, typer.Argument(metavar="TYPE", help="A, TXT, ANY, TYPE65280, …")] = "A",
+    name: Annotated[str, argument("NAME", "The whole name.", parser=name_argument)],
+    rrtype: Annotated[str, argument("TYPE", "A, TXT, ANY, TYPE65280, …")] = "A",
     server: Annotated[
-        str | None,
-        typer.Option(metavar="HOST[:PORT]", help="The DNS server to ask; by default the node at --addr."),
+        str | None, option("HOST[:PORT]", "The DNS server to ask; by default the node at --addr.")
     ] = None,
-    tcp: Annotated[bool, typer.Option("--tcp", help="Use TCP instead of UDP.")] = False,
-    short: Annotated[bool, typer.Option("--short", help="Print only the data of the answers.")] = False,
+    tcp: Annotated[bool, option("--tcp", "Use TCP instead of UDP.")] = False,
+    short: Annotated[bool, option("--short", "Print only the data of the answers.")] = False,
 ) -> None:
     """Send a DNS query to a node. Exits 3 if there is no such name or type, 1 if the server refuses."""
     where = nodes.ask(_dns_of) if server is None else _place(server)

@@ -5,15 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
-
+from aspen.cli.command import option
 from aspen.cli.common import Addrs, Json, Nodes, Token, printable
 
 if TYPE_CHECKING:
     from aspen.client.calls import NodeCalls
     from aspen.client.zones import NodeZones
 
-DryRun = Annotated[bool, typer.Option("--dry-run", help="Show what would change, and change nothing.")]
+DryRun = Annotated[bool, option("--dry-run", "Show what would change, and change nothing.")]
 
 
 class Changing(Nodes):

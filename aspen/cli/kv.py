@@ -21,7 +21,7 @@ from typing import IO, TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 import typer
 
 from aspen import limits
-from aspen.cli.command import Group
+from aspen.cli.command import Group, argument, option
 from aspen.cli.common import (
     Consistency,
     JsonList,
@@ -178,21 +178,13 @@ def _ttl_ms(ttl_s: Any) -> int:
 
 app = Group("The replicated key-value store.", also={"ls": ["scan"]})
 
-Key = Annotated[str, typer.Argument(help="The key, up to 500 bytes.", metavar="KEY")]
-Value = Annotated[
-    str, typer.Argument(help="The value, up to 1 MiB; - reads standard input.", metavar="VALUE|-")
-]
+Key = Annotated[str, argument("KEY", "The key, up to 500 bytes.")]
+Value = Annotated[str, argument("VALUE|-", "The value, up to 1 MiB; - reads standard input.")]
 Once = Annotated[
-    str | None,
-    typer.Option(
-        metavar="ID", help="Idempotency key: sent twice within ten minutes, the write is done once."
-    ),
+    str | None, option("ID", "Idempotency key: sent twice within ten minutes, the write is done once.")
 ]
 IfRevision = Annotated[
-    int | None,
-    typer.Option(
-        "--if-revision", min=0, metavar="N", help="Only if last modified at revision N (0: if absent)."
-    ),
+    int | None, option("--if-revision N", "Only if last modified at revision N (0: if absent).", min=0)
 ]
 
 
@@ -201,12 +193,9 @@ def get(
     nodes: Nodes,
     key: Key,
     output: Annotated[
-        str | None,
-        typer.Option(
-            "--output", "-o", metavar="FILE", help="Write the value's exact bytes to FILE (- is stdout)."
-        ),
+        str | None, option("--output -o FILE", "Write the value's exact bytes to FILE (- is stdout).")
     ] = None,
-    revision: Annotated[int | None, typer.Option(min=0, metavar="N", help="As it was at revision N.")] = None,
+    revision: Annotated[int | None, option("N", "As it was at revision N.", min=0)] = None,
     consistency: Consistency = "consistent",
 ) -> None:
     """Print the value of KEY. Exits 3 if there is none."""
@@ -226,14 +215,14 @@ def put(
     nodes: Nodes,
     key: Key,
     value: Value,
-    lease: Annotated[int, typer.Option(min=0, metavar="ID", help="Delete the key when this lease ends.")] = 0,
+    lease: Annotated[int, option("ID", "Delete the key when this lease ends.", min=0)] = 0,
     ttl: Annotated[
         float,
-        typer.Option(
+        option(
+            "SECONDS",
+            "Delete the key after this time, unless it is set again; 0 keeps it.",
             min=0,
             max=31_536_000,
-            metavar="SECONDS",
-            help="Delete the key after this time, unless it is set again; 0 keeps it.",
         ),
     ] = 0,
     if_revision: IfRevision = None,
@@ -258,7 +247,7 @@ def put(
 def cas(
     nodes: Nodes,
     key: Key,
-    expected: Annotated[str, typer.Argument(metavar="EXPECTED", help="The value that must be there.")],
+    expected: Annotated[str, argument("EXPECTED", "The value that must be there.")],
     value: Value,
     once: Once = None,
 ) -> None:
@@ -277,7 +266,7 @@ def cas(
 def incr(
     nodes: Nodes,
     key: Key,
-    delta: Annotated[int, typer.Argument(metavar="DELTA", help="What to add; write -1 as -- -1.")] = 1,
+    delta: Annotated[int, argument("DELTA", "What to add; write -1 as -- -1.")] = 1,
     once: Once = None,
 ) -> None:
     """Add to the number that KEY holds, and print the sum. A key that doesn't exist counts as 0."""
@@ -288,10 +277,10 @@ def incr(
 @app.command()
 def delete(
     nodes: Nodes,
-    key: Annotated[str, typer.Argument(help="The key; with --prefix, what keys begin with.", metavar="KEY")],
-    prefix: Annotated[bool, typer.Option("--prefix", help="Delete every key that begins with KEY.")] = False,
+    key: Annotated[str, argument("KEY", "The key; with --prefix, what keys begin with.")],
+    prefix: Annotated[bool, option("--prefix", "Delete every key that begins with KEY.")] = False,
     if_revision: IfRevision = None,
-    every: Annotated[bool, typer.Option("--all", help="With --prefix and an empty KEY: every key.")] = False,
+    every: Annotated[bool, option("--all", "With --prefix and an empty KEY: every key.")] = False,
     once: Once = None,
 ) -> None:
     """Delete KEY. Exits 3 if there was none."""
@@ -318,19 +307,19 @@ def _show_write(nodes: Nodes, key: str, text: str, **numbers: int) -> None:
 @app.command()
 def scan(
     nodes: Nodes,
-    beginning: Annotated[str, typer.Argument(metavar="PREFIX", help="Only keys that begin with this.")] = "",
-    prefix: Annotated[str, typer.Option(help="Another way to name PREFIX.")] = "",
-    start: Annotated[str | None, typer.Option(metavar="KEY", help="From this key on.")] = None,
-    end: Annotated[str | None, typer.Option(metavar="KEY", help="Before this key.")] = None,
-    after: Annotated[str | None, typer.Option(metavar="KEY", help="Continue after this key.")] = None,
+    beginning: Annotated[str, argument("PREFIX", "Only keys that begin with this.")] = "",
+    prefix: Annotated[str, option(help="Another way to name PREFIX.")] = "",
+    start: Annotated[str | None, option("KEY", "From this key on.")] = None,
+    end: Annotated[str | None, option("KEY", "Before this key.")] = None,
+    after: Annotated[str | None, option("KEY", "Continue after this key.")] = None,
     limit: Annotated[
-        int, typer.Option(min=1, max=limits.KV_SCAN_MAX, help="Keys at most.")
+        int, option(help="Keys at most.", min=1, max=limits.KV_SCAN_MAX)
     ] = limits.KV_SCAN_DEFAULT,
-    every: Annotated[bool, typer.Option("--all", help="List every key.")] = False,
-    keys_only: Annotated[bool, typer.Option("--keys-only", help="Leave the values out.")] = False,
-    count: Annotated[bool, typer.Option("--count", help="Only count the keys.")] = False,
-    descending: Annotated[bool, typer.Option("--desc", help="From the last key to the first.")] = False,
-    revision: Annotated[int | None, typer.Option(min=0, metavar="N", help="As it was at revision N.")] = None,
+    every: Annotated[bool, option("--all", "List every key.")] = False,
+    keys_only: Annotated[bool, option("--keys-only", "Leave the values out.")] = False,
+    count: Annotated[bool, option("--count", "Only count the keys.")] = False,
+    descending: Annotated[bool, option("--desc", "From the last key to the first.")] = False,
+    revision: Annotated[int | None, option("N", "As it was at revision N.", min=0)] = None,
     consistency: Consistency = "consistent",
 ) -> None:
     """List keys and values, in the order of the keys. With --all, they are all of one revision."""
@@ -385,18 +374,14 @@ def _row(entry: KvEntry) -> tuple[str, str, str]:
     return text_or_escaped(entry.key), shortened(text_or_escaped(entry.value)), str(entry.mod_revision)
 
 
-File = Annotated[
-    str, typer.Argument(metavar="FILE|-", help="A file of JSON lines; - is the standard stream.")
-]
+File = Annotated[str, argument("FILE|-", "A file of JSON lines; - is the standard stream.")]
 
 
 @app.command()
 def txn(
     nodes: Nodes,
-    file: Annotated[
-        str, typer.Argument(metavar="FILE|-", help="The transaction as JSON; - reads standard input.")
-    ] = "-",
-    once: Annotated[str | None, typer.Option(metavar="ID", help="Idempotency key.")] = None,
+    file: Annotated[str, argument("FILE|-", "The transaction as JSON; - reads standard input.")] = "-",
+    once: Annotated[str | None, option("ID", "Idempotency key.")] = None,
 ) -> None:
     """Compare keys, then run one of two lists of operations. Exits 6 if the comparison failed.
 
@@ -468,14 +453,11 @@ def _read_txn(file: str) -> dict[str, list[dict[str, Any]]]:
 @app.command()
 def watch(
     nodes: Nodes,
-    only: Annotated[str | None, typer.Argument(metavar="KEY", help="Only this key.")] = None,
-    prefix: Annotated[str, typer.Option(help="Only keys that begin with this.")] = "",
-    key: Annotated[str | None, typer.Option(metavar="KEY", help="Another way to name KEY.")] = None,
-    start: Annotated[
-        int | None,
-        typer.Option("--from", min=0, metavar="N", help="Start at revision N, not now."),
-    ] = None,
-    count: Annotated[int | None, typer.Option(min=1, help="End after so many changes.")] = None,
+    only: Annotated[str | None, argument("KEY", "Only this key.")] = None,
+    prefix: Annotated[str, option(help="Only keys that begin with this.")] = "",
+    key: Annotated[str | None, option("KEY", "Another way to name KEY.")] = None,
+    start: Annotated[int | None, option("--from N", "Start at revision N, not now.", min=0)] = None,
+    count: Annotated[int | None, option(help="End after so many changes.", min=1)] = None,
 ) -> None:
     """Print every change of keys as it happens. Each is a line, with --json a JSON document.
 
@@ -533,7 +515,7 @@ def import_(nodes: Nodes, file: File) -> None:
 def export(
     nodes: Nodes,
     file: File = "-",
-    prefix: Annotated[str, typer.Option(help="Only keys that begin with this.")] = "",
+    prefix: Annotated[str, option(help="Only keys that begin with this.")] = "",
 ) -> None:
     """Write the keys and values of one revision to a file. Fails if the history loses it meanwhile.
 
@@ -593,14 +575,14 @@ def _writing(file: str) -> Iterator[IO[bytes]]:
 lease_app = Group("Leases: keys attached to one are deleted when it ends.")
 app.makers["lease"] = partial(typer.main.get_command, lease_app)
 
-Id = Annotated[int, typer.Argument(min=1, help="The lease.", metavar="LEASE")]
+Id = Annotated[int, argument("LEASE", "The lease.", min=1)]
 
 
 @lease_app.command()
 def grant(
     nodes: Nodes,
-    ttl: Annotated[float, typer.Argument(min=1, max=31_536_000, metavar="SECONDS", help="Its time to live.")],
-    once: Annotated[str | None, typer.Option(metavar="ID", help="Idempotency key.")] = None,
+    ttl: Annotated[float, argument("SECONDS", "Its time to live.", min=1, max=31_536_000)],
+    once: Annotated[str | None, option("ID", "Idempotency key.")] = None,
 ) -> None:
     """Make a lease and print its number."""
     granted = nodes.ask_kv(lambda client: client.lease_grant(round(ttl * 1_000), once=once))
@@ -611,7 +593,7 @@ def grant(
 def keep_alive(
     nodes: Nodes,
     lease: Id,
-    forever: Annotated[bool, typer.Option("--forever", help="Continue until interrupted.")] = False,
+    forever: Annotated[bool, option("--forever", "Continue until interrupted.")] = False,
 ) -> None:
     """Renew the lease: its time to live starts again."""
 

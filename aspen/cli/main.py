@@ -11,7 +11,7 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from aspen.cli.command import Group, command_of
+from aspen.cli.command import Group, command_of, option
 from aspen.cli.failures import Exit
 
 PLACES: Final = {
@@ -65,7 +65,7 @@ def _version(wanted: bool) -> None:
 @app.callback()
 def _options(
     _shown: Annotated[
-        bool, typer.Option("--version", callback=_version, is_eager=True, help="Print the version.")
+        bool, option("--version", "Print the version.", callback=_version, is_eager=True)
     ] = False,
 ) -> None:
     """Options before any command."""

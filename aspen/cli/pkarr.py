@@ -14,9 +14,7 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
-import typer
-
-from aspen.cli.command import Group, Options
+from aspen.cli.command import Group, Options, argument, option
 from aspen.cli.common import Nodes, Output, print_json, printable
 from aspen.cli.failures import Exit
 from aspen.cli.names import TypedRecord, new_records, ttl_argument
@@ -49,18 +47,17 @@ class Places(Options):
         self,
         relay: Annotated[
             list[str] | None,
-            typer.Option(
-                metavar="URL",
-                help="Use this pkarr relay instead of the node at --addr. Repeatable. Example: "
+            option(
+                "URL",
+                "Use this pkarr relay instead of the node at --addr. Repeatable. Example: "
                 "https://dns.iroh.link/pkarr",
             ),
         ] = None,
         dht: Annotated[
-            bool, typer.Option("--dht", help="Use the BitTorrent DHT instead of the node at --addr.")
+            bool, option("--dht", "Use the BitTorrent DHT instead of the node at --addr.")
         ] = False,
         bootstrap: Annotated[
-            list[str] | None,
-            typer.Option(metavar="HOST:PORT", help="With --dht: the first DHT node to ask. Repeatable."),
+            list[str] | None, option("HOST:PORT", "With --dht: the first DHT node to ask. Repeatable.")
         ] = None,
     ) -> None:
         self._relays, self._dht, self._bootstrap = relay or [], dht, bootstrap
@@ -200,15 +197,13 @@ def _readable(field: Field) -> str:
 
 app = Group("Publish and resolve signed records.")
 
-KeyFile = Annotated[
-    Path, typer.Option("--key", metavar="FILE", help="File with the secret key: 64 hexadecimal digits.")
-]
+KeyFile = Annotated[Path, option("--key FILE", "File with the secret key: 64 hexadecimal digits.")]
 
 
 @app.command()
 def keygen(
     output: Output,
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="The new file of the secret key (mode 0600).")],
+    file: Annotated[Path, argument("FILE", "The new file of the secret key (mode 0600).")],
 ) -> None:
     """Create a key and print its public half. An existing file is never overwritten."""
     from aspen.identity import Identity
@@ -225,15 +220,9 @@ def keygen(
 def show(
     output: Output,
     file: Annotated[
-        Path,
-        typer.Argument(
-            metavar="FILE", help="A file with a secret key or a packet; - reads a packet from standard input."
-        ),
+        Path, argument("FILE", "A file with a secret key or a packet; - reads a packet from standard input.")
     ],
-    key: Annotated[
-        str | None,
-        typer.Option(metavar="KEY", help="The public key with which to verify a packet."),
-    ] = None,
+    key: Annotated[str | None, option("KEY", "The public key with which to verify a packet.")] = None,
 ) -> None:
     """Print the public half of a key; or the fields of a packet, and what is wrong with them.
 
@@ -267,25 +256,19 @@ def publish(
     nodes: Nodes,
     records: Annotated[
         list[str],
-        typer.Argument(
-            metavar="RECORD",
-            help="Records as dig prints them, names relative to the key: '_iroh TXT \"relay=https://…\"', "
+        argument(
+            "RECORD",
+            "Records as dig prints them, names relative to the key: '_iroh TXT \"relay=https://…\"', "
             "'@ 60 A 192.0.2.1'.",
         ),
     ],
     key: KeyFile,
     ttl: Annotated[
-        int,
-        typer.Option(
-            metavar="SECONDS", help="TTL of records that have none: 300 or 5m.", parser=ttl_argument
-        ),
+        int, option("SECONDS", "TTL of records that have none: 300 or 5m.", parser=ttl_argument)
     ] = 30,
     out: Annotated[
         Path | None,
-        typer.Option(
-            metavar="FILE",
-            help="Write the packet to this file instead, for `curl -X PUT --data-binary @FILE`.",
-        ),
+        option("FILE", "Write the packet to this file instead, for `curl -X PUT --data-binary @FILE`."),
     ] = None,
 ) -> None:
     """Sign the records with the key and publish them. They replace the key's previous records.
@@ -346,21 +329,18 @@ def resolve(
     nodes: Nodes,
     public_key: Annotated[
         str,
-        typer.Argument(
-            metavar="KEY",
-            help="The public key: 52 z-base-32 characters, also in a URL or name, or 64 hexadecimal digits.",
+        argument(
+            "KEY", "The public key: 52 z-base-32 characters, also in a URL or name, or 64 hexadecimal digits."
         ),
     ],
     dns: Annotated[
         str | None,
-        typer.Option(
-            metavar="SERVER",
-            help="Ask this DNS server (host, host:port, `system`) for _iroh. DNS answers can't be verified.",
+        option(
+            "SERVER",
+            "Ask this DNS server (host, host:port, `system`) for _iroh. DNS answers can't be verified.",
         ),
     ] = None,
-    origin: Annotated[
-        str, typer.Option(metavar="NAME", help="With --dns: the origin of the keys' names.")
-    ] = "dns.iroh.link",
+    origin: Annotated[str, option("NAME", "With --dns: the origin of the keys' names.")] = "dns.iroh.link",
 ) -> None:
     """Find the records of KEY, verify the signature, and print them. Exits 3 if there are none.
 

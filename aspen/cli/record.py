@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
-import typer
-
-from aspen.cli.command import Group
+from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Consistency, JsonList, Nodes, Output
 from aspen.cli.dry_run import Changing, record_lines
 from aspen.cli.findings import of_change, warn
@@ -30,36 +28,31 @@ app = Group("Show and change the records of zones.", also={"add": ["set", "--add
 
 Owner = Annotated[
     str,
-    typer.Argument(
-        metavar="NAME",
-        help="The full name. With --zone, a name without a final dot is relative to the zone.",
+    argument(
+        "NAME",
+        "The full name. With --zone, a name without a final dot is relative to the zone.",
         parser=name_argument,
     ),
 ]
-Type = Annotated[str, typer.Argument(metavar="TYPE", help="A, MX, TXT, TYPE65280, …")]
-OnlyType = Annotated[str | None, typer.Argument(metavar="TYPE", help="Only this type.", parser=type_argument)]
+Type = Annotated[str, argument("TYPE", "A, MX, TXT, TYPE65280, …")]
+OnlyType = Annotated[str | None, argument("TYPE", "Only this type.", parser=type_argument)]
 Data = Annotated[
     list[str],
-    typer.Argument(
-        metavar="DATA",
-        help="The data, one argument per record, such as '10 mail'. TXT data needs no quotes of its own. "
+    argument(
+        "DATA",
+        "The data, one argument per record, such as '10 mail'. TXT data needs no quotes of its own. "
         "Names are full, as in mail.example.net, or one label in the zone.",
     ),
 ]
 Zone = Annotated[
     str | None,
-    typer.Option(
-        "--zone",
-        metavar="ZONE",
-        help="The zone. By default the one that contains NAME.",
-        parser=zone_argument,
-    ),
+    option("--zone ZONE", "The zone. By default the one that contains NAME.", parser=zone_argument),
 ]
 Ttl = Annotated[
     int | None,
-    typer.Option(
-        metavar="SECONDS",
-        help="The TTL, as in 300 or 5m. By default the zone's, and with --add that of the existing records.",
+    option(
+        "SECONDS",
+        "The TTL, as in 300 or 5m. By default the zone's, and with --add that of the existing records.",
         parser=ttl_argument,
     ),
 ]
@@ -76,7 +69,7 @@ def set_records(
     rrtype: Type,
     data: Data,
     ttl: Ttl = None,
-    add: Annotated[bool, typer.Option("--add", help="Keep the existing records.")] = False,
+    add: Annotated[bool, option("--add", "Keep the existing records.")] = False,
     zone: Zone = None,
 ) -> None:
     """Set the records of NAME and TYPE to DATA. Returns once a quorum has stored them."""
@@ -100,10 +93,7 @@ def delete(
     nodes: Changing,
     name: Owner,
     rrtype: OnlyType = None,
-    data: Annotated[
-        list[str] | None,
-        typer.Argument(metavar="DATA", help="Only records with this data."),
-    ] = None,
+    data: Annotated[list[str] | None, argument("DATA", "Only records with this data.")] = None,
     zone: Zone = None,
 ) -> None:
     """Delete the records of NAME: all, those of TYPE, or those with this DATA. Exits 3 if there were none."""
@@ -150,10 +140,8 @@ def get(
 @app.command(name="list")
 def list_records(
     nodes: Nodes,
-    zone: Annotated[str, typer.Argument(metavar="ZONE", help="The zone's name.", parser=zone_argument)],
-    rrtype: Annotated[
-        str | None, typer.Option("--type", metavar="TYPE", help="Only this type.", parser=type_argument)
-    ] = None,
+    zone: Annotated[str, argument("ZONE", "The zone's name.", parser=zone_argument)],
+    rrtype: Annotated[str | None, option("--type TYPE", "Only this type.", parser=type_argument)] = None,
     consistency: Consistency = "consistent",
 ) -> None:
     """Print all records of a zone. Exits 3 if there is no such zone."""

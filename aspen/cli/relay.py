@@ -6,8 +6,7 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal
 
-import typer
-
+from aspen.cli.command import option
 from aspen.errors import ConfigError, IdentityError
 from aspen.limits import RELAY_BYTES_BURST, RELAY_BYTES_PER_S, RELAY_CLIENTS
 
@@ -21,56 +20,40 @@ _DEFAULT_LISTEN = "127.0.0.1:3340"
 
 
 def relay(
-    listen: Annotated[str, typer.Option(metavar="HOST:PORT", help="Address to listen on.")] = _DEFAULT_LISTEN,
-    tls_cert: Annotated[
-        Path | None, typer.Option(metavar="FILE", help="Certificate chain (PEM), to listen with HTTPS.")
-    ] = None,
-    tls_key: Annotated[Path | None, typer.Option(metavar="FILE", help="Its private key (PEM).")] = None,
+    listen: Annotated[str, option("HOST:PORT", "Address to listen on.")] = _DEFAULT_LISTEN,
+    tls_cert: Annotated[Path | None, option("FILE", "Certificate chain (PEM), to listen with HTTPS.")] = None,
+    tls_key: Annotated[Path | None, option("FILE", "Its private key (PEM).")] = None,
     cookie_file: Annotated[
         list[Path] | None,
-        typer.Option(
-            metavar="FILE",
-            help="Accept nodes that know a cluster secret in this file, one per line. Repeatable.",
-        ),
+        option("FILE", "Accept nodes that know a cluster secret in this file, one per line. Repeatable."),
     ] = None,
     allow: Annotated[
-        list[str] | None,
-        typer.Option(metavar="ENDPOINT", help="Accept the node with this endpoint id. Repeatable."),
+        list[str] | None, option("ENDPOINT", "Accept the node with this endpoint id. Repeatable.")
     ] = None,
-    open_: Annotated[
-        bool, typer.Option("--open", help="Accept every node that proves its endpoint id.")
-    ] = False,
+    open_: Annotated[bool, option("--open", "Accept every node that proves its endpoint id.")] = False,
     name: Annotated[
         list[str] | None,
-        typer.Option(
-            metavar="HOST[:PORT]",
-            help="Name of this relay in the URL that nodes use. Repeatable. [the names in its "
+        option(
+            "HOST[:PORT]",
+            "Name of this relay in the URL that nodes use. Repeatable. [the names in its "
             "certificate, and the address of the connection]",
         ),
     ] = None,
     admin_addr: Annotated[
         str | None,
-        typer.Option(
-            metavar="HOST:PORT",
-            help="Address that serves /metrics. [--listen, if that is loopback or there is a token]",
+        option(
+            "HOST:PORT", "Address that serves /metrics. [--listen, if that is loopback or there is a token]"
         ),
     ] = None,
     admin_token_file: Annotated[
         Path | None,
-        typer.Option(
-            metavar="FILE",
-            help="File with the bearer tokens for /metrics, one per line; or set ASPEN_ADMIN_TOKEN.",
-        ),
+        option("FILE", "File with the bearer tokens for /metrics, one per line; or set ASPEN_ADMIN_TOKEN."),
     ] = None,
-    clients: Annotated[
-        int | None, typer.Option(min=1, help="Most nodes that can be connected. [1024]")
-    ] = None,
+    clients: Annotated[int | None, option(help="Most nodes that can be connected. [1024]", min=1)] = None,
     mib_per_s: Annotated[
-        float | None, typer.Option(min=0.01, help="Most data per second from one node. [4]")
+        float | None, option(help="Most data per second from one node. [4]", min=0.01)
     ] = None,
-    log_format: Annotated[
-        Literal["auto", "console", "json"], typer.Option(help="Format of the log.")
-    ] = "auto",
+    log_format: Annotated[Literal["auto", "console", "json"], option(help="Format of the log.")] = "auto",
 ) -> None:
     """Run a relay until Ctrl-C. It forwards encrypted datagrams and stores nothing.
 

@@ -6,9 +6,7 @@ import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated
 
-import typer
-
-from aspen.cli.command import Group
+from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Consistency, Nodes
 from aspen.errors import ClientNotFound, InputError
 from aspen.limits import SERVICE_TTL_MS, SERVICE_WAIT_MS
@@ -19,51 +17,42 @@ if TYPE_CHECKING:
 
 app = Group("Services: instances that are in DNS while their checks pass.")
 
-Name = Annotated[str, typer.Argument(metavar="SERVICE", help="The service: a-z, 0-9 and -.")]
-Id = Annotated[str, typer.Argument(metavar="ID", help="The instance.")]
+Name = Annotated[str, argument("SERVICE", "The service: a-z, 0-9 and -.")]
+Id = Annotated[str, argument("ID", "The instance.")]
 
 
 @app.command(example="aspen service register web --address 192.0.2.7 --port 80 --check http://192.0.2.7/")
 def register(
     nodes: Nodes,
     service: Name,
-    address: Annotated[
-        list[str], typer.Option(metavar="IP", help="An address of the instance; repeat it for more.")
-    ],
-    port: Annotated[int, typer.Option(min=0, max=65_535, help="Its port; 0 for none.")] = 0,
+    address: Annotated[list[str], option("IP", "An address of the instance; repeat it for more.")],
+    port: Annotated[int, option(help="Its port; 0 for none.", min=0, max=65_535)] = 0,
     instance_id: Annotated[
         str | None,
-        typer.Option(
-            "--id",
-            metavar="ID",
-            help="Its name, which one process has at a time (default: made of this machine and process).",
+        option(
+            "--id ID",
+            "Its name, which one process has at a time (default: made of this machine and process).",
         ),
     ] = None,
-    tag: Annotated[list[str] | None, typer.Option(metavar="TAG", help="A tag; repeat it for more.")] = None,
-    weight: Annotated[int, typer.Option(min=0, max=65_535, help="Weight of its SRV record.")] = 1,
+    tag: Annotated[list[str] | None, option("TAG", "A tag; repeat it for more.")] = None,
+    weight: Annotated[int, option(help="Weight of its SRV record.", min=0, max=65_535)] = 1,
     check: Annotated[
         str | None,
-        typer.Option(
-            metavar="CHECK", help="tcp, tcp://HOST:PORT, http://…, https://… or a command that must exit 0."
-        ),
+        option("CHECK", "tcp, tcp://HOST:PORT, http://…, https://… or a command that must exit 0."),
     ] = None,
     ttl: Annotated[
         float,
-        typer.Option(
+        option(
+            "SECONDS",
+            "The instance ends after this time without this command. The check runs three times in it, "
+            "and has a sixth of it each time.",
             min=1,
             max=86_400,
-            metavar="SECONDS",
-            help="The instance ends after this time without this command. The check runs three times in it, "
-            "and has a sixth of it each time.",
         ),
     ] = SERVICE_TTL_MS / 1_000,
-    dns_ttl: Annotated[int, typer.Option(min=0, max=86_400, metavar="SECONDS", help="TTL in DNS.")] = 5,
-    failures: Annotated[
-        int, typer.Option(min=1, metavar="N", help="It leaves DNS after so many failed checks in a row.")
-    ] = 1,
-    successes: Annotated[
-        int, typer.Option(min=1, metavar="N", help="It returns after so many successful ones in a row.")
-    ] = 1,
+    dns_ttl: Annotated[int, option("SECONDS", "TTL in DNS.", min=0, max=86_400)] = 5,
+    failures: Annotated[int, option("N", "It leaves DNS after so many failed checks in a row.", min=1)] = 1,
+    successes: Annotated[int, option("N", "It returns after so many successful ones in a row.", min=1)] = 1,
 ) -> None:
     """Keep an instance registered until this command is interrupted (Ctrl-C, SIGTERM).
 
@@ -155,9 +144,9 @@ def undrain(nodes: Nodes, service: Name, instance_id: Id) -> None:
 @app.command("list")
 def list_(
     nodes: Nodes,
-    service: Annotated[str | None, typer.Argument(metavar="SERVICE", help="Show its instances.")] = None,
-    passing: Annotated[bool, typer.Option("--passing", help="Only instances whose checks pass.")] = False,
-    tag: Annotated[str | None, typer.Option(metavar="TAG", help="Only instances with this tag.")] = None,
+    service: Annotated[str | None, argument("SERVICE", "Show its instances.")] = None,
+    passing: Annotated[bool, option("--passing", "Only instances whose checks pass.")] = False,
+    tag: Annotated[str | None, option("TAG", "Only instances with this tag.")] = None,
     consistency: Consistency = "consistent",
 ) -> None:
     """List all services, or the instances of one. Exits 3 if it has none."""

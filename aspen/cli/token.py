@@ -5,15 +5,13 @@ from __future__ import annotations
 import time
 from typing import Annotated, Any
 
-import typer
-
-from aspen.cli.command import Group
+from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes
 from aspen.cli.names import resource_argument, rule_argument
 
 app = Group("Tokens that may read or write only some things. They are used like the admin token.")
 
-Name = Annotated[str, typer.Argument(metavar="NAME", help="The token's name: a-z, 0-9, - and _.")]
+Name = Annotated[str, argument("NAME", "The token's name: a-z, 0-9, - and _.")]
 _RESOURCES = "zone:NAME, zone:* (all), keys:PREFIX, packets or cluster; repeat it for more."
 
 
@@ -22,19 +20,17 @@ def create(
     nodes: Nodes,
     name: Name,
     read: Annotated[
-        list[str] | None,
-        typer.Option(metavar="WHAT", help=f"May read: {_RESOURCES}", parser=resource_argument),
+        list[str] | None, option("WHAT", f"May read: {_RESOURCES}", parser=resource_argument)
     ] = None,
     write: Annotated[
-        list[str] | None,
-        typer.Option(metavar="WHAT", help="May read and write: as for --read.", parser=resource_argument),
+        list[str] | None, option("WHAT", "May read and write: as for --read.", parser=resource_argument)
     ] = None,
-    days: Annotated[int, typer.Option(min=0, max=3_650, help="Valid for so many days; 0: for ever.")] = 0,
+    days: Annotated[int, option(help="Valid for so many days; 0: for ever.", min=0, max=3_650)] = 0,
     only: Annotated[
         list[str] | None,
-        typer.Option(
-            metavar="'NAME TYPE'",
-            help="In the zones of --write, it may change only these records, as in '_acme-challenge.* TXT' "
+        option(
+            "'NAME TYPE'",
+            "In the zones of --write, it may change only these records, as in '_acme-challenge.* TXT' "
             "or 'home.example.com A,AAAA'; repeat it for more.",
             parser=rule_argument,
         ),

@@ -8,10 +8,8 @@ import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
-
 from aspen.cli import zone_dnssec, zone_history, zone_key
-from aspen.cli.command import Group
+from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Consistency, JsonList, Nodes, Output, print_json, print_table
 from aspen.cli.dry_run import Changing, record_lines
 from aspen.cli.failures import Exit
@@ -36,20 +34,16 @@ def create(
     name: Name,
     nameserver: Annotated[
         list[str],
-        typer.Option(
-            "--ns",
-            metavar="NAME",
-            help="A nameserver (repeatable): its full name, or one label in the zone.",
+        option(
+            "--ns NAME",
+            "A nameserver (repeatable): its full name, or one label in the zone.",
             parser=name_argument,
         ),
     ],
     responsible: Annotated[
-        str,
-        typer.Option(
-            metavar="NAME", help="Mail address of the SOA, also as a name.", parser=mailbox_argument
-        ),
+        str, option("NAME", "Mail address of the SOA, also as a name.", parser=mailbox_argument)
     ] = "hostmaster",
-    record: Annotated[list[str] | None, typer.Option(metavar="RECORD", help=_RECORD_HELP)] = None,
+    record: Annotated[list[str] | None, option("RECORD", _RECORD_HELP)] = None,
 ) -> None:
     """Create a zone with SOA, NS and the records given."""
     names, records = new_records(record or (), name, nodes.note)
@@ -92,8 +86,7 @@ def catalog(settings: ZoneSettings, nodes: Nodes, name: Name) -> None:
 def defaults(
     nodes: Nodes,
     nameserver: Annotated[
-        list[str] | None,
-        typer.Option("--ns", metavar="NAME", help="A nameserver's full name (repeatable); '' for none."),
+        list[str] | None, option("--ns NAME", "A nameserver's full name (repeatable); '' for none.")
     ] = None,
 ) -> None:
     """Show or set the nameservers of zones that the PowerDNS API creates without any."""
@@ -151,7 +144,7 @@ def configure(
     nodes: Nodes,
     name: Name,
     enabled: Annotated[
-        bool | None, typer.Option("--enable/--disable", help="A disabled zone is as if it were not there.")
+        bool | None, option("--enable/--disable", "A disabled zone is as if it were not there.")
     ] = None,
 ) -> None:
     """Change settings of a zone; those not named stay. A list is replaced whole ('' empties it)."""
@@ -178,9 +171,7 @@ app.command()(zone_history.undo)
 def export(
     nodes: Nodes,
     name: Name,
-    file: Annotated[
-        Path, typer.Argument(metavar="FILE", help="Where to write it; - is standard output.")
-    ] = Path("-"),
+    file: Annotated[Path, argument("FILE", "Where to write it; - is standard output.")] = Path("-"),
     consistency: Consistency = "consistent",
 ) -> None:
     """Write a zone as a master file. Exits 3 if there is none."""

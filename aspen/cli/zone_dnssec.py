@@ -8,9 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated, Any, Final, Literal
 
-import typer
-
-from aspen.cli.command import Group
+from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes, print_json, print_table
 from aspen.cli.failures import Exit
 from aspen.cli.zone_options import Name
@@ -23,24 +21,21 @@ def secure(
     nodes: Nodes,
     name: Name,
     algorithm: Annotated[
-        Literal["ecdsap256sha256", "ed25519"] | None, typer.Option(help="By default ecdsap256sha256.")
+        Literal["ecdsap256sha256", "ed25519"] | None, option(help="By default ecdsap256sha256.")
     ] = None,
     single_type_signing: Annotated[
         bool | None,
-        typer.Option(
+        option(
             "--single-type-signing/--no-single-type-signing",
-            help="One key for everything (CSK, the default), or a KSK and a ZSK.",
+            "One key for everything (CSK, the default), or a KSK and a ZSK.",
         ),
     ] = None,
     ksk_lifetime: Annotated[
-        int | None, typer.Option(metavar="DAYS", help="Exchange the KSK or CSK after so long; 0: never.")
+        int | None, option("DAYS", "Exchange the KSK or CSK after so long; 0: never.")
     ] = None,
-    zsk_lifetime: Annotated[
-        int | None, typer.Option(metavar="DAYS", help="Exchange the ZSK after so long; 0: never.")
-    ] = None,
+    zsk_lifetime: Annotated[int | None, option("DAYS", "Exchange the ZSK after so long; 0: never.")] = None,
     parent: Annotated[
-        list[str] | None,
-        typer.Option(metavar="HOST:PORT", help="Ask this server for the DS, not those that DNS names."),
+        list[str] | None, option("HOST:PORT", "Ask this server for the DS, not those that DNS names.")
     ] = None,
 ) -> None:
     """Sign a zone or an origin with DNSSEC, and keep it signed.
@@ -57,7 +52,7 @@ def secure(
         "zsk_lifetime_s": None if zsk_lifetime is None else zsk_lifetime * _DAY_S,
         "parents": parent or None,
     }
-    policy = {option: value for option, value in wanted.items() if value is not None}
+    policy = {field: value for field, value in wanted.items() if value is not None}
     _show(nodes, nodes.ask_zones(lambda zones: zones.secure(name, policy)))
 
 
@@ -65,8 +60,7 @@ def rollover(
     nodes: Nodes,
     name: Name,
     role: Annotated[
-        Literal["ksk", "zsk", "csk"],
-        typer.Argument(metavar="ksk|zsk|csk", help="Which keys to exchange; csk: all."),
+        Literal["ksk", "zsk", "csk"], argument("ksk|zsk|csk", "Which keys to exchange; csk: all.")
     ] = "csk",
 ) -> None:
     """Exchange the keys of a signed zone. `aspen zone dnssec` says what happens next."""
@@ -111,10 +105,7 @@ def unsecure(
     nodes: Nodes,
     name: Name,
     force: Annotated[
-        bool,
-        typer.Option(
-            "--force", help="Do it now: the parent zone has no DS any more, and its TTL has passed."
-        ),
+        bool, option("--force", "Do it now: the parent zone has no DS any more, and its TTL has passed.")
     ] = False,
 ) -> None:
     """Stop signing a zone, once its parent has removed the DS, and no resolver expects signatures.
@@ -152,14 +143,10 @@ def import_keys(
     nodes: Nodes,
     name: Name,
     files: Annotated[
-        list[Path],
-        typer.Argument(
-            metavar="FILE", help="K….private, as BIND and PowerDNS write it, or PEM, as Knot keeps it."
-        ),
+        list[Path], argument("FILE", "K….private, as BIND and PowerDNS write it, or PEM, as Knot keeps it.")
     ],
     zsk: Annotated[
-        list[Path] | None,
-        typer.Option(metavar="FILE", help="The file of the ZSK, if there is no .key file beside it."),
+        list[Path] | None, option("FILE", "The file of the ZSK, if there is no .key file beside it.")
     ] = None,
 ) -> None:
     """Import the keys of a zone: its KSK and its ZSK, or its CSK. `aspen zone secure` then signs with them.
@@ -192,7 +179,7 @@ def list_keys(nodes: Nodes, name: Name) -> None:
 def export(
     nodes: Nodes,
     name: Name,
-    to: Annotated[Path, typer.Option(metavar="FOLDER", help="Where to write the files.")] = Path("."),
+    to: Annotated[Path, option("FOLDER", "Where to write the files.")] = Path("."),
 ) -> None:
     """Write the keys of a zone into files K….private and K….key, for BIND, Knot and PowerDNS."""
     keys = nodes.ask_zones(lambda zones: zones.signing_keys(name, private=True))

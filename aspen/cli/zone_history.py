@@ -5,24 +5,21 @@ from __future__ import annotations
 import time
 from typing import Annotated, Any
 
-import typer
-
+from aspen.cli.command import argument, option
 from aspen.cli.common import Consistency, Nodes, printable
 from aspen.cli.dry_run import Changing, record_lines
 from aspen.cli.zone_options import Name
 from aspen.errors import AspenError
 from aspen.limits import HISTORY_PAGE, HISTORY_ROW_RECORDS
 
-Serial = Annotated[
-    int | None, typer.Argument(metavar="[SERIAL]", min=0, max=2**32 - 1, help="The serial of a change.")
-]
+Serial = Annotated[int | None, argument("[SERIAL]", "The serial of a change.", min=0, max=2**32 - 1)]
 
 
 def log(
     nodes: Nodes,
     name: Name,
     serial: Serial = None,
-    limit: Annotated[int, typer.Option(metavar="N", min=1, help="Changes at most.")] = 20,
+    limit: Annotated[int, option("N", "Changes at most.", min=1)] = 20,
     consistency: Consistency = "consistent",
 ) -> None:
     """Show who changed a zone, when, and how: the newest changes, or all records of one.
@@ -49,8 +46,8 @@ def undo(
     nodes: Changing,
     name: Name,
     serial: Serial = None,
-    since: Annotated[bool, typer.Option("--since", help="Undo all later changes, too.")] = False,
-    yes: Annotated[bool, typer.Option("--yes", help="Undo the newest change without asking.")] = False,
+    since: Annotated[bool, option("--since", "Undo all later changes, too.")] = False,
+    yes: Annotated[bool, option("--yes", "Undo the newest change without asking.")] = False,
 ) -> None:
     """Undo a change, an import or the deletion of a zone, by a new change.
 

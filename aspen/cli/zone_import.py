@@ -12,8 +12,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Annotated, Any
 
-import typer
-
+from aspen.cli.command import argument, option
 from aspen.cli.common import Nodes, json_text, progress
 from aspen.cli.dry_run import Changing
 from aspen.cli.failures import Exit
@@ -30,41 +29,32 @@ if TYPE_CHECKING:
 def import_zone(
     nodes: Changing,
     name: Name,
-    file: Annotated[
-        Path | None, typer.Argument(metavar="FILE", help="A master file; - is standard input.")
-    ] = None,
+    file: Annotated[Path | None, argument("FILE", "A master file; - is standard input.")] = None,
     source: Annotated[
         str | None,
-        typer.Option(
-            "--from",
-            metavar="ADDRESS",
-            help="Transfer the zone from this server instead: ADDRESS, ADDRESS:PORT; then #KEY to sign.",
+        option(
+            "--from ADDRESS",
+            "Transfer the zone from this server instead: ADDRESS, ADDRESS:PORT; then #KEY to sign.",
         ),
     ] = None,
     replace: Annotated[
         bool | None,
-        typer.Option(
+        option(
             "--replace/--no-replace",
-            help="Replace a zone that exists without asking, or never. By default the command asks if the "
+            "Replace a zone that exists without asking, or never. By default the command asks if the "
             "zone would lose more than a third of its records.",
         ),
     ] = None,
     include: Annotated[
-        list[Path] | None,
-        typer.Option(metavar="FOLDER", help="Read included files from this folder, too. Repeatable."),
+        list[Path] | None, option("FOLDER", "Read included files from this folder, too. Repeatable.")
     ] = None,
     drop_dnssec: Annotated[
         bool,
-        typer.Option(
-            "--drop-dnssec",
-            help="Leave out keys and signatures, to sign the zone here with the same key.",
-        ),
+        option("--drop-dnssec", "Leave out keys and signatures, to sign the zone here with the same key."),
     ] = False,
     presigned: Annotated[
         bool,
-        typer.Option(
-            "--presigned", help="Serve the zone as another server has signed it. Its signatures are verified."
-        ),
+        option("--presigned", "Serve the zone as another server has signed it. Its signatures are verified."),
     ] = False,
 ) -> None:
     """Import a zone from a master file or another server. It is replaced in one step, or not at all.
@@ -212,13 +202,12 @@ def follow(
     name: Name,
     primary: Annotated[
         list[str],
-        typer.Option(
-            metavar="ADDRESS",
-            help="A server that has the zone (repeatable): ADDRESS, ADDRESS:PORT; then #KEY to sign.",
+        option(
+            "ADDRESS", "A server that has the zone (repeatable): ADDRESS, ADDRESS:PORT; then #KEY to sign."
         ),
     ],
     replace: Annotated[
-        bool, typer.Option("--replace", help="Replace a zone that is edited here. Its records are lost.")
+        bool, option("--replace", "Replace a zone that is edited here. Its records are lost.")
     ] = False,
 ) -> None:
     """Serve a copy of another server's zone and keep it up to date.

@@ -11,9 +11,7 @@ import binascii
 import re
 from typing import Annotated, Any, Final, Literal
 
-import typer
-
-from aspen.cli.command import Group
+from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes, input_text
 from aspen.cli.names import rule_argument
 from aspen.errors import InputError
@@ -30,7 +28,7 @@ Algorithm = Literal[
     "hmac-md5",
     "hmac-md5.sig-alg.reg.int",  # as BIND's files may have it
 ]
-Name = Annotated[str, typer.Argument(help="The key's name, a domain name.", metavar="NAME")]
+Name = Annotated[str, argument("NAME", "The key's name, a domain name.")]
 
 
 @app.command()
@@ -39,32 +37,29 @@ def add(
     name: Name,
     algorithm: Annotated[
         Algorithm,
-        typer.Option(
-            case_sensitive=False,
-            metavar="HASH",
-            help="hmac-sha256, hmac-sha384 or hmac-sha512; hmac-sha224, hmac-sha1 or hmac-md5 for clients "
+        option(
+            "HASH",
+            "hmac-sha256, hmac-sha384 or hmac-sha512; hmac-sha224, hmac-sha1 or hmac-md5 for clients "
             "that have nothing better.",
+            case_sensitive=False,
         ),
     ] = "hmac-sha256",
     stdin: Annotated[
-        bool,
-        typer.Option("--secret-stdin", help="Read the secret from standard input, in base64, or a key file."),
+        bool, option("--secret-stdin", "Read the secret from standard input, in base64, or a key file.")
     ] = False,
     only: Annotated[
         list[str] | None,
-        typer.Option(
-            metavar="'NAME TYPE'",
-            help="Names and types that it may change by dynamic update, as in '_acme-challenge.* TXT' or "
+        option(
+            "'NAME TYPE'",
+            "Names and types that it may change by dynamic update, as in '_acme-challenge.* TXT' or "
             "'*.dyn.example.com A,AAAA'; repeat it for more. By default everything.",
             parser=rule_argument,
         ),
     ] = None,
-    replace: Annotated[bool, typer.Option("--replace", help="Exchange a key that is there.")] = False,
+    replace: Annotated[bool, option("--replace", "Exchange a key that is there.")] = False,
     knot: Annotated[
         bool,
-        typer.Option(
-            "--knot", help="Print the key for Knot's tools (kdig -k, knsupdate -k): algorithm:name:secret."
-        ),
+        option("--knot", "Print the key for Knot's tools (kdig -k, knsupdate -k): algorithm:name:secret."),
     ] = False,
 ) -> None:
     """Add a key. Prints it as a clause for BIND's tools (nsupdate -k, dig -k) if the secret is new."""

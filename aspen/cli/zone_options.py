@@ -4,14 +4,10 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Literal
 
-import typer
-
-from aspen.cli.command import Options
+from aspen.cli.command import Options, argument, option
 from aspen.cli.names import ttl_argument, zone_argument
 
-Name = Annotated[
-    str, typer.Argument(metavar="ZONE", help="The zone's name, like example.com.", parser=zone_argument)
-]
+Name = Annotated[str, argument("ZONE", "The zone's name, like example.com.", parser=zone_argument)]
 Networks = list[str] | None
 Keys = list[str] | None
 
@@ -22,30 +18,20 @@ class ZoneSettings(Options):
     def __init__(
         self,
         default_ttl: Annotated[
-            int | None,
-            typer.Option(metavar="SECONDS", help="TTL of records that are given none.", parser=ttl_argument),
+            int | None, option("SECONDS", "TTL of records that are given none.", parser=ttl_argument)
         ] = None,
         zone_consistency: Annotated[
             Literal["stale", "consistent", "leader"] | None,
-            typer.Option(help="How fresh DNS answers from this zone must be."),
+            option(help="How fresh DNS answers from this zone must be."),
         ] = None,
-        query_acl: Annotated[
-            Networks, typer.Option(metavar="NET", help="Networks that may ask; none given: everybody.")
-        ] = None,
-        transfer_acl: Annotated[
-            Networks, typer.Option(metavar="NET", help="Networks that may transfer the zone.")
-        ] = None,
-        transfer_key: Annotated[Keys, typer.Option(metavar="KEY", help="TSIG keys that may.")] = None,
-        update_acl: Annotated[
-            Networks, typer.Option(metavar="NET", help="Networks that may update it by DNS.")
-        ] = None,
-        update_key: Annotated[Keys, typer.Option(metavar="KEY", help="TSIG keys that may.")] = None,
+        query_acl: Annotated[Networks, option("NET", "Networks that may ask; none given: everybody.")] = None,
+        transfer_acl: Annotated[Networks, option("NET", "Networks that may transfer the zone.")] = None,
+        transfer_key: Annotated[Keys, option("KEY", "TSIG keys that may.")] = None,
+        update_acl: Annotated[Networks, option("NET", "Networks that may update it by DNS.")] = None,
+        update_key: Annotated[Keys, option("KEY", "TSIG keys that may.")] = None,
         notify: Annotated[
             list[str] | None,
-            typer.Option(
-                metavar="ADDRESS",
-                help="Secondaries to tell of changes: ADDRESS, ADDRESS:PORT; then #KEY to sign.",
-            ),
+            option("ADDRESS", "Secondaries to tell of changes: ADDRESS, ADDRESS:PORT; then #KEY to sign."),
         ] = None,
     ) -> None:
         given = {

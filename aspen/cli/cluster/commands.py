@@ -15,7 +15,7 @@ import typer
 
 from aspen import limits
 from aspen.cli.cluster.members import SPELLINGS, MemberArgument, Members, Timeout, Yes, ms_of
-from aspen.cli.command import Group
+from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Advance, DataDir, Nodes, Output, input_text, print_json, print_table, progress
 from aspen.cli.failures import Exit
 from aspen.errors import AspenError, ClientOutcomeUnknown, ClientUnavailable, InputError
@@ -47,8 +47,7 @@ def status(nodes: Nodes) -> None:
 def init(
     nodes: Nodes,
     member: Annotated[
-        list[str] | None,
-        typer.Option(help="Another founder, already running. Repeatable.", metavar=PEER_FORM),
+        list[str] | None, option(PEER_FORM, "Another founder, already running. Repeatable.")
     ] = None,
 ) -> None:
     """Found a cluster with the node you ask, and with the members you name.
@@ -63,7 +62,7 @@ def init(
 @app.command(example="aspen cluster add-learner 4@<endpoint id>@192.0.2.4:7300")
 def add_learner(
     nodes: Nodes,
-    node: Annotated[str, typer.Argument(help="The new member, already running.", metavar=PEER_FORM)],
+    node: Annotated[str, argument(PEER_FORM, "The new member, already running.")],
     timeout: Timeout = None,
 ) -> None:
     """Add a member that receives the log but has no vote. `promote` gives it a vote.
@@ -100,8 +99,7 @@ def remove(nodes: Nodes, node: MemberArgument, timeout: Timeout = None, yes: Yes
 def change_membership(
     nodes: Nodes,
     voters: Annotated[
-        list[str],
-        typer.Argument(help=f"All future voters, each by {SPELLINGS}. They must be members.", metavar="NODE"),
+        list[str], argument("NODE", f"All future voters, each by {SPELLINGS}. They must be members.")
     ],
     timeout: Timeout = None,
     yes: Yes = False,
@@ -141,14 +139,13 @@ def snapshot(nodes: Nodes) -> None:
 def ticket(
     nodes: Nodes,
     signed: Annotated[
-        bool,
-        typer.Option("--signed", help="Anyone who has the ticket can join until it expires: keep it secret."),
+        bool, option("--signed", "Anyone who has the ticket can join until it expires: keep it secret.")
     ] = False,
     ttl: Annotated[
         int | None,
-        typer.Option(
-            help=f"A signed ticket expires after this time. [{limits.TICKET_LIFE_S}]",
-            metavar="SECONDS",
+        option(
+            "SECONDS",
+            f"A signed ticket expires after this time. [{limits.TICKET_LIFE_S}]",
             min=limits.TICKET_LIFE_MIN_S,
             max=limits.TICKET_LIFE_MAX_S,
         ),
@@ -169,10 +166,7 @@ def ticket(
 )
 def join(
     context: typer.Context,
-    ticket: Annotated[
-        str,
-        typer.Argument(help="A ticket, or - to read it from standard input.", metavar="TICKET"),
-    ],
+    ticket: Annotated[str, argument("TICKET", "A ticket, or - to read it from standard input.")],
 ) -> None:
     """Join the cluster that a ticket describes, and run this node until Ctrl-C.
 
@@ -280,13 +274,13 @@ def _address(address: Any) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-Backup = Annotated[Path, typer.Argument(help="A backup.", metavar="FILE")]
+Backup = Annotated[Path, argument("FILE", "A backup.")]
 
 
 @app.command(example="aspen cluster backup aspen-2027-01-31.backup")
 def backup(
     nodes: Nodes,
-    file: Annotated[str, typer.Argument(metavar="FILE|-", help="The new file; - is standard output.")],
+    file: Annotated[str, argument("FILE|-", "The new file; - is standard output.")],
 ) -> None:
     """Write everything that the node you ask has stored to a file. The node continues to serve.
 
@@ -330,10 +324,9 @@ def restore(
     output: Output,
     file: Backup,
     data_dir: DataDir,
-    node_id: Annotated[int, typer.Option(help="Id of the node that will start there.", min=1)],
+    node_id: Annotated[int, option(help="Id of the node that will start there.", min=1)],
     address: Annotated[
-        list[str] | None,
-        typer.Option(help="QUIC address at which others will reach it. Repeatable.", metavar="HOST:PORT"),
+        list[str] | None, option("HOST:PORT", "QUIC address at which others will reach it. Repeatable.")
     ] = None,
 ) -> None:
     """Create the data directory of a new cluster with one node from a backup.
@@ -378,8 +371,7 @@ def recover(
     output: Output,
     data_dir: DataDir,
     accept_loss: Annotated[
-        bool,
-        typer.Option("--accept-loss", help="Recover, and lose all writes that only the lost members have."),
+        bool, option("--accept-loss", "Recover, and lose all writes that only the lost members have.")
     ] = False,
 ) -> None:
     """Make a stopped member a new cluster, after a majority was lost.
@@ -535,9 +527,9 @@ def check(
     nodes: Nodes,
     timeout: Annotated[
         float | None,
-        typer.Option(
-            help=f"Wait this long for the members' answers. [{limits.CHECKPOINT_MS // 1000}]",
-            metavar="SECONDS",
+        option(
+            "SECONDS",
+            f"Wait this long for the members' answers. [{limits.CHECKPOINT_MS // 1000}]",
             min=0,
             max=limits.CONTROL_MAX_MS // 1000,
         ),
@@ -611,21 +603,18 @@ def _state(member: dict[str, Any]) -> str:
 def profile(
     nodes: Nodes,
     seconds: Annotated[
-        float, typer.Option(help="How long to measure.", min=0.1, max=limits.PROFILE_MS / 1000)
+        float, option(help="How long to measure.", min=0.1, max=limits.PROFILE_MS / 1000)
     ] = limits.PROFILE_DEFAULT_MS / 1000,
     node: Annotated[
-        str | None,
-        typer.Option(
-            help=f"Profile this member, by {SPELLINGS}, instead of the node you ask.", metavar="NODE"
-        ),
+        str | None, option("NODE", f"Profile this member, by {SPELLINGS}, instead of the node you ask.")
     ] = None,
-    top: Annotated[int, typer.Option(help="Functions to show.", min=1)] = 15,
+    top: Annotated[int, option(help="Functions to show.", min=1)] = 15,
     flame: Annotated[
         Path | None,
-        typer.Option(
-            help="Write the stacks to this file: a flame graph if its name ends with .svg, else one "
+        option(
+            "FILE",
+            "Write the stacks to this file: a flame graph if its name ends with .svg, else one "
             "stack per line with its number of samples.",
-            metavar="FILE",
         ),
     ] = None,
 ) -> None:

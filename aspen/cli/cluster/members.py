@@ -6,9 +6,8 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
-
 from aspen import limits
+from aspen.cli.command import argument, option
 from aspen.cli.common import Nodes
 from aspen.errors import ClientError, ClientNotFound, InputError
 from aspen.member_names import with_names
@@ -18,13 +17,13 @@ if TYPE_CHECKING:
 
 Member = dict[str, Any]
 SPELLINGS = "node id, name or address"
-MemberArgument = Annotated[str, typer.Argument(help=f"A member's {SPELLINGS}.", metavar="NODE")]
-Yes = Annotated[bool, typer.Option("--yes", help="Remove healthy members while others are silent.")]
+MemberArgument = Annotated[str, argument("NODE", f"A member's {SPELLINGS}.")]
+Yes = Annotated[bool, option("--yes", "Remove healthy members while others are silent.")]
 Timeout = Annotated[
     float | None,
-    typer.Option(
-        help=f"Give up after this time; then the members are unchanged. [{limits.CONTROL_MS // 1000}]",
-        metavar="SECONDS",
+    option(
+        "SECONDS",
+        f"Give up after this time; then the members are unchanged. [{limits.CONTROL_MS // 1000}]",
         min=0,
         max=limits.CONTROL_MAX_MS // 1000,
     ),

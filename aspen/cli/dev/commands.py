@@ -5,32 +5,24 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Annotated, Literal
 
-import typer
-
+from aspen.cli.command import option
 from aspen.limits import RAFT_MEMBERS
 
-Port = Annotated[
-    int, typer.Option(min=1, max=65_535, help="Port of node 1; each further node takes the next.")
-]
+Port = Annotated[int, option(help="Port of node 1; each further node takes the next.", min=1, max=65_535)]
 
 
 def dev(
-    nodes: Annotated[int, typer.Option(min=1, max=RAFT_MEMBERS, help="Number of nodes.")] = 1,
+    nodes: Annotated[int, option(help="Number of nodes.", min=1, max=RAFT_MEMBERS)] = 1,
     profile: Annotated[
-        Literal["default", "lan"],
-        typer.Option(help="lan: fast elections, for one machine or a quiet network."),
+        Literal["default", "lan"], option(help="lan: fast elections, for one machine or a quiet network.")
     ] = "default",
-    data_dir: Annotated[Path, typer.Option(metavar="DIR", help="Directory for all data.")] = Path(
-        ".aspen-dev"
-    ),
+    data_dir: Annotated[Path, option("DIR", "Directory for all data.")] = Path(".aspen-dev"),
     dns_port: Port = 5300,
     http_port: Port = 8080,
     quic_port: Port = 7300,
-    log_format: Annotated[
-        Literal["console", "json"], typer.Option(help="Format of the nodes' logs.")
-    ] = "console",
+    log_format: Annotated[Literal["console", "json"], option(help="Format of the nodes' logs.")] = "console",
     log_level: Annotated[
-        Literal["debug", "info", "warning", "error"], typer.Option(help="Level of the nodes' logs.")
+        Literal["debug", "info", "warning", "error"], option(help="Level of the nodes' logs.")
     ] = "info",
 ) -> None:
     """Run a cluster on this machine until Ctrl-C. The data is kept for the next run.

@@ -11,9 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
-import typer
-
-from aspen.cli.command import Group
+from aspen.cli.command import Group, option
 from aspen.cli.common import DataDir, Output
 from aspen.cli.failures import EXIT_CODES, Exit, exit_code
 from aspen.errors import AspenError, ConfigError, InvariantViolation, JoinError, RemovedError, StorageSetBack
@@ -33,104 +31,95 @@ PARENT_VARIABLE: Final = "ASPEN_DEV_PARENT"
 """Set by `aspen dev`: the node ends when standard input does, because then the parent has ended."""
 
 
-def _flag(help_text: str, metavar: str | None = None) -> Any:
-    # No `envvar` here: the environment ranks below the TOML file, and `load_config` reads it.
-    # Types and defaults don't come from `aspen.config`: `aspen --help` would have to wait for its import.
-    return typer.Option(help=help_text, metavar=metavar)
-
-
+# No `envvar` here: the environment ranks below the TOML file, and `load_config` reads it.
+# Types and defaults don't come from `aspen.config`: `aspen --help` would have to wait for its import.
 @app.command(epilog=f"{EXIT_CODES[:-1]}, 7 this node can't continue as a member.")
 def run(
-    config: Annotated[Path | None, _flag("TOML file of settings.", "FILE")] = None,
-    node_id: Annotated[int | None, _flag("Id of this node in the cluster, from 1.")] = None,
-    data_dir: Annotated[Path | None, _flag("Directory for the node's data.", "DIR")] = None,
-    host: Annotated[str | None, _flag("Address that DNS and QUIC bind. [DNS: 127.0.0.1, QUIC: all]")] = None,
+    config: Annotated[Path | None, option("FILE", "TOML file of settings.")] = None,
+    node_id: Annotated[int | None, option(help="Id of this node in the cluster, from 1.")] = None,
+    data_dir: Annotated[Path | None, option("DIR", "Directory for the node's data.")] = None,
+    host: Annotated[
+        str | None, option(help="Address that DNS and QUIC bind. [DNS: 127.0.0.1, QUIC: all]")
+    ] = None,
     cookie: Annotated[
-        str | None, _flag("The cluster secret. ASPEN_COOKIE keeps it out of the process list.")
+        str | None, option(help="The cluster secret. ASPEN_COOKIE keeps it out of the process list.")
     ] = None,
     cookie_file: Annotated[
         Path | None,
-        _flag("File with the cluster secret. Further lines are secrets that are accepted too.", "FILE"),
+        option("FILE", "File with the cluster secret. Further lines are secrets that are accepted too."),
     ] = None,
-    dns_port: Annotated[int | None, _flag("DNS port, UDP and TCP. [5300]")] = None,
+    dns_port: Annotated[int | None, option(help="DNS port, UDP and TCP. [5300]")] = None,
     http_addr: Annotated[
-        str | None, _flag("Address of the HTTP listener. [127.0.0.1:8080]", "HOST:PORT")
+        str | None, option("HOST:PORT", "Address of the HTTP listener. [127.0.0.1:8080]")
     ] = None,
     admin_addr: Annotated[
-        str | None, _flag("Address of a separate listener for the admin routes.", "HOST:PORT")
+        str | None, option("HOST:PORT", "Address of a separate listener for the admin routes.")
     ] = None,
     admin_token: Annotated[
         str | None,
-        _flag("Bearer token of the admin routes. ASPEN_ADMIN_TOKEN keeps it out of the process list."),
+        option(help="Bearer token of the admin routes. ASPEN_ADMIN_TOKEN keeps it out of the process list."),
     ] = None,
     admin_token_file: Annotated[
         Path | None,
-        _flag("File with the admin token. Further lines are tokens that are accepted too.", "FILE"),
+        option("FILE", "File with the admin token. Further lines are tokens that are accepted too."),
     ] = None,
-    quic_port: Annotated[int | None, _flag("UDP port for connections between nodes. [7300]")] = None,
+    quic_port: Annotated[int | None, option(help="UDP port for connections between nodes. [7300]")] = None,
     peers: Annotated[
         list[str] | None,
-        _flag("Another member. Repeatable, or separated by commas.", "ID@ENDPOINT[@HOST:PORT]"),
+        option("ID@ENDPOINT[@HOST:PORT]", "Another member. Repeatable, or separated by commas."),
     ] = None,
     ticket: Annotated[
         str | None,
-        _flag("Join the cluster of this ticket. ASPEN_TICKET keeps it out of the process list."),
+        option(help="Join the cluster of this ticket. ASPEN_TICKET keeps it out of the process list."),
     ] = None,
-    learner: Annotated[
-        bool, typer.Option("--learner", help="Join without a vote, as a read replica.")
-    ] = False,
+    learner: Annotated[bool, option("--learner", "Join without a vote, as a read replica.")] = False,
     auto_cluster: Annotated[
         int | None,
-        _flag("Found a cluster of this many nodes, as soon as they have found each other.", "NODES"),
+        option("NODES", "Found a cluster of this many nodes, as soon as they have found each other."),
     ] = None,
     replace_after_secs: Annotated[
-        int | None,
-        _flag("Replace voters that are silent for so long. Needs --auto-cluster.", "SECONDS"),
+        int | None, option("SECONDS", "Replace voters that are silent for so long. Needs --auto-cluster.")
     ] = None,
-    show_joining: Annotated[bool, typer.Option("--show-joining", hidden=True)] = False,
+    show_joining: Annotated[bool, option("--show-joining", hidden=True)] = False,
     init: Annotated[
-        bool,
-        typer.Option(
-            "--init", help="Found a cluster of this node and its peers, unless it is a member already."
-        ),
+        bool, option("--init", "Found a cluster of this node and its peers, unless it is a member already.")
     ] = False,
-    profile: Annotated[str | None, _flag("Timings; lan is for a fast network.", "default|lan")] = None,
-    heartbeat_interval_ms: Annotated[int | None, _flag("Time between the leader's heartbeats. [500]")] = None,
+    profile: Annotated[str | None, option("default|lan", "Timings; lan is for a fast network.")] = None,
+    heartbeat_interval_ms: Annotated[
+        int | None, option(help="Time between the leader's heartbeats. [500]")
+    ] = None,
     election_timeout_min_ms: Annotated[
-        int | None, _flag("Shortest time without a heartbeat before an election. [1500]")
+        int | None, option(help="Shortest time without a heartbeat before an election. [1500]")
     ] = None,
     election_timeout_max_ms: Annotated[
-        int | None, _flag("Longest time without a heartbeat before an election. [3000]")
+        int | None, option(help="Longest time without a heartbeat before an election. [3000]")
     ] = None,
     origin: Annotated[
         list[str] | None,
-        _flag("Domain under which the names of keys are answered. Repeatable. [aspen.test]", "NAME"),
+        option("NAME", "Domain under which the names of keys are answered. Repeatable. [aspen.test]"),
     ] = None,
     workers: Annotated[
-        int | None, _flag("UDP worker processes; with 0 the node's own process answers. [1]")
+        int | None, option(help="UDP worker processes; with 0 the node's own process answers. [1]")
     ] = None,
     relay_url: Annotated[
-        str | None, _flag("Relay to use when nodes can't reach each other directly.", "URL")
+        str | None, option("URL", "Relay to use when nodes can't reach each other directly.")
     ] = None,
     enable_dns_discovery: Annotated[
-        bool,
-        typer.Option("--enable-dns-discovery", help="Ask a DNS server for the addresses of other nodes."),
+        bool, option("--enable-dns-discovery", "Ask a DNS server for the addresses of other nodes.")
     ] = False,
     dns_discovery_url: Annotated[
         str | None,
-        _flag("That server: dns://host:port or https://host/dns-query. [https://dns.iroh.link]", "URL"),
+        option("URL", "That server: dns://host:port or https://host/dns-query. [https://dns.iroh.link]"),
     ] = None,
     enable_pkarr: Annotated[
         bool,
-        typer.Option(
-            "--enable-pkarr", help="Publish this node's address by pkarr, and look up those of other nodes."
-        ),
+        option("--enable-pkarr", "Publish this node's address by pkarr, and look up those of other nodes."),
     ] = False,
-    pkarr_relay_url: Annotated[str | None, _flag("The pkarr relay for this.", "URL")] = None,
-    disable_mdns: Annotated[bool, typer.Option("--disable-mdns", help="Don't use multicast DNS.")] = False,
-    disable_gossip: Annotated[bool, typer.Option("--disable-gossip", help="Don't use gossip.")] = False,
-    log_format: Annotated[str | None, _flag("Format of the log. [auto]", "auto|console|json")] = None,
-    log_level: Annotated[str | None, _flag("Level of the log. [info]", "debug|info|warning|error")] = None,
+    pkarr_relay_url: Annotated[str | None, option("URL", "The pkarr relay for this.")] = None,
+    disable_mdns: Annotated[bool, option("--disable-mdns", "Don't use multicast DNS.")] = False,
+    disable_gossip: Annotated[bool, option("--disable-gossip", "Don't use gossip.")] = False,
+    log_format: Annotated[str | None, option("auto|console|json", "Format of the log. [auto]")] = None,
+    log_level: Annotated[str | None, option("debug|info|warning|error", "Level of the log. [info]")] = None,
 ) -> None:
     """Run one node until Ctrl-C.
 
@@ -146,12 +135,12 @@ def flags_of(given: Mapping[str, Any]) -> dict[str, Any]:
 
     settings = option_settings()
     flags: dict[str, Any] = {}
-    for option, value in given.items():
+    for name, value in given.items():
         if isinstance(value, list | tuple):
             value = ",".join(value) or None
-        if option in settings and value is not None and value is not False:
+        if name in settings and value is not None and value is not False:
             value = str(value) if isinstance(value, Path) else value
-            flags[settings[option]] = False if option.startswith("disable_") else value
+            flags[settings[name]] = False if name.startswith("disable_") else value
     return flags
 
 
