@@ -68,27 +68,21 @@ class ClusterController(Protocol):
 
     async def init(self, request: InitRequest) -> ClusterState:
         """Found a cluster of the initial members."""
-        ...
 
     async def add_learner(self, request: AddLearnerRequest) -> ClusterState:
         """Add a member that gets the log but has no vote; for one that is a member, its new address."""
-        ...
 
     async def change_membership(self, request: ChangeMembershipRequest) -> ClusterState:
         """Make these members the voters, all at once."""
-        ...
 
     async def promote(self, node_id: int) -> ClusterState:
         """Give a learner its vote, once it has caught up."""
-        ...
 
     async def remove(self, node_id: int) -> ClusterState:
         """Take a member out of the cluster."""
-        ...
 
     async def transfer_leader(self, node_id: int) -> ClusterState:
         """Have another voter lead."""
-        ...
 
     async def current_state(self) -> ClusterState: ...
 

@@ -34,7 +34,6 @@ class Handle(Protocol):
 
     def kv_beyond(self, revision: int, /) -> Awaitable[None]:
         """Return once this member's replica has a change after `revision`."""
-        ...
 
 
 Text = str | bytes
@@ -201,9 +200,8 @@ class KvClient:
             return KvResult(result.revision, result.changed)
         found = result.outcomes[0].entry
         there = "there is no such key" if found is None else f"it was modified at {found.mod_revision}"
-        raise KeyValueStoreError.CompareFailed(
-            f"the key is not as expected: {there}", revision=result.revision
-        )
+        reason = f"the key is not as expected: {there}"
+        raise KeyValueStoreError.CompareFailed(reason, revision=result.revision)
 
     async def read(
         self, key: Text, consistency: Consistency = Consistency.CONSISTENT, *, revision: int | None = None
@@ -258,9 +256,7 @@ class KvClient:
         """Every change under `prefix` (or of `key` alone) after a revision, or from now on: the revision
         and its changes, in order, none left out. Raises `KeyValueStoreError.Compacted` if the changes
         after it are no longer known."""
-        range_ = under(octets(prefix))
-        if key is not None:
-            range_ = KvRange(octets(key), octets(key) + b"\0")
+        range_ = under(octets(prefix)) if key is None else KvRange(octets(key), octets(key) + b"\0")
         seen = self._node.kv.revision() if after is None else after
         while True:
             events = self._node.kv.events(seen, range_.has, KV_WATCH_EVENTS, KV_WATCH_BYTES)

@@ -58,9 +58,8 @@ class ZoneClient:
     def __init__(self, node: Handle) -> None:
         self._node = node
         signing = getattr(node, "zone_changes", None)  # a node has them; `Handle` doesn't ask for them
-        self._author = ZoneAuthor(
-            signing or PlainChanges(node.proposer, node.zones), Author("this process", Way.PYTHON)
-        )
+        changes = signing or PlainChanges(node.proposer, node.zones)
+        self._author = ZoneAuthor(changes, Author("this process", Way.PYTHON))
 
     async def create(self, zone: NewZone) -> ZoneResult:
         return await self._author.create(zone)

@@ -79,7 +79,7 @@ class NodeClient(NodeCalls):
         timeout = self._timeout
         if timeout_ms is not None:
             timeout = aiohttp.ClientTimeout(total=timeout_ms / 1_000, sock_connect=timeout.sock_connect)
-        async with self._sent(method, path, query, body, headers, timeout) as response:
+        async with self._sent(self._session, method, target(path, query), body, headers, timeout) as response:
             revision = response.headers.get("Aspen-Revision", "")
             return response.status, await _read_bounded(response), revision
 
@@ -114,10 +114,10 @@ class NodeClient(NodeCalls):
         """The bytes of an answer of any length, as they arrive. Raises a kind of `ClientError`:
         `ClientUnavailable` when the connection breaks or is silent for `silence_ms`."""
         silence_s = (silence_ms or CLIENT_SILENCE_MS) / 1_000
-        timeout = aiohttp.ClientTimeout(
-            total=None, sock_connect=self._timeout.sock_connect, sock_read=silence_s
-        )
-        async with self._sent("GET", path, query, None, headers, timeout, streams=True) as response:
+        timeout = aiohttp.ClientTimeout(sock_connect=self._timeout.sock_connect, sock_read=silence_s)
+        async with self._sent(
+            self._streaming, "GET", target(path, query), None, headers, timeout
+        ) as response:
             if response.status != 200:
                 raise refusal(response.status, await _read_bounded(response), False, path)
             self._streams.add(response)
@@ -161,19 +161,16 @@ class NodeClient(NodeCalls):
     @asynccontextmanager
     async def _sent(
         self,
+        session: aiohttp.ClientSession | None,
         method: str,
-        path: str,
-        query: Query | None,
+        path_and_query: str,
         body: bytes | AsyncIterable[bytes] | None,
         headers: Mapping[str, str] | None,
         times: aiohttp.ClientTimeout,
-        *,
-        streams: bool = False,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        session = self._streaming if streams else self._session
         if session is None:
             raise RuntimeError("use the client as an async context manager")
-        url = URL(str(self.base) + target(path, query), encoded=True)
+        url = URL(str(self.base) + path_and_query, encoded=True)
         all_headers = {"Accept": "*/*"}
         for name, text in (headers or {}).items():
             all_headers[name] = sendable(name, text)

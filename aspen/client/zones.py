@@ -212,9 +212,8 @@ class NodeZones:
     ) -> dict[str, Any]:
         """Undo the change with this serial or number, or else the newest; with `since`, all later ones,
         too."""
-        return await self._signing(
-            zones.UNDO, zone, body={"serial": serial, "number": number, "since": since}
-        )
+        which = {"serial": serial, "number": number, "since": since}
+        return await self._signing(zones.UNDO, zone, body=which)
 
     async def dnssec(self, zone: str) -> dict[str, Any]:
         return await self._signing(zones.DNSSEC, zone)

@@ -62,10 +62,7 @@ FROM_PROFILE: Final = -1
 
 
 TIMINGS: Final = ("heartbeat_interval_ms", "election_timeout_min_ms", "election_timeout_max_ms")
-_TIMINGS: Final = {
-    Profile.DEFAULT: (500, 1_500, 3_000),
-    Profile.LAN: (50, 150, 300),
-}
+_TIMINGS: Final = {Profile.DEFAULT: (500, 1_500, 3_000), Profile.LAN: (50, 150, 300)}
 
 
 class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
@@ -280,9 +277,7 @@ _BASE64URL: Final = re.compile(r"[A-Za-z0-9_-]+={0,2}")
 
 def check(config: ClusterBootstrapConfig, given: frozenset[str] = frozenset()) -> list[str]:
     """Raise `ConfigError` with all unusable settings. Returns the warnings."""
-    problems = list(_type_errors(config))
-    if not problems:  # of the right types: look at what they say
-        problems = list(_value_errors(config))
+    problems = list(_type_errors(config)) or list(_value_errors(config))  # which relies on the types
     if problems:
         raise ConfigError(*by_setting(problems))
     return [*_warnings(config), *_without_effect(config, given)]
@@ -345,7 +340,9 @@ def _value_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
     dns = config.dns_server
     for setting, networks in (("rrl_exempt", dns.rrl_exempt), ("query_acl", dns.query_acl)):
         for network in networks:
-            if not _is_network(network):
+            try:
+                ip_network(network, strict=False)
+            except ValueError:
                 given = shown(network)
                 yield f"dns_server.{setting}: {given} is not an address or a network such as 192.0.2.0/24"
     for setting, text in (("nsid", dns.nsid), ("identity", dns.identity), ("version", dns.version)):
@@ -395,14 +392,6 @@ def _secret_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
         yield "admin_token_accepted needs an admin_token"
     if any(not token.strip() for token in config.admin_token_accepted):
         yield "admin_token_accepted: one of them is empty"
-
-
-def _is_network(text: str) -> bool:
-    try:
-        ip_network(text, strict=False)
-    except ValueError:
-        return False
-    return True
 
 
 def _address_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
@@ -538,12 +527,10 @@ def _warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
             yield (
                 'a proxy on this machine shares its port with admin routes: set admin_addr = "127.0.0.1:8081"'
             )
-    for setting, tokens in (
-        ("admin_token", [config.admin_token] if config.admin_token else []),
-        ("admin_token_accepted", config.admin_token_accepted),
-    ):
-        if any(len(token) < TOKEN_SHORT_CHARS for token in tokens):
-            yield f"{setting} is shorter than {TOKEN_SHORT_CHARS} characters"
+    if config.admin_token and len(config.admin_token) < TOKEN_SHORT_CHARS:
+        yield f"admin_token is shorter than {TOKEN_SHORT_CHARS} characters"
+    if any(len(token) < TOKEN_SHORT_CHARS for token in config.admin_token_accepted):
+        yield f"admin_token_accepted is shorter than {TOKEN_SHORT_CHARS} characters"
     for setting in ("cookie_file", "admin_token_file"):
         file = getattr(config, setting)
         if file is not None and (command := against_readers(Path(file), config.data_path)):

@@ -61,8 +61,10 @@ def read_joined(data_dir: Path) -> Joined | None:
 
 def write_joined(data_dir: Path, joined: Joined) -> None:
     """The file is on disk when this returns. Raises `OSError`."""
-    settings = (f"{name} = {_toml(getattr(joined, name))}\n" for name in joined.__struct_fields__)
-    replace_file(data_dir / JOINED_FILE, (_HEADER + "".join(settings)).encode())
+    values = msgspec.structs.asdict(joined)
+    text = "".join(f"{name} = {json.dumps(value, ensure_ascii=False)}\n" for name, value in values.items())
+    text = text.replace("\x7f", "\\u007f")  # the one difference between JSON's strings and TOML's
+    replace_file(data_dir / JOINED_FILE, (_HEADER + text).encode())
 
 
 def with_joined(config: ClusterBootstrapConfig) -> ClusterBootstrapConfig:
@@ -94,8 +96,3 @@ def _agrees(text: str, joined: Joined, *, founding: bool) -> bool:
     if joined.init or (founding and (peer.node_id in agreed or peer.endpoint_id in agreed.values())):
         return agreed.get(peer.node_id) == peer.endpoint_id
     return True
-
-
-def _toml(value: object) -> str:
-    """A value in TOML. JSON's strings are the same except for one character."""
-    return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")

@@ -27,7 +27,7 @@ def apply_security_defaults(config: ClusterBootstrapConfig) -> dict[str, str]:
     return {"iroh.enable_raft_auth": f"iroh.enable_raft_auth = false is overruled: {why}"}
 
 
-def security_report(config: ClusterBootstrapConfig, origin: Origin = lambda path: "") -> dict[str, str]:
+def security_report(config: ClusterBootstrapConfig, origin: Origin) -> dict[str, str]:
     """Topic → description, for people."""
     return {
         "peers": _peers(config),
@@ -50,22 +50,21 @@ def _peers(config: ClusterBootstrapConfig) -> str:
 
 def _trust(config: ClusterBootstrapConfig, origin: Origin) -> str:
     if not config.cookie:
-        return "no cluster secret yet: " + (
-            "the signed ticket contains it" if config.ticket else "set ASPEN_COOKIE"
-        )
+        source = "the signed ticket contains it" if config.ticket else "set ASPEN_COOKIE"
+        return f"no cluster secret yet: {source}"
     if config.cookie_file is not None:
         source = f"in the file {config.cookie_file}"
     elif "flag" in origin("cookie"):
         source = "given by --cookie, which every process on this machine can see"
     else:
-        source = f"from {origin('cookie') or 'the program'}"
+        source = f"from {origin('cookie')}"
     also = len(config.all_cookies) - 1
     return f"cluster secret {source}" + (f"; {also} more accepted from other nodes" if also else "")
 
 
 def _identity(config: ClusterBootstrapConfig, origin: Origin) -> str:
     if config.iroh.secret_key is not None:
-        return f"iroh.secret_key from {origin('iroh.secret_key') or 'the program'}"
+        return f"iroh.secret_key from {origin('iroh.secret_key')}"
     file = config.data_path / "identity.key"
     return f"{file}, {'readable' if file.exists() else 'which will be created, readable'} only by its owner"
 

@@ -192,10 +192,8 @@ def _disagreements(layer: Layer, spellings: frozenset[str]) -> Iterator[tuple[st
     first, *others = sorted(spellings & layer.keys())
     for other in others:
         if layer[first][0] != layer[other][0]:
-            yield (
-                first,
-                f"{layer[other][1]}: {first} and {other} are the same setting, but have different values",
-            )
+            source = layer[other][1]
+            yield first, f"{source}: {first} and {other} are the same setting, but have different values"
             del layer[other]
 
 

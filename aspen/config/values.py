@@ -37,18 +37,13 @@ def shortened(text: str, limit: int = limits.CONFIG_SHOWN_CHARS) -> str:
 
 
 def by_setting(problems: Iterable[str]) -> Iterator[str]:
-    """The problems. Of many that concern the same setting, only the first ones and the number of the
-    others."""
-    for setting, group in groupby(problems, _setting):
+    """The problems, each of which begins with its setting. Of many that concern the same one, only the first
+    ones and the number of the others."""
+    for setting, group in groupby(problems, lambda problem: _SETTING_END.split(problem, maxsplit=1)[0]):
         of_setting = list(group)
         yield from of_setting[: limits.CONFIG_LIKE_NAMED]
         if len(of_setting) > limits.CONFIG_LIKE_NAMED:
             yield f"{setting}: {len(of_setting) - limits.CONFIG_LIKE_NAMED} more problems like these"
-
-
-def _setting(problem: str) -> str:
-    """A problem begins with its setting."""
-    return _SETTING_END.split(problem, maxsplit=1)[0]
 
 
 SECRET_SETTINGS: Final = frozenset(
@@ -101,11 +96,9 @@ def types_of(struct: type[msgspec.Struct], prefix: str = "") -> dict[str, Any]:
     types: dict[str, Any] = {}
     for name, hint in get_type_hints(struct, include_extras=True).items():
         members = get_args(hint) if get_origin(hint) is not Annotated else ()
-        nested = next(
-            (t for t in (hint, *members) if isinstance(t, type) and issubclass(t, msgspec.Struct)), None
-        )
-        if nested is not None:
-            types |= types_of(nested, f"{prefix}{name}.")
+        nested = [t for t in (hint, *members) if isinstance(t, type) and issubclass(t, msgspec.Struct)]
+        if nested:
+            types |= types_of(nested[0], f"{prefix}{name}.")
         else:
             types[prefix + name] = str | None if prefix + name == "data_dir" else hint
     return types
