@@ -1,7 +1,8 @@
 """Functions as commands of typer, with options that several commands share.
 
 A parameter whose class is a kind of `Options` stands for the options that its constructor takes. What a
-command raises is `reported`.
+command raises is `reported`. A command that is `async def` runs without an event loop: it may wait only for
+`Nodes.kv`.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ _PLAIN: Final[dict[str, Any]] = {
     "pretty_exceptions_enable": False,  # a traceback with local variables could show a secret
 }
 
-F = TypeVar("F", bound=Callable[..., None])
+F = TypeVar("F", bound=Callable[..., object])
 
 
 def option(usage: str = "", help: str | None = None, **settings: Any) -> Any:
@@ -94,7 +95,7 @@ class _Commands(Mapping[str, Any]):
 
 
 def command_of(
-    function: Callable[..., None], name: str | None = None, *, example: str = "", **settings: Any
+    function: Callable[..., object], name: str | None = None, *, example: str = "", **settings: Any
 ) -> Any:
     """The function as a command that can be run. --help ends with the example and exit codes; typer has the
     other settings."""
@@ -108,7 +109,7 @@ def command_of(
     return typer.main.get_command(alone)
 
 
-def _with_options(function: Callable[..., None]) -> Callable[..., None]:
+def _with_options(function: Callable[..., object]) -> Callable[..., None]:
     """The function as typer takes it: with the options that its `Options` stand for, after its own."""
     signature = inspect.signature(function, eval_str=True)
     own: list[inspect.Parameter] = []
@@ -125,7 +126,10 @@ def _with_options(function: Callable[..., None]) -> Callable[..., None]:
                 name: signature.parameters[name].annotation(**{each: given.pop(each) for each in options})
                 for name, options in shared.items()
             }
-            function(**made, **given)
+            if inspect.isawaitable(call := function(**made, **given)):
+                from aspen.client.plain import finish
+
+                finish(call)
 
     parameters = [*own, *(each for options in shared.values() for each in options.values())]
     keyword = inspect.Parameter.KEYWORD_ONLY

@@ -12,8 +12,9 @@ import json
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext
+from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeVar
+from typing import IO, TYPE_CHECKING, Annotated, Any, Literal, TypeVar
 
 import typer
 
@@ -21,7 +22,6 @@ from aspen.cli.command import Options, option
 from aspen.cli.failures import reported
 from aspen.cli.table import print_table as print_table
 from aspen.cli.table import printable as printable
-from aspen.cli.table import text_or_escaped as text_or_escaped
 from aspen.errors import AspenError, ClientUnavailable, InputError
 from aspen.reading import decode_text
 
@@ -32,7 +32,6 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 C = TypeVar("C", bound="NodeCalls")
-
 
 DEFAULT_ADDR = "http://127.0.0.1:8080"
 
@@ -122,13 +121,14 @@ class Nodes(Output):
 
         return NodeZones(client)
 
-    def ask_kv(self, action: Callable[[KvCalls], Awaitable[T]]) -> T:
-        """Run `action` with a client of all nodes. A request that one node didn't carry out goes to the next;
-        a write of unknown outcome does so only under an idempotency key."""
-        from aspen.client.plain import PlainCluster, PlainNode, finish
+    @cached_property
+    def kv(self) -> KvCalls:
+        """A client of all nodes. A request that one node didn't carry out goes to the next; a write of
+        unknown outcome does so only under an idempotency key."""
+        from aspen.client.plain import PlainCluster, PlainNode
 
         nodes = [PlainNode(addr, token=self.token) for addr in self.addrs]
-        return finish(action(nodes[0] if len(nodes) == 1 else PlainCluster(nodes)))
+        return nodes[0] if len(nodes) == 1 else PlainCluster(nodes)
 
     def talk(self, action: Callable[[NodeClient], Awaitable[T]]) -> T:
         """`ask` for an action that needs streams or an event loop, which take longer to start."""
@@ -142,7 +142,7 @@ class Nodes(Output):
         return self.talk(lambda client: action(self._zones(client)))
 
     def talk_kv(self, action: Callable[[KvCalls], Awaitable[T]]) -> T:
-        """`ask_kv` for such an action."""
+        """Run such an action with a client like `kv`."""
         import asyncio
 
         from aspen.client import Client, NodeClient
@@ -187,6 +187,14 @@ def input_text(limit: int) -> str:
         raise InputError("standard input is not UTF-8 text") from None
 
 
+@contextmanager
+def writing(file: str) -> Iterator[IO[bytes]]:
+    """The file to write results to; `-` is standard output."""
+    with nullcontext(sys.stdout.buffer) if file == "-" else open(file, "wb") as out:
+        yield out
+        out.flush()
+
+
 def json_text(value: Any) -> str:
     """JSON on one line. Characters that standard output can't encode are escaped."""
     is_utf8 = (sys.stdout.encoding or "").lower() == "utf-8"
@@ -215,17 +223,6 @@ class JsonList:
         print(f"{self._before.removeprefix(', ')}]{rest}}}")
 
 
-def json_bytes(name: str, data: bytes) -> dict[str, str | None]:
-    """Bytes for programs: `name` has them as text (null if they aren't UTF-8), `name`_base64 always."""
-    import base64
-
-    try:
-        text: str | None = data.decode()
-    except UnicodeDecodeError:
-        text = None
-    return {name: text, f"{name}_base64": base64.b64encode(data).decode()}
-
-
 Advance = Callable[[int, int], None]
 """Called with the new progress, and with the number of things that are done in total."""
 
@@ -242,8 +239,4 @@ def progress(what: str, total: int | None) -> Iterator[Advance]:
     columns = (BarColumn(), TextColumn("{task.description}"), TimeRemainingColumn())
     with Progress(*columns, console=Console(stderr=True)) as bar:
         task = bar.add_task(f"{what} 0", total=total)
-
-        def advance(more: int, done: int) -> None:
-            bar.update(task, advance=more, description=f"{what} {done}")
-
-        yield advance
+        yield lambda more, done: bar.update(task, advance=more, description=f"{what} {done}")

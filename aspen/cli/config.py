@@ -50,11 +50,8 @@ def check(file: ConfigFile, output: Output, origin: Origin = False) -> None:
     Exits 2 if a node would refuse it. The node id and the cluster secret may be missing, because they are
     often given only at the start; the command then says that they are still needed.
     """
-    from aspen.cli.node.installed import unit_of
-
     problems: Problems = []
-    unit = unit_of(file.path)
-    loaded, overruled = load(file.path, unit, problems)
+    loaded, overruled, unit = load(file.path, problems)
     missing, warnings, security = checked(loaded, problems)
     warnings = [*warnings, *overruled]
     rows = _rows(loaded, everything=origin)
@@ -79,22 +76,19 @@ def check(file: ConfigFile, output: Output, origin: Origin = False) -> None:
 @app.command()
 def show(file: ConfigFile, output: Output, origin: Origin = False) -> None:
     """Show all settings as a node would use them, without secrets. They are not checked."""
-    from aspen.cli.node.installed import unit_of
-
-    loaded, _ = load(file.path, unit_of(file.path))
+    loaded, _overruled, _unit = load(file.path)
     rows = _rows(loaded, everything=True)
     output.show(_document(rows), lambda: _print_settings(rows, with_origin=origin))
 
 
-def load(
-    file: Path | None, unit: Unit | None, problems: Problems | None = None
-) -> tuple[LoadedConfig, list[str]]:
-    """The configuration as a node would use it, and warnings about settings that were overruled. For
-    `problems` see `load_config`."""
-    from aspen.cli.node.installed import as_node_of
+def load(file: Path | None, problems: Problems | None = None) -> tuple[LoadedConfig, list[str], Unit | None]:
+    """The configuration as a node would use it, warnings about settings that were overruled, and the unit
+    that starts the node. For `problems` see `load_config`."""
+    from aspen.cli.node.installed import as_node_of, unit_of
     from aspen.config.security import apply_security_defaults
     from aspen.config.sources import NODE_DEFAULTS, load_config
 
+    unit = unit_of(file)
     absolute = file.absolute() if file is not None and unit is not None else file
     with as_node_of(unit):
         loaded = load_config(
@@ -107,7 +101,7 @@ def load(
     overruled = apply_security_defaults(loaded.config)
     for path in overruled:
         loaded.sources[path] += " (overruled)"
-    return loaded, list(overruled.values())
+    return loaded, list(overruled.values()), unit
 
 
 def checked(loaded: LoadedConfig, problems: Problems) -> tuple[list[str], list[str], Mapping[str, str]]:

@@ -78,10 +78,9 @@ def _ask(where: tuple[str, int], name: str, rrtype: str, tcp: bool) -> ShownRepl
     qtype = {"ANY": 255, "IXFR": 251, "AXFR": 252}.get(rrtype.upper()) or type_number(rrtype)
     message_id = secrets.randbits(16)
     query = build_query(message_id, parse_name(name, b"\0"), qtype)
-    reply = None if tcp else _by_datagram(where, query, message_id)
-    if reply is None or reply.truncated:
-        reply = _by_stream(where, query)
-    return reply
+    if not tcp and not (reply := _by_datagram(where, query, message_id)).truncated:
+        return reply
+    return _by_stream(where, query)
 
 
 def _by_datagram(where: tuple[str, int], query: bytes, message_id: int) -> ShownReply:

@@ -12,40 +12,35 @@ import math
 import os
 import sys
 import time
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
-from functools import partial
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AbstractContextManager, nullcontext
 from itertools import islice
-from typing import IO, TYPE_CHECKING, Annotated, Any, Final, NamedTuple
-
-import typer
+from typing import IO, TYPE_CHECKING, Annotated, Any, Final
 
 from aspen import limits
 from aspen.cli.command import Group, argument, option
-from aspen.cli.common import (
-    Consistency,
-    JsonList,
-    Nodes,
-    json_bytes,
-    json_text,
-    print_json,
-    print_table,
-    progress,
-    text_or_escaped,
-)
+from aspen.cli.common import Consistency, JsonList, Nodes, json_text, print_json, progress, writing
 from aspen.cli.failures import Exit
+from aspen.cli.table import print_table, shortened, text_or_escaped
 from aspen.errors import InputError
 
 if TYPE_CHECKING:
     from aspen.client.calls import KvCalls
-    from aspen.kv_types import Change, Changes, KvEntry, KvScan, LeaseInfo, TxnResult
-
-_SHOWN_CHARS: Final = 120  # of a value, in a table
+    from aspen.kv_types import Change, Changes, KvEntry, LeaseInfo
 
 
 def input_bytes(text: str) -> bytes:
     """The bytes of an argument; `-` reads standard input."""
     return sys.stdin.buffer.read(limits.KV_VALUE_BYTES + 1) if text == "-" else os.fsencode(text)
+
+
+def json_bytes(name: str, data: bytes) -> dict[str, str | None]:
+    """Bytes for programs: `name` has them as text (null if they aren't UTF-8), `name`_base64 always."""
+    try:
+        text: str | None = data.decode()
+    except UnicodeDecodeError:
+        text = None
+    return {name: text, f"{name}_base64": base64.b64encode(data).decode()}
 
 
 def entry_json(entry: KvEntry | Change) -> dict[str, Any]:
@@ -79,10 +74,6 @@ def _encoded(text: Any, name: str) -> bytes:
         raise InputError(f"{name} is not text: {shortened(repr(text))}") from None
 
 
-def shortened(text: str) -> str:
-    return text if len(text) <= _SHOWN_CHARS else text[: _SHOWN_CHARS - 1] + "…"
-
-
 # --- exported files -----------------------------------------------------------------------------
 
 _FIELDS: Final = frozenset({"key", "key_base64", "value", "value_base64", "ttl"})
@@ -95,25 +86,9 @@ _FORM: Final = (
 )
 
 
-class ImportBatch(NamedTuple):
-    """The keys that one command sets."""
-
-    pairs: list[tuple[bytes, bytes]]
-    ttl_ms: int
-    octets: int
-    """Length of their lines in the file."""
-
-
-def line_of(key: bytes, value: bytes, ttl_s: int = 0) -> bytes:
-    """A key as a line, with every byte in base64 too: programs read the same fields in each line."""
-    item: dict[str, Any] = {**json_bytes("key", key), **json_bytes("value", value)}
-    if ttl_s:
-        item["ttl"] = ttl_s
-    return json.dumps(item, ensure_ascii=False).encode() + b"\n"
-
-
-def batches(source: IO[bytes]) -> Iterator[ImportBatch]:
-    """The keys of a file. Raises `InputError` that names the line."""
+def batches(source: IO[bytes]) -> Iterator[tuple[dict[bytes, bytes], int, int]]:
+    """The keys of a file that one command sets, their time to live, and the length of their lines. Raises
+    `InputError` that names the line."""
     pairs: dict[bytes, bytes] = {}
     size = octets = batch_ttl_ms = 0
     lines = iter(lambda: source.readline(limits.KV_JSON_BYTES + 1), b"")  # none much beyond its limit
@@ -127,13 +102,13 @@ def batches(source: IO[bytes]) -> Iterator[ImportBatch]:
             raise InputError(f"line {number}: {error}") from None
         full = len(pairs) == limits.KV_BATCH_KEYS or size + len(key) + len(value) > limits.KV_IMPORT_BYTES
         if pairs and (full or ttl_ms != batch_ttl_ms):
-            yield ImportBatch(list(pairs.items()), batch_ttl_ms, octets - len(line))
+            yield pairs, batch_ttl_ms, octets - len(line)
             pairs, size, octets = {}, 0, len(line)
         pairs[key] = value
         batch_ttl_ms = ttl_ms
         size += len(key) + len(value)
     if pairs:
-        yield ImportBatch(list(pairs.items()), batch_ttl_ms, octets)
+        yield pairs, batch_ttl_ms, octets
 
 
 def _read(line: bytes) -> tuple[bytes, bytes, int]:
@@ -152,17 +127,13 @@ def _read(line: bytes) -> tuple[bytes, bytes, int]:
         raise InputError(str(error)) from None
     if not isinstance(item, dict):
         raise InputError(f"not an object; {_FORM}")
-    _check_fields(item)
-    return json_to_bytes(item, "key"), json_to_bytes(item, "value"), _ttl_ms(item.get("ttl", 0))
-
-
-def _check_fields(item: dict[str, Any]) -> None:
-    """An unknown field may change what the line means: in files of Consul and etcd, `value` is base64."""
+    # An unknown field may change what the line means: in files of Consul and etcd, `value` is base64.
     known = _FIELDS | _IGNORED if "key_base64" in item else _FIELDS
     if unknown := sorted(item.keys() - known):
         raise InputError(f"unknown field {shortened(unknown[0])!r}; {_FORM}")
     if item.get("lease"):
         raise InputError("the lease it was under can't be imported: write ttl, in seconds, in place of lease")
+    return json_to_bytes(item, "key"), json_to_bytes(item, "value"), _ttl_ms(item.get("ttl", 0))
 
 
 def _ttl_ms(ttl_s: Any) -> int:
@@ -189,7 +160,7 @@ IfRevision = Annotated[
 
 
 @app.command()
-def get(
+async def get(
     nodes: Nodes,
     key: Key,
     output: Annotated[
@@ -199,9 +170,9 @@ def get(
     consistency: Consistency = "consistent",
 ) -> None:
     """Print the value of KEY. Exits 3 if there is none."""
-    entry = nodes.ask_kv(lambda client: client.kv_get(os.fsencode(key), consistency, revision=revision))
+    entry = await nodes.kv.kv_get(os.fsencode(key), consistency, revision=revision)
     if output is not None:
-        with _writing(output) as out:
+        with writing(output) as out:
             out.write(entry.value)
     elif nodes.as_json:
         print_json(entry_json(entry))
@@ -211,7 +182,7 @@ def get(
 
 
 @app.command()
-def put(
+async def put(
     nodes: Nodes,
     key: Key,
     value: Value,
@@ -229,22 +200,15 @@ def put(
     once: Once = None,
 ) -> None:
     """Set KEY to VALUE; returns once a quorum has it on disk."""
-    data = input_bytes(value)
-    written = nodes.ask_kv(
-        lambda client: client.kv_put(
-            os.fsencode(key),
-            data,
-            lease=lease,
-            ttl_ms=round(ttl * 1_000),
-            if_mod_revision=if_revision,
-            once=once,
-        )
+    data, ttl_ms = input_bytes(value), round(ttl * 1_000)
+    written = await nodes.kv.kv_put(
+        os.fsencode(key), data, lease=lease, ttl_ms=ttl_ms, if_mod_revision=if_revision, once=once
     )
     _show_write(nodes, key, f"stored at revision {written.revision}", revision=written.revision)
 
 
 @app.command()
-def cas(
+async def cas(
     nodes: Nodes,
     key: Key,
     expected: Annotated[str, argument("EXPECTED", "The value that must be there.")],
@@ -256,26 +220,24 @@ def cas(
     For a key that must not exist yet, use `put --if-revision 0`.
     """
     data = input_bytes(value)
-    written = nodes.ask_kv(
-        lambda client: client.kv_put(os.fsencode(key), data, if_value=os.fsencode(expected), once=once)
-    )
+    written = await nodes.kv.kv_put(os.fsencode(key), data, if_value=os.fsencode(expected), once=once)
     _show_write(nodes, key, f"swapped at revision {written.revision}", revision=written.revision)
 
 
 @app.command()
-def incr(
+async def incr(
     nodes: Nodes,
     key: Key,
     delta: Annotated[int, argument("DELTA", "What to add; write -1 as -- -1.")] = 1,
     once: Once = None,
 ) -> None:
     """Add to the number that KEY holds, and print the sum. A key that doesn't exist counts as 0."""
-    sum_ = nodes.ask_kv(lambda client: client.kv_increment(os.fsencode(key), delta, once=once))
+    sum_ = await nodes.kv.kv_increment(os.fsencode(key), delta, once=once)
     _show_write(nodes, key, str(sum_.value), value=sum_.value, revision=sum_.revision)
 
 
 @app.command()
-def delete(
+async def delete(
     nodes: Nodes,
     key: Annotated[str, argument("KEY", "The key; with --prefix, what keys begin with.")],
     prefix: Annotated[bool, option("--prefix", "Delete every key that begins with KEY.")] = False,
@@ -289,13 +251,10 @@ def delete(
         raise InputError("every key begins with an empty prefix: add --all to delete all keys")
     if prefix and once is not None:
         raise InputError("--once is for one key: a prefix may need several commands")
-    written = nodes.ask_kv(
-        lambda client: (
-            client.kv_delete_prefix(octets)
-            if prefix
-            else client.kv_delete(octets, if_mod_revision=if_revision, once=once)
-        )
-    )
+    if prefix:
+        written = await nodes.kv.kv_delete_prefix(octets)
+    else:
+        written = await nodes.kv.kv_delete(octets, if_mod_revision=if_revision, once=once)
     what = f"deleted {written.changed} keys by revision" if prefix else "deleted at revision"
     _show_write(nodes, key, f"{what} {written.revision}", revision=written.revision, deleted=written.changed)
 
@@ -305,7 +264,7 @@ def _show_write(nodes: Nodes, key: str, text: str, **numbers: int) -> None:
 
 
 @app.command()
-def scan(
+async def scan(
     nodes: Nodes,
     beginning: Annotated[str, argument("PREFIX", "Only keys that begin with this.")] = "",
     prefix: Annotated[str, option(help="Another way to name PREFIX.")] = "",
@@ -323,47 +282,40 @@ def scan(
     consistency: Consistency = "consistent",
 ) -> None:
     """List keys and values, in the order of the keys. With --all, they are all of one revision."""
-
     document = JsonList("entries")
     rows: list[tuple[str, str, str]] = []
-
-    async def action(client: KvCalls) -> tuple[KvScan, int]:
-        counted = 0
-        page = await client.kv_scan(
-            os.fsencode(beginning or prefix),
-            start=None if start is None else os.fsencode(start),
-            end=None if end is None else os.fsencode(end),
-            after=None if after is None else os.fsencode(after),
-            limit=None if count else limit,
-            revision=revision,
-            keys_only=keys_only,
-            count_only=count,
-            descending=descending,
-            consistency=consistency,
-        )
-        while True:
-            counted += page.count
-            if nodes.as_json and not count:
-                document.add(map(entry_json, page.entries))
-            else:
-                rows.extend(map(_row, page.entries))
-            if not ((every or count) and page.more and page.cursor):
-                return page, counted
-            if len(rows) >= limits.TABLE_SLICE_ROWS:  # prints the first lines early
-                print_table(None, _COLUMNS, rows)
-                rows.clear()
-            page = await client.kv_scan(
-                cursor=page.cursor, limit=None if count else limit, consistency=consistency
-            )
-
-    last, counted = nodes.ask_kv(action)
+    counted, most = 0, None if count else limit
+    page = await nodes.kv.kv_scan(
+        os.fsencode(beginning or prefix),
+        start=None if start is None else os.fsencode(start),
+        end=None if end is None else os.fsencode(end),
+        after=None if after is None else os.fsencode(after),
+        limit=most,
+        revision=revision,
+        keys_only=keys_only,
+        count_only=count,
+        descending=descending,
+        consistency=consistency,
+    )
+    while True:
+        counted += page.count
+        if nodes.as_json and not count:
+            document.add(map(entry_json, page.entries))
+        else:
+            rows.extend(map(_row, page.entries))
+        if not ((every or count) and page.more and page.cursor):
+            break
+        if len(rows) >= limits.TABLE_SLICE_ROWS:  # prints the first lines early
+            print_table(None, _COLUMNS, rows)
+            rows.clear()
+        page = await nodes.kv.kv_scan(cursor=page.cursor, limit=most, consistency=consistency)
     if count:
-        nodes.show({"count": counted, "revision": last.revision}, counted)
+        nodes.show({"count": counted, "revision": page.revision}, counted)
     elif nodes.as_json:
-        document.end(more=last.more, revision=last.revision)
+        document.end(more=page.more, revision=page.revision)
     else:
         print_table(None, _COLUMNS, rows)
-        if last.more:
+        if page.more:
             print("There are more: --all lists every key, --limit and --after a part of them.")
 
 
@@ -378,7 +330,7 @@ File = Annotated[str, argument("FILE|-", "A file of JSON lines; - is the standar
 
 
 @app.command()
-def txn(
+async def txn(
     nodes: Nodes,
     file: Annotated[str, argument("FILE|-", "The transaction as JSON; - reads standard input.")] = "-",
     once: Annotated[str | None, option("ID", "Idempotency key.")] = None,
@@ -393,12 +345,7 @@ def txn(
     Keys and values are text here, or key_base64 and value_base64; numbers are compared as in
     {"key": "a", "is": ">", "version": 3}, existence as in {"key": "a", "exists": false}.
     """
-
-    async def action(client: KvCalls) -> TxnResult:
-        parts = _read_txn(file)
-        return await client.kv_txn(parts["compare"], parts["success"], parts["failure"], once=once)
-
-    result = nodes.ask_kv(action)
+    result = await nodes.kv.kv_txn(*_read_txn(file), once=once)
     shown: list[dict[str, Any]] = []
     lines = [f"{'succeeded' if result.succeeded else 'failed'} at revision {result.revision}"]
     for outcome in result.results:
@@ -409,45 +356,46 @@ def txn(
         else:
             shown.append({"op": outcome.op, "changed": outcome.changed})
             lines.append(f"  {outcome.op}: {outcome.changed} changed")
-    nodes.show(
-        {"succeeded": result.succeeded, "revision": result.revision, "results": shown}, "\n".join(lines)
-    )
+    document = {"succeeded": result.succeeded, "revision": result.revision, "results": shown}
+    nodes.show(document, "\n".join(lines))
     if not result.succeeded:
         raise SystemExit(Exit.COMPARE_FAILED)
 
 
-def _read_txn(file: str) -> dict[str, list[dict[str, Any]]]:
+_PARTS: Final = ("compare", "success", "failure")
+
+
+def _read_txn(file: str) -> list[list[dict[str, Any]]]:
     with _reading(file) as source:
         data = source.read(limits.KV_JSON_BYTES + 1)
-        if len(data) > limits.KV_JSON_BYTES:
-            raise InputError(f"the transaction is longer than {limits.KV_JSON_BYTES} bytes")
-        try:
-            given = json.loads(data)
-        except RecursionError:
-            raise InputError("the transaction is nested too deeply") from None
-        except UnicodeDecodeError:
-            raise InputError("the transaction is not JSON: it is not UTF-8 text") from None
-        except ValueError as error:
-            raise InputError(f"the transaction is not JSON: {error}") from None
-    if not isinstance(given, dict) or given.keys() - {"compare", "success", "failure"}:
+    if len(data) > limits.KV_JSON_BYTES:
+        raise InputError(f"the transaction is longer than {limits.KV_JSON_BYTES} bytes")
+    try:
+        given = json.loads(data)
+    except RecursionError:
+        raise InputError("the transaction is nested too deeply") from None
+    except UnicodeDecodeError:
+        raise InputError("the transaction is not JSON: it is not UTF-8 text") from None
+    except ValueError as error:
+        raise InputError(f"the transaction is not JSON: {error}") from None
+    if not isinstance(given, dict) or given.keys() - _PARTS:
         raise InputError("a transaction has compare, success and failure, and nothing else")
-    parts: dict[str, list[dict[str, Any]]] = {}
-    for part in ("compare", "success", "failure"):
-        parts[part] = []
-        items = given.get(part, [])
-        if not isinstance(items, list):
-            raise InputError(f"{part} is not a list")
-        for item in items:
-            if not isinstance(item, dict):
-                raise InputError(f"an item of {part} is not an object")
-            if any(isinstance(value, dict | list) for value in item.values()):
-                raise InputError(f"an item of {part} holds a list or an object")
-            read = {name: given_ for name, given_ in item.items() if not name.endswith("_base64")}
-            read["key"] = json_to_bytes(item, "key")
-            if "value" in item or "value_base64" in item:
-                read["value"] = json_to_bytes(item, "value")
-            parts[part].append(read)
-    return parts
+    return [list(_items(part, given.get(part, []))) for part in _PARTS]
+
+
+def _items(part: str, items: object) -> Iterator[dict[str, Any]]:
+    if not isinstance(items, list):
+        raise InputError(f"{part} is not a list")
+    for item in items:
+        if not isinstance(item, dict):
+            raise InputError(f"an item of {part} is not an object")
+        if any(isinstance(value, dict | list) for value in item.values()):
+            raise InputError(f"an item of {part} holds a list or an object")
+        read = {name: value for name, value in item.items() if not name.endswith("_base64")}
+        read["key"] = json_to_bytes(item, "key")
+        if "value" in item or "value_base64" in item:
+            read["value"] = json_to_bytes(item, "value")
+        yield read
 
 
 @app.command()
@@ -497,14 +445,12 @@ def import_(nodes: Nodes, file: File) -> None:
 
     async def action(client: KvCalls) -> int:
         done = 0
-        with (
-            _reading(file) as source,
-            progress("imported", None if file == "-" else os.stat(file).st_size) as advance,
-        ):
-            for batch in batches(source):
-                await client.kv_batch(batch.pairs, ttl_ms=batch.ttl_ms)
-                done += len(batch.pairs)
-                advance(batch.octets, done)
+        size = None if file == "-" else os.stat(file).st_size
+        with _reading(file) as source, progress("imported", size) as advance:
+            for pairs, ttl_ms, octets in batches(source):
+                await client.kv_batch(pairs.items(), ttl_ms=ttl_ms)
+                done += len(pairs)
+                advance(octets, done)
         return done
 
     done = nodes.talk_kv(action)
@@ -527,14 +473,16 @@ def export(
         left_s: dict[int, int] = {}
         total = (await client.kv_scan(os.fsencode(prefix), count_only=True, limit=None)).count
         page = await client.kv_scan(os.fsencode(prefix), limit=limits.KV_SCAN_DEFAULT)
-        with _writing(file) as out, progress("exported", total) as advance:
+        with writing(file) as out, progress("exported", total) as advance:
             while True:
                 for entry in page.entries:
                     if entry.lease and not left_s:
-                        left_s = await _seconds_left(client)
-                    # A missing lease has ended since, and its keys with it.
-                    ttl_s = left_s.get(entry.lease, 1) if entry.lease else 0
-                    out.write(line_of(entry.key, entry.value, ttl_s))
+                        async for lease in _leases(client):
+                            left_s[lease.lease] = max(1, math.ceil(lease.remaining_ms / 1_000))
+                    item: dict[str, Any] = json_bytes("key", entry.key) | json_bytes("value", entry.value)
+                    if entry.lease:  # a missing one has ended since, and its keys with it
+                        item["ttl"] = left_s.get(entry.lease, 1)
+                    out.write(json.dumps(item, ensure_ascii=False).encode() + b"\n")
                 done += len(page.entries)
                 advance(len(page.entries), done)
                 if page.cursor is None:
@@ -546,118 +494,82 @@ def export(
         nodes.show({"exported": done}, f"exported {done} keys")
 
 
-async def _seconds_left(client: KvCalls) -> dict[int, int]:
-    """Lease → seconds left."""
-    left_s: dict[int, int] = {}
-    last = 0
-    while True:
-        page = await client.leases(after=last)
-        left_s |= {lease.lease: max(1, math.ceil(lease.remaining_ms / 1_000)) for lease in page.leases}
-        if not page.more:
-            return left_s
-        last = page.leases[-1].lease
-
-
 def _reading(file: str) -> AbstractContextManager[IO[bytes]]:
     return nullcontext(sys.stdin.buffer) if file == "-" else open(file, "rb")
 
 
-@contextmanager
-def _writing(file: str) -> Iterator[IO[bytes]]:
-    if file == "-":
-        yield sys.stdout.buffer
-        sys.stdout.buffer.flush()
-    else:
-        with open(file, "wb") as target:
-            yield target
-
-
 lease_app = Group("Leases: keys attached to one are deleted when it ends.")
-app.makers["lease"] = partial(typer.main.get_command, lease_app)
+app.add_group("lease", lease_app)
 
 Id = Annotated[int, argument("LEASE", "The lease.", min=1)]
 
 
 @lease_app.command()
-def grant(
+async def grant(
     nodes: Nodes,
     ttl: Annotated[float, argument("SECONDS", "Its time to live.", min=1, max=31_536_000)],
     once: Annotated[str | None, option("ID", "Idempotency key.")] = None,
 ) -> None:
     """Make a lease and print its number."""
-    granted = nodes.ask_kv(lambda client: client.lease_grant(round(ttl * 1_000), once=once))
+    granted = await nodes.kv.lease_grant(round(ttl * 1_000), once=once)
     nodes.show({"lease": granted.lease, "ttl_ms": granted.ttl_ms}, granted.lease)
 
 
 @lease_app.command("keep-alive")
-def keep_alive(
+async def keep_alive(
     nodes: Nodes,
     lease: Id,
     forever: Annotated[bool, option("--forever", "Continue until interrupted.")] = False,
 ) -> None:
     """Renew the lease: its time to live starts again."""
-
-    async def action(client: KvCalls) -> LeaseInfo:
-        while True:
-            renewed = await client.lease_keep_alive(lease)
-            if not forever:
-                return renewed
-            time.sleep(renewed.ttl_ms / 3_000)  # noqa: ASYNC251  there is no event loop
-
-    renewed = nodes.ask_kv(action)
-    nodes.show(
-        {"lease": renewed.lease, "ttl_ms": renewed.ttl_ms}, f"renewed for {renewed.ttl_ms / 1_000:g} s"
-    )
+    renewed = await nodes.kv.lease_keep_alive(lease)
+    while forever:
+        time.sleep(renewed.ttl_ms / 3_000)  # noqa: ASYNC251  there is no event loop
+        renewed = await nodes.kv.lease_keep_alive(lease)
+    text = f"renewed for {renewed.ttl_ms / 1_000:g} s"
+    nodes.show({"lease": renewed.lease, "ttl_ms": renewed.ttl_ms}, text)
 
 
 @lease_app.command()
-def revoke(nodes: Nodes, lease: Id) -> None:
+async def revoke(nodes: Nodes, lease: Id) -> None:
     """End the lease and delete its keys."""
-    written = nodes.ask_kv(lambda client: client.lease_revoke(lease))
-    nodes.show(
-        {"lease": lease, "deleted": written.changed, "revision": written.revision},
-        f"revoked; {written.changed} keys deleted",
-    )
+    written = await nodes.kv.lease_revoke(lease)
+    document = {"lease": lease, "deleted": written.changed, "revision": written.revision}
+    nodes.show(document, f"revoked; {written.changed} keys deleted")
 
 
 @lease_app.command()
-def show(nodes: Nodes, lease: Id, consistency: Consistency = "consistent") -> None:
+async def show(nodes: Nodes, lease: Id, consistency: Consistency = "consistent") -> None:
     """Show the lease and its first keys."""
-    found = nodes.ask_kv(lambda client: client.lease_get(lease, consistency))
-    if nodes.as_json:
-        attached = [json_bytes("key", key) for key in found.attached]
-        print_json({**_json(found), "attached": attached})
-    else:
-        times = f"{found.ttl_ms / 1_000:g} s to live, about {found.remaining_ms / 1_000:.1f} s left"
-        print(f"lease {found.lease}: {times}, {found.keys} keys")
-        for key in found.attached:
-            print(f"  {text_or_escaped(key)}")
+    found = await nodes.kv.lease_get(lease, consistency)
+    times = f"{found.ttl_ms / 1_000:g} s to live, about {found.remaining_ms / 1_000:.1f} s left"
+    lines = [f"lease {found.lease}: {times}, {found.keys} keys", *map(text_or_escaped, found.attached)]
+    attached = [json_bytes("key", key) for key in found.attached]
+    nodes.show({**_json(found), "attached": attached}, "\n  ".join(lines))
 
 
 @lease_app.command("list")
-def list_(nodes: Nodes, consistency: Consistency = "consistent") -> None:
+async def list_(nodes: Nodes, consistency: Consistency = "consistent") -> None:
     """List all leases."""
-
-    document = JsonList("leases")
-    rows: list[tuple[str, str, str, str]] = []
-
-    async def action(client: KvCalls) -> None:
-        last = 0
-        while True:
-            page = await client.leases(after=last, consistency=consistency)
-            if nodes.as_json:
-                document.add(map(_json, page.leases))
-            else:
-                rows.extend(map(_lease_row, page.leases))
-            if not page.more:
-                return
-            last = page.leases[-1].lease
-
-    nodes.ask_kv(action)
     if nodes.as_json:
+        document = JsonList("leases")
+        async for lease in _leases(nodes.kv, consistency):
+            document.add([_json(lease)])
         document.end()
     else:
+        rows = [_lease_row(lease) async for lease in _leases(nodes.kv, consistency)]
         print_table(None, ("lease", "ttl s", "left s", "keys"), rows)
+
+
+async def _leases(client: KvCalls, consistency: str = "consistent") -> AsyncIterator[LeaseInfo]:
+    last = 0
+    while True:
+        page = await client.leases(after=last, consistency=consistency)
+        for lease in page.leases:
+            yield lease
+        if not page.more:
+            return
+        last = page.leases[-1].lease
 
 
 def _lease_row(lease: LeaseInfo) -> tuple[str, str, str, str]:

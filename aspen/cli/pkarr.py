@@ -14,19 +14,11 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
+from aspen import errors
 from aspen.cli.command import Group, Options, argument, option
 from aspen.cli.common import Nodes, Output, print_json, printable
 from aspen.cli.failures import Exit
 from aspen.cli.names import TypedRecord, new_records, ttl_argument
-from aspen.errors import (
-    AspenError,
-    ClientError,
-    ClientNotFound,
-    ClientOlder,
-    ClientUnavailable,
-    InputError,
-    NetworkError,
-)
 from aspen.z32 import encode_key
 
 if TYPE_CHECKING:
@@ -106,16 +98,16 @@ async def put(client: NodeCalls, sign: SignPacket) -> SignedPacket:
     packet = sign(0)
     try:
         await client.pkarr_put(packet.z32, packet.payload)
-    except ClientOlder as older:
+    except errors.ClientOlder as older:
         packet = sign(older.stored_timestamp_us)
         try:
             await client.pkarr_put(packet.z32, packet.payload)
-        except ClientError as error:
+        except errors.ClientError as error:
             if error.code != "timestamp":
                 raise
             wait_s = packet.timestamp_us // 1_000_000 - int(time.time()) + 1
             reason = f"the stored packet was signed {wait_s} seconds ahead: try again after that time"
-            raise ClientError(error.status, error.code, reason) from None
+            raise errors.ClientError(error.status, error.code, reason) from None
     return packet
 
 
@@ -135,10 +127,8 @@ def publish_at(places: Places, sign: SignPacket, output: Output) -> None:
 
     packet, problems = asyncio.run(run())
     results = [{"name": name, "published": not why, "reason": why} for name, why in problems.items()]
-    output.show(
-        {"public_key": packet.z32, "timestamp_us": packet.timestamp_us, "places": results},
-        "\n".join([packet.z32, *(f"{name}: {why or 'published'}" for name, why in problems.items())]),
-    )
+    lines = [packet.z32, *(f"{name}: {why or 'published'}" for name, why in problems.items())]
+    output.show({**_named(packet), "places": results}, "\n".join(lines))
     if any(problems.values()):
         raise SystemExit(Exit.FAILED)
 
@@ -150,7 +140,7 @@ async def _publish(places: Sequence[Any], packet: SignedPacket) -> tuple[int, di
     async def publish(place: Any) -> tuple[int, str]:
         try:
             newer = await place.publish(packet)
-        except NetworkError as error:
+        except errors.NetworkError as error:
             return 0, str(error)
         if newer is None:
             return 0, ""
@@ -173,7 +163,7 @@ def _read(file: Path) -> bytes:
         with file.open("rb") as opened:
             return opened.read(_READ_BYTES)
     except OSError as error:
-        raise InputError(f"can't read {file}: {error.strerror or error}") from None
+        raise errors.InputError(f"can't read {file}: {error.strerror or error}") from None
 
 
 def _print(fields: list[Field]) -> None:
@@ -212,7 +202,7 @@ def keygen(
     try:
         identity.save(file)
     except FileExistsError:
-        raise AspenError(f"{file} exists already; a key is not overwritten") from None
+        raise errors.AspenError(f"{file} exists already; a key is not overwritten") from None
     _show_key(output, identity)
 
 
@@ -280,29 +270,24 @@ def publish(
     if out is None and places.given:
         publish_at(places, sign, nodes)
         return
-    where: dict[str, Any] = {}
     if out is None:
 
         async def action(client: NodeCalls) -> tuple[SignedPacket, str | None, dict[str, Any]]:
             return await put(client, sign), client.base.host, await _dns_status(client)
 
         packet, host, where = nodes.ask(action)
+        dig = _dig_command(packet.z32, read[0], host, where)
+        text = f"published; ask any node for it:\n  {dig}"
     else:
         from aspen.client.calls import parse_url
 
         packet = sign(0)
         out.write_bytes(packet.payload)
         url = parse_url(nodes.addrs[0])
-        host = url.host
-    dig = _dig_command(packet.z32, read[0], host, where)
-    if out is None:
-        text = f"published; ask any node for it:\n  {dig}"
-    else:
-        text = (
-            f"written to {out}; publish it with:\n  curl -X PUT --data-binary @{out} {url}/pkarr/{packet.z32}"
-        )
-    document = {"public_key": packet.z32, "timestamp_us": packet.timestamp_us}
-    nodes.show({**document, "published": out is None, "dig": dig}, f"{packet.z32}\n{text}")
+        dig = _dig_command(packet.z32, read[0], url.host, {})
+        curl = f"curl -X PUT --data-binary @{out} {url}/pkarr/{packet.z32}"
+        text = f"written to {out}; publish it with:\n  {curl}"
+    nodes.show({**_named(packet), "published": out is None, "dig": dig}, f"{packet.z32}\n{text}")
 
 
 @app.command()
@@ -313,10 +298,7 @@ def delete(places: Places, nodes: Nodes, key: KeyFile) -> None:
         publish_at(places, sign, nodes)
         return
     packet = nodes.ask(lambda client: put(client, sign))
-    nodes.show(
-        {"public_key": packet.z32, "timestamp_us": packet.timestamp_us, "deleted": True},
-        f"{packet.z32} has no records any more",
-    )
+    nodes.show({**_named(packet), "deleted": True}, f"{packet.z32} has no records any more")
 
 
 _KEY_WITHIN: Final = re.compile(r"(?<![^:/@.])[a-z1-9]{52}(?![^.:/?#])", re.IGNORECASE)
@@ -379,6 +361,10 @@ def _resolve_at(places: Places, key: bytes, server: str | None, origin: str) -> 
 # --- what is printed --------------------------------------------------------------------------
 
 
+def _named(packet: SignedPacket) -> dict[str, Any]:
+    return {"public_key": packet.z32, "timestamp_us": packet.timestamp_us}
+
+
 def _show_resolution(output: Output, found: ResolvedKey, key: bytes) -> None:
     if not output.as_json or found.packet is None:
         for failure in found.failures:
@@ -387,16 +373,15 @@ def _show_resolution(output: Output, found: ResolvedKey, key: bytes) -> None:
         _show_packet(output, found.packet, found.source)
     elif found.info is not None:
         lines, z32 = found.info.records(), encode_key(key)
-        output.show(
-            {"public_key": z32, "verified": False, "source": found.source, "records": lines},
-            "\n".join(
-                [f"; {z32} by {found.source}, not verified: DNS has no signatures", *map(printable, lines)]
-            ),
-        )
+        document = {"public_key": z32, "verified": False, "source": found.source, "records": lines}
+        head = f"; {z32} by {found.source}, not verified: DNS has no signatures"
+        output.show(document, "\n".join([head, *map(printable, lines)]))
     elif found.failures:
-        raise ClientUnavailable(0, "unreachable", "no packet was found, and not every place has answered")
+        raise errors.ClientUnavailable(
+            0, "unreachable", "no packet was found, and not every place has answered"
+        )
     else:
-        raise ClientNotFound(404, "not_found", "no place has a packet of this key")
+        raise errors.ClientNotFound(404, "not_found", "no place has a packet of this key")
 
 
 def _show_packet(output: Output, packet: SignedPacket, source: str = "") -> None:
@@ -404,8 +389,8 @@ def _show_packet(output: Output, packet: SignedPacket, source: str = "") -> None
 
     lines = format_message(packet.message)
     if output.as_json:
-        said = {"public_key": packet.z32, "timestamp_us": packet.timestamp_us, "records": lines}
-        print_json({**said, "verified": True, **({"source": source} if source else {})})
+        found_by = {"source": source} if source else {}
+        print_json({**_named(packet), "records": lines, "verified": True, **found_by})
         return
     when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(packet.timestamp_us / 1_000_000))
     by = f" by {source}" if source else ""
@@ -419,7 +404,7 @@ async def _dns_status(client: NodeCalls) -> dict[str, Any]:
     publish."""
     try:
         return (await client.status()).get("dns") or {}
-    except ClientError:
+    except errors.ClientError:
         return {}
 
 

@@ -12,7 +12,6 @@ from aspen.limits import RELAY_BYTES_BURST, RELAY_BYTES_PER_S, RELAY_CLIENTS
 
 if TYPE_CHECKING:
     from aspen.relay.core import RelayAccess
-    from aspen.tls.certificates import Certificates
 
 _COOKIE_VARIABLE = "ASPEN_COOKIE"
 _TOKEN_VARIABLE = "ASPEN_ADMIN_TOKEN"  # noqa: S105  its name
@@ -81,7 +80,13 @@ def relay(
     logs.never_show(tokens)
     per_s = RELAY_BYTES_PER_S if mib_per_s is None else mib_per_s * 1_048_576
     limits = RelayLimits(clients=clients or RELAY_CLIENTS, bytes_=Rate(per_s, RELAY_BYTES_BURST))
-    certificates = _tls(tls_cert, tls_key)
+    certificates = None
+    if tls_cert is not None and tls_key is not None:
+        from aspen.tls.certificates import Certificates, Files
+
+        certificates = Certificates(Files(tls_cert, tls_key))
+    elif tls_cert or tls_key:
+        raise ConfigError("--tls-cert and --tls-key must be given together")
     address = parse_address("--listen", listen)
     admin = None if admin_addr is None else parse_address("--admin-addr", admin_addr)
 
@@ -126,14 +131,3 @@ def _access(
             "--allow for single nodes, --open for all"
         )
     return RelayAccess(open_, endpoint_ids, authenticators, names or ())
-
-
-def _tls(certificate: Path | None, key: Path | None) -> Certificates | None:
-    """Raises `ConfigError`."""
-    if certificate is None and key is None:
-        return None
-    if certificate is None or key is None:
-        raise ConfigError("--tls-cert and --tls-key must be given together")
-    from aspen.tls.certificates import Certificates, Files
-
-    return Certificates(Files(certificate, key))

@@ -13,6 +13,7 @@ from aspen.limits import SERVICE_TTL_MS, SERVICE_WAIT_MS
 
 if TYPE_CHECKING:
     from aspen.client.calls import KvCalls
+    from aspen.client.services import Services
     from aspen.registry import ListedInstance, ServiceInstances
 
 app = Group("Services: instances that are in DNS while their checks pass.")
@@ -60,7 +61,7 @@ def register(
     import asyncio
     import signal
 
-    from aspen.client.services import Services, check_of, process_label
+    from aspen.client.services import check_of, process_label
     from aspen.registry import ServiceInstance, checked, service_key
 
     name = instance_id or process_label()
@@ -87,7 +88,7 @@ def register(
             keeping.cancel()
 
         keeping = asyncio.ensure_future(
-            Services(client).keep(
+            _services(client).keep(
                 service,
                 name,
                 instance,
@@ -108,41 +109,35 @@ def register(
             keeping.result()
         if instance_id is None:
             with suppress(ClientNotFound):
-                await Services(client).undrain(service, name)  # no other process will have this name
+                await _services(client).undrain(service, name)  # no other process will have this name
 
     nodes.talk_kv(action)
 
 
 @app.command()
-def remove(nodes: Nodes, service: Name, instance_id: Id) -> None:
+async def remove(nodes: Nodes, service: Name, instance_id: Id) -> None:
     """Remove an instance. Exits 3 if there is none. A running `register` adds it again."""
-    from aspen.client.services import Services
-
-    removed = nodes.ask_kv(lambda client: Services(client).remove(service, instance_id))
+    removed = await _services(nodes.kv).remove(service, instance_id)
     nodes.show({"service": service, "id": instance_id, "revision": removed.revision}, "removed")
 
 
 @app.command()
-def drain(nodes: Nodes, service: Name, instance_id: Id) -> None:
+async def drain(nodes: Nodes, service: Name, instance_id: Id) -> None:
     """Take an instance out of DNS until `undrain`, also if its process starts again. Exits 3 if there is
     none."""
-    from aspen.client.services import Services
-
-    revision = nodes.ask_kv(lambda client: Services(client).drain(service, instance_id))
+    revision = await _services(nodes.kv).drain(service, instance_id)
     nodes.show({"service": service, "id": instance_id, "revision": revision}, "drained")
 
 
 @app.command()
-def undrain(nodes: Nodes, service: Name, instance_id: Id) -> None:
+async def undrain(nodes: Nodes, service: Name, instance_id: Id) -> None:
     """Put a drained instance back into DNS, if its check passes. Exits 3 if it isn't drained."""
-    from aspen.client.services import Services
-
-    revision = nodes.ask_kv(lambda client: Services(client).undrain(service, instance_id))
+    revision = await _services(nodes.kv).undrain(service, instance_id)
     nodes.show({"service": service, "id": instance_id, "revision": revision}, "not drained any more")
 
 
 @app.command("list")
-def list_(
+async def list_(
     nodes: Nodes,
     service: Annotated[str | None, argument("SERVICE", "Show its instances.")] = None,
     passing: Annotated[bool, option("--passing", "Only instances whose checks pass.")] = False,
@@ -152,20 +147,14 @@ def list_(
     """List all services, or the instances of one. Exits 3 if it has none."""
     import msgspec
 
-    from aspen.client.services import Services
-
     if service is None:
         if passing or tag is not None:
             raise InputError("--passing and --tag need a service")
-        found = nodes.ask_kv(lambda client: Services(client).list_all(consistency))
-        rows = [
-            (each.name, f"{each.passing} of {each.instances}", " ".join(each.tags)) for each in found.services
-        ]
+        found = await _services(nodes.kv).list_all(consistency)
+        rows = [(s.name, f"{s.passing} of {s.instances}", " ".join(s.tags)) for s in found.services]
         nodes.show_table(msgspec.to_builtins(found), ("service", "passing", "tags"), rows)
         return
-    shown = nodes.ask_kv(
-        lambda client: Services(client).instances(service, passing=passing, tag=tag, consistency=consistency)
-    )
+    shown = await _services(nodes.kv).instances(service, passing=passing, tag=tag, consistency=consistency)
     if not shown.instances:
         raise ClientNotFound(200, "not_found", f"no such instance of {service}")
     _show_instances(nodes, shown)
@@ -177,14 +166,11 @@ def watch(nodes: Nodes, service: Name) -> None:
     left out."""
     import msgspec
 
-    from aspen.client.services import Services
-
     async def action(client: KvCalls) -> None:
-        services = Services(client)
         after: int | None = None
         last: tuple[object, ...] | None = None
         while True:
-            found = await services.instances(service, after=after, wait_ms=SERVICE_WAIT_MS // 10)
+            found = await _services(client).instances(service, after=after, wait_ms=SERVICE_WAIT_MS // 10)
             after = found.revision
             kept = tuple(each for each in found.instances if not each.drained)
             found = msgspec.structs.replace(found, instances=kept)
@@ -194,6 +180,12 @@ def watch(nodes: Nodes, service: Name) -> None:
                 sys.stdout.flush()
 
     nodes.talk_kv(action)
+
+
+def _services(client: KvCalls) -> Services:
+    from aspen.client.services import Services
+
+    return Services(client)
 
 
 def _show_instances(nodes: Nodes, found: ServiceInstances) -> None:

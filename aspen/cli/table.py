@@ -10,7 +10,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Collection, Iterable, Sequence
 from itertools import compress, zip_longest
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from aspen.limits import TABLE_SLICE_ROWS
 
@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 _GAP_CHARS = 3  # between two columns
 _PIPED_CHARS = 200
+_Edges = tuple[str, str, str]
+"""What a row has before, between and after its cells."""
 
 
 def print_table(
@@ -38,7 +40,7 @@ def print_table(
     fits = all(widths) and _cells(title or "") <= width <= _PIPED_CHARS
     if fits and is_utf8 and not sys.stdout.isatty():
         above = [title + " " * (width - _cells(title))] if title else []
-        names, *rest = (_joined(row, widths) for row in (columns, *cells))
+        names, *rest = (_joined(row, widths, (" ", " " * _GAP_CHARS, " ")) for row in (columns, *cells))
         print(*above, " " * width, names, f" {'─' * (width - 2)} ", *rest, " " * width, sep="\n")
         return
     from rich import box
@@ -49,7 +51,7 @@ def print_table(
     console = Console()
     # Piped, a table must not be cut to some terminal's width.
     console.width = console.width if sys.stdout.isatty() else _PIPED_CHARS
-    needed = sum(width + _GAP_CHARS for width in widths)
+    needed = width + 1
     if whole and not sys.stdout.isatty():
         console.width = max(console.width, needed)
     elif whole and needed > console.width:
@@ -76,23 +78,19 @@ def print_table(
         return
     *head, _row, foot, _end = captured.get().split("\n")
     used = box.SIMPLE_HEAD.substitute(console.options, safe=console.safe_box)
-    edges = _Edges(used.mid_left, f" {used.mid_vertical} ", used.mid_right)
+    edges = (used.mid_left, f" {used.mid_vertical} ", f"{used.mid_right}\n")
+    widths = [field.width for field in fields]
     sys.stdout.write("\n".join([*head, ""]))
     for start in range(0, len(cells), TABLE_SLICE_ROWS):
-        lines = [_lines(console, row, fields, edges) for row in cells[start : start + TABLE_SLICE_ROWS]]
+        lines = [_lines(console, row, widths, edges) for row in cells[start : start + TABLE_SLICE_ROWS]]
         sys.stdout.write("".join(lines))
     sys.stdout.write(f"{foot}\n")
 
 
-def _joined(row: Sequence[str], widths: Sequence[int]) -> str:
+def _joined(row: Sequence[str], widths: Sequence[int], edges: _Edges) -> str:
+    left, between, right = edges
     padded = (cell + " " * (width - _cells(cell)) for cell, width in zip(row, widths, strict=True))
-    return f" {(' ' * _GAP_CHARS).join(padded)} "
-
-
-class _Edges(NamedTuple):
-    left: str
-    between: str
-    right: str
+    return left + between.join(padded) + right
 
 
 class _Field:
@@ -112,20 +110,12 @@ class _Field:
         yield ""
 
 
-def _lines(console: Console, row: Sequence[str], fields: Sequence[_Field], edges: _Edges) -> str:
+def _lines(console: Console, row: Sequence[str], widths: Sequence[int], edges: _Edges) -> str:
     """A row; several lines, if a cell is wider than its column."""
-    taken = [_cells(cell) for cell in row]
-    if all(width <= field.width for width, field in zip(taken, fields, strict=True)):
-        padded = (
-            cell + " " * (field.width - width) for cell, width, field in zip(row, taken, fields, strict=True)
-        )
-        return f"{edges.left}{edges.between.join(padded)}{edges.right}\n"
-    columns = [_folded(console, cell, field.width) for cell, field in zip(row, fields, strict=True)]
-    blank = [" " * field.width for field in fields]
-    return "".join(
-        f"{edges.left}{edges.between.join(p or b for p, b in zip(parts, blank, strict=True))}{edges.right}\n"
-        for parts in zip_longest(*columns)
-    )
+    if all(_cells(cell) <= width for cell, width in zip(row, widths, strict=True)):
+        return _joined(row, widths, edges)
+    columns = [_folded(console, cell, width) for cell, width in zip(row, widths, strict=True)]
+    return "".join(_joined(parts, widths, edges) for parts in zip_longest(*columns, fillvalue=""))
 
 
 def _folded(console: Console, cell: str, width: int) -> list[str]:
@@ -133,7 +123,7 @@ def _folded(console: Console, cell: str, width: int) -> list[str]:
     if width < 1:
         return [""]
     if cell.isascii() and " " not in cell:
-        return [cell[start : start + width].ljust(width) for start in range(0, len(cell), width)]
+        return [cell[start : start + width] for start in range(0, len(cell), width)]
     from rich.text import Text
 
     return [line.plain for line in Text(cell).wrap(console, width, justify="left", overflow="fold")]
@@ -153,6 +143,10 @@ def printable(text: str) -> str:
     if text.isprintable():
         return text
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
+
+
+def shortened(text: str, chars: int = 120) -> str:
+    return text if len(text) <= chars else text[: chars - 1] + "…"
 
 
 def text_or_escaped(data: bytes) -> str:

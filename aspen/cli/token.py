@@ -48,10 +48,7 @@ def create(
 def list_tokens(nodes: Nodes) -> None:
     """List the tokens with their rights, without their secrets."""
     tokens: list[dict[str, Any]] = nodes.ask(lambda client: client.tokens())
-    rows = [
-        (each["name"], " ".join(each["read"]), " ".join(each["write"]), _until(each), _only(each))
-        for each in tokens
-    ]
+    rows = [_row(token) for token in tokens]
     nodes.show_table({"tokens": tokens}, ("token", "reads", "writes", "until", "only"), rows)
 
 
@@ -62,13 +59,10 @@ def revoke(nodes: Nodes, name: Name) -> None:
     nodes.show(revoked, f"revoked {name}")
 
 
-def _only(token: dict[str, Any]) -> str:
-    return "; ".join(token.get("only", ()))
-
-
-def _until(token: dict[str, Any]) -> str:
-    expires_s = token.get("expires_s", 0)
-    if not expires_s:
-        return ""
-    date = time.strftime("%Y-%m-%d", time.localtime(expires_s))
-    return date if expires_s > time.time() else f"{date} (expired)"
+def _row(token: dict[str, Any]) -> tuple[str, ...]:
+    until = ""
+    if expires_s := token.get("expires_s", 0):
+        date = time.strftime("%Y-%m-%d", time.localtime(expires_s))
+        until = date if expires_s > time.time() else f"{date} (expired)"
+    reads, writes = " ".join(token["read"]), " ".join(token["write"])
+    return token["name"], reads, writes, until, "; ".join(token.get("only", ()))

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from aspen.cli import zone_dnssec, zone_history, zone_key
 from aspen.cli.command import Group, argument, option
-from aspen.cli.common import Consistency, JsonList, Nodes, Output, print_json, print_table
+from aspen.cli.common import Consistency, JsonList, Nodes, Output, print_json, print_table, writing
 from aspen.cli.dry_run import Changing, record_lines
 from aspen.cli.failures import Exit
 from aspen.cli.findings import MARKS, counted, of_change, warn
@@ -51,22 +51,12 @@ def create(
     if "." in responsible:
         responsible = names.name(responsible)
     ttl = settings.given.get("default_ttl_s", ZONE_TTL_DEFAULT_S)
-    new = {
-        "name": name,
-        "nameservers": servers,
-        "responsible": responsible,
-        "records": [
-            {
-                "name": each.owner,
-                "type": each.type,
-                "ttl": ttl if each.ttl is None else each.ttl,
-                "data": [each.data],
-            }
-            for each in records
-        ],
-        "settings": settings.given,
-    }
-    zone = nodes.ask_zones(lambda zones: zones.create(new))
+    rrsets = [
+        {"name": owner, "type": rrtype, "ttl": ttl if own is None else own, "data": [data]}
+        for owner, own, rrtype, data in records
+    ]
+    new = {"name": name, "nameservers": servers, "responsible": responsible, "records": rrsets}
+    zone = nodes.ask_zones(lambda zones: zones.create({**new, "settings": settings.given}))
     nodes.show(zone, lambda: _print_zone(zone, nodes, f"created {zone['name']}"))
     if not nodes.as_json:
         warn(nodes.ask_zones(lambda zones: of_change(zones, name)))
@@ -149,8 +139,7 @@ def configure(
 ) -> None:
     """Change settings of a zone; those not named stay. A list is replaced whole ('' empties it)."""
     changes = {"enabled": enabled, **settings.given} if enabled is not None else settings.given
-    zone = nodes.ask_zones(lambda zones: zones.configure(name, changes))
-    _print_zone(zone, nodes)
+    _print_zone(nodes.ask_zones(lambda zones: zones.configure(name, changes)), nodes)
 
 
 @app.command()
@@ -186,16 +175,13 @@ def export(
         nodes.talk_zones(action)
         size = whole.tell()
         whole.seek(0)
-        if str(file) != "-":
-            with file.open("wb") as out:
-                shutil.copyfileobj(whole, out)
-            if nodes.as_json:
-                print_json({"zone": name, "file": str(file), "bytes": size})
-        elif nodes.as_json:
+        if file == Path("-") and nodes.as_json:
             print_json({"zone": name, "master_file": whole.read().decode()})
-        else:
-            shutil.copyfileobj(whole, sys.stdout.buffer)
-            sys.stdout.buffer.flush()
+            return
+        with writing(str(file)) as out:
+            shutil.copyfileobj(whole, out)
+    if nodes.as_json:
+        print_json({"zone": name, "file": str(file), "bytes": size})
 
 
 @app.command()

@@ -94,9 +94,7 @@ def ds(nodes: Nodes, name: Name) -> None:
     elif status["ds"]:
         print(f"{status['zone']} IN DS {status['ds']}")
         print(f"; for a registrar that wants the key: {status['zone']} IN DNSKEY {status['dnskey']}")
-        print(status["next"], file=sys.stderr)  # perhaps it is too early to hand it over
-    else:
-        print(status["next"], file=sys.stderr)
+    nodes.note(status["next"])  # perhaps it is too early to hand it over
     if not status["ds"]:
         raise SystemExit(Exit.FAILED)
 

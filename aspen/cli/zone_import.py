@@ -63,8 +63,7 @@ def import_zone(
     """
     how = {"replace": replace is not False, "drop_dnssec": drop_dnssec, "presigned": presigned}
     if source is not None and file is None:
-        done = _import(nodes, name, replace, lambda zones: zones.transfer(name, source, **how))
-        _show(nodes, done)
+        _show(nodes, _import(nodes, name, replace, lambda zones: zones.transfer(name, source, **how)))
         return
     if file is None or source is not None:
         raise InputError("name either a FILE or a server with --from")
@@ -130,12 +129,8 @@ def _show(nodes: Nodes, done: dict[str, Any]) -> None:
     _end_if_refused(done, nodes.as_json)
     name = None if done["changed"] <= ZONE_CHECK_UNASKED else "@"
     warnings = done.get("warnings", [])
-    told = {
-        text
-        for each in warnings
-        if (record := each.get("record", "").split())
-        for text in (record[0], f"{record[0]} {record[3]}")
-    }
+    records = [record for each in warnings if (record := each.get("record", "").split())]
+    told = {text for record in records for text in (record[0], f"{record[0]} {record[3]}")}
     found = nodes.ask_zones(lambda zones: of_change(zones, done["zone"], name))
     warnings += [each for each in found if each["record"] not in told]
     if warnings:

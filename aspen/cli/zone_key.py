@@ -7,7 +7,6 @@ which other users of the machine could see.
 from __future__ import annotations
 
 import base64
-import binascii
 import re
 from typing import Annotated, Any, Final, Literal
 
@@ -71,9 +70,7 @@ def add(
     if knot:
         text = f"{added['algorithm']}:{added['name']}:{added.get('secret', secret)}"
     elif "secret" in added:
-        text = (
-            f'key "{added["name"]}" {{\n\talgorithm {added["algorithm"]};\n\tsecret "{added["secret"]}";\n}};'
-        )
+        text = 'key "{name}" {{\n\talgorithm {algorithm};\n\tsecret "{secret}";\n}};'.format_map(added)
     else:
         text = f"added {added['name']} ({added['algorithm']})"
     nodes.show(added, text)
@@ -115,7 +112,7 @@ def _read_secret() -> tuple[str, str]:
         raise InputError(f"there are {len(secrets)} keys on standard input: leave only one")
     try:
         base64.b64decode(secrets[0], validate=True)
-    except (binascii.Error, ValueError):
+    except ValueError:
         raise InputError("the secret on standard input is not base64") from None
     if not secrets[0]:
         raise InputError("there is no secret on standard input")

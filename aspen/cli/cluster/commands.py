@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -16,14 +15,16 @@ import typer
 from aspen import limits
 from aspen.cli.cluster.members import SPELLINGS, MemberArgument, Members, Timeout, Yes, ms_of
 from aspen.cli.command import Group, argument, option
-from aspen.cli.common import Advance, DataDir, Nodes, Output, input_text, print_json, print_table, progress
+from aspen.cli.common import Advance, DataDir, Nodes, Output, input_text, print_json, progress, writing
 from aspen.cli.failures import Exit
+from aspen.cli.table import print_table
 from aspen.errors import AspenError, ClientOutcomeUnknown, ClientUnavailable, InputError
 from aspen.member_names import with_names
 from aspen.z32 import encode_key
 
 if TYPE_CHECKING:
     from aspen.client import NodeClient
+    from aspen.client.calls import Json
     from aspen.services.offline import Survivor
     from aspen.state.store.backup_format import Decoder
 
@@ -110,7 +111,8 @@ def change_membership(
     """
     members = Members(nodes)
     node_ids = [members.node_id(voter) for voter in voters]
-    members.check_loss(members.voters - set(node_ids), yes=yes)
+    present = {member["node_id"] for member in members.all if member["role"] == "voter"}
+    members.check_loss(present - set(node_ids), yes=yes)
     _show(nodes, members.change("change-membership", {"members": node_ids}, timeout))
 
 
@@ -128,11 +130,8 @@ def snapshot(nodes: Nodes) -> None:
     Nodes do this by themselves. A member that needs deleted entries receives the state instead.
     """
     answer = nodes.ask(lambda client: client.control("snapshot", {}))
-    nodes.show(
-        answer,
-        f"node {answer.get('node_id')} has log entries from index {answer.get('first_index')}; "
-        f"its state is that of index {answer.get('applied_index')}",
-    )
+    kept = f"node {answer.get('node_id')} has log entries from index {answer.get('first_index')}"
+    nodes.show(answer, f"{kept}; its state is that of index {answer.get('applied_index')}")
 
 
 @app.command()
@@ -211,26 +210,22 @@ async def _rotate(client: NodeClient, timeout_ms: int) -> dict[str, Any]:
         bound = {member["node_id"]: member["endpoint_id"] for member in status.get("members", ())}
         if status["endpoint_id"] == told["becomes"] == bound.get(told["node_id"]):
             return told
-    raise ClientOutcomeUnknown(
-        0,
-        "outcome_unknown",
-        f"node {told['node_id']} has not come back as {told['becomes']} yet: see its log",
-    )
+    reason = f"node {told['node_id']} has not come back as {told['becomes']} yet: see its log"
+    raise ClientOutcomeUnknown(0, "outcome_unknown", reason)
 
 
 def _peer(text: str) -> dict[str, Any]:
-    from aspen.config import parse_peer
+    from aspen.config import format_address, parse_peer
 
     peer = parse_peer(text, "the member")
-    addresses = [] if peer.address is None else [_address(peer.address)]
+    addresses = [] if peer.address is None else [format_address(peer.address)]
     return {"node_id": peer.node_id, "endpoint_id": peer.endpoint_id.hex(), "addresses": addresses}
 
 
 def _show(nodes: Nodes, answer: dict[str, Any]) -> None:
-    nodes.show(answer, lambda: _print_status(answer))
-
-
-def _print_status(answer: dict[str, Any]) -> None:
+    if nodes.as_json:
+        print_json(answer)
+        return
     leader = answer.get("leader_id") or 0
     print(
         f"node {answer.get('node_id')} · {answer.get('role', 'member')} · term {answer.get('term')} · "
@@ -258,20 +253,13 @@ def _print_status(answer: dict[str, Any]) -> None:
 
 def _row(member: dict[str, Any], leader: int) -> tuple[str, ...]:
     node_id = member.get("node_id")
-    addresses = ", ".join(map(_address, member.get("addresses", ())))
+    addresses = ", ".join(member.get("addresses", ()))
     role = str(member.get("role", ""))
     if node_id == leader and role != "leader":
         role = f"{role}, leader"
     state = "heard" if member.get("heard", True) else "silent"
     about = (member.get("name") or "–", member.get("version") or "–")
     return (str(node_id), role, str(member.get("endpoint_id", "")), addresses, state, *about)
-
-
-def _address(address: Any) -> str:
-    if isinstance(address, str):
-        return address
-    host, port = address
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 Backup = Annotated[Path, argument("FILE", "A backup.")]
@@ -292,7 +280,7 @@ def backup(
 
     async def action(client: NodeClient) -> Decoder:
         decoder = Decoder()
-        with _written(file) as out, _pairs_shown("backed up") as step:
+        with writing(file) if file == "-" else _written(file) as out, _pairs_shown("backed up") as step:
             async for part in client.backup():
                 for _ in decoder.feed(part):
                     pass
@@ -335,8 +323,9 @@ def restore(
     id, so members of the old cluster can't join it by mistake. Start the node with its usual settings (with
     the same cluster secret, or its certificates can't be unsealed), then add the other nodes as learners.
     """
-    from aspen.cli.node.start_line import knows_cookie, start_line
+    from aspen.cli.ports import start_line
     from aspen.config import parse_address
+    from aspen.config.sources import variable_of
     from aspen.node.identity import IDENTITY_FILE
     from aspen.services import offline
 
@@ -353,16 +342,14 @@ def restore(
         "pairs": done.header.pairs_total,
         "start": start_line(node_id, data_dir, addresses),
     }
-    secret = (
-        ""
-        if knows_cookie()
-        else " (ASPEN_COOKIE must hold a cluster secret; only the old one opens the keys of signed zones)"
-    )
+    hint = " (ASPEN_COOKIE must hold a cluster secret; only the old one opens the keys of signed zones)"
+    if any(variable_of(setting) in os.environ for setting in ("cookie", "cookie_file")):
+        hint = ""
     output.show(
         made,
         f"restored {done.header.pairs_total} pairs, the state of index {done.header.index}, into {data_dir}\n"
         f"cluster {made['cluster_id']}; its only voter is node {node_id} ({made['endpoint_id']})\n"
-        f"start it{secret}:\n  {made['start']}",
+        f"start it{hint}:\n  {made['start']}",
     )
 
 
@@ -410,8 +397,7 @@ def recover(
 
 def _show_backup(output: Output, file: str, decoder: Decoder) -> None:
     header = decoder.header
-    if header is None:
-        raise InputError("not a backup")  # `finish` has refused it before
+    assert header is not None  # `finish` refuses a file without one
     members = [
         {"node_id": m.node_id, "endpoint_id": encode_key(m.endpoint_id), "voter": m.voter}
         for m in header.members
@@ -458,15 +444,11 @@ def _survivor(survivor: Survivor) -> dict[str, Any]:
 
 
 def _print_survivor(survivor: Survivor, told: dict[str, Any]) -> None:
-    voters = survivor.roster.conf_state.voters
+    voters, committed = ", ".join(map(str, told["voters"])), survivor.commit_index
     others = [str(m.node_id) for m in survivor.roster.members if m.node_id != survivor.node_id]
-    print(
-        f"node {survivor.node_id} of cluster {told['cluster_id']}; voters are {', '.join(map(str, voters))}"
-    )
+    print(f"node {survivor.node_id} of cluster {told['cluster_id']}; voters are {voters}")
     print(f"its log ends at index {survivor.last_index}, term {survivor.last_term};")
-    print(
-        f"it knows that entries up to {survivor.commit_index} were committed: those after it are kept as well"
-    )
+    print(f"it knows that entries up to {committed} were committed: those after it are kept as well")
     print(f"newest write here: {told['newest_write']}; last written to disk: {told['disk_written']}")
     if others:
         print(f"a recovery removes: {', '.join(others)}")
@@ -482,10 +464,6 @@ def _time(ms: int) -> str:
 @contextmanager
 def _written(file: str) -> Iterator[IO[bytes]]:
     """A file that gets its name when the block ends without error, and is on disk then."""
-    if file == "-":
-        yield sys.stdout.buffer
-        sys.stdout.buffer.flush()
-        return
     target = Path(file)
     if not target.name:
         raise InputError(f"{file!r} is not the name of a file")
@@ -542,31 +520,23 @@ def check(
     does but some don't answer.
     """
     timeout_ms = ms_of(timeout, limits.CHECKPOINT_MS)
-    named = Members(nodes)
-
-    def note(line: str) -> None:
-        nodes.note(with_names(line, named.names))
-
-    answer = nodes.talk(lambda client: _compared(client, timeout_ms, note))
+    names = Members(nodes).names
+    answer = nodes.talk(lambda client: _compared(client, timeout_ms, nodes, names))
     members = answer.get("members", [])
     if nodes.as_json:
         print_json(answer)
     else:
         print(f"state at index {answer.get('index')}:")
-        rows = [
-            (str(m["node_id"]), _state(m), str(m.get("hash") or "–"), named.names.get(m["node_id"]) or "–")
-            for m in members
-        ]
+        rows = [_compared_row(member, names) for member in members]
         print_table(None, ("node", "state", "hash", "name"), rows, whole={"hash"})
-    states = {member.get("state") for member in members}
-    if "differs" in states:
+    if any(member.get("state") == "differs" for member in members):
         raise SystemExit(Exit.FAILED)
     if not answer.get("alike"):
         raise SystemExit(Exit.UNAVAILABLE)
 
 
-async def _compared(client: NodeClient, timeout_ms: int, note: Callable[[str], None]) -> dict[str, Any]:
-    """The node's last report. Until then, `note` is called with the members that have answered."""
+async def _compared(client: NodeClient, timeout_ms: int, output: Output, names: dict[int, str]) -> Json:
+    """The node's last report. Until then, notes tell which members have answered."""
     import asyncio
 
     started, told = time.monotonic(), set[int]()
@@ -585,18 +555,21 @@ async def _compared(client: NodeClient, timeout_ms: int, note: Callable[[str], N
         for member in answer.get("members", ()):
             if member not in silent and member["node_id"] not in told:
                 told.add(member["node_id"])
-                note(f"node {member['node_id']} has hashed its state")
+                output.note(with_names(f"node {member['node_id']} has hashed its state", names))
         waiting = ", ".join(
             f"node {m['node_id']}{'' if m.get('reached', True) else ', not reached'}" for m in silent
         )
-        note(f"waiting for {waiting}: {waited_ms / 1000:.0f} of {patience_ms / 1000:g} s")
+        line = f"waiting for {waiting}: {waited_ms / 1000:.0f} of {patience_ms / 1000:g} s"
+        output.note(with_names(line, names))
         request = {"index": answer["index"]}
         await asyncio.sleep(asked + look_ms / 1000 - time.monotonic())
 
 
-def _state(member: dict[str, Any]) -> str:
+def _compared_row(member: dict[str, Any], names: dict[int, str]) -> tuple[str, ...]:
     state = str(member.get("state"))
-    return state if member.get("reached", True) or state != "silent" else "silent, not reached"
+    if state == "silent" and not member.get("reached", True):
+        state = "silent, not reached"
+    return str(member["node_id"]), state, member.get("hash") or "–", names.get(member["node_id"]) or "–"
 
 
 @app.command(example="aspen cluster profile --node 2 --seconds 10 --flame node.svg")
@@ -626,34 +599,22 @@ def profile(
     """
     node_id = None if node is None else Members(nodes).node_id(node)
     told = nodes.ask(lambda client: client.profile(seconds, node_id))
-    if flame is not None:
-        flame.write_text(_stacks_file(flame, told), "utf-8")
-    nodes.show(told, lambda: _print_profile(told, top))
+    title = f"{told['samples']} samples in {told['seconds']:g} s"
+    if flame is not None and flame.suffix == ".svg":
+        from aspen.cli.cluster.flame import flame_graph
+
+        flame.write_text(flame_graph(told["stacks"], title), "utf-8")
+    elif flame is not None:
+        flame.write_text("".join(f"{stack} {count}\n" for stack, count in told["stacks"].items()), "utf-8")
+    nodes.show(told, lambda: _print_profile(told, title, top))
 
 
-def _stacks_file(path: Path, told: dict[str, Any]) -> str:
-    stacks: dict[str, int] = told["stacks"]
-    if path.suffix != ".svg":
-        return "".join(f"{stack} {count}\n" for stack, count in stacks.items())
-    from aspen.cli.cluster.flame import flame_graph
+def _print_profile(told: dict[str, Any], title: str, top: int) -> None:
+    def share(count: int) -> str:
+        return f"{100 * count / max(1, told['samples']):.1f} %"
 
-    return flame_graph(stacks, f"{told['samples']} samples in {told['seconds']:g} s")
-
-
-def _print_profile(told: dict[str, Any], top: int) -> None:
-    samples = max(1, told["samples"])
-    cpu = ", ".join(
-        f"{name} {100 * s / max(0.001, told['seconds']):.0f} %" for name, s in told["cpu"].items()
-    )
-    print(f"{told['samples']} samples in {told['seconds']:g} s; of a core: {cpu}")
-    rows = [(part, _percent(count, samples)) for part, count in told["parts"].items()]
-    print_table(None, ("part", "share"), rows)
-    shown = told["functions"][:top]
-    rows_of_functions = [
-        (_percent(f["own"], samples), _percent(f["total"], samples), f["name"], f["place"]) for f in shown
-    ]
-    print_table(None, ("own", "with callees", "function", "place"), rows_of_functions)
-
-
-def _percent(count: int, samples: int) -> str:
-    return f"{100 * count / samples:.1f} %"
+    cpu = (f"{name} {100 * s / max(0.001, told['seconds']):.0f} %" for name, s in told["cpu"].items())
+    print(f"{title}; of a core: {', '.join(cpu)}")
+    print_table(None, ("part", "share"), [(part, share(count)) for part, count in told["parts"].items()])
+    rows = [(share(f["own"]), share(f["total"]), f["name"], f["place"]) for f in told["functions"][:top]]
+    print_table(None, ("own", "with callees", "function", "place"), rows)

@@ -36,8 +36,8 @@ def flame_graph(stacks: Mapping[str, int], title: str) -> str:
         for name in stack.split(";"):
             bar = bar.callees.setdefault(name, _Bar())
             bar.samples += count
-    depth = _depth(root)
-    height = (depth + 2) * _ROW
+    depth = max((stack.count(";") + 1 for stack in stacks), default=0)
+    height = (depth + 3) * _ROW
     scale = _WIDTH / max(1, root.samples)
     bars = "\n".join(_bars(root, 0.0, height - 2 * _ROW, scale, root.samples))
     return (
@@ -46,10 +46,6 @@ def flame_graph(stacks: Mapping[str, int], title: str) -> str:
         f'<rect width="100%" height="100%" fill="#fff"/>\n'
         f'<text x="6" y="13">{escape(title)}</text>\n{bars}\n</svg>\n'
     )
-
-
-def _depth(bar: _Bar) -> int:
-    return 1 + max(map(_depth, bar.callees.values()), default=0)
 
 
 def _bars(bar: _Bar, x: float, y: int, scale: float, samples: int) -> Iterator[str]:

@@ -54,10 +54,6 @@ class Members:
         self._leader_id = status.get("leader_id") or 0
         self.names: dict[int, str] = {member["node_id"]: member.get("name", "") for member in self.all}
 
-    @property
-    def voters(self) -> set[int]:
-        return {member["node_id"] for member in self.all if member["role"] == "voter"}
-
     def node_id(self, text: str) -> int:
         """The node id of the member that an argument names. Raises `AspenError` if there isn't one."""
         if text.isascii() and text.isdigit():

@@ -33,15 +33,17 @@ from asyncio.subprocess import Process
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from aspen.cli.failures import Exit
 from aspen.cli.node.run import PARENT_VARIABLE, PID_FILE, remove_pid, write_pid
 from aspen.cli.ports import bind_error
 from aspen.client import NodeClient
+from aspen.config.sources import read_secrets
 from aspen.errors import AspenError, ConfigError
 from aspen.identity import Identity
 from aspen.limits import DEV_LINE_BYTES, DEV_PORTS_MS, DEV_READY_MS, SHUTDOWN_MS
+from aspen.tasks import running
 
 HOST: Final = "127.0.0.1"
 MAKE_VARIABLE: Final = "ASPEN_DEV_MAKE"
@@ -79,10 +81,13 @@ class DevNode:
         arguments."""
         return [sys.executable, "-m", "aspen.cli.main", "node", "run", "--config", str(self.config_file)]
 
-    def restart_command(self, data_dir: Path) -> str:
-        """The same command for a shell."""
-        cookie_file = shlex.quote(str((data_dir / "cookie").resolve()))
-        return f'ASPEN_COOKIE="$(cat {cookie_file})" {shlex.join(self.command)}'
+    @property
+    def listeners(self) -> Iterator[tuple[str, socket.SocketKind, int]]:
+        """Option, kind and port."""
+        yield "dns", socket.SOCK_DGRAM, self.dns_port
+        yield "dns", socket.SOCK_STREAM, self.dns_port
+        yield "http", socket.SOCK_STREAM, self.http_port
+        yield "quic", socket.SOCK_DGRAM, self.quic_port
 
 
 @contextlib.contextmanager
@@ -108,8 +113,6 @@ def claim(data_dir: Path) -> Iterator[None]:
 
 def cookie(data_dir: Path) -> str:
     """The cluster secret. It is created on first use."""
-    from aspen.config.sources import read_secrets
-
     file = data_dir / "cookie"
     with contextlib.suppress(FileExistsError):
         descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
@@ -118,10 +121,8 @@ def cookie(data_dir: Path) -> str:
     return read_secrets("the secret of `aspen dev`", file)[0]
 
 
-def prepare(
-    data_dir: Path, *, nodes: int, dns_port: int, http_port: int, quic_port: int, settings: Mapping[str, str]
-) -> list[DevNode]:
-    """Make every node's directory, identity and configuration file.
+def prepare(data_dir: Path, nodes: int, ports: Sequence[int], settings: Mapping[str, str]) -> list[DevNode]:
+    """Make every node's directory, identity and configuration. `ports` are node 1's: DNS, HTTP, QUIC.
 
     Raises `ConfigError` if the directory holds a cluster of another size or two listeners were to have one
     port, `AspenError` if a port is taken.
@@ -133,24 +134,19 @@ def prepare(
             f"use --nodes {existing}, or another --data-dir"
         )
     laid_out = [
-        DevNode(
-            at + 1, (data_dir / f"node-{at + 1}").absolute(), dns_port + at, http_port + at, quic_port + at
-        )
+        DevNode(at + 1, (data_dir / f"node-{at + 1}").absolute(), *(port + at for port in ports))
         for at in range(nodes)
     ]
     _check_overlaps(laid_out)
     _check_ports(laid_out)
-    endpoint_ids = {}
+    peers = {}
     for node in laid_out:
         node.directory.mkdir(mode=0o700, exist_ok=True)
-        endpoint_ids[node.node_id] = Identity.load_or_create(node.directory / "identity.key").z32
+        endpoint_id = Identity.load_or_create(node.directory / "identity.key").z32
+        peers[node] = f"{node.node_id}@{endpoint_id}@{HOST}:{node.quic_port}"
     for node in laid_out:
-        peers = [
-            f"{other.node_id}@{endpoint_ids[other.node_id]}@{HOST}:{other.quic_port}"
-            for other in laid_out
-            if other is not node
-        ]
-        node.config_file.write_text(_configuration(node, peers, settings))
+        others = [peer for other, peer in peers.items() if other is not node]
+        node.config_file.write_text(_configuration(node, others, settings))
     return laid_out
 
 
@@ -175,21 +171,11 @@ def _configuration(node: DevNode, peers: list[str], settings: Mapping[str, str])
     )
 
 
-def _listeners(node: DevNode) -> tuple[tuple[str, socket.SocketKind, int], ...]:
-    """Option, kind and port."""
-    return (
-        ("dns", socket.SOCK_DGRAM, node.dns_port),
-        ("dns", socket.SOCK_STREAM, node.dns_port),
-        ("http", socket.SOCK_STREAM, node.http_port),
-        ("quic", socket.SOCK_DGRAM, node.quic_port),
-    )
-
-
 def _check_overlaps(nodes: list[DevNode]) -> None:
     """Each node uses the port after that of the previous node. Raises `ConfigError` if the ranges overlap."""
     taken: dict[tuple[socket.SocketKind, int], tuple[int, str]] = {}
     for node in nodes:
-        for use, kind, port in _listeners(node):
+        for use, kind, port in node.listeners:
             other, other_use = taken.setdefault((kind, port), (node.node_id, use))
             if (other, other_use) != (node.node_id, use):
                 one, two = f"the {other_use} port of node {other}", f"the {use} port of node {node.node_id}"
@@ -214,13 +200,11 @@ def _check_ports(nodes: list[DevNode]) -> None:
 def _taken_port(nodes: list[DevNode]) -> str | None:
     """The error message for the first port that can't be bound."""
     for node in nodes:
-        for use, kind, port in _listeners(node):
+        for use, kind, port in node.listeners:
             if (error := bind_error(HOST, port, kind)) is not None:
                 name = "UDP" if kind == socket.SOCK_DGRAM else "TCP"
-                return (
-                    f"{name} port {port} of node {node.node_id} can't be bound ({error.strerror}): "
-                    f"{_what_to_type(use, nodes)}"
-                )
+                taken = f"{name} port {port} of node {node.node_id} can't be bound ({error.strerror})"
+                return f"{taken}: {_what_to_type(use, nodes)}"
     return None
 
 
@@ -239,7 +223,7 @@ def _what_to_type(use: str, nodes: list[DevNode]) -> str:
 
 def _free_ports(use: str, nodes: list[DevNode]) -> int | None:
     """The first of as many consecutive free ports as there are nodes, above the requested ones."""
-    listeners = [listener for node in nodes for listener in _listeners(node)]
+    listeners = [listener for node in nodes for listener in node.listeners]
     asked = min(port for other, _kind, port in listeners if other == use)
     others = {port for other, _kind, port in listeners if other != use}
     kinds = {kind for other, kind, _port in listeners if other == use}
@@ -252,7 +236,6 @@ def _free_ports(use: str, nodes: list[DevNode]) -> int | None:
 
 
 _COLOURS: Final = ("36", "33", "35", "32", "34", "31")
-_STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _READY_POLL_MS: Final = 100
 _LOG_TAIL_MS: Final = 1_000  # for the last lines of a node that has ended
 _STOP_GRACE_MS: Final = 2_000  # beyond a node's own limit for its shutdown
@@ -264,33 +247,24 @@ class DevCluster:
         self._data_dir = data_dir
         self._environment = {**os.environ, "ASPEN_COOKIE": cookie, PARENT_VARIABLE: str(os.getpid())}
         self._prefix = prefix
-        self._processes: dict[int, Process] = {}
+        self._processes: list[Process] = []
         self._stopping = asyncio.Event()
 
     async def run(self) -> int:
         """Run until a signal arrives or every node has ended. Returns the exit code."""
-        loop = asyncio.get_running_loop()
-        for number in _STOP_SIGNALS:
-            loop.add_signal_handler(number, self._stopping.set)
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            asyncio.get_running_loop().add_signal_handler(number, self._stopping.set)
         watchers = [asyncio.create_task(self._watch(node, await self._start(node))) for node in self._nodes]
-        ready = asyncio.create_task(self._announce())
-        stopping = asyncio.create_task(self._stopping.wait())
+        stop_announcing = running(self._announce(), "announce")
         everyone = asyncio.gather(*watchers)
-        try:
-            parts: set[asyncio.Future[Any]] = {everyone, stopping}
-            await asyncio.wait(parts, return_when=asyncio.FIRST_COMPLETED)
-            asked = self._stopping.is_set()
-            self._stopping.set()
-            if asked:
-                _say("stopping …")
-            await self._stop()
-            await everyone
-        finally:
-            for task in (ready, stopping):
-                task.cancel()
-            await asyncio.gather(ready, stopping, return_exceptions=True)
-            for number in _STOP_SIGNALS:
-                loop.remove_signal_handler(number)
+        everyone.add_done_callback(lambda _: self._stopping.set())
+        await self._stopping.wait()
+        asked = not everyone.done()
+        await stop_announcing()
+        if asked:
+            _say("stopping …")
+        await self._stop()
+        await everyone
         if not asked:
             _say("every node has ended")
         return Exit.OK if asked else Exit.FAILED
@@ -305,7 +279,7 @@ class DevCluster:
             limit=DEV_LINE_BYTES,
             start_new_session=True,  # Ctrl-C reaches this process, which stops the nodes in order
         )
-        self._processes[node.node_id] = process
+        self._processes.append(process)
         write_pid(node.pid_file, process.pid)
         return process
 
@@ -321,7 +295,8 @@ class DevCluster:
         if not self._stopping.is_set():
             how = f"was killed by signal {-code}" if code < 0 else f"ended with exit code {code}"
             _say(f"node {node.node_id} (process {process.pid}) {how}; to start it again:")
-            _say(f"  {node.restart_command(self._data_dir)}")
+            cookie_file = shlex.quote(str((self._data_dir / "cookie").resolve()))
+            _say(f'  ASPEN_COOKIE="$(cat {cookie_file})" {shlex.join(node.command)}')
 
     async def _copy_log(self, node: DevNode, process: Process) -> None:
         colour = _COLOURS[(node.node_id - 1) % len(_COLOURS)]
@@ -349,21 +324,17 @@ class DevCluster:
         if pending:
             seconds = DEV_READY_MS // 1_000
             _say(f"{len(pending)} of {len(waits)} nodes are not ready after {seconds} s; see the log above")
-            return
-        for line in _what_to_try(self._nodes, self._data_dir):
-            _say(line)
+        else:
+            _say("\n".join(_what_to_try(self._nodes, self._data_dir)))
 
     async def _stop(self) -> None:
         """Ask every node to end. Kill those that don't end in time."""
-        running = [process for process in self._processes.values() if process.returncode is None]
-        for process in running:
-            with contextlib.suppress(ProcessLookupError):
+        for process in self._processes:
+            with contextlib.suppress(ProcessLookupError):  # it has ended
                 process.terminate()
-        waits = [asyncio.create_task(process.wait()) for process in running]
-        if not waits:
-            return
+        waits = [asyncio.create_task(process.wait()) for process in self._processes]
         _done, late = await asyncio.wait(waits, timeout=(SHUTDOWN_MS + _STOP_GRACE_MS) / 1_000)
-        for process in running:
+        for process in self._processes:
             if process.returncode is None:
                 _say(f"process {process.pid} does not end; killing it")
                 with contextlib.suppress(ProcessLookupError):
@@ -382,19 +353,12 @@ async def _next_line(stream: asyncio.StreamReader) -> bytes:
 
 
 def _what_to_try(nodes: Sequence[DevNode], data_dir: Path) -> list[str]:
-    first, last = nodes[0], nodes[-1]
-    lines = [
-        "",
-        f"Aspen is ready: {len(nodes)} node{'s' if len(nodes) > 1 else ''}, data in {data_dir}",
-        *(
-            f"  node {node.node_id}:  DNS 127.0.0.1:{node.dns_port} (UDP, TCP)   HTTP {node.http_url}   "
-            f"QUIC 127.0.0.1:{node.quic_port}"
-            for node in nodes
-        ),
-        "",
-        "Try, in another terminal:",
-    ]
-    aspen = _aspen_command()
+    first, last, aspen = nodes[0], nodes[-1], _aspen_command()
+    lines = ["", f"Aspen is ready: {len(nodes)} node{'s' if len(nodes) > 1 else ''}, data in {data_dir}"]
+    for node in nodes:
+        dns, quic = f"DNS {HOST}:{node.dns_port} (UDP, TCP)", f"QUIC {HOST}:{node.quic_port}"
+        lines.append(f"  node {node.node_id}:  {dns}   HTTP {node.http_url}   {quic}")
+    lines += ["", "Try, in another terminal:"]
     if first.http_port != 8080:
         lines.append(f"  export ASPEN_ADDR={first.http_url}")
     lines += [

@@ -36,14 +36,7 @@ def dev(
 
     settings = {"profile": profile, "log_format": log_format, "log_level": log_level}
     with claim(data_dir):
-        laid_out = prepare(
-            data_dir,
-            nodes=nodes,
-            dns_port=dns_port,
-            http_port=http_port,
-            quic_port=quic_port,
-            settings=settings,
-        )
+        laid_out = prepare(data_dir, nodes, (dns_port, http_port, quic_port), settings)
         cluster = DevCluster(laid_out, data_dir, cookie(data_dir), prefix=log_format != "json")
         code = asyncio.run(cluster.run())
     if code:

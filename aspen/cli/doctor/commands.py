@@ -56,12 +56,15 @@ def _print(findings: list[DoctorFinding]) -> None:
 async def _examine(file: Path | None, addrs: list[str], token: str | None) -> list[DoctorFinding]:
     from aspen.cli.doctor.machine import machine_findings
     from aspen.cli.doctor.outside import outside_findings
+    from aspen.config import format_address
 
     loaded, findings = _configuration(file)
     where = addrs or [DEFAULT_ADDR]
     if loaded is not None and not addrs:
         settings = loaded.config
-        where = [_own_address(*(settings.admin_listen or settings.http_listen))]
+        host, port = settings.admin_listen or settings.http_listen
+        host = "127.0.0.1" if host in ("0.0.0.0", "::") else host  # noqa: S104  compared, not bound
+        where = [f"http://{format_address((host, port))}"]
         token = token or settings.admin_token
     told, of_node = await _node(where, token, asked_for=bool(addrs))
     if loaded is not None:
@@ -80,12 +83,9 @@ async def _examine(file: Path | None, addrs: list[str], token: str | None) -> li
 
 def _configuration(file: Path | None) -> tuple[LoadedConfig | None, list[DoctorFinding]]:
     """The configuration, unless it can't be read, and the findings about it."""
-    from aspen.cli.node.installed import unit_of
-
     topic, loaded = "configuration", None
     try:
-        unit = unit_of(file)
-        loaded, overruled = load(file, unit)
+        loaded, overruled, unit = load(file)
         _missing, warnings, _security = checked(loaded, [])
     except ConfigError as error:
         correct = "correct it; `aspen config show --origin` shows where each value comes from"
@@ -104,13 +104,6 @@ def _names_a_node(file: Path | None, loaded: LoadedConfig) -> bool:
     return file is not None or CONFIG_VARIABLE in os.environ or bool(_NODES_OWN & loaded.sources.keys())
 
 
-def _own_address(host: str, port: int) -> str:
-    """The URL of a listener on this machine, for clients on this machine."""
-    if host in ("0.0.0.0", "::", ""):  # noqa: S104  compared, not bound
-        host = "127.0.0.1"
-    return f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}"
-
-
 def is_stranger(status: dict[str, Any], config: ClusterBootstrapConfig) -> DoctorFinding | None:
     """A problem, if another node than that of this configuration answers."""
     from aspen.identity import Identity
@@ -122,11 +115,9 @@ def is_stranger(status: dict[str, Any], config: ClusterBootstrapConfig) -> Docto
     if not status or status.get("endpoint_id") == own or config.iroh.secret_key is not None:
         return None
     who = f"node {status.get('node_id')} (endpoint id {status.get('endpoint_id')})"
-    return problem(
-        "node",
-        f"{who} answers at this configuration's http_addr, and has another data directory",
-        "use another http_addr for this node, or name the configuration file of the other one",
-    )
+    says = f"{who} answers at this configuration's http_addr, and has another data directory"
+    do = "use another http_addr for this node, or name the configuration file of the other one"
+    return problem("node", says, do)
 
 
 async def _node(
@@ -141,11 +132,10 @@ async def _node(
             try:
                 health = await client.health()
             except ClientUnavailable as error:
-                findings.append(
-                    problem("node", str(error), "start it, or correct --addr")
-                    if asked_for
-                    else skipped("node", f"no node runs here: {error}")
-                )
+                if asked_for:
+                    findings.append(problem("node", str(error), "start it, or correct --addr"))
+                else:
+                    findings.append(skipped("node", f"no node runs here: {error}"))
                 continue
             except ClientError as error:
                 return None, [problem("node", f"{addr} is not an Aspen node: {error}", "correct --addr")]
@@ -155,7 +145,6 @@ async def _node(
 
 
 async def _of_node(client: Any, health: dict[str, Any]) -> tuple[dict[str, Any], list[DoctorFinding]]:
-
     try:
         status, peers = await client.status(), await client.peers()
     except ClientError as error:
@@ -183,11 +172,8 @@ async def _dns(host: str, dns: dict[str, Any]) -> DoctorFinding:
     host = host if bound.is_unspecified or bound.is_loopback else str(bound)
     port, origin = int(dns["port"]), (dns.get("origins") or ["."])[0]
     if (error := await dns_error(PlainDns([(host, port)]), origin, SOA)) is not None:
-        return problem(
-            "DNS",
-            f"no answer for {origin} at {host} port {port}: {error}",
-            "make sure that firewalls let UDP and TCP to dns_port pass, and see the check `workers`",
-        )
+        do = "make sure that firewalls let UDP and TCP to dns_port pass, and see the check `workers`"
+        return problem("DNS", f"no answer for {origin} at {host} port {port}: {error}", do)
     return ok("DNS", f"{host} port {port} answers for {origin}")
 
 
@@ -208,50 +194,45 @@ _HEALTH: Final = {
 }
 _OF_MEMBERS: Final = frozenset({"membership", "members", "leader", "replica"})
 """Checks that only a member can pass."""
-# Reason why a node refused peers → whether it is a problem, what it means, what to do.
-_REFUSALS: Final[Mapping[str, tuple[bool, str, str]]] = {
+_Advice = Mapping[str, tuple[str, str]]
+"""Reason why a node refused peers or announcements → what it means, what to do."""
+_REFUSALS: Final[_Advice] = {
     "wrong_cookie": (
-        True,
         "a peer has another cluster secret than this node",
         "set the same secret on all nodes (`aspen config show --origin` shows where it comes from)",
     ),
     "wrong_key": (
-        False,  # this also happens briefly when a node has changed its key
         "a node with another identity key answers at a peer's address",
         "correct `peers` or the address; if you changed a key, see docs/security.md",
     ),
     "node_id_claimed": (
-        True,
         "a node uses the node id of another node",
         "give every node its own node_id, and never copy a data directory to a second node",
     ),
     "foreign_cluster": (
-        False,
         "a node of another cluster has the same cluster secret",
         "use a different secret for each cluster",
     ),
     "removed": (
-        False,
         "a node that was removed still connects",
         "stop it, or delete its data directory and add it as a new member",
     ),
     "version": (
-        False,
         "a peer uses another version of the protocol",
         "if this continues, run the same version of Aspen on all nodes",
     ),
     "not_admitted": (
-        False,
         "a node that is not a member yet wants to connect",
         "add it with `aspen cluster add-learner`",
     ),
     "too_many": (
-        False,
         "there were more connections than this node accepts",
         "find out in its log which nodes connect",
     ),
 }
-_GOSSIP: Final[Mapping[str, tuple[str, str]]] = {
+_GRAVE: Final = ("wrong_cookie", "node_id_claimed")
+"""Not `wrong_key`: it also happens briefly when a node has changed its key."""
+_GOSSIP: Final[_Advice] = {
     "stale": ("announcements arrived too late: a clock is behind", "let NTP set the clocks"),
     "future": ("announcements had a time in the future: a clock is ahead", "let NTP set the clocks"),
     "topic": ("announcements of another cluster arrived", "use a different secret for each cluster"),
@@ -282,7 +263,8 @@ def node_findings(
         return
     yield from health_findings(health)
     yield from peer_findings(status, peers)
-    yield from refusal_findings(status.get("refusals", {}), peers.get("refused", {}))
+    yield from refusal_findings("refused", status.get("refusals", {}), _REFUSALS)
+    yield from refusal_findings("gossip", peers.get("refused", {}), _GOSSIP)
 
 
 def health_findings(health: Mapping[str, Any]) -> Iterator[DoctorFinding]:
@@ -308,30 +290,21 @@ def peer_findings(status: Mapping[str, Any], peers: Mapping[str, Any]) -> Iterat
             yield ok("peers", f"{name} is reached: {peer['path']}, {transport_of(peer)}{took}")
             continue
         addresses = [known["address"] for known in peer["addresses"]] if peer else member["addresses"]
-        if not addresses:
+        if addresses:
+            do = "make sure that it runs, and that firewalls let UDP to its quic_port pass in both directions"
+            yield problem("peers", f"{name} can't be reached at {', '.join(addresses)}", do)
+        else:
             yield problem("peers", f"{name}: no address is known", "add one to `peers`, or use a ticket")
-            continue
-        yield problem(
-            "peers",
-            f"{name} can't be reached at {', '.join(map(str, addresses))}",
-            "make sure that it runs, and that firewalls let UDP to its quic_port pass in both directions",
-        )
     if others and not peers.get("neighbours"):
-        yield warning(
-            "gossip", "this node gossips with nobody", "check iroh.enable_gossip, and `peers` above"
-        )
+        do = "check iroh.enable_gossip, and `peers` above"
+        yield warning("gossip", "this node gossips with nobody", do)
     elif others:
         yield ok("gossip", f"{peers['neighbours']} neighbours")
 
 
-def refusal_findings(refusals: Mapping[str, int], gossip: Mapping[str, int]) -> Iterator[DoctorFinding]:
-    for code, count in sorted(refusals.items()):
-        if count and code in _REFUSALS:
-            grave, meaning, do = _REFUSALS[code]
-            yield (problem if grave else warning)(
-                "refused", f"{meaning} ({code}, {count} times since the start)", do
-            )
-    for code, count in sorted(gossip.items()):
-        if count and code in _GOSSIP:
-            meaning, do = _GOSSIP[code]
-            yield warning("gossip", f"{meaning} ({code}, {count} times since the start)", do)
+def refusal_findings(topic: str, counts: Mapping[str, int], advice: _Advice) -> Iterator[DoctorFinding]:
+    for code, count in sorted(counts.items()):
+        if count and code in advice:
+            meaning, do = advice[code]
+            judge = problem if code in _GRAVE else warning
+            yield judge(topic, f"{meaning} ({code}, {count} times since the start)", do)

@@ -10,18 +10,14 @@ import shutil
 import socket
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from aspen.cli.findings import DoctorFinding, ok, problem, skipped, warning
 from aspen.cli.ports import port, wanted_ports
-from aspen.config.cluster import against_readers
+from aspen.config.cluster import ClusterBootstrapConfig, against_readers
 from aspen.errors import IdentityError
 from aspen.identity import Identity
 from aspen.limits import DISK_UNHEALTHY_PERCENT, DISK_WARN_PERCENT
-
-if TYPE_CHECKING:
-    from aspen.config import ClusterBootstrapConfig
-
 
 _MULTICAST: Final = ("224.0.0.251", 5353)  # RFC 6762 §3
 
@@ -35,8 +31,7 @@ def machine_findings(config: ClusterBootstrapConfig, *, running: bool) -> Iterat
     if running:
         yield skipped("ports", "the running node has them")
     else:
-        for wanted in wanted_ports(config):
-            yield port(wanted)
+        yield from map(port, wanted_ports(config))
     if config.iroh.enable_mdns:
         yield multicast(config.quic_host)
     else:
@@ -48,24 +43,17 @@ def data_directory(data_dir: Path, *, running: bool) -> DoctorFinding:
     if not data_dir.exists():
         parent = data_dir.absolute().parent
         if not os.access(parent, os.W_OK):
-            return problem(
-                topic, f"{data_dir} does not exist and {parent} can't be written", f"create {data_dir}"
-            )
+            says = f"{data_dir} does not exist and {parent} can't be written"
+            return problem(topic, says, f"create {data_dir}")
         return ok(topic, f"{data_dir} does not exist yet and will be created")
     if not data_dir.is_dir() or not os.access(data_dir, os.R_OK | os.W_OK | os.X_OK):
-        owner = data_dir.stat().st_uid
-        return problem(
-            topic,
-            f"{data_dir} can't be read and written by user {os.geteuid()} (it belongs to user {owner})",
-            f"run as its owner, or: chown -R {os.geteuid()} {data_dir}",
-        )
+        user, owner = os.geteuid(), data_dir.stat().st_uid
+        says = f"{data_dir} can't be read and written by user {user} (it belongs to user {owner})"
+        return problem(topic, says, f"run as its owner, or: chown -R {user} {data_dir}")
     holder = _holder(data_dir / "lock")
     if holder is not None and not running:
-        return problem(
-            topic,
-            f"{data_dir} is in use by process {holder}, and no node answers",
-            "give --addr and --token of that node, or wait until the process has ended",
-        )
+        do = "give --addr and --token of that node, or wait until the process has ended"
+        return problem(topic, f"{data_dir} is in use by process {holder}, and no node answers", do)
     return ok(topic, f"{data_dir} can be read and written")
 
 

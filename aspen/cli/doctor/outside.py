@@ -10,19 +10,17 @@ import asyncio
 import email.utils
 import time
 from collections.abc import Awaitable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import aiohttp
 
 from aspen.cli.findings import DoctorFinding, ok, problem, skipped, warning
+from aspen.config import ClusterBootstrapConfig, parse_address
 from aspen.dns.client import DnsClient, DohDns, PlainDns
 from aspen.dns.wire.message import TXT
 from aspen.dns.wire.name import name_from_text
 from aspen.errors import ConfigError, NetworkError, RelayError
 from aspen.limits import DOCTOR_ASK_MS, GOSSIP_FUTURE_MS
-
-if TYPE_CHECKING:
-    from aspen.config import ClusterBootstrapConfig
 
 _PKARR_RELAY: Final = "https://dns.iroh.link/pkarr"
 # A key without a packet: the answer 404 proves that the service works.
@@ -53,11 +51,9 @@ async def outside_findings(config: ClusterBootstrapConfig) -> list[DoctorFinding
     asked += [relay(url, config) for url in relays]
     if not relays:
         found.append(skipped("relay", "no iroh.relay_url is given"))
-    for setting, hosts in (
-        ("iroh.bootstrap_nodes", iroh.bootstrap_nodes),
-        ("dns_server.dht_bootstrap_nodes", config.dns_server.dht_bootstrap_nodes),
-    ):
-        asked += [host_name(setting, text) for text in hosts]
+    asked += [host_name("iroh.bootstrap_nodes", text) for text in iroh.bootstrap_nodes]
+    dht_nodes = config.dns_server.dht_bootstrap_nodes
+    asked += [host_name("dns_server.dht_bootstrap_nodes", text) for text in dht_nodes]
     return [*await asyncio.gather(*asked), *found]
 
 
@@ -67,9 +63,8 @@ async def dns_discovery(config: ClusterBootstrapConfig) -> DoctorFinding:
     assert server is not None
     client: DnsClient = DohDns(server.doh_url) if server.doh_url else PlainDns([(server.host, server.port)])
     where = server.doh_url or f"{server.host}:{server.port}"
-    if (
-        why := await dns_error(client, f"_iroh.{_NOBODY}.{config.dns_server.all_origins[-1]}", TXT)
-    ) is not None:
+    name = f"_iroh.{_NOBODY}.{config.dns_server.all_origins[-1]}"
+    if (why := await dns_error(client, name, TXT)) is not None:
         return problem(topic, f"{where} does not answer: {why}", f"{_FIREWALL} (iroh.enable_dns_discovery)")
     return ok(topic, f"{where} answers")
 
@@ -125,11 +120,8 @@ async def pkarr_relay(url: str) -> DoctorFinding:
     except (aiohttp.ClientError, OSError, TimeoutError) as error:
         return problem(topic, f"{url} accepts no PUT: {_why(error)}", f"{_FIREWALL} ({setting})")
     if status in _NO_PUT or status < 400:
-        return problem(
-            topic,
-            f"{url} answers a PUT with status {status}",
-            "make sure that the URL is that of a pkarr relay",
-        )
+        do = "make sure that the URL is that of a pkarr relay"
+        return problem(topic, f"{url} answers a PUT with status {status}", do)
     return ok(topic, f"{url} answers, and accepts packets")
 
 
@@ -148,17 +140,12 @@ async def web(topic: str, url: str, setting: str) -> DoctorFinding:
         off_ms = 0  # there is no Date
     if abs(off_ms) > GOSSIP_FUTURE_MS:
         way = "ahead of" if off_ms > 0 else "behind"
-        return problem(
-            "clock",
-            f"this machine's clock is {abs(off_ms) // 1000} s {way} that of {url}",
-            "let NTP set it (timedatectl set-ntp true)",
-        )
+        says = f"this machine's clock is {abs(off_ms) // 1000} s {way} that of {url}"
+        return problem("clock", says, "let NTP set it (timedatectl set-ntp true)")
     return ok(topic, f"{url} answers")
 
 
 async def host_name(setting: str, text: str) -> DoctorFinding:
-    from aspen.config import parse_address
-
     try:
         host = parse_address(setting, text)[0]
     except ConfigError:

@@ -18,6 +18,8 @@ from aspen.errors import AspenError, ConfigError, InvariantViolation, JoinError,
 from aspen.limits import STEP_ASIDE_MS
 
 if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop, Event
+
     from aspen.config import ClusterBootstrapConfig
     from aspen.config.sources import LoadedConfig
     from aspen.node import Node
@@ -183,9 +185,9 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             again = runner.run(_serve(loaded.config, lambda: load().config, show_joining))
-    except (AspenError, OSError) as error:
-        if isinstance(error, InvariantViolation):
-            log.exception("node failed")
+    except Exception as error:
+        if isinstance(error, InvariantViolation) or not isinstance(error, AspenError | OSError):
+            log.exception("node failed")  # unexpected: the log has the traceback
             raise SystemExit(Exit.FAILED) from None
         if fresh and loaded.config.ticket and _was_not_added(error, loaded.config.data_path):
             # No member knows this node's key, so the next attempt can create another one.
@@ -195,9 +197,6 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
         log.error("node failed", reason=str(error))
         code = exit_code(error) if isinstance(error, AspenError) else Exit.FAILED
         raise SystemExit(code) from None
-    except Exception:  # unexpected: the log has the traceback
-        log.exception("node failed")
-        raise SystemExit(Exit.FAILED) from None
     if again:
         log.info("starting again")
         sys.stdout.flush()
@@ -276,12 +275,12 @@ async def _serve_on(
     gc.freeze()
     # By default Python searches after 700 new objects, which a few requests create.
     gc.set_threshold(10_000)
-    stop = asyncio.Event()
+    loop, stop = asyncio.get_running_loop(), asyncio.Event()
     remove_handlers = stop_on_signals(stop)
     if os.environ.get(PARENT_VARIABLE):
-        _stop_at_end_of_input(stop)
+        loop.add_reader(sys.stdin.fileno(), _stop_at_end_of_input, loop, stop)
     running: list[Node] = []
-    _reload_on_hangup(running, load, stop, manager)
+    loop.add_signal_handler(signal.SIGHUP, _on_hangup(running, load, stop, manager))
     on_join = _show if show_joining else log_report
     starting = asyncio.ensure_future(bootstrap_node(config, sockets, on_join, ground))
     stopping = asyncio.ensure_future(stop.wait())
@@ -355,7 +354,7 @@ def _address(bound: tuple[str, int] | None) -> str:
     return "off" if bound is None else f"{bound[0]}:{bound[1]}"
 
 
-def stop_on_signals(stop: Any) -> Callable[[], None]:
+def stop_on_signals(stop: Event) -> Callable[[], None]:
     """Set the event on SIGINT and SIGTERM. Returns a function that removes the handlers."""
     import asyncio
 
@@ -371,12 +370,10 @@ def stop_on_signals(stop: Any) -> Callable[[], None]:
     return remove
 
 
-def _reload_on_hangup(
-    running: Sequence[Node], load: Callable[[], ClusterBootstrapConfig], stop: Any, manager: Manager
-) -> None:
-    """On SIGHUP read the configuration again; but stop if the terminal was closed."""
-    import asyncio
-
+def _on_hangup(
+    running: Sequence[Node], load: Callable[[], ClusterBootstrapConfig], stop: Event, manager: Manager
+) -> Callable[[], None]:
+    """The handler of SIGHUP: read the configuration again; but stop if the terminal was closed."""
     import structlog
 
     from aspen.node.node import reload
@@ -400,21 +397,13 @@ def _reload_on_hangup(
                 log.info("configuration reloaded", taken_over=taken_over, waits_for_restart=waiting)
             manager.ready()
 
-    asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, hung_up)
+    return hung_up
 
 
-def _stop_at_end_of_input(stop: Any) -> None:
-    import asyncio
-
-    loop = asyncio.get_running_loop()
-    descriptor = sys.stdin.fileno()
-
-    def readable() -> None:
-        if not os.read(descriptor, 4_096):
-            loop.remove_reader(descriptor)
-            stop.set()
-
-    loop.add_reader(descriptor, readable)
+def _stop_at_end_of_input(loop: AbstractEventLoop, stop: Event) -> None:
+    if not os.read(sys.stdin.fileno(), 4_096):
+        loop.remove_reader(sys.stdin.fileno())
+        stop.set()
 
 
 def write_pid(file: Path, pid: int) -> None:

@@ -12,7 +12,7 @@ import secrets
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import structlog
 
@@ -20,10 +20,8 @@ from aspen import limits
 from aspen.dns.text.inspect import read_reply
 from aspen.dns.wire.message import SOA, build_query
 from aspen.errors import DnsWireError
-
-if TYPE_CHECKING:
-    from aspen.node import Node
-    from aspen.systemd import Manager
+from aspen.node import Node
+from aspen.systemd import Manager
 
 log = structlog.get_logger("aspen.service")
 
@@ -45,9 +43,8 @@ async def answers_dns(address: tuple[str, int]) -> bool:
             sock.connect((host, port))
             sock.send(build_query(message_id, _ROOT, SOA))
             async with asyncio.timeout(limits.SERVICE_PROBE_MS / 1000):
-                return (
-                    read_reply(await loop.sock_recv(sock, limits.DNS_UDP_EDNS_BYTES)).message_id == message_id
-                )
+                reply = await loop.sock_recv(sock, limits.DNS_UDP_EDNS_BYTES)
+            return read_reply(reply).message_id == message_id
         except (OSError, TimeoutError, DnsWireError):
             return False
 
