@@ -312,7 +312,7 @@ HISTORY_KEPT_RECORDS: Final = ZONE_RECORDS  # … of all zones; the largest one 
 HISTORY_CHECK_MS: Final = 60_000  # between two checks of these bounds
 HISTORY_PAGE: Final = 100  # entries in one answer
 HISTORY_SHOWN_RECORDS: Final = 100  # removed by each of them, and as many added
-HISTORY_ROW_RECORDS: Final = 2  # … in a row of `aspen zone log`
+HISTORY_ROW_CHARS: Final = 80  # of a change's records in a row of `aspen zone log`
 UNDO_RETRY_MS: Final = 30_000  # so long an undo, or a change with `was`, starts again if the zone has changed
 HISTORY_FORGET_ENTRIES: Final = 2_000  # removed by one command
 

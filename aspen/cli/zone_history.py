@@ -8,9 +8,10 @@ from typing import Annotated, Any
 from aspen.cli.command import argument, option
 from aspen.cli.common import Consistency, Nodes, printable
 from aspen.cli.dry_run import Changing, record_lines
+from aspen.cli.table import shortened
 from aspen.cli.zone_options import Name
 from aspen.errors import AspenError
-from aspen.limits import HISTORY_PAGE, HISTORY_ROW_RECORDS
+from aspen.limits import HISTORY_PAGE, HISTORY_ROW_CHARS
 
 Serial = Annotated[int | None, argument("[SERIAL]", "The serial of a change.", min=0, max=2**32 - 1)]
 
@@ -90,8 +91,7 @@ def _whole(change: dict[str, Any]) -> str:
 
 def _summary(change: dict[str, Any]) -> str:
     lines = _lines(change["removed"], change["added"])
-    more = ", …" * (len(lines) > HISTORY_ROW_RECORDS)
-    return _whole(change) or ", ".join(lines[:HISTORY_ROW_RECORDS]) + more
+    return _whole(change) or shortened(", ".join(lines), HISTORY_ROW_CHARS)
 
 
 def _described(change: dict[str, Any]) -> str:

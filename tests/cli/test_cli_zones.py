@@ -647,3 +647,5 @@ def test_a_change_is_shown_and_undone(sh):
     sh("zone undo example.com 2", 1, "www.example.com. A was changed again in serial 3 by this machine")
     sh("zone delete example.com")
     assert "restored example.com. and its 3 records" in sh("zone undo example.com --yes").stdout
+    sh(f"record set example.com TXT {'x' * 250}")
+    assert max(map(len, sh("zone log example.com").stdout.splitlines())) < 140
