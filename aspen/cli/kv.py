@@ -251,6 +251,8 @@ async def delete(
         raise InputError("every key begins with an empty prefix: add --all to delete all keys")
     if prefix and once is not None:
         raise InputError("--once is for one key: a prefix may need several commands")
+    if prefix and if_revision is not None:
+        raise InputError("--if-revision is for one key: the keys of a prefix have no common revision")
     if prefix:
         written = await nodes.kv.kv_delete_prefix(octets)
     else:

@@ -200,6 +200,12 @@ def test_a_watch_prints_changes_as_they_come(kv):
     assert [json.loads(line)["type"] for line in shown] == ["put", "delete"]
 
 
+def test_a_prefix_is_not_deleted_without_its_condition(kv):
+    kv("put", "a", "1")
+    kv("delete", "a", "--prefix", "--if-revision", "999", code=Exit.USAGE)
+    kv("get", "a")
+
+
 def test_the_life_of_a_lease(kv):
     lease = kv("lease", "grant", "30").stdout.strip()
     kv("put", "held", "", "--lease", lease)
