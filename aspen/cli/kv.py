@@ -21,7 +21,7 @@ from aspen import limits
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Consistency, JsonList, Nodes, json_text, print_json, progress, writing
 from aspen.cli.failures import Exit
-from aspen.cli.table import print_table, shortened, text_or_escaped
+from aspen.cli.table import print_table, printable, shortened, text_or_escaped
 from aspen.errors import InputError
 
 if TYPE_CHECKING:
@@ -359,7 +359,7 @@ async def txn(
             shown.append({"op": outcome.op, "changed": outcome.changed})
             lines.append(f"  {outcome.op}: {outcome.changed} changed")
     document = {"succeeded": result.succeeded, "revision": result.revision, "results": shown}
-    nodes.show(document, "\n".join(lines))
+    nodes.show(document, "\n".join(map(printable, lines)))
     if not result.succeeded:
         raise SystemExit(Exit.COMPARE_FAILED)
 
@@ -547,7 +547,7 @@ async def show(nodes: Nodes, lease: Id, consistency: Consistency = "consistent")
     times = f"{found.ttl_ms / 1_000:g} s to live, about {found.remaining_ms / 1_000:.1f} s left"
     lines = [f"lease {found.lease}: {times}, {found.keys} keys", *map(text_or_escaped, found.attached)]
     attached = [json_bytes("key", key) for key in found.attached]
-    nodes.show({**_json(found), "attached": attached}, "\n  ".join(lines))
+    nodes.show({**_json(found), "attached": attached}, "\n  ".join(map(printable, lines)))
 
 
 @lease_app.command("list")

@@ -206,6 +206,15 @@ def test_a_prefix_is_not_deleted_without_its_condition(kv):
     kv("get", "a")
 
 
+def test_keys_of_leases_and_values_of_transactions_cannot_drive_the_terminal(kv, tmp_path):
+    lease = kv("lease", "grant", "30").stdout.strip()
+    kv("put", "a\a", "b\a", "--lease", lease)
+    assert "a\\x07" in kv("lease", "show", lease).stdout
+    (file := tmp_path / "txn").write_text(json.dumps({"success": [{"op": "get", "key": "a\a"}]}))
+    assert "get: b\\x07" in kv("txn", str(file)).stdout
+    kv("lease", "revoke", lease)
+
+
 def test_the_life_of_a_lease(kv):
     lease = kv("lease", "grant", "30").stdout.strip()
     kv("put", "held", "", "--lease", lease)
