@@ -80,7 +80,7 @@ def key_seen(nodes: Nodes, name: Name) -> None:
 def dnssec(
     nodes: Nodes,
     name: Name,
-    look: Annotated[bool, typer.Option("--look", help="Ask the parent zone first.")] = False,
+    look: Annotated[bool, option("--look", "Ask the parent zone first.")] = False,
 ) -> None:
     """Say how the signing of a zone stands: what happens next, when, and what it waits for."""
     _show(nodes, nodes.ask_zones(lambda zones: zones.look(name) if look else zones.dnssec(name)))
