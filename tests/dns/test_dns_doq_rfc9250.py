@@ -45,7 +45,8 @@ async def test_dnspython_asks_and_verifies(start):
 
 
 @pytest.mark.both_loops
-async def test_4_2_each_query_has_a_stream_and_none_waits_for_another(start):
+async def test_4_2_each_query_has_a_stream_and_none_waits_for_another(start, monkeypatch):
+    monkeypatch.setattr("aspen.limits.DNS_TCP_READ_MS", 60_000)  # the first query is incomplete until the end
     doq = start()
     async with doq.client() as client:
         client.send(0, QUERY[:20], end=False)
