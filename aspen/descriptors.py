@@ -9,7 +9,7 @@ import errno
 import os
 import resource
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final
 
 _LISTS: Final = ("/proc/self/fd", "/dev/fd")  # Linux; macOS
@@ -24,10 +24,8 @@ class Descriptors:
     def keep_reserve(self) -> None:
         """Open the reserve descriptor, if it isn't open."""
         if self._reserve is None:
-            try:
+            with suppress(OSError):  # none is free; the next call tries again
                 self._reserve = os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
-            except OSError:
-                pass  # none is free; the next call tries again
 
     @contextmanager
     def lent(self) -> Iterator[None]:

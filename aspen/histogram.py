@@ -10,29 +10,13 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Final
 
-SECONDS: Final[Sequence[float]] = (
-    0.000_1,
-    0.000_25,
-    0.000_5,
-    0.001,
-    0.002_5,
-    0.005,
-    0.01,
-    0.025,
-    0.05,
-    0.1,
-    0.25,
-    0.5,
-    1.0,
-    2.5,
-)
+_BOUNDS_MS: Final[Sequence[float]] = (0.1, 0.25, 0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500)
+SECONDS: Final[Sequence[float]] = tuple(bound / 1_000 for bound in _BOUNDS_MS)
 """Upper bounds for operations that wait for a disk or another node."""
 
 
 class Histogram:
     """A value counts in the first bucket whose bound it doesn't exceed. The last bucket has no bound."""
-
-    __slots__ = ("bounds", "buckets", "sum")
 
     def __init__(self, bounds: Sequence[float] = SECONDS) -> None:
         self.bounds = bounds

@@ -166,7 +166,7 @@ def verify(endpoint_id: EndpointId, message: bytes, signature: bytes) -> bool:
     """Whether `signature` is the key's Ed25519 signature of `message`."""
     try:
         nacl.signing.VerifyKey(endpoint_id).verify(message, signature)
-    except (nacl.exceptions.BadSignatureError, nacl.exceptions.CryptoError, ValueError, TypeError):
+    except (nacl.exceptions.CryptoError, ValueError, TypeError):
         return False
     return True
 
@@ -210,9 +210,6 @@ class ClusterSecrets:
 
     def __init__(self, *cookies: ClusterSecret) -> None:
         self.change(*cookies)
-
-    def __repr__(self) -> str:
-        return f"ClusterSecrets({len(self.all)})"
 
     def change(self, current: ClusterSecret, *accepted: ClusterSecret) -> None:
         self.all: tuple[ClusterSecret, ...] = (current, *accepted)

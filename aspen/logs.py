@@ -65,12 +65,8 @@ _known: set[str] = set()
 _members: dict[int, str] = {}
 _DEPTH: Final = 6  # of nested values looked into; anything deeper is replaced
 
-# Below these levels, libraries log their own internals.
-_LIBRARY_LEVELS: Final = {
-    "aiohttp.access": logging.WARNING,
-    "asyncio": logging.WARNING,
-    "quic": logging.WARNING,
-}
+# Below the level of warnings, they log their own internals.
+_QUIET_LIBRARIES: Final = ("aiohttp.access", "asyncio", "quic")
 
 
 def is_secret_name(name: str) -> bool:
@@ -154,16 +150,13 @@ def configure(log_format: LogFormat, level: LogLevel, stream: TextIO | None = No
     else:
         rendering.append(structlog.processors.JSONRenderer(default=str))
     handler = logging.StreamHandler(stream)
-    handler.setFormatter(
-        structlog.stdlib.ProcessorFormatter(
-            foreign_pre_chain=[*shared, structlog.stdlib.ExtraAdder()], processors=rendering
-        )
-    )
+    foreign: list[structlog.typing.Processor] = [*shared, structlog.stdlib.ExtraAdder()]
+    handler.setFormatter(structlog.stdlib.ProcessorFormatter(foreign_pre_chain=foreign, processors=rendering))
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(level.value.upper())
-    for name, library_level in _LIBRARY_LEVELS.items():
-        logging.getLogger(name).setLevel(max(library_level, root.level))
+    for name in _QUIET_LIBRARIES:
+        logging.getLogger(name).setLevel(max(logging.WARNING, root.level))
     logging.captureWarnings(True)
     structlog.configure(
         processors=[

@@ -13,7 +13,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.exposition import generate_latest
 from prometheus_client.metrics_core import Metric
 from prometheus_client.process_collector import ProcessCollector
-from prometheus_client.registry import Collector, CollectorRegistry
+from prometheus_client.registry import Collector
 
 from aspen.descriptors import DESCRIPTORS
 from aspen.histogram import Histogram
@@ -26,16 +26,11 @@ class Page(Collector):
     def __init__(self) -> None:
         self._process = ProcessCollector(registry=None)
         DESCRIPTORS.keep_reserve()
-        self._registry = CollectorRegistry(auto_describe=False)
-        self._registry.register(self)
 
     def render(self) -> bytes:
         """All metrics in the text format."""
         with DESCRIPTORS.lent():  # what the kernel knows of a process is read from files
-            return generate_latest(self._registry)
-
-    def describe(self) -> Iterable[Metric]:
-        return ()  # called at registration, before all parts exist
+            return generate_latest(self)
 
 
 def gauge(name: str, meaning: str, value: float) -> Metric:
@@ -65,9 +60,7 @@ def gauges(name: str, meaning: str, label: str, values: Mapping[str, float]) -> 
 
 
 def histogram(name: str, meaning: str, found: Histogram) -> Metric:
-    return HistogramMetricFamily(
-        name, meaning, buckets=cumulative(found.bounds, found.buckets), sum_value=found.sum
-    )
+    return HistogramMetricFamily(name, meaning, cumulative(found.bounds, found.buckets), found.sum)
 
 
 def histograms(name: str, meaning: str, label: str, found: Mapping[str, Histogram]) -> Metric:

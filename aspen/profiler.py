@@ -79,43 +79,29 @@ def part_of(frame: FrameType | None) -> str:
     return OTHER
 
 
-class Looks:
-    """Reads the stacks of all other threads.
-
-    While the main thread runs C code, its stack ends with the Python caller. So its processor time tells
-    whether the event loop works or waits.
-    """
-
-    def __init__(self, interval_s: float) -> None:
-        self._interval_s = interval_s
-        self._main = threading.main_thread().ident or 0
-        self._clock = time.pthread_getcpuclockid(self._main)
-        self._before = time.clock_gettime(self._clock)
-
-    def at_work(self) -> list[FrameType]:
-        """The innermost frames of threads that work."""
-        now = time.clock_gettime(self._clock)
-        busy, self._before = now - self._before > self._interval_s / 10, now
-        own = threading.get_ident()
-        return [
-            frame
-            for thread, frame in sys._current_frames().items()
-            if thread != own and (thread != self._main or busy) and not is_waiting(frame)
-        ]
+def _at_work(resting: int | None) -> list[FrameType]:
+    """The innermost frames of the other threads that work. The thread `resting` is known not to."""
+    left_out, frames = (threading.get_ident(), resting), sys._current_frames()
+    return [frame for thread, frame in frames.items() if thread not in left_out and not is_waiting(frame)]
 
 
 def profile(seconds: float, stop: threading.Event, pids: dict[str, int]) -> Profile:
     """Take samples for this time, or until `stop` is set. `pids` are the processes whose processor time is
     reported."""
     interval_s = PROFILE_INTERVAL_MS / 1000
-    looks, count = Looks(interval_s), 0
+    # While the main thread runs C code, its stack ends with the Python caller. So its processor time tells
+    # whether the event loop works or waits.
+    main = threading.main_thread().ident or 0
+    clock = time.pthread_getcpuclockid(main)
+    used_s, count = time.clock_gettime(clock), 0
     parts: Counter[str] = Counter()
     stacks: Counter[tuple[CodeType, ...]] = Counter()
     cpu = {name: _cpu_s(pid) for name, pid in pids.items()}
     began = time.monotonic()
     while time.monotonic() - began < seconds and not stop.wait(interval_s):
         count += 1
-        for frame in looks.at_work():
+        before_s, used_s = used_s, time.clock_gettime(clock)
+        for frame in _at_work(resting=None if used_s - before_s > interval_s / 10 else main):
             parts[part_of(frame)] += 1
             stack = _stack(frame)
             if stack not in stacks and len(stacks) >= PROFILE_STACKS:

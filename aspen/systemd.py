@@ -14,6 +14,7 @@ import socket
 import time
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, MutableMapping
+from contextlib import suppress
 from typing import Final
 
 from aspen.errors import ConfigError
@@ -178,7 +179,5 @@ class Manager:
             return
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
             sock.setblocking(False)
-            try:
+            with suppress(OSError):  # the watchdog notices if the manager receives nothing
                 sock.sendto(lines.encode(), self._address)
-            except OSError:
-                pass  # the watchdog notices if the manager receives nothing

@@ -13,6 +13,8 @@ from contextvars import ContextVar
 from itertools import count
 from typing import Final, Protocol
 
+import msgspec
+
 from aspen.limits import REQUEST_ID_CHARS
 
 HEADER: Final = "X-Request-Id"
@@ -39,39 +41,27 @@ class RequestClient(Protocol):
         ...
 
 
-class Trace:
+class Trace(msgspec.Struct, eq=False):
     """The trace of one request. Times are those of `time.monotonic`; 0 means not yet.
 
     Every request has one and few are ever read, so recording a time must be cheap.
     """
 
-    __slots__ = (
-        "began_s",
-        "carried",
-        "client",
-        "queued_s",
-        "received_s",
-        "request_id",
-        "streamed_s",
-        "verified_s",
-        "written",
-    )
-
-    def __init__(self, request_id: str, carried: bool, began_s: float) -> None:
-        self.request_id = request_id
-        self.carried = carried
-        self.began_s = began_s
-        self.received_s = self.verified_s = 0.0
-        """When the body was received, and when the packet in it was verified."""
-        self.queued_s = 0.0
-        """When the request's last command was passed to a leader."""
-        self.written: Written | None = None
-        """The times after that."""
-        self.streamed_s = 0.0
-        """How long the request lasted because the client wanted it to, such as a long poll."""
-        self.client: RequestClient | None = None
-        """A write begins only if this client is still connected; None after the first write, or if it needn't
-        be."""
+    request_id: str
+    carried: bool
+    began_s: float
+    received_s: float = 0.0
+    verified_s: float = 0.0
+    """When the body was received, and when the packet in it was verified."""
+    queued_s: float = 0.0
+    """When the request's last command was passed to a leader."""
+    written: Written | None = None
+    """The times after that."""
+    streamed_s: float = 0.0
+    """How long the request lasted because the client wanted it to, such as a long poll."""
+    client: RequestClient | None = None
+    """A write begins only if this client is still connected; None after the first write, or if it needn't
+    be."""
 
     def stages_ms(self, ended_s: float) -> dict[str, float]:
         """The duration of each stage that the request has reached."""

@@ -17,9 +17,10 @@ _PAD_BITS: Final = KEY_CHARS * 5 - _KEY_BYTES * 8
 
 _PAIRS: Final = [first + second for first in ALPHABET for second in ALPHABET]
 
-# Digits are read by int(text, 32), far faster than a loop: translate to Python's base-32 digits.
+# Digits are read by int(text, 32), far faster than a loop: translate to Python's base-32 digits, and
+# other octets to one that int() refuses.
 _PYTHON_DIGITS: Final = "0123456789abcdefghijklmnopqrstuv"
-_TO_DIGITS: Final = bytes(
+TO_DIGITS: Final = bytes(
     ord(_PYTHON_DIGITS[ALPHABET.index(chr(c))]) if chr(c) in ALPHABET else 0xFF for c in range(256)
 )
 
@@ -38,16 +39,12 @@ def decode_key(text_untrusted: str | bytes) -> bytes:
     Raises `IdentityError` on a wrong length, a character outside the alphabet, or padding
     bits that are not zero.
     """
-    if isinstance(text_untrusted, str):
-        try:
-            raw = text_untrusted.encode("ascii")
-        except UnicodeEncodeError:
-            raise IdentityError("a z-base-32 key has only ASCII characters") from None
-    else:
-        raw = text_untrusted
+    if isinstance(text_untrusted, str) and not text_untrusted.isascii():
+        raise IdentityError("a z-base-32 key has only ASCII characters")
+    raw = text_untrusted.encode() if isinstance(text_untrusted, str) else text_untrusted
     if len(raw) != KEY_CHARS:
         raise IdentityError(f"a z-base-32 key has {KEY_CHARS} characters, not {len(raw)}")
-    digits = raw.translate(_TO_DIGITS)
+    digits = raw.translate(TO_DIGITS)
     try:
         number = int(digits, 32)
     except ValueError:

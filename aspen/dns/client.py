@@ -29,7 +29,7 @@ RESOLV_CONF: Final = Path("/etc/resolv.conf")
 DNS_PORT: Final = 53
 REFUSED: Final = "dns_refused"
 """The code of a `NetworkError` if the server answers with an error."""
-_MEDIA_TYPE: Final = "application/dns-message"
+_HEADERS: Final = dict.fromkeys(("Content-Type", "Accept"), "application/dns-message")
 
 Server = tuple[str, int]
 
@@ -82,15 +82,11 @@ class DohDns:
     async def ask(self, name: bytes, rrtype: int) -> bytes:
         query = build_query(0, name, rrtype, FLAG_RD)  # id 0: RFC 8484 §4.1
         if self._session is None:
-            self._session = aiohttp.ClientSession(
-                timeout=aiohttp.ClientTimeout(total=limits.DNS_ASK_MS / 1_000)
-            )
+            timeout = aiohttp.ClientTimeout(total=limits.DNS_ASK_MS / 1_000)
+            self._session = aiohttp.ClientSession(timeout=timeout)
         try:
             async with self._session.post(
-                self._url,
-                data=query,
-                headers={"Content-Type": _MEDIA_TYPE, "Accept": _MEDIA_TYPE},
-                allow_redirects=False,
+                self._url, data=query, headers=_HEADERS, allow_redirects=False
             ) as response:
                 if response.status != 200:
                     raise NetworkError("dns_unreachable", f"{self._url} answers {response.status}")
@@ -194,7 +190,7 @@ async def _by_tcp(server: Server, query: bytes) -> bytes:
     try:
         writer.write(len(query).to_bytes(2, "big") + query)
         length = int.from_bytes(await reader.readexactly(2), "big")
-        return await reader.readexactly(min(length, limits.DNS_TCP_MESSAGE_BYTES))
+        return await reader.readexactly(length)
     except asyncio.IncompleteReadError:
         raise DnsWireError("the server ended the connection early") from None
     finally:

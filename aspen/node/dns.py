@@ -27,7 +27,7 @@ from aspen.dns.answer.settings import CookiePolicy, Staleness
 from aspen.dns.primary.notify import Notifier
 from aspen.dns.primary.primary import Primary
 from aspen.dns.server.answers import Defer, MessageAnswers, Padding
-from aspen.dns.server.cookie_secret import ClusterCookies, CookieSecretDuty
+from aspen.dns.server.cookie_secret import CookieSecretDuty, cluster_cookies
 from aspen.dns.server.dht_answers import WaitingAnswers, waiting_stream
 from aspen.dns.server.external_source import FallbackRecords
 from aspen.dns.server.members_file import write_nodes
@@ -85,7 +85,7 @@ class NodeDns(Part):
         self._origin_keys = OriginKeys(view.online, node.settings, view.origins, node.signing.keys_of)
         self._origin_keys.look()
         self.primary = primary = Primary(node.tsig_keys, node.signing.changes, lambda: view, node.now_s)
-        self._cookies = ClusterCookies(node.settings, lambda: node.page.generation)
+        self._cookies = cluster_cookies(node.settings, lambda: node.page.generation)
         self._waiting: WaitingAnswers | None = None
         self.defer: Defer = primary.stream
         """Answers those messages of a stream that must wait."""
@@ -245,16 +245,16 @@ class NodeDns(Part):
 
     def _renew_in_process(self) -> None:
         if isinstance(self.udp, InProcessUdp):
-            self.udp.replace_view(self.view)
+            self.udp.answers.replace_view(self.view)
         if self._waiting is not None:
-            self._waiting.replace_view(self.view)
+            self._waiting.answers.replace_view(self.view)
 
     # --- metrics ------------------------------------------------------------------------------
 
     def _udp_tally(self) -> list[int]:
         """UDP counters of all workers, indexed by `Counter`."""
         if isinstance(self.udp, InProcessUdp):
-            return list(self.udp.tally)
+            return self.udp.answers.totals()
         workers = [self._page.worker(index) for index in range(self._page.worker_count)]
         return [sum(worker.get(counter) for worker in workers) for counter in range(COUNTERS)]
 

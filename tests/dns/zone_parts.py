@@ -40,8 +40,8 @@ def transfer_of(records: list[Any], query: bytes, room: int) -> list[bytes]:
     """The messages of a zone that needn't keep the rules, with room for a signature."""
     zone = MemoryZone(APEX, records)
     zone.walk_served = zone.walk
-    planned = plan_transfer(zone, parse_query(query), None, DnsTransport.TCP)
-    return [*filter(None, transfer_steps(query, parse_query(query), planned.records, room))]
+    _, planned = plan_transfer(zone, None, DnsTransport.TCP)
+    return [*filter(None, transfer_steps(query, parse_query(query), planned, room))]
 
 
 class Leader(World):

@@ -14,14 +14,16 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from typing import Final, Protocol
 
 import msgspec
 
 from aspen.dns.answer.packet_answers import CutRRset, add_record, pack_answers
 from aspen.dns.wire.message import AAAA, SRV, TXT, A
+from aspen.dns.wire.rdata import character_strings
 from aspen.dns.zones.zone import Node, ZoneReader, make_rrset
-from aspen.limits import DNS_MEMBERS_TTL_S, DNS_STRING_BYTES
+from aspen.limits import DNS_MEMBERS_TTL_S
 from aspen.z32 import encode_key
 
 _IROH: Final = b"\x05_iroh"
@@ -90,33 +92,26 @@ class LiveNodes:
         return node or self.names(own.apex).get(owner, node)
 
 
+@dataclass(slots=True)
 class WithNodes:
     """The packets, and answers for nodes without a packet, so that these aren't looked up in the DHT."""
 
-    __slots__ = ("blocks", "records")
-
-    def __init__(self, records: PacketSource, live: LiveNodes) -> None:
-        self.records = records
-        self.blocks = live.blocks
+    records: PacketSource
+    live: LiveNodes
 
     def packet_answers(self, public_key: bytes) -> bytes | None:
         block = self.records.packet_answers(public_key)
-        return self.blocks.get(public_key) if block is None else block
+        return self.live.blocks.get(public_key) if block is None else block
 
 
-def _texts(*texts: str) -> bytes:
-    octets = [text.encode()[:DNS_STRING_BYTES] for text in texts]
-    return b"".join(bytes((len(text),)) + text for text in octets)
-
-
-def _socket_text(address: ipaddress.IPv4Address | ipaddress.IPv6Address, port: int) -> str:
-    return f"{address}:{port}" if address.version == 4 else f"[{address}]:{port}"
+def _address_texts(node: PublishedNode) -> list[bytes]:
+    sockets = (f"{ip}:{port}" if ip.version == 4 else f"[{ip}]:{port}" for ip, port in node.sockets)
+    return [character_strings(f"addr={socket}".encode()) for socket in sockets]
 
 
 def _iroh_block(node: PublishedNode) -> bytes:
     names: dict[bytes, dict[int, CutRRset]] = {}
-    for address, port in node.sockets:
-        text = _texts(f"addr={_socket_text(address, port)}")
+    for text in _address_texts(node):
         add_record(names, _IROH, TXT, DNS_MEMBERS_TTL_S, (text,))
     return pack_answers(names)
 
@@ -132,7 +127,7 @@ def _service_names(nodes: Iterable[PublishedNode], origin: bytes) -> Iterator[tu
         label = f"node-{node.node_id}".encode()
         host = bytes((len(label),)) + label + service
         identity = (f"node={node.node_id}", f"id={encode_key(node.public_key)}")
-        txt.append(_texts(*identity, *(f"addr={_socket_text(*socket)}" for socket in sockets)))
+        txt.append(b"".join([character_strings(text.encode()) for text in identity] + _address_texts(node)))
         for port in sorted({port for _, port in sockets}):
             srv.append(bytes(4) + port.to_bytes(2, "big") + host)
         addresses: dict[int, list[bytes]] = {}

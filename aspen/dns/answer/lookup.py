@@ -10,7 +10,6 @@
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Iterator
 from enum import Enum
 from typing import Final, NamedTuple
@@ -18,16 +17,9 @@ from typing import Final, NamedTuple
 from aspen.dns.answer.cluster_records import LiveNodes, PacketSource
 from aspen.dns.answer.kv_zone import KeyNames, Texts
 from aspen.dns.answer.layers import ServedZone, with_dnssec_records
-from aspen.dns.answer.online_zone import sign_from_packet, sign_from_zone
+from aspen.dns.answer.online_zone import OnlineRound
 from aspen.dns.answer.origin import Origin, Origins, compile_origins, with_zones
-from aspen.dns.answer.packet_answers import (
-    NO_SUCH_NAME,
-    Outcome,
-    ReadyAnswer,
-    find_answer,
-    find_any,
-    types_of,
-)
+from aspen.dns.answer.packet_answers import NO_SUCH_NAME, Outcome, ReadyAnswer, find_answer, find_any
 from aspen.dns.answer.packet_zone import ZONE_VERSION, PacketZone
 from aspen.dns.answer.service_names import Registry, ServiceNames, covers
 from aspen.dns.answer.settings import DnsSettings, Policy, ViewStatus, compile_policy
@@ -51,7 +43,7 @@ from aspen.dns.wire.message import (
     rdata_of,
     read_record,
 )
-from aspen.dns.wire.name import HEADER_BYTES, ROOT, label_offsets, relative_to
+from aspen.dns.wire.name import HEADER_BYTES, ROOT, label_offsets, relative_to, skip_name
 from aspen.dns.wire.networks import networks
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.wire.writer import Records, records_of
@@ -77,7 +69,6 @@ _TARGET_AT: Final = {NS: 0, MX: 2, SRV: 6, SVCB: 2, HTTPS: 2}
 """Type → offset of the host name in its RDATA (RFC 1035, RFC 2782, RFC 9460 §4.1). The host's addresses are
 sent along."""
 _SERVICES: Final = frozenset({SVCB, HTTPS})
-_QUESTION: Final = struct.Struct(">HH")
 _STRICTNESS: Final[dict[Consistency, int]] = {"stale": 0, "consistent": 1, "leader": 2}
 
 
@@ -224,11 +215,9 @@ def find_in_packet(block: bytes | None, source: KeySource, name: bytes, qtype: i
     if block[0] == ZONE_VERSION:
         return None
     relative = name[: source.key_offset]
-    if qtype == ANY and NS in (types := types_of(block, relative) or ()):
-        qtype = next((rrtype for rrtype in types if rrtype != NS), NS)
-    if qtype == NS:
-        qtype = 0  # see `PacketZone`
-    return find_any(block, relative) if qtype == ANY else find_answer(block, relative, qtype)
+    if qtype == ANY:
+        return find_any(block, relative)
+    return find_answer(block, relative, 0 if qtype == NS else qtype)  # see `PacketZone`
 
 
 def parent_of(name: bytes) -> bytes:
@@ -326,15 +315,9 @@ def targets(owner: bytes, rrtype: int, rrset: RRset) -> Iterator[bytes]:
         return
     seen = set()
     for rdata in rrset.rdatas:
-        if rrtype in _SERVICES:
-            end = at
-            while rdata[end]:
-                end += 1 + rdata[end]
-            host = rdata[at : end + 1]
-            if host == ROOT and rdata[:2] != b"\x00\x00":
-                host = owner  # service mode: the owner itself, RFC 9460 §2.5.2
-        else:
-            host = rdata[at:]
+        host = rdata[at : skip_name(rdata, at)] if rrtype in _SERVICES else rdata[at:]
+        if host == ROOT and rrtype in _SERVICES and rdata[:2] != b"\x00\x00":
+            host = owner  # service mode: the owner itself, RFC 9460 §2.5.2
         if host != ROOT and host.lower() not in seen:
             seen.add(host.lower())
             yield host
@@ -371,13 +354,10 @@ def _addresses_at(
     node = zone.node(folded)
     for rrtype in wanted:
         if node is not None:
-            rrset = node.get(rrtype)
-            if rrset is not None:
-                yield records_of(host, rrtype, rrset)
-        else:
-            finding = search(zone, folded, rrtype)
-            if finding.verdict is Verdict.DATA:
-                yield records_of(host, rrtype, finding.rrset)
+            if rrtype in node:
+                yield records_of(host, rrtype, node[rrtype])
+        elif (finding := search(zone, folded, rrtype)).verdict is Verdict.DATA:
+            yield records_of(host, rrtype, finding.rrset)
 
 
 # --- aliases ----------------------------------------------------------------------------------------
@@ -518,24 +498,25 @@ class _Resolver:
 
     def _ask_online(self, zone: ServedZone, online: OnlineZone, name: bytes, folded: bytes) -> bytes | None:
         """One round in the zone of an origin that is signed while answering."""
-        earlier = len(self.resolution.answer), len(self.resolution.authority)
+        this_round = OnlineRound(self.resolution, online, name, self._qtype)
         zone.layers.append(online.over)
         following = self._ask_zone(zone, name, folded)
         if self._dnssec_ok:
-            sign_from_zone(self.resolution, earlier, online, zone, name, self._qtype)
+            this_round.sign_from_zone(zone)
             self._make_compact()
         return following
 
     def _ask_key(self, source: KeySource, name: bytes, folded: bytes) -> bytes | None:
         """One round under a key."""
-        resolution, block = self.resolution, packet_of(self._view, source.public_key)
+        block = packet_of(self._view, source.public_key)
         online = self._online.get(source.origin.name)
         if online is None:
             return self._ask_packet(source, block, name, folded, name[source.key_offset :])
-        earlier, key_name = (len(resolution.answer), len(resolution.authority)), folded[source.key_offset :]
+        this_round = OnlineRound(self.resolution, online, name, self._qtype)
+        key_name = folded[source.key_offset :]
         following = self._ask_packet(source, block, name, folded, key_name)
         if self._dnssec_ok:
-            sign_from_packet(resolution, earlier, online, source.origin, block, key_name, name, self._qtype)
+            this_round.sign_from_packet(source.origin, block, key_name)
             self._make_compact()
         return following
 
@@ -623,8 +604,8 @@ class _Resolver:
 
 def expand(answer: ReadyAnswer, name: bytes) -> list[Records]:
     """The records of a prepared answer for a wire name, uncompressed, by RRset."""
-    message = bytes(HEADER_BYTES) + name + _QUESTION.pack(0, 1) + answer.records
-    offset = HEADER_BYTES + len(name) + _QUESTION.size
+    message = bytes(HEADER_BYTES) + name + bytes(4) + answer.records  # a question has type and class
+    offset = len(message) - len(answer.records)
     gathered: dict[tuple[bytes, int], tuple[int, list[bytes]]] = {}
     for _ in range(answer.record_count):
         record = read_record(message, offset)

@@ -33,78 +33,66 @@ class _Sections(Protocol):
     additional: list[Records]
 
 
-def sign_from_zone(
-    sections: _Sections,
-    earlier: tuple[int, int],
-    online: OnlineZone,
-    zone: ServedZone,
-    name: bytes,
-    qtype: int,
-) -> None:
-    """Complete what a round in the origin's zone has added. `earlier` is how many RRsets the answer and
-    authority sections had before."""
-    sent, authority = _take_back(sections, earlier)
-    sections.answer += online.answer(sections.answer, sent)
-    for records in authority:
-        soa = (zone.node(zone.apex) or {})[SOA]
-        if records.rrtype == SOA:
-            if _is_cut(zone, name.lower()):
-                proof = online.no_ds(name, records.ttl)
+class OnlineRound:
+    """One round of a lookup in such an origin. Make it before the round, and let it sign afterwards."""
+
+    def __init__(self, sections: _Sections, online: OnlineZone, name: bytes, qtype: int) -> None:
+        self._sections, self._online, self._name, self._qtype = sections, online, name, qtype
+        self._answers, self._authorities = len(sections.answer), len(sections.authority)
+
+    def sign_from_zone(self, zone: ServedZone) -> None:
+        """Complete what the round has found in the origin's zone."""
+        sections, online, name = self._sections, self._online, self._name
+        sent, authority = self._take_back()
+        sections.answer += online.answer(sections.answer, sent)
+        for records in authority:
+            soa = (zone.node(zone.apex) or {})[SOA]
+            if records.rrtype == SOA:
+                if _is_cut(zone, name.lower()):
+                    proof = online.no_ds(name, records.ttl)
+                else:
+                    proof = online.denial(name, _types_in(zone, name.lower()), records.ttl)
+                self._deny(records, soa.ttl, proof)
+            elif (ds := (zone.node(records.owner.lower()) or {}).get(DS)) is None:
+                sections.authority += (records, *online.no_ds(records.owner, negative_ttl(soa)))
             else:
-                proof = online.denial(name, _types_in(zone, name.lower()), records.ttl)
-            _deny(sections, online, records, soa.ttl, proof, qtype)
-        elif (ds := (zone.node(records.owner.lower()) or {}).get(DS)) is None:
-            sections.authority += (records, *online.no_ds(records.owner, negative_ttl(soa)))
+                signed = records_of(records.owner, DS, ds)
+                sections.authority += (records, signed, online.signatures(signed))
+        additional, sections.additional = sections.additional, []
+        for records in additional:
+            sections.additional.append(records)
+            owner = records.owner.lower()
+            above = label_offsets(owner)[: -len(label_offsets(zone.apex))]
+            # Addresses below a delegation have no signature (RFC 4035 §2.2).
+            if not any(_is_cut(zone, owner[offset:]) for offset in above):
+                sections.additional.append(online.signatures(records))
+
+    def sign_from_packet(self, origin: Origin, block: bytes | None, key_name: bytes) -> None:
+        """Complete what it has found in the packet `block` of the key whose folded name is `key_name`."""
+        sections, online, name = self._sections, self._online, self._name
+        sent, authority = self._take_back()
+        if sent and sent[-1].rrtype in _NOT_UNDER_KEYS:
+            sent.pop()
+            authority = [records_of(name[len(name) - len(origin.name) :], SOA, origin.soa)]
+        sections.answer += online.answer(sections.answer, sent)
+        for soa in authority:
+            denied = sent[-1].rdatas[0] if sent else name
+            proof = online.denial(denied, _types_under_key(block, key_name, denied.lower()), soa.ttl)
+            self._deny(soa, origin.whole_soa.ttl, proof)
+
+    def _take_back(self) -> tuple[list[Records], list[Records]]:
+        """Remove and return what the round has added to the answer and authority sections."""
+        answer, authority = self._sections.answer, self._sections.authority
+        added = answer[self._answers :], authority[self._authorities :]
+        del answer[self._answers :], authority[self._authorities :]
+        return added
+
+    def _deny(self, soa: Records, soa_ttl: int, proof: Iterable[Records]) -> None:
+        """Add the SOA, whose own TTL is `soa_ttl`, and the NSEC of a name that lacks the type."""
+        if self._qtype in (NSEC, RRSIG):  # each name has these: that of the proof
+            self._sections.answer += [records for records in proof if records.rrtype in (self._qtype, RRSIG)]
         else:
-            signed = records_of(records.owner, DS, ds)
-            sections.authority += (records, signed, online.signatures(signed))
-    additional, sections.additional = sections.additional, []
-    for records in additional:
-        sections.additional.append(records)
-        owner = records.owner.lower()
-        above = label_offsets(owner)[: -len(label_offsets(zone.apex))]
-        # Addresses below a delegation have no signature (RFC 4035 §2.2).
-        if not any(_is_cut(zone, owner[offset:]) for offset in above):
-            sections.additional.append(online.signatures(records))
-
-
-def sign_from_packet(
-    sections: _Sections,
-    earlier: tuple[int, int],
-    online: OnlineZone,
-    origin: Origin,
-    block: bytes | None,
-    key_name: bytes,
-    name: bytes,
-    qtype: int,
-) -> None:
-    """As `sign_from_zone`, for a round in the packet `block` of the key whose folded name is `key_name`."""
-    sent, authority = _take_back(sections, earlier)
-    if sent and sent[-1].rrtype in _NOT_UNDER_KEYS:
-        sent.pop()
-        authority = [records_of(name[len(name) - len(origin.name) :], SOA, origin.soa)]
-    sections.answer += online.answer(sections.answer, sent)
-    for soa in authority:
-        denied = sent[-1].rdatas[0] if sent else name
-        proof = online.denial(denied, _types_under_key(block, key_name, denied.lower()), soa.ttl)
-        _deny(sections, online, soa, origin.whole_soa.ttl, proof, qtype)
-
-
-def _take_back(sections: _Sections, earlier: tuple[int, int]) -> tuple[list[Records], list[Records]]:
-    """Remove and return what the last round has added to the answer and authority sections."""
-    added = sections.answer[earlier[0] :], sections.authority[earlier[1] :]
-    del sections.answer[earlier[0] :], sections.authority[earlier[1] :]
-    return added
-
-
-def _deny(
-    sections: _Sections, online: OnlineZone, soa: Records, soa_ttl: int, proof: Iterable[Records], qtype: int
-) -> None:
-    """Add the SOA, whose own TTL is `soa_ttl`, and the NSEC of a name that lacks the type."""
-    if qtype in (NSEC, RRSIG):  # each name has these: that of the proof
-        sections.answer += [records for records in proof if records.rrtype in (qtype, RRSIG)]
-    else:
-        sections.authority += (soa, online.signatures(soa, soa_ttl), *proof)
+            self._sections.authority += (soa, self._online.signatures(soa, soa_ttl), *proof)
 
 
 def _is_cut(zone: ServedZone, name: bytes) -> bool:

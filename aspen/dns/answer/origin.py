@@ -18,11 +18,10 @@ from aspen.dns.wire.name import name_from_text, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import MemoryZone, ZoneReader, Zones, negative_ttl
 from aspen.errors import ConfigError, DnsWireError
-from aspen.limits import DNS_NEGATIVE_S, DNS_ORIGIN_BYTES
+from aspen.limits import DNS_NEGATIVE_S, DNS_ORIGIN_BYTES, TTL_MAX_S
 
 _SOA_NUMBERS: Final = struct.Struct(">IIIII")
 _RR_FIXED: Final = struct.Struct(">HHIH")
-_TTL_MAX: Final = 2**31 - 1
 
 
 class Origin:
@@ -82,15 +81,13 @@ def compile_origins(settings: DnsSettings) -> Origins:
     if not settings.origins:
         raise ConfigError("DNS needs at least one origin")
     for field in ("ttl_s", "negative_ttl_s", "refresh_s", "retry_s", "expire_s"):
-        if not 0 <= getattr(settings, field) <= _TTL_MAX:
-            raise ConfigError(f"DNS {field} is not between 0 and {_TTL_MAX}")
+        if not 0 <= getattr(settings, field) <= TTL_MAX_S:
+            raise ConfigError(f"DNS {field} is not between 0 and {TTL_MAX_S}")
     if not 0 <= settings.serial < 2**32:
         raise ConfigError("the DNS serial is not a 32-bit number")
-    names = {text: _origin_name(text) for text in settings.origins}
+    names = [_origin_name(text) for text in settings.origins]
     try:
-        return {
-            name: Origin(name, _configured_zone(name, settings, names.values())) for name in names.values()
-        }
+        return {name: Origin(name, _configured_zone(name, settings, names)) for name in names}
     except (DnsWireError, ValueError) as error:
         raise ConfigError(f"the DNS nameservers, their addresses or RNAME can't be used: {error}") from None
 

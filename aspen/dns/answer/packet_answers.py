@@ -30,7 +30,7 @@ from collections.abc import Container, Iterator, Mapping
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from aspen.dns.wire.message import CLASS_IN, CNAME
+from aspen.dns.wire.message import CLASS_IN, CNAME, NS
 from aspen.dns.wire.name import HEADER_BYTES, parents, relative_to
 from aspen.dns.wire.rdata import NAME
 from aspen.limits import DNS_CNAME_CHAIN, DNS_LABEL_BYTES, DNS_NAME_BYTES, DNS_ORIGIN_BYTES, DNS_READY_BYTES
@@ -222,20 +222,20 @@ def find_answer(answers: bytes, owner: bytes, rrtype: int) -> ReadyAnswer:
         at = answers.find(name + DEFAULT_TYPE, INDEX_OFFSET)
         if at < 0:
             return NO_SUCH_NAME
-    return _entry_at(answers, at + len(name) + 2)
+    count, outcome, start, end = ENTRY.unpack_from(answers, at + len(name) + 2)
+    return ReadyAnswer(Outcome(outcome), count, answers[start:end])
 
 
 def find_any(answers: bytes, owner: bytes) -> ReadyAnswer:
-    """One RRset of a name, for QTYPE ANY (RFC 8482 §4.1): the lowest type, its CNAME if it has one."""
-    name = answers[MARK_OFFSET:INDEX_OFFSET] + bytes((len(owner),)) + owner
-    # Entries of a name's own RRsets stand before its entry of type 0, and that before its chains'.
-    at = answers.find(name, INDEX_OFFSET)
-    return NO_SUCH_NAME if at < 0 else _entry_at(answers, at + len(name) + 2)
+    """One RRset of a name, for QTYPE ANY (RFC 8482 §4.1): that of the lowest type other than NS."""
+    types = [rrtype for rrtype in types_of(answers, owner) or () if rrtype != NS]
+    return find_answer(answers, owner, types[0] if types else 0)
 
 
 def types_of(answers: bytes, owner: bytes) -> list[int] | None:
     """The types of a name's own RRsets; None if there is no such name."""
     name = answers[MARK_OFFSET:INDEX_OFFSET] + bytes((len(owner),)) + owner
+    # Entries of a name's own RRsets stand before its entry of type 0, and that before its chains'.
     types: list[int] = []
     at = answers.find(name, INDEX_OFFSET)
     if at < 0:
@@ -247,8 +247,3 @@ def types_of(answers: bytes, owner: bytes) -> list[int] | None:
         types.append(int.from_bytes(answers[end : end + 2], "big"))
         at = answers.find(name, end)
     return types
-
-
-def _entry_at(answers: bytes, offset: int) -> ReadyAnswer:
-    count, outcome, start, end = ENTRY.unpack_from(answers, offset)
-    return ReadyAnswer(Outcome(outcome), count, answers[start:end])

@@ -15,7 +15,7 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-from aspen.dns.answer.packet_answers import CutRRset, Names, Rdata, add_record, cut_rdata, pack_answers
+from aspen.dns.answer.packet_answers import CutRRset, Names, add_record, cut_rdata, pack_answers
 from aspen.dns.wire.message import (
     CLASS_IN,
     DNAME,
@@ -108,7 +108,12 @@ class PacketZone:
             offset = start + block[offset]
             owner = block[start:offset]
             rrtype, ttl, count = _FIXED.unpack_from(block, offset)
-            pieces, offset = _read_pieces(block, offset + _FIXED.size, count)
+            offset += _FIXED.size
+            pieces = []
+            for _ in range(count):
+                (length,) = _LENGTH.unpack_from(block, offset)
+                offset += _LENGTH.size + length
+                pieces.append(block[offset - length : offset])
             node = self._nodes.setdefault(owner + folded, {})
             if rrtype != NS:
                 known = node[rrtype].rdatas if rrtype in node else ()
@@ -118,12 +123,3 @@ class PacketZone:
 
     def node(self, owner: bytes) -> Node | None:
         return self._nodes.get(owner)
-
-
-def _read_pieces(block: bytes, offset: int, count: int) -> tuple[Rdata, int]:
-    pieces = []
-    for _ in range(count):
-        (length,) = _LENGTH.unpack_from(block, offset)
-        offset += _LENGTH.size + length
-        pieces.append(block[offset - length : offset])
-    return tuple(pieces), offset

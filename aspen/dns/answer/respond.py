@@ -138,7 +138,10 @@ def answer(
         view.online.begin(view.status.now_s, is_limited=transport is DnsTransport.UDP)
         resolution = resolve(view, name, query.qtype, client, dnssec_ok=dnssec_ok, compact_ok=compact_ok)
     except CannotSign:
-        return Reply(_not_signed(message, query, transport), shared=False)
+        if transport is DnsTransport.TCP:
+            return Reply(_bare(message, query, Rcode.SERVFAIL, _EDE_NOT_SIGNED), shared=False)
+        reply = bare_reply(message, query.question_end, query.edns, Rcode.NOERROR, flags=FLAG_TC)
+        return Reply(reply, shared=False)  # the client comes again by TCP
     except NetworkError:  # the key may have a packet
         return Reply(_bare(message, query, Rcode.SERVFAIL, _EDE_NOT_LOOKED_UP), shared=False)
     if resolution.forbidden:
@@ -152,13 +155,6 @@ def answer(
     options = _options(query, view, resolution.rcode)
     reply = _write(message, query, resolution, options, limit)
     return Reply(reply, resolution.consistency, for_all and resolution.shared)
-
-
-def _not_signed(message: bytes, query: Query, transport: DnsTransport) -> bytes:
-    """The reply if it can't be signed now: by datagram TC, so that the client comes by TCP."""
-    if transport is DnsTransport.TCP:
-        return _bare(message, query, Rcode.SERVFAIL, _EDE_NOT_SIGNED)
-    return bare_reply(message, query.question_end, query.edns, Rcode.NOERROR, flags=FLAG_TC)
 
 
 def servfail(query_untrusted: bytes) -> bytes | None:

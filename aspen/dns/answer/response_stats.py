@@ -19,22 +19,8 @@ _OPT: Final = b"\0\0\x29"
 _NOTHING_FOUND: Final = bytes(4)
 _EXTENDED_PARTS: Final = (0, 7)
 """What the header says under BADVERS and under BADCOOKIE: NOERROR and YXRRSET."""
-LATENCY_BOUNDS_NS: Final = (
-    25_000,
-    50_000,
-    100_000,
-    250_000,
-    500_000,
-    1_000_000,
-    2_500_000,
-    5_000_000,
-    10_000_000,
-    25_000_000,
-    50_000_000,
-    100_000_000,
-    250_000_000,
-    1_000_000_000,
-)
+_BOUNDS_MS: Final[Sequence[float]] = (0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 1_000)
+LATENCY_BOUNDS_NS: Final = tuple(round(bound * 1_000_000) for bound in _BOUNDS_MS)
 """Upper bounds, inclusive; one more bucket is for what took longer."""
 LATENCY_BUCKETS: Final = len(LATENCY_BOUNDS_NS) + 1
 _COUNTED_RCODES: Final = (*range(16), Rcode.BADVERS, Rcode.BADCOOKIE)

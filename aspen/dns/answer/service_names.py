@@ -47,13 +47,9 @@ class Instance(NamedTuple):
 
 def prepared(name: str, instance: ServiceInstance) -> Instance:
     packed = [ip_address(each).packed for each in instance.addresses]
-    addresses = {
-        A: tuple(ip for ip in packed if len(ip) == 4),
-        AAAA: tuple(ip for ip in packed if len(ip) > 4),
-    }
-    srv = (
-        _SRV.pack(_PRIORITY, instance.weight, instance.port) + _label(name.encode()) if instance.port else b""
-    )
+    addresses = {kind: tuple(ip for ip in packed if len(ip) == size) for kind, size in ((A, 4), (AAAA, 16))}
+    port = instance.port
+    srv = _SRV.pack(_PRIORITY, instance.weight, port) + _label(name.encode()) if port else b""
     return Instance(name, instance.tags, instance.passing, instance.ttl_s, addresses, srv)
 
 

@@ -29,7 +29,8 @@ from aspen.dns.answer.packet_answers import (
 )
 from aspen.dns.answer.respond import DnsTransport, size_limit
 from aspen.dns.answer.settings import Staleness
-from aspen.dns.answer.signed_answers import SharedProofs, signature_of
+from aspen.dns.dnssec.proofs import Proofs
+from aspen.dns.dnssec.records import RRSIG, seconds_left
 from aspen.dns.wire.message import (
     AAAA,
     ANY,
@@ -54,12 +55,11 @@ from aspen.dns.wire.message import (
     reply_header,
 )
 from aspen.dns.wire.name import HEADER_BYTES, ROOT
-from aspen.dns.wire.rrset import RRset
-from aspen.dns.wire.writer import ReplyWriter, records_of
-from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, WILDCARD, Node, ZoneReader, negative_ttl
+from aspen.dns.wire.writer import Records, ReplyWriter
+from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, WILDCARD, Node, SignedZone, ZoneReader, negative_ttl
 from aspen.errors import DnsWireError
-from aspen.limits import DNS_LABEL_BYTES, DNS_NAME_BYTES, DNS_PLACES, DNS_PLANS, DNS_TCP_MESSAGE_BYTES
-from aspen.z32 import ALPHABET, KEY_CHARS
+from aspen.limits import DNS_LABEL_BYTES, DNS_NAME_BYTES, DNS_PLACES, DNS_PLANS, DNS_PROOFS
+from aspen.z32 import ALPHABET, KEY_CHARS, TO_DIGITS
 
 _SAMPLE_NAME: Final = b"\x01x\x00"
 _SAMPLE_KEY: Final = bytes((KEY_CHARS,)) + ALPHABET[:1].encode() * KEY_CHARS
@@ -67,13 +67,7 @@ _PREFIX: Final = bytes((READY_VERSION,)) + DEFAULT_MARK
 _NEVER: Final = _PREFIX + bytes(64)  # no packet's answers begin so
 _KEY_LABEL_BYTES: Final = 1 + KEY_CHARS
 _UNPACK_ENTRY: Final = ENTRY.unpack_from
-# z-base-32 digits of either case to Python's; others to an octet that int() refuses.
-_DIGITS: Final = bytes(
-    b"0123456789abcdefghijklmnopqrstuv"[ALPHABET.index(chr(octet).lower())]
-    if chr(octet).lower() in ALPHABET
-    else 0xFF
-    for octet in range(256)
-)
+_DIGITS: Final = bytes(range(256)).lower().translate(TO_DIGITS)  # of either case
 # Type 0, too: it would find the entry for types a name has not.
 _SPECIAL_QTYPES: Final = META_QTYPES | {0, NS, NXNAME, ANY, AXFR, IXFR}
 _PLAIN_TYPES: Final = frozenset({A, AAAA, TXT, 13, 29, 44, 52, 61, 256, 257})
@@ -81,7 +75,9 @@ _PLAIN_TYPES: Final = frozenset({A, AAAA, TXT, 13, 29, 44, 52, 61, 256, 257})
 _PARENT_BYTES: Final = DNS_NAME_BYTES - 1 - DNS_LABEL_BYTES
 """A longer name may have names below it that are too long."""
 _NO_NAMES: Final[Mapping[bytes, Node]] = {}
-_NO_SOA: Final = RRset(0, ())
+_NO_SOA: Final = Records(ROOT, SOA, 0, ())
+_RRSIG: Final = b"\xc0\x0c\x00\x2e\x00\x01"  # a pointer to the question's name, type, class
+_TTL_AT: Final = 6  # in a record with such an owner
 
 
 class _Form:
@@ -154,7 +150,7 @@ class _Place:
         """None for a zone of the replica: its reader must not be kept."""
         self.names = _NO_NAMES
         """Those of the cluster's nodes."""
-        self.soa: RRset = _NO_SOA
+        self.soa: Records = _NO_SOA
         self.soa_names = b""
         """MNAME and RNAME, folded: the SOA of a negative answer would point to a question whose name is in
         here. As octets, because a set of names for each of 10,000 zones takes 8 MB."""
@@ -162,12 +158,27 @@ class _Place:
         """This SOA by the length of the first label, because its compression pointers lead behind that."""
 
     def denial(self, length: int, parent: bytes) -> bytes:
-        # Nothing points to a first label of these octets.
-        question = bytes((length,)) + b"\xff" * length + parent + bytes(4)
-        writer = ReplyWriter(question, DNS_TCP_MESSAGE_BYTES)
-        writer.add(records_of(self.apex, SOA, RRset(negative_ttl(self.soa), self.soa.rdatas)))
-        octets = self.denials[length] = writer.finish()[len(question) :]
+        octets = self.denials[length] = _behind_question(_any_name(length, parent), [self.soa])
         return octets
+
+
+def _negative_soa(zone: SignedZone | ZoneReader) -> Records:
+    soa = (zone.node(zone.apex) or {})[SOA]
+    return Records(zone.apex, SOA, negative_ttl(soa), soa.rdatas)
+
+
+def _any_name(length: int, parent: bytes) -> bytes:
+    """It stands for all names with a first label of this length: no pointer leads to these octets."""
+    return bytes((length,)) + b"\xff" * length + parent
+
+
+def _behind_question(name: bytes, section: list[Records]) -> bytes:
+    """The octets of records that follow a question for this name."""
+    question = name + bytes(4)
+    writer = ReplyWriter(question, size_limit(None, DnsTransport.TCP))
+    for records in section:
+        writer.add(records)
+    return writer.finish()[len(question) :]
 
 
 class Templates:
@@ -183,7 +194,8 @@ class Templates:
         self._forms: dict[bytes, _Form | None] = {}
         self._key_forms: dict[bytes, _KeyForm | None] = {}
         self._places: dict[bytes, _Place] = {}
-        self._proofs = SharedProofs()
+        self._proofs: dict[tuple[_Place, bytes, int], tuple[tuple[int, bytes], int]] = {}
+        """Authority sections of negative answers from signed zones, with the time when they expire."""
         self._signed_keys = SignedKeyAnswers(view)
         self._round = 0
         self.packets: tuple[bytes, ...] = ()
@@ -345,9 +357,10 @@ class Templates:
         count, records = found
         if count > 0:
             if signed is not None:
-                signature = signature_of(signed, owner, form.qtype, records, self._view.status.now_s)
-                if not signature:
+                rrsig = signed.rrsig(owner, form.qtype)
+                if not rrsig or seconds_left(rrsig, self._view.status.now_s) < 0:
                     return None
+                signature = _RRSIG + records[_TTL_AT : _TTL_AT + 4] + len(rrsig).to_bytes(2, "big") + rrsig
                 count, records = count + 1, records + signature
             head = form.head(count)
         elif (
@@ -362,7 +375,7 @@ class Templates:
             if signed is None:
                 records = place.denials.get(owner[0]) or place.denial(owner[0], parent)
             else:
-                proof = self._proofs.find(signed, place, owner, count == 0, self._view.status.now_s)
+                proof = self._proof(signed, place, owner, count == 0)
                 if proof is None:
                     return None
                 count, records = proof
@@ -372,6 +385,31 @@ class Templates:
             return None
         self.packets = ()
         return reply
+
+    def _proof(self, zone: SignedZone, place: _Place, owner: bytes, exists: bool) -> tuple[int, bytes] | None:
+        """Number and octets of the records that deny a folded name or its type; None if they have expired.
+
+        The NSEC of an existing name is its own. Other names are denied by the NSEC records around them and
+        around the wildcard, so those of a place in one gap of the chain have the same proof. Its octets
+        depend on the length of their first label alone.
+        """
+        now_s = self._view.status.now_s
+        key = (place, owner, 0) if exists else (place, zone.gap(owner), owner[0])
+        known = self._proofs.get(key)
+        if known is not None and now_s < known[1]:
+            return known[0]
+        proofs = Proofs(zone, now_s)
+        section = list(proofs.authority((_negative_soa(zone),), owner, exists=exists))
+        if proofs.expired:
+            return None
+        if len(self._proofs) >= DNS_PROOFS:
+            self._proofs.clear()
+        name = owner if exists else _any_name(owner[0], parent_of(owner))
+        proof = sum([len(each.rdatas) for each in section]), _behind_question(name, section)
+        rrsigs = [rdata for each in section if each.rrtype == RRSIG for rdata in each.rdatas]
+        left_s = min([seconds_left(rrsig, now_s) for rrsig in rrsigs], default=0)
+        self._proofs[key] = proof, now_s + left_s
+        return proof
 
     def _look_at(self, parent: bytes, known: _Place | None) -> _Place:
         """The place below a name as it is now."""
@@ -394,7 +432,7 @@ class Templates:
         place.has_wildcard = found.node(WILDCARD + parent) is not None
         place.apex = zone.apex
         place.is_signed = zone.signed is not None
-        place.soa = (zone.node(zone.apex) or {})[SOA]
+        place.soa = _negative_soa(zone)
         place.soa_names = place.soa.rdatas[0][:-SOA_NUMBERS_BYTES].lower()
         if origin is not None:
             place.names = self._view.live.names(origin.name)

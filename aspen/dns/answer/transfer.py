@@ -13,26 +13,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from enum import Enum
-from typing import Final, NamedTuple, Protocol
+from typing import Final, Protocol
 
 from aspen.dns.answer.respond import DnsTransport
 from aspen.dns.dnssec.records import RRSIG, original_ttl
-from aspen.dns.wire.message import (
-    FLAG_AA,
-    IXFR,
-    SOA,
-    Query,
-    Rcode,
-    opt_record,
-    read_records,
-    reply_header,
-    section_counts,
-)
+from aspen.dns.wire.message import FLAG_AA, SOA, Query, Rcode, opt_record, read_records, reply_header
 from aspen.dns.wire.name import HEADER_BYTES
 from aspen.dns.wire.writer import Records, ReplyWriter
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, Node, ZoneReader, soa_serial
-from aspen.errors import DnsWireError, InvariantViolation, invariant
+from aspen.errors import DnsWireError, invariant
 from aspen.limits import DNS_TCP_MESSAGE_BYTES, DNS_TRANSFER_MESSAGE_BYTES, DNS_TRANSFER_RECORDS
 
 _SERIAL_MASK: Final = (1 << 32) - 1
@@ -66,22 +56,16 @@ def ixfr_serial(message: bytes, query: Query) -> int:
 
     Raises `DnsWireError` carrying FORMERR.
     """
-    serial = _find_serial(message, query, in_answer=False)
+    serial = serial_in(message, query, in_answer=False)
     if serial is None:
         raise DnsWireError("an IXFR query without the SOA that its sender has")
     return serial
 
 
-def notified_serial(message: bytes, query: Query) -> int | None:
-    """The zone's new serial, if a NOTIFY has it in its answer section (RFC 1996 §3.7).
-
-    Raises `DnsWireError`.
-    """
-    return _find_serial(message, query, in_answer=True)
-
-
-def _find_serial(message: bytes, query: Query, *, in_answer: bool) -> int | None:
-    answers = section_counts(message)[1]
+def serial_in(message: bytes, query: Query, *, in_answer: bool) -> int | None:
+    """The serial of the zone's SOA in the authority section, or in the answer section, where a NOTIFY may
+    have the new one (RFC 1996 §3.7). Raises `DnsWireError`."""
+    answers = int.from_bytes(message[6:8], "big")  # ANCOUNT
     for index, record in enumerate(read_records(message, 2)):
         if (index < answers) is in_answer and record.rrtype == SOA and record.owner.lower() == query.name:
             if record.rdata_end - record.rdata_start < SOA_NUMBERS_BYTES:
@@ -106,27 +90,22 @@ class Form(Enum):
     """The differences between serials."""
 
 
-class Transfer(NamedTuple):
-    form: Form
-    records: Iterator[ZoneRecord]
-
-
-def plan_transfer(zone: TransferZone, query: Query, serial: int | None, transport: DnsTransport) -> Transfer:
-    """The answer to an AXFR or IXFR query. `serial` is that of the sender of an IXFR."""
+def plan_transfer(
+    zone: TransferZone, serial: int | None, transport: DnsTransport
+) -> tuple[Form, Iterable[ZoneRecord]]:
+    """The answer to an AXFR query, or to an IXFR query whose sender has `serial`."""
     soa = soa_of(zone)
-    if query.qtype == IXFR and serial is not None:
+    if serial is not None:
         if transport is DnsTransport.UDP or not may_be_newer(zone.serial, serial):
-            return Transfer(Form.SOA, iter((soa,)))
+            return Form.SOA, (soa,)
         steps = zone.differences(serial)
         if steps is not None:
-            return Transfer(Form.IXFR, _incremental(soa, steps))
-    return Transfer(Form.AXFR, _whole(zone, soa))
+            return Form.IXFR, _incremental(soa, steps)
+    return Form.AXFR, _whole(zone, soa)
 
 
 def soa_of(zone: ZoneReader) -> ZoneRecord:
-    rrset = (zone.node(zone.apex) or {}).get(SOA)
-    if rrset is None:
-        raise InvariantViolation("a zone without SOA")
+    rrset = (zone.node(zone.apex) or {})[SOA]
     return ZoneRecord(zone.apex, SOA, rrset.ttl, rrset.rdatas[0])
 
 

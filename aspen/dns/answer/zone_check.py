@@ -19,7 +19,7 @@ from aspen.dns.dnssec.records import RRSIG
 from aspen.dns.dnssec.verify import VerifiedZone, ZoneVerifier
 from aspen.dns.text.doubts import doubt, doubt_of_texts
 from aspen.dns.text.presentation import CHECKED_BY_FORM, RDATA, format_rdata, type_name
-from aspen.dns.wire.message import AAAA, ANY, CNAME, NS, SOA, A
+from aspen.dns.wire.message import AAAA, ANY, CNAME, DNAME, HTTPS, MX, NS, SOA, SRV, SVCB, TXT, A
 from aspen.dns.wire.name import ROOT, label_offsets, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.entry_checks import PTR, SIGNED_TYPES, ZONEMD, check_entry, check_place
@@ -35,16 +35,16 @@ _NO_SUCH_NAME: Final = "there is no such name in this zone: was a final dot left
 _HOST_NAME: Final = "host-name"
 _NO_HOST: Final = "isn't a host name (RFC 1123 §2.1), which BIND's `check-names` refuses"
 _HOST_LABEL: Final = re.compile(rb"[a-z0-9](?:[a-z0-9-]*[a-z0-9])?", re.IGNORECASE)
-_OF_HOSTS: Final = frozenset({A, AAAA, 15})
-"""A, AAAA, MX: their owners are hosts."""
+_OF_HOSTS: Final = frozenset({A, AAAA, MX})
+"""Their owners are hosts."""
 _GLUE: Final = frozenset({A, AAAA})
-_TXT, _SPF = 16, 99
+_SPF: Final = 99
 _UNREAD_SPF: Final = "mail servers read the policy in a TXT record only (RFC 7208 §3.1)"
 _OLD_DIGEST: Final = "it is of another serial, so servers refuse the zone: delete it (RFC 8976 §4)"
-_REFERRING: Final = {CNAME: 0, PTR: 0, 39: 0, 64: 2, 65: 2}
-"""CNAME, PTR, DNAME, SVCB, HTTPS → offset of the name in the RDATA."""
-_TARGETS: Final = {NS: 0, 15: 2, 33: 6}
-"""NS, MX, SRV → offset of the host name in the RDATA."""
+_REFERRING: Final = {CNAME: 0, PTR: 0, DNAME: 0, SVCB: 2, HTTPS: 2}
+"""Type → offset of the name in the RDATA."""
+_TARGETS: Final = {NS: 0, MX: 2, SRV: 6}
+"""Type → offset of the host name in the RDATA."""
 
 
 class ZoneFinding(msgspec.Struct, frozen=True):
@@ -86,13 +86,13 @@ def check_zone(zone: ZoneReader, only: bytes | None = None) -> Iterator[ZoneFind
             yield ZoneFinding("warning", name_to_text(owner), "", "below-delegation", reason)
         if _OF_HOSTS & node.keys() and not _is_host(_host_part(relative_to(owner, apex) or b"")):
             yield ZoneFinding("warning", name_to_text(owner), "", _HOST_NAME, f"the name {_NO_HOST}")
-        if _SPF in node and not any(text[1:7].lower() == b"v=spf1" for text in _rdatas(node, _TXT)):
+        if _SPF in node and not any(text[1:7].lower() == b"v=spf1" for text in _rdatas(node, TXT)):
             yield ZoneFinding("warning", name_to_text(owner), type_name(_SPF), "spf", _UNREAD_SPF)
         digests = _rdatas(node, ZONEMD) if owner == apex else ()
         if digests and all(int.from_bytes(each[:4]) != zone.serial for each in digests):
             yield ZoneFinding("warning", name_to_text(owner), type_name(ZONEMD), "zonemd", _OLD_DIGEST)
-        if reason := doubt_of_texts(owner, _rdatas(node, _TXT)):
-            yield ZoneFinding("warning", name_to_text(owner), type_name(_TXT), "doubt", reason)
+        if reason := doubt_of_texts(owner, _rdatas(node, TXT)):
+            yield ZoneFinding("warning", name_to_text(owner), type_name(TXT), "doubt", reason)
         for rrtype, rrset in sorted(node.items()):
             if rrtype not in signed:  # such a zone has them at every name: told once
                 yield from _refused(owner, rrtype, rrset, apex)

@@ -24,9 +24,9 @@ import structlog
 from aspen import limits
 from aspen.dns.answer.transfer import soa_of
 from aspen.dns.primary.proposing import propose_zone
-from aspen.dns.wire.message import Rcode
+from aspen.dns.wire.message import Rcode, is_reply
 from aspen.dns.wire.name import name_from_text, name_to_text
-from aspen.dns.wire.notification import NotifyTarget, answers_notify, notify_message, parse_target
+from aspen.dns.wire.notification import NotifyTarget, notify_message, parse_target
 from aspen.dns.wire.tsig import AnswerVerifier, KnownTsigKeys, TsigError, TsigSigner
 from aspen.dns.zones.zone import NotifyingZone
 from aspen.errors import ConfigError, DnsWireError
@@ -203,7 +203,7 @@ class _Exchange(asyncio.DatagramProtocol):
         cast(asyncio.DatagramTransport, transport).sendto(self._message)
 
     def datagram_received(self, data: bytes, addr: object) -> None:
-        if self.rcode.done() or not answers_notify(data, self._message):
+        if self.rcode.done() or not is_reply(data, self._message):
             return
         rcode = data[3] & 0x0F
         if self._verifier is not None:

@@ -23,8 +23,8 @@ from aspen.dns.answer.transfer import (
     TransferZone,
     ixfr_serial,
     may_be_newer,
-    notified_serial,
     plan_transfer,
+    serial_in,
     transfer_steps,
 )
 from aspen.dns.primary.changes import ZoneChanges
@@ -224,7 +224,7 @@ class Primary:
         elif not _is_from_primary(asked, zone.primaries):
             self._refusals.note("notify_refused", zone=name_to_text(query.name), client=asked.client_text)
             failure = Failure(Rcode.REFUSED, EDE_PROHIBITED, "not one of the zone's primaries")
-        elif self._is_news(query.name, notified_serial(asked.message, query)):
+        elif self._is_news(query.name, serial_in(asked.message, query, in_answer=True)):
             try:
                 await self._notices.notified(query.name)
             except ProposalError:
@@ -265,9 +265,9 @@ class Primary:
     async def _send_zone(
         self, asked: DnsRequest, query: Query, zone: TransferZone, serial: int | None, send: Send
     ) -> None:
-        transfer = plan_transfer(zone, query, serial, asked.transport)
+        form, records = plan_transfer(zone, serial, asked.transport)
         room = 0 if asked.signer is None else asked.signer.room
-        steps, pace = transfer_steps(asked.message, query, transfer.records, room), Pace()
+        steps, pace = transfer_steps(asked.message, query, records, room), Pace()
         while True:
             with pace:
                 message = next(steps, None)
@@ -276,13 +276,13 @@ class Primary:
             if message:
                 await send(message)  # cut off by the connection if the client takes nothing
             await pace.rest()
-        self.transfers[transfer.form] += 1
-        if transfer.form is not Form.SOA:
+        self.transfers[form] += 1
+        if form is not Form.SOA:
             log.info(
                 "zone_transferred",
                 zone=name_to_text(zone.apex),
                 serial=zone.serial,
-                form=transfer.form.value,
+                form=form.value,
                 client=asked.client_text,
             )
 

@@ -40,14 +40,7 @@ from aspen.dns.wire.notification import NotifyTarget
 from aspen.dns.zones.entry_checks import SIGNED_TYPES, check_place
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import soa_serial
-from aspen.errors import (
-    CommandTooLarge,
-    InvariantViolation,
-    Overloaded,
-    ProposalError,
-    ZoneError,
-    ZoneRuleError,
-)
+from aspen.errors import CommandTooLarge, Overloaded, ProposalError, ZoneError, ZoneRuleError
 from aspen.state.ports import Proposer
 from aspen.state.zones.commands import Author, Way, ZoneNotice, ZoneRefresh, ZoneStatus
 from aspen.state.zones.reader import FollowedZone, LmdbZones
@@ -253,15 +246,15 @@ class ZoneRefresher:
         reader = self._zones.get(zone.apex)
         if reader is None:
             raise ZoneError.NotFound("the zone was deleted")
-        return ZoneRecord(*soa_of(reader))
+        return soa_of(reader)
 
     async def _take(
         self, zone: FollowedZone, primary: NotifyTarget, transfer: IncomingTransfer
     ) -> int | None:
         """Returns the new serial; None if the whole zone must be transferred instead."""
         form, soa = transfer.reader.form, transfer.reader.soa
-        if form is None or soa is None:
-            raise InvariantViolation("a transfer without a beginning")
+        assert form is not None  # `async with` has read the beginning
+        assert soa is not None
         serial, offered = soa_serial(self._soa(zone).rdata), soa_serial(soa.rdata)
         if offered == serial:
             self.results["current"] += 1

@@ -18,23 +18,13 @@ import tempfile
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Self
 
 from aspen import limits
 from aspen.dns.answer.transfer import Form, may_be_newer
-from aspen.dns.wire.message import (
-    AXFR,
-    CLASS_IN,
-    FLAG_QR,
-    FLAG_TC,
-    IXFR,
-    OPCODE_MASK,
-    SOA,
-    Rcode,
-    rdata_of,
-    read_records,
-)
-from aspen.dns.wire.name import HEADER_BYTES, name_from_text, name_to_text
+from aspen.dns.wire.message import AXFR, CLASS_IN, FLAG_TC, IXFR, SOA, Rcode, is_reply, rdata_of, read_records
+from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.notification import NotifyTarget, parse_target
 from aspen.dns.wire.tsig import AnswerVerifier, KnownTsigKeys, TsigError, TsigSigner, read_tsig
 from aspen.dns.zones.rules import ZoneRecord
@@ -61,23 +51,18 @@ def parse_primary(text: str) -> NotifyTarget:
         raise ZoneError.RuleBroken(str(error), rule="primary") from None
 
 
+@dataclass
 class TransferClient:
-    def __init__(
-        self,
-        keys: KnownTsigKeys,
-        now_s: Callable[[], float],
-        local_host: Callable[[], str | None] = lambda: None,
-        folder: str | None = None,
-    ) -> None:
-        """`local_host` returns the source address, by which primaries recognize their secondaries. `folder`
-        is for large zones while they arrive."""
-        self.keys = keys
-        self.now_s = now_s
-        self.local_host = local_host
-        self.folder = folder
-        self.turn, self.pace = asyncio.Lock(), Pace()
-        """One message is read at a time, so that all transfers together leave half of the time to others."""
-        self.open: set[IncomingTransfer] = set()
+    keys: KnownTsigKeys
+    now_s: Callable[[], float]
+    local_host: Callable[[], str | None] = lambda: None
+    """Returns the source address, by which primaries recognize their secondaries."""
+    folder: str | None = None
+    """For large zones while they arrive."""
+    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    pace: Pace = field(default_factory=Pace)
+    """One message is read at a time, so that all transfers together leave half of the time to others."""
+    open: set[IncomingTransfer] = field(default_factory=set)
 
     def arriving(self, apex: bytes) -> list[int]:
         """The transfers of a zone, with the number of records so far."""
@@ -225,12 +210,7 @@ class IncomingTransfer:
 
     def _check(self, message: bytes) -> None:
         """Check everything but the records. Raises `DnsWireError`, too."""
-        if (
-            len(message) < HEADER_BYTES
-            or message[:2] != self._query[:2]
-            or not message[2] & FLAG_QR
-            or message[2] & OPCODE_MASK
-        ):
+        if not is_reply(message, self._query):
             raise DnsWireError("not an answer to the query")
         if message[3] & 0x0F:
             raise ZoneError.TransferFailed(self._refusal(message))
@@ -273,12 +253,11 @@ class IncomingTransfer:
 
 def _query(apex: bytes, soa: ZoneRecord | None) -> bytes:
     """An AXFR query (RFC 5936 §2.1); with an SOA, an IXFR query (RFC 1995 §3)."""
-    question = apex + struct.pack(">HH", AXFR if soa is None else IXFR, CLASS_IN)
-    authority = b""
-    if soa is not None:
-        authority = apex + _RECORD.pack(SOA, CLASS_IN, soa.ttl, len(soa.rdata)) + soa.rdata
-    counts = (1, 0, 1 if authority else 0, 0)
-    return _HEADER.pack(secrets.randbits(16), 0, *counts) + question + authority
+    head = _HEADER.pack(secrets.randbits(16), 0, 1, 0, 0 if soa is None else 1, 0)
+    if soa is None:
+        return head + apex + struct.pack(">HH", AXFR, CLASS_IN)
+    authority = apex + _RECORD.pack(SOA, CLASS_IN, soa.ttl, len(soa.rdata)) + soa.rdata
+    return head + apex + struct.pack(">HH", IXFR, CLASS_IN) + authority
 
 
 class Difference(NamedTuple):

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Final
 
 import msgspec
@@ -38,22 +39,10 @@ def read_cookie_maker(settings: LmdbSettings) -> CookieMaker | None:
         return None
 
 
-class ClusterCookies:
+def cluster_cookies(stored: LmdbSettings, generation: Callable[[], int]) -> Callable[[], CookieMaker | None]:
     """The cookies as of now, for the node process: read again when `generation` has moved."""
-
-    def __init__(self, settings: LmdbSettings, generation: Callable[[], int]) -> None:
-        self._settings = settings
-        self._generation = generation
-        self._seen = -1
-        self._maker: CookieMaker | None = None
-
-    def __call__(self) -> CookieMaker | None:
-        generation = self._generation()
-        if generation != self._seen:
-            # The word first, then the data, as everywhere.
-            self._maker = read_cookie_maker(self._settings)
-            self._seen = generation
-        return self._maker
+    read = lru_cache(1)(lambda _generation: read_cookie_maker(stored))
+    return lambda: read(generation())
 
 
 class CookieSecretDuty:

@@ -52,18 +52,15 @@ class WaitingAnswers:
         self, view: View, settings: DnsSettings, cookies: Callable[[], CookieMaker | None], otherwise: Answer
     ) -> None:
         """`view` is over `FallbackRecords`."""
-        self._answers = UdpAnswers(view, policy=settings.cookies, caching=False, waiting=True)
+        self.answers = UdpAnswers(view, policy=settings.cookies, caching=False, waiting=True)
         self._cookies = cookies
         self._otherwise = otherwise
-
-    def replace_view(self, view: View) -> None:
-        self._answers.replace_view(view)
 
     async def datagram(self, query_untrusted: bytes, client: Any) -> bytes | None:
         """The reply; None if the datagram must not be answered."""
 
         async def once() -> bytes | None:
-            answers = self._answers
+            answers = self.answers
             if not needs_node(query_untrusted):
                 answers.use_cookies(self._cookies())
                 reply = answers.reply_to(query_untrusted, unmapped(packed_address(client)))

@@ -14,6 +14,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import ContextVar
+from dataclasses import dataclass
 from typing import Any, Final, Protocol, TypeVar
 
 from aspen.dns.answer.cluster_records import PacketSource
@@ -55,16 +56,14 @@ class ExternalSource(Protocol):
         ...
 
 
+@dataclass(slots=True)
 class RaisingRecords:
     """The records of a UDP worker. Raises `UnknownKey` for keys that aren't in the replica, and for stored
     ones that are due for a check: the node process then answers from the replica and looks for a more recent
     packet."""
 
-    __slots__ = ("_is_due", "_records")
-
-    def __init__(self, records: PacketSource, is_due: Callable[[bytes], bool]) -> None:
-        self._records = records
-        self._is_due = is_due
+    _records: PacketSource
+    _is_due: Callable[[bytes], bool]
 
     def packet_answers(self, public_key: bytes) -> bytes | None:
         answers = self._records.packet_answers(public_key)
@@ -73,14 +72,12 @@ class RaisingRecords:
         return answers
 
 
+@dataclass(slots=True)
 class FallbackRecords:
     """The records of the node process: the replica, then the results of the external source."""
 
-    __slots__ = ("_elsewhere", "_records")
-
-    def __init__(self, records: PacketSource, elsewhere: ExternalSource) -> None:
-        self._records = records
-        self._elsewhere = elsewhere
+    _records: PacketSource
+    _elsewhere: ExternalSource
 
     def packet_answers(self, public_key: bytes) -> bytes | None:
         """Raises `UnknownKey` if the key must be looked up first, `NetworkError` if that has failed."""

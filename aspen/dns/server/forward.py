@@ -112,14 +112,12 @@ def pass_on(pair: socket.socket, datagram: Forwarded) -> bool:
 
 
 class ForwardedQueries:
-    """The node's side: takes what workers pass on, has it answered, and replies for them.
+    """The node's side: takes what workers pass on, has it answered, and replies for them."""
 
-    `sockets` are pairs of (node's end of a worker's pair, the worker's UDP socket); both stay the
-    caller's to close, after `close`.
-    """
-
-    def __init__(self, sockets: Sequence[tuple[socket.socket, socket.socket]], answer: Answer) -> None:
-        self._sockets = list(sockets)
+    def __init__(self, answer: Answer, sockets: Sequence[tuple[socket.socket, socket.socket]] = ()) -> None:
+        """Reads from `sockets` until `close`, which doesn't close them. For each worker, they are the node's
+        end of its pair and its UDP socket."""
+        self._sockets = sockets
         self._answer = answer
         self._tasks: Guard[asyncio.Task[None]] = Guard(limits.DNS_FORWARDED, limits.DNS_FORWARDED)
         """Answers in progress."""
@@ -128,11 +126,8 @@ class ForwardedQueries:
         """Datagrams that found too many others waiting, or came too fast for all."""
         self._limiter = RateLimiter(Rate(limits.DNS_FORWARDED_PER_S, limits.DNS_FORWARDED), peers=1)
         """A flood must leave the event loop time for consensus."""
-
-    def start(self) -> None:
-        loop = asyncio.get_running_loop()
-        for pair, udp in self._sockets:
-            loop.add_reader(pair.fileno(), self._take, pair, udp)
+        for pair, udp in sockets:
+            asyncio.get_running_loop().add_reader(pair.fileno(), self._take, pair, udp)
 
     async def close(self) -> None:
         loop = asyncio.get_running_loop()

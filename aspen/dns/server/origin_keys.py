@@ -9,8 +9,9 @@ key yet sends clients to TCP, where the node process answers.
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection
 from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -51,17 +52,9 @@ class ReceivedKeys:
         self._keys: dict[bytes, ZoneKeys] = {}
 
     def look(self, signed: frozenset[bytes]) -> bool:
-        """Sign for these origins from now on. Returns whether anything has changed."""
+        """Take the keys that have arrived, and sign for these origins. Returns whether anything is new."""
         has_changed = signed != self._signed
         self._signed = signed
-        if self._receive() or has_changed:
-            self._online.replace({origin: self._keys.get(origin) for origin in signed})
-            return True
-        return False
-
-    def _receive(self) -> bool:
-        """Take the keys that the node process has sent."""
-        has_changed = False
         with suppress(OSError):  # BlockingIOError: none left
             while message := self._node.recv(SETTING_VALUE_BYTES, socket.MSG_DONTWAIT):
                 # Importing it takes 8 MB, which a worker without signed origins does without.
@@ -70,31 +63,28 @@ class ReceivedKeys:
                 origin, ring = _MESSAGE.decode(message)
                 self._keys[origin] = ZoneKeys(msgspec.msgpack.decode(ring, type=KeyRing))
                 has_changed = True
+        if has_changed:
+            self._online.replace({origin: self._keys.get(origin) for origin in signed})
         return has_changed
 
 
+@dataclass
 class OriginKeys:
     """The keys in the node process."""
 
-    def __init__(
-        self,
-        online: OnlineSigning,
-        settings: LmdbSettings,
-        origins: Iterable[bytes],
-        keys_of: Callable[[bytes], ZoneKeys | None],
-    ) -> None:
-        """`keys_of` returns the keys of an origin, or raises `SigningKeyUnusable`."""
-        self._online = online
-        self._settings = settings
-        self._origins = frozenset(origins)
-        self._keys_of = keys_of
-        self._known: dict[bytes, ZoneKeys | None] = {}
-        self.messages: tuple[bytes, ...] = ()
-        """For the UDP workers."""
+    _online: OnlineSigning
+    _settings: LmdbSettings
+    _origins: Collection[bytes]
+    _keys_of: Callable[[bytes], ZoneKeys | None]
+    """Returns the keys of an origin, or raises `SigningKeyUnusable`."""
+    _known: dict[bytes, ZoneKeys | None] = field(default_factory=dict, repr=False)
+    messages: tuple[bytes, ...] = field(default=(), repr=False)
+    """For the UDP workers."""
 
     def look(self) -> bool:
         """Sign with the present keys from now on. Returns whether anything has changed."""
-        found = {origin: self._open(origin) for origin in signed_origins(self._settings) & self._origins}
+        signed = signed_origins(self._settings).intersection(self._origins)
+        found = {origin: self._open(origin) for origin in signed}
         if found == self._known:
             return False
         self._known = found

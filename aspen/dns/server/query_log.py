@@ -62,7 +62,7 @@ class QueryLog:
         """Take the samples of UDP workers from a socket."""
         samples.setblocking(False)
         self._samples = samples
-        asyncio.get_running_loop().add_reader(samples.fileno(), self._read)
+        asyncio.get_running_loop().add_reader(samples.fileno(), self._read, samples)
 
     def close(self) -> None:
         if self._samples is not None:
@@ -78,15 +78,13 @@ class QueryLog:
             self._left = self._every
             self._note(transport, client, len(reply), reply[:SAMPLE_BYTES])
 
-    def _read(self) -> None:
-        assert self._samples is not None  # for the type checker
+    def _read(self, samples: socket.socket) -> None:
         for _ in range(QUERY_LOG_PER_S // 100):  # then others have their turn
             try:
-                sample = self._samples.recv(2 * SAMPLE_BYTES)
+                sample = samples.recv(2 * SAMPLE_BYTES)
             except OSError:
                 return
-            client, size, reply = read_sample(sample)
-            self._note("udp", client, size, reply)
+            self._note("udp", *read_sample(sample))
 
     def _note(self, transport: str, client: bytes, size: int, reply: bytes) -> None:
         if reply[4:6] == _NO_QUESTION:

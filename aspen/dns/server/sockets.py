@@ -12,6 +12,7 @@ import errno
 import socket
 import time
 from collections.abc import Sequence
+from contextlib import ExitStack
 from typing import Any, Final
 
 from aspen.limits import DNS_BIND_MS, DNS_UDP_BUFFER_BYTES
@@ -20,8 +21,6 @@ Ancillary = list[tuple[int, int, bytes]]
 
 # Python 3.11 has no name for this one on Linux.
 IP_PKTINFO: Final = getattr(socket, "IP_PKTINFO", 8)
-_INFO_BYTES: Final = 20  # in6_pktinfo, the larger of the two
-ANCILLARY_BYTES: Final = socket.CMSG_SPACE(_INFO_BYTES) * 2
 _ANY_IPV4: Final = "0.0.0.0"  # noqa: S104 -- recognised here, not bound
 _BIND_RETRY_S: Final = 0.05
 _EPHEMERAL_TRIES: Final = 32
@@ -35,21 +34,15 @@ def bind_udp(host: str, port: int, count: int) -> list[socket.socket]:
     family, address = _resolve(host, port)
     if port:
         _wait_until_free(family, address)
-    sockets: list[socket.socket] = []
-    try:
-        for _ in range(max(count, 1)):
-            sock = socket.socket(family, socket.SOCK_DGRAM)
-            sockets.append(sock)
+    with ExitStack() as opened:
+        sockets = [opened.enter_context(socket.socket(family, socket.SOCK_DGRAM)) for _ in range(count or 1)]
+        for sock in sockets:
             if count > 1:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-            _take_both_families(sock, address)
             _prepare(sock, address)
-            sock.bind(address)
+            _bind(sock, address)
             address = sock.getsockname()
-    except OSError:
-        for sock in sockets:
-            sock.close()
-        raise
+        opened.pop_all()
     return sockets
 
 
@@ -84,8 +77,7 @@ def bind_tcp(host: str, port: int) -> socket.socket:
     sock = socket.socket(family, socket.SOCK_STREAM)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        _take_both_families(sock, address)
-        sock.bind(address)
+        _bind(sock, address)
     except OSError:
         sock.close()
         raise
@@ -111,10 +103,10 @@ def reply_source(received: Ancillary) -> Ancillary:
     return []
 
 
-def _take_both_families(sock: socket.socket, address: Any) -> None:
-    """On `::`, IPv4 shows as mapped addresses, in packet info too."""
-    if address[0] == "::":
+def _bind(sock: socket.socket, address: Any) -> None:
+    if address[0] == "::":  # IPv4 then shows as mapped addresses, in packet info too
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+    sock.bind(address)
 
 
 def _prepare(udp: socket.socket, address: Any) -> None:

@@ -59,7 +59,7 @@ class TcpServer(MessageAnswers):
         if self._server is not None:
             self._server.close()
         for connection in self.connections:
-            connection.abort()
+            connection.transport.abort()
         if self._server is not None:
             await self._server.wait_closed()
             self._server = None
@@ -75,7 +75,7 @@ class _Connection(asyncio.Protocol):
     def __init__(self, server: TcpServer) -> None:
         self._server = server
         self._loop = asyncio.get_running_loop()
-        self._transport: asyncio.Transport
+        self.transport: asyncio.Transport
         self._received = bytearray()
         self._deadline = 0.0
         self._timer: asyncio.TimerHandle | None = None
@@ -93,13 +93,13 @@ class _Connection(asyncio.Protocol):
         self._address = UNKNOWN
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)  # uvloop's is one by behaviour alone
+        self.transport = cast(asyncio.Transport, transport)  # uvloop's is one by behaviour alone
         self._peer = transport.get_extra_info("peername")
         self._address = packed_address(self._peer)
         if not self._server.connections.admit(self, client_of(self._peer)):
-            self._transport.abort()
+            self.transport.abort()
             return
-        self._transport.set_write_buffer_limits(high=limits.DNS_TCP_WRITE_BYTES)
+        self.transport.set_write_buffer_limits(high=limits.DNS_TCP_WRITE_BYTES)
         self._wait(limits.DNS_TCP_IDLE_MS)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -121,7 +121,7 @@ class _Connection(asyncio.Protocol):
         if self._server.encrypted:
             # asyncio ends a TLS connection when this returns, after what has been written.
             for _ in range(_LAST_TURNS):
-                if self._blocked or self._transport.is_closing() or not self._has_message():
+                if self._blocked or self.transport.is_closing() or not self._has_message():
                     break
                 self._answer_some()
         self._close_when_done()
@@ -138,9 +138,6 @@ class _Connection(asyncio.Protocol):
         self._writable.set()
         self._answer_some()
 
-    def abort(self) -> None:
-        self._transport.abort()
-
     def _answer_some(self) -> None:
         """Answer the complete messages that were received, at most `DNS_TCP_PIPELINE` in one turn."""
         if self._turn is not None:
@@ -149,10 +146,10 @@ class _Connection(asyncio.Protocol):
         replies, taken, understood = self._answer_received()
         del self._received[:taken]
         if replies:
-            self._transport.write(b"".join(replies))  # may call pause_writing
+            self.transport.write(b"".join(replies))  # may call pause_writing
         if not understood:
-            self._transport.close()  # who sends what is no query doesn't speak DNS
-        if self._blocked or self._transport.is_closing():
+            self.transport.close()  # who sends what is no query doesn't speak DNS
+        if self._blocked or self.transport.is_closing():
             return
         if taken and self._has_message():
             self._read(False)
@@ -201,16 +198,16 @@ class _Connection(asyncio.Protocol):
         except Exception as error:
             # Half an answer must not look like a whole one.
             log.warning("answer_cut_off", client=client_of(self._peer), error=repr(error))
-            self._transport.abort()
+            self.transport.abort()
 
     async def _send(self, reply: bytes) -> None:
         """Send a message when the client has read the earlier ones."""
         await self._writable.wait()
-        self._transport.write(len(reply).to_bytes(_LENGTH_BYTES, "big") + reply)
+        self.transport.write(len(reply).to_bytes(_LENGTH_BYTES, "big") + reply)
 
     def _deferred_ended(self, task: asyncio.Task[None]) -> None:
         self._deferred.discard(task)
-        if not self._transport.is_closing() and not self._blocked and self._turn is None:
+        if not self.transport.is_closing() and not self._blocked and self._turn is None:
             self._wait(limits.DNS_TCP_IDLE_MS)
             self._answer_some()
 
@@ -226,9 +223,9 @@ class _Connection(asyncio.Protocol):
         if wanted != self._reading:
             self._reading = wanted
             if wanted:
-                self._transport.resume_reading()
+                self.transport.resume_reading()
             else:
-                self._transport.pause_reading()
+                self.transport.pause_reading()
 
     def _set_deadline(self, answered: bool) -> None:
         """Set the deadline for the next query, or for the rest of a message since its first octet."""
@@ -243,7 +240,7 @@ class _Connection(asyncio.Protocol):
     def _close_when_done(self) -> None:
         """After the client has closed its side, close the connection when all queries are answered."""
         if self._ended and not self._blocked and self._turn is None and not self._deferred:
-            self._transport.close()  # sends what is buffered first
+            self.transport.close()  # sends what is buffered first
             self._wait(limits.DNS_TCP_WRITE_MS)
 
     def _wait(self, wait_ms: int) -> None:
@@ -259,7 +256,7 @@ class _Connection(asyncio.Protocol):
         now = self._loop.time()
         if now >= self._deadline:
             if self._blocked or not self._deferred:
-                self._transport.abort()
+                self.transport.abort()
                 return
             self._deadline = now + limits.DNS_TCP_IDLE_MS / 1_000  # the client waits for us
         self._timer = self._loop.call_at(self._deadline, self._watch)

@@ -19,6 +19,7 @@ from pathlib import Path
 import msgspec
 import structlog
 
+from aspen import limits
 from aspen.config import LogFormat, LogLevel
 from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.server.datagrams import Datagrams
@@ -28,12 +29,6 @@ from aspen.dns.server.udp_answers import UdpAnswers
 from aspen.dns.server.worker import WorkerOptions
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.errors import invariant
-from aspen.limits import (
-    DNS_WORKER_RESTART_MAX_MS,
-    DNS_WORKER_RESTART_MIN_MS,
-    DNS_WORKER_SILENT_MS,
-    DNS_WORKER_STOP_MS,
-)
 from aspen.tasks import Tasks
 
 log = structlog.get_logger("aspen.dns.udp")
@@ -113,21 +108,17 @@ class UdpWorkers:
     def serve_forwarded(self, answer: Answer) -> None:
         """Answer the queries from the workers by `answer` from now on."""
         ends = [(node, sock) for (node, _), sock in zip(self._pairs, self._sockets, strict=True)]
-        self.forwarded = ForwardedQueries(ends, answer)
-        self.forwarded.start()
+        self.forwarded = ForwardedQueries(answer, ends)
 
     def give_keys(self, messages: Sequence[bytes]) -> None:
         """Send the keys of signed origins (`origin_keys`) to workers that don't have them. Call this often: a
         restarted worker has none."""
         for index, (node, _) in enumerate(self._pairs):
-            if self._given.get(index, ()) is messages:
-                continue
-            try:
-                for message in messages:
-                    node.send(message)
-            except OSError:
-                continue  # the worker is busy: try again next time
-            self._given[index] = messages
+            if self._given.get(index, ()) is not messages:
+                with suppress(OSError):  # the worker is busy: try again next time
+                    for message in messages:
+                        node.send(message)
+                    self._given[index] = messages
 
     async def close(self) -> None:
         await self._keepers.stop()
@@ -151,17 +142,17 @@ class UdpWorkers:
 
     async def _keep(self, options: WorkerOptions) -> None:
         """Restart a worker whenever it ends. The pause is longer if it ended soon after its start."""
-        pause_ms = DNS_WORKER_RESTART_MIN_MS
+        pause_ms = limits.DNS_WORKER_RESTART_MIN_MS
         started_at = time.monotonic()
         while True:
             process = self._processes.get(options.index)
             status = await process.wait() if process is not None else None
-            if time.monotonic() - started_at > DNS_WORKER_RESTART_MAX_MS / 1_000:
-                pause_ms = DNS_WORKER_RESTART_MIN_MS
+            if time.monotonic() - started_at > limits.DNS_WORKER_RESTART_MAX_MS / 1_000:
+                pause_ms = limits.DNS_WORKER_RESTART_MIN_MS
             self._on_end()
             log.warning("worker_ended", worker=options.index, status=status, restart_ms=pause_ms)
             await asyncio.sleep(pause_ms / 1_000)
-            pause_ms = min(2 * pause_ms, DNS_WORKER_RESTART_MAX_MS)
+            pause_ms = min(2 * pause_ms, limits.DNS_WORKER_RESTART_MAX_MS)
             started_at = time.monotonic()
             try:
                 self._given.pop(options.index, None)
@@ -177,7 +168,7 @@ class UdpWorkers:
         with suppress(ProcessLookupError):  # it ended by itself just now
             process.terminate()
         try:
-            await asyncio.wait_for(process.wait(), DNS_WORKER_STOP_MS / 1_000)
+            await asyncio.wait_for(process.wait(), limits.DNS_WORKER_STOP_MS / 1_000)
         except TimeoutError:
             with suppress(ProcessLookupError):
                 process.kill()
@@ -211,11 +202,8 @@ class WorkerHeartbeats:
 
     def silent(self, now_ms: int) -> list[int]:
         """The workers that are stuck."""
-        return [
-            worker
-            for worker, (_, since_ms) in enumerate(self._moved)
-            if now_ms - since_ms > DNS_WORKER_SILENT_MS
-        ]
+        silent_before_ms = now_ms - limits.DNS_WORKER_SILENT_MS
+        return [worker for worker, (_, since_ms) in enumerate(self._moved) if since_ms < silent_before_ms]
 
 
 class InProcessUdp:
@@ -232,14 +220,12 @@ class InProcessUdp:
     ) -> None:
         """`answer` is called for queries that need more than the replica."""
         self._sockets = list(sockets)
-        self.forwarded = ForwardedQueries((), answer)
-        self._answers = UdpAnswers(
+        self.forwarded = ForwardedQueries(answer)
+        self.answers = UdpAnswers(
             view, policy=settings.cookies, rrl=settings.rrl, caching=False, forwards=True
         )
         self.samples = sample_pair(settings.log_every)
-        self._sampler = None
-        if self.samples is not None:
-            self._sampler = QuerySampler(self.samples[1], settings.log_every)
+        self._sampler = None if self.samples is None else QuerySampler(self.samples[1], settings.log_every)
         self._cookies = cookies
         self._ticker: asyncio.TimerHandle | None = None
 
@@ -261,25 +247,17 @@ class InProcessUdp:
         for sock in (*self._sockets, *(self.samples or ())):
             sock.close()
 
-    @property
-    def tally(self) -> list[int]:
-        """The counters that a worker writes to the status page, by `WorkerMetric`."""
-        return self._answers.totals()
-
-    def replace_view(self, view: View) -> None:
-        self._answers.replace_view(view)
-
     def _tick(self) -> None:
-        self._answers.tick()
+        self.answers.tick()
         if self._sampler is not None:
             self._sampler.tick()
         self._ticker = asyncio.get_running_loop().call_later(1, self._tick)
 
     def _take(self, sock: socket.socket, datagrams: Datagrams) -> None:
         """Answer all waiting datagrams. If the send queue is full, replies are dropped, as UDP permits."""
-        self._answers.use_cookies(self._cookies())
+        self.answers.use_cookies(self._cookies())
         sizes = datagrams.receive()
-        for slot in self._answers.serve(datagrams, sizes):
+        for slot in self.answers.serve(datagrams, sizes):
             self.forwarded.submit(sock, datagrams.forwarded(slot, sizes[slot]))
         if self._sampler is not None:
             self._sampler.take(datagrams, len(sizes))

@@ -12,6 +12,7 @@ from typing import Final
 
 import structlog
 
+from aspen import limits
 from aspen.dns.answer.cluster_records import PacketSource
 from aspen.dns.answer.lookup import View
 from aspen.dns.answer.respond import DnsTransport, answer, error_reply, servfail
@@ -26,16 +27,6 @@ from aspen.dns.wire.cookies import Cookie, CookieMaker, Standing, add_cookie, co
 from aspen.dns.wire.message import FLAG_TC, ID_BYTES, has_options
 from aspen.dns.wire.name import HEADER_BYTES
 from aspen.errors import DnsWireError, NetworkError
-from aspen.limits import (
-    DNS_CACHE_ENTRIES,
-    DNS_CACHE_ENTRY_BYTES,
-    DNS_CACHE_LIFE_MS,
-    DNS_CACHE_TRUNCATED,
-    DNS_FAILURE_LOG_MS,
-    DNS_TICK_MS,
-    DNS_UDP_EDNS_BYTES,
-    DNS_UDP_PLAIN_BYTES,
-)
 
 MARK_BYTES: Final = 8
 """Length of the prefix of a public key that identifies its packet here. Packets with the same prefix are
@@ -54,9 +45,9 @@ class ReplyCache:
 
     def keep(self, query: bytes, reply: bytes, packets: Iterable[bytes]) -> None:
         """Keep a reply that was made from the packets of these public keys."""
-        if len(query) + len(reply) > DNS_CACHE_ENTRY_BYTES:
+        if len(query) + len(reply) > limits.DNS_CACHE_ENTRY_BYTES:
             return
-        if len(self.replies) >= DNS_CACHE_ENTRIES:
+        if len(self.replies) >= limits.DNS_CACHE_ENTRIES:
             self.clear()
         self.replies[query] = reply
         for packet in packets:
@@ -69,7 +60,7 @@ class ReplyCache:
                 self.replies.pop(query, None)
 
     def keep_truncated(self, folded_query: bytes, reply: bytes) -> None:
-        if len(self.truncated) >= DNS_CACHE_TRUNCATED:
+        if len(self.truncated) >= limits.DNS_CACHE_TRUNCATED:
             self.truncated.clear()
         self.truncated[folded_query] = reply
 
@@ -154,7 +145,7 @@ class UdpAnswers:
         policy: CookiePolicy = CookiePolicy.ON,
         rrl: RrlSettings = _NO_LIMIT,
         processes: int = 1,
-        cache_life_ms: int = DNS_CACHE_LIFE_MS,
+        cache_life_ms: int = limits.DNS_CACHE_LIFE_MS,
         caching: bool = True,
         forwards: bool = False,
         waiting: bool = False,
@@ -182,7 +173,7 @@ class UdpAnswers:
         self._cache_first = caching
         """Whether to look into the cache before trying a template. With many different names, templates alone
         are faster."""
-        self._cache_ticks = cache_life_ms // DNS_TICK_MS
+        self._cache_ticks = cache_life_ms // limits.DNS_TICK_MS
         self._ticks = 0
         self._rest_ticks = 0
         self._was_filled = False  # at the last tick: an empty cache has no hits at first
@@ -274,7 +265,7 @@ class UdpAnswers:
             else:
                 reply = self._answer(cookie.plain, client)
                 if reply is not None:
-                    limit = min(max(cookie.udp_bytes, DNS_UDP_PLAIN_BYTES), DNS_UDP_EDNS_BYTES)
+                    limit = min(max(cookie.udp_bytes, limits.DNS_UDP_PLAIN_BYTES), limits.DNS_UDP_EDNS_BYTES)
                     reply = add_cookie(query[:ID_BYTES] + reply, cookie.octets, limit)[ID_BYTES:]
         except DnsWireError as error:
             reply = error_reply(query, error.rcode)[ID_BYTES:]
@@ -362,7 +353,7 @@ class UdpAnswers:
         """SERVFAIL. Not the query's fault (the pipeline is total): the replica can't be read just now."""
         self.tally[WorkerMetric.FAILURES] += 1
         now_s = self._monotonic_s()
-        if now_s - self._failure_logged_at_s >= DNS_FAILURE_LOG_MS / 1_000:
+        if now_s - self._failure_logged_at_s >= limits.DNS_FAILURE_LOG_MS / 1_000:
             self._failure_logged_at_s = now_s
             log.error("replica_unreadable", error=repr(error))
         reply = servfail(query_untrusted)

@@ -8,14 +8,12 @@ from typing import Any, Final, NamedTuple
 from dnslib import CLASS, QTYPE, RCODE, RR, DNSBuffer, DNSError, DNSHeader, DNSQuestion
 
 from aspen.dns.text.presentation import format_rdata, type_name
-from aspen.dns.wire.message import rdata_of, read_record
+from aspen.dns.wire.message import EDE_OPTION, Rcode, rdata_of, read_record
 from aspen.dns.wire.name import name_to_text
 from aspen.errors import DnsWireError
 
 _SECTIONS: Final = ("answer", "authority", "additional")
 _FLAGS: Final = ("qr", "aa", "tc", "rd", "ra", "ad")
-_BADVERS: Final = 16
-_EDE: Final = 15
 _EXTENDED: Final = {
     3: "stale answer",
     18: "prohibited",
@@ -62,18 +60,16 @@ class ShownReply(NamedTuple):
 
 def read_reply(reply_untrusted: bytes) -> ShownReply:
     """Raises `DnsWireError`."""
-    buffer = DNSBuffer(reply_untrusted)
     try:
-        header = DNSHeader.parse(buffer)
-        questions = [DNSQuestion.parse(buffer) for _ in range(header.q)]
-        return _read_records(reply_untrusted, header, questions, buffer)
+        return _read_reply(reply_untrusted)
     except DNSError as error:
         raise DnsWireError(str(error)) from None
 
 
-def _read_records(
-    reply_untrusted: bytes, header: DNSHeader, questions: list[DNSQuestion], buffer: DNSBuffer
-) -> ShownReply:
+def _read_reply(reply_untrusted: bytes) -> ShownReply:
+    buffer = DNSBuffer(reply_untrusted)
+    header = DNSHeader.parse(buffer)
+    questions = [DNSQuestion.parse(buffer) for _ in range(header.q)]
     rcode = header.rcode
     sections: dict[str, list[str]] = {section: [] for section in _SECTIONS}
     notes: list[str] = []
@@ -83,7 +79,7 @@ def _read_records(
             if record.rrtype == QTYPE.OPT:
                 opt = RR.parse(buffer)
                 rcode |= opt.ttl >> 24 << 4
-                notes += [_extended_error(option.data) for option in opt.rdata if option.code == _EDE]
+                notes += [_extended_error(option.data) for option in opt.rdata if option.code == EDE_OPTION]
                 continue
             buffer.offset = record.rdata_end
             text = format_rdata(record.rrtype, rdata_of(reply_untrusted, record))
@@ -91,11 +87,9 @@ def _read_records(
             sections[section].append(f"{owner} {record.ttl} {rrclass} {type_name(record.rrtype)} {text}")
     return ShownReply(
         header.id,
-        "BADVERS" if rcode == _BADVERS else RCODE.forward.get(rcode, f"RCODE{rcode}"),
+        "BADVERS" if rcode == Rcode.BADVERS else RCODE.forward.get(rcode, f"RCODE{rcode}"),
         tuple(flag for flag in _FLAGS if getattr(header, flag)),
-        "; ".join(
-            f"{question.qname} {_class(question.qclass)} {_type(question.qtype)}" for question in questions
-        ),
+        "; ".join(f"{each.qname} {_class(each.qclass)} {_type(each.qtype)}" for each in questions),
         sections,
         notes,
     )

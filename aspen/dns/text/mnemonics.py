@@ -35,7 +35,6 @@ ALGORITHMS: Final = {
     "PRIVATEOID": 254,
 }
 _DIGESTS: Final = {"SHA-1": 1, "SHA1": 1, "SHA-256": 2, "SHA256": 2, "GOST": 3, "SHA-384": 4, "SHA384": 4}
-_HASHES: Final = {"SHA-1": 1}
 _PROTOCOLS: Final = {"NONE": 0, "TLS": 1, "EMAIL": 2, "DNSSEC": 3, "IPSEC": 4, "ALL": 255}
 _CERTIFICATES: Final = {
     "PKIX": 1,
@@ -53,43 +52,26 @@ _FLAGS: Final = {
     "NOAUTH": 0x8000,
     "NOCONF": 0x4000,
     "NOKEY": 0xC000,
-    "FLAG2": 0x2000,
     "EXTEND": 0x1000,
-    "FLAG4": 0x0800,
-    "FLAG5": 0x0400,
     "USER": 0,
     "ZONE": 0x0100,
     "HOST": 0x0200,
     "NTYP3": 0x0300,
-    "FLAG8": 0x0080,
-    "FLAG9": 0x0040,
-    "FLAG10": 0x0020,
-    "FLAG11": 0x0010,
+    **{f"FLAG{bit}": 0x8000 >> bit for bit in (2, 4, 5, 8, 9, 10, 11)},
     **{f"SIG{signatory}": signatory for signatory in range(16)},
     "KSK": 1,
 }
 
-_KEY: Final = ((1, _PROTOCOLS), (2, ALGORITHMS))
-_DS: Final = ((1, ALGORITHMS), (2, _DIGESTS))
-_FIELDS: Final[Mapping[int, tuple[tuple[int, Mapping[str, int]], ...]]] = {
-    24: ((1, ALGORITHMS),),
-    25: _KEY,
-    37: ((0, _CERTIFICATES), (2, ALGORITHMS)),
-    43: _DS,
-    46: ((1, ALGORITHMS),),
-    48: _KEY,
-    50: ((0, _HASHES),),
-    51: ((0, _HASHES),),
-    57: _KEY,
-    59: _DS,
-    60: _KEY,
-    32_768: _DS,
-    32_769: _DS,
-}
-"""SIG, KEY, CERT, DS, RRSIG, DNSKEY, NSEC3, NSEC3PARAM, RKEY, CDS, CDNSKEY, TA, DLV: the fields that can be
-mnemonics, by position."""
 _WITH_FLAGS: Final = frozenset({25, 48, 57, 60})
-"""Their first field is a key's flags, which can also be hexadecimal."""
+"""KEY, DNSKEY, RKEY, CDNSKEY. Their first field is a key's flags, which can also be hexadecimal."""
+_FIELDS: Final[Mapping[int, Mapping[int, Mapping[str, int]]]] = {
+    **{rrtype: {1: _PROTOCOLS, 2: ALGORITHMS} for rrtype in _WITH_FLAGS},
+    **{rrtype: {1: ALGORITHMS} for rrtype in (24, 46)},  # SIG, RRSIG
+    **{rrtype: {1: ALGORITHMS, 2: _DIGESTS} for rrtype in (43, 59, 32_768, 32_769)},  # DS, CDS, TA, DLV
+    **{rrtype: {0: {"SHA-1": 1}} for rrtype in (50, 51)},  # NSEC3, NSEC3PARAM
+    37: {0: _CERTIFICATES, 2: ALGORITHMS},  # CERT
+}
+"""Type → the fields that can be mnemonics, by position."""
 
 
 def with_numbers(rrtype: int, words: Sequence[str]) -> Sequence[str]:
@@ -100,7 +82,7 @@ def with_numbers(rrtype: int, words: Sequence[str]) -> Sequence[str]:
     numbers = list(words)
     if rrtype in _WITH_FLAGS:
         numbers[0] = _flags(words[0])
-    for at, mnemonics in fields:
+    for at, mnemonics in fields.items():
         if at < len(numbers):
             numbers[at] = str(mnemonics.get(numbers[at].upper(), numbers[at]))
     return numbers

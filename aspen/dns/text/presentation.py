@@ -9,38 +9,37 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
-import dns.exception
 import dns.name
 import dns.rdata
 import dns.rdataclass
 import dns.rdatatype
+from dns.exception import DNSException
 
 from aspen.dns.text import svcb
 from aspen.dns.text.location import read_location
 from aspen.dns.text.mnemonics import ALGORITHMS, with_numbers
 from aspen.dns.text.plain_types import DELEGATION_SIGNER, PLAIN_READERS, PLAIN_WRITERS
 from aspen.dns.text.rare_types import RARE_TYPES, read_rare, write_rare
-from aspen.dns.text.type_checks import FURTHER_CHECKS, LEAST_OCTETS
+from aspen.dns.text.type_checks import CHECKED_FURTHER, LEAST_OCTETS, check_further
 from aspen.dns.text.words import octets_of, split_words
 from aspen.dns.wire.message import ALIAS, CNAME, OPT
 from aspen.dns.wire.name import ROOT
 from aspen.dns.wire.rdata import read_rdata
-from aspen.errors import DnsWireError, InputError, ZoneRuleError
+from aspen.errors import InputError, ZoneRuleError
 
 RDATA: Final = "rdata"
 """The name of the rule that RDATA fits its type."""
 _IN: Final = dns.rdataclass.IN
 _STYLE: Final = dns.rdata.RdataStyle(base64_chunk_size=0, hex_chunk_size=0)
 _RARE_NAMES: Final = {number: name for name, (number, _) in RARE_TYPES.items()}
-_LOC: Final = 29
-_CERT: Final = 37
 _UPPER_CASE: Final = frozenset({43, 44, 51, 52, 53, 59, 63, 32_769})
 """Types with hexadecimal data, which dig prints in capitals: DS, SSHFP, TLSA, …"""
 _SERVICES: Final = frozenset({64, 65})
 """SVCB and HTTPS."""
+_VALUELESS: Final = re.compile(r"\A([a-z0-9-]+)=\Z", re.IGNORECASE | re.ASCII)
 _WITHOUT_TEXT: Final = {"UINFO": 100, "UID": 101, "GID": 102}
 """Registered types whose data has no text form but octets."""
 ALIASES: Final = frozenset({"ALIAS", "ANAME"})
@@ -49,15 +48,7 @@ _HINTS: Final = {
     **dict.fromkeys(ALIASES, "`aspen record set` gives a name the addresses of another one"),
     "AWS": "an alias of Route 53: write `ALIAS` and a name that the cluster holds, or `CNAME`",
 }
-_NOT_ITS_DATA: Final = (
-    InputError,
-    DnsWireError,
-    dns.exception.DNSException,
-    ValueError,
-    LookupError,
-    ArithmeticError,
-    struct.error,
-)
+_NOT_ITS_DATA: Final = (InputError, DNSException, ValueError, LookupError, ArithmeticError, struct.error)
 
 
 # --- types ------------------------------------------------------------------------------------
@@ -72,7 +63,7 @@ def type_number(text: str) -> int:
         return _WITHOUT_TEXT[name]
     try:
         number = int(dns.rdatatype.from_text(name))
-    except (ValueError, dns.exception.DNSException):
+    except (ValueError, DNSException):
         hint = _HINTS.get(name, "any type can be written as TYPEnnn \\# length hex")
         raise InputError(f"unknown record type {text!r} ({hint})") from None
     if number in (0, OPT) or 128 <= number <= 255:
@@ -101,19 +92,18 @@ def parse_rdata(rrtype: int, words: Sequence[str], origin: bytes, *, stored: boo
             check_rdata(rrtype, octets)
         return octets
     plain = PLAIN_READERS.get(rrtype)
-    quick = None if plain is None else plain(words, origin)
-    if quick is not None:
+    if plain is not None and (quick := plain(words, origin)) is not None:
         return quick
     name = type_name(rrtype)
     try:
         words = with_numbers(rrtype, words)
         if name in RARE_TYPES:
-            rdata = read_rare(name, list(words), origin)
-        elif rrtype == _LOC:
+            rdata = read_rare(name, words, origin)
+        elif name == "LOC":
             rdata = read_location(words)
         else:
-            rdata = _by_dnspython(rrtype, _ADAPTED.get(rrtype, " ".join)(words), origin)
-        if rrtype in FURTHER_CHECKS or rrtype in LEAST_OCTETS or rrtype in _SERVICES:
+            rdata = _by_dnspython(rrtype, _adapted(name, words), origin)
+        if name in CHECKED_FURTHER or name in LEAST_OCTETS or rrtype in _SERVICES:
             _check(rrtype, rdata)
         return rdata
     except InputError as error:
@@ -136,34 +126,16 @@ def _octets(words: Sequence[str]) -> bytes:
     return octets
 
 
-def _with_whole_groups(words: Sequence[str]) -> str:
-    """Zeros in front of a group may be left out (RFC 6742 §2.1.2, §2.3.2)."""
-    if len(words) != 2:
-        return " ".join(words)
-    return f"{words[0]} " + ":".join(group and group.zfill(4) for group in words[1].split(":"))
-
-
-_VALUELESS: Final = re.compile(r"\A([a-z0-9-]+)=\Z", re.IGNORECASE | re.ASCII)
-
-
-def _without_empty_values(words: Sequence[str]) -> str:
-    """A parameter without a value may have its equals sign (RFC 9460 §2.1)."""
-    return " ".join(_VALUELESS.sub(r"\1", word) for word in words)
-
-
-def _in_small_letters(words: Sequence[str]) -> str:
-    return " ".join(words).lower()
-
-
-_ADAPTED: Final[dict[int, Callable[[Sequence[str]], str]]] = {
-    11: _in_small_letters,
-    22: _in_small_letters,
-    64: _without_empty_values,
-    65: _without_empty_values,
-    104: _with_whole_groups,
-    106: _with_whole_groups,
-}
-"""Convert forms of WKS, NSAP, SVCB, HTTPS, NID and L64 that name servers read and dnspython doesn't."""
+def _adapted(name: str, words: Sequence[str]) -> str:
+    """The text for dnspython, without the forms that only name servers read."""
+    match name, words:
+        case "WKS" | "NSAP", _:
+            return " ".join(words).lower()
+        case "SVCB" | "HTTPS", _:  # a parameter without a value may have its equals sign (RFC 9460 §2.1)
+            return " ".join(_VALUELESS.sub(r"\1", word) for word in words)
+        case "NID" | "L64", [preference, groups]:  # zeros in front may be left out (RFC 6742 §2.1.2, §2.3.2)
+            return f"{preference} " + ":".join(group and group.zfill(4) for group in groups.split(":"))
+    return " ".join(words)
 
 
 def _by_dnspython(rrtype: int, text: str, origin: bytes) -> bytes:
@@ -234,8 +206,7 @@ def format_rdata(rrtype: int, rdata: bytes) -> str:
         rrtype = CNAME
     try:
         plain = PLAIN_WRITERS.get(rrtype)
-        text = None if plain is None else plain(rdata)
-        if text is not None:
+        if plain is not None and (text := plain(rdata)) is not None:
             return text
         text = _written(rrtype, rdata)
         if parse_rdata(rrtype, split_words(text), ROOT) == rdata:
@@ -253,7 +224,7 @@ def _written(rrtype: int, rdata: bytes) -> str:
     text = parsed.to_styled_text(_STYLE)
     if rrtype in _SERVICES:
         return svcb.restored_text(rdata, text)
-    if rrtype == _CERT:
+    if name == "CERT":
         kind, tag, algorithm, certificate = text.split(" ", 3)
         if algorithm not in ALGORITHMS:  # dnspython has names of its own
             return f"{kind} {tag} {rdata[4]} {certificate}"
@@ -293,13 +264,11 @@ def _check(rrtype: int, rdata: bytes) -> None:
         raise InputError("a name in it is compressed")
     if rrtype in CHECKED_BY_FORM:
         return
-    if len(rdata) < LEAST_OCTETS.get(rrtype, 0):
-        raise InputError("its last field is empty")
     name = type_name(rrtype)
+    if len(rdata) < LEAST_OCTETS.get(name, 0):
+        raise InputError("its last field is empty")
     if name in RARE_TYPES:
         write_rare(name, rdata)
     else:
         _parsed(rrtype, rdata)
-    further = FURTHER_CHECKS.get(rrtype)
-    if further is not None:
-        further(rdata)
+    check_further(name, rdata)

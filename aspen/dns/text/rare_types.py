@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import base64
 import ipaddress
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 import dns.rdatatype
@@ -183,7 +183,7 @@ RARE_TYPES: Final[dict[str, tuple[int, tuple[_Field, ...]]]] = {
 """Name → number and fields."""
 
 
-def read_rare(name: str, words: list[str], origin: bytes) -> bytes:
+def read_rare(name: str, words: Sequence[str], origin: bytes) -> bytes:
     rest = list(words)
     try:
         rdata = b"".join(field.read(rest, origin) for field in RARE_TYPES[name][1])

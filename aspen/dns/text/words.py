@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from aspen.dns.wire.name import name_from_text, read_rdata_name
+from aspen.dns.wire.name import escapes, name_from_text, read_rdata_name
 from aspen.errors import DnsWireError, InputError
 from aspen.limits import DNS_STRING_BYTES
 
@@ -24,6 +24,7 @@ _TTL_UNITS: Final = {"": 1, "s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 604_8
 _TTL_MAX: Final = 2**32 - 1
 _FINAL_DOT: Final = re.compile(r"(?<!\\)(?:\\\\)*\.\Z")
 _ESCAPE: Final = re.compile(rb"\\(\d{3}|.)", re.DOTALL)
+_IN_QUOTES: Final = escapes('"\\') | {ord(" "): " "}
 
 
 def split_words(text: str) -> list[str]:
@@ -80,15 +81,7 @@ def character_string(octets: bytes) -> bytes:
 
 def quote_string(value: bytes) -> str:
     """A character string in quotes: unprintable octets as \\DDD."""
-    text = []
-    for octet in value:
-        if octet in b'"\\':
-            text.append("\\" + chr(octet))
-        elif 0x20 <= octet < 0x7F:
-            text.append(chr(octet))
-        else:
-            text.append(f"\\{octet:03d}")
-    return '"' + "".join(text) + '"'
+    return '"' + value.decode("latin-1").translate(_IN_QUOTES) + '"'
 
 
 def parse_ttl(text: str) -> int:

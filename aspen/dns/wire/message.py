@@ -20,7 +20,6 @@ from aspen.errors import DnsWireError
 from aspen.limits import DNS_QUERY_BYTES, DNS_UDP_EDNS_BYTES
 
 ID_BYTES: Final = 2
-ARCOUNT_OFFSET: Final = 10
 FLAG_QR: Final = 0x80  # in octet 2
 FLAG_AA: Final = 0x04
 FLAG_TC: Final = 0x02
@@ -298,6 +297,13 @@ def build_query(message_id: int, name: bytes, qtype: int, flags: int = 0) -> byt
     """A query with EDNS for a wire name. `flags` are those of octet 2."""
     opt = _OPT_RECORD.pack(0, OPT, DNS_UDP_EDNS_BYTES, 0, 0, 0, 0)
     return _HEADER.pack(message_id, flags, 0, 1, 0, 0, 1) + name + _QUESTION.pack(qtype, CLASS_IN) + opt
+
+
+def is_reply(reply_untrusted: bytes, query: bytes) -> bool:
+    """Whether a message is a response with the id and the opcode of a query."""
+    if len(reply_untrusted) < HEADER_BYTES or reply_untrusted[:ID_BYTES] != query[:ID_BYTES]:
+        return False
+    return reply_untrusted[2] & (FLAG_QR | OPCODE_MASK) == FLAG_QR | query[2] & OPCODE_MASK
 
 
 def reply_header(

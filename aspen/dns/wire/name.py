@@ -10,6 +10,7 @@ origin or the key's label): the same bytes, without a closing zero octet; `b""` 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from typing import Final
 
@@ -21,6 +22,7 @@ HEADER_BYTES: Final = 12
 """Names begin after the message header, so no pointer may lead into it."""
 
 _POINTER_MARK: Final = 0xC0
+_CHARACTER: Final = re.compile(rb"\\\d{3}|\\\D|.", re.DOTALL)
 
 
 def read_name(message_untrusted: bytes, offset: int) -> tuple[bytes, int]:
@@ -135,41 +137,28 @@ def name_from_text(text: str) -> bytes:
 def _unescaped(octets: bytes, text: str) -> Iterator[bytes]:
     """The labels of a name with escapes: \\DDD is an octet in decimal, \\X is X itself."""
     label = bytearray()
-    position = 0
-    while position < len(octets):
-        octet = octets[position]
-        if octet == 0x2E:  # "."
+    for character in _CHARACTER.findall(octets):
+        octet = int(character[1:]) if len(character) == 4 else character[-1]
+        if character == b"\\" or octet > 255:
+            raise DnsWireError(f"a bad escape in the name {text!r}")
+        if character == b".":
             yield bytes(label)
             label.clear()
-        elif octet == 0x5C:  # a backslash
-            digits = octets[position + 1 : position + 4]
-            if len(digits) == 3 and digits.isdigit() and int(digits) < 256:
-                label.append(int(digits))
-                position += 3
-            elif digits and not digits[:1].isdigit():
-                label.append(digits[0])
-                position += 1
-            else:
-                raise DnsWireError(f"a bad escape in the name {text!r}")
         else:
             label.append(octet)
-        position += 1
     if label:
         yield bytes(label)
 
 
+def escapes(special: str) -> dict[int, str]:
+    """A table for `str.translate`: \\DDD for blanks and unprintable octets, \\X for `special` characters."""
+    unprintable = {octet: f"\\{octet:03d}" for octet in range(256) if not 0x20 < octet < 0x7F}
+    return unprintable | {ord(character): "\\" + character for character in special}
+
+
+_IN_NAMES: Final = escapes('."\\();@$')
+
+
 def name_to_text(name: bytes) -> str:
     """The master-file spelling of a wire name, with its final dot."""
-    if name == ROOT:
-        return "."
-    text = []
-    for start in label_offsets(name)[:-1]:
-        for octet in name[start + 1 : start + 1 + name[start]]:
-            if octet in b'."\\();@$':
-                text.append("\\" + chr(octet))
-            elif 0x20 < octet < 0x7F:
-                text.append(chr(octet))
-            else:
-                text.append(f"\\{octet:03d}")
-        text.append(".")
-    return "".join(text)
+    return ".".join([label.decode("latin-1").translate(_IN_NAMES) for label in labels_of(name)]) + "."

@@ -9,8 +9,7 @@ from __future__ import annotations
 import ipaddress
 from typing import Final, NamedTuple
 
-from aspen.dns.wire.message import CLASS_IN, FLAG_AA, FLAG_QR, OPCODE_MASK, SOA
-from aspen.dns.wire.name import HEADER_BYTES
+from aspen.dns.wire.message import CLASS_IN, FLAG_AA, SOA
 from aspen.dns.wire.writer import Records, ReplyWriter
 from aspen.errors import ConfigError
 from aspen.limits import DNS_UDP_PLAIN_BYTES
@@ -67,13 +66,3 @@ def notify_message(message_id: int, soa: tuple[bytes, int, int, bytes]) -> bytes
     head = message_id.to_bytes(2, "big") + bytes((OPCODE | FLAG_AA, 0))
     counts = b"\x00\x01" + (b"\x00\x01" if hint else b"\x00\x00") + bytes(4)
     return head + counts + writer.finish()
-
-
-def answers_notify(reply_untrusted: bytes, message: bytes) -> bool:
-    """Whether a datagram is an answer to this NOTIFY (RFC 1996 §4.7)."""
-    return (
-        len(reply_untrusted) >= HEADER_BYTES
-        and reply_untrusted[:2] == message[:2]
-        and bool(reply_untrusted[2] & FLAG_QR)
-        and reply_untrusted[2] & OPCODE_MASK == OPCODE
-    )

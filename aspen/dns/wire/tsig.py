@@ -19,21 +19,15 @@ from enum import IntEnum
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol
 
-from aspen.dns.wire.message import (
-    ARCOUNT_OFFSET,
-    CLASS_ANY,
-    TSIG,
-    Rcode,
-    read_record,
-    section_counts,
-    skip_questions,
-)
+from aspen.dns.wire.message import CLASS_ANY, TSIG, Rcode, read_record, section_counts, skip_questions
 from aspen.dns.wire.name import HEADER_BYTES, name_from_text, name_to_text, read_name
 from aspen.errors import DnsWireError
 from aspen.limits import TSIG_ALGORITHM_CHARS, TSIG_FUDGE_S, TSIG_UNSIGNED
 
+_ARCOUNT_AT: Final = 10
 _RR_FIXED: Final = struct.Struct(">HHIH")
 _TIMES: Final = struct.Struct(">HIH")  # time signed in 48 bits, fudge
+_TIME_BYTES: Final = 6
 _MAC_SIZE: Final = struct.Struct(">H")
 _TAIL: Final = struct.Struct(">HHH")  # original id, error, length of other data
 _ERROR_AND_OTHER: Final = struct.Struct(">HH")
@@ -155,10 +149,8 @@ def _read_rdata(message: bytes, start: int, name: bytes, rdata_start: int, end: 
     offset += _TAIL.size
     if offset + other_bytes != end:
         raise DnsWireError("a TSIG record of another length than its fields")
-    other = message[offset:end]
-    return TsigRecord(
-        start, name, algorithm.lower(), high << 32 | low, fudge_s, mac, original_id, error, other
-    )
+    time_s, other = high << 32 | low, message[offset:end]
+    return TsigRecord(start, name, algorithm.lower(), time_s, fudge_s, mac, original_id, error, other)
 
 
 def unsigned_form(message: bytes, tsig: TsigRecord) -> bytes:
@@ -168,8 +160,8 @@ def unsigned_form(message: bytes, tsig: TsigRecord) -> bytes:
 
 def _recounted(message: bytes, more: int) -> bytes:
     """The message with a header that counts `more` additional records."""
-    count = int.from_bytes(message[ARCOUNT_OFFSET:HEADER_BYTES], "big") + more
-    return message[:ARCOUNT_OFFSET] + count.to_bytes(2, "big") + message[HEADER_BYTES:]
+    count = int.from_bytes(message[_ARCOUNT_AT:HEADER_BYTES], "big") + more
+    return message[:_ARCOUNT_AT] + count.to_bytes(2, "big") + message[HEADER_BYTES:]
 
 
 def _times(time_s: int, fudge_s: int) -> bytes:
@@ -198,8 +190,6 @@ def _append(
 class TsigSigner:
     """Signs a request, or all messages of an answer."""
 
-    __slots__ = ("_first", "key", "mac")
-
     def __init__(self, key: TsigKey, request_mac: bytes = b"") -> None:
         """For an answer, `request_mac` is the MAC of the request."""
         self.key = key
@@ -211,7 +201,7 @@ class TsigSigner:
     def room(self) -> int:
         """The maximum number of octets that a signature adds."""
         algorithm = self.key.algorithm
-        fixed = _RR_FIXED.size + _TIMES.size + _MAC_SIZE.size + _TAIL.size + len(_other_time(0))
+        fixed = _RR_FIXED.size + _TIMES.size + _MAC_SIZE.size + _TAIL.size + _TIME_BYTES
         return len(self.key.name) + fixed + len(algorithm.wire) + algorithm.mac_bytes
 
     def sign(
@@ -222,16 +212,12 @@ class TsigSigner:
         other = b""
         times = _times(now_s, TSIG_FUDGE_S)
         if request is not None:
-            times, other = _times(request.time_s, request.fudge_s), _other_time(now_s)
+            times, other = _times(request.time_s, request.fudge_s), now_s.to_bytes(_TIME_BYTES, "big")
         covered = times if not self._first else _variables(self.key, times, error, other)
         algorithm = self.key.algorithm
         self.mac = hmac.digest(self.key.secret, _with_length(self.mac) + message + covered, algorithm.digest)
         self._first = False
         return _append(message, self.key.name, algorithm.wire, times, self.mac, error, other)
-
-
-def _other_time(now_s: int) -> bytes:
-    return (now_s & 0xFFFF_FFFF_FFFF).to_bytes(6, "big")
 
 
 class TsigRefusal(NamedTuple):
@@ -296,8 +282,6 @@ def _mac_matches(key: TsigKey, message: bytes, tsig: TsigRecord, before: bytes, 
 
 class AnswerVerifier:
     """Verifies the messages of an answer to a request that this node has signed."""
-
-    __slots__ = ("_first", "_key", "_mac", "_unsigned")
 
     def __init__(self, key: TsigKey, request_mac: bytes) -> None:
         self._key = key

@@ -28,7 +28,6 @@ SYNTAX: Final = "syntax"
 """The rule that an unreadable record breaks."""
 SOA_TIMES: Final = (7_200, 900, 1_209_600, DNS_NEGATIVE_S)
 """REFRESH, RETRY, EXPIRE and MINIMUM of a new zone (RIPE-203, but for negative answers)."""
-_RESPONSIBLE: Final = "hostmaster"
 
 
 class RecordSet(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -124,7 +123,7 @@ def read_type(text: str) -> int:
     try:
         return type_number(text)
     except InputError as error:
-        raise ZoneError.RuleBroken(str(error), rule=SYNTAX) from None
+        raise _refusal(error) from None
 
 
 def new_zone_records(new: NewZone, apex: bytes, serial: int) -> list[ZoneRecord]:
@@ -132,7 +131,7 @@ def new_zone_records(new: NewZone, apex: bytes, serial: int) -> list[ZoneRecord]
     if not new.nameservers:
         raise ZoneError.RuleBroken("a zone has at least one nameserver", rule="ns")
     ttl = new.settings.default_ttl_s if new.ttl is None else new.ttl
-    responsible = new.responsible or _RESPONSIBLE
+    responsible = new.responsible or "hostmaster"
     numbers = " ".join(map(str, (serial, *SOA_TIMES)))
     records = [read_record("@", SOA, ttl, f"{new.nameservers[0]} {responsible} {numbers}", apex)]
     records += [read_record("@", NS, ttl, server, apex) for server in new.nameservers]

@@ -8,7 +8,7 @@ import msgspec
 
 from aspen.dns.text.doubts import doubt
 from aspen.dns.wire.message import DNAME, NS, SOA
-from aspen.dns.wire.name import ROOT, label_offsets, name_to_text, relative_to
+from aspen.dns.wire.name import ROOT, label_offsets, labels_of, name_to_text, relative_to
 from aspen.dns.zones.entry_checks import PTR, REVERSE, SIGNED, SIGNED_TYPES, ZONEMD, check_place
 from aspen.dns.zones.master_file import MasterRecord, record_text
 from aspen.dns.zones.rules import ZoneRecord, check_target
@@ -205,15 +205,10 @@ class ImportReview:
 def _with_mailbox(soa: bytes) -> bytes:
     """The data of an SOA, without an `@` in its RNAME (RFC 1035 §8)."""
     start = label_offsets(soa)[-1] + 1
-    at = soa.find(b"@", start, -SOA_NUMBERS_BYTES)
-    if at < 0:
-        return soa
-    offsets = [start + offset for offset in label_offsets(soa[start:]) if start + offset < at]
-    end = offsets[-1] + 1 + soa[offsets[-1]]
-    user = b".".join(
-        [soa[offset + 1 : offset + 1 + soa[offset]] for offset in offsets[:-1]] + [soa[offsets[-1] + 1 : at]]
-    )
-    host = soa[at + 1 : end]
+    labels = labels_of(soa[start:])
+    count = next((number for number, label in enumerate(labels, 1) if b"@" in label), 0)
+    user, _, host = b".".join(labels[:count]).partition(b"@")
     if not (host and 0 < len(user) <= DNS_LABEL_BYTES):
         return soa
-    return b"".join((soa[:start], bytes((len(user),)), user, bytes((len(host),)), host, soa[end:]))
+    mailbox = b"".join(bytes((len(label),)) + label for label in (user, host, *labels[count:]))
+    return soa[:start] + mailbox + ROOT + soa[-SOA_NUMBERS_BYTES:]

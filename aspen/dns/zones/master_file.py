@@ -7,27 +7,29 @@ and class in either order; a line that begins with a blank has the owner before.
 Where a record has no TTL, BIND's rule holds: that of `$TTL` (RFC 2308 §4); else the SOA's MINIMUM, if the
 SOA had no TTL either, as in files of Windows DNS; else the last one stated (RFC 1035 §5.1).
 
-`$GENERATE` is read as BIND reads it. `$INCLUDE` would read files of the server: `master_include` puts the
-other file's text in its place before it gets here.
+`$GENERATE 1-3/2 host$ A 192.0.2.${10}` makes `host1 A 192.0.2.11` and `host3 A 192.0.2.13`, as in BIND. `$`
+is the number; `${offset,width,base}` adds to it and says how it is written; `$$` and `\\$` are a dollar sign.
+
+`$INCLUDE` would read files of the server: `cli.includes` puts the other file's text in its place before.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from aspen.dns.text.presentation import ALIASES, format_rdata, parse_rdata, type_name, type_number
-from aspen.dns.text.words import WORD, parse_name, parse_ttl, split_words
+from aspen.dns.text.words import WORD, is_quoted, parse_name, parse_ttl, split_words
 from aspen.dns.wire.message import SOA
 from aspen.dns.wire.name import name_to_text, relative_to
 from aspen.dns.zones.authored_text import RecordChange
-from aspen.dns.zones.master_generate import generate
 from aspen.dns.zones.master_text import MasterText
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node
 from aspen.errors import InputError, MasterFileError, ZoneRuleError
-from aspen.limits import MASTER_ENTRY_BYTES
+from aspen.limits import MASTER_ENTRY_BYTES, MASTER_GENERATED_RECORDS
 
 _SPECIAL: Final = re.compile(r'["();\\]|[^\x20-\x7e\t\r]')
 _TTL_START: Final = re.compile(r"\d+(?:[wdhmsWDHMS]\d*)*")
@@ -39,6 +41,10 @@ _ALIAS: Final = ";aspen "
 _TINYDNS: Final = re.compile(r"[.&=+@'^CZ-][\w.*-]+:", re.ASCII)
 _OTHER_BLANK: Final = re.compile(r"[^\S\x00-\x7f]")
 _NAMES_KEPT: Final = 256
+_RANGE: Final = re.compile(r"(\d{1,9})-(\d{1,9})(?:/(\d{1,9}))?", re.ASCII)
+_NUMBER: Final = re.compile(r"\\.|\$\$|\$(?:\{([^}]*)\}?)?", re.DOTALL)
+_FORMAT: Final = re.compile(r"([+-]?\d{1,9})(?:,(\d{1,3})(?:,([doxXnN]))?)?", re.ASCII)
+_WIDTH_MAX: Final = 255
 
 
 class MasterRecord(NamedTuple):
@@ -79,8 +85,6 @@ class MasterFileReader:
         """The entries that a `$GENERATE` has made."""
         self.aliases: list[RecordChange] | None = None
         """Receives the ALIAS records. Without a list they are mistakes."""
-        self._names: dict[str, bytes] = {}
-        """Recent owners by their text: most names are on several lines."""
 
     def feed(self, data_untrusted: bytes) -> Iterator[MasterRecord]:
         """Raises `MasterFileError` for what leaves the rest unreadable."""
@@ -185,16 +189,15 @@ class MasterFileReader:
     def _directive(self, name: str, arguments: list[str]) -> None:
         match name.upper(), arguments:
             case "$ORIGIN", [origin]:
-                self._begin_origin(parse_name(origin, self._origin))
+                self._origin = parse_name(origin, self._origin)
             case "$TTL", [ttl]:
                 self._stated_ttl = parse_ttl(ttl)
             case "$GENERATE", [_, _, *rest] if ALIASES.isdisjoint(word.upper() for word in rest[:-1]):
-                self._generated = generate(arguments)
+                self._generated = _expanded(arguments)
             case "$INCLUDED", []:
                 self._outside.append((self._origin, self._owner))
             case "$INCLUDED", ["end"] if self._outside:
-                outer, self._owner = self._outside.pop()
-                self._begin_origin(outer)
+                self._origin, self._owner = self._outside.pop()
             case "$INCLUDE", _:
                 raise InputError("$INCLUDE is read by `aspen zone import`, from the folder of the first file")
             case "$GENERATE", _:
@@ -207,10 +210,6 @@ class MasterFileReader:
                 raise InputError(f"{name} is followed by one TTL")
             case _:
                 raise InputError(f"{name} is not a directive ($ORIGIN, $TTL, $GENERATE and $INCLUDE are)")
-
-    def _begin_origin(self, origin: bytes) -> None:
-        self._origin = origin
-        self._names.clear()
 
     def _generate(self, entries: Iterator[str]) -> Iterator[MasterRecord]:
         self._generated = None
@@ -225,7 +224,7 @@ class MasterFileReader:
     def _record(self, words: list[str], blank: bool) -> ZoneRecord | None:
         position = 0
         if not blank:
-            self._owner = self._name(words[0])
+            self._owner = _owner_name(words[0], self._origin)
             position = 1
         owner = self._owner
         if owner is None:
@@ -257,28 +256,71 @@ class MasterFileReader:
         rdata = parse_rdata(rrtype, words[position + 1 :], self._origin)
         if ttl is not None:
             self._last_ttl = ttl
+        elif self._stated_ttl is not None:
+            ttl = self._stated_ttl
+        elif self._last_ttl is not None:
+            ttl = self._last_ttl
+        elif rrtype == SOA:
+            ttl = self._stated_ttl = int.from_bytes(rdata[-4:], "big")
         else:
-            if rrtype == SOA and self._stated_ttl is self._last_ttl is None:
-                self._stated_ttl = int.from_bytes(rdata[-4:], "big")
-            ttl = self._omitted_ttl()
+            ttl = self._default_ttl
         return ZoneRecord(owner, rrtype, ttl, rdata)
 
-    def _name(self, text: str) -> bytes:
-        name = self._names.get(text)
-        if name is None:
-            if len(self._names) >= _NAMES_KEPT:
-                self._names.clear()
-            name = self._names[text] = parse_name(text, self._origin).lower()
-        return name
 
-    def _omitted_ttl(self) -> int:
-        if self._stated_ttl is not None:
-            return self._stated_ttl
-        return self._default_ttl if self._last_ttl is None else self._last_ttl
+@lru_cache(_NAMES_KEPT)  # most names are on several lines
+def _owner_name(text: str, origin: bytes) -> bytes:
+    return parse_name(text, origin).lower()
 
 
 def _too_long(line: int) -> MasterFileError:
     return MasterFileError(line, f"a line is longer than {MASTER_ENTRY_BYTES} bytes")
+
+
+def _expanded(words: list[str]) -> Iterator[str]:
+    """The lines that `$GENERATE` with these `words` makes. Raises `InputError` before the first one."""
+    if len(words) < 4:
+        raise InputError("$GENERATE is followed by a range, an owner, a type and data")
+    found = _RANGE.fullmatch(words[0])
+    if found is None:
+        raise InputError(f"{words[0]!r} is not a range: start-stop or start-stop/step")
+    start, stop, step = int(found[1]), int(found[2]), int(found[3] or 1)
+    if stop < start or step < 1:
+        raise InputError(f"the range {words[0]} is empty")
+    numbers = range(start, stop + 1, step)
+    if len(numbers) > MASTER_GENERATED_RECORDS:
+        raise InputError(f"$GENERATE makes at most {MASTER_GENERATED_RECORDS} records, not {len(numbers)}")
+    data = words[-1]
+    if is_quoted(data):  # quotes hold the data together, and aren't part of it
+        data = data[1:-1].replace('\\"', '"')
+    template = " ".join((*words[1:-1], data))
+    _with_number(template, start)
+    return (_with_number(template, number) for number in numbers)
+
+
+def _with_number(template: str, number: int) -> str:
+    def shown(match: re.Match[str]) -> str:
+        if match[0].startswith("\\"):
+            return match[0]
+        if match[0] == "$$":
+            return "\\$"
+        return str(number) if match[1] is None else _formatted(match[1], number)
+
+    return _NUMBER.sub(shown, template)
+
+
+def _formatted(how: str, number: int) -> str:
+    found = _FORMAT.fullmatch(how)
+    if found is None or int(found[2] or 0) > _WIDTH_MAX:
+        raise InputError(f"${{{how}}} is not ${{offset,width,base}}, with a base of d, o, x, X, n or N")
+    value, width, base = number + int(found[1]), int(found[2] or 0), found[3] or "d"
+    if base not in "nN":
+        return f"{value:0{width}{base}}"
+    if value < 0:
+        raise InputError(f"${{{how}}} is negative for {number}")
+    # One hexadecimal digit for each label, the last first, as under ip6.arpa; the dots count for the width.
+    digits = f"{value:0{(width + 1) // 2}{'x' if base == 'n' else 'X'}}"
+    text = ".".join(reversed(digits))
+    return text + "." if len(text) < width else text
 
 
 # --- writing ------------------------------------------------------------------------------------
@@ -292,8 +334,7 @@ def write_master_file(
     yield f"$ORIGIN {name_to_text(apex)}\n"
     for owner, node in nodes:
         name = owner_text(owner, apex)
-        types = sorted(node, key=lambda rrtype: (rrtype != SOA, rrtype))
-        for rrtype in types:
+        for rrtype in sorted(node, key=lambda rrtype: (rrtype != SOA, rrtype)):
             rrset = node[rrtype]
             kind = type_name(rrtype)
             for rdata in rrset.rdatas:

@@ -60,12 +60,9 @@ class TsigKeys:
     def missing(self, settings: ZoneSettings) -> tuple[str, ...]:
         """The keys that a zone's settings name but that don't exist."""
         of_notify = (entry.partition("#")[2] for entry in settings.notify)
-        named = dict.fromkeys([*settings.transfer_keys, *settings.update_keys, *filter(None, of_notify)])
-        return tuple(name for name in named if not self._is_known(name))
-
-    def _is_known(self, name: str) -> bool:
-        value = self._settings.get(setting_name(name))
-        return value is not None and decode_key(b"", value) is not None
+        named = [*settings.transfer_keys, *settings.update_keys, *filter(None, of_notify)]
+        stored = {name: self._settings.get(setting_name(name)) for name in named}
+        return tuple(name for name, value in stored.items() if value is None or not decode_key(b"", value))
 
 
 def setting_name(key_name: str) -> str:
@@ -74,9 +71,8 @@ def setting_name(key_name: str) -> str:
 
 
 def encode_key(key: TsigKey) -> bytes:
-    return msgspec.msgpack.encode(
-        _Stored(_LIMITED * bool(key.only) + key.algorithm.text, key.secret, key.only)
-    )
+    algorithm = (_LIMITED if key.only else "") + key.algorithm.text
+    return msgspec.msgpack.encode(_Stored(algorithm, key.secret, key.only))
 
 
 def decode_key(name: bytes, value: bytes) -> TsigKey | None:

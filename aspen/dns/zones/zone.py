@@ -14,7 +14,7 @@ from typing import Final, Literal, NamedTuple, Protocol
 
 import msgspec
 
-from aspen.dns.wire.message import CNAME, NS, SOA
+from aspen.dns.wire.message import CLASS_IN, CNAME, NS, SOA
 from aspen.dns.wire.name import label_offsets, labels_of, relative_to
 from aspen.dns.wire.rdata import NAME, PLAIN_NAME, read_rdata
 from aspen.dns.wire.rrset import RRset
@@ -26,7 +26,6 @@ SOA_NUMBERS_BYTES: Final = 20  # SERIAL, REFRESH, RETRY, EXPIRE, MINIMUM end the
 _CASE_KEPT: Final = frozenset({47, 64, 65, 107})  # NSEC, SVCB, HTTPS, LP
 _RECORD: Final = struct.Struct(">HHHI")
 _QUESTIONED: Final = 0xC00C  # an owner: a pointer to the question's name
-_CLASS_IN: Final = 1
 
 
 Node = Mapping[int, RRset]
@@ -260,7 +259,7 @@ class MemoryZone:
         rrset = node.get(rrtype)
         if rrset is None:
             return NO_DATA
-        head = _RECORD.pack(_QUESTIONED, rrtype, _CLASS_IN, rrset.ttl)
+        head = _RECORD.pack(_QUESTIONED, rrtype, CLASS_IN, rrset.ttl)
         records = [head + len(rdata).to_bytes(2, "big") + rdata for rdata in rrset.rdatas]
         return len(records), b"".join(records)
 
