@@ -124,7 +124,7 @@ def parse_server(text: str) -> Server:
     if not colon or text.endswith("]"):
         host, port = text, str(DNS_PORT)
     host = host.removeprefix("[").removesuffix("]")
-    if not host or not port.isascii() or not port.isdigit() or not 0 < int(port) < 65_536:
+    if not (host and port.isascii() and port.isdigit() and len(port) <= 5 and 0 < int(port) < 65_536):
         raise ConfigError(f"not the address of a DNS server: {text!r} (as in 192.0.2.1:53)")
     return host, int(port)
 

@@ -170,6 +170,12 @@ def test_what_people_bring_has_the_right_octets_or_is_refused_if_its_type_does_n
     assert {is_refused(read, line.split(" ", 1)[1]) for line in bad} == {True}
 
 
+@pytest.mark.parametrize(("kind", "rest"), [("MX", "mail"), ("DS", "8 2 ab")])
+def test_a_number_of_thousands_of_digits_is_refused(kind, rest):
+    with pytest.raises(InputError):
+        parse_rdata(type_number(kind), ["9" * 5_000, *rest.split()], ORIGIN)
+
+
 def test_what_is_no_data_of_its_type_is_shown_as_octets():
     short = b"\xec\x45\x08\x02" + bytes(20)
     assert format_rdata(43, short) == f"\\# 24 ec450802{'00' * 20}"

@@ -6,6 +6,7 @@ Readers and writers return None for unusual or invalid data, which `presentation
 from __future__ import annotations
 
 import ipaddress
+import re
 import struct
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -35,14 +36,14 @@ def _read_numbers_and_name(words: Sequence[str], origin: bytes, numbers: int) ->
         return None
     parts = []
     for word in words[:numbers]:
-        if not (word.isascii() and word.isdigit() and int(word) < 65_536):
+        if not (_NUMBER.fullmatch(word) and int(word) < 65_536):
             return None
         parts.append(int(word).to_bytes(2, "big"))
     return b"".join(parts) + parse_name(words[numbers], origin)
 
 
 def _read_ds(words: Sequence[str], _: bytes) -> bytes | None:
-    if len(words) != 4 or not all(word.isascii() and word.isdigit() for word in words[:3]):
+    if len(words) != 4 or not all(map(_NUMBER.fullmatch, words[:3])):
         return None
     key_tag, algorithm, digest_type = map(int, words[:3])
     if key_tag > 65_535 or algorithm > 255 or len(words[3]) != 2 * _DIGEST_BYTES.get(digest_type, 0):
@@ -88,6 +89,7 @@ def _write_texts(rdata: bytes) -> str:
 
 
 DELEGATION_SIGNER: Final = 43
+_NUMBER: Final = re.compile("[0-9]{1,5}")  # `int` raises for thousands of digits
 _DS: Final = struct.Struct(">HBB")
 _DIGEST_BYTES: Final = {1: 20, 2: 32, 4: 48}
 """By digest type: SHA-1, SHA-256, SHA-384."""
