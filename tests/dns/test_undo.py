@@ -2,11 +2,9 @@
 
 import random
 from base64 import b64encode
-from json import dumps
 
 import dns.update
 import pytest
-from http_fakes import Client
 from validators import resolved, strict_unbound, stub
 from zone_node import HEAD, OPEN, ZONE, op, set_limit, zone_node
 
@@ -54,14 +52,6 @@ async def token(node, name, **rights):
     return (await node.send("PUT", f"/v1/tokens/{name}", rights)).json["token"]
 
 
-async def send(node, method, path, body=None, **headers):
-    client = Client(node.node.http.address)
-    try:
-        return await client.request(method, path, body and dumps(body).encode(), **headers)
-    finally:
-        await client.close()
-
-
 async def by_update(node):
     update = dns.update.UpdateMessage(NAME)
     update.replace("www", 60, "A", "192.0.2.2")
@@ -71,12 +61,12 @@ async def by_update(node):
 async def by_powerdns(node):
     patch = {"rrsets": [{"name": WWW, "type": "TXT", "changetype": "DELETE"}]}
     headers = {"X-API-Key": await token(node, "lego", write=["zone:*"])}
-    await send(node, "PATCH", f"/api/v1/servers/localhost/zones/{NAME}", patch, **headers)
+    await node.send("PATCH", f"/api/v1/servers/localhost/zones/{NAME}", patch, **headers)
 
 
 async def by_dyndns(node):
     basic = b64encode(f"x:{await token(node, 'router', write=['zone:*'])}".encode()).decode()
-    await send(node, "GET", f"/nic/update?hostname={WWW}&myip=192.0.2.3", Authorization=f"Basic {basic}")
+    await node.send("GET", f"/nic/update?hostname={WWW}&myip=192.0.2.3", Authorization=f"Basic {basic}")
 
 
 KINDS = [
@@ -117,6 +107,17 @@ async def test_each_kind_of_change_is_undone_and_so_is_its_undo(node, signed, tm
                             _, is_secure, rrsets = await resolved(resolver, name, rrtype)
                             assert is_secure
                             assert rrsets or (name, rrtype) not in expected
+
+
+@pytest.mark.parametrize(("name", "since"), [("www", True), ("app", False)])
+async def test_a_deletion_that_was_undone_has_not_changed_an_alias(node, name, since):
+    await node.change(op("set", "app", "ALIAS", "ns1"))
+    before = await content(node)
+    serial = (await node.change(op("set", name, "ALIAS", "mail"))).json["serial"]
+    await node.send("DELETE", ZONE)
+    await undo(node)
+    assert (await undo(node, serial=serial, since=since)).status == 200
+    assert await content(node) == before
 
 
 @pytest.mark.parametrize("signed", [False, True])
@@ -224,7 +225,7 @@ async def test_a_limited_token_undoes_what_it_could_do_itself(node):
     for number, statuses in enumerate(([403, 403], [200, 403], [200, 200])):
         headers = {"Authorization": f"Bearer {await token(node, f't{number}', **rights[number])}"}
         asked = ("GET", f"{ZONE}/history"), ("POST", f"{ZONE}/undo")
-        assert [(await send(node, *each, **headers)).status for each in asked] == statuses
+        assert [(await node.send(*each, **headers)).status for each in asked] == statuses
     assert (await log(node))[0]["by"] == "token t2"
     await node.send("DELETE", ZONE)
-    assert (await send(node, "POST", f"{ZONE}/undo", **headers)).status == 403  # the zone sends NOTIFY
+    assert (await node.send("POST", f"{ZONE}/undo", **headers)).status == 403  # the zone sends NOTIFY

@@ -66,10 +66,11 @@ class ZoneNode:
         """From another thread."""
         return asyncio.run_coroutine_threadsafe(coroutine, self.loop).result(60)
 
-    async def send(self, method: str, path: str, body: Any = None) -> Answer:
+    async def send(self, method: str, path: str, body: Any = None, **headers: str) -> Answer:
         client = Client(self.node.http.address)
         try:
-            return await client.request(method, path, dumps(body).encode() if type(body) is dict else body)
+            sent = dumps(body).encode() if type(body) is dict else body
+            return await client.request(method, path, sent, **headers)
         finally:
             await client.close()
 

@@ -202,6 +202,8 @@ class PastChange:
             is_later = entry.number != wanted.number and not since
             if entry.number < wanted.number:
                 break
+            if entry.kind is Kind.RESTORED:
+                continue  # its ALIAS are those that the deletion took, which isn't among the entries
             if entry.number == wanted.number and not since:
                 self._after = _Version(version.stored, dict(version.nodes))
             if entry.kind is Kind.IMPORTED and not entry.listed:
