@@ -24,7 +24,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from loopback import eventually, framed, receive
 from scripted_primary import KEY, ZONE
-from zone_node import KEYRING, ZoneNode, zone_node
+from zone_node import KEYRING, ZoneNode, op, zone_node
 
 from aspen.dns.wire.message import validate_message
 from aspen.dns.wire.name import name_from_text
@@ -305,6 +305,30 @@ async def test_a_rule_that_was_shown_is_read_as_the_same_rule_and_one_that_never
         assert told.text.endswith("may not change this at other.")
     for never_matches in ("@ TXT", "www*.test", "www.*.test A", "*.dyn.* A", "www.test:A"):
         assert "is no rule" in (await node.add_key(only=[never_matches])).json["reason"]
+
+
+@pytest.mark.parametrize("way", ["http", "powerdns", "update"])
+@pytest.mark.parametrize("types", ["CNAME", "CNAME,A,AAAA"])
+async def test_a_cname_ends_an_alias_only_with_the_right_to_addresses(node, way, types):
+    await node.load(zone="a.test", update_keys=("transfer.example",))
+    await node.change(op("set", "app", "ALIAS", "nowhere"), zone="/v1/zones/a.test")
+    rights = {"write": ["zone:*"], "only": [f"app.a.test {types}"]}
+    token = (await node.send("PUT", "/v1/tokens/app", rights)).json["token"]
+    if way == "update":
+        await node.add_key(only=rights["only"])
+        update = dns.update.UpdateMessage("a.test", keyring=KEYRING)
+        update.add("app", 60, "CNAME", "b.test.")
+        await ask(node, update)
+    elif way == "http":
+        body = {"changes": [op("set", "app", "CNAME", "b.test.")]}
+        await node.send("POST", "/v1/zones/a.test/records", body, Authorization=f"Bearer {token}")
+    else:
+        rrset = {"name": "app.a.test.", "type": "CNAME", "ttl": 60, "changetype": "REPLACE"}
+        body = {"rrsets": [rrset | {"records": [{"content": "b.test."}]}]}
+        await node.send("PATCH", "/api/v1/servers/localhost/zones/a.test.", body, **{"X-API-Key": token})
+    await node.follow_aliases()
+    (left,) = (await node.get("/v1/zones/a.test/records?name=app"))["records"]
+    assert left["type"] == ("ALIAS" if types == "CNAME" else "CNAME")
 
 
 # --- whatever comes by datagram -----------------------------------------------------------------

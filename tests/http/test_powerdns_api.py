@@ -100,8 +100,10 @@ def test_whole_zones_with_default_name_servers_and_alias(url):
         assert NS in done.stdout.splitlines()
     address, loop = rrset("app", "A", "192.0.2.1"), rrset("app", "ALIAS", f"app.{NAME}")
     outside = rrset("lb", "ALIAS", "example.net.") | {"changetype": "DELETE"}
+    file = "@ 60 SOA a.test. h 1 2 3 4 5\n@ 60 NS a.test.\nlb 60 ALIAS example.net."
     send(
         url,
+        Row("in a master file", f"POST {ZONES}", 422, BARE | {"zone": file}, "the cluster holds"),
         Row("changetype is ignored", f"POST {ZONES}", 422, BARE | {"rrsets": [outside]}, "the cluster holds"),
         Row("a loop", f"POST {ZONES}", 422, BARE | {"rrsets": [loop]}, "itself"),
         Row(

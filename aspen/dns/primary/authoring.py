@@ -6,7 +6,7 @@ Reads the records as text (`authored_text`), proposes commands, and raises `Zone
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterable, Iterable, Sequence
+from collections.abc import AsyncIterable, Callable, Iterable, Sequence
 from itertools import chain
 from typing import Any, Final
 
@@ -57,6 +57,8 @@ from aspen.state.zones.update import make_update
 from aspen.tasks import Pace
 
 _FIRST_SERIAL: Final = 1
+NeedRecords = Callable[[bytes, Iterable[tuple[bytes, str]]], None]
+"""`Caller.need_records`: raises unless the author may change these names and types in a zone."""
 
 
 class ZoneAuthor:
@@ -66,13 +68,15 @@ class ZoneAuthor:
     `ZoneError.PrerequisiteFailed`.
     """
 
-    def __init__(self, changes: PlainChanges, author: Author | None = None) -> None:
+    def __init__(
+        self, changes: PlainChanges, author: Author | None = None, need: NeedRecords | None = None
+    ) -> None:
         """The history names the `author`. There is none for what nodes derive."""
         self._changes, self._proposer, self._zones = changes, changes.proposer, changes.zones
-        self._terms = Terms(author)
+        self._terms, self._need = Terms(author), need
 
-    def by(self, author: Author) -> ZoneAuthor:
-        return ZoneAuthor(self._changes, author)
+    def by(self, author: Author, need: NeedRecords | None = None) -> ZoneAuthor:
+        return ZoneAuthor(self._changes, author, need)
 
     async def create(self, new: NewZone) -> ZoneResult:
         apex = apex_from_text(new.name)
@@ -144,6 +148,8 @@ class ZoneAuthor:
             with self._zones.existing(apex) as zone:
                 first = aliases.edit(zone, steps)
                 terms = aliases.within(terms)._replace(displaced=aliases.displaced(zone, steps))
+            if self._need is not None:  # a CNAME ends an ALIAS without naming it
+                self._need(apex, ((owner, "ALIAS") for owner in aliases.before.keys() - aliases.now.keys()))
             own = [at for at, step in enumerate(steps) if step.rrtype != ALIAS]
             terms = terms._replace(at_once=terms.at_once or len(own) < len(steps) > 1)
             shown = [""] * len(first) + [shown[at] for at in own if at < len(shown)]
@@ -225,33 +231,30 @@ class ZoneAuthor:
         presigned: bool = False,
         settings: ZoneSettings | None = None,
         aliases: list[RecordChange] | None = None,
-        exact: bool = False,
+        exact: Callable[[Sequence[RecordChange]], None] | None = None,
     ) -> ImportResult:
         """Import a master file, received in pieces. Creates the zone, or replaces its records. With
         `presigned`, the file's signatures are served, too. `aliases` receives the ALIAS records, which are
-        mistakes without it. If `exact`, no ALIAS of the zone is kept, and none of the file is left out."""
+        mistakes without it. With `exact`, which may refuse them, none is left out, and none of the zone is
+        kept."""
         review = ImportReview(apex, drop_dnssec=drop_dnssec, presigned=presigned)
         async with await self._begin_import(apex, replace, review, settings) as bringing:
             await bringing.read(pieces, aliases)
             terms, remarks = self._terms, list[Remark]()
             if aliases is not None:
                 await self._proposer.barrier(Consistency.CONSISTENT)
-                terms = self._imported_aliases(
-                    apex, bringing.staged.records.stage_id, aliases, remarks, exact
-                )
+                if exact is not None:
+                    exact(aliases)
+                stage_id = bringing.staged.records.stage_id
+                terms, remarks = self._imported_aliases(apex, stage_id, aliases, exact is not None)
             done = await bringing.activate(self._changes, settings, replace, terms)
         return msgspec.structs.replace(done, warnings=(*done.warnings, *remarks))
 
     def _imported_aliases(
-        self,
-        apex: bytes,
-        stage_id: bytes,
-        aliases: Sequence[RecordChange],
-        warnings: list[Remark],
-        exact: bool,
-    ) -> Terms:
+        self, apex: bytes, stage_id: bytes, aliases: Sequence[RecordChange], exact: bool
+    ) -> tuple[Terms, list[Remark]]:
         """The ALIAS of a file replace the zone's. Without any, it keeps those that no CNAME replaces."""
-        edit = AliasEdit(self._zones, apex)
+        edit, warnings = AliasEdit(self._zones, apex), list[Remark]()
         for owner in edit.before:
             if aliases or exact or CNAME in (self._zones.staged(stage_id, owner) or ()):
                 del edit.now[owner]
@@ -272,7 +275,7 @@ class ZoneAuthor:
                 if exact:
                     raise
                 warnings.append(Remark(0, f"the ALIAS at {each.name} was left out: {error}"))
-        return edit.within(self._terms)
+        return edit.within(self._terms), warnings
 
     async def transfer(
         self,

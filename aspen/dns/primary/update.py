@@ -22,11 +22,13 @@ import structlog
 
 from aspen import limits
 from aspen.dns.answer.respond import DnsTransport
+from aspen.dns.primary.alias_edit import AliasEdit, ends_alias
 from aspen.dns.primary.changes import ZoneChanges
 from aspen.dns.primary.proposing import NotApplied, Terms
 from aspen.dns.primary.request import NOT_OURS, DnsRequest, Failure, Refusals
 from aspen.dns.text.presentation import RDATA
 from aspen.dns.wire.message import (
+    AAAA,
     ANY,
     CLASS_ANY,
     CLASS_IN,
@@ -37,6 +39,7 @@ from aspen.dns.wire.message import (
     EDE_PROHIBITED,
     OPT,
     SOA,
+    A,
     Edns,
     Rcode,
     RecordView,
@@ -251,12 +254,12 @@ class Updates:
         command = parse_update(asked.message, zone)
         apex, client = name_to_text(zone.apex), asked.client_text
         if asked.signer is not None and (rules := asked.signer.key.only):
-            forbidden = next(
-                (each for each in command.changes if not permits(rules, each.owner, each.rrtype)), None
-            )
-            if forbidden is not None:
-                name = name_to_text(forbidden.owner)
-                key = name_to_text(asked.signer.key.name)
+            touched = [(each.owner, each.rrtype) for each in command.changes]
+            if ended := {each.owner for each in command.changes if ends_alias(each)}:
+                ended &= AliasEdit(self._changes.zones, zone.apex).before.keys()
+                touched += [(owner, rrtype) for owner in ended for rrtype in (A, AAAA)]
+            if forbidden := [owner for owner, rrtype in touched if not permits(rules, owner, rrtype)]:
+                name, key = name_to_text(forbidden[0]), name_to_text(asked.signer.key.name)
                 self._refusals.note("update_refused", zone=apex, client=client, key=key)
                 return Failure(Rcode.REFUSED, EDE_PROHIBITED, f"the key {key} may not change this at {name}")
         if (refusal := _refused_record(command, client)) is not None:

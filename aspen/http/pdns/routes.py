@@ -185,10 +185,10 @@ class PowerDnsRoutes:
     ) -> None:
         """Import the content of a new zone, which has `defaults`, or else of an existing one."""
         changes = await bodies.changes_of(given.rrsets or (), apex, changetype="REPLACE")
-        self._check_targets(apex, changes)
+        check = partial(self._check_targets, apex)
         author, text = self._author.by(_author(call)), bodies.master_file(given, changes, apex, defaults)
         try:
-            await author.bring_in(apex, text, replace=defaults is None, aliases=[], exact=True)
+            await author.bring_in(apex, text, replace=defaults is None, aliases=[], exact=check)
         except ZoneError.RuleBroken as error:
             if given.zone:
                 raise
@@ -201,7 +201,7 @@ class PowerDnsRoutes:
         self._check_targets(apex, changes)
         call.caller.need_records(apex, ((parse_name(each.name, ROOT), each.type) for each in changes))
         if changes:
-            await self._author.by(_author(call)).change(apex, changes, large=True)
+            await self._author.by(_author(call), call.caller.need_records).change(apex, changes, large=True)
 
     def _check_targets(self, apex: bytes, changes: Sequence[RecordChange]) -> None:
         """PowerDNS follows an ALIAS to any name. Aspen can't, and this API has no warnings."""

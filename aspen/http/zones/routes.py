@@ -200,7 +200,8 @@ class ZoneRoutes:
             if any(each.was for each in body.changes):
                 await self._proposer.barrier(Consistency.CONSISTENT)
                 serial = await serial_as_seen(self._zones, self._aliases, apex, body.changes)
-            return await self._author.by(_author(call)).change(apex, body.changes, serial=serial, large=large)
+            author = self._author.by(_author(call), call.caller.need_records)
+            return await author.change(apex, body.changes, serial=serial, large=large)
 
         done = await at_newest_serial(attempt)
         is_alias = [(each.type or "").upper() for each in body.changes] == [ALIAS]  # counts without addresses
