@@ -310,6 +310,7 @@ async def test_a_rule_that_was_shown_is_read_as_the_same_rule_and_one_that_never
 @pytest.mark.parametrize("way", ["http", "powerdns", "update"])
 @pytest.mark.parametrize("types", ["CNAME", "CNAME,A,AAAA"])
 async def test_a_cname_ends_an_alias_only_with_the_right_to_addresses(node, way, types):
+    node.instead = None
     await node.load(zone="a.test", update_keys=("transfer.example",))
     await node.change(op("set", "app", "ALIAS", "nowhere"), zone="/v1/zones/a.test")
     rights = {"write": ["zone:*"], "only": [f"app.a.test {types}"]}
