@@ -10,6 +10,12 @@ export function input(properties) {
   return h("input", { autocomplete: "off", autocapitalize: "none", spellcheck: "false", ...properties });
 }
 
+/** A choice among texts. */
+export function select(texts) {
+  const options = texts.map((text) => h("option", null, text));
+  return h("select", null, options);
+}
+
 /** A control (input, select, textarea) under its label, with a hint and room for an error. Typing removes the error. */
 export function field(label, control, hint) {
   const id = (control.id ||= `field-${++made}`);

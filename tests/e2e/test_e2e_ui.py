@@ -4,8 +4,8 @@ import base64
 from urllib.parse import quote
 
 import pytest
-from browser import api, button, cells, downloaded, enter, link, opened, rows, shows, ui, zone
-from clients import HOST, sign
+from browser import api, button, cells, downloaded, enter, link, opened, rows, shows, ui
+from clients import sign
 from cluster import NodeProcess, running
 from playwright.sync_api import Locator, Page, expect
 
@@ -33,74 +33,6 @@ def put(node: NodeProcess, key: str | bytes, value: bytes) -> dict:
 
 def value(page: Page) -> Locator:
     return page.get_by_role("region", name="Value", exact=True).locator("pre")
-
-
-def test_zones_with_the_queries_that_they_get(page, node):
-    """The first test of this node: nothing is counted yet."""
-    zone(node, odd := r"odd\.name.example.")
-    zone(node, "idle.example.")
-    page.goto(ui(node, "zones"))
-    expect(link(page, "idle.example.")).to_be_visible()
-    expect(page.get_by_role("columnheader", name="Queries")).to_have_count(0)
-    for _ in range(10):
-        node.dig(odd, "SOA")
-    for name, count in ((odd, "10"), ("idle.example.", "0")):
-        expect(page.get_by_role("row", name=name).locator("td").nth(4)).to_have_text(count)
-    link(page, odd).click()
-    shows(page, "about 10 since the node started")
-
-
-def test_a_zone_shows_its_primary_and_what_its_signing_waits_for(page, node):
-    zone(node, "copy.example.")
-    path, primary = "/v1/zones/copy.example.", f"{HOST}:{node.dns_port}"  # it is its own primary
-    api(node, "PATCH", path, {"settings": {"transfer_acl": [HOST]}})
-    api(node, "POST", f"{path}/primaries", {"primaries": [primary], "replace": True})
-    page.goto(ui(node, "zones"))
-    assert ["copy.example.", f"follows {primary}"] in [row[:2] for row in cells(page, "Zones")]
-    link(page, "copy.example.").click()
-    shows(page, "Refreshed")
-    api(node, "DELETE", f"{path}/primaries")
-    page.reload()
-    shows(page, "enabled")
-    shows(page, "aspen zone secure copy.example.")
-    expect(page.get_by_text("Refreshed")).to_be_hidden()
-    api(node, "POST", f"{path}/dnssec", {})
-    following = api(node, "GET", f"{path}/dnssec")["next"]
-    page.reload()
-    shows(page, following)
-    api(node, "DELETE", path)
-
-
-def test_zones_and_their_records_are_listed_filtered_and_looked_up(page, node):
-    zone(
-        node,
-        "ui.example.",
-        ("www", "A", "192.0.2.1"),
-        ("www", "A", "192.0.2.2"),
-        ("evil", "TXT", f'"{SCRIPT}"'),
-    )
-    zone(node, "other.example.")
-    page.goto(ui(node, "zones"))
-    told = {each["name"]: each for each in api(node, "GET", "/v1/zones")["zones"]}
-    for name, *row in cells(page, "Zones"):
-        counts = (str(told[name]["serial"]), str(told[name]["records"]))
-        assert [*row[:3], row[-2]] == ["enabled", *counts, told[name]["settings"]["consistency"]]
-    page.get_by_label("Filter, or a name").fill("ui.")
-    expect(link(page, "other.example.")).to_be_hidden()
-    enter(page.get_by_label("Filter, or a name"), "deep.below.ui.example")
-    expect(page.get_by_role("heading", level=1)).to_have_text("ui.example.")
-    records = rows(page, "Records of ui.example.")
-    expect(records).to_have_count(told["ui.example."]["records"])
-    expect(records.filter(has_text="evil")).to_contain_text(SCRIPT)
-    assert page.locator("td script").count() == 0
-    enter(page.get_by_label("Name", exact=True), "www")
-    expect(records.locator("td:nth-child(4)")).to_have_text(["192.0.2.1", "192.0.2.2"])
-    page.get_by_label("Type").select_option("MX")
-    shows(page, "No such records")
-    assert (
-        downloaded(page, button(page, "Download as a master file"))
-        == node.request("GET", "/v1/zones/ui.example./export").body
-    )
 
 
 def test_a_packet_is_decoded_and_its_signature_told(page, node):

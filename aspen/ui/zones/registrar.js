@@ -1,0 +1,43 @@
+// What to enter where a domain was registered: its name servers, and its key.
+
+import { json } from "../api.js";
+import { crumbs, h, heading, note, show } from "../dom.js";
+import { bare } from "../format.js";
+import { live } from "../live.js";
+import { zonePage, zoneRoute } from "./hosts.js";
+import { inLetters } from "./records/names.js";
+import { mount as signing } from "./signing.js";
+import { toCopy } from "./steps.js";
+import { outlook } from "./wording.js";
+
+const FEW = ["Most registrars want two name servers.", "Add a member or a secondary, and its NS record."];
+
+export async function mount(root, given, { signal, go }) {
+  const zone = await json(zoneRoute(given), { signal });
+  const [name, page] = [inLetters(bare(zone.name)), zonePage(zone.name)];
+  const read = async (owner, ...types) => {
+    const { records } = await json(zoneRoute(given, `/records?name=${encodeURIComponent(owner)}`), {
+      signal,
+    });
+    return records.filter(({ type }) => types.includes(type)).flatMap((set) => set.data);
+  };
+  const [servers, fields] = [await read("@", "NS"), []];
+  for (const [at, host] of servers.entries()) {
+    const glue = `.${host}`.endsWith(`.${zone.name}`) ? await read(host, "A", "AAAA") : [];
+    fields.push([`Server ${at + 1}`, bare(host)], ...glue.map((each) => [`Address ${at + 1}`, each]));
+  }
+  const [port, key] = [live.status?.dns?.port ?? 53, h("div")];
+  const first = [
+    h("h2", null, "Name servers"),
+    h("p", null, `Sign in where you registered ${name}, look for “Name servers”, and enter:`),
+    toCopy(fields),
+    fields.length > servers.length && note("Registrars call the addresses “glue records” or “host names”."),
+    note("If the registrar lists a key (DS) of an earlier provider, remove that two days before."),
+    servers.length < 2 && outlook("warn", ...FEW),
+    port !== 53 && outlook("warn", `This node answers DNS at port ${port}.`, "Port 53 must lead there."),
+  ];
+  const onward = h("a", { class: "button", href: page }, "Go to the records");
+  const top = [crumbs(["Zones", "#/zones"], [name, page]), heading("At your registrar", null, onward)];
+  show(root, top, h("div", { class: "halves" }, h("div", { class: "step" }, first), key));
+  return signing(key, { zone, signal, reload: () => signal.aborted || go(location.hash), isBrief: true });
+}

@@ -1,0 +1,103 @@
+// Settings of a zone: its secondaries, the servers that it follows, and who may do what.
+
+import { json, send } from "../api.js";
+import { button, difference, Dock, tell } from "../changes.js";
+import { facts, h, note, show } from "../dom.js";
+import { field, input, select } from "../form.js";
+import { bare, counted } from "../format.js";
+import { mayWrite } from "../rights.js";
+import { entries, zoneRoute } from "./hosts.js";
+import { keep, kept } from "./kept.js";
+import { configure, secondaries } from "./secondaries.js";
+import { outlook, when } from "./wording.js";
+
+const FRESHNESS = ["stale", "leader", "consistent"];
+/** Each setting's label, its hint, and what an empty list means. */
+const SETTINGS = {
+  default_ttl_s: ["Seconds that new records stay in caches (TTL)"],
+  consistency: ["How fresh answers are", "stale: quickest, perhaps a moment old; others ask the leader."],
+  query_acl: ["Networks that may ask", "Such as 192.0.2.0/24, with commas.", "everybody"],
+  transfer_acl: ["Networks that may copy the zone (transfer)", null, "none"],
+  transfer_keys: ["Keys that may copy the zone", "Names of TSIG keys.", "none"],
+  update_acl: ["Networks that may change records (dynamic update)", "A key is safer.", "none"],
+  update_keys: ["Keys that may change records", null, "none"],
+};
+
+const typed = (value) => [value].flat().join(", ");
+const worded = (name, value) => typed(value) || SETTINGS[name][2];
+
+function following({ name, follows: { primaries, error, refreshed_at_ms: refreshed } }, reload) {
+  const route = zoneRoute(name, "/primaries");
+  const again = () => send("POST", route, { primaries, replace: true }).then(reload);
+  const stop = async () => {
+    await send("DELETE", route).then(reload);
+    tell(`${bare(name)} follows no server now.`, { undo: again });
+  };
+  return [
+    h("h2", null, "It follows another server"),
+    h("p", null, `Its records come from ${typed(primaries)}. Refreshed ${when(refreshed)}.`),
+    error && outlook("warn", "The last refresh failed.", error),
+    mayWrite("zone", "*") && h("p", null, button("Stop following, and edit it here", stop)),
+  ];
+}
+
+/** The fields, and the bar that saves those that were changed. */
+function editor(zone, reload) {
+  const key = `settings-${zone.name}`;
+  const [draft, controls] = [kept(key), {}];
+  let { settings } = zone;
+  const value = (name) => {
+    const { value: text, valueAsNumber: number } = controls[name];
+    return Array.isArray(settings[name]) ? entries(text) : name === "consistency" ? text : number;
+  };
+  const differs = (name) => controls[name].isTouched && typed(value(name)) !== typed(settings[name]);
+  const changed = () => Object.keys(SETTINGS).filter(differs);
+  const pick = (names, of) => Object.fromEntries(names.map((name) => [name, of(name)]));
+  const draw = () => {
+    const names = changed();
+    keep(key, names.length ? pick(names, (name) => controls[name].value) : null);
+    const line = (sign, name, shown) => [sign, `${SETTINGS[name][0]}: ${worded(name, shown)}`];
+    const lines = names.flatMap((name) => [line("-", name, settings[name]), line("+", name, value(name))]);
+    const many = counted(names.length, "change");
+    if (names.length) dock.show(`${many}, not saved yet`, difference(lines), `Save ${many}`);
+    else dock.hide();
+  };
+  const save = async () => {
+    const [names, seen] = [changed(), settings];
+    if (!controls.default_ttl_s.reportValidity()) return;
+    ({ settings } = await json(zoneRoute(zone.name)));
+    if (names.some((name) => typed(seen[name]) !== typed(settings[name]))) {
+      draw();
+      throw new Error("Somebody has changed this meanwhile. Look at the difference again.");
+    }
+    await configure(zone, pick(names, value));
+    keep(key);
+    await reload();
+    const before = pick(names, (name) => seen[name]);
+    const undo = () => configure(zone, before).then(reload);
+    tell(`Saved ${counted(names.length, "change")}.`, { undo });
+  };
+  const dock = new Dock({ save, discard: () => (keep(key), reload()) });
+  const fields = Object.entries(SETTINGS).map(([name, [label, hint, placeholder]]) => {
+    const kind = placeholder ? { class: "mono", placeholder } : { type: "number", min: 0, required: true };
+    const control = (controls[name] = name === "consistency" ? select(FRESHNESS) : input(kind));
+    [control.value, control.isTouched] = [draft[name] ?? typed(settings[name]), name in draft];
+    control.addEventListener("input", () => ((control.isTouched = true), draw()));
+    return field(label, control, hint);
+  });
+  draw();
+  return [fields, dock.element];
+}
+
+export function mount(root, { zone, reload }) {
+  const read = ([name, [label]]) => [label, worded(name, zone.settings[name])];
+  const why = note("You may read these settings. Saving needs the right to write the whole zone.");
+  const shown = [facts(Object.entries(SETTINGS).map(read), "facts even"), why];
+  const [fields, dock] = mayWrite("zone", zone.name) ? editor(zone, reload) : [shown];
+  const missing = zone.missing_keys.map((key) => outlook("warn", `No key is called ${bare(key)}.`));
+  const halves = [
+    [zone.follows && following(zone, reload), secondaries(zone, reload)],
+    [h("h2", null, "Answers and access"), missing, fields],
+  ].map((half) => h("div", { class: "step" }, half));
+  show(root, h("div", { class: "halves" }, halves), dock);
+}
