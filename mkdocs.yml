@@ -43,6 +43,7 @@ validation:
 nav:
   - index.md
   - start.md
+  - dashboard.md
   - Run it:
       - operating.md
       - backup.md

@@ -61,16 +61,7 @@ class TokenShown(msgspec.Struct, frozen=True, omit_defaults=True):
     token: str = ""
     """Only in the answer to the request that created it."""
     only: tuple[str, ...] = ()
-
-
-class Holder(msgspec.Struct, frozen=True):
-    name: str
-    """Of a token with limited rights; else `admin_token` or `this machine`."""
-    admin: bool
-    """Whether it may do everything. Then the lists are empty."""
-    read: tuple[str, ...] = ()
-    write: tuple[str, ...] = ()
-    only: tuple[str, ...] = ()
+    admin: bool = False  # only of `self`: whoever asks may do everything
 
 
 class TokenList(msgspec.Struct, frozen=True):
@@ -107,12 +98,19 @@ class Tokens:
 
     def add_routes(self, router: Router) -> None:
         router.add({declared.TOKENS: self.get_all, declared.CREATE_TOKEN: self.create})
-        router.add({declared.REVOKE_TOKEN: self.revoke, declared.OWN_TOKEN: _get_own})
+        router.add({declared.REVOKE_TOKEN: self.revoke, declared.OWN_TOKEN: self.get_own})
 
     async def get_all(self, call: Call) -> TokenList:
         await self._proposer.barrier(Consistency.CONSISTENT)
         found = {name[len(PREFIX) :]: _read(value) for name, value in self._settings.under(PREFIX).items()}
         return TokenList(tuple(_shown(name, stored) for name, stored in found.items() if stored is not None))
+
+    async def get_own(self, call: Call, name: str) -> TokenShown:
+        if name == "self" and not call.caller.is_limited:
+            return TokenShown(call.caller.name, (), (), 0, admin=True)
+        if name != "self" or not (stored := _read(self._settings.get(PREFIX + call.caller.name) or b"")):
+            raise HttpError(404, "not_found", "only /v1/tokens/self can be read; /v1/tokens lists all")
+        return _shown(call.caller.name, stored)
 
     async def create(self, call: Call, name: str, body: NewToken) -> TokenShown:
         if not _NAME.fullmatch(name):
@@ -136,15 +134,6 @@ class Tokens:
             raise HttpError(404, "not_found", f"there is no token {name[:63]}")
         log.info("a token was revoked", access=name)
         return TokenRevoked(name)
-
-
-async def _get_own(call: Call, name: str) -> Holder:
-    if name != "self":
-        raise HttpError(404, "not_found", "only /v1/tokens/self can be read; /v1/tokens lists all")
-    if not isinstance(call.caller, Access):
-        return Holder(call.caller.name, admin=True)
-    rights = call.caller.rights
-    return Holder(call.caller.name, False, rights.read, rights.edit + rights.write, rights.only)
 
 
 def _read(value: bytes) -> _Stored | None:

@@ -35,9 +35,11 @@ from aspen.limits import METRICS_FOLLOWED_ZONES
 from aspen.metric_shapes import counters, gauge
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
+from aspen.operations.admin import SEARCH
 from aspen.services.history_expiry import HistoryExpiry
 from aspen.services.housekeeping import Duty, ZoneCollection
 from aspen.services.proposer import check_proposal
+from aspen.services.search import Search
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.reader import FollowedZone, LmdbZones
 from aspen.tls.certificates import Box
@@ -71,9 +73,9 @@ class Zones(Part):
         zones.add_routes(http.router)
         defaults = ZoneDefaults(node.proposer, node.settings)
         defaults.add_routes(http.router)
-        PowerDnsRoutes(node.signing, self._transfers, self._aliases, defaults, self._notify).add_routes(
-            http.router
-        )
+        powerdns = PowerDnsRoutes(node.signing, self._transfers, self._aliases, defaults, self._notify)
+        powerdns.add_routes(http.router)
+        http.router.add({SEARCH: Search(powerdns.zone_search, node.zones, node.kv, node.packets).get})
         add_tsig_keys(http.router, node.proposer, node.tsig_keys)
         add_dry_runs(http.router, self._begin_trial)
         clients = ClientAddress(node.config.proxy_networks)

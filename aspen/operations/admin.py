@@ -1,4 +1,4 @@
-"""The operations for operators: the cluster, health and metrics (`http/admin`), and tokens."""
+"""The operations for operators: the cluster, health and metrics (`http/admin`), tokens, and the search."""
 
 from __future__ import annotations
 
@@ -137,12 +137,11 @@ _token: Final = partial(
 TOKENS: Final = Operation("GET /v1/tokens", "List tokens", "All.", _ACCESS_TYPES + "TokenList", tag="tokens")
 OWN_TOKEN: Final = _token(
     "GET /v1/tokens/{name}",  # a path of its own would hide a token named `self` from PUT and DELETE
-    "Who asks, and with which rights",
+    "`/v1/tokens/self`: who asks, and with which rights",
     "The rights.",
-    _ACCESS_TYPES + "Holder",
-    in_path=(PathParameter("name", "Always `self`.", {"enum": ["self"]}),),
+    _ACCESS_TYPES + "TokenShown",
+    {404: "The name isn't `self`."},
     right=Right.ANY_TOKEN,
-    description="`GET /v1/tokens/self`, for the holder of any token.",
 )
 CREATE_TOKEN: Final = _token(
     "PUT /v1/tokens/{name}",
@@ -159,4 +158,13 @@ REVOKE_TOKEN: Final = _token(
     "Revoked.",
     _ACCESS_TYPES + "TokenRevoked",
     {404: "There is none of this name."},
+)
+SEARCH: Final = Operation(
+    "GET /v1/search",
+    "Find a text in all zones, services, keys and packets that the token may read",
+    "What this node's replica has; `stopped` says where the search ended early.",
+    "aspen.services.search:SearchAnswer",
+    parameters=(Parameter("q", "In any case. An address also finds its PTR record.", required=True),),
+    right=Right.ANY_TOKEN,
+    tag="search",
 )

@@ -45,6 +45,7 @@ async function open(takesFocus) {
     h("a", { href, "aria-current": title === page?.title && "page", "data-shortcut": at + 1 }, title);
   show(document.getElementById("nav"), listed.map(link));
 
+  openedFor = JSON.stringify(holder);
   leaving.abort();
   const { signal } = (leaving = new AbortController());
   const root = h("div", { class: `view-${name}` });
@@ -72,12 +73,9 @@ async function open(takesFocus) {
   }
 }
 
-/** A token that ends leaves the page as it is, so that nothing that was typed is lost; one that was forgotten doesn't. */
+/** A token that ends leaves the page as it is, so that nothing that was typed is lost. */
 function openForHolder() {
-  const now = JSON.stringify(holder);
-  if (now === openedFor || (openedFor !== null && !holder.name)) return;
-  openedFor = now;
-  open(false);
+  if (openedFor === null || (holder.name && openedFor !== JSON.stringify(holder))) open(false);
 }
 
 startHeader(go);

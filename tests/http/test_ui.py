@@ -91,5 +91,5 @@ def test_every_metric_that_the_dashboard_reads_is_one_a_node_exports():
     told = (Path(__file__).parents[2] / "docs" / "metrics.md").read_text()
     text = "\n".join((FOLDER / name).read_text() for name in NAMES)
     read = {re.sub(r"_(count|bucket)$", "", name) for name in re.findall(r"aspen_[a-z_]+", text)}
-    assert len(read) > 1
+    assert len(read) > 8
     assert {name for name in read if f"`{name}`" not in told} == set()

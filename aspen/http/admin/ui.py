@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from functools import partial
 from hashlib import blake2b
-from importlib.resources import files
+from pathlib import Path
 from typing import Final
 
 from aiohttp import web
@@ -48,12 +48,10 @@ _SHOWN: Final = {media_type.partition(";")[0]: {"type": "string"} for media_type
 
 def add_dashboard(router: Router) -> None:
     found: dict[str, tuple[bytes, str, str]] = {}  # content, entity tag and media type
-    entries = [(entry.name, entry) for entry in (files("aspen") / "ui").iterdir()]
-    for name, entry in entries:
-        if entry.is_dir():
-            entries += [(f"{name}/{each.name}", each) for each in entry.iterdir()]
-        elif media_type := _TYPES.get("." + name.rpartition(".")[2]):
-            body = entry.read_bytes()
+    folder = Path(__file__).parents[2] / "ui"
+    for entry in folder.rglob("*"):
+        if media_type := _TYPES.get(entry.suffix):
+            name, body = entry.relative_to(folder).as_posix(), entry.read_bytes()
             found[name] = body, blake2b(body, digest_size=12).hexdigest(), media_type
 
     async def redirect(call: Call) -> web.StreamResponse:

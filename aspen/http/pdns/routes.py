@@ -52,7 +52,7 @@ class PowerDnsRoutes:
         self._notify = notify
         self._followed = FollowedZones(proposer, zones, transfers)
         self._notices = Notices(proposer, zones)
-        self._search = ZoneSearch(zones, aliases)
+        self.zone_search = ZoneSearch(zones, aliases)
         self._author = ZoneAuthor(security.changes)
         self._began_s = time.monotonic()
 
@@ -105,7 +105,7 @@ class PowerDnsRoutes:
         await call.fresh(self._proposer)
         most, kind = min(call.query["max"], limits.ZONE_SEARCH_RESULTS), call.query["object_type"]
         kinds = {"zones": kind in ("all", "zone"), "records": kind in ("all", "record")}
-        results = await self._search.find(call.caller, call.query.get("q", ""), most, **kinds)
+        results = await self.zone_search.find(call.caller, call.query.get("q", ""), most, **kinds)
         if results.timed_out:  # a list couldn't say that it is incomplete
             raise HttpError(503, "timeout", f"the search took over {limits.ZONE_SEARCH_MS // 1_000} seconds")
         return [forms.found(*each) for each in results.found]

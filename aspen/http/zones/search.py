@@ -39,23 +39,25 @@ class ZoneSearch:
     def __init__(self, zones: LmdbZones, aliases: Aliases) -> None:
         self._zones = zones
         self._aliases = aliases
-        self._one_at_a_time = asyncio.Lock()
+        self.one_at_a_time = asyncio.Lock()
         """Each search takes half of the node's time."""
 
-    async def find(self, caller: Caller, pattern: str, most: int, *, zones: bool, records: bool) -> Results:
-        """The first matches in the zones that the caller may read. The pattern has `*` and `?`, and matches a
+    async def find(
+        self, caller: Caller, pattern: str | re.Pattern[str], most: int, *, zones: bool, records: bool
+    ) -> Results:
+        """The first matches in the zones that the caller may read. A text has `*` and `?`, and matches a
         whole name or a record's whole data, in any case, with or without a final dot. Raises `InputError`."""
-        if not 1 <= len(pattern) <= limits.ZONE_SEARCH_CHARS:
+        if isinstance(pattern, str) and not 1 <= len(pattern) <= limits.ZONE_SEARCH_CHARS:
             raise InputError(f"a search is for 1 to {limits.ZONE_SEARCH_CHARS} characters")
-        # What fnmatch makes doesn't backtrack, however many `*` it has.
-        expression = re.compile(fnmatch.translate(pattern.replace("[", "[[]")), re.IGNORECASE)
+        if isinstance(pattern, str):  # what fnmatch makes doesn't backtrack, however many `*` it has
+            pattern = re.compile(r"\A" + fnmatch.translate(pattern.replace("[", "[[]")), re.IGNORECASE)
 
         def matches(text: str) -> bool:
-            return bool(expression.match(text) or expression.match(text.removesuffix(".")))
+            return bool(pattern.search(text) or pattern.search(text.removesuffix(".")))
 
         found, pace = list[Found](), Pace()
         try:
-            async with asyncio.timeout(limits.ZONE_SEARCH_MS / 1_000), self._one_at_a_time:
+            async with asyncio.timeout(limits.ZONE_SEARCH_MS / 1_000), self.one_at_a_time:
                 for each in await readable_zones(self._zones, caller):
                     name = name_to_text(each.apex)
                     with pace:

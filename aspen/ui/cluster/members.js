@@ -1,11 +1,121 @@
-// The members of the cluster.
+// The members of the cluster: how they are, and whether writes are possible. changes.js changes them.
 
-import { table, update } from "../dom.js";
-import { live } from "../live.js";
+import { button } from "../changes.js";
+import { menuButton } from "../dialog.js";
+import { aside, badge, empty, h, loading, note, redraw, roving, show, table, update } from "../dom.js";
+import { counted, sentence } from "../format.js";
+import { live, value } from "../live.js";
+import { mayWrite } from "../rights.js";
+import { add, lead, nameOf, promote, remove } from "./changes.js";
 
-const COLUMNS = [["Name", "strong"], ["Role"], ["Version"]];
+const COLUMNS = [
+  ["Name", "strong"],
+  ["State"],
+  ["Role", "minor"],
+  ["Address", "mono wrap"],
+  ["Version", "minor"],
+  ["Its copy", "minor"],
+  ["Change", "act"],
+];
+const byNumbers = new Intl.Collator("en", { numeric: true }).compare;
 
-export function mount(root, { signal }) {
-  const cells = ({ name, role, version }) => [name, role, version];
-  live.follow(() => update(root, table("Members", COLUMNS, live.status?.members.map(cells) ?? [])), signal);
+export function mount(root, { signal, buttons }) {
+  const [outlook, list, notes] = [h("div"), h("div", null, loading()), h("div")];
+  show(root, outlook, list, notes);
+  if (mayWrite("admin"))
+    show(
+      buttons,
+      button("Add a member…", () => void add(signal)),
+    );
+  const refresh = roving(list, "[aria-haspopup]");
+  live.follow(() => {
+    const { status, health } = live;
+    if (!status) return;
+    const shown = status.members.map((member) => facts(member, status));
+    shown.sort((one, other) => byNumbers(one.name, other.name));
+    update(outlook, shown.length > 0 && prospects(status, health));
+    redraw(list, [shown, mayWrite("admin")], () =>
+      shown.length
+        ? table(
+            "Members",
+            COLUMNS,
+            shown.map((member) => cells(member, signal)),
+          )
+        : empty(
+            "This node belongs to no cluster yet",
+            "“Add a member” on a member’s dashboard lets it join.",
+          ),
+    );
+    refresh();
+    const isElsewhere = shown.some((member) => member.leads && !member.isOwn);
+    update(
+      notes,
+      isElsewhere && note("Only the leader knows how far behind the others are: its dashboard shows it."),
+      !mayWrite("admin") && note("You may see the members. Changing them needs the admin token."),
+    );
+  }, signal);
+}
+
+function facts(member, status) {
+  const [isOwn, leads] = [status.node_id, status.leader_id].map((id) => id === member.node_id);
+  const lag = isOwn
+    ? Math.max(0, status.commit_index - status.applied_index)
+    : value(live.metrics, "aspen_raft_peer_lag_entries", ({ peer }) => peer === String(member.node_id));
+  const isOlder = status.members.some((other) => byNumbers(member.version, other.version) < 0);
+  const health = isOwn ? ownHealth() : member.heard ? ["well", "healthy"] : ["bad", "silent"];
+  return { ...member, name: nameOf(member), isOwn, leads, lag, isOlder, health };
+}
+
+/** Silent members have their own rows. */
+function ownHealth() {
+  const states = live.health.checks.filter(({ name }) => name !== "members").map(({ status }) => status);
+  if (states.includes("unhealthy")) return ["bad", "unhealthy"];
+  return states.includes("degraded") ? ["warn", "degraded"] : ["well", "healthy"];
+}
+
+function cells(member, signal) {
+  const { name, heard, leads, isOwn, lag } = member;
+  const votes = member.role === "voter";
+  const isLast = votes && live.status.members.filter(({ role }) => role === "voter").length === 1;
+  const items = [
+    heard && votes && !leads && ["Let it lead", () => lead(member)],
+    heard && !votes && ["Give it a vote", () => promote(member)],
+    !isLast && ["Remove…", () => remove(member, signal)],
+  ];
+  const properties = { class: "small", "aria-label": `Change ${name}`, "data-key": member.node_id };
+  return [
+    !isOwn && heard && member.dashboard ? h("a", { href: `${member.dashboard}#/cluster` }, name) : name,
+    badge(...member.health),
+    [leads ? "leads" : votes ? "votes" : "has no vote (learner)", isOwn && aside("this page")],
+    member.addresses.join(" "),
+    [
+      member.version || "unknown",
+      member.version !== "" && member.isOlder && h("b", { class: "warn" }, " older"),
+    ],
+    lag ? `${counted(lag, "change")} behind` : lag === 0 && heard && "up to date",
+    mayWrite("admin") && menuButton("Change", items, properties),
+  ];
+}
+
+/** Who is silent and what another failure would mean; then all else that is wrong with this node. */
+function prospects({ members, losses_borne: spare, leader_id: leader, outlook, replacement }, health) {
+  const silent = members.filter((member) => !member.heard).map(nameOf);
+  const others = members.length - silent.length;
+  let first = others === 1 ? "This node is the only member." : `All ${others} members work.`;
+  let rest = "";
+  if (silent.length) {
+    first = `${silent.join(", ")} ${silent.length === 1 ? "is" : "are"} silent.`;
+    if (spare >= 0) rest = `The other ${others === 1 ? "member does" : `${others} members do`} all the work.`;
+  }
+  const kind = spare < 0 || !leader ? "bad" : silent.length ? "warn" : "well";
+  const wrong = health.checks.filter(({ name, status }) => status !== "healthy" && name !== "members");
+  return h(
+    "div",
+    { class: "outlook" },
+    h("p", null, badge(kind, h("strong", null, first)), ` ${rest} ${sentence(outlook)}`),
+    spare < 0 &&
+      h("p", null, "Start silent members again. If they are lost for good, see “Backup” in the manual."),
+    replacement && h("p", null, sentence(replacement.says)),
+    wrong.map(({ reason }) => h("p", null, badge("warn", sentence(reason)))),
+  );
 }

@@ -1,0 +1,37 @@
+"""`/v1/search` and `/v1/tokens/self`: each token gets what it may read."""
+
+import json
+
+
+async def bearer(node, name: str, **rights: list[str]) -> str:
+    return "Bearer " + (await node.put(f"/v1/tokens/{name}", json.dumps(rights).encode())).json["token"]
+
+
+async def test_a_search_keeps_to_rights_and_says_where_it_stopped(nodes):
+    node = await nodes.start(SEARCH_HITS=2)
+    for name in ("needle.test", "needles.test"):
+        await node.post("/v1/zones", {"name": name, "nameservers": ["ns.example."]})
+    await node.write((b"a/1", b"a Needle"), (b"a/b/\xff", b"\0needle"), (b"c/needle", b""), (b"d", b"hay"))
+    for name, read, keys, stopped in (
+        ("nested", ["keys:a/", "keys:a/b/"], ["a/1", "a/b/%FF"], []),
+        ("all", ["keys:", "zone:*"], ["a/1", "a/b/%FF"], ["zones", "keys"]),
+        ("none", ["cluster"], [], []),
+    ):
+        found = (
+            await node.get("/v1/search?q=needle", Authorization=await bearer(node, name, read=read))
+        ).json
+        assert [hit["within"] for hit in found["hits"] if hit["kind"] == "key"] == keys
+        assert (len(found["hits"]) - len(keys), found["stopped"]) == (2 * bool(stopped), stopped)
+    for query in ("", "?q=%20", "?q=" + "a" * 256):
+        assert (await node.get(f"/v1/search{query}")).status == 400
+
+
+async def test_a_token_learns_its_own_rights_and_may_be_named_self(node):
+    assert (await node.get("/v1/tokens/self")).json["admin"]
+    limited = await bearer(node, "self", write=["zone:a.test"], only=["a.test TXT"])
+    own = (await node.get("/v1/tokens/self", Authorization=limited)).json
+    assert [own] == (await node.get("/v1/tokens")).json["tokens"]
+    assert (await node.get("/v1/tokens/other", Authorization=limited)).status == 404
+    assert (await node.request("DELETE", "/v1/tokens/self", Authorization=limited)).status == 403
+    assert (await node.request("DELETE", "/v1/tokens/self", Origin="https://a.test")).status == 403
+    assert (await node.request("DELETE", "/v1/tokens/self")).status == 200
