@@ -15,8 +15,9 @@ import dns.query
 import pytest
 from dns_zones import read_master_file
 from documented import blocks_for
+from real_node import set_limit
 from typer.testing import Result
-from zone_node import break_exports, set_limit, without_dry_runs
+from zone_node import break_exports, without_dry_runs
 from zone_world import STAGE, basics, n
 
 from aspen.dns.wire.name import name_to_text

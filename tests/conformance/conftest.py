@@ -7,9 +7,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from http_fakes import within
+from real_node import config_of
 
 from aspen.api import ClusterNode, InitRequest, RaftControlClient
-from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig, Profile
+from aspen.config import IrohConfig
 from aspen.deterministic import DeterministicCluster
 from aspen.identity import Identity
 from aspen.node import bootstrap_node
@@ -44,17 +46,9 @@ class Raft:
 
     async def start(self) -> Any:
         node_id, key = len(self.nodes) + 1, Identity.generate().seed.hex()
-        config = ClusterBootstrapConfig(
-            node_id=node_id,
-            data_dir=self._folder / f"node-{node_id}",
-            cookie=self._cookie,
-            http_addr="127.0.0.1:0",
-            host="127.0.0.1",
-            quic_port=0,
-            profile=Profile.LAN,
-            dns_server=DnsServerConfig(enable=False),
-            iroh=IrohConfig(secret_key=key, enable_gossip=False, enable_mdns=False),
-        )
+        iroh = IrohConfig(secret_key=key, enable_gossip=False, enable_mdns=False)
+        settings = {"node_id": node_id, "cookie": self._cookie, "iroh": iroh}
+        config = config_of(self._folder / f"node-{node_id}", {"enable": False}, **settings)
         self.nodes.append(await bootstrap_node(config))
         return self.nodes[-1]
 
@@ -65,9 +59,7 @@ class Raft:
         await node.shutdown()
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        async with asyncio.timeout(30):
-            while not condition():  # noqa: ASYNC110  no event announces all that is waited for
-                await asyncio.sleep(0.01)
+        await within(30, condition)
 
 
 @pytest.fixture(params=["deterministic", "raft"])

@@ -4,20 +4,12 @@ from typing import Any
 
 import pytest
 
-from aspen.api import (
-    AddLearnerRequest,
-    ChangeMembershipRequest,
-    ClusterNode,
-    Consistency,
-    InitRequest,
-    KvClient,
-    RaftControlClient,
-    WriteCommand,
-)
+from aspen import api
+from aspen.api import AddLearnerRequest, ChangeMembershipRequest, ClusterNode, KvClient, RaftControlClient
 from aspen.errors import ControlPlaneError, KeyValueStoreError
 from aspen.identity import Identity
 
-WRITE = WriteCommand.Set("k", "v")
+WRITE = api.WriteCommand.Set("k", "v")
 NOWHERE, STRANGER = "127.0.0.1:1", Identity.generate().z32
 
 
@@ -61,12 +53,14 @@ async def test_init_founds_a_cluster_once_and_only_of_what_makes_one(backend):
     nameless = ClusterNode(2, named.address), ClusterNode(2, named.address, "not a key")
     seconds = named, ClusterNode(0, named.address, other.endpoint_id), *nameless
     wrong = [], [other], [ClusterNode(1, "no port", named.endpoint_id)], *([named, one] for one in seconds)
-    await all_raise(ControlPlaneError.InvalidRequest, *(control.init(InitRequest(each)) for each in wrong))
-    state = await control.init(InitRequest([ClusterNode(1, named.address)]))
+    await all_raise(
+        ControlPlaneError.InvalidRequest, *(control.init(api.InitRequest(each)) for each in wrong)
+    )
+    state = await control.init(api.InitRequest([ClusterNode(1, named.address)]))
     assert state == await control.current_state()
     assert (state.node_id, state.leader_id, state.members, state.learners) == (1, 1, (1,), ())
     assert (state.nodes, state.term > 0) == ((named,), True)
-    await all_raise(ControlPlaneError.InvalidRequest, control.init(InitRequest([named])))
+    await all_raise(ControlPlaneError.InvalidRequest, control.init(api.InitRequest([named])))
 
 
 async def test_three_members_agree_and_one_may_be_missing(backend, found):
@@ -75,7 +69,7 @@ async def test_three_members_agree_and_one_may_be_missing(backend, found):
         await KvClient(node).write(WRITE)
         state = await RaftControlClient(node).current_state()
         assert (state.members, state.nodes) == ((1, 2, 3), tuple(map(backend.named, nodes)))
-        read = KvClient(node).read("k", Consistency.LEADER)
+        read = KvClient(node).read("k", api.Consistency.LEADER)
         if node.node_id == state.leader_id:
             assert (await read).value == b"v"
         else:
@@ -113,7 +107,7 @@ async def test_growing_and_shrinking(backend, found):
     await backend.until(lambda: bool(first.control.member.removed))
     await all_raise(KeyValueStoreError.Timeout, kv.read("k"), match="removed")
     await all_raise(ControlPlaneError.Failed, one.promote(1), match="removed")
-    assert (await kv.read("k", Consistency.STALE)).value == b"v"
+    assert (await kv.read("k", api.Consistency.STALE)).value == b"v"
 
 
 async def test_promote_transfer_remove_and_move(backend, found):
@@ -157,7 +151,7 @@ async def test_without_a_quorum_the_outcome_is_unknown_or_nothing_happened(backe
     nodes = await found(3)
     leader = nodes.pop((await RaftControlClient(nodes[0]).current_state()).leader_id - 1)
     control, kv = RaftControlClient(leader), KvClient(leader)
-    await kv.write(WriteCommand.Set("k", "1"))
+    await kv.write(api.WriteCommand.Set("k", "1"))
     for node in nodes:
         await backend.crash(node)
     give_up_soon(monkeypatch)
@@ -165,4 +159,4 @@ async def test_without_a_quorum_the_outcome_is_unknown_or_nothing_happened(backe
     await all_raise(KeyValueStoreError.Timeout, kv.read("k"))
     with pytest.raises(ControlPlaneError.Timeout, match="nothing was changed"):
         await control.change_membership(ChangeMembershipRequest([leader.node_id], timeout_ms=0))
-    assert (await kv.read("k", Consistency.STALE)).value == b"1"
+    assert (await kv.read("k", api.Consistency.STALE)).value == b"1"

@@ -29,12 +29,9 @@ class Story:
         self.cluster = DeterministicCluster(FOUNDERS, seed=seed)
         self.told: dict[bytes, str] = {}
         """The key of each node whose addition was asked for, and what came of it."""
-        self.rivals: dict[bytes, asyncio.Future[Any]] = {}
-        """The same of changes that nobody waits for."""
-        self.seen: set[bytes] = set()
-        """Keys that ever were in a membership."""
-        self.written: dict[str, str] = {}
-        """Keys of the store whose last write was acknowledged, and it."""
+        self.rivals: dict[bytes, asyncio.Future[Any]] = {}  # the same of changes that nobody waits for
+        self.seen: set[bytes] = set()  # keys that ever were in a membership
+        self.written: dict[str, str] = {}  # keys of the store whose last write was acknowledged, and it
         self._next_id = 10
         for member in self.cluster:
             self._watch(member)

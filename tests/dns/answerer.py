@@ -1,13 +1,14 @@
 """What answers DNS in a node, without the node: at any time of day, and with or without templates."""
 
 import functools
-from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import asynccontextmanager
+from collections.abc import Callable, Iterable
+from contextlib import AbstractAsyncContextManager
 from typing import Any
 
 import dns.message
+from dns_servers import Pairs
 from dns_zones import MemoryZones, zone_from_text
-from loopback import udp_server
+from loopback import serving
 from packets import MemoryRecords, make_packet
 
 from aspen.dns.answer.cluster_records import LiveNodes, PublishedNode
@@ -17,8 +18,6 @@ from aspen.dns.answer.templates import Templates
 from aspen.dns.answer.zone_check import check_zone
 from aspen.dns.dnssec.online import OnlineSigning
 from aspen.dns.dnssec.rollover import KeyRing, ZoneKeys
-from aspen.dns.server.sockets import bind_udp_and_tcp
-from aspen.dns.server.stream import TcpServer
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.master_file import write_master_file
 from aspen.dns.zones.zone import MemoryZone
@@ -71,19 +70,8 @@ class Answerer:
     async def transfer(self, query: bytes, send: Callable[[bytes], Any]) -> None:
         await self.primary.stream(query, ("127.0.0.1", 1), send)
 
-    @asynccontextmanager
-    async def serving(self, port: int = 0, within: Any = lambda bind: bind()) -> AsyncIterator[int]:
-        """By UDP and TCP, on loopback. `within` binds in another namespace."""
-        udp_sockets, tcp_socket = within(lambda: bind_udp_and_tcp("127.0.0.1", port, 1))
-        udp = udp_server(udp_sockets, self.view, self.primary)
-        tcp = TcpServer(self.view, defer=self.primary and self.primary.stream)
-        _, port = await tcp.start_on(tcp_socket)
-        await udp.start()
-        try:
-            yield port
-        finally:
-            await udp.close()
-            await tcp.close()
+    def serving(self, *port_and_within: Any) -> AbstractAsyncContextManager[int]:
+        return serving(self.view, self.primary, *port_and_within)
 
 
 class OriginAnswerer(Answerer):
@@ -93,13 +81,8 @@ class OriginAnswerer(Answerer):
         live, zones = LiveNodes(), MemoryZones([zone_from_text(origin, zone)] if zone else [])
         live.replace([PublishedNode(1, member, (("192.0.2.7", 7300),))])
         self._apex, self._online = name_from_text(origin), OnlineSigning(**limits)
-        super().__init__(now_s, zones, live, self, self._online, origins=(origin,), kv_prefix="dns/")
-
-    def value(self, key: bytes) -> bytes | None:
-        return b"8080" if key == b"dns/web/port" else None
-
-    def any_under(self, prefix: bytes) -> bool:
-        return b"dns/web/port".startswith(prefix)
+        texts = Pairs({b"dns/web/port": b"8080"})
+        super().__init__(now_s, zones, live, texts, self._online, origins=(origin,), kv_prefix="dns/")
 
     def sign(self, ring: KeyRing | None) -> None:
         """None for a process that doesn't have the keys."""

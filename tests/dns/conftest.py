@@ -5,6 +5,7 @@ import asyncio
 import pytest
 import uvloop
 from dns_servers import IROH_AND_OTHERS, WITH_A_SERVICE, Replica, Served
+from zone_node import zone_node
 
 
 def pytest_configure(config):
@@ -21,6 +22,14 @@ def pytest_asyncio_loop_factories(item):
 @pytest.fixture
 def served():
     return Served(WITH_A_SERVICE)
+
+
+@pytest.fixture
+async def node(tmp_path):
+    """It has the TSIG key `transfer.example`."""
+    async with zone_node(tmp_path) as node:
+        await node.add_key()
+        yield node
 
 
 @pytest.fixture

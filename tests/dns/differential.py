@@ -5,15 +5,14 @@
 docs/dns.md lists where the two differ on purpose; `excused` recognises exactly these.
 """
 
-import argparse
-import random
 import tempfile
 from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path
-from typing import NamedTuple
+from pprint import pformat
 
 import dns.message
+import typer
 from dns.rdatatype import from_text
 from dns_servers import Served
 from dns_zones import SOA_AND_NS, wire, zone_from_text
@@ -25,22 +24,12 @@ from aspen.dns.wire.message import DNAME, HTTPS, SVCB
 TC = 0x0200
 
 
-class Difference(NamedTuple):
-    zone: str
-    question: str
-    ours: Sections
-    theirs: Sections
-
-    def __str__(self) -> str:
-        lines = [f"{self.question}", self.zone]
-        for name, ours, theirs in zip(Sections._fields, self.ours, self.theirs, strict=True):
-            if ours != theirs:
-                lines += [f"  {name}:", f"    ours   {_show(ours)}", f"    theirs {_show(theirs)}"]
-        return "\n".join(lines)
-
-
-def _show(value: object) -> str:
-    return "\n           ".join(map(str, sorted(value))) if isinstance(value, frozenset) else repr(value)
+def difference(zone: str, question: str, ours: Sections, theirs: Sections) -> str:
+    lines = [question, zone]
+    for name, one, other in zip(Sections._fields, ours, theirs, strict=True):
+        if one != other:
+            lines += [f"  {name}:", f"    ours   {pformat(one)}", f"    theirs {pformat(other)}"]
+    return "\n".join(lines)
 
 
 def query_bytes(name: str, rrtype: str, payload: int, number: int) -> bytes:
@@ -80,16 +69,11 @@ def excused(ours: Sections, theirs: Sections, zone) -> str | None:
 
 
 def generate(count: int, seed: int) -> list[GeneratedZone]:
-    return [GeneratedZone(number, random.Random(f"{seed}/{number}")) for number in range(count)]
+    return [GeneratedZone(number, f"{seed}/{number}") for number in range(count)]
 
 
-def compare(
-    zones: Iterable[GeneratedZone], knot: Knot, questions: int, *, decode: bool
-) -> tuple[int, Counter[str], list[Difference]]:
-    """Ask both; how many questions, exceptions met by name, and the differences.
-
-    With `decode`, every answer of ours passes through dnspython as well.
-    """
+def compare(zones: Iterable[GeneratedZone], knot: Knot, questions: int, *, decode: bool) -> tuple:
+    """How many questions, the exceptions by name, and the differences. `decode`: ours by dnspython, too."""
     asked, exceptions, differences = 0, Counter[str](), []
     for zone in zones:
         reader = zone_from_text(zone.apex, zone.text())
@@ -101,35 +85,26 @@ def compare(
             if decode:
                 dns.message.from_wire(reply)
             ours, theirs = sections_of(reply), sections_of(knot.ask(query))
-            if ours != theirs:
-                reason = excused(ours, theirs, reader)
-                if reason is None:
-                    differences.append(Difference(zone.text(), f"{name} {rrtype}", ours, theirs))
-                else:
-                    exceptions[reason] += 1
+            if ours != theirs and (reason := excused(ours, theirs, reader)) is not None:
+                exceptions[reason] += 1
+            elif ours != theirs:
+                differences.append(difference(zone.text(), f"{name} {rrtype}", ours, theirs))
     return asked, exceptions, differences
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--zones", type=int, default=2_000)
-    parser.add_argument("--questions", type=int, default=40)
-    parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--show", type=int, default=5)
-    options = parser.parse_args()
-    zones = generate(options.zones, options.seed)
+def main(zones: int = 2_000, questions: int = 40, seed: int = 1, show: int = 5) -> None:
+    generated = generate(zones, seed)
     with tempfile.TemporaryDirectory() as folder:
-        files = [(zone.apex, SOA_AND_NS + zone.text()) for zone in zones]
+        files = [(zone.apex, SOA_AND_NS + zone.text()) for zone in generated]
         with knot_serving(Path(folder) / "knot", files) as knot:
-            asked, exceptions, differences = compare(zones, knot, options.questions, decode=False)
+            asked, exceptions, differences = compare(generated, knot, questions, decode=False)
             log = (Path(folder) / "knot" / "knot.log").read_text()
     print(log[-2000:])
-    for difference in differences[: options.show]:
-        print(difference)
-    print(f"{options.zones} zones, {asked} questions: {len(differences)} differences")
+    print(*differences[:show], sep="\n")
+    print(f"{zones} zones, {asked} questions: {len(differences)} differences")
     print(f"excused: {dict(exceptions)}")
     raise SystemExit(bool(differences))
 
 
 if __name__ == "__main__":
-    main()
+    typer.run(main)

@@ -8,7 +8,6 @@ from real_node import HOST, real_node
 
 from aspen.config import HttpsConfig
 from aspen.errors import ConfigError
-from aspen.node import bootstrap_node
 from aspen.services.groundwork import answer_first
 from aspen.systemd import NO_SOCKETS
 
@@ -27,11 +26,9 @@ async def encrypted_node(folder, records, host=HOST):
         while True:
             with socket.create_server((HOST, 0)) as free:
                 port = free.getsockname()[1]
-            https = HttpsConfig(host=host, port=0, dot_port=port, doq_port=port)
+            dns = {"https_config": HttpsConfig(host=host, port=0, dot_port=port, doq_port=port)}
             try:
-                node = await stack.enter_async_context(
-                    node_with(folder, records, dns={"https_config": https})
-                )
+                node = await stack.enter_async_context(node_with(folder, records, dns=dns))
                 break
             except ConfigError as error:
                 if "in use" not in str(error):
@@ -39,23 +36,6 @@ async def encrypted_node(folder, records, host=HOST):
         yield node, port
 
 
-class FirstAnswers:
-    """What `aspen` starts before the node: workers that answer from the store."""
-
-    @classmethod
-    async def start(cls, config):
-        first = cls()
-        first.config, first.ground = config, await answer_first(config, NO_SOCKETS)
-        return first.ground and first
-
-    def address(self):
-        return self.ground.tcp_socket.getsockname()
-
-    def pids(self):
-        return self.ground.workers.pids
-
-    async def node(self):
-        return await bootstrap_node(self.config, ground=self.ground)
-
-    async def close(self):
-        await self.ground.close()
+async def first_answers(config):
+    """What `aspen` starts before the node: workers that answer from the store. None without a cluster."""
+    return await answer_first(config, NO_SOCKETS)

@@ -3,10 +3,11 @@ a server and a worker without sockets, and a store on disk with its workers."""
 
 import gc
 import time
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import Iterable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import dns.message
 import dns.rcode
@@ -94,8 +95,8 @@ def publication(records: str, key: bytes = KEY, timestamp_us: int = 1) -> Packet
 class Pairs(LmdbTexts):
     """A key-value store of whose changes nobody is told, and its registered services at the time `now_s`."""
 
-    def __init__(self) -> None:
-        self.pairs, self.now_s = {}, 0.0
+    def __init__(self, pairs=()) -> None:
+        self.pairs, self.now_s = dict(pairs), 0.0
         self.services = RegistryReader(self, lambda: self.now_s)
 
     def value(self, key: bytes) -> bytes | None:
@@ -156,12 +157,8 @@ class Served:
 
 
 def unreadable() -> Served:
-    class Unreadable(dict):
-        def get(self, key):
-            raise OSError("disk on fire")
-
-    served = Served()
-    served.view = View.build(MemoryRecords(Unreadable()), DnsSettings(), MemoryZones())
+    served, records = Served(), MemoryRecords(Mock(get=Mock(side_effect=OSError("disk on fire"))))
+    served.view = View.build(records, DnsSettings(), MemoryZones())
     return served
 
 
@@ -176,11 +173,8 @@ class Worker:
         options |= dict.fromkeys(("wall_s", "monotonic_s"), lambda: self.now_s)
         self.answers = UdpAnswers(served.view, caching=caching, forwards=forwards, **options)
         self.answers.use_cookies(maker)
-        self.limiter, self.tick, self.cached = (
-            self.answers.limiter,
-            self.answers.tick,
-            self.answers.cache.replies,
-        )
+        self.limiter, self.tick = self.answers.limiter, self.answers.tick
+        self.cached = self.answers.cache.replies
 
     def ask_wire(self, query: bytes, client: bytes = UNKNOWN) -> bytes | None:
         reply = self.answers.reply_to(query, client)
@@ -239,19 +233,12 @@ class Replica:
 
     def worker_options(self, descriptor: int) -> str:
         """The argument of a worker process, but for `parent_pid` and `forward_descriptor`."""
-        options = {
-            "data_dir": str(self.data_dir),
-            "status_page": str(self.page_path),
-            "settings": DnsSettings(),
-        }
-        return msgspec.json.encode(
-            WorkerOptions(index=0, descriptor=descriptor, forward_descriptor=0, parent_pid=0, **options)
-        ).decode()
+        paths = {"data_dir": str(self.data_dir), "status_page": str(self.page_path)}
+        numbers = {"index": 0, "descriptor": descriptor, "forward_descriptor": 0, "parent_pid": 0}
+        return msgspec.json.encode(WorkerOptions(settings=DnsSettings(), **paths, **numbers)).decode()
 
     @asynccontextmanager
-    async def workers(
-        self, host: str = "127.0.0.1", count: int = 1, rrl: dict | None = None, **options: Any
-    ) -> AsyncIterator[tuple[UdpWorkers, int]]:
+    async def workers(self, host="127.0.0.1", count=1, rrl=None, **options: Any):
         """Worker processes and their port, at which queries wait until they have started."""
         sockets, settings = bind_udp(host, 0, count), DnsSettings(rrl=RrlSettings(**rrl or {}))
         udp = UdpWorkers(self.data_dir, sockets, settings, self.page_path, **options)

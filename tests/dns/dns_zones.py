@@ -3,8 +3,6 @@
 from collections.abc import Iterable
 
 import dns.name
-import dns.rdataclass
-import dns.tokenizer
 import dns.zonefile
 
 from aspen.dns.wire.name import label_offsets, name_from_text
@@ -20,22 +18,19 @@ ns1 3600 A 192.0.2.53
 """
 
 
-def wire(text: str) -> bytes:
-    return name_from_text(text)
+wire = name_from_text
 
 
-def zone_from_text(apex: str, text: str, settings: ZoneSettings | None = None, **named) -> MemoryZone:
-    """`text` has no SOA and NS of the apex: `SOA_AND_NS` are added. `named` are its settings."""
-    origin = dns.name.from_text(apex)
-    rrsets = dns.zonefile.read_rrsets(
-        SOA_AND_NS + text, origin=origin, relativize=False, default_ttl=300, rdclass=dns.rdataclass.IN
-    )
+def zone_from_text(apex: str, text: str, **settings) -> MemoryZone:
+    """`text` has no SOA and NS of the apex: `SOA_AND_NS` are added."""
+    options = {"origin": dns.name.from_text(apex), "relativize": False, "default_ttl": 300}
+    rrsets = dns.zonefile.read_rrsets(SOA_AND_NS + text, rdclass="IN", **options)
     records = [
         (rrset.name.to_wire() or b"", int(rrset.rdtype), int(rrset.ttl), rdata.to_wire() or b"")
         for rrset in rrsets
         for rdata in rrset
     ]
-    return zone_of(apex, records, settings or ZoneSettings(**named))
+    return zone_of(apex, records, ZoneSettings(**settings))
 
 
 def raising(mistake: Exception) -> None:
@@ -61,8 +56,6 @@ def configuration(apex: str, **settings) -> ZoneConfigure:
 
 class MemoryZones:
     """Zones in memory (`Zones`)."""
-
-    __slots__ = ("_zones",)
 
     def __init__(self, zones: Iterable[ZoneReader] = ()) -> None:
         self._zones = {zone.apex: zone for zone in zones}

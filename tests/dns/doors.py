@@ -8,7 +8,6 @@ from encrypted import client_context, self_signed
 
 from aspen.dns.server.sockets import bind_tcp
 from aspen.dns.server.stream import TcpServer
-from aspen.ratelimit import client_of
 from aspen.tls.listener import TlsListener
 
 LIMITS = {
@@ -18,11 +17,6 @@ LIMITS = {
     "connections_max": "DNS_TCP_CONNECTIONS",
     "connections_per_client": "DNS_TCP_CONNECTIONS_PER_CLIENT",
 }
-
-
-def client_at(address):
-    """Whose connections from a socket's address count as."""
-    return client_of(address)
 
 
 class Door:

@@ -7,15 +7,10 @@ from packets import MemoryRecords
 
 from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.answer.respond import DnsTransport, answer
+from aspen.dns.server import external_source as source
 from aspen.dns.server.answers import MessageAnswers, Padding
 from aspen.dns.server.dht_answers import WaitingAnswers, waiting_stream
-from aspen.dns.server.external_source import (
-    FallbackRecords,
-    RaisingRecords,
-    UnknownKey,
-    answering,
-    is_foreign,
-)
+from aspen.dns.server.external_source import answering, is_foreign
 
 CLIENT, WAIT = ("192.0.2.9", 1), "wait"
 
@@ -29,7 +24,7 @@ class Elsewhere:
         self.open = asyncio.Event()
         self.open.set()
         self.ours = MemoryRecords(dict(ours))
-        self.records = FallbackRecords(self.ours, self)
+        self.records = source.FallbackRecords(self.ours, self)
         self.view = View.build(self.records, DnsSettings(), MemoryZones())
 
     def served(self, public_key):
@@ -67,9 +62,9 @@ class Elsewhere:
     def read_at_once(self, key, due=None):
         """The key's answers, or WAIT. A worker reads if `due` says which keys are due for a check."""
         try:
-            records = self.records if due is None else RaisingRecords(self.ours, due.__contains__)
+            records = self.records if due is None else source.RaisingRecords(self.ours, due.__contains__)
             return records.packet_answers(key)
-        except UnknownKey as unknown:
+        except source.UnknownKey as unknown:
             told = unknown.public_key, unknown.elsewhere, is_foreign()
         assert told == (key, self if due is None else None, False)
         return WAIT

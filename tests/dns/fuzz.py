@@ -7,13 +7,13 @@ take; a reply that any decoder reads, and that gets no answer itself; the shortc
 pipeline's. `--keep` writes down the first query of each kind of outcome; the suite goes through these.
 """
 
-import argparse
 import random
 import sys
 import time
 from functools import cache
 from pathlib import Path
 
+import typer
 from dns.edns import GenericOption
 from dns_servers import Served, Worker, long_texts, queries_for, query_for
 from dns_zones import zone_from_text
@@ -147,19 +147,14 @@ def run(count: int, seed: int, *, signed: bool = False) -> dict[tuple[int, ...],
     return kinds
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--count", type=int, default=1_000_000)
-    parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--signed", action="store_true", help="sign the origins")
-    parser.add_argument("--keep", type=Path, help="write down one query for each kind of outcome")
-    options = parser.parse_args()
+def main(count: int = 1_000_000, seed: int = 1, signed: bool = False, keep: Path | None = None) -> None:
+    """--signed signs the origins; --keep writes down one query for each kind of outcome."""
     started = time.monotonic()
-    kinds = run(options.count, options.seed, signed=options.signed)
-    print(f"{options.count} queries, {len(kinds)} kinds of outcome, {time.monotonic() - started:.0f} s")
-    if options.keep is not None:
-        options.keep.write_text("".join(f"{query.hex()}\n" for _, query in sorted(kinds.items())))
+    kinds = run(count, seed, signed=signed)
+    print(f"{count} queries, {len(kinds)} kinds of outcome, {time.monotonic() - started:.0f} s")
+    if keep is not None:
+        keep.write_text("".join(f"{query.hex()}\n" for _, query in sorted(kinds.items())))
 
 
 if __name__ == "__main__":
-    main()
+    typer.run(main)

@@ -13,13 +13,13 @@ from typing import NamedTuple
 sys.path.insert(0, str(Path(__file__).parents[1] / "e2e"))
 
 from ports import free_port
+from processes import wait_until
 
 from aspen.dns.wire.message import read_record, section_counts, skip_questions
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rdata import read_rdata
 
 KNOTD = shutil.which("knotd", path="/usr/sbin:/usr/bin:/usr/local/sbin")
-_START_S = 30.0
 _CONFIGURATION = """
 server:
     rundir: "{folder}/run"
@@ -81,9 +81,10 @@ class Knot:
 
     def __init__(self, port: int) -> None:
         self.port = port
-        self._socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+        self._socket = socket.socket(type=socket.SOCK_DGRAM)
         self._socket.connect(("127.0.0.1", port))
         self._socket.settimeout(2.0)
+        self.close = self._socket.close
 
     def ask(self, query: bytes) -> bytes:
         for _ in range(3):
@@ -97,9 +98,6 @@ class Knot:
                 time.sleep(0.05)  # it has not bound its port yet
         raise TimeoutError("Knot does not answer")
 
-    def close(self) -> None:
-        self._socket.close()
-
 
 @contextlib.contextmanager
 def knot_serving(folder: Path, zones: Iterable[tuple[str, str]], *, signing: bool = False) -> Iterator[Knot]:
@@ -109,14 +107,13 @@ def knot_serving(folder: Path, zones: Iterable[tuple[str, str]], *, signing: boo
     lines = [_CONFIGURATION.format(folder=folder, port=port, signing="on" if signing else "off")]
     for name in ("run", "db"):
         (folder / name).mkdir(parents=True)
-    last = ""
     for apex, text in zones:
         (folder / f"{apex}zone").write_text(f"$ORIGIN {apex}\n$TTL 300\n{text}")
         lines += [f"  - domain: {apex}", f"    file: {apex}zone"]
-        last = apex
     (folder / "knot.conf").write_text("\n".join(lines) + "\n")
     with process(KNOTD, "-c", str(folder / "knot.conf")) as running, contextlib.closing(Knot(port)) as knot:
-        _wait_until_loaded(knot, last, running)
+        wait_until(lambda: running.poll() is not None or _has_loaded(knot, apex), f"Knot serves {apex}")
+        assert running.poll() is None, "Knot has ended"
         yield knot
 
 
@@ -134,13 +131,9 @@ def process(*command: str) -> Iterator[subprocess.Popen[bytes]]:
             running.wait()
 
 
-def _wait_until_loaded(knot: Knot, apex: str, process: subprocess.Popen[bytes]) -> None:
-    """Zones load in the background: until the last is there, questions about it are refused."""
+def _has_loaded(knot: Knot, apex: str) -> bool:
+    """Zones load in the background: until one is there, questions about it are refused."""
     query = b"\x00\x01\x00\x00\x00\x01" + bytes(6) + name_from_text(apex) + b"\x00\x06\x00\x01"
-    deadline = time.monotonic() + _START_S
-    while time.monotonic() < deadline and process.poll() is None:
-        with contextlib.suppress(TimeoutError):
-            if knot.ask(query)[3] & 15 == 0:
-                return
-        time.sleep(0.05)
-    raise TimeoutError(f"Knot does not serve {apex}")
+    with contextlib.suppress(TimeoutError):
+        return knot.ask(query)[3] & 15 == 0
+    return False

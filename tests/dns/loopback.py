@@ -2,12 +2,13 @@
 
 import asyncio
 import socket
-import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
+from functools import partial
 from typing import Any
 
 import dns.message
+import http_fakes
 from encrypted import SECONDS
 
 from aspen.dns.answer.lookup import DnsSettings, View
@@ -16,6 +17,8 @@ from aspen.dns.server.sockets import bind_udp, bind_udp_and_tcp
 from aspen.dns.server.stream import TcpServer
 from aspen.dns.server.udp import InProcessUdp
 from aspen.dns.wire.networks import packed_address
+
+eventually = partial(http_fakes.within, SECONDS)
 
 
 def udp_server(sockets, view: View, primary=None, **options: Any) -> InProcessUdp:
@@ -30,11 +33,11 @@ def udp_server(sockets, view: View, primary=None, **options: Any) -> InProcessUd
 
 
 @asynccontextmanager
-async def serving(view: View) -> AsyncIterator[int]:
-    """Answer from a view, by UDP and TCP. The port."""
-    udp_sockets, tcp_socket = bind_udp_and_tcp("127.0.0.1", 0, 1)
-    udp = udp_server(udp_sockets, view)
-    tcp = TcpServer(view)
+async def serving(view: View, primary=None, port=0, within=lambda bind: bind()) -> AsyncIterator[int]:
+    """Answer from a view, by UDP and TCP. The port. `within` binds in another namespace."""
+    udp_sockets, tcp_socket = within(lambda: bind_udp_and_tcp("127.0.0.1", port, 1))
+    udp = udp_server(udp_sockets, view, primary)
+    tcp = TcpServer(view, defer=primary and primary.stream)
     _, port = await tcp.start_on(tcp_socket)
     await udp.start()
     try:
@@ -56,9 +59,7 @@ async def in_process(view: View, host: str = "127.0.0.1", **options: Any) -> Asy
         await udp.close()
 
 
-async def exchange(
-    port: int, query: bytes, *, tcp: bool = False, host: str = "127.0.0.1"
-) -> dns.message.Message:
+async def exchange(port: int, query: bytes, *, tcp=False, host="127.0.0.1") -> dns.message.Message:
     """Ask once. Only a reply from the address that was asked counts."""
     if tcp:
         reader, writer = await asyncio.open_connection(host, port)
@@ -74,19 +75,13 @@ async def exchange(
     return dns.message.from_wire(reply)
 
 
-async def eventually(condition: Callable[[], object]) -> None:
-    """Wait for something that no event announces."""
-    deadline = time.monotonic() + SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, "it did not come to pass"
-        await asyncio.sleep(0.005)
-
-
 def framed(message: bytes) -> bytes:
     return len(message).to_bytes(2, "big") + message
 
 
+async def next_message(reader: asyncio.StreamReader) -> bytes:
+    return await reader.readexactly(int.from_bytes(await reader.readexactly(2)))
+
+
 async def receive(reader: asyncio.StreamReader) -> dns.message.Message:
-    async with asyncio.timeout(SECONDS):
-        size = int.from_bytes(await reader.readexactly(2), "big")
-        return dns.message.from_wire(await reader.readexactly(size))
+    return dns.message.from_wire(await asyncio.wait_for(next_message(reader), SECONDS))

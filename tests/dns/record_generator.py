@@ -60,25 +60,11 @@ TYPES = {
     "X25": '<311061700956|"31106">',
     "ZONEMD": "2018031500 1 1 {hex 48 48}",
 }
+ALGORITHMS = ["RSASHA256", "ECDSAP256SHA256", "ecdsa256", "ED25519", "NSEC3RSASHA1", "PRIVATEOID"]
+EXPRESSIONS = [r"/^\\+49(.*)$/sip:\\1@example.com/i", r"!(a|[[:digit:]]{1,3})?[^]/]!\\1\\!!"]
 CHOICES = {
-    "algorithm": [
-        5,
-        6,
-        8,
-        13,
-        "RSASHA256",
-        "ECDSAP256SHA256",
-        "ecdsa256",
-        "ED25519",
-        "NSEC3RSASHA1",
-        "PRIVATEOID",
-    ],
-    "expression": [
-        "",
-        "!^.*$!sip:info@example.com!",
-        r"/^\\+49(.*)$/sip:\\1@example.com/i",
-        r"!(a|[[:digit:]]{1,3})?[^]/]!\\1\\!!",
-    ],
+    "algorithm": [5, 6, 8, 13, *ALGORITHMS],
+    "expression": ["", "!^.*$!sip:info@example.com!", *EXPRESSIONS],
     "host": ["ns1", "mail.example.net.", "a.b.c", "h-1.example."],
     "iterations": range(101),
     "key_flags": ["256", "257", "0", "0x0101", "ZONE", "ZONE|KSK", "host|SIG3"],

@@ -74,10 +74,8 @@ class Rolling(SignedWorld):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self.caches = Caches()
-        self.fate: int | None = None
-        """With a seed, leaders die now and then."""
-        self.dies_at_each_step = False
-        """Over every step of a rollover: first before, then after."""
+        self.fate: int | None = None  # with a seed, leaders die now and then
+        self.dies_at_each_step = False  # over every step of a rollover: first before, then after
         self.deaths = 0
         self._died_at: object = None
         self._answers: tuple[int, dict[Answer, int]] = -1, {}

@@ -8,6 +8,7 @@ from typing import Any
 import dns.message
 import dns.rrset
 import dns.zone
+from loopback import framed, next_message
 
 from aspen.dns.wire.tsig import ALGORITHMS, TsigKey
 
@@ -44,10 +45,10 @@ async def scripted(messages: Any) -> AsyncIterator[str]:
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         answering.append(asyncio.current_task())
         with suppress(OSError, EOFError):  # the client has enough
-            query = await reader.readexactly(int.from_bytes(await reader.readexactly(2)))
+            query = await next_message(reader)
             async with aclosing(messages(query, reader)) as made:
                 async for message in made:
-                    writer.write(len(message).to_bytes(2) + message)
+                    writer.write(framed(message))
                     await writer.drain()
         writer.close()
         with suppress(OSError):

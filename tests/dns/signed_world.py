@@ -6,10 +6,10 @@ import random
 import re
 import shutil
 import subprocess
-import sys
 import time
 from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -73,14 +73,11 @@ class ParentZone:
         self.failure = ""
         self.providers: dict[bytes, RRset] = {}
         """The DNSKEY records that name servers of the zone itself have."""
-        self.serials: dict[str, int] = {}
-        """What secondaries have, by address; others are up to date."""
+        self.serials: dict[str, int] = {}  # what secondaries have, by address; others are up to date
 
     async def ask(self, apex: bytes, servers: Sequence[str]) -> list[ServerAnswer]:
-        return [
-            ServerAnswer(name, make_rrset(DS, self.ttl_s, ds) if ds else None, self.failure)
-            for name, ds in self.servers.items()
-        ]
+        rrsets = {name: make_rrset(DS, self.ttl_s, ds) if ds else None for name, ds in self.servers.items()}
+        return [ServerAnswer(name, rrset, self.failure) for name, rrset in rrsets.items()]
 
     async def keys(self, apex: bytes, names: Collection[bytes]) -> list[ServerAnswer]:
         return [ServerAnswer(name_to_text(name), self.providers.get(name)) for name in names]
@@ -102,10 +99,8 @@ class SignedWorld(OneMember):
         self.folder, self.parent, self.commands = folder, ParentZone(), list[Command]()
         self._settings = LmdbSettings(self.store)
         self.now_s = time.time() if now_s is None else now_s
-        self.leader_s = 0.0
-        """How far the leader's clock is ahead."""
-        self.delay = 0.0
-        """Before a command is applied."""
+        self.leader_s = 0.0  # how far the leader's clock is ahead
+        self.delay = 0.0  # before a command is applied
         self.restart()
         self.apply(SettingPut(CLUSTER_SETTING, str(LEVEL).encode()))
 
@@ -121,9 +116,8 @@ class SignedWorld(OneMember):
         self._origin_keys = OriginKeys(self._online, self._settings, self._made, self._security.keys_of)
 
     def _node(self) -> ZoneSecurity:
-        return ZoneSecurity(
-            self, self.store, self.zones, self._seal, lambda: self.now_s, self._made, self.parent
-        )
+        state = self, self.store, self.zones
+        return ZoneSecurity(*state, self._seal, lambda: self.now_s, self._made, self.parent)
 
     def lead_anew(self) -> None:
         """Another node leads, which knows only what is in the state."""
@@ -156,9 +150,7 @@ class SignedWorld(OneMember):
                     await duty.run(int(self.now_s * 1_000), 0)
         self.unrenewed, self.waiting = self._duties[0].failed, self._duties[1].waiting
 
-    async def create(
-        self, *records: str, zone: str = ZONE, servers=("ns1",), ns1: str = "192.0.2.53"
-    ) -> None:
+    async def create(self, *records: str, zone=ZONE, servers=("ns1",), ns1="192.0.2.53") -> None:
         fields = [_RECORD.findall(line)[0] for line in (f"ns1 A {ns1}", *records)]
         sets = tuple(RecordSet(name, rrtype, int(ttl or 300), (data,)) for name, ttl, rrtype, data in fields)
         await self._author.create(NewZone(zone, servers, records=sets))
@@ -217,10 +209,8 @@ class SignedWorld(OneMember):
         return await self._security.import_keys(APEX, keys)
 
     async def take_keys(self, other: "SignedWorld") -> None:
-        keys = other.export_keys()
-        await self.import_keys(
-            [StoredKey(key.private_key, key.algorithm, Role[key.role.upper()]) for key in keys]
-        )
+        keys = [StoredKey(k.private_key, k.algorithm, Role[k.role.upper()]) for k in other.export_keys()]
+        await self.import_keys(keys)
 
     def export_keys(self) -> Any:
         return self._security.list_keys(APEX, private=True)
@@ -336,16 +326,12 @@ class Asker:
     def __init__(self, world: SignedWorld, port: int, zone: str) -> None:
         self._servers, self._apex = ServersByDns(PlainDns([("127.0.0.1", port)]), port), name_from_text(zone)
         self.lacking_challenge = AcmeRecords(None, world.zones, self._servers).lacking
+        self.has = partial(self._servers.has, self._apex)
+        self.keys = partial(self._servers.keys, self._apex)
 
     async def ds(self, *servers: str) -> list[tuple[str, RRset | None, str]]:
         """Of each server the name, the records, and why they aren't known."""
         return await self._servers.ask(self._apex, servers)
-
-    async def keys(self, server: str) -> list[tuple[str, RRset | None, str]]:
-        return await self._servers.keys(self._apex, [name_from_text(server)])
-
-    async def has(self, serial: int, secondary: tuple[str, int]) -> bool:
-        return await self._servers.has(self._apex, serial, secondary)
 
 
 @pytest.fixture
@@ -373,13 +359,6 @@ class Copy:
 
 def refused(reason: str | None = None) -> Any:
     return pytest.raises(ZoneError.RuleBroken, match=reason)
-
-
-def lower_limit(monkeypatch: pytest.MonkeyPatch, name: str, value: int) -> None:
-    """A constant of `aspen.limits`, also in the modules that have imported it."""
-    for module in [each for path, each in sys.modules.items() if path.startswith("aspen.")]:
-        if name in vars(module):
-            monkeypatch.setattr(module, name, value)
 
 
 def ds_for(dnskey: bytes, zone: str = ZONE) -> bytes:

@@ -3,6 +3,7 @@
 import asyncio
 import random
 import threading
+from contextlib import closing
 
 import pytest
 from counting_member import Member
@@ -27,9 +28,8 @@ def key(number):
 
 @pytest.fixture
 def page(tmp_path):
-    page = StatusPage.create(tmp_path / "page", workers=1)
-    yield page
-    page.close()
+    with closing(StatusPage.create(tmp_path / "page", workers=1)) as page:
+        yield page
 
 
 def test_a_reader_hears_of_each_changed_packet_once_and_whatever_else_concerns_everything(page):
@@ -38,10 +38,8 @@ def test_a_reader_hears_of_each_changed_packet_once_and_whatever_else_concerns_e
     page.note_changes({key(2), key(3)})
     seen, marks = page.changes_since(0)
     assert (sorted(marks), page.generation) == ([key(number)[:8] for number in (1, 2, 3)], 2)
-    for commits in (
-        [{key(1)}, None, {key(2)}],
-        [{key(number + 1) for number in range(DNS_CHANGES // 4 + 1)}],
-    ):
+    too_many = {key(number + 1) for number in range(DNS_CHANGES // 4 + 1)}
+    for commits in ([{key(1)}, None, {key(2)}], [too_many]):
         assert page.changes_since(seen) == (seen, [])
         for packets in commits:
             page.note_changes(packets)
@@ -90,10 +88,8 @@ def test_the_cache_is_bounded(served):
 
 
 def test_templates_are_bounded():
-    for name, bound, rcode in (
-        (f"b00000.{KEY_NAME}", DNS_PLANS, Rcode.NXDOMAIN),
-        ("a.b00000", DNS_PLACES, None),
-    ):
+    plans, places = (f"b00000.{KEY_NAME}", DNS_PLANS, Rcode.NXDOMAIN), ("a.b00000", DNS_PLACES, None)
+    for name, bound, rcode in (plans, places):
         worker, sample = Worker(Served("@ 30 A 192.0.2.1")), query_for(name)
         for number in range(bound * 2 + 10):
             answered = worker.rcode_by_template(sample.replace(b"b00000", b"b%05d" % number))
@@ -147,7 +143,7 @@ def add(apex, owner, rrtype, rdata):
 
 
 def delete(apex, owner):
-    return ZoneUpdate(wire(apex), (), (RecordUpdate(ChangeKind.DELETE_NAME, wire(owner), 0, 0, b""),))
+    return ZoneUpdate(wire(apex), (), (RecordUpdate(ChangeKind.DELETE_NAME, wire(owner)),))
 
 
 APEXES = ("test.", "a.test.", "www.a.test.", "c.b.a.test.", "aspen.local.", "x.aspen.local.", ".")
@@ -177,13 +173,10 @@ def random_command(rng):
 def test_after_any_change_the_answer_is_the_pipelines(seed):
     """Zones come and go below one another, open and close, and have their records changed."""
     rng, member = random.Random(seed), Member()
-    queries = [
-        query
-        for label in (*LABELS, "WwW", "y" * 63)
-        for parent in ("test.", "a.test.", "b.a.test.", "aspen.local.", "A.test.", "")
-        for rrtype, options in (("A", {}), ("TXT", {"use_edns": 0}), ("MX", {}))
-        for query in queries_for([f"{label}.{parent}"], rrtype, options)
-    ]
+    parents = "test.", "a.test.", "b.a.test.", "aspen.local.", "A.test.", ""
+    names = [f"{label}.{parent}" for label in (*LABELS, "WwW", "y" * 63) for parent in parents]
+    kinds = ("A", {}), ("TXT", {"use_edns": 0}), ("MX", {})
+    queries = [query for name in names for kind in kinds for query in queries_for([name], *kind)]
     for _ in range(150):
         member.change(*(random_command(rng) for _ in range(rng.choice((1, 1, 3)))))
         for query in rng.sample(queries, 25):

@@ -141,9 +141,11 @@ def test_5_2_who_sends_a_cookie_gets_a_good_one_and_the_answer_unless_a_good_one
     assert ask(worker, query_with(None)).rcode() == NOERROR, "§5.2.1: nobody knows that we want one"
 
 
-@pytest.mark.parametrize("length", [0, 1, 7, 9, 15, 41, 60])
-def test_5_2_2_a_malformed_cookie_is_a_format_error(served, length):
-    assert ask(worker_of(served), query_with(bytes(length))).rcode() == FORMERR
+def test_5_2_2_a_malformed_cookie_is_a_format_error_and_a_cut_off_query_answers_for_no_other(served):
+    for length in (0, 1, 7, 9, 15, 41, 60):
+        assert ask(worker_of(served), query_with(bytes(length))).rcode() == FORMERR, length
+    worker, query = worker_of(served), query_with(CLIENT)
+    assert [ask(worker, each).rcode() for each in (query[:-8], query) * 2] == [FORMERR, NOERROR] * 2
 
 
 def test_5_4_a_query_without_question_asks_for_the_cookie_and_is_malformed_without(served):
@@ -204,11 +206,6 @@ def test_fresh_cookies_are_answered_from_ready_replies(served):
     assert ask(worker, query_with(CLIENT)).answer == before.answer
     worker.hear_of(bytes(range(32)))
     assert ask(worker, query_with(CLIENT)).answer != before.answer
-
-
-def test_a_cut_off_query_never_answers_for_one_with_a_cookie(served):
-    worker, query = worker_of(served), query_with(CLIENT)
-    assert [ask(worker, each).rcode() for each in (query[:-8], query) * 2] == [FORMERR, NOERROR] * 2
 
 
 def test_response_codes_beyond_the_header_are_counted_by_their_names(served):

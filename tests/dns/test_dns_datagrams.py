@@ -1,5 +1,4 @@
-"""Datagrams in batches: what came is seen as the socket module sees it, and each client gets its own
-reply."""
+"""Datagrams in batches: what came is seen as the socket module sees it; each client gets its own reply."""
 
 import itertools
 import socket
@@ -20,7 +19,7 @@ ENDS = [("127.0.0.1", "127.0.0.1"), ("0.0.0.0", "127.0.0.7"), ("::", "::1"), (":
 
 @pytest.fixture(params=ENDS)
 def ends(request):
-    """A server's socket, and a client's that is connected to an address of it."""
+    """A server's socket, a client's that is connected to an address of it, and the server's batches."""
     host, asked = request.param
     try:
         (server,) = bind_udp(host, 0, 1)
@@ -29,9 +28,8 @@ def ends(request):
     client = socket.socket(socket.AF_INET6 if ":" in asked else socket.AF_INET, socket.SOCK_DGRAM)
     client.settimeout(SECONDS)
     client.connect((asked, server.getsockname()[1]))
-    yield server, client
-    client.close()
-    server.close()
+    with server, client:
+        yield server, client, Datagrams(server)
 
 
 def reply(datagrams: Datagrams, slot: int, octets: bytes) -> None:
@@ -41,8 +39,7 @@ def reply(datagrams: Datagrams, slot: int, octets: bytes) -> None:
 
 
 def test_each_query_gets_its_own_reply(ends):
-    server, client = ends
-    datagrams = Datagrams(server)
+    _, client, datagrams = ends
     for round_ in range(3):  # the same memory again and again
         for number in range(5):
             client.send(bytes((round_, number)) + b"?" * number)
@@ -57,9 +54,8 @@ def test_each_query_gets_its_own_reply(ends):
 
 
 def test_a_client_is_known_as_the_socket_module_knows_it(ends):
-    server, client = ends
+    server, client, datagrams = ends
     client.send(b"to be forwarded")
-    datagrams = Datagrams(server)
     (size,) = datagrams.receive()
     forwarded = datagrams.forwarded(0, size)
     address = ip_address(client.getsockname()[0])
@@ -72,11 +68,10 @@ def test_a_client_is_known_as_the_socket_module_knows_it(ends):
 
 @on_loopback
 def test_a_batch_is_bounded_and_a_long_datagram_shows(ends):
-    server, client = ends
+    server, client, datagrams = ends
     client.send(bytes(DNS_QUERY_BYTES + 1_000))
     for _ in range(DNS_UDP_BATCH + 3):
         client.send(b"x")
-    datagrams = Datagrams(server)
     first, *others = datagrams.receive()
     assert first > DNS_QUERY_BYTES
     assert len(others) == DNS_UDP_BATCH - 1
@@ -87,15 +82,13 @@ def test_a_batch_is_bounded_and_a_long_datagram_shows(ends):
 
 @on_loopback
 def test_a_reply_that_the_kernel_refuses_stops_no_other(ends):
-    server, client = ends
+    server, client, datagrams = ends
     for number in range(4):
         client.send(bytes((0, number)))
-    datagrams = Datagrams(server)
     assert datagrams.receive() == [2] * 4
     for slot in range(4):
         reply(datagrams, slot, b"!")
-    datagrams.reply_sizes[1] = 70_000  # longer than a datagram can be
-    datagrams.reply_sizes[2] = 70_000
+    datagrams.reply_sizes[1] = datagrams.reply_sizes[2] = 70_000  # longer than a datagram can be
     assert datagrams.send(0, 4) == 2
     assert [client.recv(10) for _ in range(2)] == [b"\0\0!", b"\0\3!"]
     server.close()

@@ -49,9 +49,8 @@ async def assert_shown(command, port, seen):
 @needs("dig")
 @pytest.mark.parametrize(("workers", "seen"), [(0, SEEN | SEEN_BY_TCP), (1, SEEN)])
 async def test_dig_sees_records_status_and_flags(tmp_path, workers, seen):
-    async with node_with(
-        tmp_path, IROH_AND_OTHERS + long_texts("big", 5, 100), dns={"workers": workers}
-    ) as node:
+    records = IROH_AND_OTHERS + long_texts("big", 5, 100)
+    async with node_with(tmp_path, records, dns={"workers": workers}) as node:
         await assert_shown("dig +time=30", node.dns_address[1], seen)
 
 

@@ -153,7 +153,7 @@ async def test_tls_without_http_is_ended(https, tmp_path):
     writer.close()
 
 
-async def test_json_has_absolute_names_with_their_dots(doh):
+async def test_json_has_absolute_names_data_as_a_master_file_has_it_and_denials(doh):
     said, www = await doh.json(f"name=www.{KEY_NAME[:-1]}&type=A"), f"www.{KEY_NAME}"
     flags = {"Status": 0, "TC": False, "RD": True, "RA": False, "AA": True, "AD": False, "CD": False}
     assert {name: said[name] for name in flags} == flags
@@ -163,9 +163,6 @@ async def test_json_has_absolute_names_with_their_dots(doh):
     assert "Authority" not in said
     for flag in ("do=1", "do=true", "do", "cd=0&do=false"):
         assert (await doh.json(f"name={KEY_NAME}&{flag}"))["Status"] == 0
-
-
-async def test_json_data_is_as_a_master_file_has_it(doh):
     for name, rrtype, data in (
         ("mail", "MX", [f"10 mx.{KEY_NAME}"]),
         ("txt", "16", ['"two words" "and \\"quotes\\""']),
@@ -176,9 +173,6 @@ async def test_json_data_is_as_a_master_file_has_it(doh):
     ):
         said = await doh.json(f"name={name}.{KEY_NAME}&type={rrtype}")
         assert [record["data"] for record in said["Answer"]] == data
-
-
-async def test_json_of_what_is_not_there(doh):
     said = await doh.json(f"name=nope.{KEY_NAME}")
     (soa,) = said["Authority"]
     assert (said["Status"], "Answer" in said, soa["name"], soa["type"]) == (3, False, "aspen.local.", 6)
@@ -188,37 +182,25 @@ async def test_json_of_what_is_not_there(doh):
 
 
 async def test_accept_settles_the_form_of_the_answer(doh):
-    words = f"?name={KEY_NAME}&type=A"
-    for path, accept, answered in (
-        (f"/dns-query{words}", DNS_JSON, DNS_JSON),
-        (f"/dns-query{words}", "*/*", JSON),
-        (f"/dns-query{words}", MESSAGE, MESSAGE),
-        (f"/resolve{words}", DNS_JSON, DNS_JSON),
-        (f"/resolve{words}&ct={MESSAGE}", "*/*", MESSAGE),
-        (in_url(QUERY), DNS_JSON, DNS_JSON),
-        (in_url(QUERY), f"{JSON}, {MESSAGE};q=0.9", JSON),
-        (in_url(QUERY), "  ", MESSAGE),
-        (in_url(QUERY), f"application/*;q=0.5, {JSON};q=0.7", JSON),  # RFC 9110 §12.5.1: the most specific
-        (in_url(QUERY), f"{MESSAGE};q=0, */*", DNS_JSON),
-        (in_url(QUERY), f"{JSON.upper()};Q=1", JSON),
+    words, url = f"?name={KEY_NAME}&type=A", in_url(QUERY)
+    query, resolve = f"/dns-query{words}", f"/resolve{words}"
+    for answered, *requests in (
+        (DNS_JSON, (query, DNS_JSON), (resolve, DNS_JSON), (url, DNS_JSON), (url, f"{MESSAGE};q=0, */*")),
+        (MESSAGE, (query, MESSAGE), (f"{resolve}&ct={MESSAGE}", "*/*"), (url, "  ")),
+        (JSON, (query, "*/*"), (url, f"{JSON}, {MESSAGE};q=0.9"), (url, f"{JSON.upper()};Q=1")),
+        (JSON, (url, f"application/*;q=0.5, {JSON};q=0.7")),  # RFC 9110 §12.5.1: the most specific
     ):
-        status, headers, _ = await doh.ask(path, Accept=accept)
-        assert (status, headers["Content-Type"], headers["Vary"]) == (200, answered, "Accept"), (path, accept)
+        for path, accept in requests:
+            status, headers, _ = await doh.ask(path, Accept=accept)
+            assert (status, headers["Content-Type"], headers["Vary"]) == (200, answered, "Accept"), accept
 
 
 async def test_a_query_acl_holds_here_too_and_for_whom_a_trusted_proxy_names(tmp_path):
-    settings = {
-        "dns": {"query_acl": ["192.0.2.0/24"]},
-        "trusted_proxies": ["127.0.0.1"],
-        "admin_token": "t" * 32,
-    }
-    async with real_node(tmp_path, **settings) as node:
-        for client, status in (
-            ({}, 5),
-            ({"X_Forwarded_For": "192.0.2.7"}, 0),
-            ({"X_Forwarded_For": "198.51.100.7"}, 5),
-        ):
-            assert (await Doh(node).json("name=aspen.local&type=SOA", **client))["Status"] == status
+    settings = {"trusted_proxies": ["127.0.0.1"], "admin_token": "t" * 32}
+    async with real_node(tmp_path, dns={"query_acl": ["192.0.2.0/24"]}, **settings) as node:
+        for client, status in ((None, 5), ("192.0.2.7", 0), ("198.51.100.7", 5)):
+            forwarded = {"X_Forwarded_For": client} if client else {}
+            assert (await Doh(node).json("name=aspen.local&type=SOA", **forwarded))["Status"] == status
 
 
 @needs("curl")

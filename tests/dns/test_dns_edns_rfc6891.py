@@ -1,6 +1,7 @@
 """Form of queries and EDNS: RFC 1035 §4.1.1, RFC 6891 §6–7, RFC 3225 §3, RFC 6895 §2–3, RFC 7830."""
 
 import struct
+from itertools import product
 from typing import NamedTuple
 
 import dns.message
@@ -34,12 +35,9 @@ def assert_header_only(reply, rcode):
     assert (reply[:2], reply[2] & 0x80, reply[3] & 15, reply[4:]) == (b"\xab\xcd", 0x80, rcode, bytes(8))
 
 
-def test_rfc1035_4_1_1_answers_and_scraps_are_met_with_silence(served):
+def test_rfc1035_4_1_1_answers_and_scraps_meet_silence_and_other_opcodes_are_not_implemented(served):
     for message in (query(flags=QR | RD), *(query()[:size] for size in range(12))):
         assert served.ask_wire(message) is None
-
-
-def test_rfc1035_4_1_1_other_opcodes_are_not_implemented(served):
     for opcode in range(1, 16):
         reply = served.ask_wire(query(flags=opcode << 11 | int(RD)))
         assert_header_only(reply, NOTIMP)
@@ -76,12 +74,6 @@ def test_rfc6891_7_an_error_has_opt_whatever_is_wrong_with_an_option(served):
         assert (reply.rcode(), reply.edns, reply.payload) == (FORMERR, 0, 1232)
 
 
-def test_rfc1995_3_records_in_other_sections_are_ignored(served):
-    soa = b"\xc0\x0c\x00\x06\x00\x01" + bytes(4) + b"\x00\x16" + bytes(22)
-    reply = dns.message.from_wire(served.ask_wire(query(soa + OPT, (1, 0, 1, 1))))
-    assert (outline(reply), reply.edns) == (("NOERROR", 1, 0), 0)
-
-
 @pytest.mark.parametrize(("name", "rcode"), [(KEY_NAME, 0), ("x.aspen.local", 3), ("example.", 5)])
 def test_rfc6891_7_opt_is_answered_with_opt_and_rfc3225_3_do_with_do(served, name, rcode):
     assert served.ask(name, "A").opt is None
@@ -97,7 +89,10 @@ def test_rfc6891_6_1_3_an_unknown_version_is_badvers(served, version):
     assert (outline(reply), reply.edns, reply.payload, len(reply.question)) == (("BADVERS", 0, 0), 0, 1232, 1)
 
 
-def test_rfc6891_6_1_2_unknown_options_and_flags_are_ignored(served):
+def test_rfc6891_6_1_2_unknown_options_and_flags_are_ignored_and_rfc1995_3_other_sections(served):
+    soa = b"\xc0\x0c\x00\x06\x00\x01" + bytes(4) + b"\x00\x16" + bytes(22)
+    reply = dns.message.from_wire(served.ask_wire(query(soa + OPT, (1, 0, 1, 1))))
+    assert (outline(reply), reply.edns) == (("NOERROR", 1, 0), 0)
     options = [GenericOption(65_001, b"what?"), GenericOption(UNKNOWN, b""), ECSOption("192.0.2.0", 24)]
     options += [GenericOption(NSID, b""), GenericOption(COOKIE, bytes(8))]
     reply = served.ask(KEY_NAME, "A", use_edns=0, options=options, ednsflags=0x7FFF)
@@ -212,22 +207,17 @@ def test_rfc8914_4_19_a_listener_closed_to_a_client_refuses_everything():
 
 
 PADS = {"options": [GenericOption(PADDING, b"")]}
+PADDED = {
+    "ASKED": [(PADS, True), ({"use_edns": 0}, False), ({}, False)],  # RFC 7830 §4
+    "EDNS": [({"use_edns": 0}, True), ({}, False)],  # RFC 9250 §5.4
+    None: [(PADS, False)],  # in the clear
+}
 
 
-@pytest.mark.parametrize(
-    ("policy", "options", "is_padded"),
-    [
-        ("ASKED", PADS, True),
-        ("ASKED", {"use_edns": 0}, False),  # RFC 7830 §4
-        ("ASKED", {}, False),
-        ("EDNS", {"use_edns": 0}, True),  # RFC 9250 §5.4
-        ("EDNS", {}, False),
-        (None, PADS, False),  # in the clear
-    ],
-)
-def test_rfc8467_4_1_encrypted_answers_fill_blocks_of_468_octets(policy, options, is_padded):
+@pytest.mark.parametrize("policy", PADDED)
+def test_rfc8467_4_1_encrypted_answers_fill_blocks_of_468_octets(policy):
     served = Served(long_texts("big"))
-    for name, size in (("nope", 468), ("big", 3 * 468)):
+    for (options, is_padded), (name, size) in product(PADDED[policy], (("nope", 468), ("big", 3 * 468))):
         reply = served.ask_connected(query_for(f"{name}.{KEY_NAME}", "TXT", **options), policy)
         assert (len(reply) == size) is is_padded
         assert [option.otype for option in dns.message.from_wire(reply).options] == [PADDING] * is_padded

@@ -17,10 +17,12 @@ OTHER = bytes(32)
 THERE, NOWHERE = (query_for(name, id=0, use_edns=0) for name in (KEY_NAME, f"{OTHER_Z32}.aspen.local"))
 
 
-async def test_what_the_replica_has_is_not_looked_for_elsewhere():
+async def test_what_the_replica_has_is_not_looked_for_and_a_worker_is_told_what_is_unknown_or_due():
     elsewhere = Elsewhere({KEY: b"theirs"}, ours={KEY: b"ours"})
     assert await elsewhere.read(KEY) == ([b"ours"], False)
     assert (elsewhere.looked_up, elsewhere.served_keys) == ([], [KEY])
+    for key, due, read in ((KEY, (), b"ours"), (OTHER, (), WAIT), (KEY, (KEY,), WAIT)):
+        assert elsewhere.read_at_once(key, due) == read
 
 
 async def test_every_unknown_key_is_looked_up_once_and_only_what_is_found_is_foreign():
@@ -46,12 +48,6 @@ async def test_an_answer_waits_no_longer_than_told_and_gives_up_for_itself_alone
         await asyncio.wait_for(elsewhere.read(KEY, OTHER, wait_ms=20), 10)
     elsewhere.open.set()
     assert await patient == ([b"one"], True)
-
-
-def test_a_worker_is_told_which_key_is_unknown_or_due():
-    elsewhere = Elsewhere({}, ours={KEY: b"ours"})
-    for key, due, read in ((KEY, (), b"ours"), (OTHER, (), WAIT), (KEY, (KEY,), WAIT)):
-        assert elsewhere.read_at_once(key, due) == read
 
 
 @pytest.fixture

@@ -68,9 +68,8 @@ async def dropped_of(node, query, hosts):
             for _ in range(2):  # the second comes in a later batch, when it has been passed on
                 await exchange(node.dns_address[1], query_for())
     async with aiohttp.request("GET", f"{url_of(node)}/metrics") as response:
-        return float(
-            (await response.text()).partition("\naspen_dns_udp_forwarded_dropped_total ")[2].split()[0]
-        )
+        metrics = await response.text()
+        return float(metrics.partition("\naspen_dns_udp_forwarded_dropped_total ")[2].split()[0])
 
 
 async def test_a_flood_leaves_the_event_loop_its_time(tmp_path, monkeypatch):
@@ -91,11 +90,9 @@ async def test_what_finds_the_queue_full_is_dropped_and_counted(tmp_path, monkey
             assert await dropped_of(node, query_for("zone.example."), hosts) == dropped
 
 
-@pytest.mark.parametrize(
-    ("host", "asked"), [("127.0.0.1",) * 2, ("0.0.0.0", "127.0.0.2"), ("::", "127.0.0.2")]
-)
-async def test_a_worker_passes_on_and_the_client_hears_from_the_address_it_asked(replica, host, asked):
-    node = Node()
+@pytest.mark.parametrize("host", ["127.0.0.1", "0.0.0.0", "::"])
+async def test_a_worker_passes_on_and_the_client_hears_from_the_address_it_asked(replica, host):
+    node, asked = Node(), host if host == "127.0.0.1" else "127.0.0.2"
     async with replica.workers(host) as (udp, port):
         udp.serve_forwarded(node.answer)
         assert (await exchange(port, NOTIFY, host=asked)).rcode() == REFUSED

@@ -64,18 +64,16 @@ def test_queries_mutated_by_hypothesis(served, seed, header, tail):
 
 def under_keys():
     records = IROH_AND_OTHERS + "lost 60 CNAME nowhere.KEY."
-    names = [
-        f"{sub}{key}{origin}"
-        for sub in ("", "_iroh.", "www.", "lost.", "er.down.", "nope.", "x4.", "a" * 52 + ".")
-        for key in (Z32, Z32.upper(), "y" * 52, "y" * 51 + "b", "l" * 52)
-        for origin in (".aspen.local", ".x.aspen.local", ".ASPEN.local", ".", ".example")
-    ]
+    subs = "", "_iroh.", "www.", "lost.", "er.down.", "nope.", "x4.", "a" * 52 + "."
+    keys = Z32, Z32.upper(), "y" * 52, "y" * 51 + "b", "l" * 52
+    origins = ".aspen.local", ".x.aspen.local", ".ASPEN.local", ".", ".example"
+    names = [sub + key + origin for sub in subs for key in keys for origin in origins]
     names += [".", "aspen.local", "ns1.aspen.local", f"{Z32}.{KEY_NAME}"]
     served = Served(records, origins=("aspen.local", ".", "x.aspen.local"))
     return served, queries_for(names, "A TXT ANY CNAME AXFR TYPE0 SOA", *FORMS)
 
 
-def in_a_packet_like_a_zone():
+def in_a_zone_packet():
     served = Served(WITH_A_SERVICE + "*.wild 60 TXT wild\nold 60 DNAME KEY.\n@ 60 HTTPS 1 svc.KEY.")
     names = [below + KEY_NAME for below in ("", "_http._tcp.", "www.", "x.wild.", "mail.old.", "nope.")]
     return served, queries_for(names, "A SRV TXT ANY HTTPS", *FORMS)
@@ -98,9 +96,7 @@ def in_zones():
     return served, queries_for(names, "A AAAA TXT MX NS CNAME DS ANY TYPE65400", *FORMS)
 
 
-@pytest.mark.parametrize(
-    ("world", "quick"), [(under_keys, 500), (in_a_packet_like_a_zone, 0), (in_zones, 500)]
-)
+@pytest.mark.parametrize(("world", "quick"), [(under_keys, 500), (in_a_zone_packet, 0), (in_zones, 500)])
 def test_templates_answer_as_the_pipeline_does(world, quick):
     served, queries = world()
     worker = Worker(served, caching=False)

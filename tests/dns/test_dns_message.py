@@ -94,13 +94,10 @@ def test_rdata_has_its_types_fields(rrtype, good, bad, section):
             validate_message(record(rrtype, rdata, section))
 
 
-def test_rfc1035_4_1_nothing_stands_after_the_end():
+def test_rfc1035_4_1_counts_are_kept_and_nothing_stands_after_the_end():
+    validate_message(bytes(12))
     with pytest.raises(DnsWireError, match="after the end"):
         validate_message(record(1, bytes(4)) + b"\x00")
-
-
-def test_rfc1035_4_1_1_counts_are_kept():
-    validate_message(bytes(12))
     for message in (bytes(5) + b"\x01" + bytes(6), bytes(7) + b"\x01" + bytes(4), bytes(11)):
         with pytest.raises(DnsWireError):
             validate_message(message)

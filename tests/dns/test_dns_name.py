@@ -44,15 +44,12 @@ def test_rfc1035_4_1_4_what_is_no_name_is_refused():
         read_name(HEADER + b"\x01a\xc0\x10\x01b\xc0\x0c", 16)  # two pointers at each other
 
 
-def test_rfc1035_2_3_4_pointers_can_not_lengthen_a_name_past_255_octets():
+def test_rfc1035_2_3_4_pointers_make_neither_a_name_past_255_octets_nor_a_long_staircase():
     message = HEADER + wire(b"a" * 63, b"b" * 63, b"c" * 63)
     start = len(message)
     assert len(read_name(message + b"\x3d" + b"d" * 61 + b"\xc0\x0c", start)[0]) == 255
     with pytest.raises(DnsWireError):
         read_name(message + b"\x3e" + b"d" * 62 + b"\xc0\x0c", start)
-
-
-def test_a_long_staircase_of_pointers_is_cut_short():
     steps = ((0xC000 | 12 + max(0, 2 * i - 1)).to_bytes(2, "big") for i in range(400))
     message = HEADER + b"\x00" + b"".join(steps)
     assert read_name(message, 13 + 2 * 100)[0] == b"\x00"
@@ -71,7 +68,7 @@ def test_any_octets_read_or_raise(data, offset):
     assert name[label_offsets(name)[-1] :] == b"\x00"
 
 
-def test_relative_to_respects_label_boundaries():
+def test_relative_names_and_their_parents_respect_label_boundaries():
     origin = wire(b"aspen", b"local")
     assert relative_to(wire(b"a", b"b", b"aspen", b"local"), origin) == b"\x01a\x01b"
     assert relative_to(origin, origin) == b""
@@ -80,20 +77,14 @@ def test_relative_to_respects_label_boundaries():
     assert relative_to(wire(b"x\x05aspen", b"local"), origin) is None
     assert relative_to(wire(b"local"), origin) is None
     assert relative_to(wire(b"com"), b"\x00") == b"\x03com"
-
-
-def test_parents_end_at_the_apex():
     assert parents(b"\x01a\x02bc\x01d") == [b"\x02bc\x01d", b"\x01d", b""]
     assert parents(b"") == []
 
 
-@pytest.mark.parametrize("text", ["a..b", ".a", "a" * 64, "a\\25", "a\\256", "x." * 128, "a\\"])
-def test_rfc1035_5_1_bad_spellings_are_refused(text):
-    with pytest.raises(DnsWireError):
-        name_from_text(text)
-
-
-def test_rfc1035_5_1_escapes():
+def test_rfc1035_5_1_escapes_are_read_and_bad_spellings_refused():
+    for text in ("a..b", ".a", "a" * 64, "a\\25", "a\\256", "x." * 128, "a\\"):
+        with pytest.raises(DnsWireError):
+            name_from_text(text)
     assert name_from_text("a\\.b.c") == wire(b"a.b", b"c")
     assert name_from_text("a\\046b.c.") == wire(b"a.b", b"c")
     assert name_from_text(".") == name_from_text("") == b"\x00"

@@ -9,7 +9,7 @@ import dns.message
 import dns.update
 import pytest
 from dns.rcode import NOERROR, NXDOMAIN
-from dns_nodes import FirstAnswers
+from dns_nodes import first_answers
 from dns_servers import KEY_NAME, Served, Worker, extended_errors, lines, outline, query_for
 from dns_zones import configuration, creation, wire, zone_from_text
 from encrypted import SECONDS
@@ -61,11 +61,8 @@ async def test_a_zone_is_read_behind_the_barrier_it_asks_for_or_not_at_all(tmp_p
             ("a.stale.", True, (), "NOERROR"),
         ):
             barriers, is_blocked, query = [], blocked, query_for(name, use_edns=0)
-            for reply in (
-                await exchange(port, query),
-                await exchange(port, query, tcp=True),
-                await by_http(node, query),
-            ):
+            replies = [await exchange(port, query, tcp=tcp) for tcp in (False, True)]
+            for reply in (*replies, await by_http(node, query)):
                 assert (outline(reply)[0], bool(reply.answer)) == (rcode, rcode == "NOERROR")
                 assert [option.code for option in reply.options] == ([22] if rcode == "SERVFAIL" else [])
             assert tuple(barriers) == 3 * passed
@@ -108,7 +105,7 @@ def test_a_node_is_found_by_its_endpoint_id_until_a_packet_says_otherwise(member
     assert data_of(members.ask(name)) == ['TXT "relay=https://relay.example./"']
 
 
-def test_those_who_want_to_join_find_every_node(members):
+def test_those_who_want_to_join_find_every_node_but_what_is_authored_comes_first(members):
     service = "_aspen._udp.aspen.local."
     reply = members.ask(service, "SRV")
     targets = ("7300 node-1", "7300 node-2", "7301 node-1")
@@ -119,9 +116,6 @@ def test_those_who_want_to_join_find_every_node(members):
     assert lines(members.ask(service).answer)[1] == second
     assert outline(members.ask("_udp.aspen.local.", "A"))[0] == "NOERROR"
     assert outline(members.ask(f"node-3.{service}", "A"))[0] == "NXDOMAIN"
-
-
-def test_what_is_authored_at_the_name_comes_first(members):
     assert data_of(members.ask("_aspen._udp.authored.")) == ['TXT "mine"']
     assert data_of(members.ask("_aspen._udp.authored.", "SRV")) == []
     assert data_of(members.ask("node-2._aspen._udp.authored.", "A")) == ["A 192.0.2.2"]
@@ -239,28 +233,28 @@ async def test_the_first_answers_come_from_what_the_last_run_left(tmp_path):
     async with real_node(tmp_path) as node:
         await create(node, "kept.test", "")
     config = founding(tmp_path, workers=1)
-    first = await FirstAnswers.start(config)
-    address, pids = first.address(), first.pids()
+    first = await first_answers(config)
+    address, pids = first.tcp_socket.getsockname(), first.workers.pids
     assert len((await exchange(address[1], query_for("kept.test", "SOA"))).answer) == 1
     change = dns.update.UpdateMessage("kept.test")
     change.add("a", 60, "A", "192.0.2.1")
     waiting = asyncio.create_task(exchange(address[1], change.to_wire()))  # for the node
-    async with await first.node() as node:
+    async with await bootstrap_node(config, ground=first) as node:
         assert (await waiting).rcode() == dns.rcode.REFUSED
-        assert (node.dns_address, first.pids()) == (address, pids)
+        assert (node.dns_address, first.workers.pids) == (address, pids)
         async with aiohttp.request("GET", f"{url_of(node)}/metrics") as response:
             assert 'aspen_dns_worker_open_fds{worker="0"}' in await response.text()
-    assert first.pids() == []
+    assert first.workers.pids == []
     await first.close()  # once more does no harm
 
 
 async def test_nothing_is_kept_without_a_cluster_a_port_or_the_lock(tmp_path, silent):
     config = founding(tmp_path, workers=1)
-    assert await FirstAnswers.start(config.replace(init=False, auto_cluster=3)) is None
+    assert await first_answers(config.replace(init=False, auto_cluster=3)) is None
     assert not (tmp_path / "lock").exists()
     with pytest.raises(ConfigError, match="DNS can't bind"):
-        await FirstAnswers.start(founding(tmp_path, workers=1, dns_port=silent))
-    first = await FirstAnswers.start(config)
+        await first_answers(founding(tmp_path, workers=1, dns_port=silent))
+    first = await first_answers(config)
     with pytest.raises(StorageError, match="in use by process"):
-        await FirstAnswers.start(config)
+        await first_answers(config)
     await first.close()

@@ -26,26 +26,20 @@ def test_an_rrset_is_found_whole():
     answers = ready('a 30 TXT "x"\na 30 TXT "y"\na 30 A 192.0.2.1')
     found = find_answer(answers, b"\x01a", TXT)
     assert (found.outcome, found.record_count) == (Outcome.SUCCESS, 2)
-    assert found.records == (
-        b"\xc0\x0c\x00\x10\x00\x01\x00\x00\x00\x1e\x00\x02\x01x"
-        b"\xc0\x0c\x00\x10\x00\x01\x00\x00\x00\x1e\x00\x02\x01y"
-    )
+    head = b"\xc0\x0c\x00\x10\x00\x01\x00\x00\x00\x1e\x00\x02"
+    assert found.records == head + b"\x01x" + head + b"\x01y"
     assert find_answer(answers, b"\x01a", 28).outcome is Outcome.NODATA
     assert find_answer(answers, b"", TXT).outcome is Outcome.NODATA  # above "a": it exists, empty
     assert find_answer(answers, b"\x01b", TXT) == NO_SUCH_NAME
     assert find_answer(answers, b"\x01a\x01a", TXT) == NO_SUCH_NAME
 
 
-def test_a_packet_without_usable_records_has_no_names():
+def test_only_class_in_answers_under_the_key_count_and_a_packet_without_any_has_no_names():
     answers = of_message(bytes(12))
     assert find_answer(answers, b"", TXT) == NO_SUCH_NAME
     assert find_any(answers, b"") == NO_SUCH_NAME
-
-
-def test_only_class_in_answers_under_the_key_count():
-    message = make_packet(
-        f'other. 30 TXT "x"\nx4{Z32}. 30 TXT "longer label"\n@ 30 TXT "mine"', authority='b 30 TXT "y"'
-    )
+    records = f'other. 30 TXT "x"\nx4{Z32}. 30 TXT "longer label"\n@ 30 TXT "mine"'
+    message = make_packet(records, authority='b 30 TXT "y"')
     answers = of_message(message)
     assert find_answer(answers, b"", TXT).record_count == 1
     assert find_answer(answers, b"\x01b", TXT) == NO_SUCH_NAME
@@ -53,14 +47,9 @@ def test_only_class_in_answers_under_the_key_count():
     assert find_answer(of_message(chaos), b"", TXT) == NO_SUCH_NAME
 
 
-def test_owners_are_folded():
-    answers = ready(f'_IROH.{Z32.upper()}. 30 TXT "x"')
-    assert find_answer(answers, b"\x05_iroh", TXT).record_count == 1
-
-
-def test_rfc2181_5_2_an_rrset_has_one_ttl_its_lowest():
-    answers = ready('@ 90 TXT "x"\n@ 30 TXT "y"\n@ 60 TXT "z"')
-    records = find_answer(answers, b"", TXT).records
+def test_owners_are_folded_and_rfc2181_5_2_an_rrset_has_one_ttl_its_lowest():
+    assert find_answer(ready(f'_IROH.{Z32.upper()}. 30 TXT "x"'), b"\x05_iroh", TXT).record_count == 1
+    records = find_answer(ready('@ 90 TXT "x"\n@ 30 TXT "y"\n@ 60 TXT "z"'), b"", TXT).records
     assert records.count(b"\x00\x00\x00\x1e") == 3
 
 
@@ -79,17 +68,13 @@ def test_rfc6895_3_1_meta_types_are_not_data():
         assert find_answer(answers, b"", rrtype) == NO_SUCH_NAME
 
 
-def test_rfc3597_4_names_under_the_key_point_into_the_question():
+def test_rfc3597_4_names_under_the_key_point_into_the_question_unless_too_long_for_another_origin():
     answers = ready("@ 30 MX 5 mail.KEY.\nab 30 NS KEY.\n@ 30 SRV 1 2 3 mail.example.")
     assert find_answer(answers, b"", 15).records.endswith(b"\x00\x05\x04mail\xc0\x0c")
     assert find_answer(answers, b"\x02ab", 2).records.endswith(b"\x00\x02\xc0\x0f")
     assert find_answer(answers, b"", 33).records.endswith(b"\x04mail\x07example\x00")
     # SRV may not be compressed: with a target to be moved, nothing can be told in advance.
-    srv = ready("@ 30 SRV 1 2 3 mail.KEY.")
-    assert srv[0] == ZONE_VERSION
-
-
-def test_names_too_long_for_another_origin_stand_as_signed():
+    assert ready("@ 30 SRV 1 2 3 mail.KEY.")[0] == ZONE_VERSION
     long = ".".join(["a" * 60] * 2)
     answers = ready(f"@ 30 NS {long}.KEY.")
     assert find_answer(answers, b"", 2).records.endswith(APEX)
@@ -124,10 +109,8 @@ def test_a_block_never_outgrows_its_bound():
     assert find_answer(answers, b"\x01\x00", TXT).record_count == 1
 
 
-labels = st.binary(min_size=1, max_size=3).map(bytes.lower)
-owners = st.lists(labels, max_size=3).map(
-    lambda parts: b"".join(bytes((len(part),)) + part for part in parts)
-)
+labels = st.binary(min_size=1, max_size=3).map(lambda label: bytes((len(label),)) + label.lower())
+owners = st.lists(labels, max_size=3).map(b"".join)
 types = st.sampled_from([1, 2, 15, 16, 28, 255, 65_535, 0xFFFE])
 rdatas = st.lists(st.tuples(st.binary(max_size=8)), min_size=1, max_size=3, unique=True)
 
@@ -139,10 +122,7 @@ def ancestors(name):
 @settings(max_examples=300)
 @given(st.dictionaries(owners, st.dictionaries(types, rdatas, max_size=3), max_size=6), owners, types)
 def test_finding_agrees_with_the_data_whatever_octets_it_holds(data, other, rrtype):
-    names = {
-        owner: {kind: CutRRset(60, list(rdata)) for kind, rdata in rrsets.items()}
-        for owner, rrsets in data.items()
-    }
+    names = {owner: {kind: CutRRset(60, list(of[kind])) for kind in of} for owner, of in data.items()}
     answers = packet_answers.pack_answers(names)
     for owner in (*names, other):
         found = find_answer(answers, owner, rrtype)

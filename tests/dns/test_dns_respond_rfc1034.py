@@ -1,19 +1,9 @@
 """Answers under keys and origins: RFC 1034 §3.6.2, §4.3.1–2; RFC 2308; RFC 4343; RFC 6604; RFC 8020."""
 
+import dns_servers
 import pytest
 from dns.flags import AA, AD, CD, QR, RD, TC
-from dns_servers import (
-    IROH,
-    IROH_AND_OTHERS,
-    KEY_NAME,
-    Served,
-    Worker,
-    lines,
-    long_texts,
-    outline,
-    query_for,
-    unreadable,
-)
+from dns_servers import IROH, KEY_NAME, Served, Worker, lines, long_texts, outline, query_for
 from packets import OTHER_Z32, Z32
 
 from aspen.errors import ConfigError
@@ -135,7 +125,7 @@ def assert_negative(served, question, rcode):
 
 
 def test_rfc2308_2_1_names_that_do_not_exist():
-    served = Served(f'{IROH_AND_OTHERS}{OTHER_Z32}. 30 TXT "of another key"')
+    served = Served(f'{dns_servers.IROH_AND_OTHERS}{OTHER_Z32}. 30 TXT "of another key"')
     no_keys = ["y" * 51, "y" * 53, "l" * 52, "y" * 51 + "b", "y" * 51 + "2", "1_" + "y" * 50]
     names = [f"{below}{label}" for label in (OTHER_Z32, *no_keys) for below in ("", "_iroh.")]
     names += [f"nope.{Z32}", f"a._iroh.{Z32}", f"{OTHER_Z32}.{Z32}", f"{Z32}.x", "nope", "a.b.c"]
@@ -164,7 +154,7 @@ def test_rfc2308_3_the_soas_ttl_is_the_lower_of_its_own_and_its_minimum(ttl, min
         assert (soa.ttl, soa[0].minimum) == (expected, minimum)
 
 
-def test_rfc1034_3_6_2_chains_of_aliases():
+def test_rfc1034_3_6_2_chains_of_aliases_also_into_the_packet_of_another_key():
     links = {"a": "b.c", "b.c": "d", "a2": "out", "loop": "pool", "pool": "loop", "self": "self"}
     links |= {"lost": "nowhere", "half": "c"} | {f"c{i}": f"c{i + 1}" for i in range(20)}
     aliases = "".join(f"{owner} 60 CNAME {target}.KEY.\n" for owner, target in links.items())
@@ -183,9 +173,6 @@ def test_rfc1034_3_6_2_chains_of_aliases():
     }.items():
         assert outline(ask(served, question)) == expected, question
     assert [rrset.rdtype for rrset in ask(served, "c0.@ A").answer] == [5] * 8, "no further than the bound"
-
-
-def test_another_keys_packet_is_reached_by_an_alias():
     served = Served(f"to 60 CNAME _http._tcp.{OTHER_Z32}.aspen.local.")
     served.put("_http._tcp 60 SRV 0 5 80 h.KEY.", bytes(32))
     assert ask(served, "to.@ SRV").answer[1][0].to_text() == f"0 5 80 h.{OTHER_Z32}.aspen.local."
@@ -199,7 +186,7 @@ def test_rfc1035_4_2_1_what_does_not_fit_512_octets_is_cut_and_said_so():
 
 
 def test_servfail_is_for_queries_only():
-    worker, query = Worker(unreadable()), query_for()
+    worker, query = Worker(dns_servers.unreadable()), query_for()
     assert outline(worker.ask(query))[0] == "SERVFAIL"
     assert worker.ask(query[:2] + b"\x80" + query[3:]) is worker.ask(b"short") is None
 
@@ -237,7 +224,7 @@ def test_rfc3597_names_in_rdata_move_under_the_origin_that_was_asked(origin):
         assert lines(served.ask(name, rrtype, use_edns=0).answer) == [f"{name} 60 IN {rrtype} {rdata}"]
 
 
-def test_a_packet_is_searched_like_a_zone_but_its_soa_is_the_origins():
+def test_a_packet_is_searched_like_a_zone_in_any_order_of_records_but_its_soa_is_the_origins():
     served = Served(ZONE_LIKE, origins=("aspen.local", "."))
     assert answer_of(ask(served, "www.@ A")) == [ALIAS, "@ 60 IN A 192.0.2.1"]
     assert answer_of(ask(served, "x.y.wild.@ TXT")) == ['x.y.wild.@ 60 IN TXT "wild"']
@@ -245,9 +232,6 @@ def test_a_packet_is_searched_like_a_zone_but_its_soa_is_the_origins():
     assert_negative(served, "ent.wild.@ A", "NOERROR")
     for name in ("x.ent.wild", "nope", "x.ns"):  # NS in a packet are no cut
         assert_negative(served, f"{name}.@ A", "NXDOMAIN")
-
-
-def test_a_packets_block_does_not_depend_on_the_order_of_records():
     one, other = Served(ZONE_LIKE), Served("\n".join(reversed(ZONE_LIKE.splitlines())))
     assert one.records == other.records
     assert [rrtype for rrtype in range(1, 70) if ask(one, f"@ TYPE{rrtype}").answer] == [1, 64, 65]

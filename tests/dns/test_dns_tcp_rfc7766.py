@@ -11,11 +11,12 @@ import dns.rcode
 import pytest
 from dns.message import make_query
 from dns_servers import KEY_NAME, query_for, unreadable
-from doors import Door, client_at
+from doors import Door
 from encrypted import SECONDS, V4_AND_V6, client_context
 from loopback import eventually, exchange, framed, receive, serving
 
 from aspen.limits import DNS_TCP_PIPELINE
+from aspen.ratelimit import client_of
 
 QUERY = framed(query_for())
 BIG = f"big.{KEY_NAME}"
@@ -170,11 +171,11 @@ async def test_a_replica_that_can_not_be_read_is_servfail():
 
 
 def test_a_client_is_an_address_or_an_ipv6_network():
-    assert client_at(("192.0.2.1", 5)) == client_at(("::ffff:192.0.2.1", 5, 0, 0)) == "192.0.2.1"
-    assert client_at(("2001:db8:0:1:2::3", 5, 0, 0)) == client_at(("2001:db8:0:1:9::", 5, 0, 0))
-    assert client_at(("2001:db8:0:2::", 5, 0, 0)) != client_at(("2001:db8:0:1::", 5, 0, 0))
-    assert client_at(("fe80::1%eth0", 5, 0, 2)) == "fe80::/64"
-    assert client_at(None) == "unknown"
+    assert client_of(("192.0.2.1", 5)) == client_of(("::ffff:192.0.2.1", 5, 0, 0)) == "192.0.2.1"
+    assert client_of(("2001:db8:0:1:2::3", 5, 0, 0)) == client_of(("2001:db8:0:1:9::", 5, 0, 0))
+    assert client_of(("2001:db8:0:2::", 5, 0, 0)) != client_of(("2001:db8:0:1::", 5, 0, 0))
+    assert client_of(("fe80::1%eth0", 5, 0, 2)) == "fe80::/64"
+    assert client_of(None) == "unknown"
 
 
 @pytest.mark.parametrize(("bound", "host"), [*((host, host) for host in V4_AND_V6), ("::", "127.0.0.1")])

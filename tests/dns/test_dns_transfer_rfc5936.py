@@ -18,7 +18,7 @@ from dns.rdatatype import SOA
 from encrypted import SECONDS, ca_file, client_context, run
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from loopback import eventually
+from loopback import eventually, next_message
 from scripted_primary import ZONE, records_in, records_of
 from zone_node import HEAD, KEYRING, OPEN, ZoneNode, rests_of_transfers, zone_node
 from zone_parts import APEX, transfer_of
@@ -53,13 +53,6 @@ AXFR = dns.message.make_query(ZONE, "AXFR", id=1)
 
 def hosts(count: int, data: str = "A 192.0.2.1") -> str:
     return "".join(f"h{number} {data}\n" for number in range(count))
-
-
-@pytest.fixture
-async def node(tmp_path):
-    async with zone_node(tmp_path) as node:
-        await node.add_key()
-        yield node
 
 
 async def take(node: ZoneNode, held: dns.zone.Zone | None = None, **signing: Any) -> dns.zone.Zone:
@@ -163,9 +156,8 @@ async def test_a_key_that_the_zone_names_opens_it_and_no_other(node):
 
 async def test_a_secondary_that_takes_nothing_is_cut_off_with_no_more_than_the_buffers(turn_clock, node):
     await node.load()
-    large = [
-        RecordUpdate(ChangeKind.ADD, b"\3%03d" % i + APEX, 65_280, 60, bytes(50_000)) for i in range(300)
-    ]
+    owners = [b"\3%03d" % number + APEX for number in range(300)]
+    large = [RecordUpdate(ChangeKind.ADD, owner, 65_280, 60, bytes(50_000)) for owner in owners]
     for first in range(0, len(large), 15):
         await node.propose(ZoneEdit(APEX, tuple(large[first : first + 15])))
     reader, writer = await asyncio.open_connection(*node.address, limit=1_024)
@@ -222,9 +214,7 @@ async def test_a_zone_of_many_messages_goes_out_over_tls_rfc9103(tmp_path):
         writer.write(AXFR.to_wire(prepend_length=True))
         async with asyncio.timeout(SECONDS):
             while len(records) < 2 or records[-1].rdtype != SOA:
-                records += parsed(
-                    await reader.readexactly(int.from_bytes(await reader.readexactly(2)))
-                ).answer
+                records += parsed(await next_message(reader)).answer
         writer.close()
         assert len(records) == 405
         if shutil.which("kdig"):
@@ -239,11 +229,9 @@ async def test_a_zone_of_many_messages_goes_out_over_tls_rfc9103(tmp_path):
 async def test_ixfr_is_the_differences_or_the_whole_zone_or_the_soa_alone_rfc1995(node):
     await node.load("a 60 A 192.0.2.1\nb 60 A 192.0.2.2\nb 60 A 192.0.2.3", 10)
     copies = [(await take(node), signing) for signing in ({}, {"keyring": KEYRING})]
-    for removed, added in (
-        (("a", "A", ("192.0.2.1",)), ("c", "MX", ("5 a",), 60)),
-        (("b", "A", ("192.0.2.2",)), ("d", "AAAA", ("::1",), 90)),
-    ):
-        await node.zones.change(ZONE, [RecordChange("delete", *removed), RecordChange("add", *added)])
+    for name, address, *added in (("a", 1, "c", "MX", ("5 a",), 60), ("b", 2, "d", "AAAA", ("::1",), 90)):
+        removal = RecordChange("delete", name, "A", (f"192.0.2.{address}",))
+        await node.zones.change(ZONE, [removal, RecordChange("add", *added)])
     for copy, signing in copies:
         assert same(await take(node, copy, **signing), "b 60 A 192.0.2.3\nc 60 MX 5 a\nd 90 AAAA ::1", 12)
     for held, serials, count in (

@@ -5,35 +5,23 @@ from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any
 
-import dns.exception
 import dns.message
 import dns.name
 import dns.rcode
-import dns.rdatatype
-import dns.renderer
 import dns.tsig
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from scripted_primary import KEY
 
+from aspen.dns.wire import tsig as ours
 from aspen.dns.wire.message import Rcode
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.wire.tsig import (
-    ALGORITHMS,
-    AnswerVerifier,
-    TsigError,
-    TsigKey,
-    TsigSigner,
-    algorithm_name,
-    read_tsig,
-    unsigned_form,
-    verify_request,
-)
+from aspen.dns.wire.tsig import ALGORITHMS, AnswerVerifier, TsigError, TsigKey, TsigSigner, read_tsig
 from aspen.errors import DnsWireError
 from aspen.limits import TSIG_ALGORITHM_CHARS
 
 NOW_S = 1_700_000_000
-KEY = TsigKey(name_from_text("transfer.example."), ALGORITHMS["hmac-sha256"], bytes(range(32)))
 
 
 @pytest.fixture(autouse=True, scope="module")
@@ -56,12 +44,12 @@ def signed_query(key: TsigKey = KEY, **options: Any) -> bytes:
 
 def verdict(query: bytes, now_s: int = NOW_S, key: TsigKey = KEY) -> Any:
     tsig = read_tsig(query)
-    return tsig and verify_request(query, tsig, {key.name: key}, now_s)
+    return tsig and ours.verify_request(query, tsig, {key.name: key}, now_s)
 
 
 def reply_to(query: bytes, rcode: int = 0) -> bytes:
     """An unsigned reply with the question, as the pipeline would make it."""
-    message = dns.message.make_response(dns.message.from_wire(unsigned_form(query, read_tsig(query))))
+    message = dns.message.make_response(dns.message.from_wire(ours.unsigned_form(query, read_tsig(query))))
     message.set_rcode(rcode)
     return message.to_wire()
 
@@ -73,9 +61,7 @@ def test_we_believe_dnspython_and_it_believes_the_chain_of_our_answers_section_5
     signer, mac, context = verdict(query, NOW_S + 300, key), read_tsig(query).mac, None
     answers, verifier = [signer.sign(reply_to(query), NOW_S + i) for i in range(5)], AnswerVerifier(key, mac)
     for answer in answers:
-        message = dns.message.from_wire(
-            answer, keyring=theirs(key), request_mac=mac, tsig_ctx=context, multi=True
-        )
+        message = dns.message.from_wire(answer, theirs(key), mac, tsig_ctx=context, multi=True)
         context = message.tsig_ctx
         assert (message.had_tsig, message.keyname.to_text()) == (True, "transfer.example.")
         assert len(answer) - len(reply_to(query)) <= signer.room
@@ -105,22 +91,20 @@ def test_the_id_and_the_case_of_names_do_not_matter_and_any_other_bit_does_secti
                 assert changed.lower() == query.lower()
 
 
-@pytest.mark.parametrize(
-    ("other", "error", "key_algorithm"),
-    [
-        ({"name": b"\6nobody\0"}, TsigError.BADKEY, None),
-        ({"algorithm": ALGORITHMS["hmac-sha512"]}, TsigError.BADKEY, KEY.algorithm),
-        ({"secret": b"another secret entirely"}, TsigError.BADSIG, None),
-    ],
-)
+OTHER_KEYS = [
+    ({"name": b"\6nobody\0"}, TsigError.BADKEY, None),
+    ({"algorithm": ALGORITHMS["hmac-sha512"]}, TsigError.BADKEY, KEY.algorithm),
+    ({"secret": b"another secret entirely"}, TsigError.BADSIG, None),
+]
+
+
+@pytest.mark.parametrize(("other", "error", "key_algorithm"), OTHER_KEYS)
 @pytest.mark.parametrize("now_s", [NOW_S, NOW_S + 10_000])
-def test_key_and_mac_are_judged_before_the_time_and_refused_without_a_mac_section_5_2(
-    other, error, key_algorithm, now_s
-):
+def test_5_2_key_and_mac_come_before_the_time_and_are_refused_unsigned(other, error, key_algorithm, now_s):
     query = signed_query(key := KEY._replace(**other))
     refusal = verdict(query, now_s)
     assert (refusal.error, refusal.rcode, refusal.key_algorithm) == (error, Rcode.NOTAUTH, key_algorithm)
-    assert algorithm_name(refusal.tsig.algorithm) == key.algorithm.text
+    assert ours.algorithm_name(refusal.tsig.algorithm) == key.algorithm.text
     answer = dns.message.from_wire(refusal.reply(reply_to(query, 9), NOW_S), keyring=False)
     assert (answer.rcode(), answer.tsig[0].mac) == (dns.rcode.NOTAUTH, b"")
     assert answer.tsig[0].error == dns.rcode.from_text(error.name)
@@ -162,9 +146,9 @@ def test_tsig_is_one_and_last_section_5_1():
 
 
 def test_an_algorithm_has_the_name_that_people_write_and_no_long_one():
-    assert algorithm_name(name_from_text("hmac-md5.sig-alg.reg.int")) == "hmac-md5"
-    assert algorithm_name(name_from_text("hmac-sha256-128")) == "hmac-sha256-128"
-    assert len(algorithm_name(b"\x3f" + bytes(63) + b"\x00")) == TSIG_ALGORITHM_CHARS
+    assert ours.algorithm_name(name_from_text("hmac-md5.sig-alg.reg.int")) == "hmac-md5"
+    assert ours.algorithm_name(name_from_text("hmac-sha256-128")) == "hmac-sha256-128"
+    assert len(ours.algorithm_name(b"\x3f" + bytes(63) + b"\x00")) == TSIG_ALGORITHM_CHARS
 
 
 def test_a_key_never_shows_its_secret():

@@ -18,6 +18,10 @@ from loopback import eventually, exchange, in_process
 
 QUERY = query_for()
 OF_A_WHOLE_NODE = "aspen.node aspen.http aspen.raft aspen.net"
+HEAVY = {
+    "aspen.dns.server.worker": "dns dnslib",
+    "aspen.logs, aspen.services.groundwork": f"aiohttp aioquic rich pydantic {OF_A_WHOLE_NODE}",
+}
 
 
 def client_of(port):
@@ -186,13 +190,7 @@ def test_a_worker_that_still_imports_ends_with_its_parent(tmp_path):
         parent.communicate(timeout=SECONDS)  # until the worker, too, has closed its output
 
 
-@pytest.mark.parametrize(
-    ("modules", "heavy"),
-    [
-        ("aspen.dns.server.worker", "dns dnslib"),
-        ("aspen.logs, aspen.services.groundwork", f"aiohttp aioquic rich pydantic {OF_A_WHOLE_NODE}"),
-    ],
-)
+@pytest.mark.parametrize(("modules", "heavy"), HEAVY.items())
 def test_what_answers_first_starts_without_heavy_modules(modules, heavy):
     script = f"import sys, {modules}; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", script], text=True).split()

@@ -5,7 +5,6 @@ import asyncio
 import contextlib
 import shutil
 import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -22,6 +21,7 @@ from knot_peer import KNOTD, knot_serving, process
 from loopback import serving
 from packets import Z32
 from ports import free_port
+from processes import wait_until
 
 UNBOUND = shutil.which("unbound", path="/usr/sbin:/usr/bin:/usr/local/sbin")
 ZONE = f"""
@@ -35,24 +35,16 @@ big TXT {" ".join(f'"{mark}{"x" * 240}"' for mark in "abcdefgh")}
 sub NS ns1
 """
 PACKET = '_iroh 30 TXT "relay=https://relay.example./"\n_http._tcp 30 SRV 0 0 80 _iroh.KEY.'
-ORIGIN = "keys.ours.test."
-# What to ask, the response code, and how many RRsets the whole answer has.
-QUESTIONS = [
-    ("a.ours.test.", "A", dns.rcode.NOERROR, 1),
-    ("a.ours.test.", "AAAA", dns.rcode.NOERROR, 0),
-    ("nope.ours.test.", "A", dns.rcode.NXDOMAIN, 0),
-    ("q.w.ours.test.", "TXT", dns.rcode.NOERROR, 1),
-    ("w.ours.test.", "TXT", dns.rcode.NOERROR, 0),
-    ("www.ours.test.", "TXT", dns.rcode.NOERROR, 2),
-    ("h.old.ours.test.", "A", dns.rcode.NOERROR, 3),
-    ("big.ours.test.", "TXT", dns.rcode.NOERROR, 1),
-    ("b.sub.ours.test.", "A", dns.rcode.NOERROR, 1),
-    ("to-key.ours.test.", "TXT", dns.rcode.NOERROR, 2),
-    (f"_iroh.{Z32}.{ORIGIN}", "TXT", dns.rcode.NOERROR, 1),
-    (f"_http._tcp.{Z32}.{ORIGIN}", "SRV", dns.rcode.NOERROR, 1),
-    (f"nope.{Z32}.{ORIGIN}", "TXT", dns.rcode.NXDOMAIN, 0),
-    (ORIGIN, "SOA", dns.rcode.NOERROR, 1),
-]
+ORIGIN, STARTED = "keys.ours.test.", "start of service"
+UNDER_THE_ORIGIN = [f"_iroh.{Z32}.keys TXT", f"_http._tcp.{Z32}.keys SRV", "keys SOA"]
+# What to ask below the zone, by the response code and how many RRsets the whole answer has
+QUESTIONS = {
+    (dns.rcode.NOERROR, 0): ["a AAAA", "w TXT"],
+    (dns.rcode.NOERROR, 1): ["a A", "q.w TXT", "big TXT", "b.sub A", *UNDER_THE_ORIGIN],
+    (dns.rcode.NOERROR, 2): ["www TXT", "to-key TXT"],
+    (dns.rcode.NOERROR, 3): ["h.old A"],
+    (dns.rcode.NXDOMAIN, 0): ["nope A", f"nope.{Z32}.keys TXT"],
+}
 
 SERVER = """server:
   interface: 127.0.0.1@{port}
@@ -99,44 +91,32 @@ def unbound(folder: Path, *lines: str) -> Iterator[int]:
 
 def serves(running: subprocess.Popen[bytes], log: Path) -> bool:
     """Wait until it does; False if it ends before, as without its port."""
-    deadline = time.monotonic() + 30
-    while running.poll() is None and time.monotonic() < deadline:
-        if log.exists() and "start of service" in log.read_text():
-            return True
-        time.sleep(0.02)
-    return False
+    wait_until(lambda: running.poll() is not None or (log.exists() and STARTED in log.read_text()), STARTED)
+    return running.poll() is None
 
 
 async def ask(port: int, name: str, rrtype: str, **options: Any) -> dns.message.Message:
     """Ask until there is somebody to answer."""
     query = dns.message.make_query(name, rrtype, **options)
-    deadline = asyncio.get_running_loop().time() + 30
-    while True:
-        try:
-            reply, _ = await dns.asyncquery.udp_with_fallback(query, "127.0.0.1", timeout=1, port=port)
-            return reply
-        except (dns.exception.Timeout, OSError):
-            assert asyncio.get_running_loop().time() < deadline
+    async with asyncio.timeout(30):
+        while True:
+            with contextlib.suppress(dns.exception.Timeout, OSError):
+                return (await dns.asyncquery.udp_with_fallback(query, "127.0.0.1", timeout=1, port=port))[0]
             await asyncio.sleep(0.02)
 
 
 async def ask_everything(port: int, *, authenticated: bool = False) -> None:
-    for name, rrtype, rcode, rrsets in QUESTIONS:
-        reply = await ask(port, name, rrtype, want_dnssec=authenticated)
-        assert (reply.rcode(), len(reply.answer)) == (rcode, rrsets), (name, rrtype, reply.to_text())
-        assert reply.flags & dns.flags.RA
-        assert not reply.flags & dns.flags.AD
+    for expected, questions in QUESTIONS.items():
+        for name, rrtype in map(str.split, questions):
+            reply = await ask(port, f"{name}.ours.test.", rrtype, want_dnssec=authenticated)
+            assert (reply.rcode(), len(reply.answer)) == expected, (name, rrtype, reply.to_text())
+            assert reply.flags & (dns.flags.RA | dns.flags.AD) == dns.flags.RA
 
 
 @pytest.mark.parametrize("kind", ["stub", "forward"])
 async def test_a_resolver_gets_every_answer(ours, tmp_path, kind):
-    lines = [
-        '  module-config: "iterator"',
-        f"{kind}-zone:",
-        '  name: "test."',
-        f"  {kind}-addr: 127.0.0.1@{ours}",
-    ]
-    with unbound(tmp_path, *lines) as port:
+    zone = f'{kind}-zone:\n  name: "test."\n  {kind}-addr: 127.0.0.1@{ours}'
+    with unbound(tmp_path, '  module-config: "iterator"', zone) as port:
         await ask_everything(port)
 
 

@@ -5,16 +5,15 @@ import itertools
 import random
 import struct
 import time
+from functools import partial
 from typing import Any
 from unittest.mock import AsyncMock
 
-import dns.flags
 import dns.message
 import dns.name
 import dns.opcode
 import dns.rcode
 import dns.rdata
-import dns.rdatatype
 import dns.tsig
 import dns.update
 import pytest
@@ -24,7 +23,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from loopback import eventually, framed, receive
 from scripted_primary import KEY, ZONE
-from zone_node import KEYRING, ZoneNode, op, zone_node
+from zone_node import KEYRING, ZoneNode, op
 
 from aspen.dns.wire.message import validate_message
 from aspen.dns.wire.name import name_from_text
@@ -38,20 +37,15 @@ WWW = name_from_text("www.zone.example.")
 A = dns.rdata.from_text("IN", "A", "192.0.2.1").to_wire()
 IN, NONE, ANY = 1, 254, 255
 PORTS = itertools.count(2)
+message = partial(dns.update.UpdateMessage, ZONE)
 
 
 @pytest.fixture
-async def node(tmp_path):
+async def node(node):
     """Its updates succeed, and change nothing."""
-    async with zone_node(tmp_path) as node:
-        await node.add_key()
-        await node.load()
-        node.instead = AsyncMock(return_value=c.ZoneResult(c.ZoneStatus.DONE, 2))
-        yield node
-
-
-def message(**options: Any) -> dns.update.UpdateMessage:
-    return dns.update.UpdateMessage(ZONE, **options)
+    await node.load()
+    node.instead = AsyncMock(return_value=c.ZoneResult(c.ZoneStatus.DONE, 2))
+    return node
 
 
 async def rcode_of(node: ZoneNode, wire: bytes) -> int | None:
@@ -101,9 +95,7 @@ LABELS = st.text("abcXYZ019", min_size=1, max_size=12) | st.just("@")
 
 
 @given(st.lists(st.tuples(st.sampled_from(KINDS), LABELS, st.sampled_from(RDATAS)), max_size=30))
-@example(
-    [(kind, label, text) for kind in KINDS for label, text in zip(("w", "W", "@"), RDATAS, strict=False)]
-)
+@example([(kind, *each) for kind in KINDS for each in zip(("w", "W", "@"), RDATAS, strict=False)])
 def is_read_as_meant(node, steps):
     update, changes, wanted, valued = message(), [], [], {}
     for kind, label, text in steps:
@@ -195,9 +187,7 @@ SIGNED = "NSEC3PARAM is of a signed zone, and Aspen makes its own. Import the zo
         ("www.", 61, b"", FORMERR, "rdata", "OPENPGPKEY"),
     ],
 )
-async def test_a_record_that_may_not_be_added_is_named_and_may_be_deleted(
-    node, owner, rrtype, rdata, rcode, rule, told
-):
+async def test_what_may_not_be_added_is_named_and_can_go(node, owner, rrtype, rdata, rcode, rule, told):
     commands, owner = node.commands, owner + ZONE
     update, deletion, data = adding(), message(), dns.rdata.GenericRdata(IN, rrtype, rdata)
     update.add(owner, 300, data)
@@ -368,9 +358,7 @@ def mutated(rng: random.Random, message: bytes) -> bytes:
     return bytes(octets)
 
 
-async def test_mutated_messages_are_answered_rightly_but_an_answer_or_half_a_header_not_at_all(
-    turn_clock, node
-):
+async def test_mutated_messages_are_answered_rightly_but_an_answer_or_half_a_header_is_not(turn_clock, node):
     turn_clock(2_000_000_000 - time.time(), timers=False)
     rng, messages, commands = random.Random(20_260), corpus(2_000_000_000), node.commands
     for _ in range(6_000):

@@ -42,12 +42,10 @@ def test_rdata_is_sorted_and_unique_by_its_canonical_form_rfc4034_6_3():
 
 
 def test_what_is_no_zone_is_refused():
-    with pytest.raises(DnsWireError):
-        zone_of("example.", [])
-    with pytest.raises(DnsWireError):
-        zone("example.", "notexample.")
-    with pytest.raises(DnsWireError):
-        zone("example.", "example.", rdatas=[b"\x01"])
+    soa = wire("example."), 6, 60, bytes(22)
+    for records in ([], [soa, (wire("notexample."), 1, 60, bytes(4))], [soa, (soa[0], 1, 60, b"\x01")]):
+        with pytest.raises(DnsWireError):
+            zone_of("example.", records)
 
 
 async def test_generated_zones_answer_alike_in_memory_and_in_a_node(tmp_path):

@@ -82,31 +82,21 @@ def test_records_and_aliases_are_answered_whole(zones):
 
 def test_rfc2308_2_no_such_name_and_no_such_type_are_told_apart(zones):
     """After aliases, the end of the chain decides (RFC 6604 §3)."""
-    for question, expected in {
-        "a.example. AAAA": ("NOERROR", 0, 1),
-        "a.example. RRSIG": ("NOERROR", 0, 1),
-        "example. TYPE65280": ("NOERROR", 0, 1),
-        "ent.example. A": ("NOERROR", 0, 1),
-        "b.ent.example. TXT": ("NOERROR", 0, 1),
-        "x.ent.example. TXT": ("NXDOMAIN", 0, 1),
-        "nope.example. A": ("NXDOMAIN", 0, 1),
-        "a.b.c.d.example. ANY": ("NXDOMAIN", 0, 1),
-        "far.example. A": ("NOERROR", 1, 0),  # not held here: the resolver goes on
-        "gone.example. A": ("NXDOMAIN", 1, 1),
-        "to-zone.example. A": ("NXDOMAIN", 2, 1),
-        "loop.example. A": ("NOERROR", 2, 0),
-        "old.example. TXT": ("NOERROR", 1, 0),
-        "old.example. A": ("NOERROR", 0, 1),
-        "x.w.old.example. A": ("NOERROR", 3, 0),
-        "a.old.example. CNAME": ("NOERROR", 2, 0),
-        "nope.old.example. A": ("NXDOMAIN", 2, 1),
-        "sub.example. DS": ("NOERROR", 1, 0),  # RFC 4035 §3.1.4.1: the parent answers
-        "deep.example. DS": ("NXDOMAIN", 0, 1),  # also where it doesn't delegate
-        "example. DS": ("NOERROR", 0, 1),
-    }.items():
-        reply = zones.ask(*question.split())
-        assert (outline(reply), reply.flags & AA) == (expected, AA), question
-        assert lines(reply.authority) in ([], [SOA]), question
+    for expected, *questions in (
+        (("NOERROR", 0, 1), "a. AAAA", "a. RRSIG", " TYPE65280", "ent. A", "b.ent. TXT", "old. A", " DS"),
+        (("NXDOMAIN", 0, 1), "x.ent. TXT", "nope. A", "a.b.c.d. ANY"),
+        (("NOERROR", 1, 0), "old. TXT", "far. A"),  # what is not held here, the resolver goes on to
+        (("NXDOMAIN", 1, 1), "gone. A"),
+        (("NXDOMAIN", 2, 1), "to-zone. A", "nope.old. A"),
+        (("NOERROR", 2, 0), "loop. A", "a.old. CNAME"),
+        (("NOERROR", 3, 0), "x.w.old. A"),
+        (("NOERROR", 1, 0), "sub. DS"),  # RFC 4035 §3.1.4.1: the parent answers
+        (("NXDOMAIN", 0, 1), "deep. DS"),  # also where it doesn't delegate
+    ):
+        for below, rrtype in (question.split(" ") for question in questions):
+            reply = zones.ask(f"{below}example.", rrtype)
+            assert (outline(reply), reply.flags & AA) == (expected, AA), (below, rrtype)
+            assert lines(reply.authority) in ([], [SOA]), (below, rrtype)
 
 
 def test_the_soa_of_a_negative_answer(zones):
@@ -131,12 +121,9 @@ def test_4_3_2_3b_a_cut_is_answered_with_a_referral(zones):
         assert sorted(lines(reply.additional)) == [*MAIL, "ns.sub.example. 300 IN A 192.0.2.54"]
     reply = zones.ask("to-sub.example.", "A")  # the alias is ours, so AA stays
     assert (len(reply.answer), lines(reply.authority), reply.flags & AA) == (1, referral, AA)
-
-
-@pytest.mark.parametrize("question", ["cut.example. A", "cut.example. DNAME", "x.cut.example. A"])
-def test_a_cut_hides_a_dname_beside_it_as_in_bind(zones, question):
-    reply = zones.ask(*question.split())
-    assert (reply.answer, lines(reply.authority)) == ([], ["cut.example. 300 IN NS ns.elsewhere.test."])
+    for name, rrtype in (("cut", "A"), ("cut", "DNAME"), ("x.cut", "A")):  # it hides a DNAME, as in BIND
+        reply = zones.ask(f"{name}.example.", rrtype)
+        assert (reply.answer, lines(reply.authority)) == ([], ["cut.example. 300 IN NS ns.elsewhere.test."])
 
 
 def test_rfc9471_3_1_glue_comes_whole_or_under_tc():
@@ -146,16 +133,13 @@ def test_rfc9471_3_1_glue_comes_whole_or_under_tc():
     assert (whole.flags & TC, len(whole.additional)) == (0, 12)
 
 
-def test_rfc2181_9_additional_records_are_dropped_without_tc():
+def test_rfc2181_9_additional_records_are_dropped_without_tc_and_whole_rrsets_of_an_answer_with_it():
     host = "@ MX {0} {0:m>21}\n{0:m>21} A 192.0.2.{0}\n{0:m>21} AAAA 2001:db8::{0}"
     served = example("\n".join(map(host.format, range(8))))
     small = served.ask("example.", "MX")
     assert (small.flags & TC, len(small.answer[0])) == (0, 8)
     assert 0 < len(small.additional) < 16
     assert len(served.ask("example.", "MX", tcp=True).additional) == 16
-
-
-def test_rfc2181_9_an_answer_that_does_not_fit_is_under_tc_in_whole_rrsets():
     served = example("al CNAME @" + long_texts("@", 5))
     reply = served.ask("al.example.")
     assert (reply.flags & TC, [rrset.rdtype for rrset in reply.answer]) == (TC, [5])
@@ -176,19 +160,16 @@ def test_4_3_2_6_hosts_that_an_answer_names_come_with_their_addresses(zones):
     assert len(minimal.ask("x.sub.example.", "A").additional) == 1, "what a referral can't do without"
 
 
-def test_long_chains_and_a_dname_below_itself_end(zones):
+def test_long_chains_end_and_so_does_a_dname_below_itself_or_rfc6672_2_2_with_too_long_a_name(zones):
     chain = example("\n".join(f"c{i} CNAME c{i + 1}" for i in range(30)))
     assert outline(chain.ask("c0.example.", "A")) == ("NOERROR", 8, 0)
     assert outline(zones.ask("x.up.example.", "A", tcp=True))[:2] == ("NOERROR", 9)
     assert zones.ask_wire(query_for("x.up.example."), tcp=True)[6:8] == b"\x00\x09", "the DNAME is said once"
-
-
-def test_rfc6672_2_2_a_name_that_grows_too_long_is_yxdomain():
     reply = example(f"d DNAME {'z' * 40}").ask(f"{'x' * 60}." * 3 + f"{'y' * 50}.d.example.", "A")
     assert (outline(reply)[0], [rrset.rdtype for rrset in reply.answer]) == ("YXDOMAIN", [39])
 
 
-def test_rfc4592_2_2_1_its_example_of_wildcards():
+def test_rfc4592_2_2_1_its_example_of_wildcards_and_3_3_3_an_alias_at_one():
     served = example(
         '* TXT "this is a wildcard"\n* MX 10 host1\nsub.* TXT "this is not a wildcard"\nhost1 A 192.0.2.1\n'
         "_ssh._tcp.host1 SRV 0 0 22 host1\n_ssh._tcp.host2 SRV 0 0 22 host2\n"
@@ -209,9 +190,6 @@ def test_rfc4592_2_2_1_its_example_of_wildcards():
     ):
         reply = served.ask(f"{name}.example.", rrtype)
         assert (outline(reply), reply.authority[0].name.to_text()) == ((rcode, 0, 1), authority), name
-
-
-def test_rfc4592_3_3_3_an_alias_at_a_wildcard():
     served = example("* CNAME a.b\na.b A 192.0.2.1\nx.b TXT x")
     expected = ["q.r.example. 300 IN CNAME a.b.example.", "a.b.example. 300 IN A 192.0.2.1"]
     assert lines(served.ask("q.r.example.", "A").answer) == expected

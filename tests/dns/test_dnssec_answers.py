@@ -16,7 +16,8 @@ import dns.zone
 import pytest
 from answerer import TRANSPORTS, query_of, unsigned
 from knot_peer import KNOTD, knot_serving, sections_of
-from signed_world import APEX, DAY_S, ZONE, SignedWorld, found, lower_limit, master_file, refused, run
+from real_node import set_limit
+from signed_world import APEX, DAY_S, ZONE, SignedWorld, found, master_file, refused, run
 from signed_world import world as world
 from validators import delv, outline, resolved, strict_unbound, stub
 
@@ -177,12 +178,8 @@ def test_signatures_can_be_asked_for(world, dnskey):
         assert {each.covers.name: each.ttl for each in found} == {"A": 300, "TXT": 300, "NSEC": 3}
 
 
-def test_an_additional_address_from_a_wildcard_has_its_signature(world, dnskey):
-    validate(*world.server().ask(name_of("mail"), "MX").additional, ZONE, dnskey)
-
-
-async def test_an_alias_into_another_signed_zone(world, dnskey):
-    """Each record is signed by its own zone's key, not by that of the alias."""
+async def test_an_additional_address_and_the_target_of_an_alias_are_signed_by_their_own_zones(world, dnskey):
+    validate(*world.server().ask(name_of("mail"), "MX").additional, ZONE, dnskey)  # from a wildcard
     other = await world.signed("q A 192.0.2.7", zone="other.test")
     alias, its_rrsig, address, rrsig = world.server().ask(name_of("far"), "A").answer
     validate(alias, its_rrsig, ZONE, dnskey)
@@ -277,11 +274,9 @@ async def test_a_zone_that_knot_signed(world, tmp_path):
     (tmp_path / "zone").write_text(text_of())
     for folder in ("db", "out"):
         (tmp_path / folder).mkdir()
-    (tmp_path / "conf").write_text(
-        f"database:\n  storage: {tmp_path}/db\n"
-        "policy:\n  - id: ours\n    nsec3: on\n    nsec3-iterations: 0\n"
-        f"zone:\n  - domain: {ZONE}\n    file: {tmp_path}/zone\n    dnssec-policy: ours\n"
-    )
+    policy = "policy:\n  - id: ours\n    nsec3: on\n    nsec3-iterations: 0\n"
+    zone = f"zone:\n  - domain: {ZONE}\n    file: {tmp_path}/zone\n    dnssec-policy: ours\n"
+    (tmp_path / "conf").write_text(f"database:\n  storage: {tmp_path}/db\n{policy}{zone}")
     run(tmp_path, "kzonesign", "-c", "conf", "-o", "out", ZONE)
     (signed,) = (tmp_path / "out").iterdir()
     await bring(world, signed.read_text())
@@ -319,9 +314,8 @@ async def faults_of(world: SignedWorld, file: str) -> list[str]:
 @pytest.mark.parametrize("chain", ["NSEC", "NSEC3"])
 async def test_what_was_changed_after_signing(chain, world, bind):
     file = "".join(lines_of(bind().sign(chain)))
-    assert await faults_of(world, file.replace("192.0.2.1\n", "192.0.2.7\n")) == [
-        "a.example.com. A: its signature doesn't fit its data, or none of the zone's keys made it"
-    ]
+    unfit = "a.example.com. A: its signature doesn't fit its data, or none of the zone's keys made it"
+    assert await faults_of(world, file.replace("192.0.2.1\n", "192.0.2.7\n")) == [unfit]
     shown = await faults_of(world, file + "newer 300 A 192.0.2.1\n")
     assert "newer.example.com. A: its signature is missing" in shown
     assert f"newer.example.com. {chain}: it is missing" in shown
@@ -351,7 +345,7 @@ async def test_a_lost_record_is_noticed_if_dnssec_verify_notices_it(chain, world
 
 async def test_files_that_aren_t_signed_zones_now(world, bind, monkeypatch):
     assert "it has no DNSKEY" in (await faults_of(world, text_of()))[0]
-    lower_limit(monkeypatch, "DNSSEC_ITERATIONS", 4)
+    set_limit(monkeypatch, "DNSSEC_ITERATIONS", 4)
     many = bind().sign("salt and iterations")
     assert "NSEC3PARAM: names are hashed by SHA-1, at most" in (await faults_of(world, many))[0]
     for days, reason in ((-1, "isn't valid yet"), (32, "has expired")):

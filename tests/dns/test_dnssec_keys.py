@@ -31,14 +31,6 @@ PUBLIC = "GojIhhXUN/u4v54ZQqGSnyhWJwaubCvTmeexv7bR6edbkrSqQpF64cYbcB7wNcP+e+MAnL
 SIGNATURE = "qx6wLYqmh+l9oCKTN6qIc+bw6ya+KJ8oMz0YP107epXAyGmt+3SNruPFKG7tZoLBLlUzGGus7ZwmwWep666VCw=="
 
 
-def test_the_key_of_rfc_6605():
-    key = ZoneKey(StoredKey(SECRET))
-    assert key.dnskey == bytes((1, 1, 3, 13)) + base64.b64decode(PUBLIC)
-    assert key.tag == 55648
-    digest = "b4c8c1fe2e7477127b27115656ad6256f424625bf5c1e2770ce6d6e37df61d17"
-    assert ds_of(name_from_text("example.net"), key.dnskey).hex() == f"{55648:04x}0d02{digest}"
-
-
 def test_files_of_private_keys():
     def pem(octets: bytes) -> str:
         body = base64.b64encode(octets).decode()
@@ -81,15 +73,19 @@ def test_keys_that_can_not_sign():
             with_roles(several)
 
 
-def test_what_rfc_6605_signed():
+def test_the_key_of_rfc_6605_and_what_it_signed():
+    key, zone = ZoneKey(StoredKey(SECRET)), name_from_text("example.net")
+    assert key.dnskey == bytes((1, 1, 3, 13)) + base64.b64decode(PUBLIC)
+    assert key.tag == 55648
+    digest = "b4c8c1fe2e7477127b27115656ad6256f424625bf5c1e2770ce6d6e37df61d17"
+    assert ds_of(zone, key.dnskey).hex() == f"{55648:04x}0d02{digest}"
     owner, address = name_from_text("www.example.net"), RRset(3600, (bytes((192, 0, 2, 1)),))
-    zone = name_from_text("example.net")
     fields = rrsig_fields(owner, A, 3600, 13, 55648, zone, (1_281_607_479, 1_284_026_679))
     public = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), b"\x04" + base64.b64decode(PUBLIC))
     r, s = divmod(int.from_bytes(base64.b64decode(SIGNATURE)), 2**256)
     data = records.signed_data(fields, owner, A, address)
     public.verify(encode_dss_signature(r, s), data, ec.ECDSA(hashes.SHA256()))
-    assert ZoneKey(StoredKey(SECRET)).sign(data) == ZoneKey(StoredKey(SECRET)).sign(data)  # RFC 6979
+    assert key.sign(data) == ZoneKey(StoredKey(SECRET)).sign(data)  # RFC 6979
 
 
 def test_what_rfc_8080_signed():
@@ -99,9 +95,8 @@ def test_what_rfc_8080_signed():
     assert key.tag == 3613
     mx = RRset(3600, (b"\x00\x0a" + b"\x04mail" + APEX,))
     fields = rrsig_fields(APEX, 15, 3600, 15, 3613, APEX, (1_438_207_200, 1_440_021_600))
-    assert key.sign(records.signed_data(fields, APEX, 15, mx)) == base64.b64decode(
-        "oL9krJun7xfBOIWcGHi7mag5/hdZrKWw15jPGrHpjQeRAvTdszaPD+QLs3fx8A4M3e23mRZ9VrbpMngwcrqNAg=="
-    )
+    signature = "oL9krJun7xfBOIWcGHi7mag5/hdZrKWw15jPGrHpjQeRAvTdszaPD+QLs3fx8A4M3e23mRZ9VrbpMngwcrqNAg=="
+    assert key.sign(records.signed_data(fields, APEX, 15, mx)) == base64.b64decode(signature)
 
 
 def test_fields_of_a_signature():

@@ -1,8 +1,8 @@
 """Origins that are signed while answering (RFC 9824): section by section, and as validators see them."""
 
 import asyncio
-import itertools
 import time
+from itertools import product
 
 import dns.dnssec
 import dns.flags
@@ -102,12 +102,9 @@ IN_A_ZONE = {
     "no DS": ("sub", "DS", "/SOA RRSIG NSEC RRSIG", "NS RRSIG NSEC"),
     "a signed delegation": ("q.safe", "A", "/NS DS RRSIG", ""),
     "a DS": ("safe", "DS", "DS RRSIG/", ""),
-    "the key": ("@", "DNSKEY", "DNSKEY RRSIG/", ""),
-    "what asks the parent for a DS": ("@", "CDS", "CDS RRSIG/", ""),
-    "a packet's record": (f"_iroh.{Z32}", "TXT", "TXT RRSIG/", ""),
-    "a missing key": (OTHER, "TXT", "/SOA RRSIG NSEC RRSIG", "RRSIG NSEC NXNAME"),
-    "a key of the store": ("port.web.kv", "TXT", "TXT RRSIG/", ""),
 }
+ALIKE = "the key", "what asks the parent for a DS", "a packet's record", "a missing key", "a key of the store"
+IN_A_ZONE |= {kind: QUESTIONS[kind] for kind in ALIKE}
 
 # For validators
 RESOLVED = [each[:3] for each in QUESTIONS.values() if each[1] not in ("NSEC", "RRSIG", "DS")]
@@ -168,17 +165,14 @@ def test_rfc9824_3_sections(authored, case):
         validate(reply)
 
 
-def test_rfc9824_5_1_the_response_code_for_those_who_want_it():
+def test_rfc9824_5_1_the_response_code_is_for_those_who_want_it_and_3_5_nxname_is_no_question():
     server, compact = origin(), dns.flags.DO | 0x4000
     for name, rcode in ((OTHER, dns.rcode.NXDOMAIN), (Z32, dns.rcode.NOERROR)):
         reply = ask(server, name, ednsflags=compact)
         assert (reply.rcode(), reply.ednsflags & 0xFFFF) == (rcode, compact)
         validate(reply)
     assert not ask(server, OTHER).ednsflags & 0x4000
-
-
-def test_rfc9824_3_5_nxname_is_no_question():
-    for name, by in itertools.product((Z32, "www"), TRANSPORTS):
+    for name, by in product((Z32, "www"), TRANSPORTS):
         reply = ask(origin(), name, "TYPE128", by)
         assert (reply.rcode(), [each.code for each in reply.options]) == (dns.rcode.FORMERR, [30])
 
@@ -192,9 +186,7 @@ def test_what_may_be_published_soon_is_denied_for_three_seconds():
 
 def test_answers_without_do_are_those_of_an_unsigned_origin():
     signed, unsigned = origin(), origin(signed=False)
-    for (name, rrtype, sections, _), edns, by in itertools.product(
-        QUESTIONS.values(), (None, 0), ("UDP", "TCP")
-    ):
+    for (name, rrtype, sections, _), edns, by in product(QUESTIONS.values(), (None, 0), ("UDP", "TCP")):
         if rrtype not in ("DNSKEY", "CDS") and not (name.endswith("kv") and sections[0] == "/"):
             query = query_of(name_of(name), rrtype, want_dnssec=False, use_edns=edns)
             assert signed.octets(query, by) == unsigned.octets(query, by)
@@ -233,15 +225,12 @@ def test_every_node_sends_the_same_signatures_all_day():
     assert 2 <= changes <= 4  # the SOA and the NSEC, each at its own time of day
 
 
-def test_signatures_are_made_once_in_whatever_letters():
+def test_signatures_are_made_once_in_whatever_letters_and_a_bounded_cache_keeps_those_in_use():
     server = origin()
     for case in 2 * (str.lower, str.upper, str.title):
         server.ask(case(name_of(f"_iroh.{Z32}")), "TXT")
         ask(server, f"mail.{Z32}".upper(), "MX")
     assert server.signatures() == (2, 0)
-
-
-def test_the_cache_is_bounded_and_keeps_what_is_used():
     server = origin(cache=20)
     for number in range(100):
         ask(server, f"n{number}")
@@ -299,7 +288,7 @@ async def test_unbound_validates_every_answer_and_finds_new_keys(authored, tmp_p
     server = origin(authored, now_s=int(time.time()))
     async with server.serving() as port, asyncio.timeout(60):
         with strict_unbound(tmp_path, ORIGIN, ANCHORS, stub(ORIGIN, port)) as resolver:
-            for (name, rrtype, sections), case in itertools.product(RESOLVED, (str.lower, mixed_case)):
+            for (name, rrtype, sections), case in product(RESOLVED, (str.lower, mixed_case)):
                 rrsets = sum(each != "RRSIG" for each in sections.partition("/")[0].split())
                 assert await resolved(resolver, case(name_of(name)), rrtype) == ("NOERROR", True, rrsets)
             # Keys next to one that was denied: first another name was asked for, then the same.
@@ -314,30 +303,19 @@ async def test_unbound_validates_every_answer_and_finds_new_keys(authored, tmp_p
                 await asyncio.sleep(0.1)  # Unbound keeps the denial for its TTL
 
 
-LONG = ".".join(["y" * 61] * 3)
+LONG, B62, X55 = ".".join(["y" * 61] * 3), "b" * 62, "x" * 55
+SIBLINGS = {"a": "a\\000", "\\255" * 63 + ".a": "a\\000", "\\255" * 63: "@"}
+SIBLINGS |= {B62 + "b": B62 + "c", B62 + "\\@": B62 + "[", B62 + "\\255": "b" * 61 + "c"}  # full labels
+SIBLINGS |= {f"{x}.{LONG}": f"{x}\\000.{LONG}" for x in (X55, X55 + "x")}  # names that are almost full
+SIBLINGS |= {f"{X55}xx.{LONG}": f"{X55}xy.{LONG}"}
 
 
-@pytest.mark.parametrize(
-    ("name", "sibling"),
-    [
-        ("a", "a\\000"),
-        ("b" * 63, "b" * 62 + "c"),
-        ("b" * 62 + "\\@", "b" * 62 + "["),
-        ("b" * 62 + "\\255", "b" * 61 + "c"),
-        ("\\255" * 63 + ".a", "a\\000"),
-        ("\\255" * 63, "@"),
-        (f"{'x' * 55}.{LONG}", f"{'x' * 55}\\000.{LONG}"),
-        (f"{'x' * 56}.{LONG}", f"{'x' * 56}\\000.{LONG}"),
-        (f"{'x' * 57}.{LONG}", f"{'x' * 56}y.{LONG}"),
-    ],
-)
+@pytest.mark.parametrize(("name", "sibling"), SIBLINGS.items())
 def test_rfc4470_4_the_next_name(name, sibling):
     """It is the first below the name if there is room; after a delegation, the first that isn't below it."""
     server = OriginAnswerer(ORIGIN, NOW_S, f"{name} NS ns1", bytes(32))
     server.sign(RING)
     has_room = len(name_from_text(name_of(name))) < 254
-    for each, rrtype, following in (
-        (server, "DS", sibling),
-        (origin(), "A", f"\\000.{name}" if has_room else sibling),
-    ):
+    below = f"\\000.{name}" if has_room else sibling
+    for each, rrtype, following in ((server, "DS", sibling), (origin(), "A", below)):
         assert str(ask(each, name, rrtype).authority[2][0].next) == name_of(following)

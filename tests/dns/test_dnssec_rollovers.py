@@ -136,11 +136,8 @@ async def test_a_ds_that_gets_lost_is_noticed(world):
     assert DONE in await told()
     world.parent.servers["ns1.parent."] = set()
     assert DONE in await told()  # one server is late
-    another = bytes(4) + ds[4:]
-    for wrong, said in (
-        ([], "doesn't have it"),
-        ([another], "has that of another key instead: resolvers refuse"),
-    ):
+    refusing = "has that of another key instead: resolvers refuse"
+    for wrong, said in (([], "doesn't have it"), ([bytes(4) + ds[4:]], refusing)):
         world.parent.put(*wrong)
         assert f"(ns1.parent. {said}" in await told()
         assert world.waiting == 1

@@ -8,6 +8,7 @@ import dns.rrset
 import msgspec
 import pytest
 import signed_world
+from real_node import set_limit
 from signed_world import APEX, COOKIE, DAY_S, FILE_HEAD, PUBLISHED_S, SPREAD_S, ZONE, Copy, hosts, refused
 from signed_world import world as world
 
@@ -65,9 +66,8 @@ async def trusted(world) -> None:
 async def test_a_zone_is_signed_unsigned_and_signed_with_the_same_key(world):
     signals = "_signal CDS 0 0 0 00", "_signal CDNSKEY 0 3 0 AA=="  # of another zone (RFC 9615)
     cuts = "sub NS ns.sub", "sub A 192.0.2.9", "ns.sub A 192.0.2.2", "safe NS ns1", f"safe DS {DS_DATA}"
-    signed = await world.signed(
-        *signals, *cuts, "a.b.c TXT x", "*.w A 192.0.2.1", "@ 3600 NS NS.Example.NET."
-    )
+    others = "a.b.c TXT x", "*.w A 192.0.2.1", "@ 3600 NS NS.Example.NET."
+    signed = await world.signed(*signals, *cuts, *others)
     world.check()
     # RFC 4035 §2.2, §2.3: neither glue nor empty non-terminals are in the chain, delegations are not signed
     chain = {"": {NS, SOA, DNSKEY}, "_signal.": {CDS, CDNSKEY}, "a.b.c.": {TXT}, "ns1.": {A}}
@@ -323,7 +323,7 @@ async def test_signatures_renew_by_themselves_and_the_serial_moves(count, world)
 
 async def test_the_work_of_renewal_is_the_same_every_day(world, monkeypatch):
     """And a secondary that was away for three days receives only what has changed."""
-    signed_world.lower_limit(monkeypatch, "ZONE_CHANGES_BYTES", 4_096)  # enough without signatures
+    set_limit(monkeypatch, "ZONE_CHANGES_BYTES", 4_096)  # enough without signatures
     await world.signed()
     await world.bring_in(FILE_HEAD + "\n".join(hosts(600)))
     renewed, serials, before = [], [], set(world.served())
@@ -378,15 +378,11 @@ async def test_rfc6781_4_1_3_each_step_of_a_rollover_comes_at_its_moment(world):
     async def tags(after_s: int = 0) -> tuple[set[int], ...]:
         """Of the keys there are, of those that sign them, of those that sign everything else."""
         await world.renew(after_s)
-        signers = {
-            (fields.signing_tag(each), covered(each) in fields.KEY_TYPES) for each in world.published(RRSIG)
-        }
+        rrsigs = world.published(RRSIG)
+        signers = {(fields.signing_tag(each), covered(each) in fields.KEY_TYPES) for each in rrsigs}
         of_keys, of_data = ({tag for tag, is_key in signers if is_key is kind} for kind in (True, False))
-        return (
-            {int.from_bytes(signed_world.ds_for(key)[:2]) for key in world.published(DNSKEY)},
-            of_keys,
-            of_data,
-        )
+        published = {int.from_bytes(signed_world.ds_for(key)[:2]) for key in world.published(DNSKEY)}
+        return published, of_keys, of_data
 
     await trusted(world)
     status = await world.roll_over()

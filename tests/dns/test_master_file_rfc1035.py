@@ -9,10 +9,10 @@ from collections.abc import Iterable
 from itertools import chain
 from pathlib import Path
 
-import dns.rdatatype
 import dns.zone
 import pytest
 from dns_zones import raising, read_master_file
+from encrypted import needs
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -29,7 +29,7 @@ from aspen.limits import MASTER_ENTRY_BYTES
 ORIGIN = name_from_text("example.com.")
 PUBLIC = Path(__file__).parents[3] / "shared" / "zonefiles"
 HEAD = "$TTL 60\n@ SOA ns1 host 1 3600 900 86400 300\n@ NS ns1\nns1 A 192.0.2.53\n"
-needs_judge = pytest.mark.skipif(not shutil.which("named-compilezone"), reason="needs named-compilezone")
+needs_judge = needs("named-compilezone")
 
 # The file of RFC 1035 §5.3, with its owner, parentheses, comments and relative names.
 RFC_FILE = r"""
@@ -128,10 +128,8 @@ def comparable(records: Iterable[ZoneRecord], origin: bytes = ORIGIN) -> set[str
 
 def loaded_by_bind_and_knot(text: str, folder: Path) -> set[bool]:
     (file := folder / "zone").write_text(text)
-    commands = [
-        ["named-checkzone", "-i", "local", "example.com", file],
-        ["kzonecheck", "-o", "example.com", file],
-    ]
+    bind, knot = ["named-checkzone", "-i", "local"], ["kzonecheck", "-o"]
+    commands = [[*each, "example.com", file] for each in (bind, knot)]
     return {not subprocess.run(each, timeout=30).returncode for each in commands if shutil.which(each[0])}
 
 
@@ -190,9 +188,8 @@ def test_a_record_without_ttl_has_that_of_the_directive_or_of_the_record_before_
 
 
 def test_times_have_units_as_bind_takes_them():
-    assert parse_ttl("1w2d3h4m5s") == 604_800 + 2 * 86_400 + 3 * 3_600 + 245
-    assert parse_ttl("90") == 90
-    assert parse_ttl("1H30M") == 5_400
+    times = {"1w2d3h4m5s": 604_800 + 2 * 86_400 + 3 * 3_600 + 245, "90": 90, "1H30M": 5_400}
+    assert {text: parse_ttl(text) for text in times} == times
     for bad in ("", "1h30", "h", "1x", "-1", "1.5h", "٣"):
         with pytest.raises(InputError):
             parse_ttl(bad)

@@ -5,6 +5,7 @@ from contextlib import ExitStack
 import dns.rcode
 import dns.rdata
 import pytest
+from dns_zones import wire
 from name_servers import NameServer
 from signed_world import Asker
 from signed_world import world as world
@@ -40,9 +41,8 @@ def rrset(rrtype: str, text: str) -> RRset:
 
 
 async def test_each_server_of_the_parent_is_asked(serve):
-    asker, _, ns1, _ = serve(
-        (RESOLVER, "test."), ({(ZONE, "DS"): [DS]}, "parent.test."), ({}, "parent.test.")
-    )
+    parent = "parent.test."
+    asker, _, ns1, _ = serve((RESOLVER, "test."), ({(ZONE, "DS"): [DS]}, parent), ({}, parent))
     lost, without = ("lost.parent.test.", None, "has no address"), ("ns2.parent.test.", None, "")
     assert await asker.ds() == [lost, ("ns1.parent.test.", rrset("DS", DS), ""), without]
     assert await asker.ds(ns1.address) == [(ns1.address, rrset("DS", DS), "")]
@@ -66,7 +66,7 @@ async def test_the_keys_that_a_zone_s_own_servers_have(serve):
     resolver, key = RESOLVER | {(ZONE, "NS"): ["NS2.parent.test."]}, "257 3 13 " + 88 * "A"
     asker, *_ = serve((resolver, "test."), ({(ZONE, "DNSKEY"): [key]}, ZONE), ({}, ZONE))
     expected = [("ns1.parent.test.", rrset("DNSKEY", key), ""), ("ns2.parent.test.", None, "")]
-    assert await asker.keys("ns1.parent.test.") == expected
+    assert await asker.keys([wire("ns1.parent.test.")]) == expected
 
 
 async def test_whether_a_secondary_has_a_version(serve):

@@ -34,9 +34,8 @@ ONLY_AT_THE_TOP = ("SOA", "MD", "MF")
 
 
 def run(command: str, *lines: str) -> subprocess.CompletedProcess[bytes]:
-    return subprocess.run(
-        command.split(), input="\n".join([*lines, ""]).encode(), capture_output=True, timeout=30
-    )
+    text = "\n".join([*lines, ""])
+    return subprocess.run(command.split(), input=text.encode(), capture_output=True, timeout=30)
 
 
 def judged(line: str) -> tuple[int, bytes] | None:
@@ -114,9 +113,8 @@ def test_what_bind_refuses_is_refused(line):
 
 def mutated(rrtype: int, rdata: bytes, chosen: random.Random) -> tuple[int, bytes]:
     at, octet = chosen.randint(0, len(rdata)), bytes((chosen.choice([0, 1, 2, 255, chosen.getrandbits(8)]),))
-    return rrtype, rdata[:at] + chosen.choice(
-        [b"", rdata[at + 1 :], octet + rdata[at:], octet + rdata[at + 1 :]]
-    )
+    rests = [b"", rdata[at + 1 :], octet + rdata[at:], octet + rdata[at + 1 :]]
+    return rrtype, rdata[:at] + chosen.choice(rests)
 
 
 @needs_judge
@@ -124,13 +122,10 @@ def test_octets_that_bind_refuses_are_refused():
     """BIND as a secondary would refuse the whole zone."""
     chosen, generated = random.Random(2), generate(4_000, seed=2)
     records = [mutated(*read(" ".join(each)), chosen) for each in generated if each[0] not in ONLY_AT_THE_TOP]
-    lines = [
-        f"r{at} TYPE{rrtype} \\# {len(rdata)} {rdata.hex()}" for at, (rrtype, rdata) in enumerate(records)
-    ]
+    lines = [f"r{at} TYPE{rrtype} \\# {len(data)} {data.hex()}" for at, (rrtype, data) in enumerate(records)]
     told = run("named-checkzone -i none -k ignore example /dev/stdin", *HEAD, *lines).stdout
-    refused = [
-        records[int(line) - len(HEAD) - 1] for line in re.findall(rb"dns_rdata_fromtext: \S+?:(\d+)", told)
-    ]
+    numbers = re.findall(rb"dns_rdata_fromtext: \S+?:(\d+)", told)
+    refused = [records[int(line) - len(HEAD) - 1] for line in numbers]
     assert len(refused) > 1_000
     assert [record for record in refused if not is_refused(check_rdata, *record)] == []
 
@@ -160,10 +155,8 @@ def test_any_word_in_a_record_is_read_or_refused():
 
 @needs_inputs
 def test_what_people_bring_has_the_right_octets_or_is_refused_if_its_type_does_not_allow_it():
-    good, bad = (
-        [line for line in (SHARED / name).read_text("utf-8").splitlines() if line and line[0] != "#"]
-        for name in ("record-types.txt", "malformed-records.txt")
-    )
+    texts = [(SHARED / name).read_text("utf-8") for name in ("record-types.txt", "malformed-records.txt")]
+    good, bad = ([line for line in text.splitlines() if line and line[0] != "#"] for text in texts)
     assert good
     for line, right in zip(good[::2], good[1::2], strict=True):
         assert read(line.split(" ", 1)[1]) == octets_in(right), line
@@ -214,11 +207,9 @@ def test_data_is_stored_as_it_was_meant(kind, data, stored):
 
 
 def test_what_would_be_cut_off_or_lose_a_backslash_is_refused():
+    rests = "; p=none", ' ; "p=none"', " p=none ; rua=mailto:x@a.test"
     for rrtype, data in (
-        *(
-            (TXT, f'"v=DMARC1"{rest}')
-            for rest in ("; p=none", ' ; "p=none"', " p=none ; rua=mailto:x@a.test")
-        ),
+        *((TXT, f'"v=DMARC1"{rest}') for rest in rests),
         *((CAA, data) for data in ("0 issue; ca.example", '0 issue "ca.example"; policy=ev')),
         (type_number("MX"), "10 mail ; the first"),
         (type_number("URI"), "10 1 https://x.example/;a"),
@@ -249,10 +240,8 @@ def test_strings_in_quotes_are_read_as_in_a_master_file(texts):
 
 
 def test_a_pkarr_record_is_read_likewise():
-    lines = [
-        "_dmarc 60 IN TXT v=DMARC1; p=none",
-        '_iroh TXT "relay=https://relay.example./" addr=192.0.2.1:1',
-    ]
+    dmarc = "_dmarc 60 IN TXT v=DMARC1; p=none"
+    lines = [dmarc, '_iroh TXT "relay=https://relay.example./" addr=192.0.2.1:1']
     shown = format_message(build_message(Identity.from_seed(bytes(32)).endpoint_id, lines))
     meant = ['"v=DMARC1; p=none"', '"relay=https://relay.example./" "addr=192.0.2.1:1"']
     assert [line.split("\t", 4)[4] for line in shown] == meant

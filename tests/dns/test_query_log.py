@@ -6,6 +6,8 @@ import json
 import os
 import socket
 import time
+from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 import structlog.testing
@@ -35,40 +37,37 @@ def log_lines(queries: QueryLog, count: int = 1, reply: bytes = PLAIN) -> None:
     queries.close()
 
 
-class Batch:
+def batch(answers: list[bytes]) -> SimpleNamespace:
     """Answered datagrams (`Datagrams`)."""
+    area, sizes = b"".join(each.ljust(SLOT_BYTES, b"\0") for each in answers), list(map(len, answers))
+    return SimpleNamespace(area=area, reply_sizes=sizes, client=lambda slot: bytes((10, 0, 0, slot)))
 
-    def __init__(self, answers: list[bytes]) -> None:
-        self.area = b"".join(each.ljust(SLOT_BYTES, b"\0") for each in answers)
-        self.reply_sizes = list(map(len, answers))
 
-    def client(self, slot: int) -> bytes:
-        return bytes((10, 0, 0, slot))
+@pytest.fixture
+def file(tmp_path):
+    return tmp_path / "queries"
 
 
 @pytest.fixture
 def pair():
-    node, worker = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
-    node.setblocking(False)
-    worker.setblocking(False)
+    node, worker = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     with node, worker:
         yield node, worker
 
 
 def received(node: socket.socket) -> list[tuple[bytes, int, bytes]]:
     found = []
-    while True:
-        try:
+    with suppress(BlockingIOError):
+        while True:
             found.append(read_sample(node.recv(1_000)))
-        except BlockingIOError:
-            return found
+    return found
 
 
 @pytest.mark.parametrize(("every", "taken"), [(1, 24), (5, 4), (24, 1), (25, 0)])
 def test_one_of_every_so_many_is_taken(pair, every, taken):
     sampler = QuerySampler(pair[1], every)
     for count in (3, 8, 1, 12):
-        sampler.take(Batch([PLAIN] * count), count)
+        sampler.take(batch([PLAIN] * count), count)
     samples = received(pair[0])
     assert len(samples) == taken
     for client, size, reply in samples:
@@ -80,35 +79,28 @@ def test_one_of_every_so_many_is_taken(pair, every, taken):
 def test_queries_without_an_answer_and_too_many_are_left_out(pair):
     sampler = QuerySampler(pair[1], 1)
     query = bytes(DNSRecord.question("example.com").pack())
-    sampler.take(Batch([query, answer("a.example.com")]), 2)
+    sampler.take(batch([query, answer("a.example.com")]), 2)
     assert len(received(pair[0])) == 1
     count = 0
     for _ in range(QUERY_SAMPLES_PER_S + 10):
-        sampler.take(Batch([PLAIN]), 1)
+        sampler.take(batch([PLAIN]), 1)
         count += len(received(pair[0]))
     assert count == QUERY_SAMPLES_PER_S - 1
     sampler.tick()
-    sampler.take(Batch([PLAIN]), 1)
+    sampler.take(batch([PLAIN]), 1)
     assert len(received(pair[0])) == 1
 
 
-async def test_a_line_has_what_operators_ask_for(tmp_path):
-    file = tmp_path / "queries"
+async def test_a_line_has_what_operators_ask_for(file):
     queries = QueryLog(file, 1, lambda name: ZONE if name.endswith(ZONE) else None)
     queries.answered("tcp", CLIENT, answer("WWW.example.com", "AAAA"))
     queries.answered("tls", b"", answer("other.test"))
     queries.close()
     first, second = map(json.loads, file.read_text().splitlines())
     assert first.pop("time").endswith("+00:00")
-    assert first == {
-        "client": "192.0.2.7",
-        "transport": "tcp",
-        "name": "WWW.example.com.",
-        "type": "AAAA",
-        "rcode": "NOERROR",
-        "bytes": len(answer("www.example.com")),
-        "zone": "example.com.",
-    }
+    asked = {"client": "192.0.2.7", "transport": "tcp", "name": "WWW.example.com.", "type": "AAAA"}
+    answered = {"rcode": "NOERROR", "bytes": len(answer("www.example.com")), "zone": "example.com."}
+    assert first == asked | answered
     assert (second["client"], second["zone"]) == ("", OTHER_ZONES)
     assert file.stat().st_mode & 0o077 == 0
     assert queries.zones == {"example.com.": 1, OTHER_ZONES: 1}
@@ -124,8 +116,7 @@ async def test_counts_are_estimates_and_zones_are_bounded():
     assert queries.zones[OTHER_ZONES] == 60
 
 
-async def test_lines_over_the_rate_or_without_a_file_are_counted(tmp_path, monkeypatch):
-    file = tmp_path / "queries"
+async def test_lines_over_the_rate_or_without_a_file_are_counted(file, monkeypatch):
     file.mkdir()
     queries = QueryLog(file, 1, lambda _: None)
     monkeypatch.setattr(time, "time", lambda: 1e9)
@@ -137,8 +128,7 @@ async def test_lines_over_the_rate_or_without_a_file_are_counted(tmp_path, monke
     assert json.loads(file.read_text())["omitted"] == QUERY_LOG_PER_S + 3
 
 
-async def test_a_full_disk_is_reported_once_and_all_lost_lines_are_counted(tmp_path):
-    file = tmp_path / "queries"
+async def test_a_full_disk_is_reported_once_and_all_lost_lines_are_counted(file):
     file.symlink_to("/dev/full")
     queries = QueryLog(file, 1, lambda _: None)
     with structlog.testing.capture_logs() as told:
@@ -150,13 +140,12 @@ async def test_a_full_disk_is_reported_once_and_all_lost_lines_are_counted(tmp_p
     assert json.loads(file.read_text())["omitted"] == 6
 
 
-async def test_a_pipe_that_nobody_reads_holds_up_nothing_and_lines_stay_whole_in_a_full_one(tmp_path):
-    pipe = tmp_path / "queries"
-    os.mkfifo(pipe)
-    queries = QueryLog(pipe, 1, lambda _: None)
+async def test_a_pipe_that_nobody_reads_holds_up_nothing_and_lines_stay_whole_in_a_full_one(file):
+    os.mkfifo(file)
+    queries = QueryLog(file, 1, lambda _: None)
     queries.answered("tcp", CLIENT, PLAIN)
     await asyncio.wait_for(asyncio.to_thread(queries.close), 30)
-    with os.fdopen(os.open(pipe, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as reader:
+    with os.fdopen(os.open(file, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as reader:
         log_lines(queries)
         assert json.loads(reader.read(1_000))["omitted"] == 1
         room = fcntl.fcntl(reader, fcntl.F_SETPIPE_SZ, 4_096)

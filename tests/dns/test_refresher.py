@@ -103,11 +103,8 @@ async def test_the_timers_of_the_soa_decide(server, member):
 
 async def test_health_names_a_zone_that_is_overdue_or_failing_or_expired(server, member):
     late_ms = 1_000 * (REFRESH_S + RETRY_S) + ZONE_REFRESH_LATE_MS
-    assert [bool(member.complaint(later_ms)) for later_ms in (0, late_ms, late_ms + 1)] == [
-        False,
-        False,
-        True,
-    ]
+    complains = [bool(member.complaint(later_ms)) for later_ms in (0, late_ms, late_ms + 1)]
+    assert complains == [False, False, True]
     await server.aclose()
     assert await member.asks_after(REFRESH_S)
     await member.fails("no server answers at")

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from scripted_primary import KEY, SOA, ZONE, answer_with, records_of, scripted
-from zone_node import HEAD, zone_node
+from zone_node import HEAD
 from zone_parts import take
 
 from aspen.api import RecordChange
@@ -19,14 +19,6 @@ from aspen.errors import ZoneError
 from aspen.limits import DNS_TRANSFER_SILENCE_MS, TSIG_UNSIGNED
 
 OTHER = KEY._replace(name=name_from_text("other.example."))
-
-
-@pytest.fixture
-async def node(tmp_path):
-    async with zone_node(tmp_path) as node:
-        await node.add_key()
-        node.at = "{}:{}".format(*node.address)
-        yield node
 
 
 def soa(serial: int) -> ZoneRecord:
@@ -186,12 +178,9 @@ async def test_a_transfer_is_whole_and_fits_together_or_fails(since, messages, r
         await take_messages(saying(*messages), since=since)
 
 
-async def test_what_comes_after_the_end_or_though_nothing_is_newer_isn_t_read():
+async def test_what_comes_after_the_end_or_though_nothing_is_newer_isn_t_read_and_garbage_can_t_be():
     assert len((await take_messages(saying("1A", "1", "A")))[1]) == 2
     assert (await take_messages(saying("1A", "1"), since=1))[0] == "SOA"
-
-
-async def test_garbage_is_no_transfer():
     for spoil in (
         lambda message: bytes([message[0] ^ 1]) + message[1:],
         lambda message: message[:2] + bytes([message[2] | 0x02]) + message[3:],

@@ -5,8 +5,9 @@ from base64 import b64encode
 
 import dns.update
 import pytest
+from real_node import set_limit
 from validators import resolved, strict_unbound, stub
-from zone_node import HEAD, OPEN, ZONE, op, set_limit, zone_node
+from zone_node import HEAD, OPEN, ZONE, op, zone_node
 
 from aspen.state.zones.commands import ZoneBy
 
@@ -85,11 +86,7 @@ KINDS = [
 
 @pytest.mark.parametrize("signed", [False, pytest.param(True, marks=pytest.mark.long)])
 async def test_each_kind_of_change_is_undone_and_so_is_its_undo(node, signed, tmp_path):
-    anchors = (
-        [f"DS {(await node.send('POST', f'{ZONE}/dnssec', {})).json['ds'].split(' DS ')[-1]}"]
-        if signed
-        else []
-    )
+    ds = (await node.send("POST", f"{ZONE}/dnssec", {})).json["ds"].split(" DS ")[-1] if signed else None
     await node.change(op("set", "@", "ALIAS", "ns1"))
     first = await content(node)
     for way, change in KINDS:
@@ -101,7 +98,7 @@ async def test_each_kind_of_change_is_undone_and_so_is_its_undo(node, signed, tm
             assert await content(node) == expected
             if signed and expected:
                 (folder := tmp_path / str(len(await log(node)))).mkdir()
-                with strict_unbound(folder, NAME, anchors, stub(NAME, node.address[1])) as resolver:
+                with strict_unbound(folder, NAME, [f"DS {ds}"], stub(NAME, node.address[1])) as resolver:
                     for name, rrtype in (*first, (f"h7.{NAME}", "A"), (f"nope.{NAME}", "A")):
                         if rrtype != "ALIAS":
                             _, is_secure, rrsets = await resolved(resolver, name, rrtype)
@@ -128,9 +125,8 @@ async def test_random_changes_and_undos_agree_with_a_model(node, signed):
     states, numbers, outcomes = [await content(node)], [1], set()
 
     def differing(at):
-        return {
-            key for key in {*states[at - 1], *states[at]} if states[at - 1].get(key) != states[at].get(key)
-        }
+        before, after = states[at - 1], states[at]
+        return {key for key in {*before, *after} if before.get(key) != after.get(key)}
 
     for _ in range(70):
         name, ttl, data, dice = rng.choice(names), rng.choice((60, 300)), str(rng.randrange(3)), rng.random()
@@ -143,10 +139,8 @@ async def test_random_changes_and_undos_agree_with_a_model(node, signed):
         else:
             at, since = rng.randrange(max(1, len(states) - 6), len(states)), dice > 0.93
             later = {key for each in range(at + 1, len(states)) for key in differing(each)}
-            keys, is_refused = (
-                differing(at) | (later if since else set()),
-                differing(at) & later and not since,
-            )
+            keys = differing(at) | (later if since else set())
+            is_refused = differing(at) & later and not since
             status = (await undo(node, number=numbers[at], since=since)).status
             assert status == (409 if is_refused else 200)
             expected = states[-1] | {key: states[at - 1].get(key) for key in keys if not is_refused}
@@ -161,14 +155,7 @@ async def test_random_changes_and_undos_agree_with_a_model(node, signed):
 async def test_a_change_that_comes_during_an_undo_is_kept_or_refuses_it(node):
     for text, name, status in (("", "late", 200), (MANY, "later", 200), (MANY, "h1", 409)):
         await bring(node, text)
-
-        async def interfering(command, name=name):
-            if isinstance(command, ZoneBy):
-                node.instead = None
-                await node.change(op("set", name, "A", "192.0.2.99", ttl=5))
-            return await node.propose(command)
-
-        node.instead = interfering
+        node.before_next(ZoneBy, op("set", name, "A", "192.0.2.99", ttl=5))
         assert (await undo(node)).status == status
         assert (await content(node))[f"{name}.{NAME}", "A"] == (5, "192.0.2.99")
 
@@ -187,9 +174,8 @@ async def test_what_cannot_be_undone_is_refused_with_the_reason(node):
     await node.change(op("delete", "mail"))
     await node.change(op("set", "mail", "TXT", "x"))
     await node.change(op("set", "mail", "TXT", "y"))
-    assert await refusal(serial=3) == (
-        f"changed_since: mail.{NAME} TXT was changed again in serial 4 by this machine"
-    )
+    again = f"mail.{NAME} TXT was changed again in serial 4 by this machine"
+    assert await refusal(serial=3) == f"changed_since: {again}"
     assert "rule_broken" in await refusal(serial=2)
     assert "the zone was changed again in serial 4" in await refusal(serial=1)
     assert "no_such_change" in await refusal(serial=9)
@@ -209,10 +195,8 @@ async def test_what_cannot_be_undone_is_refused_with_the_reason(node):
 async def test_the_log_has_pages_and_the_records_of_a_large_import(node):
     await bring(node, FIRST + MANY)
     await node.change(op("delete", "h1"))
-    assert [(each["serial"], each["kind"], each["complete"]) for each in await log(node, "before=3")] == [
-        (2, "imported", False),
-        (1, "created", False),
-    ]
+    page = [(each["serial"], each["kind"], each["complete"]) for each in await log(node, "before=3")]
+    assert page == [(2, "imported", False), (1, "created", False)]
     (entry,) = await log(node, "serial=2")
     assert (len(entry["added"]), entry["removed"], entry["complete"]) == (60, [], True)
     assert (await node.get("/v1/zones/other.example/history"))["error"] == "no_such_zone"

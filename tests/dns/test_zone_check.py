@@ -127,26 +127,20 @@ def changed(operation: str, line: str) -> list:
     return read_changes([RecordChange(operation, owner, rrtype, (data,), 300)], APEX, 300)
 
 
-@pytest.mark.parametrize(
-    ("line", "rule", "says"),
-    [
-        ("www RRSIG A 8 3 300 20300101000000 20200101000000 2642 x.test. oJB1W6WNGv+ldvQ3", "signed", None),
-        ("www NSEC a A", "signed", None),
-        ("www DNSKEY 256 3 5 AQPSKmynfzW4", "signed", None),
-        ("www NSEC3 1 0 0 - 2t7b4g4vsa5smi47k61mv5bv1a22bojr A", "signed", None),
-        ("www NSEC3PARAM 1 0 0 -", "signed", None),
-        (f"@ DS 1 8 2 {DIGEST}", "ds-at-apex", None),
-        ("* NS ns1", "ns-at-wildcard", None),
-        (r"www DS \# 24 ec450802" + "00" * 20, "rdata", None),
-        (r"www KEY \# 4 02000303", "rdata", None),
-        (r"www HTTPS \# 10 00010000010003056162", "rdata", None),
-        (r"www EUI48 \# 2 abcd", "rdata", ": no EUI48 data: its fields don't fit its length"),
-    ],
-)
+RRSIG = "RRSIG A 8 3 300 20300101000000 20200101000000 2642 x.test. oJB1W6WNGv+ldvQ3"
+NSEC3 = "NSEC3 1 0 0 - 2t7b4g4vsa5smi47k61mv5bv1a22bojr A"
+SIGNED = [RRSIG, "NSEC a A", "DNSKEY 256 3 5 AQPSKmynfzW4", NSEC3, "NSEC3PARAM 1 0 0 -"]
+NO_DATA = [r"DS \# 24 ec450802" + "00" * 20, r"KEY \# 4 02000303", r"HTTPS \# 10 00010000010003056162"]
+REFUSED = [(f"www {data}", "signed", "") for data in SIGNED] + [(f"www {x}", "rdata", "") for x in NO_DATA]
+REFUSED += [(f"@ DS 1 8 2 {DIGEST}", "ds-at-apex", ""), ("* NS ns1", "ns-at-wildcard", "")]
+REFUSED += [(r"www EUI48 \# 2 abcd", "rdata", ": no EUI48 data: its fields don't fit its length")]
+
+
+@pytest.mark.parametrize(("line", "rule", "says"), REFUSED)
 def test_what_would_be_applied_is_refused_where_it_comes_in(line, rule, says):
     check_record(record(line), APEX)  # as members of every version do
     (stored,) = (each for each in check(line)[0] if each and each.rule == rule)
-    assert stored.reason.endswith(says or "")
+    assert stored.reason.endswith(says)
     for operation in ("set", "add"):
         with pytest.raises(ZoneError.RuleBroken) as broken:
             changed(operation, line)

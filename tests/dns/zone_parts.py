@@ -91,8 +91,7 @@ class Follower(Leader):
 
     def __init__(self) -> None:
         super().__init__()
-        self.refuses: list[type] = []
-        """Commands that find no leader, once each."""
+        self.refuses: list[type] = []  # commands that find no leader, once each
         transfers = Mock(wraps=TransferClient({}, time.time))
         followed = FollowedZones(self, self.zones, transfers)
         self.follow = partial(followed.follow, by=Author("a test", Way.PYTHON))

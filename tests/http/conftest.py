@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from http_fakes import Line
+from relay_node import RelayNode, relays
 from served_node import Nodes, Served
 
 
@@ -13,11 +14,19 @@ from served_node import Nodes, Served
 async def nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Nodes]:
     async with AsyncExitStack() as stack:
         yield Nodes(tmp_path, stack, monkeypatch)
-        while Line.opened:
-            await Line.opened.pop().close()
+        await Line.close_all()
 
 
 @pytest.fixture
 async def node(nodes: Nodes) -> Served:
     """One with the usual settings and limits."""
     return await nodes.start()
+
+
+start = pytest.fixture(relays, name="start")
+
+
+@pytest.fixture
+async def client(start) -> RelayNode:
+    """Of a relay with the usual settings."""
+    return await start()

@@ -9,6 +9,7 @@ import socket
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any, ClassVar, NamedTuple
 
 
@@ -32,21 +33,24 @@ class Answer(NamedTuple):
         return self.status, problem["error"]
 
 
+@dataclass(eq=False)
 class Line:
     """One TCP connection."""
 
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.reader = reader
-        self.writer = writer
-
+    reader: asyncio.StreamReader
+    writer: asyncio.StreamWriter
     opened: ClassVar[list[Line]] = []
     """All of one test; the fixture closes what the test leaves open."""
 
     @classmethod
-    async def open(cls, address: tuple[str, int]) -> Line:
-        line = cls(*await asyncio.open_connection(*address))
-        cls.opened.append(line)
+    async def open(cls, address: tuple[Any, ...] = (), **options: Any) -> Line:
+        cls.opened.append(line := cls(*await asyncio.open_connection(*address, **options)))
         return line
+
+    @classmethod
+    async def close_all(cls) -> None:
+        while cls.opened:
+            await cls.opened.pop().close()
 
     async def send(self, data: bytes) -> None:
         self.writer.write(data)
@@ -101,6 +105,7 @@ class EventLine:
     def __init__(self, line: Line, head: Answer) -> None:
         self.line = line
         self.head = head
+        self.close = line.close
         self._text = b""
 
     @classmethod
@@ -133,8 +138,11 @@ class EventLine:
                 return Told(fields.get("event", "message"), json.loads(fields["data"]), number)
         return None
 
-    async def close(self) -> None:
-        await self.line.close()
+    async def news(self) -> Told:
+        """The next event that isn't mere progress."""
+        while (event := await self.event()).name == "progress":
+            pass
+        return event
 
 
 class Client:
@@ -156,8 +164,7 @@ class Client:
             end.bind((source, 0))
         end.connect(address)
         client = cls(("localhost", address[1]))
-        client.line = Line(*await asyncio.open_connection(sock=end))
-        Line.opened.append(client.line)
+        client.line = await Line.open(sock=end)
         return client
 
     async def request(self, method: str, target: str, body: bytes | None = None, **headers: str) -> Answer:

@@ -10,10 +10,7 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 import requests
-from processes import wait_until
-from real_node import node_in_thread, url_of
-
-from aspen.state.level import LEVEL, cluster_level
+from real_node import level_raised, node_in_thread, url_of
 
 TOKEN = "a-token-for-the-operators-of-this-test"
 SERVER = "/api/v1/servers/localhost"
@@ -71,6 +68,7 @@ CHALLENGE, WWW = rrset("_acme-challenge", "TXT", '"one"', '"two"'), rrset("www",
 CNAME, ALIAS = rrset("www", "CNAME", "example.net."), rrset("app", "ALIAS", f"forms.{NAME}")
 DELETE, KEY = {"changetype": "DELETE"}, {"keytype": "csk", "active": True, "published": True}
 LEGO = {"kind": "Master", "records": [{"content": '"one"', "name": "x", "type": "TXT", "ttl": 1}]}
+COMMENTED = {"comments": [{"content": "x", "account": ""}]}
 DISABLED = {"records": [{"content": "192.0.2.1", "disabled": True}]}
 SUBNET = {"name": REVERSE, "kind": "master", "rrsets": [rrset("", "NS", NS, ttl=3600) | {"name": REVERSE}]}
 SUBNET_ID, TEXT = REVERSE.replace("/", "=2F"), f"{NAME} 300 IN SOA {SOA}\n{NAME} 300 IN NS {NS}\n"
@@ -96,9 +94,7 @@ ROWS = [
     patch("acme.sh adds a second challenge", CHALLENGE),
     Row("acme.sh reads up to the first ]", f"GET {ZONE}", has=r'"name": ?"_acme-chall[^]]*one[^]]*two'),
     Row("acme.sh always notifies", f"PUT {ZONE}/notify", has={"result": "Notification queued"}),
-    patch(
-        "Caddy sends a whole zone, and null", WWW | {"comments": None}, name="", type="Zone", nameservers=[]
-    ),
+    patch("Caddy sends all, and null", WWW | {"comments": None}, name="", type="Zone", nameservers=[]),
     Row("Terraform reads one RRset", f"GET {ZONE}?rrset_name=www.{NAME}&rrset_type=A", has={"rrsets": [WWW]}),
     patch("dnscontrol sends all at once", *FORMS),
     holds("dnscontrol and octoDNS cut the texts at blanks", "forms", *FORMS),
@@ -130,17 +126,11 @@ ROWS = [
     Row("PowerDNS-Admin rectifies", f"PUT {ZONE}/rectify", has={"result": "Rectified"}),
     Row("what signing adds isn't shown", f"GET {ZONE}", has=r"\A(?!.*(RRSIG|NSEC|DNSKEY|CDS)).*SOA"),
     Row("a key is unknown", f"GET {ZONE}/cryptokeys/65536", 404),
-    refused(
-        "PowerDNS-Admin knows these words",
-        CNAME | {"comments": [{"content": "x", "account": ""}]},
-        has="editing comments",
-    ),
+    refused("PowerDNS-Admin knows these words", CNAME | COMMENTED, has="editing comments"),
     refused("records can't be disabled", rrset("off", "A") | DISABLED, has="disabled"),
     Row("Terraform needs 204 here, too", f"DELETE {ZONE}", 204),
     Row("and then 404", f"DELETE {ZONE}", 404),
-    Row(
-        "octoDNS creates with RRsets", f"POST {ZONES}", 201, SUBNET | {"soa_edit_api": ""}, {"id": SUBNET_ID}
-    ),
+    Row("octoDNS sends RRsets", f"POST {ZONES}", 201, SUBNET | {"soa_edit_api": ""}, {"id": SUBNET_ID}),
     Row("and escapes the slash", f"DELETE {ZONES}/{SUBNET_ID}", 204),
     Row("a master file", f"POST {ZONES}", 201, NEW | {"nameservers": [], "zone": TEXT}, {"serial": 7}),
     Row("deleted again", f"DELETE {ZONE}", 204),
@@ -151,9 +141,9 @@ ROWS = [
 
 @contextmanager
 def one_node(folder):
-    """The URL of a node that has `TOKEN`. A new cluster has its level a moment after its start."""
+    """The URL of a node that has `TOKEN`."""
     with node_in_thread(folder, admin_token=TOKEN) as beside:
-        wait_until(lambda: cluster_level(beside.node.settings) == LEVEL, "the level is raised", 60)
+        beside.run(level_raised(beside.node))
         yield url_of(beside.node)
 
 

@@ -1,25 +1,15 @@
 """A real node as a pkarr relay. Its date stands still, its proposer tells what it is asked, and can fail."""
 
 import asyncio
-import sys
 import time
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 
 from http_fakes import Answer, Line
-from real_node import real_node
+from real_node import level_raised, real_node, set_limit
 from served_node import Lines
-from signed_packets import KEY, NOW_US, PATH, PAYLOAD
+from signed_packets import NOW_US, PATH
 
 from aspen.config.sections import PkarrConfig
-from aspen.errors import LevelTooLow
-from aspen.state.packets.commands import PacketReplace
-
-
-def set_limit(monkeypatch, name: str, value: int) -> None:
-    """A constant of `aspen.limits`, wherever it was imported."""
-    for module_name, module in list(sys.modules.items()):
-        if module_name.startswith("aspen.") and name in vars(module):
-            monkeypatch.setattr(module, name, value)
 
 
 def put(payload: bytes, path: str = PATH, fields: str = "") -> bytes:
@@ -34,12 +24,10 @@ class RelayNode(Lines):
         super().__init__(node.http.address)
         self.node, self.write, self.later_ms = node, node.proposer.propose, 0
         self.commands, self.barriers = [], []
-        self.meanwhile = []
-        """Commands that take effect just before the next proposal or barrier."""
+        self.meanwhile = []  # commands that take effect just before the next proposal or barrier
         self.failure = self.answer = None
         """What proposals and barriers raise; what proposals return in place of their result."""
-        self.open = asyncio.Event()
-        """Proposals wait for it."""
+        self.open = asyncio.Event()  # proposals wait for it
         self.open.set()
 
     @property
@@ -84,7 +72,7 @@ async def relays(tmp_path, monkeypatch):
     `later_ms` of the last relay after that of `PAYLOAD`."""
     started: list[RelayNode] = []
     monkeypatch.setattr(
-        time, "time_ns", lambda: 1_000 * (NOW_US + 1_000 * (started[-1].later_ms if started else 0))
+        time, "time_ns", lambda: 1_000 * NOW_US + sum(10**6 * r.later_ms for r in started[-1:])
     )
     set_limit(monkeypatch, "CLUSTER_LEVEL_RISE_MS", 1)
 
@@ -93,16 +81,10 @@ async def relays(tmp_path, monkeypatch):
         node = await stack.enter_async_context(real_node(tmp_path / str(len(started)), **settings))
         await node.housekeeper.stop()
         started.append(relay := RelayNode(node))
-        async with asyncio.timeout(30):
-            while True:  # until the node has raised the level; this command changes nothing
-                with suppress(LevelTooLow):
-                    await relay.write(PacketReplace(KEY, PAYLOAD, bytes(64)))
-                    break
-                await asyncio.sleep(0.001)
+        await level_raised(node)
         node.proposer.propose, node.proposer.barrier = relay.propose, relay.barrier
         return relay
 
     async with AsyncExitStack() as stack:
         yield start
-        while Line.opened:
-            await Line.opened.pop().close()
+        await Line.close_all()

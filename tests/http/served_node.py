@@ -3,7 +3,6 @@
 import asyncio
 import itertools
 import socket
-import sys
 import time
 from contextlib import AsyncExitStack, suppress
 from functools import partial
@@ -11,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from http_fakes import Answer, Client, EventLine, Line
-from real_node import COOKIE, config_of, real_node
+from http_fakes import Answer, Client, EventLine, Line, within
+from real_node import COOKIE, config_of, real_node, set_limit
 
 from aspen import limits
 from aspen.config import HttpsConfig
@@ -72,10 +71,8 @@ class Served(Lines):
         self.admin_address, self.https_address = node.http.admin_address, node.http.https_address
         self.commands: list[Any] = []
         self.barriers: list[str] = []
-        self.failure: Exception | None = None
-        """Raised by their proposals and barriers."""
-        self.held: asyncio.Event | None = None
-        """Proposals wait for it."""
+        self.failure: Exception | None = None  # raised by their proposals and barriers
+        self.held: asyncio.Event | None = None  # proposals wait for it
         self._propose, self._barrier = node.proposer.propose, node.proposer.barrier
         node.proposer.propose, node.proposer.barrier = self._proposing, self._waiting
 
@@ -96,6 +93,13 @@ class Served(Lines):
             self.barriers.append(consistency)
             if self.failure is not None:
                 raise self.failure
+
+    async def held_up(self, data: bytes) -> Line:
+        """A new connection, whose request has come as far as its proposal. That waits for `held`."""
+        self.held = asyncio.Event()
+        line = await self.sent(data)
+        await within(30, lambda: bool(self.commands))
+        return line
 
     async def write(self, *pairs: tuple[bytes, bytes], **options: int) -> Any:
         """Set keys in one revision, as a client of another member would."""
@@ -166,12 +170,9 @@ class Nodes:
 
     def limit(self, **bounds: float) -> None:
         """Change constants of `aspen.limits`, also in the modules that have imported them."""
-        modules = [module for name, module in sys.modules.items() if name.startswith("aspen.")]
         for name, value in bounds.items():
             self._patch.setattr(limits, name, value)
-            for module in modules:
-                if name in vars(module):
-                    self._patch.setattr(module, name, value)
+            set_limit(self._patch, name, value)
 
     def set_date(self, ms: int) -> None:
         """The nodes' date stands still, so long after an arbitrary one."""

@@ -24,6 +24,7 @@ from aspen.limits import CLIENT_CONNECT_MS
 
 OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"
+HALVES = [b"", OK + b"Content-Len", OK + b'Content-Length: 99\r\n\r\n{"revision": 1}', CHUNKED + b"2\r\n{}"]
 Action = Callable[[NodeCalls], Any]
 get, delete = methodcaller("kv_get", b"k"), methodcaller("kv_delete", b"k")
 put = methodcaller("kv_put", b"k", b"v")
@@ -86,10 +87,7 @@ def test_rfc8305_an_address_that_does_not_answer_is_not_waited_for(way, two_addr
         asyncio.run(ask(stack))  # uvloop would look the name up itself
 
 
-@pytest.mark.parametrize(
-    "part",
-    [b"", OK + b"Content-Len", OK + b'Content-Length: 99\r\n\r\n{"revision": 1}', CHUNKED + b"2\r\n{}"],
-)
+@pytest.mark.parametrize("part", HALVES)
 async def test_half_an_answer_is_none_and_a_request_without_one_is_not_sent_again(way, part):
     async with answering(part) as node:
         for action in (put, delete, get):
@@ -215,9 +213,7 @@ class Importing(NodeCalls):
     def __init__(self, steps: int) -> None:
         self.steps, self.looks, self.done = steps, 0, asyncio.Event()
 
-    async def ask(
-        self, method: str, *_: object, body: Any = None, timeout_ms: int = 1, **_more: object
-    ) -> HttpAnswer:
+    async def ask(self, method: str, *_: object, body=None, timeout_ms=1, **_more: object) -> HttpAnswer:
         if method == "POST":
             assert timeout_ms == 0
             assert [piece async for piece in body] == [b"a zone"]

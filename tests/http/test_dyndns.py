@@ -10,6 +10,7 @@ API = "/api/v1/servers/localhost/zones/dyn.test"
 CHANGES = ("/v1/dry-run/zones/dyn.test/records", ZONE + "/records")
 ALLOWED = {f"PATCH {API}", f"PUT {API}/notify", f"PUT {API}/rectify", *(f"POST {each}" for each in CHANGES)}
 RECORDS = "$TTL 300\n@ SOA ns h 1 2 3 4 5\n@ NS ns.test.\nhome A 192.0.2.1\n AAAA ::1:1\nwww.lan CNAME home\n"
+SEVERAL = "hostname=home,dyn.test,a.no.test,www.lan.dyn.test,a.lan.dyn.test,HOME.dyn.test.&ip=192.0.2.1"
 RIGHTS = {"write": ["zone:*"], "only": ["home.dyn.test A,AAAA", "*.lan.dyn.test A", "all.dyn.test"]}
 
 
@@ -36,11 +37,7 @@ async def node(nodes):
         (f"{HOME}&myip=", "good 198.51.100.7", "198.51.100.7 ::1:1"),
         ("myipv6=", "good 198.51.100.7", "198.51.100.7"),
         (f"{HOME}&myipv4=preserve&myipv6=", "good", "192.0.2.1"),
-        (
-            "hostname=home,dyn.test,a.no.test,www.lan.dyn.test,a.lan.dyn.test,HOME.dyn.test.&ip=192.0.2.1",
-            "notfqdn\nnohost\nnohost\ndnserr\ngood 192.0.2.1\nnochg 192.0.2.1",
-            "192.0.2.1 ::1:1",
-        ),
+        (SEVERAL, "notfqdn\nnohost\nnohost\ndnserr\ngood 192.0.2.1\nnochg 192.0.2.1", "192.0.2.1 ::1:1"),
         ("hostname=a.lan.dyn.test&myip=::1:2", "nohost", "192.0.2.1 ::1:1"),
         ("hostname=b%C3%BCcher.lan.dyn.test", "notfqdn", "192.0.2.1 ::1:1"),
         (HOME + ",a.lan.dyn.test" * 20, "numhost", "192.0.2.1 ::1:1"),

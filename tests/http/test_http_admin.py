@@ -87,7 +87,7 @@ async def test_web_pages_of_others_are_kept_out(node):
     assert answer.error == (403, "forbidden_host"), "the target outweighs the header"
 
 
-async def test_pages_of_this_very_origin_and_tools_are_let_in(node):
+async def test_pages_of_this_very_origin_and_tools_are_let_in_by_the_names_of_this_machine(node):
     for status, host, headers in (
         (200, "localhost:81", {"Origin": "http://localhost:81", "Sec_Fetch_Site": "same-origin"}),
         (200, "[::1]:80", {"Sec_Fetch_Site": "none"}),
@@ -97,9 +97,6 @@ async def test_pages_of_this_very_origin_and_tools_are_let_in(node):
         (403, "localhost:443", {"Origin": "http://localhost"}),
     ):
         assert (await node.get(STATUS, Host=host, **headers)).status == status, (host, headers)
-
-
-async def test_names_of_this_machine(node):
     names = "localhost", "LOCALHOST:8080", "localhost.:1"
     loopback = [*names, "127.0.0.1", "127.1.2.3:99", "[::1]", "[::1]:8080", "::1"]
     others = "", ":8080", "[]", "0.0.0.0:80", "::", "192.168.0.1", "localhost.example", "127.0.0.1.nip.io"
@@ -126,10 +123,8 @@ async def test_health_for_those_who_watch(nodes):
             answer, code = await node.get(path), "not_ready" if "ready" in path else "unhealthy"
             assert (answer.status, answer.json["status"], answer.json["reasons"]) == (status, state, reasons)
             assert status == 200 or (answer.error[1], answer.json["reason"]) == (code, "; ".join(reasons))
-    assert answer.json["checks"] == [
-        {"name": "writer", "status": "healthy", "reason": ""},
-        {"name": "leader", "status": "degraded", "reason": "no leader is known"},
-    ]
+    fields = "name", "status", "reason"
+    assert answer.json["checks"] == [dict(zip(fields, each, strict=True)) for each in (well, no_leader)]
     assert (await node.get("/readyz?for=mail")).error == (400, "bad_query")
 
 

@@ -48,7 +48,7 @@ async def test_absolute_targets_upgrades_and_http_1_0_are_served(node):
     assert ((await line.answer()).status, await line.ended()) == (200, True)
 
 
-async def test_malformed_requests_get_400_as_json_and_the_connection_ends(node):
+async def test_malformed_requests_and_bodies_whose_end_is_in_doubt_get_400_and_the_connection_ends(node):
     for data in (
         b"hello\r\n\r\n",
         bytes.fromhex("16030100c8010000c40303") + bytes(64) + b"\r\n\r\n",  # TLS
@@ -67,9 +67,6 @@ async def test_malformed_requests_get_400_as_json_and_the_connection_ends(node):
         answer = await line.answer()
         assert (*answer.error, answer.headers["connection"]) == (400, "bad_request", "close"), data
         assert await line.ended()
-
-
-async def test_a_body_whose_end_is_in_doubt_is_not_taken_for_a_request(node):
     for data in (
         b"CONNECT a:1 HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n" % len(HEALTH) + HEALTH,
         b"CONNECT a:1 HTTP/1.1\r\nHost: a\r\n" + CHUNKED + b"0\r\n\r\n",
@@ -134,8 +131,7 @@ async def test_requests_are_told_apart_however_they_are_framed(node):
 # --- bodies -----------------------------------------------------------------------------------
 
 
-async def test_each_bad_body_says_what_is_wrong(nodes):
-    node = await nodes.start()
+async def test_each_bad_body_says_what_is_wrong(node):
     chunks = (b"100\r\n" + bytes(256) + b"\r\n") * 5
     for rest, status, code in (
         (b"\r\n", 400, "size"),
@@ -327,9 +323,7 @@ async def test_requests_beyond_the_bound_are_told_so_but_slow_bodies_take_no_roo
 
 
 async def test_closing_lets_what_is_under_way_finish(node):
-    node.held = asyncio.Event()
-    idle, busy = await node.admitted(), await node.sent(WHOLE)
-    await within(30, lambda: bool(node.commands))
+    idle, busy = await node.admitted(), await node.held_up(WHOLE)
     closing = asyncio.create_task(node.stop())
     async with asyncio.timeout(30):
         with suppress(ConnectionError):

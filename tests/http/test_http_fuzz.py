@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 
 from http_fakes import Client, Line, within
-from signed_packets import ALICE, MESSAGE, PACKET, PATH, signed
+from signed_packets import ALICE, MESSAGE, PACKET, PATH, PAYLOAD, signed
 
 from aspen.config.sections import PkarrConfig
 
@@ -15,12 +15,10 @@ SEED, LANES = 20_261_121, 20
 BODIES, REQUESTS = 3_000, 2_000
 HOST = b"Host: localhost\r\n"
 JSON = b'{"pairs": [{"key": "YQ==", "value": "YQ=="}]}'
-CONDITIONS = (
-    b'If-None-Match: "x", W/"y"\r\nIf-Modified-Since: Tue, 14 Nov 2023 22:13:20 GMT\r\nAccept: */*\r\n'
-)
+DATE = b"Tue, 14 Nov 2023 22:13:20 GMT"
+CONDITIONS = b'If-None-Match: "x", W/"y"\r\nIf-Modified-Since: %b\r\nAccept: */*\r\n' % DATE
 HEADS = [
-    b"PUT %b HTTP/1.1\r\n%bContent-Length: %d\r\n\r\n%b"
-    % (PATH.encode(), HOST, len(PACKET.payload), PACKET.payload),
+    b"PUT %b HTTP/1.1\r\n%bContent-Length: %d\r\n\r\n%b" % (PATH.encode(), HOST, len(PAYLOAD), PAYLOAD),
     b"GET %b HTTP/1.1\r\n%b%b\r\n" % (PATH.encode(), HOST, CONDITIONS),
     b"PUT /v1/kv/a%%2Fb HTTP/1.1\r\n%bTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n" % HOST,
     b"GET /v1/kv?prefix=%%00&limit=10&consistency=stale HTTP/1.1\r\n%bConnection: close\r\n\r\n" % HOST,

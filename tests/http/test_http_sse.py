@@ -22,10 +22,8 @@ async def stalled(node) -> None:
 
 
 async def test_events_come_in_order_and_requests_behind_the_stream_are_answered_after_it(nodes, node):
-    head, names = (
-        (await node.stream(PUBLIC)).head,
-        ("content-type", "access-control-allow-origin", "cache-control"),
-    )
+    head = (await node.stream(PUBLIC)).head
+    names = "content-type", "access-control-allow-origin", "cache-control"
     assert [head.status, *map(head.headers.get, names)] == [200, "text/event-stream", "*", "no-store"]
     watch = await node.stream()
     await watch.line.send(get("/nothing") * 100)
@@ -80,8 +78,7 @@ async def test_a_half_closed_client_goes_on_listening_and_one_that_leaves_is_not
     await within(30, lambda: node.connections == 1)
     await node.admitted(get("/v1/watch"))
     await node.set(k=b"")
-    while (told := await watch.event()).name == "progress":
-        pass
+    told = await watch.news()
     assert (told.name, told.id) == ("changes", 1)
 
 

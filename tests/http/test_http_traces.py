@@ -72,10 +72,8 @@ async def test_a_followed_or_slow_request_says_what_it_was(turn_clock, nodes):
 async def test_who_waits_as_long_as_asked_is_not_slow(turn_clock, nodes):
     node = await nodes.start(slow_operation_ms=20_000)
     with structlog.testing.capture_logs() as told:
-        answers = asyncio.gather(
-            node.get("/v1/services/web?after=0&wait_ms=30000"),
-            Client(node.address).post("/v1/cluster/profile", {"seconds": 30}),
-        )
+        profile = Client(node.address).post("/v1/cluster/profile", {"seconds": 30})
+        answers = asyncio.gather(node.get("/v1/services/web?after=0&wait_ms=30000"), profile)
         await within(30, lambda: bool(node.barriers))
         while not answers.done():
             turn_clock(5)

@@ -27,8 +27,7 @@ async def take(changes: AsyncIterator[Changes], count: int) -> list[Changes]:
     found: list[Changes] = []
     async with asyncio.timeout(30):
         while len(found) < count:
-            told = await anext(changes)
-            if told.changes:
+            if (told := await anext(changes)).changes:
                 found.append(told)
     return found
 
@@ -134,9 +133,7 @@ async def test_a_watch_of_other_keys_is_told_nothing_but_moves_on(nodes):
         assert told.name == "progress"
     assert (told.name, told.id, rests) == ("progress", 5, []), "nobody was woken"
     await node.set(mine=b"")
-    while (told := await watch.event()).name == "progress":
-        pass
-    assert (told.id, (await watch.event())[::2]) == (6, ("progress", 6))
+    assert ((await watch.news()).id, (await watch.event())[::2]) == (6, ("progress", 6))
 
 
 async def test_watches_are_bounded(nodes):

@@ -54,8 +54,7 @@ class Http2:
         self.h2.initiate_connection()
         self.streams: dict[int, Stream] = {}
         self.goodbye: int | None = None
-        self.takes = True
-        """Whether windows move on as answers arrive."""
+        self.takes = True  # whether windows move on as answers arrive
 
     def flush(self) -> None:
         self.line.writer.write(self.h2.data_to_send())
@@ -119,8 +118,7 @@ class Http2:
 async def secured(node, data: bytes = b"", *protocols: str) -> Line:
     context = ssl.create_default_context(cafile=node.inside.config.data_path / "tls" / "self-signed.pem")
     context.set_alpn_protocols(protocols)
-    line = Line(*await asyncio.open_connection(*node.https_address, ssl=context, server_hostname="localhost"))
-    Line.opened.append(line)
+    line = await Line.open(node.https_address, ssl=context, server_hostname="localhost")
     line.writer.write(data)
     return line
 
@@ -149,9 +147,8 @@ async def peer(node):
 )
 async def test_admin_routes_are_on_it_only_behind_a_token(nodes, options, without_token, with_token):
     node = await nodes.start_https(**options)
-    line = await secured(
-        node, get("/healthz") + get(STATUS) + get(STATUS, f"Authorization: Bearer {TOKEN}\r\n")
-    )
+    as_operator = get(STATUS, f"Authorization: Bearer {TOKEN}\r\n")
+    line = await secured(node, get("/healthz") + get(STATUS) + as_operator)
     public, stranger, operator = [await line.answer() for _ in range(3)]
     assert (public.status, stranger.error, operator.status) == (200, without_token, with_token)
     peer = await http2(node)
@@ -194,7 +191,7 @@ async def test_connections_of_both_protocols_are_counted_together(nodes):
 # --- HTTP/2 -----------------------------------------------------------------------------------
 
 
-async def test_requests_share_a_connection_which_outlives_their_errors(peer, node):
+async def test_requests_share_a_connection_which_outlives_their_errors_and_unknown_methods(peer, node):
     assert (await peer.request("/nothing")).error == (404, "not_found")
     node.failure = RuntimeError("a bug")
     assert (await peer.request(KEY, **OPERATOR)).error == (500, "internal")
@@ -204,9 +201,6 @@ async def test_requests_share_a_connection_which_outlives_their_errors(peer, nod
         await peer.answer(stream)
         assert (stream.status, json.loads(stream.body)["ready"]) == (200, True)
         assert (stream.headers["server"], stream.headers["access-control-allow-origin"]) == ("aspen", "*")
-
-
-async def test_an_unknown_method_is_not_allowed(peer):
     for method in ("BREW", "get", "TRACE"):
         stream = await peer.request("/healthz", method)
         assert (stream.error, "GET" in stream.headers["allow"]) == ((405, "method_not_allowed"), True)
@@ -249,9 +243,8 @@ async def test_rfc9113_5_2_an_answer_larger_than_its_window_waits(peer, node):
 
 
 async def test_who_sends_no_body_takes_no_answer_or_asks_nothing_more_runs_out_of_time(nodes):
-    node = await nodes.start_https(
-        admin_token=TOKEN, HTTP_SEND_MS=200, HTTP_BODY_MS=100, HTTP_KEEPALIVE_MS=500
-    )
+    times = {"HTTP_SEND_MS": 200, "HTTP_BODY_MS": 100, "HTTP_KEEPALIVE_MS": 500}
+    node = await nodes.start_https(admin_token=TOKEN, **times)
     await node.set(k=LARGE)
     peer = await http2(node)
     assert (await peer.answer(peer.put(b"x", end=False))).error == (408, "timeout")
@@ -299,13 +292,11 @@ async def test_stopping_ends_events_and_lets_requests_finish(peer, node):
     await closing
 
 
-async def test_rapid_resets_end_the_connection(peer):
+async def test_rapid_resets_and_frames_that_carry_nothing_end_the_connection(peer, node):
     for _ in range(HTTP2_RESETS + 10):
         peer.h2.reset_stream(peer.ask("/v1/services/web?after=0", **OPERATOR).id, ErrorCodes.CANCEL)
     assert await peer.ended() == ErrorCodes.ENHANCE_YOUR_CALM
-
-
-async def test_frames_that_carry_nothing_end_the_connection(peer):
+    peer = await http2(node)
     for _ in range(HTTP2_IDLE_FRAMES + 10):
         peer.h2.ping(b"12345678")
     assert await peer.ended() == ErrorCodes.ENHANCE_YOUR_CALM
@@ -320,14 +311,11 @@ async def test_more_streams_than_allowed_break_the_protocol(peer):
 
 async def test_garbage_ends_the_connection(node):
     headers, continuation = (b"\0\x40\0%c\0\0\0\0\1" % kind + bytes(16_384) for kind in (1, 9))
-    for garbage, error in (
-        (b"GET / HTTP/1.1\r\n\r\n", ErrorCodes.FRAME_SIZE_ERROR),
-        (b"\xff" * 9, ErrorCodes.FRAME_SIZE_ERROR),
-        (bytes(100), ErrorCodes.PROTOCOL_ERROR),
-        (headers + continuation * 4, ErrorCodes.FRAME_SIZE_ERROR),
-    ):
+    too_large = b"GET / HTTP/1.1\r\n\r\n", b"\xff" * 9, headers + continuation * 4
+    for garbage in (*too_large, bytes(100)):
         peer = await http2(node)
         peer.flush()
         peer.line.writer.write(garbage)
+        error = ErrorCodes.FRAME_SIZE_ERROR if garbage in too_large else ErrorCodes.PROTOCOL_ERROR
         assert await peer.ended() == error, garbage[:9]
     assert (await (await http2(node)).request("/healthz")).status == 200

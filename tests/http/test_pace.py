@@ -1,7 +1,7 @@
 """Long work gives the event loop back: how often, and to whom; counted, not timed."""
 
 import asyncio
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 from http_fakes import within
@@ -79,10 +79,8 @@ async def test_an_event_makes_neither_a_task_nor_a_timer(nodes):
     """A write makes some."""
     node, loop = await nodes.start(WATCHERS_WOKEN=100), asyncio.get_running_loop()
     watches = await watching(node, "k", 100)
-    with (
-        patch.object(loop, "create_task", wraps=loop.create_task) as tasks,
-        patch.object(loop, "call_at", wraps=loop.call_at) as timers,
-    ):
+    tasks, timers = Mock(wraps=loop.create_task), Mock(wraps=loop.call_at)
+    with patch.multiple(loop, create_task=tasks, call_at=timers):
         for revision in range(1, 6):
             await node.set(k=b"")
             for watch in watches:

@@ -5,7 +5,7 @@ import gc
 
 import pytest
 from http_fakes import EventLine, Told, within
-from relay_node import relays, set_limit
+from real_node import set_limit
 from signed_packets import ALICE, BOB, KEY, A, put, somebody
 
 from aspen.limits import HTTP_HEARTBEAT_MS, PKARR_WATCHES_PER_CLIENT
@@ -17,8 +17,6 @@ ONE = f"/v1/packets/watch?key={ALICE.z32}"
 ALL = "/v1/packets/watch/all"
 NOTHING = KvSet(((b"key", b"value"),))
 LOG = [put(number, A) for number in range(1, 31)]
-
-start = pytest.fixture(relays)
 
 
 class Member:
@@ -55,15 +53,8 @@ def progress(index: int) -> Told:
     return Told("progress", {"index": index}, index)
 
 
-async def told(line: EventLine) -> Told:
-    """The next event that isn't mere progress."""
-    while (event := await line.event()).name == "progress":
-        pass
-    return event
-
-
 async def indexes(line: EventLine, count: int) -> list[int]:
-    return [(await told(line)).id for _ in range(count)]
+    return [(await line.news()).id for _ in range(count)]
 
 
 async def test_each_kind_of_change_is_told(member):
@@ -72,16 +63,11 @@ async def test_each_kind_of_change_is_told(member):
     changes = [put(5, A), put(5, A), put(6), put(7, A), PacketDelete(KEY), put(1, A, by=BOB), put(9, A)]
     for command in (*changes, PacketsExpire(2**60, 0)):
         await member.apply(command)
-    expected = [
-        (1, "stored", 5),
-        (3, "unpublished", 6),
-        (4, "stored", 7),
-        (5, "deleted", 7),
-        (7, "stored", 9),
-    ]
+    expected = (1, "stored", 5), (3, "unpublished", 6), (4, "stored", 7), (5, "deleted", 7), (7, "stored", 9)
     for index, kind, at_us in expected:
-        assert await told(line) == (kind, {"index": index, "keys": [ALICE.z32], "timestamp_us": at_us}, index)
-    assert await told(line) == ("expired", {"index": 8, "keys": [ALICE.z32]}, 8)
+        data = {"index": index, "keys": [ALICE.z32], "timestamp_us": at_us}
+        assert await line.news() == (kind, data, index)
+    assert await line.news() == ("expired", {"index": 8, "keys": [ALICE.z32]}, 8)
     assert await indexes(every, 7) == [1, 3, 4, 5, 6, 7, 8]
 
 
@@ -128,9 +114,9 @@ async def test_packets_that_are_stored_together_are_one_event(member):
     line, alone = await member.open(ALL, 0), await member.open(ONE, 2)
     together = {"index": 2, "keys": [ALICE.z32, BOB.z32], "timestamp_us": 7, "timestamps_us": [5, 7]}
     assert await indexes(line, 1) == [1]
-    assert await told(line) == ("stored", together, 2)
-    assert await told(line) == ("stored", {"index": 3, "keys": [ALICE.z32], "timestamp_us": 6}, 3)
-    assert (await told(alone)).data == {"index": 2, "keys": [ALICE.z32], "timestamp_us": 5}
+    assert await line.news() == ("stored", together, 2)
+    assert await line.news() == ("stored", {"index": 3, "keys": [ALICE.z32], "timestamp_us": 6}, 3)
+    assert (await alone.news()).data == {"index": 2, "keys": [ALICE.z32], "timestamp_us": 5}
 
 
 async def test_many_changes_come_in_order_past_the_size_of_a_batch(member, monkeypatch):
@@ -154,7 +140,7 @@ async def test_what_may_be_forgotten_is_refused_or_ends_the_stream(member, monke
     with monkeypatch.context() as meanwhile:
         set_limit(meanwhile, "WATCHERS_WOKEN", 0)
         await member.apply(*LOG[10:])  # 11 to 25 are gone before the watcher has its turn
-    event = await told(line)
+    event = await line.news()
     assert (event.name, event.data["error"], await line.event()) == ("end", "compacted", None)
 
 

@@ -4,30 +4,10 @@ import socket
 
 import dns.message
 import dns.opcode
+import powerdns_requests as pdns
 import pytest
 import requests
-from powerdns_requests import (
-    ALIAS,
-    DELETE,
-    NAME,
-    NEW,
-    NS,
-    ROWS,
-    SERVER,
-    TOKEN,
-    WHOLE,
-    WWW,
-    ZONE,
-    ZONES,
-    Row,
-    ask,
-    check,
-    holds,
-    one_node,
-    patch,
-    refused,
-    rrset,
-)
+from powerdns_requests import NAME, NEW, NS, TOKEN, WWW, ZONE, ZONES, Row, holds, patch, refused, rrset
 from real_node import HOST, node_in_thread, url_of
 from typer.testing import CliRunner
 
@@ -41,14 +21,14 @@ OTHER = Row("", f"POST {ZONES}", 201, NEW | {"name": "other.test."})
 
 @pytest.fixture
 def url(tmp_path):
-    with one_node(tmp_path / "node") as url:
+    with pdns.one_node(tmp_path / "node") as url:
         yield url
 
 
 def send(url, *rows, key=TOKEN):
     """Returns the last answer."""
     for row in rows:
-        check(row, answer := ask(url, key, row))
+        pdns.check(row, answer := pdns.ask(url, key, row))
     return answer
 
 
@@ -60,7 +40,7 @@ def admin(url, request, **body):
 
 
 def test_clients_get_what_they_rely_on(url):
-    send(url, *ROWS)
+    send(url, *pdns.ROWS)
 
 
 def test_a_key_that_is_sent_must_be_valid_and_counts_below_api_only(url, tmp_path):
@@ -81,7 +61,7 @@ def test_a_limited_token_sees_and_does_what_it_may(url):
             url,
             Row("its zone", f"GET {ZONES}", has=[{"name": NAME}]),
             Row("no other", f"GET {ZONES}?zone=other.test.", has=[]),
-            Row("nor found", f"GET {SERVER}/search-data?q={NS}", has=[{"zone": NAME}]),
+            Row("nor found", f"GET {pdns.SERVER}/search-data?q={NS}", has=[{"zone": NAME}]),
             *(Row("nor known", f"{method} {ZONES}/other.test.", 404) for method in ("GET", "DELETE")),
             Row("no new one", f"POST {ZONES}", 422, NEW, r"zone:\*"),
             Row("no primaries", f"PUT {ZONE}", 422, {"kind": "Slave", "masters": [HOST]}, "may not write"),
@@ -99,6 +79,7 @@ def test_whole_zones_with_default_name_servers_and_alias(url):
         done = CliRunner().invoke(app, line.split(), env={"ASPEN_ADDR": url, "ASPEN_ADMIN_TOKEN": TOKEN})
         assert NS in done.stdout.splitlines()
     address, loop = rrset("app", "A", "192.0.2.1"), rrset("app", "ALIAS", f"app.{NAME}")
+    two_lines = rrset("a", "A", "192.0.2.1\nb A 192.0.2.2")
     outside = rrset("lb", "ALIAS", "example.net.") | {"changetype": "DELETE"}
     file = "@ 60 SOA a.test. h 1 2 3 4 5\n@ 60 NS a.test.\nlb 60 ALIAS example.net."
     send(
@@ -106,23 +87,18 @@ def test_whole_zones_with_default_name_servers_and_alias(url):
         Row("in a master file", f"POST {ZONES}", 422, BARE | {"zone": file}, "the cluster holds"),
         Row("changetype is ignored", f"POST {ZONES}", 422, BARE | {"rrsets": [outside]}, "the cluster holds"),
         Row("a loop", f"POST {ZONES}", 422, BARE | {"rrsets": [loop]}, "itself"),
-        Row(
-            "two lines",
-            f"POST {ZONES}",
-            422,
-            BARE | {"rrsets": [rrset("a", "A", "192.0.2.1\nb A 192.0.2.2")]},
-        ),
+        Row("two lines", f"POST {ZONES}", 422, BARE | {"rrsets": [two_lines]}),
         Row("no NSEC3", f"POST {ZONES}", 422, BARE | {"nsec3param": "1 0 0 -"}, "NSEC"),
-        Row("", f"POST {ZONES}", 201, BARE | {"rrsets": [ALIAS]}, f'"content":"{NS}".*"ALIAS"'),
+        Row("", f"POST {ZONES}", 201, BARE | {"rrsets": [pdns.ALIAS]}, f'"content":"{NS}".*"ALIAS"'),
         refused("it would be hidden", address, has="has an ALIAS"),
         refused("it would have no address", rrset("lb", "ALIAS", "example.net."), has="the cluster holds"),
-        patch("in any order", address | {"ttl": "300"}, ALIAS | DELETE),
+        patch("in any order", address | {"ttl": "300"}, pdns.ALIAS | pdns.DELETE),
         holds("", "app", address),
-        patch("and back", ALIAS),
-        holds("its addresses are hidden", "app", ALIAS),
-        Row("all is replaced", f"PUT {ZONE}", 204, {"rrsets": WHOLE}),
-        holds("the ALIAS too", "app"),
-        Row("unknown for every method", f"POST {SERVER}x/zones", 404),
+        patch("and back", pdns.ALIAS),
+        holds("its addresses are hidden", "app", pdns.ALIAS),
+        Row("all is replaced", f"PUT {ZONE}", 204, {"rrsets": pdns.WHOLE}),
+        holds("the pdns.ALIAS too", "app"),
+        Row("unknown for every method", f"POST {pdns.SERVER}x/zones", 404),
     )
 
 
@@ -132,34 +108,23 @@ def test_keys(url):
     key = send(url, Row("", f"POST {ZONE}/cryptokeys", 201, wanted, {"algorithm": "ED25519"})).json()
     path = f"{ZONE}/cryptokeys/{key['id']}"
     assert key["ds"][0] == admin(url, f"GET {OWN}/dnssec")["ds"].lower()
-    send(
-        url,
-        Row("", f"GET {path}", has=key),
-        Row("", f"POST {ZONE}/cryptokeys", 422, wanted, "rollover"),
-        Row("", f"PUT {path}", 204, {"active": True}),
-        Row("", f"PUT {path}", 422, {"active": False}),
-        Row("", f"DELETE {path}", 204),
-    )
+    send(url, Row("", f"GET {path}", has=key), Row("", f"POST {ZONE}/cryptokeys", 422, wanted, "rollover"))
+    send(url, Row("", f"PUT {path}", 204, {"active": True}), Row("", f"PUT {path}", 422, {"active": False}))
+    send(url, Row("", f"DELETE {path}", 204))
     for dnssec in True, False:
         assert ("unsigned once" in admin(url, f"GET {OWN}/dnssec")["next"]) is dnssec
         send(url, Row("", f"PUT {ZONE}", 204, {"dnssec": dnssec}))
 
 
 def test_a_zone_follows_notifies_and_is_released(url, tmp_path):
-    with (
-        node_in_thread(tmp_path / "primary", admin_token=TOKEN) as primary,
-        socket.socket(type=socket.SOCK_DGRAM) as told,
-    ):
+    told = socket.socket(type=socket.SOCK_DGRAM)
+    with told, node_in_thread(tmp_path / "primary", admin_token=TOKEN) as primary:
         send(other := url_of(primary.node), CREATE)
         admin(other, f"PATCH {OWN}", settings={"transfer_acl": [HOST]})
         copy = {"kind": "Slave", "masters": ["{}:{}".format(*primary.node.dns.address)]}
         send(url, Row("", f"POST {ZONES}", 201, BARE | copy, copy), refused("a copy", has=HOST))
-        send(
-            url,
-            Row("", f"PUT {ZONE}/axfr-retrieve"),
-            Row("", f"PUT {ZONE}", 204, {"kind": "Native"}),
-            patch("", WWW),
-        )
+        send(url, Row("", f"PUT {ZONE}/axfr-retrieve"))
+        send(url, Row("", f"PUT {ZONE}", 204, {"kind": "Native"}), patch("", WWW))
         told.bind((HOST, 0))
         told.settimeout(60)
         admin(url, f"PATCH {OWN}", settings={"notify": ["{}:{}".format(*told.getsockname())]})
@@ -174,14 +139,11 @@ def test_a_zone_follows_notifies_and_is_released(url, tmp_path):
 @pytest.mark.long
 def test_thousands_of_rrsets_are_one_change_and_a_search_is_bounded(url, monkeypatch):
     many = [rrset(f"host{at}", "A", "192.0.2.1", "192.0.2.2") for at in range(5_000)]
-    send(
-        url,
-        CREATE,
-        refused("the last is wrong", *many, rrset("host0", "CNAME", NS), has="host0"),
-        patch("", *many),
-    )
+    send(url, CREATE, refused("the last is wrong", *many, rrset("host0", "CNAME", NS), has="host0"))
+    send(url, patch("", *many))
     zone = send(url, Row("", f"GET {ZONE}", has={"serial": 2})).json()
     assert len(zone["rrsets"]) == 5_002
-    assert len(send(url, Row("", f"GET {SERVER}/search-data?q=host*")).json()) == 100
+    assert len(send(url, Row("", f"GET {pdns.SERVER}/search-data?q=host*")).json()) == 100
     monkeypatch.setattr(limits, "ZONE_SEARCH_MS", 0)
-    send(url, Row("", f"GET {SERVER}/search-data?q=none", 503), Row("", f"GET {SERVER}/search-data", 422))
+    send(url, Row("", f"GET {pdns.SERVER}/search-data?q=none", 503))
+    send(url, Row("", f"GET {pdns.SERVER}/search-data", 422))

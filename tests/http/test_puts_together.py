@@ -7,11 +7,13 @@ import signal
 import socket
 from contextlib import asynccontextmanager
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import uvloop
 from http_fakes import Line, within
-from relay_node import put, relays, set_limit
+from real_node import set_limit
+from relay_node import put, relays
 from served_node import get
 from signed_packets import BOB, PATH, PAYLOAD, edited, later, packet, signed, somebody
 from structlog.testing import capture_logs
@@ -21,8 +23,6 @@ from aspen.limits import PKARR_PUT_BATCH
 from aspen.state.packets.commands import PacketsPut
 
 NO_ORDERLY_END = (socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
-
-start = pytest.fixture(relays)
 
 
 def put_of(number: int, *records: str, fields: str = "") -> bytes:
@@ -65,31 +65,26 @@ async def test_each_has_its_own_answer_and_those_that_are_written_share_an_entry
     assert (client.entries - before, (await client.get(PATH)).body) == (1, other)
 
 
-async def test_the_cluster_refuses_one_packet_of_an_entry(start):
-    client = await start()
+async def test_the_cluster_refuses_one_packet_of_an_entry(client):
     before = client.entries
     answers = await client.together(put(later(2)), put(later(1)), put(later(3)))
     assert ([answer.status for answer in answers], client.entries - before) == ([204, 409, 204], 1)
 
 
-async def test_what_an_entry_for_several_cannot_express_has_its_own(start):
-    client = await start()
+async def test_what_an_entry_for_several_cannot_express_has_its_own(client):
     date = "If-Unmodified-Since: Tue, 14 Nov 2023 22:13:20 GMT\r\n"
-    for number, (fields, entries) in enumerate((("", 1), (date, 2), ("X-Request-Id: mine\r\n", 3))):
+    for n, (fields, entries) in enumerate((("", 1), (date, 2), ("X-Request-Id: mine\r\n", 3))):
         before = client.entries
-        answers = await client.together(
-            put_of(number, fields=fields), put_of(10 + number), put_of(20 + number)
-        )
+        answers = await client.together(put_of(n, fields=fields), put_of(10 + n), put_of(20 + n))
         assert ({answer.status for answer in answers}, client.entries - before) == ({204}, entries), fields
 
 
-async def test_each_has_its_own_entry_if_it_unpublishes_or_a_member_is_too_old(start):
+async def test_each_has_its_own_entry_if_it_unpublishes_or_a_member_is_too_old(client):
     async def at_level_three(command):
         if isinstance(command, PacketsPut):
             raise LevelTooLow("a member is older")
         return await write(command)
 
-    client = await start()
     before, write = client.entries, client.write
     answers = await client.together(put(signed(bytes(12))), put_of(1), put_of(2))
     assert client.entries - before == 2
@@ -136,32 +131,24 @@ def test_the_verifying_process_may_end_while_it_is_idle(tmp_path, monkeypatch):
             os.kill(pid := verifying_process(), signal.SIGKILL)
             await within(30, lambda: not Path(f"/proc/{pid}").exists())
             answers = await client.together(*map(put_of, range(10, 20)))
-            while Line.opened:
-                await Line.opened.pop().close()
             return [answer.status for answer in answers]
 
     assert uvloop.run(publish_twice()) == [204] * 10
 
 
-async def test_more_of_the_longest_packets_than_an_entry_takes(start):
-    client, text = await start(), "@ TXT " + " ".join(["a" * 250] * 3)
-    before = client.entries
+async def test_more_of_the_longest_packets_than_an_entry_takes(client):
+    before, text = client.entries, "@ TXT " + " ".join(["a" * 250] * 3)
     answers = await client.together(*(put_of(number, text) for number in range(2 * PKARR_PUT_BATCH)))
     assert {answer.status for answer in answers} == {204}
     assert 2 <= client.entries - before < 20
 
 
-async def test_a_failure_is_answered_to_all_that_it_concerns(start, monkeypatch):
-    def fail(*_):
-        raise failure
-
-    client = await start()
-    for failure, name, status in (  # noqa: B007
-        (StorageError("the disk is gone"), "state.settings.LmdbSettings.any_under", 503),
-        (RuntimeError("a bug"), "pkarr.relay.verifier.check_answers", 500),
-    ):
+async def test_a_failure_is_answered_to_all_that_it_concerns(client, monkeypatch):
+    disk = StorageError("the disk is gone"), "state.settings.LmdbSettings.any_under", 503
+    bug = RuntimeError("a bug"), "pkarr.relay.verifier.check_answers", 500
+    for failure, name, status in (disk, bug):
         with monkeypatch.context() as patch:
-            patch.setattr(f"aspen.{name}", fail)
+            patch.setattr(f"aspen.{name}", Mock(side_effect=failure))
             assert [answer.status for answer in await client.together(put_of(1), put_of(2))] == [status] * 2
     with monkeypatch.context() as patch:
         patch.setattr("aspen.limits.RAFT_PENDING_PROPOSALS", 0)
@@ -180,9 +167,7 @@ async def test_requests_that_come_in_pieces_or_on_one_connection_are_all_answere
 
 async def test_a_client_that_sends_no_more_gets_its_answers(nodes):
     node = await nodes.start(HTTP_CONNECTIONS=1)
-    node.held = asyncio.Event()
-    line = await node.sent(put_of(1))
-    await within(30, lambda: bool(node.commands))
+    line = await node.held_up(put_of(1))
     await line.send(put_of(2))
     line.writer.write_eof()
     node.held.set()
@@ -203,10 +188,8 @@ async def test_a_client_that_has_gone_before_it_is_accepted_harms_no_other(nodes
 async def test_a_client_that_goes_before_its_answer_is_not_counted_any_more(nodes):
     nodes.clients_come_from("192.0.2.1")
     node = await nodes.start(HTTP_CONNECTIONS=1, HTTP_CONNECTIONS_PER_CLIENT=1)
-    node.held = asyncio.Event()
-    line = await node.sent(put_of(1))
+    line = await node.held_up(put_of(1))
     line.writer.get_extra_info("socket").setsockopt(*NO_ORDERLY_END)
-    await within(30, lambda: bool(node.commands))
     await line.close()
     node.held.set()
     await node.admitted()
@@ -214,9 +197,7 @@ async def test_a_client_that_goes_before_its_answer_is_not_counted_any_more(node
 
 async def test_a_request_that_is_not_answered_in_time_ends_with_the_node(nodes):
     node = await nodes.start(SHUTDOWN_MS=200)
-    node.held = asyncio.Event()
-    line = await node.sent(put_of(1))
-    await within(30, lambda: bool(node.commands))
+    line = await node.held_up(put_of(1))
     await node.stop()
     assert await asyncio.wait_for(line.ended(), 20)
 

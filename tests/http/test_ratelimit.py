@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from aspen.ratelimit import Guard, Rate, RateLimiter, peer_of, retry_after
 
 
-def test_a_burst_then_the_rate():
+def test_a_burst_then_the_rate_and_no_rate_is_no_limit():
     limiter = RateLimiter(Rate(per_s=2, burst=3))
     assert [limiter.take("a", 100.0) for _ in range(4)] == [0, 0, 0, 0.5]
     assert limiter.take("a", 100.4) == pytest.approx(0.1)
@@ -15,9 +15,6 @@ def test_a_burst_then_the_rate():
     assert limiter.take("a", 100.5) == pytest.approx(0.5)
     assert [limiter.take("a", 200.0) for _ in range(4)] == [0, 0, 0, 0.5]  # full again, no fuller
     assert limiter.take("b", 200.0) == 0  # another's bucket
-
-
-def test_no_rate_is_no_limit():
     limiter = RateLimiter(Rate(0, 0))
     assert all(limiter.take("a", 0.0) == 0 for _ in range(1_000))
     assert len(limiter) == 0

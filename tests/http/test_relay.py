@@ -5,7 +5,6 @@ from types import SimpleNamespace
 
 import pytest
 from http_fakes import Client, within
-from relay_node import relays
 from signed_packets import ALICE, BAD_PAYLOADS, BOB, KEY, MESSAGE, NOW_US, PATH, PAYLOAD, later, signed
 
 from aspen.api import Consistency
@@ -21,13 +20,6 @@ DATE, BEFORE = "Tue, 14 Nov 2023 22:13:20 GMT", "Tue, 14 Nov 2023 22:13:19 GMT"
 NEXT, THIRD = later(1), later(2)
 NO_RECORDS = build_message(KEY, [])
 FORGET_ALL = PacketsExpire(2**62, 2**62)
-
-start = pytest.fixture(relays)
-
-
-@pytest.fixture
-async def client(start):
-    return await start()
 
 
 @pytest.fixture
@@ -117,12 +109,9 @@ async def test_each_bad_put_says_what_is_wrong(client, prefix):
 
 
 async def test_what_the_cluster_cannot_do_now_is_503_and_a_bug_is_not_told(client):
-    for client.failure, code in (
-        (NoLeader("no leader is known"), "no_leader"),
-        (Overloaded("too many writes are waiting"), "overloaded"),
-        (OutcomeUnknown("the leader changed"), "outcome_unknown"),
-        (StorageError("the disk is full"), "storage"),
-    ):
+    failures = {"no_leader": NoLeader, "overloaded": Overloaded, "outcome_unknown": OutcomeUnknown}
+    for code, failure in (failures | {"storage": StorageError}).items():
+        client.failure = failure("why")
         answer = await client.put(PATH, PAYLOAD)
         assert answer.error == (503, code)
         assert int(answer.headers["retry-after"]) >= 1

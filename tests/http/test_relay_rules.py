@@ -6,23 +6,12 @@ import base64
 import dns.asyncquery
 import dns.message
 import pytest
+import signed_packets
 import small_dht
 from http_fakes import Line, within
-from relay_node import put, relays, set_limit
-from signed_packets import (
-    ALICE,
-    BOB,
-    KEY,
-    NOW_US,
-    PACKET,
-    PATH,
-    PAYLOAD,
-    edited,
-    later,
-    packet,
-    signed,
-    somebody,
-)
+from real_node import set_limit
+from relay_node import put
+from signed_packets import ALICE, BOB, KEY, NOW_US, PACKET, PATH, PAYLOAD, later, packet, somebody
 
 from aspen.api import Consistency
 from aspen.errors import NoLeader
@@ -38,8 +27,6 @@ ADMIN = f"/v1/packets/{ALICE.z32}"
 NETWORK_ONLY = PATH + "?policy=NetworkOnly"
 NOT_FOUND = (404, "not_found")
 NO_LEADER = NoLeader("no leader is known")
-
-start = pytest.fixture(relays)
 
 
 def few(*limits: str, burst: int = 2) -> dict[str, float]:
@@ -126,8 +113,7 @@ HOPS = {  # the client → the headers of requests from the proxy
 
 async def test_the_client_is_the_right_most_whom_no_proxy_of_ours_is(start):
     async def status(fields: str, sender: str = PROXY) -> int:
-        line = Line(*await asyncio.open_connection(*relay.address, local_addr=(sender, 0)))
-        Line.opened.append(line)
+        line = await Line.open(relay.address, local_addr=(sender, 0))
         await line.send(f"GET {PATH} HTTP/1.1\r\nHost: localhost\r\n{fields}\r\n\r\n".encode())
         return (await line.answer()).status
 
@@ -140,9 +126,7 @@ async def test_the_client_is_the_right_most_whom_no_proxy_of_ours_is(start):
     assert [await status(fields, "127.0.0.2") for fields in forged] == [404, 429]
 
 
-async def test_of_packets_that_repeat_records_the_first_does_not_wait_and_the_next_end_at_one_moment(
-    turn_clock, start, monkeypatch
-):
+async def test_repeated_records_but_the_first_wait_until_one_moment(turn_clock, start, monkeypatch):
     def at_once(delay_s: float, *arguments, **options):
         is_until_then = round(delay_s * 1_000) == -client.later_ms % 500
         waited.extend([client.later_ms] * is_until_then)
@@ -161,17 +145,14 @@ async def test_of_packets_that_repeat_records_the_first_does_not_wait_and_the_ne
 
 
 async def test_configured_lists_of_keys(start):
-    for keys, code in (
-        ({"denied_keys": [ALICE.z32]}, "denied"),
-        ({"allowed_keys": [BOB.z32]}, "not_allowed"),
-    ):
+    lists = {"denied": {"denied_keys": [ALICE.z32]}, "not_allowed": {"allowed_keys": [BOB.z32]}}
+    for code, keys in lists.items():
         client = await start(**keys)
         assert (await client.put(PATH, PAYLOAD)).error == (403, code)
         assert ((await client.put(*BOBS)).status, client.written) == (204, [BOBS[1]])
 
 
-async def test_an_operator_denies_a_key_and_forgives_it(start):
-    client = await start()
+async def test_an_operator_denies_a_key_and_forgives_it(client):
     route, setting, why = f"/v1/packets/denied/{ALICE.z32}", f"pkarr/denied/{ALICE.z32}", "abuse, see case 7"
     assert (await client.put(route[:-1], b"")).error == (400, "key")
     assert (await client.put(route, b"\xff")).error == (400, "bad_reason")
@@ -186,8 +167,7 @@ async def test_an_operator_denies_a_key_and_forgives_it(start):
     assert await statuses(client, PAYLOAD) == [204]
 
 
-async def test_an_operator_allows_keys(start):
-    client = await start()
+async def test_an_operator_allows_keys(client):
     assert (await client.put(f"/v1/packets/allowed/{BOB.z32}", b"")).status == 204
     assert (await client.put(PATH, PAYLOAD)).error == (403, "not_allowed")
 
@@ -207,7 +187,9 @@ async def test_a_full_relay_takes_no_new_keys(start, setting, most):
             await client.write(PacketsPut(tuple((key, large) for key in keys)))
         else:
             owner = Identity.from_seed(usage.packets.to_bytes(32))
-            assert (await client.put(f"/{owner.z32}", signed(large[72:], identity=owner))).status == 204
+            assert (
+                await client.put(f"/{owner.z32}", signed_packets.signed(large[72:], identity=owner))
+            ).status == 204
     answer = await client.put(*BOBS)
     assert (answer.error, f"keeps {most} at most" in answer.json["reason"]) == ((507, "full"), True)
     assert await statuses(client, later(1)) == [204]  # those that are there go on
@@ -228,8 +210,7 @@ async def test_strict_a_packet_is_served_while_a_record_of_it_lives(start):
         assert (answer.status, answer.headers.get("cache-control")) == expected
 
 
-async def test_an_operator_looks_at_a_packet_has_it_taken_apart_and_deletes_it(start):
-    client = await start()
+async def test_an_operator_looks_at_a_packet_has_it_taken_apart_and_deletes_it(client):
     assert (await client.get(ADMIN)).error == (await client.request("DELETE", ADMIN)).error == NOT_FOUND
     await client.put(PATH, PAYLOAD)
     facts = {"key": ALICE.z32, "timestamp_us": NOW_US, "last_seen_ms": NOW_US // 1_000, "state": "live"}
@@ -238,7 +219,7 @@ async def test_an_operator_looks_at_a_packet_has_it_taken_apart_and_deletes_it(s
     places = [(field["offset"], field["size"], field["name"]) for field in fields[:2]]
     assert places == [(0, 64, "signature"), (64, 8, "timestamp")]
     assert not any("problem" in field for field in fields)
-    await client.write(PacketPut(KEY, edited(71, b"\1")))
+    await client.write(PacketPut(KEY, signed_packets.edited(71, b"\1")))
     assert "not a signature" in (await client.get(ADMIN + "?fields=true")).json["fields"][0]["problem"]
     assert (await client.get(ADMIN + "?fields=trueish")).error == (400, "bad_query")
     assert (await client.request("DELETE", ADMIN)).status == 204

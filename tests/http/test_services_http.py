@@ -125,12 +125,8 @@ async def test_a_drained_instance_stays_drained_while_it_is_renewed(node):
     for name in ("a", "a-b", "drained"):
         assert (await node.put(f"/v1/services/web/{name}", INSTANCE)).json["drained"] is False
     assert await shown(node, "?passing=true") == ["a", "a-b", "drained"]
-    assert (await drain(node, "a", True)).json == {
-        "service": "web",
-        "id": "a",
-        "revision": 4,
-        "drained": True,
-    }
+    told = {"service": "web", "id": "a", "revision": 4, "drained": True}
+    assert (await drain(node, "a", True)).json == told
     assert (await node.request("DELETE", "/v1/services/web/a")).status == 200
     for body in (INSTANCE, b'{"addresses":["192.0.2.8"]}'):
         assert (await node.put("/v1/services/web/a", body)).json["drained"] is True
@@ -178,9 +174,8 @@ async def test_an_instance_leaves_and_returns_after_so_many_checks(failures, suc
     async def check() -> str | None:
         return {"+": None, "-": "down"}[next(results)]  # ends with StopIteration: RuntimeError
 
-    keeping = Services(cluster).keep(
-        "web", "a", ServiceInstance(("192.0.2.7",)), check, ttl_ms=3, failures=failures, successes=successes
-    )
+    counts = {"failures": failures, "successes": successes}
+    keeping = Services(cluster).keep("web", "a", ServiceInstance(("192.0.2.7",)), check, ttl_ms=3, **counts)
     with pytest.raises(RuntimeError):  # that the instance is gone already is no error at the end
         await keeping
     assert cluster.in_dns == in_dns

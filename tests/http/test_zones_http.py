@@ -6,7 +6,8 @@ from unittest.mock import call
 import pytest
 import structlog.testing
 from http_fakes import Line, within
-from zone_node import ZONE, ZoneNode, op, set_limit, zone_node
+from real_node import set_limit
+from zone_node import ZONE, ZoneNode, op, zone_node
 from zone_world import add, n
 
 from aspen.api import Consistency
@@ -167,13 +168,7 @@ async def test_only_an_rrset_that_differs_from_its_was_is_a_conflict(node):
         [conflict] = refused.json["conflicts"]
         assert (*refused.error, conflict.pop("at_ms") > 0) == (409, "changed_since", True)
         assert conflict == {"name": "www.example.com.", "type": "A", "now": now, "by": "this machine"}
-
-    async def after_another(command):
-        node.instead = None
-        await node.change(op("add", "other", "A", "192.0.2.3"))
-        return await node.propose(command)
-
-    node.instead = after_another
+    node.before_next(object, op("add", "other", "A", "192.0.2.3"))
     alias = op("delete", "shop", "ALIAS", was={"data": ["ns1.example.com."], "ttl": 60})
     soa = op("set", "@", "SOA", *soa["data"], ttl=60, was={"data": soa["data"], "ttl": soa["ttl"]})
     many = [op("set", f"h{number}", "TXT", "x", was={}) for number in range(200)]

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 from nacl.signing import SigningKey
+from processes import wait_until
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")
@@ -40,10 +41,7 @@ class Node:
         self.host = f"127.0.{max(0, number - 1)}.1"
         mask = lt.alert.category_t.dht_notification | lt.alert.category_t.dht_operation_notification
         self.session = lt.session({**_SETTINGS, "listen_interfaces": f"{self.host}:0", "alert_mask": mask})
-        deadline = time.monotonic() + WAIT_S
-        while not self.session.listen_port():
-            assert time.monotonic() < deadline, "libtorrent doesn't listen"
-            time.sleep(0.005)
+        wait_until(self.session.listen_port, "libtorrent listens", WAIT_S, 0.005)
 
     def __str__(self) -> str:
         return "{}:{}".format(*self.address)

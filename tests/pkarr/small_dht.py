@@ -20,11 +20,9 @@ class Node(asyncio.DatagramProtocol):
     def __init__(self, number: int) -> None:
         self.id = bytes((number,)) * 20
         self.others: list[Node] = []
-        self.puts: list[int] = []
-        """Their sequence numbers."""
+        self.puts: list[int] = []  # their sequence numbers
         self.refuses = False
-        self.item: dict[bytes, Any] = {}
-        """What it answers every `get` with."""
+        self.item: dict[bytes, Any] = {}  # what it answers every `get` with
         self.other_messages: list[bytes] = []
 
     def connection_made(self, transport: Any) -> None:

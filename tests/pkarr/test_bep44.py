@@ -27,11 +27,8 @@ def test_what_was_encoded_decodes_and_garbage_is_an_input_error(value, garbage):
         decode(garbage)
 
 
-def test_keys_are_sorted_as_raw_strings():
+def test_bencoding_sorts_keys_as_raw_strings_and_says_what_is_wrong():
     assert encode({b"b": 1, b"a": [b"x", -2]}) == b"d1:al1:xi-2ee1:bi1ee"
-
-
-def test_what_is_wrong_with_bencoding_is_said():
     for reason, *texts in (
         ("no bencoded value begins at offset 0", b"", b"x"),
         ("3 octets follow", b"i1ei2e"),
@@ -72,7 +69,7 @@ def test_queries_say_that_we_only_ask():
     assert decode(put)[b"a"] == ITEM | arguments | {b"token": b"token"}  # mainline's nodes want the target
 
 
-def test_an_answer_names_nodes_token_and_item():
+def test_an_answer_names_nodes_token_and_item_and_an_error_is_a_refusal_even_without_words():
     compact = NODE_ID + bytes((192, 0, 2, 7)) + (6881).to_bytes(2, "big")
     port_0 = NODE_ID + bytes((192, 0, 2, 8)) + bytes(2)
     fields = {b"id": NODE_ID, b"token": b"tok", b"nodes": compact + port_0 + b"rest", **item_fields(PACKET)}
@@ -81,9 +78,6 @@ def test_an_answer_names_nodes_token_and_item():
     assert (answer.own_host, answer.contacts) == ("192.0.2.1", ((NODE_ID, ("192.0.2.7", 6881)),))
     assert read_item(KEY, answer.fields) == PACKET
     assert read_item(KEY, {b"id": NODE_ID, b"token": b"t", b"seq": 5}) is None
-
-
-def test_an_error_is_a_refusal_even_if_it_says_nothing():
     for said, code, text in (([302, b"too old"], 302, "too old"), (b"?", 0, "")):
         assert parse(encode({b"t": b"tttt", b"y": b"e", b"e": said})) == krpc.DhtError(b"tttt", code, text)
 

@@ -3,6 +3,7 @@
 import asyncio
 import copy
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from packet_state import State
@@ -18,6 +19,7 @@ from aspen.state.packets.commands import PacketPut
 
 OLD, NEW = packet(), packet(later_us=5)
 KEYS = [number.to_bytes(32) for number in range(10_000)]
+LIVES = [(packet("@ 120 A 192.0.2.1"), 120_000), (packet("@ 0 A 192.0.2.1"), DHT_CACHE_MIN_MS)]
 UNKNOWN = (False, None)
 
 
@@ -72,14 +74,7 @@ async def world():
     await made.network.close()
 
 
-@pytest.mark.parametrize(
-    ("there", "life_ms"),
-    [
-        (packet("@ 120 A 192.0.2.1"), 120_000),
-        (packet("@ 0 A 192.0.2.1"), DHT_CACHE_MIN_MS),
-        (None, limits.DHT_NEGATIVE_MS),
-    ],
-)
+@pytest.mark.parametrize(("there", "life_ms"), [*LIVES, (None, limits.DHT_NEGATIVE_MS)])
 async def test_what_was_found_is_proposed_and_remembered_for_the_life_of_its_records(world, there, life_ms):
     assert world.network.known(KEY) == UNKNOWN
     assert await world.resolve(there) == (there, 1)
@@ -93,9 +88,7 @@ async def test_what_was_found_is_proposed_and_remembered_for_the_life_of_its_rec
 
 
 async def test_a_less_recent_one_does_not_take_the_place_of_what_was_seen(world):
-    world.network = DhtNetwork(
-        world, lambda: world.now_ms, lambda _: asyncio.sleep(0)
-    )  # which stores nothing
+    world.network = DhtNetwork(world, lambda: world.now_ms, AsyncMock())  # which stores nothing
     await world.resolve(NEW)
     assert await world.resolve(OLD, DHT_CACHE_MIN_MS) == (NEW, 2)
     assert await world.resolve(None, DHT_CACHE_MIN_MS) == (None, 3)  # the DHT has forgotten, and so do we

@@ -99,13 +99,8 @@ async def test_a_more_recent_packet_under_the_key_is_signed_over(world):
 
 async def test_a_packet_is_signed_anew_after_a_day_and_timestamps_rise_if_the_clock_goes_back(world):
     publisher = world.start()
-    day_us = 25 * HOUR_US
-    for hours, world.record, later_us in (
-        (0, HERE, 0),
-        (23, HERE, 0),
-        (25, HERE, day_us),
-        (9, THERE, day_us + 1),
-    ):
+    times = (0, HERE, 0), (23, HERE, 0), (25, HERE, 25 * HOUR_US), (9, THERE, 25 * HOUR_US + 1)
+    for hours, world.record, later_us in times:
         world.now_us = NOW_US + hours * HOUR_US
         assert publisher.current() == packet(world.record, later_us=later_us)
 
@@ -204,19 +199,10 @@ def test_what_an_endpoint_says_is_read_back(where, relays, user_data):
     assert EndpointInfo.of_packet(packet) == info
 
 
-def test_what_others_write_beside_is_passed_over():
+def test_addresses_are_written_and_read_as_iroh_does_and_what_else_others_write_is_passed_over():
     texts = ["addr=192.0.2.1:1", "addr=nonsense", "addr=[::1]:2", "new=thing", "", "relay=https://r./"]
     assert EndpointInfo.of_attributes(texts) == EndpointInfo((("192.0.2.1", 1), ("::1", 2)), ("https://r./",))
-
-
-def test_addresses_are_written_and_read_as_iroh_does():
     assert (format_address(("::1", 7)), format_address(("192.0.2.1", 7))) == ("[::1]:7", "192.0.2.1:7")
-    for text in (
-        "",
-        "::1:80",
-        "host:80",
-        "[::1]",
-        ":1",
-        *(f"192.0.2.1{p}" for p in ("", ":", ":0", ":65536")),
-    ):
+    ends = "", ":", ":0", ":65536"
+    for text in ("", "::1:80", "host:80", "[::1]", ":1", *(f"192.0.2.1{end}" for end in ends)):
         assert parse_address(text) is None

@@ -73,9 +73,8 @@ def test_owners_are_normalised_under_the_key():
         (f"a.b.{Z32}.", f"a.b.{Z32}", f"A.b.{Z32.upper()}.aspen.local."),  # pasted from dig
     ):
         for written in spellings:
-            assert format_message(packet(f"{written} A 192.0.2.1").message) == [
-                f"{meant}\t30\tIN\tA\t192.0.2.1"
-            ]
+            printed = format_message(packet(f"{written} A 192.0.2.1").message)
+            assert printed == [f"{meant}\t30\tIN\tA\t192.0.2.1"]
 
 
 def test_ttl_and_class_are_optional_in_any_order_and_a_record_given_twice_is_published_once():

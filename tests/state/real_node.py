@@ -4,15 +4,19 @@ Tests reach it by `aspen.api`, or by HTTP and DNS on loopback.
 """
 
 import asyncio
+import sys
 import threading
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any
 
+from http_fakes import within
+
 from aspen.api import KvClient
 from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig
 from aspen.node import Node, bootstrap_node
+from aspen.state.level import LEVEL, cluster_level
 
 COOKIE = "7c1d-only-for-the-tests-of-aspen"
 HOST = "127.0.0.1"
@@ -35,8 +39,20 @@ async def real_node(folder: Path, **settings: Any) -> AsyncIterator[Node]:
         yield node
 
 
+async def level_raised(node: Node) -> None:
+    """A new cluster takes all commands a moment after its start."""
+    await within(30, lambda: cluster_level(node.settings) == LEVEL)
+
+
 def url_of(node: Node) -> str:
     return "http://{}:{}".format(*node.http.address)
+
+
+def set_limit(monkeypatch: Any, name: str, value: float) -> None:
+    """A constant of `aspen.limits`, also in the modules that have imported it."""
+    for module in [each for path, each in sys.modules.items() if path.startswith("aspen.")]:
+        if name in vars(module):
+            monkeypatch.setattr(module, name, value)
 
 
 class InThread:

@@ -1,25 +1,21 @@
 """One member's keys, leases and packets: the only place where their tests know who reads the tables."""
 
-from types import SimpleNamespace
+from unittest.mock import Mock
 
 from one_member import OneMember
+from signed_packets import put
 
-from aspen.pkarr.core.records import build_message
 from aspen.state.commands import encode_command
 from aspen.state.kv import reader, revisions
 from aspen.state.kv.commands import KvSet
 from aspen.state.kv.leases import LmdbLeases
 from aspen.state.lease_expiry import LeaseClock
-from aspen.state.packets.commands import PacketPut
 from aspen.state.packets.events import LmdbPacketEvents
 from aspen.state.packets.table import LmdbPackets, LmdbRecords, PacketLife
 
-KEY = b"a" * 32
-
 
 def packet(timestamp_us, text="x"):
-    """As the relay proposes it; the machine trusts that its signature was verified."""
-    return PacketPut(KEY, bytes(64) + timestamp_us.to_bytes(8, "big") + build_message(KEY, [f"@ TXT {text}"]))
+    return put(timestamp_us, f"@ TXT {text}")
 
 
 class Member(OneMember):
@@ -67,13 +63,10 @@ class Member(OneMember):
 
     def steps_back(self, key, revision):
         """What was stored under a key then, and how many reads it took to find it."""
-        steps = []
         with self.store.read() as txn:
-            counted = SimpleNamespace(
-                cursor=txn.cursor, get=lambda k, db: steps.append(k) or txn.get(k, db=db)
-            )
+            counted = Mock(wraps=txn)
             newest = txn.get(key, db=self.store.tables["kv"])
-            return reader.stored_at(self.store, counted, key, revision, newest), len(steps)
+            return reader.stored_at(self.store, counted, key, revision, newest), counted.get.call_count
 
     def set_back(self):
         """As by a restore. Returns the gaps that it remembers."""

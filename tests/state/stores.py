@@ -2,12 +2,20 @@
 
 from contextlib import closing
 
+import pytest
+
 from aspen.state.store.environment import STATE_TABLES, Store
 
 
 def opened(data_dir, map_bytes=64 * 1024**2, **options):
     """For a `with`."""
     return closing(Store.open(data_dir, map_bytes=map_bytes, **options))
+
+
+@pytest.fixture
+def store(tmp_path):
+    with opened(tmp_path) as store:
+        yield store
 
 
 def rows(store, names=STATE_TABLES):

@@ -3,13 +3,12 @@
 from typing import Any
 
 import pytest
-from zone_world import SOA, World, a, add, basics, n, remove, soa
+from zone_world import SOA, ZONE, World, a, add, basics, n, remove, soa
 
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.state.zones import commands as c
 from aspen.state.zones.commands import StagedContent, StagedZone, ZoneFollow, ZoneNotice, ZoneStatus
 
-ZONE = "example.com."
 APEX = n(ZONE)
 PRIMARY = "192.0.2.1#transfer.example"
 WWW, NEW = a("www.example.com.", "192.0.2.1"), a("new.example.com.", "192.0.2.2")
@@ -20,11 +19,7 @@ def world():
     return World()
 
 
-def staged(world: World, *records: ZoneRecord) -> StagedZone:
-    return StagedZone(staged_content(world, *records))
-
-
-def staged_content(world: World, *records: ZoneRecord) -> StagedContent:
+def staged(world: World, *records: ZoneRecord) -> StagedContent:
     stage_id = world.index.to_bytes(16, "big")
     for result in world.stage(stage_id, ZONE, [records]):
         assert result.status == "done", result
@@ -32,7 +27,7 @@ def staged_content(world: World, *records: ZoneRecord) -> StagedContent:
 
 
 def follow(world: World, *records: ZoneRecord, serial: int = 7, replace: bool = False) -> Any:
-    content = staged(world, *basics(ZONE, serial), *records)
+    content = StagedZone(staged(world, *basics(ZONE, serial), *records))
     return world.do(ZoneFollow(APEX, (PRIMARY,), content, replace))
 
 
@@ -41,9 +36,8 @@ def refresh(world: World, serial: int, notices: int = 0, **what: Any) -> Any:
 
 
 def test_a_copy_keeps_the_serial_of_its_primary(world):
-    world.create(
-        ZONE, a("old.example.com.", "192.0.2.9"), serial=100, settings=c.ZoneSettings(default_ttl_s=5)
-    )
+    old = a("old.example.com.", "192.0.2.9")
+    world.create(ZONE, old, serial=100, settings=c.ZoneSettings(default_ttl_s=5))
     assert follow(world, WWW).status is ZoneStatus.EXISTS
     done = follow(world, WWW, replace=True)
     assert (done.status, done.serial, done.changed) == (ZoneStatus.DONE, 7, 4)
@@ -75,7 +69,7 @@ def test_a_difference_is_applied_exactly_or_not_at_all(world):
 
 def test_a_whole_zone_replaces_the_copy_and_leaves_a_difference(world):
     follow(world, WWW)
-    assert refresh(world, 7, content=staged(world, *basics(ZONE, 12), NEW)).serial == 12
+    assert refresh(world, 7, content=StagedZone(staged(world, *basics(ZONE, 12), NEW))).serial == 12
     (difference,) = world.zone(ZONE).differences(7) or ()
     assert set(difference.removed) == {soa(ZONE, 7), WWW}
     assert set(difference.added) == {soa(ZONE, 12), NEW}
@@ -84,7 +78,7 @@ def test_a_whole_zone_replaces_the_copy_and_leaves_a_difference(world):
 def test_nobody_else_changes_a_copy(world):
     follow(world)
     zone_id = world.zone(ZONE).zone_id
-    content = staged_content(world, *basics(ZONE, 20))
+    content = staged(world, *basics(ZONE, 20))
     for command in (
         c.ZoneEdit(APEX, (add(WWW),)),
         c.ZoneActivate(content.stage_id, 1),
@@ -139,11 +133,11 @@ def test_a_zone_is_signed_once_its_chain_is_complete(world):
     serial = 7
     chains = {(dnskey,): False, (nsec,): False, (dnskey, nsec): True, (dnskey, param): False}
     for made, is_signed in chains.items():
-        zone = StagedZone(staged_content(world, *basics(ZONE, serial + 1)), staged_content(world, *made))
+        zone = StagedZone(staged(world, *basics(ZONE, serial + 1)), staged(world, *made))
         assert refresh(world, serial, content=zone).status is ZoneStatus.DONE
         serial += 1
         assert (world.zone(ZONE).signed is not None) is is_signed, made
-    zone = StagedZone(staged_content(world, *basics(ZONE, serial + 1)), staged_content(world, dnskey, nsec))
+    zone = StagedZone(staged(world, *basics(ZONE, serial + 1)), staged(world, dnskey, nsec))
     refresh(world, serial, content=zone)
     serial += 1
     removed, added = (soa(ZONE, serial), dnskey), (soa(ZONE, serial + 1),)

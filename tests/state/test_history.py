@@ -4,7 +4,9 @@ import asyncio
 
 import dns.update
 import pytest
-from zone_node import HEAD, KEYRING, OPEN, ZONE, op, set_limit, zone_node
+from http_fakes import within
+from real_node import set_limit
+from zone_node import HEAD, KEYRING, OPEN, ZONE, op, zone_node
 from zone_world import n
 
 from aspen.dns.text.presentation import format_rdata, type_name
@@ -78,17 +80,15 @@ async def test_each_way_names_its_author_also_when_changes_come_together(node):
 @SIGNED
 async def test_a_copy_names_its_primary_and_follows_it_again_when_it_is_restored(node, tmp_path):
     async with zone_node(tmp_path / "copy") as copy:
-        primary = "{}:{}".format(*node.address)
-        assert (await copy.send("POST", ZONE + "/primaries", {"primaries": [primary]})).status == 200
+        assert (await copy.send("POST", ZONE + "/primaries", {"primaries": [node.at]})).status == 200
         await copy.author.delete(APEX)
         await copy.author.restore(APEX, entries(copy)[0])
         await node.change(op("add", "a", "TXT", "a"))
-        await copy.send("POST", ZONE + "/primaries", {"primaries": [primary]})  # it asks at once
-        async with asyncio.timeout(60):
-            while len(found := entries(copy)) < 4:  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
+        await copy.send("POST", ZONE + "/primaries", {"primaries": [node.at]})  # it asks at once
+        await within(60, lambda: len(entries(copy)) >= 4)
+        found = entries(copy)
     assert [each.kind for each in found] == ["changed", "restored", "deleted", "created"]
-    assert (found[0].author.who, found[0].author.way, told(found[0])) == (primary, "transfer", ['+TXT "a"'])
+    assert (found[0].author.who, found[0].author.way, told(found[0])) == (node.at, "transfer", ['+TXT "a"'])
 
 
 @SIGNED
@@ -111,10 +111,8 @@ async def test_alias_and_records_change_in_one_step_and_addresses_leave_no_entry
 async def test_a_large_change_is_made_whole_or_not_at_all(node, monkeypatch, most):
     set_limit(monkeypatch, "ZONE_UPDATE_CHANGES", 100)
     set_limit(monkeypatch, "ZONE_EDIT_CHANGES", most)
-    serial, changes = (
-        (await node.get(ZONE))["serial"],
-        [*texts(120), RecordChange("set", "@", "ALIAS", ("t1",))],
-    )
+    serial = (await node.get(ZONE))["serial"]
+    changes = [*texts(120), RecordChange("set", "@", "ALIAS", ("t1",))]
     with pytest.raises(ZoneError.RuleBroken, match=r"t7\.example\.com\. IN CNAME"):
         await node.author.change(APEX, [*changes, RecordChange("add", "t7", "CNAME", ("x",))], large=True)
     with pytest.raises(ZoneError.PrerequisiteFailed, match=f"has serial {serial} now, not 77"):
@@ -131,14 +129,8 @@ async def test_a_large_change_is_made_whole_or_not_at_all(node, monkeypatch, mos
 
 @SIGNED
 async def test_a_zone_that_is_written_anew_keeps_what_others_change_meanwhile(node, monkeypatch):
-    async def meanwhile(command):
-        if isinstance(command, ZoneChunk):
-            node.instead = None
-            await node.change(op("add", "other", "TXT", "o"))
-        return await node.propose(command)
-
     set_limit(monkeypatch, "ZONE_STEP_BYTES", 3_000)
-    node.instead = meanwhile
+    node.before_next(ZoneChunk, op("add", "other", "TXT", "o"))
     await node.author.change(APEX, texts(20, "x" * 200), large=True)
     assert [(each.kind, len(told(each))) for each in entries(node)[:2]] == [("imported", 20), ("changed", 1)]
 

@@ -22,9 +22,8 @@ NAMES = [b"a", b"b", b"ba", b"c"]
 names = st.sampled_from(NAMES)
 sets = st.lists(st.tuples(names, st.binary(max_size=3)), min_size=1, max_size=3).map(tuple).map(KvSet)
 deletes = st.lists(names, min_size=1, max_size=2).map(tuple).map(KvDelete)
-ranges = st.builds(KvDeleteRange, names, st.sampled_from([b"b", b"bb", b"c", b"d"])).filter(
-    lambda r: r.start < r.end
-)
+ends = st.sampled_from([b"b", b"bb", b"c", b"d"])
+ranges = st.builds(KvDeleteRange, names, ends).filter(lambda each: each.start < each.end)
 commands = st.lists(sets | deletes | ranges, max_size=30)
 
 
@@ -47,18 +46,8 @@ def test_a_range_is_deleted_and_no_more_than_one_command_may(member, monkeypatch
 
 
 def test_a_prefix_ends_before_the_first_key_without_it(member):
-    keys = [
-        b"a",
-        b"a\0",
-        b"a\0\xff",
-        b"a\1",
-        b"a\xff",
-        b"a\xff\xff",
-        b"b",
-        b"\xff",
-        b"\xff\xff",
-        b"\xff\xff\xff",
-    ]
+    keys = [b"a", b"a\0", b"a\0\xff", b"a\1", b"a\xff", b"a\xff\xff", b"b"]
+    keys += [b"\xff", b"\xff\xff", b"\xff\xff\xff"]
     member.apply(KvSet(tuple((key, b"") for key in keys)))
     for prefix in (b"", *keys):
         assert member.keys(prefix) == [key for key in keys if key.startswith(prefix)]

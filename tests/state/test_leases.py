@@ -5,20 +5,8 @@ from state_member import Member
 
 from aspen.api import TxnGet, TxnPut
 from aspen.limits import KV_REQUEST_MS, LEASE_BATCH, LEASE_READ, LEASE_RETRY_MS
-from aspen.state.kv.commands import (
-    KvDelete,
-    KvIncrement,
-    KvIncrementResult,
-    KvOnce,
-    KvRefused,
-    KvReplayed,
-    KvSet,
-    KvTxn,
-    LeaseExpire,
-    LeaseGrant,
-    LeaseKeepAlive,
-    LeaseRevoke,
-)
+from aspen.state.kv import commands as kv
+from aspen.state.kv.commands import KvIncrement, KvSet, LeaseExpire, LeaseGrant, LeaseKeepAlive, LeaseRevoke
 
 LEASE_TABLES = ("leases", "lease_keys", "leases_by_renewal")
 
@@ -29,7 +17,7 @@ class Log(Member):
         return self.apply(KvSet(tuple((key.encode(), b"1") for key in keys), **options))
 
     def count_once(self, request: int, delta: int = 1):
-        return self.apply(KvOnce(b"%d" % request, KvIncrement(b"n", delta)))
+        return self.apply(kv.KvOnce(b"%d" % request, KvIncrement(b"n", delta)))
 
 
 @pytest.fixture
@@ -40,7 +28,7 @@ def log():
 def test_a_lease_takes_its_keys_along_at_one_revision_and_nothing_is_attached_after(log):
     lease = log.apply(LeaseGrant(5_000)).lease
     log.set("ab", lease=lease)
-    attach = KvTxn((), (TxnPut(b"d", b""), TxnPut(b"c", b"", lease)))
+    attach = kv.KvTxn((), (TxnPut(b"d", b""), TxnPut(b"c", b"", lease)))
     log.apply(attach)
     assert (lease, log.get(b"a").lease, log.lease(lease).keys) == (1, 1, 3)
     assert log.keys_of(lease, 10) == [b"a", b"b", b"c"]
@@ -56,7 +44,7 @@ def test_a_key_leaves_its_lease_when_it_is_set_deleted_or_given_another(log):
     log.set("abcd", lease=one)
     log.set("a")
     log.set("c", lease=two)
-    log.apply(KvDelete((b"b",)), KvIncrement(b"d", 1))
+    log.apply(kv.KvDelete((b"b",)), KvIncrement(b"d", 1))
     assert (log.keys_of(one, 10), log.keys_of(two, 10)) == ([b"d"], [b"c"]), "counting up keeps it"
     log.apply(LeaseRevoke(one))
     assert log.keys() == [b"a", b"c"]
@@ -66,7 +54,7 @@ def test_a_time_to_live_goes_with_the_last_of_its_keys(log):
     assert log.set("ab", ttl_ms=5_000).lease == log.index == 1
     log.set("a")
     assert log.lease(1) is not None
-    log.apply(KvDelete((b"b",)))
+    log.apply(kv.KvDelete((b"b",)))
     assert log.sizes(*LEASE_TABLES) == (0, 0, 0)
     log.set("a", ttl_ms=5_000)
     log.set("a", ttl_ms=5_000)
@@ -99,7 +87,7 @@ def test_too_many_leases_and_too_many_remembered_answers_are_refused(log, monkey
     assert log.apply(LeaseGrant(5_000)).code == log.set("a", ttl_ms=5_000).code == "too_many"
     assert log.keys() == []
     first = log.count_once(1)
-    assert (log.count_once(2).code, log.count_once(1)) == ("too_many", KvReplayed(first))
+    assert (log.count_once(2).code, log.count_once(1)) == ("too_many", kv.KvReplayed(first))
 
 
 def test_the_count_begins_when_a_renewal_is_seen_and_an_expiry_is_proposed_until_it_comes_about(log):
@@ -131,20 +119,21 @@ def test_more_renewals_than_one_turn_takes_in_are_taken_in_turns(log):
 
 
 def test_a_request_sent_again_is_answered_as_before_also_if_it_was_refused(log):
-    requests = KvIncrement(b"n", 1), KvSet(((b"a", b""),), lease=4), KvTxn((), (TxnGet(b"a"),))
-    once = [KvOnce(b"%d" % number, request) for number, request in enumerate(requests)]
+    requests = KvIncrement(b"n", 1), KvSet(((b"a", b""),), lease=4), kv.KvTxn((), (TxnGet(b"a"),))
+    once = [kv.KvOnce(b"%d" % number, request) for number, request in enumerate(requests)]
     first = [log.apply(request) for request in once]
-    assert (first[0], first[1].code, first[2].succeeded) == (KvIncrementResult(1, 1), "lease_not_found", True)
+    assert first[0] == kv.KvIncrementResult(1, 1)
+    assert (first[1].code, first[2].succeeded) == ("lease_not_found", True)
     log.apply(LeaseGrant(1_000), KvIncrement(b"n", 10), KvSet(((b"a", b""),)))
-    assert [log.apply(request) for request in once] == [KvReplayed(answer) for answer in first]
-    reused = KvRefused("request_reused", "the idempotency key stood for another request", 3)
+    assert [log.apply(request) for request in once] == [kv.KvReplayed(answer) for answer in first]
+    reused = kv.KvRefused("request_reused", "the idempotency key stood for another request", 3)
     assert (log.count_once(0, delta=2), log.get(b"n").value) == (reused, b"11")
 
 
 def test_answers_are_forgotten_after_ten_minutes_and_not_before(log):
     answers = [log.count_once(n) for n in range(50)]
     log.time_ms += KV_REQUEST_MS - 1
-    assert log.count_once(7) == KvReplayed(answers[7])
+    assert log.count_once(7) == kv.KvReplayed(answers[7])
     log.time_ms += 1
     assert [log.count_once(n).value for n in (7, *range(100, 110))] == list(range(51, 62))
     assert log.sizes("requests", "requests_by_time") == (11, 11)
@@ -152,6 +141,6 @@ def test_answers_are_forgotten_after_ten_minutes_and_not_before(log):
 
 def test_an_answer_too_long_to_keep_is_owned_up_to(log):
     log.apply(KvSet(((b"a", bytes(10_000)),)))
-    once = KvOnce(b"id", KvTxn((), (TxnGet(b"a"), TxnPut(b"b", b""))))
+    once = kv.KvOnce(b"id", kv.KvTxn((), (TxnGet(b"a"), TxnPut(b"b", b""))))
     assert log.apply(once).succeeded
     assert (log.apply(once).result.code, log.history().revision) == ("result_too_large", 2)

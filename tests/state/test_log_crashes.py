@@ -5,6 +5,7 @@ import os
 import random
 import shutil
 from typing import NamedTuple
+from unittest.mock import Mock
 
 import pytest
 
@@ -103,10 +104,8 @@ def writes(dice):
             term += 1
             first = dice.randrange(committed, last + 1) + 1
         count = 0 if dice.random() < 0.2 else dice.randrange(1, 6)
-        entries = [
-            Entry(term, index, data=dice.randbytes(dice.choice((0, 30, 700, 2_000))))
-            for index in range(first, first + count)
-        ]
+        sizes, indexes = (0, 30, 700, 2_000), range(first, first + count)
+        entries = [Entry(term, index, data=dice.randbytes(dice.choice(sizes))) for index in indexes]
         last = first + count - 1 if count else last
         committed = dice.randrange(committed, last + 1)
         yield HardState(term, number % 4, committed), entries
@@ -187,9 +186,7 @@ def test_what_the_kernel_drops_at_a_failed_sync_is_written_again(tmp_path, monke
 
 
 def test_a_file_grows_until_there_is_room_for_another(tmp_path, monkeypatch):
-    def full(*_):
-        raise OSError(errno.ENOSPC, "no space")
-
+    full = Mock(side_effect=OSError(errno.ENOSPC, "no space"))
     log, entries = LogFiles(tmp_path), tuple(Entry(1, index) for index in (1, 2, 3))
     monkeypatch.setattr("aspen.limits.RAFT_COMPACT_ENTRIES", 2)
     log.write(HardState(1, 1, 2), entries[:2])

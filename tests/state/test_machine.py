@@ -9,8 +9,10 @@ import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from state_member import KEY, Member, packet
+from signed_packets import KEY
+from state_member import Member, packet
 from stores import opened, put, rows
+from stores import store as store
 
 from aspen.errors import StorageError
 from aspen.limits import DNS_CHANGES
@@ -23,12 +25,6 @@ from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.state.store.environment import TABLES
 
 SET = KvSet(((b"k", b"v"),))
-
-
-@pytest.fixture
-def store(tmp_path):
-    with opened(tmp_path) as store:
-        yield store
 
 
 @pytest.mark.parametrize("batch", [1, 5])
@@ -132,9 +128,7 @@ AFTERS = st.sampled_from([None, b"a", b"ab", b"\xff"])
     batches=st.tuples(st.integers(1, 6), st.integers(1, 25)),
     scans=st.lists(st.tuples(PREFIXES, AFTERS, st.integers(1, 4), st.integers(1, 8)), max_size=5),
 )
-def test_equal_logs_give_equal_state_in_memory_and_on_disk_in_any_batches(
-    tmp_path_factory, script, batches, scans
-):
+def test_equal_logs_give_equal_state_in_any_store_and_batches(tmp_path_factory, script, batches, scans):
     def outcome(store, batch):
         results = Member(store).replay(script, batch)
         with store.read() as txn:
@@ -159,9 +153,7 @@ def test_a_cursor_stands_where_lmdbs_does():
         assert cursor.item() == (b"c", b"cc")
         assert cursor.set_range(b"aa")
         assert cursor.key() == b"b"
-        assert cursor.next()
-        assert not cursor.next()
-        assert txn.delete(b"b", db=table)
-        assert not txn.delete(b"b", db=table)
+        assert [cursor.next() for _ in range(2)] == [True, False]
+        assert [txn.delete(b"b", db=table) for _ in range(2)] == [True, False]
         assert txn.stat(table)["entries"] == 2
         assert [key for key, _ in txn.cursor(db=table)] == [b"a", b"c"]

@@ -1,35 +1,28 @@
 """Packets in the state: unpublishing, deleting, expiring, how long they are served, and what is told."""
 
+from contextlib import nullcontext
+
 import pytest
 from packet_state import State
 from signed_packets import BOB, KEY, A, put, somebody
+from stores import opened
 
 from aspen import limits
 from aspen.errors import CommandError
 from aspen.state.commands import validate_command
-from aspen.state.packets.commands import (
-    ExpireResult,
-    PacketDelete,
-    PacketPut,
-    PacketReplace,
-    PacketsExpire,
-    PacketsPut,
-    PacketsResult,
-)
-from aspen.state.store.environment import Store
+from aspen.state.packets import commands
+from aspen.state.packets.commands import ExpireResult, PacketPut, PacketsExpire, PacketsPut
 
 CAROL = somebody(3)
 ALL = 2**62
 WEEK_MS = 7 * 86_400_000
-DELETE = PacketDelete(KEY)
+DELETE = commands.PacketDelete(KEY)
 
 
 @pytest.fixture(params=["lmdb", "memory"])
 def state(request, tmp_path):
-    store = Store.open(tmp_path, map_bytes=64 * 1024**2) if request.param == "lmdb" else None
-    yield State(store)
-    if store is not None:
-        store.close()
+    with opened(tmp_path) if request.param == "lmdb" else nullcontext() as store:
+        yield State(store)
 
 
 # --- unpublishing, deleting and replacing -----------------------------------------------------
@@ -70,9 +63,9 @@ def test_compare_and_swap_is_decided_in_log_order(state):
 
 
 def test_a_packet_takes_the_place_of_the_one_named_and_of_no_other(state):
-    def replace(timestamp_us: int, replaced: int | None, *records: str) -> PacketReplace:
+    def replace(timestamp_us: int, replaced: int | None, *records: str) -> commands.PacketReplace:
         payload = timestamp_us.to_bytes(64) + put(timestamp_us, *records).payload[64:]
-        return PacketReplace(KEY, payload, b"" if replaced is None else replaced.to_bytes(64))
+        return commands.PacketReplace(KEY, payload, b"" if replaced is None else replaced.to_bytes(64))
 
     state.expect(replace(5, 4, A), "MODIFIED", 0)
     state.expect(replace(5, None, A), "STORED", 5)
@@ -93,7 +86,7 @@ def test_a_packet_takes_the_place_of_the_one_named_and_of_no_other(state):
 def test_commands_are_bounded():
     batches = [(), ((KEY, bytes(80)),) * (limits.PKARR_PUT_BATCH + 1), ((KEY, b"short"),)]
     expiries = [PacketsExpire(1, 1, limit) for limit in (0, limits.PKARR_EXPIRE_BATCH + 1)]
-    for command in (PacketDelete(b"short"), *map(PacketsPut, batches), *expiries):
+    for command in (commands.PacketDelete(b"short"), *map(PacketsPut, batches), *expiries):
         with pytest.raises(CommandError):
             validate_command(command)
 
@@ -238,7 +231,7 @@ def test_every_change_is_told_once_and_what_is_no_change_is_not(state):
 def test_packets_put_together_are_as_if_put_one_after_the_other(state):
     apart, puts = State(), [put(5, A), put(1, A, by=BOB), put(5, A), put(4, A), put(6), put(1, A, by=CAROL)]
     together = tuple((each.public_key, each.payload) for each in puts)
-    assert state.do(PacketsPut(together)) == PacketsResult(tuple(map(apart.do, puts)))
+    assert state.do(PacketsPut(together)) == commands.PacketsResult(tuple(map(apart.do, puts)))
     assert all(state.packets.get(key) == apart.packets.get(key) for key, _ in together)
     assert state.told() == [(1, *each) for _, *each in apart.told()]
     state.do(put(9, A))

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from stores import opened
+from stores import store as store
 
 from aspen.errors import StorageError
 from aspen.raft.core.log import LogCompacted, LogUnavailable
@@ -22,12 +23,6 @@ def entries(first, *terms: int):
 def append(log, batch):
     log.write(HardState(batch[-1].term, 0, 0), batch)
     log.durable(batch)
-
-
-@pytest.fixture
-def store(tmp_path):
-    with opened(tmp_path) as store:
-        yield store
 
 
 def test_everything_survives_a_restart(tmp_path):

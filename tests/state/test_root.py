@@ -9,6 +9,7 @@ import threading
 import time
 from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from stopped_node import compact
@@ -164,8 +165,6 @@ def test_a_killed_node_s_workers_are_waited_for(tmp_path, monkeypatch):
 
 
 def test_a_sync_that_fails_ends_all_writing(tmp_path, monkeypatch):
-    def broken(_):
-        raise OSError(5, "Input/output error")
 
     def write_on():
         for number in range(3_000):
@@ -174,7 +173,7 @@ def test_a_sync_that_fails_ends_all_writing(tmp_path, monkeypatch):
 
     monkeypatch.setattr("aspen.limits.STORE_SYNC_MS", 1)
     with opened(tmp_path) as store, monkeypatch.context() as patch:
-        patch.setattr(os, "fdatasync", broken)
+        patch.setattr(os, "fdatasync", Mock(side_effect=OSError(5, "Input/output error")))
         with pytest.raises(StorageError, match=r"could not sync: .*Input/output error"):
             write_on()
 

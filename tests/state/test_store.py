@@ -122,17 +122,14 @@ def test_a_closed_store_says_so_to_readers_and_another_schema_is_refused(tmp_pat
 
 
 @pytest.mark.parametrize("size", [0, 10, 200, 9_000])
-def test_a_file_that_is_no_store_is_refused(size, tmp_path):
+def test_a_reader_needs_a_store_and_a_file_that_is_no_store_is_refused(size, tmp_path):
+    with pytest.raises(StorageError, match="can't open the store"):
+        Store.open(tmp_path, read_only=True)
     with opened(tmp_path):
         pass
     (tmp_path / "state-1" / "data.mdb").write_bytes(b"\x90" * size)
     with pytest.raises(StorageError, match="can't open the store"):
         opened(tmp_path)
-
-
-def test_a_reader_process_needs_an_existing_store(tmp_path):
-    with pytest.raises(StorageError, match="can't open the store"):
-        Store.open(tmp_path, read_only=True)
 
 
 def test_the_page_is_shared_between_its_openers_until_a_new_run_replaces_it(tmp_path):

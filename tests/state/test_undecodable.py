@@ -34,7 +34,7 @@ _MEMBER = [1, bytes(32), [[_MARK, 1]], bytes(16)]
 _ANNOUNCEMENT = [bytes(32), bytes(32), 1, [], _MARK, 0, 0, bytes(32)]
 _JSON = b'{"a": "\xff"}'
 _EVENT = b'{"revision": 1, "progress": "\xff", "changes": [{"type": "\xff"}]}'
-_RAW = msgspec.Raw(packed(_MARK))
+_BACKUP = Encoder().begin({"aspen_version": msgspec.Raw(packed(_MARK))})
 _CHUNK = packed([_MARK, []])
 _SNAPSHOT = Snapshot(packed([b"", 1, [bytes(16), [], [_MEMBER]]]))
 
@@ -54,11 +54,7 @@ _SNAPSHOT = Snapshot(packed([b"", 1, [bytes(16), [], [_MEMBER]]]))
         (errors.CommandError, decode_command, packed(SettingPut(_MARK, b"x"))),
         (errors.CommandError, decode_command, packed(SettingDelete(_MARK))),
         (errors.StorageError, decode_chunk, zlib.crc32(_CHUNK).to_bytes(4, "big") + _CHUNK),
-        (
-            errors.BackupError,
-            lambda data: list(Decoder().feed(data)),
-            Encoder().begin({"aspen_version": _RAW}),
-        ),
+        (errors.BackupError, lambda data: list(Decoder().feed(data)), _BACKUP),
         (errors.RaftWireError, decode_raft_message, packed([_MARK])),
         (errors.RaftWireError, decode_conf_change, Entry(kind=EntryKind.CONF_CHANGE, data=packed([_MARK]))),
         (errors.RaftWireError, decode_context, packed([[_MEMBER]])),

@@ -171,19 +171,12 @@ def test_targets_that_only_look_like_addresses_are_names(world):
 # --- what authors write, by commands of level 2 ---------------------------------------------------
 
 OPEN = add(a(WWW, "192.0.2.3", OPEN_TTL))
+EDITS = [([add(a(WWW, "192.0.2.3", seconds))], seconds) for seconds in (0, TTL_MAX_S)]
+EDITS += [([OPEN], 30), ([remove(a(WWW)), OPEN], 30), ([add(a(WWW, "192.0.2.4", 40)), OPEN], 40)]
+EDITS += [([delete(WWW, A), OPEN], 7), ([delete(WWW), OPEN], 7)]
 
 
-@pytest.mark.parametrize(
-    ("changes", "www"),
-    [
-        *(([add(a(WWW, "192.0.2.3", seconds))], seconds) for seconds in (0, TTL_MAX_S)),
-        ([OPEN], 30),
-        ([add(a(WWW, "192.0.2.4", 40)), OPEN], 40),
-        ([delete(WWW, A), OPEN], 7),
-        ([delete(WWW), OPEN], 7),
-        ([remove(a(WWW)), OPEN], 30),
-    ],
-)
+@pytest.mark.parametrize(("changes", "www"), EDITS)
 def test_an_author_s_ttl_may_be_any_or_open_which_is_the_default_in_a_new_rrset(world, changes, www):
     assert edit(world, *changes).status is ZoneStatus.DONE
     edit(world, add(txt(WWW, "x", OPEN_TTL)), add(a(NEW, ttl=OPEN_TTL)))

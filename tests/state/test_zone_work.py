@@ -64,9 +64,7 @@ MAIL = st.builds(mail, st.integers(0, 30), st.booleans())
 
 
 @given(st.lists(MAIL, min_size=1, max_size=12), st.lists(MAIL), st.lists(st.tuples(st.booleans(), MAIL)))
-def test_an_rrset_stays_in_canonical_order_and_an_import_keeps_a_spelling_that_an_edit_replaces(
-    first, more, steps
-):
+def test_an_rrset_stays_in_order_and_an_import_keeps_a_spelling_that_an_edit_replaces(first, more, steps):
     world, ttl, more = World(), 60 if more else 300, tuple(record._replace(ttl=60) for record in more)
     for sequence, records in enumerate(((*basics(ZONE), *first), more)):
         world.do(c.ZoneChunk(STAGE, n(ZONE), sequence, records))
@@ -85,10 +83,8 @@ def test_an_rrset_stays_in_canonical_order_and_an_import_keeps_a_spelling_that_a
 
 def test_a_difference_of_many_records_is_refused_where_it_enters(world):
     zone_id, many = world.zone(ZONE).zone_id, tuple(addresses(0, ZONE_STEP_RECORDS // 10)) * 10
-    for command in (
-        c.ZoneRefresh(n(ZONE), zone_id, 1, 0, removed=many[:-1], added=many[:1]),
-        c.ZoneStep(n(ZONE), zone_id, 1, many[:1], many[:-1]),
-    ):
+    refresh = c.ZoneRefresh(n(ZONE), zone_id, 1, 0, removed=many[:-1], added=many[:1])
+    for command in (refresh, c.ZoneStep(n(ZONE), zone_id, 1, many[:1], many[:-1])):
         world.admit(command)
         with pytest.raises(CommandTooLarge, match="change fewer at a time"):
             world.admit(msgspec.structs.replace(command, added=many))

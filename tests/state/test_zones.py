@@ -2,13 +2,13 @@
 
 import random
 from collections.abc import Callable, Sequence
-from contextlib import closing
 
 import dns.name
 import pytest
 from dns.rdatatype import CNAME, DNAME, NS, SOA, TXT, A
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
+from stores import opened, rows
 from zone_world import NEW, STAGE, WWW, ZONE, World, a, add, basics, delete, n, named, remove, soa, txt
 
 from aspen.dns.zones.rules import ZoneRecord
@@ -18,24 +18,18 @@ from aspen.state.store.environment import STATE_TABLES, Store
 from aspen.state.zones import commands as c
 from aspen.state.zones.commands import ZoneSettings, ZoneStatus
 
-MAP_BYTES = 64 * 1024**2
 APEX, OTHER = n(ZONE), "example.org."
 
 
 @pytest.fixture(params=["lmdb", "memory"])
 def world(request, tmp_path):
-    with closing(Store.open(tmp_path, map_bytes=MAP_BYTES)) as store:
+    with opened(tmp_path) as store:
         yield World(store if request.param == "lmdb" else None)
 
 
 def collect(world: World, *names: int) -> int:
     """Remove what is out of use. How often more was left."""
     return next(turn for turn in range(100) if not world.do(c.ZoneCollect(*names)).more)
-
-
-def keys(world: World, table: str) -> list[bytes]:
-    with world.store.read() as txn:
-        return [key for key, _ in txn.cursor(db=world.store.tables[table])]
 
 
 def test_a_zone_is_created_with_its_records_and_found_by_the_longest_apex(world):
@@ -182,7 +176,7 @@ async def test_what_is_out_of_use_goes_in_batches_and_abandoned_imports_when_the
     world.do(c.ZoneDelete(APEX))
     assert world.zones.has_garbage(0)
     assert collect(world, 10) == 3
-    assert len(keys(world, "rrsets")) == 2, "names of the import that is still under way"
+    assert len(rows(world.store)["rrsets"]) == 2, "names of the import that is still under way"
     world.create(ZONE)
     world.do(c.ZoneDelete(APEX))
     assert not await world.tidy_up(), "all of it fits into one batch"
@@ -192,7 +186,7 @@ async def test_what_is_out_of_use_goes_in_batches_and_abandoned_imports_when_the
     await world.tidy_up()
     assert (world.index, world.zones.imports(n(OTHER))) == (index + 1, [])
     for table in ("rrsets", "zones", "zone_changes"):
-        assert all(key.startswith(b"v") for key in keys(world, table))
+        assert all(key.startswith(b"v") for key in rows(world.store)[table])
     assert world.do(c.ZoneActivate(STAGE, 1)).status is ZoneStatus.NO_STAGE
 
 
@@ -215,9 +209,8 @@ def test_differences_lead_from_any_serial_that_is_kept_to_the_current_one(world)
     world.bring_in(ZONE, *basics(ZONE), new)
     (step,) = world.zone(ZONE).differences(1)
     assert (list(step.removed), list(step.added)) == ([soa(ZONE, 1), old], [soa(ZONE, 2), new])
-    world.apply(
-        *(c.ZoneUpdate(APEX, (), (add(txt(NEW, str(i % 2), 60 + i)),)) for i in range(ZONE_CHANGES + 1))
-    )
+    texts = [txt(NEW, str(i % 2), 60 + i) for i in range(ZONE_CHANGES + 1)]
+    world.apply(*(c.ZoneUpdate(APEX, (), (add(text),)) for text in texts))
     zone, last = world.zone(ZONE), ZONE_CHANGES + 3
     steps = list(zone.differences(3))
     assert [(step.from_serial, step.to_serial) for step in steps] == [(i, i + 1) for i in range(3, last)]
@@ -301,17 +294,12 @@ RECORDS = st.one_of(
     st.builds(named, OWNERS, st.sampled_from([CNAME, 39, NS]), OWNERS),
     st.builds(soa, st.just(ZONE), st.integers(0, 2**32 - 1)),
 )
-CHANGES = st.one_of(
-    RECORDS.map(add),
-    RECORDS.map(remove),
-    RECORDS.map(lambda record: c.RecordUpdate(c.ChangeKind.DELETE_RRSET, record.owner, record.rrtype)),
-    OWNERS.map(delete),
-)
+RRSET_DELETIONS = RECORDS.map(lambda each: c.RecordUpdate(c.ChangeKind.DELETE_RRSET, each.owner, each.rrtype))
+CHANGES = RECORDS.map(add) | RECORDS.map(remove) | RRSET_DELETIONS | OWNERS.map(delete)
+SOME_CHANGES = st.lists(CHANGES, max_size=4).map(tuple)
 CHUNKS = st.lists(RECORDS, max_size=3).map(lambda extra: (*basics(ZONE), *extra))
 COMMANDS = st.one_of(
-    st.builds(
-        c.ZoneUpdate, st.just(APEX), st.just(()), st.lists(CHANGES, max_size=4).map(tuple), st.booleans()
-    ),
+    st.builds(c.ZoneUpdate, st.just(APEX), st.just(()), SOME_CHANGES, st.booleans()),
     st.builds(c.ZoneStage, st.just(STAGE), st.just(APEX), st.integers(0, 1), CHUNKS),
     st.builds(c.ZoneActivate, st.just(STAGE), st.integers(1, 2)),
     st.just(c.ZoneDelete(APEX)),
@@ -330,7 +318,7 @@ def digest(store: Store) -> object:
 def test_members_agree_and_every_zone_keeps_the_rules(tmp_path_factory, commands):
     """Whatever comes: both stores hold the same bytes, numbers tell what is there, and the differences
     lead from one state to the next."""
-    with closing(Store.open(tmp_path_factory.mktemp("zones"), map_bytes=MAP_BYTES)) as store:
+    with opened(tmp_path_factory.mktemp("zones")) as store:
         one, other, before = World(store), World(), None
         assert one.create(ZONE) == other.create(ZONE)
         for command in (c.ZoneCollect(), *commands):
@@ -351,9 +339,7 @@ def checked(world: World, before: tuple | None) -> tuple:
     (soa_data,) = nodes[APEX][SOA].rdatas
     assert (zone.numbers().records, zone.serial) == (len(records) + 1, int.from_bytes(soa_data[-20:-16]))
     for owner in {*nodes, *(owner[1 + owner[0] :] for owner in nodes), n(NEW)}:
-        exists = owner.endswith(APEX) and any(
-            canonical(each).is_subdomain(canonical(owner)) for each in nodes
-        )
+        exists = owner.endswith(APEX) and any(canonical(of).is_subdomain(canonical(owner)) for of in nodes)
         assert zone.node(owner) == (nodes.get(owner, {}) if exists else None)
     for owner, node in nodes.items():
         assert all(rdatas == tuple(sorted(set(rdatas))) for _, rdatas in node.values())
@@ -371,11 +357,10 @@ def checked(world: World, before: tuple | None) -> tuple:
 @example([bytes(63), bytes(63), bytes(63), bytes(61)]).via("the longest name of the worst octets")
 def test_keys_of_names_keep_canonical_order_fit_and_turn_back(labels):
     labels, world = [b"\0", *map(bytes.lower, labels)], World()
-    names = [
-        b"".join(bytes((len(each),)) + each for each in labels[at:]) + b"\0" for at in range(len(labels))
-    ]
+    counted = [bytes((len(label),)) + label for label in labels]
+    names = [b"".join(counted[at:]) + b"\0" for at in range(len(labels))]
     names = [b"\0", *(name for name in reversed(names) if len(name) <= 255)]
     records = [named(".", NS, WWW), *(a(WWW)._replace(owner=name) for name in reversed(names))]
     world.bring_in(".", soa(ZONE)._replace(owner=b"\0"), *records)
     assert [owner for owner, _ in world.zone(".").walk()] == names
-    assert max(map(len, keys(world, "rrsets"))) <= LMDB_KEY_BYTES
+    assert max(map(len, rows(world.store)["rrsets"])) <= LMDB_KEY_BYTES

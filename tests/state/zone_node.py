@@ -2,7 +2,6 @@
 
 import asyncio
 import itertools
-import sys
 from base64 import b64encode
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager, suppress
@@ -15,7 +14,7 @@ import dns.asyncquery
 import dns.message
 import dns.tsig
 from http_fakes import Answer, Client
-from real_node import real_node
+from real_node import level_raised, real_node
 
 from aspen.api import ZoneClient
 from aspen.dns.primary.aliases import AliasDuty, Aliases
@@ -26,7 +25,7 @@ from aspen.node import Node
 from aspen.services.history_expiry import HistoryExpiry
 from aspen.state.level import LEVEL, LEVELS
 from aspen.state.settings import LmdbSettings
-from aspen.state.zones.commands import Author, Way, ZoneBy, ZoneNotice
+from aspen.state.zones.commands import Author, Way, ZoneBy
 from aspen.state.zones.history import ZoneHistory
 from aspen.tasks import Pace
 
@@ -46,6 +45,7 @@ class ZoneNode:
 
     def __init__(self, node: Node) -> None:
         self.node, self.zones, self.address = node, ZoneClient(node), node.dns_address
+        self.at = "{}:{}".format(*self.address)
         self.loop, self.commands, self.propose = asyncio.get_running_loop(), [], node.proposer.propose
         node.proposer.propose = self._watched
         node.proposer.barrier = self.barrier = AsyncMock(wraps=node.proposer.barrier)
@@ -61,6 +61,17 @@ class ZoneNode:
         result = await (self.instead or self.propose)(command)
         self.commands.append(command.command if isinstance(command, ZoneBy) else command)
         return result
+
+    def before_next(self, kind: type, *changes: dict[str, Any]) -> None:
+        """Somebody else makes these changes just before the next command of this kind is proposed."""
+
+        async def overtaken(command: Any) -> Any:
+            if isinstance(command, kind):
+                self.instead = None
+                await self.change(*changes)
+            return await self.propose(command)
+
+        self.instead = overtaken
 
     def run(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
         """From another thread."""
@@ -130,29 +141,19 @@ class ZoneNode:
 
 async def watched(node: Node) -> ZoneNode:
     await node.housekeeper.stop()
-    while True:  # until it has announced its level
-        with suppress(LevelTooLow):
-            await node.proposer.propose(ZoneNotice(b"\0", 0))
-            return ZoneNode(node)
-        await asyncio.sleep(0.005)
+    await level_raised(node)
+    return ZoneNode(node)
 
 
 @asynccontextmanager
 async def zone_node(folder: Path, **settings: Any) -> AsyncIterator[ZoneNode]:
     async with real_node(folder, **settings) as node:
-        yield await asyncio.wait_for(watched(node), 30)
+        yield await watched(node)
 
 
 def op(operation: str, name: str, rrtype: str | None = None, *data: str, **more: Any) -> dict[str, Any]:
     """One change of records."""
     return {"op": operation, "name": name, **({"type": rrtype} if rrtype else {}), "data": data, **more}
-
-
-def set_limit(monkeypatch: Any, name: str, value: int) -> None:
-    """A constant of `aspen.limits`, also where it was imported."""
-    for module in [module for called, module in sys.modules.items() if called.startswith("aspen.")]:
-        if name in vars(module):
-            monkeypatch.setattr(module, name, value)
 
 
 def rests_of_transfers(monkeypatch: Any) -> AsyncMock:
