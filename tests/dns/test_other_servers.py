@@ -43,16 +43,19 @@ def rrset(rrtype: str, text: str) -> RRset:
 async def test_each_server_of_the_parent_is_asked(serve):
     parent = "parent.test."
     asker, _, ns1, _ = serve((RESOLVER, "test."), ({(ZONE, "DS"): [DS]}, parent), ({}, parent))
-    lost, without = ("lost.parent.test.", None, "has no address"), ("ns2.parent.test.", None, "")
-    assert await asker.ds() == [lost, ("ns1.parent.test.", rrset("DS", DS), ""), without]
-    assert await asker.ds(ns1.address) == [(ns1.address, rrset("DS", DS), "")]
+    lost, without = (
+        ("lost.parent.test.", None, "has no address", False),
+        ("ns2.parent.test.", None, "", False),
+    )
+    assert await asker.ds() == [lost, ("ns1.parent.test.", rrset("DS", DS), "", False), without]
+    assert await asker.ds(ns1.address) == [(ns1.address, rrset("DS", DS), "", False)]
 
 
 async def test_what_isn_t_an_answer_of_the_parent(serve):
     not_served = "doesn't serve the parent zone"
     for *served, failure in ((ZONE, not_served), ("", not_served), ("", dns.rcode.REFUSED, "doesn't answer")):
         asker, server = serve(({}, *served))
-        assert await asker.ds(server.address) == [(server.address, None, failure)]
+        assert await asker.ds(server.address) == [(server.address, None, failure, False)]
 
 
 async def test_zones_without_a_parent(serve):
@@ -65,7 +68,7 @@ async def test_the_keys_that_a_zone_s_own_servers_have(serve):
     """Those of the zone's NS records, and those to which resolvers are still sent."""
     resolver, key = RESOLVER | {(ZONE, "NS"): ["NS2.parent.test."]}, "257 3 13 " + 88 * "A"
     asker, *_ = serve((resolver, "test."), ({(ZONE, "DNSKEY"): [key]}, ZONE), ({}, ZONE))
-    expected = [("ns1.parent.test.", rrset("DNSKEY", key), ""), ("ns2.parent.test.", None, "")]
+    expected = [("ns1.parent.test.", rrset("DNSKEY", key), "", False), ("ns2.parent.test.", None, "", False)]
     assert await asker.keys([wire("ns1.parent.test.")]) == expected
 
 
