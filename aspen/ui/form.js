@@ -66,5 +66,6 @@ export function form(content, buttons, run) {
       return control.focus();
     });
   };
-  return h("form", { onsubmit }, content, problem, h("div", { class: "buttons" }, buttons));
+  const oninput = () => setText(problem, "");
+  return h("form", { onsubmit, oninput }, content, problem, h("div", { class: "buttons" }, buttons));
 }

@@ -23,8 +23,8 @@ FLAGS = "--no-sandbox --disable-gpu --disable-quic --no-first-run --disable-back
 FLAGS += " --disable-component-update --disable-sync"
 AXE = "axe-core@4.10.3"
 WIDE, NARROW = 1400, 390
-HARMLESS = ("status of 4", "status of 503", "ERR_CONNECTION_REFUSED")
-"""Chromium reports answers that a page expects, too."""
+HARMLESS = ("status of 4", "status of 503", "ERR_CONNECTION_REFUSED", "ERR_INCOMPLETE_CHUNKED_ENCODING")
+"""Chromium reports answers that a page expects, too, and streams that end with their token."""
 
 expect.set_options(timeout=PATIENCE_MS)
 
@@ -76,7 +76,8 @@ def visit(page: Page, place: str, token: str = "") -> None:
 def look(page: Page, name: str) -> None:
     """Once nothing loads: the page doesn't scroll sideways, and axe finds nothing, in the light theme on a
     wide page and in the dark one on a narrow page."""
-    expect(page.locator("[aria-busy=true]")).to_have_count(0)
+    front = page.locator("dialog, body:not(:has(dialog))")  # a button is busy while its dialog is open
+    expect(front.locator("[aria-busy=true]")).to_have_count(0)
     width = page.viewport_size["width"]
     for scheme in ("light", "dark") if width == NARROW else ("light",):
         page.emulate_media(color_scheme=scheme)

@@ -9,9 +9,10 @@ export class Feed {
   /** `cells` makes a change the cells of a row; `nothing` stands there until there is one. */
   constructor(caption, columns, most, cells, nothing) {
     Object.assign(this, { columns, most, cells, waiting: [] });
-    this.state = h("span", { class: "live" }, "connecting…");
-    this.element = h("div", null, nothing);
-    this.grid = table(caption, columns, [], { class: "cards" });
+    this.state = h("span", { class: "aside" }, "connecting…");
+    this.place = h("div", null, nothing);
+    this.element = h("section", null, h("h2", null, caption, " ", this.state), this.place);
+    this.grid = table(caption, columns, []);
     this.body = this.grid.querySelector("tbody");
     this.refresh = roving(this.grid, "a");
   }
@@ -26,7 +27,7 @@ export class Feed {
     this.body.prepend(...this.waiting.reverse().map((change) => row(this.columns, this.cells(change))));
     while (this.body.children.length > this.most) this.body.lastElementChild.remove();
     this.waiting = [];
-    if (!this.grid.isConnected) show(this.element, this.grid);
+    if (!this.grid.isConnected) show(this.place, this.grid);
     this.refresh();
   }
 
@@ -35,6 +36,6 @@ export class Feed {
     const broken =
       error?.code === "compacted" ? "some were missed" : `not live: ${error?.reason ?? "interrupted"}`;
     setText(this.state, { live: "live", connecting: "connecting…" }[now] ?? broken);
-    this.state.className = now === "live" ? "live on" : "live";
+    this.state.className = now === "live" ? "aside badge well" : "aside";
   }
 }

@@ -1,310 +1,187 @@
-// The key-value store: folders made of keys' prefixes, values of any octets, and every change as it happens.
-// Only reads: to write, there are `aspen kv` and the API.
+// The key-value store: folders made of keys' prefixes, the key that is open, and every change as it happens.
 
 import { json, watch } from "../api.js";
-import { badge, empty, failed, h, heading, roving, row, show, table } from "../dom.js";
+import { button } from "../changes.js";
+import { dialog } from "../dialog.js";
+import { aside, badge, crumbs, empty, failed, h, heading, loading, note } from "../dom.js";
+import { redraw, roving, show, table } from "../dom.js";
+import { field, input, mistake } from "../form.js";
+import { count, keyOf, keyQuery, keyText, keyTyped } from "../format.js";
+import { mayRead, mayWrite, readable } from "../rights.js";
 import { Feed } from "./feed.js";
-import { asText, count, keyOf, keyPath, keyQuery, keyText, keyTyped } from "../format.js";
+import { drafts, folderOf, keep, link, read } from "./store.js";
 import { Value } from "./value.js";
 
 export const title = "Key-value";
 
-const ROWS = 200; // of a listing, at once
-const REQUESTS = 25; // for one listing, at most
+const [ROWS, REQUESTS] = [200, 25]; // of one listing, at most
+const KEY_BYTES = 500;
 const SHOWN = 40; // changes
 const [SOON_MS, CALM_MS] = [120, 1_500]; // until the list is read again: after one change, and amid many
 const LISTING = [
   ["Key", "mono"],
-  ["Revision", "number", "The store's revision when the key was last changed"],
-  ["Version", "number", "How many times the key was written since it was made"],
-  ["Lease", "number", "The lease that ends the key"],
+  ["Revision", "number"],
 ];
-const CHANGES = [["Change"], ["Key", "mono wrap"], ["Revision", "number"]];
-const SEPARATORS = ["/", ":", "."];
+const CHANGES = [["Key", "mono"], ["Change"], ["Revision", "number"]];
 
 /** The first key behind all that begin with `prefix`; null if there is none. */
-export function behind(prefix) {
+function behind(prefix) {
   const whole = prefix.replace(/\u00ff+$/, "");
   return whole ? whole.slice(0, -1) + String.fromCharCode(whole.charCodeAt(whole.length - 1) + 1) : null;
 }
 
-/** Folders and keys directly under a prefix. What lies in a folder is skipped, not read. */
-async function list(prefix, separator, start, signal) {
-  const found = new Map();
-  const end = behind(prefix);
-  let revision;
-  let more = true;
-  for (let asked = 0; more && found.size < ROWS && asked < REQUESTS; asked++) {
+/** About `most` folders and keys directly under a prefix. What lies in a folder is skipped, not read. */
+export async function list(prefix, separator, most, signal) {
+  const [found, end] = [new Map(), behind(prefix)];
+  let [start, revision] = [prefix];
+  for (let asked = 0; start !== null && found.size < most && asked < (REQUESTS * most) / ROWS; asked++) {
     const range = `start=${keyQuery(start)}${end === null ? "" : `&end=${keyQuery(end)}`}`;
     const page = await json(`/v1/kv?${range}&limit=${ROWS}&keys_only=true&consistency=stale`, { signal });
     revision ??= page.revision;
     for (const entry of page.entries) {
       const key = atob(entry.key);
-      const at = separator ? key.indexOf(separator, prefix.length) : -1;
-      if (at < 0) found.set(key, { ...entry, key });
-      else found.set(key.slice(0, at + 1), { folder: true, key: key.slice(0, at + 1) });
+      const folder = separator && key.slice(0, key.indexOf(separator, prefix.length) + 1);
+      found.set(folder || key, folder ? { key: folder, isFolder: true } : { ...entry, key });
     }
-    more = page.more && page.entries.length > 0;
     const last = [...found.values()].at(-1);
-    if (more) start = last.folder ? behind(last.key) : `${last.key}\0`;
-    if (start === null) more = false;
+    start = !page.more ? null : last.isFolder ? behind(last.key) : `${last.key}\0`;
   }
-  return { items: [...found.values()], revision: revision ?? 0, next: more ? start : null };
+  return { items: [...found.values()], revision, more: start !== null };
 }
 
-export function mount(root, context) {
-  const { query } = context;
-  const prefix = keyOf(context.rest ?? "");
-  const separator = query.get("by") ?? "/";
-  const view = new Browser(prefix, separator, context);
-  show(root, view.element);
-  // As it stands there: its octets need not be UTF-8, which URLSearchParams would make of them.
-  const chosen = /(?:^|&)key=([^&]*)/.exec(context.escaped)?.[1];
-  view.begin(chosen === undefined ? null : keyOf(chosen));
+/** Asks for a name; the editor does the rest. */
+async function create(prefix, go) {
+  const writable = readable("key").filter((each) => mayWrite("key", each));
+  const name = input({ class: "mono", value: keyText(mayWrite("key", prefix) ? prefix : writable[0]) });
+  const run = async () => {
+    const key = keyTyped(name.value);
+    if (!key || key.length > KEY_BYTES) throw mistake(name, `A name has 1 to ${KEY_BYTES} bytes`);
+    if (/^(_system:|\.\.?$)/.test(key)) throw mistake(name, "This name is reserved");
+    if (!mayWrite("key", key))
+      throw mistake(name, `Your keys begin with ${writable.map(keyText).join(" or ")}`);
+    if (await read(key)) throw mistake(name, "There is a key of this name already");
+    return key;
+  };
+  const content = field("Name", name, "A / in it makes a folder, as in shop/settings.");
+  const asking = dialog("New key", content, { action: "Enter its value", run });
+  name.setSelectionRange(name.value.length, name.value.length);
+  const key = await asking;
+  if (key && !drafts.has(key)) keep(key, { was: null, value: "" });
+  if (key) go(link(folderOf(key), key));
 }
 
-function link(prefix, separator, key) {
-  const asked = [
-    separator === "/" ? null : `by=${encodeURIComponent(separator)}`,
-    key === undefined ? null : `key=${keyQuery(key)}`,
+function filter(prefix, separator, go) {
+  const typed = input({ id: "key-prefix", class: "mono", value: keyText(prefix) });
+  const option = (value) => h("option", { value, selected: value === separator }, value || "none");
+  const onchange = () => go(link(prefix, null, by.value));
+  const by = h("select", { id: "key-by", onchange }, ["/", ":", ".", ""].map(option));
+  const onsubmit = (event) => (event.preventDefault(), go(link(keyTyped(typed.value), null, by.value)));
+  const labelled = (text, control) => h("span", null, h("label", { for: control.id }, text), " ", control);
+  const parts = [labelled("Begins with", typed), h("button", null, "Show"), labelled("Folders by", by)];
+  return h("form", { class: "filter", onsubmit }, parts);
+}
+
+function way(prefix, separator) {
+  const places = [["All keys", link("", null, separator)]];
+  for (let at = 0, end; at < prefix.length; at = end) {
+    end = (separator && prefix.indexOf(separator, at) + 1) || prefix.length;
+    places.push([keyText(prefix.slice(at, end)), link(prefix.slice(0, end), null, separator)]);
+  }
+  return prefix !== "" && crumbs(...places);
+}
+
+export async function mount(root, { signal, go, rest, query, escaped }) {
+  const [prefix, separator] = [keyOf(rest), query.get("by") ?? "/"];
+  const [listing, unsaved] = [h("div", { class: "listing" }, loading()), h("div")];
+  const value = new Value(signal, draw);
+  const changeCells = ({ key, type, mod_revision }) => [
+    h("a", { href: link(prefix, atob(key), separator) }, keyText(atob(key))),
+    type === "put" ? badge("well", "written") : badge("off", "deleted"),
+    count(mod_revision),
   ];
-  const query = asked.filter(Boolean).join("&");
-  return `#/keys/${keyPath(prefix)}${query ? `?${query}` : ""}`;
-}
+  const feed = new Feed("Changes", CHANGES, SHOWN, changeCells, note("They appear here as they happen."));
+  const mayCreate = readable("key").some((each) => mayWrite("key", each));
+  const add = mayCreate && button("New key…", () => create(prefix, go), { "data-shortcut": "n" });
+  const state = mayCreate ? "Settings and state that programs share." : "You may read keys, but write none.";
+  const halves = h("div", { class: "halves" }, listing, value.element);
+  const changes = mayRead("key", prefix) && feed.element;
+  const above = [heading(title, state, add), unsaved, filter(prefix, separator, go), way(prefix, separator)];
+  show(root, above, halves, value.below, changes);
+  const refresh = roving(listing, "a");
+  let [page, most, timer, settledAt, isStale] = [null, ROWS, null, 0, false];
 
-class Browser {
-  constructor(prefix, separator, { go, signal }) {
-    Object.assign(this, {
-      prefix,
-      separator,
-      signal,
-      items: [],
-      next: null,
-      fresh: new Set(),
-      extended: false,
-    });
-    this.listing = h(
-      "div",
-      { class: "listing", "aria-busy": "true" },
-      h("p", { class: "quiet" }, "Loading keys…"),
-    );
-    this.value = new Value(signal);
-    const nothing = h(
-      "p",
-      { class: "quiet note" },
-      "Changes of keys under this prefix appear here as they happen.",
-    );
-    this.feed = new Feed("Changes", CHANGES, SHOWN, (change) => this.#change(change), nothing);
-    this.grid = table("Keys", LISTING, []);
-    this.refresh = roving(this.grid, ".row-link");
-    const input = h("input", {
-      id: "key-prefix",
-      class: "mono",
-      autocomplete: "off",
-      autocapitalize: "none",
-      spellcheck: "false",
-      value: asText(Uint8Array.from(prefix, (char) => char.charCodeAt(0))) ?? "",
-    });
-    const by = h(
-      "select",
-      { id: "key-by" },
-      SEPARATORS.map((each) => h("option", { value: each, selected: each === separator }, each)),
-      h("option", { value: "", selected: separator === "" }, "none"),
-    );
-    const form = h(
-      "form",
-      { class: "filter" },
-      h("label", { for: "key-prefix" }, "Prefix"),
-      input,
-      h("label", { for: "key-by" }, "Folders by"),
-      by,
-      h("button", { type: "submit" }, "Go"),
-    );
-    form.addEventListener("submit", (event) => {
-      event.preventDefault();
-      go(link(keyTyped(input.value), by.value));
-    });
-    by.addEventListener("change", () => go(link(prefix, by.value)));
-    this.element = h(
-      "div",
-      null,
-      heading("Keys", "The key-value store, as stored on this node."),
-      form,
-      this.#crumbs(),
-      h("div", { class: "halves keys" }, h("div", null, this.listing), this.value.element),
-      h("section", null, h("h2", null, "Changes ", this.feed.state), this.feed.element),
-    );
-  }
-
-  #crumbs() {
-    const parts = [["All keys", ""]];
-    if (this.separator) {
-      for (
-        let at = this.prefix.indexOf(this.separator);
-        at >= 0;
-        at = this.prefix.indexOf(this.separator, at + 1)
-      ) {
-        parts.push([
-          keyText(this.prefix.slice(parts.at(-1)[1].length, at + 1)),
-          this.prefix.slice(0, at + 1),
-        ]);
-      }
-    }
-    if (parts.at(-1)[1] !== this.prefix)
-      parts.push([`${keyText(this.prefix.slice(parts.at(-1)[1].length))}…`, this.prefix]);
-    return h(
-      "nav",
-      { class: "crumbs", "aria-label": "Prefix" },
-      h(
-        "ol",
-        null,
-        parts.map(([text, prefix], at) =>
-          h(
-            "li",
-            null,
-            at === parts.length - 1
-              ? h("span", { "aria-current": "location", class: at ? "mono" : null }, text)
-              : h("a", { href: link(prefix, this.separator), class: at ? "mono" : null }, text),
-          ),
-        ),
-      ),
-    );
-  }
-
-  async begin(chosen) {
-    const revision = await this.load();
-    if (chosen !== null) this.choose(chosen);
-    if (this.signal.aborted) return;
-    watch(`/v1/watch?prefix=${keyQuery(this.prefix)}&keys_only=true`, {
-      signal: this.signal,
-      since: revision ? revision + 1 : undefined,
-      on: ({ name, data }) => name === "changes" && this.changed(data.changes),
-      state: (now, error) => {
-        this.feed.stands(now, error);
-        if (error?.code === "compacted") this.load();
-      },
-    });
-  }
-
-  #change(change) {
-    const key = atob(change.key);
-    return [
-      badge(change.type === "put" ? "well" : "off", change.type),
-      h("a", { href: link(this.prefix, this.separator, key) }, keyText(key)),
-      count(change.mod_revision),
-    ];
-  }
-
-  // --- the listing ---
-
-  async load(start = this.prefix) {
+  async function load() {
     try {
-      const page = await list(this.prefix, this.separator, start, this.signal);
-      this.items = start === this.prefix ? page.items : this.items.concat(page.items);
-      this.extended = start !== this.prefix;
-      this.next = page.next;
-      this.listing.removeAttribute("aria-busy");
-      this.draw();
-      return page.revision;
+      // Above its prefixes, a limited token sees those as folders.
+      const own = [...new Set(readable("key"))].filter((key) => key.startsWith(prefix)).sort();
+      page = changes
+        ? await list(prefix, separator, most, signal)
+        : { items: own.map((key) => ({ key, isFolder: true })) };
+      draw();
     } catch (error) {
-      if (!this.signal.aborted)
-        show(
-          this.listing,
-          failed("The keys can’t be read", error, () => this.load(start)),
-        );
-      return 0;
+      const again = () => go(location.hash);
+      if (!page) show(listing, failed("The keys can’t be read", error, again));
     }
   }
 
-  draw() {
-    if (!this.items.length) {
-      show(
-        this.listing,
-        this.prefix
-          ? empty("No key begins with this prefix", h("a", { href: link("", this.separator) }, "All keys"))
-          : empty("The store is empty", "Put something in: ", h("code", null, "aspen kv put greeting hello")),
-      );
-      return;
-    }
-    const focused = document.activeElement?.closest?.("tr")?.dataset.key;
-    const rows = this.items.map((item) => this.#row(item));
-    show(this.grid.querySelector("tbody"), rows);
-    const more =
-      this.next === null
-        ? null
-        : h(
-            "p",
-            { class: "buttons" },
-            h("button", { type: "button", onclick: () => this.load(this.next) }, "More keys"),
-          );
-    if (!this.grid.isConnected || more || this.listing.children.length > 1)
-      show(this.listing, this.grid, more);
-    this.refresh();
-    if (focused !== undefined)
-      rows
-        .find((each) => each.dataset.key === focused)
-        ?.querySelector(".row-link")
-        .focus();
-    this.fresh.clear();
-  }
-
-  #row(item) {
-    const name = keyText(item.key.slice(this.prefix.length)) || "(the prefix itself)";
-    const touched = item.folder
-      ? [...this.fresh].some((key) => key.startsWith(item.key))
-      : this.fresh.has(item.key);
-    const properties = {
-      "data-key": item.key,
-      class: touched ? "fresh" : null,
-      "aria-selected": item.key === this.value.key ? "true" : null,
-    };
-    if (item.folder)
-      return row(
-        LISTING,
-        [h("a", { class: "row-link folder", href: link(item.key, this.separator) }, name), "", "", ""],
-        properties,
-      );
-    const open = h("a", { class: "row-link", href: link(this.prefix, this.separator, item.key) }, name);
-    open.addEventListener("click", (event) => {
-      if (event.ctrlKey || event.metaKey || event.shiftKey) return;
-      event.preventDefault();
-      history.replaceState(null, "", open.href);
-      this.choose(item.key);
+  function draw() {
+    const others = [...drafts.keys()].filter((key) => key !== value.key);
+    const links = others.map((key) => [" ", h("a", { href: link(folderOf(key), key) }, keyText(key))]);
+    const outlook = others.length > 0 && h("p", { class: "outlook" }, badge("warn", "Not saved yet:"), links);
+    redraw(unsaved, others, () => outlook);
+    if (!page) return;
+    redraw(listing, [page.items, page.more, value.key], () => {
+      if (!changes && !page.items.length) return empty("You may not read keys that begin like this");
+      if (!page.items.length) return empty(prefix ? "No key begins like this" : "There are no keys yet");
+      const more = button("More keys", () => ((most += ROWS), load()), { "data-key": "" });
+      return [table("Keys", LISTING, page.items.map(item)), page.more && h("p", { class: "buttons" }, more)];
     });
-    return row(
-      LISTING,
-      [open, count(item.mod_revision), count(item.version), item.lease ? String(item.lease) : "–"],
-      properties,
-    );
+    refresh();
   }
 
-  // --- changes ---
-
-  changed(changes) {
-    for (const change of changes) {
-      const key = atob(change.key);
-      this.fresh.add(key);
-      if (key === this.value.key && this.value.revision === undefined) this.stale = true;
-    }
-    this.feed.add(changes);
-    this.timer ??= setTimeout(() => this.#settle(), this.busy ? CALM_MS : SOON_MS);
+  function item({ key, isFolder, mod_revision, lease }) {
+    const href = isFolder ? link(key, null, separator) : link(prefix, key, separator);
+    const onclick = (event) => {
+      if (isFolder || event.ctrlKey || event.metaKey || event.shiftKey) return;
+      event.preventDefault();
+      history.replaceState(null, "", href);
+      value.choose(key);
+    };
+    const isOpen = key === value.key;
+    const name = keyText(key.slice(prefix.length) || key);
+    const properties = {
+      href,
+      onclick,
+      "data-key": href,
+      "aria-current": isOpen && "true",
+      tabindex: isOpen && "0",
+    };
+    const kind = isFolder ? aside("folder") : lease > 0 && aside("has a lease");
+    return [[h("a", properties, name), kind], !isFolder && count(mod_revision)];
   }
 
-  /** After a burst: one listing for all of it, and not the next one at once. */
-  async #settle() {
-    if (this.stale) this.choose(this.value.key, { quiet: true });
-    this.stale = false;
-    if (!this.extended) await this.load();
-    this.timer = undefined;
-    this.busy = true;
-    setTimeout(() => (this.busy = false), CALM_MS);
+  /** One listing for a burst of changes, and not the next one at once. */
+  function changed(news) {
+    feed.add(news);
+    isStale ||= news.some((change) => atob(change.key) === value.key);
+    timer ??= setTimeout(settle, Math.max(SOON_MS, settledAt + CALM_MS - Date.now()));
   }
 
-  choose(key, options) {
-    for (const each of this.grid.querySelectorAll("tr[data-key]")) {
-      if (each.dataset.key === key) each.setAttribute("aria-selected", "true");
-      else each.removeAttribute("aria-selected");
-    }
-    return this.value.choose(key, options);
+  function settle() {
+    if (isStale) value.follow();
+    [isStale, timer, settledAt] = [false, null, Date.now()];
+    load();
   }
+
+  await load();
+  // As it stands there: its octets need not be UTF-8, which URLSearchParams would make of them.
+  const chosen = /(?:^|&)key=([^&]+)/.exec(escaped)?.[1];
+  if (chosen && !signal.aborted) value.choose(keyOf(chosen));
+  if (!changes || !page) return;
+  watch(`/v1/watch?prefix=${keyQuery(prefix)}&keys_only=true`, {
+    signal,
+    since: page.revision + 1,
+    on: ({ name, data }) => name === "changes" && changed(data.changes),
+    state: (now, error) => (feed.stands(now, error), error?.code === "compacted" && load()),
+  });
 }

@@ -1,304 +1,129 @@
 // pkarr: look a public key up, see what its packet says and whether its signature holds, and what changes.
 
-import { ApiError, json, watch } from "../api.js";
-import {
-  aside,
-  badge,
-  command,
-  copier,
-  download,
-  empty,
-  facts,
-  failed,
-  h,
-  heading,
-  id,
-  say,
-  setText,
-  show,
-  table,
-} from "../dom.js";
-import { tabs } from "../keys/tabs.js";
+import { json, watch } from "../api.js";
+import { button } from "../changes.js";
+import { aside, badge, copier, download, empty, facts, failed, h, heading, id } from "../dom.js";
+import { loading, say, show, table } from "../dom.js";
+import { field, form, input, mistake } from "../form.js";
+import { count, dump, moment, octets } from "../format.js";
 import { Feed } from "../keys/feed.js";
-import { ago, count, dump, moment, octets } from "../format.js";
+import { tabs } from "../keys/tabs.js";
 import { live } from "../live.js";
+import { mayWrite } from "../rights.js";
+import { denials } from "./denied.js";
 
 export const title = "Packets";
 
-const KEY = /[ybndrfg8ejkmcpqxot1uwisza345h769]{51}[yo]/;
-const RECORDS = [
-  ["Name", "mono"],
-  ["TTL", "number", "How many seconds resolvers may keep the record"],
-  ["Class"],
-  ["Type"],
-  ["Data", "mono wrap"],
-];
-const FIELDS = [
-  ["Bytes", "number mono", "Where the field stands in the packet"],
-  ["Size", "number"],
-  ["Field"],
-  ["Value", "mono wrap"],
-];
-const CHANGES = [
-  ["Change"],
-  ["Key", "whole"],
-  ["Signed", "number", "The time in the packet, by its owner’s clock"],
-  ["Log index", "number", "Position of the change in the cluster’s log"],
-];
-const LOOK_BACK = 5_000; // log entries that the list of changes begins with
-const SHOWN = 25;
+const KEY = /\b[ybndrfg8ejkmcpqxot1uwisza345h769]{51}[yo]\b/;
+const RECORDS = [["Name", "mono"], ["Type"], ["Value", "mono wrap"], ["TTL", "number"]];
+const FIELDS = [["Field"], ["Value", "mono wrap"], ["Bytes", "number"]];
+const CHANGES = [["Key"], ["Change"], ["Signed", "number"]];
+const [LOOK_BACK, SHOWN] = [5_000, 25]; // log entries that the list of changes begins with; its rows
 const STATES = {
-  live: ["well", "live", "DNS answers with it."],
-  expired: ["warn", "expired", "It was not published again in time, and is about to be removed."],
-  unpublished: ["off", "unpublished", "Its owner published a packet without answers."],
-  deleted: ["off", "deleted", "An operator deleted it; neither it nor an older one can come back."],
+  live: ["well", "DNS answers with it."],
+  expired: ["warn", "It was not published again in time, and is about to be removed."],
+  unpublished: ["off", "Its owner published a packet without answers."],
+  deleted: ["off", "An operator deleted it; neither it nor an older one can come back."],
 };
 
-/** The public key in what somebody typed: bare, or as a label of a name. */
-export function keyIn(text) {
-  return (
-    text
-      .trim()
-      .toLowerCase()
-      .split(/[./\s:]+/)
-      .find((label) => label.length === 52 && KEY.test(label)) ?? null
-  );
+function wrong(text) {
+  if (text.length !== 52) return `A public key has 52 characters; this has ${text.length}.`;
+  return "This is no public key: those have only letters and digits, no 0, 2, l or v, and end in y or o.";
 }
 
 export function mount(root, { signal, rest, go }) {
-  const key = rest ? decodeURIComponent(rest) : null;
-  const input = h("input", {
-    id: "packet-key",
-    class: "mono wide",
-    autocomplete: "off",
-    autocapitalize: "none",
-    spellcheck: "false",
-    value: key ?? "",
-    placeholder: "52 characters of z-base-32, or a name that holds them",
+  const key = KEY.exec(rest.toLowerCase())?.[0];
+  const typed = input({ class: "mono", value: key ?? rest });
+  const hint = "52 letters and digits, or a name that has them.";
+  const finder = form(field("Public key", typed, hint), h("button", null, "Look up"), async () => {
+    const wanted = KEY.exec(typed.value.toLowerCase())?.[0];
+    if (!wanted) throw mistake(typed, wrong(typed.value.trim()));
+    go(`#/packets/${wanted}`);
   });
-  const problem = h("p", { class: "problem", role: "alert", hidden: true });
-  const form = h(
-    "form",
-    { class: "filter" },
-    h("label", { for: "packet-key" }, "Public key"),
-    input,
-    h("button", { type: "submit", class: "primary" }, "Look up"),
-  );
-  const found = h("div");
-  show(
-    root,
-    heading("Packets", "Records that were signed and published with a key, as stored on this node."),
-    form,
-    problem,
-    found,
-  );
-  const complain = (text) => {
-    problem.hidden = !text;
-    setText(problem, text);
-    input.setAttribute("aria-invalid", String(Boolean(text)));
+  finder.className = "finder";
+  const found = h("div", null, key && loading());
+  const lookUp = async () => {
+    try {
+      const packet = await json(`/v1/packets/${key}?fields=true`, { signal });
+      show(found, described(packet));
+      say(`The packet is ${packet.state}`);
+    } catch (error) {
+      const none = empty("Nothing is stored under this key", "Nobody published it here, or it has expired.");
+      show(found, error.status === 404 ? none : failed("The key can’t be looked up", error, lookUp));
+      say(found.querySelector("strong").textContent);
+    }
   };
-  form.addEventListener("submit", (event) => {
-    event.preventDefault();
-    const wanted = keyIn(input.value);
-    complain(wanted ? "" : wrong(input.value.trim()));
-    if (wanted === key && wanted) lookUp(found, wanted, signal);
-    else if (wanted) go(`#/packets/${wanted}`);
-  });
-  if (key && keyIn(key)) lookUp(found, key, signal);
-  else if (key) complain(wrong(key));
-  changes(root, signal);
+  const denied = denials(key, signal, lookUp);
+  const state = "Records that are signed and published with a key (pkarr).";
+  const why = !mayWrite("packets") && " You may read them. Denying a key needs the right to write.";
+  show(root, heading(title, [state, why]), finder, denied.own, found, denied.all, changes(signal));
+  if (key) lookUp();
+  else if (rest) finder.requestSubmit();
 }
 
-function wrong(text) {
-  if (!text) return "Type a public key, for instance what `aspen pkarr show FILE` prints.";
-  if (text.length !== 52) return `A public key has 52 characters; this has ${text.length}.`;
-  const strange = [...text.toLowerCase()].find((char) => !"ybndrfg8ejkmcpqxot1uwisza345h769".includes(char));
-  return strange
-    ? `“${strange}” is not a character of z-base-32 (there is no 0, 2, l or v).`
-    : "The last character of a public key is y or o: it holds one bit.";
-}
-
-async function lookUp(found, key, signal) {
-  show(found, h("p", { class: "quiet" }, "Looking…"));
-  try {
-    const packet = await json(`/v1/packets/${key}?fields=true`, { signal });
-    drawPacket(found, packet);
-  } catch (error) {
-    if (signal.aborted) return;
-    const none = error instanceof ApiError && error.status === 404;
-    show(
-      found,
-      none
-        ? empty(
-            "Nothing is stored under this key",
-            "Nobody published it here, or it has expired. Another relay or the DHT may know it: ",
-            h("code", null, `aspen pkarr resolve ${key}`),
-          )
-        : failed("The key can’t be looked up", error, () => lookUp(found, key, signal)),
-    );
-    say(none ? "Nothing is stored under this key" : "The look-up failed");
-  }
-}
-
-function drawPacket(found, packet) {
-  const [kind, word, meaning] = STATES[packet.state] ?? ["off", packet.state, ""];
-  const payload = octets(packet.payload);
-  const fields = packet.fields ?? [];
+function described({ key, state, fields = [], timestamp_us, last_seen_ms, ...packet }) {
+  const [[kind, meaning], payload] = [STATES[state] ?? ["off", ""], octets(packet.payload)];
   const signature = fields.find((field) => field.name === "signature");
-  const verified = signature && !signature.problem;
-  const wrongs = fields.filter((field) => field.problem);
-  const signed = packet.timestamp_us / 1_000;
-  show(
-    found,
-    facts(
-      [
-        ["State", [badge(kind, word), aside(meaning)]],
-        [
-          "Signature",
-          !signature
-            ? "none: no payload is kept"
-            : verified
-              ? badge("well", "verified with this key")
-              : badge("bad", signature.problem),
-        ],
-        ["Size", `${count(payload.length)} of ${count(1_072)} bytes`],
-        ["Signed", [moment(signed), aside(ago(Date.now() - signed))]],
-        ["Last seen", [moment(packet.last_seen_ms), aside(ago(Date.now() - packet.last_seen_ms))]],
-        ["Timestamp", String(packet.timestamp_us)],
-      ],
-      "facts across packet-facts",
+  const wrongs = fields.filter((field) => field.problem).length;
+  const names = live.status?.dns?.origins.map((origin) => `${key}.${origin}`.replace(/\.+$/, "")) ?? [];
+  const inDns = (name) => h("p", null, h("code", null, name), " ", copier(name, name));
+  const verdict = signature?.problem
+    ? badge("bad", signature.problem)
+    : badge("well", "verified with this key");
+  const bytes = () => [
+    h("pre", { class: "dump", tabindex: "0" }, dump(payload)),
+    h(
+      "p",
+      { class: "buttons" },
+      button("Download the payload", () => download(payload, `${key}.pkarr`)),
     ),
-    packet.state === "live" ? inDns(packet.key) : null,
-    wrongs.length
-      ? h(
-          "p",
-          { class: "problem" },
-          `${wrongs.length} of ${fields.length} fields have something wrong; the fields tell what.`,
-        )
-      : null,
-    payload.length
-      ? tabs("Packet", [
-          ["Records", () => recordTable(fields, packet.key)],
-          ["Fields", () => fieldTable(fields)],
-          [
-            "Bytes",
-            () =>
-              h(
-                "div",
-                null,
-                h(
-                  "p",
-                  { class: "buttons" },
-                  h(
-                    "button",
-                    { type: "button", onclick: () => download(payload, `${packet.key}.pkarr`) },
-                    "Download the payload",
-                  ),
-                ),
-                h(
-                  "pre",
-                  { class: "dump", tabindex: "0", "aria-label": "Payload, in hexadecimal" },
-                  dump(payload),
-                ),
-              ),
-          ],
-        ])
-      : null,
-  );
-  say(`${word}; signature ${verified ? "verified" : "not verified"}`);
+  ];
+  const parts = [
+    ["Records", () => recordTable(fields, key)],
+    ["Fields", () => table("Fields of the payload", FIELDS, fields.map(fieldCells))],
+    ["Bytes", bytes],
+  ];
+  return [
+    facts([
+      ["State", [badge(kind, state), aside(meaning)]],
+      state === "live" && names.length && ["In DNS as", names.map(inDns)],
+      signature && ["Signature", verdict],
+      wrongs && ["Faults", badge("bad", `${wrongs} of ${fields.length} fields; Fields tells what`)],
+      ["Signed", [moment(timestamp_us / 1_000), aside(`timestamp ${timestamp_us}`)]],
+      ["Last published", moment(last_seen_ms)],
+      payload.length && ["Size", `${count(payload.length)} of ${count(1_072)} bytes`],
+    ]),
+    payload.length > 0 && tabs("Forms of the packet", parts),
+  ];
 }
 
-/** The name under which DNS has it, once the node has said which origins it has. */
-function inDns(key) {
-  const place = h("p", { class: "quiet note in-dns" });
-  const tell = () => {
-    const dns = live.status?.dns;
-    const name = `${key}.${dns?.origins[0]}`.replace(/\.$/, "");
-    if (dns?.origins.length)
-      show(
-        place,
-        "In DNS: ",
-        h("span", { class: "mono" }, name),
-        " ",
-        copier(name, "the name"),
-        dns.origins.length > 1 ? ` and under ${dns.origins.slice(1).join(", ")}` : null,
-      );
-  };
-  if (live.status) tell();
-  else live.next(tell);
-  return place;
+const withProblem = (value, problem) => [value, h("p", { class: "problem" }, problem)];
+
+function fieldCells({ name, value, problem, offset, size }) {
+  return [name, withProblem(value, problem), `${offset}–${offset + Math.max(size, 1) - 1}`];
 }
 
 function recordTable(fields, key) {
-  const answers = fields.filter((field) => /^answer /.test(field.name));
-  if (!answers.length) return empty("The packet has no records");
-  return table(
-    "Records of the packet",
-    RECORDS,
-    answers.map(({ value, problem }) => {
-      const [, name, ttl, rrclass, type, data] = /^(\S+) (\S+) (\S+) (\S+) ?(.*)$/s.exec(value) ?? [
-        null,
-        value,
-        "",
-        "",
-        "",
-        "",
-      ];
-      return [
-        h("span", { title: name }, below(name, key)),
-        ttl ? count(+ttl) : "",
-        rrclass,
-        type,
-        [data, problem ? h("p", { class: "problem" }, problem) : null],
-      ];
-    }),
-    { class: "stacked" },
-  );
-}
-
-/** A name as it is written below its key. */
-function below(name, key) {
-  if (name === `${key}.`) return "@";
-  return name.endsWith(`.${key}.`) ? name.slice(0, -key.length - 2) : name;
-}
-
-function fieldTable(fields) {
-  return table(
-    "Fields of the payload",
-    FIELDS,
-    fields.map((field) => [
-      `${field.offset}–${field.offset + Math.max(field.size, 1) - 1}`,
-      count(field.size),
-      field.name,
-      [field.value, field.problem ? h("p", { class: "problem" }, field.problem) : null],
-    ]),
-  );
-}
-
-// --- changes ---
-
-function changes(root, signal) {
-  const publish = "aspen pkarr publish --key alice.key '_iroh TXT \"relay=https://relay.example./\"'";
-  const cells = ({ name, key, timestamp_us: signed, index }) => [
-    badge(name === "stored" ? "well" : "off", name),
-    id(key, `#/packets/${key}`),
-    signed === undefined ? "–" : h("time", null, moment(signed / 1_000)),
-    count(index),
-  ];
-  const nothing = empty("No packet has changed lately");
-  const feed = new Feed("Latest changes of packets", CHANGES, SHOWN, cells, nothing);
-  root.append(
-    h("section", null, h("h2", null, "Latest changes ", feed.state), feed.element),
-    command("To publish records:", publish),
-  );
-  const start = () => {
-    watch("/v1/packets/watch/all", {
-      signal,
-      since: Math.max(0, live.status.applied_index - LOOK_BACK),
-      on: ({ name, data }) => data.keys && feed.add(data.keys.map((key) => ({ ...data, name, key }))),
-      state: (now, error) => feed.stands(now, error),
-    });
+  const cells = ({ value, problem }) => {
+    const [, name = value, ttl, type, data] = /^(\S+) (\S+) \S+ (\S+) ?(.*)$/s.exec(value) ?? [];
+    return [name.replace(new RegExp(`\\.?${key}\\.$`), "") || "@", type, withProblem(data, problem), ttl];
   };
-  if (live.status) start();
-  else live.next(() => signal.aborted || start());
+  const rows = fields.filter((field) => field.name.startsWith("answer ")).map(cells);
+  return rows.length ? table("Records of the packet", RECORDS, rows) : empty("The packet has no records");
+}
+
+function changes(signal) {
+  const cells = ({ name, key, timestamp_us: signed }) => [
+    id(key, `#/packets/${key}`),
+    badge(name === "stored" ? "well" : "off", name),
+    signed !== undefined && moment(signed / 1_000),
+  ];
+  const feed = new Feed("Latest changes", CHANGES, SHOWN, cells, empty("No packet has changed lately"));
+  watch("/v1/packets/watch/all", {
+    signal,
+    since: live.status ? Math.max(0, live.status.applied_index - LOOK_BACK) : undefined,
+    on: ({ name, data }) => data.keys && feed.add(data.keys.map((key) => ({ ...data, name, key }))),
+    state: (now, error) => feed.stands(now, error),
+  });
+  return feed.element;
 }

@@ -1,117 +1,197 @@
-// Registered services with their instances, and who may read or write what: tokens and TSIG keys.
+// Registered services, and their instances: which are in DNS, and why others aren't. Instances are read as the keys
+// that they are (aspen/registry.py), since one request then has all of them, with who drained one and when.
 
-import { json } from "../api.js";
-import { badge, command, empty, failed, h, row, show, table, update } from "../dom.js";
-import { asText, octets } from "../format.js";
+import { json, send } from "../api.js";
+import { button, tell } from "../changes.js";
+import { dialog } from "../dialog.js";
+import { badge, command, copier, empty, failed, h, heading, loading, note } from "../dom.js";
+import { redraw, roving, row, setText, show, table } from "../dom.js";
+import { check, input } from "../form.js";
+import { ago, asText, count, counted, octets } from "../format.js";
 import { live } from "../live.js";
+import { holder, mayWrite, readable } from "../rights.js";
 
 export const title = "Services";
 
-const REGISTERED = "/v1/kv?prefix=aspen%2Fservices%2F&consistency=stale&limit=500";
-const INSTANCES = [
-  ["Service", "strong"],
+const PREFIX = "aspen/services/";
+const KEY = /^aspen\/services\/([a-z0-9-]+)\/([a-z0-9-]+)(\/drained)?$/;
+const [READ, SHOWN] = [10_000, 500]; // keys and leases of one request; rows
+const SILENT = 3 / 5; // of its lease without a renewal: from then on a node lets another process have it, too
+const COLUMNS = [
   ["Instance", "mono"],
-  ["Check", "", "Only instances whose checks pass are in DNS"],
-  ["Addresses", "mono wrap"],
-  ["Port", "number"],
-  ["Tags", "wrap", "blue.web.service.<origin> has the instances of web with the tag blue"],
-  ["Said", "wrap", "What the check said when it failed"],
+  ["Health"],
+  ["Address", "mono wrap"],
+  ["Tags", "minor"],
+  ["What its check says", "wrap"],
+  ["Change", "act"],
 ];
-const TOKENS = [
-  ["Token", "strong"],
-  ["Reads", "mono wrap", "What it may only read"],
-  ["Writes", "mono wrap", "What it may read and write"],
-  ["Until", ""],
-];
-const TSIG = [
-  ["TSIG key", "strong"],
-  ["Algorithm", "mono"],
-  ["Updates only", "mono wrap", "Names and types that it may change by dynamic update; otherwise everything"],
-];
+const HEALTH = { passing: "well", failing: "bad", silent: "warn", drained: "off" };
 
-/** A table that is redrawn in place, or what stands there instead. */
-function section(caption, columns, advice) {
-  const grid = table(caption, columns, [], { class: "cards" });
-  const place = h("div", null, h("p", { class: "quiet" }, "Loading…"));
-  return {
-    place,
-    draw: (rows) => {
-      if (!rows.length) return update(place, empty(...advice()));
-      update(
-        grid.querySelector("tbody"),
-        rows.map((cells) => row(columns, cells)),
-      );
-      if (!grid.isConnected) show(place, grid);
-      return undefined;
-    },
-  };
-}
-
-export function mount(root, { signal }) {
-  const services = section("Instances", INSTANCES, () => [
-    "No services are registered",
-    command(
-      "Run this next to a service:",
-      "aspen service register web --address 192.0.2.7 --port 80 --check tcp",
-    ),
-  ]);
-  const tokens = section("Tokens", TOKENS, () => [
-    "There are no tokens with limited rights",
-    command("A token that may change one zone:", "aspen token create deploy --write zone:example.com"),
-  ]);
-  const tsig = section("TSIG keys", TSIG, () => [
-    "There are no TSIG keys",
-    command("A key for transfers and updates:", "aspen zone key add transfer.example"),
-  ]);
-  show(
-    root,
-    h("div", { class: "head" }, h("h1", { tabindex: "-1" }, "Services")),
-    services.place,
-    h("section", null, h("h2", null, "Limited tokens"), tokens.place),
-    h("section", null, h("h2", null, "TSIG keys"), tsig.place),
-  );
-  let drawn = false;
-  const round = async () => {
-    try {
-      const { entries = [] } = await json(REGISTERED, { signal });
-      const names = new Set(entries.map(({ key }) => asText(octets(key))));
-      services.draw(entries.map((entry) => instance(entry, names)).filter(Boolean));
-      tokens.draw((await json("/v1/tokens", { signal })).tokens.map(token));
-      const { keys } = await json("/v1/tsig-keys", { signal });
-      tsig.draw(keys.map((key) => [key.name, key.algorithm, (key.only ?? ["–"]).join("; ")]));
-      drawn = true;
-    } catch (error) {
-      if (!signal.aborted && !drawn) show(services.place, failed("The services can’t be read", error, round));
-    }
-  };
-  live.follow(round, signal);
-}
-
-/** A row for a key of the registry; null for what another program has written there. */
-function instance({ key, value }, names) {
-  const name = asText(octets(key));
-  const [service, id] = name.split("/").slice(-2);
-  let found;
+function parsed(value) {
   try {
-    found = JSON.parse(asText(octets(value)));
+    return JSON.parse(asText(octets(value))) ?? {};
   } catch {
-    return null;
+    return {}; // other programs may write anything there
   }
-  const { passing = true, addresses = [], port = 0, tags = [], output } = found;
-  return [
-    service,
-    id,
-    names.has(`${name}/drained`)
-      ? badge("off", "drained", "Kept out of DNS by aspen service drain")
-      : badge(passing ? "well" : "bad", passing ? "passing" : "failing"),
-    addresses.join(" "),
-    port ? String(port) : "–",
-    tags.join(" ") || "–",
-    output || "–",
-  ];
 }
 
-function token({ name, read, write, expires_s: until }) {
-  const end = until ? new Date(until * 1_000).toISOString().slice(0, 10) : "for ever";
-  return [name, read.join(" ") || "–", write.join(" ") || "–", end];
+/** The instances that the token may read. One that is drained is among them even while it isn't registered. */
+async function read(signal) {
+  const ask = (path) => json(`${path}&limit=${READ}&consistency=stale`, { signal });
+  const scans = readable("service").map((name) => ask(`/v1/kv?prefix=${PREFIX}${name && `${name}/`}`));
+  const [{ leases }, ...pages] = await Promise.all([ask("/v1/leases?after=0"), ...scans]);
+  const [known, found] = [new Map(leases.map((each) => [each.lease, each])), new Map()];
+  for (const entry of pages.flatMap((page) => page.entries)) {
+    const [, service, id, drains] = KEY.exec(atob(entry.key)) ?? [];
+    const [path, told] = [`${service}/${id}`, parsed(entry.value)];
+    if (drains) found.set(path, { service, id, path, ...found.get(path), drained: told });
+    else if (service && Array.isArray(told.addresses))
+      found.set(path, { service, id, path, told, entry, lease: known.get(entry.lease) });
+  }
+  return { instances: [...found.values()].map(described), more: pages.some((page) => page.more) };
+}
+
+function described({ told, entry, lease, drained, ...names }) {
+  const { addresses = [], port, tags = [], passing = true, output, ttl_s = 5 } = told ?? {};
+  const isSilent = Boolean(told) && (!entry.lease || lease?.remaining_ms < lease?.ttl_ms * (1 - SILENT));
+  const since = Date.now() - drained?.at_ms;
+  const isOwn = drained?.by === (holder.admin ? holder.name.replace("_", " ") : `token ${holder.name}`);
+  const by = drained?.by && `drained by ${isOwn ? "you" : drained.by}`;
+  const said = [
+    told ? output : "not registered at the moment",
+    isSilent && (entry.lease ? "its machine has stopped renewing it" : "no machine renews it"),
+    by && `${by} ${since < 120_000 ? "just now" : ago(since)}`,
+  ];
+  const place = (host) => (!port ? host : /:/.test(host) ? `[${host}]:${port}` : `${host}:${port}`);
+  return {
+    ...names,
+    health: drained ? "drained" : isSilent ? "silent" : passing ? "passing" : "failing",
+    inDns: passing && !drained,
+    address: addresses.map(place).join(" "),
+    tags: [tags].flat().join(" "),
+    said: said.filter(Boolean).join("; "),
+    ttl_s,
+    silent: isSilent && { value: entry.value, ttl_ms: lease?.ttl_ms ?? 0 },
+  };
+}
+
+function explainRegistering() {
+  const line = `aspen service register web --address 192.0.2.7 --port 80 --check tcp --addr ${location.origin}`;
+  dialog("Register a service", [
+    command("A service registers itself. Run this on its machine, with its name, address and port:", line),
+    h("p", null, "While this runs and the port answers, the instance is listed here and is in DNS."),
+    note("On another machine, give --addr an address of this node that it reaches, and a --token."),
+  ]);
+}
+
+export function mount(root, { signal, query }) {
+  const [place, total] = [h("div", null, loading()), h("span", { class: "quiet", role: "status" })];
+  const label = "Find a service, address or tag";
+  const find = input({ type: "search", placeholder: label, "aria-label": label, value: query.get("q") });
+  const troubled = input({ type: "checkbox" });
+  const controls = [find, check("Only with problems", troubled), total];
+  const filter = h("div", { class: "filter", oninput: draw }, controls);
+  const mayChange = readable("service").filter((name) => mayWrite("service", name));
+  const register = mayChange.length > 0 && button("Register a service…", explainRegistering);
+  const why = note();
+  const state = "DNS has every instance that is healthy and not drained.";
+  show(root, heading(title, state, register), filter, place, why);
+  const refresh = roving(place, "button");
+  let [all, more, newest] = [null, false, null];
+
+  async function load() {
+    const reading = (newest = read(signal));
+    try {
+      const found = await reading;
+      if (newest === reading) ({ instances: all, more } = found);
+      draw();
+    } catch (error) {
+      if (!all && !signal.aborted) show(place, failed("The services can’t be read", error, load));
+    } finally {
+      if (newest === reading) newest = null;
+    }
+  }
+
+  function draw() {
+    if (!all) return;
+    const words = find.value.toLowerCase().split(/\s+/);
+    const has = (each) => words.every((word) => `${each.path} ${each.address} ${each.tags}`.includes(word));
+    const found = all.filter((each) => has(each) && !(troubled.checked && each.health === "passing"));
+    const [services, shown] = [Map.groupBy(all, (each) => each.service), found.slice(0, SHOWN)];
+    const many = `${counted(services.size, "service")}, ${counted(all.length, "instance")}${more ? " and more" : ""}`;
+    setText(total, shown.length < all.length ? `${count(shown.length)} shown of ${many}` : many);
+    filter.hidden = !all.length;
+    const groups = [...Map.groupBy(shown, (each) => each.service)].map(([name, instances]) => {
+      const own = services.get(name);
+      return { name, instances, size: own.length, inDns: own.filter((each) => each.inDns).length };
+    });
+    redraw(place, [groups, filter.hidden, live.status?.dns], () => {
+      if (!all.length)
+        return empty("No services are registered", "Those that machines register appear here.");
+      if (!found.length) return empty("No instance matches");
+      const box = table("Instances by service", COLUMNS, [], { class: "services" });
+      box.querySelector("tbody").replaceWith(...groups.map(group));
+      return box;
+    });
+    refresh();
+    const locked = [...services.keys()].filter((name) => !mayWrite("service", name));
+    const which = locked.length < services.size ? locked.join(", ") : "these services";
+    setText(why, locked.length ? `You may read ${which}. Draining needs the right to write.` : "");
+  }
+
+  function group({ name, instances, size, inDns }) {
+    const origin = live.status?.dns?.origins[0];
+    const domain = origin && `${name}.service.${origin}`.replace(/\.+$/, "");
+    const copy = domain && copier(domain, `the name of ${name}`);
+    copy?.setAttribute("data-key", name);
+    const state = h("span", { class: inDns ? "quiet" : "bad" }, `${inDns} of ${size} in DNS`);
+    const parts = [h("strong", null, name), " ", state, " ", domain && h("code", null, domain, " ", copy)];
+    const head = h("tr", null, h("th", { colspan: COLUMNS.length, scope: "rowgroup" }, parts));
+    return h("tbody", null, head, instances.map(instance));
+  }
+
+  function instance(one) {
+    const { service, id, health, address, tags, said } = one;
+    const act = (text, work, key = one.path) =>
+      button(text, work, { class: "small", "aria-label": `${text} ${service} ${id}`, "data-key": key });
+    const buttons = mayWrite("service", service) && [
+      one.silent && [act("Remove", () => remove(one), `${one.path}/remove`), " "],
+      health === "drained" ? act("Put back", () => drain(one, false)) : act("Drain", () => ask(one)),
+    ];
+    return row(COLUMNS, [id, badge(HEALTH[health], health), address, tags || null, said || null, buttons]);
+  }
+
+  async function ask(one) {
+    await load(); // another instance may have just failed
+    const left = all.filter((each) => each.service === one.service && each.inDns);
+    const isLast = left.length === 1 && left[0].path === one.path;
+    const effect = h("p", null, "DNS will have no address for it until an instance is put back or recovers.");
+    const options = { action: `Drain ${one.id}`, danger: true, signal };
+    if (!isLast || (await dialog(`Drain the last healthy instance of ${one.service}?`, effect, options)))
+      await drain(one, true);
+  }
+
+  async function drain(one, drained) {
+    await send("PATCH", `/v1/services/${one.path}`, { drained }, { repeatable: drained });
+    await load();
+    const others = all.some((each) => each.service === one.service && each.inDns);
+    const effect = others ? "go elsewhere" : "find no address";
+    const now = all.find((each) => each.path === one.path);
+    const out = `is drained. New clients ${effect} within ${counted(one.ttl_s, "second")}; old ones may finish.`;
+    const text = drained ? out : now?.inDns ? "is in DNS again." : "returns to DNS once it is healthy.";
+    tell(`${one.service} / ${one.id} ${text}`, { undo: now && (() => drain(one, !drained)) });
+  }
+
+  async function remove({ service, id, path, silent }) {
+    await send("DELETE", `/v1/services/${path}`);
+    await load();
+    const undo = async () => {
+      await send("PUT", `/v1/kv/${PREFIX}${path}?ttl_ms=${silent.ttl_ms}`, octets(silent.value));
+      await load();
+      tell(`${service} / ${id} is registered again.`);
+    };
+    tell(`${service} / ${id} is removed. It returns if its machine registers it again.`, { undo });
+  }
+
+  live.follow(() => newest || load(), signal);
 }
