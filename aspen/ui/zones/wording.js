@@ -22,7 +22,8 @@ export function day(ms) {
 
 /** "today at 13:47", "11 January at 09:00". */
 export function when(ms) {
-  const near = { [day(Date.now())]: "today", [day(Date.now() + 86_400_000)]: "tomorrow" }[day(ms)];
+  const isDay = (ahead) => day(Date.now() + ahead * 86_400_000) === day(ms);
+  const near = ["yesterday", "today", "tomorrow"].find((_, at) => isDay(at - 1));
   return `${near ?? day(ms)} at ${new Date(ms).toLocaleTimeString("en-GB", { timeStyle: "short" })}`;
 }
 
