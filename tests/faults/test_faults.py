@@ -37,8 +37,9 @@ def test_clients_of_a_harmed_cluster_were_told_the_truth(tmp_path, name):
     """Nodes that are asked so that they may lie are found out: else a pass would mean nothing."""
     command = [sys.executable, RUN, "--keep", tmp_path, *RUNS[name].split()]
     done = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=300)
-    code, said = (1, "FAILED linearizable") if name == "stale reads" else (0, "verdict: ok\n")
-    assert (done.returncode, said in done.stdout) == (code, True), done.stdout
+    lied = "FAILED linearizable" in done.stdout or "FAILED revisions follow time" in done.stdout
+    expected = (1, True, False) if name == "stale reads" else (0, False, True)
+    assert (done.returncode, lied, "verdict: ok\n" in done.stdout) == expected, done.stdout
 
 
 @pytest.mark.parametrize(("outcome", "well"), [(Outcome.OK, False), (Outcome.UNKNOWN, True)])

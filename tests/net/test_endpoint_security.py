@@ -108,6 +108,7 @@ async def test_an_unknown_application_protocol_is_refused(b, stranger):
 async def test_a_client_that_never_finishes_its_handshake_times_out(turn_clock, b, stranger, monkeypatch):
     monkeypatch.setattr("aspen.limits.NET_HANDSHAKE_MS", 30_000)
     silent = await stranger(b)
+    await silent.protocol.ping()  # a packet that is acknowledged only after the turn makes the RTT that long
     turn_clock(30)
     assert await silent.closed_by_peer() == "timeout"
     assert b.endpoint.refusals["timeout"] == 1

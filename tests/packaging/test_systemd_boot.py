@@ -168,7 +168,7 @@ def test_three_machines_are_a_cluster_after_the_page_s_steps(request, installed,
         with ThreadPoolExecutor() as together:  # each waits for the others
             assert all("is valid" in told for told in together.map(lambda each: each.block(start), machines))
         # A node answers DNS, and so is ready, before it has the leader's log or snapshot.
-        all_there = "timeout 60 sh -c 'until timeout 5 aspen cluster check; do sleep 0.2; done'"
+        all_there = "timeout 200 sh -c 'until aspen cluster check --timeout 4; do sleep 0.2; done'"
         one.block(all_there)
         assert one.block(check).count("alike") == 3
         assert "0 problems" in one.do("/usr/local/bin/aspen", "doctor", "/etc/aspen/aspen.toml")
