@@ -49,7 +49,7 @@ def sign(store: Store, apex: bytes, file: Path) -> None:
         proposer = _Applier(store)
         await proposer.propose(SettingPut(CLUSTER_SETTING, str(LEVEL).encode()))
         seal = Box(ClusterSecrets.of(["a secret of the benchmark, long enough"]))
-        await ZoneChanges(proposer, store, LmdbZones(store), seal, time.time).sign(apex, UNCHANGED)
+        await ZoneChanges(proposer, LmdbZones(store), seal, time.time).sign(apex, UNCHANGED)
 
     asyncio.run(secure())
     zone = LmdbZones(store).get(apex)

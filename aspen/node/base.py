@@ -17,6 +17,7 @@ from prometheus_client.metrics_core import Metric
 from aspen.config import ClusterBootstrapConfig
 from aspen.dns.answer.origin import compile_origins
 from aspen.dns.client import PlainDns, parse_server
+from aspen.dns.primary.changes import ZoneChanges
 from aspen.dns.primary.other_servers import ServersByDns
 from aspen.dns.primary.proposing import PlainChanges
 from aspen.dns.primary.security import ZoneSecurity
@@ -38,7 +39,6 @@ from aspen.state.machine import Machine
 from aspen.state.packets.table import LmdbPackets
 from aspen.state.ports import Proposer
 from aspen.state.zones.reader import LmdbZones
-from aspen.systemd import GivenSockets
 from aspen.tasks import running
 from aspen.tls.certificates import Box
 
@@ -97,10 +97,6 @@ class Parts:
         self.closed = asyncio.Event()
         self._closing: asyncio.Task[None] | None = None
 
-    def add(self, *parts: Part | None) -> None:
-        """None stands for a part that is switched off."""
-        self.listed += filter(None, parts)
-
     async def start(self) -> None:
         for part in self.listed:
             self.opened.push_async_callback(part.close)
@@ -123,17 +119,10 @@ class NodeBase:
     quic_address: Address = ("", 0)
     """As `Network` has bound it."""
 
-    def __init__(
-        self,
-        config: ClusterBootstrapConfig,
-        identity: Identity,
-        ground: Groundwork,
-        sockets: GivenSockets,
-        parts: Parts,
-    ) -> None:
+    def __init__(self, config: ClusterBootstrapConfig, identity: Identity, ground: Groundwork) -> None:
         self.config, self.node_id, self.identity = config, config.node_id, identity
-        self.ground, self.sockets, self.parts = ground, sockets, parts
-        self.page = ground.page or ground.make_page(config, sockets)
+        self.ground, self.sockets, self.page, self.parts = ground, ground.sockets, ground.page, Parts()
+        self.parts.opened.push_async_callback(ground.close)
         self.store = store = ground.store
         self.settings = ground.settings
         self.kv, self.packets, self.zones = LmdbKv(store), LmdbPackets(store), LmdbZones(store)
@@ -143,14 +132,13 @@ class NodeBase:
         self.clock = Clock(lambda: time.monotonic_ns() // 1_000_000, lambda: time.time_ns() // 1_000_000)
         self.hashes = Hashes(store)
         self.machine = Machine(store, self.hashes.checkpoints)
+        election_ms = config.election_timeout_min_ms, config.election_timeout_max_ms
         self.consensus = consensus = Consensus(
             node_id=config.node_id,
             endpoint_id=self.identity.endpoint_id,
             store=store,
             machine=self.machine,
-            timing=Timing(
-                config.heartbeat_interval_ms, config.election_timeout_min_ms, config.election_timeout_max_ms
-            ),
+            timing=Timing(config.heartbeat_interval_ms, *election_ms),
             clock=self.clock,
             known_peers={peer.node_id: peer.endpoint_id for peer in config.manual_peers},
             joining=joined_cluster(config.data_path),
@@ -158,13 +146,13 @@ class NodeBase:
         )
         self.control = consensus.control
         self.housekeeper = Housekeeper(consensus.leading_term, self.clock)
-        self.proposer: Proposer = ClusterProposer(consensus, self.settings)
+        self.cluster_proposer = ClusterProposer(consensus)
+        self.proposer: Proposer = self.cluster_proposer
         origins = {name: origin.zone for name, origin in compile_origins(dns_settings(config)).items()}
         others = ServersByDns(PlainDns([parse_server(text) for text in config.dns_server.resolvers]))
-        self.signing = ZoneSecurity(
-            self.proposer, store, self.zones, Box(self.cookies), self.now_s, origins, others
-        )
-        self.zone_changes: PlainChanges = self.signing.changes
+        changes = ZoneChanges(self.proposer, self.zones, Box(self.cookies), self.now_s)
+        self.signing = ZoneSecurity(changes, origins, others)
+        self.zone_changes: PlainChanges = changes
 
     def now_s(self) -> float:
         return self.clock.wall_ms() / 1_000

@@ -37,11 +37,11 @@ from aspen.net.handshake import AuthenticatedPeer
 from aspen.net.probe_key import probe_key
 from aspen.net.reachable import reachable_addresses
 from aspen.node.base import NodeBase, Part
+from aspen.node.http import Http
 from aspen.node.network import Network
 from aspen.node.relay import NodeRelays
 from aspen.pkarr.client import Resolver
 from aspen.raft.core.roster import NO_CLUSTER, Roster, encode_roster
-from aspen.tls.certificates import Certificates
 from aspen.z32 import encode_key
 
 log = structlog.get_logger("aspen.discovery")
@@ -51,10 +51,7 @@ gossip_log = structlog.get_logger("aspen.gossip")
 class Discovery(Part):
     """Gossip, multicast DNS and tickets. Implements `aspen.http.admin.cluster.PeersView`."""
 
-    def __init__(
-        self, node: NodeBase, network: Network, http: HttpServer, certificates: Certificates | None
-    ) -> None:
-        """`http` and `certificates` are for the relay that this node may be."""
+    def __init__(self, node: NodeBase, network: Network, http: Http) -> None:
         super().__init__(node)
         self._network, self._identity, self._address_book = network, node.identity, node.address_book
         self._consensus, identity = node.consensus, node.identity
@@ -76,7 +73,7 @@ class Discovery(Part):
             wall_ahead_ms=lambda: (time.time_ns() - time.monotonic_ns()) // 1_000_000,
         )
         self.gossip = gossip.GossipCore(ports, random.Random())  # noqa: S311  jitter, not secrecy
-        self.relays = NodeRelays(node, network, self.gossip, http, certificates)
+        self.relays = NodeRelays(node, network, self.gossip, http)
         if node.config.iroh.enable_gossip:
             service = Service(
                 alpn=ALPN_GOSSIP,
@@ -132,17 +129,13 @@ class Discovery(Part):
             raise JoinError(error.code, f"ticket: {error}") from None
         if isinstance(read, SignedTicket):
             read = read.ticket
-        roster = self._consensus.roster
-        own_cluster = roster.cluster_id
+        roster, own_cluster = self._consensus.roster, self._consensus.roster.cluster_id
         if read.cluster_id in roster.former_clusters:
             log.warning("the ticket is of the cluster that this one was recovered from: it is of no use now")
             return
         if own_cluster not in (NO_CLUSTER, read.cluster_id):
-            raise JoinError(
-                "foreign",
-                f"ticket: it is for the cluster {read.cluster_id.hex()}, and this node belongs to "
-                f"{own_cluster.hex()}",
-            )
+            clusters = f"the cluster {read.cluster_id.hex()}, and this node belongs to {own_cluster.hex()}"
+            raise JoinError("foreign", f"ticket: it is for {clusters}")
         for node in read.nodes:
             for address in node.addresses:
                 self._address_book.add(node.endpoint_id, address, "ticket")
@@ -186,9 +179,8 @@ class Discovery(Part):
         try:
             message = gossip.decode_message(frame_untrusted)
         except GossipError as error:
-            gossip_log.info(
-                "not a gossip message", endpoint_id=encode_key(peer.endpoint_id), reason=str(error)
-            )
+            sender = encode_key(peer.endpoint_id)
+            gossip_log.info("not a gossip message", endpoint_id=sender, reason=str(error))
             return
         self.gossip.receive(peer.endpoint_id, message, self._now_ms())
         self._pump_gossip()
@@ -236,7 +228,6 @@ class Discovery(Part):
     # --- what this node knows ---------------------------------------------------------------------
 
     def describe(self) -> gossip.SelfDescription:
-        """What this node announces now."""
         roster = self._consensus.roster
         member = roster.by_endpoint(self._identity.endpoint_id)
         addresses = dict.fromkeys((*reachable_addresses(self.node.quic_address), *self.relays.observed))
@@ -300,11 +291,12 @@ class Discovery(Part):
             PeerAddress(format_address(at.address), at.source, at.sources, int((now - at.seen_at) * 1000))
             for at in self._address_book.known(endpoint_id)
         )
+        path = "relay" if all(connection.relay for connection in connections) else "direct"
         return PeerStatus(
             endpoint_id=encode_key(endpoint_id),
             node_id=next((node_id for node_id in claims if node_id), 0),
             member=member is not None,
-            path=_path(connections),
+            path=path if connections else "none",
             addresses=addresses,
             connections=tuple(map(_shown, connections)),
             announced_ms_ago=-1 if known is None else self._now_ms() - known.at_ms,
@@ -334,20 +326,13 @@ def _shown(status: ConnectionStatus) -> PeerConnection:
     return PeerConnection(status.alpn, status.dialled, way, round(status.rtt_ms, 2), age_ms, status.uses_tcp)
 
 
-def _path(connections: Sequence[ConnectionStatus]) -> str:
-    if not connections:
-        return "none"
-    return "relay" if all(connection.relay for connection in connections) else "direct"
-
-
 def check_clock(off_ms: int) -> Check:
     """Compares this clock with those of the other nodes. `off_ms` is positive if this one is ahead."""
     if abs(off_ms) < limits.CLOCK_DIFFERENCE_MS:
         return Check("clock")
     way = "ahead of" if off_ms > 0 else "behind"
-    return Check(
-        "clock", HealthState.DEGRADED, f"this clock is {abs(off_ms) / 1000:.1f} s {way} the other nodes'"
-    )
+    reason = f"this clock is {abs(off_ms) / 1000:.1f} s {way} the other nodes'"
+    return Check("clock", HealthState.DEGRADED, reason)
 
 
 class NodeLookups(Part):
@@ -418,7 +403,6 @@ class NodeLookups(Part):
             await self._remember()
 
     async def _remember(self) -> None:
-        """Store the addresses at which members were reached."""
         members = [member.endpoint_id for member in self._consensus.roster.members]
         reached = [(each, self._proven(each)) for each in members if each != self._own_id]
         if reached:
@@ -427,8 +411,6 @@ class NodeLookups(Part):
     def _proven(self, endpoint_id: EndpointId) -> tuple[Address, ...]:
         known = self._book.known(endpoint_id)
         return tuple(each.address for each in known if each.source in PROVEN)[: limits.REMEMBERED_ADDRESSES]
-
-    # --- missing nodes ----------------------------------------------------------------------------
 
     def _missing(self) -> list[EndpointId]:
         """Members that aren't connected. Before there are any, the configured peers."""

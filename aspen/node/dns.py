@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
@@ -44,10 +44,8 @@ from aspen.http.dns.doh import DohRoutes
 from aspen.http.server.forwarded import ClientAddress
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address
-from aspen.limits import DNS_STALENESS_POLL_MS
 from aspen.metric_shapes import counter, counters, cumulative, gauge, gauges
 from aspen.node.base import NodeBase, Part
-from aspen.node.discovery import Discovery
 from aspen.node.pkarr import Dht, packet_life
 from aspen.services.groundwork import bound_sockets, dns_settings
 from aspen.services.housekeeping import Duty
@@ -67,10 +65,12 @@ class NodeDns(Part):
     udp: UdpWorkers | InProcessUdp
     notifier: Notifier
 
-    def __init__(self, node: NodeBase, discovery: Discovery, dht: Dht | None) -> None:
+    def __init__(
+        self, node: NodeBase, addresses_of: Callable[[bytes], tuple[Address, ...]], dht: Dht | None
+    ) -> None:
         """Raises `ConfigError` for unusable settings."""
         super().__init__(node)
-        self._discovery, self._page = discovery, node.page
+        self._addresses_of, self._page = addresses_of, node.page
         self.settings = dns_settings(node.config)
         self._live = LiveNodes()
         records: PacketSource = LmdbRecords(node.store, packet_life(node.config.pkarr))
@@ -107,13 +107,12 @@ class NodeDns(Part):
         node, ground, config = self.node, self.node.ground, self.node.config
         udp_sockets: list[socket.socket] = []
         if self._page.worker_count:
-            tcp_socket = ground.tcp_socket or await ground.answer(config, node.sockets)
+            tcp_socket = ground.tcp_socket or await ground.answer(config)
         else:
             udp_sockets, tcp_socket = bound_sockets(config, node.sockets, 1)
         self.local_host = None if is_wildcard(tcp_socket) else tcp_socket.getsockname()[0]
-        self.notifier = Notifier(
-            node.zones, node.tsig_keys, node.consensus.leading_term, node.now_s, local_host=self.local_host
-        )
+        leading_term = node.consensus.leading_term
+        self.notifier = Notifier(node.zones, node.tsig_keys, leading_term, node.now_s, self.local_host)
         self.notifier.start()
         self.opened.push_async_callback(self.notifier.close)
         self.opened.push_async_callback(self.tcp.close)
@@ -183,7 +182,7 @@ class NodeDns(Part):
 
     async def _keep_watching(self) -> None:
         while True:
-            await asyncio.sleep(DNS_STALENESS_POLL_MS / 1_000)
+            await asyncio.sleep(limits.DNS_STALENESS_POLL_MS / 1_000)
             self._look()
 
     def _look(self) -> None:
@@ -218,20 +217,20 @@ class NodeDns(Part):
     @property
     def started(self) -> bool:
         """Whether every UDP worker answers."""
-        page = self._page
-        return all(page.worker(index).get(PULSE) for index in range(page.worker_count))
+        return all(self._pulses())
+
+    def _pulses(self) -> list[int]:
+        return [self._page.worker(index).get(PULSE) for index in range(self._page.worker_count)]
 
     def _look_at_workers(self) -> None:
         if self._origin_keys.look():
             self._renew_in_process()
         if isinstance(self.udp, UdpWorkers):
             self.udp.give_keys(self._origin_keys.messages)
-            page = self._page
-            pulses = [page.worker(index).get(PULSE) for index in range(page.worker_count)]
-            self.pulses.look(pulses, self.udp.restarts, self.node.clock.monotonic_ms())
+            self.pulses.look(self._pulses(), self.udp.restarts, self.node.clock.monotonic_ms())
 
     def _look_at_nodes(self) -> None:
-        members, addresses_of = self.node.consensus.roster.members, self._discovery.addresses_of
+        members, addresses_of = self.node.consensus.roster.members, self._addresses_of
         nodes = [PublishedNode(m.node_id, m.endpoint_id, addresses_of(m.endpoint_id)) for m in members]
         if not self._live.replace(nodes):
             return
@@ -273,9 +272,8 @@ class NodeDns(Part):
                 if count or not code:
                     of = [transport, _RCODE_NAMES.get(code, str(code))]
                     queries.add_metric(of, count)
-                    times.add_metric(
-                        of, cumulative(_BOUNDS_S, tally.buckets[code]), tally.sums_ns[code] / _NS
-                    )
+                    buckets = cumulative(_BOUNDS_S, tally.buckets[code])
+                    times.add_metric(of, buckets, tally.sums_ns[code] / _NS)
         yield queries
         yield times
         for name, meaning, metric in _UDP:
@@ -288,11 +286,8 @@ class NodeDns(Part):
         if isinstance(self.udp, UdpWorkers):  # otherwise the same are counted there
             made += udp[WorkerMetric.SIGNATURES]
         yield counter("aspen_dns_signatures", "Signatures made while answering.", made)
-        yield counter(
-            "aspen_dns_signatures_limited",
-            "Clients sent to TCP because of too many new signatures.",
-            udp[WorkerMetric.UNSIGNED],
-        )
+        meaning = "Clients sent to TCP because of too many new signatures."
+        yield counter("aspen_dns_signatures_limited", meaning, udp[WorkerMetric.UNSIGNED])
         if isinstance(self.udp, UdpWorkers):
             yield counter("aspen_dns_worker_restarts", "UDP workers started again.", self.udp.restarts)
             yield from _workers(self.udp.pids)
@@ -340,9 +335,8 @@ def _workers(pids: Sequence[int]) -> Iterator[Metric]:
             for sample in found.samples:
                 values[sample.name][str(index)] = sample.value
     memory, files = values["process_resident_memory_bytes"], values["process_open_fds"]
-    yield gauges(
-        "aspen_dns_worker_resident_memory_bytes", "Resident memory of a UDP worker.", "worker", memory
-    )
+    meaning = "Resident memory of a UDP worker."
+    yield gauges("aspen_dns_worker_resident_memory_bytes", meaning, "worker", memory)
     yield gauges("aspen_dns_worker_open_fds", "Files open in a UDP worker.", "worker", files)
     cpu = values["process_cpu_seconds_total"]
     yield counters("aspen_dns_worker_cpu_seconds", "Processor time of a UDP worker.", "worker", cpu)
@@ -360,7 +354,6 @@ def check_workers(pulses: WorkerHeartbeats, started: bool, now_ms: int) -> Check
         return Check(name, HealthState.DEGRADED, "the UDP workers are starting")
     restarted_ms = pulses.last_restart_ms
     if restarted_ms is not None and now_ms - restarted_ms < limits.DNS_WORKER_RESTART_SHOWN_MS:
-        return Check(
-            name, HealthState.DEGRADED, f"a UDP worker was restarted {(now_ms - restarted_ms) // 1000} s ago"
-        )
+        ago_s = (now_ms - restarted_ms) // 1000
+        return Check(name, HealthState.DEGRADED, f"a UDP worker was restarted {ago_s} s ago")
     return Check(name)

@@ -11,7 +11,6 @@ found one (`auto_cluster`, the shell of `aspen.discovery.core.founding`).
 from __future__ import annotations
 
 import asyncio
-import os
 import time
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
@@ -20,30 +19,23 @@ from typing import Final
 import msgspec
 import structlog
 
+from aspen import limits
 from aspen.config import ClusterBootstrapConfig, parse_peer
 from aspen.config.joined import JOINED_FILE, Joined, read_joined, with_joined, write_joined
 from aspen.discovery.core.founding import Decided, Founding, FoundingRecord, TooLate, decode, encode
 from aspen.discovery.core.gossip import Peer
 from aspen.discovery.core.join import Ticket
-from aspen.discovery.lookups import Bootstrap, keep_looking
+from aspen.discovery.lookups import Bootstrap, Look, keep_looking
 from aspen.discovery.mdns import Mdns
 from aspen.errors import ConfigError, InputError, JoinError
 from aspen.identity import Identity, replace_file
-from aspen.limits import (
-    FOUNDING_PATIENCE_MS,
-    FOUNDING_TICK_MS,
-    HOST_CHARS,
-    RAFT_MEMBERS,
-    STATE_FILE_BYTES,
-    TICKET_NODES,
-)
 from aspen.logs import never_show
 from aspen.net.address_book import AddressBook
 from aspen.net.channel import Service
 from aspen.net.endpoint import ALPN_FOUND
-from aspen.net.handshake import INCARNATION_BYTES, AuthenticatedPeer, Hello
+from aspen.net.handshake import AuthenticatedPeer
 from aspen.net.probe_key import probe_key
-from aspen.node.join import PROTOCOL_VERSION, JoinClient, Report, as_peer, one_service, topics_of
+from aspen.node.join import JoinClient, Report, as_peer, new_hello, one_service, topics_of, without_repeats
 from aspen.raft.core.roster import NO_CLUSTER, Roster
 from aspen.raft.node.cluster import Consensus
 from aspen.raft.node.storage import RaftStorage
@@ -62,14 +54,11 @@ _TOLD: Final = "told"
 
 
 class AutoCluster:
-    """One node that waits for others."""
-
     def __init__(self, config: ClusterBootstrapConfig, identity: Identity, report: Report) -> None:
         """Raises `ConfigError` if `founding.json` is damaged."""
         self._config = config
         self._identity = identity
-        self._report = report
-        self._said = ""
+        self._report, self._say = report, without_repeats(report)
         self._file = config.data_path / RECORD_FILE
         self._record = _read(self._file)
         former = former_data(config.data_path)
@@ -77,7 +66,7 @@ class AutoCluster:
         """Whether this node was removed from a cluster. It joins that one, and never founds another: no
         proposal has this size."""
         joined = None if former is None else read_joined(former)
-        self._size = RAFT_MEMBERS if self._returns else config.auto_cluster
+        self._size = limits.RAFT_MEMBERS if self._returns else config.auto_cluster
         self._core = Founding(identity.endpoint_id, self._size, config.node_id, self._record)
         self._book = AddressBook()
         for peer in (*config.manual_peers, *map(parse_peer, joined.peers if joined else ())):
@@ -89,10 +78,7 @@ class AutoCluster:
     async def run(self) -> tuple[Joined, int]:
         """Wait until there is a cluster. Returns this node's part in it, and the port whose address others
         know. Raises `JoinError`, `ConfigError`."""
-        hello = Hello(PROTOCOL_VERSION, NO_CLUSTER, 0, os.urandom(INCARNATION_BYTES))
-        service = Service(
-            alpn=ALPN_FOUND, hello=lambda: hello, admit=lambda peer: None, on_frame=self._received
-        )
+        service = Service(alpn=ALPN_FOUND, hello=new_hello(), admit=lambda _: None, on_frame=self._received)
         async with AsyncExitStack() as opened:
             serving = one_service(self._config, self._identity, service, self._book)
             self._channel, bound = await opened.enter_async_context(serving)
@@ -117,12 +103,10 @@ class AutoCluster:
             self._book.add(endpoint_id, address, source)
             return True
 
-        places = self._config.bootstrap_places
-        own_id = self._identity.endpoint_id
+        places, own_id = self._config.bootstrap_places, self._identity.endpoint_id
         bootstrap = Bootstrap(places, lambda address: probe_key(address, ALPN_FOUND), set, own_id, learn)
-        await keep_looking(
-            {bootstrap.name: bootstrap.look}, lambda: self._core.here < self._size, lambda: None
-        )
+        sources: dict[str, Look] = {bootstrap.name: bootstrap.look}
+        await keep_looking(sources, lambda: self._core.here < self._size, lambda: None)
 
     async def _wait(self) -> None:
         """Return when there is an outcome."""
@@ -133,7 +117,7 @@ class AutoCluster:
             self._pump()
             waits_for = self._core.waits_for
             bound_since_ms = (bound_since_ms or now_ms) if waits_for is not None else 0
-            if waits_for is not None and now_ms - bound_since_ms > 3 * FOUNDING_PATIENCE_MS:
+            if waits_for is not None and now_ms - bound_since_ms > 3 * limits.FOUNDING_PATIENCE_MS:
                 self._say(
                     f"waiting for {encode_key(waits_for)}, to whose proposal this node is bound; if that "
                     f"one is lost for good, and no cluster was founded, stop all and delete {self._file}"
@@ -144,12 +128,12 @@ class AutoCluster:
                 way = f" ({self._core.in_the_way})" if self._core.in_the_way else ""
                 self._say(f"{self._core.here} of {self._size} nodes are here{way}")
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._settled.wait(), FOUNDING_TICK_MS / 1000)
+                await asyncio.wait_for(self._settled.wait(), limits.FOUNDING_TICK_MS / 1000)
 
     def _tellable(self, endpoint_id: bytes) -> tuple[tuple[str, int], ...]:
         """The addresses that others accept. Others would refuse a message that contains an invalid one."""
         addresses = self._book.addresses(endpoint_id)
-        return tuple((host, port) for host, port in addresses if 0 < len(host) <= HOST_CHARS and port)
+        return tuple((host, port) for host, port in addresses if 0 < len(host) <= limits.HOST_CHARS and port)
 
     def _received(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
         try:
@@ -176,13 +160,6 @@ class AutoCluster:
         if core.outcome is not None:
             self._settled.set()
 
-    def _say(self, line: str) -> None:
-        if line != self._said:
-            self._said = line
-            self._report(line)
-
-    # --- the outcome ------------------------------------------------------------------------------
-
     def _joined(self, decided: Decided) -> Joined:
         node_ids = {seat.endpoint_id: seat.node_id for seat in decided.seats}
         node_id = node_ids.pop(self._identity.endpoint_id)
@@ -208,12 +185,12 @@ class AutoCluster:
         ]
         if not nodes:
             raise JoinError("unreachable", f"no address is known of the cluster {late.cluster_id.hex()}")
-        return Ticket(self._topics[0], late.cluster_id, tuple(nodes[:TICKET_NODES]))
+        return Ticket(self._topics[0], late.cluster_id, tuple(nodes[: limits.TICKET_NODES]))
 
 
 def _read(file: Path) -> FoundingRecord:
     try:
-        return msgspec.json.decode(read_bounded(file, STATE_FILE_BYTES), type=FoundingRecord)
+        return msgspec.json.decode(read_bounded(file, limits.STATE_FILE_BYTES), type=FoundingRecord)
     except FileNotFoundError:
         return FoundingRecord()
     except (OSError, *UNDECODABLE) as error:
@@ -225,7 +202,6 @@ def _now_ms() -> int:
 
 
 def log_report(line: str) -> None:
-    """A `Report` that writes to the node's log."""
     log.info("joining", says=line)
 
 

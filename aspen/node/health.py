@@ -49,9 +49,8 @@ def check_writer(shell: NodeShell) -> Check:
     if not shell.writer.alive:
         return Check(name, _UNHEALTHY, "the writer thread has ended")
     if (busy_ms := shell.writer.busy_ms) > limits.WRITER_STUCK_MS:
-        return Check(
-            name, _UNHEALTHY, f"one transaction has taken {busy_ms / 1000:.0f} s: the disk doesn't respond"
-        )
+        reason = f"one transaction has taken {busy_ms / 1000:.0f} s: the disk doesn't respond"
+        return Check(name, _UNHEALTHY, reason)
     return Check(name)
 
 
@@ -78,11 +77,8 @@ def check_replica(consensus: Consensus, without_contact_ms: int, max_stale_ms: i
     if behind > limits.RAFT_READY_LAG_ENTRIES:
         return Check("replica", _DEGRADED, f"catching up: {behind} entries behind")
     if max_stale_ms and without_contact_ms > max_stale_ms:
-        return Check(
-            "replica",
-            _DEGRADED,
-            f"no contact with the cluster for {without_contact_ms // 1000} s: answers may be outdated",
-        )
+        reason = f"no contact with the cluster for {without_contact_ms // 1000} s: answers may be outdated"
+        return Check("replica", _DEGRADED, reason)
     return Check("replica")
 
 

@@ -29,6 +29,7 @@ class Http(Part):
             sockets=node.sockets,
             slow=SlowLog(config.slow_operation_ms),
         )
+        self.certificates = tls.certificates
         self.server.guard.accept(config.admin_tokens)
         self._tokens = Tokens(node.proposer, node.settings)
         self.server.guard.find_limited = self._tokens.find

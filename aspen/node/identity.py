@@ -77,9 +77,8 @@ class IdentityRotation(Part):
         if member.endpoint_id != consensus.endpoint_id:
             # The node runs with its next key. Adding another would replace that one, and then no member would
             # know either of its keys.
-            raise ControlPlaneError.Failed(
-                "the last change of this node's key isn't finished: try again soon"
-            )
+            reason = "the last change of this node's key isn't finished: try again soon"
+            raise ControlPlaneError.Failed(reason)
         next_file = self.node.config.data_path / NEXT_FILE
         successor = await asyncio.to_thread(Identity.load_or_create, next_file)
         await consensus.control.announce_key(consensus.node_id, successor.endpoint_id, timeout_ms)

@@ -2,7 +2,7 @@
 
 Before the node starts, a `JoinClient` asks the nodes in the ticket to add it to the cluster
 (`aspen.discovery.core.join`). It writes the answer to disk (`aspen.config.joined`), so the same command
-repairs a crash at any point. The node then starts as a learner, and `LearnerPromotion` asks for its vote
+repairs a crash at any point. The node then starts as a learner, and `Membership` asks for its vote
 once it has caught up and a vote is free.
 """
 
@@ -13,6 +13,7 @@ import os
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import lru_cache
 from typing import Final
 
 import structlog
@@ -22,19 +23,17 @@ from aspen.config.joined import Joined
 from aspen.discovery.core import join as protocol
 from aspen.discovery.core.gossip import TOPIC_CONTEXT
 from aspen.discovery.core.join import Admitted, JoinRequest, SignedTicket, Ticket
-from aspen.errors import ConfigError, ControlPlaneError, InputError, JoinError, TicketError
+from aspen.errors import ConfigError, InputError, JoinError, TicketError
 from aspen.identity import Address, ClusterSecret, ClusterSecrets, Identity, verify
-from aspen.limits import JOIN_PAUSE_MS, JOIN_REPORT_MS, JOIN_SERVE_MS, JOIN_TRY_MS, NET_DIAL_MS
+from aspen.limits import JOIN_PAUSE_MS, JOIN_SERVE_MS, JOIN_TRY_MS, NET_DIAL_MS
 from aspen.net.address_book import AddressBook
 from aspen.net.channel import Channel, Service
 from aspen.net.endpoint import ALPN_JOIN, ALPN_TICKET, Endpoint
 from aspen.net.handshake import INCARNATION_BYTES, AuthenticatedPeer, Hello
 from aspen.net.reachable import reachable_addresses
 from aspen.raft.core.roster import NO_CLUSTER
-from aspen.raft.node.cluster import Consensus
 from aspen.relay.client import RelayPool
 from aspen.relay.core import COOKIE_CONTEXT, RelayUrl, parse_relay_url
-from aspen.tasks import running
 from aspen.z32 import encode_key
 
 log = structlog.get_logger("aspen.join")
@@ -60,12 +59,9 @@ async def one_service(
         opened.push_async_callback(relays.stop)
         if config.iroh.relay_mode is not RelayMode.DISABLED:
             relays.use(configured_relays(config))  # this node knows no announced ones yet
+        # It is starting: members dial a node as soon as they have added it.
         endpoint = Endpoint(
-            identity=identity,
-            cookies=cookies,
-            address_book=book,
-            relays=relays,
-            is_starting=True,  # members dial a node as soon as they have added it
+            identity=identity, cookies=cookies, address_book=book, relays=relays, is_starting=True
         )
         channel = endpoint.serve(service)
         bound = await bind_quic(endpoint, config)
@@ -81,6 +77,17 @@ async def bind_quic(endpoint: Endpoint, config: ClusterBootstrapConfig) -> Addre
         raise ConfigError(f"QUIC can't bind {config.quic_host}:{config.quic_port}: {error}") from None
 
 
+def new_hello() -> Callable[[], Hello]:
+    """That of a node which belongs to no cluster."""
+    hello = Hello(PROTOCOL_VERSION, NO_CLUSTER, 0, os.urandom(INCARNATION_BYTES))
+    return lambda: hello
+
+
+def without_repeats(report: Report) -> Report:
+    """Leaves out a line that is the same as the one before."""
+    return lru_cache(maxsize=1)(report)
+
+
 def topics_of(config: ClusterBootstrapConfig) -> list[bytes]:
     return [ClusterSecret(text).derive(TOPIC_CONTEXT) for text in config.all_cookies]
 
@@ -93,8 +100,6 @@ def configured_relays(config: ClusterBootstrapConfig) -> list[RelayUrl]:
 
 
 class JoinClient:
-    """Asks members to add this node to their cluster."""
-
     def __init__(self, config: ClusterBootstrapConfig, identity: Identity, report: Report) -> None:
         self._config = config
         self._identity = identity
@@ -154,8 +159,6 @@ class JoinClient:
         return ticket, text_untrusted
 
     def _service(self, cluster_id: bytes, *, by_ticket: bool) -> Service:
-        hello = Hello(PROTOCOL_VERSION, NO_CLUSTER, 0, os.urandom(INCARNATION_BYTES))
-
         def admit(peer: AuthenticatedPeer) -> str | None:
             if peer.cluster_id == cluster_id:
                 return None
@@ -164,7 +167,7 @@ class JoinClient:
 
         return Service(
             alpn=ALPN_TICKET if by_ticket else ALPN_JOIN,
-            hello=lambda: hello,
+            hello=new_hello(),
             admit=admit,
             needs_secret=not by_ticket,
             on_refused=self._refused,
@@ -201,9 +204,8 @@ class JoinClient:
             stream = await channel.open_stream(node)
         except ConnectionError as error:
             if self._in_the_way.get(node) == "wrong_cookie":
-                raise JoinError(
-                    "wrong_cookie", "the cluster has another secret than this node (ASPEN_COOKIE)"
-                ) from None
+                reason = "the cluster has another secret than this node (ASPEN_COOKIE)"
+                raise JoinError("wrong_cookie", reason) from None
             self._in_the_way.setdefault(node, str(error))
             return None
         try:
@@ -232,72 +234,3 @@ class JoinClient:
 def as_peer(node_id: int, endpoint_id: bytes, addresses: Sequence[tuple[str, int]]) -> str:
     """In the form of the setting `peers`."""
     return "@".join([str(node_id), encode_key(endpoint_id), *map(format_address, addresses[:1])])
-
-
-class LearnerPromotion:
-    """Reports a new learner's progress, and asks for its vote once it has caught up and a vote is free."""
-
-    def __init__(self, consensus: Consensus, *, voters: int, report: Report) -> None:
-        """A vote is free while the cluster has fewer than `voters`. With 0 the node stays a learner."""
-        self._consensus = consensus
-        self._voters = voters
-        self._report = report
-        self._asked = False
-        self._caught_up = False
-        self._said = ""
-
-    async def run(self) -> None:
-        """Return when there is nothing left to do."""
-        stop_reporting = running(self._report_progress(), "progress of the learner")
-        try:
-            while not await self._arrived():  # noqa: ASYNC110  what is waited for has no event
-                await asyncio.sleep(JOIN_REPORT_MS / 1000)
-        finally:
-            await stop_reporting()
-        self._say(self._progress())
-
-    async def _arrived(self) -> bool:
-        consensus = self._consensus
-        if consensus.removed:
-            return True
-        if consensus.roster.member(consensus.node_id) is None:
-            return False  # the entry that added it hasn't arrived yet
-        if not self._votes and len(consensus.roster.conf_state.voters) < self._voters:
-            self._asked = True
-            try:
-                await consensus.control.take_vote(consensus.node_id, self._voters)
-            except ControlPlaneError as error:
-                log.info("no vote yet", reason=str(error))
-        return self._votes or (self._caught_up and not self._voters)
-
-    @property
-    def _votes(self) -> bool:
-        return self._consensus.node_id in self._consensus.roster.conf_state.voters
-
-    async def _report_progress(self) -> None:
-        while True:
-            self._say(self._progress())
-            await asyncio.sleep(JOIN_REPORT_MS / 1000)
-
-    def _progress(self) -> str:
-        consensus, driver = self._consensus, self._consensus.driver
-        node_id, voters = consensus.node_id, len(consensus.roster.conf_state.voters)
-        if consensus.removed:
-            return "this node was removed from the cluster"
-        if self._votes:
-            return f"{'promoted: ' if self._asked else ''}node {node_id} is one of {voters} voters"
-        incoming = consensus.shell.intake.incoming
-        if incoming is not None:
-            return f"receiving the state: {incoming.pairs} of {incoming.pairs_total or '?'} pairs"
-        if not consensus.roster.members:
-            return "waiting for the leader to send the log"
-        is_member = consensus.roster.member(node_id) is not None
-        self._caught_up |= is_member and driver.applied_index >= driver.raw.commit_index
-        if self._caught_up:
-            return f"caught up: node {node_id} is a learner beside {voters} voters"
-        return f"learner: {driver.applied_index} of {driver.raw.commit_index} entries applied"
-
-    def _say(self, line: str) -> None:
-        if line != self._said:
-            self._said = line
-            self._report(line)

@@ -64,27 +64,19 @@ class JoinServer(Part):
         self._wrong_tickets = RateLimiter(a_minute(limits.JOIN_REFUSED_A_MINUTE))
         self._logged = RateLimiter(a_minute(limits.JOIN_LOGGED_A_MINUTE))
         self._paused_until_s = 0.0
-        services = [
-            Service(
-                alpn=ALPN_JOIN,
-                hello=network.hello,
-                admit=self._admit,
-                on_stream=partial(self._serve, by_ticket=False),
-            ),
-            Service(
-                alpn=ALPN_FOUND, hello=network.hello, admit=lambda peer: None, on_frame=self._answer_founding
-            ),
-            Service(
-                alpn=ALPN_TICKET,
-                hello=network.hello,
-                admit=self._admit_ticket,
-                needs_secret=False,
-                on_connected=lambda peer: self._start_deadline(peer.endpoint_id),
-                on_stream=partial(self._serve, by_ticket=True),
-            ),
-        ]
-        for service in services:
-            network.endpoint.serve(service)
+        serve, hello = network.endpoint.serve, network.hello
+        by_cookie = partial(self._serve, by_ticket=False)
+        serve(Service(alpn=ALPN_JOIN, hello=hello, admit=self._admit, on_stream=by_cookie))
+        serve(Service(alpn=ALPN_FOUND, hello=hello, admit=lambda peer: None, on_frame=self._answer_founding))
+        for_tickets = Service(
+            alpn=ALPN_TICKET,
+            hello=hello,
+            admit=self._admit_ticket,
+            needs_secret=False,
+            on_connected=lambda peer: self._start_deadline(peer.endpoint_id),
+            on_stream=partial(self._serve, by_ticket=True),
+        )
+        serve(for_tickets)
 
     def metrics(self) -> Iterator[Metric]:
         meaning = "Requests of nodes to join the cluster, by result."
@@ -111,14 +103,11 @@ class JoinServer(Part):
     def _extend_deadline(self, endpoint_id: bytes) -> None:
         """Give a client time to read its answer and ask again, until `asks_until`."""
         loop = asyncio.get_running_loop()
-        client = self._ticket_clients.get(endpoint_id)
-        if client is not None:
+        if (client := self._ticket_clients.get(endpoint_id)) is not None:
             client.deadline.cancel()
-            until = max(
-                loop.time() + limits.JOIN_PAUSE_MS / 1000,
-                min(loop.time() + limits.JOIN_ASK_MS / 1000, client.asks_until),
-            )
-            client.deadline = loop.call_at(until, self._disconnect, endpoint_id)
+            left_s = min(limits.JOIN_ASK_MS / 1000, client.asks_until - loop.time())
+            wait_s = max(limits.JOIN_PAUSE_MS / 1000, left_s)
+            client.deadline = loop.call_later(wait_s, self._disconnect, endpoint_id)
 
     def _disconnect(self, endpoint_id: bytes) -> None:
         """Disconnect a client whose time is up, unless its request is being handled."""
@@ -157,7 +146,7 @@ class JoinServer(Part):
                 raise ConnectionError("it sent no request")
             request = join.decode_request(frame)
             async with asyncio.timeout(limits.JOIN_SERVE_MS / 1000):
-                answer = await self._answer(peer, request, by_ticket)
+                answer = await self._answer(peer.endpoint_id, request, by_ticket)
         except InputError as error:
             answer = join.Declined("malformed", str(error))
         except TimeoutError:
@@ -177,16 +166,14 @@ class JoinServer(Part):
         elif not self._logged.take("", time.monotonic()):
             log.warning("a node was not let in", code=code, reason=answer.reason, **says)
 
-    async def _answer(
-        self, peer: AuthenticatedPeer, request: join.JoinRequest, by_ticket: bool
-    ) -> join.Answer:
+    async def _answer(self, endpoint_id: bytes, request: join.JoinRequest, by_ticket: bool) -> join.Answer:
         try:
             if by_ticket:
                 await self._check_ticket(request)
             else:
                 await self._consensus.read_barrier()
             async with self._joining:
-                return await self._let_in(peer.endpoint_id, request, by_ticket)
+                return await self._let_in(endpoint_id, request, by_ticket)
         except TicketError as error:
             return join.Declined(error.code, str(error))
         except ProposalError as error:
@@ -260,9 +247,8 @@ def _node_id(roster: Roster, endpoint_id: bytes, wanted: int) -> int | join.Decl
             "and join as a new one",
         )
     if roster.member(wanted) is not None:
-        return join.Declined(
-            "node_id_taken", f"node id {wanted} is another member's: leave it out, or choose another"
-        )
+        reason = f"node id {wanted} is another member's: leave it out, or choose another"
+        return join.Declined("node_id_taken", reason)
     if len(roster.members) >= limits.RAFT_MEMBERS:
         return join.Declined("full", f"the cluster has {len(roster.members)} members, as many as it may have")
     used = [member.node_id for member in roster.members] + [former.node_id for former in roster.removed]

@@ -59,29 +59,18 @@ class NodeMetrics(Part, Page):
         in_use = _META_PAGES + _pages(root) + sum(map(_pages, tables.values()))
         yield gauges("aspen_store_table_entries", "Entries of a table.", "table", entries)
         yield gauges("aspen_store_table_bytes", "Pages of a table, in bytes.", "table", table_bytes)
-        yield gauge(
-            "aspen_store_used_bytes",
-            "The store's file up to its last page, including pages that can be reused.",
-            pages * page_bytes,
-        )
-        yield gauge(
-            "aspen_store_free_bytes",
-            "Pages in it that can be reused, and the list of them.",
-            max(0, pages - in_use) * page_bytes,
-        )
-        yield gauge(
-            "aspen_store_readers", "Slots of readers in use, including UDP workers.", info["num_readers"]
-        )
-        yield gauge(
-            "aspen_store_disk_free_bytes",
-            "Free space on the data directory's file system for users other than root.",
-            disk.f_bavail * disk.f_frsize,
-        )
+        meaning = "The store's file up to its last page, including pages that can be reused."
+        yield gauge("aspen_store_used_bytes", meaning, pages * page_bytes)
+        meaning = "Pages in it that can be reused, and the list of them."
+        yield gauge("aspen_store_free_bytes", meaning, max(0, pages - in_use) * page_bytes)
+        meaning = "Slots of readers in use, including UDP workers."
+        yield gauge("aspen_store_readers", meaning, info["num_readers"])
+        meaning = "Free space on the data directory's file system for users other than root."
+        yield gauge("aspen_store_disk_free_bytes", meaning, disk.f_bavail * disk.f_frsize)
         yield gauge("aspen_store_disk_bytes", "Size of that file system.", disk.f_blocks * disk.f_frsize)
         yield gauge("aspen_store_map_bytes", "Largest size that the store can have.", info["map_size"])
-        yield gauge(
-            "aspen_packets", "Stored signed packets, including tombstones.", tables["packets"]["entries"]
-        )
+        meaning = "Stored signed packets, including tombstones."
+        yield gauge("aspen_packets", meaning, tables["packets"]["entries"])
 
 
 def _pages(stat: Mapping[str, int]) -> int:
@@ -98,46 +87,26 @@ def _raft(consensus: Consensus) -> Iterator[Metric]:
     yield gauge("aspen_raft_commit_index", "Highest log index known committed.", driver.raw.commit_index)
     yield gauge("aspen_raft_applied_index", "Log index of the state on disk.", driver.applied_index)
     yield gauge("aspen_raft_last_index", "Highest index in this node's log.", driver.raw.last_index)
-    yield gauge(
-        "aspen_raft_last_contact_seconds",
-        "Since a leader was heard from: 0 on the leader, -1 if never.",
-        -1.0 if (since_ms := consensus.since_contact_ms()) < 0 else since_ms / 1_000,
-    )
+    since_ms = consensus.since_contact_ms()
+    meaning = "Since a leader was heard from: 0 on the leader, -1 if never."
+    yield gauge("aspen_raft_last_contact_seconds", meaning, -1.0 if since_ms < 0 else since_ms / 1_000)
     yield gauge("aspen_raft_proposals_pending", "Writes of this node that wait.", len(driver.proposals))
     yield counter("aspen_raft_elections", "Elections in which this node stood.", driver.raw.raft.campaigns)
-    yield counter(
-        "aspen_raft_leader_changes", "Times a leader took up, seen by this node.", driver.leaders.changes
-    )
-    yield histogram(
-        "aspen_raft_leaderless_seconds",
-        "From losing a leader to knowing the next one.",
-        driver.leaders.without_seconds,
-    )
-    yield histogram(
-        "aspen_raft_proposal_seconds",
-        "Writes of this node: from being asked for to being applied here.",
-        driver.proposals.seconds,
-    )
-    yield counters(
-        "aspen_raft_proposal_failures",
-        "Writes of this node that failed.",
-        "reason",
-        driver.proposals.failures,
-        (error.code for error in (NoLeader, NoRoom, OutcomeUnknown, Overloaded)),
-    )
-    yield histogram(
-        "aspen_raft_commit_seconds",
-        "On the leader: entries, from being appended to being committed.",
-        driver.commits.seconds,
-    )
-    yield histogram(
-        "aspen_raft_apply_seconds",
-        "Transactions: appending entries and applying commands.",
-        consensus.shell.writer.apply_seconds,
-    )
-    yield histogram(
-        "aspen_raft_fsync_seconds", "Transactions: the commit to disk.", consensus.shell.writer.commit_seconds
-    )
+    meaning = "Times a leader took up, seen by this node."
+    yield counter("aspen_raft_leader_changes", meaning, driver.leaders.changes)
+    meaning = "From losing a leader to knowing the next one."
+    yield histogram("aspen_raft_leaderless_seconds", meaning, driver.leaders.without_seconds)
+    meaning = "Writes of this node: from being asked for to being applied here."
+    yield histogram("aspen_raft_proposal_seconds", meaning, driver.proposals.seconds)
+    meaning = "Writes of this node that failed."
+    known = (error.code for error in (NoLeader, NoRoom, OutcomeUnknown, Overloaded))
+    yield counters("aspen_raft_proposal_failures", meaning, "reason", driver.proposals.failures, known)
+    meaning = "On the leader: entries, from being appended to being committed."
+    yield histogram("aspen_raft_commit_seconds", meaning, driver.commits.seconds)
+    meaning = "Transactions: appending entries and applying commands."
+    yield histogram("aspen_raft_apply_seconds", meaning, consensus.shell.writer.apply_seconds)
+    meaning = "Transactions: the commit to disk."
+    yield histogram("aspen_raft_fsync_seconds", meaning, consensus.shell.writer.commit_seconds)
     yield from _peers(driver.raw)
 
 

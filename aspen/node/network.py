@@ -102,7 +102,5 @@ class TcpPort(Part):
             try:
                 self._network.endpoint.accept_tcp()
             except OSError as error:
-                log.warning(
-                    "members replicate to this node by QUIC: no TCP port",
-                    reason=os.strerror(error.errno or 0),
-                )
+                reason = os.strerror(error.errno or 0)
+                log.warning("members replicate to this node by QUIC: no TCP port", reason=reason)

@@ -35,7 +35,7 @@ from aspen.node.network import Network, TcpPort
 from aspen.node.pkarr import OwnPacket, Pkarr
 from aspen.node.profiles import NodeProfiles
 from aspen.node.replication import Duties, Replication
-from aspen.node.status import Control, NodeView
+from aspen.node.status import NodeView
 from aspen.node.tls import EncryptedDns, Tls
 from aspen.node.zones import Zones
 from aspen.raft.core.admission import Founder
@@ -65,15 +65,13 @@ async def bootstrap_node(
     config = with_joined(with_secret_files(config))
     config.validate()
     apply_security_defaults(config)
-    ground, parts = ground or Groundwork(config), Parts()
-    parts.opened.push_async_callback(ground.close)
+    ground, node = ground or Groundwork(config, sockets), None
     try:
         identity = take_identity(config, ground.store)
-        config = await enter(config, identity, ground.store, on_join)
-        node = Node(config, identity, ground, sockets, parts, on_join)
-        await parts.start()
+        node = Node(await enter(config, identity, ground.store, on_join), identity, ground, on_join)
+        await node.parts.start()
     except BaseException:
-        await asyncio.shield(parts.close_soon())
+        await asyncio.shield(ground.close() if node is None else node.shutdown())
         raise
     return node
 
@@ -82,35 +80,29 @@ class Node(NodeBase):
     """A running node. `bootstrap_node` creates it."""
 
     def __init__(
-        self,
-        config: ClusterBootstrapConfig,
-        identity: Identity,
-        ground: Groundwork,
-        sockets: GivenSockets,
-        parts: Parts,
-        on_join: Report,
+        self, config: ClusterBootstrapConfig, identity: Identity, ground: Groundwork, on_join: Report
     ) -> None:
-        super().__init__(config, identity, ground, sockets, parts)
+        super().__init__(config, identity, ground)
         # Parts that other parts or the users of a node refer to, each after those that it needs.
         network, tls, keys, pkarr = Network(self), Tls(self), Keys(self), Pkarr(self)
         http = Http(self, tls)
         self.http, self.certificates, self.kv_beyond = http.server, tls.certificates, keys.hub.beyond
-        self.discovery = Discovery(self, network, self.http, self.certificates)
-        self.dns = dns = NodeDns(self, self.discovery, pkarr.dht) if config.dns_server.enable else None
+        self.discovery = Discovery(self, network, http)
+        addresses_of = self.discovery.addresses_of
+        self.dns = dns = NodeDns(self, addresses_of, pkarr.dht) if config.dns_server.enable else None
         self.join_server = JoinServer(self, network)
         self._membership = membership = Membership(self, network, on_join)
         self._replication = Replication(self, network, membership.process)
-        self.view = NodeView(self, network, membership.process, dns)
+        self.view = NodeView(self, self, network, membership.process, dns)
         self.rotation, self.health = IdentityRotation(self), NodeHealth(self, dns)
         own_packet = OwnPacket(self, pkarr.dht)
-        parts.add(
+        parts = (
             self._replication,
             self.discovery.relays,  # they carry the last datagrams of the network's connections
             network,
             self.join_server,
             self.discovery,
             membership,
-            self.view,
             NodeProfiles(self, network),
             keys,
             Zones(self, dns),
@@ -119,7 +111,7 @@ class Node(NodeBase):
             pkarr,
             dns,
             dns and EncryptedDns(self, dns, tls),
-            Control(self, self, self.view),
+            self.view,
             NodeMetrics(self),
             self.rotation,
             http,
@@ -129,6 +121,7 @@ class Node(NodeBase):
             self.health,
             Duties(self),
         )
+        self.parts.listed += filter(None, parts)  # None is a part that is switched off
 
     async def __aenter__(self) -> Self:
         return self

@@ -129,9 +129,8 @@ class Dht(Part):
         yield counter("aspen_dht_lookups", "Look-ups in the BitTorrent DHT.", dht.lookups)
         yield counter("aspen_dht_found", "Look-ups that found a packet.", dht.found)
         yield counter("aspen_dht_published", "Packets published to the DHT.", dht.published)
-        yield counter(
-            "aspen_dht_publish_failures", "Packets that no DHT node accepted.", dht.publish_failures
-        )
+        meaning = "Packets that no DHT node accepted."
+        yield counter("aspen_dht_publish_failures", meaning, dht.publish_failures)
         meaning = "Packets not queued because the queue was full."
         yield counter("aspen_dht_publish_dropped", meaning, dht.publish_dropped)
         yield gauge("aspen_dht_publish_waiting", "Packets queued to be published.", dht.waiting)
@@ -139,7 +138,8 @@ class Dht(Part):
     async def resolve(
         self, public_key: bytes, client: str | None = None, *, anew: bool = False
     ) -> SignedPacket | None:
-        return await self._dht.resolve(public_key, client, anew=anew) if self._admits(public_key) else None
+        is_admitted = self._pkarr.intake.admits(public_key)
+        return await self._dht.resolve(public_key, client, anew=anew) if is_admitted else None
 
     async def publish(self, packet: SignedPacket) -> None:
         if self.publishes:
@@ -147,16 +147,13 @@ class Dht(Part):
 
     def known(self, public_key: bytes) -> tuple[bool, bytes | None]:
         stored = self.node.packets.get(public_key)
-        if (stored is not None and stored.tombstone) or not self._admits(public_key):
+        if (stored is not None and stored.tombstone) or not self._pkarr.intake.admits(public_key):
             return True, None
         return self._dht.known(public_key)
 
     def served(self, public_key: bytes) -> None:
-        if self._overdue.is_due(public_key) and self._admits(public_key):
+        if self._overdue.is_due(public_key) and self._pkarr.intake.admits(public_key):
             self._dht.look_again(public_key)
-
-    def _admits(self, public_key: bytes) -> bool:
-        return self._pkarr.intake.admits(public_key)
 
     async def _store(self, packet: SignedPacket) -> None:
         """Replicate a packet from the DHT, if that is switched on or one of its key is served already."""

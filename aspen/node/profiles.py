@@ -49,9 +49,8 @@ class NodeProfiles(Part):
     def __init__(self, node: NodeBase, network: Network) -> None:
         super().__init__(node)
         self._consensus, self._network = node.consensus, network
-        network.endpoint.serve(
-            Service(alpn=ALPN_PROFILE, hello=network.hello, admit=self.admit, on_stream=self._serve)
-        )
+        service = Service(alpn=ALPN_PROFILE, hello=network.hello, admit=self.admit, on_stream=self._serve)
+        network.endpoint.serve(service)
         self._busy = False
         self._asking: Counter[bytes] = Counter()
         """Present requests to other nodes, by endpoint id."""
@@ -141,8 +140,7 @@ async def _ask(stream: FrameStream, node_id: int, seconds: float) -> Profile:
 
 
 async def _next(stream: FrameStream) -> bytes:
-    frame = await stream.receive()
-    if not frame:
+    if not (frame := await stream.receive()):
         raise ConnectionError("it closed the stream")
     return frame
 

@@ -23,26 +23,20 @@ from aspen.limits import RELAY_LOOK_MS, RELAY_PROBE_MS
 from aspen.metric_shapes import gauges
 from aspen.net.reachable import reachable_addresses
 from aspen.node.base import NodeBase, Part
+from aspen.node.http import Http
 from aspen.node.join import configured_relays
 from aspen.node.network import Network
 from aspen.relay.core import COOKIE_CONTEXT, RelayAccess, RelayUrl, parse_relay_url
 from aspen.relay.server import RelayServer, relay_metrics
-from aspen.tls.certificates import Certificates
 
 log = structlog.get_logger("aspen.relay")
 
 
 class NodeRelays(Part):
-    def __init__(
-        self,
-        node: NodeBase,
-        network: Network,
-        core: GossipCore,
-        http: HttpServer,
-        certificates: Certificates | None,
-    ) -> None:
+    def __init__(self, node: NodeBase, network: Network, core: GossipCore, http: Http) -> None:
+        """`http` is for the relay that this node may be."""
         super().__init__(node)
-        self._network, self._gossip, self._http = network, core, http
+        self._network, self._gossip, self._http, certificates = network, core, http.server, http.certificates
         config, iroh = node.config, node.config.iroh
         self._configured = configured_relays(config)
         self._uses_relays = iroh.relay_mode is not RelayMode.DISABLED

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from types import MappingProxyType
+from typing import NamedTuple
 
 from prometheus_client.metrics_core import Metric
 
 from aspen import __version__
-from aspen.config import format_address
+from aspen.config import format_address, is_loopback, parse_address
 from aspen.http.admin.cluster import (
     ClusterStatus,
     DnsStatus,
@@ -21,14 +23,14 @@ from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import EndpointId
 from aspen.limits import NET_SILENT_MS
+from aspen.member_names import with_names
 from aspen.metric_shapes import counter, gauge
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
 from aspen.node.network import Network
-from aspen.raft.core.roster import NO_CLUSTER, Member
+from aspen.raft.core.roster import NO_CLUSTER, Member, Roster
 from aspen.services.backup import Backups
 from aspen.services.cluster_level import DASHBOARD_SETTING, Process, process_of
-from aspen.services.cluster_view import Reach, dashboard_url, reach_of
 from aspen.services.former_data import former_data
 from aspen.services.housekeeping import Duty
 from aspen.services.replacement import VoterReplacement, planned
@@ -36,27 +38,38 @@ from aspen.z32 import encode_key
 
 
 class NodeView(Part):
-    """The cluster's status as this node sees it."""
-
-    def __init__(self, node: NodeBase, network: Network, process: Process, dns: NodeDns | None) -> None:
+    def __init__(
+        self, node: NodeBase, local: LocalNode, network: Network, process: Process, dns: NodeDns | None
+    ) -> None:
         """`process` is what this member stores in `PROCESS_SETTING`."""
         super().__init__(node)
-        self._consensus, self._settings = node.consensus, node.settings
+        self._consensus, self._settings, self._local = node.consensus, node.settings, local
+        self._backups = Backups(node.consensus, node.clock)
         self._network, self._process, self._dns = network, process, dns
         node.control.silent = lambda: self.reach().silent
 
     def routes(self, http: HttpServer) -> None:
         add_status(http.router, self.status)
+        add_backup(http.router, self._backups.stream)
+        add_control(http.router, self.node.control, self._local, self.status)
+
+    def metrics(self) -> Iterator[Metric]:
+        backups = self._backups
+        yield counter("aspen_backups", "Backups that this node has sent completely.", backups.completed)
+        yield counter("aspen_backup_failures", "Backups that were interrupted.", backups.broken_off)
+        meaning = (
+            "When this node last sent one completely, in seconds since 1970; 0 if it hasn't since its start."
+        )
+        yield gauge("aspen_backup_last_timestamp_seconds", meaning, backups.last_s)
 
     def duties(self) -> Iterator[Duty]:
         after_ms = self.node.config.replace_after_secs * 1_000
-        yield VoterReplacement(self._consensus, self.node.proposer, self._settings, self.waiting, after_ms)
+        yield VoterReplacement(self.node.cluster_proposer, self.waiting, after_ms)
 
     def checks(self) -> Iterator[Check]:
         yield check_members(Reach() if self._consensus.removed else self.reach())
 
     def reach(self) -> Reach:
-        """Which members are silent, and how many more failures the cluster tolerates."""
         roster, heard = self._consensus.roster, {key for key, _incarnation in self._heard()}
         names = {each.node_id: self._process_of(each).name for each in roster.members}
         return reach_of(roster, {each.node_id for each in roster.members if each.endpoint_id in heard}, names)
@@ -108,9 +121,7 @@ class NodeView(Part):
             former_data=str(former_data(consensus.store.data_dir) or ""),
         )
 
-    def _member(
-        self, member: Member, reach: Reach, heard: Collection[tuple[EndpointId, str]]
-    ) -> MemberStatus:
+    def _member(self, member: Member, reach: Reach, heard: set[tuple[EndpointId, str]]) -> MemberStatus:
         process, is_silent = self._process_of(member), member.node_id in reach.silent
         is_current = is_silent or (member.endpoint_id, process.incarnation) in heard
         conf_state = self._consensus.roster.conf_state
@@ -134,22 +145,60 @@ def check_members(reach: Reach) -> Check:
     return Check("members", HealthState.DEGRADED if reach.silent else HealthState.HEALTHY, str(reach))
 
 
-class Control(Part):
-    def __init__(self, node: NodeBase, local: LocalNode, view: NodeView) -> None:
-        super().__init__(node)
-        self._local, self._view = local, view
-        self._backups = Backups(node.store, node.consensus, node.clock)
+def dashboard_url(listener: bytes | None, hosts: Sequence[str]) -> str:
+    """The URL of a member's dashboard for browsers on other machines; empty if they can't reach it.
 
-    def routes(self, http: HttpServer) -> None:
-        add_backup(http.router, self._backups.stream)
-        add_control(http.router, self.node.control, self._local, self._view.status)
+    `listener` is the member's `DASHBOARD_SETTING`, `hosts` are those of its QUIC addresses.
+    """
+    if not listener or not hosts:
+        return ""
+    host, port = parse_address("dashboard", listener.decode())
+    if host in ("0.0.0.0", "::"):  # noqa: S104  compared, not bound
+        host = hosts[0]
+    elif is_loopback(host) and not is_loopback(hosts[0]):
+        return ""  # only browsers on that machine reach it
+    return f"http://{format_address((host, port))}/ui/"
 
-    def metrics(self) -> Iterator[Metric]:
-        backups = self._backups
-        yield counter("aspen_backups", "Backups that this node has sent completely.", backups.completed)
-        yield counter("aspen_backup_failures", "Backups that were interrupted.", backups.broken_off)
-        yield gauge(
-            "aspen_backup_last_timestamp_seconds",
-            "When this node last sent one completely, in seconds since 1970; 0 if it hasn't since its start.",
-            backups.last_s,
-        )
+
+class Reach(NamedTuple):
+    """The members, as this node hears them."""
+
+    silent: tuple[int, ...] = ()
+    """Members that this node doesn't hear."""
+    voters: int = 0
+    voters_heard: int = 0
+    """Voters that this node hears, itself included."""
+    spare: int = 0
+    """How many of them can fail before writes stop. If it is negative, that many must come back first."""
+    names: Mapping[int, str] = MappingProxyType({})
+    """Node id → name of members."""
+
+    def __str__(self) -> str:
+        """A text for people; empty if nobody is silent."""
+        if not self.silent:
+            return ""
+        who = ", ".join(map(str, self.silent))
+        heard = f"{self.voters_heard} of {self.voters} voters {'is' if self.voters_heard == 1 else 'are'}"
+        missed = f"node {who} is" if len(self.silent) == 1 else f"nodes {who} are"
+        return with_names(f"{missed} silent: {heard} heard, {self.outlook}", self.names)
+
+    @property
+    def outlook(self) -> str:
+        """What the number of voters means for writes."""
+        if self.spare < 0:
+            verb = "is" if self.spare == -1 else "are"
+            return f"nothing can be written until {-self.spare} more {verb} back"
+        if not self.spare:
+            return "the next loss stops all writes"
+        return f"writes continue after {self.spare} more {'loss' if self.spare == 1 else 'losses'}"
+
+
+def reach_of(roster: Roster, heard: Collection[int], names: Mapping[int, str] | None = None) -> Reach:
+    """`heard` are node ids, including this node's own."""
+    conf = roster.conf_state
+    voters = {*conf.voters, *conf.voters_outgoing}
+    # While voters are being changed, the old and the new ones must each have a majority (Raft §6).
+    groups = [set(group) for group in (conf.voters, conf.voters_outgoing) if group]
+    spare = min((len(group & set(heard)) - (len(group) // 2 + 1) for group in groups), default=0)
+    silent = tuple(member.node_id for member in roster.members if member.node_id not in heard)
+    return Reach(silent, len(voters), len(voters & set(heard)), spare, names or {})

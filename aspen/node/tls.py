@@ -4,19 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Final
+from typing import Final, Literal
 
 import blake3
 from prometheus_client.metrics_core import Metric
 
 from aspen import limits
 from aspen.config import CertMode, ClusterBootstrapConfig, HttpsConfig
-from aspen.dns.primary.acme_records import AcmeRecords
 from aspen.dns.primary.authoring import ZoneAuthor
+from aspen.dns.primary.other_servers import ServersByDns
+from aspen.dns.primary.proposing import PlainChanges
 from aspen.dns.server.answers import MessageAnswers, Padding
 from aspen.dns.server.sockets import adopt_udp, bind_tcp, bind_udp
 from aspen.dns.server.stream import TcpServer
-from aspen.errors import ConfigError
+from aspen.dns.wire.name import name_from_text
+from aspen.dns.zones.authored_text import RecordChange
+from aspen.errors import CertificateError, ConfigError, NetworkError, ZoneError
 from aspen.http.acme_challenge import add_acme_challenge
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import Https, HttpServer
@@ -71,7 +74,7 @@ class Tls(Part):
     def duties(self) -> Iterator[Duty]:
         node, https = self.node, self.config
         if https is not None and https.mode is CertMode.LETS_ENCRYPT:
-            records = AcmeRecords(ZoneAuthor(node.zone_changes), node.zones, node.signing.others)
+            records = AcmeRecords(node.zone_changes, node.signing.others)
             yield AcmeDuty(https, node.proposer, node.settings, Box(node.cookies), records)
 
     def metrics(self) -> Iterable[Metric]:
@@ -100,6 +103,44 @@ def check_certificate(certificates: Certificates | None, wall_s: float) -> Check
     if left_s < min(limits.CERTIFICATE_WARN_S, life_s * limits.CERTIFICATE_WARN_PART):
         return Check(name, HealthState.DEGRADED, f"the certificate expires in {left_s / 86_400:.1f} days")
     return Check(name)
+
+
+class AcmeRecords:
+    """Answers DNS-01 challenges (RFC 8555 §8.4) in the cluster's zones: `acme.ChallengeRecords`."""
+
+    def __init__(self, changes: PlainChanges, servers: ServersByDns) -> None:
+        self._author, self._zones, self._servers = ZoneAuthor(changes), changes.zones, servers
+
+    async def add(self, name: str, text: str) -> None:
+        await self._change("add", name, text)
+
+    async def remove(self, name: str, text: str) -> None:
+        await self._change("delete", name, text)
+
+    async def lacking(self, name: str, text: str) -> list[str]:
+        """Servers that can't be asked from here aren't waited for: the authority may reach them."""
+        owner = name_from_text(f"_acme-challenge.{name}.")
+        if (apex := self._apex(owner)) is None:
+            return []
+        try:
+            answers = await self._servers.texts(apex, owner)
+        except NetworkError:
+            return []
+        wanted = bytes((len(text),)) + text.encode()
+        return [each.server for each in answers if not each.failure and wanted not in each.rdatas]
+
+    def _apex(self, owner: bytes) -> bytes | None:
+        zone = self._zones.find(owner)
+        return None if zone is None else zone.apex
+
+    async def _change(self, op: Literal["add", "delete"], name: str, text: str) -> None:
+        owner = f"_acme-challenge.{name}."
+        if (apex := self._apex(name_from_text(owner))) is None:
+            raise CertificateError(f"{name} is in none of the cluster's zones, so dns-01 can't prove it")
+        try:
+            await self._author.change(apex, [RecordChange(op, owner, "TXT", (text,), ttl=0)])
+        except ZoneError as error:
+            raise CertificateError(f"the record {owner} can't be changed: {error}") from None
 
 
 class EncryptedDns(Part):

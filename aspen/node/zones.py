@@ -16,6 +16,7 @@ from aspen import limits
 from aspen.dns.primary.aliases import AliasDuty, Aliases
 from aspen.dns.primary.authoring import ZoneAuthor
 from aspen.dns.primary.catalog import CatalogDuty
+from aspen.dns.primary.changes import ZoneChanges
 from aspen.dns.primary.security import ZoneSecurity
 from aspen.dns.secondary.refresh import ZoneRefresher
 from aspen.dns.secondary.transfer_client import TransferClient
@@ -31,7 +32,6 @@ from aspen.http.zones.dry_run import Trial, add_dry_runs
 from aspen.http.zones.dyndns import UPDATE, DynDns
 from aspen.http.zones.routes import ZoneRoutes
 from aspen.http.zones.tsig_keys import add_tsig_keys
-from aspen.limits import METRICS_FOLLOWED_ZONES
 from aspen.metric_shapes import counters, gauge
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
@@ -87,7 +87,8 @@ class Zones(Part):
         check = partial(check_proposal, node.store, node.settings)
         trial = Trial(node.store, node.proposer, check, node.clock.wall_ms)
         store, zones = trial.store, LmdbZones(trial.store)
-        signing = ZoneSecurity(trial, store, zones, Box(node.cookies), node.now_s, {}, node.signing.others)
+        changes = ZoneChanges(trial, zones, Box(node.cookies), node.now_s)
+        signing = ZoneSecurity(changes, {}, node.signing.others)
         aliases = Aliases(LmdbSettings(store), trial, self._aliases.view)
         ZoneRoutes(trial, zones, node.tsig_keys, self._transfers, signing, aliases).add_routes(router)
         return trial, router
@@ -119,16 +120,11 @@ class Zones(Part):
         origins = 0 if self._dns is None else len(self._dns.view.online.zones)
         signed = len(node.zones.signed()) + len(presigned) + origins
         yield gauge("aspen_zones_signed", "Zones and origins signed with DNSSEC.", signed)
-        yield gauge(
-            "aspen_zones_presigned_not_after_timestamp_seconds",
-            "When the first signature of a presigned zone expires, in seconds since 1970, or +Inf.",
-            min((each.expires_s for each in presigned), default=math.inf),
-        )
-        yield gauge(
-            "aspen_zones_not_renewed",
-            "Signed zones whose signatures the leader couldn't renew; 0 on other nodes.",
-            self._not_renewed(),
-        )
+        meaning = "When the first signature of a presigned zone expires, in seconds since 1970, or +Inf."
+        first_s = min((each.expires_s for each in presigned), default=math.inf)
+        yield gauge("aspen_zones_presigned_not_after_timestamp_seconds", meaning, first_s)
+        meaning = "Signed zones whose signatures the leader couldn't renew; 0 on other nodes."
+        yield gauge("aspen_zones_not_renewed", meaning, self._not_renewed())
         yield gauge(
             "aspen_zones_waiting_for_ds",
             "Signed zones whose parent has to exchange or remove the DS, or has lost it; 0 on other nodes.",
@@ -174,13 +170,7 @@ def check_followed(zones: LmdbZones, wall_ms: int) -> Check:
     one is no fault of this node, which serves all others."""
     name = "followed"
     try:
-        failed = [
-            zone
-            for zone in zones.followed()
-            if (state := zone.state).error
-            or state.refreshed_at_ms + 1_000 * (state.refresh_s + state.retry_s) + limits.ZONE_REFRESH_LATE_MS
-            < wall_ms
-        ]
+        failed = [zone for zone in zones.followed() if zone.state.error or _late_at_ms(zone) < wall_ms]
     except (StorageError, lmdb.Error):
         return Check(name)  # between two environments
     if not failed:
@@ -192,17 +182,19 @@ def check_followed(zones: LmdbZones, wall_ms: int) -> Check:
     return Check(name, HealthState.DEGRADED, f"not refreshed, `aspen zone show` says why: {', '.join(shown)}")
 
 
+def _late_at_ms(zone: FollowedZone) -> int:
+    state = zone.state
+    return state.refreshed_at_ms + 1_000 * (state.refresh_s + state.retry_s) + limits.ZONE_REFRESH_LATE_MS
+
+
 def _followed(zones: Sequence[FollowedZone], now_s: float) -> Iterator[Metric]:
     failing = sum(bool(zone.state.error) for zone in zones)
     yield gauge("aspen_zones_followed", "Zones that follow other servers.", len(zones))
     yield gauge("aspen_zones_followed_failing", "… whose last refresh failed.", failing)
     yield gauge("aspen_zones_followed_expired", "… that aren't served.", sum(zone.expired for zone in zones))
-    ages = GaugeMetricFamily(
-        "aspen_zones_followed_age_seconds",
-        "Time since a primary confirmed a copy.",
-        labels=["zone", "primaries"],
-    )
-    oldest = nsmallest(METRICS_FOLLOWED_ZONES, zones, key=lambda zone: zone.state.refreshed_at_ms)
+    meaning = "Time since a primary confirmed a copy."
+    ages = GaugeMetricFamily("aspen_zones_followed_age_seconds", meaning, labels=["zone", "primaries"])
+    oldest = nsmallest(limits.METRICS_FOLLOWED_ZONES, zones, key=lambda zone: zone.state.refreshed_at_ms)
     for zone in oldest:
         age_s = max(0.0, now_s - zone.state.refreshed_at_ms / 1_000)
         ages.add_metric([name_to_text(zone.apex), ",".join(zone.primaries)], age_s)

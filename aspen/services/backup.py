@@ -30,16 +30,13 @@ log = structlog.get_logger("aspen.services.backup")
 
 
 class Backups:
-    def __init__(self, store: Store, consensus: Consensus, clock: Clock) -> None:
-        self._store = store
-        self._consensus = consensus
-        self._clock = clock
+    def __init__(self, consensus: Consensus, clock: Clock) -> None:
+        self._consensus, self._store, self._clock = consensus, consensus.store, clock
         self._open: set[_ReadTransaction] = set()
-        self.completed = 0
-        self.broken_off = 0
+        self.completed = self.broken_off = 0
         self.last_s = 0.0
         """When the last backup was completed, in seconds since 1970; 0 if none was since the start."""
-        store.before_leaving.append(self._give_up)
+        self._store.before_leaving.append(self._give_up)
 
     def _give_up(self) -> None:
         """End all backups, because the store closes or replaces its environment."""
@@ -83,6 +80,7 @@ class Backups:
         if index == 0:
             raise HttpError(409, "not_initialized", "this node belongs to no cluster, so it has no data")
         voters = {*roster.conf_state.voters, *roster.conf_state.voters_outgoing}
+        members = tuple(BackupMember(m.node_id, m.endpoint_id, m.node_id in voters) for m in roster.members)
         return Header(
             schema=STATE_SCHEMA,
             cluster_id=roster.cluster_id,
@@ -92,9 +90,7 @@ class Backups:
             revision=read_state(self._store, txn).revision,
             created_at_ms=self._clock.wall_ms(),
             aspen_version=__version__,
-            members=tuple(
-                BackupMember(m.node_id, m.endpoint_id, m.node_id in voters) for m in roster.members
-            ),
+            members=members,
             tables=STATE_TABLES,
             pairs={name: int(txn.stat(tables[name])["entries"]) for name in STATE_TABLES},
         )

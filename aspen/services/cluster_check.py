@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 import structlog
 
 from aspen.errors import ControlPlaneError, NoLeader, OutcomeUnknown, ProposalError
 from aspen.http.admin.cluster import CheckReport, MemberCheck
-from aspen.identity import EndpointId
 from aspen.limits import CHECKPOINT_UNREACHED_MS, CONTROL_PAUSE_MAX_MS
 from aspen.raft.core.roster import Member
-from aspen.raft.node.cluster import Consensus
+from aspen.services.proposer import ClusterProposer
 from aspen.state.checkpoint import Checkpoints
 from aspen.state.commands import Checkpoint, CheckpointReport, CheckpointResult
-from aspen.state.ports import Proposer
 from aspen.state.store.environment import Store
 from aspen.tasks import Tasks
 
@@ -33,25 +31,17 @@ class Hashes:
         self.computed: asyncio.Queue[tuple[int, bytes]] = asyncio.Queue()
         """Index and hash. `ClusterCheck` takes each at once."""
         soon = asyncio.get_running_loop().call_soon_threadsafe
-
-        def hashed(index: int, digest: bytes) -> None:
-            soon(self.computed.put_nowait, (index, digest))
-
-        self.checkpoints = Checkpoints(store, hashed)
+        self.checkpoints = Checkpoints(store, lambda *hashed: soon(self.computed.put_nowait, hashed))
         """For the state machine."""
 
 
 class ClusterCheck:
     """This node's part in a comparison: it reports its own hash, and collects all of them on request."""
 
-    def __init__(
-        self, hashes: Hashes, consensus: Consensus, proposer: Proposer, reaches: Callable[[EndpointId], bool]
-    ) -> None:
-        """`reaches`: whether this node has a connection to another one."""
-        self._hashes = hashes
-        self._consensus = consensus
-        self._proposer = proposer
-        self._reaches = reaches
+    def __init__(self, hashes: Hashes, proposer: ClusterProposer, reaches: Callable[[bytes], bool]) -> None:
+        """`reaches`: whether this node has a connection to an endpoint id."""
+        self._hashes, self._reaches = hashes, reaches
+        self._proposer, self._consensus = proposer, proposer.consensus
 
     async def keep_reporting(self) -> None:
         reports = Tasks()
@@ -86,19 +76,14 @@ class ClusterCheck:
             raise ControlPlaneError.NotInitialized("this node belongs to no cluster yet")
         index = index or await self._checkpoint()
         now_s = asyncio.get_running_loop().time
-        asked = now_s()
+        asked_s = now_s()
         while True:
             reports = self._hashes.checkpoints.reports(index)
             missing = [member for member in members if member.node_id not in reports]
-            waited_ms = (now_s() - asked) * 1000
-            patience_ms = timeout_ms
-            if not any(map(self._reached, missing)):
-                patience_ms = min(timeout_ms, CHECKPOINT_UNREACHED_MS)
-            if not missing or waited_ms >= patience_ms:
-                break
+            patience_ms = timeout_ms if any(map(self._reached, missing)) else CHECKPOINT_UNREACHED_MS
+            if not missing or (now_s() - asked_s) * 1000 >= min(timeout_ms, patience_ms):
+                return self._compare(index, members, reports)
             await asyncio.sleep(_LOOK_MS / 1000)
-        reached = [member.node_id for member in members if self._reached(member)]
-        return compare(index, [m.node_id for m in members], reports, self._consensus.leader_id, reached)
 
     async def _checkpoint(self) -> int:
         """Propose a checkpoint. Returns its index."""
@@ -117,22 +102,15 @@ class ClusterCheck:
     def _reached(self, member: Member) -> bool:
         return member.node_id == self._consensus.node_id or self._reaches(member.endpoint_id)
 
-
-def compare(
-    index: int,
-    members: Sequence[int],
-    reports: Mapping[int, bytes],
-    leader_id: int,
-    reached: Collection[int],
-) -> CheckReport:
-    """Compare the hashes with the most frequent one. Of equally frequent ones, that of the leader counts."""
-    counts = Counter(reports[node_id] for node_id in members if node_id in reports)
-    leaders = reports.get(leader_id)
-    common = max(counts, key=lambda digest: (counts[digest], digest == leaders, digest), default=None)
-    checks = []
-    for node_id in members:
-        digest = reports.get(node_id)
-        state = "silent" if digest is None else "alike" if digest == common else "differs"
-        shown = None if digest is None else digest.hex()
-        checks.append(MemberCheck(node_id, state, shown, node_id in reached))
-    return CheckReport(index, all(check.state == "alike" for check in checks), tuple(checks))
+    def _compare(self, index: int, members: Sequence[Member], reports: Mapping[int, bytes]) -> CheckReport:
+        """Compare the hashes with the most frequent one. Of equally frequent ones, the leader's counts."""
+        counts = Counter(reports[member.node_id] for member in members if member.node_id in reports)
+        leaders = reports.get(self._consensus.leader_id)
+        common = max(counts, key=lambda digest: (counts[digest], digest == leaders, digest), default=None)
+        checks = []
+        for member in members:
+            digest = reports.get(member.node_id)
+            state = "silent" if digest is None else "alike" if digest == common else "differs"
+            shown = None if digest is None else digest.hex()
+            checks.append(MemberCheck(member.node_id, state, shown, self._reached(member)))
+        return CheckReport(index, all(check.state == "alike" for check in checks), tuple(checks))

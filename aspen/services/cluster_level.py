@@ -14,9 +14,8 @@ import structlog
 from aspen.errors import ProposalError
 from aspen.limits import CLUSTER_LEVEL_CHECK_MS, CLUSTER_LEVEL_RISE_MS
 from aspen.logs import members_are
-from aspen.raft.node.cluster import Consensus
+from aspen.services.proposer import ClusterProposer
 from aspen.state.level import CLUSTER_SETTING, MEMBER_SETTING, cluster_level, member_level
-from aspen.state.ports import Proposer
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 
 DASHBOARD_SETTING: Final = "dashboard/{}"
@@ -44,22 +43,10 @@ def process_of(settings: LmdbSettings, node_id: int) -> Process:
 
 
 class ClusterLevel:
-    """One member's part."""
-
-    def __init__(
-        self,
-        consensus: Consensus,
-        proposer: Proposer,
-        settings: LmdbSettings,
-        own: int,
-        told: Mapping[str, bytes],
-    ) -> None:
-        """`own` is its level, `told` are its values of `DASHBOARD_SETTING` and `PROCESS_SETTING`."""
-        self._consensus = consensus
-        self._proposer = proposer
-        self._settings = settings
-        self._own = own
-        self._told = told
+    def __init__(self, proposer: ClusterProposer, own: int, told: Mapping[str, bytes]) -> None:
+        """`own` is this member's level, `told` are its `DASHBOARD_SETTING` and `PROCESS_SETTING`."""
+        self._proposer, self._consensus, self._settings = proposer, proposer.consensus, proposer.settings
+        self._own, self._told = own, told
 
     async def look(self) -> None:
         """Propose the settings that are due. Raises `ProposalError`."""

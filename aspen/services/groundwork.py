@@ -26,7 +26,6 @@ from aspen.systemd import GivenSockets
 
 
 def dns_settings(config: ClusterBootstrapConfig) -> DnsSettings:
-    """The DNS settings of the configuration, as `aspen.dns` takes them."""
     dns = config.dns_server
     name = f"node-{config.node_id}"
     return DnsSettings(
@@ -49,15 +48,14 @@ def dns_settings(config: ClusterBootstrapConfig) -> DnsSettings:
 class Groundwork:
     """Locks the data directory and opens the store. `close` ends and releases everything."""
 
-    def __init__(self, config: ClusterBootstrapConfig) -> None:
+    def __init__(self, config: ClusterBootstrapConfig, sockets: GivenSockets) -> None:
         """Raises `StorageError` if the data directory is taken or can't be trusted."""
-        self.page: StatusPage | None = None
+        self.sockets = sockets
         self.workers: UdpWorkers | None = None
         """They answer UDP after `answer` was called."""
         self.tcp_socket: socket.socket | None = None
         with ExitStack() as stack:
-            lock = DataDirectoryLock(config.data_path)
-            stack.callback(lock.release)
+            stack.callback(DataDirectoryLock(config.data_path).release)
             finish(config.data_path)
             self.store = stack.enter_context(closing(Store.open(config.data_path)))
             if self.store.was_set_back:
@@ -66,17 +64,14 @@ class Groundwork:
                 apply_again(self.store)
             self.settings = LmdbSettings(self.store)
             check_level(self.settings)
+            workers = _worker_count(config.dns_server, sockets)
+            self.page = StatusPage.create(config.data_path / STATUS_PAGE_FILE, workers)
+            stack.callback(self.page.close)
             self._stack = stack.pop_all()
 
-    def make_page(self, config: ClusterBootstrapConfig, sockets: GivenSockets) -> StatusPage:
-        workers = _worker_count(config.dns_server, sockets)
-        self.page = page = StatusPage.create(config.data_path / STATUS_PAGE_FILE, workers)
-        self._stack.callback(page.close)
-        return page
-
-    async def answer(self, config: ClusterBootstrapConfig, sockets: GivenSockets) -> socket.socket:
+    async def answer(self, config: ClusterBootstrapConfig) -> socket.socket:
         """Start the workers. Returns the TCP socket; raises `ConfigError` if a port can't be bound."""
-        udp, self.tcp_socket = bound_sockets(config, sockets, _worker_count(config.dns_server, sockets))
+        udp, self.tcp_socket = bound_sockets(config, self.sockets, self.page.worker_count)
         self.workers = UdpWorkers(
             config.data_path,
             udp,
@@ -103,10 +98,9 @@ async def answer_first(config: ClusterBootstrapConfig, sockets: GivenSockets) ->
     in_memory = config.control_backend is ControlBackend.DETERMINISTIC
     if in_memory or may_join or not _worker_count(config.dns_server, sockets):
         return None
-    ground = Groundwork(config)
+    ground = Groundwork(config, sockets)
     try:
-        ground.make_page(config, sockets)
-        await ground.answer(config, sockets)
+        await ground.answer(config)
     except BaseException:
         await ground.close()
         raise

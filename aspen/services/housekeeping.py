@@ -33,7 +33,6 @@ class Duty(Protocol):
     @property
     def interval_ms(self) -> int:
         """Time between two turns."""
-        ...
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         """Propose what is due at wall-clock time `now_ms`. Returns whether more is due already.
@@ -41,7 +40,6 @@ class Duty(Protocol):
         `led_for_ms` is how long this node has been the leader. A new leader can wait for clients whose
         keep-alives went to the previous one. May raise `ProposalError`.
         """
-        ...
 
 
 class Housekeeper:
@@ -52,13 +50,11 @@ class Housekeeper:
         self._leading_term = leading_term
         self._clock = clock
         self._tasks = Tasks()
+        self.stop = self._tasks.stop
 
     def start(self, duties: Iterable[Duty]) -> None:
         for duty in duties:
             self._tasks.start(self._keep_doing(duty), duty.name)
-
-    async def stop(self) -> None:
-        await self._tasks.stop()
 
     async def _keep_doing(self, duty: Duty) -> None:
         term: int | None = None
@@ -68,12 +64,9 @@ class Housekeeper:
             if self._leading_term() != term:
                 term, since_ms = self._leading_term(), self._clock.monotonic_ms()
             try:
-                while (
-                    term is not None
-                    and self._leading_term() == term
-                    and await duty.run(self._clock.wall_ms(), self._clock.monotonic_ms() - since_ms)
-                ):
-                    pass
+                more = term is not None
+                while more and self._leading_term() == term:
+                    more = await duty.run(self._clock.wall_ms(), self._clock.monotonic_ms() - since_ms)
             except ProposalError as error:
                 log.info("put off", duty=duty.name, reason=str(error))
             except Exception:
@@ -98,8 +91,7 @@ class ZoneCollection:
 
 
 class PacketExpiry:
-    """A `Duty`. Proposes a command only if a packet has expired. One command
-    removes a limited number, so that other writes aren't delayed."""
+    """A `Duty`. One command removes a limited number, so that other writes aren't delayed."""
 
     name: Final = "packet expiry"
 
@@ -113,10 +105,9 @@ class PacketExpiry:
         self.interval_ms = min(max(part_ms, limits.PKARR_EXPIRE_MIN_MS), limits.PKARR_EXPIRE_MAX_MS)
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        packets_before_ms = now_ms - self._packets_ms
-        tombstones_before_ms = now_ms - self._tombstones_ms
-        if not self._packets.due(packets_before_ms, tombstones_before_ms):
+        before_ms = now_ms - self._packets_ms, now_ms - self._tombstones_ms
+        if not self._packets.due(*before_ms):
             return False
-        result = await self._proposer.propose(PacketsExpire(packets_before_ms, tombstones_before_ms))
+        result = await self._proposer.propose(PacketsExpire(*before_ms))
         invariant(isinstance(result, ExpireResult), "the result is that of another command")
         return isinstance(result, ExpireResult) and result.more

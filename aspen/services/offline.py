@@ -25,7 +25,7 @@ import secrets
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
-from dataclasses import dataclass
+from itertools import chain, islice
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
 
@@ -55,14 +55,13 @@ from aspen.state.store.environment import (
 )
 
 Progress = Callable[[Decoder], None]
-"""Called regularly with the progress."""
 
 _FOLDER: Final = "state-1"
 _MAY_BE_THERE: Final = frozenset({"identity.key", "lock"})
+_ALL: Final = 2**63
 
 
-@dataclass(frozen=True, slots=True)
-class Restored:
+class Restored(NamedTuple):
     header: Header
     cluster_id: bytes
     node_id: int
@@ -90,12 +89,9 @@ def restore(
     Raises `ConfigError` if the directory is in use or contains more than a node's key, `BackupError` if the
     backup is damaged, `StorageError` if the disk fails. Then nothing is left behind.
     """
-    if data_dir.exists():
-        there = sorted(path.name for path in data_dir.iterdir() if path.name not in _MAY_BE_THERE)
-        if there:
-            raise ConfigError(
-                f"{data_dir} is not empty (it has {', '.join(there[:3])}): restore into a new directory"
-            )
+    if data_dir.exists() and (there := {path.name for path in data_dir.iterdir()} - _MAY_BE_THERE):
+        some = ", ".join(sorted(there)[:3])
+        raise ConfigError(f"{data_dir} is not empty (it has {some}): restore into a new directory")
     with _claimed(data_dir, is_node=False):
         known = Identity.load(identity_file) if identity_file.exists() else None
         decoder, cluster_id = Decoder(), secrets.token_bytes(CLUSTER_ID_BYTES)
@@ -161,14 +157,10 @@ def aside(path: Path) -> Iterator[Any]:
 
 
 def _fill(environment: Any, tables: dict[str, Any], chunks: Iterator[ReadChunk], decoder: Decoder) -> None:
-    position, more = Position(), True
-    while more:
+    position = Position()
+    for first in chunks:
         with write_to(environment) as txn:
-            for _ in range(limits.BACKUP_COMMIT_CHUNKS):
-                read = next(chunks, None)
-                if read is None:
-                    more = False
-                    break
+            for read in chain([first], islice(chunks, limits.BACKUP_COMMIT_CHUNKS - 1)):
                 if decoder.header is not None and decoder.header.schema != STATE_SCHEMA:
                     raise BackupError(
                         f"its store has schema {decoder.header.schema}; this version has {STATE_SCHEMA}"
@@ -187,11 +179,7 @@ def _chunks(file: IO[bytes], decoder: Decoder, progress: Progress) -> Iterator[R
     decoder.finish()
 
 
-_ALL: Final = 2**63
-
-
-@dataclass(frozen=True, slots=True)
-class Survivor:
+class Survivor(NamedTuple):
     """The state of a stopped node."""
 
     node_id: int
@@ -241,9 +229,8 @@ class StoppedNode:
 
     def recover(self) -> Roster:
         """Make this node a new cluster, completely or not at all. Raises `StorageError`."""
-        log, node = self._log, self._node
+        log, node, roster = self._log, self._node, self._log.roster
         first, last = log.applied_index + 1, log.last_index()
-        roster = log.roster
         if roster.member(node.node_id) is None:
             raise ConfigError(f"node {node.node_id} is no member of its cluster: recover another one")
         machine = Machine(self._store)
@@ -330,8 +317,7 @@ def _copy(store: Store, environment: Any) -> None:
     while more:
         with store.read() as source, write_to(environment) as txn:
             for _ in range(limits.BACKUP_COMMIT_CHUNKS):
-                chunk = read_chunk(source, store.tables, position)
-                if chunk is None:
+                if (chunk := read_chunk(source, store.tables, position)) is None:
                     more = False
                     break
                 position = write_chunk(txn, tables, chunk, position)

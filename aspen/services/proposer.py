@@ -16,14 +16,12 @@ from aspen.state.zone_work import check_work
 class ClusterProposer:
     """`aspen.state.ports.Proposer` over this node's `Consensus`."""
 
-    def __init__(self, consensus: Consensus, settings: LmdbSettings) -> None:
-        """`settings` contain what all members can apply."""
-        self._consensus = consensus
-        self._settings = settings
+    def __init__(self, consensus: Consensus) -> None:
+        self.consensus, self.settings = consensus, LmdbSettings(consensus.store)
 
     async def propose(self, command: Command) -> Result:
-        check_proposal(self._consensus.store, self._settings, command)
-        result = await self._consensus.propose(encode_command(command))
+        check_proposal(self.consensus.store, self.settings, command)
+        result = await self.consensus.propose(encode_command(command))
         if isinstance(result, bytes):  # the leader's refusal (`Driver._checked`)
             raise CommandError(f"the leader refused the command: {read_marker(result).reason}")
         invariant(isinstance(result, Result), "the state machine returned an unknown result")
@@ -34,14 +32,13 @@ class ClusterProposer:
         """Raises `NotLeader`, `NoLeader` or `Overloaded`."""
         if consistency is Consistency.STALE:
             return
-        consensus = self._consensus
+        consensus = self.consensus
         if consistency is Consistency.LEADER and not consensus.is_leader:
             raise NotLeader(consensus.driver.leader_id)
         await consensus.read_barrier(leased=consistency is Consistency.LEADER)
 
     def freshness(self) -> Freshness:
-        consensus = self._consensus
-        driver = consensus.driver
+        consensus, driver = self.consensus, self.consensus.driver
         return Freshness(driver.applied_index, driver.leader_id, consensus.since_contact_ms())
 
 

@@ -9,7 +9,7 @@ the new voters have a quorum (`aspen.raft.core.admission`).
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from typing import ClassVar, Final
 
 import msgspec
@@ -20,8 +20,7 @@ from aspen.errors import ControlPlaneError
 from aspen.http.admin.cluster import Replacement
 from aspen.member_names import with_names
 from aspen.raft.core.roster import Roster
-from aspen.raft.node.cluster import Consensus
-from aspen.state.ports import Proposer
+from aspen.services.proposer import ClusterProposer
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 
 REPLACEMENT_SETTING: Final = "replacement"
@@ -57,21 +56,11 @@ class VoterReplacement:
     name: Final = "replacement of voters"
     interval_ms: ClassVar[int] = limits.REPLACE_LOOK_MS
 
-    def __init__(
-        self,
-        consensus: Consensus,
-        proposer: Proposer,
-        settings: LmdbSettings,
-        waiting: Callable[[], Collection[int]],
-        after_ms: int,
-    ) -> None:
+    def __init__(self, proposer: ClusterProposer, waiting: Callable[[], list[int]], after_ms: int) -> None:
         """`waiting` returns the learners that want a vote and are heard. With `after_ms` 0 no voter is
         replaced."""
-        self._consensus = consensus
-        self._proposer = proposer
-        self._settings = settings
-        self._waiting = waiting
-        self._after_ms = after_ms
+        self._proposer, self._consensus, self._settings = proposer, proposer.consensus, proposer.settings
+        self._waiting, self._after_ms = waiting, after_ms
         self._since_ms = self._turn_ms = 0
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
@@ -104,11 +93,8 @@ class VoterReplacement:
 
     async def _tell(self, plan: Replacement) -> None:
         """Store the plan, if it isn't the stored one. Its time varies with the clocks."""
-        told = _told(self._settings)
-        if (
-            told is None
-            or (told.node_id, told.by) != (plan.node_id, plan.by)
-            or abs(told.at_s - plan.at_s) * 1000 >= limits.REPLACE_TELL_MS
-        ):
+        told = _told(self._settings) or Replacement(0, 0, 0)
+        has_moved = abs(told.at_s - plan.at_s) * 1000 >= limits.REPLACE_TELL_MS
+        if has_moved or (told.node_id, told.by) != (plan.node_id, plan.by):
             log.warning("voter silent", node_id=plan.node_id, replaced_by=plan.by or None, at_s=plan.at_s)
             await self._proposer.propose(SettingPut(REPLACEMENT_SETTING, msgspec.json.encode(plan)))

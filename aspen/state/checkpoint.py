@@ -26,7 +26,7 @@ log = structlog.get_logger("aspen.state")
 class Checkpoints:
     """Hashes this node's state, and keeps the reports of all members."""
 
-    def __init__(self, store: Store, on_hash: Callable[[int, bytes], None]) -> None:
+    def __init__(self, store: Store, on_hash: Callable[[int, bytes], object]) -> None:
         """`on_hash` is called on another thread with a log index and the hash of the state there."""
         self._store = store
         self._on_hash = on_hash

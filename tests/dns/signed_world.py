@@ -27,8 +27,8 @@ from aspen.dns.dnssec.keys import Role, StoredKey
 from aspen.dns.dnssec.records import KEY_TYPES, RRSIG, original_ttl
 from aspen.dns.dnssec.rollover import UNCHANGED, KeyRing, PolicyChange, Stage, ZoneKeys
 from aspen.dns.dnssec.signer import ZoneSigner, sign_zone
-from aspen.dns.primary.acme_records import AcmeRecords
 from aspen.dns.primary.authoring import ZoneAuthor
+from aspen.dns.primary.changes import ZoneChanges
 from aspen.dns.primary.other_servers import ServerAnswer, ServersByDns
 from aspen.dns.primary.primary import Primary
 from aspen.dns.primary.security import ZoneSecurity
@@ -44,6 +44,7 @@ from aspen.dns.zones.zone import ZoneSettings, make_rrset
 from aspen.errors import ProposalError, ZoneError
 from aspen.identity import ClusterSecrets
 from aspen.limits import DNSSEC_CLOCKS_S, DNSSEC_DNSKEY_TTL_S, DNSSEC_REFRESH_S
+from aspen.node.tls import AcmeRecords
 from aspen.state.commands import Command, Result
 from aspen.state.level import CLUSTER_SETTING, LEVEL
 from aspen.state.settings import LmdbSettings, SettingPut
@@ -116,8 +117,8 @@ class SignedWorld(OneMember):
         self._origin_keys = OriginKeys(self._online, self._settings, self._made, self._security.keys_of)
 
     def _node(self) -> ZoneSecurity:
-        state = self, self.store, self.zones
-        return ZoneSecurity(*state, self._seal, lambda: self.now_s, self._made, self.parent)
+        changes = ZoneChanges(self, self.zones, self._seal, lambda: self.now_s)
+        return ZoneSecurity(changes, self._made, self.parent)
 
     def lead_anew(self) -> None:
         """Another node leads, which knows only what is in the state."""
@@ -325,9 +326,9 @@ class Asker:
 
     def __init__(self, world: SignedWorld, port: int, zone: str) -> None:
         self._servers, self._apex = ServersByDns(PlainDns([("127.0.0.1", port)]), port), name_from_text(zone)
-        self.lacking_challenge = AcmeRecords(None, world.zones, self._servers).lacking
         self.has = partial(self._servers.has, self._apex)
         self.keys = partial(self._servers.keys, self._apex)
+        self.lacking_challenge = AcmeRecords(world._nodes[0], self._servers).lacking
 
     async def ds(self, *servers: str) -> list[tuple[str, RRset | None, str]]:
         """Of each server the name, the records, and why they aren't known."""

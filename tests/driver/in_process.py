@@ -150,8 +150,8 @@ class Member:
         listeners = Listeners(lambda: None, self.progress.set, self._failed, self._replaced)
         self.consensus.start(network, listeners, open_stream=network.opener(node_id))
         self.control, self.driver = self.consensus.control, self.consensus.driver
-        self.proposer = ClusterProposer(self.consensus, self.settings)
-        check = ClusterCheck(hashes, self.consensus, self.proposer, self._reaches)
+        self.proposer = ClusterProposer(self.consensus)
+        check = ClusterCheck(hashes, self.proposer, self._reaches)
         self.compare_states, self._stop_reports = check.check, running(check.keep_reporting(), "reports")
         network.members[node_id] = self
 
@@ -181,7 +181,7 @@ class Member:
     async def announce(self, level: int, dashboard: bytes = b"", **process: str) -> None:
         """Tell the others about itself, once, as a version of that level does. A leader draws conclusions."""
         told = {DASHBOARD_SETTING: dashboard, PROCESS_SETTING: msgspec.json.encode(process)}
-        await ClusterLevel(self.consensus, self.proposer, self.settings, level, process and told).look()
+        await ClusterLevel(self.proposer, level, process and told).look()
 
     def knows_of(self, node_id: int) -> tuple[str, str]:
         """Name and version."""
@@ -201,7 +201,7 @@ class Member:
     def replacing_voters(self, after_ms: int) -> Callable[[int, int], Awaitable[bool]]:
         """That duty, for which all learners want a vote."""
         waiting = lambda: self.consensus.roster.conf_state.learners  # noqa: E731
-        return VoterReplacement(self.consensus, self.proposer, self.settings, waiting, after_ms).run
+        return VoterReplacement(self.proposer, waiting, after_ms).run
 
     def joins_anew(self, config: ClusterBootstrapConfig) -> bool:
         return joins_anew(config, self.consensus)

@@ -4,8 +4,8 @@ from types import SimpleNamespace as Part
 
 from aspen.dns.server.udp import WorkerHeartbeats
 from aspen.node import discovery, dns, health, status, tls
+from aspen.node.status import Reach
 from aspen.node.zones import check_signatures
-from aspen.services.cluster_view import Reach
 from aspen.state.zones.tables import Presigned
 
 NOW_S, DAY_S = 1_800_000_000, 86_400

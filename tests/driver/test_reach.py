@@ -2,9 +2,9 @@
 
 import pytest
 
+from aspen.node.status import dashboard_url, reach_of
 from aspen.raft.core.messages import ConfState
 from aspen.raft.core.roster import Member, Roster
-from aspen.services.cluster_view import dashboard_url, reach_of
 
 
 def roster(conf: ConfState) -> Roster:

@@ -47,7 +47,7 @@ async def relays_of(config, announced) -> tuple[list[str], list[str | None]]:
     known = {bytes([n]): Mock(announcement=Mock(relay_url=url)) for n, url in enumerate(announced)}
     node = Mock(config=config, cookies=ClusterSecrets.of([COOKIE]))
     network = Mock(relays=RelayPool(Identity.generate(), macs(COOKIE)))
-    relays = NodeRelays(node, network, Mock(known=known), Mock(is_open=False), None)
+    relays = NodeRelays(node, network, Mock(known=known), Mock(server=Mock(is_open=False)))
     relays.pool.use = use = Mock()
     await relays.start()
     await relays.close()

@@ -23,7 +23,7 @@ ALLOWED = {
         net.quic_internals""",
     "rules with values in and out, whose bounds a client can't hit exactly": """cli.table logs profiler
         ratelimit slow tasks dns.client dns.answer.response_stats dns.server.query_log
-        dns.server.query_samples net.address_book net.link services.cluster_view""",
+        dns.server.query_samples net.address_book net.link node.status""",
 }
 
 

@@ -14,8 +14,8 @@ from typing import Final, Literal, NamedTuple
 import msgspec
 
 from aspen.dns.answer.lookup import Verdict, search
-from aspen.dns.dnssec.expire import expire_fault
 from aspen.dns.dnssec.records import RRSIG
+from aspen.dns.dnssec.signer import expire_fault
 from aspen.dns.dnssec.verify import VerifiedZone, ZoneVerifier
 from aspen.dns.text.doubts import doubt, doubt_of_texts
 from aspen.dns.text.presentation import CHECKED_BY_FORM, RDATA, format_rdata, type_name

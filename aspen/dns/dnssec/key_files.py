@@ -4,20 +4,14 @@ write and read, too, and PEM, as Knot keeps them."""
 from __future__ import annotations
 
 import base64
-import binascii
 import re
 from datetime import UTC, datetime
 from typing import Final
 
 from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
-from cryptography.hazmat.primitives.serialization import (
-    Encoding,
-    NoEncryption,
-    PrivateFormat,
-    load_der_private_key,
-    load_pem_private_key,
-)
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from aspen.dns.dnssec.keys import (
     ALGORITHMS,
@@ -101,7 +95,7 @@ def _read_private(text: str) -> tuple[bytes, int]:
         }
         public = rsa.RSAPublicNumbers(numbers.pop("e"), numbers.pop("n"))
         return _pkcs8(rsa.RSAPrivateNumbers(**numbers, public_numbers=public).private_key()), RSASHA256
-    except (KeyError, binascii.Error, ValueError):
+    except (KeyError, ValueError):
         raise InputError(f"not a private key of algorithm {algorithm}") from None
 
 
@@ -115,7 +109,7 @@ def _read_pem(text: str) -> tuple[bytes, int]:
             raise InputError("the PEM file is damaged")
         return number.rjust(32, b"\0"), ECDSAP256SHA256
     try:
-        key = load_pem_private_key(text.encode(), None)
+        key = serialization.load_pem_private_key(text.encode(), None)
     except _UNREADABLE:
         raise InputError("the PEM file has no private key, or it is encrypted") from None
     if isinstance(key, rsa.RSAPrivateKey):
@@ -130,7 +124,7 @@ def _der_of(text: str) -> bytes:
     body = re.search(r"-----BEGIN [A-Z ]*PRIVATE KEY-----([A-Za-z0-9+/=\s]+)-----END", text)
     try:
         return b"" if body is None else base64.b64decode("".join(body[1].split()), validate=True)
-    except binascii.Error:
+    except ValueError:
         return b""
 
 
@@ -146,14 +140,12 @@ def _pkcs8(key: rsa.RSAPrivateKey) -> bytes:
 def private_file(key: StoredKey) -> str:
     """The content of a `.private` file."""
     if key.algorithm == RSASHA256:
-        private = load_der_private_key(key.secret, None)
+        private = serialization.load_der_private_key(key.secret, None)
         assert isinstance(private, rsa.RSAPrivateKey)  # `check_key` has seen it
         numbers = private.private_numbers()
         values = {field: getattr(numbers, name, 0) for field, name in _RSA_FIELDS.items()}
         values |= {"Modulus": numbers.public_numbers.n, "PublicExponent": numbers.public_numbers.e}
-        fields = {
-            field: value.to_bytes((value.bit_length() + 7) // 8, "big") for field, value in values.items()
-        }
+        fields = {field: value.to_bytes((value.bit_length() + 7) // 8) for field, value in values.items()}
     else:
         fields = {"PrivateKey": key.secret}
     lines = [f"{field}: {base64.b64encode(value).decode()}\n" for field, value in fields.items()]

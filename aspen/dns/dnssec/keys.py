@@ -146,7 +146,4 @@ def ds_of(apex: bytes, dnskey: bytes, digest_type: int = _DIGEST_SHA256) -> byte
 
 def refers_to(ds: bytes, apex: bytes, dnskey: bytes) -> bool:
     """Whether a DS is for this key, by any digest."""
-    digest = _DIGESTS.get(ds[3])
-    if digest is None or ds[:3] != ds_of(apex, dnskey)[:3]:
-        return False
-    return ds[4:] == digest(apex + dnskey).digest()
+    return ds[3] in _DIGESTS and ds == ds_of(apex, dnskey, ds[3])

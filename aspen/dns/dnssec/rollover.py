@@ -99,6 +99,16 @@ class Rollover(msgspec.Struct, frozen=True, array_like=True):
             roles |= key.role
         return roles
 
+    @property
+    def stages(self) -> list[Stage]:
+        """All that it goes through."""
+        if not self.new:
+            return [Stage.LEAVE] if self.stage is Stage.LEAVE else [Stage.SETTLE, Stage.JOIN]
+        stages = [Stage.PRESIGN, Stage.PUBLISH, *([Stage.SUBMIT] if self.roles & Role.KSK else [])]
+        if self.changes_algorithm or self.roles & Role.ZSK:
+            stages.append(Stage.WITHDRAW if self.changes_algorithm else Stage.RESIGN)
+        return stages
+
 
 class KeyPolicy(msgspec.Struct, frozen=True, array_like=True):
     parents: tuple[str, ...] = ()
@@ -128,12 +138,10 @@ class PolicyChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """Raises `ZoneError.RuleBroken`."""
         given = {name: getattr(self, name) for name in KeyPolicy.__struct_fields__}
         changes = {name: value for name, value in given.items() if value is not None}
-        for name in ("ksk_lifetime_s", "zsk_lifetime_s"):
-            if changes.get(name, 0) and changes[name] < limits.DNSSEC_LIFETIME_S:
-                days = limits.DNSSEC_LIFETIME_S // 86_400
-                raise ZoneError.RuleBroken(
-                    f"a key lives at least {days} days, or for ever (0)", rule="lifetime"
-                )
+        lifetimes_s = filter(None, (self.ksk_lifetime_s, self.zsk_lifetime_s))
+        if any(each < limits.DNSSEC_LIFETIME_S for each in lifetimes_s):
+            days = limits.DNSSEC_LIFETIME_S // 86_400
+            raise ZoneError.RuleBroken(f"a key lives at least {days} days, or for ever (0)", rule="lifetime")
         return msgspec.structs.replace(before, **changes)
 
     def kinds(self, keys: Collection[StoredKey]) -> set[tuple[Role, int]]:
@@ -172,9 +180,8 @@ class KeyRing(msgspec.Struct, frozen=True, array_like=True):
     def may_have_ds(self) -> bool:
         """Whether the parent zone may have the DS from before `SETTLE`: the keys came along, or the zone was
         about to become unsigned."""
-        return self.came_along or any(
-            each.others_ttl_s for each in self.rollovers if each.stage is Stage.SETTLE
-        )
+        settle = self.at(Stage.SETTLE)
+        return self.came_along or (settle is not None and settle.others_ttl_s > 0)
 
     def rollover(self, roles: int) -> Rollover | None:
         """The one that replaces keys of these roles."""
@@ -231,23 +238,9 @@ def with_alone(ring: KeyRing, stage: Stage) -> KeyRing:
 
 
 def with_next_stage(ring: KeyRing, ended: Rollover, now_s: int) -> KeyRing:
-    """The ring after a stage has ended."""
-    stage, roles = ended.stage, ended.roles
-
-    def go_on(stage: Stage) -> KeyRing:
-        return put(ring, ended, Rollover(stage, ended.new, ended.changes_algorithm, zsk=ended.zsk))
-
-    if stage is Stage.SETTLE:
-        return go_on(Stage.JOIN)
-    if stage is Stage.PRESIGN:
-        return go_on(Stage.PUBLISH)
-    if stage is Stage.PUBLISH and roles & Role.KSK:
-        return go_on(Stage.SUBMIT)
-    if stage is Stage.SUBMIT and ended.changes_algorithm:
-        return go_on(Stage.WITHDRAW)
-    if stage in (Stage.PUBLISH, Stage.SUBMIT) and roles & Role.ZSK:
-        return go_on(Stage.RESIGN)
-    kept = [key for key in ring.keys if not key.role & roles]
+    if later := [stage for stage in ended.stages if stage > ended.stage]:
+        return put(ring, ended, Rollover(later[0], ended.new, ended.changes_algorithm, zsk=ended.zsk))
+    kept = [key for key in ring.keys if not key.role & ended.roles]
     used = [msgspec.structs.replace(key, since_s=now_s) for key in ended.new]
     foreign_ttl_s = 0 if used else ring.foreign_ttl_s
     return msgspec.structs.replace(put(ring, ended), keys=(*kept, *used), foreign_ttl_s=foreign_ttl_s)

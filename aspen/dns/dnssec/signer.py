@@ -12,30 +12,24 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
+from shlex import quote
 from typing import Final, Protocol
 from zlib import crc32
 
 from aspen import limits
+from aspen.dns.dnssec import records
 from aspen.dns.dnssec.keys import ZoneKey
-from aspen.dns.dnssec.records import (
-    DNSKEY,
-    KEY_TYPES,
-    NSEC,
-    RRSIG,
-    covered,
-    nsec_rdata,
-    rrsig_fields,
-    seconds_left,
-    signed_data,
-    signing_tag,
-)
+from aspen.dns.dnssec.records import DNSKEY, KEY_TYPES, NSEC, RRSIG, covered, nsec_rdata, signing_tag
 from aspen.dns.dnssec.rollover import Stage, ZoneKeys
+from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import DS, NS, SOA
-from aspen.dns.wire.name import label_offsets, relative_to
+from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.zone import Node, canonical_order, make_rrset, negative_ttl
+from aspen.dns.zones.zone import Node, canonical_order, make_rrset, negative_ttl, soa_timers
 
 _NOTHING: Final[Node] = {}
+Before = Callable[[bytes], tuple[Node, Node]]
+"""A name's own and its DNSSEC records when it was last signed."""
 
 
 class ChangedZone(Protocol):
@@ -46,15 +40,12 @@ class ChangedZone(Protocol):
 
     def get(self, owner: bytes) -> Node:
         """Empty for a name without records."""
-        ...
 
     def stored(self, owner: bytes) -> Node:
         """As it was when it was signed."""
-        ...
 
     def below(self, owner: bytes) -> Iterable[bytes]:
         """The names below that have records, or had some."""
-        ...
 
 
 class Chain(Protocol):
@@ -64,7 +55,6 @@ class Chain(Protocol):
 
     def before(self, owner: bytes) -> bytes | None:
         """The name before this one in canonical order."""
-        ...
 
     def after(self, owner: bytes) -> bytes | None: ...
 
@@ -85,10 +75,6 @@ class ZoneSigner:
             ours = self._key_records.get(rrtype, RRset(limits.DNSSEC_DNSKEY_TTL_S, ()))
             self._key_records[rrtype] = make_rrset(rrtype, ours.ttl, (*ours.rdatas, *rrset.rdatas))
 
-    def is_due(self, rrsig: bytes) -> bool:
-        """Whether a signature is to be renewed."""
-        return seconds_left(rrsig, self._now_s) < limits.DNSSEC_REFRESH_S + limits.DNSSEC_AHEAD_S
-
     def sign_name(
         self, owner: bytes, node: Node, following: bytes, nsec_ttl: int, signed: Node, dnssec: Node
     ) -> Node:
@@ -105,7 +91,9 @@ class ZoneSigner:
         result = dict(self._key_records) if at_apex else {}
         result[NSEC] = RRset(nsec_ttl, (nsec_rdata(following, {RRSIG, *types, NSEC, *result}),))
         there = dnssec[RRSIG].rdatas if dnssec else ()
-        known = {(covered(rrsig), signing_tag(rrsig)): rrsig for rrsig in there if not self.is_due(rrsig)}
+        due_s = limits.DNSSEC_REFRESH_S + limits.DNSSEC_AHEAD_S
+        fresh = (rrsig for rrsig in there if records.seconds_left(rrsig, self._now_s) >= due_s)
+        known = {(covered(rrsig), signing_tag(rrsig)): rrsig for rrsig in fresh}
         rrsigs = []
         for rrtype, rrset in (*rrsets.items(), *result.items()):
             is_same = rrset == (dnssec if rrtype in result else signed).get(rrtype)
@@ -122,18 +110,15 @@ class ZoneSigner:
         latest_s = self._now_s + limits.DNSSEC_SIGNATURE_S
         expiration_s = latest_s - (latest_s - crc32(owner)) % limits.DNSSEC_SPREAD_S
         valid_s = self._now_s - limits.DNSSEC_INCEPTION_S, expiration_s
-        fields = rrsig_fields(owner, rrtype, rrset.ttl, key.algorithm, key.tag, self._apex, valid_s)
-        return fields + key.sign(signed_data(fields, owner, rrtype, rrset))
+        fields = records.rrsig_fields(owner, rrtype, rrset.ttl, key.algorithm, key.tag, self._apex, valid_s)
+        return fields + key.sign(records.signed_data(fields, owner, rrtype, rrset))
 
 
 def sign_zone(
-    apex: bytes,
-    nodes: Iterable[tuple[bytes, Node]],
-    signer: ZoneSigner,
-    before: Callable[[bytes], tuple[Node, Node]] = lambda _: (_NOTHING, _NOTHING),
+    apex: bytes, nodes: Iterable[tuple[bytes, Node]], signer: ZoneSigner, before: Before | None = None
 ) -> Iterator[tuple[bytes, Node]]:
-    """The DNSSEC records of each name of a zone, whose `nodes` come in canonical order. `before` returns a
-    name's own and its DNSSEC records when it was last signed."""
+    """The DNSSEC records of each name of a zone, whose `nodes` come in canonical order."""
+    before = before or (lambda _: (_NOTHING, _NOTHING))
     cut: bytes | None = None
     last: tuple[bytes, Node] | None = None
     nsec_ttl = 0
@@ -191,7 +176,25 @@ def resign(
 
 
 def _below_cut(zone: ChangedZone, owner: bytes) -> bool:
-    """Whether a name lies below a delegation."""
     depth = len(label_offsets(zone.apex))
     above = label_offsets(owner)[1:-depth]
     return any(NS in zone.get(owner[offset:]) for offset in above)
+
+
+def fitting_soa(rdata: bytes) -> bytes:
+    """An SOA's RDATA with an EXPIRE that signatures outlast (RFC 6781 §4.4.1). A secondary that is cut off
+    has to stop in time: resolvers refuse expired signatures, but ask another server if it has no answer."""
+    return rdata[:-8] + limits.DNSSEC_EXPIRE_S.to_bytes(4, "big") + rdata[-4:]
+
+
+def expire_fault(apex: bytes, soa: RRset) -> str:
+    """Says that EXPIRE is too long, and which command shortens it; empty if it isn't."""
+    (rdata,) = soa.rdatas
+    *_, expire_s = soa_timers(rdata)
+    if expire_s <= limits.DNSSEC_EXPIRE_S:
+        return ""
+    name, data = quote(name_to_text(apex)), quote(format_rdata(SOA, fitting_soa(rdata)))
+    return (
+        f"the SOA's EXPIRE is {expire_s} seconds, but signatures last {limits.DNSSEC_EXPIRE_S} for a "
+        f"secondary that is cut off: `aspen record set --zone {name} @ SOA {data} --ttl {soa.ttl}`"
+    )

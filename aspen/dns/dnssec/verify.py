@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Final, NamedTuple, Protocol
 
 from cryptography.exceptions import InvalidSignature
@@ -15,23 +16,10 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, padding, rsa
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 
+from aspen.dns.dnssec import records
 from aspen.dns.dnssec.denial import hash_name, iterations_of, next_name
-from aspen.dns.dnssec.keys import key_tag
-from aspen.dns.dnssec.records import (
-    DNSKEY,
-    NSEC,
-    NSEC3,
-    NSEC3PARAM,
-    RRSIG,
-    covered,
-    nsec_rdata,
-    original_ttl,
-    seconds_left,
-    seconds_valid,
-    signed_data,
-    signer_name,
-    signing_tag,
-)
+from aspen.dns.dnssec.keys import ED25519, ZONE_KEY, key_tag
+from aspen.dns.dnssec.records import DNSKEY, NSEC, NSEC3, NSEC3PARAM, RRSIG, covered, nsec_rdata, original_ttl
 from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import DS, NS
 from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
@@ -42,7 +30,6 @@ from aspen.limits import DNSSEC_ITERATIONS
 Verify = Callable[[bytes, bytes], None]
 """Takes signature and data. Raises `InvalidSignature`."""
 
-_ZONE_KEY: Final = 0x0100
 _REVOKED: Final = 0x0080
 _SEP: Final = 0x0001
 _RSA: Final[dict[int, hashes.HashAlgorithm]] = {
@@ -55,7 +42,6 @@ _ECDSA: Final[dict[int, tuple[ec.EllipticCurve, ec.ECDSA]]] = {
     13: (ec.SECP256R1(), ec.ECDSA(hashes.SHA256())),
     14: (ec.SECP384R1(), ec.ECDSA(hashes.SHA384())),
 }
-_ED25519: Final = 15
 _ED448: Final = 16
 _SHA1: Final = 1
 _OPT_OUT: Final = 1
@@ -85,7 +71,7 @@ def verifier_of(dnskey: bytes) -> Verify | None:
             ec_key.verify(encode_dss_signature(r, s), data, scheme)
 
         return verify
-    if algorithm == _ED25519:
+    if algorithm == ED25519:
         return ed25519.Ed25519PublicKey.from_public_bytes(public).verify
     if algorithm == _ED448:
         return ed448.Ed448PublicKey.from_public_bytes(public).verify
@@ -164,8 +150,7 @@ class ZoneVerifier:
             signed -= 1
             yield None
         if signed:
-            reason = f"{-signed} names have signatures, and no records that could have one"
-            yield Fault(apex, RRSIG, reason)
+            yield Fault(apex, RRSIG, f"{-signed} names have signatures, and no records that could have one")
 
     # --- keys and signatures ------------------------------------------------------------------
 
@@ -177,7 +162,7 @@ class ZoneVerifier:
         entry_points: dict[tuple[int, int], list[Verify]] = {}
         for dnskey in dnssec[DNSKEY].rdatas:
             flags = int.from_bytes(dnskey[:2], "big")
-            if flags & _ZONE_KEY and not flags & _REVOKED:
+            if flags & ZONE_KEY and not flags & _REVOKED:
                 try:
                     verify = verifier_of(dnskey)
                 except (ValueError, IndexError):
@@ -198,7 +183,6 @@ class ZoneVerifier:
         return None if good else Fault(apex, DNSKEY, reason)
 
     def _signatures(self, owner: bytes, node: Node, dnssec: Node, *, at_cut: bool) -> Iterator[Fault]:
-        """Check the signatures of a name's RRsets."""
         rrsets = {rrtype: rrset for rrtype, rrset in node.items() if not at_cut or rrtype == DS}
         rrsets |= {rrtype: rrset for rrtype, rrset in dnssec.items() if rrtype != RRSIG}
         for rrtype, rrset in rrsets.items():
@@ -222,16 +206,16 @@ class ZoneVerifier:
             algorithm = rrsig[2]
             if covered(rrsig) != rrtype or algorithm not in algorithms:
                 continue
-            expires_s = self._now_s + seconds_left(rrsig, self._now_s)
+            expires_s = self._now_s + records.seconds_left(rrsig, self._now_s)
             if expires_s <= good.get(algorithm, 0):
                 continue
             if expires_s <= self._now_s:
                 reason = "its signature has expired"
-            elif seconds_valid(rrsig, self._now_s) < 0:
+            elif records.seconds_valid(rrsig, self._now_s) < 0:
                 reason = "its signature isn't valid yet"
             elif original_ttl(rrsig) != rrset.ttl:
                 reason = f"its TTL is {rrset.ttl}, and {original_ttl(rrsig)} was signed"
-            elif rrsig[3] != labels or signer_name(rrsig).lower() != self._zone.apex:
+            elif rrsig[3] != labels or records.signer_name(rrsig).lower() != self._zone.apex:
                 reason = "its signature is for another name or of another zone"
             elif not self._has_signed(rrsig, owner, rrtype, rrset):
                 reason = "its signature doesn't fit its data, or none of the zone's keys made it"
@@ -240,14 +224,12 @@ class ZoneVerifier:
         return good, reason
 
     def _has_signed(self, rrsig: bytes, owner: bytes, rrtype: int, rrset: RRset) -> bool:
-        end = 18 + len(signer_name(rrsig))
-        data = signed_data(rrsig[:18] + rrsig[18:end].lower(), owner, rrtype, rrset)
-        for verify in self._keys.get((rrsig[2], signing_tag(rrsig)), ()):
-            try:
+        end = 18 + len(records.signer_name(rrsig))
+        data = records.signed_data(rrsig[:18] + rrsig[18:end].lower(), owner, rrtype, rrset)
+        for verify in self._keys.get((rrsig[2], records.signing_tag(rrsig)), ()):
+            with suppress(InvalidSignature, ValueError):
                 verify(rrsig[end:], data)
-            except (InvalidSignature, ValueError):
-                continue
-            return True
+                return True
         return False
 
     # --- the chain ----------------------------------------------------------------------------
@@ -260,7 +242,6 @@ class ZoneVerifier:
         return None
 
     def _link(self, owner: bytes, types: set[int], following: bytes) -> Iterator[Fault]:
-        """Check the NSEC of a name."""
         nsec = self._zone.dnssec_node(owner).get(NSEC)
         if nsec is None:
             yield Fault(owner, NSEC, _MISSING)

@@ -65,9 +65,8 @@ class AliasEdit:
             if has_cname.get(owner, CNAME in (zone.node(owner) or ())):
                 reason = "there is a CNAME at this name: delete it first"
                 raise ZoneError.RuleBroken(reason, rule="cname-alone")
-        gone = sorted(
-            {step.owner for step in steps if step.rrtype == ALIAS} & self.before.keys() - {*self.now}
-        )
+        named = {step.owner for step in steps if step.rrtype == ALIAS}
+        gone = sorted(named & (self.before.keys() - self.now.keys()))
         return [RecordUpdate(ChangeKind.DELETE_RRSET, owner, kind) for owner in gone for kind in (A, AAAA)]
 
     def displaced(self, zone: LmdbZone, steps: Sequence[RecordUpdate]) -> tuple[ZoneRecord, ...]:
@@ -82,7 +81,6 @@ class AliasEdit:
         )
 
     def within(self, terms: Terms) -> Terms:
-        """The terms with the changes of ALIAS."""
         gone = [SettingDelete(alias_setting(self._apex, at)) for at in self.before if at not in self.now]
         new = [alias for owner, alias in self.now.items() if alias != self.before.get(owner)]
         puts = [SettingPut(alias_setting(self._apex, alias.owner), alias.value) for alias in new]

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 import structlog
 
+from aspen import limits
 from aspen.dns.answer.lookup import KeySource, View, locate, parent_of, resolve
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.primary.authoring import ZoneAuthor
@@ -23,11 +24,6 @@ from aspen.dns.wire.networks import UNKNOWN
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import make_rrset
 from aspen.errors import InputError, ZoneError
-from aspen.limits import (
-    ALIAS_CHANGES,
-    ALIAS_CHECK_MS,
-    ALIAS_RETRY_MS,
-)
 from aspen.state.ports import Proposer, propose_setting
 from aspen.state.settings import LmdbSettings, SettingDelete
 from aspen.state.zones.aliases import PREFIX, Alias, alias_setting, read_aliases
@@ -37,6 +33,7 @@ from aspen.tasks import Pace
 log = structlog.get_logger("aspen.dns.aliases")
 
 TYPE: Final = "ALIAS"
+_Change = tuple[Alias, list[RecordUpdate]]
 
 
 class Aliases:
@@ -80,7 +77,7 @@ class AliasDuty:
     """Writes the addresses of targets into zones (`Duty`)."""
 
     name = "aliases"
-    interval_ms = ALIAS_CHECK_MS
+    interval_ms = limits.ALIAS_CHECK_MS
 
     def __init__(self, aliases: Aliases, author: ZoneAuthor) -> None:
         self._aliases = aliases
@@ -113,9 +110,9 @@ class AliasDuty:
             if steps is None:  # a dynamic update has put a CNAME there
                 await self._aliases.forget(alias)
             elif steps:
-                waiting.setdefault(alias.apex, []).append(_Change(alias, steps))
+                waiting.setdefault(alias.apex, []).append((alias, steps))
                 sizes[alias.apex] += len(steps)
-                if sizes[alias.apex] >= ALIAS_CHANGES:
+                if sizes[alias.apex] >= limits.ALIAS_CHANGES:
                     del sizes[alias.apex]
                     await self._make(waiting.pop(alias.apex), now_ms)
         for changes in waiting.values():
@@ -124,28 +121,24 @@ class AliasDuty:
 
     async def _make(self, changes: Sequence[_Change], now_ms: int) -> None:
         """Make changes of one zone by one command. If it is refused, find out which of them can't be made."""
-        changes = [each for each in changes if self._aliases.has(each.alias)]  # it may be deleted by now
+        changes = [(alias, steps) for alias, steps in changes if self._aliases.has(alias)]  # not deleted
         if not changes:
             return
+        first, _ = changes[0]
         try:
-            await self._author.edit(changes[0].alias.apex, [step for each in changes for step in each.steps])
+            await self._author.edit(first.apex, [step for _, steps in changes for step in steps])
         except ZoneError as error:
             if len(changes) == 1:
-                self._fail(changes[0].alias, now_ms, error)
+                self._fail(first, now_ms, error)
                 return
             middle = len(changes) // 2
             await self._make(changes[:middle], now_ms)
             await self._make(changes[middle:], now_ms)
 
     def _fail(self, alias: Alias, now_ms: int, error: Exception) -> None:
-        self._failed[alias] = now_ms + ALIAS_RETRY_MS
+        self._failed[alias] = now_ms + limits.ALIAS_RETRY_MS
         names = {"name": name_to_text(alias.owner), "target": alias.target}
         log.warning("an ALIAS can't be followed", **names, reason=str(error))
-
-
-class _Change(NamedTuple):
-    alias: Alias
-    steps: list[RecordUpdate]
 
 
 def _steps(view: View, alias: Alias) -> list[RecordUpdate] | None:

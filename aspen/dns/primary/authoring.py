@@ -32,7 +32,7 @@ from aspen.dns.zones.authored_text import (
     read_changes,
 )
 from aspen.dns.zones.import_review import ImportReview, Remark
-from aspen.dns.zones.master_file import MasterRecord, record_text
+from aspen.dns.zones.master_file import record_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node, ZoneReader, ZoneSettings
 from aspen.errors import CommandTooLarge, InputError, LevelTooLow, Overloaded, ZoneError
@@ -198,12 +198,7 @@ class ZoneAuthor:
         raise Overloaded("this zone changes too often for so large a change: try again")
 
     async def replace(
-        self,
-        apex: bytes,
-        nodes: Iterable[tuple[bytes, Node]],
-        aliases: Iterable[RecordUpdate] = (),
-        *,
-        serial: int | None = None,
+        self, apex: bytes, nodes: Iterable[tuple[bytes, Node]], aliases: Iterable[RecordUpdate], serial: int
     ) -> ZoneResult:
         """Make these the zone's records, as an import does. `aliases` are steps of the type `ALIAS`."""
         edit = AliasEdit(self._zones, apex)
@@ -215,9 +210,7 @@ class ZoneAuthor:
         async with Stage(self._proposer, apex, Pace()) as stage:
             async for batch in Pace().batches(nodes, limits.ZONE_SLICE):
                 for owner, node in batch:
-                    for rrtype, (ttl, rdatas) in node.items():
-                        for rdata in rdatas:
-                            await stage.add(MasterRecord(0, ZoneRecord(owner, rrtype, ttl, rdata)))
+                    await stage.add_node(owner, node)
             await stage.flush()
             return await self._propose(ZoneActivate(stage.staged.stage_id, stage.staged.chunks), terms)
 

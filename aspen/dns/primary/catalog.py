@@ -35,15 +35,13 @@ _NOBODY: Final = "invalid."
 async def create_catalog(changes: ZoneChanges, name: str, settings: dict[str, Any], by: Author) -> None:
     """Create the catalog zone. Raises `ZoneError` or `ProposalError`."""
     await changes.proposer.barrier(Consistency.CONSISTENT)
-    catalog = changes.zones.catalog()
-    if catalog is not None:
+    if (catalog := changes.zones.catalog()) is not None:
         raise ZoneError.Exists(f"the catalog is {name_to_text(catalog)}: `aspen zone delete` it first")
     version = RecordSet("version", "TXT", ZONE_TTL_DEFAULT_S, ("2",))
     wanted = changed_settings(ZoneSettings(), settings)
     apex = apex_from_text(name)
-    await ZoneAuthor(changes, by).create(
-        NewZone(name, (_NOBODY,), _NOBODY, records=(version,), settings=wanted)
-    )
+    new = NewZone(name, (_NOBODY,), _NOBODY, records=(version,), settings=wanted)
+    await ZoneAuthor(changes, by).create(new)
     await propose_setting(changes.proposer, SettingPut(CATALOG_SETTING, apex))
 
 
@@ -63,15 +61,12 @@ class CatalogDuty:
         seen = self._zones.version()
         if seen == self._seen:
             return False
-        catalog = self._zones.catalog(existing=False)
-        if catalog is not None:
+        if (catalog := self._zones.catalog(existing=False)) is not None:
             parent = _ZONES + catalog
-            there = await self._listed(catalog, parent)
-            if there is None:
+            if (there := await self._listed(catalog, parent)) is None:
                 await propose_setting(self._proposer, SettingDelete(CATALOG_SETTING))
                 return False
-            changes = self._changes(catalog, parent, there)
-            if changes:
+            if changes := self._changes(catalog, parent, there):
                 result = await self._make(ZoneEdit(catalog, tuple(changes[:CATALOG_CHANGES])))
                 if result.status is not ZoneStatus.DONE:
                     log.warning("catalog_not_changed", zone=name_to_text(catalog), reason=result.reason)

@@ -28,7 +28,6 @@ from aspen.errors import CommandError, CommandTooLarge, Overloaded, ZoneError
 from aspen.state.commands import validate_command
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.settings import LmdbSettings
-from aspen.state.store.environment import TableStore
 from aspen.state.zone_work import check_work
 from aspen.state.zones.commands import (
     ChangeKind,
@@ -45,6 +44,7 @@ from aspen.state.zones.commands import (
 )
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.recording import other_serial
+from aspen.state.zones.tables import ZoneTables
 from aspen.tasks import Tasks
 
 _NOT_SIGNED: Final = ZoneResult(
@@ -64,16 +64,13 @@ class _Waiting(NamedTuple):
 class ZoneChanges(PlainChanges):
     """A node has one. Every method raises `ZoneError` or `ProposalError`."""
 
-    def __init__(
-        self, proposer: Proposer, store: TableStore, zones: LmdbZones, seal: Seal, now_s: Callable[[], float]
-    ) -> None:
+    def __init__(self, proposer: Proposer, zones: LmdbZones, seal: Seal, now_s: Callable[[], float]) -> None:
         """`seal` encrypts the private keys."""
         super().__init__(proposer, zones)
-        self.keys = KeyStore(LmdbSettings(store), seal)
-        self.now_s = now_s
-        self._store = store
-        self._drafts = Drafts(store, self.keys, now_s)
-        self._whole_zones = WholeZones(proposer, store, self._drafts)
+        self._store, self.now_s = zones.store, now_s
+        self.keys = KeyStore(LmdbSettings(zones.store), seal)
+        self._drafts = Drafts(zones.store, self.keys, now_s)
+        self._whole_zones = WholeZones(proposer, zones.store, self._drafts)
         self._waiting: dict[bytes, deque[_Waiting]] = {}
         """By zone, while changes of it are under way."""
         self._tasks = Tasks()
@@ -124,7 +121,7 @@ class ZoneChanges(PlainChanges):
         if not isinstance(command, ZoneActivate) or result.status is not ZoneStatus.CONFLICT:
             return result
         # Nothing is wrong with the import, but it replaces a signed zone.
-        apex = self._drafts.staged_apex(command.stage_id)
+        apex = self._staged_apex(command)
         info = None if apex is None else self.zones.info(apex)
         if info is not None and info.presigned is not None:
             return SIGNED_ELSEWHERE
@@ -134,9 +131,7 @@ class ZoneChanges(PlainChanges):
         """The change of a signed parent zone that contains this command; None if it needs none."""
         if not isinstance(command, ZoneCreate | ZoneActivate | ZoneDelete):
             return None
-        apex = (
-            self._drafts.staged_apex(command.stage_id) if isinstance(command, ZoneActivate) else command.apex
-        )
+        apex = self._staged_apex(command) if isinstance(command, ZoneActivate) else command.apex
         edit = None if apex is None else parent_edit(self.zones, apex, command)
         if edit is None:
             return None
@@ -145,6 +140,11 @@ class ZoneChanges(PlainChanges):
             reason = f"{name_to_text(edit.apex)} can't delegate the zone: {draft.reason}"
             raise ZoneError.RuleBroken(reason, rule=draft.rule)
         return None if draft is None else msgspec.structs.replace(draft.command, child=command)
+
+    def _staged_apex(self, command: ZoneActivate) -> bytes | None:
+        with self._store.read() as txn:
+            stage = ZoneTables(self._store, txn).stage(command.stage_id)
+        return None if stage is None else stage.apex
 
     # --- changes of records -------------------------------------------------------------------
 
@@ -184,13 +184,11 @@ class ZoneChanges(PlainChanges):
     async def _answer(self, changes: Sequence[_Waiting]) -> None:
         """Make the changes, together if possible, and tell their authors, unless these have left."""
         changes = [change for change in changes if not change.result.done()]
-        commands = [change.command for change in changes]
         try:
-            results = (
-                await self._together(commands, changes[0].terms)
-                if len(commands) > 1
-                else [await self._alone(each.command, each.terms) for each in changes]
-            )
+            if len(changes) > 1:
+                results = await self._together([change.command for change in changes], changes[0].terms)
+            else:
+                results = [await self._alone(each.command, each.terms) for each in changes]
         except Exception as error:
             for change in changes:
                 if not change.result.done():
@@ -202,9 +200,7 @@ class ZoneChanges(PlainChanges):
             elif not change.result.done():
                 change.result.set_result(results[at])
 
-    async def _together(
-        self, commands: Sequence[ZoneUpdate | ZoneEdit], terms: Terms
-    ) -> list[ZoneResult] | None:
+    async def _together(self, commands: list[ZoneUpdate | ZoneEdit], terms: Terms) -> list[ZoneResult] | None:
         """Make changes of different names by one command; None if each must be looked at by itself."""
         steps = tuple(step for command in commands for step in command.changes)
         try:
@@ -270,12 +266,8 @@ def _take(waiting: deque[_Waiting]) -> list[_Waiting]:
     while waiting and owners and first.terms == waiting[0].terms == Terms(first.terms.author):
         more = _owners(waiting[0].command)
         size += len(waiting[0].command.changes)
-        if (
-            type(waiting[0].command) is not type(first.command)
-            or not more
-            or more & owners
-            or size > limits.DNSSEC_BATCH_CHANGES
-        ):
+        is_alike = type(waiting[0].command) is type(first.command)
+        if not is_alike or not more or more & owners or size > limits.DNSSEC_BATCH_CHANGES:
             break
         owners |= more
         taken.append(waiting.popleft())

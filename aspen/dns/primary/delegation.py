@@ -4,9 +4,10 @@ below."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 
+from aspen.dns.primary.proposing import PlainChanges
 from aspen.dns.wire.message import AAAA, DS, NS, A
 from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
 from aspen.dns.zones.rules import ZoneRecord
@@ -28,8 +29,8 @@ from aspen.tasks import Pace
 
 NodeOf = Callable[[bytes], Node | None]
 """The records of a name in a zone."""
-Make = Callable[[ZoneEdit], Awaitable[ZoneResult]]
-"""`ZoneChanges.make`."""
+_Steps = list[RecordUpdate]
+_Refused = list[tuple[bytes, ZoneResult]]
 
 
 def parent_here(zones: LmdbZones, apex: bytes) -> LmdbZone | None:
@@ -64,21 +65,21 @@ async def not_delegated(zones: LmdbZones, origins: Collection[bytes], zone: Zone
     return sorted(found)
 
 
-async def delegate(make: Make, zones: LmdbZones, parents: Iterable[bytes]) -> list[tuple[bytes, ZoneResult]]:
+async def delegate(changes: PlainChanges, parents: Iterable[bytes]) -> _Refused:
     """Have these zones delegate the zones here below them. Returns those that can't be delegated, with the
     refusal. Raises `ZoneError` or `ProposalError`."""
-    pace, refused = Pace(), list[tuple[bytes, ZoneResult]]()
+    zones, pace, refused = changes.zones, Pace(), _Refused()
     for parent in parents:
         with pace:
             children = zones.below(parent)
         await pace.rest()
         async for below in pace.batches(children, DNSSEC_LOOK_NAMES):
-            if lacks := [(apex, changes) for apex in below if (changes := _missing(zones, apex, parent))]:
-                refused += await _add(make, parent, lacks)
+            if lacks := [(apex, steps) for apex in below if (steps := _missing(zones, apex, parent))]:
+                refused += await _add(changes, parent, lacks)
     return refused
 
 
-def _missing(zones: LmdbZones, apex: bytes, parent_apex: bytes) -> list[RecordUpdate]:
+def _missing(zones: LmdbZones, apex: bytes, parent_apex: bytes) -> _Steps:
     """The changes that delegate a zone; none if another zone is its parent."""
     child, parent = zones.get(apex), parent_here(zones, apex)
     if child is None or not child.settings.enabled or parent is None or parent.apex != parent_apex:
@@ -86,18 +87,15 @@ def _missing(zones: LmdbZones, apex: bytes, parent_apex: bytes) -> list[RecordUp
     return _delegate(parent.node, apex, child.node)
 
 
-async def _add(
-    make: Make, parent: bytes, lacks: Sequence[tuple[bytes, list[RecordUpdate]]]
-) -> list[tuple[bytes, ZoneResult]]:
+async def _add(changes: PlainChanges, parent: bytes, lacks: Sequence[tuple[bytes, _Steps]]) -> _Refused:
     """Make the changes by one command; if that is refused, find out for which zones."""
-    edit = ZoneEdit(parent, tuple(change for _, changes in lacks for change in changes))
-    result = await make(edit)
+    result = await changes.make(ZoneEdit(parent, tuple(step for _, steps in lacks for step in steps)))
     if result.status is ZoneStatus.DONE:
         return []
     if len(lacks) == 1:
         return [(lacks[0][0], result)]
     middle = len(lacks) // 2
-    return [*await _add(make, parent, lacks[:middle]), *await _add(make, parent, lacks[middle:])]
+    return [*await _add(changes, parent, lacks[:middle]), *await _add(changes, parent, lacks[middle:])]
 
 
 def exchange_ds(parent: LmdbZone, apex: bytes, wanted: Iterable[bytes]) -> ZoneEdit | None:
@@ -126,7 +124,7 @@ def parent_edit(
     return ZoneEdit(parent.apex, tuple(changes)) if changes else None
 
 
-def _delegate(parent: NodeOf, apex: bytes, child: NodeOf) -> list[RecordUpdate]:
+def _delegate(parent: NodeOf, apex: bytes, child: NodeOf) -> _Steps:
     """The changes of a parent zone that delegate a zone, with the addresses of servers below. Empty if it is
     delegated already."""
     servers = (child(apex) or {}).get(NS)
@@ -141,7 +139,7 @@ def _delegate(parent: NodeOf, apex: bytes, child: NodeOf) -> list[RecordUpdate]:
     return changes
 
 
-def _withdraw(parent: NodeOf, apex: bytes, child: NodeOf) -> list[RecordUpdate]:
+def _withdraw(parent: NodeOf, apex: bytes, child: NodeOf) -> _Steps:
     """The changes of a parent zone after a zone was deleted. Empty if it is delegated to other servers."""
     there, ours = (parent(apex) or {}).get(NS), (child(apex) or {})[NS]
     if there is None or {*map(bytes.lower, there.rdatas)}.isdisjoint(map(bytes.lower, ours.rdatas)):

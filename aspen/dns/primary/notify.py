@@ -17,6 +17,7 @@ import asyncio
 import secrets
 import time
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from typing import cast
 
 import structlog
@@ -38,22 +39,17 @@ from aspen.tasks import Pace, Tasks
 log = structlog.get_logger("aspen.dns.notify")
 
 
+@dataclass(eq=False)
 class Notifier:
-    def __init__(
-        self,
-        zones: LmdbZones,
-        keys: KnownTsigKeys,
-        leading_term: Callable[[], int | None],
-        now_s: Callable[[], float],
-        local_host: str | None,
-    ) -> None:
-        """`leading_term` returns the term in which this node leads, or None. `local_host` is the source
-        address of NOTIFY, by which secondaries recognize their primaries."""
-        self._zones = zones
-        self._keys = keys
-        self._leading_term = leading_term
-        self._now_s = now_s
-        self._local_host = local_host
+    _zones: LmdbZones
+    _keys: KnownTsigKeys
+    _leading_term: Callable[[], int | None]
+    """The term in which this node leads, or None."""
+    _now_s: Callable[[], float]
+    _local_host: str | None
+    """The source address of NOTIFY, by which secondaries recognize their primaries."""
+
+    def __post_init__(self) -> None:
         self._progress = asyncio.Event()
         self._slots = asyncio.Semaphore(limits.NOTIFY_IN_FLIGHT)
         self._running = Tasks()
@@ -63,8 +59,7 @@ class Notifier:
         self._sent: dict[bytes, NotifyingZone] = {}
         """The zones whose serials were sent to their targets, or are being sent."""
         self._tasks: dict[tuple[bytes, str], asyncio.Task[None]] = {}
-        self.sent = 0
-        self.answered = 0
+        self.sent = self.answered = 0
 
     def start(self) -> None:
         self._running.start(self._watch(), "notify")
@@ -233,11 +228,9 @@ class Notices:
         await asyncio.shield(waiting)
 
     async def _store(self, apex: bytes) -> None:
-        since_s = time.monotonic() - self._stored_s.get(apex, 0.0)
+        left_ms = limits.ZONE_NOTICES_APART_MS - 1_000 * (time.monotonic() - self._stored_s.get(apex, 0.0))
         try:
-            await asyncio.sleep(
-                max(limits.ZONE_NOTICE_MS, limits.ZONE_NOTICES_APART_MS - 1_000 * since_s) / 1_000
-            )
+            await asyncio.sleep(max(limits.ZONE_NOTICE_MS, left_ms) / 1_000)
         finally:
             del self._waiting[apex]  # what comes from now on may be of a later change
         self._stored_s[apex] = time.monotonic()

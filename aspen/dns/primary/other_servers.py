@@ -4,9 +4,9 @@ its own name servers for its keys, and its secondaries for their serials."""
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
+from ipaddress import ip_address
 from typing import NamedTuple
 
 from aspen.dns.client import DNS_PORT, REFUSED, DnsClient, PlainDns, Server, parse_server
@@ -85,18 +85,15 @@ class ServersByDns:
         return {read_name(reply, record.rdata_start)[0].lower() for record in found}
 
     async def _addresses(self, name: bytes) -> list[Server]:
-        replies = await asyncio.gather(
-            *(self._resolver.ask(name, rrtype) for rrtype in (A, AAAA)), return_exceptions=True
-        )
-        found = []
-        for reply, rrtype in zip(replies, (A, AAAA), strict=True):
-            if isinstance(reply, bytes):
-                for record in _records(reply, rrtype):
-                    address = ipaddress.ip_address(reply[record.rdata_start : record.rdata_end])
-                    found.append((str(address), self._port))
-            elif not isinstance(reply, NetworkError):
-                raise reply
-        return found
+        found = await asyncio.gather(*(self._hosts(name, rrtype) for rrtype in (A, AAAA)))
+        return [(host, self._port) for hosts in found for host in hosts]
+
+    async def _hosts(self, name: bytes, rrtype: int) -> list[str]:
+        try:
+            reply = await self._resolver.ask(name, rrtype)
+        except NetworkError:
+            return []
+        return [str(ip_address(reply[each.rdata_start : each.rdata_end])) for each in _records(reply, rrtype)]
 
 
 async def _ask(name: str, addresses: Sequence[Server], apex: bytes, rrtype: int) -> ServerAnswer:

@@ -17,20 +17,14 @@ from typing import Any, Final
 import structlog
 
 from aspen import limits
+from aspen.dns.answer import transfer
 from aspen.dns.answer.respond import DnsTransport, View, answer, error_reply, size_limit
-from aspen.dns.answer.transfer import (
-    Form,
-    TransferZone,
-    ixfr_serial,
-    may_be_newer,
-    plan_transfer,
-    serial_in,
-    transfer_steps,
-)
+from aspen.dns.answer.transfer import Form, TransferZone
 from aspen.dns.primary.changes import ZoneChanges
 from aspen.dns.primary.notify import Notices
 from aspen.dns.primary.request import NOT_OURS, DnsRequest, Failure, Refusals
 from aspen.dns.primary.update import Updates, parse_update_zone
+from aspen.dns.wire import tsig
 from aspen.dns.wire.message import (
     AXFR,
     CLASS_IN,
@@ -52,14 +46,7 @@ from aspen.dns.wire.message import (
 from aspen.dns.wire.name import HEADER_BYTES, name_to_text
 from aspen.dns.wire.networks import packed_address
 from aspen.dns.wire.notification import parse_target
-from aspen.dns.wire.tsig import (
-    KnownTsigKeys,
-    TsigRefusal,
-    algorithm_name,
-    read_tsig,
-    unsigned_form,
-    verify_request,
-)
+from aspen.dns.wire.tsig import KnownTsigKeys, TsigRefusal
 from aspen.errors import DnsWireError, ProposalError
 from aspen.state.ports import Consistency
 from aspen.state.zones.tables import ZoneInfo
@@ -70,8 +57,6 @@ log = structlog.get_logger("aspen.dns.primary")
 OPCODE_QUERY: Final = 0
 OPCODE_NOTIFY: Final = 4
 OPCODE_UPDATE: Final = 5
-
-
 Send = Callable[[bytes], Awaitable[None]]
 
 _SIGNED_ONLINE: Final = Failure(
@@ -120,10 +105,9 @@ class Primary:
             return
         signer = None
         try:
-            tsig = read_tsig(message)
-            if tsig is not None:
-                verdict = verify_request(message, tsig, self._keys, int(self._now_s()))
-                message = message[:2] + unsigned_form(message, tsig)[2:]
+            if (record := tsig.read_tsig(message)) is not None:
+                verdict = tsig.verify_request(message, record, self._keys, int(self._now_s()))
+                message = message[:2] + tsig.unsigned_form(message, record)[2:]
                 if isinstance(verdict, TsigRefusal):
                     await send(self._refusal(DnsRequest(message, client, transport, None), verdict))
                     return
@@ -143,7 +127,7 @@ class Primary:
         details = {"key": name_to_text(refusal.tsig.name), "client": asked.client_text}
         failure = Failure(refusal.rcode)
         if refusal.key_algorithm is not None:
-            used, own = algorithm_name(refusal.tsig.algorithm), refusal.key_algorithm.text
+            used, own = tsig.algorithm_name(refusal.tsig.algorithm), refusal.key_algorithm.text
             details |= {"algorithm": used, "key_algorithm": own}
             failure = Failure(refusal.rcode, EDE_OTHER, f"signed by {used}, and the key is for {own}")
         self._refusals.note(f"tsig_{refusal.error.name.lower()}", **details)
@@ -224,7 +208,7 @@ class Primary:
         elif not _is_from_primary(asked, zone.primaries):
             self._refusals.note("notify_refused", zone=name_to_text(query.name), client=asked.client_text)
             failure = Failure(Rcode.REFUSED, EDE_PROHIBITED, "not one of the zone's primaries")
-        elif self._is_news(query.name, serial_in(asked.message, query, in_answer=True)):
+        elif self._is_news(query.name, transfer.serial_in(asked.message, query, in_answer=True)):
             try:
                 await self._notices.notified(query.name)
             except ProposalError:
@@ -238,7 +222,7 @@ class Primary:
 
     def _is_news(self, apex: bytes, serial: int | None) -> bool:
         zone = self._zones.get(apex)
-        return serial is None or zone is None or may_be_newer(serial, zone.serial)
+        return serial is None or zone is None or transfer.may_be_newer(serial, zone.serial)
 
     # --- transfers ----------------------------------------------------------------------------
 
@@ -252,7 +236,7 @@ class Primary:
             await send(_BUSY.reply(asked.message, query.question_end, query.edns))
             return
         try:
-            serial = ixfr_serial(asked.message, query) if query.qtype == IXFR else None
+            serial = transfer.ixfr_serial(asked.message, query) if query.qtype == IXFR else None
             failure = await self._transfer_failure(asked, query)
             with self._zones.reading(query.name) as zone:
                 if zone is None or failure is not None:
@@ -265,9 +249,9 @@ class Primary:
     async def _send_zone(
         self, asked: DnsRequest, query: Query, zone: TransferZone, serial: int | None, send: Send
     ) -> None:
-        form, records = plan_transfer(zone, serial, asked.transport)
+        form, records = transfer.plan_transfer(zone, serial, asked.transport)
         room = 0 if asked.signer is None else asked.signer.room
-        steps, pace = transfer_steps(asked.message, query, records, room), Pace()
+        steps, pace = transfer.transfer_steps(asked.message, query, records, room), Pace()
         while True:
             with pace:
                 message = next(steps, None)
@@ -278,13 +262,8 @@ class Primary:
             await pace.rest()
         self.transfers[form] += 1
         if form is not Form.SOA:
-            log.info(
-                "zone_transferred",
-                zone=name_to_text(zone.apex),
-                serial=zone.serial,
-                form=form.value,
-                client=asked.client_text,
-            )
+            name, client = name_to_text(zone.apex), asked.client_text
+            log.info("zone_transferred", zone=name, serial=zone.serial, form=form.value, client=client)
 
     async def _transfer_failure(self, asked: DnsRequest, query: Query) -> Failure | None:
         """RFC 5936 §2.2.1. Also waits for the read barrier that the zone requires."""

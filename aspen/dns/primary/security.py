@@ -7,7 +7,7 @@ rollover, `signing_status` reports them, and the leader carries them out (`signi
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 import msgspec
 import structlog
@@ -33,7 +33,7 @@ from aspen.dns.primary.delegation import ds_at, parent_here
 from aspen.dns.primary.other_servers import ServersByDns
 from aspen.dns.primary.proposing import wait_until_all_can_sign
 from aspen.dns.primary.signers import Signers
-from aspen.dns.primary.signing import ChangeKeys, Seal, new_keys
+from aspen.dns.primary.signing import ChangeKeys, new_keys
 from aspen.dns.primary.signing_duties import KeyRollovers, KeySealing, SignatureRenewal
 from aspen.dns.primary.signing_status import SigningStatus, signing_status
 from aspen.dns.primary.whole_zones import PRESIGNED
@@ -43,9 +43,7 @@ from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.zone import ZoneReader
 from aspen.errors import ConfigError, InputError, ZoneError
 from aspen.limits import DNSSEC_DS_TTL_S
-from aspen.state.ports import Consistency, Proposer
-from aspen.state.store.environment import TableStore
-from aspen.state.zones.reader import LmdbZones
+from aspen.state.ports import Consistency
 
 log = structlog.get_logger("aspen.dnssec")
 
@@ -66,20 +64,9 @@ class ZoneSecurity:
     raises `ZoneError` or `ProposalError`."""
 
     def __init__(
-        self,
-        proposer: Proposer,
-        store: TableStore,
-        zones: LmdbZones,
-        seal: Seal,
-        now_s: Callable[[], float],
-        origins: Mapping[bytes, ZoneReader],
-        others: ServersByDns,
+        self, changes: ZoneChanges, origins: Mapping[bytes, ZoneReader], others: ServersByDns
     ) -> None:
-        """`seal` encrypts the private keys. `origins` have the zones that are used if there is no
-        authored one."""
-        self.changes = changes = ZoneChanges(proposer, store, zones, seal, now_s)
-        self.others = others
-        self._zones = zones
+        self.changes, self.others, self._zones = changes, others, changes.zones
         self._signers = Signers(changes, origins)
         self.renewal = SignatureRenewal(changes)
         self.rollovers = KeyRollovers(self._signers, others)
@@ -190,10 +177,8 @@ class ZoneSecurity:
         await wait_until_all_can_sign(self.changes.keys.settings)
         await self.changes.proposer.barrier(Consistency.CONSISTENT)
         if self._signers.in_use(apex).is_signed():
-            raise ZoneError.RuleBroken(
-                "Aspen signs the zone already: `aspen zone rollover` exchanges its keys",
-                rule="signed-already",
-            )
+            reason = "Aspen signs the zone already: `aspen zone rollover` exchanges its keys"
+            raise ZoneError.RuleBroken(reason, rule="signed-already")
         await self._signers.of(apex).store(ring)
         log.info("zone_keys_imported", zone=name_to_text(apex))
         return self.list_keys(apex)

@@ -17,9 +17,9 @@ from typing import Final
 import structlog
 
 from aspen import limits
-from aspen.dns.dnssec.expire import fitting_soa
 from aspen.dns.dnssec.records import DNSKEY, RRSIG, original_ttl
 from aspen.dns.dnssec.rollover import KeyRing, PolicyChange, Stage, ZoneKeys, others_records, with_alone
+from aspen.dns.dnssec.signer import fitting_soa
 from aspen.dns.primary.changes import ZoneChanges
 from aspen.dns.primary.delegation import delegate, delegates, ds_at, not_delegated, parent_here, signed_parent
 from aspen.dns.primary.proposing import check_editable, propose_zone
@@ -154,7 +154,7 @@ class SignerOfZone(Signer):
     async def sign(self, wanted: PolicyChange, change: ChangeKeys) -> None:
         apex, zones = self.apex, self._zones
         check_editable(zones.existing(apex))
-        for below, refusal in await delegate(self._changes.make, zones, {apex}):
+        for below, refusal in await delegate(self._changes, {apex}):
             reason = f"{name_to_text(below)} can't be delegated: {refusal.reason}"
             raise ZoneError.RuleBroken(reason, rule=refusal.rule)
         with zones.existing(apex) as zone:

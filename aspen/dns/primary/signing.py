@@ -70,14 +70,10 @@ class KeyStore:
         return keys
 
     def to_begin_with(
-        self,
-        zone_id: int | str,
-        wanted: PolicyChange,
-        now_s: int,
-        foreign_ttl_s: int = limits.DNSSEC_CACHED_S,
+        self, zone_id: int | str, wanted: PolicyChange, now_s: int, ttl_s: int = limits.DNSSEC_CACHED_S
     ) -> ZoneKeys:
-        """The keys for signing a zone: its earlier or imported ones, or new ones. `foreign_ttl_s` is the TTL
-        of the DNSKEY records that another server made with imported keys."""
+        """The keys for signing a zone: its earlier or imported ones, or new ones. `ttl_s` is that of the
+        DNSKEY records that another server made with imported keys."""
         try:
             earlier = self.of(zone_id).ring
         except SigningKeyUnusable:
@@ -86,7 +82,7 @@ class KeyStore:
         if kinds != {(key.role, key.algorithm) for key in earlier.planned}:
             earlier = KeyRing(new_keys(kinds, now_s))
         ring = msgspec.structs.replace(with_alone(earlier, Stage.SETTLE), policy=policy)
-        return ZoneKeys(msgspec.structs.replace(ring, foreign_ttl_s=foreign_ttl_s if ring.came_along else 0))
+        return ZoneKeys(msgspec.structs.replace(ring, foreign_ttl_s=ttl_s if ring.came_along else 0))
 
     def sealed(self, zone_id: int | str, ring: KeyRing) -> bytes:
         """The encrypted keys, as the setting holds them."""
@@ -131,6 +127,10 @@ class Draft(NamedTuple):
     """What its author is told once it is applied."""
 
 
+_Signed = tuple[ZoneInfo, ZoneNumbers, Content, Content, ZoneKeys]
+"""A zone that Aspen signs, with its records, its DNSSEC records and its keys."""
+
+
 class Drafts:
     def __init__(self, store: TableStore, keys: KeyStore, now_s: Callable[[], float]) -> None:
         self._store = store
@@ -141,27 +141,20 @@ class Drafts:
         """`others` as for `ZoneSigner`."""
         return ZoneSigner(apex, keys, int(self.now_s()), others)
 
-    def staged_apex(self, stage_id: bytes) -> bytes | None:
-        with self._store.read() as txn:
-            stage = ZoneTables(self._store, txn).stage(stage_id)
-        return None if stage is None else stage.apex
-
     def update(self, command: ZoneUpdate | ZoneEdit) -> Draft | ZoneResult | None:
         """A result if there is nothing to propose; None if the zone isn't signed any more."""
         with self._store.read() as txn:
             if (found := self._signed(txn, command.apex)) is None:
                 return None
-            tables, info, numbers = found
-            apex = command.apex
-            content = tables.content(info.content_id, apex)
+            (info, numbers, content, chain, keys), apex = found, command.apex
             # Other providers' keys are among the DNSSEC records, with our own.
-            signatures = tables.content(info.signatures_id, apex)
-            content.lay_over(apex, others_records(apex, signatures.get(apex), self.keys.of(info.zone_id)))
+            content.lay_over(apex, others_records(apex, chain.get(apex), keys))
             update = make_update(content, numbers, info.settings.default_ttl_s, command)
             if isinstance(update, ZoneResult):
                 return update
             others = {rrtype: rrset for rrtype, rrset in content.get(apex).items() if rrtype in KEY_TYPES}
-            old, new = self._resigned(tables, info, content, content.changed(), others=others)
+            _check_keys(chain, keys)
+            old, new = dnssec_difference(content, chain, content.changed(), self.signer(apex, keys, others))
         removed, added = (
             tuple([record for record in records if part_of(record, apex) is Part.RECORDS])
             for records in (update.removed, update.added)
@@ -175,51 +168,39 @@ class Drafts:
         with self._store.read() as txn:
             if (found := self._signed(txn, apex)) is None:
                 return None
-            tables, info, numbers = found
-            ring = None if change is None else change(self.keys.of(info.zone_id))
+            info, numbers, content, chain, keys = found
+            ring = None if change is None else change(keys)
             if change is not None and ring is None:
                 return None
-            content = tables.content(info.content_id, apex)
             put_serial(content, next_serial(numbers.serial))
             removed, added = difference_of(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
-            old, new = self._resigned(tables, info, content, due, ring)
+            _check_keys(chain, keys)
+            others = others_records(apex, chain.get(apex), keys)
+            signer = self.signer(apex, keys if ring is None else ZoneKeys(ring), others)
+            old, new = dnssec_difference(content, chain, due, signer)
         sealed = b"" if ring is None else self.keys.sealed(info.zone_id, ring)
         return ZoneStep(apex, info.zone_id, numbers.serial, removed + old, added + new, sealed)
 
-    def _signed(self, txn: Txn, apex: bytes) -> tuple[ZoneTables, ZoneInfo, ZoneNumbers] | None:
+    def _signed(self, txn: Txn, apex: bytes) -> _Signed | None:
         tables = ZoneTables(self._store, txn)
         info = tables.info(apex)
         if info is None or not info.signatures_id or info.presigned is not None:
             return None
-        return tables, info, tables.numbers(info.zone_id)
+        content, chain = tables.content(info.content_id, apex), tables.content(info.signatures_id, apex)
+        return info, tables.numbers(info.zone_id), content, chain, self.keys.of(info.zone_id)
 
-    def _resigned(
-        self,
-        tables: ZoneTables,
-        info: ZoneInfo,
-        content: Content,
-        changed: Iterable[bytes],
-        ring: KeyRing | None = None,
-        others: Node | None = None,
-    ) -> tuple[tuple[ZoneRecord, ...], tuple[ZoneRecord, ...]]:
-        apex, keys = content.apex, self.keys.of(info.zone_id)
-        chain = tables.content(info.signatures_id, apex)
-        if not set(chain.get(apex)[DNSKEY].rdatas) >= {key.dnskey for key in keys.published}:
-            raise SigningKeyUnusable("the keys that are stored for this zone aren't those that signed it")
-        if others is None:
-            others = others_records(apex, chain.get(apex), keys)
-        if ring is not None:
-            keys = ZoneKeys(ring)
-        return dnssec_difference(content, chain, changed, self.signer(apex, keys, others))
+
+def _check_keys(chain: Content, keys: ZoneKeys) -> None:
+    if not set(chain.get(chain.apex)[DNSKEY].rdatas) >= {key.dnskey for key in keys.published}:
+        raise SigningKeyUnusable("the keys that are stored for this zone aren't those that signed it")
 
 
 def dnssec_difference(
     content: ChangedZone, chain: Content, changed: Iterable[bytes], signer: ZoneSigner
 ) -> tuple[tuple[ZoneRecord, ...], tuple[ZoneRecord, ...]]:
     """The DNSSEC records to remove and to add after these names have changed."""
-    apex = content.apex
+    apex, end = content.apex, -len(content.apex)
     nodes = resign(content, chain, changed, signer)
-    end = -len(apex)
     had = {owner[:end]: chain.get(owner) for owner in nodes}
     has = {owner[:end]: node for owner, node in nodes.items()}
     removed, added = difference_of(apex, had, has)

@@ -210,7 +210,7 @@ class KeyRollovers:
     async def _delegate(self) -> None:
         """Delegate the zones below signed ones, if one was created while its parent was being signed."""
         try:
-            refused = await delegate(self._changes.make, self._zones, self._zones.signed())
+            refused = await delegate(self._changes, self._zones.signed())
         except (ProposalError, ZoneError) as error:
             log.error("zones_not_delegated", reason=str(error))
             return

@@ -7,10 +7,10 @@ from typing import Final, Literal
 
 import msgspec
 
-from aspen.dns.dnssec.expire import expire_fault
 from aspen.dns.dnssec.keys import Role, ZoneKey, ds_of, key_tag
 from aspen.dns.dnssec.records import DNSKEY, RRSIG, seconds_left
 from aspen.dns.dnssec.rollover import KeyRing, Rollover, Stage, ZoneKeys, others_records, when_text
+from aspen.dns.dnssec.signer import expire_fault
 from aspen.dns.primary.delegation import ds_at, not_delegated, parent_here, signed_parent
 from aspen.dns.primary.signers import Signers
 from aspen.dns.text.presentation import format_rdata
@@ -108,9 +108,8 @@ async def _of_zone(signers: Signers, zone: LmdbZone) -> SigningStatus:
         return SigningStatus(name, zone.serial, False, _NOT_SIGNED.format(name=name), warnings=warnings)
     now_s, least_s = int(signers.changes.now_s()), 1 << 31
     async for batch in Pace().batches(zone.walk_dnssec(), DNSSEC_LOOK_NAMES):
-        least_s = min(
-            least_s, *(seconds_left(each, now_s) for _, node in batch for each in node[RRSIG].rdatas)
-        )
+        rrsigs = (each for _, node in batch for each in node[RRSIG].rdatas)
+        least_s = min(least_s, *(seconds_left(each, now_s) for each in rrsigs))
     expires_s = now_s + least_s
     renews_s = expires_s - DNSSEC_REFRESH_S
     keys: ZoneKeys | None = None
@@ -184,21 +183,14 @@ def _first(ring: KeyRing) -> Rollover:
 
 
 def _steps(ring: KeyRing) -> tuple[StepStatus, ...]:
-    stages = [Stage.SETTLE, Stage.JOIN]
     if not ring.rollovers:
-        return tuple(StepStatus(stage.name.lower(), "done") for stage in stages)
+        return StepStatus("settle", "done"), StepStatus("join", "done")
     now = _first(ring)
-    if now.stage is Stage.LEAVE:
-        stages = [Stage.LEAVE]
-    elif now.new:
-        stages = [Stage.PRESIGN, Stage.PUBLISH, *([Stage.SUBMIT] if now.roles & Role.KSK else [])]
-        if now.changes_algorithm or now.roles & Role.ZSK:
-            stages.append(Stage.WITHDRAW if now.changes_algorithm else Stage.RESIGN)
     return tuple(
         StepStatus(stage.name.lower(), "now", now.until_s * 1_000, now.waits_for)
         if stage is now.stage
         else StepStatus(stage.name.lower(), "done" if stage < now.stage else "later")
-        for stage in stages
+        for stage in now.stages
     )
 
 

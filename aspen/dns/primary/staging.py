@@ -10,6 +10,7 @@ import asyncio
 import os
 import time
 from contextlib import AbstractAsyncContextManager, suppress
+from dataclasses import dataclass, field
 
 import msgspec
 
@@ -18,6 +19,7 @@ from aspen.dns.primary.proposing import check_done, propose_zone
 from aspen.dns.zones.import_review import ImportReview
 from aspen.dns.zones.master_file import MasterRecord
 from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.zone import Node
 from aspen.errors import CommandTooLarge, LevelTooLow, ProposalError, ZoneError
 from aspen.state.ports import Proposer
 from aspen.state.zones.commands import (
@@ -32,6 +34,7 @@ from aspen.state.zones.commands import (
 from aspen.tasks import Pace
 
 
+@dataclass(eq=False)
 class Stage(AbstractAsyncContextManager["Stage"]):
     """One content on its way. Its methods raise `ZoneError` or `ProposalError`.
 
@@ -39,26 +42,17 @@ class Stage(AbstractAsyncContextManager["Stage"]):
     `ZONE_STAGE_MS`.
     """
 
-    def __init__(
-        self,
-        proposer: Proposer,
-        apex: bytes,
-        pace: Pace,
-        staged: StagedContent | None = None,
-        *,
-        review: ImportReview | None = None,
-        chunk_records: int = limits.ZONE_STAGE_RECORDS // 2,
-    ) -> None:
-        """`staged` continues a stage. With a `review`, a refused record is reported there and omitted, so
-        that an import shows all of its mistakes at once."""
-        self._proposer = proposer
-        self._apex = apex
-        self._pace = pace
-        self._review = review
-        self._chunk_records = chunk_records
-        self.staged = staged or StagedContent(os.urandom(STAGE_ID_BYTES), 0)
-        """What has been sent."""
-        self.is_used = staged is not None
+    _proposer: Proposer
+    _apex: bytes
+    _pace: Pace
+    staged: StagedContent = field(default_factory=lambda: StagedContent(os.urandom(STAGE_ID_BYTES), 0))
+    """What has been sent. Give it to continue a stage."""
+    review: ImportReview | None = None
+    """A refused record is reported there and omitted, so that an import shows all of its mistakes at once."""
+    chunk_records: int = limits.ZONE_STAGE_RECORDS // 2
+
+    def __post_init__(self) -> None:
+        self.is_used = self.staged.chunks > 0
         self._records: list[MasterRecord] = []
         self._bytes = 0
         self._sent_s = time.monotonic()
@@ -67,8 +61,13 @@ class Stage(AbstractAsyncContextManager["Stage"]):
         self.is_used = True
         self._records.append(record)
         self._bytes += len(record.record.rdata) + len(record.record.owner)
-        if len(self._records) >= self._chunk_records or self._bytes >= limits.ZONE_STAGE_BYTES // 2:
+        if len(self._records) >= self.chunk_records or self._bytes >= limits.ZONE_STAGE_BYTES // 2:
             await self.flush()
+
+    async def add_node(self, owner: bytes, node: Node) -> None:
+        for rrtype, (ttl, rdatas) in node.items():
+            for rdata in rdatas:
+                await self.add(MasterRecord(0, ZoneRecord(owner, rrtype, ttl, rdata)))
 
     async def flush(self) -> None:
         """Send the records that are left. A content has at least one chunk."""
@@ -106,15 +105,15 @@ class Stage(AbstractAsyncContextManager["Stage"]):
             await self._pace.rest()
             if result.status is ZoneStatus.DONE:
                 break
-            if self._review is None:
+            if self.review is None:
                 raise ZoneError.ImportLost(result.reason)
             if result.at < 0:  # no record is to blame
                 check_done(result)
-            self._review.refuse(records.pop(result.at), result.rule, result.reason)
+            self.review.refuse(records.pop(result.at), result.rule, result.reason)
         self.staged, self._sent_s = StagedContent(stage_id, chunks + 1), time.monotonic()
-        if self._review is not None:
+        if self.review is not None:
             for at in result.other_ttls:
-                self._review.other_ttl(records[at].line)
+                self.review.other_ttl(records[at].line)
 
     async def _insist(self, chunk: ZoneChunk) -> ZoneResult:
         for _ in range(limits.ZONE_STAGE_RETRIES):
@@ -141,6 +140,4 @@ def with_lowest_ttls(records: tuple[ZoneRecord, ...]) -> tuple[tuple[ZoneRecord,
         if known != ttl:
             others.append(at)
             lowest[owner, rrtype] = min(known, ttl)
-    if not others:
-        return records, ()
     return tuple(each._replace(ttl=lowest[each.owner, each.rrtype]) for each in records), tuple(others)

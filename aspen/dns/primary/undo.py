@@ -116,7 +116,7 @@ async def _attempt(
         except (ZoneError.Limit, ZoneError.RuleBroken) as error:
             if isinstance(error, ZoneError.RuleBroken) and error.rule not in _ONLY_IMPORTED:
                 raise
-    done = await author.replace(apex, change.zone_without(), aliases, serial=zone.serial)
+    done = await author.replace(apex, change.zone_without(), aliases, zone.serial)
     return ZoneResult(done.status, done.serial, count)
 
 

@@ -88,10 +88,7 @@ class UpdateZone(NamedTuple):
 
 
 def parse_update_zone(message_untrusted: bytes) -> UpdateZone:
-    """Read the zone section (RFC 2136 §3.1.1), and look for the OPT record of the additional one.
-
-    Raises `DnsWireError` carrying FORMERR.
-    """
+    """Read the zone section (§3.1.1), and look for an OPT record. Raises `DnsWireError` with FORMERR."""
     message = message_untrusted
     zones, prerequisites, changes, additional = section_counts(message)
     if zones != 1:
@@ -203,23 +200,19 @@ class Updates:
         zone = parse_update_zone(message)
         if zone.edns is not None and zone.edns.version:
             return bare_reply(message, zone.end, zone.edns, Rcode.BADVERS)
-        failure = self._failure(asked, zone.apex, zone.zclass)
-        if failure is None:
-            try:
-                failure = await self._once(asked, zone)
-            except DnsWireError as error:
-                failure = Failure(Rcode(error.rcode))
+        try:
+            failure = self._refusal(asked, zone) or await self._once(asked, zone)
+        except DnsWireError as error:
+            failure = Failure(Rcode(error.rcode))
         return failure.reply(message, zone.end, zone.edns)
 
-    def _failure(self, asked: DnsRequest, apex: bytes, zclass: int) -> Failure | None:
-        """Check the permission first, so that other clients learn nothing from prerequisites (RFC 2136 §3.1,
-        §3.3)."""
-        zone = self._changes.zones.info(apex) if zclass == CLASS_IN else None
-        if zone is None or not zone.settings.enabled:
+    def _refusal(self, asked: DnsRequest, zone: UpdateZone) -> Failure | None:
+        """The permission comes first, so that others learn nothing from prerequisites (§3.1, §3.3)."""
+        info = self._changes.zones.info(zone.apex) if zone.zclass == CLASS_IN else None
+        if info is None or not info.settings.enabled:
             return NOT_OURS
-        settings = zone.settings
-        if not asked.allowed(settings.update_acl, settings.update_keys):
-            self._refusals.note("update_refused", zone=name_to_text(apex), client=asked.client_text)
+        if not asked.allowed(info.settings.update_acl, info.settings.update_keys):
+            self._refusals.note("update_refused", zone=name_to_text(zone.apex), client=asked.client_text)
             return Failure(Rcode.REFUSED, EDE_PROHIBITED)
         return None
 

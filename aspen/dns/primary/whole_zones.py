@@ -9,7 +9,7 @@ of unchanged RRsets are kept.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import ExitStack
 from itertools import islice
 from typing import Final, NamedTuple, TypeVar
@@ -19,16 +19,14 @@ import msgspec
 from aspen import limits
 from aspen.dns.dnssec.records import DNSKEY, GENERATED_TYPES
 from aspen.dns.dnssec.rollover import PolicyChange, ZoneKeys, others_records
-from aspen.dns.dnssec.signer import sign_zone
-from aspen.dns.dnssec.verify import Fault, VerifiedZone, ZoneVerifier
+from aspen.dns.dnssec.signer import Before, sign_zone
+from aspen.dns.dnssec.verify import Fault, ZoneVerifier
 from aspen.dns.primary.proposing import DERIVED, Terms, propose_zone, wait_until_all_can_sign
 from aspen.dns.primary.signing import Drafts, dnssec_difference
 from aspen.dns.primary.staging import Stage
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.entry_checks import SIGNED, SIGNED_TYPES, ZONEMD
 from aspen.dns.zones.import_review import Remark
-from aspen.dns.zones.master_file import MasterRecord
-from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.errors import CommandTooLarge, Overloaded, ZoneError
 from aspen.state.ports import Proposer
@@ -54,7 +52,6 @@ from aspen.tasks import Pace
 
 _CHUNK_RECORDS: Final = limits.ZONE_STAGE_RECORDS // 8  # whoever writes meanwhile waits until one is applied
 _NOT_AT_APEX: Final = SIGNED_TYPES | GENERATED_TYPES
-_NOTHING: Final[Node] = {}
 _T = TypeVar("_T")
 PRESIGNED: Final = "presigned"
 """The rule that a change of such a zone breaks, and a zone that isn't signed as it should be."""
@@ -65,13 +62,8 @@ SIGNED_ELSEWHERE: Final = ZoneResult(
     rcode=5,
 )
 
-Before = Callable[[bytes], tuple[Node, Node]]
-"""A name's own and its DNSSEC records when it was last signed."""
-
 
 class _Work(NamedTuple):
-    """A zone that is being signed."""
-
     apex: bytes
     zone: ZoneInfo
     """As it was found."""
@@ -92,7 +84,7 @@ class WholeZones:
 
     async def sign(self, apex: bytes, wanted: PolicyChange) -> ZoneResult:
         """Sign a zone that Aspen doesn't sign yet. Raises `ZoneError` or `ProposalError`."""
-        known: Before = _nothing
+        known: Before | None = None
         with ExitStack() as moments:
             zone = self._info(moments.enter_context(self._store.read()), apex)
             asked = zone.zone_id, wanted, int(self._drafts.now_s())
@@ -167,14 +159,11 @@ class WholeZones:
 
         def before(owner: bytes) -> tuple[Node, Node]:
             nodes = (read_node(txn, table, content_prefix(of), owner[:end]) for txn, of in (records, dnssec))
-            own, signatures = nodes
-            return own or _NOTHING, signatures or _NOTHING
+            return next(nodes) or {}, next(nodes) or {}
 
         return before
 
-    # --- staging ------------------------------------------------------------------------------
-
-    async def _stage(self, work: _Work, content_id: int, before: Before, *waiting: Stage) -> Stage:
+    async def _stage(self, work: _Work, content_id: int, before: Before | None, *waiting: Stage) -> Stage:
         """Sign a content, and stage the DNSSEC records. The `waiting` stages are kept meanwhile."""
         apex, others = work.apex, self._others(work, work.then, work.zone)
         signer = self._drafts.signer(apex, work.keys, others)
@@ -182,16 +171,14 @@ class WholeZones:
         pace = Pace()
         async with Stage(self._proposer, apex, pace, chunk_records=_CHUNK_RECORDS) as stage:
             async for owner, node in _paced(nodes, pace, waiting):
-                for rrtype, rrset in node.items():
-                    for rdata in rrset.rdatas:
-                        await stage.add(MasterRecord(0, ZoneRecord(owner, rrtype, rrset.ttl, rdata)))
+                await stage.add_node(owner, node)
             await stage.flush()
         return stage
 
     def _others(self, work: _Work, txn: Txn, zone: ZoneInfo) -> Node:
         """What other providers have published in a zone that Aspen signs already."""
         if work.imported is None:
-            return _NOTHING
+            return {}
         signatures = Content(txn, self._store.tables["rrsets"], zone.signatures_id, work.apex)
         return others_records(work.apex, signatures.get(work.apex), work.keys)
 
@@ -204,8 +191,6 @@ class WholeZones:
                     rule=SIGNED,
                 )
             yield relative + apex, node
-
-    # --- putting to use -----------------------------------------------------------------------
 
     async def _use(self, work: _Work, staged: StagedContent, terms: Terms = DERIVED) -> ZoneResult | None:
         """Serve the zone with what was staged for it; None if that can't be done any more."""
@@ -275,7 +260,10 @@ class WholeZones:
         pace, faults = Pace(), list[Fault]()
         stages = [Stage(self._proposer, command.apex, pace, each) for each in staged]
         with self._store.read() as txn:
-            verifier = ZoneVerifier(self._staged_zone(txn, command, staged), int(self._drafts.now_s()))
+            content_id, signatures_id, nsec3_id = (*(self._staged_id(txn, each) for each in staged), 0)[:3]
+            presigned = Presigned(0, nsec3_id, command.nsec3param)
+            info = ZoneInfo(0, content_id, ZoneSettings(), signatures_id, presigned)
+            verifier = ZoneVerifier(LmdbZone(self._store, txn, command.apex, info), int(self._drafts.now_s()))
             async for fault in _paced(verifier.faults(), pace, stages):
                 if fault:
                     faults.append(fault)
@@ -292,12 +280,6 @@ class WholeZones:
             expires_s=verifier.expires_s,
         )
         return await propose_zone(self._proposer, verified, terms)
-
-    def _staged_zone(self, txn: Txn, command: ZonePresigned, staged: list[StagedContent]) -> VerifiedZone:
-        content_id, signatures_id, nsec3_id = (*(self._staged_id(txn, each) for each in staged), 0)[:3]
-        presigned = Presigned(0, nsec3_id, command.nsec3param)
-        info = ZoneInfo(0, content_id, ZoneSettings(), signatures_id, presigned)
-        return LmdbZone(self._store, txn, command.apex, info)
 
 
 class _Since:
@@ -325,10 +307,6 @@ async def _paced(results: Iterator[_T], pace: Pace, waiting: Iterable[Stage]) ->
             return
         for result in batch:
             yield result
-
-
-def _nothing(_: bytes) -> tuple[Node, Node]:
-    return _NOTHING, _NOTHING
 
 
 def without_digest(store: TableStore, command: ZoneUpdate | ZoneEdit) -> ZoneUpdate | ZoneEdit:
