@@ -5,6 +5,7 @@ import asyncio
 import pytest
 import uvloop
 from dns_servers import IROH_AND_OTHERS, WITH_A_SERVICE, Replica, Served
+from signed_world import SignedWorld
 from zone_node import zone_node
 
 
@@ -30,6 +31,13 @@ async def node(tmp_path):
     async with zone_node(tmp_path) as node:
         await node.add_key()
         yield node
+
+
+@pytest.fixture
+def world(tmp_path):
+    world = SignedWorld(tmp_path / "store")
+    yield world
+    world.store.close()
 
 
 @pytest.fixture

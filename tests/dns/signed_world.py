@@ -335,13 +335,6 @@ class Asker:
         return await self._servers.ask(self._apex, servers)
 
 
-@pytest.fixture
-def world(tmp_path):
-    world = SignedWorld(tmp_path / "store")
-    yield world
-    world.store.close()
-
-
 class Copy:
     """A secondary that follows by IXFR (RFC 1995 §4): nothing may be removed that isn't there."""
 

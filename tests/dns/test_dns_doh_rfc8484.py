@@ -82,7 +82,10 @@ async def test_4_1_a_message_in_the_url(doh):
     assert (await doh.ask(in_url(QUERY) + "%3D" * (-len(QUERY) % 3)))[0] == 200, "padding does no harm"
 
 
-async def test_4_1_a_message_as_the_body(doh):
+async def test_4_1_a_message_as_the_body_after_a_preflight(doh):
+    status, headers, _ = await doh.ask("/dns-query", "OPTIONS", Origin="https://page.example")
+    allowed = headers["Access-Control-Allow-Methods"], headers["Access-Control-Allow-Headers"]
+    assert (status, *allowed) == (204, "GET, HEAD, OPTIONS, POST", "*")
     status, headers, body = await doh.post(query_for(f"big.{KEY_NAME}", "TXT", id=0), Accept=MESSAGE)
     reply = dns.message.from_wire(body)
     assert (status, headers["Content-Type"], len(reply.answer[0]), reply.flags & TC) == (200, MESSAGE, 4, 0)
@@ -104,7 +107,7 @@ async def test_4_2_1_what_dns_says_is_200_and_5_1_kept_as_long_as_the_shortest_t
         assert outline(dns.message.from_wire(body))[0] == rcode
 
 
-async def test_what_is_no_question_is_told_why(doh):
+async def test_what_is_no_question_is_told_why_and_garbage_never_fails_the_server(doh):
     async def refusal(asking):
         status, headers, body = await asking
         assert headers["Content-Type"] == JSON
@@ -129,15 +132,6 @@ async def test_what_is_no_question_is_told_why(doh):
     assert await refusal(doh.post(b"")) == (400, "bad_message")
     assert await refusal(doh.post(bytes(65_536))) == (413, "too_large")
     assert await refusal(doh.post(QUERY, Content_Encoding="gzip")) == (415, "content_encoding")
-
-
-async def test_a_preflight_is_answered(doh):
-    status, headers, _ = await doh.ask("/dns-query", "OPTIONS", Origin="https://page.example")
-    allowed = headers["Access-Control-Allow-Methods"], headers["Access-Control-Allow-Headers"]
-    assert (status, *allowed) == (204, "GET, HEAD, OPTIONS, POST", "*")
-
-
-async def test_garbage_never_fails_the_server(doh):
     rng = random.Random(8484)
     for _ in range(60):
         assert (await doh.post(rng.randbytes(rng.randrange(0, 80))))[0] in (200, 400)

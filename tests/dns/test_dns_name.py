@@ -27,13 +27,10 @@ def test_rfc1035_3_1_a_plain_name_reads_as_it_stands_and_5_1_as_text_as_in_dnspy
         assert name_from_text(name_to_text(name)) == dns.name.from_text(name_to_text(name)).to_wire() == name
 
 
-def test_rfc1035_4_1_4_pointers_are_followed_backwards():
+def test_rfc1035_4_1_4_pointers_are_followed_backwards_and_what_is_no_name_is_refused():
     message = HEADER + wire(b"aspen", b"local") + b"\x03www\xc0\x0c" + b"\xc0\x19"
     assert read_name(message, 25) == (wire(b"www", b"aspen", b"local"), 31)
     assert read_name(message, 31) == (wire(b"www", b"aspen", b"local"), 33)
-
-
-def test_rfc1035_4_1_4_what_is_no_name_is_refused():
     loops = (b"\xc0\x0c", b"\x01a\xc0\x0c")
     forwards_or_into_the_header = (b"\xc0\x0e\x00", b"\xc0\x00", b"\xc0\x04")
     cut_off, reserved = (b"\xc0", b"\x05abc", b"\x01a", b""), (b"\x40\x00", b"\x80\x00")

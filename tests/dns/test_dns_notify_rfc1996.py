@@ -129,14 +129,10 @@ async def test_only_a_leader_speaks_and_a_new_one_tells_of_all(parties):
 
 
 def test_a_target_is_an_address_a_port_and_a_key():
-    for text, target in {
-        "192.0.2.1": ("192.0.2.1", 53, None),
-        "192.0.2.1:5353": ("192.0.2.1", 5353, None),
-        "2001:db8::1": ("2001:db8::1", 53, None),
-        "[2001:DB8::1]:5353#k.example": ("2001:db8::1", 5353, "k.example"),
-        "[2001:db8::1]": ("2001:db8::1", 53, None),
-        " 192.0.2.1#k ": ("192.0.2.1", 53, "k"),
-    }.items():
+    v4, v6 = "192.0.2.1", "2001:db8::1"
+    targets = {v4: (v4, 53, None), f"{v4}:5353": (v4, 5353, None), f" {v4}#k ": (v4, 53, "k")}
+    targets |= {v6: (v6, 53, None), f"[{v6}]": (v6, 53, None)}
+    for text, target in (targets | {"[2001:DB8::1]:5353#k.example": (v6, 5353, "k.example")}).items():
         assert parse_target(text) == NotifyTarget(*target)
     ends = (":", ":0", ":65536", ":-1", "#")
     for wrong in ("", "ns.example", "[::1]x", "[::1]:a", *("192.0.2.1" + end for end in ends)):

@@ -67,7 +67,11 @@ def test_kinds_of_answers_are_counted_apart():
     assert world.ask(IROH, "TXT") is not None
 
 
-def test_a_network_is_limited_alone_and_until_it_calms_down():
+def test_a_network_of_24_or_56_bits_is_limited_alone_and_until_it_calms_down():
+    for hosts in ("192.0.2.1 192.0.2.254 192.0.3.1", "2001:db8:0:10::1 2001:db8:0:1f::2 2001:db8:0:110::1"):
+        world, (one, same, other) = World(rate=5, slip=0), hosts.split()
+        world.flood(20, host=one)
+        assert (world.ask(host=same), bool(world.ask(host=other))) == (None, True)
     world = World(rate=5, slip=0)
     world.flood(50)
     assert world.ask(host="203.0.113.200") is None
@@ -118,13 +122,6 @@ def test_at_high_rates_one_answer_in_so_many_is_sampled_and_stands_for_them():
         assert not limiter.watched
         limiter.sample(CLIENT)
     assert limiter.watched == {CLIENT[:3]}
-
-
-def test_networks_are_of_24_and_56_bits():
-    for hosts in ("192.0.2.1 192.0.2.254 192.0.3.1", "2001:db8:0:10::1 2001:db8:0:1f::2 2001:db8:0:110::1"):
-        world, (one, same, other) = World(rate=5, slip=0), hosts.split()
-        world.flood(20, host=one)
-        assert (world.ask(host=same), bool(world.ask(host=other))) == (None, True)
 
 
 def test_a_slip_of_a_reply_without_question_is_a_bare_header():

@@ -119,14 +119,10 @@ async def test_a_large_zone_comes_in_many_messages_each_signed_section_2_2(node)
     assert all(message.flags & 0x8400 == 0x8400 for message in messages)
 
 
-async def test_opt_answers_opt_in_the_first_message_section_2_2_5(node):
+async def test_2_2_5_opt_answers_opt_and_2_2_1_who_may_not_transfer_hears_why_in_it(node):
     await node.load()
     for edns in (0, -1):
         assert (await reply(node, dns.message.make_query(ZONE, "AXFR", use_edns=edns))).edns == edns
-
-
-async def test_who_may_not_transfer_hears_why_section_2_2_1(node):
-    await node.load()
     for name, changed, rcode, ede in (
         *((name, {}, NOTAUTH, 20) for name in (f"www.{ZONE}", "example.", f"not{ZONE}")),
         (ZONE, {"transfer_acl": ()}, REFUSED, 18),

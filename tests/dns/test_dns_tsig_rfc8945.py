@@ -152,9 +152,8 @@ def test_an_algorithm_has_the_name_that_people_write_and_no_long_one():
 
 
 def test_a_key_never_shows_its_secret():
-    shown = repr(KEY) + str(KEY)
-    assert KEY.secret.hex() not in shown
-    assert repr(KEY.secret) not in shown
+    for secret in (KEY.secret.hex(), repr(KEY.secret)):
+        assert secret not in repr(KEY) + str(KEY)
 
 
 @given(st.binary(max_size=300))

@@ -80,7 +80,7 @@ def test_records_and_aliases_are_answered_whole(zones):
     assert lines(zones.ask("to-zone.example.", "A").answer) == back
 
 
-def test_rfc2308_2_no_such_name_and_no_such_type_are_told_apart(zones):
+def test_rfc2308_2_no_such_name_and_no_such_type_are_told_apart_and_have_the_soa(zones):
     """After aliases, the end of the chain decides (RFC 6604 §3)."""
     for expected, *questions in (
         (("NOERROR", 0, 1), "a. AAAA", "a. RRSIG", " TYPE65280", "ent. A", "b.ent. TXT", "old. A", " DS"),
@@ -97,9 +97,6 @@ def test_rfc2308_2_no_such_name_and_no_such_type_are_told_apart(zones):
             reply = zones.ask(f"{below}example.", rrtype)
             assert (outline(reply), reply.flags & AA) == (expected, AA), (below, rrtype)
             assert lines(reply.authority) in ([], [SOA]), (below, rrtype)
-
-
-def test_the_soa_of_a_negative_answer(zones):
     assert lines(zones.ask("NoPe.ExAmPlE.", "A").authority)[0].startswith("ExAmPlE. 300 IN SOA ns1.example. ")
     assert lines(zones.ask("y.deep.example.", "A").authority)[0].startswith("deep.example.")
     reply = example("@ 100 SOA ns1 hostmaster 1 7200 900 1209600 300").ask("nope.example.", "A")

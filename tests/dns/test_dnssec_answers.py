@@ -18,7 +18,6 @@ from answerer import TRANSPORTS, query_of, unsigned
 from knot_peer import KNOTD, knot_serving, sections_of
 from real_node import set_limit
 from signed_world import APEX, DAY_S, ZONE, SignedWorld, found, master_file, refused, run
-from signed_world import world as world
 from validators import delv, outline, resolved, strict_unbound, stub
 
 from aspen.dns.dnssec.key_files import private_file, read_key

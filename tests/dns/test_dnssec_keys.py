@@ -11,7 +11,6 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 from signed_world import APEX, ZONE, run
-from signed_world import world as world
 
 from aspen.dns.dnssec import records
 from aspen.dns.dnssec.key_files import check_key, read_key, with_roles

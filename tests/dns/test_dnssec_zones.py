@@ -10,7 +10,6 @@ import pytest
 import signed_world
 from real_node import set_limit
 from signed_world import APEX, COOKIE, DAY_S, FILE_HEAD, PUBLISHED_S, SPREAD_S, ZONE, Copy, hosts, refused
-from signed_world import world as world
 
 from aspen import limits
 from aspen.dns.dnssec import records as fields

@@ -7,7 +7,6 @@ import pytest
 from packets import KEY, Z32
 from rollover_model import NONE, Caches, ds_answers
 from signed_world import DAY_S, HOUR_S, ZONE, ds_for, refused
-from signed_world import world as world
 from validators import resolved, strict_unbound, stub
 
 from aspen.dns.dnssec.records import CDS, DNSKEY

@@ -8,7 +8,6 @@ import pytest
 from dns_zones import wire
 from name_servers import NameServer
 from signed_world import Asker
-from signed_world import world as world
 
 from aspen.dns.wire.rrset import RRset
 from aspen.errors import NetworkError
@@ -43,10 +42,8 @@ def rrset(rrtype: str, text: str) -> RRset:
 async def test_each_server_of_the_parent_is_asked(serve):
     parent = "parent.test."
     asker, _, ns1, _ = serve((RESOLVER, "test."), ({(ZONE, "DS"): [DS]}, parent), ({}, parent))
-    lost, without = (
-        ("lost.parent.test.", None, "has no address", False),
-        ("ns2.parent.test.", None, "", False),
-    )
+    lost = "lost.parent.test.", None, "has no address", False
+    without = "ns2.parent.test.", None, "", False
     assert await asker.ds() == [lost, ("ns1.parent.test.", rrset("DS", DS), "", False), without]
     assert await asker.ds(ns1.address) == [(ns1.address, rrset("DS", DS), "", False)]
 

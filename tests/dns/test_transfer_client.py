@@ -157,25 +157,21 @@ async def test_a_silent_primary_is_given_up_and_a_slow_one_however_it_began(turn
         await take_messages(trickle)
 
 
-@pytest.mark.parametrize(
-    ("since", "messages", "reason"),
-    [
-        (0, [], "ended the transfer before its first record"),
-        (0, ["1A"], "ended the transfer after 2 records"),
-        (0, ["A"], "begins with the zone's SOA"),
-        (0, [""], "a message without records"),
-        (0, ["1A", ""], "a message without records"),
-        (0, ["1A", "2"], "ends with another SOA"),
-        (0, ["1A", "1A"], "records behind the end"),
+async def test_a_transfer_is_whole_and_fits_together_or_fails():
+    for reason, since, *transfers in (
+        ("ended the transfer before its first record", 0, []),
+        ("ended the transfer after 2 records", 0, ["1A"]),
+        ("begins with the zone's SOA", 0, ["A"]),
+        ("a message without records", 0, [""], ["1A", ""]),
+        ("ends with another SOA", 0, ["1A", "2"]),
+        ("records behind the end", 0, ["1A", "1A"]),
         # One record a message: dnspython would sort them into RRsets.
-        (1, "32", "another serial than the last one ended with"),
-        (1, "31A21", "another serial than the last one ended with"),
-        (1, "31221", "doesn't lead to a newer serial"),
-    ],
-)
-async def test_a_transfer_is_whole_and_fits_together_or_fails(since, messages, reason):
-    with failing(reason):
-        await take_messages(saying(*messages), since=since)
+        ("another serial than the last one ended with", 1, "32", "31A21"),
+        ("doesn't lead to a newer serial", 1, "31221"),
+    ):
+        for messages in transfers:
+            with failing(reason):
+                await take_messages(saying(*messages), since=since)
 
 
 async def test_what_comes_after_the_end_or_though_nothing_is_newer_isn_t_read_and_garbage_can_t_be():

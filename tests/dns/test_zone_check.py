@@ -102,7 +102,9 @@ def test_each_fault_is_found_where_it_is_and_where_bind_and_knot_find_one(text, 
         subprocess.run(["kzonecheck", "-o", "x.test", file], timeout=30, check=True)
 
 
-def test_reasons_name_the_missing_dot_and_every_bad_record_with_its_data_cut():
+def test_reasons_say_what_to_do_and_name_the_missing_dot_and_every_bad_record_with_its_data_cut():
+    (told,) = filter(None, check("@ DNSKEY 256 3 5 AQPSKmynfzW4")[0])
+    assert re.match(r"DNSKEY .* with --presigned .* or with --drop-dnssec", told.reason)
     text = f"@ NS ns1.x.test\na DS 1 8 2 {DIGEST}\na DS \\# 5 0001080200\na DS \\# 504 00010802{'ab' * 500}"
     dot, _, short, long = (each.reason for each in check(text)[0] if each)
     assert dot == "ns1.x.test.x.test.: it ends in the zone's name twice: was a final dot left out?"
@@ -146,11 +148,6 @@ def test_what_would_be_applied_is_refused_where_it_comes_in(line, rule, says):
             changed(operation, line)
         assert broken.value.rule == rule
     assert changed("delete", line)[0].records[0].rdata == record(line).rdata
-
-
-def test_who_brings_a_signed_record_is_told_what_to_do():
-    (told,) = filter(None, check("@ DNSKEY 256 3 5 AQPSKmynfzW4")[0])
-    assert re.match(r"DNSKEY .* with --presigned .* or with --drop-dnssec", told.reason)
 
 
 def test_what_stands_in_an_unsigned_zone_is_taken():

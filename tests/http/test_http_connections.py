@@ -131,7 +131,7 @@ async def test_requests_are_told_apart_however_they_are_framed(node):
 # --- bodies -----------------------------------------------------------------------------------
 
 
-async def test_each_bad_body_says_what_is_wrong(node):
+async def test_each_bad_body_says_what_is_wrong_and_a_good_one_may_come_in_chunks_or_after_leave(node):
     chunks = (b"100\r\n" + bytes(256) + b"\r\n") * 5
     for rest, status, code in (
         (b"\r\n", 400, "size"),
@@ -150,6 +150,13 @@ async def test_each_bad_body_says_what_is_wrong(node):
     await line.send(b"zzz\r\n")
     assert (await line.answer()).error == (400, "bad_body")
     assert (await node.get(PATH)).status == 404
+    line = await node.sent(PUT + CHUNKED)
+    for part in (PAYLOAD[:50], PAYLOAD[50:100], PAYLOAD[100:], b""):
+        await line.send(b"%x\r\n%b\r\n" % (len(part), part))
+    assert ((await line.answer()).status, len(node.commands)) == (204, 1)
+    line = await awaited(node, LENGTH + b"\r\n")
+    await line.send(PAYLOAD)
+    assert (await line.answer()).status == 204
 
 
 async def test_a_gigabyte_sent_regardless_is_cut_off_soon(nodes):
@@ -159,16 +166,6 @@ async def test_a_gigabyte_sent_regardless_is_cut_off_soon(nodes):
         for _ in range(512):  # more than sockets buffer
             await line.send(bytes(65_536))
     await node.admitted()
-
-
-async def test_a_body_may_come_in_chunks_or_after_leave_to_send(node):
-    line = await node.sent(PUT + CHUNKED)
-    for part in (PAYLOAD[:50], PAYLOAD[50:100], PAYLOAD[100:], b""):
-        await line.send(b"%x\r\n%b\r\n" % (len(part), part))
-    assert ((await line.answer()).status, len(node.commands)) == (204, 1)
-    line = await awaited(node, LENGTH + b"\r\n")
-    await line.send(PAYLOAD)
-    assert (await line.answer()).status == 204
 
 
 # --- clients that leave -----------------------------------------------------------------------

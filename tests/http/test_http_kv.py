@@ -173,7 +173,7 @@ async def test_headers_tell_how_new_an_answer_is_and_a_value_comes_raw_if_asked(
         assert (await node.get(target)).headers["aspen-revision"] == "2"
 
 
-async def test_any_bytes_are_a_key_and_bound_a_range(node):
+async def test_any_bytes_are_a_key_and_bound_a_range_and_any_escapes_are_undone_or_refused(node):
     of_urls = b"/", b"a/b/c", b"//", b"%2F", b"%", b" ", b"+", b"a+b c", b"?x=1#y", b".", b"..", b"a/../b"
     binary = b"\0", bytes(range(256)), b"\xff\xfe", "grüße".encode(), b"\r\nHost: evil"
     for key in (*of_urls, *binary, b"k" * limits.KV_KEY_BYTES):
@@ -186,9 +186,6 @@ async def test_any_bytes_are_a_key_and_bound_a_range(node):
     await node.write((binary[1], b""), (b"\xff\xff", b""))
     assert await keys(node, f"start={quote(binary[1])}&end=%FF") == [binary[1]]
     assert await keys(node, "prefix=%FF") == [b"\xff\xff"]
-
-
-async def test_any_escapes_are_undone_or_refused(node):
     rng = random.Random(1)
     for _ in range(30):
         key = rng.randbytes(rng.randint(1, 40))

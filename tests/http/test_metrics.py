@@ -35,6 +35,7 @@ def test_an_answer_counts_by_its_whole_code_in_the_first_bucket_that_holds_its_t
         assert sum(tally.sums_ns) == elapsed_ns
         assert code != 3 or (tally.buckets[3][bucket], tally.sums_ns[3]) == (1, elapsed_ns)
         read = ResponseTally(tally.words())  # as it goes through the status page
+        assert len(tally.words()) == RESPONSE_WORDS, "workers count on it"
         assert (read.buckets, read.sums_ns) == (tally.buckets, tally.sums_ns)
 
 
@@ -50,10 +51,6 @@ async def test_an_answer_of_several_messages_counts_once_in_buckets_that_grow_to
     bounds, counts = [float(each.labels["le"]) for each in timed], [each.value for each in timed]
     assert (bounds, counts) == (sorted(set(bounds)), sorted(counts))
     assert (len(bounds), bounds[0], bounds[-2:], counts[-1]) == (15, 25e-6, [1, float("inf")], 1)
-
-
-def test_the_tally_has_the_size_that_workers_count_on():
-    assert len(ResponseTally().words()) == RESPONSE_WORDS
 
 
 def test_commits_are_timed_from_append_to_commitment():

@@ -53,14 +53,11 @@ def test_a_v6_network_is_one_peer():
     assert peer_of("fe80::1%eth0") == "fe80::/64"
 
 
-@pytest.mark.parametrize(
-    ("clients", "ends_oldest", "held", "ended"),
-    [
-        (["a", "a", "a", "b"], False, [0, 1, 3], []),
-        ([None, None, None, None], False, [0, 1, 2], []),
-        (["a", "a", "b", "a", "c", "a"], True, [2, 4, 5], [0, 1]),
-    ],
-)
+REFUSING = [("aaab", False, [0, 1, 3], []), ([None] * 4, False, [0, 1, 2], [])]
+ENDING = "aabaca", True, [2, 4, 5], [0, 1]
+
+
+@pytest.mark.parametrize(("clients", "ends_oldest", "held", "ended"), [*REFUSING, ENDING])
 def test_a_guard_limits_in_all_and_for_each_client(clients, ends_oldest, held, ended):
     seen = []
     guard = Guard(3, 2, seen.append if ends_oldest else None)

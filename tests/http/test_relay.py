@@ -209,15 +209,12 @@ async def test_a_date_goes_into_the_log(client):
 # --- other methods ----------------------------------------------------------------------------
 
 
-async def test_the_content_type_is_that_of_the_path_or_of_accept(stocked):
+async def test_get_and_head_tell_the_content_type_the_age_of_a_packet_and_how_fresh_the_replica_is(stocked):
     iroh, pkarr = "application/x-pkarr-signed-packet", "application/pkarr.org/relays#payload"
     for path, own, other in ((PATH, iroh, pkarr), (BARE, pkarr, iroh)):
         for accept, media_type in (("*/*", own), ("text/html", own), (other, other)):
             status, headers, _ = await stocked.get(path, Accept=accept)
             assert (status, headers["content-type"], headers["vary"]) == (200, media_type, "Accept")
-
-
-async def test_get_and_head_say_how_old_a_packet_is_and_how_fresh_the_replica(stocked):
     freshness = SimpleNamespace(applied_index=42, leader_id=1, last_contact_ms=7)
     stocked.node.proposer.freshness = lambda: freshness
     got, head = await stocked.get(PATH), await stocked.request("HEAD", PATH)

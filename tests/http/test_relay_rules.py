@@ -152,7 +152,7 @@ async def test_configured_lists_of_keys(start):
         assert ((await client.put(*BOBS)).status, client.written) == (204, [BOBS[1]])
 
 
-async def test_an_operator_denies_a_key_and_forgives_it(client):
+async def test_an_operator_denies_a_key_forgives_it_and_allows_only_some_keys(client):
     route, setting, why = f"/v1/packets/denied/{ALICE.z32}", f"pkarr/denied/{ALICE.z32}", "abuse, see case 7"
     assert (await client.put(route[:-1], b"")).error == (400, "key")
     assert (await client.put(route, b"\xff")).error == (400, "bad_reason")
@@ -165,9 +165,6 @@ async def test_an_operator_denies_a_key_and_forgives_it(client):
     assert client.commands == [SettingPut(setting, why.encode()), SettingDelete(setting)]
     assert (await client.request("DELETE", route)).error == NOT_FOUND
     assert await statuses(client, PAYLOAD) == [204]
-
-
-async def test_an_operator_allows_keys(client):
     assert (await client.put(f"/v1/packets/allowed/{BOB.z32}", b"")).status == 204
     assert (await client.put(PATH, PAYLOAD)).error == (403, "not_allowed")
 

@@ -25,6 +25,11 @@ async def node(tmp_path):
         yield node
 
 
+@pytest.fixture
+async def zone(node):
+    await node.create()
+
+
 async def ttls(node: ZoneNode) -> dict[str, int]:
     """Of address records, by the first label of their name."""
     return {r["name"].split(".")[0]: r["ttl"] for r in (await node.get(ZONE + "/records?type=A"))["records"]}
@@ -70,8 +75,7 @@ async def test_a_long_list_comes_in_pages(node):
         assert await listed(node, f"/v1/zones?limit={limit}") == (names[:limit], limit < len(names))
 
 
-async def test_records_are_set_added_deleted_and_listed(node):
-    await node.create()
+async def test_records_are_set_added_deleted_and_listed(node, zone):
     www = op("set", "www", "A", "192.0.2.1", "192.0.2.2", ttl=300)
     text = op("set", "t.example.com.", "TXT", '"one string" two')
     done = await node.change(www, op("add", "@", "MX", "10 mail"), text)
@@ -132,8 +136,7 @@ async def test_while_the_cluster_is_at_level_1_records_are_changed_as_far_as_tha
     assert (await ttls(node), type(node.commands[-1])) == ({"ns1": 300, "www": 30}, ZoneEdit)
 
 
-async def test_what_breaks_a_rule_is_422_with_the_record_and_the_rule(node):
-    await node.create()
+async def test_what_breaks_a_rule_is_422_with_the_record_and_the_rule(node, zone):
     for rule, says, *changes in (
         ("cname-alone", "www.example.com. is an alias", A, op("add", "www", "CNAME", "ns1")),
         ("cname-at-apex", "`@ IN CNAME x`", op("add", "@", "CNAME", "x")),
@@ -158,8 +161,7 @@ async def test_what_breaks_a_rule_is_422_with_the_record_and_the_rule(node):
     assert (await node.get(ZONE))["serial"] == 1
 
 
-async def test_only_an_rrset_that_differs_from_its_was_is_a_conflict(node):
-    await node.create()
+async def test_only_an_rrset_that_differs_from_its_was_is_a_conflict(node, zone):
     soa = (await node.get(ZONE + "/records?type=SOA"))["records"][0]
     await node.change(A, op("set", "shop", "ALIAS", "ns1", ttl=60))
     new, now = op("set", "new", "A", "192.0.2.9", was={}), {"data": ["192.0.2.1"], "ttl": 3600}
@@ -176,8 +178,7 @@ async def test_only_an_rrset_that_differs_from_its_was_is_a_conflict(node):
     assert list(await ttls(node)) == ["new", "ns1", "other"]
 
 
-async def test_a_dry_run_warns_of_what_the_change_brings(node):
-    await node.create()
+async def test_a_dry_run_warns_of_what_the_change_brings(node, zone):
     await node.change(A, op("add", "@", "MX", "10 www"), op("add", "@", "MX", "20 old"))
     for change, said in (
         (op("add", "@", "MX", "30 backup"), ["30 backup.example.com."]),
@@ -188,8 +189,7 @@ async def test_a_dry_run_warns_of_what_the_change_brings(node):
         assert [each["reason"].partition(":")[0] for each in found.json["warnings"]] == said
 
 
-async def test_requests_that_make_no_sense_are_refused(node):
-    await node.create()
+async def test_requests_that_make_no_sense_are_refused(node, zone):
     assert (await node.change({**A, "data": ["192.0.2.1"] * (ZONE_STEP_RECORDS + 1)})).status == 413
     assert (await node.change(op("delete", "www", was={}))).status == 422
     assert (await node.change()).status == 413
@@ -219,8 +219,7 @@ async def test_all_of_it_is_in_the_openapi_document(node):
     assert {path: methods for path, methods in shown.items() if "/v1/zones" in path} == expected
 
 
-async def test_a_check_counts_all_and_tells_the_first_problems_before_warnings(node):
-    await node.create()
+async def test_a_check_counts_all_and_tells_the_first_problems_before_warnings(node, zone):
     fine = {"zone": "example.com.", "serial": 1, "problems": 0, "warnings": 0, "findings": [], "more": 0}
     assert await node.get(ZONE + "/check") == fine
     names = [f"a{number:03}.example.com." for number in range(ZONE_CHECK_FINDINGS + 2)]

@@ -29,10 +29,6 @@ def state():
     return state
 
 
-def test_who_has_seen_no_more_than_there_is_goes_on(state):
-    assert [state.seen(after) for after in (2, 3, NEW - 1, NEW)] == [[3, NEW], [NEW], [NEW], []]
-
-
 @pytest.mark.parametrize("lost", [4, 1_000, NEW - 2])
 def test_who_has_seen_what_was_lost_is_told_from_where_all_is_known(state, lost):
     for ask in (state.seen, lambda revision: state.get(b"k", revision)):
@@ -42,7 +38,8 @@ def test_who_has_seen_what_was_lost_is_told_from_where_all_is_known(state, lost)
     assert state.get(b"k", NEW - 1).value == b"3"
 
 
-def test_it_is_told_too_when_the_history_has_moved_on(state, monkeypatch):
+def test_only_who_has_seen_no_more_than_there_is_goes_on_also_when_the_history_moves_on(state, monkeypatch):
+    assert [state.seen(after) for after in (2, 3, NEW - 1, NEW)] == [[3, NEW], [NEW], [NEW], []]
     monkeypatch.setattr("aspen.limits.KV_HISTORY_EVENTS", 1)
     state.put(k="newer")
     for lost in (4, NEW - 2):

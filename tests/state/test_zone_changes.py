@@ -106,11 +106,6 @@ def test_what_rfc_2136_says_to_ignore_is_ignored(world):
     assert world.update(ZONE, add(soa(ZONE, 100)), strict=False).serial == 100
 
 
-def test_a_new_soa_moves_the_serial_to_its_own_or_by_one(world):
-    assert world.update(ZONE, add(soa(ZONE, 50))).serial == 50
-    assert world.update(ZONE, add(soa(ZONE, 50, ttl=60))).serial == world.zone(ZONE).serial == 51
-
-
 def test_changes_of_one_command_are_judged_by_what_they_come_to(world):
     assert world.update(ZONE, add(named(WWW, CNAME, ZONE)), delete(WWW, A)).status is ZoneStatus.DONE
     assert world.update(ZONE, add(a(WWW)), delete(WWW, CNAME)).status is ZoneStatus.DONE
@@ -206,9 +201,11 @@ def test_a_changed_soa_is_one_change(world):
     assert edit(world, add(a(NEW, "192.0.2.4"))).changed == 1
 
 
-def test_at_level_1_a_changed_soa_is_one_change_unless_only_its_serial_is_another(world):
+def test_at_level_1_a_changed_soa_is_one_change_unless_only_its_serial_is_another_and_moves_the_serial(world):
     records = (other_soa(), other_soa(serial=9), a(NEW))
     assert [world.update(ZONE, add(record)).changed for record in records] == [1, 0, 1]
+    assert world.update(ZONE, add(soa(ZONE, 50))).serial == 50, "to its own"
+    assert world.update(ZONE, add(soa(ZONE, 50, ttl=60))).serial == world.zone(ZONE).serial == 51, "or by one"
 
 
 def chunk(world: World, sequence: int, *records: ZoneRecord) -> ZoneResult:
