@@ -38,7 +38,7 @@ function importing(fields, source, go) {
     const name = made.zone ?? made.name;
     keep("new-copy");
     tell(`Created ${bare(name)}.`);
-    return go(zonePage(name, made.follows ? "" : "/registrar"));
+    return go(zonePage(name, made.follows ? "" : "/registrar?imported"));
   });
   const clear = () => review.clear(note("You see the records here before the zone is created."));
   asking.addEventListener("input", clear);
@@ -65,7 +65,7 @@ function fromFile({ go }) {
   let guess = "";
   file.addEventListener("change", async () => {
     if (!file.files.length) return;
-    if (domain.value === guess) domain.value = guess = await domainOf(file.files[0]);
+    if ([guess, ""].includes(domain.value)) domain.value = guess = await domainOf(file.files[0]);
     if (domain.value) file.form.requestSubmit();
     else domain.focus();
   });

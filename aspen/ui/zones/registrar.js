@@ -8,11 +8,24 @@ import { zonePage, zoneRoute } from "./hosts.js";
 import { inLetters } from "./records/names.js";
 import { mount as signing } from "./signing.js";
 import { toCopy } from "./steps.js";
-import { outlook } from "./wording.js";
+import { outlook, plainly } from "./wording.js";
 
 const FEW = ["Most registrars want two name servers.", "Add a member or a secondary, and its NS record."];
+const FOREIGN = [
+  "These came with the import.",
+  "If they are your old provider’s, change the NS records first.",
+];
 
-export async function mount(root, given, { signal, go }) {
+/** The zone of this cluster that a zone lies in, if the token may know it. */
+async function zoneAbove(name, signal) {
+  const path = `/v1/zones?for=${encodeURIComponent(name.replace(/^(\\.|[^.])*\./, "") || ".")}`;
+  const { zones } = await json(path, { signal }).catch((error) =>
+    error.status === 403 ? {} : plainly(error),
+  );
+  return zones?.find((each) => each.name !== name && !each.follows)?.name;
+}
+
+export async function mount(root, given, { signal, go, query }) {
   const zone = await json(zoneRoute(given), { signal });
   const [name, page] = [inLetters(bare(zone.name)), zonePage(zone.name)];
   const read = async (owner, ...types) => {
@@ -27,8 +40,20 @@ export async function mount(root, given, { signal, go }) {
     fields.push([`Server ${at + 1}`, bare(host)], ...glue.map((each) => [`Address ${at + 1}`, each]));
   }
   const [port, key] = [live.status?.dns?.port ?? 53, h("div")];
+  const above = await zoneAbove(zone.name, signal);
+  const inside = () => [
+    h("h2", null, "No registrar is needed"),
+    h(
+      "p",
+      null,
+      `${name} lies in `,
+      h("a", { href: zonePage(above) }, inLetters(bare(above))),
+      ", a zone here.",
+    ),
+  ];
   const first = [
     h("h2", null, "Name servers"),
+    query.has("imported") && outlook("warn", ...FOREIGN),
     h("p", null, `Sign in where you registered ${name}, look for “Name servers”, and enter:`),
     toCopy(fields),
     fields.length > servers.length && note("Registrars call the addresses “glue records” or “host names”."),
@@ -38,6 +63,6 @@ export async function mount(root, given, { signal, go }) {
   ];
   const onward = h("a", { class: "button", href: page }, "Go to the records");
   const top = [crumbs(["Zones", "#/zones"], [name, page]), heading("At your registrar", null, onward)];
-  show(root, top, h("div", { class: "halves" }, h("div", { class: "step" }, first), key));
+  show(root, top, h("div", { class: "halves" }, h("div", { class: "step" }, above ? inside() : first), key));
   return signing(key, { zone, signal, reload: () => signal.aborted || go(location.hash), isBrief: true });
 }

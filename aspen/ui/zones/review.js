@@ -22,7 +22,7 @@ export async function bytesOf(file) {
 }
 
 function remarks(kind, all) {
-  const place = ({ line, name }) => (line ? `Line ${line}: ` : name ? `At ${bare(name)}, ` : "");
+  const place = ({ line, name }) => (line ? `Line ${line}: ` : name ? `${bare(name)}: ` : "");
   const item = (each) => h("li", { class: "note" }, badge(kind, place(each) + plain(each.reason)));
   const more = all.length > REMARKS && note(`And ${count(all.length - REMARKS)} more.`);
   return [h("ul", null, all.slice(0, REMARKS).map(item)), more];

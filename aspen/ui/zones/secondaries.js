@@ -49,7 +49,7 @@ async function showLines(zone, target, secret) {
   const algorithm = (await knownKeys()).find(({ name }) => bare(name) === key)?.algorithm ?? "hmac-sha256";
   const [program, lines, hosts] = [select(Object.keys(PROGRAMS)), h("div"), memberAddresses()];
   const each = (line) => (hosts.length ? hosts : ["ADDRESS"]).map(line).join("\n");
-  const values = { zone: bare(zone.name), each, port: live.status?.dns?.port ?? 53, key, algorithm };
+  const values = { zone: bare(zone.name), each, port: live.status?.dns?.port ?? "PORT", key, algorithm };
   const draw = () => {
     const text = PROGRAMS[program.value]({ ...values, secret: secret ?? "SECRET" }).filter(Boolean);
     show(lines, command("Add this to its configuration:", text.join("\n"), "the lines"));
@@ -59,7 +59,9 @@ async function showLines(zone, target, secret) {
   const advice = secret ? "The secret is shown only now." : "Put the key’s secret in place of SECRET.";
   const notes = [
     key && note(badge("warn", advice)),
-    note("Check that it reaches these addresses and ports."),
+    note(
+      live.status ? "Check that it reaches these addresses and ports." : "Fill in where Aspen answers DNS.",
+    ),
   ];
   await dialog(`Lines for ${address}`, [field("Its program", program), lines, notes], { wide: true });
 }

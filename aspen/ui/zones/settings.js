@@ -70,7 +70,9 @@ function editor(zone, reload) {
       draw();
       throw new Error("Somebody has changed this meanwhile. Look at the difference again.");
     }
-    await configure(zone, pick(names, value));
+    await configure(zone, pick(names, value)).catch((error) => {
+      throw new Error(error.message.replace(/^\w+/, (name) => SETTINGS[name]?.[0] ?? name));
+    });
     keep(key);
     await reload();
     const before = pick(names, (name) => seen[name]);
