@@ -8,6 +8,7 @@ import { field, input, mistake } from "../form.js";
 import { bare, count, counted } from "../format.js";
 import { mayWrite } from "../rights.js";
 import { asciiName, zonePage, zoneRoute } from "./hosts.js";
+import { inLetters } from "./records/names.js";
 import { bytesOf, Review } from "./review.js";
 import { configure } from "./secondaries.js";
 import { outlook, plainly } from "./wording.js";
@@ -15,7 +16,7 @@ import { outlook, plainly } from "./wording.js";
 const LISTED_RECORDS = 5_000; // of the old and the new zone together, in the history; half as many if it is signed
 
 export function menu(zone, { go, reload }) {
-  const [name, mayChange] = [bare(zone.name), mayWrite("zone", zone.name)];
+  const [name, mayChange] = [inLetters(bare(zone.name)), mayWrite("zone", zone.name)];
   const enable = async (enabled) => {
     await configure(zone, { enabled }).then(reload);
     const text = enabled ? `${name} answers again.` : `${name} is disabled: it doesn’t answer.`;
@@ -90,7 +91,7 @@ function mayHaveDs({ signed, steps, keys, parent }) {
 }
 
 async function remove(zone, go) {
-  const [name, typed] = [bare(zone.name), input()];
+  const [name, typed] = [inLetters(bare(zone.name)), input()];
   const signing = await json(zoneRoute(zone.name, "/dnssec"));
   const risk = "Until you remove it there, the domain can’t be reached, not even at another provider.";
   const content = [
@@ -99,7 +100,7 @@ async function remove(zone, go) {
     field(`Type ${name} to delete it`, typed),
   ];
   const run = async () => {
-    if (asciiName(typed.value) !== name) throw mistake(typed, `This isn’t ${name}.`);
+    if (asciiName(typed.value) !== bare(zone.name)) throw mistake(typed, `This isn’t ${name}.`);
     await save(zone, "consistent");
     return send("DELETE", zoneRoute(zone.name)).catch(plainly);
   };

@@ -8,6 +8,7 @@ import { bare } from "../format.js";
 import { addressType, asciiName, entries, isHostName, isPrivate, memberAddresses } from "./hosts.js";
 import { zonePage, zoneRoute } from "./hosts.js";
 import { keep, kept } from "./kept.js";
+import { inLetters } from "./records/names.js";
 import { sign as signZone } from "./signing.js";
 import { plainly } from "./wording.js";
 
@@ -93,13 +94,14 @@ export async function questions({ signal, go, zones }) {
     return plan({ domain: name, web, mail, servers: servers.length ? servers : own }, addresses);
   };
   const draw = () => {
-    const [{ records, hosts }, name] = [planned(), domain()];
+    const [{ records, hosts }, name] = [planned(), inLetters(domain())];
     setText(create, `Create ${name || "the zone"}`);
     const both = name ? `For ${name} and www.${name}.` : "Such as 192.0.2.80.";
     const isNamed = isHostName(asciiName(controls.web.value));
     setText(webHint, isNamed ? HINTS.named : `${both} Leave it empty if there is none.`);
     const asked = name ? [...new Set(hosts)] : [];
-    const hostField = (host) => (controls[host].field ??= field(`Address of ${host}`, controls[host]));
+    const hostField = (host) =>
+      (controls[host].field ??= field(`Address of ${inLetters(host)}`, controls[host]));
     redraw(hostFields, asked, () => asked.map(hostField));
     const hidden = records.find(([, type, value]) => type.startsWith("A") && isPrivate(value))?.[2];
     show(preview, [
@@ -124,7 +126,7 @@ export async function questions({ signal, go, zones }) {
       plainly(error);
     });
     keep("new-zone");
-    tell(`Created ${name}.`);
+    tell(`Created ${inLetters(name)}.`);
     const warn = ({ message }) => tell(`${name} isn’t signed yet. ${message}`, { kind: "warn" });
     if (sign.checked) await signZone(made).catch(warn);
     go(zonePage(made.name, "/registrar"));

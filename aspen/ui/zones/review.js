@@ -9,7 +9,7 @@ import { within } from "./records/names.js";
 import { outlook, plain, plainly } from "./wording.js";
 
 const PATIENCE_MS = 1_800_000;
-const REMARKS = 20;
+const REMARKS = 4; // shown at first
 /** What can become of another server's signatures: the parameter, its button, and what it means. */
 const SIGNATURES = [
   ["drop_dnssec", "Leave them out", "Unless Aspen has the same key, remove it (DS) at your registrar first."],
@@ -24,8 +24,11 @@ export async function bytesOf(file) {
 function remarks(kind, all) {
   const place = ({ line, name }) => (line ? `Line ${line}: ` : name ? `${bare(name)}: ` : "");
   const item = (each) => h("li", { class: "note" }, badge(kind, place(each) + plain(each.reason)));
-  const more = all.length > REMARKS && note(`And ${count(all.length - REMARKS)} more.`);
-  return [h("ul", null, all.slice(0, REMARKS).map(item)), more];
+  const [first, rest] = [all.slice(0, REMARKS), all.slice(REMARKS)].map((some) =>
+    h("ul", null, some.map(item)),
+  );
+  const more = h("summary", null, `${count(all.length - REMARKS)} more`);
+  return [first, all.length > REMARKS && h("details", null, more, rest)];
 }
 
 function lines(rrsets, zone) {
