@@ -14,10 +14,11 @@ from aspen.cli.main import app
 Exit = IntEnum("Exit", "FAILED USAGE NOT_FOUND UNAVAILABLE OUTCOME_UNKNOWN COMPARE_FAILED NO_MEMBER")
 
 
-def aspen(*arguments, code=0):
-    """Run a command in this process; its exit code must be this one."""
-    done = CliRunner().invoke(app, list(map(str, arguments)))
-    assert done.exit_code == code, f"{arguments}: {done.exit_code}\n{done.stdout}\n{done.stderr}"
+def aspen(*arguments, code=0, says="", stdin=None):
+    """Run a command in this process. It must end with `code` (`None`: any), and say this among its errors."""
+    done = CliRunner().invoke(app, list(map(str, arguments)), input=stdin, prog_name="aspen")
+    assert code in (done.exit_code, None), f"{arguments}: {done.exit_code}\n{done.stdout}\n{done.stderr}"
+    assert says in done.stderr, arguments
     return done
 
 

@@ -5,10 +5,6 @@ from types import SimpleNamespace
 
 import pytest
 from fake_node import FakeNode
-from one_node import OneNode
-from typer.testing import CliRunner
-
-from aspen.cli.main import app
 
 
 @pytest.fixture(scope="session")
@@ -22,13 +18,6 @@ def node(_running_node):
     """A node's HTTP interface, empty and in good health."""
     _running_node.reset()
     return _running_node
-
-
-@pytest.fixture
-def one(monkeypatch):
-    with OneNode() as running:
-        monkeypatch.setenv("ASPEN_ADDR", running.url)
-        yield running
 
 
 @pytest.fixture
@@ -48,12 +37,7 @@ def fill_disk(monkeypatch):
 
 
 @pytest.fixture(autouse=True)
-def _clean_environment(monkeypatch):
+def _in_an_empty_folder_and_environment(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
     for name in [name for name in os.environ if name.startswith("ASPEN_")]:
         monkeypatch.delenv(name)
-
-
-@pytest.fixture
-def aspen():
-    """Run `aspen` with these arguments, in this process."""
-    return lambda *arguments, stdin=None: CliRunner().invoke(app, arguments, input=stdin, prog_name="aspen")

@@ -78,11 +78,9 @@ def running_cluster(directory: Path, ports: dict[str, int]) -> Iterator[Path]:
     """`make cluster`, more quickly: in that directory the documented commands are run."""
     flags = [f"--{use}-port={port}" for use, port in ports.items()]
     command = [sys.executable, "-m", "aspen.cli.main", "dev", "--nodes", "3", "--profile", "lan", *flags]
-    nobody_else = {"ASPEN_DNS_SERVER_RESOLVERS": f"127.0.0.1:{ports['dns']}"}
+    environment = os.environ | {"ASPEN_DNS_SERVER_RESOLVERS": f"127.0.0.1:{ports['dns']}"}
     with (log := directory / "dev.log").open("wb") as output:
-        process = subprocess.Popen(
-            command, cwd=directory, env=os.environ | nobody_else, stdout=output, stderr=output
-        )
+        process = subprocess.Popen(command, cwd=directory, env=environment, stdout=output, stderr=output)
     try:
         wait_until(lambda: b"Aspen is ready" in log.read_bytes() or process.poll(), "it has started", 120)
         assert process.poll() is None
@@ -97,14 +95,12 @@ def run(script: str, directory: Path, ports: dict[str, int]) -> str:
     for use, first in DOCUMENTED.items():
         for i in range(4):
             script = re.sub(rf"\b{first + i}\b", str(ports[use] + i), script)
-    environment = os.environ | {
+    variables = os.environ | {
         "PATH": f"{BIN}:{os.environ['PATH']}",
         "ASPEN_ADDR": f"http://127.0.0.1:{ports['http']}",
         "ASPEN_COOKIE": "a secret of the README's own",
     }
     command = ["bash", "-euo", "pipefail", "-c", script.replace("source .venv/bin/activate\n", "")]
-    done = subprocess.run(
-        command, cwd=directory, env=environment, capture_output=True, text=True, timeout=240
-    )
+    done = subprocess.run(command, cwd=directory, env=variables, capture_output=True, text=True, timeout=240)
     assert done.returncode == 0, f"{script}\n{done.stdout}\n{done.stderr}"
     return done.stdout

@@ -3,13 +3,11 @@
 What it answers next can be set (`problem`), so that every failure a node can report is at hand.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json
 import threading
-from typing import Any
+from typing import Any, Self
 from urllib.parse import quote, unquote_to_bytes
 
 from aiohttp import web
@@ -21,7 +19,7 @@ def _problem(status: int, error: str, reason: str, **more: object) -> web.Respon
 
 
 class FakeNode:
-    def __enter__(self) -> FakeNode:
+    def __enter__(self) -> Self:
         self.reset()
         app = web.Application(middlewares=[self._common])
         app.router.add_get("/v1/kv", self._scan)
@@ -169,12 +167,5 @@ MEMBERS = [
     | {"name": f"db-{n}", "version": f"0.{n}"}
     for n in (1, 2, 3)
 ]
-STATUS = {
-    "node_id": 2,
-    "leader_id": 1,
-    "term": 7,
-    "commit_index": 41,
-    "applied_index": 40,
-    "dns": {"origins": ["example.test"], "port": 5353},
-    "members": MEMBERS,
-}
+STATUS = {"node_id": 2, "leader_id": 1, "term": 7, "commit_index": 41, "applied_index": 40}
+STATUS |= {"dns": {"origins": ["example.test"], "port": 5353}, "members": MEMBERS}

@@ -38,9 +38,8 @@ def test_what_was_under_way_or_is_unanswered_counts_as_waiting():
     assert size.waited(gets, "get", 2.4, 3.5) == pytest.approx((252, 500))
     assert size.waited(gets, "get", 3.2, 3.3) == pytest.approx((6, 6)), "the next one"
     assert size.waited(gets, "get", 4.1, 5.0) is size.waited(gets, "put", 0.0, 5.0) is None
-    assert size.unanswered([*gets, Sample("node", 5.0, 100.0)], 10.0) == [
-        ("get", 4.006, pytest.approx(5.994))
-    ]
+    unanswered = size.unanswered([*gets, Sample("node", 5.0, 100.0)], 10.0)
+    assert unanswered == [("get", 4.006, pytest.approx(5.994))]
     both_kinds = [*gets, Sample("put", 2.5, 1.0)]
     assert size.answered_since(both_kinds, 2.2)
     assert not size.answered_since(both_kinds, 2.7), "this write was sent before"
@@ -96,8 +95,7 @@ def test_the_performance_page_and_the_readme_show_the_figures_there_are():
     assert plots.written(page, said) == page, "run python scripts/plots.py docs/performance.json"
     assert plots.PLOT.read_text("utf-8") == plots.svg(said)
     named = {each["name"]: [each["aspen"], each.get("peer")] for each in said["figures"]}
-    shown = re.findall(
-        r"per second, .*\| ([\d,]+) \(\w+: ([\d,]+)\) \|", (ROOT / "README.md").read_text("utf-8")
-    )
+    readme = (ROOT / "README.md").read_text("utf-8")
+    shown = re.findall(r"per second, .*\| ([\d,]+) \(\w+: ([\d,]+)\) \|", readme)
     for name, row in zip(("dns_hot_qps", "put_3node_rps"), shown, strict=True):
         assert [float(number.replace(",", "")) for number in row] == pytest.approx(named[name], rel=0.02)

@@ -12,6 +12,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from command_line import aspen
 
 from aspen.cli import main
 from aspen.config import DEFAULT_ORIGIN
@@ -24,29 +25,22 @@ NO_TEXT = "a\udcffb"
 
 
 @pytest.fixture(autouse=True)
-def _beside_the_node(node, tmp_path, monkeypatch):
+def _beside_the_node(node, monkeypatch):
     monkeypatch.setenv("ASPEN_ADDR", node.url)
-    monkeypatch.chdir(tmp_path)
 
 
-@pytest.fixture
-def run(aspen):
+def run(line: str, code: int = 0):
     """Type a line, which must end with this exit code. What it printed: results, or else the complaint."""
-
-    def typed(line: str, code: int = 0):
-        done = aspen(*shlex.split(line))
-        assert done.exit_code == code, f"{line}: {done.output}"
-        assert not isinstance(done.exception, Exception), done.exception
-        said = done.stderr if code else done.stdout
-        return json.loads(said) if "--json" in line else said
-
-    return typed
+    done = aspen(*shlex.split(line), code=code)
+    assert not isinstance(done.exception, Exception), done.exception
+    said = done.stderr if code else done.stdout
+    return json.loads(said) if "--json" in line else said
 
 
 # --- results ----------------------------------------------------------------------------------
 
 
-def test_kv_as_people_and_programs_use_it(run, aspen):
+def test_kv_as_people_and_programs_use_it():
     assert run("kv put greeting hello") == "stored at revision 1\n"
     assert run("kv get greeting") == "hello\n"
     assert {"greeting", "hello"} <= set(run("kv scan --prefix g").split())
@@ -57,12 +51,12 @@ def test_kv_as_people_and_programs_use_it(run, aspen):
     run("kv delete greeting", 3)
     run("kv get greeting", 3)
     assert run("kv get greeting --json", 3)["error"] == "not_found"
-    assert aspen("kv", "get", "greeting", "--json").stdout == ""
+    assert aspen("kv", "get", "greeting", "--json", code=3).stdout == ""
 
 
-def test_kv_carries_any_bytes_and_they_cannot_drive_the_terminal(run, aspen):
+def test_kv_carries_any_bytes_and_they_cannot_drive_the_terminal():
     data = bytes(range(256))
-    assert aspen("kv", "put", "bin", "-", stdin=data).exit_code == 0
+    aspen("kv", "put", "bin", "-", stdin=data)
     run("kv get bin -o value")
     assert aspen("kv", "get", "bin", "-o", "-").stdout_bytes == Path("value").read_bytes() == data
     assert run("kv get bin --json")["value"] is None
@@ -72,14 +66,14 @@ def test_kv_carries_any_bytes_and_they_cannot_drive_the_terminal(run, aspen):
 
 
 @pytest.mark.parametrize("key", ["a/b c?d#e&f=g%2Fh+i", "..", ".", "ключ", "\udcff\udc80"])
-def test_kv_keys_of_every_kind(key, run, node):
+def test_kv_keys_of_every_kind(key, node):
     run(f"kv put -- '{key}' v")
     assert list(node.kv) == [os.fsencode(key)]
     assert run(f"kv get -- '{key}'") == "v\n"
     run(f"kv scan --prefix '{key}'")
 
 
-def test_a_scan_goes_on_until_there_is_no_more(run, node):
+def test_a_scan_goes_on_until_there_is_no_more(node):
     node.kv.update(dict.fromkeys([b"a1", b"a2", b"b", b"c", b"d"], b""))
     node.page_size = 2
     for words, keys, more in (
@@ -93,7 +87,7 @@ def test_a_scan_goes_on_until_there_is_no_more(run, node):
     assert "There are more" in run("kv scan")
 
 
-def test_cluster_status(run):
+def test_cluster_status():
     text = run("cluster status")
     assert "leader is node 1" in text
     assert "voter, leader" in text
@@ -103,11 +97,9 @@ def test_cluster_status(run):
     assert {"node_id", "leader_id", "term", "commit_index", "applied_index", "members"} <= told.keys()
 
 
-def test_publish_and_resolve(run, aspen, node):
+def test_publish_and_resolve(node):
     record = '_iroh TXT "relay=https://relay.example./"'
-    published = aspen("pkarr", "publish", "--key", "alice.key", record)
-    assert published.exit_code == 0
-    assert "alice.key" in published.stderr
+    published = aspen("pkarr", "publish", "--key", "alice.key", record, says="alice.key")
     alice = Identity.load(Path("alice.key"))
     assert stat.S_IMODE(os.stat("alice.key").st_mode) == 0o600
     assert f"dig @127.0.0.1 -p 5353 _iroh.{alice.z32}.example.test TXT" in published.stdout
@@ -122,10 +114,10 @@ def test_publish_and_resolve(run, aspen, node):
     run("pkarr resolve short", 2)
     run(f"pkarr resolve {KEY}", 3)
     node.packets[KEY] = bytes(100)  # a forgery
-    assert aspen("pkarr", "resolve", KEY).exit_code != 0
+    assert aspen("pkarr", "resolve", KEY, code=None).exit_code != 0
 
 
-def test_keys_and_packets_in_files(run):
+def test_keys_and_packets_in_files():
     run("pkarr publish --key k.key 'this is no record'", 2)
     run("pkarr show k.key", 2)  # it has made none
     made = run("pkarr keygen k.key --json")["public_key"]
@@ -157,13 +149,13 @@ def test_keys_and_packets_in_files(run):
         (301, "", 1, 1),
     ],
 )
-def test_exit_codes_say_what_became_of_it(status, body, read_code, write_code, run, node):
+def test_exit_codes_say_what_became_of_it(status, body, read_code, write_code, node):
     node.problem = (status, body)
     assert run("kv get k", read_code).startswith("aspen: ")
     assert "Traceback" not in run("kv put k v", write_code)
 
 
-def test_the_next_node_is_asked_when_one_is_not_there(run, node, closed, monkeypatch):
+def test_the_next_node_is_asked_when_one_is_not_there(node, closed, monkeypatch):
     monkeypatch.setenv("ASPEN_ADDR", f"http://{closed}, {node.url}")
     for line in (
         *("cluster status", "cluster promote 2", "cluster remove 2", "cluster transfer-leader 2"),
@@ -174,7 +166,7 @@ def test_the_next_node_is_asked_when_one_is_not_there(run, node, closed, monkeyp
             run(f"{line} {addresses}")
 
 
-def test_when_nobody_answers_all_of_them_are_named(run, closed):
+def test_when_nobody_answers_all_of_them_are_named(closed):
     assert "aspen dev" in run(f"kv put k v --addr {closed}", 4)
     with socket.socket() as second:
         second.bind(("127.0.0.1", 0))
@@ -188,13 +180,13 @@ def test_when_nobody_answers_all_of_them_are_named(run, closed):
     ("status", "error", "code", "asked"),
     [(503, "no_leader", 4, 2), (503, "outcome_unknown", 5, 1), (404, "unknown_node", 3, 1)],
 )
-def test_the_next_node_is_asked_only_for_what_was_certainly_not_done(status, error, code, asked, run, node):
+def test_the_next_node_is_asked_only_for_what_was_certainly_not_done(status, error, code, asked, node):
     node.problem = (status, {"error": error, "reason": "the node's words"})
     assert "the node's words" in run(f"cluster promote 2 --addr {node.url},{node.url}", code)
     assert [request.method for request in node.requests].count("POST") == asked
 
 
-def test_the_token_is_sent_and_asked_for(run, node, monkeypatch):
+def test_the_token_is_sent_and_asked_for(node, monkeypatch):
     node.token = "let-me-in-please"
     assert "--token" in run("cluster status", 1)
     run(f"cluster status --token {node.token}")
@@ -226,15 +218,14 @@ MISTYPED = {
 
 
 @pytest.mark.parametrize("line", MISTYPED, ids=MISTYPED.values())
-def test_input_that_cannot_be_meant(line, aspen):
-    told = aspen(*shlex.split(line))
+def test_input_that_cannot_be_meant(line):
+    told = aspen(*shlex.split(line), code=None, says=MISTYPED[line])
     assert isinstance(told.exception, SystemExit)
     assert told.exit_code in (2, 4)
     assert told.stderr.startswith(("aspen: ", "Usage: "))
-    assert MISTYPED[line] in told.stderr
 
 
-def test_usage_errors(run, closed):
+def test_usage_errors(closed):
     assert "Did you mean 'get'?" in run("kv gett", 2)
     run("kv get k --consistency sometimes", 2)
     for addr in (f"ftp://{closed}", "http://", "http://127.0.0.1:99999"):
@@ -268,7 +259,7 @@ def test_what_nobody_has_foreseen_is_said_in_a_line(node, monkeypatch, capsys):
 # --- help, and the process --------------------------------------------------------------------
 
 
-def test_every_command_has_help(run):
+def test_every_command_has_help():
     for group, names in {
         "cluster": "status init add-learner promote remove change-membership transfer-leader snapshot check",
         "kv": "get put delete scan",

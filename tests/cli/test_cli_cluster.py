@@ -6,6 +6,7 @@ import socket
 from unittest.mock import Mock
 
 import pytest
+from command_line import aspen
 
 from aspen.cli.main import app
 from aspen.errors import JoinError
@@ -47,10 +48,10 @@ def at_terminal(monkeypatch, capsys):
         ("transfer-leader db-2", {"node_id": 2} | LOOK),
     ],
 )
-def test_changes_reach_the_node_and_its_status_is_shown(line, body, aspen, node):
+def test_changes_reach_the_node_and_its_status_is_shown(line, body, node):
     arguments = line.split()
     result = aspen("cluster", *arguments, "--addr", node.url)
-    assert (result.exit_code, node.changes) == (0, [(arguments[0], body)]), result.stderr
+    assert node.changes == [(arguments[0], body)]
     assert "leader is node 1" in result.stdout
     assert "voter, leader" in result.stdout
     as_json = json.loads(aspen("cluster", *arguments, "--json", "--addr", node.url).stdout)
@@ -66,49 +67,45 @@ def test_changes_reach_the_node_and_its_status_is_shown(line, body, aspen, node)
         ("y" * 52, 2, "use the node id; node 3 (db-3, 192.0.2.3:7300) is silent"),
     ],
 )
-def test_an_argument_that_names_no_single_member_is_refused(text, exit_code, says, aspen, node):
+def test_an_argument_that_names_no_single_member_is_refused(text, exit_code, says, node):
     node.silent = {3}
-    result = aspen("cluster", "remove", text, "--yes", "--addr", node.url)
-    assert (result.exit_code, node.changes) == (exit_code, [])
-    assert says in result.stderr
+    aspen("cluster", "remove", text, "--yes", "--addr", node.url, code=exit_code, says=says)
+    assert node.changes == []
 
 
 @pytest.mark.parametrize("arguments", [["remove", "db-1"], ["change-membership", "2", "3"]])
-def test_a_healthy_member_is_not_removed_by_mistake_for_a_silent_one(arguments, aspen, node, at_terminal):
+def test_a_healthy_member_is_not_removed_by_mistake_for_a_silent_one(arguments, node, at_terminal):
     command = ["cluster", *arguments, "--addr", node.url]
     node.silent = {2}
-    refused = aspen(*command)
-    assert (refused.exit_code, node.changes) == (1, [])
     told = "node 1 (db-1, 192.0.2.1:7300) is healthy, node 2 (db-2, 192.0.2.2:7300) is silent."
-    assert told in refused.stderr
+    refused = aspen(*command, code=1, says=told)
+    assert node.changes == []
     assert "--yes" in refused.stderr
     assert (at_terminal(command, "\n")[0], node.changes) == (1, [])
     code, asked = at_terminal(command, "y\n")
     assert (code, len(node.changes), told in asked) == (0, 1, True)
-    node.silent = {1, 2}
-    assert aspen(*command).exit_code == 0
-    node.silent = {1}
-    assert aspen(*command).exit_code == 0
+    for node.silent in ({1, 2}, {1}):
+        aspen(*command)
 
 
-def test_a_change_tells_what_it_waits_for(aspen, node):
+def test_a_change_tells_what_it_waits_for(node):
     node.refusals = ["the members are unchanged: node 2 is silent"]
     result = aspen("cluster", "remove", "3", "--addr", node.url)
     assert (result.exit_code, result.stderr) == (0, "waiting up to 29 s: node 2 (db-2) is silent\n")
     assert sum(body["timeout_ms"] for _, body in node.changes) == CONTROL_MS
     node.reset()
     node.refusals = ["the members are unchanged: node 2 is silent"] * 2
-    result = aspen("cluster", "remove", "3", "--addr", node.url)
-    assert result.exit_code == 1
-    leads = "node 2 (db-2) leads instead of node 1 (db-1)"
-    assert f"aspen: the members are unchanged: node 2 (db-2) is silent; {leads}\n" in result.stderr
+    says = "aspen: the members are unchanged: node 2 (db-2) is silent; "
+    says += "node 2 (db-2) leads instead of node 1 (db-1)\n"
+    aspen("cluster", "remove", "3", "--addr", node.url, code=1, says=says)
 
 
-def test_wrong_usage_changes_nothing(aspen, node):
+def test_wrong_usage_changes_nothing(node):
     members = ["add-learner", "add-learner 4", "add-learner four@key", "add-learner 4@not-a-key@h:1"]
     others = ["init --member 4@", "promote 0", "promote", "change-membership", "remove 1 --timeout -1"]
     for line in members + others:
-        assert (aspen("cluster", *line.split(), "--addr", node.url).exit_code, node.changes) == (2, []), line
+        aspen("cluster", *line.split(), "--addr", node.url, code=2)
+    assert node.changes == []
 
 
 @pytest.mark.parametrize(
@@ -119,22 +116,19 @@ def test_wrong_usage_changes_nothing(aspen, node):
         (5, [(503, "outcome_unknown"), (500, "internal"), (0, "")]),
     ],
 )
-def test_exit_codes_say_whether_it_was_changed(exit_code, problems, aspen, node):
+def test_exit_codes_say_whether_it_was_changed(exit_code, problems, node):
     for status, code in problems:
         node.problem = (status, {"error": code, "reason": "so it is"} if status else "")
-        result = aspen("cluster", "promote", "4", "--addr", node.url)
-        assert (result.exit_code, result.stdout) == (exit_code, ""), code
+        assert aspen("cluster", "promote", "4", "--addr", node.url, code=exit_code).stdout == "", code
 
 
-def test_snapshot(aspen, node):
+def test_snapshot(node):
     assert "from index 39" in aspen("cluster", "snapshot", "--addr", node.url).stdout
     assert json.loads(aspen("cluster", "snapshot", "--json", "--addr", node.url).stdout)["first_index"] == 39
 
 
-def test_an_empty_ticket_is_told_to_be_one(aspen):
-    told = aspen("cluster", "join", "")
-    assert told.exit_code == 2
-    assert "the ticket is empty" in told.stderr
+def test_an_empty_ticket_is_told_to_be_one():
+    aspen("cluster", "join", "", code=2, says="the ticket is empty")
 
 
 @pytest.mark.parametrize("columns", [40, 80, 120])
@@ -147,23 +141,19 @@ def test_an_endpoint_id_is_whole_in_any_terminal(columns, monkeypatch, at_termin
     ("states", "exit_code"),
     [(["alike", "alike"], 0), (["alike", "differs", "silent"], 1), (["alike", "silent"], 4)],
 )
-def test_check_tells_who_differs(states, exit_code, aspen, node, monkeypatch):
+def test_check_tells_who_differs(states, exit_code, node, monkeypatch):
     monkeypatch.setattr("aspen.limits.CHECKPOINT_LOOK_MS", 50)
     monkeypatch.setattr("aspen.limits.CHECKPOINT_UNREACHED_MS", 90)
-    members = [
-        {"node_id": n, "state": state, "hash": None, "reached": False}
-        if state == "silent"
-        else {"node_id": n, "state": state, "hash": f"{n:064x}", "reached": True}
-        for n, state in enumerate(states, 1)
-    ]
+    members = [{"node_id": n, "state": each, "reached": each != "silent"} for n, each in enumerate(states, 1)]
+    for member in members:
+        member["hash"] = f"{member['node_id']:064x}" if member["reached"] else None
     node.check = {"index": 77, "alike": set(states) == {"alike"}, "members": members}
-    result = aspen("cluster", "check", "--addr", node.url)
-    assert result.exit_code == exit_code
+    result = aspen("cluster", "check", "--addr", node.url, code=exit_code)
     assert "index 77" in result.stdout
     for state in states:
         assert state in result.stdout
-    as_json = aspen("cluster", "check", "--timeout", "2", "--json", "--addr", node.url)
-    assert (as_json.exit_code, json.loads(as_json.stdout)) == (exit_code, node.check)
+    as_json = aspen("cluster", "check", "--timeout", "2", "--json", "--addr", node.url, code=exit_code)
+    assert json.loads(as_json.stdout) == node.check
     bodies = [body for _, body in node.changes]
     assert max(body["timeout_ms"] for body in bodies) == 50
     if "silent" in states:  # it is asked for again for a moment, and who has answered is told
@@ -174,11 +164,12 @@ def test_check_tells_who_differs(states, exit_code, aspen, node, monkeypatch):
         assert (len(bodies), result.stderr) == (2, "")
 
 
-def test_a_node_that_is_not_let_in_ends_with_a_code(aspen, closed, monkeypatch):
+def test_a_node_that_is_not_let_in_ends_with_a_code(closed, monkeypatch):
     refusals = ("forged", "expired", "not_yet", "foreign", "node_id_taken", "removed", "wrong_cookie", "full")
     expected = {"malformed": 2, "unreachable": 4} | dict.fromkeys(refusals, 1)
     monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=[JoinError(code, "") for code in expected]))
-    assert {code: aspen("peers", "--addr", closed).exit_code for code in expected} == expected
+    for exit_code in expected.values():
+        aspen("peers", "--addr", closed, code=exit_code)
 
 
 @pytest.mark.parametrize(
@@ -191,12 +182,9 @@ def test_a_node_that_is_not_let_in_ends_with_a_code(aspen, closed, monkeypatch):
         ((409, {"error": "not_initialized", "reason": "no cluster"}), 1, "no cluster"),
     ],
 )
-def test_a_backup_that_is_not_whole_does_not_replace_the_last(aspen, node, tmp_path, answer, code, reason):
+def test_a_backup_that_is_not_whole_does_not_replace_the_last(node, tmp_path, answer, code, reason):
     node.problem = answer
-    file = tmp_path / "aspen.backup"
-    file.write_bytes(b"yesterday's")
-    done = aspen("cluster", "backup", str(file), "--addr", node.url)
-    assert done.exit_code == code, done.stderr
-    assert reason in done.stderr
+    (file := tmp_path / "aspen.backup").write_bytes(b"yesterday's")
+    aspen("cluster", "backup", file, "--addr", node.url, code=code, says=reason)
     assert file.read_bytes() == b"yesterday's"
     assert [path.name for path in tmp_path.iterdir()] == ["aspen.backup"]

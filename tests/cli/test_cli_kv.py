@@ -4,11 +4,11 @@ import json
 import subprocess
 import sys
 import threading
+from functools import partial
 
 import pytest
 from cluster import running
-from command_line import Exit
-from typer.testing import Result
+from command_line import Exit, aspen
 
 from aspen.client import SyncClient
 from aspen.client.sync import Lock, Session
@@ -22,15 +22,11 @@ def addr(tmp_path_factory):
 
 
 @pytest.fixture
-def kv(aspen, addr, monkeypatch):
+def kv(addr, monkeypatch):
     """`aspen kv …` against an empty store."""
     monkeypatch.setenv("ASPEN_ADDR", addr)
     aspen("kv", "delete", "--prefix", "--all", "", "--addr", addr)
-
-    def run(*arguments: str, stdin: bytes | None = None, code: int = 0) -> Result:
-        result = aspen("kv", *arguments, stdin=stdin)
-        assert result.exit_code == code, (result.output, result.stderr)
-        return result
+    run = partial(aspen, "kv")
 
     run.json = lambda *arguments: json.loads(run(*arguments, "--json").stdout)
     return run

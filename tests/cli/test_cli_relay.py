@@ -4,6 +4,7 @@ import asyncio
 import sys
 
 import pytest
+from command_line import aspen
 from ports import free_port
 from relay_stations import Line
 from stations import until
@@ -23,13 +24,10 @@ from aspen.identity import Identity
         ("my-cluster-secret", "", "from the documentation"),
     ],
 )
-def test_usage(aspen, monkeypatch, tmp_path, cookie, arguments, says):
+def test_usage(monkeypatch, cookie, arguments, says):
     monkeypatch.setenv("ASPEN_COOKIE", cookie)
-    monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("aspen.logs.configure", lambda *_: None)  # would last beyond this test
-    result = aspen("relay", *arguments.split())
-    assert result.exit_code == 2
-    assert says in result.stderr
+    aspen("relay", *arguments.split(), code=2, says=says)
 
 
 async def test_an_endpoint_id_is_allowed_in_either_spelling():

@@ -6,18 +6,19 @@ import shlex
 import shutil
 import subprocess
 from base64 import b64encode
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import dns.message
 import dns.query
 import pytest
+from command_line import aspen
 from dns_zones import read_master_file
 from documented import blocks_for
-from real_node import set_limit
+from real_node import node_in_thread, set_limit, url_of
+from structlog.testing import capture_logs
 from typer.testing import Result
-from zone_node import break_exports, without_dry_runs
+from zone_node import break_exports, watched, without_dry_runs
 from zone_world import STAGE, basics, n
 
 from aspen.dns.wire.name import name_to_text
@@ -31,13 +32,8 @@ SHARED = Path(__file__).parents[3] / "shared" / "inputs"
 class Shell:
     """Runs what follows `aspen` in a line, which must end with `code`, and have `says` among its errors."""
 
-    def __init__(self, aspen: Callable[..., Result]) -> None:
-        self.aspen = aspen
-
     def __call__(self, line: str, code: int = 0, says: str = "", stdin: str = "") -> Result:
-        done = self.aspen(*shlex.split(line), stdin=stdin.encode())
-        assert (done.exit_code, says in done.stderr) == (code, True), f"{line}: {done.output}"
-        return done
+        return aspen(*shlex.split(line), code=code, says=says, stdin=stdin.encode())
 
     def json(self, line: str, code: int = 0) -> Any:
         return json.loads(self(f"{line} --json", code).stdout)
@@ -53,10 +49,19 @@ class Shell:
 
 
 @pytest.fixture
-def sh(one, aspen, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def one(tmp_path_factory):
+    """The node. Its log is kept out of the output of commands, which run in the same process."""
+    with capture_logs(), node_in_thread(tmp_path_factory.mktemp("node")) as beside:
+        one = beside.run(watched(beside.node))
+        one.dns = "{}:{}".format(*one.address)
+        yield one
+
+
+@pytest.fixture
+def sh(one, monkeypatch):
+    monkeypatch.setenv("ASPEN_ADDR", url_of(one.node))
     set_limit(monkeypatch, "NOTIFY_TRIES", 0)  # the secondaries of examples aren't there
-    return Shell(aspen)
+    return Shell()
 
 
 def test_what_the_documentation_shows_works(request, sh):
@@ -175,13 +180,8 @@ def test_names_of_zones_are_read_as_meant_or_refused(sh):
         assert (f"created {zone}" in done.stdout, typed in done.stderr) == (True, typed != zone[:-1])
         assert r" jane\.doe.a.example. " in sh(f"record get {zone} SOA").stdout
     wrong = {"192.0.2.0/26": "(RFC 2317)", "192.0.2.1/24": "has host bits set", "192.0.2.1": "'192.0.2.1'"}
-    wrong |= {
-        "a.example,b.example": "','",
-        "me@a.example": "'@'",
-        "my zone.example": "' '",
-        "a.example/": "'/'",
-    }
-    for typed, why in {**wrong, "☃.test": "can't be a name in DNS"}.items():
+    wrong |= {"a.example,b.example": "','", "me@a.example": "'@'", "my zone.example": "' '"}
+    for typed, why in {**wrong, "a.example/": "'/'", "☃.test": "can't be a name in DNS"}.items():
         sh(f"zone create '{typed}' {options}", 2, why)
     sh("zone create e.example --ns ns1;ns2", 2)
     for responsible in ("a.b,c", "<a@b.example>", "hostmaster@"):
@@ -226,12 +226,8 @@ def test_international_names_become_a_labels(one, sh):
 
 
 def test_names_without_final_dot_are_what_people_mean(sh):
-    records = (
-        "ns1 A 192.0.2.1",
-        "ns2.dc A 192.0.2.2",
-        "*.apps A 192.0.2.3",
-        "web.x.test 1h IN CNAME h.a.com",
-    )
+    addresses = "ns1 A 192.0.2.1", "ns2.dc A 192.0.2.2", "*.apps A 192.0.2.3"
+    records = *addresses, "web.x.test 1h IN CNAME h.a.com"
     options = "--ns ns1,ns.example.net --ns ns2.dc" + "".join(f" --record '{each}'" for each in records)
     sh(f"zone create x.test {options}", says="ns.example.net is read as ns.example.net.\n")
     told = sh("record set x.test MX '10 mail.example.net' '20 mail' '30 ns2.dc' '40 a.apps'")
@@ -452,9 +448,8 @@ def test_what_others_load_is_loaded_with_a_warning(sh):
         "the name isn't ASCII: programs ask for its form with xn-- (RFC 5890)",
     ]
     assert sh("record get www.example A").stdout.split().count("30") == 2
-    text = (
-        "@ 60 SOA ns.example. host.example. 1 2 3 4 5\n@ NS ns.example.\n1 PTR a.example.\n2 PTR b.example\n"
-    )
+    text = "@ 60 SOA ns.example. host.example. 1 2 3 4 5\n@ NS ns.example.\n"
+    text += "1 PTR a.example.\n2 PTR b.example\n"
     (warning,) = sh.bring(text, to="2.0.192.in-addr.arpa").stderr.splitlines()
     assert warning.endswith("`: a host's name ends in 2.0.192.in-addr.arpa.: is its final dot missing?")
 
@@ -551,11 +546,11 @@ def test_a_dry_run_says_what_the_command_then_does(sh, signed):
         sh("zone secure example")
     for line, code in STEPS:
         listing = "record", "list", "sub.example" if "sub." in line else "example"
-        before = authored(sh.aspen(*listing).stdout)
+        before = authored(aspen(*listing, code=None).stdout)
         dry = sh(f"{line} --dry-run", code)
-        assert authored(sh.aspen(*listing).stdout) == before, line
+        assert authored(aspen(*listing, code=None).stdout) == before, line
         assert sh(line, code).stderr == dry.stderr, line
-        after = authored(sh.aspen(*listing).stdout)
+        after = authored(aspen(*listing, code=None).stdout)
         made = {f"-{each}" for each in before - after} | {f"+{each}" for each in after - before}
         assert authored(dry.stdout.partition("dry run")[0]) == made, line
 

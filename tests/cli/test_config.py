@@ -12,6 +12,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from command_line import aspen
 
 from aspen import config as settings
 from aspen import limits
@@ -31,8 +32,7 @@ FILE = Path("aspen.toml")
 
 
 @pytest.fixture(autouse=True)
-def _in_an_empty_folder(tmp_path, monkeypatch, fill_disk):
-    monkeypatch.chdir(tmp_path)
+def _with_room_on_the_disk(fill_disk):
     fill_disk(80)  # as full as it may be without a warning
 
 
@@ -49,9 +49,7 @@ def load(toml: str | bytes = "", environment: dict[str, str] | None = None, **fl
     return load_config(config_file=FILE, environment=needed | (environment or {}), flags=flags)
 
 
-def refused(
-    toml: str | bytes = "", environment: dict[str, str] | None = None, **flags: object
-) -> ConfigError:
+def refused(toml: str | bytes = "", environment: dict[str, str] | None = None, **flags) -> ConfigError:
     with pytest.raises(ConfigError) as caught:
         load(toml, environment, **flags).validate()
     return caught.value
@@ -310,37 +308,30 @@ def test_the_cause_is_named_in_few_words(toml):
 
 
 def test_mistakes_in_variables_and_flags_are_told_with_their_names():
+    modes = "default, custom, disabled"
     for name, text, says in (
         ("ASPEN_NODE_ID", "one", ": node_id: 'one' is not a whole number from 0 to 9007199254740991"),
         ("ASPEN_NODEID", "1", ": no such setting (did you mean ASPEN_NODE_ID?)"),
         ("ASPEN_INIT", "perhaps", ": init: 'perhaps' is not true or false"),
-        (
-            "ASPEN_IROH_RELAY_MODE",
-            "never",
-            ": iroh.relay_mode: 'never' is not one of default, custom, disabled",
-        ),
+        ("ASPEN_IROH_RELAY_MODE", "never", f": iroh.relay_mode: 'never' is not one of {modes}"),
     ):
         assert str(refused("", {name: text})) == f"environment variable {name}{says}"
     assert str(refused(node_id=0)) == INVALID["node_id = 0"]
-    assert (
-        str(refused(dns_port=70000))
-        == "flag --dns-port: dns_port: 70000 is not a whole number from 0 to 65535"
-    )
+    too_high = refused(dns_port=70000)
+    assert str(too_high) == "flag --dns-port: dns_port: 70000 is not a whole number from 0 to 65535"
     assert str(refused(profile="wan")) == "flag --profile: profile: 'wan' is not one of default, lan"
     with pytest.raises(ConfigError, match=r"absent\.toml"):
         load_config(config_file=Path("absent.toml"), environment={}, flags={})
 
 
 def test_what_a_program_makes_is_checked_too():
+    all_three = "(?=.*node_id)(?=.*cookie)(?=.*heartbeat_interval_ms)"
     for config, says in (
         (made(node_id="1"), "node_id"),
         (made(control_backend="deterministic"), "control_backend"),
         (made(data_dir="/no/such/parent/node"), "/no/such/parent"),
         (made(dns_server=DnsServerConfig(workers=65)), "workers"),
-        (
-            ClusterBootstrapConfig(heartbeat_interval_ms=0),
-            "(?=.*node_id)(?=.*cookie)(?=.*heartbeat_interval_ms)",
-        ),
+        (ClusterBootstrapConfig(heartbeat_interval_ms=0), all_three),
     ):
         with pytest.raises(ConfigError, match=says):
             config.validate()
@@ -450,11 +441,8 @@ def test_a_secret_file_has_the_secret_and_those_accepted_beside_it():
     assert "others on this machine may read" in str(loaded.validate())
     file.write_bytes("the cookie of now".encode("utf-8-sig"))
     assert "cookie begins with a byte-order mark" in str(load(toml).validate())
-    for content, says in (
-        (b" \n", "is empty"),
-        (b"\xff\xfe", "is not UTF-8"),
-        (b"x" * 5_000, "is longer than"),
-    ):
+    wrong = {b" \n": "is empty", b"\xff\xfe": "is not UTF-8", b"x" * 5_000: "is longer than"}
+    for content, says in wrong.items():
         file.write_bytes(content)
         with pytest.raises(ConfigError, match=f"^cookie_file: .*{says}"):
             load(toml)
@@ -480,20 +468,14 @@ def test_what_keeps_others_from_a_secret_of_user_and_group_7_leaves_it_to_the_no
 # --- the commands -----------------------------------------------------------------------------
 
 
-@pytest.fixture
-def check(aspen):
+def check(toml: str, *options: str, code: int = 0):
     """`aspen config check` of a file with this text."""
-
-    def run(toml: str, *options: str):
-        FILE.write_text(toml)
-        return aspen("config", "check", str(FILE), *options)
-
-    return run
+    FILE.write_text(toml)
+    return aspen("config", "check", FILE, *options, code=code)
 
 
-def test_a_check_shows_settings_warnings_and_what_is_still_needed(aspen, check):
+def test_a_check_shows_settings_warnings_and_what_is_still_needed():
     shown = check(f'quic_port = 7311\ncookie = "{COOKIE}"\niroh.dns_discovery_url = "dns://127.0.0.1"')
-    assert shown.exit_code == 0
     assert COOKIE not in shown.stdout
     for part in ("7311", "still needed to start a node: node_id", "iroh.dns_discovery_url has no effect"):
         assert part in shown.stdout
@@ -502,16 +484,14 @@ def test_a_check_shows_settings_warnings_and_what_is_still_needed(aspen, check):
     assert json.loads(check(f'auto_cluster = 3\ncookie = "{COOKIE}"', "--json").stdout)["still_needed"] == []
     Path("a.pem").write_text("-----BEGIN CERTIFICATE-----\nMII\n")
     damaged = check(HTTPS + 'cert_file = "a.pem"\nkey_file = "a.pem"', "--json")
-    assert damaged.exit_code == 0
     assert "is not PEM, or damaged" in damaged.stdout
 
 
-def test_a_check_says_all_that_is_wrong_at_once(check, monkeypatch):
+def test_a_check_says_all_that_is_wrong_at_once(monkeypatch):
     toml = 'nod_id = 1\nticket = "aspencut"\nquic_port = "x"\nheartbeat_interval_ms = 0\nhttp_addr = "nonsense"\n'
     toml += 'election_timeout_min_ms = 5000\nelection_timeout_max_ms = "a"\ndns_server.origins = ["a..b"]'
     monkeypatch.setenv("ASPEN_COLOUR", "blue")
-    told, shown = check(toml, "--json"), check(toml)
-    assert told.exit_code == shown.exit_code == 2
+    told, shown = check(toml, "--json", code=2), check(toml, code=2)
     problems = json.loads(told.stderr)["problems"]
     names = "COLOUR", "nod_id", "quic_port", "heartbeat", "http_addr", "timeout_max", "origins", "ticket"
     for name in names:
@@ -521,11 +501,10 @@ def test_a_check_says_all_that_is_wrong_at_once(check, monkeypatch):
     assert len(refused(toml).problems) == 3  # what can't be read; a node looks no further
 
 
-def test_a_long_list_is_shown_in_part_and_told_whole(check):
+def test_a_long_list_is_shown_in_part_and_told_whole():
     networks = [f"10.{n // 256}.{n % 256}.0/24" for n in range(2_000)]
     toml = f"dns_server.query_acl = {networks}"
     shown = check(toml)
-    assert shown.exit_code == 0
     assert networks[0] in shown.stdout
     assert networks[1_000] not in shown.stdout
     assert json.loads(check(toml, "--json").stdout)["settings"]["dns_server.query_acl"]["value"] == networks
@@ -540,10 +519,8 @@ def test_json_is_json_where_the_locale_has_ascii_alone():
     assert json.loads(told)["settings"]["dns_server.nsid"]["value"] == "Büro 🗄"
 
 
-def test_a_node_that_cannot_be_configured_does_not_start(aspen):
-    told = aspen("node", "run", "--data-dir", "n")
-    assert told.exit_code == 2
-    assert "node_id" in told.stderr
+def test_a_node_that_cannot_be_configured_does_not_start():
+    told = aspen("node", "run", "--data-dir", "n", code=2, says="node_id")
     assert "cookie" in told.stderr
     assert not Path("n").exists()
 
@@ -571,7 +548,7 @@ def unit_file(tmp_path, monkeypatch):
     return file
 
 
-def test_a_unit_s_environment_and_flags_count(unit_file, aspen, monkeypatch):
+def test_a_unit_s_environment_and_flags_count(unit_file, monkeypatch):
     told = json.loads(aspen("config", "check", str(unit_file), "--json").stdout)
     assert (told["unit"], told["still_needed"]) == ("aspen@two.service", [])
     of_flags = {"data_dir": os.path.abspath("state"), "dns_port": 53, "iroh.enable_mdns": False}
@@ -586,7 +563,7 @@ def test_a_unit_s_environment_and_flags_count(unit_file, aspen, monkeypatch):
         assert json.loads(aspen("config", "check", str(file), "--json").stdout)["unit"] is None
 
 
-def test_an_environment_file_is_read_as_systemd_does(unit_file, aspen):
+def test_an_environment_file_is_read_as_systemd_does(unit_file):
     for lines, value in {
         "ASPEN_NODE_NAME=with#hash and blanks ": "with#hash and blanks",
         "  ASPEN_NODE_NAME = don't": "don't",

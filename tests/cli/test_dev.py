@@ -86,10 +86,9 @@ def test_a_taken_port_is_answered_with_what_to_type(use, protocol, tmp_path, mon
 
 
 def test_ports_that_meet_are_named(tmp_path):
+    overlapping = dev(tmp_path, 3, dns=8081, http=8080)
     for says, command in {
-        "8081 would be both the dns port of node 1 and the http port of node 2": dev(
-            tmp_path, 3, dns=8081, http=8080
-        ),
+        "8081 would be both the dns port of node 1 and the http port of node 2": overlapping,
         "the dns port of node 1 and the quic port of node 1": dev(tmp_path, 1, dns=7300, quic=7300),
         "the quic port of node 1 and the dns port of node 2": dev(tmp_path, 2, dns=5300, quic=5301),
     }.items():
@@ -98,9 +97,7 @@ def test_ports_that_meet_are_named(tmp_path):
 
 
 @pytest.mark.parametrize(("number", "one_dies"), [(signal.SIGINT, False), (signal.SIGTERM, True)])
-def test_a_dead_node_is_reported_and_a_signal_ends_the_others(
-    number, one_dies, stand_in, tmp_path, monkeypatch
-):
+def test_a_dead_node_is_reported_and_a_signal_ends_all(number, one_dies, stand_in, tmp_path, monkeypatch):
     def shown_with(*texts: str) -> str:
         wait_until(lambda: all(text in shown.getvalue() for text in texts), f"it shows {texts}", 60)
         return shown.getvalue()
@@ -111,10 +108,8 @@ def test_a_dead_node_is_reported_and_a_signal_ends_the_others(
             pids = [int(file.read_text()) for file in files]
             if one_dies:
                 os.kill(pids[1], signal.SIGKILL)
-                cookie = (tmp_path / "cookie").read_text().strip()
-                assert cookie not in shown_with(
-                    "node 2", "killed by signal 9", "start it again", "ASPEN_COOKIE"
-                )
+                report = shown_with("node 2", "killed by signal 9", "start it again", "ASPEN_COOKIE")
+                assert (tmp_path / "cookie").read_text().strip() not in report
                 assert [file.exists() for file in files] == [True, False]
             return pids
         finally:

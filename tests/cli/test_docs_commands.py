@@ -89,10 +89,8 @@ def test_the_commands_of_the_pages_exist_with_their_options():
     """Also where the tests that run them are skipped."""
     pages = ("configuration.md", "security.md", "operating.md", "backup.md", "cluster.md", "pkarr.md")
     script = "".join(block.code for block in ALL if block.language == "sh" and block.name in pages)
-    lines, root = (
-        re.findall(r"^aspen ([^#\n]*)", script.replace("\\\n", " "), re.M),
-        typer.main.get_command(app),
-    )
+    lines = re.findall(r"^aspen ([^#\n]*)", script.replace("\\\n", " "), re.M)
+    root = typer.main.get_command(app)
     assert len(lines) > 10
     for line in lines:
         command, words = root, shlex.split(re.sub(r"<[^>]*>|…", "x", line).replace("|", " "))

@@ -38,10 +38,8 @@ def test_every_setting_has_a_line_that_explains_it():
 
 
 def test_the_menu_and_the_readme_have_every_page():
-    site, readme = (
-        yaml.safe_load((ROOT / "mkdocs.yml").read_text("utf-8")),
-        (ROOT / "README.md").read_text("utf-8"),
-    )
+    site = yaml.safe_load((ROOT / "mkdocs.yml").read_text("utf-8"))
+    readme = (ROOT / "README.md").read_text("utf-8")
     assert sorted(re.findall(r"[\w-]+\.md", str(site["nav"]))) == sorted(page.name for page in DOCS)
     assert site["theme"]["font"] is False  # else readers' browsers ask another host
     assert [page.name for page in DOCS if f"(docs/{page.name})" not in readme] == []

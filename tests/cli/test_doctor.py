@@ -12,7 +12,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from command_line import running_relay
+from command_line import aspen, running_relay
 from ports import free_port
 
 from aspen.identity import Identity
@@ -39,17 +39,16 @@ def assert_only(found: str, pattern: str) -> None:
 
 
 @pytest.fixture
-def doctor(aspen, tmp_path, monkeypatch, fill_disk):
+def doctor(monkeypatch, fill_disk):
     """What the command finds with these settings, on a good machine where no node runs."""
 
     def run(toml: str | None = OWN, *options: str) -> str:
         Path("aspen.toml").write_text(toml or "")
-        done = aspen("doctor", *["aspen.toml"] * bool(toml), "--json", *options)
+        done = aspen("doctor", *["aspen.toml"] * bool(toml), "--json", *options, code=None)
         found = worded(json.loads(done.stdout)["findings"])
         assert done.exit_code == any(line.startswith("problem") for line in wrong(found))
         return found
 
-    monkeypatch.chdir(tmp_path)
     settings = {"HOST": "127.0.0.1", "DNS_PORT": "0", "QUIC_PORT": "0", "IROH_ENABLE_MDNS": "false"}
     for name, value in {**settings, "HTTP_ADDR": f"127.0.0.1:{free_port()}"}.items():
         monkeypatch.setenv(f"ASPEN_{name}", value)
@@ -67,15 +66,14 @@ def test_a_new_node_on_a_good_machine(doctor):
     assert re.findall(r"ok ports: (\w+)", doctor(f"{OWN}dns_server.enable = false")) == ["QUIC", "HTTP"]
 
 
-def test_a_wrong_configuration(doctor, aspen, closed):
+def test_a_wrong_configuration(doctor, closed):
     assert doctor('cookie = "secret"\nheartbeat_interval_ms = 0').count(" configuration: ") == 2
     assert_only(doctor("nod_id = 1", "--addr", closed).partition("\n")[2], "problem node: ")
-    shown = aspen("doctor", "aspen.toml", "--addr", closed)
-    assert shown.exit_code == 1
+    shown = aspen("doctor", "aspen.toml", "--addr", closed, code=1)
     assert re.search(r"✗ configuration.*did you mean node_id\?.*2 problems", shown.stdout, re.S)
 
 
-def test_what_a_node_learnt_by_joining_counts(doctor, aspen, tmp_path):
+def test_what_a_node_learnt_by_joining_counts(doctor, tmp_path):
     (tmp_path / "node").mkdir()
     (joined := tmp_path / "node" / "joined.toml").write_text('node_id = 4\ncookie = "told by the ticket"\n')
     assert "problem configuration" not in doctor(f'data_dir = "{joined.parent}"')
@@ -152,9 +150,8 @@ def outside(doctor):
 
     def run(**iroh: object) -> str:
         found = doctor(OWN + "".join(f"iroh.{name} = {json.dumps(value)}\n" for name, value in iroh.items()))
-        return "".join(
-            re.findall(r"^(?!skipped)\w+ (?:.{0,6}relay|names|clock|DNS discovery): .*\n", found, re.M)
-        )
+        of_services = r"^(?!skipped)\w+ (?:.{0,6}relay|names|clock|DNS discovery): .*\n"
+        return "".join(re.findall(of_services, found, re.M))
 
     return run
 
@@ -219,7 +216,8 @@ def test_what_is_wrong_with_a_node(doctor, node):
     well = of_node(disk="healthy")
     assert all(line.startswith("ok ") for line in well.splitlines())
     assert "ok peers: node 2 is reached: direct, QUIC, 1.5 ms →" in well
-    removed = {"refusals": {"removed": 7}, "role": "removed"}  # it hears that, and no riddles
+    refused = {"refusals": {"removed": 7}, "role": "removed"}  # it hears that, and no riddles
+    removed = of_node(refused, {"peers": []}, membership="unhealthy", replica="unhealthy")
     for says, found in {
         "problem peers: node 2 can't be reached at 192.0.2.2:7300": of_node(peers={"peers": []}),
         "problem peers: .*no address is known": of_node(peers={"peers": [{**TWO, "path": "none"}]}),
@@ -233,9 +231,7 @@ def test_what_is_wrong_with_a_node(doctor, node):
         "warning clock: its reason": of_node(clock="degraded"),
         "problem disk: its reason": of_node(disk="unhealthy"),
         "warning leader: its reason": of_node(leader="degraded"),
-        "problem membership: .*was removed from its cluster.* → .*aspen cluster join": of_node(
-            removed, {"peers": []}, membership="unhealthy", replica="unhealthy"
-        ),
+        "problem membership: .*was removed from its cluster.* → .*aspen cluster join": removed,
     }.items():
         assert_only(found, says)
 

@@ -10,6 +10,7 @@ import shlex
 from pathlib import Path
 
 import pytest
+from command_line import aspen
 from documented import ROOT
 
 from aspen.config import ClusterBootstrapConfig, RelayMode, setting_types
@@ -38,11 +39,6 @@ IROH_BLOCKS = (
 COOKIE = "correct horse battery"
 
 
-@pytest.fixture(autouse=True)
-def _in_an_empty_folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-
-
 def valid(toml: str) -> ClusterBootstrapConfig:
     (file := Path("block.toml")).write_text(toml)
     environment = {"ASPEN_COOKIE": COOKIE, "ASPEN_NODE_ID": "1", "ASPEN_DATA_DIR": "node"}
@@ -52,7 +48,7 @@ def valid(toml: str) -> ClusterBootstrapConfig:
 
 
 @pytest.fixture
-def refusal_of(aspen, monkeypatch):
+def refusal_of(monkeypatch):
     """What an `aspen-node` line is refused with; "" if a node would start."""
 
     def validate_and_end(loaded, validate=LoadedConfig.validate):
@@ -62,7 +58,7 @@ def refusal_of(aspen, monkeypatch):
     def run(line: str) -> str:
         with monkeypatch.context() as patched:
             patched.setattr(LoadedConfig, "validate", validate_and_end)
-            done = aspen("node", "run", "--data-dir", "node", *shlex.split(line)[1:])
+            done = aspen("node", "run", "--data-dir", "node", *shlex.split(line)[1:], code=None)
         assert done.exit_code == (2 if done.stderr else 0), line
         return done.stderr
 

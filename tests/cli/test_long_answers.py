@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from command_line import Exit
+from command_line import Exit, aspen
 
 from aspen.client import NodeClient
 from aspen.client.plain import PlainNode
@@ -37,7 +37,7 @@ def before_each_request(action: Callable[[], None], monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.parametrize("command", LISTS)
-def test_a_list_is_written_as_it_is_read_and_left_open_if_the_node_is_lost(command, aspen, full, monkeypatch):
+def test_a_list_is_written_as_it_is_read_and_left_open_if_the_node_is_lost(command, full, monkeypatch):
     written = []  # how much there was on standard output each time that the node was asked
     before_each_request(lambda: written.append(sys.stdout.flush() or sys.stdout.buffer.tell()), monkeypatch)
     told = aspen(*command, "--json", "--addr", full.url)
@@ -46,8 +46,8 @@ def test_a_list_is_written_as_it_is_read_and_left_open_if_the_node_is_lost(comma
     assert (len(next(iter(document.values()))), len(written), written[0]) == (10, 5, 0)
     assert written == sorted(set(written))
     lose_after(full, 3, monkeypatch)
-    told = aspen(*command, "--json", "--addr", full.url)
-    assert (told.exit_code, json.loads(told.stderr)["error"]) == (Exit.UNAVAILABLE, "no_leader")
+    told = aspen(*command, "--json", "--addr", full.url, code=Exit.UNAVAILABLE)
+    assert json.loads(told.stderr)["error"] == "no_leader"
     with pytest.raises(json.JSONDecodeError):
         json.loads(told.stdout)
     full.reset()
@@ -56,13 +56,12 @@ def test_a_list_is_written_as_it_is_read_and_left_open_if_the_node_is_lost(comma
 
 @pytest.mark.parametrize("command", LISTS[1:])
 @pytest.mark.parametrize("form", [(), ("--json",)])
-def test_the_next_node_goes_on_where_one_was_lost(command, form, aspen, full, monkeypatch):
+def test_the_next_node_goes_on_where_one_was_lost(command, form, full, monkeypatch):
     whole = aspen(*command, *form, "--addr", full.url).stdout
     lose_after(full, 3, monkeypatch)
     with type(full)() as other:
         other.zones.extend(full.zones)
-        told = aspen(*command, *form, "--addr", full.url, "--addr", other.url)
-        assert (told.exit_code, told.stdout) == (0, whole)
+        assert aspen(*command, *form, "--addr", full.url, "--addr", other.url).stdout == whole
         assert len(other.requests) == 1
 
 
@@ -77,19 +76,17 @@ def lose_after(node: Any, requests: int, monkeypatch: pytest.MonkeyPatch) -> Non
     before_each_request(lose, monkeypatch)
 
 
-@pytest.mark.parametrize(
-    "arguments", [("kv", "scan", "--all", "--json"), ("kv", "scan"), ("kv", "export", "-")]
-)
-def test_a_reader_that_has_gone_ends_the_command_without_a_word(arguments, node):
+@pytest.mark.parametrize("words", ["kv scan --all --json", "kv scan", "kv export -"])
+def test_a_reader_that_has_gone_ends_the_command_without_a_word(words, node):
     node.kv.update({b"k%d" % n: b"v" * 1_000 for n in range(1_000)})  # more than a pipe holds
-    command = [sys.executable, "-m", "aspen.cli.main", *arguments, "--addr", node.url]
+    command = [sys.executable, "-m", "aspen.cli.main", *words.split(), "--addr", node.url]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         process.stdout.read(1)
         process.stdout.close()
         assert (process.stderr.read(), process.wait()) == (b"", Exit.FAILED)
 
 
-def test_what_nobody_writes_is_refused_in_a_line(aspen, node):
+def test_what_nobody_writes_is_refused_in_a_line(node):
     too_long, longer = b" " * KV_JSON_BYTES + b"{}", f"longer than {KV_JSON_BYTES} bytes"
     for command, stdin, says in (
         ("kv import -", b"\n" + too_long, f"line 2: {longer}"),
@@ -103,6 +100,6 @@ def test_what_nobody_writes_is_refused_in_a_line(aspen, node):
         ("cluster join -", b"\xff", "not UTF-8"),
         ("zone key add k --secret-stdin", b"a" * 1_000_000, "standard input is longer than"),
     ):
-        told = aspen(*command.split(), *(() if "join" in command else ("--addr", node.url)), stdin=stdin)
-        assert (told.exit_code, says in told.stderr, len(told.stderr) < 500) == (Exit.USAGE, True, True), says
+        where = () if "join" in command else ("--addr", node.url)
+        assert len(aspen(*command.split(), *where, code=Exit.USAGE, says=says, stdin=stdin).stderr) < 500
     assert not node.requests

@@ -3,6 +3,8 @@
 import threading
 import xml.etree.ElementTree as ET
 
+from command_line import aspen
+
 from aspen.profiler import profile
 
 
@@ -37,17 +39,13 @@ def test_who_works_is_found_and_who_waits_is_not():
     assert profile(60, stop, {}).looks == 0  # it ends when it is told to
 
 
-def test_bars_are_as_wide_as_their_share_and_stand_on_their_callers(aspen, node, tmp_path):
+def test_bars_are_as_wide_as_their_share_and_stand_on_their_callers(node, tmp_path):
     stacks = {"a:run;b:<left>": 3, "a:run;c:right": 1}
     node.documents["/v1/cluster/profile"] = {"stacks": stacks, "samples": 4, "seconds": 1}
     aspen("cluster", "profile", "--flame", f"{tmp_path}/a.svg", "--json", "--addr", node.url)
-    graph = ET.parse(tmp_path / "a.svg")
-    bars = {
-        bar.findtext("{*}title").partition(": ")[0]: bar.find("{*}rect") for bar in graph.findall(".//{*}g")
-    }
-    (x, y, width), left, right = (
-        [float(bars[name].get(each)) for each in ("x", "y", "width")]
-        for name in ("a:run", "b:<left>", "c:right")
-    )
+    groups = ET.parse(tmp_path / "a.svg").findall(".//{*}g")
+    bars = {bar.findtext("{*}title").partition(": ")[0]: bar.find("{*}rect") for bar in groups}
+    places = {name: [float(bar.get(each)) for each in ("x", "y", "width")] for name, bar in bars.items()}
+    (x, y, width), left, right = places["a:run"], places["b:<left>"], places["c:right"]
     assert left[1] < y
     assert (left, right) == ([x, left[1], 0.75 * width], [0.75 * width, left[1], 0.25 * width])

@@ -3,6 +3,7 @@
 import shutil
 
 import pytest
+from command_line import aspen
 from documented import blocks_for, own_ports, run, running_cluster
 
 
@@ -23,7 +24,7 @@ def test_five_minutes_to_a_working_cluster(request, tmp_path):
 
 
 @pytest.mark.usefixtures("fill_disk")
-def test_the_configuration_file_is_one(request, tmp_path, aspen, monkeypatch):
+def test_the_configuration_file_is_one(request, tmp_path, monkeypatch):
     (settings,) = blocks_for(request)["operating.md"]
     (tmp_path / "FILE").write_text(settings, "utf-8")
     monkeypatch.setenv("ASPEN_COOKIE", "a secret of the README's own")

@@ -2,6 +2,7 @@
 
 import os
 from contextlib import asynccontextmanager
+from functools import partial
 from unittest.mock import AsyncMock, Mock, patch
 
 from stations import RAFT, until
@@ -28,10 +29,9 @@ class Found(dict):
         return is_new
 
     async def by_bootstrap(self, *places, dial_ms: int = 60_000) -> bool:
+        probe = partial(probe_key, alpn=RAFT)
         with patch("aspen.net.probe_key.NET_DIAL_MS", dial_ms):
-            return await lookups.Bootstrap(
-                places, lambda at: probe_key(at, RAFT), set, b"", self.learn
-            ).look()
+            return await lookups.Bootstrap(places, probe, set, b"", self.learn).look()
 
 
 def dns_server(at: str | tuple[str, int]):

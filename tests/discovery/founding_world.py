@@ -29,13 +29,11 @@ class Waiting:
 
 
 class World:
-    def __init__(
-        self, seed, machines, size, *, loss=0.0, delay_ms=5, spread_ms=2_000, ghosts=0, make=Founding
-    ):
+    def __init__(self, seed, count, size, *, loss=0.0, delay_ms=5, spread_ms=2_000, ghosts=0, make=Founding):
         """`ghosts` are contacts that all know before any other, and that never were."""
         self.rng, self.now_ms = random.Random(seed), 0
         self.size, self.loss, self.delay_ms, self.make = size, loss, delay_ms, make
-        self.machines = {key_of(i): Waiting(key_of(i)) for i in range(machines)}
+        self.machines = {key_of(i): Waiting(key_of(i)) for i in range(count)}
         self.ghosts = [key_of(1_000 + i) for i in range(ghosts)]
         self.knows: dict[bytes, set[bytes]] = {key: set() for key in self.machines}
         self.apart: set[bytes] = set()
@@ -54,6 +52,7 @@ class World:
             self.now_ms, _, action = heapq.heappop(self._events)
             action()
         self.now_ms = until_ms
+        self.check()
 
     def start(self, machine: Waiting) -> None:
         machine.process = self.make(machine.endpoint_id, self.size, 0, machine.disk)

@@ -4,7 +4,6 @@ Nodes of version 0.1.0 run in it too, by the modules of that commit.
 """
 
 import hashlib
-import subprocess
 import sys
 from collections import Counter
 from heapq import heappop, heappush
@@ -13,7 +12,7 @@ from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 
-import pytest
+from earlier_builds import tree_of
 
 from aspen.discovery.core import gossip
 
@@ -31,14 +30,13 @@ CURRENT = SimpleNamespace(gossip=gossip, messages=gossip)
 def released(folder: Path) -> SimpleNamespace:
     """The gossip of version 0.1.0, beside today's."""
     package = f"aspen_{RELEASED}"
+    _, tree = tree_of(folder / "tree", lambda: RELEASED)
     for name in RELEASED_MODULES:
-        show = ["git", "-C", str(Path(__file__).parent), "show", f"{RELEASED}:aspen/{name}.py"]
-        shown = subprocess.run(show, capture_output=True, text=True, check=False)
-        if shown.returncode:
-            pytest.skip(f"the released version isn't in this clone: {shown.stderr.strip()}")
         file = folder / package / f"{name}.py"
         file.parent.mkdir(parents=True, exist_ok=True)
-        file.write_text(shown.stdout.replace("from aspen.", f"from {package}."))
+        file.write_text(
+            (tree / "aspen" / f"{name}.py").read_text().replace("from aspen.", f"from {package}.")
+        )
     sys.path.insert(0, str(folder))
     return SimpleNamespace(**{name: import_module(f"{package}.discovery.{name}") for name in vars(CURRENT)})
 

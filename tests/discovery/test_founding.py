@@ -13,9 +13,8 @@ from aspen.limits import FOUNDING_BALLOT, FOUNDING_SEEN, HOST_CHARS, RAFT_MEMBER
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5])
 def test_on_a_good_network_it_takes_seconds(size):
-    world = World(seed=size, machines=size, size=size)
+    world = World(seed=size, count=size, size=size)
     world.run(8_000)
-    world.check()
     assert world.all_joined
     (founder,) = (machine for machine in world.machines.values() if machine.founded)
     assert founder.endpoint_id == min(world.machines)
@@ -26,9 +25,8 @@ def test_on_a_good_network_it_takes_seconds(size):
 
 @pytest.mark.parametrize("ghosts", [FOUNDING_SEEN, 70, 500])
 def test_those_who_are_needed_may_be_the_last_of_many_who_never_answer(ghosts):
-    world = World(seed=6, machines=6, size=6, ghosts=ghosts)
+    world = World(seed=6, count=6, size=6, ghosts=ghosts)
     world.run(30_000)
-    world.check()
     assert world.all_joined
 
 
@@ -45,14 +43,12 @@ def in_trouble(seed: int, make=Founding) -> World:
         if world.rng.random() < 0.3:
             world.apart = set(world.rng.sample(sorted(world.machines), world.rng.randrange(machines)))
         world.run(1_500)
-        world.check()
         waiting = [machine for machine in world.machines.values() if machine.process and not machine.joined]
         if world.rng.random() < 0.4 and waiting:
             world.crash(world.rng.choice(waiting), world.rng.randrange(5_000))
     world.loss, world.delay_ms, world.apart = 0.0, 5, set()
     for _ in range(60):
         world.run(1_000)
-        world.check()
         if world.all_joined:
             break
     return world
@@ -242,9 +238,8 @@ def test_a_member_that_has_lost_its_memory_is_no_member_by_word_of_others():
     ids=lambda message: type(message).__name__,
 )
 def test_garbage_and_what_is_out_of_bounds_is_none_of_its_messages(message):
-    with pytest.raises(
-        InputError, match=None if isinstance(message, bytes) else "not a message about founding"
-    ):
+    says = None if isinstance(message, bytes) else "not a message about founding"
+    with pytest.raises(InputError, match=says):
         founding.decode(message if isinstance(message, bytes) else founding.encode(message))
 
 

@@ -1,6 +1,7 @@
 """Which announcements a node accepts, and what it does about the others."""
 
 from collections import Counter
+from functools import partial
 from random import Random
 from typing import Any, get_args
 
@@ -14,7 +15,7 @@ from aspen.discovery.core.gossip import Behind, Disconnect, Gossip, Graft, IHave
 from aspen.errors import GossipError
 
 OWN, SENDER, AUTHOR = endpoint_id_of(1), endpoint_id_of(2), endpoint_id_of(3)
-NOW_US = START_MS * 1_000
+NOW_US, HOUR_US = START_MS * 1_000, 3_600_000_000
 
 
 def announcement(**changes: Any) -> gossip.Announcement:
@@ -27,19 +28,17 @@ class Node:
 
     def __init__(self) -> None:
         self.topics = [TOPIC]
-        self.core = gossip.GossipCore(
-            gossip.GossipPorts(
-                own_id=OWN,
-                topics=lambda: self.topics,
-                describe=lambda: gossip.SelfDescription(1, (("10.0.0.1", 7_300),), None),
-                topology=lambda: gossip.Topology(5, b"h" * 32),
-                sign=lambda message: sign_as(OWN, message),
-                verify=verify,
-                bound_to=lambda node_id: endpoint_id_of(node_id) if node_id < 10 else None,
-                contacts=lambda: (),
-            ),
-            Random(1),
+        ports = gossip.GossipPorts(
+            own_id=OWN,
+            topics=lambda: self.topics,
+            describe=lambda: gossip.SelfDescription(1, (("10.0.0.1", 7_300),), None),
+            topology=lambda: gossip.Topology(5, b"h" * 32),
+            sign=lambda message: sign_as(OWN, message),
+            verify=verify,
+            bound_to=lambda node_id: endpoint_id_of(node_id) if node_id < 10 else None,
+            contacts=lambda: (),
         )
+        self.core = gossip.GossipCore(ports, Random(1))
         for sender in (SENDER, endpoint_id_of(4)):
             self.core.receive(sender, Neighbour(Peer(sender), urgent=True), START_MS)
         self.core.drain()
@@ -50,9 +49,7 @@ class Node:
 
     def hears_of(self, at_ms: int = START_MS, signer: bytes = b"", **changes: Any) -> list:
         told = announcement(**changes)
-        return self.hears(
-            gossip.seal(told, lambda message: sign_as(signer or told.endpoint_id, message)), at_ms
-        )
+        return self.hears(gossip.seal(told, partial(sign_as, signer or told.endpoint_id)), at_ms)
 
     def asked(self, message: gossip.GossipMessage, at_ms: int = START_MS) -> list:
         """What it answers to a peer's message."""
@@ -138,21 +135,19 @@ def test_a_clock_is_compared_however_far_it_is_off_but_one_wrong_of_three_makes_
     assert node.core.clock_ahead_ms() == off_ms
     other = Node()
     other.hears_of()
-    other.hears_of(endpoint_id=endpoint_id_of(5), node_id=5, timestamp_us=NOW_US + 3_600_000_000)
+    other.hears_of(endpoint_id=endpoint_id_of(5), node_id=5, timestamp_us=NOW_US + HOUR_US)
     assert other.core.clock_ahead_ms() == 0
 
 
-@pytest.mark.parametrize(
-    "changes", [{"node_id": 0}, {"node_id": 12}, {"timestamp_us": NOW_US - 3_600_000_000}]
-)
+@pytest.mark.parametrize("changes", [{"node_id": 0}, {"node_id": 12}, {"timestamp_us": NOW_US - HOUR_US}])
 def test_neither_strangers_nor_old_announcements_say_what_time_it_is(node, changes):
     node.hears_of()
-    node.hears_of(**{"timestamp_us": NOW_US + 3_600_000_000, **changes})
+    node.hears_of(**{"timestamp_us": NOW_US + HOUR_US, **changes})
     assert node.core.clock_ahead_ms() == 0
 
 
 def test_what_a_clock_was_once_is_forgotten(node):
-    node.hears_of(timestamp_us=NOW_US - 3_600_000_000)
+    node.hears_of(timestamp_us=NOW_US - HOUR_US)
     node.core.tick(START_MS + limits.GOSSIP_KNOWN_MS)
     assert node.core.clock_ahead_ms() == 3_600_000
     node.core.tick(START_MS + limits.GOSSIP_KNOWN_MS + 1)

@@ -10,13 +10,12 @@ from dataclasses import replace
 import aiohttp
 import msgspec
 import pytest
+from command_line import aspen
 from real_node import COOKIE, url_of
 from stations import soon, until, visitor
-from typer.testing import CliRunner
 from whole_nodes import is_kept_out_of_logs, power_fails, remembers, voters
 
 from aspen import limits
-from aspen.cli.main import app
 from aspen.config.joined import JOINED_FILE, Joined, read_joined, write_joined
 from aspen.config.sources import load_config
 from aspen.discovery.core.gossip import TOPIC_CONTEXT, Peer
@@ -27,6 +26,7 @@ from aspen.state.kv.commands import KvSet
 
 STRANGER = Identity.from_seed(b"s" * 32)
 OTHER_COOKIE = "another-cookie-entirely"
+ALPN = "aspen-ticket/1"
 
 
 @pytest.fixture
@@ -94,8 +94,8 @@ async def test_a_signed_ticket_is_all_a_new_node_needs(nodes, member, refused, t
     await until(lambda: again.consensus.leader_id, "it is back")
 
     await again.shutdown()  # the file of a cluster that this one was recovered from is no hindrance
-    command = f"cluster recover --data-dir {tmp_path}/new --accept-loss"
-    told = (await asyncio.to_thread(CliRunner().invoke, app, command)).stdout
+    command = "cluster", "recover", "--data-dir", tmp_path / "new", "--accept-loss"
+    told = (await asyncio.to_thread(aspen, *command)).stdout
     recovered = (await nodes.start("new")).consensus.cluster_id.hex()
     assert read_joined(tmp_path / "new").cluster_id != recovered in told
 
@@ -255,9 +255,7 @@ def stranger(member, stack):
 
     async def dial():
         key = member.identity.endpoint_id
-        new = await stack.enter_async_context(
-            visitor(key, member.quic_address, "aspen-ticket/1", cookie=None)
-        )
+        new = await stack.enter_async_context(visitor(key, member.quic_address, ALPN, cookie=None))
         new.channel.dial(key)
         new.there = key
         return new

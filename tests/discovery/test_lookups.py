@@ -11,6 +11,7 @@ import dns.message
 import dns.rrset
 import pytest
 from address_sources import Beacon, Found, asking, dns_server, remembered
+from name_servers import NameServer
 from real_node import url_of
 from stations import until
 
@@ -181,16 +182,9 @@ async def test_a_node_tells_where_it_is_by_dns_and_its_key_to_whoever_asks(nodes
 
 
 async def test_rfc8305_a_dns_server_is_asked_at_whichever_address_answers(two_addresses):
-    class Server(asyncio.DatagramProtocol):
-        def datagram_received(self, data: bytes, address: tuple[str, int]) -> None:
-            transport.sendto(dns.message.make_response(dns.message.from_wire(data)).to_wire(), address)
-
-    transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(Server, ("127.0.0.1", 0))
-    port = transport.get_extra_info("sockname")[1]
-    with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as silent:
-        silent.bind(("::1", port))
+    with NameServer({}, "") as server, socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as silent:
+        silent.bind(("::1", port := server.server_address[1]))
         assert await dns_server((two_addresses, port)).ask(b"\0", TXT)
-    transport.close()
 
 
 async def test_by_multicast_nodes_find_those_who_use_a_cookie_that_they_know_and_no_others(stack):

@@ -2,15 +2,14 @@
 
 import http.client
 import json
-import socket
 import time
+from contextlib import closing
 from dataclasses import dataclass
 from typing import Any
 
 import dns.flags
 import dns.message
 import dns.query
-import dns.rdataclass
 import dns.rdatatype
 import dns.rrset
 
@@ -33,28 +32,15 @@ class Answer:
         return json.loads(self.body)
 
 
-def http_request(
-    port: int,
-    method: str,
-    path: str,
-    body: bytes | None = None,
-    headers: dict[str, str] | None = None,
-    timeout_s: float = 10.0,
-    host: str = HOST,
-) -> Answer:
+def http_request(port, method, path, body=None, headers=None, timeout_s=10.0, host=HOST) -> Answer:
     """One request over a connection of its own. Raises `OSError` or `HTTPException` if there is no answer."""
-    connection = http.client.HTTPConnection(host, port, timeout=timeout_s)
-    try:
+    with closing(http.client.HTTPConnection(host, port, timeout=timeout_s)) as connection:
         connection.request(method, path, body=body, headers=headers or {})
         response = connection.getresponse()
         return Answer(response.status, {k.lower(): v for k, v in response.getheaders()}, response.read())
-    finally:
-        connection.close()
 
 
-def dns_query(
-    port: int, name: str, rtype: str, *, tcp: bool = False, timeout_s: float = 5.0, host: str = HOST
-) -> dns.message.Message:
+def dns_query(port, name, rtype, *, tcp=False, timeout_s=5.0, host=HOST) -> dns.message.Message:
     """Ask, and have dnspython, an independent decoder, read the answer whole (it refuses trailing bytes)."""
     ask = dns.query.tcp if tcp else dns.query.udp
     return ask(dns.message.make_query(name, rtype), host, timeout=timeout_s, port=port)
@@ -115,7 +101,3 @@ def sign(*texts: str, identity: Identity | None = None, more: tuple[str, ...] = 
         message.answer.append(dns.rrset.from_text(full, 30, "IN", rtype, *data))
     packet = SignedPacket.sign(identity, message.to_wire(), now_us())
     return Published(identity, packet.payload, tuple(sorted(quoted)))
-
-
-def udp_socket() -> socket.socket:
-    return socket.socket(socket.AF_INET, socket.SOCK_DGRAM)

@@ -12,11 +12,11 @@ import secrets
 import signal
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from http.client import HTTPException
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 import dns.exception
 import dns.message
@@ -33,20 +33,17 @@ ORIGINS = ("aspen.local", "example.test")
 LOG_TAIL_BYTES = 12_000
 
 
+def without_settings() -> dict[str, str]:
+    """This process's environment."""
+    return {name: text for name, text in os.environ.items() if not name.startswith("ASPEN_")}
+
+
 class NodeProcess:
-    """One `aspen node run`, with its ports, data directory and log."""
+    """One `aspen node run`, with its ports, data directory and log. It runs for the length of a `with`."""
 
     def __init__(
-        self,
-        node_id: int,
-        data_dir: Path,
-        *,
-        cookie: str = COOKIE,
-        profile: str = "lan",
-        workers: int = 1,
-        identity: Identity | None = None,
-        host: str = HOST,
-    ) -> None:
+        self, node_id, data_dir, *, cookie=COOKIE, profile="lan", workers=1, identity=None, host=HOST
+    ):
         self.node_id, self.host, self.data_dir = node_id, host, data_dir
         self.cookie, self.profile, self.workers = cookie, profile, workers
         self.own_session = True
@@ -68,12 +65,23 @@ class NodeProcess:
             identity.save(data_dir / "identity.key")
         self.identity = identity or Identity.load_or_create(data_dir / "identity.key")
 
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.end_whatever_is_left()
+
     def __repr__(self) -> str:
         return f"node {self.node_id}"
 
     @property
     def as_peer(self) -> str:
         return f"{self.node_id}@{self.identity.z32}@{self.host}:{self.quic_port}"
+
+    @property
+    def ports(self) -> dict[str, int]:
+        return {"dns": self.dns_port, "http": self.http_port, "quic": self.quic_port}
 
     @property
     def addr(self) -> str:
@@ -84,19 +92,11 @@ class NodeProcess:
     def command(self) -> list[str]:
         arguments = ["node", "run", "--node-id", str(self.node_id), "--data-dir", str(self.data_dir)]
         arguments += ["--dns-port", str(self.dns_port), "--quic-port", str(self.quic_port)]
-        arguments += [
-            "--host",
-            self.host,
-            "--http-addr",
-            f"{self.host}:{self.http_port}",
-            "--log-format",
-            "json",
-        ]
-        return [*ASPEN, *arguments, *(["--init"] if self.init else [])]
+        arguments += ["--host", self.host, "--http-addr", f"{self.host}:{self.http_port}"]
+        return [*ASPEN, *arguments, "--log-format", "json", *(["--init"] if self.init else [])]
 
     def environment(self) -> dict[str, str]:
-        inherited = {name: text for name, text in os.environ.items() if not name.startswith("ASPEN_")}
-        return inherited | {
+        return without_settings() | {
             "ASPEN_COOKIE": self.cookie,
             "ASPEN_PROFILE": self.profile,
             "ASPEN_PEERS": ",".join(self.peers),
@@ -115,30 +115,16 @@ class NodeProcess:
     def start(self) -> None:
         assert not self.alive, f"{self} runs already"
         command, environment = self.command(), self.environment()
+        options = {"start_new_session": self.own_session}
         if self.tree is None and can_fork(command, environment):
-            arguments, log = command[len(ASPEN) :], self.log_path
-            self.process = ForkedAspen(
-                arguments,
-                environment,
-                stdout=log,
-                stderr=log,
-                start_new_session=self.own_session,
-                enter=self.enter,
-            )
+            options |= {"stdout": self.log_path, "stderr": self.log_path, "enter": self.enter}
+            self.process = ForkedAspen(command[len(ASPEN) :], environment, **options)
             return
         if self.tree is not None:
             environment["PYTHONPATH"] = str(self.tree)
-        with open(self.log_path, "ab") as log_file:
-            self.process = subprocess.Popen(
-                command,
-                cwd=self.tree,
-                env=environment,
-                stdin=subprocess.DEVNULL,
-                stdout=log_file,
-                stderr=log_file,
-                start_new_session=self.own_session,
-                preexec_fn=end_with_parent,
-            )
+        with open(self.log_path, "ab") as log:
+            options |= {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log, "cwd": self.tree}
+            self.process = subprocess.Popen(command, env=environment, preexec_fn=end_with_parent, **options)
 
     @property
     def pid(self) -> int:
@@ -187,24 +173,15 @@ class NodeProcess:
 
     def tables(self) -> dict[str, dict[bytes, bytes]]:
         """The replicated state as it lies in this node's LMDB, read beside the running node."""
-        store = Store.open(self.data_dir, read_only=True)
-        try:
-            with store.read() as txn:
-                names = store.tables.keys() - {"meta", "log"}
-                return {name: dict(txn.cursor(db=store.tables[name])) for name in sorted(names)}
-        finally:
-            store.close()
+        with closing(Store.open(self.data_dir, read_only=True)) as store, store.read() as txn:
+            names = store.tables.keys() - {"meta", "log"}
+            return {name: dict(txn.cursor(db=store.tables[name])) for name in sorted(names)}
 
     # --- what it says -------------------------------------------------------------------------
 
-    def request(
-        self,
-        method: str,
-        path: str,
-        body: bytes | None = None,
-        headers: dict[str, str] | None = None,
-        timeout_s: float = 10.0,
-    ) -> Answer:
+    def request(self, method: str, path: str, body=None, headers=None, timeout_s=10.0) -> Answer:
+        """A body that is a `dict` is sent as JSON."""
+        body = json.dumps(body).encode() if isinstance(body, dict) else body
         return http_request(self.http_port, method, path, body, headers, timeout_s, self.host)
 
     def put(self, packet: Published, timeout_s: float = 10.0) -> Answer:
@@ -284,21 +261,9 @@ def https_settings(node: NodeProcess, **more: str) -> dict[str, str]:
 class Cluster:
     """Nodes that know each other. The first one founds the cluster."""
 
-    def __init__(
-        self,
-        base: Path,
-        size: int,
-        *,
-        profile: str = "lan",
-        workers: int = 1,
-        own_sessions: bool = True,
-        found: bool = True,
-        settings: dict[str, str] | None = None,
-        enter: Callable[[], None] | None = None,
-    ) -> None:
-        self.nodes = [
-            NodeProcess(i, base / f"node-{i}", profile=profile, workers=workers) for i in range(1, size + 1)
-        ]
+    def __init__(self, base, size, *, own_sessions=True, found=True, settings=None, enter=None, **options):
+        """`options` are those of each `NodeProcess`."""
+        self.nodes = [NodeProcess(i, base / f"node-{i}", **options) for i in range(1, size + 1)]
         for node in self.nodes:
             node.own_session, node.settings, node.enter = own_sessions, dict(settings or {}), enter
             node.peers = [other.as_peer for other in self.nodes if other is not node]
@@ -349,12 +314,14 @@ class Cluster:
         leader = self.leader()
         return [node for node in self.living if node is not leader]
 
+    def wait_each(self, condition: Callable[[NodeProcess], object], what: str, timeout_s=30.0) -> None:
+        for node in self.living:
+            wait_until(partial(condition, node), f"{node} {what}", timeout_s)
+
     def wait_caught_up(self, timeout_s: float = 30.0) -> int:
         """Every living node has applied what is committed now; returns that index."""
         target = max(node.says("commit_index", 0) for node in self.living)
-        for node in self.living:
-            what = f"{node} has applied up to {target}"
-            wait_until(lambda node=node: node.says("applied_index", -1) >= target, what, timeout_s)
+        self.wait_each(lambda node: node.says("applied_index", -1) >= target, f"applies {target}", timeout_s)
         return target
 
     def wait_stored(self, packets: Sequence[Published], timeout_s: float = 30.0) -> None:
@@ -375,8 +342,7 @@ class Cluster:
 
     def end(self) -> None:
         for node in self.living:
-            if node.process is not None:
-                node.process.terminate()
+            node.process.terminate()
         for node in self.nodes:
             if node.process is not None:
                 with suppress(subprocess.TimeoutExpired):

@@ -25,12 +25,8 @@ ASPEN = (sys.executable, "-m", "aspen.cli.main")
 
 _server = multiprocessing.get_context("forkserver")
 # `aspen.logs` comes first: it keeps structlog from loading rich.
-_server.set_forkserver_preload(
-    [
-        *("aspen.logs", "aspen.cli.main", "aspen.cli.node.run", "aspen.cli.node.service", "aspen.node"),
-        *("aspen.node.node", "aspen.client", "uvloop"),
-    ]
-)
+_MODULES = "logs", "cli.main", "cli.node.run", "cli.node.service", "node", "node.node", "client"
+_server.set_forkserver_preload([*(f"aspen.{name}" for name in _MODULES), "uvloop"])
 
 
 def can_fork(command: Sequence[str], environment: Mapping[str, str]) -> bool:
@@ -42,29 +38,19 @@ class ForkedAspen:
     """A running command, with the methods of `subprocess.Popen` that tests use."""
 
     def __init__(
-        self,
-        arguments: Sequence[str],
-        environment: Mapping[str, str],
-        *,
-        stdout: Path,
-        stderr: Path,
-        stdin: Path = Path(os.devnull),
-        start_new_session: bool = False,
-        enter: Callable[[], None] | None = None,
-    ) -> None:
-        """`enter` runs first, in the new process."""
+        self, arguments, environment, *, stdout, stderr, stdin=os.devnull, start_new_session=False, enter=None
+    ):
+        """The streams are paths. `enter` runs first, in the new process."""
         streams = (stdin, stdout, stderr)
         given = (list(arguments), dict(environment), streams, start_new_session, enter)
         self._process = _server.Process(target=_run, args=given, daemon=True)
         self._process.start()
         self.pid = self._process.pid
 
-    @property
-    def returncode(self) -> int | None:
-        return self._process.exitcode
-
     def poll(self) -> int | None:
         return self._process.exitcode
+
+    returncode = property(poll)
 
     def wait(self, timeout: float | None = None) -> int:
         self._process.join(timeout)
@@ -84,14 +70,7 @@ class ForkedAspen:
         self.send_signal(signal.SIGKILL)
 
 
-def run_aspen(
-    *arguments: str,
-    environment: Mapping[str, str] | None = None,
-    given: str = "",
-    timeout_s: float = 60.0,
-    check: bool = False,
-    enter: Callable[[], None] | None = None,
-) -> subprocess.CompletedProcess[str]:
+def run_aspen(*arguments: str, environment=None, given="", timeout_s=60.0, check=False, enter=None):
     """Run a command to its end, like `subprocess.run` with `capture_output` and `text`."""
     with tempfile.TemporaryDirectory() as folder:
         stdin, stdout, stderr = (Path(folder, name) for name in ("stdin", "stdout", "stderr"))
@@ -102,9 +81,8 @@ def run_aspen(
             code = process.wait(timeout_s)
         finally:
             process.kill()
-        done = subprocess.CompletedProcess(
-            ["aspen", *arguments], code, stdout.read_text("utf-8"), stderr.read_text("utf-8")
-        )
+        printed = stdout.read_text("utf-8"), stderr.read_text("utf-8")
+        done = subprocess.CompletedProcess(["aspen", *arguments], code, *printed)
     if check:
         assert code == 0, f"{done.args}: exit code {code}: {done.stderr}"
     return done
@@ -141,13 +119,7 @@ def enter_namespace(network: str, files: Mapping[str, str]) -> None:
         done(libc.mount(file.encode(), place.encode(), None, ctypes.c_ulong(_MS_BIND), None))
 
 
-def _run(
-    arguments: list[str],
-    environment: dict[str, str],
-    streams: tuple[Path, Path, Path],
-    new_session: bool,
-    enter: Callable[[], None] | None,
-) -> None:
+def _run(arguments: list[str], environment: dict[str, str], streams: tuple, new_session: bool, enter) -> None:
     """In the fork: prepare what exec would have, then run the command."""
     gc.freeze()  # a search for garbage would copy the pages that the fork shares
     # The server ends when nobody has this descriptor any more, and its forks end with it.

@@ -52,15 +52,7 @@ class Told:
 class HistoryOfKeys:
     """Clients that read and write the same few keys through all nodes, and remember."""
 
-    def __init__(
-        self,
-        addrs: list[str],
-        seed: int,
-        *,
-        token: str | None = None,
-        reads: str = "consistent",
-        pause_s: float = 0.0,
-    ) -> None:
+    def __init__(self, addrs: list[str], seed: int, *, token=None, reads="consistent", pause_s=0.0) -> None:
         """With `reads="stale"`, consistent reads are asked for as stale ones: that must be found out.
         Each client rests for `pause_s` between two operations."""
         self._addrs, self._token, self._pause_s = addrs, token, pause_s

@@ -4,13 +4,15 @@ import asyncio
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from http.client import HTTPException
 
 import aiohttp
 from clients import Published, sign
 from cluster import NodeProcess
+from processes import wait_until
 
 
 @dataclass
@@ -22,13 +24,7 @@ class Outcome:
     """Status and JSON `error` of what was answered, but not with 204."""
 
 
-async def put_all(
-    packets: Sequence[Published],
-    nodes: Sequence[NodeProcess],
-    *,
-    kill_after: int | None = None,
-    kill: Callable[[], None] = lambda: None,
-) -> Outcome:
+async def put_all(packets: Sequence[Published], nodes, *, kill_after=None, kill=None) -> Outcome:
     """PUT every packet at once, spread over the nodes; call `kill` when `kill_after` are acknowledged."""
     outcome = Outcome()
 
@@ -37,9 +33,8 @@ async def put_all(
             async with session.put(node.addr + packet.path, data=packet.payload) as response:
                 if response.status != 204:
                     is_json = response.content_type == "application/json"
-                    outcome.refused.append(
-                        (response.status, (await response.json())["error"] if is_json else "")
-                    )
+                    error = (await response.json())["error"] if is_json else ""
+                    outcome.refused.append((response.status, error))
                     return
             outcome.acknowledged.append(packet)
             if len(outcome.acknowledged) == kill_after:
@@ -68,20 +63,15 @@ async def missing_at(node: NodeProcess, packets: Sequence[Published]) -> list[Pu
 @contextmanager
 def meanwhile(*jobs: Callable[[], object], pause_s: float = 0.0) -> Iterator[None]:
     """Call each job again and again, in a thread of its own. A node that doesn't answer is no failure."""
-    ended = threading.Event()
 
-    def repeat(job: Callable[[], object]) -> None:
-        while not ended.wait(pause_s):
-            with suppress(OSError, HTTPException):
-                job()
+    def call(job: Callable[[], object], _number: int) -> None:
+        with suppress(OSError, HTTPException):
+            job()
 
-    with ThreadPoolExecutor(len(jobs)) as threads:
-        results = threads.map(repeat, jobs)
-        try:
-            yield
-        finally:
-            ended.set()
-            list(results)
+    with ExitStack() as threads:
+        for job in jobs:
+            threads.enter_context(repeated(partial(call, job), pause_s))
+        yield
 
 
 def publish(node: NodeProcess, acknowledged: list[Published]) -> None:
@@ -89,3 +79,27 @@ def publish(node: NodeProcess, acknowledged: list[Published]) -> None:
     packet = sign(f"number={len(acknowledged)}")
     if node.put(packet).status == 204:
         acknowledged.append(packet)
+
+
+class Results(list):
+    def wait_for_more(self, count: int) -> None:
+        target = len(self) + count
+        wait_until(lambda: len(self) >= target, f"{count} more results")
+
+
+@contextmanager
+def repeated(action: Callable[[int], object], pause_s: float = 0.02):
+    """Calls `action` with 0, 1, 2, … and collects what it returns. What it raises fails the test."""
+    results, ended = Results(), threading.Event()
+
+    def repeat() -> None:
+        while not ended.wait(pause_s):
+            results.append(action(len(results)))
+
+    with ThreadPoolExecutor(1) as pool:
+        repeating = pool.submit(repeat)
+        try:
+            yield results
+        finally:
+            ended.set()
+            repeating.result()

@@ -21,10 +21,9 @@ def installed(package: str) -> Path:
         folder.mkdir(parents=True, exist_ok=True)
         (folder / "package.json").write_text('{"private": true}')
         command = ["npm", "install", "--prefix", str(folder), "--no-audit", "--no-fund", "--ignore-scripts"]
+        command.append(package)
         try:
-            subprocess.run(
-                [*command, package], cwd=folder, check=True, capture_output=True, timeout=INSTALL_S
-            )
+            subprocess.run(command, cwd=folder, check=True, capture_output=True, timeout=INSTALL_S)
         except (subprocess.CalledProcessError, subprocess.TimeoutExpired):
             pytest.skip(f"npm can't install {package} (offline?)")
         marker.touch()

@@ -23,9 +23,7 @@ POLL_S = 0.01
 SLOWEST_POLL_S = 0.1
 
 
-def wait_until(
-    condition: Callable[[], T], what: str, timeout_s: float = 30.0, poll_s: float | None = None
-) -> T:
+def wait_until(condition: Callable[[], T], what: str, timeout_s: float = 30.0, poll_s: float = 0.0) -> T:
     """Poll until `condition()` is true; return what it returned. Other processes can only be polled.
 
     Unless told how often, it asks less and less: every question costs those who are waited for.

@@ -14,11 +14,10 @@ from pathlib import Path
 from typing import Any, Self
 
 import dns.exception
-import dns.message
-import dns.query
 import dns.rcode
 import dns.tsig
 import pytest
+from clients import dns_query
 from ports import free_port
 from processes import end_with_parent, wait_until
 from zone_primary import KEY_NAME, SECRET, ZONE
@@ -48,9 +47,8 @@ def spawn(command: Sequence[str], log: Path, mode: str = "ab", **environment: st
 
 def serial_at(port: int, zone: str = ZONE) -> int | None:
     """The serial a server has; None while it has no zone."""
-    query = dns.message.make_query(zone, "SOA")
     try:
-        answer = dns.query.udp(query, HOST, port=port, timeout=1.0)
+        answer = dns_query(port, zone, "SOA", timeout_s=1.0)
     except (dns.exception.DNSException, OSError):
         return None
     if answer.rcode() != dns.rcode.NOERROR or not answer.answer:
@@ -71,16 +69,14 @@ class ZonePrimary:
     """A node that holds the zone, as a process (`zone_primary`)."""
 
     def __init__(self, folder: Path, count: int) -> None:
-        self.port, self._http, self._quic = free_port(), free_port(), free_port()
-        self.http = f"http://{HOST}:{self._http}"
-        self._folder = folder
-        self._log = folder.with_suffix(".log")
-        self._count = count
+        self.port, self.http_port, self._quic = free_port(), free_port(), free_port()
+        self.http = f"http://{HOST}:{self.http_port}"
+        self._folder, self._log, self._count = folder, folder.with_suffix(".log"), count
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self, *notify: str, clock_shift_s: int = 0) -> None:
         script = Path(__file__).with_name("zone_primary.py")
-        ports = (self.port, self._count, self._http, self._quic)
+        ports = (self.port, self._count, self.http_port, self._quic)
         command = [sys.executable, str(script), str(self._folder), *map(str, ports), *notify]
         environment = {"PYTHONUNBUFFERED": "1", "CLOCK_SHIFT_S": str(clock_shift_s)}
         process = self.process = spawn(command, self._log, "wb", **environment)
@@ -96,9 +92,7 @@ class ZonePrimary:
             self.process.wait(30)
 
 
-def nsupdate(
-    port: int, commands: str, *options: str, key: str | None = KEY_ARGUMENT
-) -> subprocess.CompletedProcess[str]:
+def nsupdate(port: int, commands: str, *options: str, key: str | None = KEY_ARGUMENT):
     """Run nsupdate with these commands, signed unless `key` is None."""
     signing = () if key is None else ("-y", key)
     text = f"server {HOST} {port}\nzone {ZONE}\nttl 300\n{commands}\nsend\nanswer\n"

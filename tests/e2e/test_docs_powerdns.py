@@ -1,12 +1,10 @@
 """What docs/migrating.md tells users of PowerDNS."""
 
-import os
 import sqlite3
-import subprocess
 from contextlib import closing
 
 import pytest
-from documented import BIN, blocks_for
+from documented import blocks_for, run
 from secondaries import CatalogPowerDns
 
 BEFORE = """pdnsutil() { command pdnsutil --config-dir=. "$@"; }
@@ -22,9 +20,6 @@ def test_zones_and_keys_come_from_powerdns(request, single, tmp_path):
     with closing(sqlite3.connect(tmp_path / "db")) as database:
         database.executescript(CatalogPowerDns.schema.read_text())
     script = "".join([BEFORE, *blocks_for(request)["migrating.md"], "pdnsutil export-zone-ds example.com"])
-    settings = {**os.environ, "ASPEN_ADDR": single.leader().addr, "PATH": f"{BIN}:{os.environ['PATH']}"}
-    printed = subprocess.check_output(
-        ["bash", "-ec", script], cwd=tmp_path, env=settings, text=True, timeout=90
-    )
+    printed = run(script, tmp_path, single.leader().ports)
     digest = printed.partition(" ; ( SHA256")[0].split()[-1]
     assert digest.upper() in str(single.leader().told("zone", "dnssec", "example.com"))

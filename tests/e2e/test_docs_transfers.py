@@ -3,15 +3,12 @@
 import os
 import re
 import shutil
-import sys
-from pathlib import Path
 
 import pytest
-from documented import blocks_for
+from documented import BIN, ROOT, blocks_for
 from secondaries import run
 
-PAGE = (Path(__file__).parents[2] / "docs" / "zones.md").read_text("utf-8")
-BIN = Path(sys.executable).parent
+PAGE = (ROOT / "docs" / "zones.md").read_text("utf-8")
 
 
 @pytest.mark.skipif(not (shutil.which("nsupdate") and shutil.which("dig")), reason="no nsupdate and dig")

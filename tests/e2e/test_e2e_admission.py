@@ -1,6 +1,5 @@
 """Strangers stay outside: a wrong cookie, a node id claimed by another key. Said once a minute, counted."""
 
-import json
 import shutil
 
 import pytest
@@ -12,11 +11,11 @@ pytestmark = pytest.mark.long
 
 
 def refusals(node: NodeProcess, code: str) -> int:
-    return (node.status() or {}).get("refusals", {}).get(code, 0)
+    return node.says("refusals", {}).get(code, 0)
 
 
 @pytest.mark.parametrize("code", ["wrong_cookie", "node_id_claimed"])
-def test_a_stranger_is_refused_logged_once_and_counted(cluster, tmp_path, code):
+def test_a_stranger_is_refused_logged_once_and_counted(request, cluster, tmp_path, code):
     victim = cluster.followers()[0]
     victim.kill()  # its place is free: only what it knows, and its key, keep the stranger out
     others = cluster.living
@@ -24,25 +23,23 @@ def test_a_stranger_is_refused_logged_once_and_counted(cluster, tmp_path, code):
     options = {"cookie": "e2e-another-cookie-entirely", "identity": victim.identity}
     stranger = NodeProcess(victim.node_id, tmp_path / "other", **(options if code == "wrong_cookie" else {}))
     stranger.peers = victim.peers
-    try:
-        for _ in range(2):  # it is counted again, but not logged: a stranger must not fill the log
-            stranger.end_whatever_is_left()
-            before = {node: refusals(node, code) for node in others}
-            stranger.start()
-            for node, count in before.items():
-                wait_until(lambda node=node, count=count: refusals(node, code) > count, f"{node} counts", 30)
-        assert [sum(code in line for line in node.log().splitlines()) for node in others] == [1, 1]
-        stranger.wait_answers()
-        assert stranger.request("GET", "/readyz").status == 503
-        packet = sign("while=knocking")
-        assert others[0].put(packet).status == 204
-        assert stranger.request("GET", packet.path).status == 404
-        if code == "wrong_cookie":  # gossip is for all who have the cluster's secret
-            peers = stranger.request("GET", "/v1/peers").json["peers"]
-            assert all(peer["announced_ms_ago"] < 0 for peer in peers)
-        assert others[0].status()["term"] == term
-    finally:
+    request.addfinalizer(stranger.end_whatever_is_left)
+    for _ in range(2):  # it is counted again, but not logged: a stranger must not fill the log
         stranger.end_whatever_is_left()
+        before = {node: refusals(node, code) for node in others}
+        stranger.start()
+        for node, count in before.items():
+            wait_until(lambda node=node, count=count: refusals(node, code) > count, f"{node} counts", 30)
+    assert [sum(code in line for line in node.log().splitlines()) for node in others] == [1, 1]
+    stranger.wait_answers()
+    assert stranger.request("GET", "/readyz").status == 503
+    packet = sign("while=knocking")
+    assert others[0].put(packet).status == 204
+    assert stranger.request("GET", packet.path).status == 404
+    if code == "wrong_cookie":  # gossip is for all who have the cluster's secret
+        peers = stranger.request("GET", "/v1/peers").json["peers"]
+        assert all(peer["announced_ms_ago"] < 0 for peer in peers)
+    assert others[0].status()["term"] == term
 
 
 def restart_without_disk(node: NodeProcess, *, init: bool) -> None:
@@ -60,8 +57,7 @@ def test_a_member_that_lost_its_disk_founds_no_second_cluster(cluster):
     first, *others = cluster.nodes
     # The next leader knows nothing of what it had. One that stays leader would hold it to its word.
     if cluster.leader() is not first:
-        body = json.dumps({"node_id": first.node_id}).encode()
-        assert first.request("POST", "/v1/cluster/transfer-leader", body).status == 200
+        assert first.request("POST", "/v1/cluster/transfer-leader", {"node_id": first.node_id}).status == 200
     wait_until(lambda: cluster.leader() is first, "the first node leads", timeout_s=30)
     packet = sign("kept=by the others")
     assert first.put(packet).status == 204

@@ -3,11 +3,13 @@
 import asyncio
 import base64
 import json
+from functools import partial
 
 import pytest
 from clients import sign
 from cluster import Cluster, NodeProcess, running, started
 from command_line import Exit, aspen
+from forked import with_limits
 from load import put_all
 from processes import wait_until
 
@@ -18,6 +20,34 @@ def told(*arguments):
     return json.loads(aspen("cluster", *arguments, "--json").stdout)
 
 
+@pytest.mark.long
+def test_a_snapshot_and_a_backup_have_the_history_and_a_deleted_zone(tmp_path):
+    path = "/v1/zones/kept.example"
+    settings, limited = {"ASPEN_LOG_KEEP_ENTRIES": "20"}, with_limits(RAFT_COMPACT_ENTRIES=32)
+    with running(tmp_path, 3, workers=0, settings=settings, enter=limited) as cluster:
+        wait_until(lambda: any("can apply newer" in each.log() for each in cluster), "the level is raised")
+        cluster.wait_caught_up()
+        node, away = cluster.leader(), cluster.followers()[0]
+        away.kill()
+        aspen("zone", "create", "kept.example", "--ns", "ns.other.example.", "--addr", node.addr)
+        for number in range(100):
+            change = {"op": "set", "name": "www", "type": "TXT", "data": [f"text {number}"]}
+            send = partial(node.request, "POST", path + "/records", {"changes": [change]})
+            wait_until(lambda send=send: send().status == 200, "a change")
+        assert node.request("DELETE", path).status == 200
+        cluster.restore()
+        cluster.wait_same_state()
+        assert "snapshot" in away.log()
+        aspen("cluster", "backup", tmp_path / "backup", "--addr", away.addr)
+        expected = away.tables()
+    restored = NodeProcess(7, tmp_path / "restored")
+    place = "--data-dir", restored.data_dir, "--node-id", "7", "--address", "127.0.0.1:7304"
+    aspen("cluster", "restore", tmp_path / "backup", *place)
+    for table, text in (("zone_changes", b"text 0"), ("rrsets", b"text 99")):
+        assert restored.tables()[table] == expected[table]
+        assert any(text in value for value in expected[table].values())
+
+
 @pytest.fixture(scope="module")
 def old(tmp_path_factory):
     """Three nodes with packets, keys and a zone. The last test ends them."""
@@ -25,7 +55,7 @@ def old(tmp_path_factory):
         assert len(asyncio.run(put_all(PACKETS, cluster.nodes)).acknowledged) == len(PACKETS)
         node = cluster.nodes[0]
         pairs = [{"key": base64.b64encode(b"k/%d" % n).decode(), "value": "dmFsdWU="} for n in range(50)]
-        assert node.request("POST", "/v1/kv", json.dumps({"pairs": pairs}).encode()).status == 200
+        assert node.request("POST", "/v1/kv", {"pairs": pairs}).status == 200
         records = ["--ns", "ns", "--record", "ns 300 A 192.0.2.1", "--record", "www 300 A 192.0.2.7"]
         aspen("zone", "create", "made.test", *records, "--addr", node.addr)
         wait_until(lambda: any("can apply newer" in each.log() for each in cluster), "the level is raised")
@@ -71,8 +101,7 @@ def test_a_backup_becomes_a_new_cluster(old, tmp_path):
     assert restored["cluster_id"] != made["cluster_id"] == restored["from_cluster_id"]
     assert restored["endpoint_id"] == one.identity.z32
     assert "not empty" in aspen("cluster", *restore, code=Exit.USAGE).stderr
-    alone = aspen("cluster", "recover", "--data-dir", data_dir, "--accept-loss", code=Exit.FAILED)
-    assert "only voter" in alone.stderr
+    aspen("cluster", "recover", "--data-dir", data_dir, "--accept-loss", code=Exit.FAILED, says="only voter")
     assert one.tables() | {"machine": None} == expected | {"machine": None}
 
     new = Cluster(tmp_path, 1)
@@ -86,8 +115,8 @@ def test_a_backup_becomes_a_new_cluster(old, tmp_path):
         # Who has seen one change more than the backup has must read anew.
         lost = f"/v1/watch?from={made['revision'] + 2}", f"/v1/packets/watch/all?from={made['index'] + 2}"
         assert [one.request("GET", path).status for path in lost] == [410, 410]
-        refused = aspen("cluster", "backup", tmp_path / "none", "--addr", two.addr, code=Exit.FAILED)
-        assert "belongs to no cluster" in refused.stderr
+        backup = "cluster", "backup", tmp_path / "none", "--addr", two.addr
+        aspen(*backup, code=Exit.FAILED, says="belongs to no cluster")
         assert not list(tmp_path.glob("none*"))
         grow(new, two)
 

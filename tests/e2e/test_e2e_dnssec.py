@@ -2,7 +2,6 @@
 
 import asyncio
 import itertools
-import json
 import os
 import signal
 import ssl
@@ -121,7 +120,7 @@ def test_a_zone_becomes_signed_while_answering_and_unsigned_again(single):
     def metrics() -> str:
         return node.request("GET", "/metrics").body.decode()
 
-    assert node.request("POST", "/v1/zones", json.dumps(new).encode()).status == 201
+    assert node.request("POST", "/v1/zones", new).status == 201
     assert transfer().answer
     assert not ask(node, "www", "A").authority
     secure(node)
@@ -140,8 +139,7 @@ def test_whoever_leads_goes_on_with_a_rollover(tmp_path):
     """The leader is killed at every stage. Clocks are turned."""
 
     def ask(method: str, body: Any = None, path: str = f"/{ZONE}/dnssec") -> Any:
-        data = body and json.dumps(body).encode()
-        answer = cluster.leader().request(method, f"/v1/zones{path}", data, timeout_s=60)
+        answer = cluster.leader().request(method, f"/v1/zones{path}", body, timeout_s=60)
         assert answer.status < 300, answer.body
         return answer.json
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from clients import HOST, dns_query, http_request, sign, texts
-from cluster import COOKIE
+from cluster import COOKIE, without_settings
 from ports import free_port
 from processes import children, dns_workers
 
@@ -52,8 +52,7 @@ async def test_a_node_inside_a_program_does_what_a_process_does(tmp_path):
 @pytest.mark.long
 @pytest.mark.parametrize("example", EXAMPLES, ids=[path.stem for path in EXAMPLES])
 def test_example(example):
-    environment = {name: text for name, text in os.environ.items() if not name.startswith("ASPEN_")}
     command = [sys.executable, str(example)]
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=120)
+    done = subprocess.run(command, env=without_settings(), capture_output=True, text=True, timeout=120)
     assert (done.returncode, "Traceback" in done.stderr) == (0, False), done.stderr
     assert done.stdout.strip()

@@ -39,8 +39,7 @@ def test_survivors_of_a_leaders_death_read_at_once_and_soon_write(cluster):
         assert node.resolves(before)
         assert node.stored(before)
         assert node.read("before", "stale") == (200, b"1")
-    for node in survivors:
-        wait_until(lambda node=node: not is_refused(node.put(after)), f"{node} takes writes")
+    cluster.wait_each(lambda node: not is_refused(node.put(after)), "takes writes")
     assert cluster.leader() in survivors
     cluster.wait_stored([before, after])
     wait_until(lambda: not session_members(leader.pid), "its workers have ended with it")
@@ -152,9 +151,8 @@ def test_a_minority_never_acknowledges_goes_on_answering_and_says_what_is_wrong(
         assert {path: last.request("GET", path).status for path in paths} == paths
         assert "no leader is known" in last.request("GET", "/health").json["reasons"]
         silent = ", ".join(f"{node.node_id} ({socket.gethostname()})" for node in others)
-        wait_until(
-            lambda: f"nodes {silent} are silent".encode() in last.probe("/health").body, "it names them"
-        )
+        named = f"nodes {silent} are silent".encode()
+        wait_until(lambda: named in last.probe("/health").body, "it names them")
         wait_until(lambda: last.probe("/health").status == 503, "it is no election")
         checks = {check["name"]: check["status"] for check in last.told("health", code=1)["checks"]}
         assert (checks["leader"], checks["writer"], checks["workers"]) == ("unhealthy", "healthy", "healthy")

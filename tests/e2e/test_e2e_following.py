@@ -18,13 +18,12 @@ from zone_primary import KEY_NAME, ZONE
 
 
 def call(node: NodeProcess, method: str, path: str = "", body: object = None, zone: str = ZONE) -> Answer:
-    data = body and json.dumps(body).encode()
-    return node.request(method, f"/v1/zones/{zone}{path}".rstrip("/"), data, timeout_s=60)
+    return node.request(method, f"/v1/zones/{zone}{path}".rstrip("/"), body, timeout_s=60)
 
 
 def set_key(node: NodeProcess) -> None:
-    secret = json.dumps({"secret": KEY_ARGUMENT.rpartition(":")[2]})
-    assert node.request("PUT", f"/v1/tsig-keys/{KEY_NAME}?replace=true", secret.encode()).status == 201
+    secret = {"secret": KEY_ARGUMENT.rpartition(":")[2]}
+    assert node.request("PUT", f"/v1/tsig-keys/{KEY_NAME}?replace=true", secret).status == 201
 
 
 def allow_transfers(node: NodeProcess) -> None:
@@ -83,9 +82,8 @@ def test_all_nodes_follow_a_zone_through_changes_and_a_dead_leader(cluster, kind
         allow_transfers(node)
         for serial in range(2, 21):
             records -= set(rng.sample(sorted(records), rng.randrange(5)))
-            records |= {
-                f"x{rng.randrange(30)} TXT {rng.randrange(1 << 30)}" for _ in range(rng.randrange(1, 5))
-            }
+            added = rng.randrange(1, 5)
+            records |= {f"x{rng.randrange(30)} TXT {rng.randrange(1 << 30)}" for _ in range(added)}
             primary.publish(serial, records)
             if serial == 10:
                 cluster.leader().kill()

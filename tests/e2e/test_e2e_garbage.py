@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 
 import aiohttp
 import pytest
-from clients import HOST, dns_query, sign, texts, udp_socket
+from clients import HOST, dns_query, sign, texts
 from garbage import bodies, datagrams, dns_queries, http_requests, quic_datagrams
 from processes import open_files, wait_until
 
@@ -50,7 +50,7 @@ def without_growth(node):
 
 def send(port, payloads, pace):
     """Send datagrams; after every few, `pace` waits for an answer, so that no queue overflows."""
-    with udp_socket() as sender:
+    with socket.socket(type=socket.SOCK_DGRAM) as sender:
         sender.setblocking(False)
         for number, payload in enumerate(payloads, 1):
             with suppress(OSError):  # larger than a datagram, or the answer to an earlier one was refused
@@ -73,7 +73,7 @@ def send_and_wait(port, octets):
 
 
 def test_dns_garbage_over_udp(node):
-    with udp_socket() as client:
+    with socket.socket(type=socket.SOCK_DGRAM) as client:
         client.connect((HOST, node.dns_port))
         client.settimeout(30)
 

@@ -1,6 +1,5 @@
 """What a real node says of its health, to those who ask and to a watchdog, while something real is wrong."""
 
-import json
 import select
 import socket
 from concurrent.futures import ThreadPoolExecutor
@@ -50,7 +49,7 @@ def test_full_updates_at_once_leave_a_node_its_signs_of_life(tmp_path):
         with running(tmp_path, 1, settings=settings) as (node,):
             wait_until(lambda: b"READY=1" in manager.recv(65_536).splitlines(), "it is ready")
             new = {"name": ZONE, "nameservers": ["ns1"], "settings": {"update_acl": [f"{HOST}/32"]}}
-            assert node.request("POST", "/v1/zones", json.dumps(new).encode()).status == 201
+            assert node.request("POST", "/v1/zones", new).status == 201
             names = [f"full{number}" for number in range(7)]
             with ThreadPoolExecutor(len(names)) as pool:
                 list(pool.map(partial(fill, node), names))

@@ -16,6 +16,7 @@ from subprocess import PIPE
 import npm
 import pytest
 from cluster import NodeProcess
+from forked import ASPEN
 from processes import end_with_parent, wait_until
 
 from aspen.identity import Identity
@@ -46,12 +47,9 @@ def node(enter, tmp_path_factory):
     node.init, node.dns_port, node.settings = True, 53, {"ASPEN_DNS_SERVER_ORIGINS": "dns.iroh.link."}
     command, ready = [*enter, *node.command()], [*enter, "curl", "-sf", f"{node.addr}/readyz"]
     node.command = lambda: command
-    try:
-        node.start()
+    with node:
         wait_until(lambda: subprocess.call(ready) == 0, "the node is ready", 60)
         yield node
-    finally:
-        node.end_whatever_is_left()
 
 
 @pytest.fixture(scope="module")
@@ -65,9 +63,8 @@ def endpoints(enter):
 
 
 def connect(program: list, endpoint_id: str) -> dict:
-    return json.loads(
-        subprocess.check_output([*program, "connect", endpoint_id], timeout=90).splitlines()[-1]
-    )
+    *_, last = subprocess.check_output([*program, "connect", endpoint_id], timeout=90).splitlines()
+    return json.loads(last)
 
 
 @pytest.mark.parametrize(("listener", "dialler"), [("PyPI", "npm"), ("npm", "PyPI")])
@@ -80,16 +77,8 @@ def test_two_iroh_endpoints_connect_by_endpoint_id_alone(enter, node, endpoints,
         stack.callback(endpoint.terminate)
         up = json.loads(endpoint.stdout.readline())
         assert up["id"] == identity.endpoint_id.hex()
-        publish = [
-            "pkarr",
-            "publish",
-            "--key",
-            key_file,
-            "--addr",
-            node.addr,
-            f"_iroh TXT addr={up['bound']}",
-        ]
-        subprocess.run([*enter, sys.executable, "-m", "aspen.cli.main", *publish], check=True, timeout=60)
+        publish = [*enter, *ASPEN, "pkarr", "publish", "--key", key_file, "--addr", node.addr]
+        subprocess.run([*publish, f"_iroh TXT addr={up['bound']}"], check=True, timeout=60)
         said = connect(endpoints[dialler], up["id"])
         assert (said.get("answer"), said.get("remote")) == ("heard: by id alone", up["id"]), said
         assert said["paths"]  # not always the address published: once connected, they tell each other of more

@@ -16,14 +16,10 @@ ORIGIN = "dns.example"
 
 
 @pytest.mark.skipif(not peers.iroh_available(), reason="needs iroh-dns-server (cargo install)")
-def test_packets_and_answers_are_the_same(tmp_path_factory):
+def test_packets_and_answers_are_the_same(tmp_path, tmp_path_factory):
     (copy,) = re.findall(r"^curl .*/pkarr/\$KEY$", PAGE.read_text("utf-8"), re.MULTILINE)
-    with (
-        peers.iroh_dns_server(tmp_path_factory.mktemp("iroh"), ORIGIN) as other,
-        running(tmp_path_factory.mktemp("aspen"), 1, settings={"ASPEN_DNS_SERVER_ORIGINS": ORIGIN}) as (
-            node,
-        ),
-    ):
+    server = peers.iroh_dns_server(tmp_path_factory.mktemp("iroh"), ORIGIN)
+    with server as other, running(tmp_path, 1, settings={"ASPEN_DNS_SERVER_ORIGINS": ORIGIN}) as (node,):
         for documented, here in (("https://old.example/", other.addr), ("http://127.0.0.1:8080/", node.addr)):
             assert documented in copy
             copy = copy.replace(documented, f"{here}/")

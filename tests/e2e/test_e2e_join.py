@@ -55,10 +55,6 @@ def ticket_of(home: Cluster, query: str = "?signed=true") -> str:
     return home.node(1).request("GET", f"/cluster-ticket{query}").json["ticket"]
 
 
-def members(home: Cluster) -> dict[int, str]:
-    return {m["node_id"]: m["role"] for m in (home.node(1).status() or {"members": []})["members"]}
-
-
 def test_killed_anywhere_on_the_way_and_started_again_it_is_one_member(home, tmp_path):
     newcomer = Newcomer(tmp_path / "new", ticket_of(home))
     try:
@@ -67,9 +63,9 @@ def test_killed_anywhere_on_the_way_and_started_again_it_is_one_member(home, tmp
             newcomer.start()
             newcomer.says(line, seen if line == "asking the cluster" else 0)
             newcomer.kill()
-            assert len(members(home)) <= 2
+            assert len(home.node(1).roles()) <= 2
         newcomer.start()
-        wait_until(lambda: members(home) == {1: "voter", 2: "voter"}, "it votes", 60)
+        wait_until(lambda: home.node(1).roles() == {1: "voter", 2: "voter"}, "it votes", 60)
         newcomer.wait_ready(60)
         newcomer.says("node 2 is one of 2 voters")
         assert newcomer.request("GET", "/v1/kv/state/99").status == 200
@@ -95,8 +91,8 @@ def test_a_learner_is_a_read_replica_for_dns(home, tmp_path):
         packet = sign("read=replica")
         assert home.node(1).put(packet).status == 204
         wait_until(lambda: newcomer.resolves(packet), "the replica answers", 30)
-        assert members(home)[9] == "learner"
-        refusals = (home.node(1).status() or {})["refusals"]
+        assert home.node(1).roles()[9] == "learner"
+        refusals = home.node(1).says("refusals")
         assert "version" not in refusals, home.node(1).log()  # members dial it while it is still asking
         assert newcomer.put(sign("written=there")).status == 204  # and takes writes to the leader
     finally:
@@ -124,7 +120,7 @@ def test_a_node_that_was_let_in_and_cannot_start_keeps_what_it_was_told(home, tm
     newcomer.data_dir = tmp_path / "not there yet"
     with socket.create_server((newcomer.host, newcomer.dns_port)):
         newcomer.gives_up(f"TCP {newcomer.host}:{newcomer.dns_port}: taken by")
-        assert 8 not in members(home)  # it has not even asked
+        assert 8 not in home.node(1).roles()  # it has not even asked
         newcomer.joins = False  # `node run` doesn't look first: what listens may be a moment from its end
         newcomer.arguments += ("--ticket", newcomer.ticket)
         newcomer.gives_up(str(newcomer.dns_port))

@@ -3,7 +3,6 @@
 import asyncio
 import itertools
 import os
-import signal
 import time
 from contextlib import aclosing
 
@@ -36,15 +35,11 @@ def harm(cluster: Cluster, history: HistoryOfKeys) -> None:
 
     def let_it_grow() -> None:
         begun = len(history.told)
-        wait_until(
-            lambda: sum(one.outcome == "ok" for one in history.told[begun:]) > 100, "clients go on", 60
-        )
+        wait_until(lambda: sum(one.outcome == "ok" for one in history.told[begun:]) > 100, "they go on", 60)
 
     def wait_for_another(victim: NodeProcess) -> None:
         others = [node for node in cluster if node is not victim]
-        wait_until(
-            lambda: any(node.says("leader_id") == node.node_id for node in others), "another leads", 60
-        )
+        wait_until(lambda: any(node.says("leader_id") == node.node_id for node in others), "one leads", 60)
 
     for _ in range(max(1, round(SECONDS / 5))):
         let_it_grow()
@@ -131,16 +126,11 @@ async def test_counters_count_once_and_sessions_live_on_when_the_leader_dies(clu
 
 async def test_a_write_of_unknown_outcome_is_sent_again_only_under_a_key(cluster, client):
     """Two of three nodes stop, so nothing commits; then they go on."""
-    stopped = cluster.followers()
-    for node in stopped:
-        os.kill(node.pid, signal.SIGSTOP)
-    try:
+    one, other = cluster.followers()
+    with one.paused(), other.paused():
         keyed = asyncio.create_task(client.kv_increment(b"once/keyed", once="keyed-1"))
         with pytest.raises(ClientOutcomeUnknown):
             await client.kv_increment(b"once/plain")
-    finally:
-        for node in stopped:
-            os.kill(node.pid, signal.SIGCONT)
     assert ((await keyed).value, (await client.kv_get(b"once/keyed")).value) == (1, b"1")
     with pytest.raises(ClientError) as reused:
         await client.kv_put(b"once/keyed", b"x", once="keyed-1")
@@ -149,8 +139,7 @@ async def test_a_write_of_unknown_outcome_is_sent_again_only_under_a_key(cluster
 
 def test_a_key_is_a_txt_record(tmp_path):
     """Workers keep replies for five seconds."""
-    with running(tmp_path, 1, workers=1, settings={"ASPEN_DNS_SERVER_KV_PREFIX": "dns/"}) as cluster:
-        (node,) = cluster
+    with running(tmp_path, 1, workers=1, settings={"ASPEN_DNS_SERVER_KV_PREFIX": "dns/"}) as (node,):
         name = "port.web.kv.aspen.local"
         assert node.dig(name).rcode() == dns.rcode.NXDOMAIN
         assert node.request("PUT", "/v1/kv/dns/web/port", b"8080").status == 200

@@ -35,8 +35,7 @@ def stranger(tmp_path):
     def start(node_id, like):
         node = NodeProcess(node_id, tmp_path / f"stranger-{node_id}", profile=like.profile, workers=0)
         node.settings = like.settings
-        node.start()
-        stack.callback(node.end_whatever_is_left)
+        stack.enter_context(node)
         wait_until(node.status, f"{node} runs")
         return node
 
@@ -201,9 +200,8 @@ def test_a_voter_that_was_removed_while_it_was_away_joins_anew(tmp_path):
             away.wait_ready()
             (folder,) = away.data_dir.glob("removed-*")
             assert away.says("former_data") == str(folder)
-            assert (
-                (folder / "identity.key").read_text() == key != (away.data_dir / "identity.key").read_text()
-            )
+            assert (folder / "identity.key").read_text() == key
+            assert (away.data_dir / "identity.key").read_text() != key
             with closing(Store.open(folder, read_only=True)) as former, former.read() as txn:
                 assert txn.get(name.encode(), db=former.tables["kv"])
             (folder / "identity.key").unlink()  # nobody needs it, and the node starts again without it

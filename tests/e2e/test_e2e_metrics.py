@@ -68,12 +68,8 @@ def ask_and_count(http_port: int, dns_port: int, https: HttpsConfig) -> None:
         assert {each.value for each in before.samples(name)} == {0}
     older = sign("metrics=no")
     packet = sign("metrics=yes", identity=older.identity)
-    for payload, status in (
-        (packet.payload, 204),
-        (packet.payload, 204),
-        (older.payload, 409),
-        (b"junk", 400),
-    ):
+    puts = (packet.payload, 204), (packet.payload, 204), (older.payload, 409), (b"junk", 400)
+    for payload, status in puts:
         assert http_request(http_port, "PUT", packet.path, payload).status == status
     query = dns.message.make_query(name := packet.name(), "TXT")
     missing = dns.message.make_query(f"absent.{name}", "TXT")
@@ -92,9 +88,7 @@ def ask_and_count(http_port: int, dns_port: int, https: HttpsConfig) -> None:
 
     def counted() -> dict[tuple[str, str], float]:
         samples = Scrape(http_port).samples("aspen_dns_queries_total")
-        return {
-            (each.labels["transport"], each.labels["rcode"]): each.value for each in samples if each.value
-        }
+        return {(one.labels["transport"], one.labels["rcode"]): one.value for one in samples if one.value}
 
     wait_until(lambda: counted() == asked, "the UDP worker has published its counters", 30, 0.2)
     after = Scrape(http_port)
@@ -114,12 +108,8 @@ def ask_and_count(http_port: int, dns_port: int, https: HttpsConfig) -> None:
     assert after("aspen_raft_role", role="leader") == after("aspen_raft_leader_id") == 1
     assert after("aspen_raft_elections_total") == after("aspen_raft_leader_changes_total") == 1
     assert after("aspen_tls_certificate_not_after_timestamp_seconds") > 1.7e9
-    assert (
-        0
-        <= after("aspen_store_free_bytes")
-        < after("aspen_store_used_bytes")
-        < after("aspen_store_map_bytes")
-    )
+    free, used, mapped = (after(f"aspen_store_{name}_bytes") for name in ("free", "used", "map"))
+    assert 0 <= free < used < mapped
     assert after("aspen_dns_udp_ready_replies_total") > 0
     assert after("aspen_dns_worker_open_fds", worker="0") > 0 < after("process_open_fds")
     assert after.check_form() == DOCUMENTED.keys() - {"aspen_relay_info"}
@@ -152,16 +142,15 @@ def test_a_relay_by_itself_tells_what_the_page_says(tmp_path):
 def test_a_leader_tells_what_its_followers_have(cluster):
     cluster.wait_caught_up()
     leader = cluster.leader()
+    port = leader.http_port
     for follower in cluster.followers():
         peer, own = str(follower.node_id), Scrape(follower.http_port)
-        wait_until(
-            lambda p=peer: Scrape(leader.http_port)("aspen_raft_peer_lag_entries", peer=p) == 0, "no lag"
-        )
-        assert Scrape(leader.http_port)("aspen_raft_peer_match_index", peer=peer) > 0
+        wait_until(lambda peer=peer: Scrape(port)("aspen_raft_peer_lag_entries", peer=peer) == 0, "no lag")
+        assert Scrape(port)("aspen_raft_peer_match_index", peer=peer) > 0
         assert own.samples("aspen_raft_peer_match_index") == []
         assert own("aspen_raft_leader_id") == leader.node_id
         assert own("aspen_quic_connections", protocol="aspen-raft/1") > 0
-    assert Scrape(leader.http_port).check_form()
+    assert Scrape(port).check_form()
 
 
 # --- alerts and dashboard ---------------------------------------------------------------------
@@ -173,10 +162,8 @@ def queries() -> Iterator[tuple[str, list[str]]]:
         yield rule["expr"], re.findall(r"\$labels\.(\w+)", json.dumps(rule["annotations"]))
     board = json.loads(DASHBOARD.read_text())
     for target in (target for panel in board["panels"] for target in panel.get("targets", [])):
-        yield (
-            target["expr"].replace("$__rate_interval", "5m"),
-            re.findall(r"{{(\w+)}}", target["legendFormat"]),
-        )
+        query = target["expr"].replace("$__rate_interval", "5m")
+        yield query, re.findall(r"{{(\w+)}}", target["legendFormat"])
     for variable in board["templating"]["list"]:
         if asked := re.fullmatch(r"label_values\((.+), (\w+)\)", variable["query"]):
             yield asked[1], [asked[2]]
@@ -215,9 +202,8 @@ def test_the_dashboard_is_what_its_script_makes_and_no_panel_lies_on_another():
 
 @pytest.mark.long
 def test_every_alert_says_what_to_do_and_fires_when_it_should():
-    tests = [
-        each for test in yaml.safe_load(ALERT_TESTS.read_text())["tests"] for each in test["promql_expr_test"]
-    ]
+    groups = yaml.safe_load(ALERT_TESTS.read_text())["tests"]
+    tests = [each for group in groups for each in group["promql_expr_test"]]
     fired = {sample["labels"] for test in tests for sample in test["exp_samples"]}
     for rule in RULES:
         assert f'{{alertname="{rule["alert"]}"}}' in fired

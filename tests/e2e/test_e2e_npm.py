@@ -20,8 +20,8 @@ def client(relay: str, *arguments: str) -> dict:
 
 
 @pytest.mark.long
-def test_the_npm_client_publishes_at_both_paths_and_reads_back(single):
-    (node,), owner = single, Identity.generate()
+def test_the_npm_client_publishes_at_both_paths_and_reads_back(node):
+    owner = Identity.generate()
     for prefix in ("", "/pkarr"):
         text = f"relay=https://npm.example.{prefix}"
         said = client(node.addr + prefix, owner.seed.hex(), text)

@@ -82,11 +82,8 @@ def test_an_update_as_long_as_a_message_is_one_change(port):
 
 def test_only_the_key_changes_the_zone_and_is_answered_signed_rfc8945_5(port):
     wrong = base64.b64encode(b"some other secret, of 32 octets.").decode()
-    keys = {
-        "BADKEY": f"hmac-sha256:nobody.:{wrong}",
-        "BADSIG": f"hmac-sha256:{KEY_NAME}:{wrong}",
-        "REFUSED": None,
-    }
+    keys = {"BADKEY": f"hmac-sha256:nobody.:{wrong}", "BADSIG": f"hmac-sha256:{KEY_NAME}:{wrong}"}
+    keys["REFUSED"] = None
     assert not any(update(port, "add wrong.@ A 192.0.2.1", fails=why, key=key) for why, key in keys.items())
     query = dns.message.make_query(f"www.{ZONE}", "A", use_edns=0)
     query.use_tsig(KEYRING)

@@ -30,8 +30,7 @@ def octets(_context: object, value: object) -> object:
 def test_every_answer_is_one_the_document_describes(tmp_path):
     few = settings(max_examples=EXAMPLES, phases=[Phase.generate], suppress_health_check=list(HealthCheck))
     nobody_else, asked = {"ASPEN_DNS_SERVER_RESOLVERS": "127.0.0.1:9"}, []
-    with running(tmp_path, 1, settings=nobody_else) as cluster, requests.Session() as session:
-        (node,) = cluster
+    with running(tmp_path, 1, settings=nobody_else) as (node,), requests.Session() as session:
         schema = schemathesis.openapi.from_url(f"{node.addr}/openapi.json").exclude(path_regex=LEFT_OUT)
         for found, mode in product(schema.get_all_operations(), GenerationMode):
 

@@ -27,17 +27,13 @@ def test_members_and_a_newcomer_that_knows_one_of_them_all_hear_each_other(tmp_p
     newcomer.peers, everyone = [two.as_peer], [*cluster, newcomer]
     if with_released:
         one.tree = newcomer.tree = tree_of(tmp_path / "old", released)[1]
-    try:
-        newcomer.start()
-        with started(cluster):
-            newcomer.wait_answers()
-            wait_until(lambda: all(hears_all(node, everyone) for node in everyone), "all hear all", 60)
-            known = peers_of(three)
-            assert {key for key in known if known[key]["member"]} == {one.identity.z32, two.identity.z32}
-            assert known[one.identity.z32]["path"] == known[two.identity.z32]["path"] == "direct"
-            addresses = {each["address"] for each in known[newcomer.identity.z32]["addresses"]}
-            assert f"{newcomer.host}:{newcomer.quic_port}" in addresses
-            told = run_aspen("peers", "--addr", three.addr, "--json", check=True)
-            assert {peer["node_id"] for peer in json.loads(told.stdout)["peers"]} >= {1, 2}
-    finally:
-        newcomer.end_whatever_is_left()
+    with newcomer, started(cluster):
+        newcomer.wait_answers()
+        wait_until(lambda: all(hears_all(node, everyone) for node in everyone), "all hear all", 60)
+        known = peers_of(three)
+        assert {key for key in known if known[key]["member"]} == {one.identity.z32, two.identity.z32}
+        assert known[one.identity.z32]["path"] == known[two.identity.z32]["path"] == "direct"
+        addresses = {each["address"] for each in known[newcomer.identity.z32]["addresses"]}
+        assert f"{newcomer.host}:{newcomer.quic_port}" in addresses
+        told = run_aspen("peers", "--addr", three.addr, "--json", check=True)
+        assert {peer["node_id"] for peer in json.loads(told.stdout)["peers"]} >= {1, 2}

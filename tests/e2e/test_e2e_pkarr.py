@@ -58,8 +58,7 @@ def test_what_was_unpublished_or_deleted_is_gone_everywhere_and_does_not_return(
         assert (answer.status, answer.json["error"]) == (409, "older")
     second = sign("second", identity=identity)
     assert three.put(second).status == 204
-    for node in cluster:
-        wait_until(lambda node=node: node.resolves(second), f"{node} has the new one")
+    cluster.wait_each(lambda node: node.resolves(second), "has the new one")
     assert two.request("DELETE", f"/v1/packets/{second.z32}").status == 204
     for node in cluster:
         wait_until(lambda node=node: gone(node, second), f"{node} has it deleted")
@@ -73,11 +72,8 @@ class Watcher(threading.Thread):
 
     def __init__(self, nodes: list[NodeProcess], path: str) -> None:
         super().__init__(daemon=True)
-        self.nodes, self.path = nodes, path
-        self.ids: list[int] = []
-        self.events: list[dict] = []
-        self.statuses: list[int] = []
-        self.stopping = False
+        self.nodes, self.path, self.stopping = nodes, path, False
+        self.ids, self.events, self.statuses = [], [], []
         self.start()
 
     def run(self) -> None:
@@ -104,9 +100,7 @@ class Watcher(threading.Thread):
 
     def heard(self, kind: str, key: str) -> list[int | None]:
         """Timestamps."""
-        return [
-            each.get("timestamp_us") for each in self.events if each["kind"] == kind and key in each["keys"]
-        ]
+        return [one.get("timestamp_us") for one in self.events if one["kind"] == kind and key in one["keys"]]
 
     def stop(self) -> None:
         self.stopping = True

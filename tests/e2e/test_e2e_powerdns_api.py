@@ -1,8 +1,8 @@
 """The same requests to Aspen and to PowerDNS: the answers are equal, field by field, but for `DIFFERENT`."""
 
 import re
-import socket
 
+from command_line import is_listening
 from ports import free_port
 from powerdns_requests import ROWS, TOKEN, ask, one_node
 from processes import wait_until
@@ -20,11 +20,6 @@ DIFFERENT = {
     r"signs: \.privatekey": "Aspen doesn't show it",
 }
 """Where answers differ, as an expression for `why: field` → the reason."""
-
-
-def listens(port):
-    with socket.socket() as probe:
-        return probe.connect_ex((HOST, port)) == 0
 
 
 def fields(value, path=""):
@@ -54,15 +49,13 @@ def test_powerdns_answers_the_same(tmp_path):
         port = free_port()
         real.more = f"api=yes\napi-key={TOKEN}\nwebserver-address={HOST}\nwebserver-port={port}"
         real.start()
-        wait_until(lambda: listens(port), "PowerDNS listens", 60)
+        wait_until(lambda: is_listening(port), "PowerDNS listens", 60)
         found = {}
         for row in ROWS:
             ours, theirs = (answer_of(url, row) for url in (aspen, f"http://{HOST}:{port}"))
             for field in ours.keys() | theirs.keys():
                 if ours.get(field, ...) != theirs.get(field, ...):
                     found[f"{row.why}: {field}"] = ours.get(field, ...), theirs.get(field, ...)
-    unexplained = {
-        at: found[at] for at in sorted(found) if not any(re.search(each, at) for each in DIFFERENT)
-    }
+    unexplained = {at: found[at] for at in sorted(found) if not re.search("|".join(DIFFERENT), at)}
     assert not unexplained, "\n".join(map(str, unexplained.items()))
     assert all(any(re.search(each, at) for at in found) for each in DIFFERENT)

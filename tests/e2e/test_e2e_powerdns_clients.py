@@ -24,8 +24,7 @@ def needs(program: str) -> pytest.MarkDecorator:
 
 
 def shell(node: NodeProcess, folder: Path, script: str) -> str:
-    ports = {"dns": node.dns_port, "http": node.http_port, "quic": node.quic_port}
-    return run(f"exec 2>&1\n{script}", folder, ports)
+    return run(f"exec 2>&1\n{script}", folder, node.ports)
 
 
 def with_token(node: NodeProcess, folder: Path, creating: str, script: str) -> str:
@@ -93,12 +92,11 @@ def test_an_acme_client_gets_certificates(request, cluster, tmp_path, program):
 @needs("octodns-sync")
 def test_octodns_creates_a_zone_and_keeps_it_up_to_date(request, cluster, tmp_path):
     ((creating, settings, script),) = blocks_for(request).values()
-    script = with_token(
-        cluster.leader(), tmp_path, creating, f"cat >octodns.yaml <<END\n{settings}END\n{script}"
-    )
+    script = f"cat >octodns.yaml <<END\n{settings}END\n{script}"
+    script = with_token(cluster.leader(), tmp_path, creating, script)
     cluster.leader().told("zone", "defaults", "--ns", NS)
     (tmp_path / "zones").mkdir()
-    zone = "example.org"
+    zone, https = "example.org", {"svcparams": {"alpn": ["h2", "h3"]}, "svcpriority": 1, "targetname": "."}
     records = {
         "": [
             {"type": "ALIAS", "value": f"mail.{zone}."},
@@ -108,10 +106,7 @@ def test_octodns_creates_a_zone_and_keeps_it_up_to_date(request, cluster, tmp_pa
         ],
         "mail": [
             {"type": "A", "value": "192.0.2.5"},
-            {
-                "type": "HTTPS",
-                "value": {"svcparams": {"alpn": ["h2", "h3"]}, "svcpriority": 1, "targetname": "."},
-            },
+            {"type": "HTTPS", "value": https},
             {"type": "SSHFP", "value": {"algorithm": 4, "fingerprint": "ab" * 32, "fingerprint_type": 2}},
         ],
         "www": {"type": "A", "value": "192.0.2.1"},
@@ -160,11 +155,8 @@ def test_external_dns_adds_and_removes_its_records(request, cluster, tmp_path):
     sync(node, "one", "upsert-only")
     assert (answer(cluster, first, "A"), answer(cluster, zone, "SOA")) == before
     (second,) = sync(node, "two")
-    assert [bool(answer(cluster, name, "A")) for name in (first, second, f"own.{zone}")] == [
-        False,
-        True,
-        True,
-    ]
+    assert not answer(cluster, first, "A")
+    assert all(answer(cluster, name, "A") for name in (second, f"own.{zone}"))
     assert log_of(node, zone).count("token kubernetes") == 3
 
 

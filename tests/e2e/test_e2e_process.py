@@ -3,13 +3,13 @@
 import os
 import signal
 import subprocess
-import sys
 from contextlib import closing
 
 import pytest
 from clients import http_request, sign
-from cluster import COOKIE, running
-from ports import free_ports_in_a_row
+from cluster import COOKIE, running, without_settings
+from documented import own_ports
+from forked import ASPEN
 from processes import session_members, wait_until
 
 from aspen.state.store.status_page import StatusPage
@@ -17,8 +17,7 @@ from aspen.state.store.status_page import StatusPage
 TOKEN = "e2e-token-0b1946ac92492d23"
 
 
-def test_a_node_guards_its_data_stops_without_leaving_a_process_and_has_its_data_again(single):
-    (node,) = single
+def test_a_node_guards_its_data_stops_without_leaving_a_process_and_has_its_data_again(single, node):
     packet, session = sign("kept=yes"), node.pid
     with closing(StatusPage.open(node.data_dir / "status.page")) as page:
         assert page.worker_count == len(node.workers_alive()) == 1
@@ -37,7 +36,7 @@ def test_a_node_guards_its_data_stops_without_leaving_a_process_and_has_its_data
     single.restore()
     assert node.stored(packet)
     assert node.resolves(packet)
-    assert node.request("GET", "/v1/kv/kept", headers={"Accept": "application/octet-stream"}).body == b"yes"
+    assert node.read("kept") == (200, b"yes")
 
 
 @pytest.mark.long
@@ -52,8 +51,7 @@ def test_a_leader_that_stops_hands_over_first(tmp_path):
         assert [node.log().count("pre_candidate") for node in others] == asked
 
 
-def test_a_killed_worker_is_replaced(single):
-    (node,) = single
+def test_a_killed_worker_is_replaced(node):
     packet = sign("answered=still")
     assert node.put(packet).status == 204
     (worker,) = node.workers_alive()
@@ -67,23 +65,13 @@ def test_a_killed_worker_is_replaced(single):
 
 @pytest.mark.long
 def test_ctrl_c_ends_a_whole_dev_cluster(tmp_path):
-    ports = {name: free_ports_in_a_row(3) for name in ("dns", "http", "quic")}
-    log_path = tmp_path / "dev.log"
-    data_dir = tmp_path / "dev"
-    flags = ["--profile", "lan", "--data-dir", str(data_dir)]
-    for name, port in ports.items():
-        flags += [f"--{name}-port", str(port)]
-    environment = {name: text for name, text in os.environ.items() if not name.startswith("ASPEN_")}
-    with open(log_path, "wb") as log_file:
-        process = subprocess.Popen(
-            [sys.executable, "-m", "aspen.cli.main", "dev", "--nodes", "3", *flags],
-            env=environment | {"ASPEN_IROH_ENABLE_MDNS": "false"},
-            cwd=tmp_path,
-            stdin=subprocess.DEVNULL,
-            stdout=log_file,
-            stderr=log_file,
-            start_new_session=True,
-        )
+    ports, log_path, data_dir = own_ports(), tmp_path / "dev.log", tmp_path / "dev"
+    command = [*ASPEN, "dev", "--nodes", "3", "--profile", "lan", "--data-dir", data_dir]
+    command += [f"--{use}-port={port}" for use, port in ports.items()]
+    environment = without_settings() | {"ASPEN_IROH_ENABLE_MDNS": "false"}
+    with open(log_path, "wb") as log:
+        streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
+        process = subprocess.Popen(command, env=environment, cwd=tmp_path, start_new_session=True, **streams)
     nodes: list[int] = []
 
     def everything() -> set[int]:
@@ -91,9 +79,7 @@ def test_ctrl_c_ends_a_whole_dev_cluster(tmp_path):
 
     try:
         for i in range(3):
-            wait_until(
-                lambda i=i: _is_ready(ports["http"] + i), f"node {i + 1} of the dev cluster is ready", 60
-            )
+            wait_until(lambda i=i: _is_ready(ports["http"] + i), f"node {i + 1} is ready", 60)
             nodes.append(int((data_dir / f"node-{i + 1}" / "node.pid").read_text()))
         packet = sign("dev=yes")
         assert http_request(ports["http"], "PUT", packet.path, packet.payload).status == 204

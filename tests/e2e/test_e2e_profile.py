@@ -10,22 +10,19 @@ from pathlib import Path
 import msgspec
 import pytest
 from cluster import NodeProcess
+from command_line import aspen
 from processes import wait_until
 from real_node import COOKIE, real_node
 from stations import until, visitor
-from typer.testing import CliRunner
-
-from aspen.cli.main import app
 
 
 def profile(node: NodeProcess, options: str, code: int = 0) -> str:
-    done = CliRunner().invoke(app, f"cluster profile --addr {node.addr} --seconds 0.5 {options}")
-    assert done.exit_code == code, done.output
+    done = aspen("cluster", "profile", "--addr", node.addr, "--seconds", 0.5, *options.split(), code=code)
     return done.stderr if code else done.stdout
 
 
 def take(node: NodeProcess, **body: float) -> int:
-    return node.request("POST", "/v1/cluster/profile", json.dumps(body).encode(), timeout_s=60).status
+    return node.request("POST", "/v1/cluster/profile", body, timeout_s=60).status
 
 
 @pytest.mark.long

@@ -58,15 +58,12 @@ class Holders:
         self._news = asyncio.Condition()
 
     async def start(self, nodes: list[str]) -> Process:
-        program = str(Path(__file__).with_name("holder.py"))
-        process = await asyncio.create_subprocess_exec(
-            sys.executable, program, *nodes, stdout=PIPE, preexec_fn=end_with_parent
-        )
+        command = sys.executable, Path(__file__).with_name("holder.py"), *nodes
+        process = await asyncio.create_subprocess_exec(*command, stdout=PIPE, preexec_fn=end_with_parent)
         self.processes.append(process)
         return process
 
     async def listen(self, process: Process) -> None:
-        assert process.stdout is not None
         async for line in process.stdout:
             what, token, moment = line.split()
             async with self._news:
@@ -110,12 +107,9 @@ async def test_nobody_has_what_another_has_whoever_is_stopped_or_killed(cluster)
             os.kill(late, signal.SIGCONT)
             leader = await asyncio.to_thread(cluster.leader)
             for node in (next(node for node in cluster if node is not leader), leader):
-                os.kill(node.pid, signal.SIGSTOP)
-                try:
+                with node.paused():
                     for what in ("lock", "office"):
                         await holders.next(what)
-                finally:
-                    os.kill(node.pid, signal.SIGCONT)
             await holders.next("lock")
             await asyncio.to_thread((await asyncio.to_thread(cluster.leader)).kill)
             await holders.next("office")

@@ -60,16 +60,14 @@ def test_every_node_serves_the_most_recent_packet_over_both_relay_paths(cluster)
     newer = sign("generation=2", identity=older.identity)
     assert cluster.nodes[0].put(newer).status == 204
     cluster.wait_stored([newer])
+    kinds = {newer.path: "x-pkarr-signed-packet", f"/{newer.z32}": "pkarr.org/relays#payload"}
     for node in cluster:
         refused = node.put(older)
         assert refused.status == 409
         assert set(refused.json) >= {"error", "reason"}
         assert node.put(newer).status == 204  # publishing again is no conflict
         assert node.resolves(newer)
-        for path, kind in (
-            (newer.path, "x-pkarr-signed-packet"),
-            (f"/{newer.z32}", "pkarr.org/relays#payload"),
-        ):
+        for path, kind in kinds.items():
             answer, head = node.request("GET", path), node.request("HEAD", path)
             assert (answer.status, answer.body, head.status, head.body) == (200, newer.payload, 200, b"")
             assert answer.headers["content-type"] == f"application/{kind}"
@@ -142,5 +140,4 @@ def test_status_names_leader_and_members_at_every_node(cluster):
 def test_the_command_line_publishes_and_dns_answers(cluster, tmp_path):
     name = f"_iroh.{Identity.load_or_create(tmp_path / 'alice.key').z32}.aspen.local."
     aspen(cluster.nodes[1], "pkarr", "publish", "--key", str(tmp_path / "alice.key"), f"_iroh TXT {RELAY}")
-    for node in cluster:
-        wait_until(lambda node=node: texts(node.dig(name)) == [RELAY], f"{node} answers {name}")
+    cluster.wait_each(lambda node: texts(node.dig(name)) == [RELAY], f"answers {name}")

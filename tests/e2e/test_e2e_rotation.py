@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from cluster import Cluster, NodeProcess, started
 from forked import run_aspen
-from meanwhile import meanwhile
+from load import repeated
 from processes import wait_until
 
 from aspen.identity import Identity
@@ -24,7 +24,7 @@ def written_to(nodes: list[NodeProcess]):
         answer = nodes[number % len(nodes)].request("PUT", f"/v1/kv/rotation-{number}", b"x", timeout_s=20)
         return "written" if answer.status == 200 else answer.json["error"]
 
-    return meanwhile(put, pause_s=0.05)
+    return repeated(put, pause_s=0.05)
 
 
 def give_file(node: NodeProcess, setting: str, *lines: str) -> Path:
@@ -66,8 +66,7 @@ def test_the_cookie_is_changed_under_load_and_nobody_notices(tmp_path):
         # Half of them have taken the last step, and connections are made anew in both directions.
         write(files[0], NEW_COOKIE)
         reload(cluster.nodes[0])
-        follower = cluster.followers()[0]
-        follower.kill()
+        (follower := cluster.followers()[0]).kill()
         follower.start()
         cluster.wait_ready(40)
         assert all(refusals(node, "wrong_cookie") == 0 for node in cluster)
@@ -102,8 +101,7 @@ def test_the_admin_token_is_changed_and_what_can_not_be_used_changes_nothing(tmp
     node = NodeProcess(1, tmp_path / "node")
     new, old, short = "the-token-to-come-e2e", "the-token-of-old-e2e", "short"
     node.init, file, toml = True, give_file(node, "admin_token_file", old), node.data_dir / "aspen.toml"
-    try:
-        node.start()
+    with node:
         node.wait_ready()
         assert taken() == [old]
         for lines in ([new, old], [new], [short]):
@@ -120,16 +118,13 @@ def test_the_admin_token_is_changed_and_what_can_not_be_used_changes_nothing(tmp
         reload(node, "settled at the start")
         assert taken() == [short]
         assert (node.request("GET", "/v1/cluster/status").status, node.ready()) == (401, True)
-    finally:
-        node.end_whatever_is_left()
 
 
 def is_known_by(cluster: Cluster, node: NodeProcess, key: str) -> None:
     def as_seen_by(other: NodeProcess) -> list[str]:
-        members = (other.status() or {}).get("members", ())
-        return [member["endpoint_id"] for member in members if member["node_id"] == node.node_id]
+        return [each["endpoint_id"] for each in other.says("members", ()) if each["node_id"] == node.node_id]
 
-    wait_until(lambda: (node.status() or {}).get("endpoint_id") == key, "it has its new key", 60)
+    wait_until(lambda: node.says("endpoint_id") == key, "it has its new key", 60)
     cluster.wait_ready()
     wait_until(lambda: all(as_seen_by(other) == [key] for other in cluster), "all know it", 60)
 
@@ -160,9 +155,6 @@ def test_nodes_change_their_keys_while_the_cluster_goes_on_and_the_old_ones_are_
     thief = NodeProcess(first.node_id, tmp_path / "thief", identity=first.identity)  # of the beginning
     thief.peers = [f"{leader.node_id}@{told['becomes']}@{leader.host}:{leader.quic_port}"]
     before = refusals(leader, "removed")
-    try:
-        thief.start()
+    with thief:
         wait_until(lambda: refusals(leader, "removed") > before, "the thief is refused", 40)
         assert not thief.ready()
-    finally:
-        thief.end_whatever_is_left()

@@ -1,6 +1,5 @@
 """Knot, NSD and BIND follow a zone of ours, signed or not: AXFR, NOTIFY, IXFR, with TSIG."""
 
-import json
 import select
 import signal
 import socket
@@ -13,6 +12,7 @@ from typing import Any
 
 import pytest
 from clients import http_request
+from forked import ASPEN
 from processes import wait_until
 from secondaries import HOST, Bind, Knot, Nsd, ValidatingKnot, ZonePrimary, contents_at, nsupdate, run
 from zone_primary import ZONE
@@ -34,8 +34,7 @@ def primary(hosts, stack, tmp_path):
 
 
 def call(primary: ZonePrimary, method: str, path: str = f"/{ZONE}/dnssec") -> Any:
-    port = int(primary.http.rpartition(":")[2])
-    return json.loads(http_request(port, method, f"/v1/zones{path}", None, None, 60).body)
+    return http_request(primary.http_port, method, f"/v1/zones{path}", timeout_s=60).json
 
 
 def follow(primary: ZonePrimary, secondaries: list[Any], serial: int, changes: list[list[str]]) -> set[str]:
@@ -105,8 +104,7 @@ def test_a_zone_signed_by_bind_moves_in(primary, stack, tmp_path):
     follower = stack.enter_context(ValidatingKnot(tmp_path, primary.port))
 
     def aspen(*arguments: str) -> str:
-        command = sys.executable, "-m", "aspen.cli.main", "zone", *arguments, "--addr", primary.http
-        return run(*command, cwd=tmp_path)
+        return run(*ASPEN, "zone", *arguments, "--addr", primary.http, cwd=tmp_path)
 
     def sign(serial: int) -> None:
         text = exported.replace(" 1 3600 600 ", f" {serial} 3600 600 ")

@@ -23,12 +23,9 @@ def alone(folder, host: str, **settings: str):
     command = [*node.command(), "--init"]
     command[command.index("--http-addr") + 1] = f"{host}:{node.http_port}"
     node.command, node.settings = lambda: command, settings
-    try:
-        node.start()
+    with node:
         node.wait_ready()
         yield node
-    finally:
-        node.end_whatever_is_left()
 
 
 @pytest.fixture(scope="module")

@@ -78,8 +78,7 @@ def stays(nodes, name: str, address: str) -> None:
         time.sleep(0.05)
 
 
-def test_an_instance_is_in_dns_while_its_check_passes(single, register):
-    (node,) = single
+def test_an_instance_is_in_dns_while_its_check_passes(single, node, register):
     with socket.create_server((HOST, 0)) as listener:
         port = listener.getsockname()[1]
         where = f"--address {HOST} --address 2001:db8::1 --port {port}"
@@ -119,10 +118,10 @@ def test_a_drained_instance_returns_by_one_command(single, register):
     service("drain pool b", code=3)
 
 
-def test_answers_rotate_and_are_the_same_by_tcp(single):
-    (node,), addresses = single, [f"192.0.2.{n}" for n in range(1, 6)]
+def test_answers_rotate_and_are_the_same_by_tcp(node):
+    addresses = [f"192.0.2.{n}" for n in range(1, 6)]
     for address in addresses:
-        body = json.dumps({"addresses": [address]}).encode()
+        body = {"addresses": [address]}
         assert node.request("PUT", f"/v1/services/many/i{address[-1]}?ttl_ms=60000", body).status == 200
     for tcp in (False, True):
         wait_until(lambda tcp=tcp: texts(node.dig(f"many.{BELOW}", "A", tcp=tcp), "A") == addresses, "all")
@@ -159,11 +158,8 @@ def test_instances_stay_while_the_node_that_renews_them_is_silent_and_the_leader
     leader, (silent, other) = cluster.leader(), cluster.followers()
     register([silent, leader, other], f"api --id a --address {ONE}")
     wait_for(cluster, "api", ONE)
-    silent.process.send_signal(signal.SIGSTOP)
-    try:
+    with silent.paused():
         stays([leader, other], "api", ONE)
-    finally:
-        silent.process.send_signal(signal.SIGCONT)
     leader.kill()
     stays([silent, other], "api", ONE)
 
@@ -185,7 +181,7 @@ def test_prometheus_finds_members_and_services(cluster, tmp_path, request):
     for number, node in enumerate((first, second), start=1):
         text = text.replace(f"http://node-{number}.example:8080", node.addr)
     (tmp_path / "prometheus.yml").write_text(text)
-    body = json.dumps({"addresses": [HOST], "port": third.http_port, "tags": ["blue", "metrics"]}).encode()
+    body = {"addresses": [HOST], "port": third.http_port, "tags": ["blue", "metrics"]}
     assert first.request("PUT", "/v1/services/shown/a?ttl_ms=60000", body).status == 200
     assert first.request("PUT", "/v1/services/other/a?ttl_ms=60000", INSTANCE).status == 200
     port = free_port()

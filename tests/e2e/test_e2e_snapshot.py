@@ -2,7 +2,6 @@
 
 import base64
 import itertools
-import json
 import random
 import time
 
@@ -47,10 +46,8 @@ class Absence:
     def miss(self, megabytes=0):
         for number in range(megabytes):
             keys = [base64.b64encode(b"bulk/%d/%d" % (number, n)).decode() for n in range(100)]
-            pairs = [
-                {"key": key, "value": base64.b64encode(random.randbytes(10_000)).decode()} for key in keys
-            ]
-            self._write("POST", "/v1/kv", json.dumps({"pairs": pairs}).encode())
+            values = {key: base64.b64encode(random.randbytes(10_000)).decode() for key in keys}
+            self._write("POST", "/v1/kv", {"pairs": [{"key": key, "value": values[key]} for key in keys]})
         for packet in self.packets:
             self._write("PUT", packet.path, packet.payload)
 

@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 from clients import HOST, sign
 from cluster import Cluster, NodeProcess, started
-from meanwhile import meanwhile
+from load import repeated
 from processes import wait_until
 from tcp_wire import TcpWire, offers_lead_to
 
@@ -44,7 +44,7 @@ def test_cuts_in_the_middle_of_writes_lose_nothing_and_stop_nobody(tmp_path):
         leader, follower = cluster.leader(), cluster.followers()[0]
         term = leader.status()["term"]
         assert b"\naspen_tcp_connections 2.0\n" in leader.request("GET", "/metrics").body
-        with meanwhile(increment, pause_s=0) as increments, meanwhile(write) as written:
+        with repeated(increment, pause_s=0) as increments, repeated(write) as written:
             for _ in range(3):
                 written.wait_for_more(5)
                 assert sum(wire.cut() for wire in wires) == 6  # each node dials two

@@ -47,10 +47,8 @@ def test_every_transport_answers(encrypted, address):
     where = {"where": address, "timeout": 30.0}
     assert texts(dns.query.udp(query, port=node.dns_port, **where)) == expected
     assert texts(dns.query.tcp(query, port=node.dns_port, **where)) == expected
-    dot = dns.query.tls(
-        query, port=int(ports["dot_port"]), ssl_context=context, server_hostname="localhost", **where
-    )
-    assert texts(dot) == expected
+    where |= {"ssl_context": context, "server_hostname": "localhost"}
+    assert texts(dns.query.tls(query, port=int(ports["dot_port"]), **where)) == expected
     asked = f"{url}/resolve?name={packet.name()}&type=TXT"
     with urllib.request.urlopen(asked, context=context, timeout=30) as response:
         assert [answer["data"] for answer in json.load(response)["Answer"]] == expected
@@ -68,7 +66,7 @@ def test_zones_are_transferred_and_read_behind_a_barrier_on_every_transport(encr
         "settings": {"consistency": "consistent", "transfer_acl": ["127.0.0.0/8", "::1/128"]},
         "records": [{"name": "ns1", "type": "A", "ttl": 300, "data": ["192.0.2.53"]}],
     }
-    assert node.request("POST", "/v1/zones", json.dumps(zone).encode()).status == 201
+    assert node.request("POST", "/v1/zones", zone).status == 201
     assert node.put(packet).status == 204
     ways = {"+tls": "dot_port", "+quic": "doq_port", "+https": "port"}
     trust = (f"+tls-ca={node.data_dir / 'tls' / 'self-signed.pem'}", "+tls-hostname=localhost")

@@ -2,7 +2,6 @@
 
 import base64
 import http.client
-import json
 import os
 import secrets
 from collections.abc import Callable
@@ -14,8 +13,8 @@ import dns.rcode
 import dns.tsigkeyring
 import dns.update
 import pytest
-from clients import HOST, Answer, http_request
-from cluster import NodeProcess, running
+from clients import HOST, Answer
+from cluster import NodeProcess
 from forked import run_aspen
 from processes import wait_until
 
@@ -24,12 +23,10 @@ ADMIN = "admin-token-of-this-test"
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    with running(tmp_path_factory.mktemp("tokens"), 1) as cluster:
-        node = cluster.nodes[0]
-        node.stop()
-        node.settings["ASPEN_ADMIN_TOKEN"] = ADMIN
-        node.start()
-        wait_until(node.ready, "the node is ready", 30)
+    node = NodeProcess(1, tmp_path_factory.mktemp("tokens") / "node")
+    node.init, node.settings = True, {"ASPEN_ADMIN_TOKEN": ADMIN}
+    with node:
+        node.wait_ready()
         for zone in ("one.test", "sub.one.test", "KK.test", "two.test"):
             created = ask(node, ADMIN, "POST", "/v1/zones", {"name": zone, "nameservers": ["ns.example."]})
             assert created.status == 201, created.body
@@ -37,8 +34,7 @@ def node(tmp_path_factory):
 
 
 def ask(node: NodeProcess, token: str, method: str, path: str, body: Any = None) -> Answer:
-    data = body if isinstance(body, bytes) or body is None else json.dumps(body).encode()
-    return http_request(node.http_port, method, path, data, {"Authorization": f"Bearer {token}"})
+    return node.request(method, path, body, {"Authorization": f"Bearer {token}"})
 
 
 def create(node: NodeProcess, name: str, **rights: Any) -> str:

@@ -37,14 +37,14 @@ def secret_of(node: NodeProcess, *options: str) -> str:
 
 
 def run(*command: object, stdin: str = "", **settings: str) -> subprocess.CompletedProcess[str]:
+    if shutil.which(command[0]) is None:
+        pytest.skip(f"{command[0]} is not installed")
     environment = {**os.environ, **settings}
     return subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=60, env=environment)
 
 
 @pytest.mark.parametrize(("program", "form"), [("nsupdate", ()), ("knsupdate", ("--knot",))])
 def test_a_key_is_printed_as_the_program_reads_it(node, tmp_path, program, form):
-    if shutil.which(program) is None:
-        pytest.skip(f"{program} is not installed")
     for algorithm in ("hmac-sha256", "hmac-sha224", "hmac-sha1", "hmac-md5"):
         file, name = tmp_path / "key", f"{algorithm}.{ZONE}."
         file.write_text(aspen(node, "zone", "key", "add", "k", "--replace", "--algorithm", algorithm, *form))
@@ -88,8 +88,6 @@ def lego(node: NodeProcess, pebble: Pebble, secret: str, folder: Path) -> tuple[
 def test_an_acme_client_gets_a_certificate(node, tmp_path, client):
     """The authority finds the challenge by asking the node, and afterwards it is gone. The client's key can
     change one name only."""
-    if shutil.which(client.__name__) is None:
-        pytest.skip(f"{client.__name__} is not installed")
     secret = secret_of(node, "--only", f"_acme-challenge.{ZONE} TXT")
     with running_pebble(tmp_path, 1, node.dns_port) as pebble:
         command, settings = client(node, pebble, secret, tmp_path)
@@ -146,7 +144,7 @@ def test_ansible_sets_a_record_once(node):
         if "couldn't resolve module" in done.stdout + done.stderr:
             pytest.skip("needs the collection community.general")
         assert f"localhost | {changed}" in done.stdout, done.stdout + done.stderr
-    assert sorted(rdata.to_text() for rdata in node.dig(f"www.{ZONE}.", "A").answer[0]) == given["value"]
+    assert texts(node.dig(f"www.{ZONE}.", "A"), "A") == given["value"]
 
 
 @pytest.mark.skipif(not shutil.which("kea-dhcp-ddns"), reason="needs kea-dhcp-ddns-server")
@@ -163,13 +161,9 @@ def test_kea_registers_a_lease(node, tmp_path):
     lease |= {"fqdn": host, "ip-address": "192.0.2.77", "dhcid": "000001" + "ab" * 32}
     lease |= {"lease-expires-on": "20301010101010", "lease-length": 1200, "use-conflict-resolution": True}
     request = json.dumps(lease).encode()
-    folders = {"KEA_PIDFILE_DIR": str(tmp_path), "KEA_LOCKFILE_DIR": str(tmp_path)}
-    with (
-        subprocess.Popen(
-            ["kea-dhcp-ddns", "-c", file], stdout=subprocess.PIPE, text=True, env={**os.environ, **folders}
-        ) as kea,
-        socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as dhcp_server,
-    ):
+    variables = os.environ | {"KEA_PIDFILE_DIR": str(tmp_path), "KEA_LOCKFILE_DIR": str(tmp_path)}
+    kea = subprocess.Popen(["kea-dhcp-ddns", "-c", file], stdout=subprocess.PIPE, text=True, env=variables)
+    with kea, socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as dhcp_server:
         try:
             for line in kea.stdout:
                 if "DHCP_DDNS_QUEUE_MGR_STARTED" in line:

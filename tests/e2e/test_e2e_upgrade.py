@@ -1,6 +1,5 @@
 """A cluster is upgraded node by node, as docs/operating.md says, while clients write."""
 
-import json
 from contextlib import closing, contextmanager
 from functools import partial
 from http.client import HTTPException
@@ -83,7 +82,7 @@ def test_a_rolling_upgrade_from_the_build_before_loses_nothing(tmp_path):
 
 def change(node, address, **more):
     one = {"op": "add", "name": "www", "type": "A", "data": [address], **more}
-    return node.request("POST", ZONE + "/records", json.dumps({"changes": [one]}).encode())
+    return node.request("POST", ZONE + "/records", {"changes": [one]})
 
 
 def bring_in(node, *ttls):
@@ -92,9 +91,8 @@ def bring_in(node, *ttls):
 
 
 def ttls(node):
-    return [
-        int(each["ttl"]) for each in node.request("GET", ZONE + "/records?name=www&type=A").json["records"]
-    ]
+    records = node.request("GET", ZONE + "/records?name=www&type=A").json["records"]
+    return [int(each["ttl"]) for each in records]
 
 
 def replace_packet(node):
@@ -117,9 +115,7 @@ def test_a_rolling_upgrade_from_the_release_loses_nothing_and_ends_at_a_new_leve
             cluster.replace(first)
             cluster.replace(second)
         versions = [first.says("version")] * 2 + [""]
-        wait_until(
-            lambda: [each["version"] for each in first.says("members")] == versions, "it tells how far"
-        )
+        wait_until(lambda: [each["version"] for each in first.says("members")] == versions, "it tells them")
         for node in (first, second):
             replace_packet(node)
             bring_in(node, 90, 120)

@@ -1,6 +1,5 @@
 """Zones over three real nodes: changes, updates, imports and ALIAS, whoever is asked and whoever dies."""
 
-import json
 import random
 import shutil
 from concurrent.futures import ThreadPoolExecutor
@@ -27,23 +26,15 @@ NAMES = {1: 1_000, 2: 1_500, 3: 6_000}
 needs_nsupdate = pytest.mark.skipif(not shutil.which("nsupdate"), reason="needs nsupdate and dig")
 
 
-def send(node: NodeProcess, method: str, path: str, body: Any = None) -> Answer:
-    return node.request(method, path, json.dumps(body).encode())
-
-
 def set_record(node: NodeProcess, name: str, rrtype: str, data: str) -> Answer:
     change = {"op": "set", "name": name, "type": rrtype, "data": [data]}
-    return send(node, "POST", f"{PATH}/records", {"changes": [change]})
+    return node.request("POST", f"{PATH}/records", {"changes": [change]})
 
 
 def answered(nodes: Any, name: str, rrtype: str, *data: str) -> None:
     """Wait until each node answers this, by UDP and TCP."""
-    asked = [(node, tcp) for node in nodes for tcp in (False, True)]
-    wait_until(
-        lambda: all(texts(node.dig(name, rrtype, tcp=tcp), rrtype) == list(data) for node, tcp in asked),
-        f"{name} {rrtype} is {data}",
-        30,
-    )
+    asks = [partial(node.dig, name, rrtype, tcp=tcp) for node in nodes for tcp in (False, True)]
+    wait_until(lambda: all(texts(ask(), rrtype) == list(data) for ask in asks), f"{name} {rrtype} is {data}")
 
 
 @pytest.fixture(scope="module")
@@ -60,11 +51,11 @@ def _zone(cluster):
     """All nodes run, and have a new zone, which a key may update."""
     cluster.restore()
     node, secret = cluster.leader(), KEY_ARGUMENT.rpartition(":")[2]
-    send(node, "PUT", "/v1/tsig-keys/transfer.example", {"secret": secret})
+    node.request("PUT", "/v1/tsig-keys/transfer.example", {"secret": secret})
     node.request("DELETE", PATH)
     settings = {"update_keys": ["transfer.example"], "transfer_acl": ["127.0.0.0/8"]}
     new = {"name": ZONE, "nameservers": ["n."], "settings": settings}
-    assert send(node, "POST", "/v1/zones", new).status == 201
+    assert node.request("POST", "/v1/zones", new).status == 201
     cluster.wait_caught_up()
 
 
@@ -88,7 +79,7 @@ def test_a_zone_of_an_origins_name_gives_it_records_and_its_keys_stay(cluster):
     assert one.put(packet).status == 204
     www = {"name": "www", "type": "TXT", "ttl": 60, "data": ["static"]}
     new = {"name": "aspen.local", "nameservers": ["ns1"], "responsible": "author", "records": [www]}
-    assert send(two, "POST", "/v1/zones", new).status == 201
+    assert two.request("POST", "/v1/zones", new).status == 201
     answered(cluster, "www.aspen.local", "TXT", '"static"')
     wait_for_soa("author.aspen.local.")
     assert three.request("DELETE", "/v1/zones/aspen.local").status == 200
@@ -113,13 +104,13 @@ def test_the_apex_follows_a_key_by_alias_under_any_leader_and_is_signed(cluster)
     publish("@ A 192.0.2.3")
     cluster.restore()
     assert leader.request("GET", PATH).json["serial"] == serial + 1
-    assert send(leader, "POST", f"{PATH}/dnssec", {}).status == 200
+    assert leader.request("POST", f"{PATH}/dnssec", {}).status == 200
     publish("@ A 192.0.2.4")
     for node in cluster:
         query = dns.message.make_query(ZONE, "A", want_dnssec=True)
         addresses, signatures = dns.query.udp(query, "127.0.0.1", 30, node.dns_port).answer
         dns.dnssec.validate(addresses, signatures, {addresses.name: node.dig(ZONE, "DNSKEY").answer[0]})
-    send(leader, "POST", f"{PATH}/records", {"changes": [{"op": "delete", "name": "@", "type": "ALIAS"}]})
+    leader.request("POST", f"{PATH}/records", {"changes": [{"op": "delete", "name": "@", "type": "ALIAS"}]})
     answered(cluster, ZONE, "A")
 
 
@@ -134,9 +125,7 @@ def test_of_many_who_want_a_name_on_all_nodes_one_gets_it(cluster):
         commands = f"prereq nxdomain {name}.{ZONE}\nadd {name}.{ZONE} TXT owner-{who}"
         done = nsupdate(node.dns_port, commands, *(("-v",) if who % 2 else ()))
         assert done.returncode == 0 or "YXDOMAIN" in done.stderr, done.stderr
-        assert done.returncode or texts(node.dig(f"{name}.{ZONE}")) == [f'"owner-{who}"'], (
-            "it answers at once"
-        )
+        assert done.returncode or texts(node.dig(f"{name}.{ZONE}")) == [f'"owner-{who}"'], "at once"
         return done.returncode == 0
 
     follower = cluster.followers()[0]

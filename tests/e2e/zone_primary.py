@@ -8,6 +8,7 @@ import asyncio
 import os
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import dns.zone
@@ -27,6 +28,7 @@ ZONE = "zone.example."
 APEX = name_from_text(ZONE)
 KEY_NAME = "transfer.example."
 SECRET = bytes(range(32))
+COOKIE = "secondaries-of-a-zone-under-test"
 STAGE_RECORDS = 1_000
 RECORDS = r"""
 @ 300 SOA ns1 hostmaster 1 3600 600 86400 300
@@ -93,31 +95,16 @@ async def done(node: Node, command: ZoneStage | ZoneActivate | ZoneConfigure) ->
     return result
 
 
-async def main(
-    data_dir: str, dns_port: int, count: int, http_port: int, quic_port: int, notify: list[str]
-) -> None:
-    config = ClusterBootstrapConfig(
-        node_id=1,
-        data_dir=Path(data_dir),
-        cookie="secondaries-of-a-zone-under-test",
-        dns_port=dns_port,
-        http_addr=f"127.0.0.1:{http_port}",
-        quic_port=quic_port,
-        profile="lan",
-    )
+async def main(data_dir: str, dns_port: int, count: int, http_port: int, quic_port: int, notify: list[str]):
+    ports = {"dns_port": dns_port, "http_addr": f"127.0.0.1:{http_port}", "quic_port": quic_port}
+    config = ClusterBootstrapConfig(node_id=1, data_dir=Path(data_dir), cookie=COOKIE, profile="lan", **ports)
     config.dns_server.workers = 1
     config.dns_server.resolvers = [f"127.0.0.1:{dns_port}"]  # nobody else is to be asked
     async with await bootstrap_node(config) as node:
-        try:
+        with suppress(ControlPlaneError):  # it was founded before
             await RaftControlClient(node).init(InitRequest([ClusterNode(1, f"127.0.0.1:{quic_port}")]))
-        except ControlPlaneError:
-            pass  # it was founded before
-        settings = ZoneSettings(
-            transfer_acl=("127.0.0.0/8",),
-            transfer_keys=(KEY_NAME,),
-            update_keys=(KEY_NAME,),
-            notify=tuple(notify),
-        )
+        keys = {"transfer_keys": (KEY_NAME,), "update_keys": (KEY_NAME,)}
+        settings = ZoneSettings(transfer_acl=("127.0.0.0/8",), notify=tuple(notify), **keys)
         if node.zones.get(APEX) is None:
             key = make_key(KEY_NAME, "hmac-sha256", SECRET)
             await node.proposer.propose(SettingPut(setting_name(KEY_NAME), encode_key(key)))

@@ -6,7 +6,7 @@ from contextlib import contextmanager, suppress
 
 from forked import ASPEN
 from lab import Host, HostNode, Lab, Network, agreed
-from meanwhile import meanwhile
+from load import repeated
 from processes import wait_until
 
 NO_MDNS = {"ASPEN_IROH_ENABLE_MDNS": "false"}
@@ -98,5 +98,5 @@ def captured(host: Host):
     with host.open_socket(socket.SOCK_RAW, socket.AF_PACKET, socket.htons(_ETH_P_ALL)) as wire:
         wire.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 16 * 1_048_576)
         wire.settimeout(0.1)
-        with meanwhile(receive, pause_s=0) as packets:
+        with repeated(receive, pause_s=0) as packets:
             yield packets

@@ -58,6 +58,11 @@ async def until(condition: Callable[[], object], what: str = "") -> None:
     raise AssertionError(f"not within a minute: {what}")
 
 
+async def is_cut(awaitable, reason=None):
+    with pytest.raises(ConnectionError, match=reason):
+        await soon(awaitable)
+
+
 @pytest.fixture
 def nowhere():
     """An address that takes datagrams and answers none."""

@@ -4,7 +4,7 @@ import asyncio
 import time
 
 import pytest
-from stations import soon, until
+from stations import is_cut, soon, until
 
 from aspen.limits import NET_CONNECTIONS, NET_DIAL_BACKLOG_BYTES
 
@@ -80,8 +80,7 @@ async def test_a_killed_peer_is_found_again_as_soon_as_it_dials(station, a, b):
     reborn = await station(2, identity=b.identity)  # elsewhere: no stateless reset can be first
     reborn.knows(a).channel.dial(a.id)
     await a.loses(b)  # its new incarnation says that the old connection is dead
-    with pytest.raises(ConnectionError):
-        await soon(near.receive())
+    await is_cut(near.receive())
     await a.gets_through(reborn)
     again, far = await a.opens(reborn)
     await again.send(b"go on")
@@ -107,8 +106,7 @@ async def test_an_idle_connection_lives_on_and_a_dead_peer_is_noticed_by_the_idl
     b.kill()
     await until(lambda: turn_clock(120) or not a.unreachable.empty())
     assert a.endpoint.connections() == []
-    with pytest.raises(ConnectionError):
-        await soon(near.receive())
+    await is_cut(near.receive())
 
 
 async def test_a_backlog_over_its_bound_is_refused_at_once(a, b, monkeypatch):

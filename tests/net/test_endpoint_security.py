@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 import structlog
-from stations import COOKIE, FRAMES, framed
+from stations import COOKIE, FRAMES, framed, is_cut
 
 from aspen.identity import Identity
 
@@ -30,8 +30,7 @@ async def test_both_sides_count_a_refusal_and_nothing_is_heard(station, dialler,
     assert b.heard.empty()
     assert b.endpoint.connections() == []
     assert a.refused_by == [(b.id, code)]
-    with pytest.raises(ConnectionError):
-        await a.opens(b)
+    await is_cut(a.opens(b))
     assert b.opened.empty()
 
 
@@ -136,9 +135,7 @@ async def test_connections_are_bounded(a, station, stranger, monkeypatch):
     assert b.holds().connections == 2
 
 
-async def test_a_kind_of_refusal_is_logged_once_a_minute_and_tells_no_secret(
-    turn_clock, station, b, stranger
-):
+async def test_a_kind_of_refusal_is_logged_once_a_minute_without_secrets(turn_clock, station, b, stranger):
     with structlog.testing.capture_logs() as logs:
         for count in range(1, 7):
             turn_clock(61 if count == 6 else 0)

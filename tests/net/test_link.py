@@ -96,8 +96,7 @@ async def test_whatever_happens_a_link_has_the_connections_of_its_state(turn_clo
 
 
 def test_the_wait_grows_with_jitter_between_its_bounds():
-    rng = random.Random(1)
-    waits = []
+    rng, waits = random.Random(1), []
     for _ in range(200):
         link = Link(PEER)
         for _ in range(12):

@@ -15,14 +15,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from aspen import limits
 from aspen.identity import Identity
-from aspen.net.quic_internals import (
-    QuicPipe,
-    ReceiveWindow,
-    ResetTokens,
-    certified_key,
-    configuration,
-    make_certificate,
-)
+from aspen.net import quic_internals
+from aspen.net.quic_internals import QuicPipe, ReceiveWindow, ResetTokens, configuration
 
 ADDRESS = ("127.0.0.1", 7300)
 
@@ -32,7 +26,7 @@ class Pair:
 
     def __init__(self):
         self.identity, self.now = Identity.generate(), 100.0
-        certificate, key = make_certificate(self.identity)
+        certificate, key = quic_internals.make_certificate(self.identity)
         listening = configuration(["x/1"], 5, certificate=certificate, private_key=key)
         self.dialler = QuicPipe(configuration(["x/1"], 5), ResetTokens(Identity.generate()))
         ids = self.dialler.original_destination_connection_id, None
@@ -76,12 +70,15 @@ def test_the_attributes_exist():
 
 def test_the_certificate_says_which_identity_key_answers_and_is_the_same_each_time():
     identity = Identity.generate()
-    certificate, private_key = make_certificate(identity)
-    assert certified_key(certificate) == identity.endpoint_id
+    certificate, private_key = quic_internals.make_certificate(identity)
+    assert quic_internals.certified_key(certificate) == identity.endpoint_id
     assert private_key.private_bytes_raw() == identity.seed
     certificate.verify_directly_issued_by(certificate)
-    assert make_certificate(identity)[0] == certificate
-    assert certified_key(Mock(public_key=ec.generate_private_key(ec.SECP256R1()).public_key)) is None
+    assert quic_internals.make_certificate(identity)[0] == certificate
+    assert (
+        quic_internals.certified_key(Mock(public_key=ec.generate_private_key(ec.SECP256R1()).public_key))
+        is None
+    )
 
 
 def test_a_connection_starts_with_a_valid_packet_and_the_verified_key_is_the_listeners():

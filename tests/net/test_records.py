@@ -1,5 +1,7 @@
 """Frames and encrypted records: they carry a stream of bytes however it is cut, and accept nothing else."""
 
+from itertools import cycle
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -27,11 +29,9 @@ def test_what_was_sealed_is_opened_however_it_is_cut():
 def test_frames_survive_any_cuts(frames, sizes):
     data = encode_frames(frames)
     reader = FrameReader(40)
-    got, at, turn = [], 0, 0
+    got, at, pieces = [], 0, cycle(sizes)
     while at < len(data):
-        size = sizes[turn % len(sizes)]
-        got += reader.feed(data[at : at + size])
-        at, turn = at + size, turn + 1
+        got += reader.feed(data[at : (at := at + next(pieces))])
     assert got == frames
 
 

@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from stations import FRAMES, framed, soon, until
+from stations import FRAMES, framed, is_cut, soon, until
 
 from aspen.limits import NET_STREAM_SEND_BYTES, NET_STREAM_WINDOW_BYTES, NET_STREAMS, SNAPSHOT_FRAME_BYTES
 
@@ -14,11 +14,6 @@ KIND_FRAMES = b"\x01"  # what a stream of frames begins with
 @pytest.fixture
 async def ends(a, b):
     return await a.knows(b).opens(b)
-
-
-async def is_cut(awaitable, reason=None):
-    with pytest.raises(ConnectionError, match=reason):
-        await soon(awaitable)
 
 
 async def send_all(stream, frames):

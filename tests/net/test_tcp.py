@@ -6,7 +6,7 @@ from contextlib import ExitStack, suppress
 from unittest.mock import Mock
 
 import pytest
-from stations import go_by_tcp, soon, until
+from stations import go_by_tcp, is_cut, soon, until
 from tcp_wire import TcpWire
 
 from aspen.limits import NET_STREAMS, NET_TCP_RECORD_BYTES, NET_UNAUTHENTICATED
@@ -69,8 +69,7 @@ async def test_frames_and_streams_go_by_tcp_in_order_and_once_and_nothing_is_rea
         answer = b"readable answer %d" % number * 15_000
         assert (await asyncio.gather(ours.receive(), theirs.send(answer), a.tells(b)))[0] == answer
     theirs.close()
-    with pytest.raises(ConnectionError):  # never a clean end
-        await ours.receive()
+    await is_cut(ours.receive())  # never a clean end
     ours.close()
     carried = b"".join(wire.carried)
     assert not any(text in carried for text in (b"readable", bytes(32), a.id, b.id))
@@ -128,8 +127,7 @@ async def test_without_a_listener_or_the_setting_frames_go_by_quic(station, a, b
             willing.endpoint.accept_tcp()
     for dialler, listener in ((willing, b), (a, willing)):
         await dialler.knows(listener).tells(listener)
-        with pytest.raises(ConnectionError):
-            await dialler.is_offered_tcp()
+        await is_cut(dialler.is_offered_tcp())
         await dialler.tells(listener)
         assert not any(each.uses_tcp for each in dialler.endpoint.connections())
 
@@ -155,8 +153,7 @@ async def test_streams_are_few_end_with_the_quic_connection_and_go_by_tcp_before
     await asyncio.sleep(0)
     a.channel.hang_up(b.id)
     for end in waiting:
-        with pytest.raises(ConnectionError):
-            await soon(end)
+        await is_cut(end)
     ours, theirs = await a.opens(b)  # dials: what a member that returns for a snapshot does
     assert go_by_tcp(ours)
     await a.uses_tcp()

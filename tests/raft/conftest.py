@@ -1,5 +1,5 @@
 from collections.abc import Callable
-from typing import Any
+from functools import partial
 
 import pytest
 from raft_cluster import Cluster
@@ -9,15 +9,10 @@ from raft_cluster import Cluster
 def cluster(request: pytest.FixtureRequest) -> Callable[..., Cluster]:
     """Builds a cluster; every story is told with storage in step with the core and apart from it."""
 
-    def build(size: int = 3, **settings: Any) -> Cluster:
-        return Cluster(size, async_storage_writes=request.param == "async", **settings)
-
-    return build
+    return partial(Cluster, async_storage_writes=request.param == "async")
 
 
 @pytest.fixture
 def nodes(cluster: Callable[..., Cluster]) -> Cluster:
     """Three voters, led by node 1."""
-    three = cluster(3)
-    three.elect(1)
-    return three
+    return cluster(3, leader=1)

@@ -7,28 +7,15 @@ from typing import Any
 
 from raft_memory import MemoryStorage
 
-from aspen.raft.core.messages import (
-    LOCAL_APPEND_THREAD,
-    LOCAL_APPLY_THREAD,
-    ConfChange,
-    ConfChangeSingle,
-    ConfChangeTransition,
-    ConfChangeType,
-    ConfChangeV2,
-    ConfState,
-    Entry,
-    EntryKind,
-    HardState,
-    Message,
-    MessageType,
-    Snapshot,
-    decode_conf_change,
-)
+from aspen.raft.core import messages
+from aspen.raft.core.messages import ConfState, Entry, EntryKind, HardState, Message, MessageType, Snapshot
 from aspen.raft.core.progress import NO_LIMIT
 from aspen.raft.core.rawnode import RaftConfig, RawNode, Ready, Role
 
 ELECTION_TICKS = 10
-THREADS = (LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD)
+THREADS = (messages.LOCAL_APPEND_THREAD, messages.LOCAL_APPLY_THREAD)
+BOUNDS = "message_bytes", "committed_bytes_per_ready", "uncommitted_bytes", "inflight_bytes"
+UNBOUNDED = {f"max_{name}": NO_LIMIT for name in BOUNDS}
 
 
 def entries(*terms: int, start: int = 1) -> list[Entry]:
@@ -36,16 +23,11 @@ def entries(*terms: int, start: int = 1) -> list[Entry]:
     return [Entry(term, index) for index, term in enumerate(terms, start)]
 
 
-def storage_of(
-    voters: Iterable[int],
-    *,
-    learners: Iterable[int] = (),
-    log: Sequence[Entry] = (),
-    term: int = 0,
-    vote: int = 0,
-    commit: int = 0,
-    compacted: int = 0,
-) -> MemoryStorage:
+def snapshot(index: int, term: int = 1, voters: tuple[int, ...] = (1, 2, 3)) -> Snapshot:
+    return Snapshot(b"state", messages.SnapshotMetadata(ConfState(voters), index, term))
+
+
+def storage_of(voters, *, learners=(), log=(), term=0, vote=0, commit=0, compacted=0) -> MemoryStorage:
     members = ConfState(voters=tuple(voters), learners=tuple(learners))
     storage = MemoryStorage(members)
     storage.append(log)
@@ -57,16 +39,8 @@ def storage_of(
 
 
 def raw_node(node_id: int, storage: MemoryStorage, **settings: Any) -> RawNode:
-    defaults: dict[str, Any] = {
-        "election_ticks": ELECTION_TICKS,
-        "heartbeat_ticks": 1,
-        "rng": random.Random(node_id),
-        "max_message_bytes": NO_LIMIT,
-        "max_committed_bytes_per_ready": NO_LIMIT,
-        "max_uncommitted_bytes": NO_LIMIT,
-        "max_inflight_bytes": NO_LIMIT,
-    }
-    return RawNode(RaftConfig(node_id=node_id, storage=storage, **{**defaults, **settings}))
+    usual = {"election_ticks": ELECTION_TICKS, "heartbeat_ticks": 1, "rng": random.Random(node_id)}
+    return RawNode(RaftConfig(node_id=node_id, storage=storage, **usual | UNBOUNDED | settings))
 
 
 def lone_node(node_id: int = 1, voters: Iterable[int] = (1, 2, 3), **settings: Any) -> RawNode:
@@ -82,15 +56,10 @@ def storage(raw: RawNode) -> MemoryStorage:
 def carry_out(raw: RawNode) -> Ready:
     """Do at once all that a Ready asks for (synchronous mode)."""
     ready = raw.ready()
-    store = storage(raw)
-    if ready.hard_state is not None:
-        store.hard_state = ready.hard_state
-    if ready.snapshot is not None:
-        store.apply_snapshot(ready.snapshot)
-    store.append(ready.entries)
+    storage(raw).write(ready.hard_state, ready.entries, ready.snapshot)
     for entry in ready.committed_entries:
         if entry.kind is not EntryKind.NORMAL:
-            raw.apply_conf_change(decode_conf_change(entry))
+            raw.apply_conf_change(messages.decode_conf_change(entry))
     raw.advance()
     return ready
 
@@ -102,6 +71,13 @@ def take(raw: RawNode) -> list[Message]:
         ready = carry_out(raw)
         sent += [*ready.messages, *ready.messages_after_persist]
     return sent
+
+
+def report(raw: RawNode, work: Message) -> None:
+    """Tell the node that a piece of its storage work is done."""
+    for response in work.responses:
+        if response.to == raw.node_id:
+            raw.step(response)
 
 
 def make_leader(raw: RawNode) -> None:
@@ -148,50 +124,40 @@ def answer(raw: RawNode, request: Message, kind: MessageType, **fields: Any) -> 
     hear(raw, kind, request.to, **fields)
 
 
-def of_type(messages: Iterable[Message], kind: MessageType) -> list[Message]:
-    return [message for message in messages if message.type is kind]
+def of_type(sent: Iterable[Message], kind: MessageType) -> list[Message]:
+    return [message for message in sent if message.type is kind]
 
 
-def add(node_id: int) -> ConfChange:
-    return ConfChange(ConfChangeType.ADD_NODE, node_id)
+def add(node_id: int) -> messages.ConfChange:
+    return messages.ConfChange(messages.ConfChangeType.ADD_NODE, node_id)
 
 
-def remove(node_id: int) -> ConfChange:
-    return ConfChange(ConfChangeType.REMOVE_NODE, node_id)
+def remove(node_id: int) -> messages.ConfChange:
+    return messages.ConfChange(messages.ConfChangeType.REMOVE_NODE, node_id)
 
 
-def add_learner(node_id: int) -> ConfChange:
-    return ConfChange(ConfChangeType.ADD_LEARNER_NODE, node_id)
+def add_learner(node_id: int) -> messages.ConfChange:
+    return messages.ConfChange(messages.ConfChangeType.ADD_LEARNER_NODE, node_id)
 
 
-def joint(*changes: ConfChange, transition: ConfChangeTransition = ConfChangeTransition.AUTO) -> ConfChangeV2:
-    singles = tuple(ConfChangeSingle(change.type, change.node_id) for change in changes)
-    return ConfChangeV2(singles, transition)
+def joint(*changes: messages.ConfChange, transition=messages.ConfChangeTransition.AUTO):
+    singles = tuple(messages.ConfChangeSingle(change.type, change.node_id) for change in changes)
+    return messages.ConfChangeV2(singles, transition)
 
 
 class Cluster:
     """Nodes 1..size, and the network between them. `settle` runs until there is nothing left to do."""
 
-    def __init__(
-        self,
-        size: int = 3,
-        *,
-        learners: Iterable[int] = (),
-        logs: dict[int, Sequence[Entry]] | None = None,
-        joining: Sequence[int] = (),
-        **settings: Any,
-    ) -> None:
+    def __init__(self, size=3, *, leader=0, learners=(), logs=None, joining=(), **settings: Any) -> None:
         """`joining` are nodes that exist but belong to no configuration yet. What the others start with
         is then in the log's first entries, from which the newcomers learn it."""
         self.settings = settings
-        learners = tuple(learners)
         voters = [i for i in range(1, size + 1) if i not in learners]
         self.storages = {node_id: MemoryStorage() for node_id in (*range(1, size + 1), *joining)}
         if not joining:
             for node_id in self.storages:
-                self.storages[node_id] = storage_of(
-                    voters, learners=learners, log=(logs or {}).get(node_id, ())
-                )
+                log = (logs or {}).get(node_id, ())
+                self.storages[node_id] = storage_of(voters, learners=learners, log=log)
         self.applied: dict[int, list[Entry]] = {node_id: [] for node_id in self.storages}
         self.raws: dict[int, RawNode] = {}
         self.network: deque[Message] = deque()
@@ -205,6 +171,8 @@ class Cluster:
             for node_id in voters:
                 self.raws[node_id].bootstrap([(voter, b"") for voter in voters])
             self.settle()
+        if leader:
+            self.elect(leader)
 
     # --- nodes --------------------------------------------------------------------------------
 
@@ -280,31 +248,25 @@ class Cluster:
             raw.advance()
 
     def _route(self, node_id: int, message: Message) -> None:
-        if message.to == LOCAL_APPEND_THREAD:
+        if message.to == messages.LOCAL_APPEND_THREAD:
             state = HardState(message.term, message.vote, message.commit)
             self._store(node_id, state if state.term else None, message.entries, message.snapshot)
-        elif message.to == LOCAL_APPLY_THREAD:
+        elif message.to == messages.LOCAL_APPLY_THREAD:
             self._apply(node_id, message.entries)
         else:
             self.network.append(message)
         self.network += message.responses
 
-    def _store(
-        self, node_id: int, state: HardState | None, log: Sequence[Entry], snapshot: Snapshot | None
-    ) -> None:
-        store = self.storages[node_id]
-        if state is not None:
-            store.hard_state = state
-        if snapshot is not None:
-            store.apply_snapshot(snapshot)
-            self.applied[node_id].append(Entry(snapshot.metadata.term, snapshot.metadata.index))
-        store.append(log)
+    def _store(self, node_id: int, state: HardState | None, log: Sequence[Entry], taken: Snapshot | None):
+        self.storages[node_id].write(state, log, taken)
+        if taken is not None:
+            self.applied[node_id].append(Entry(taken.metadata.term, taken.metadata.index))
 
     def _apply(self, node_id: int, committed: Sequence[Entry]) -> None:
         for entry in committed:
             self.applied[node_id].append(entry)
             if entry.kind is not EntryKind.NORMAL:
-                self.raws[node_id].apply_conf_change(decode_conf_change(entry))
+                self.raws[node_id].apply_conf_change(messages.decode_conf_change(entry))
 
     def tick_all(self, count: int = 1) -> None:
         """Ticks for everyone, with the network running in between."""
@@ -315,16 +277,19 @@ class Cluster:
 
     # --- usual things -------------------------------------------------------------------------
 
-    def elect(self, node_id: int) -> None:
+    def campaign(self, node_id: int) -> None:
         self.raws[node_id].campaign()
         self.settle()
+
+    def elect(self, node_id: int) -> None:
+        self.campaign(node_id)
         assert self.raws[node_id].role is Role.LEADER
 
     def propose(self, node_id: int, *datas: bytes) -> None:
         self.raws[node_id].propose_many(datas)
         self.settle()
 
-    def change(self, node_id: int, change: ConfChange | ConfChangeV2) -> None:
+    def change(self, node_id: int, change: messages.ConfChange | messages.ConfChangeV2) -> None:
         self.raws[node_id].propose_conf_change(change)
         self.settle()
 

@@ -103,10 +103,7 @@ class Node:
         jobs, self.jobs = self.jobs, []
         for job in jobs:
             if isinstance(job, AppendJob):
-                if job.snapshot:
-                    self.disk.apply_snapshot(job.snapshot)
-                self.disk.append(job.entries)
-                self.disk.hard_state = job.hard_state or self.disk.hard_state
+                self.disk.write(job.hard_state, job.entries, job.snapshot)
             else:
                 normal = [open_envelope(e.data) for e in job.committed if e.data and not e.kind]
                 job.results = [(each.request_id, each.command) for each in normal]

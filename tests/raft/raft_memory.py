@@ -54,6 +54,13 @@ class MemoryStorage:
 
     # --- writing ------------------------------------------------------------------------------
 
+    def write(self, state: HardState | None, entries: Sequence[Entry], snapshot: Snapshot | None) -> None:
+        """What a Ready asks to be stored."""
+        self.hard_state = state or self.hard_state
+        if snapshot is not None:
+            self.apply_snapshot(snapshot)
+        self.append(entries)
+
     def append(self, entries: Sequence[Entry]) -> None:
         """Append, replacing the entries at these indexes and after."""
         if not entries:

@@ -15,9 +15,7 @@ from raft_scripts.runner import Tally, rewrite_script, run_script, scripts_in
 
 
 def main(arguments: list[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("folder", type=Path, nargs="+", help="a folder of scripts, or one script")
     parser.add_argument("--rewrite", action="store_true", help="replace what the scripts expect")
     options = parser.parse_args(arguments)

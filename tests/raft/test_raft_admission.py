@@ -5,30 +5,9 @@ from raft_cluster import lone_leader
 
 from aspen.errors import ControlPlaneError, RaftWireError
 from aspen.limits import RAFT_CATCH_UP_ENTRIES, RAFT_MEMBERS, RAFT_REMOVED_MEMBERS
-from aspen.raft.core.admission import (
-    AddLearner,
-    AnnounceKey,
-    ChangeVoters,
-    Promote,
-    RefusalCode,
-    Remove,
-    admitted,
-    check_founders,
-    foreseen_refusal,
-    may_take_over,
-    refusal_of,
-    sealed,
-)
-from aspen.raft.core.messages import (
-    ConfChange,
-    ConfChangeTransition,
-    ConfChangeType,
-    ConfChangeV2,
-    ConfState,
-    Entry,
-    EntryKind,
-    encode_conf_change,
-)
+from aspen.raft.core import admission, messages
+from aspen.raft.core.admission import AddLearner, AnnounceKey, ChangeVoters, Promote, RefusalCode, Remove
+from aspen.raft.core.messages import ConfChangeType, ConfChangeV2, ConfState, Entry, EntryKind
 from aspen.raft.core.progress import ReplicationState
 from aspen.raft.core.rawnode import RawNode
 from aspen.raft.core.roster import ChangeContext, Member, Roster, decode_context, encode_context
@@ -63,8 +42,8 @@ def leader(voters: tuple[int, ...], learners: tuple[int, ...] = ()) -> RawNode:
 
 
 def code_of(raw: RawNode, roster: Roster, change: ConfChangeV2) -> RefusalCode | None:
-    entry = Entry(kind=EntryKind.CONF_CHANGE_V2, data=encode_conf_change(change))
-    refusal = refusal_of(raw.raft, roster, entry)
+    entry = Entry(kind=EntryKind.CONF_CHANGE_V2, data=messages.encode_conf_change(change))
+    refusal = admission.refusal_of(raw.raft, roster, entry)
     return None if refusal is None else refusal.code
 
 
@@ -73,14 +52,8 @@ def code_of(raw: RawNode, roster: Roster, change: ConfChangeV2) -> RefusalCode |
 
 def test_what_makes_sense_is_taken():
     raw, roster = leader((1, 2, 3), (4,)), roster_of((1, 2, 3), (4,))
-    for plan in (
-        AddLearner(5, key_of(5), ADDRESSES),
-        AddLearner(2, key_of(2), (("192.0.2.2", 1),)),
-        Promote(4),
-        Remove(4),
-        Remove(1),
-        ChangeVoters({1, 4}),
-    ):
+    added = AddLearner(5, key_of(5), ADDRESSES), AddLearner(2, key_of(2), (("192.0.2.2", 1),))
+    for plan in (*added, Promote(4), Remove(4), Remove(1), ChangeVoters({1, 4})):
         assert code_of(raw, roster, plan.change(roster)) is None
 
 
@@ -95,7 +68,7 @@ def test_one_change_at_a_time():
 
 def test_a_change_waits_until_a_joint_configuration_is_left():
     raw, roster = leader((1, 2, 3), (4,)), roster_of((1, 2, 3), (4,))
-    raw.apply_conf_change(ConfChangeV2(transition=ConfChangeTransition.JOINT_EXPLICIT))
+    raw.apply_conf_change(ConfChangeV2(transition=messages.ConfChangeTransition.JOINT_EXPLICIT))
     assert code_of(raw, roster, Promote(4).change(roster)) is RefusalCode.BUSY
 
 
@@ -157,10 +130,10 @@ def test_learners_may_change_while_the_voters_are_silent():
 def test_only_a_follower_foresees_a_refusal_by_whom_it_hears(silent, says):
     raw, roster = leader((1, 2, 3)), roster_of((1, 2, 3))
     change = change_of(ConfChangeType.REMOVE_NODE, 3)
-    assert foreseen_refusal(raw.raft, roster, change, silent) is None
+    assert admission.foreseen_refusal(raw.raft, roster, change, silent) is None
     raw.step_down()
     reason = f"the new voters would have no quorum: {says} silent"
-    assert foreseen_refusal(raw.raft, roster, change, silent) == (RefusalCode.UNSAFE, reason)
+    assert admission.foreseen_refusal(raw.raft, roster, change, silent) == (RefusalCode.UNSAFE, reason)
 
 
 @pytest.mark.parametrize(
@@ -178,9 +151,9 @@ def test_a_leader_hands_over_only_to_a_voter_that_keeps_up(node_id, progress, ma
     raw = leader((1, 2), (3,))
     for name, value in progress.items():
         setattr(raw.raft.progress[node_id], name, value)
-    assert may_take_over(raw.raft, node_id) is may
+    assert admission.may_take_over(raw.raft, node_id) is may
     raw.step_down()
-    assert may_take_over(raw.raft, node_id), "a follower can't know"
+    assert admission.may_take_over(raw.raft, node_id), "a follower can't know"
 
 
 # --- how it is told -----------------------------------------------------------------------------
@@ -189,10 +162,10 @@ def test_a_leader_hands_over_only_to_a_voter_that_keeps_up(node_id, progress, ma
 def test_a_refused_change_without_a_marker_is_voided_all_the_same():
     raw, roster = leader((1,)), roster_of((1,))
     bad = Entry(kind=EntryKind.CONF_CHANGE_V2, data=b"\xff")
-    assert admitted(raw.raft, roster, (bad,), 8) == (Entry(),)
-    assert admitted(raw.raft, roster, (bad, bad), 8) == (Entry(), Entry())
-    command = sealed([(b"x" * 16, b"command")], {}, 7)[0]
-    assert admitted(raw.raft, roster, (bad, command), 8) == (Entry(), command)
+    assert admission.admitted(raw.raft, roster, (bad,), 8) == (Entry(),)
+    assert admission.admitted(raw.raft, roster, (bad, bad), 8) == (Entry(), Entry())
+    command = admission.sealed([(b"x" * 16, b"command")], {}, 7)[0]
+    assert admission.admitted(raw.raft, roster, (bad, command), 8) == (Entry(), command)
 
 
 # --- plans --------------------------------------------------------------------------------------
@@ -208,19 +181,17 @@ def test_a_plan_is_done_when_the_goal_is_reached():
 
 
 def test_impossible_plans_say_why():
-    roster = roster_of((1, 2))
-    for plan, why in (
-        (AddLearner(2, key_of(9), ()), "bound to another key"),
-        (AddLearner(9, key_of(2), ()), "bound to node 2"),
-        (Promote(9), "not a member: node 9"),
-        (ChangeVoters({1, 8, 9}), "not a member: node 8, 9"),
+    two = roster_of((1, 2))
+    for plan, before, why in (
+        (AddLearner(2, key_of(9), ()), two, "bound to another key"),
+        (AddLearner(9, key_of(2), ()), two, "bound to node 2"),
+        (Promote(9), two, "not a member: node 9"),
+        (ChangeVoters({1, 8, 9}), two, "not a member: node 8, 9"),
+        (Remove(1), roster_of((1,)), "last voter"),
+        (AddLearner(99, key_of(99), ()), roster_of(tuple(range(1, RAFT_MEMBERS + 1))), "at most"),
     ):
         with pytest.raises(ControlPlaneError.InvalidRequest, match=why):
-            plan.change(roster)
-    with pytest.raises(ControlPlaneError.InvalidRequest, match="last voter"):
-        Remove(1).change(roster_of((1,)))
-    with pytest.raises(ControlPlaneError.InvalidRequest, match="at most"):
-        AddLearner(99, key_of(99), ()).change(roster_of(tuple(range(1, RAFT_MEMBERS + 1))))
+            plan.change(before)
     with pytest.raises(ControlPlaneError.InvalidRequest, match="start at 1"):
         AddLearner(0, key_of(9), ())
     with pytest.raises(ControlPlaneError.InvalidRequest, match="needs a voter"):
@@ -229,7 +200,7 @@ def test_impossible_plans_say_why():
 
 def test_founders_are_few_and_distinct_and_include_this_node():
     most = [(n, key_of(n), ()) for n in range(1, RAFT_MEMBERS + 1)]
-    check_founders(most, 1, key_of(1))
+    admission.check_founders(most, 1, key_of(1))
     for founders, why in (
         ([], "not 0"),
         ([*most, (99, key_of(99), ())], f"not {RAFT_MEMBERS + 1}"),
@@ -239,14 +210,14 @@ def test_founders_are_few_and_distinct_and_include_this_node():
         ([(1, key_of(2), ())], "must be one of"),
     ):
         with pytest.raises(ControlPlaneError.InvalidRequest, match=why):
-            check_founders(founders, 1, key_of(1))
+            admission.check_founders(founders, 1, key_of(1))
 
 
 # --- the roster ---------------------------------------------------------------------------------
 
 
 def change_of(kind: ConfChangeType, node_id: int, *members: Member) -> ConfChangeV2:
-    return ConfChange(kind, node_id, encode_context(ChangeContext(members))).as_v2()
+    return messages.ConfChange(kind, node_id, encode_context(ChangeContext(members))).as_v2()
 
 
 def test_a_voter_is_not_gone_before_the_joint_configuration_is():

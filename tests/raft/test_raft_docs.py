@@ -11,10 +11,8 @@ ROW = re.compile(r"^\| (?!what |bug |script |-)(.+) \|$", re.MULTILINE)
 
 
 def defined(pattern: str, folder: Path) -> set[str]:
-    found: set[str] = set()
-    for path in folder.rglob("*.py"):
-        found |= set(re.findall(pattern, path.read_text("utf-8"), re.MULTILINE))
-    return found
+    sources = (path.read_text("utf-8") for path in folder.rglob("*.py"))
+    return {name for source in sources for name in re.findall(pattern, source, re.MULTILINE)}
 
 
 def test_every_test_it_names_exists():

@@ -4,34 +4,15 @@ from concurrent.futures import Future
 from typing import Any
 
 import pytest
-from raft_driven import (
-    CLUSTER,
-    ELECTION_TICKS,
-    TICK_S,
-    WAITS,
-    WALL_MS,
-    Node,
-    follower,
-    leader,
-    member,
-    outcome,
-    roster,
-)
+import raft_driven
+from raft_cluster import snapshot
+from raft_driven import ELECTION_TICKS, TICK_S, WAITS, Node, follower, leader, member, outcome, roster
 from raft_memory import MemoryStorage
 
 from aspen.errors import ControlPlaneError, NoLeader, NoRoom, OutcomeUnknown, StorageFull
 from aspen.raft.core.admission import AddLearner, ChangeRefusal, RefusalCode, Remove
 from aspen.raft.core.driver import LeaderTimes
-from aspen.raft.core.messages import (
-    ConfChangeV2,
-    Entry,
-    EntryKind,
-    HardState,
-    Message,
-    Snapshot,
-    SnapshotMetadata,
-    encode_conf_change,
-)
+from aspen.raft.core.messages import ConfChangeV2, Entry, EntryKind, HardState, Message, encode_conf_change
 from aspen.raft.core.messages import MessageType as M
 from aspen.raft.core.ports import MARKER, AppendJob, ApplyJob, announce, open_envelope, seal
 from aspen.raft.core.rawnode import Role
@@ -51,10 +32,6 @@ def change(planned: ConfChangeV2) -> Entry:
     return Entry(kind=EntryKind.CONF_CHANGE_V2, data=encode_conf_change(planned))
 
 
-def snapshot(index: int) -> Snapshot:
-    return Snapshot(b"", SnapshotMetadata(roster().conf_state, index, 1))
-
-
 def report_removal(node: Node) -> None:
     """A peer says that it is removed, and an election timeout passes."""
     node.driver.removal.reported()
@@ -67,7 +44,7 @@ def report_removal(node: Node) -> None:
 
 def test_a_founder_campaigns_once_as_soon_as_it_has_applied_the_members():
     node = Node(Roster())
-    node.driver.found(FOUNDERS, CLUSTER)
+    node.driver.found(FOUNDERS, raft_driven.CLUSTER)
     node.run()
     assert node.sent_to(M.PRE_VOTE) == [2]
     assert node.driver.roster.members == (member(1), member(2))
@@ -90,7 +67,7 @@ def test_a_node_with_a_term_or_a_log_founds_no_cluster():
     disk.apply_snapshot(snapshot(5))
     for node in follower(Roster()), Node(disk=disk):
         with pytest.raises(ControlPlaneError.InvalidRequest, match="already"):
-            node.driver.found(FOUNDERS, CLUSTER)
+            node.driver.found(FOUNDERS, raft_driven.CLUSTER)
 
 
 def test_ticks_keep_their_rhythm_and_missed_ones_are_not_repeated():
@@ -352,7 +329,7 @@ def test_a_leader_checks_what_is_forwarded_and_stamps_its_own_time_on_it():
     traced = announce(b"i" * 16, "r1")
     node.is_forwarded(command(traced), command(), command(b"\xff"))
     assert node.commands() == [traced, b"command", ChangeRefusal(RefusalCode.INVALID, "not ASCII").marker()]
-    assert open_envelope(node.disk.entries(3, 4, 0)[0].data).proposed_at_ms == WALL_MS
+    assert open_envelope(node.disk.entries(3, 4, 0)[0].data).proposed_at_ms == raft_driven.WALL_MS
     node.is_forwarded(Entry(kind=EntryKind.CONF_CHANGE_V2, data=command(traced).data))  # no change, no write
     node.is_forwarded(removal := change(Remove(3).change(roster())), command(MARKER))
     assert len(removal.data) < len(command(b"").data)  # a change has no envelope

@@ -21,12 +21,10 @@ def test_dueling_candidates(build):
     nodes = build(3)
     nodes.cut = {(1, 3), (3, 1)}
     nodes[1].campaign()
-    nodes[3].campaign()
-    nodes.settle()
+    nodes.campaign(3)
     assert nodes[1].role is Role.LEADER
     nodes.heal()
-    nodes[3].campaign()
-    nodes.settle()
+    nodes.campaign(3)
     assert nodes[3].role is not Role.LEADER
     nodes.tick_all(4 * ELECTION_TICKS)
     assert len(nodes.leaders()) == 1
@@ -34,8 +32,7 @@ def test_dueling_candidates(build):
 
 
 def test_a_leader_steps_down_for_any_message_of_a_higher_term(build):
-    nodes = build(3)
-    nodes.elect(1)
+    nodes = build(3, leader=1)
     nodes[1].step(Message(T.HEARTBEAT_RESP, to=1, sender=2, term=9))
     assert (nodes[1].role, nodes[1].term, nodes[1].leader_id) == (Role.FOLLOWER, 9, 0)
 
@@ -52,8 +49,7 @@ def test_heartbeats_and_appends_put_off_the_election():
 
 def test_leading_never_changes_the_term(build):
     """hashicorp/raft #695: heartbeats, answers, proposals and silence leave a leader's term alone."""
-    nodes = build(3)
-    nodes.elect(1)
+    nodes = build(3, leader=1)
     term = nodes[1].term
     for number in range(5 * ELECTION_TICKS):
         nodes.tick_all(1)
@@ -98,8 +94,7 @@ def test_a_peer_that_knows_of_no_group_keeps_its_vote():
 
 def test_pre_vote_never_leaves_a_quorum_leaderless(cluster):
     """hashicorp/raft #606: with the leader gone, two who both know of its term still elect one."""
-    nodes = cluster(3, pre_vote=True, check_quorum=True)
-    nodes.elect(1)
+    nodes = cluster(3, leader=1, pre_vote=True, check_quorum=True)
     nodes.crash(1)
     nodes.tick_all(6 * ELECTION_TICKS)
     assert len(nodes.leaders()) == 1
@@ -150,8 +145,7 @@ def test_a_restarted_node_says_why_it_does_not_vote():
 @pytest.mark.parametrize("pre_vote", [False, True])
 def test_a_disruptive_follower(cluster, pre_vote):
     """Thesis §4.2.3: with PreVote a follower that is slow to hear the leader disturbs nobody."""
-    nodes = cluster(3, check_quorum=True, pre_vote=pre_vote)
-    nodes.elect(1)
+    nodes = cluster(3, leader=1, check_quorum=True, pre_vote=pre_vote)
     tick(nodes[3], 2 * ELECTION_TICKS)
     nodes.settle()
     if pre_vote:
@@ -162,14 +156,14 @@ def test_a_disruptive_follower(cluster, pre_vote):
         assert nodes[1].term == 2
 
 
-@pytest.mark.parametrize(
-    "cut", [{(1, 3)}, {(1, 3), (3, 1)}, {(1, 3), (2, 3)}], ids=["one way", "both ways", "deaf"]
-)
+CUTS = {"one way": {(1, 3)}, "both ways": {(1, 3), (3, 1)}, "deaf": {(1, 3), (2, 3)}}
+
+
+@pytest.mark.parametrize("cut", CUTS.values(), ids=CUTS)
 def test_one_asymmetric_link_does_not_end_all_leadership(cluster, cut):
     """A member that does not hear the leader, but is heard, and may hear the others (Cloudflare, 2020),
     does not depose leader after leader."""
-    nodes = cluster(3, check_quorum=True, pre_vote=True)
-    nodes.elect(1)
+    nodes = cluster(3, leader=1, check_quorum=True, pre_vote=True)
     nodes.cut = cut
     nodes.tick_all(10 * ELECTION_TICKS)
     assert (nodes.leaders(), nodes[1].term) == ([1], 1)
@@ -178,8 +172,7 @@ def test_one_asymmetric_link_does_not_end_all_leadership(cluster, cut):
 
 
 def test_a_leader_that_can_send_but_not_hear_steps_down(cluster):
-    nodes = cluster(3, check_quorum=True, pre_vote=True)
-    nodes.elect(1)
+    nodes = cluster(3, leader=1, check_quorum=True, pre_vote=True)
     nodes.cut = {(2, 1), (3, 1)}
     nodes.tick_all(6 * ELECTION_TICKS)
     assert len(nodes.leaders()) == 1

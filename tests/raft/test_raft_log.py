@@ -1,19 +1,19 @@
 """The log and its unstable end (§5.3, §5.4, §7), against the plainest model of each."""
 
+from itertools import accumulate
+
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
-from raft_cluster import entries
+from raft_cluster import entries, snapshot
 from raft_memory import MemoryStorage
 
 from aspen.errors import InvariantViolation, StorageSetBack
 from aspen.raft.core.log import ENTRY_OVERHEAD_BYTES, LogCompacted, LogUnavailable, RaftLog, Unstable
-from aspen.raft.core.messages import ConfState, Entry, Snapshot, SnapshotMetadata
+from aspen.raft.core.messages import Entry
 from aspen.raft.core.progress import NO_LIMIT
 
-terms = st.lists(st.integers(0, 2), max_size=12).map(
-    lambda steps: [1 + sum(steps[: i + 1]) for i in range(len(steps))]
-)
+terms = st.lists(st.integers(0, 2), max_size=12).map(lambda steps: [1 + each for each in accumulate(steps)])
 
 
 def make_log(*stable: int, unstable: tuple[int, ...] = (), compacted: int = 0) -> RaftLog:
@@ -31,14 +31,6 @@ def unstable_of(*entry_terms: int) -> Unstable:
     unstable = Unstable(1)
     unstable.truncate_and_append(entries(*entry_terms))
     return unstable
-
-
-def terms_of(log: RaftLog) -> list[int]:
-    return [log.term(index) for index in range(log.first_index, log.last_index + 1)]
-
-
-def snapshot(index: int, term: int) -> Snapshot:
-    return Snapshot(b"", SnapshotMetadata(ConfState((1,)), index, term))
 
 
 # --- reading ----------------------------------------------------------------------------------
@@ -151,7 +143,7 @@ def test_a_log_is_what_a_list_would_be(first, appends):
             middle = (len(model) + 1) // 2
             store.append(log.unstable.entries)
             log.unstable.stable_to(middle, log.term(middle))
-        assert terms_of(log) == model
+        assert [log.term(index) for index in range(log.first_index, log.last_index + 1)] == model
 
 
 # --- the unstable end -------------------------------------------------------------------------

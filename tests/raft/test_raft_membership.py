@@ -8,32 +8,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from aspen.errors import InvariantViolation, RaftWireError
-from aspen.raft.core import membership
+from aspen.raft.core import membership, messages
 from aspen.raft.core.membership import Configuration, ConfigurationRefused, ProgressDefaults, ProgressMap
-from aspen.raft.core.messages import (
-    ConfChange,
-    ConfChangeSingle,
-    ConfChangeTransition,
-    ConfChangeType,
-    ConfChangeV2,
-    ConfState,
-    Entry,
-    EntryKind,
-    conf_change_kind,
-    decode_conf_change,
-    encode_conf_change,
-)
+from aspen.raft.core.messages import ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Entry
 from aspen.raft.core.progress import NO_LIMIT, ReplicationState
 
 DEFAULTS = ProgressDefaults(10, 8, NO_LIMIT)
 
 singles = st.builds(ConfChangeSingle, st.sampled_from(ConfChangeType), st.integers(0, 5))
-conf_changes = st.builds(
-    ConfChangeV2,
-    st.lists(singles, max_size=4).map(tuple),
-    st.sampled_from(ConfChangeTransition),
-    st.binary(max_size=4),
-)
+several = st.lists(singles, max_size=4).map(tuple)
+transitions = st.sampled_from(messages.ConfChangeTransition)
+conf_changes = st.builds(ConfChangeV2, several, transitions, st.binary(max_size=4))
 
 
 def picture(progress: ProgressMap) -> dict[int, tuple[object, ...]]:
@@ -78,12 +63,10 @@ def test_leaving_a_joint_configuration_reaches_the_incoming_one(sequence, more):
 def test_what_is_known_of_a_members_log_survives_promotion_and_demotion():
     configuration, progress = membership.restore(ConfState(voters=(1, 2), learners=(3,)), DEFAULTS)
     progress[3].maybe_update(7)
-    promote = [ConfChangeSingle(ConfChangeType.ADD_NODE, 3)]
-    configuration, progress = membership.simple(configuration, progress, promote, DEFAULTS)
-    assert (progress[3].match, progress[3].is_learner) == (7, False)
-    demote = [ConfChangeSingle(ConfChangeType.ADD_LEARNER_NODE, 3)]
-    configuration, progress = membership.simple(configuration, progress, demote, DEFAULTS)
-    assert (progress[3].match, progress[3].is_learner) == (7, True)
+    for kind, is_learner in ((ConfChangeType.ADD_NODE, False), (ConfChangeType.ADD_LEARNER_NODE, True)):
+        change = [ConfChangeSingle(kind, 3)]
+        configuration, progress = membership.simple(configuration, progress, change, DEFAULTS)
+        assert (progress[3].match, progress[3].is_learner) == (7, is_learner)
 
 
 def test_a_configuration_that_contradicts_itself_is_never_accepted():
@@ -109,36 +92,36 @@ def test_progress_must_agree_with_the_configuration(is_learner):
 
 
 def test_an_empty_change_with_a_transition_enters_a_joint_configuration():
-    change = ConfChangeV2(transition=ConfChangeTransition.JOINT_EXPLICIT)
+    change = ConfChangeV2(transition=messages.ConfChangeTransition.JOINT_EXPLICIT)
     assert membership.change(*membership.restore(ConfState((1,)), DEFAULTS), change, DEFAULTS)[0].joint
 
 
 def test_no_data_means_to_leave_a_joint_configuration_but_not_in_a_normal_entry():
-    assert encode_conf_change(ConfChangeV2()) == b""
-    assert decode_conf_change(Entry(kind=EntryKind.CONF_CHANGE_V2)).leaves_joint
+    assert messages.encode_conf_change(ConfChangeV2()) == b""
+    assert messages.decode_conf_change(Entry(kind=messages.EntryKind.CONF_CHANGE_V2)).leaves_joint
     with pytest.raises(RaftWireError):
-        decode_conf_change(Entry())
+        messages.decode_conf_change(Entry())
 
 
 @given(conf_changes)
 def test_a_change_survives_its_entry(change):
-    entry = Entry(1, 1, conf_change_kind(change), encode_conf_change(change))
-    assert decode_conf_change(entry) == change
+    entry = Entry(1, 1, messages.conf_change_kind(change), messages.encode_conf_change(change))
+    assert messages.decode_conf_change(entry) == change
 
 
 def test_a_v1_change_reads_as_one_of_v2():
-    change = ConfChange(ConfChangeType.ADD_LEARNER_NODE, 4, b"who")
-    entry = Entry(1, 1, conf_change_kind(change), encode_conf_change(change))
-    assert entry.kind is EntryKind.CONF_CHANGE
+    change = messages.ConfChange(ConfChangeType.ADD_LEARNER_NODE, 4, b"who")
+    entry = Entry(1, 1, messages.conf_change_kind(change), messages.encode_conf_change(change))
+    assert entry.kind is messages.EntryKind.CONF_CHANGE
     single = ConfChangeSingle(ConfChangeType.ADD_LEARNER_NODE, 4)
-    assert decode_conf_change(entry) == ConfChangeV2((single,), context=b"who")
+    assert messages.decode_conf_change(entry) == ConfChangeV2((single,), context=b"who")
 
 
 @pytest.mark.parametrize("data", [b"\xc1", b"\x93\x09\x01\xc4\x00", b"nonsense", b"\x93\x00\xff\xc4\x00"])
 def test_what_is_not_a_change_is_refused(data):
-    for kind in EntryKind:
+    for kind in messages.EntryKind:
         with pytest.raises(RaftWireError):
-            decode_conf_change(Entry(1, 1, kind, data))
+            messages.decode_conf_change(Entry(1, 1, kind, data))
 
 
 @pytest.mark.parametrize(

@@ -1,18 +1,7 @@
 """The Raft paper, sentence by sentence, on one node whose peers are the test itself."""
 
 import pytest
-from raft_cluster import (
-    ELECTION_TICKS,
-    answer,
-    entries,
-    hear,
-    lone_leader,
-    lone_node,
-    storage,
-    take,
-    tell,
-    tick,
-)
+from raft_cluster import ELECTION_TICKS, entries, hear, lone_leader, lone_node, storage, take, tell, tick
 
 from aspen.raft.core.messages import Entry, HardState, MessageType
 from aspen.raft.core.progress import NO_LIMIT
@@ -89,32 +78,23 @@ def test_a_node_that_hears_nothing_starts_an_election(role):
     assert [(m.type, m.to, m.term) for m in sent] == [(T.VOTE, 2, term + 1), (T.VOTE, 3, term + 1)]
 
 
-@pytest.mark.parametrize(
-    ("size", "votes", "role"),
-    [
-        (1, {}, Role.LEADER),
-        (3, {2: True, 3: True}, Role.LEADER),
-        (3, {2: True}, Role.LEADER),
-        (5, {2: True, 3: True, 4: True, 5: True}, Role.LEADER),
-        (5, {2: True, 3: True, 4: True}, Role.LEADER),
-        (5, {2: True, 3: True}, Role.LEADER),
-        (3, {2: False, 3: False}, Role.FOLLOWER),
-        (5, {2: False, 3: False, 4: False, 5: False}, Role.FOLLOWER),
-        (5, {2: True, 3: False, 4: False, 5: False}, Role.FOLLOWER),
-        (3, {}, Role.CANDIDATE),
-        (5, {2: True}, Role.CANDIDATE),
-        (5, {2: False, 3: False}, Role.CANDIDATE),
-        (5, {}, Role.CANDIDATE),
-    ],
-)
+ROUNDS = {
+    Role.LEADER: [(1, ""), (3, "++"), (3, "+"), (5, "++++"), (5, "+++"), (5, "++")],
+    Role.FOLLOWER: [(3, "--"), (5, "----"), (5, "+---")],
+    Role.CANDIDATE: [(3, ""), (5, "+"), (5, "--"), (5, "")],
+}
+"""Sizes of clusters, and the votes that nodes 2, 3, … grant (+) or refuse (-)."""
+
+
+@pytest.mark.parametrize(("role", "size", "votes"), [(end, *one) for end in ROUNDS for one in ROUNDS[end]])
 def test_leader_election_in_one_round(size, votes, role):
     """§5.2: "A candidate wins an election if it receives votes from a majority of the servers in the full
     cluster for the same term." """
     raw = lone_node(voters=range(1, size + 1))
     raw.campaign()
     take(raw)
-    for voter, granted in votes.items():
-        hear(raw, T.VOTE_RESP, voter, reject=not granted)
+    for voter, vote in enumerate(votes, 2):
+        hear(raw, T.VOTE_RESP, voter, reject=vote == "-")
     assert (raw.role, raw.term) == (role, 1)
 
 
@@ -144,8 +124,7 @@ def test_election_timeouts_are_randomized():
     raw = lone_node()
     seen = set()
     for _ in range(400):
-        ticks = 0
-        term = raw.term
+        ticks, term = 0, raw.term
         while raw.term == term:
             raw.tick()
             ticks += 1
@@ -184,11 +163,8 @@ def test_leader_starts_replication():
     parallel to each of the other servers"."""
     raw = ready_leader()
     raw.propose(b"some data")
-    sent = take(raw)
-    entry = Entry(1, 2, data=b"some data")
-    assert [(m.type, m.to, m.index, m.log_term, m.entries, m.commit) for m in sent] == [
-        (T.APP, peer, 1, 1, (entry,), 1) for peer in (2, 3)
-    ]
+    sent = [(m.type, m.to, m.index, m.log_term, m.entries, m.commit) for m in take(raw)]
+    assert sent == [(T.APP, peer, 1, 1, (Entry(1, 2, data=b"some data"),), 1) for peer in (2, 3)]
     assert raw.commit_index == 1
 
 
@@ -226,10 +202,9 @@ def test_leader_commits_preceding_entries(before):
     previous leaders." """
     raw = lone_leader(log=entries(*before), term=2)
     raw.propose(b"x")
-    sent = take(raw)
     applied = []
-    for message in sent:
-        answer(raw, message, T.APP_RESP, index=message.index + len(message.entries))
+    for message in take(raw):
+        hear(raw, T.APP_RESP, message.to, index=message.index + len(message.entries))
     hear(raw, T.APP_RESP, 2, term=3, index=len(before) + 2)
     while raw.has_ready():
         ready = raw.ready()
@@ -313,10 +288,8 @@ def test_a_vote_request_names_the_last_entry():
     """§5.4.1: "the RPC includes information about the candidate's log"."""
     raw = lone_node(log=entries(1, 2), term=2)
     raw.campaign()
-    sent = take(raw)
-    assert [(m.type, m.to, m.term, m.log_term, m.index) for m in sent] == [
-        (T.VOTE, peer, 3, 2, 2) for peer in (2, 3)
-    ]
+    sent = [(m.type, m.to, m.term, m.log_term, m.index) for m in take(raw)]
+    assert sent == [(T.VOTE, peer, 3, 2, 2) for peer in (2, 3)]
 
 
 @pytest.mark.parametrize(
@@ -370,8 +343,7 @@ def test_figure_8(cluster):
     nodes.crash(5)
     nodes.heal()
     nodes.restart(1)
-    nodes[1].campaign()  # in a term that the others know already
-    nodes.settle()
+    nodes.campaign(1)  # in a term that the others know already
     nodes.drops = lambda message: message.index == 2 and len(nodes.log_of(message.to)) == 2
     nodes.elect(1)
     assert [len(nodes.log_of(i)) for i in range(1, 6)] == [3, 2, 2, 2, 3]
@@ -380,8 +352,7 @@ def test_figure_8(cluster):
     nodes.heal()
     nodes.propose(1, b"four")
     nodes.restart(5)
-    nodes[5].campaign()
-    nodes.settle()
+    nodes.campaign(5)
     assert nodes[5].role is not Role.LEADER
     nodes.tick_all(6 * ELECTION_TICKS)
     assert all(nodes.data_of(i) == [b"two", b"four"] for i in nodes.raws)

@@ -1,59 +1,29 @@
 """The face of the core: readies in both modes, restarts, founding, and what is ignored."""
 
 import pytest
-from raft_cluster import (
-    add,
-    answer,
-    entries,
-    hear,
-    lone_leader,
-    lone_node,
-    make_leader,
-    of_type,
-    raw_node,
-    remove,
-    storage,
-    storage_of,
-    take,
-    tell,
-)
+import raft_cluster
+from raft_cluster import answer, entries, hear, lone_leader, lone_node, raw_node, storage, take, tell
 from raft_memory import MemoryStorage
 
 from aspen.errors import ConfigError, InvariantViolation, StorageSetBack
-from aspen.raft.core.messages import (
-    LOCAL_APPEND_THREAD,
-    LOCAL_APPLY_THREAD,
-    LOCAL_TYPES,
-    ConfState,
-    Entry,
-    EntryKind,
-    HardState,
-    Message,
-    MessageType,
-    Snapshot,
-    SnapshotMetadata,
-)
+from aspen.raft.core import messages
+from aspen.raft.core.messages import Entry, EntryKind, HardState, Message, MessageType
 from aspen.raft.core.rawnode import ProposalDropped, RawNode, Role
 
 T = MessageType
-SNAPSHOT = Snapshot(b"", SnapshotMetadata(ConfState((1, 2, 3)), 5, 1))
+SNAPSHOT = raft_cluster.snapshot(5)
 
 
 def work(raw: RawNode) -> dict[MessageType, Message]:
     """The storage work of one Ready, by its type."""
-    return {m.type: m for m in raw.ready().messages if m.to in (LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD)}
+    return {m.type: m for m in raw.ready().messages if m.to in raft_cluster.THREADS}
 
 
-def finish(raw: RawNode, item: Message) -> list[Message]:
-    """Do a piece of storage work; tell the node; return what leaves for others."""
-    if item.type is T.STORAGE_APPEND:
-        if item.term:
-            storage(raw).hard_state = HardState(item.term, item.vote, item.commit)
-        storage(raw).append(item.entries)
-    for response in item.responses:
-        if response.to == raw.node_id:
-            raw.step(response)
-    return [response for response in item.responses if response.to != raw.node_id]
+def finish(raw: RawNode, append: Message) -> None:
+    """Store what it asks for, and tell the node."""
+    state = HardState(append.term, append.vote, append.commit)
+    storage(raw).write(state if state.term else None, append.entries, None)
+    raft_cluster.report(raw, append)
 
 
 # --- asynchronous storage ---------------------------------------------------------------------
@@ -151,7 +121,7 @@ def test_a_lease_serves_no_read_before_an_entry_of_the_term_is_committed():
     """Thesis §6.4: until then an earlier leader may have committed more than this one knows."""
     raw = lone_leader(log=entries(1), check_quorum=True, leader_lease=True)
     raw.tick()
-    for beat in of_type(take(raw), T.HEARTBEAT):
+    for beat in raft_cluster.of_type(take(raw), T.HEARTBEAT):
         answer(raw, beat, T.HEARTBEAT_RESP, context=beat.context)
     assert (raw.raft.holds_lease, raw.lease_read_index()) == (True, None)
     hear(raw, T.APP_RESP, 2, term=2, index=2)
@@ -161,7 +131,7 @@ def test_a_lease_serves_no_read_before_an_entry_of_the_term_is_committed():
 def test_only_a_leader_knows_its_followers():
     raw = lone_node()
     assert not raw.followers
-    make_leader(raw)
+    raft_cluster.make_leader(raw)
     assert raw.followers.keys() == {2, 3}
     hear(raw, T.APP_RESP, 2, term=1, index=1)
     assert (raw.followers[2].match, raw.followers[3].match) == (1, 0)
@@ -183,7 +153,7 @@ def test_an_empty_batch_is_nothing():
 
 def test_a_log_that_lost_committed_entries_is_not_started_from():
     with pytest.raises(StorageSetBack, match="its log ends at entry 1, and it had acknowledged entry 3"):
-        raw_node(1, storage_of((1, 2, 3), log=entries(1), commit=3))
+        raw_node(1, raft_cluster.storage_of((1, 2, 3), log=entries(1), commit=3))
 
 
 # --- founding ---------------------------------------------------------------------------------
@@ -195,10 +165,8 @@ def test_founders_put_themselves_into_the_log(is_async):
     raw.bootstrap([(1, b"one"), (2, b"two")])
     ready = raw.ready()
     assert ready.hard_state == HardState(1, 0, 2)
-    assert [(e.term, e.index, e.kind) for e in ready.entries] == [
-        (1, 1, EntryKind.CONF_CHANGE),
-        (1, 2, EntryKind.CONF_CHANGE),
-    ]
+    founders = [(1, index, EntryKind.CONF_CHANGE) for index in (1, 2)]
+    assert [(e.term, e.index, e.kind) for e in ready.entries] == founders
     assert ready.committed_entries == (() if is_async else ready.entries)
     assert raw.raft.configuration.voters == {1, 2}
 
@@ -213,7 +181,7 @@ def test_a_group_is_founded_once():
 
 @pytest.mark.parametrize(("term", "log"), [(1, []), (0, entries(1))], ids=["a term", "an entry"])
 def test_a_node_with_any_past_founds_no_group(term, log):
-    store = storage_of((), log=log)
+    store = raft_cluster.storage_of((), log=log)
     store.hard_state = HardState(term)
     with pytest.raises(InvariantViolation, match="only an empty log"):
         raw_node(1, store).bootstrap([(1, b"")])
@@ -223,7 +191,7 @@ def test_founders_elect_a_leader_and_newcomers_learn_of_them(cluster):
     nodes = cluster(3, joining=(4,))
     nodes.tick_all(40)
     (leader,) = nodes.leaders()
-    nodes.change(leader, add(4))
+    nodes.change(leader, raft_cluster.add(4))
     nodes.propose(leader, b"x")
     assert nodes[4].raft.configuration.voters == {1, 2, 3, 4}
     assert nodes.data_of(4) == [b"x"]
@@ -232,7 +200,7 @@ def test_founders_elect_a_leader_and_newcomers_learn_of_them(cluster):
 # --- what is ignored --------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("kind", sorted(LOCAL_TYPES))
+@pytest.mark.parametrize("kind", sorted(messages.LOCAL_TYPES))
 def test_local_messages_from_elsewhere_are_ignored(kind):
     raw = lone_leader()
     message = Message(kind, to=1, sender=2, term=1)
@@ -260,17 +228,15 @@ def test_messages_that_no_member_sends_are_ignored(message):
 def test_a_removed_leaders_refusal_says_what_is_committed(cluster):
     """Two members, the leader removes itself, and the news is lost with it: the other still counts on its
     vote, which its longer log forbids. Knowing of the removal, it needs none."""
-    nodes = cluster(2, step_down_on_removal=True)
-    nodes.elect(1)
-    nodes[1].propose_conf_change(remove(1))
+    nodes = cluster(2, leader=1, step_down_on_removal=True)
+    nodes[1].propose_conf_change(raft_cluster.remove(1))
     nodes[1].propose(b"never sent")
     nodes.drops = lambda message: message.commit >= 2 or any(e.data == b"never sent" for e in message.entries)
     nodes.settle()
     assert nodes[1].role is Role.FOLLOWER
     assert nodes[2].commit_index == 1
     nodes.heal()
-    nodes[2].campaign()
-    nodes.settle()
+    nodes.campaign(2)
     assert nodes[2].raft.configuration.voters == {2}
     nodes.elect(2)
     nodes.propose(2, b"goes on")
@@ -301,7 +267,7 @@ def test_settings_that_contradict_each_other_are_refused(settings):
         lone_node(**settings)
 
 
-@pytest.mark.parametrize("node_id", [0, -1, LOCAL_APPLY_THREAD])
+@pytest.mark.parametrize("node_id", [0, -1, messages.LOCAL_APPLY_THREAD])
 def test_a_node_id_is_none_of_the_reserved(node_id):
     with pytest.raises(ConfigError):
         lone_node(node_id)

@@ -1,18 +1,7 @@
 """Linearizable reads (thesis §6.4): by a round of heartbeats, and by lease."""
 
 import pytest
-from raft_cluster import (
-    ELECTION_TICKS,
-    add,
-    answer,
-    carry_out,
-    hear,
-    lone_leader,
-    lone_node,
-    of_type,
-    take,
-    tell,
-)
+from raft_cluster import ELECTION_TICKS, add, answer, carry_out, hear, lone_leader, lone_node, of_type, take
 
 from aspen.errors import ConfigError
 from aspen.limits import RAFT_PENDING_READS
@@ -26,7 +15,8 @@ LEASE = {"check_quorum": True, "read_only_option": ReadOnlyOption.LEASE_BASED}
 def leader(**settings: object) -> RawNode:
     """A leader of three that has committed in its term."""
     raw = lone_leader(**settings)
-    tell(raw, T.APP_RESP, 2, index=raw.raft.log.last_index)
+    hear(raw, T.APP_RESP, 2, index=raw.raft.log.last_index)
+    take(raw)
     return raw
 
 
@@ -147,15 +137,11 @@ def test_no_lease_without_asking_for_one():
 
 
 def test_a_follower_does_not_forget_a_leader_that_may_hold_a_lease():
-    for settings, forgotten in (
-        ({}, True),
-        (LEASE, False),
-        ({"check_quorum": True, "leader_lease": True}, False),
-    ):
+    for settings in ({}, LEASE, {"check_quorum": True, "leader_lease": True}):
         raw = lone_node(term=1, **settings)
         hear(raw, T.HEARTBEAT, 2, term=1)
         raw.forget_leader()
-        assert (raw.leader_id == 0) is forgotten
+        assert raw.leader_id == (2 if settings else 0)
 
 
 def test_a_lease_needs_check_quorum():

@@ -1,39 +1,15 @@
 """Membership changes and learners among whole nodes (§6; thesis §4)."""
 
 import pytest
-from raft_cluster import (
-    ELECTION_TICKS,
-    Cluster,
-    add,
-    add_learner,
-    joint,
-    lone_leader,
-    lone_node,
-    of_type,
-    remove,
-    take,
-    tell,
-    tick,
-)
+from raft_cluster import ELECTION_TICKS, add, add_learner, joint, lone_leader, lone_node, remove, take, tell
 
 from aspen.raft.core.membership import ConfigurationRefused
-from aspen.raft.core.messages import (
-    ConfChangeTransition,
-    ConfChangeV2,
-    Entry,
-    EntryKind,
-    Message,
-    MessageType,
-)
+from aspen.raft.core.messages import ConfChangeTransition, ConfChangeV2, Entry, EntryKind, Message
+from aspen.raft.core.messages import MessageType as Type
 from aspen.raft.core.rawnode import Role
 from aspen.raft.core.step import ProposalDropped
 
-T = MessageType
-EXPLICIT = ConfChangeTransition.JOINT_EXPLICIT
-
-
-def kinds(nodes: Cluster, node_id: int) -> list[EntryKind]:
-    return [entry.kind for entry in nodes.applied[node_id]]
+EXPLICIT, IMPLICIT = ConfChangeTransition.JOINT_EXPLICIT, ConfChangeTransition.JOINT_IMPLICIT
 
 
 # --- one at a time ----------------------------------------------------------------------------
@@ -41,9 +17,9 @@ def kinds(nodes: Cluster, node_id: int) -> list[EntryKind]:
 
 def test_garbage_from_a_follower_is_no_change(nodes):
     garbage = (Entry(kind=EntryKind.CONF_CHANGE, data=b"\xff"), Entry(data=b"kept"))
-    nodes[1].step(Message(T.PROP, to=1, sender=2, entries=garbage))
+    nodes[1].step(Message(Type.PROP, to=1, sender=2, entries=garbage))
     nodes.settle()
-    assert kinds(nodes, 3) == [EntryKind.NORMAL] * 3
+    assert [entry.kind for entry in nodes.applied[3]] == [EntryKind.NORMAL] * 3
     assert nodes.data_of(3) == [b"kept"]
 
 
@@ -59,13 +35,12 @@ def test_applying_what_can_not_be_applied_says_so():
 
 def test_a_removed_leader_steps_down_and_falls_silent(cluster):
     """etcd #11038: it must not go on heartbeating those it no longer leads."""
-    nodes = cluster(3, step_down_on_removal=True)
-    nodes.elect(1)
+    nodes = cluster(3, leader=1, step_down_on_removal=True)
     nodes.change(1, remove(1))
     assert nodes[1].role is Role.FOLLOWER
     nodes.history.clear()
     nodes.tick_all(4 * ELECTION_TICKS)
-    assert not [m for m in nodes.history if m.sender == 1 and m.type in (T.HEARTBEAT, T.APP, T.VOTE)]
+    assert not [m for m in nodes.history if m.sender == 1 and m.type in (Type.HEARTBEAT, Type.APP, Type.VOTE)]
     (leader,) = nodes.leaders()
     assert leader in (2, 3)
 
@@ -81,12 +56,9 @@ def test_without_step_down_a_removed_leader_leads_on_but_takes_nothing(nodes):
 # --- joint consensus --------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(
-    "transition", [ConfChangeTransition.AUTO, ConfChangeTransition.JOINT_IMPLICIT], ids=["auto", "implicit"]
-)
+@pytest.mark.parametrize("transition", [ConfChangeTransition.AUTO, IMPLICIT], ids=["auto", "implicit"])
 def test_a_joint_change_leaves_by_itself(cluster, transition):
-    nodes = cluster(3, joining=(4, 5))
-    nodes.elect(1)
+    nodes = cluster(3, leader=1, joining=(4, 5))
     nodes.change(1, joint(add(4), add(5), remove(2), remove(3), transition=transition))
     configuration = nodes[1].raft.configuration
     assert (configuration.voters, configuration.joint) == ({1, 4, 5}, False)
@@ -95,8 +67,7 @@ def test_a_joint_change_leaves_by_itself(cluster, transition):
 
 
 def test_a_joint_configuration_needs_both_majorities(cluster):
-    nodes = cluster(3, joining=(4, 5))
-    nodes.elect(1)
+    nodes = cluster(3, leader=1, joining=(4, 5))
     nodes.change(1, joint(add(4), add(5), remove(2), remove(3), transition=EXPLICIT))
     nodes.isolate(2, 3)
     nodes.propose(1, b"x")
@@ -106,8 +77,7 @@ def test_a_joint_configuration_needs_both_majorities(cluster):
     assert nodes.data_of(1) == [b"x"]
     # And so does an election.
     nodes.isolate(1, 4, 5)
-    nodes[4].campaign()
-    nodes.settle()
+    nodes.campaign(4)
     assert nodes[4].role is Role.CANDIDATE
 
 
@@ -124,18 +94,19 @@ def test_a_demoted_voter_votes_until_the_joint_configuration_is_left(nodes):
 
 def test_auto_leave_waits_for_a_transfer_and_is_not_forgotten():
     raw = lone_leader(voters=(1, 2))
-    tell(raw, T.APP_RESP, 2, term=1, index=1)
-    raw.propose_conf_change(joint(add_learner(2), transition=ConfChangeTransition.JOINT_IMPLICIT))
+    tell(raw, Type.APP_RESP, 2, term=1, index=1)
+    raw.propose_conf_change(joint(add_learner(2), transition=IMPLICIT))
     take(raw)
     raw.transfer_leader(2)
-    tell(raw, T.APP_RESP, 2, term=1, index=2)
+    tell(raw, Type.APP_RESP, 2, term=1, index=2)
     assert (raw.raft.configuration.joint, raw.raft.log.last_index) == (True, 2)
-    tick(raw, ELECTION_TICKS)
+    for _ in range(ELECTION_TICKS):
+        raw.tick()
     raw.propose(b"the next entry that is applied")
     take(raw)
-    tell(raw, T.APP_RESP, 2, term=1, index=3)
+    tell(raw, Type.APP_RESP, 2, term=1, index=3)
     assert raw.raft.log.last_index == 4
-    tell(raw, T.APP_RESP, 2, term=1, index=4)
+    tell(raw, Type.APP_RESP, 2, term=1, index=4)
     assert raw.raft.configuration.conf_state().learners == (2,)
 
 
@@ -143,8 +114,7 @@ def test_auto_leave_waits_for_a_transfer_and_is_not_forgotten():
 
 
 def test_a_learner_catches_up_by_snapshot(cluster):
-    nodes = cluster(1, joining=(2,))
-    nodes.elect(1)
+    nodes = cluster(1, leader=1, joining=(2,))
     nodes.propose(1, b"a", b"b")
     nodes.isolate(2)
     nodes.change(1, add_learner(2))
@@ -154,11 +124,10 @@ def test_a_learner_catches_up_by_snapshot(cluster):
     nodes.propose(1, b"c")
     assert nodes.data_of(2) == [b"c"]
     assert nodes[2].raft.configuration.learners == {2}
-    assert of_type(nodes.history, T.SNAP)
+    assert Type.SNAP in {message.type for message in nodes.history}
 
 
 def test_forwarding_can_be_refused(cluster):
-    nodes = cluster(3, disable_proposal_forwarding=True)
-    nodes.elect(1)
+    nodes = cluster(3, leader=1, disable_proposal_forwarding=True)
     with pytest.raises(ProposalDropped):
         nodes[2].propose(b"x")

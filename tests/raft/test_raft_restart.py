@@ -1,5 +1,7 @@
 """What a node is after a crash: what its disk has, all of it and nothing else (figure 2)."""
 
+from contextlib import closing
+
 import pytest
 from raft_cluster import Cluster, entries, lone_node, raw_node, storage, storage_of, tell
 
@@ -15,16 +17,14 @@ MAP_BYTES = 16 * 1024**2
 
 def test_what_was_overwritten_does_not_come_back_with_a_restart(tmp_path):
     """etcd #22442: a log that was cut shorter by a conflict is that short when it is read again."""
-    store = Store.open(tmp_path, map_bytes=MAP_BYTES)
-    log = RaftStorage(store)
-    for batch in (entries(1, 1, 1, 1, 1), [Entry(2, 3)]):
-        log.write(HardState(batch[-1].term, 0, 0), batch)
-        log.durable(batch)
-    store.close()
-    store = Store.open(tmp_path, map_bytes=MAP_BYTES)
-    again = raw_node(1, RaftStorage(store))
-    assert (again.last_index, again.raft.log.last_term) == (3, 2)
-    store.close()
+    with closing(Store.open(tmp_path, map_bytes=MAP_BYTES)) as store:
+        log = RaftStorage(store)
+        for batch in (entries(1, 1, 1, 1, 1), [Entry(2, 3)]):
+            log.write(HardState(batch[-1].term, 0, 0), batch)
+            log.durable(batch)
+    with closing(Store.open(tmp_path, map_bytes=MAP_BYTES)) as store:
+        again = raw_node(1, RaftStorage(store))
+        assert (again.last_index, again.raft.log.last_term) == (3, 2)
 
 
 def test_a_follower_that_was_corrected_restarts_corrected():
@@ -48,8 +48,7 @@ def comes_back_empty(nodes: Cluster, node_id: int) -> None:
 @pytest.mark.parametrize("compacted", [False, True], ids=["by its log", "by a snapshot"])
 def test_a_learner_that_lost_its_log_is_brought_up_to_date_afresh(cluster, compacted):
     """It has no vote, so nothing was built on what it had acknowledged."""
-    nodes = cluster(3, learners=(3,))
-    nodes.elect(1)
+    nodes = cluster(3, leader=1, learners=(3,))
     nodes.propose(1, b"a", b"b")
     assert nodes[1].raft.progress[3].match == nodes[1].last_index
     if compacted:
@@ -61,8 +60,7 @@ def test_a_learner_that_lost_its_log_is_brought_up_to_date_afresh(cluster, compa
 
 
 def test_a_learner_that_lost_its_log_in_the_middle_of_a_snapshot_is_sent_another(cluster):
-    nodes = cluster(3, learners=(3,))
-    nodes.elect(1)
+    nodes = cluster(3, leader=1, learners=(3,))
     nodes.propose(1, b"a")
     nodes.isolate(3)
     nodes.propose(1, b"b", b"c")

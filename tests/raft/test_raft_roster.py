@@ -3,14 +3,8 @@
 import pytest
 from raft_driven import CLUSTER, Node, member, roster
 
-from aspen.raft.core.messages import (
-    ConfChangeSingle,
-    ConfChangeType,
-    ConfChangeV2,
-    ConfState,
-    Message,
-    MessageType,
-)
+from aspen.raft.core import messages
+from aspen.raft.core.messages import ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Message
 from aspen.raft.core.roster import ChangeContext, FormerMember, NextKey, Roster, encode_context, is_named
 
 ALL = ConfState((1, 2, 3))
@@ -63,7 +57,7 @@ def test_a_recovered_cluster_has_the_survivor_alone():
     ],
 )
 def test_whose_message_counts(voters, kind, leader_id, counts):
-    assert is_named(Message(MessageType[kind], sender=9), roster(voters), leader_id) is counts
+    assert is_named(Message(messages.MessageType[kind], sender=9), roster(voters), leader_id) is counts
 
 
 def test_a_removal_is_believed_an_election_timeout_after_its_first_report_and_logged_once():

@@ -41,9 +41,8 @@ def test_a_difference_is_found_in_its_tier(tmp_path):
 
 def test_the_tally_is_the_last_line_and_differences_are_diffs(tmp_path, capsys):
     (tmp_path / "inner").mkdir()
-    (tmp_path / "inner" / "good").write_text(
-        "committed cfg=(1) idx=(7)\n----\n     idx\n>      7    (id=1)\n7\n"
-    )
+    good = "committed cfg=(1) idx=(7)\n----\n     idx\n>      7    (id=1)\n7\n"
+    (tmp_path / "inner" / "good").write_text(good)
     (tmp_path / "bad.txt").write_text("simple\nv1\n----\nvoters=(2)\n1: StateProbe match=0 next=1\n")
     (tmp_path / "broken.txt").write_text("campaign 1\n")
     (tmp_path / "README.md").write_text("no script")

@@ -3,7 +3,7 @@
 import itertools
 
 import pytest
-from raft_cluster import entries, hear, lone_leader, lone_node, storage, take, tell
+from raft_cluster import entries, hear, lone_leader, lone_node, report, storage, take, tell
 
 from aspen.raft.core.messages import Entry, Message, MessageType
 from aspen.raft.core.rawnode import RawNode, Role
@@ -27,12 +27,6 @@ def only_voter() -> RawNode:
     assert (raw.role, raw.commit_index) == (Role.LEADER, 1)
     raw.ready()
     return raw
-
-
-def report(raw: RawNode, work: Message) -> None:
-    for response in work.responses:
-        if response.to == raw.node_id:
-            raw.step(response)
 
 
 @pytest.mark.parametrize("order", list(itertools.permutations(range(3))))

@@ -1,17 +1,13 @@
 """Snapshots in the core (§7): who gets one, what it replaces, how its sending may fail."""
 
 import pytest
-from raft_cluster import entries, hear, lone_leader, lone_node, storage, take, tell
+from raft_cluster import entries, hear, lone_leader, lone_node, report, snapshot, storage, take, tell
 
 from aspen.raft.core.messages import ConfState, Message, MessageType, Snapshot, SnapshotMetadata
-from aspen.raft.core.progress import ReplicationState
+from aspen.raft.core.progress import ReplicationState as State
 from aspen.raft.core.rawnode import RawNode
 
 T = MessageType
-
-
-def snapshot(index: int, term: int, voters: tuple[int, ...] = (1, 2, 3)) -> Snapshot:
-    return Snapshot(b"state", SnapshotMetadata(ConfState(voters), index, term))
 
 
 def snap(raw: RawNode, item: Snapshot) -> list[Message]:
@@ -19,14 +15,11 @@ def snap(raw: RawNode, item: Snapshot) -> list[Message]:
 
 
 def compacted_leader() -> RawNode:
-    """A leader whose log starts after 3, and who hears from a follower that has nothing."""
+    """A leader whose log starts after 3, and who sends its snapshot to a follower that has nothing."""
     raw = lone_leader(log=entries(1, 1, 1), compacted=3)
     tell(raw, T.HEARTBEAT_RESP, 2)
-    return raw
-
-
-def refuse(raw: RawNode) -> None:
     tell(raw, T.APP_RESP, 2, index=raw.raft.progress[2].next - 1, reject=True)
+    return raw
 
 
 # --- taking one -------------------------------------------------------------------------------
@@ -88,9 +81,7 @@ def test_a_snapshot_written_in_an_earlier_term_still_counts():
     work = raw.ready().messages[0]
     hear(raw, T.HEARTBEAT, 3, term=6)
     storage(raw).apply_snapshot(snapshot(11, 4))
-    for response in work.responses:
-        if response.to == 1:
-            raw.step(response)
+    report(raw, work)
     assert raw.raft.log.unstable.snapshot is None
     assert raw.raft.log.applied == 11
 
@@ -101,21 +92,17 @@ def test_a_snapshot_written_in_an_earlier_term_still_counts():
 @pytest.mark.parametrize(("failed", "next_index"), [(False, 4), (True, 1)])
 def test_a_snapshot_reported_is_probed_after_the_next_answer(failed, next_index):
     raw = compacted_leader()
-    refuse(raw)
     raw.report_snapshot(2, failed)
     progress = raw.raft.progress[2]
-    assert (progress.state, progress.next, progress.paused) == (ReplicationState.PROBE, next_index, True)
+    assert (progress.state, progress.next, progress.paused) == (State.PROBE, next_index, True)
     hear(raw, T.HEARTBEAT_RESP, 2)
     assert [m.type for m in take(raw)] == [T.SNAP if failed else T.APP]
 
 
-@pytest.mark.parametrize(
-    ("index", "state"), [(4, ReplicationState.REPLICATE), (3, ReplicationState.SNAPSHOT)]
-)
+@pytest.mark.parametrize(("index", "state"), [(4, State.REPLICATE), (3, State.SNAPSHOT)])
 def test_an_answer_ends_it_if_the_log_can_go_on_from_there(index, state):
     """Whatever snapshot the follower took: the log now starts after 4."""
     raw = compacted_leader()
-    refuse(raw)
     tell(raw, T.APP_RESP, 3, index=4)
     storage(raw).compact(4)
     hear(raw, T.APP_RESP, 2, index=index)

@@ -4,11 +4,12 @@ import random
 from collections.abc import Callable
 
 import pytest
-from raft_cluster import ELECTION_TICKS, entries, hear, lone_leader, lone_node, make_leader, take, tell
+import raft_cluster
+from raft_cluster import ELECTION_TICKS, entries, lone_leader, lone_node, snapshot, take, tell
 
 from aspen.errors import InvariantViolation
 from aspen.raft.core import elections
-from aspen.raft.core.messages import LOCAL_APPLY_THREAD, ConfState, Snapshot, SnapshotMetadata
+from aspen.raft.core.messages import LOCAL_APPLY_THREAD
 from aspen.raft.core.messages import MessageType as Type
 from aspen.raft.core.rawnode import RawNode, Role
 from aspen.raft.core.state import RaftState
@@ -17,10 +18,6 @@ from aspen.raft.core.state import RaftState
 def grants(raw: RawNode, kind: Type, sender: int, term: int) -> list[bool]:
     """The answers to a candidate with a complete log: none if it is ignored."""
     return [not each.reject for each in tell(raw, kind, sender, term=term, log_term=term, index=9)]
-
-
-def snapshot_at(index: int) -> Snapshot:
-    return Snapshot(b"state", SnapshotMetadata(ConfState(voters=(1, 2, 3)), index, 1))
 
 
 # --- roles ------------------------------------------------------------------------------------
@@ -114,7 +111,7 @@ def test_a_vote_is_held_in_a_new_term_only_while_another_node_may_rely_on_its_le
 ):
     raw = lone_node(check_quorum=True, leader_lease=lease)
     if leader == raw.node_id:
-        make_leader(raw)
+        raft_cluster.make_leader(raw)
     elif leader:
         tell(raw, Type.HEARTBEAT, leader, term=1)
     tell(raw, kind, 3, term=2, context=elections.TRANSFER_CONTEXT)
@@ -146,19 +143,19 @@ def test_a_request_without_a_sender_is_forwarded_as_this_nodes_own():
 @pytest.mark.parametrize("kind", [Type.APP, Type.SNAP], ids=["append", "snapshot"])
 def test_what_is_older_than_the_commit_index_is_answered_with_that_index(kind):
     raw = lone_node(log=entries(1, 1, 1, 1), compacted=3)
-    (told,) = tell(raw, kind, 2, index=1, log_term=1, snapshot=snapshot_at(2))
+    (told,) = tell(raw, kind, 2, index=1, log_term=1, snapshot=snapshot(2))
     assert (told.reject, told.index, raw.commit_index, raw.last_index) == (False, 3, 3, 4)
 
 
 @pytest.mark.parametrize("count", [0, 1])
 def test_a_report_of_entries_applied_before_a_snapshot_leaves_the_applied_index(count):
     raw = lone_node(log=entries(1), commit=1)
-    tell(raw, Type.SNAP, 2, snapshot=snapshot_at(5))
+    tell(raw, Type.SNAP, 2, snapshot=snapshot(5))
     tell(raw, Type.STORAGE_APPLY_RESP, LOCAL_APPLY_THREAD, term=0, entries=tuple(entries(1)[:count]))
     assert raw.raft.log.applied == 5
 
 
 def test_a_refusal_hints_at_no_entry_after_the_refused_one():
     raw = lone_node(log=entries(1, 1, 1, 1), term=2)
-    hear(raw, Type.APP, 2, term=2, index=2, log_term=2)
-    assert [(each.reject, each.reject_hint) for each in take(raw)] == [(True, 2)]
+    sent = tell(raw, Type.APP, 2, term=2, index=2, log_term=2)
+    assert [(each.reject, each.reject_hint) for each in sent] == [(True, 2)]

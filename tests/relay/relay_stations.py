@@ -60,9 +60,8 @@ class Line:
     def __init__(self, url: str, identity: Identity, cookie: str | None) -> None:
         self.id, self.heard, self.gone = identity.endpoint_id, asyncio.Queue(), asyncio.Queue()
         told = (lambda *came: self.heard.put_nowait(came), self.gone.put_nowait, lambda: None)
-        self.client = RelayClient(
-            core.parse_relay_url("url", url), identity, macs(cookie) if cookie else (), *told
-        )
+        relay = core.parse_relay_url("url", url)
+        self.client = RelayClient(relay, identity, macs(cookie) if cookie else (), *told)
         self.client.start()
 
     async def fails(self, because: str) -> None:

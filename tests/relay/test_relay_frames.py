@@ -43,20 +43,14 @@ def test_any_bytes_are_a_frame_or_refused(data):
     assert decode_frame(encode_frame(frame)) == frame
 
 
-@pytest.mark.parametrize(
-    ("data", "code"),
-    [
-        (b"", "malformed"),
-        (b"\x00", "malformed"),
-        (b"\x09abc", "malformed"),
-        (b"\x04" + bytes(32), "malformed"),  # a datagram of nothing
-        (b"\x04" + bytes(32 + RELAY_DATAGRAM_BYTES + 1), "too_large"),
-        (bytes(RELAY_FRAME_BYTES + 1), "too_large"),
-        (b"\x01\x02" + bytes(33), "version"),
-        (b"\x03\x00", "version"),
-        (b"\x06\x09short", "malformed"),
-    ],
-)
+WRONG = {
+    "malformed": [b"", b"\x00", b"\x09abc", b"\x06\x09short", b"\x04" + bytes(32)],  # a datagram of nothing
+    "too_large": [b"\x04" + bytes(32 + RELAY_DATAGRAM_BYTES + 1), bytes(RELAY_FRAME_BYTES + 1)],
+    "version": [b"\x01\x02" + bytes(33), b"\x03\x00"],
+}
+
+
+@pytest.mark.parametrize(("data", "code"), [(data, code) for code in WRONG for data in WRONG[code]])
 def test_refusals_say_what_is_wrong(data, code):
     with pytest.raises(RelayError) as caught:
         decode_frame(data)
@@ -89,11 +83,10 @@ def test_what_is_not_the_url_of_a_relay(text):
 @given(st.lists(st.integers(1, 60), max_size=40), st.integers(60, 200))
 def test_a_queue_keeps_the_newest_that_fit(sizes, max_bytes):
     queue = core.DroppingQueue(max_bytes)
-    dropped = sum(queue.push(bytes((number,)) * size) for number, size in enumerate(sizes))
-    kept = [frame for frame in iter(queue.pop, None)]
+    frames = [bytes((number,)) * size for number, size in enumerate(sizes)]
+    dropped, kept = sum(map(queue.push, frames)), list(iter(queue.pop, None))
     assert sum(map(len, kept)) <= max_bytes
-    expected = [bytes((number,)) * size for number, size in enumerate(sizes)]
-    assert kept == expected[len(expected) - len(kept) :]
+    assert kept == frames[len(frames) - len(kept) :]
     assert dropped == len(sizes) - len(kept)
 
 

@@ -1,5 +1,6 @@
 """A leader's duty to have a certificate, over settings in memory and at the times it is told."""
 
+import ssl
 import time
 
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -61,6 +62,14 @@ def duty(cluster: Cluster, authority, *domains: str, **settings) -> AcmeDuty:
 def made(*names: str, key=None) -> Bundle:
     key = key or ec.generate_private_key(ec.SECP256R1())
     return Bundle((make_self_signed(key, names or ["localhost"], time.time()),), key)
+
+
+def client_context(*alpn: str) -> ssl.SSLContext:
+    """It trusts any certificate."""
+    context = ssl.create_default_context()
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.set_alpn_protocols(alpn)
+    return context
 
 
 def now_ms() -> int:

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -127,10 +128,6 @@ class FakeAuthority:
 @asynccontextmanager
 async def fake_authority() -> AsyncIterator[FakeAuthority]:
     authority = FakeAuthority()
-    runner = web.ServerRunner(web.Server(authority.answer))
-    await runner.setup()
-    site = web.TCPSite(runner, "127.0.0.1", 0)
-    await site.start()
-    authority.url = "http://{}:{}/".format(*runner.addresses[0][:2])
-    yield authority
-    await runner.cleanup()
+    async with RawTestServer(authority.answer) as server:
+        authority.url = str(server.make_url("/"))
+        yield authority

@@ -4,20 +4,17 @@ import json
 import os
 import shutil
 import subprocess
-import time
 import urllib.request
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from ssl import create_default_context
 from typing import NamedTuple
 
 import pytest
-from cryptography.hazmat.primitives.asymmetric import ec
+from acme_cluster import made
 from ports import free_port
 from processes import wait_until
-
-from aspen.tls.certificates import Bundle, key_pem, make_self_signed
 
 needs_pebble = pytest.mark.skipif(shutil.which("pebble") is None, reason="pebble is not installed")
 
@@ -33,25 +30,17 @@ class Pebble(NamedTuple):
 
 
 @contextmanager
-def running_pebble(
-    folder: Path,
-    http_port: int = 1,
-    dns_port: int | None = None,
-    *,
-    tls_port: int = 1,
-    accounts: Mapping[str, str] | None = None,
-) -> Iterator[Pebble]:
+def running_pebble(folder: Path, http_port=1, dns_port=None, *, tls_port=1, accounts=()) -> Iterator[Pebble]:
     """An authority that comes asking at `http_port` or `tls_port`, and resolves names by the server at
     `dns_port`. With `accounts`, key ids with their HMAC keys, it wants external account binding."""
     port = free_port()
-    private_key = ec.generate_private_key(ec.SECP256R1())
+    bundle = made("localhost", "127.0.0.1")
     certificate_file, key_file = folder / "pebble.pem", folder / "pebble.key"
-    certificate = make_self_signed(private_key, ["localhost", "127.0.0.1"], time.time())
-    certificate_file.write_bytes(Bundle((certificate,), private_key).chain_pem)
-    key_file.write_bytes(key_pem(private_key))
+    certificate_file.write_bytes(bundle.chain_pem)
+    key_file.write_bytes(bundle.key_pem)
     settings = {"listenAddress": f"127.0.0.1:{port}", "managementListenAddress": "127.0.0.1:0"}
     settings |= {"certificate": str(certificate_file), "privateKey": str(key_file), "ocspResponderURL": ""}
-    settings |= {"httpPort": http_port, "tlsPort": tls_port, "externalAccountMACKeys": dict(accounts or {})}
+    settings |= {"httpPort": http_port, "tlsPort": tls_port, "externalAccountMACKeys": dict(accounts)}
     settings["externalAccountBindingRequired"] = bool(accounts)
     config_file, log_file = folder / "pebble.json", folder / "pebble.log"
     config_file.write_text(json.dumps({"pebble": settings}))

@@ -90,15 +90,13 @@ async def test_rfc9773_4_2_the_authority_suggests_when_to_renew(authority):
     assert "replaces" not in authority.orders[2]
 
 
-@pytest.mark.parametrize(
-    ("status", "kind"), [(429, "rateLimited"), (503, "serverInternal"), (400, "rateLimited")]
-)
-async def test_rfc8555_6_6_a_rate_limit_is_obeyed(authority, status, kind):
+@pytest.mark.parametrize("limit", [(429, "rateLimited"), (503, "serverInternal"), (400, "rateLimited")])
+async def test_rfc8555_6_6_a_rate_limit_is_obeyed(authority, limit):
     cluster, at_ms = Cluster(), now_ms()
     wait_ms = 3 * ACME_RETRY_MIN_MS
     then = datetime.datetime.now(datetime.UTC) + datetime.timedelta(milliseconds=wait_ms)
     for after, early_ms in ((str(wait_ms // 1_000), 1), (format_datetime(then, usegmt=True), 60_000)):
-        authority.limit = status, kind, {"Retry-After": after}
+        authority.limit = *limit, {"Retry-After": after}
         authority.refused = 0
         await duty(cluster, authority, "a.example").run(at_ms, 0)
         next_leader = duty(cluster, authority, "a.example")

@@ -6,13 +6,10 @@ import ssl
 from contextlib import suppress
 
 import aiohttp
-import dns.message
-import dns.rcode
-import dns.rdatatype
-import dns.rrset
 import pytest
 import requests
-from acme_cluster import ACCOUNT, CERTIFICATE, CHALLENGE, Cluster, duty, now_ms
+from acme_cluster import ACCOUNT, CERTIFICATE, CHALLENGE, Cluster, client_context, duty, now_ms
+from name_servers import NameServer
 from pebble import needs_pebble, running_pebble
 from real_node import real_node, url_of
 
@@ -21,32 +18,15 @@ from aspen.limits import ACME_RETRY_MIN_MS
 from aspen.state.settings import SettingPut
 
 ALPN = "acme-tls/1"
+HERE = [f"n{i}.example" for i in range(12)]
 ACCOUNT_KEY = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W"
 
 
-class Names(asyncio.DatagramProtocol):
-    """A DNS server for which all names but `gone.example` lead here."""
-
-    def connection_made(self, transport: asyncio.DatagramTransport) -> None:  # type: ignore[override]
-        self.transport = transport
-
-    def datagram_received(self, data: bytes, address: tuple[str, int]) -> None:
-        query = dns.message.from_wire(data)
-        (question,) = query.question
-        response = dns.message.make_response(query)
-        if question.name.to_text() == "gone.example.":
-            response.set_rcode(dns.rcode.NXDOMAIN)
-        elif question.rdtype == dns.rdatatype.A:
-            response.answer.append(dns.rrset.from_text(question.name, 60, "IN", "A", "127.0.0.1"))
-        self.transport.sendto(response.to_wire(), address)
-
-
 @pytest.fixture
-async def names():
-    """Its port."""
-    transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(Names, ("127.0.0.1", 0))
-    yield transport.get_extra_info("sockname")[1]
-    transport.close()
+def names():
+    """The port of a DNS server for which the names of `HERE` lead here."""
+    with NameServer({(f"{name}.", "A"): ["127.0.0.1"] for name in HERE}, "example.") as server:
+        yield server.server_address[1]
 
 
 @pytest.fixture
@@ -66,15 +46,12 @@ async def node(cluster, tmp_path):
             await node.proposer.propose(SettingPut(name, value))
 
     async with real_node(tmp_path / "node") as node:  # it starts with a certificate that it can't read
-        await node.proposer.propose(
-            SettingPut(CERTIFICATE, Cluster("another cookie").seal(CERTIFICATE, b"x"))
-        )
+        foreign = Cluster("another cookie").seal(CERTIFICATE, b"x")
+        await node.proposer.propose(SettingPut(CERTIFICATE, foreign))
     with socket.socket() as deaf:
         deaf.bind(("127.0.0.1", 0))
-        acme = {
-            "acme_challenge": "tls-alpn-01",
-            "acme_directory": "https://{}:{}".format(*deaf.getsockname()),
-        }
+        nobody = "https://{}:{}".format(*deaf.getsockname())
+        acme = {"acme_challenge": "tls-alpn-01", "acme_directory": nobody}
         https = HttpsConfig(cert_mode="acme", domains=["own.example"], port=0, dot_port=0, doq_port=0, **acme)
         async with real_node(tmp_path / "node", dns={"https_config": https}) as node:
             await node.housekeeper.stop()
@@ -135,7 +112,7 @@ async def test_a_challenge_nobody_set_is_not_found(cluster, node):
 
 @needs_pebble
 async def test_tls_alpn_with_an_external_account(cluster, node, names, tmp_path, capsys):
-    port, good = node.http.https_address[1], [*(f"n{i}.example" for i in range(12)), "127.0.0.1"]
+    port, good = node.http.https_address[1], [*HERE, "127.0.0.1"]
     with running_pebble(tmp_path, dns_port=names, tls_port=port, accounts={"kid-1": ACCOUNT_KEY}) as pebble:
         settings = {"acme_challenge": "tls-alpn-01"}
         await duty(cluster, pebble, *good, **settings).run(now_ms(), 0)
@@ -169,16 +146,8 @@ async def test_an_authority_checks_few_names_at_a_time(cluster, node, names, tmp
 
     monkeypatch.setattr(requests.Session, "request", noting)
     with running_pebble(tmp_path, dns_port=names, tls_port=node.http.https_address[1]) as pebble:
-        wanted = ("a.example", "b.example", "c.example")
-        await duty(cluster, pebble, *wanted, acme_challenge="tls-alpn-01").run(now_ms(), 0)
+        await duty(cluster, pebble, *HERE[:3], acme_challenge="tls-alpn-01").run(now_ms(), 0)
     assert challenges == [0, 1, 2]  # names that were proved before each challenge
-
-
-def client_context(*alpn: str) -> ssl.SSLContext:
-    context = ssl.create_default_context()
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    context.set_alpn_protocols(alpn)
-    return context
 
 
 async def test_only_an_authority_is_shown_the_answer(cluster, node, monkeypatch):
@@ -205,11 +174,8 @@ async def test_only_an_authority_is_shown_the_answer(cluster, node, monkeypatch)
     with suppress(ssl.SSLWantReadError):
         authority.do_handshake()
     hello = outgoing.read()
-    for *pieces, is_cut in (
-        (hello[:3], hello[3:60], hello[60:], False),
-        (b"GET / ", False),
-        (hello[:60], True),
-    ):
+    whole = hello[:3], hello[3:60], hello[60:]
+    for pieces, is_cut in ((whole, False), ([b"GET / "], False), ([hello[:60]], True)):
         reader, writer = await asyncio.open_connection(*node.http.https_address)
         for piece in pieces:
             writer.write(piece)

@@ -7,7 +7,7 @@ import time
 
 import aiohttp
 import pytest
-from acme_cluster import made
+from acme_cluster import client_context, made
 from aioquic.asyncio.client import connect
 from aioquic.quic.configuration import QuicConfiguration
 from cryptography import x509
@@ -22,6 +22,7 @@ from aspen.limits import TLS_FILE_BYTES, TLS_REFRESH_MS, TLS_SELF_SIGNED_DAYS, T
 
 QUERY = bytes.fromhex("00000100000100000000000005617370656e056c6f63616c0000060001")  # aspen.local SOA
 DAY_S = 86_400
+NEARLY_DUE_DAYS = TLS_SELF_SIGNED_RENEW_DAYS + 600 / DAY_S
 
 
 def node_with(folder, port: int = 0, **https):
@@ -29,24 +30,20 @@ def node_with(folder, port: int = 0, **https):
     return real_node(folder, dns={"https_config": HttpsConfig(port=0, dot_port=port, doq_port=port, **https)})
 
 
-async def test_a_self_signed_certificate_outlives_restarts_is_renewed_in_time_and_keeps_its_key(
-    tmp_path, turn_clock, monkeypatch
-):
+async def test_a_self_signed_certificate_is_kept_and_renewed_with_its_key(tmp_path, turn_clock, monkeypatch):
     async def at_start(*names: str):
         async with node_with(tmp_path, domains=[*names]) as node:
             return node.certificates.bundle
 
     folder, names = tmp_path / "tls", ["Node.Example.", "192.0.2.1", "2001:db8::1"]
     with monkeypatch.context() as then:
-        then.setattr("aspen.limits.TLS_SELF_SIGNED_DAYS", TLS_SELF_SIGNED_RENEW_DAYS + 600 / DAY_S)
+        then.setattr("aspen.limits.TLS_SELF_SIGNED_DAYS", NEARLY_DUE_DAYS)
         first = await at_start(*names)
     assert set(first.names) == {"node.example", "192.0.2.1", "2001:db8::1"}
     assert [path.stat().st_mode & 0o777 for path in (folder, folder / "self-signed.key")] == [0o700, 0o600]
     async with node_with(tmp_path, domains=names) as node:
         assert (node.certificates.refresh(), node.certificates.bundle.chain) == (False, first.chain)
-        monkeypatch.setattr(
-            "aspen.limits.TLS_SELF_SIGNED_RENEW_DAYS", TLS_SELF_SIGNED_RENEW_DAYS + 600 / DAY_S
-        )
+        monkeypatch.setattr("aspen.limits.TLS_SELF_SIGNED_RENEW_DAYS", NEARLY_DUE_DAYS)
         turn_clock(TLS_REFRESH_MS / 1_000)
         await counted(node, "loads_total", 2)
         renewed = node.certificates.bundle
@@ -89,25 +86,19 @@ def write(tmp_path, monkeypatch):
     return write
 
 
-async def test_when_files_change_connections_stand_and_new_ones_see_them_if_they_can_be_used(
-    write, tmp_path, capsys
-):
+async def test_connections_stand_when_files_change_and_new_ones_see_usable_files(write, tmp_path, capsys):
     first, second, port, connections = made("a.example"), made("b.example"), free_port(), []
     weak = made("a.example", key=rsa.generate_private_key(65_537, 1024))
-    context = ssl.create_default_context()
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context = client_context("dot")
     context.maximum_version = ssl.TLSVersion.TLSv1_2
-    context.set_alpn_protocols(["dot"])
 
     async def is_shown(bundle) -> None:
         connections.append(await asyncio.open_connection(HOST, port, ssl=context))
         session = connections[-1][1].get_extra_info("ssl_object")
         assert session.selected_alpn_protocol() == "dot"
         assert x509.load_der_x509_certificate(session.getpeercert(binary_form=True)) == bundle.chain[0]
-        trusting = QuicConfiguration(
-            alpn_protocols=["doq"], server_name=bundle.names[0], cadata=bundle.chain_pem
-        )
-        async with connect(HOST, port, configuration=trusting):
+        trusted = {"server_name": bundle.names[0], "cadata": bundle.chain_pem}
+        async with connect(HOST, port, configuration=QuicConfiguration(alpn_protocols=["doq"], **trusted)):
             pass
         for reader, writer in connections:
             writer.write(len(QUERY).to_bytes(2, "big") + QUERY)

@@ -115,9 +115,8 @@ class _Reader:
         begin = self.at
         expected = self._expected()
         end = self.at - 1 if self.lines[self.at - 1 : self.at] == [""] else self.at
-        self.cases.append(
-            Case(self.path, start + 1, command, arguments, tuple(inputs), "\n".join(expected), (begin, end))
-        )
+        text = "\n".join(expected)
+        self.cases.append(Case(self.path, start + 1, command, arguments, tuple(inputs), text, (begin, end)))
 
     def _take(self) -> str:
         if self.at == len(self.lines):

@@ -5,21 +5,9 @@ from enum import Enum
 
 from raft_scripts.datadriven import CommandError
 
+from aspen.raft.core import messages
 from aspen.raft.core.membership import Configuration
-from aspen.raft.core.messages import (
-    LOCAL_APPEND_THREAD,
-    LOCAL_APPLY_THREAD,
-    ConfChangeSingle,
-    ConfChangeType,
-    ConfState,
-    Entry,
-    EntryKind,
-    HardState,
-    Message,
-    MessageType,
-    Snapshot,
-    decode_conf_change,
-)
+from aspen.raft.core.messages import ConfChangeSingle, ConfChangeType, Entry, EntryKind, Message
 from aspen.raft.core.progress import Progress, ReplicationState
 from aspen.raft.core.rawnode import Ready, Role, SoftState
 from aspen.raft.core.state import ReadState
@@ -30,7 +18,7 @@ def _names(prefix: str, kinds: type[Enum]) -> dict[Enum, str]:
     return {kind: prefix + kind.name.title().replace("_", "") for kind in kinds}
 
 
-MESSAGE_NAMES = _names("Msg", MessageType)
+MESSAGE_NAMES = _names("Msg", messages.MessageType)
 ROLE_NAMES = _names("State", Role)
 _STATE_NAMES = _names("State", ReplicationState)
 _ENTRY_NAMES = _names("Entry", EntryKind)
@@ -41,7 +29,7 @@ _CHANGE_LETTERS = {
     "l": ConfChangeType.ADD_LEARNER_NODE,
 }
 _LETTERS = {kind: letter for letter, kind in _CHANGE_LETTERS.items()}
-_THREADS = {0: "None", LOCAL_APPEND_THREAD: "AppendThread", LOCAL_APPLY_THREAD: "ApplyThread"}
+_THREADS = {messages.LOCAL_APPEND_THREAD: "AppendThread", messages.LOCAL_APPLY_THREAD: "ApplyThread"}
 _ESCAPES = {raw: "\\" + letter for raw, letter in zip('\\"\a\b\f\n\r\t\v', '\\"abfnrtv', strict=True)}
 
 
@@ -62,7 +50,7 @@ def changes(singles: Iterable[ConfChangeSingle]) -> str:
 
 
 def node(node_id: int) -> str:
-    return _THREADS.get(node_id, f"{node_id:x}")
+    return _THREADS.get(node_id, f"{node_id:x}") if node_id else "None"
 
 
 def quoted(data: bytes) -> str:
@@ -87,7 +75,7 @@ def entry(item: Entry) -> str:
     if item.kind is EntryKind.NORMAL:
         content = quoted(item.data)
     else:
-        content = changes(decode_conf_change(item).changes)
+        content = changes(messages.decode_conf_change(item).changes)
     return f"{item.term}/{item.index} {_ENTRY_NAMES[item.kind]}" + (f" {content}" if content else "")
 
 
@@ -99,7 +87,7 @@ def boolean(value: bool) -> str:
     return str(value).lower()
 
 
-def conf_state(state: ConfState) -> str:
+def conf_state(state: messages.ConfState) -> str:
     return (
         f"Voters:{ids(state.voters)} VotersOutgoing:{ids(state.voters_outgoing)} "
         f"Learners:{ids(state.learners)} LearnersNext:{ids(state.learners_next)} "
@@ -107,7 +95,7 @@ def conf_state(state: ConfState) -> str:
     )
 
 
-def snapshot(item: Snapshot) -> str:
+def snapshot(item: messages.Snapshot) -> str:
     metadata = item.metadata
     return f"Index:{metadata.index} Term:{metadata.term} ConfState:{conf_state(metadata.conf_state)}"
 
@@ -142,7 +130,7 @@ def soft_state(state: SoftState) -> str:
     return f"Lead:{state.leader_id} State:{ROLE_NAMES[state.role]}"
 
 
-def hard_state(state: HardState) -> str:
+def hard_state(state: messages.HardState) -> str:
     vote = f" Vote:{state.vote}" if state.vote else ""
     return f"HardState Term:{state.term}{vote} Commit:{state.commit}"
 

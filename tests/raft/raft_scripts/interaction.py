@@ -10,29 +10,20 @@ the change. Besides the reference's commands there are some of our own, for what
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 
 import msgspec
+from raft_cluster import THREADS, tick
 from raft_scripts import describe
 from raft_scripts.datadriven import Arguments, Case, CommandError, ScriptError, parse_command
 from raft_scripts.nodes import ScriptNode, new_nodes
 
+from aspen.raft.core import messages
 from aspen.raft.core.log import LogCompacted, LogUnavailable
-from aspen.raft.core.messages import (
-    LOCAL_APPEND_THREAD,
-    LOCAL_APPLY_THREAD,
-    LOCAL_TYPES,
-    RESPONSE_TYPES,
-    ConfChange,
-    ConfChangeTransition,
-    ConfChangeV2,
-    HardState,
-    Message,
-    MessageType,
-)
+from aspen.raft.core.messages import ConfChangeTransition, ConfChangeV2, HardState, Message, MessageType
 from aspen.raft.core.progress import NO_LIMIT
 from aspen.raft.core.rawnode import ProposalDropped, RawNode, Role
 
-_THREADS = (LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD)
 _TYPES = {name: kind for kind, name in describe.MESSAGE_NAMES.items()}
 _LEVELS = ("DEBUG", "INFO", "WARN", "ERROR", "FATAL", "NONE")
 _TRANSITIONS = {
@@ -57,6 +48,7 @@ class Interaction:
         self.messages: list[Message] = []
         self._output: list[str] = []
         self._quiet = False
+        append, apply = partial(self._thread, "append"), partial(self._thread, "apply")
         self._commands: dict[str, Callable[[Arguments], None]] = {
             "_breakpoint": lambda _: None,
             "add-nodes": self._add_nodes,
@@ -65,8 +57,8 @@ class Interaction:
             "deliver-msgs": self._deliver_messages,
             "forget-leader": lambda args: self._raw(args).forget_leader(),
             "log-level": lambda args: self._set_level(args.words[0]),
-            "process-append-thread": self._per_node("processing append thread", self._append_thread),
-            "process-apply-thread": self._per_node("processing apply thread", self._apply_thread),
+            "process-append-thread": self._per_node("processing append thread", append),
+            "process-apply-thread": self._per_node("processing apply thread", apply),
             "process-ready": self._per_node("handling Ready", self._process_ready),
             "propose": lambda args: self._raw(args).propose(args.words[1].encode()),
             "raft-log": lambda args: self._write_log(self._node(args.numbers()[0])),
@@ -175,18 +167,15 @@ class Interaction:
         self.messages = [m for m in self.messages if m.to != node_id or not _stays_local(m)]
         node.restart()
         raft = node.raw.raft
-        self._print(
-            f"{describe.hard_state(raft.hard_state)} Applied:{raft.log.applied} "
-            f"Log:{raft.log.last_term}/{raft.log.last_index}"
-        )
+        log = f"Applied:{raft.log.applied} Log:{raft.log.last_term}/{raft.log.last_index}"
+        self._print(f"{describe.hard_state(raft.hard_state)} {log}")
 
     def _set_randomized_timeout(self, arguments: Arguments) -> None:
         self._raw(arguments).raft.randomized_timeout = int(arguments.value("timeout"))
 
     def _tick(self, arguments: Arguments, *, election: bool) -> None:
         node = self._node(arguments.numbers()[0])
-        for _ in range(node.config.election_ticks if election else node.config.heartbeat_ticks):
-            node.raw.tick()
+        tick(node.raw, node.config.election_ticks if election else node.config.heartbeat_ticks)
 
     # --- requests -----------------------------------------------------------------------------
 
@@ -198,11 +187,11 @@ class Interaction:
             raise CommandError(f"unknown transition {name}")
         transition = _TRANSITIONS[name]
         singles = describe.parse_changes(text)
-        change: ConfChange | ConfChangeV2 = ConfChangeV2(singles, transition)
+        change: messages.ConfChange | ConfChangeV2 = ConfChangeV2(singles, transition)
         if arguments.flag("v1"):
             if len(singles) != 1 or transition is not ConfChangeTransition.AUTO:
                 raise CommandError("v1 conf change can only have one operation and no transition")
-            change = ConfChange(singles[0].type, singles[0].node_id)
+            change = messages.ConfChange(singles[0].type, singles[0].node_id)
         self._raw(arguments).propose_conf_change(change)
 
     def _transfer_leadership(self, arguments: Arguments) -> None:
@@ -221,9 +210,8 @@ class Interaction:
     def _send_snapshot(self, arguments: Arguments) -> None:
         sender, to = arguments.numbers()
         node = self._node(sender)
-        message = Message(
-            MessageType.SNAP, to=to, sender=sender, term=node.raw.term, snapshot=node.storage.snapshot()
-        )
+        snapshot = node.storage.snapshot()
+        message = Message(MessageType.SNAP, to=to, sender=sender, term=node.raw.term, snapshot=snapshot)
         self.messages.append(message)
         self._write(describe.message(message))
 
@@ -243,9 +231,9 @@ class Interaction:
             self._write("<empty Ready>")
         if node.config.async_storage_writes:
             for message in ready.messages:
-                if message.to == LOCAL_APPEND_THREAD:
+                if message.to == messages.LOCAL_APPEND_THREAD:
                     node.append_work.append(message)
-                elif message.to == LOCAL_APPLY_THREAD:
+                elif message.to == messages.LOCAL_APPLY_THREAD:
                     node.apply_work.append(message)
                 else:
                     self.messages.append(message)
@@ -255,32 +243,19 @@ class Interaction:
         self.messages += [*ready.messages, *ready.messages_after_persist]
         node.raw.advance()
 
-    def _append_thread(self, node_id: int) -> None:
+    def _thread(self, thread: str, node_id: int) -> None:
+        """The thread `append` or `apply` does its next piece of work."""
         node = self._node(node_id)
-        if not node.append_work:
-            self._write("no append work to perform")
+        if not (waiting := getattr(node, f"{thread}_work")):
+            self._write(f"no {thread} work to perform")
             return
-        work = node.append_work.pop(0)
-        self._begin_work(work)
-        hard_state = HardState(work.term, work.vote, work.commit)
-        node.append(hard_state if hard_state != HardState() else None, work.entries, work.snapshot)
-        self._end_work(work)
-
-    def _apply_thread(self, node_id: int) -> None:
-        node = self._node(node_id)
-        if not node.apply_work:
-            self._write("no apply work to perform")
-            return
-        work = node.apply_work.pop(0)
-        self._begin_work(work)
-        node.apply(work.entries)
-        self._end_work(work)
-
-    def _begin_work(self, work: Message) -> None:
-        bare = msgspec.structs.replace(work, responses=())
-        self._print("Processing:", describe.message(bare))
-
-    def _end_work(self, work: Message) -> None:
+        work = waiting.pop(0)
+        self._print("Processing:", describe.message(msgspec.structs.replace(work, responses=())))
+        if thread == "append":
+            hard_state = HardState(work.term, work.vote, work.commit)
+            node.append(hard_state if hard_state != HardState() else None, work.entries, work.snapshot)
+        else:
+            node.apply(work.entries)
         self._print("Responses:", *map(describe.message, work.responses))
         self.messages += work.responses
 
@@ -302,11 +277,8 @@ class Interaction:
             self._print("no messages")
 
     def _addressed(self, node_id: int, kind: MessageType | None, *, drop: bool) -> list[Message]:
-        return [
-            message
-            for message in self.messages
-            if message.to == node_id and kind in (None, message.type) and not (drop and _stays_local(message))
-        ]
+        addressed = [each for each in self.messages if each.to == node_id and kind in (None, each.type)]
+        return [each for each in addressed if not (drop and _stays_local(each))]
 
     def _deliver(self, node_id: int, kind: MessageType | None = None, *, drop: bool = False) -> int:
         taken = self._addressed(node_id, kind, drop=drop)
@@ -341,12 +313,12 @@ class Interaction:
                 with self._under(f"> {node_id} receiving messages"):
                     self._deliver(node_id)
                 busy = True
-        for thread, process in (("append", self._append_thread), ("apply", self._apply_thread)):
+        for thread in ("append", "apply"):
             for node_id in node_ids:
                 if work := getattr(self._node(node_id), f"{thread}_work"):
                     with self._under(f"> {node_id} processing {thread} thread"):
                         while work:
-                            process(node_id)
+                            self._thread(thread, node_id)
                     busy = True
         return busy
 
@@ -363,10 +335,8 @@ class Interaction:
         for node in self.nodes:
             raft = node.raw.raft
             votes = "Voter" if raft.node_id in raft.configuration.all_voters else "Non-Voter"
-            self._print(
-                f"{raft.node_id}: {describe.ROLE_NAMES[raft.role]} ({votes}) "
-                f"Term:{raft.term} Lead:{raft.leader_id}"
-            )
+            role = describe.ROLE_NAMES[raft.role]
+            self._print(f"{raft.node_id}: {role} ({votes}) Term:{raft.term} Lead:{raft.leader_id}")
 
     def _status(self, arguments: Arguments) -> None:
         raft = self._raw(arguments).raft
@@ -377,9 +347,9 @@ class Interaction:
 def _step(raw: RawNode, message: Message) -> str:
     """Hand a message to its addressee; return how it was refused, if it was."""
     if not raw.knows(message):
-        if message.type in LOCAL_TYPES:
+        if message.type in messages.LOCAL_TYPES:
             return "raft: cannot step raft local message"
-        return "raft: cannot step as peer not found" if message.type in RESPONSE_TYPES else ""
+        return "raft: cannot step as peer not found" if message.type in messages.RESPONSE_TYPES else ""
     try:
         raw.step(message)
     except ProposalDropped:
@@ -389,4 +359,4 @@ def _step(raw: RawNode, message: Message) -> str:
 
 def _stays_local(message: Message) -> bool:
     """What a node says to itself or its threads is never lost."""
-    return message.sender == message.to or message.sender in _THREADS or message.to in _THREADS
+    return message.sender == message.to or message.sender in THREADS or message.to in THREADS

@@ -10,16 +10,8 @@ from dataclasses import dataclass, field, replace
 from raft_memory import MemoryStorage
 from raft_scripts.datadriven import Arguments, CommandError
 
-from aspen.raft.core.messages import (
-    ConfState,
-    Entry,
-    EntryKind,
-    HardState,
-    Message,
-    Snapshot,
-    SnapshotMetadata,
-    decode_conf_change,
-)
+from aspen.raft.core import messages
+from aspen.raft.core.messages import ConfState, Entry, EntryKind, HardState, Message, Snapshot
 from aspen.raft.core.progress import NO_LIMIT
 from aspen.raft.core.rawnode import RaftConfig, RawNode, ReadOnlyOption
 
@@ -53,25 +45,21 @@ class ScriptNode:
     apply_work: list[Message] = field(default_factory=list)
 
     def append(self, hard_state: HardState | None, entries: tuple[Entry, ...], snap: Snapshot | None) -> None:
-        if hard_state is not None:
-            self.storage.hard_state = hard_state
         if snap is not None:
             if entries:
                 raise CommandError("can't apply snapshot and entries at the same time")
-            self.storage.apply_snapshot(snap)
             self.storage.history.append(snap)
-        else:
-            self.storage.append(entries)
+        self.storage.write(hard_state, entries, snap)
 
     def apply(self, entries: tuple[Entry, ...]) -> None:
         for entry in entries:
             last = self.storage.history[-1]
             members, update = last.metadata.conf_state, entry.data
             if entry.kind is not EntryKind.NORMAL:
-                change = decode_conf_change(entry)
+                change = messages.decode_conf_change(entry)
                 update = change.context
                 members = self.raw.apply_conf_change(change)
-            metadata = SnapshotMetadata(members, entry.index, entry.term)
+            metadata = messages.SnapshotMetadata(members, entry.index, entry.term)
             self.storage.history.append(Snapshot(last.data + update, metadata))
 
     def restart(self) -> None:
@@ -84,12 +72,10 @@ class ScriptNode:
 
 def new_nodes(arguments: Arguments, first_id: int) -> list[ScriptNode]:
     """What `add-nodes` adds: nodes of consecutive ids that all start from the same snapshot."""
-    members = ConfState(
-        voters=tuple(int(value) for value in arguments.values("voters")),
-        learners=tuple(int(value) for value in arguments.values("learners")),
-    )
+    voters, learners = (tuple(map(int, arguments.values(key))) for key in ("voters", "learners"))
+    members = ConfState(voters, learners)
     index = int(arguments.value("index", "0"))
-    start = Snapshot(arguments.value("content").encode(), SnapshotMetadata(members, index, 1))
+    start = Snapshot(arguments.value("content").encode(), messages.SnapshotMetadata(members, index, 1))
     bootstraps = any(arguments.value(key) for key in _BOOTSTRAP_OPTIONS)
     if bootstraps and index <= 1:
         raise CommandError("index must be specified as > 1 due to bootstrap")

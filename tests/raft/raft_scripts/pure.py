@@ -51,9 +51,8 @@ class QuorumScript:
                 if voter in first and index > at:
                     # Whoever is behind the committed index may as well be further behind.
                     for lower in (at - 1, 0):
-                        checks[f"overlaying {voter}->{lower}"] = progress.committed_index(
-                            first, {**known, voter: lower}
-                        )
+                        overlaid = {**known, voter: lower}
+                        checks[f"overlaying {voter}->{lower}"] = progress.committed_index(first, overlaid)
         text += "".join(f"{_number(got)} <-- {how}\n" for how, got in checks.items() if got != index)
         return text + _number(index)
 
@@ -74,12 +73,8 @@ def _alternative(voters: frozenset[int], known: Mapping[int, int]) -> int:
     """The definition itself: the largest index that a majority has reached."""
     if not voters:
         return progress.INFINITE_INDEX
-    reached = [
-        index
-        for index in {known.get(voter, 0) for voter in voters}
-        if sum(known.get(voter, 0) >= index for voter in voters) > len(voters) // 2
-    ]
-    return max(reached)
+    indexes = [known.get(voter, 0) for voter in voters]
+    return max(index for index in indexes if sum(each >= index for each in indexes) > len(voters) // 2)
 
 
 def _draw(voters: frozenset[int], known: Mapping[int, int]) -> str:

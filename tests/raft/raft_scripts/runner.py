@@ -35,9 +35,8 @@ class Difference:
     actual: str
 
     def __str__(self) -> str:
-        lines = unified_diff(
-            self.expected.split("\n"), self.actual.split("\n"), "expected", "ours", n=10**6, lineterm=""
-        )
+        expected, ours = self.expected.split("\n"), self.actual.split("\n")
+        lines = unified_diff(expected, ours, "expected", "ours", n=10**6, lineterm="")
         return "\n".join([f"{self.case.path}:{self.case.line} {self.case.command}", *lines])
 
 
