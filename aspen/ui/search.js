@@ -2,13 +2,14 @@
 
 import { json } from "./api.js";
 import { aside, badge, empty, failed, h, heading, id, loading, note, roving, show, table } from "./dom.js";
-import { bare, counted, keyTyped } from "./format.js";
+import { bare, counted, keyOf, keyText, keyTyped } from "./format.js";
 import { mayRead } from "./rights.js";
 
 export const title = "Search";
 
 const PATIENCE_MS = 30_000;
 const LONGEST = 255; // characters that the node searches for
+const FIRST = 10; // hits of each kind, so that many records don't push the keys out of sight
 const PUBLIC_KEY = /\b[ybndrfg8ejkmcpqxot1uwisza345h769]{51}[yo]\b/;
 const MARKS = { passing: "well", failing: "bad", drained: "off" };
 const NOUNS = { zone: "zone", service: "service instance", key: "key", packet: "packet" };
@@ -96,17 +97,27 @@ function section(kind, hits, wanted) {
     .map((text, at) => [text, ["mono", "", "mono wrap", "minor"][at]])
     .filter(([text]) => text);
   const cells = (hit) => {
-    const own = { key: hit.name, packet: hit.name.replace(/\.?[^.]+\.$/, "") || "@" }[kind] ?? bare(hit.name);
+    const own =
+      { key: keyText(keyOf(hit.within)), packet: hit.name.replace(/\.?[^.]+\.$/, "") || "@" }[kind] ??
+      bare(hit.name);
     const all = [
       h("a", { href: href(hit) }, marked(own, wanted)),
       kind === "service" ? badge(MARKS[hit.type], hit.type) : hit.type,
-      marked(hit.value, wanted),
+      marked(hit.value.replace(/[\0-\x08\x0e-\x1f\x7f\ufffd]+/g, "·"), wanted),
       kind === "packet" ? id(hit.within) : bare(hit.within),
     ];
     return all.filter((_, at) => titles[at]);
   };
-  const grid = table(name, columns, hits.map(cells), { class: "hits" });
-  roving(grid, "a");
+  const grid = h("div");
+  const refresh = roving(grid, "a");
+  const draw = (most) => {
+    const all = () => (draw(hits.length), grid.querySelectorAll("a")[most].focus());
+    const more =
+      most < hits.length && h("button", { class: "plain", onclick: all }, `Show all ${hits.length}`);
+    show(grid, table(name, columns, hits.slice(0, most).map(cells), { class: "hits" }), more);
+    refresh();
+  };
+  draw(FIRST);
   const zones =
     kind === "record" ? ` in ${counted(new Set(hits.map((hit) => hit.within)).size, "zone")}` : "";
   return h("section", null, h("h2", null, name, aside(`${hits.length}${zones}`)), grid);

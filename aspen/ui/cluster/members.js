@@ -18,23 +18,22 @@ const COLUMNS = [
   ["Change", "act"],
 ];
 const byNumbers = new Intl.Collator("en", { numeric: true }).compare;
+const mayChange = () => mayWrite("admin") && live.status.members.length > 0 && live.status.losses_borne >= 0;
 
 export function mount(root, { signal, buttons }) {
   const [outlook, list, notes] = [h("div"), h("div", null, loading()), h("div")];
   show(root, outlook, list, notes);
-  if (mayWrite("admin"))
-    show(
-      buttons,
-      button("Add a member…", () => void add(signal)),
-    );
+  const adding = button("Add a member…", () => void add(signal), { hidden: true });
+  show(buttons, adding);
   const refresh = roving(list, "[aria-haspopup]");
   live.follow(() => {
     const { status, health } = live;
     if (!status) return;
+    adding.hidden = !mayChange();
     const shown = status.members.map((member) => facts(member, status));
     shown.sort((one, other) => byNumbers(one.name, other.name));
     update(outlook, shown.length > 0 && prospects(status, health));
-    redraw(list, [shown, mayWrite("admin")], () =>
+    redraw(list, [shown, mayChange()], () =>
       shown.length
         ? table(
             "Members",
@@ -93,7 +92,7 @@ function cells(member, signal) {
       member.version !== "" && member.isOlder && h("b", { class: "warn" }, " older"),
     ],
     lag ? `${counted(lag, "change")} behind` : lag === 0 && heard && "up to date",
-    mayWrite("admin") && menuButton("Change", items, properties),
+    mayChange() && menuButton("Change", items, properties),
   ];
 }
 
@@ -114,7 +113,11 @@ function prospects({ members, losses_borne: spare, leader_id: leader, outlook, r
     { class: "outlook" },
     h("p", null, badge(kind, h("strong", null, first)), ` ${rest} ${sentence(outlook)}`),
     spare < 0 &&
-      h("p", null, "Start silent members again. If they are lost for good, see “Backup” in the manual."),
+      h(
+        "p",
+        null,
+        "Members can’t be changed either. Start silent ones again. If they are lost for good, see “Backup” in the manual.",
+      ),
     replacement && h("p", null, sentence(replacement.says)),
     wrong.map(({ reason }) => h("p", null, badge("warn", sentence(reason)))),
   );
