@@ -4,6 +4,8 @@ import { json } from "./api.js";
 import { aside, badge, empty, failed, h, heading, id, loading, note, roving, show, table } from "./dom.js";
 import { bare, counted, keyOf, keyText, keyTyped } from "./format.js";
 import { mayRead } from "./rights.js";
+import { inLetters, nameIn } from "./zones/records/names.js";
+import { shown } from "./zones/records/values.js";
 
 export const title = "Search";
 
@@ -16,7 +18,8 @@ const NOUNS = { zone: "zone", service: "service instance", key: "key", packet: "
 const list = new Intl.ListFormat("en-GB");
 
 const zone = ({ within }) => `#/zones/${encodeURIComponent(within)}`;
-const inZone = ({ name, within }) => (name === within ? "@" : name.slice(0, -within.length - 1));
+const inZone = ({ name, within }) => nameIn({ name: within }, name);
+const nameOf = (name) => inLetters(bare(name));
 const folder = (key) => key.slice(0, key.lastIndexOf("/") + 1);
 
 /** For each kind of hit: its title, the titles of its columns, and where a hit leads. */
@@ -99,12 +102,13 @@ function section(kind, hits, wanted) {
   const cells = (hit) => {
     const own =
       { key: keyText(keyOf(hit.within)), packet: hit.name.replace(/\.?[^.]+\.$/, "") || "@" }[kind] ??
-      bare(hit.name);
+      nameOf(hit.name);
+    const value = kind === "key" ? hit.value : shown(hit.type, hit.value);
     const all = [
       h("a", { href: href(hit) }, marked(own, wanted)),
       kind === "service" ? badge(MARKS[hit.type], hit.type) : hit.type,
-      marked(hit.value.replace(/[\0-\x08\x0e-\x1f\x7f\ufffd]+/g, "·"), wanted),
-      kind === "packet" ? id(hit.within) : bare(hit.within),
+      marked(value.replace(/[\0-\x08\x0e-\x1f\x7f\ufffd]+/g, "·"), wanted),
+      kind === "packet" ? id(hit.within) : nameOf(hit.within),
     ];
     return all.filter((_, at) => titles[at]);
   };
@@ -125,10 +129,7 @@ function section(kind, hits, wanted) {
 
 /** An IPv4 address is also marked backwards, as in the name of its PTR record. */
 function marked(text, wanted) {
-  const forms = [
-    ...spellings(wanted),
-    ...(/^[\d.]+$/.test(wanted) ? [wanted.split(".").reverse().join(".")] : []),
-  ];
+  const forms = [wanted, ...(/^[\d.]+$/.test(wanted) ? [wanted.split(".").reverse().join(".")] : [])];
   const expression = new RegExp(`(${forms.map((form) => form.replace(/[^\w\s]/g, "\\$&")).join("|")})`, "i");
   return text.split(expression).map((part, at) => (at % 2 ? h("mark", null, part) : part));
 }

@@ -48,9 +48,9 @@ def test_the_search_finds_an_address_everywhere_and_leads_there(page, node):
     link(page, f"grün/{width}").press("Enter")
     shows(page, "x" * 900)
     enter(page.get_by_label("Search everything"), f"Müller.{name}")
-    assert cells(page, "Records")[0][1:] == ["TXT", '"<b>"', name]
+    assert cells(page, "Records") == [[f"müller.{name}", "TXT", "<b>", name]]
     rows(page, "Records").get_by_role("link").click()
-    expect(page.locator("h1")).to_contain_text(name)
+    expect(rows(page, "Records of")).to_contain_text(["müller"])
 
     visit(page, f"search?q={address}", token(node, f"shop{width}", read=[f"zone:{name}"]))
     shows(page, "Searched in 1 zone: everything")
@@ -99,7 +99,7 @@ def test_members_lead_fall_silent_leave_and_join(browser, tmp_path, request):
         assert lost.node_id not in own.roles()
 
         button(page, "Add a member").click()
-        ticket = page.get_by_role("dialog").locator("code").inner_text().split()[3]
+        ticket = page.get_by_text("aspen cluster join").inner_text().split()[3]
         look_twice("add")
         new = NodeProcess(4, tmp_path / "new", profile="default")
         new.settings = {"ASPEN_TICKET": ticket, "ASPEN_NODE_NAME": "db-4"}
@@ -197,7 +197,7 @@ def test_keys_themes_wrong_addresses_and_a_node_that_is_gone(page, node):
     page.keyboard.press("Escape")
     for place in ("nowhere", "zones/%E0%A4%A", "packets/%zz", "keys/%zz?key=%ff"):
         visit(page, place)
-        page.keyboard.press("5")
+        page.locator("h1").press("5")
         expect(page.get_by_role("heading", name="Cluster", level=1)).to_be_focused()
     node.kill()
     expect(page.locator("#banner")).to_contain_text("The node can’t be reached")
