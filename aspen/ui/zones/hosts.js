@@ -9,7 +9,7 @@ const PRIVATE = /^(10\.|127\.|169\.254\.|192\.168\.|172\.(1[6-9]|2\d|3[01])\.|::
 export const zonePage = (name, part = "") => `#/zones/${encodeURIComponent(name)}${part}`;
 export const zoneRoute = (name, part = "") => `/v1/zones/${encodeURIComponent(name)}${part}`;
 
-/** "https://Bücher.example/" → "xn--bcher-kva.example". */
+/** "Bücher.example", also as a URL → "xn--bcher-kva.example". */
 export function asciiName(typed) {
   const name = bare(typed.trim().replace(/^https?:\/\/([^/]*).*/i, "$1")).toLowerCase();
   return /[^ -~]/.test(name) && URL.canParse(`http://${name}`) ? new URL(`http://${name}`).hostname : name;
