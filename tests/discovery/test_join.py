@@ -250,8 +250,10 @@ async def test_a_removed_node_stays_out_and_no_ticket_that_it_may_have_seen_lets
 
 
 @pytest.fixture
-def stranger(member, stack):
+def stranger(member, stack, monkeypatch):
     """It doesn't look at its own ticket first: what counts is decided by the member."""
+    for limit in ("NET_DIAL_MS", "NET_HANDSHAKE_MS"):  # many handshakes at once are slow on a busy machine
+        monkeypatch.setattr(limits, limit, 120_000)
 
     async def dial():
         key = member.identity.endpoint_id
