@@ -23,11 +23,6 @@ def states(report) -> list[str]:
     return [member.state for member in report.members]
 
 
-def falsify(member: Member) -> None:
-    with member.store.write() as txn:
-        txn.put(b"k", bytes(24) + b"w", db=member.store.tables["kv"])
-
-
 async def test_members_agree_in_the_midst_of_writes(tmp_path):
     async with cluster(tmp_path) as members:
         load = asyncio.gather(*(put(members[1 + i % 3], b"k%d" % (i % 7), b"%d" % i) for i in range(120)))
@@ -58,26 +53,25 @@ async def test_the_hash_is_that_of_the_very_index(tmp_path):
         assert digest_of(replay).hex() == report.members[0].hash
 
 
-async def test_most_are_right_and_of_equals_the_leader(turn_clock, tmp_path):
+async def test_most_are_right_and_of_equals_the_leader(turn_clock, members):
     """A member that is away is named, too, and nobody waits long for it."""
-    async with cluster(tmp_path) as members:
-        one, two, _ = members.values()
-        falsify(one)
-        report = await one.compare_states(PATIENT_MS)
-        assert (report.alike, states(report)) == (False, ["differs", "alike", "alike"])
-        one.network.cut = {3}
-        index = (await one.compare_states(0)).index
-        async with asyncio.timeout(30):
-            while "silent" in states(report := await one.compare_states(1, index))[:2]:
-                pass
-        assert states(report) == ["alike", "differs", "silent"]
-        await one.control.transfer_leader(2)
-        assert states(await one.compare_states(0, index)) == ["differs", "alike", "silent"]
-        asked = asyncio.ensure_future(two.compare_states(3_600_000, index))
-        await asyncio.sleep(0)
-        turn_clock(CHECKPOINT_UNREACHED_MS / 1000)
-        report = await asyncio.wait_for(asked, 30)
-        assert (report.index, [member.reached for member in report.members]) == (index, [True, True, False])
+    one, two, _ = members.values()
+    fill(one.store, {b"k": bytes(24) + b"w"})
+    report = await one.compare_states(PATIENT_MS)
+    assert (report.alike, states(report)) == (False, ["differs", "alike", "alike"])
+    one.network.cut = {3}
+    index = (await one.compare_states(0)).index
+    async with asyncio.timeout(30):
+        while "silent" in states(report := await one.compare_states(1, index))[:2]:
+            pass
+    assert states(report) == ["alike", "differs", "silent"]
+    await one.control.transfer_leader(2)
+    assert states(await one.compare_states(0, index)) == ["differs", "alike", "silent"]
+    asked = asyncio.ensure_future(two.compare_states(3_600_000, index))
+    await asyncio.sleep(0)
+    turn_clock(CHECKPOINT_UNREACHED_MS / 1000)
+    report = await asyncio.wait_for(asked, 30)
+    assert (report.index, [member.reached for member in report.members]) == (index, [True, True, False])
 
 
 async def test_without_a_cluster_or_a_report_nothing_is_alike(tmp_path):

@@ -4,71 +4,63 @@ import asyncio
 
 import msgspec
 import pytest
-from in_process import cluster, put
+from in_process import put
 
 from aspen.errors import ProposalError, StorageError
 from aspen.state.kv.commands import KvSet
 from aspen.state.level import LEVEL, LEVELS, cluster_level, member_level
 
 
-async def test_the_cluster_s_level_is_the_least_of_its_members(tmp_path):
-    async with cluster(tmp_path) as members:
-        leader, old, new = members.values()
-        for member in (new, leader, new, leader):
-            await member.announce(2)
-        assert [member_level(leader.settings, node_id) for node_id in members] == [2, 1, 2]
-        assert cluster_level(leader.settings) == 1
-        await old.announce(2)
-        await old.announce(2)
-        await leader.consensus.read_barrier()
-        assert cluster_level(leader.settings) == 1  # only the leader raises it
-        await leader.announce(2)
-        assert cluster_level(leader.settings) == 2
-
-
-async def test_members_of_the_first_level_need_say_nothing(tmp_path):
-    async with cluster(tmp_path) as members:
-        leader = members[1]
-        before = leader.driver.raw.commit_index
-        for member in members.values():
-            await member.announce(1)
-        assert leader.driver.raw.commit_index == before
-
-
-async def test_nobody_proposes_what_not_all_can_apply(tmp_path, monkeypatch):
-    monkeypatch.setitem(LEVELS, KvSet, 2)
-    async with cluster(tmp_path, size=1) as members:
-        (member,) = members.values()
-        with pytest.raises(ProposalError, match="needs commands of level 2, and the cluster is at 1"):
-            await put(member, b"k", b"v")
+async def test_the_cluster_s_level_is_the_least_of_its_members(members):
+    leader, old, new = members.values()
+    for member in (new, leader, new, leader):
         await member.announce(2)
-        await put(member, b"k", b"v")
+    assert [member_level(leader.settings, node_id) for node_id in members] == [2, 1, 2]
+    assert cluster_level(leader.settings) == 1
+    await old.announce(2)
+    await old.announce(2)
+    await leader.consensus.read_barrier()
+    assert cluster_level(leader.settings) == 1  # only the leader raises it
+    await leader.announce(2)
+    assert cluster_level(leader.settings) == 2
 
 
-async def test_a_member_that_meets_a_newer_command_halts_and_the_log_goes_no_further(tmp_path):
+async def test_members_of_the_first_level_need_say_nothing(members, leader):
+    before = leader.driver.raw.commit_index
+    for member in members.values():
+        await member.announce(1)
+    assert leader.driver.raw.commit_index == before
+
+
+async def test_nobody_proposes_what_not_all_can_apply(monkeypatch, lone):
+    monkeypatch.setitem(LEVELS, KvSet, 2)
+    with pytest.raises(ProposalError, match="needs commands of level 2, and the cluster is at 1"):
+        await put(lone, b"k", b"v")
+    await lone.announce(2)
+    await put(lone, b"k", b"v")
+
+
+async def test_a_member_that_meets_a_newer_command_halts_and_the_log_goes_no_further(lone):
     """Were it to go on, its state would be another than that of those who can apply it."""
-    async with cluster(tmp_path, size=1) as members:
-        (member,) = members.values()
-        await put(member, b"before", b"yes")
-        doomed = asyncio.ensure_future(member.consensus.propose(msgspec.msgpack.encode([79, b"x"])))
-        await member.until(lambda: bool(member.failures))
-        (failure,) = member.failures
-        assert isinstance(failure, StorageError)
-        assert "that this version of Aspen doesn't know" in str(failure)
-        assert member.kv.get(b"before") is not None
-        with pytest.raises(ProposalError):
-            await doomed
+    await put(lone, b"before", b"yes")
+    doomed = asyncio.ensure_future(lone.consensus.propose(msgspec.msgpack.encode([79, b"x"])))
+    await lone.until(lambda: bool(lone.failures))
+    (failure,) = lone.failures
+    assert isinstance(failure, StorageError)
+    assert "that this version of Aspen doesn't know" in str(failure)
+    assert lone.kv.get(b"before") is not None
+    with pytest.raises(ProposalError):
+        await doomed
 
 
-async def test_members_tell_each_other_about_themselves_until_they_are_removed(tmp_path):
-    async with cluster(tmp_path) as members:
-        leader, other = members[1], members[2]
-        await other.announce(LEVEL, b"0.0.0.0:8080", name="db-1", version="0.2.0")
-        index = other.driver.raw.commit_index
-        await other.announce(LEVEL, b"0.0.0.0:8080", name="db-1", version="0.2.0")
-        assert other.driver.raw.commit_index == index  # it is stored once
-        await leader.until(lambda: leader.knows_of(2) == ("db-1", "0.2.0"))
-        assert leader.settings.get("dashboard/2") == b"0.0.0.0:8080"
-        await leader.control.remove(2)
-        await leader.announce(LEVEL)
-        assert {name.rpartition("/")[2] for name in leader.settings.under("")} == {"1"}
+async def test_members_tell_each_other_about_themselves_until_they_are_removed(members, leader):
+    other = members[2]
+    await other.announce(LEVEL, b"0.0.0.0:8080", name="db-1", version="0.2.0")
+    index = other.driver.raw.commit_index
+    await other.announce(LEVEL, b"0.0.0.0:8080", name="db-1", version="0.2.0")
+    assert other.driver.raw.commit_index == index  # it is stored once
+    await leader.until(lambda: leader.knows_of(2) == ("db-1", "0.2.0"))
+    assert leader.settings.get("dashboard/2") == b"0.0.0.0:8080"
+    await leader.control.remove(2)
+    await leader.announce(LEVEL)
+    assert {name.rpartition("/")[2] for name in leader.settings.under("")} == {"1"}

@@ -1,5 +1,7 @@
 """Followers hear of the commit index by the next append, or a little later by a message of its own."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from aspen.limits import RAFT_COMMIT_ASKED_MS, RAFT_COMMIT_NOTICE_MS
@@ -15,12 +17,11 @@ class Leader:
         self.sent = []
         self.is_changing = False
         self._timers = []
-        self.notices = CommitNotices(
-            self.sent.extend, self._call_later, lambda: self.now_s, lambda: self.is_changing
-        )
+        now_s, is_changing = lambda: self.now_s, lambda: self.is_changing
+        self.notices = CommitNotices(self.sent.extend, self._call_later, now_s, is_changing)
 
     def _call_later(self, delay_s, act):
-        timer = Timer(self.now_s + delay_s, act)
+        timer = Mock(due_s=self.now_s + delay_s, act=act)
         self._timers.append(timer)
         return timer
 
@@ -28,21 +29,13 @@ class Leader:
         self.now_s += ms / 1000
         for timer in [timer for timer in self._timers if timer.due_s <= self.now_s]:
             self._timers.remove(timer)
-            if not timer.cancelled:
+            if not timer.cancel.called:
                 timer.act()
 
     def took(self):
         """What was sent since the last call."""
         sent, self.sent[:] = list(self.sent), []
         return sent
-
-
-class Timer:
-    def __init__(self, due_s, act):
-        self.due_s, self.act, self.cancelled = due_s, act, False
-
-    def cancel(self):
-        self.cancelled = True
 
 
 @pytest.fixture

@@ -15,19 +15,9 @@ import pytest
 import uvloop
 from in_process import TIMING, Member, cluster, founders, identity_of, put, state_of
 
+from aspen import errors
 from aspen.api import Consistency
-from aspen.errors import (
-    CommandError,
-    ControlPlaneError,
-    InvariantViolation,
-    NoLeader,
-    NoRoom,
-    NotLeader,
-    OutcomeUnknown,
-    ProposalError,
-    StorageError,
-    StorageFull,
-)
+from aspen.errors import NoLeader, NoRoom, NotLeader, OutcomeUnknown, ProposalError, StorageError, StorageFull
 from aspen.identity import Identity
 from aspen.raft.core.rawnode import Role
 from aspen.state.store import chunks as snapshot
@@ -43,7 +33,7 @@ async def test_a_lone_member_writes_and_finds_it_after_a_restart(tmp_path):
         for _ in range(30):
             await put(members[1], b"k", b"v")
         applied, first = members[1].driver.applied_index, members[1].consensus.first_index
-        with pytest.raises(ControlPlaneError.InvalidRequest, match="already"):
+        with pytest.raises(errors.ControlPlaneError.InvalidRequest, match="already"):
             members[1].consensus.initialise(founders(1))
     async with cluster(tmp_path, 1) as members:
         assert members[1].kv.get(b"k49").value == b"v"
@@ -52,18 +42,17 @@ async def test_a_lone_member_writes_and_finds_it_after_a_restart(tmp_path):
         assert (await put(members[1], b"more", b"v")).revision == 81
 
 
-async def test_each_member_can_write_and_hears_its_own_result(tmp_path):
+async def test_each_member_can_write_and_hears_its_own_result(members):
     """A consistent read at another member sees the write. Only the leader serves `leader` reads."""
-    async with cluster(tmp_path) as members:
-        for n in range(1, 13):
-            writer, reader = members[1 + n % 3], members[1 + (n + 1) % 3]
-            assert (await put(writer, b"k", b"%d" % n)).revision == n
-            assert writer.kv.get(b"k").value == b"%d" % n
-            await reader.proposer.barrier(Consistency.CONSISTENT)
-            assert reader.kv.get(b"k").value == b"%d" % n
-        await members[1].proposer.barrier(Consistency.LEADER)
-        with pytest.raises(NotLeader, match="the leader is node 1"):
-            await members[2].proposer.barrier(Consistency.LEADER)
+    for n in range(1, 13):
+        writer, reader = members[1 + n % 3], members[1 + (n + 1) % 3]
+        assert (await put(writer, b"k", b"%d" % n)).revision == n
+        assert writer.kv.get(b"k").value == b"%d" % n
+        await reader.proposer.barrier(Consistency.CONSISTENT)
+        assert reader.kv.get(b"k").value == b"%d" % n
+    await members[1].proposer.barrier(Consistency.LEADER)
+    with pytest.raises(NotLeader, match="the leader is node 1"):
+        await members[2].proposer.barrier(Consistency.LEADER)
 
 
 async def test_the_core_is_told_of_every_tick_that_a_pause_has_cost(tmp_path, monkeypatch):
@@ -76,47 +65,43 @@ async def test_the_core_is_told_of_every_tick_that_a_pause_has_cost(tmp_path, mo
         assert await told.get() >= slept_s * 1_000 / TIMING.tick_ms
 
 
-async def test_a_minority_never_acknowledges(tmp_path, monkeypatch):
-    async with cluster(tmp_path) as members:
-        leader = members[1]
-        monkeypatch.setattr("aspen.limits.RAFT_PROPOSE_MS", 100)
-        monkeypatch.setattr("aspen.limits.RAFT_READ_MS", 100)
-        leader.network.cut = {2, 3}
-        with pytest.raises(OutcomeUnknown):
-            await put(leader, b"lost", b"v")
-        with pytest.raises(NoLeader):
-            await leader.proposer.barrier(Consistency.CONSISTENT)
-        leader.time_out()
-        await leader.until(lambda: not leader.consensus.is_leader)  # CheckQuorum (thesis §6.2)
-        with pytest.raises(NoLeader):  # now it knows that it leads no one: not even proposed
-            await put(leader, b"lost too", b"v")
-        await leader.proposer.barrier(Consistency.STALE)
+async def test_a_minority_never_acknowledges(monkeypatch, leader):
+    monkeypatch.setattr("aspen.limits.RAFT_PROPOSE_MS", 100)
+    monkeypatch.setattr("aspen.limits.RAFT_READ_MS", 100)
+    leader.network.cut = {2, 3}
+    with pytest.raises(OutcomeUnknown):
+        await put(leader, b"lost", b"v")
+    with pytest.raises(NoLeader):
+        await leader.proposer.barrier(Consistency.CONSISTENT)
+    leader.time_out()
+    await leader.until(lambda: not leader.consensus.is_leader)  # CheckQuorum (thesis §6.2)
+    with pytest.raises(NoLeader):  # now it knows that it leads no one: not even proposed
+        await put(leader, b"lost too", b"v")
+    await leader.proposer.barrier(Consistency.STALE)
 
 
-async def test_what_waits_when_a_node_stops_is_told_so(tmp_path):
-    async with cluster(tmp_path) as members:
-        members[1].network.cut = {1, 2, 3}
-        waiting = asyncio.ensure_future(put(members[1], b"k", b"v"))
-        await asyncio.sleep(0)
-        await members[1].stop()
-        with pytest.raises(ProposalError):
-            await waiting
+async def test_what_waits_when_a_node_stops_is_told_so(members):
+    members[1].network.cut = {1, 2, 3}
+    waiting = asyncio.ensure_future(put(members[1], b"k", b"v"))
+    await asyncio.sleep(0)
+    await members[1].stop()
+    with pytest.raises(ProposalError):
+        await waiting
 
 
-@pytest.mark.parametrize("error", [StorageError("the disk is gone"), InvariantViolation("two leaders")])
-async def test_a_store_that_fails_halts_the_node_and_acknowledges_nothing(tmp_path, error):
+@pytest.mark.parametrize("error", [StorageError("the disk is gone"), errors.InvariantViolation("a bug")])
+async def test_a_store_that_fails_halts_the_node_and_acknowledges_nothing(error, lone):
     """So does a bug in the core."""
-    async with cluster(tmp_path, 1) as members:
-        member, broken = members[1], Mock(side_effect=error)
-        if isinstance(error, StorageError):
-            member.store.write = broken
-        else:
-            member.driver.raw.ready = broken
-        with pytest.raises(ProposalError):
-            await put(member, b"k", b"v")
-        await member.until(lambda: member.failures == [error])
-        with pytest.raises(NoLeader):
-            await put(member, b"k", b"v")
+    broken = Mock(side_effect=error)
+    if isinstance(error, StorageError):
+        lone.store.write = broken
+    else:
+        lone.driver.raw.ready = broken
+    with pytest.raises(ProposalError):
+        await put(lone, b"k", b"v")
+    await lone.until(lambda: lone.failures == [error])
+    with pytest.raises(NoLeader):
+        await put(lone, b"k", b"v")
 
 
 def fill_disk(member: Member, monkeypatch) -> None:
@@ -168,20 +153,19 @@ async def test_a_node_without_room_can_be_stopped(tmp_path, monkeypatch):
         assert members[1].kv.get(b"k") is None
 
 
-async def test_admission_binds_node_ids_to_keys(tmp_path):
-    async with cluster(tmp_path) as members:
-        consensus, stranger = members[1].consensus, Identity.from_seed(b"s" * 32).endpoint_id
-        own = consensus.cluster_id
-        assert members[2].consensus.cluster_id == own
-        two = identity_of(2).endpoint_id
-        assert consensus.admit(2, two, own) is None
-        assert consensus.admit(2, two, bytes(16)) is None  # not initialised yet: still the same key
-        assert consensus.admit(2, stranger, own) == "node_id_claimed"
-        assert consensus.admit(3, two, own) == "node_id_claimed"
-        assert consensus.admit(1, stranger, own) == "node_id_claimed"
-        assert consensus.admit(9, stranger, bytes(16)) == "not_admitted"  # nobody has asked it in
-        assert consensus.admit(9, stranger, own) is None  # it may have joined, and we not heard of it
-        assert consensus.admit(2, two, b"another cluster!") == "foreign_cluster"
+async def test_admission_binds_node_ids_to_keys(members):
+    consensus, stranger = members[1].consensus, Identity.from_seed(b"s" * 32).endpoint_id
+    own = consensus.cluster_id
+    assert members[2].consensus.cluster_id == own
+    two = identity_of(2).endpoint_id
+    assert consensus.admit(2, two, own) is None
+    assert consensus.admit(2, two, bytes(16)) is None  # not initialised yet: still the same key
+    assert consensus.admit(2, stranger, own) == "node_id_claimed"
+    assert consensus.admit(3, two, own) == "node_id_claimed"
+    assert consensus.admit(1, stranger, own) == "node_id_claimed"
+    assert consensus.admit(9, stranger, bytes(16)) == "not_admitted"  # nobody has asked it in
+    assert consensus.admit(9, stranger, own) is None  # it may have joined, and we not heard of it
+    assert consensus.admit(2, two, b"another cluster!") == "foreign_cluster"
 
 
 async def fall_behind(members: dict[int, Member], tmp_path, *stream_breaks_after: int) -> Member:
@@ -204,19 +188,18 @@ def short_log(monkeypatch):
 
 
 @pytest.mark.usefixtures("short_log")
-async def test_a_member_behind_the_log_is_sent_the_state(tmp_path):
+async def test_a_member_behind_the_log_is_sent_the_state(tmp_path, members):
     """Raft §7. A transfer that is cut goes on where it was, and its result survives a restart."""
-    async with cluster(tmp_path) as members:
-        back = await fall_behind(members, tmp_path, 3, 0, 4)
-        await back.until(lambda: back.kv.get(b"k119") is not None)
-        assert (back.replaced, back.store.folder, len(back.network.streams)) == (1, "state-2", 4)
-        await put(back, b"after", b"v")
-        await members[1].until(lambda: state_of(members[1]) == state_of(back))
-        await back.stop()
-        again = Member(3, tmp_path / "3", back.network)
-        assert state_of(again) == state_of(members[1])
-        assert [path.name for path in tmp_path.glob("3/state-*")] == ["state-2"]
-        await put(again, b"once more", b"v")
+    back = await fall_behind(members, tmp_path, 3, 0, 4)
+    await back.until(lambda: back.kv.get(b"k119") is not None)
+    assert (back.replaced, back.store.folder, len(back.network.streams)) == (1, "state-2", 4)
+    await put(back, b"after", b"v")
+    await members[1].until(lambda: state_of(members[1]) == state_of(back))
+    await back.stop()
+    again = Member(3, tmp_path / "3", back.network)
+    assert state_of(again) == state_of(members[1])
+    assert [path.name for path in tmp_path.glob("3/state-*")] == ["state-2"]
+    await put(again, b"once more", b"v")
 
 
 async def test_a_peer_that_never_fetches_its_snapshot_is_offered_another(tmp_path, monkeypatch, short_log):
@@ -272,14 +255,13 @@ UNUSABLE = [
 """Text that isn't UTF-8, no command at all, a kind at which members halt, a command over a limit."""
 
 
-async def test_a_leader_refuses_a_forwarded_command_that_nobody_can_take(tmp_path):
+async def test_a_leader_refuses_a_forwarded_command_that_nobody_can_take(members):
     """From a follower with a bug, or of another version."""
-    async with cluster(tmp_path) as members:
-        forward = members[2].consensus.propose
-        for unusable in UNUSABLE:
-            members[2].consensus.propose = lambda _, unusable=unusable: forward(unusable)
-            with pytest.raises(CommandError, match="the leader refused the command"):
-                await put(members[2], b"k", b"v")
-        del members[2].consensus.propose
-        assert not any(member.failures for member in members.values())
-        await put(members[2], b"k", b"v")
+    forward = members[2].consensus.propose
+    for unusable in UNUSABLE:
+        members[2].consensus.propose = lambda _, unusable=unusable: forward(unusable)
+        with pytest.raises(errors.CommandError, match="the leader refused the command"):
+            await put(members[2], b"k", b"v")
+    del members[2].consensus.propose
+    assert not any(member.failures for member in members.values())
+    await put(members[2], b"k", b"v")

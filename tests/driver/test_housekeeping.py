@@ -28,7 +28,7 @@ async def test_a_duty_runs_in_the_terms_this_node_leads_and_is_told_for_how_long
                 await two.control.transfer_leader(1)
 
 
-async def test_a_duty_that_fails_has_its_next_turn(tmp_path):
+async def test_a_duty_that_fails_has_its_next_turn(lone):
     outcomes, done = [NoLeader("nobody leads"), ValueError("a bug")], asyncio.Event()
 
     async def duty(now_ms: int, led_for_ms: int) -> None:
@@ -36,5 +36,5 @@ async def test_a_duty_that_fails_has_its_next_turn(tmp_path):
             raise outcomes.pop(0)
         done.set()
 
-    async with cluster(tmp_path, 1) as members, members[1].with_duty(duty):
+    async with lone.with_duty(duty):
         await asyncio.wait_for(done.wait(), 30)

@@ -81,17 +81,16 @@ def looks(leader: Member, monkeypatch):
 # --- growing ------------------------------------------------------------------------------------
 
 
-async def test_a_learner_gets_the_log_and_then_a_vote(tmp_path):
-    async with cluster(tmp_path) as members:
-        await put(members[1], b"before", b"v")
-        four = joiner(members, 4, tmp_path)
-        await add(members[2], four)
-        assert learners(members[2]) == (4,)
-        await four.until(lambda: four.kv.get(b"before") is not None and learners(four) == (4,))
-        assert four.consensus.roster == members[2].consensus.roster
-        await put(four, b"from a learner", b"v")
-        await four.control.promote(4)
-        assert (voters(four), four.consensus.roster.member(4).addresses) == ((1, 2, 3, 4), address_of(4))
+async def test_a_learner_gets_the_log_and_then_a_vote(tmp_path, members):
+    await put(members[1], b"before", b"v")
+    four = joiner(members, 4, tmp_path)
+    await add(members[2], four)
+    assert learners(members[2]) == (4,)
+    await four.until(lambda: four.kv.get(b"before") is not None and learners(four) == (4,))
+    assert four.consensus.roster == members[2].consensus.roster
+    await put(four, b"from a learner", b"v")
+    await four.control.promote(4)
+    assert (voters(four), four.consensus.roster.member(4).addresses) == ((1, 2, 3, 4), address_of(4))
 
 
 async def test_one_learner_replaces_one_voter_that_its_leader_has_missed_all_the_time(tmp_path, monkeypatch):
@@ -127,29 +126,27 @@ async def test_a_voter_that_returns_while_it_is_replaced_joins_anew_unlike_one_t
         assert (returns.joins_anew(config), unwanted.joins_anew(config)) == (True, False)
 
 
-async def test_asking_for_what_is_so_already_changes_nothing(tmp_path):
-    async with cluster(tmp_path) as members:
-        change, roster = members[1].control, members[1].consensus.roster
-        await change.add_learner(2, members[2].identity.endpoint_id, ())
-        await add(members[1], members[2])
-        await change.promote(2)
-        await change.change_membership(frozenset({1, 2, 3}))
-        assert members[1].consensus.roster == roster
-        await change.add_learner(2, members[2].identity.endpoint_id, (("192.0.2.1", 1),))
-        assert members[1].consensus.roster.member(2).addresses == (("192.0.2.1", 1),)
-        assert voters(members[1]) == (1, 2, 3)
+async def test_asking_for_what_is_so_already_changes_nothing(members):
+    change, roster = members[1].control, members[1].consensus.roster
+    await change.add_learner(2, members[2].identity.endpoint_id, ())
+    await add(members[1], members[2])
+    await change.promote(2)
+    await change.change_membership(frozenset({1, 2, 3}))
+    assert members[1].consensus.roster == roster
+    await change.add_learner(2, members[2].identity.endpoint_id, (("192.0.2.1", 1),))
+    assert members[1].consensus.roster.member(2).addresses == (("192.0.2.1", 1),)
+    assert voters(members[1]) == (1, 2, 3)
 
 
-async def test_what_makes_no_sense_is_refused(tmp_path):
-    async with cluster(tmp_path, 1) as members:
-        change = members[1].control
-        for attempt in (change.promote, change.remove, change.transfer_leader):
-            with pytest.raises(ControlPlaneError.UnknownNode, match="9"):
-                await attempt(9)
-        with pytest.raises(ControlPlaneError.InvalidRequest, match="remove that node first"):
-            await change.add_learner(1, Identity.generate().endpoint_id, ())
-        with pytest.raises(ControlPlaneError.InvalidRequest, match="last voter"):
-            await change.remove(1)
+async def test_what_makes_no_sense_is_refused(lone):
+    change = lone.control
+    for attempt in (change.promote, change.remove, change.transfer_leader):
+        with pytest.raises(ControlPlaneError.UnknownNode, match="9"):
+            await attempt(9)
+    with pytest.raises(ControlPlaneError.InvalidRequest, match="remove that node first"):
+        await change.add_learner(1, Identity.generate().endpoint_id, ())
+    with pytest.raises(ControlPlaneError.InvalidRequest, match="last voter"):
+        await change.remove(1)
 
 
 async def test_nothing_can_be_changed_before_there_is_a_cluster(tmp_path):
@@ -175,77 +172,71 @@ async def test_a_learner_that_is_not_there_gets_no_vote(tmp_path):
         assert two.kv.get(b"k") is not None
 
 
-async def test_no_change_may_leave_a_quorum_of_the_dead(tmp_path):
-    async with cluster(tmp_path) as members:
-        leader, alive = members[1], members[2]
-        await miss(members, 3)
+async def test_no_change_may_leave_a_quorum_of_the_dead(members, leader):
+    alive = members[2]
+    await miss(members, 3)
+    with pytest.raises(ControlPlaneError.Failed, match="node 3 is silent"):
+        await leader.control.remove(2, timeout_ms=0)
+    alive.control.silent = lambda: {3}
+    for through in (leader, alive):  # the leadership isn't moved for nothing
         with pytest.raises(ControlPlaneError.Failed, match="node 3 is silent"):
-            await leader.control.remove(2, timeout_ms=0)
-        alive.control.silent = lambda: {3}
-        for through in (leader, alive):  # the leadership isn't moved for nothing
-            with pytest.raises(ControlPlaneError.Failed, match="node 3 is silent"):
-                await through.control.remove(1, timeout_ms=0)
-            assert leader.consensus.is_leader
-        with pytest.raises(ControlPlaneError.Timeout, match="node 1 leads"):
-            await leader.control.transfer_leader(3, timeout_ms=100)
-        await leader.control.remove(3)
-        assert voters(leader) == (1, 2)
+            await through.control.remove(1, timeout_ms=0)
+        assert leader.consensus.is_leader
+    with pytest.raises(ControlPlaneError.Timeout, match="node 1 leads"):
+        await leader.control.transfer_leader(3, timeout_ms=100)
+    await leader.control.remove(3)
+    assert voters(leader) == (1, 2)
 
 
 # --- fates --------------------------------------------------------------------------------------
 
 
-async def test_of_two_changes_at_once_one_waits_for_the_other(tmp_path):
+async def test_of_two_changes_at_once_one_waits_for_the_other(tmp_path, members):
     """One that was planned for another membership is refused, and its proposer learns why."""
-    async with cluster(tmp_path) as members:
-        stale = msgspec.structs.replace(members[1].consensus.roster, conf_state=ConfState(voters=(1, 2)))
-        for member in (members[1], members[2]):
-            assert (await member.consensus.propose_change(Remove(2).change(stale))).code is RefusalCode.STALE
-        four, five = joiner(members, 4, tmp_path), joiner(members, 5, tmp_path)
-        await asyncio.gather(add(members[1], four), add(members[2], five), add(members[3], four))
-        await members[3].until(lambda: learners(members[3]) == (4, 5))
+    stale = msgspec.structs.replace(members[1].consensus.roster, conf_state=ConfState(voters=(1, 2)))
+    for member in (members[1], members[2]):
+        assert (await member.consensus.propose_change(Remove(2).change(stale))).code is RefusalCode.STALE
+    four, five = joiner(members, 4, tmp_path), joiner(members, 5, tmp_path)
+    await asyncio.gather(add(members[1], four), add(members[2], five), add(members[3], four))
+    await members[3].until(lambda: learners(members[3]) == (4, 5))
 
 
-async def test_a_joint_configuration_in_the_way_is_named(tmp_path):
-    async with cluster(tmp_path) as members:
-        leader = members[1]
-        await add(leader, joiner(members, 4, tmp_path))
-        await put(members[4], b"k", b"v")
-        change = ChangeVoters({1, 2, 4}).change(leader.consensus.roster)
-        explicit = msgspec.structs.replace(change, transition=ConfChangeTransition.JOINT_EXPLICIT)
-        assert await leader.consensus.propose_change(explicit) is None
-        with pytest.raises(ControlPlaneError.Failed, match="under way"):
-            await leader.control.remove(2, timeout_ms=0)
+async def test_a_joint_configuration_in_the_way_is_named(tmp_path, members, leader):
+    await add(leader, joiner(members, 4, tmp_path))
+    await put(members[4], b"k", b"v")
+    change = ChangeVoters({1, 2, 4}).change(leader.consensus.roster)
+    explicit = msgspec.structs.replace(change, transition=ConfChangeTransition.JOINT_EXPLICIT)
+    assert await leader.consensus.propose_change(explicit) is None
+    with pytest.raises(ControlPlaneError.Failed, match="under way"):
+        await leader.control.remove(2, timeout_ms=0)
 
 
-async def test_a_change_nobody_confirms_has_an_unknown_outcome(tmp_path, monkeypatch):
-    async with cluster(tmp_path) as members:
-        leader, raw = members[1], members[1].driver.raw
-        before = raw.last_index
-        attempt = asyncio.ensure_future(leader.control.add_learner(4, identity_of(4).endpoint_id, ()))
-        await leader.until(lambda: raw.last_index > before)
-        leader.network.cut = {1, 2, 3}
-        monkeypatch.setattr("aspen.limits.RAFT_PROPOSE_MS", 100)
-        monkeypatch.setattr("aspen.limits.RAFT_READ_MS", 100)
-        with pytest.raises(ControlPlaneError.OutcomeUnknown):
-            await attempt
-        with pytest.raises(ControlPlaneError.Timeout, match="nothing was changed"):
-            await leader.control.promote(2, timeout_ms=0)
+async def test_a_change_nobody_confirms_has_an_unknown_outcome(monkeypatch, leader):
+    raw = leader.driver.raw
+    before = raw.last_index
+    attempt = asyncio.ensure_future(leader.control.add_learner(4, identity_of(4).endpoint_id, ()))
+    await leader.until(lambda: raw.last_index > before)
+    leader.network.cut = {1, 2, 3}
+    monkeypatch.setattr("aspen.limits.RAFT_PROPOSE_MS", 100)
+    monkeypatch.setattr("aspen.limits.RAFT_READ_MS", 100)
+    with pytest.raises(ControlPlaneError.OutcomeUnknown):
+        await attempt
+    with pytest.raises(ControlPlaneError.Timeout, match="nothing was changed"):
+        await leader.control.promote(2, timeout_ms=0)
 
 
 # --- leadership ---------------------------------------------------------------------------------
 
 
-async def test_leadership_goes_where_it_is_sent(tmp_path):
+async def test_leadership_goes_where_it_is_sent(members):
     """Writes on the leader wait for the next one."""
-    async with cluster(tmp_path) as members:
-        transfer = asyncio.ensure_future(members[1].control.transfer_leader(2))
-        await members[1].until(lambda: members[1].driver.raw.raft.lead_transferee != 0)
-        await asyncio.gather(transfer, *(put(members[1], b"k%d" % i, b"v") for i in range(20)))
-        for heir, through in ((3, members[1]), (1, members[1]), (2, members[3])):
-            await through.control.transfer_leader(heir)
-            assert through.consensus.leader_id == heir
-            await put(through, b"k", b"%d" % heir)
+    transfer = asyncio.ensure_future(members[1].control.transfer_leader(2))
+    await members[1].until(lambda: members[1].driver.raw.raft.lead_transferee != 0)
+    await asyncio.gather(transfer, *(put(members[1], b"k%d" % i, b"v") for i in range(20)))
+    for heir, through in ((3, members[1]), (1, members[1]), (2, members[3])):
+        await through.control.transfer_leader(heir)
+        assert through.consensus.leader_id == heir
+        await put(through, b"k", b"%d" % heir)
 
 
 async def test_no_heir_is_waited_for_that_is_away(tmp_path):
@@ -263,36 +254,34 @@ async def test_no_heir_is_waited_for_that_is_away(tmp_path):
 
 
 @pytest.mark.parametrize("node_id", [1, 2])
-async def test_a_removed_node_knows_it_and_is_quiet(node_id, tmp_path):
-    async with cluster(tmp_path) as members:
-        gone = members.pop(node_id)
-        await gone.control.remove(node_id)
-        assert (gone.consensus.removed, gone.consensus.leader_id) == (True, 0)
-        with pytest.raises(NoLeader, match="removed"):
-            await put(gone, b"k", b"v")
-        for member in members.values():
-            await put(member, b"still", b"here")
-            assert member.consensus.admit(*whois(gone)) == "removed"
-        await add(members[3], gone)  # with the same key: what the log said of it counts no more
-        await members[3].control.promote(node_id)
-        await gone.until(lambda: not gone.consensus.removed and gone.consensus.leader_id != 0)
+async def test_a_removed_node_knows_it_and_is_quiet(node_id, members):
+    gone = members.pop(node_id)
+    await gone.control.remove(node_id)
+    assert (gone.consensus.removed, gone.consensus.leader_id) == (True, 0)
+    with pytest.raises(NoLeader, match="removed"):
         await put(gone, b"k", b"v")
-        assert not members[3].consensus.roster.removed
+    for member in members.values():
+        await put(member, b"still", b"here")
+        assert member.consensus.admit(*whois(gone)) == "removed"
+    await add(members[3], gone)  # with the same key: what the log said of it counts no more
+    await members[3].control.promote(node_id)
+    await gone.until(lambda: not gone.consensus.removed and gone.consensus.leader_id != 0)
+    await put(gone, b"k", b"v")
+    assert not members[3].consensus.roster.removed
 
 
-async def test_a_removed_node_comes_back_wiped_with_a_new_key(tmp_path):
+async def test_a_removed_node_comes_back_wiped_with_a_new_key(tmp_path, members):
     """Under its old node id; its old self stays outside."""
-    async with cluster(tmp_path) as members:
-        old, through = members[3], members[1]
-        await through.control.remove(3)
-        await old.stop()
-        new = joiner(members, 3, tmp_path, identity=Identity.generate())
-        await add(through, new)
-        await through.control.promote(3)
-        await new.until(lambda: 3 in voters(new))
-        await put(new, b"k", b"v")
-        assert not new.consensus.removed
-        assert through.consensus.admit(*whois(old, through.consensus.cluster_id)) == "removed"
+    old, through = members[3], members[1]
+    await through.control.remove(3)
+    await old.stop()
+    new = joiner(members, 3, tmp_path, identity=Identity.generate())
+    await add(through, new)
+    await through.control.promote(3)
+    await new.until(lambda: 3 in voters(new))
+    await put(new, b"k", b"v")
+    assert not new.consensus.removed
+    assert through.consensus.admit(*whois(old, through.consensus.cluster_id)) == "removed"
 
 
 async def test_the_word_of_one_who_lags_does_not_remove_a_member_in_touch(tmp_path):

@@ -59,8 +59,7 @@ async def test_never_proposed_is_no_leader(proposals):
     proposals.expire(RAFT_PROPOSE_MS / 1_000 - 0.001)
     assert not future.done()
     proposals.expire(RAFT_PROPOSE_MS / 1_000)
-    with pytest.raises(NoLeader):
-        future.result()
+    assert isinstance(future.exception(), NoLeader)
     assert proposals.take(0) == []  # and it never will be
 
 
@@ -68,8 +67,7 @@ async def test_proposed_but_not_confirmed_is_outcome_unknown(proposals):
     future = proposals.ask(b"command")
     proposals.proposed(proposals.take(0), 1, 0)
     proposals.expire(LATER_S)
-    with pytest.raises(OutcomeUnknown):
-        future.result()
+    assert isinstance(future.exception(), OutcomeUnknown)
 
 
 async def test_a_change_of_leader_ends_the_wait_of_older_terms_only(proposals):
@@ -88,8 +86,7 @@ async def test_a_change_of_leader_ends_the_wait_of_older_terms_only(proposals):
 async def test_what_the_core_refused_was_not_written(proposals):
     future = proposals.ask(b"command")
     proposals.refuse(proposals.take(0), Overloaded("too much"))
-    with pytest.raises(Overloaded):
-        future.result()
+    assert isinstance(future.exception(), Overloaded)
 
 
 async def test_too_many_are_refused_at_once(proposals, monkeypatch):
@@ -160,8 +157,7 @@ async def test_a_lost_round_is_asked_again_under_a_new_context(reads):
 async def test_an_unconfirmed_read_ends_as_no_leader(reads):
     future = reads.ask()
     reads.expire(LATER_S)
-    with pytest.raises(NoLeader):
-        future.result()
+    assert isinstance(future.exception(), NoLeader)
     assert reads.next_round(LATER_S) is None  # nobody waits any more
 
 
@@ -171,8 +167,7 @@ async def test_reads_are_bounded(reads, monkeypatch):
     with pytest.raises(Overloaded):
         reads.ask()
     reads.close()
-    with pytest.raises(NoLeader):
-        future.result()
+    assert isinstance(future.exception(), NoLeader)
     reads.ask().cancel()
 
 

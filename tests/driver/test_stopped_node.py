@@ -12,16 +12,8 @@ from stores import opened, rows
 
 from aspen.identity import Identity
 from aspen.limits import SET_BACK_GAP
-from aspen.raft.core.messages import (
-    ConfChangeSingle,
-    ConfChangeType,
-    ConfChangeV2,
-    ConfState,
-    Entry,
-    EntryKind,
-    HardState,
-    encode_conf_change,
-)
+from aspen.raft.core import messages
+from aspen.raft.core.messages import ConfChangeType, ConfChangeV2, ConfState, Entry, EntryKind, HardState
 from aspen.raft.core.ports import MARKER, open_envelope, seal
 from aspen.raft.core.roster import ChangeContext, Member, NextKey, Roster, encode_context
 from aspen.raft.node.storage import RaftStorage
@@ -30,9 +22,8 @@ from aspen.state.kv.commands import KvSet
 from aspen.state.store.environment import DataDirectoryLock
 
 OLD = b"o" * 16
-MEMBERS = {
-    n: Member(n, Identity.generate().endpoint_id, (("192.0.2.1", 7300 + n),), OLD) for n in range(1, 6)
-}
+KEYS = {n: Identity.generate().endpoint_id for n in range(1, 6)}
+MEMBERS = {n: Member(n, key, (("192.0.2.1", 7300 + n),), OLD) for n, key in KEYS.items()}
 ROSTER = Roster(OLD, ConfState((1, 2, 3)), (MEMBERS[1], MEMBERS[2], MEMBERS[3]), version=3)
 
 
@@ -83,13 +74,11 @@ def large(tmp_path):
 @pytest.fixture
 def survivor(tmp_path):
     """Its log has ten entries, of which it knows six to be committed, and has applied four."""
-    newcomer = ConfChangeV2(
-        (ConfChangeSingle(ConfChangeType.ADD_LEARNER_NODE, 4),),
-        context=encode_context(ChangeContext((MEMBERS[4],))),
-    )
+    learner = messages.ConfChangeSingle(ConfChangeType.ADD_LEARNER_NODE, 4)
+    newcomer = ConfChangeV2((learner,), context=encode_context(ChangeContext((MEMBERS[4],))))
     entries = [command(index) for index in range(1, 11)]
     entries[6] = Entry(2, 7, EntryKind.NORMAL, seal(bytes(16), 1, MARKER + b"anything"))
-    entries[7] = Entry(2, 8, EntryKind.CONF_CHANGE_V2, encode_conf_change(newcomer))
+    entries[7] = Entry(2, 8, EntryKind.CONF_CHANGE_V2, messages.encode_conf_change(newcomer))
     entries[8] = Entry(2, 9, EntryKind.NORMAL, b"")  # as a leader begins its term
     write_node_3(tmp_path, entries, HardState(5, 2, 6), 4)
     return tmp_path
@@ -159,10 +148,8 @@ def test_a_survivor_in_the_middle_of_changing_its_key_keeps_the_one_it_runs_unde
         RaftStorage(store).change_key(3, new)
     recover(survivor)
     roster = roster_of(survivor)
-    assert ([(each.node_id, each.endpoint_id) for each in roster.members], roster.next_keys) == (
-        [(3, new)],
-        (),
-    )
+    assert [(each.node_id, each.endpoint_id) for each in roster.members] == [(3, new)]
+    assert roster.next_keys == ()
     assert (roster.has_removed(MEMBERS[3].endpoint_id), roster.has_removed(new)) == (True, False)
 
 
@@ -181,10 +168,8 @@ def test_a_store_that_was_set_back_is_brought_forward_before_it_is_read(survivor
             RaftStorage(store).applied(commit)
         assert keys_at_start(survivor) == [1, 2, 3, 4, 5, 6]
         with opened(survivor) as store:
-            assert (RaftStorage(store).applied_index, RaftStorage(store).hard_state.commit) == (
-                applied,
-                commit,
-            )
+            log = RaftStorage(store)
+            assert (log.applied_index, log.hard_state.commit) == (applied, commit)
 
 
 @pytest.mark.parametrize("act", [compact, recover])

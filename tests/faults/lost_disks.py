@@ -72,9 +72,8 @@ def lose_disk(machines: list[Machine], unlucky: Machine, other: Machine) -> None
     unlucky.wait_ready(BACK_S)  # the successor is a learner and has the data
     while old in other.roles():
         remove = [other.aspen, "cluster", "remove", str(old), "--addr", other.addr]
-        done = subprocess.run(
-            remove, env=other.environment(), stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL
-        )
+        silent = {"stdin": subprocess.DEVNULL, "stdout": subprocess.DEVNULL}
+        done = subprocess.run(remove, env=other.environment(), **silent)
         assert done.returncode in (0, Exit.OUTCOME_UNKNOWN)  # then it says to look at the status
     wait_all_vote(machines, old)
 

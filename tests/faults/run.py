@@ -101,9 +101,8 @@ def run(options: argparse.Namespace, no_namespaces: str | None, base: Path) -> b
             if granted(name, fault):
                 story(bed)
                 print(f"ok      {story.__doc__}", flush=True)
-        nemesis = Nemesis(
-            bed, random.Random(options.seed), [each for each in options.faults if granted(each, each)]
-        )
+        faults = [each for each in options.faults if granted(each, each)]
+        nemesis = Nemesis(bed, random.Random(options.seed), faults)
         workload = keys if options.workload == "keys" else mixed
         return not options.seconds or judge.show(asyncio.run(workload(bed, nemesis, options)))
     finally:

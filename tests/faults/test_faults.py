@@ -45,11 +45,8 @@ def test_clients_of_a_harmed_cluster_were_told_the_truth(tmp_path, name):
 @pytest.mark.parametrize(("outcome", "well"), [(Outcome.OK, False), (Outcome.UNKNOWN, True)])
 def test_only_a_write_of_unknown_outcome_may_show_late(outcome, well):
     history = History()
-    for kind, ended, found in (
-        (Kind.WRITE, outcome, 0),
-        (Kind.READ, Outcome.OK, 0),
-        (Kind.READ, Outcome.OK, 5),
-    ):
+    reads = (Kind.READ, Outcome.OK, 0), (Kind.READ, Outcome.OK, 5)
+    for kind, ended, found in ((Kind.WRITE, outcome, 0), *reads):
         history.call(operation := Operation(1, kind, 7, value=5))
         history.end(operation, ended, found)
     assert (linearizable(history.operations) is None) == well

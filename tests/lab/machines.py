@@ -90,12 +90,8 @@ class Machine:
         enter = ["nsenter", f"--target={self._holder.pid}", "--net", "--mount", "env", f"--chdir={self.home}"]
         ours = ("ASPEN_", "PYTEST_", "MAKE", "ARGS")  # `make test ARGS=…` passes its own on
         environment = {name: text for name, text in os.environ.items() if not name.startswith(ours)}
-        environment |= {
-            "PATH": f"{BIN}:{os.environ['PATH']}",
-            "PYTHONUNBUFFERED": "1",
-            **self.environment,
-            **more,
-        }
+        environment |= {"PATH": f"{BIN}:{os.environ['PATH']}", "PYTHONUNBUFFERED": "1"}
+        environment |= self.environment | more
         command = [*enter, "bash", "-euo", "pipefail", "-c", script]
         return {"args": command, "env": environment, "stdin": subprocess.DEVNULL}
 

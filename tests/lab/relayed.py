@@ -23,9 +23,8 @@ def on_lan(lab: Lab, lan: Network, size: int, gateway: str | None = None, **sett
 def behind_nat(lab: Lab, number: int, internet: Network, *, random_ports: bool = True) -> Host:
     """A host in a private network of its own; all of them have the same addresses inside."""
     inside = lab.network(f"in{number}")
-    lab.nat(
-        f"nat{number}", inside, "10.0.0.1/24", internet, f"203.0.113.{number}/24", random_ports=random_ports
-    )
+    outer = f"203.0.113.{number}/24"
+    lab.nat(f"nat{number}", inside, "10.0.0.1/24", internet, outer, random_ports=random_ports)
     return lab.host(f"host{number}").plug(inside, "10.0.0.2/24", gateway="10.0.0.1")
 
 
@@ -73,9 +72,8 @@ def start_relay(host: Host, cookie: str):
     cookie_file, log = host.folder / "cookie", host.folder / "relay.log"
     cookie_file.touch(0o600)
     cookie_file.write_text(cookie)
-    relay = host.start(
-        *ASPEN, "relay", "--listen", "0.0.0.0:3340", "--cookie-file", str(cookie_file), log=log
-    )
+    options = ["--listen", "0.0.0.0:3340", "--cookie-file", str(cookie_file)]
+    relay = host.start(*ASPEN, "relay", *options, log=log)
 
     def listens() -> bool:
         assert relay.poll() is None, log.read_text()

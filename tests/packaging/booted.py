@@ -157,9 +157,8 @@ def booted(work: Path, installed: Path, network: str = "") -> Iterator[Machine]:
 
     log_path = work / "boot.log"
     with open(log_path, "wb") as log:
-        process = subprocess.Popen(
-            command, stdout=log, stderr=log, stdin=subprocess.DEVNULL, preexec_fn=enter_group
-        )
+        streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
+        process = subprocess.Popen(command, **streams, preexec_fn=enter_group)
     try:
         (init,) = wait_until(lambda: children(process.pid), "the namespaces are there", 30)
         machine = Machine(init)

@@ -34,9 +34,8 @@ IMAGE = dict(INSTRUCTIONS)
 IMAGE_VARIABLES = dict(part.split("=", 1) for part in shlex.split(IMAGE["ENV"]))
 SERVICES = yaml.safe_load(COMPOSE.read_text())["services"]
 COMPOSE_VARIABLES = [{**one["environment"], "ASPEN_COOKIE": SECRET} for one in SERVICES.values()]
-SPECS = {
-    (one["kind"], one["metadata"]["name"]): one["spec"] for one in yaml.safe_load_all(KUBERNETES.read_text())
-}
+OBJECTS = list(yaml.safe_load_all(KUBERNETES.read_text()))
+SPECS = {(one["kind"], one["metadata"]["name"]): one["spec"] for one in OBJECTS}
 STATEFUL = SPECS["StatefulSet", "aspen"]
 POD = STATEFUL["template"]["spec"]
 (CONTAINER,) = POD["containers"]
@@ -66,9 +65,8 @@ def test_lint_and_schemas(program):
 
 @pytest.mark.parametrize("variables", [*COMPOSE_VARIABLES, POD_VARIABLES])
 def test_every_variable_is_a_setting_and_they_make_a_node(variables):
-    loaded = load_config(
-        config_file=None, environment=IMAGE_VARIABLES | variables, flags={}, defaults=NODE_DEFAULTS
-    )
+    environment = IMAGE_VARIABLES | variables
+    loaded = load_config(config_file=None, environment=environment, flags={}, defaults=NODE_DEFAULTS)
     loaded.validate()
     config = loaded.config
     assert (config.cookie, config.auto_cluster, str(config.data_path)) == (SECRET, 3, "/var/lib/aspen")
@@ -178,8 +176,7 @@ def test_three_nodes_with_compose_s_variables_are_a_cluster(request, tmp_path):
     for port, code in ((nodes[0].public_port, 0), (free_port(), 1)):
         assert subprocess.call([sys.executable, "-c", check.replace(":8080", f":{port}")]) == code
     if shutil.which("dig") and shutil.which("openssl"):
-        shown = [
-            type_in(block, nodes[0], tmp_path / "state") for block in blocks_for(request)["operating.md"]
-        ]
+        blocks = blocks_for(request)["operating.md"]
+        shown = [type_in(block, nodes[0], tmp_path / "state") for block in blocks]
         assert '"Aspen"' in shown[0]
         assert [len(re.findall(r"\bvoter\b", each)) for each in shown] == [3, 3]  # docker, kubectl

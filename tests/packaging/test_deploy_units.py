@@ -41,9 +41,8 @@ def test_systemd_finds_no_fault_with_the_units_and_services_are_walled_in(tmp_pa
     (tmp_path / "usr/local/lib/systemd/system/aspen@one.service").symlink_to("aspen@.service")
     for unit in UNITS:
         path = f"/usr/local/lib/systemd/system/{unit}".replace("@.", "@one.")
-        done = tool(
-            "systemd-analyze", "verify", "--root", tmp_path, "--man=no", "--recursive-errors=no", path
-        )
+        options = ["--root", tmp_path, "--man=no", "--recursive-errors=no"]
+        done = tool("systemd-analyze", "verify", *options, path)
         assert "aspen" not in done.stderr
         if unit.endswith(".service"):
             done = tool("systemd-analyze", "security", "--offline=true", SYSTEMD / unit)
@@ -96,18 +95,16 @@ def test_the_example_settings_leave_each_way_into_a_cluster_open_and_their_comme
 def test_the_user_is_made_and_owns_the_state(tmp_path):
     install_files(tmp_path)
     tool("systemd-sysusers", f"--root={tmp_path}", "aspen.conf").check_returncode()
-    user = re.search(
-        r"^aspen:x:(\d+):.*:/var/lib/aspen:/usr/sbin/nologin$", (tmp_path / "etc/passwd").read_text(), re.M
-    )
+    passwd = (tmp_path / "etc/passwd").read_text()
+    user = re.search(r"^aspen:x:(\d+):.*:/var/lib/aspen:/usr/sbin/nologin$", passwd, re.M)
     assert 0 < int(user[1]) < 1_000
 
 
 def test_pages_come_with_their_pictures_and_settings_and_data_outlive_installations(tmp_path):
     install_files(tmp_path)
     pages = (tmp_path / "usr/local/share/doc/aspen").rglob("*.md")
-    pictures = [
-        page.parent / to for page in pages for to in re.findall(r"!\[.*?\]\((.+?)\)", page.read_text("utf-8"))
-    ]
+    link = re.compile(r"!\[.*?\]\((.+?)\)")
+    pictures = [page.parent / to for page in pages for to in link.findall(page.read_text("utf-8"))]
     assert sum(picture.is_file() for picture in pictures) == len(pictures) >= 2
     (settings := tmp_path / "etc/aspen/aspen.toml").write_text("node_id = 7\n")
     (state := tmp_path / "var/lib/aspen/state-1").mkdir(parents=True)
@@ -116,9 +113,8 @@ def test_pages_come_with_their_pictures_and_settings_and_data_outlive_installati
     done = make("uninstall", f"DESTDIR={tmp_path}")
     assert done.returncode == 0
     assert "still there" in done.stdout
-    assert {path.relative_to(tmp_path).parts[0] for path in tmp_path.rglob("*aspen*") if path.is_file()} == {
-        "etc"
-    }
+    files = [path for path in tmp_path.rglob("*aspen*") if path.is_file()]
+    assert {path.relative_to(tmp_path).parts[0] for path in files} == {"etc"}
     assert (settings.read_text(), state.is_dir()) == ("node_id = 7\n", True)
 
 

@@ -91,10 +91,8 @@ def wait_restarted(node: Machine, before: int) -> None:
     ("which", "says"), [("worker", "no sign of life to the service manager"), ("node", "Watchdog timeout")]
 )
 def test_a_process_that_stands_still_gets_the_node_started_again(node, which, says):
-    before, worker = (
-        int(node.show(SERVICE, "NRestarts")),
-        node.do("pgrep", "--full", "aspen.dns.server.worker"),
-    )
+    before = int(node.show(SERVICE, "NRestarts"))
+    worker = node.do("pgrep", "--full", "aspen.dns.server.worker")
     node.do("kill", "-STOP", worker if which == "worker" else node.show(SERVICE, "MainPID"))
     wait_restarted(node, before)
     assert says in node.journal()

@@ -60,6 +60,9 @@ class Mutant(NamedTuple):
         else:
             self.guard.put_in()
 
+    def is_among(self, names: Sequence[str]) -> bool:
+        return self.group in names or self.name.split(":")[0] in names
+
     def __str__(self) -> str:
         return f"{self.group}.py:{self.guard.line} {self.name}" if self.guard else self.name
 
@@ -73,9 +76,8 @@ class Passed(NamedTuple):
 
 
 def all_mutants() -> list[Mutant]:
-    return [Mutant(each.module, each.name, each) for each in guards()] + [
-        Mutant(BUGS, name) for name in MUTATIONS
-    ]
+    generated = [Mutant(each.module, each.name, each) for each in guards()]
+    return generated + [Mutant(BUGS, name) for name in MUTATIONS]
 
 
 def recorded(group: str) -> dict[str, str]:
@@ -167,12 +169,7 @@ class Run:
 
     def __init__(self, options: argparse.Namespace) -> None:
         self._options = options
-        self._mutants = [
-            each
-            for each in all_mutants()
-            if not options.names
-            or any(name in (each.group, each.name.split(":")[0]) for name in options.names)
-        ]
+        self._mutants = [each for each in all_mutants() if not options.names or each.is_among(options.names)]
         self._records = {group: recorded(group) for group in {each.group for each in self._mutants}}
         self._found: dict[Mutant, str] = {}
         self._broken: list[str] = []

@@ -12,15 +12,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent))
 
-from raft_sim.campaign import (
-    TWICE_EVERY,
-    Verdict,
-    replay_command,
-    run_seed,
-    run_seeds,
-    total_seen,
-    unequal_hashes,
-)
+from raft_sim.campaign import TWICE_EVERY, replay_command, run_seed, run_seeds, total_seen, unequal_hashes
 from raft_sim.world import EVENTS
 
 
@@ -54,14 +46,12 @@ def _parser() -> argparse.ArgumentParser:
 def _campaign(options: argparse.Namespace) -> int:
     seeds = range(options.start, options.start + options.seeds)
     began, cpu_began = time.monotonic(), _cpu_seconds()
-    verdicts: list[Verdict] = []
-    for verdict in run_seeds(
-        seeds, processes=options.processes, mutation=options.mutation, events=options.events
-    ):
+    verdicts, world = [], {"mutation": options.mutation, "events": options.events}
+    for verdict in run_seeds(seeds, processes=options.processes, **world):
         verdicts.append(verdict)
         if verdict.invariant:
             print(f"seed {verdict.seed} FAILED: {verdict.invariant}: {verdict.detail}")
-            print(f"  replay: {replay_command(verdict.seed, options.mutation, options.events)}", flush=True)
+            print(f"  replay: {replay_command(verdict.seed, **world)}", flush=True)
     minutes = (time.monotonic() - began) / 60
     cpu_minutes = max(_cpu_seconds() - cpu_began, 0.01) / 60  # too short to be measured
     twice = [] if options.once or options.mutation else [seed for seed in seeds if seed % TWICE_EVERY == 0]

@@ -10,6 +10,8 @@ from raft_sim.profile import Lease, Profile, draw_profile
 from raft_sim.world import World
 
 LARGE = 1 << 20
+SIZES = ("max_message_bytes", "max_committed_bytes", "max_uncommitted_bytes", "max_inflight_bytes")
+CHANCES = ("drop", "duplicate", "straggle", "remember", "unreachable_told", "damage")
 
 
 def calm_profile(**changes: Any) -> Profile:
@@ -24,43 +26,27 @@ def calm_profile(**changes: Any) -> Profile:
         lease=Lease.NONE,
         forwarding=True,
         turn=0,
-        max_message_bytes=LARGE,
-        max_committed_bytes=LARGE,
-        max_uncommitted_bytes=LARGE,
         max_inflight_messages=64,
-        max_inflight_bytes=LARGE,
         padding=0,
         delay_min=50,
         delay_spread=100,
-        drop=0.0,
-        duplicate=0.0,
-        straggle=0.0,
-        remember=0.0,
         reorder=False,
-        unreachable_told=0.0,
         streamed_snapshots=False,
         fsync_min=50,
         fsync_spread=100,
         faults=(),
-        damage=0.0,
+        **dict.fromkeys(SIZES, LARGE),
+        **dict.fromkeys(CHANCES, 0.0),
     )
     return dataclasses.replace(calm, **changes)
 
 
-def calm_world(seed: int = 1, **changes: Any) -> World:
-    """Founded; nobody asks anything of it, and nobody troubles it."""
-    world = World(seed, profile=calm_profile(**changes))
+def led_world(**changes: Any) -> tuple[World, Node]:
+    """Its nodes all follow one leader and are level; nobody asks anything of it, and nobody troubles it."""
+    world = World(1, profile=calm_profile(**changes))
     world.found()
-    return world
-
-
-def led_world(seed: int = 1, **changes: Any) -> tuple[World, Node]:
-    """A calm world whose nodes all follow one leader and are level."""
-    world = calm_world(seed, **changes)
     assert world.run_until(lambda: _level(world), 100 * TICK)
-    leader = world.leader()
-    assert leader is not None
-    return world, leader
+    return world, world.leader()
 
 
 def _level(world: World) -> bool:

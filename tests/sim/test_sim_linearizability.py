@@ -11,11 +11,8 @@ OK, UNKNOWN, REFUSED = Outcome.OK, Outcome.UNKNOWN, Outcome.REFUSED
 
 
 def _operation(kind: Kind, called: int, ended: int, outcome: Outcome = OK, **values: int) -> Operation:
-    found = values.pop("found", 0)
-    operation = Operation(1, kind, 0, **values)
-    operation.called, operation.found, operation.outcome = called, found, outcome
-    operation.ended = ended if outcome is OK else OPEN_END
-    return operation
+    ended = ended if outcome is OK else OPEN_END
+    return Operation(1, kind, 0, called=called, ended=ended, outcome=outcome, **values)
 
 
 def write(called: int, ended: int, value: int, outcome: Outcome = OK) -> Operation:
@@ -30,36 +27,22 @@ def swap(called: int, ended: int, expected: int, value: int, found: int, outcome
     return _operation(Kind.CAS, called, ended, outcome, value=value, expected=expected, found=found)
 
 
+MAYBE_7 = write(1, 0, 7, UNKNOWN)
+
 ACCEPTED = {
     "nothing": [],
     "a key holds 0 at first": [read(1, 2, 0)],
     "one after the other": [write(1, 2, 7), read(3, 4, 7), write(5, 6, 8), read(7, 8, 8)],
     "a read during a write sees the old": [write(1, 4, 7), read(2, 3, 0)],
     "a read during a write sees the new": [write(1, 4, 7), read(2, 3, 7)],
-    "reads during a write see first the old, then the new": [
-        write(1, 8, 7),
-        read(2, 3, 0),
-        read(4, 5, 7),
-        read(6, 7, 7),
-    ],
+    "the old, then the new in one write": [write(1, 8, 7), read(2, 3, 0), read(4, 5, 7), read(6, 7, 7)],
     "concurrent writes, either last": [write(1, 4, 7), write(2, 3, 8), read(5, 6, 7)],
     "the other last": [write(1, 4, 7), write(2, 3, 8), read(5, 6, 8)],
     "swaps": [swap(1, 2, 0, 7, 0), swap(3, 4, 7, 8, 7), swap(5, 6, 7, 9, 8), read(7, 8, 8)],
-    "a write of unknown outcome never happened": [write(1, 0, 7, UNKNOWN), read(2, 3, 0), read(9, 10, 0)],
-    "a write of unknown outcome happens late": [
-        write(1, 0, 7, UNKNOWN),
-        read(2, 3, 0),
-        write(4, 5, 8),
-        read(6, 7, 8),
-        read(8, 9, 7),
-    ],
-    "a swap of unknown outcome happened": [
-        write(1, 2, 7),
-        swap(3, 0, 7, 8, 0, UNKNOWN),
-        read(4, 5, 7),
-        read(6, 7, 8),
-    ],
-    "one unknown builds on another": [write(1, 0, 7, UNKNOWN), swap(2, 0, 7, 8, 0, UNKNOWN), read(3, 4, 8)],
+    "a write of unknown outcome never happened": [MAYBE_7, read(2, 3, 0), read(9, 10, 0)],
+    "an unknown write happens late": [MAYBE_7, read(2, 3, 0), write(4, 5, 8), read(6, 7, 8), read(8, 9, 7)],
+    "an unknown swap happened": [write(1, 2, 7), swap(3, 0, 7, 8, 0, UNKNOWN), read(4, 5, 7), read(6, 7, 8)],
+    "one unknown builds on another": [MAYBE_7, swap(2, 0, 7, 8, 0, UNKNOWN), read(3, 4, 8)],
     "a refused write did not happen": [write(1, 2, 7, REFUSED), read(3, 4, 0)],
     "a read that was never answered": [write(1, 2, 7), read(3, 0, 0, UNKNOWN)],
 }
@@ -74,18 +57,8 @@ REJECTED = {
     "a lost update": [swap(1, 2, 0, 7, 0), swap(3, 4, 0, 8, 0)],
     "a swap that must have succeeded": [write(1, 2, 7), swap(3, 4, 7, 8, 7), read(5, 6, 7)],
     "a refused write is seen": [write(1, 2, 7, REFUSED), read(3, 4, 7)],
-    "a write of unknown outcome happens twice": [
-        write(1, 0, 7, UNKNOWN),
-        read(2, 3, 7),
-        write(4, 5, 8),
-        read(6, 7, 8),
-        read(8, 9, 7),
-    ],
-    "a swap of unknown outcome that can't have happened": [
-        write(1, 2, 7),
-        swap(3, 0, 5, 8, 0, UNKNOWN),
-        read(4, 5, 8),
-    ],
+    "an unknown write happens twice": [MAYBE_7, read(2, 3, 7), write(4, 5, 8), read(6, 7, 8), read(8, 9, 7)],
+    "an unknown swap that can't have happened": [write(1, 2, 7), swap(3, 0, 5, 8, 0, UNKNOWN), read(4, 5, 8)],
 }
 
 
@@ -156,17 +129,11 @@ def _long_history(random: Random, length: int, clients: int) -> list[Operation]:
         now = max(now, busy[client]) + 2
         kind = random.choice(list(Kind))
         expected = value if random.random() < 0.5 else 0
-        operation = _operation(
-            kind,
-            now - random.randrange(3 * clients),
-            now + random.randrange(3 * clients),
-            value=number if kind is not Kind.READ else 0,
-            expected=expected,
-            found=value if kind is not Kind.WRITE else 0,
-        )
+        called, ended = now - random.randrange(3 * clients), now + random.randrange(3 * clients)
+        written, found = 0 if kind is Kind.READ else number, 0 if kind is Kind.WRITE else value
+        history.append(_operation(kind, called, ended, value=written, expected=expected, found=found))
         if kind is Kind.WRITE or (kind is Kind.CAS and expected == value):
             value = number
-        history.append(operation)
     return sorted(history, key=lambda operation: operation.called)
 
 

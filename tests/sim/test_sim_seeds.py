@@ -14,22 +14,14 @@ SEEDS = range(1, 31)
 
 def test_all_invariants_hold():
     verdicts = list(run_seeds(SEEDS))
-    failures = [
-        f"seed {verdict.seed}: {verdict.invariant}: {verdict.detail}\n  {replay_command(verdict.seed)}"
-        for verdict in verdicts
-        if verdict.invariant
-    ]
+    failed = [each for each in verdicts if each.invariant]
+    failures = [f"{each.invariant}: {each.detail}\n  {replay_command(each.seed)}" for each in failed]
     assert not failures, "\n".join(failures)
     seen = total_seen(verdicts)
     assert all(seen[f"fault {fault.value}"] for fault in Fault)
-    rare = (
-        "disk errors found",
-        "fault bit_flip",
-        "learners' logs lost",
-        "voters' disks lost",
-        "changes made",
-    )
-    assert all(seen[what] for what in (*rare, "leader reads ok", "transactions undone"))
+    assert all(seen[what] for what in ("disk errors found", "fault bit_flip", "transactions undone"))
+    assert all(seen[what] for what in ("learners' logs lost", "voters' disks lost"))
+    assert all(seen[what] for what in ("changes made", "leader reads ok"))
     assert min(seen["snapshots installed"], seen["transfers asked"]) > len(SEEDS)
     assert seen["configurations"] > 5 * len(SEEDS)
     assert seen["terms with a leader"] > 5 * len(SEEDS)

@@ -104,11 +104,10 @@ class Soak:
         if problem := await asyncio.to_thread(judge.converges, cluster):
             return {"converges": problem}
         index = await asyncio.to_thread(cluster.wait_caught_up, 60.0)
+        lost = await asyncio.to_thread(judge.packets_everywhere, cluster, packets)
         return {
             "converges": None,
-            "no acknowledged packet is lost": await asyncio.to_thread(
-                judge.packets_everywhere, cluster, packets
-            ),
+            "no acknowledged packet is lost": lost,
             "the watch of packets told all": await self._watch.missed(packets, index),
             **await self._history.verdicts(),
             "same state": await asyncio.to_thread(judge.same_state, cluster),
@@ -127,13 +126,11 @@ class Soak:
         verdicts["all upheaval was got over"] = "; ".join(self._upheaval.failures) or None
         verdicts |= growth_verdicts(processes)
         logs = self._cluster.nodes[0].log_path.parent.glob("node-*.log")
+        keys_changed = len(self._history.watched)
         return {
             "seconds": round(seconds, 1),
             "operations": shared.operations(seconds),
-            "watched": {
-                "changes of packets": self._watch.events,
-                "changes of keys": len(self._history.watched),
-            },
+            "watched": {"changes of packets": self._watch.events, "changes of keys": keys_changed},
             "upheaval": self._upheaval.log,
             "snapshots": sum(log.read_bytes().count(b'"snapshot received"') for log in logs),
             "processes": processes,

@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 sys.path.insert(0, str(Path(__file__).parent))
-sys.path.insert(0, str(Path(__file__).parents[1] / "e2e"))
 sys.path.insert(0, str(Path(__file__).parents[1] / "faults"))
 
 from clients import sign
@@ -26,9 +25,8 @@ def test_a_short_soak_loses_nothing(tmp_path):
     """Each kind of upheaval once, all transports, and the table."""
     load = "--seconds 1 --puts 200 --queries 50 --kv 12 --keys 100 --log-keep 1"
     command = [sys.executable, Path(__file__).with_name("run.py"), "--keep", tmp_path, *load.split()]
-    done = subprocess.run(
-        [*command, "--json", tmp_path / "json"], stdout=subprocess.PIPE, text=True, timeout=400
-    )
+    command += ["--json", tmp_path / "json"]
+    done = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=400)
     assert (done.returncode, done.stdout.endswith("verdict: ok\n")) == (0, True), done.stdout
     figures = json.loads((tmp_path / "json").read_text())
     assert figures["well"]

@@ -35,9 +35,8 @@ class KeyHistory:
     async def running(self) -> AsyncIterator[None]:
         async with Client(self._addrs, token=TOKEN, timeout_ms=20_000) as self._cluster:
             self._first = await self._revision()
-            self._tasks = asyncio.gather(
-                *(self._history.client(n, self._until) for n in range(self._clients))
-            )
+            clients = [self._history.client(n, self._until) for n in range(self._clients)]
+            self._tasks = asyncio.gather(*clients)
             watching = asyncio.create_task(self._watch(self._cluster, self.watched))
             try:
                 yield

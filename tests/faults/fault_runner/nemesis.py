@@ -120,9 +120,8 @@ class Nemesis:
         asked, wanted = await self._victim(), self._rng.choice(self._nodes)
         body = json.dumps({"node_id": wanted.node_id, "timeout_ms": 1_000}).encode()
         try:
-            answer = await asyncio.to_thread(
-                asked.request, "POST", "/v1/cluster/transfer-leader", body, {}, 2.0
-            )
+            transfer = "/v1/cluster/transfer-leader"
+            answer = await asyncio.to_thread(asked.request, "POST", transfer, body, {}, 2.0)
         except (OSError, HTTPException):
             return f"to {wanted}: {asked} does not answer"
         return f"to {wanted}: {asked} says {'done' if answer.status == 200 else answer.json['error']}"

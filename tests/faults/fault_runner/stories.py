@@ -141,14 +141,12 @@ def stepping_clocks(bed: Testbed) -> None:
     term = leader.says("term")
     for victim in (bed.followers()[0], leader):
         for offset_s in (STEP_S, -STEP_S):
-            both = [
-                Leased(leader, f"clock-{victim.node_id}-{offset_s:g}-{which}") for which in ("left", "kept")
-            ]
+            key = f"clock-{victim.node_id}-{offset_s:g}"
+            both = [Leased(leader, f"{key}-{which}") for which in ("left", "kept")]
             victim.step_clock(offset_s)
             # Packets signed now are far ahead of a clock that was set back: it was, then.
-            assert (victim.put(sign("clock=stepped")).status == 204) == (offset_s > 0), (
-                f"{victim} has not stepped"
-            )
+            is_taken = victim.put(sign("clock=stepped")).status == 204
+            assert is_taken == (offset_s > 0), f"{victim} has not stepped"
             time.sleep(TTL_S / 10)
             both[1].renew()
             wait_until(lambda both=both: sum(leased.is_gone() for leased in both) == 2, "the leases end")

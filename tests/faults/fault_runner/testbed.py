@@ -107,9 +107,8 @@ class Testbed(Cluster):
             self.missing |= dict.fromkeys(NEEDS_SHIM, "there is no C compiler")
             return {}
         source = Path(__file__).with_name("shim.c")
-        subprocess.check_call(
-            [compiler, "-O1", "-shared", "-fPIC", "-Wall", "-Werror", "-o", library, source]
-        )
+        flags = ["-O1", "-shared", "-fPIC", "-Wall", "-Werror"]
+        subprocess.check_call([compiler, *flags, "-o", library, source])
         return {"LD_PRELOAD": str(library)}
 
     def leading(self) -> FaultyNode | None:

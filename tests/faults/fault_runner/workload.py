@@ -116,9 +116,8 @@ class Workload:
         self._stopping = False
 
     def start(self, clients: int, publishers: int) -> None:
-        self._tasks = asyncio.gather(
-            *map(self._client, range(clients)), *map(self._publisher, range(publishers))
-        )
+        everyone = [*map(self._client, range(clients)), *map(self._publisher, range(publishers))]
+        self._tasks = asyncio.gather(*everyone)
 
     async def stop(self) -> None:
         """Let every client finish what it has begun."""
@@ -182,9 +181,8 @@ class Workload:
         rng = self._rng
         keys = [f"other-{key}" for key in rng.sample(range(OTHER_KEYS), 3)]
         value = base64.b64encode(rng.randbytes(rng.choice([0, 10, 3_000]))).decode()
-        body = json.dumps(
-            {"pairs": [{"key": base64.b64encode(k.encode()).decode(), "value": value} for k in keys]}
-        )
+        pairs = [{"key": base64.b64encode(key.encode()).decode(), "value": value} for key in keys]
+        body = json.dumps({"pairs": pairs})
         request = rng.choice([("POST", "/v1/kv", body.encode()), ("DELETE", f"/v1/kv/{keys[0]}")])
         answer = await self._ask(operation, connections, node, *request)
         self.outcomes["other ok" if answer.status == 200 else f"other {answer.json['error']}"] += 1

@@ -14,16 +14,8 @@ from raft_sim.kernel import TICK, Violation
 from raft_sim.operator import FEWEST_VOTERS, MOST_MEMBERS, Operator
 
 from aspen.errors import ControlPlaneError, OutcomeUnknown, ProposalError
-from aspen.raft.core.admission import (
-    AddLearner,
-    ChangeRefusal,
-    ChangeVoters,
-    Plan,
-    Promote,
-    Remove,
-    read_marker,
-    voters_after,
-)
+from aspen.raft.core import admission
+from aspen.raft.core.admission import AddLearner, ChangeRefusal, ChangeVoters, Plan, Promote, Remove
 from aspen.raft.core.ports import MARKER
 
 if TYPE_CHECKING:
@@ -56,7 +48,7 @@ class Change:
         return False
 
     def set_result(self, result: Any) -> None:
-        self.outcome = True if result is True else read_marker(result)
+        self.outcome = True if result is True else admission.read_marker(result)
         self._world.count("changes made" if result is True else f"changes refused: {self.outcome.code.name}")
         later = [each for each in self._world.invariants.rosters.values() if each.version > self._version]
         if result is True and not any(map(self._is_reached, later)):
@@ -70,9 +62,8 @@ class Change:
 
     def set_exception(self, error: Exception) -> None:
         self.outcome = error
-        self._world.count(
-            "changes of unknown outcome" if isinstance(error, OutcomeUnknown) else "changes failed"
-        )
+        is_unknown = isinstance(error, OutcomeUnknown)
+        self._world.count("changes of unknown outcome" if is_unknown else "changes failed")
 
 
 class Administrator(Operator):
@@ -108,7 +99,7 @@ class Administrator(Operator):
             return None
         if asked.change is not None:
             self._asked.append(asked)
-            self._given_votes |= voters_after(roster, asked.change)
+            self._given_votes |= admission.voters_after(roster, asked.change)
         return asked
 
     def _next_plan(self, node: Node) -> Plan:
@@ -153,9 +144,8 @@ class Administrator(Operator):
         if not self._active:
             return
         world.held_down -= {node_id}
-        unsent = any(
-            each.to == node_id for node in world.nodes.values() if node.up for each in node.raft.messages
-        )
+        up = [node for node in world.nodes.values() if node.up]
+        unsent = any(each.to == node_id for node in up for each in node.raft.messages)
         if not (unsent or learner.up or learner.retired or node_id in self._given_votes):
             world.count("learners' logs lost")
             world.trace("--- {} has lost its log", node_id)

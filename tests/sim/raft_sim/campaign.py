@@ -9,6 +9,7 @@ import traceback
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -61,22 +62,17 @@ def _run(world: World, events: int) -> Verdict:
     return Verdict(world.seed, kernel.events, kernel.trace_hash, invariant, detail, world.seen())
 
 
-def _run_in_worker(task: tuple[int, str, int]) -> Verdict:
-    seed, mutation, events = task
-    return run_seed(seed, mutation=mutation, events=events)
-
-
 def run_seeds(
     seeds: Sequence[int], *, processes: int = 1, mutation: str = "", events: int = EVENTS
 ) -> Iterator[Verdict]:
     """The verdicts on `seeds`, in order."""
-    tasks = [(seed, mutation, events) for seed in seeds]
+    run = partial(run_seed, mutation=mutation, events=events)
     if processes == 1:
-        yield from map(_run_in_worker, tasks)
+        yield from map(run, seeds)
         return
     # Spawned, so that nothing of this process is in the workers.
     with multiprocessing.get_context("spawn").Pool(processes) as pool:
-        yield from pool.imap(_run_in_worker, tasks, chunksize=4)
+        yield from pool.imap(run, seeds, chunksize=4)
 
 
 def replay_command(seed: int, mutation: str = "", events: int = EVENTS) -> str:
@@ -100,7 +96,4 @@ def _hashes_under(hash_seed: str, seeds: Sequence[int], events: int) -> list[str
 
 
 def total_seen(verdicts: Sequence[Verdict]) -> Counter[str]:
-    total: Counter[str] = Counter()
-    for verdict in verdicts:
-        total.update(verdict.seen)
-    return total
+    return sum((Counter(verdict.seen) for verdict in verdicts), Counter())

@@ -76,19 +76,15 @@ class Clients:
         else:
             mode = ReadMode.LEADER if chance() < profile.leader_reads else ReadMode.READ_INDEX
             asks_leader = mode is ReadMode.LEADER or chance() < 0.4
-            node = self._pick_leader() if asks_leader else self._pick_node()
+            node = self._pick_node(leading=asks_leader)
             done = node is not None and self.read(client, key, node, mode)
         if not done:
             self._think(client)
 
-    def _pick_node(self) -> Node | None:
-        up = [node for node in self._world.nodes.values() if node.up]
-        return self._random.choice(up) if up else None
-
-    def _pick_leader(self) -> Node | None:
-        """Anyone who thinks that it leads."""
-        leaders = [node for node in self._world.nodes.values() if node.up and node.leads]
-        return self._random.choice(leaders) if leaders else None
+    def _pick_node(self, leading: bool = False) -> Node | None:
+        """Any that is up; with `leading`, any that thinks that it leads."""
+        nodes = [node for node in self._world.nodes.values() if node.up and (node.leads or not leading)]
+        return self._random.choice(nodes) if nodes else None
 
     def write(self, client: int, key: int, node: Node, kind: Kind = Kind.WRITE) -> Operation:
         self._requests = request_id = self._requests + 1

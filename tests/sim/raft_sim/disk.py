@@ -154,9 +154,7 @@ class Disk:
             raise DiskError(self.node_id, f"an append at {entries[0].index} would leave a gap")
         self.log[position:] = entries
         first = entries[0].index
-        if first < self._cached_from:
-            self._cached_from = first
-        self._cached_from = max(self._cached_from, self.last_index() - CACHED_ENTRIES)
+        self._cached_from = max(min(first, self._cached_from), self.last_index() - CACHED_ENTRIES)
         if self._damaged:
             self._damaged = {index: data for index, data in self._damaged.items() if index < first}
 
@@ -202,10 +200,8 @@ class Disk:
         self._cached_from = self.last_index() + 1
         hard_state = self.hard_state
         if not self.applied <= hard_state.commit <= self.last_index():
-            raise DiskError(
-                self.node_id,
-                f"applied {self.applied}, committed {hard_state.commit}, last {self.last_index()}",
-            )
+            found = f"applied {self.applied}, committed {hard_state.commit}, last {self.last_index()}"
+            raise DiskError(self.node_id, found)
 
     @property
     def damaged(self) -> bool:

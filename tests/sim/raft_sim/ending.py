@@ -67,8 +67,7 @@ class Ending:
         Rest(world).run()
         for node in world.members_up():
             world.kernel.note(node.disk.machine.digest)
-        problem = check_history(world.history)
-        if problem is not None:
+        if problem := check_history(world.history):
             raise Violation("clients' histories are linearizable", problem)
 
     def _within(self, invariant: str, finished: Callable[[], bool], detail: Callable[[], str]) -> None:
@@ -107,13 +106,11 @@ class Ending:
 
     def _served_everywhere(self) -> bool:
         """Whether every member has had a write succeed, or the leader if only it takes any."""
-        probes = self._probes
         nodes = self._world.members_up()
         if not self._world.profile.forwarding:
             nodes = [node for node in nodes if node.leads]
-        return bool(nodes) and all(
-            node.node_id in probes and probes[node.node_id].outcome is Outcome.OK for node in nodes
-        )
+        served = {node_id for node_id, probe in self._probes.items() if probe.outcome is Outcome.OK}
+        return bool(nodes) and all(node.node_id in served for node in nodes)
 
     # --- a quorum -----------------------------------------------------------------------------
 
@@ -170,11 +167,8 @@ class Ending:
             world.network.link(*((victim, other) if outward else (other, victim))).cut = True
         self._probes = {}
         self._left_out = victim
-        self._within(
-            "one asymmetric link doesn't stop the cluster",
-            self._served,
-            lambda: f"node {victim}, {'mute' if outward else 'deaf'} towards {others}",
-        )
+        detail = f"node {victim}, {'mute' if outward else 'deaf'} towards {others}"
+        self._within("one asymmetric link doesn't stop the cluster", self._served, lambda: detail)
         world.network.heal()
         self._left_out = 0
 
@@ -185,11 +179,8 @@ class Ending:
         world.trace("=== everything is healed")
         self._probes = {}
         self._within("the cluster converges", self._converged, self._describe)
-        reads = [
-            world.clients.read(0, key, node)
-            for node in world.members_up()
-            for key in range(world.profile.keys)
-        ]
+        keys = range(world.profile.keys)
+        reads = [world.clients.read(0, key, node) for node in world.members_up() for key in keys]
         self._within(
             "the cluster serves", lambda: all(read.outcome is Outcome.OK for read in reads), self._describe
         )

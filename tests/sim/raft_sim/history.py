@@ -1,5 +1,6 @@
 """What clients asked and what they were told: the only thing that linearizability is judged by."""
 
+from dataclasses import KW_ONLY, dataclass
 from enum import Enum
 from typing import Final
 
@@ -27,46 +28,23 @@ class Outcome(Enum):
     UNKNOWN = "unknown"  # it may have happened, or may happen yet
 
 
+@dataclass(slots=True, eq=False)
 class Operation:
     """One call of one client on one key. Values are unique; 0 is what a key holds at first."""
 
-    __slots__ = (
-        "called",
-        "client",
-        "ended",
-        "expected",
-        "found",
-        "key",
-        "kind",
-        "mode",
-        "outcome",
-        "request_id",
-        "value",
-    )
-
-    def __init__(
-        self,
-        client: int,
-        kind: Kind,
-        key: int,
-        *,
-        request_id: int = 0,
-        value: int = 0,
-        expected: int = 0,
-        mode: ReadMode = ReadMode.READ_INDEX,
-    ) -> None:
-        self.client = client
-        self.kind = kind
-        self.key = key
-        self.request_id = request_id
-        self.value = value
-        self.expected = expected
-        self.mode = mode
-        self.outcome = Outcome.PENDING
-        self.found = 0
-        """What the key held: a read's answer, and what a compare-and-swap compared with."""
-        self.called = 0
-        self.ended = OPEN_END
+    client: int
+    kind: Kind
+    key: int
+    _: KW_ONLY
+    request_id: int = 0
+    value: int = 0
+    expected: int = 0
+    mode: ReadMode = ReadMode.READ_INDEX
+    outcome: Outcome = Outcome.PENDING
+    found: int = 0
+    """What the key held: a read's answer, and what a compare-and-swap compared with."""
+    called: int = 0
+    ended: int = OPEN_END
 
     @property
     def swapped(self) -> bool:

@@ -71,10 +71,8 @@ class Invariants:
         if raft.term < node.seen_term:
             raise Violation("terms never go back", f"node {node.node_id}: {node.seen_term} to {raft.term}")
         if raft.term == node.seen_term and node.seen_vote:
-            raise Violation(
-                "one vote a term",
-                f"node {node.node_id} changed its vote in term {raft.term}: {node.seen_vote} to {raft.vote}",
-            )
+            detail = f"node {node.node_id} votes for {node.seen_vote}, then {raft.vote} in term {raft.term}"
+            raise Violation("one vote a term", detail)
         node.seen_term, node.seen_vote = raft.term, raft.vote
 
     def elected(self, node: Node) -> None:
@@ -84,9 +82,8 @@ class Invariants:
         if other != node.node_id:
             raise Violation("one leader a term", f"nodes {other} and {node.node_id} both lead in term {term}")
         if node.incarnation != node.leading_incarnation.setdefault(term, node.incarnation):
-            raise Violation(
-                "one leader a term", f"node {node.node_id} leads in term {term} before and after a restart"
-            )
+            detail = f"node {node.node_id} leads in term {term} before and after a restart"
+            raise Violation("one leader a term", detail)
         inherited = raft.log.slice(raft.log.applied + 1, raft.log.last_index + 1, 1 << 40)
         node.inherited_bytes = sum([len(entry.data) for entry in inherited])
         self._check_election(node)
@@ -95,11 +92,8 @@ class Invariants:
         while last > self.founded and self._commit_terms[last] >= term:
             last -= 1
         if not self._has_committed(node, last):
-            raise Violation(
-                "leader completeness",
-                f"node {node.node_id}, elected in term {term}, lacks entry {last} "
-                f"of term {self.committed[last].term}, which is committed",
-            )
+            detail = f"node {node.node_id} in term {term} lacks entry {last} of {self.committed[last].term}"
+            raise Violation("leader completeness", detail)
         if self._last_leader is None or self._last_leader.led_term < term:
             self._last_leader = node
 
@@ -112,10 +106,8 @@ class Invariants:
             if own.term == raft.term and own.vote == node.node_id:
                 votes |= voters & {node.node_id}
             if voters and 2 * len(votes) <= len(voters):
-                raise Violation(
-                    "a leader has the votes of a quorum",
-                    f"node {node.node_id} leads in term {raft.term} by {sorted(votes)} of {sorted(voters)}",
-                )
+                detail = f"node {node.node_id} leads term {raft.term} by {sorted(votes)} of {sorted(voters)}"
+                raise Violation("a leader has the votes of a quorum", detail)
 
     def _has_committed(self, node: Node, index: int) -> bool:
         log = node.raft.log
@@ -136,32 +128,26 @@ class Invariants:
         index = first.index
         for entry in entries:
             if entry.index != index:
-                raise Violation(
-                    "log matching", f"node {node.node_id} writes {entry.index} where {index} is due"
-                )
+                detail = f"node {node.node_id} writes {entry.index} where {index} is due"
+                raise Violation("log matching", detail)
             index += 1
             found = known.get((entry.index, entry.term))
             if found is None:
                 known[entry.index, entry.term] = (entry, before)
             elif found[0] is not entry or found[1] != before:
-                self._compare(node, entry, before, *found)
+                self._compare(node, entry, before, found)
             before = entry.term
             if entry.kind is not EntryKind.NORMAL:
                 self._conf_change_appended(node, entry)
 
-    def _compare(
-        self, node: Node, entry: Entry, before: int | None, known: Entry, known_before: int | None
-    ) -> None:
+    def _compare(self, node: Node, entry: Entry, before: int | None, found: tuple[Entry, int | None]) -> None:
+        known, known_before = found
         if entry != known:
-            raise Violation(
-                "log matching", f"entry {entry.index} of term {entry.term} at node {node.node_id} is another"
-            )
+            detail = f"entry {entry.index} of term {entry.term} at node {node.node_id} is another"
+            raise Violation("log matching", detail)
         if None not in (before, known_before) and before != known_before:
-            raise Violation(
-                "log matching",
-                f"before entry {entry.index} of term {entry.term} node {node.node_id} has one of "
-                f"term {before}, others one of term {known_before}",
-            )
+            detail = f"node {node.node_id} has term {before} before {entry}, others have {known_before}"
+            raise Violation("log matching", detail)
 
     def _conf_change_appended(self, node: Node, entry: Entry) -> None:
         """A leader takes no change of the configuration while another is not committed."""
@@ -171,10 +157,8 @@ class Invariants:
         low = max(len(self.committed), raft.log.first_index)
         for other in raft.log.slice(low, entry.index, 1 << 40):
             if other.kind is not EntryKind.NORMAL:
-                raise Violation(
-                    "one configuration change at a time",
-                    f"node {node.node_id} appends {entry.index}, {other.index} is not committed",
-                )
+                detail = f"node {node.node_id} appends {entry.index}, {other.index} is not committed"
+                raise Violation("one configuration change at a time", detail)
 
     def restarted(self, node: Node) -> None:
         """What `node` finds on its disk must be what it ever was or was told to be."""
@@ -190,7 +174,7 @@ class Invariants:
             if found is None or entry.index != index:
                 raise Violation("log matching", f"node {node.node_id} comes back with {entry} at {index}")
             if found[0] is not entry or found[1] != before:
-                self._compare(node, entry, before, *found)
+                self._compare(node, entry, before, found)
             before = entry.term
         if self._states[disk.applied] != disk.machine.state_hash:
             raise Violation("equal states", f"node {node.node_id} comes back with another state")
@@ -212,11 +196,10 @@ class Invariants:
         first = log.first_index
         for index in range(max(old + 1, first - 1), min(new, known) + 1):
             if log.term(index) != committed[index].term:
-                raise Violation(
-                    "committed entries are immutable",
-                    f"node {node.node_id} commits {index} of term {log.term(index)}, "
-                    f"which was committed with term {committed[index].term}",
+                detail = (
+                    f"node {node.node_id} commits {index} of term {log.term(index)}, not {committed[index]}"
                 )
+                raise Violation("committed entries are immutable", detail)
         if new > known:
             self._committed_first(node, known + 1, new)
 
@@ -227,28 +210,18 @@ class Invariants:
             self._check_quorum(node, high)
             is_leaders = raft.role is Role.LEADER and raft.log.term(high) == raft.term
             if not is_leaders and len(raft.progress) > 1:  # a lone member may have stepped down meanwhile
-                raise Violation(
-                    "a leader commits entries of its own term",
-                    f"node {node.node_id} ({raft.role.name} of term {raft.term}) commits {high} "
-                    f"of term {raft.log.term(high)} first",
-                )
+                detail = f"node {node.node_id} ({raft.role.name} of term {raft.term}) commits {high} first"
+                raise Violation("a leader commits entries of its own term", detail)
         for entry in raft.log.slice(low, high + 1, 1 << 40):
             self.committed.append(entry)
             self._commit_terms.append(raft.term)
             if entry.kind is EntryKind.NORMAL and (request_id := request_id_of(entry.data)):
                 self._request_committed(request_id, entry.index)
         leader = self._last_leader
-        if (
-            leader is not None
-            and leader.up
-            and leader.led_term > raft.term
-            and not self._has_committed(leader, high)
-        ):
-            raise Violation(
-                "leader completeness",
-                f"node {node.node_id} commits {high} in term {raft.term}, "
-                f"but node {leader.node_id}, elected in term {leader.led_term}, lacks it",
-            )
+        is_later = leader is not None and leader.up and leader.led_term > raft.term
+        if is_later and not self._has_committed(leader, high):
+            detail = f"node {leader.node_id} of term {leader.led_term} lacks {high}, committed in {raft.term}"
+            raise Violation("leader completeness", detail)
 
     def _request_committed(self, request_id: int, index: int) -> None:
         other = self.request_index.setdefault(request_id, index)
@@ -264,11 +237,8 @@ class Invariants:
         for voters in (configuration.voters, configuration.voters_outgoing):
             holders = [voter for voter in voters if node.world.has_durably(voter, index, term)]
             if voters and len(holders) <= len(voters) // 2:
-                raise Violation(
-                    "a commit is on a quorum of disks",
-                    f"node {node.node_id} commits {index} of term {term}: only {sorted(holders)} "
-                    f"of {sorted(voters)} have it on disk",
-                )
+                detail = f"only {sorted(holders)} of {sorted(voters)} have entry {index} of term {term}"
+                raise Violation("a commit is on a quorum of disks", detail)
 
     def acknowledged(self, request_id: int) -> None:
         """A client was told that its write happened."""
@@ -287,22 +257,17 @@ class Invariants:
         """`node` has just applied `entry`."""
         index = entry.index
         if index != node.applied_seen + 1:
-            raise Violation(
-                "entries are applied in order", f"node {node.node_id}: {index} after {node.applied_seen}"
-            )
+            detail = f"node {node.node_id}: {index} after {node.applied_seen}"
+            raise Violation("entries are applied in order", detail)
         node.applied_seen = index
         if index >= len(self.committed):
             self.commit_moved(node)
-        if index >= len(self.committed) or (
-            self.committed[index] is not entry and self.committed[index] != entry
-        ):
-            raise Violation(
-                "only committed entries are applied", f"node {node.node_id} applies {entry} at {index}"
-            )
+        if index >= len(self.committed) or self.committed[index] != entry:
+            detail = f"node {node.node_id} applies {entry} at {index}"
+            raise Violation("only committed entries are applied", detail)
         if index > node.disk.last_index():
-            raise Violation(
-                "an entry is on disk before it is applied", f"node {node.node_id} applies {index}"
-            )
+            detail = f"node {node.node_id} applies {index}"
+            raise Violation("an entry is on disk before it is applied", detail)
         state = node.disk.machine.state_hash
         if index == len(self._states):
             self._states.append(state)
@@ -315,19 +280,16 @@ class Invariants:
         if metadata.index >= len(self.committed) or self.committed[metadata.index].term != metadata.term:
             raise Violation("only committed entries are applied", f"node {node.node_id} installs {metadata}")
         if self._states[metadata.index] != node.disk.machine.state_hash:
-            raise Violation(
-                "equal states", f"node {node.node_id} installed another state at {metadata.index}"
-            )
+            detail = f"node {node.node_id} installed another state at {metadata.index}"
+            raise Violation("equal states", detail)
 
     def restored(self, node: Node, metadata: SnapshotMetadata) -> None:
         """`node` has just taken on a snapshot, and will install it."""
         expected = self.conf_at(metadata.index)
         for found in (metadata.conf_state, node.raft.configuration.conf_state()):
             if found != expected:
-                raise Violation(
-                    "a snapshot brings its configuration",
-                    f"node {node.node_id} has {found} from index {metadata.index} on, not {expected}",
-                )
+                detail = f"node {node.node_id} has {found} from index {metadata.index} on, not {expected}"
+                raise Violation("a snapshot brings its configuration", detail)
 
     # --- the configuration --------------------------------------------------------------------
 
@@ -343,10 +305,8 @@ class Invariants:
             self.confs.append((index, conf_state))
             node.world.configuration_changed(conf_state)
         elif self.conf_at(index) != conf_state:
-            raise Violation(
-                "equal configurations",
-                f"from index {index} on node {node.node_id} has {conf_state}, not {self.conf_at(index)}",
-            )
+            detail = f"from index {index} on node {node.node_id} has {conf_state}, not {self.conf_at(index)}"
+            raise Violation("equal configurations", detail)
         raft = node.raft
         if raft.role is Role.LEADER and node.node_id not in raft.configuration.all_voters:
             raise Violation("a removed leader steps down", f"node {node.node_id} leads in term {raft.term}")
@@ -378,31 +338,23 @@ class Invariants:
             return
         durable = node.disk.hard_state
         if durable.term < message.term:
-            raise Violation(
-                "no response precedes its persist",
-                f"node {node.node_id} answers in term {message.term}, on its disk is {durable.term}",
-            )
+            detail = f"node {node.node_id} answers in term {message.term}, on its disk is {durable.term}"
+            raise Violation("no response precedes its persist", detail)
         if message.type is MessageType.VOTE_RESP:
             if durable.term == message.term and durable.vote != message.to:
-                raise Violation(
-                    "no response precedes its persist",
-                    f"node {node.node_id} votes for {message.to} in term {message.term}, "
-                    f"on its disk is a vote for {durable.vote}",
-                )
+                detail = f"node {node.node_id} votes for {message.to}, on its disk is {durable}"
+                raise Violation("no response precedes its persist", detail)
             voted = self._votes.setdefault((node.node_id, message.term), message.to)
             if voted != message.to:
-                raise Violation(
-                    "one vote a term",
-                    f"node {node.node_id} votes for {voted} and {message.to} in term {message.term}",
-                )
+                detail = f"node {node.node_id} votes for {voted} and {message.to} in term {message.term}"
+                raise Violation("one vote a term", detail)
         elif message.index > node.disk.last_index() and node.disk.last_term() <= message.term:
             # (What a later leader has overwritten before it got to the disk is nobody's loss: that
             # leader lacks it, so it can't be committed any more, whoever still counts it.)
-            raise Violation(
-                "no response precedes its persist",
-                f"node {node.node_id} has {message.index}, it says, but the log on its disk "
-                f"ends at {node.disk.last_index()}",
+            detail = (
+                f"node {node.node_id} confirms {message.index}, its disk ends at {node.disk.last_index()}"
             )
+            raise Violation("no response precedes its persist", detail)
 
     def limits(self, node: Node) -> None:
         """A leader keeps to its windows and to the limit on uncommitted entries."""

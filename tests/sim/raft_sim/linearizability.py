@@ -20,7 +20,8 @@ A search that takes too long is not a pass: it is reported like a violation.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from typing import Final
 
 from raft_sim.history import OPEN_END, History, Kind, Operation, Outcome
@@ -49,29 +50,25 @@ class _Entry:
     def lift(self) -> None:
         """Take the call and its end out of the list."""
         for entry in (self, self.end):
-            assert entry is not None
             entry.previous.next = entry.next
             entry.next.previous = entry.previous
 
     def put_back(self) -> None:
         """Undo `lift`; in the opposite order of lifting only."""
         for entry in (self.end, self):
-            assert entry is not None
             entry.previous.next = entry
             entry.next.previous = entry
 
 
+@dataclass(slots=True)
 class _Move:
     """One choice and all that followed from it at once, to be undone together."""
 
-    __slots__ = ("lifted", "resume", "taken", "value")
-
-    def __init__(self, value: int, taken: int, resume: _Entry | None) -> None:
-        self.lifted: list[_Entry] = []
-        self.value = value
-        self.taken = taken
-        self.resume = resume
-        """Where to look for another choice if this one was wrong; `None` if there was none."""
+    value: int
+    taken: int
+    resume: _Entry | None
+    """Where to look for another choice if this one was wrong; `None` if there was none."""
+    lifted: list[_Entry] = field(default_factory=list)
 
 
 def check_history(history: History) -> str | None:
@@ -80,8 +77,7 @@ def check_history(history: History) -> str | None:
     for operation in history.operations:
         by_key.setdefault(operation.key, []).append(operation)
     for key in sorted(by_key):
-        problem = check_key(by_key[key])
-        if problem is not None:
+        if problem := check_key(by_key[key]):
             return f"key {key}: {problem}"
     return None
 
@@ -99,11 +95,7 @@ def check_key(operations: Sequence[Operation], most_steps: int = MOST_STEPS) -> 
 
 class _Search:
     def __init__(self, operations: Sequence[Operation]) -> None:
-        self._to_be_found = Counter(
-            operation.found
-            for operation in operations
-            if operation.outcome is Outcome.OK and operation.kind is not Kind.WRITE
-        )
+        self._to_be_found = Counter(operation.found for operation in operations if _has_found(operation))
         """By value: how many operations are left that found it. An unfound value may be overwritten."""
         self._found = _noticed(operations, set(self._to_be_found))
         relevant = [operation for operation in operations if self._is_relevant(operation)]
@@ -118,11 +110,8 @@ class _Search:
         """Leave out what did not happen, and what may have happened without anyone's noticing."""
         if operation.outcome is Outcome.OK:
             return True
-        return (
-            operation.outcome is not Outcome.REFUSED
-            and operation.kind is not Kind.READ
-            and operation.value in self._found
-        )
+        may_have_written = operation.outcome is not Outcome.REFUSED and operation.kind is not Kind.READ
+        return may_have_written and operation.value in self._found
 
     def run(self, most_steps: int) -> str | None:
         head = self._head
@@ -136,7 +125,6 @@ class _Search:
             if entry is head:
                 return None
             operation = entry.operation
-            assert operation is not None
             if entry.end is not None:
                 entry = head.next if self._choose(entry, operation) else entry.next
             elif operation.ended == OPEN_END:
@@ -169,7 +157,7 @@ class _Search:
             return False
         move = _Move(value, self._taken, entry.next)
         if operation.kind is Kind.WRITE:
-            self._lift_unnoticed(move)
+            self._lift_all(move, self._is_unnoticed)
         self._lift(move, entry)
         return self._made(move, operation.value)
 
@@ -178,7 +166,7 @@ class _Search:
         if self._to_be_found[self._value]:
             return False
         move = _Move(self._value, self._taken, None)
-        self._lift_unnoticed(move)
+        self._lift_all(move, self._is_unnoticed)
         return self._made(move, operation.value)
 
     def _made(self, move: _Move, value: int) -> bool:
@@ -198,8 +186,7 @@ class _Search:
         move = self._moves.pop()
         for entry in reversed(move.lifted):
             operation = entry.operation
-            assert operation is not None
-            if operation.outcome is Outcome.OK and operation.kind is not Kind.WRITE:
+            if _has_found(operation):
                 self._to_be_found[operation.found] += 1
             entry.put_back()
         self._value, self._taken = move.value, move.taken
@@ -213,52 +200,42 @@ class _Search:
 
     def _lift(self, move: _Move, entry: _Entry) -> None:
         operation = entry.operation
-        assert operation is not None
         entry.lift()
         move.lifted.append(entry)
         self._taken |= entry.bit
-        if operation.outcome is Outcome.OK and operation.kind is not Kind.WRITE:
+        if _has_found(operation):
             self._to_be_found[operation.found] -= 1
 
     def _settle(self, move: _Move) -> None:
         """Take all that can be under way now, changes nothing and found what is there."""
-        value = self._value
-        entry = self._head.next
-        while entry.end is not None:
-            operation = entry.operation
-            assert operation is not None
-            previous = entry.previous
-            if operation.found == value and operation.outcome is Outcome.OK and _only_looks(operation):
-                self._lift(move, entry)
-                entry = previous
-            entry = entry.next
+        self._lift_all(move, lambda each: each.found == self._value and _only_looks(each))
 
-    def _lift_unnoticed(self, move: _Move) -> None:
+    def _lift_all(self, move: _Move, is_wanted: Callable[[Operation], bool]) -> None:
+        """Of the operations that can be under way now."""
         entry = self._head.next
         while entry.end is not None:
-            operation = entry.operation
-            assert operation is not None
-            previous = entry.previous
-            if self._is_unnoticed(operation):
+            if is_wanted(entry.operation):
                 self._lift(move, entry)
-                entry = previous
+                entry = entry.previous
             entry = entry.next
 
 
 def _noticed(operations: Sequence[Operation], found: set[int]) -> set[int]:
     """The values that were found, or that a swap of unknown outcome must have found if it happened."""
-    open_swaps = [
-        operation
-        for operation in operations
-        if operation.kind is Kind.CAS and operation.outcome in (Outcome.UNKNOWN, Outcome.PENDING)
-    ]
+    unanswered = (Outcome.UNKNOWN, Outcome.PENDING)
+    open_swaps = [each for each in operations if each.kind is Kind.CAS and each.outcome in unanswered]
     while more := {swap.expected for swap in open_swaps if swap.value in found} - found:
         found |= more
     return found
 
 
 def _only_looks(operation: Operation) -> bool:
-    return operation.kind is Kind.READ or (operation.kind is Kind.CAS and not operation.swapped)
+    is_failed_swap = operation.kind is Kind.CAS and not operation.swapped
+    return operation.outcome is Outcome.OK and (operation.kind is Kind.READ or is_failed_swap)
+
+
+def _has_found(operation: Operation) -> bool:
+    return operation.outcome is Outcome.OK and operation.kind is not Kind.WRITE
 
 
 def _linked(operations: Sequence[Operation]) -> _Entry:

@@ -8,6 +8,7 @@ order; `sum` covers what the registers hold now. Equal applied index must mean e
 from __future__ import annotations
 
 import struct
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 from zlib import crc32
 
@@ -49,24 +50,20 @@ def _mixed(key: int, value: int) -> int:
     return ((key + 1) * 0x9E3779B97F4A7C15 ^ value * 0xC2B2AE3D27D4EB4F) * 0x165667B19E3779F9
 
 
+@dataclass(slots=True)
 class Machine:
     """Registers of integers; each is 0 until it is written."""
 
-    __slots__ = ("digest", "registers", "sum")
-
-    def __init__(self) -> None:
-        self.registers: dict[int, int] = {}
-        self.digest = 0
-        self.sum = 0
+    registers: dict[int, int] = field(default_factory=dict)
+    digest: int = 0
+    sum: int = 0
 
     @property
     def state_hash(self) -> tuple[int, int]:
         return self.digest, self.sum
 
     def __copy__(self) -> Machine:
-        other = Machine()
-        other.registers, other.digest, other.sum = dict(self.registers), self.digest, self.sum
-        return other
+        return Machine(dict(self.registers), self.digest, self.sum)
 
     def apply(self, command: bytes) -> int:
         """Apply one command; the value found before."""

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import update_wrapper
 from typing import Any, Final
 
 _PACKAGES: Final = ("aspen.raft.", "raft_sim.")
@@ -57,9 +58,7 @@ class Patch:
 class Mutation:
     """One seeded bug. `origin` is the real bug it stands for, or the rule of Raft that it breaks."""
 
-    name: str
     origin: str
-    text: str
     put_in: Callable[[Patch], None]
 
 
@@ -70,23 +69,45 @@ def mutation(origin: str) -> Callable[[Callable[[Patch], None]], Callable[[Patch
     """Register a function that puts a bug in; its name is the bug's, its docstring says what is wrong."""
 
     def register(put_in: Callable[[Patch], None]) -> Callable[[Patch], None]:
-        name = put_in.__name__
-        text = " ".join((put_in.__doc__ or "").split())
-        MUTATIONS[name] = Mutation(name, origin, text, put_in)
+        MUTATIONS[put_in.__name__] = Mutation(origin, put_in)
         return put_in
 
     return register
 
 
+def wraps(owner: Any, name: str, origin: str) -> Callable[[Callable[..., Any]], None]:
+    """Register a bug that is one wrong function of a module or a class.
+
+    It is given the right function, and then that function's arguments.
+    """
+
+    def register(wrong: Callable[..., Any]) -> None:
+        def put_in(patch: Patch) -> None:
+            original = vars(owner)[name]
+            replacement = lambda *arguments, **named: wrong(original, *arguments, **named)  # noqa: E731
+            if isinstance(owner, type):
+                patch.attribute(owner, name, replacement)
+            else:
+                patch.function(original, replacement)
+
+        mutation(origin)(update_wrapper(put_in, wrong))
+
+    return register
+
+
+def replaces(owner: Any, name: str, origin: str) -> Callable[[Callable[..., Any]], None]:
+    """As `wraps`, for a wrong function that has no use for the right one."""
+    register = wraps(owner, name, origin)
+    return lambda wrong: register(update_wrapper(lambda _, *given, **named: wrong(*given, **named), wrong))
+
+
 @contextmanager
 def mutated(name: str) -> Iterator[None]:
     """With the named bug put in; the empty name is none."""
-    if not name:
-        yield
-        return
     patch = Patch()
     try:
-        MUTATIONS[name].put_in(patch)
+        if name:
+            MUTATIONS[name].put_in(patch)
         yield
     finally:
         patch.undo()

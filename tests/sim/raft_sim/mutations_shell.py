@@ -4,18 +4,17 @@ import dataclasses
 from collections.abc import Sequence
 
 from raft_sim import config
-from raft_sim.disk import Compaction, Disk, OnApplied
-from raft_sim.mutation import Patch, mutation
-from raft_sim.node import Node
+from raft_sim.disk import Compaction, Disk
+from raft_sim.mutation import Patch, mutation, replaces, wraps
 from raft_sim.process import Process
 from raft_sim.writer import Job, Writer
 
-from aspen.errors import NoLeader, ProposalError
+from aspen.errors import NoLeader
 from aspen.raft.core.driver import Lease
 from aspen.raft.core.messages import Entry, EntryKind, HardState
 from aspen.raft.core.pending import Batch, PendingProposals, PendingReads
-from aspen.raft.core.ports import AppendJob, ApplyJob, WriteJob
-from aspen.raft.core.rawnode import RaftConfig, RawNode
+from aspen.raft.core.ports import AppendJob
+from aspen.raft.core.rawnode import RawNode
 from aspen.raft.node import log_files as production
 
 
@@ -30,18 +29,13 @@ def _answer_early(process: Process, job: Job) -> None:
     process.send([message for message in responses if message.to != process.node.node_id])
 
 
-@mutation("openraft #1964")
-def fsyncs_complete_out_of_order(patch: Patch) -> None:
+@wraps(Writer, "on_commit", "openraft #1964")
+def fsyncs_complete_out_of_order(original, self, _=None, __=None):
     """Of two transactions under way, the later one is reported first."""
-    original = Writer.on_commit
-
-    def on_commit(self: Writer, _: object = None, __: object = None) -> None:
-        process = self._process
-        if process.alive and not process.paused and self.committing > 1:
-            _answer_early(process, self.in_flight[self.committing - 1])
-        original(self)
-
-    patch.attribute(Writer, "on_commit", on_commit)
+    process = self._process
+    if process.alive and not process.paused and self.committing > 1:
+        _answer_early(process, self.in_flight[self.committing - 1])
+    original(self)
 
 
 @mutation("etcd #20418")
@@ -70,40 +64,25 @@ def replay_resurrects_truncated_entries(patch: Patch) -> None:
     patch.attribute(Disk, "restart", restart)
 
 
-@mutation("etcd #11038")
-def removed_leader_goes_on(patch: Patch) -> None:
+@wraps(config, "raft_config", "etcd #11038")
+def removed_leader_goes_on(original, node):
     """A leader that was removed goes on sending heartbeats."""
-    original = config.raft_config
-
-    def raft_config(node: Node) -> RaftConfig:
-        return dataclasses.replace(original(node), step_down_on_removal=False)
-
-    patch.function(original, raft_config)
+    return dataclasses.replace(original(node), step_down_on_removal=False)
 
 
-@mutation("TiKV #8381")
-def uninitialised_peer_forgets_vote(patch: Patch) -> None:
+@wraps(Process, "store", "TiKV #8381")
+def uninitialised_peer_forgets_vote(original, self, job):
     """A node without a log doesn't write down whom it votes for."""
-    original = Process.store
-
-    def store(self: Process, job: WriteJob) -> None:
-        disk = self.node.disk
-        if isinstance(job, AppendJob) and not (disk.log or disk.before[0] or job.entries or job.snapshot):
-            job.hard_state = None
-        original(self, job)
-
-    patch.attribute(Process, "store", store)
+    disk = self.node.disk
+    if isinstance(job, AppendJob) and not (disk.log or disk.before[0] or job.entries or job.snapshot):
+        job.hard_state = None
+    original(self, job)
 
 
-@mutation("redisraft #23")
-def unknown_outcome_is_failure(patch: Patch) -> None:
+@wraps(PendingProposals, "_fail", "redisraft #23")
+def unknown_outcome_is_failure(original, self, request_id, error):
     """A client is told that its write failed when nobody knows."""
-    original = PendingProposals._fail
-
-    def fail(self: PendingProposals, request_id: bytes, error: ProposalError) -> None:
-        original(self, request_id, NoLeader("it failed"))
-
-    patch.attribute(PendingProposals, "_fail", fail)
+    original(self, request_id, NoLeader("it failed"))
 
 
 @mutation("never retried silently")
@@ -129,87 +108,58 @@ def lost_write_is_retried(patch: Patch) -> None:
     patch.attribute(PendingProposals, "term_applied", term_applied)
 
 
-@mutation("figure 2: persistent state")
-def forgets_vote(patch: Patch) -> None:
+@wraps(Process, "store", "figure 2: persistent state")
+def forgets_vote(original, self, job):
     """The hard state is written without the vote."""
-    original = Process.store
-
-    def store(self: Process, job: WriteJob) -> None:
-        if isinstance(job, AppendJob) and job.hard_state is not None:
-            job.hard_state = HardState(job.hard_state.term, 0, job.hard_state.commit)
-        original(self, job)
-
-    patch.attribute(Process, "store", store)
+    if isinstance(job, AppendJob) and job.hard_state is not None:
+        job.hard_state = HardState(job.hard_state.term, 0, job.hard_state.commit)
+    original(self, job)
 
 
-@mutation("figure 2: persist, then answer")
-def answers_before_persist(patch: Patch) -> None:
+@wraps(Writer, "submit", "figure 2: persist, then answer")
+def answers_before_persist(original, self, job):
     """Responses leave when the work is handed to the disk, not when it is done."""
-    original = Writer.submit
-
-    def submit(self: Writer, job: Job) -> None:
-        _answer_early(self._process, job)
-        original(self, job)
-
-    patch.attribute(Writer, "submit", submit)
+    _answer_early(self._process, job)
+    original(self, job)
 
 
-@mutation("one transaction for log and state")
-def applied_index_lags_state(patch: Patch) -> None:
+@wraps(Disk, "_apply", "one transaction for log and state")
+def applied_index_lags_state(original, self, job, on_applied):
     """The state is durable before the index that says how far it has come."""
-    original = Disk._apply
-
-    def apply(self: Disk, job: ApplyJob, on_applied: OnApplied) -> None:
-        before = self.applied, self.applied_term
-        original(self, job, on_applied)
-        if len(job.committed) > 1:
-            self.applied, self.applied_term = before
-
-    patch.attribute(Disk, "_apply", apply)
+    before = self.applied, self.applied_term
+    original(self, job, on_applied)
+    if len(job.committed) > 1:
+        self.applied, self.applied_term = before
 
 
-@mutation("a flipped bit is found")
-def serves_damaged_entries(patch: Patch) -> None:
+@replaces(production, "decode_entry", "a flipped bit is found")
+def serves_damaged_entries(index, value):
     """Log entries are read without a look at their checksum."""
-
-    def decode_entry(index: int, value: bytes) -> Entry:
-        term, kind, _ = production.ENTRY_HEAD.unpack_from(value)
-        return Entry(term, index, EntryKind(kind % 3), value[production.ENTRY_HEAD.size :])
-
-    patch.attribute(production, "decode_entry", decode_entry)
+    term, kind, _ = production.ENTRY_HEAD.unpack_from(value)
+    return Entry(term, index, EntryKind(kind % 3), value[production.ENTRY_HEAD.size :])
 
 
-@mutation("a failed fsync halts the node")
-def ignores_failed_fsync(patch: Patch) -> None:
+@replaces(Writer, "_commit_failed", "a failed fsync halts the node")
+def ignores_failed_fsync(self):
     """After EIO the transaction counts as done."""
-
-    def commit_failed(self: Writer) -> None:
-        self._node.eio_next = False
-        jobs = [self.in_flight.popleft() for _ in range(self.committing)]
-        self.committing = 0
-        self._report(jobs)
-
-    patch.attribute(Writer, "_commit_failed", commit_failed)
+    self._node.eio_next = False
+    jobs = [self.in_flight.popleft() for _ in range(self.committing)]
+    self.committing = 0
+    self._report(jobs)
 
 
-@mutation("the configuration is part of the state")
-def configuration_is_not_stored(patch: Patch) -> None:
+@wraps(Disk, "_apply", "the configuration is part of the state")
+def configuration_is_not_stored(original, self, job, on_applied):
     """A changed configuration takes effect, but is not written down."""
-    original = Disk._apply
-
-    def apply(self: Disk, job: ApplyJob, on_applied: OnApplied) -> None:
-        conf_state = self.conf_state
-        original(self, job, on_applied)
-        self.conf_state = conf_state
-
-    patch.attribute(Disk, "_apply", apply)
+    conf_state = self.conf_state
+    original(self, job, on_applied)
+    self.conf_state = conf_state
 
 
-@mutation("thesis §6.4.1: clocks go on while a process sleeps")
-def missed_ticks_are_not_told(patch: Patch) -> None:
+@wraps(RawNode, "tick", "thesis §6.4.1: clocks go on while a process sleeps")
+def missed_ticks_are_not_told(original, self, passed=1):
     """A tick after a pause counts as one, however many were missed."""
-    original = RawNode.tick
-    patch.attribute(RawNode, "tick", lambda self, passed=1: original(self))
+    original(self)
 
 
 @mutation("thesis §6.4.1: a read may be the first thing after a pause")
@@ -218,15 +168,10 @@ def reads_before_the_time_is_told(patch: Patch) -> None:
     patch.attribute(Lease, "read_index", lambda self: self._raw.lease_read_index())
 
 
-@mutation("reads wait until the index is applied")
-def reads_before_applied(patch: Patch) -> None:
+@wraps(PendingReads, "confirmed", "reads wait until the index is applied")
+def reads_before_applied(original, self, context, index, applied_index):
     """A read is served as soon as its index is confirmed, applied here or not."""
-    original = PendingReads.confirmed
-
-    def confirmed(self: PendingReads, context: bytes, index: int, applied_index: int) -> None:
-        original(self, context, 0, applied_index)
-
-    patch.attribute(PendingReads, "confirmed", confirmed)
+    original(self, context, 0, applied_index)
 
 
 @mutation("an offered snapshot expires")

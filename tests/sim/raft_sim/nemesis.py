@@ -6,7 +6,6 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from raft_sim.kernel import TICK
-from raft_sim.profile import Fault
 
 if TYPE_CHECKING:
     from raft_sim.node import Node
@@ -14,44 +13,18 @@ if TYPE_CHECKING:
 
 
 class Nemesis:
-    """Strikes at random intervals, with the faults that the world's profile has."""
+    """Strikes at random intervals, with the faults that the world's profile has: each is a method."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._profile = world.profile
         self._random = world.kernel.stream("nemesis")
         self._active = True
-        self._strikes: dict[Fault, Callable[[], None]] = {
-            Fault.CRASH: self._crash,
-            Fault.CRASH_MANY: self._crash_many,
-            Fault.PAUSE: self._pause,
-            Fault.CLOCK_RATE: self._clock_rate,
-            Fault.CLOCK_STEP: self._clock_step,
-            Fault.PARTITION: self._partition,
-            Fault.CUT_ONE_WAY: self._cut_one_way,
-            Fault.CUT_PAIR: self._cut_pair,
-            Fault.DEAF_OR_MUTE: self._deaf_or_mute,
-            Fault.RING: self._ring,
-            Fault.CLOG: self._clog,
-            Fault.SWIZZLE_CLOG: self._swizzle_clog,
-            Fault.LOSS: self._loss,
-            Fault.SLOW_LINK: self._slow_link,
-            Fault.REPLAY: self._replay,
-            Fault.SLOW_FSYNC: self._slow_fsync,
-            Fault.DISK_FULL: self._disk_full,
-            Fault.FSYNC_EIO: self._fsync_eio,
-            Fault.ROLLING_RESTART: self._rolling_restart,
-            Fault.DEAF_AFTER_TRANSFER: self._deaf_after_transfer,
-            Fault.ALONE_WHILE_OTHERS_RESTART: self._alone_while_others_restart,
-        }
-
-    def start(self) -> None:
-        self._again()
 
     def stop(self) -> None:
         self._active = False
 
-    def _again(self) -> None:
+    def strike_later(self) -> None:
         delay = int(self._profile.fault_interval * 2 * self._random.random())
         self._world.kernel.schedule(delay, self._on_strike)
 
@@ -61,8 +34,8 @@ class Nemesis:
         fault = self._random.choice(self._profile.faults)
         self._world.count(f"fault {fault.value}")
         self._world.trace("--- {}", fault.value)
-        self._strikes[fault]()
-        self._again()
+        getattr(self, f"_{fault.value}")()
+        self.strike_later()
 
     # --- help ---------------------------------------------------------------------------------
 
@@ -136,7 +109,9 @@ class Nemesis:
     def _clock_step(self) -> None:
         node = self._pick_node()
         most = self._profile.election_ticks
-        node.step_clock(self._random.randrange(-most, most + 1))
+        ticks = self._random.randrange(-most, most + 1)
+        if node.up and not node.paused:
+            node.process.step_clock(ticks)
 
     # --- network ------------------------------------------------------------------------------
 

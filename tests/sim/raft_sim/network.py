@@ -9,41 +9,30 @@ at most once; for Raft's own messages that makes no difference, but a proposal t
 is two proposals.
 """
 
-from collections import Counter
+from __future__ import annotations
+
+from collections import Counter, defaultdict
 from collections.abc import Iterable
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from raft_sim.kernel import TICK, Kernel
 from raft_sim.profile import Profile
 
 from aspen.raft.core.messages import Message, MessageType, decode_message, encode_message
 
+if TYPE_CHECKING:
+    from raft_sim.node import Node
+
 _NEVER_TWICE: Final = frozenset({MessageType.PROP})
 _REMEMBERED: Final = 200
-
-
-class Receiver(Protocol):
-    """What the network needs of a node."""
-
-    node_id: int
-    up: bool
-
-    def receive(self, message: Message, peer: int) -> None: ...
-
-    def peer_unreachable(self, peer: int, _: object = None) -> None: ...
 
 
 class Link:
     """One direction between two nodes."""
 
-    __slots__ = ("clogged_until", "cut", "drop", "last_arrival", "slowness")
-
     def __init__(self) -> None:
-        self.cut = False
-        self.clogged_until = 0
-        self.drop = 0.0
-        self.slowness = 1
         self.last_arrival = 0
+        self.heal()
 
     def heal(self) -> None:
         self.cut = False
@@ -56,7 +45,7 @@ class Network:
     """Carries messages between the nodes of a world."""
 
     def __init__(self, kernel: Kernel, profile: Profile) -> None:
-        self.nodes: dict[int, Receiver] = {}
+        self.nodes: dict[int, Node] = {}
         self.sent = 0
         self.kinds: Counter[MessageType] = Counter()
         """How many messages of each type were sent."""
@@ -65,27 +54,23 @@ class Network:
         self._kernel = kernel
         self._profile = profile
         self._random = kernel.stream("network")
-        self._links: dict[tuple[int, int], Link] = {}
+        self._links: dict[tuple[int, int], Link] = defaultdict(Link)
         self._remembered: list[tuple[int, Message]] = []
         self._troubled = True
 
     def link(self, sender: int, to: int) -> Link:
-        link = self._links.get((sender, to))
-        if link is None:
-            link = self._links[sender, to] = Link()
-        return link
+        return self._links[sender, to]
 
     def send(self, sender: int, message: Message) -> None:
         """Take a message from `sender`, who may be passing it on in another's name."""
         to = message.to
-        target = self.nodes.get(to)
-        if target is None:
+        if (target := self.nodes.get(to)) is None:
             return
         self.sent += 1
         self.kinds[message.type] += 1
         if self.encodes:
             message = decode_message(encode_message(message))
-        link = self._links.get((sender, to)) or self.link(sender, to)
+        link = self._links[sender, to]
         profile = self._profile
         chance = self._random.random
         if link.cut or (self._troubled and chance() < link.drop + profile.drop):
@@ -111,9 +96,8 @@ class Network:
     def _dropped(self, sender: int, message: Message) -> None:
         """It is lost. Its sender may or may not be told that the peer could not be reached."""
         if self._random.random() < self._profile.unreachable_told:
-            node = self.nodes.get(sender)
-            if node is not None:
-                self._kernel.schedule(self._profile.delay_min, node.peer_unreachable, message.to)
+            node = self.nodes[sender]
+            self._kernel.schedule(self._profile.delay_min, node.peer_unreachable, message.to)
 
     # --- troubles -----------------------------------------------------------------------------
 
@@ -129,8 +113,7 @@ class Network:
         """Deliver messages of long ago again."""
         for _ in range(min(count, len(self._remembered))):
             sender, message = self._random.choice(self._remembered)
-            target = self.nodes.get(message.to)
-            if target is not None:
+            if (target := self.nodes.get(message.to)) is not None:
                 self._kernel.schedule(self._random.randrange(2 * TICK), target.receive, message, sender)
 
     def disconnect(self, *node_ids: int) -> None:

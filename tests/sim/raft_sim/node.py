@@ -127,10 +127,11 @@ class Node:
         self.process.end()
 
     def crash_point(self) -> None:
-        """Called wherever a crash may matter, if one is armed."""
-        self.crash_in -= 1
-        if not self.crash_in:
-            raise Crashed(self)
+        """Called wherever a crash may matter."""
+        if self.crash_in:
+            self.crash_in -= 1
+            if not self.crash_in:
+                raise Crashed(self)
 
     # --- the network's side -------------------------------------------------------------------
 
@@ -139,18 +140,13 @@ class Node:
             self.process.receive(message, peer)
 
     def peer_unreachable(self, peer: int, _: object = None) -> None:
-        if self.up:
-            self.process.peer_unreachable(peer)
+        if self.up and not self.paused:
+            self.process.driver.unreachable(peer)
 
     # --- its clock ----------------------------------------------------------------------------
 
-    @property
-    def tick_length(self) -> int:
-        """How long its clock takes for a tick."""
-        return self._tick_length
-
-    @tick_length.setter
-    def tick_length(self, length: int) -> None:
+    def _set_tick_length(self, length: int) -> None:
+        """How long its clock takes for a tick from now on."""
         self._clock_set = self.world.kernel.now, self.clock_s()
         self._tick_length = length
 
@@ -167,11 +163,7 @@ class Node:
 
     def draw_clock_rate(self) -> None:
         """Its clock runs at 0.9 to 1.1 of the right rate."""
-        self.tick_length = int(TICK / (0.9 + 0.2 * self.random.random()))
-
-    def step_clock(self, ticks: int) -> None:
-        if self.up:
-            self.process.step_clock(ticks)
+        self._set_tick_length(int(TICK / (0.9 + 0.2 * self.random.random())))
 
     def pause(self, duration: int) -> None:
         """Have the process stand still, as by SIGSTOP. Time goes on."""
@@ -188,7 +180,7 @@ class Node:
         self.heal_disk()
         self.eio_next = False
         self.crash_in = 0
-        self.tick_length = TICK
+        self._set_tick_length(TICK)
         if self.retired:
             return
         self.disk.repair()

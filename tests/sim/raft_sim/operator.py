@@ -8,18 +8,11 @@ new, with an identity of its own and an empty disk.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from raft_sim.kernel import Handler
-
-from aspen.raft.core.messages import (
-    ConfChange,
-    ConfChangeSingle,
-    ConfChangeTransition,
-    ConfChangeType,
-    ConfChangeV2,
-    EntryKind,
-)
+from aspen.raft.core.messages import ConfChange, ConfChangeSingle, ConfChangeType, ConfChangeV2, EntryKind
+from aspen.raft.core.messages import ConfChangeTransition as Transition
 
 if TYPE_CHECKING:
     from raft_sim.node import Node
@@ -48,18 +41,24 @@ class Operator:
     def stop(self) -> None:
         self._active = False
 
-    def _every(self, interval: int, handler: Handler) -> None:
+    def _every(self, interval: int, act: Callable[[], None]) -> None:
         if interval and self._active:
-            self._world.kernel.schedule(int(interval * 2 * self._random.random()) + 1, handler, interval)
+            self._world.kernel.schedule(
+                int(interval * 2 * self._random.random()) + 1, self._due, interval, act
+            )
+
+    def _due(self, interval: int, act: Callable[[], None]) -> None:
+        if self._active:
+            self._every(interval, act)
+            act()
+
+    def _awake(self) -> list[Node]:
+        return [node for node in self._world.nodes.values() if node.up and not node.paused]
 
     # --- leadership and compaction ------------------------------------------------------------
 
-    def _on_transfer(self, interval: int, _: object) -> None:
-        if not self._active:
-            return
-        self._every(interval, self._on_transfer)
-        up = [node for node in self._world.nodes.values() if node.up and not node.paused]
-        if not up:
+    def _on_transfer(self) -> None:
+        if not (up := self._awake()):
             return
         leader = self._world.leader()
         asked = leader if leader in up and self._random.random() < 0.8 else self._random.choice(up)
@@ -74,12 +73,8 @@ class Operator:
     def _hand_over(self, asked: Node, to: int) -> None:
         asked.process.transfer_leader(to)
 
-    def _on_compaction(self, interval: int, _: object) -> None:
-        if not self._active:
-            return
-        self._every(interval, self._on_compaction)
-        up = [node for node in self._world.nodes.values() if node.up and not node.paused]
-        if not up:
+    def _on_compaction(self) -> None:
+        if not (up := self._awake()):
             return
         node = self._random.choice(up)
         kept = self._random.choice((0, 0, 3, 20))
@@ -90,10 +85,7 @@ class Operator:
 
     # --- membership ---------------------------------------------------------------------------
 
-    def _on_membership(self, interval: int, _: object) -> None:
-        if not self._active:
-            return
-        self._every(interval, self._on_membership)
+    def _on_membership(self) -> None:
         self.retire_removed()
         leader = self._world.leader()
         if leader is None or leader.paused:
@@ -104,12 +96,11 @@ class Operator:
             self._change_members(leader)
 
     def _change_members(self, leader: Node) -> None:
-        change = self._next_change(leader)
-        if change is None:
+        if (change := self._next_change(leader)) is None:
             return
         asked = leader
         if self._random.random() < 0.1:
-            asked = self._random.choice([n for n in self._world.nodes.values() if n.up and not n.paused])
+            asked = self._random.choice(self._awake())
         self._world.count("configuration changes proposed")
         self._world.trace("--- {} is to propose {}", asked.node_id, change)
         asked.process.propose_conf_change(change)
@@ -173,18 +164,13 @@ class Operator:
         changes = [ConfChangeSingle(ConfChangeType.ADD_NODE, self._world.spare().node_id)]
         if learners:
             changes.append(ConfChangeSingle(ConfChangeType.ADD_NODE, self._random.choice(learners)))
-        gone = voters[: max(0, len(voters) - FEWEST_VOTERS + 1)]
-        if len(voters) > 1 and gone:
+        if len(voters) >= FEWEST_VOTERS:
             kind = self._random.choice((ConfChangeType.REMOVE_NODE, ConfChangeType.ADD_LEARNER_NODE))
             changes.append(ConfChangeSingle(kind, self._random.choice(voters)))
         if not self._growing and len(changes) > 1:
             del changes[0]
         transition = self._random.choice(
-            (
-                ConfChangeTransition.AUTO,
-                ConfChangeTransition.JOINT_IMPLICIT,
-                ConfChangeTransition.JOINT_EXPLICIT,
-            )
+            (Transition.AUTO, Transition.JOINT_IMPLICIT, Transition.JOINT_EXPLICIT)
         )
         return ConfChangeV2(tuple(changes), transition)
 

@@ -189,8 +189,6 @@ class Process:
 
     def step_clock(self, ticks: int) -> None:
         """The clock jumps forward, or stands still until time has caught up with it."""
-        if self.paused:
-            return
         if ticks < 0:
             self._ticks_to_skip = -ticks
             return
@@ -233,10 +231,6 @@ class Process:
         else:
             self.driver.receive(message)
 
-    def peer_unreachable(self, peer: int) -> None:
-        if not self.paused:
-            self.driver.unreachable(peer)
-
     # --- requests -----------------------------------------------------------------------------
 
     def propose(self, operation: Operation, data: bytes) -> None:
@@ -260,19 +254,17 @@ class Process:
     def serve(self, operation: Operation) -> None:
         self.world.ended(operation, Outcome.OK, self.node.disk.machine.registers.get(operation.key, 0))
 
-    def propose_conf_change(self, change: ConfChange | ConfChangeV2) -> bool:
-        """False if it certainly was not proposed."""
-        return self._propose_to_core(self.raw.propose_conf_change, change)
+    def propose_conf_change(self, change: ConfChange | ConfChangeV2) -> None:
+        self._propose_to_core(self.raw.propose_conf_change, change)
 
-    def _propose_to_core(self, propose: Callable[[Any], None], proposal: Any) -> bool:
+    def _propose_to_core(self, propose: Callable[[Any], None], proposal: Any) -> None:
         """The operator's changes of the membership go past the driver, whose leader would refuse many: the
         core has to stay safe by itself."""
         try:
             propose(proposal)
         except ProposalDropped:
-            return False
+            return
         self.wake()
-        return True
 
     def transfer_leader(self, to: int) -> None:
         self.raw.transfer_leader(to)
@@ -332,13 +324,11 @@ class Process:
         for message in messages:
             if message.type in PROMISES:
                 world.invariants.promised(node, message)
-            if node.crash_in:
-                node.crash_point()
+            node.crash_point()
             if message.type is MessageType.SNAP:
                 self.snapshots.offered(message)
             world.network.send(node.node_id, message)
-        if node.crash_in:
-            node.crash_point()
+        node.crash_point()
 
     def store(self, job: WriteJob) -> None:
         invariants = self.world.invariants

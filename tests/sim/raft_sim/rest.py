@@ -16,16 +16,8 @@ from raft_sim.history import Outcome
 from raft_sim.kernel import TICK, Violation
 from raft_sim.profile import Lease
 
-from aspen.raft.core.admission import (
-    AddLearner,
-    AdoptKey,
-    AnnounceKey,
-    ChangeVoters,
-    Plan,
-    RefusalCode,
-    Remove,
-    foreseen_refusal,
-)
+from aspen.raft.core import admission
+from aspen.raft.core.admission import AddLearner, AdoptKey, AnnounceKey, ChangeVoters, RefusalCode, Remove
 from aspen.raft.core.messages import MessageType
 from aspen.raft.core.progress import ReplicationState
 
@@ -197,19 +189,17 @@ class Rest:
         self._leader()
         unsafe = administrator.ask(healthy, Remove(healthy.node_id))
         self._expect("a change is answered", unsafe.done, 10 * self._step)
-        self._expect(
-            "a change keeps a quorum", lambda: getattr(unsafe.outcome, "code", 0) is RefusalCode.UNSAFE
-        )
+        refusal = getattr(unsafe.outcome, "code", 0)
+        self._expect("a change keeps a quorum", lambda: refusal is RefusalCode.UNSAFE)
         for driver in (leader.process.driver, healthy.process.driver):
-            if not foreseen_refusal(driver.raw.raft, driver.roster, unsafe.change, [away.node_id]):
+            if not admission.foreseen_refusal(driver.raw.raft, driver.roster, unsafe.change, [away.node_id]):
                 raise Violation("a change keeps a quorum", f"node {driver.node_id} doesn't foresee it")
-        self._expect(
-            "who is away can't take over", lambda: not leader.process.driver.transfer_leader(away.node_id)
-        )
+        hands_over = leader.process.driver.transfer_leader
+        self._expect("who is away can't take over", lambda: not hands_over(away.node_id))
         self._carry_out(administrator, Remove(away.node_id))
         self._expect("members are as asked", lambda: away.node_id not in self._world.members())
 
-    def _carry_out(self, administrator: Administrator, plan: Plan) -> None:
+    def _carry_out(self, administrator: Administrator, plan: admission.Plan) -> None:
         """A leader may not have heard all voters yet, nor a learner have caught up: then ask again."""
         outcome: object = "it is invalid"
         for _ in range(20):

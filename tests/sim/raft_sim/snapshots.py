@@ -56,10 +56,8 @@ class Snapshots:
         process = self._process
         if not process.alive or process.defers(self._on_fetched, None, message):
             return
-        if not self._world.network.reaches(message.sender, process.node.node_id):
-            self._fetching = None
-            return
-        if not process.driver.fetched(message):
+        is_reached = self._world.network.reaches(message.sender, process.node.node_id)
+        if not is_reached or not process.driver.fetched(message):
             self._fetching = None
 
     def installed(self) -> None:

@@ -5,6 +5,7 @@ checked as it happens. The second part, in which the cluster must show that it c
 `ending`.
 """
 
+from collections import Counter
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -39,9 +40,8 @@ class World:
     def __init__(self, seed: int, *, profile: Profile | None = None, trace: Trace | None = None) -> None:
         self.seed = seed
         self.kernel = Kernel(seed)
-        self.profile = profile or perhaps_keyed(
-            draw_profile(self.kernel.stream("profile")), self.kernel.stream("keys of members")
-        )
+        stream = self.kernel.stream
+        self.profile = profile or perhaps_keyed(draw_profile(stream("profile")), stream("keys of members"))
         self.tracing = trace is not None
         self._trace = trace
         self.history = History()
@@ -55,16 +55,18 @@ class World:
         self.nemesis = Nemesis(self)
         self.operator = Administrator(self) if self.profile.keyed else Operator(self)
         self._random = self.kernel.stream("world")
-        self._seen: dict[str, int] = {}
+        self._seen: Counter[str] = Counter()
         self.held_down: frozenset[int] = frozenset()
         """Nodes that don't start for now, although they could."""
 
     def count(self, what: str) -> None:
-        self._seen[what] = self._seen.get(what, 0) + 1
+        self._seen[what] += 1
 
     def seen(self) -> dict[str, int]:
         """What happened how often."""
         operations = self.history.operations
+        outcomes = Counter(each.outcome for each in operations)
+        reads = [each for each in operations if each.outcome is Outcome.OK and each.kind is Kind.READ]
         return {
             **self._seen,
             "messages": self.network.sent,
@@ -73,20 +75,11 @@ class World:
             "terms with a leader": len(self.invariants.leaders),
             "configurations": len(self.invariants.confs),
             "operations": len(operations),
-            "operations ok": sum(operation.outcome is Outcome.OK for operation in operations),
-            "operations refused": sum(operation.outcome is Outcome.REFUSED for operation in operations),
-            "operations of unknown outcome": sum(
-                operation.outcome is Outcome.UNKNOWN for operation in operations
-            ),
-            "reads ok": sum(
-                operation.outcome is Outcome.OK and operation.kind is Kind.READ for operation in operations
-            ),
-            "leader reads ok": sum(
-                operation.outcome is Outcome.OK
-                and operation.kind is Kind.READ
-                and operation.mode is ReadMode.LEADER
-                for operation in operations
-            ),
+            "operations ok": outcomes[Outcome.OK],
+            "operations refused": outcomes[Outcome.REFUSED],
+            "operations of unknown outcome": outcomes[Outcome.UNKNOWN],
+            "reads ok": len(reads),
+            "leader reads ok": sum(read.mode is ReadMode.LEADER for read in reads),
         }
 
     def trace(self, text: str, *values: Any) -> None:
@@ -157,9 +150,8 @@ class World:
     def crash(self, node: Node) -> None:
         node.crash()
         quickly = self._random.random() < 0.4
-        self.restart_later(
-            node, self._random.randrange(2 * (TICK if quickly else self.profile.fault_duration))
-        )
+        longest = 2 * (TICK if quickly else self.profile.fault_duration)
+        self.restart_later(node, self._random.randrange(longest))
 
     def restart_later(self, node: Node, delay: int) -> None:
         self.kernel.schedule(delay, self._on_restart, node.node_id)
@@ -199,7 +191,7 @@ class World:
     def run(self, events: int = EVENTS) -> None:
         self.found()
         self.clients.start()
-        self.nemesis.start()
+        self.nemesis.strike_later()
         self.operator.start()
         self._run(int(events * _TROUBLED_SHARE), _NO_LIMIT)
         Ending(self).run()

@@ -9,13 +9,13 @@ full disk does not.
 from __future__ import annotations
 
 from collections import deque
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from raft_sim.disk import Compaction
 from raft_sim.kernel import TICK
 
 from aspen.errors import StorageFull
-from aspen.raft.core.messages import Entry
 from aspen.raft.core.ports import AppendJob, ApplyJob, WriteJob
 
 if TYPE_CHECKING:
@@ -46,14 +46,11 @@ class Writer:
         self._world = process.world
 
     def submit(self, job: Job) -> None:
-        node = self._node
-        if node.crash_in:
-            node.crash_point()
+        self._node.crash_point()
         self.in_flight.append(job)
         if not self.committing:
             self._begin_commit()
-        if node.crash_in:
-            node.crash_point()
+        self._node.crash_point()
 
     def _begin_commit(self) -> None:
         """Append what is queued before the next snapshot, then apply what was queued then."""
@@ -76,8 +73,7 @@ class Writer:
         process, node = self._process, self._node
         if not process.alive or process.defers(self.on_commit):
             return
-        if node.crash_in:
-            node.crash_point()
+        node.crash_point()
         if node.disk_full:
             self._no_room()
             return
@@ -90,8 +86,7 @@ class Writer:
         node.disk.begin(self._world.kernel.now)
         for job in jobs:
             self._make_durable(job)
-        if node.crash_in:
-            node.crash_point()
+        node.crash_point()
         if self.in_flight:
             self._begin_commit()
         self._report(jobs)
@@ -101,9 +96,8 @@ class Writer:
         if isinstance(first, AppendJob) and first.snapshot is not None:
             metadata = first.snapshot.metadata
             self._process.snapshots.installed()
-            driver.installed(
-                metadata.index, metadata.term, self._world.roster_at(metadata.index, metadata.conf_state)
-            )
+            roster = self._world.roster_at(metadata.index, metadata.conf_state)
+            driver.installed(metadata.index, metadata.term, roster)
         driver.stored([job for job in jobs if not isinstance(job, Compaction)])
 
     def _no_room(self) -> None:
@@ -140,12 +134,9 @@ class Writer:
     def _make_durable(self, job: Job) -> None:
         node = self._node
         disk = node.disk
-        disk.commit(job, self._on_applied)
+        disk.commit(job, partial(self._world.invariants.applied, node))
         if isinstance(job, AppendJob) and job.snapshot is not None:
             self._world.count("snapshots installed")
             self._world.invariants.installed(node, job.snapshot.metadata)
         node.durable_term, node.durable_commit = disk.hard_state.term, disk.hard_state.commit
         node.durable_applied = disk.applied
-
-    def _on_applied(self, entry: Entry) -> None:
-        self._world.invariants.applied(self._node, entry)

@@ -76,9 +76,7 @@ class Samples:
 def growth_verdicts(rows: list[dict]) -> dict[str, str | None]:
     def grown(what: str) -> str | None:
         growths = {row["process"]: row[f"{what}_growth_per_hour"] or 0 for row in rows}
-        return (
-            "; ".join(f"{name} by {part:.1%} an hour" for name, part in growths.items() if part > GROWTH)
-            or None
-        )
+        grown = [f"{name} by {part:.1%} an hour" for name, part in growths.items() if part > GROWTH]
+        return "; ".join(grown) or None
 
     return {name: grown(what) for what, name in JUDGED.items()}

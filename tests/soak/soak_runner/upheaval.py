@@ -56,9 +56,8 @@ class Upheaval:
                 self.failures.append(f"after {began_s:.0f} s, {name}: {str(error).partition(chr(10))[0]}")
                 what = "failed"
             took_s = time.monotonic() - start - began_s
-            self.log.append(
-                {"at_s": round(began_s, 1), "took_s": round(took_s, 1), "what": f"{name}: {what}"}
-            )
+            times = {"at_s": round(began_s, 1), "took_s": round(took_s, 1)}
+            self.log.append(times | {"what": f"{name}: {what}"})
 
     def _pause(self, seconds: float) -> None:
         end = time.monotonic() + seconds
