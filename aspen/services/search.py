@@ -50,7 +50,7 @@ class Search:
         self._in_zones, self._zones, self._kv, self._packets = in_zones, zones, kv, packets
 
     async def get(self, call: Call) -> SearchAnswer:
-        wanted, most = _expression(call.query.get("q", "").strip()), limits.SEARCH_HITS
+        wanted, most = _expression(call.query.get("q", "").strip().lower()), limits.SEARCH_HITS
         found, timed_out = await self._in_zones.find(call.caller, wanted, most + 1, zones=True, records=True)
         hits = [
             Hit("record", zone, one.name, one.type, one.data[0]) if one else Hit("zone", zone, zone)
@@ -94,18 +94,19 @@ class Search:
 
 
 def _expression(text: str) -> re.Pattern[str]:
-    """An address matches only whole, and also the name of its PTR record."""
+    """For texts in lower case: with IGNORECASE, a search in one long value can take seconds. An address
+    matches only whole, and also the name of its PTR record."""
     if not 1 <= len(text) <= limits.ZONE_SEARCH_CHARS:
         raise InputError(f"a search is for 1 to {limits.ZONE_SEARCH_CHARS} characters")
     with suppress(ValueError):
         address = ipaddress.ip_address(text)
         forms, digit = [text, str(address), address.reverse_pointer], r"\d" if "." in text else r"[\da-f]"
-        return re.compile(rf"(?<!{digit})({'|'.join(map(re.escape, forms))})(?!{digit})", re.IGNORECASE)
-    return re.compile(re.escape(text), re.IGNORECASE)
+        return re.compile(rf"(?<!{digit})({'|'.join(map(re.escape, forms))})(?!{digit})")
+    return re.compile(re.escape(text))
 
 
 def _matching(wanted: re.Pattern[str], hit: Hit) -> Hit | None:
-    if not (match := wanted.search(hit.value)) and not wanted.search(hit.name):
+    if not (match := wanted.search(hit.value.lower())) and not wanted.search(hit.name.lower()):
         return None
     most = limits.SEARCH_VALUE_CHARS
     rest = "…" + hit.value[match.start() - most // 4 :] if match and match.start() > most // 2 else hit.value

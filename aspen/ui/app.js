@@ -1,8 +1,8 @@
 // Which page is open: the part of the URL behind # says it.
 //
 // A page is a module with `title` and `mount(element, {signal, go, rest, query, escaped})`, which may be async.
-// `signal` ends when the page is left, `go(hash)` opens another, `rest` is the address behind the page's name,
-// `query` its URLSearchParams and `escaped` their text. The page's h1 gets the focus and names the browser's tab.
+// `signal` ends when the page is left, `go(hash)` opens another until then, `rest` is the address behind the page's
+// name, `query` its URLSearchParams and `escaped` their text. The page's h1 gets the focus and names the browser's tab.
 
 import * as cluster from "./cluster/cluster.js";
 import { empty, failed, h, heading, show } from "./dom.js";
@@ -66,8 +66,9 @@ async function open(takesFocus) {
   if (!page) return instead("There is no such page", "Choose one of those at the top");
   if (!mayOpen()) return instead(page.title, `The token ${holder.name} may not read this page`);
   const query = new URLSearchParams(escaped);
+  const onward = (hash) => signal.aborted || go(hash);
   try {
-    return await page.mount(root, { signal, go, rest: rest.join("/"), query, escaped });
+    return await page.mount(root, { signal, go: onward, rest: rest.join("/"), query, escaped });
   } catch (error) {
     return signal.aborted || show(root, heading(page.title), failed("This page can’t be shown", error));
   }

@@ -1,6 +1,6 @@
 // What opens above a page: dialogs and menus.
 
-import { attempt } from "./changes.js";
+import { attempt, tell } from "./changes.js";
 import { h, refocus, roving } from "./dom.js";
 import { form } from "./form.js";
 
@@ -8,17 +8,24 @@ let made = 0;
 
 /** A dialog with `content`. Its button `action` calls `run`; if that throws, the dialog stays and says why (see `form`).
     Gives what `run` returned (true for nothing), or null if it was dismissed. Without `action` it has only "Close".
-    Further options: `danger`, `wide`, `cancel` (that button's text), and `signal`, which closes it. */
+    A change that was sent can't be recalled: if the dialog is dismissed meanwhile, this still gives its result.
+    `run` gets a signal of the dismissal. Further options: `danger`, `wide`, `cancel` (that button's text), and `signal`, which closes it. */
 export function dialog(title, content, { action, run, danger, wide, cancel, signal } = {}) {
   const [id, opener] = [`dialog-${++made}`, document.activeElement];
-  let result = null;
+  const dismissed = new AbortController();
+  let [result, running] = [null, null];
   const close = () => element.close();
   const buttons = [
     h("button", { type: "button", onclick: close }, cancel ?? (action ? "Cancel" : "Close")),
     action && h("button", { type: "submit", class: danger ? "danger" : "primary" }, action),
   ];
   const body = form([h("h2", { id }, title), content], buttons, async () => {
-    result = (await run?.()) ?? true;
+    running = run?.(dismissed.signal);
+    try {
+      result = (await running) ?? true;
+    } finally {
+      running = null;
+    }
     close();
   });
   const element = h("dialog", { class: wide ? "dialog wide" : "dialog", "aria-labelledby": id }, body);
@@ -29,9 +36,14 @@ export function dialog(title, content, { action, run, danger, wide, cancel, sign
   });
   signal?.addEventListener("abort", close);
   return new Promise((resolve) => {
-    element.addEventListener("close", () => {
+    element.addEventListener("close", async () => {
+      dismissed.abort();
       element.remove();
       if (document.activeElement === document.body) refocus(opener);
+      if (running) {
+        tell(`“${action}” has begun already, and goes on.`, { kind: "warn" });
+        await attempt(async () => (result = (await running) ?? true));
+      }
       resolve(result);
     });
   });

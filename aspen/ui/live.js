@@ -43,19 +43,10 @@ class Live {
 
   /** Call `listener` after each round, until `signal` is aborted. */
   follow(listener, signal) {
+    if (signal?.aborted) return;
     this.#listeners.add(listener);
     signal?.addEventListener("abort", () => this.#listeners.delete(listener));
     if (this.answeredAt || this.error) listener();
-  }
-
-  /** Call `listener` once, when the node has answered. */
-  next(listener) {
-    const once = () => {
-      if (!this.status) return;
-      this.#listeners.delete(once);
-      listener();
-    };
-    this.#listeners.add(once);
   }
 
   start() {

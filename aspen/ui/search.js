@@ -3,7 +3,9 @@
 import { json } from "./api.js";
 import { aside, badge, empty, failed, h, heading, id, loading, note, roving, show, table } from "./dom.js";
 import { bare, counted, keyOf, keyText, keyTyped } from "./format.js";
+import { PUBLIC_KEY } from "./packets/packets.js";
 import { mayRead } from "./rights.js";
+import { zonePage } from "./zones/hosts.js";
 import { inLetters, nameIn } from "./zones/records/names.js";
 import { shown } from "./zones/records/values.js";
 
@@ -12,12 +14,11 @@ export const title = "Search";
 const PATIENCE_MS = 30_000;
 const LONGEST = 255; // characters that the node searches for
 const FIRST = 10; // hits of each kind, so that many records don't push the keys out of sight
-const PUBLIC_KEY = /\b[ybndrfg8ejkmcpqxot1uwisza345h769]{51}[yo]\b/;
 const MARKS = { passing: "well", failing: "bad", drained: "off" };
 const NOUNS = { zone: "zone", service: "service instance", key: "key", packet: "packet" };
 const list = new Intl.ListFormat("en-GB");
 
-const zone = ({ within }) => `#/zones/${encodeURIComponent(within)}`;
+const zone = ({ within }) => zonePage(within);
 const inZone = ({ name, within }) => nameIn({ name: within }, name);
 const nameOf = (name) => inLetters(bare(name));
 const folder = (key) => key.slice(0, key.lastIndexOf("/") + 1);

@@ -3,7 +3,7 @@
 import itertools
 
 import pytest
-from browser import WIDE, api, button, cells, choose, link, look, opened, rows, shows, token, ui, visit
+from browser import WIDE, api, button, cells, choose, enter, link, look, opened, rows, shows, token, ui, visit
 from playwright.sync_api import Locator, Page, expect
 
 pytestmark = pytest.mark.long
@@ -98,6 +98,34 @@ def test_records_are_edited_looked_over_and_saved_in_one_step(page, shop):
     assert shop.answers("api") + shop.answers("backup") == ["192.0.2.18", "192.0.2.47", "192.0.2.26"]
     assert (len(shop.answers("@", "MX")), shop.answers("xn--bcher-kva")) == (2, [])
     assert api(shop.node, "GET", shop.path)["serial"] == 2
+
+
+def test_an_edit_keeps_its_name_and_outlasts_a_full_storage(wide, shop):
+    shop.change("add", f"www.{shop.name}.{shop.name}.", "A", "192.0.2.1")
+    visit(wide, shop.place)
+    wide.evaluate("() => { Storage.prototype.setItem = () => { throw new Error('full') } }")
+    edit(wide, f"www.{shop.name} A", "192.0.2.2")
+    link(wide, "History").click()
+    shows(wide, "Newest first")
+    shows(wide, "This browser can’t keep the changes")
+    save(wide, "1 change")
+    assert shop.answers(f"www.{shop.name}") == ["192.0.2.2"]
+
+
+@pytest.mark.parametrize(("slow", "said"), [("./export*", "was not deleted"), (".", "Deleted shop")])
+def test_a_dialog_that_is_dismissed_while_it_works_tells_the_result(wide, shop, slow, said):
+    visit(wide, shop.place)
+    choose(wide, "Import, export, delete", "Delete…")
+
+    def dismiss(route) -> None:
+        button(wide, "Cancel").click()
+        shows(wide, "has begun already")
+        route.continue_()
+
+    wide.route(f"**{shop.path}{slow}", dismiss)
+    enter(wide.get_by_label("to delete it"), shop.name)
+    shows(wide, said)
+    assert shop.node.request("GET", shop.path).status == (200 if "not" in said else 404)
 
 
 def test_only_the_same_record_is_a_conflict(page, shop):

@@ -87,7 +87,7 @@ def test_web_server_mail_and_signed_delegation_of_a_bakery(page, node, registry,
     assert {each["state"] for each in api(node, "GET", f"/v1/zones/{name}/dnssec")["steps"]} == {"done"}
 
     choose(page, re.compile("Import, export|More"), "Delete")
-    shows(page, "probably still has its key")
+    shows(page, "may still have its key")
     look(page, "delete")
     page.get_by_label("to delete it").fill(name)
     assert b"192.0.2.80" in downloaded(page, button(page, "Delete the zone"))

@@ -18,7 +18,7 @@ async def test_a_search_keeps_to_rights_and_says_where_it_stopped(nodes):
         ("none", ["cluster"], [], []),
     ):
         found = (
-            await node.get("/v1/search?q=needle", Authorization=await bearer(node, name, read=read))
+            await node.get("/v1/search?q=neeDle", Authorization=await bearer(node, name, read=read))
         ).json
         assert [hit["within"] for hit in found["hits"] if hit["kind"] == "key"] == keys
         assert (len(found["hits"]) - len(keys), found["stopped"]) == (2 * bool(stopped), stopped)

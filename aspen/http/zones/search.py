@@ -46,13 +46,15 @@ class ZoneSearch:
         self, caller: Caller, pattern: str | re.Pattern[str], most: int, *, zones: bool, records: bool
     ) -> Results:
         """The first matches in the zones that the caller may read. A text has `*` and `?`, and matches a
-        whole name or a record's whole data, in any case, with or without a final dot. Raises `InputError`."""
+        whole name or a record's whole data, in any case, with or without a final dot. An expression gets
+        them in lower case. Raises `InputError`."""
         if isinstance(pattern, str) and not 1 <= len(pattern) <= limits.ZONE_SEARCH_CHARS:
             raise InputError(f"a search is for 1 to {limits.ZONE_SEARCH_CHARS} characters")
         if isinstance(pattern, str):  # what fnmatch makes doesn't backtrack, however many `*` it has
             pattern = re.compile(r"\A" + fnmatch.translate(pattern.replace("[", "[[]")), re.IGNORECASE)
 
         def matches(text: str) -> bool:
+            text = text.lower()
             return bool(pattern.search(text) or pattern.search(text.removesuffix(".")))
 
         found, pace = list[Found](), Pace()

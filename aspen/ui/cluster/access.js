@@ -6,6 +6,7 @@ import { dialog } from "../dialog.js";
 import { badge, command, empty, failed, h, loading, note, roving, show, table } from "../dom.js";
 import { field, input, mistake, select } from "../form.js";
 import { bare, moment } from "../format.js";
+import { allZones } from "../zones/list.js";
 import { askRights, inWords, rules } from "./grants.js";
 
 const TOKENS = [
@@ -22,17 +23,6 @@ const TSIG = [
 ];
 const ALGORITHMS = ["sha256", "sha384", "sha512", "sha224", "sha1", "md5"].map((hash) => `hmac-${hash}`);
 const DAYS = { Never: 0, "After a day": 1, "After 30 days": 30, "After 90 days": 90, "After a year": 365 };
-
-async function allZones(signal) {
-  const zones = [];
-  for (let more = true; more;) {
-    const after = zones.length ? `&after=${encodeURIComponent(zones.at(-1).name)}` : "";
-    const page = await json(`/v1/zones?consistency=stale${after}`, { signal });
-    zones.push(...page.zones);
-    more = page.more;
-  }
-  return zones;
-}
 
 /** Whether a zone names a key. Secondaries and primaries have it behind a #. */
 function uses({ settings, follows }, key) {

@@ -7,6 +7,7 @@ import { badge, command, h, loading, note, show } from "../dom.js";
 import { counted, moment } from "../format.js";
 import { live } from "../live.js";
 import { find } from "../search.js";
+import { withoutPort } from "../zones/hosts.js";
 
 export const nameOf = (member) => member.name || `node ${member.node_id}`;
 
@@ -120,7 +121,7 @@ async function servedBy(member, signal) {
       .flatMap(({ hits }) => hits)
       .filter(({ kind, type }) => kind === "record" && types.includes(type));
   };
-  const hosts = member.addresses.map((address) => address.replace(/^\[|\]?:\d+$/g, ""));
+  const hosts = member.addresses.map(withoutPort);
   const owners = (await records(hosts, "A", "AAAA")).map((hit) => hit.name);
   const names = [
     ...owners,

@@ -6,7 +6,7 @@ import { check, field, input } from "../form.js";
 import { asText, keyText, octets, size } from "../format.js";
 import { mayWrite } from "../rights.js";
 import { changedLines, linesOf } from "./lines.js";
-import { change, keep, read } from "./store.js";
+import { change, drafts, keep, read } from "./store.js";
 
 const VALUE_BYTES = 2 ** 20;
 const [LONG, PAUSE_MS] = [20_000, 300]; // so many characters are compared only when typing pauses
@@ -113,13 +113,18 @@ export function edit({ element, below, key, follow }, { was, value }, done) {
 
   async function close(report) {
     timer = clearTimeout(timer);
-    keep(key, null);
+    // While a save waited, another editor may have been opened for the key.
+    if (drafts.get(key)?.value === value) keep(key, null);
     await done();
     report?.();
   }
 
   async function save() {
     if (timer) take();
+    if (conflict && !conflict.wins) {
+      dock.content.querySelector("input").focus();
+      throw new Error("choose first what the value shall be");
+    }
     if (conflict?.wins === "theirs") return close(() => tell(`${keyText(key)} stays as it is stored.`));
     const expected = conflict ? conflict.theirs : was;
     // What is typed while a save waits for a leader would be lost when the editor closes.
@@ -131,7 +136,7 @@ export function edit({ element, below, key, follow }, { was, value }, done) {
       const theirs = error.code === "compare_failed" ? error.body.current : await read(key);
       if (theirs?.mod_revision === expected?.mod_revision) throw error;
       if (valueOf(theirs) === value) return close(() => tell(`${keyText(key)} has this value already.`));
-      conflict = { theirs, wins: "mine" };
+      conflict = { theirs };
       draw();
       return dock.title.focus({ preventScroll: true });
     } finally {

@@ -50,7 +50,22 @@ export async function read(key, { revision, signal } = {}) {
 /** Set a key to `{value, lease}`, or delete it (null), if it was last changed at `revision` (0: if there is none). */
 function write(key, entry, revision) {
   const path = `/v1/kv/${keyQuery(key)}?if_mod_revision=${revision}`;
-  return entry ? send("PUT", `${path}&lease=${entry.lease}`, octets(entry.value)) : send("DELETE", path);
+  return entry ? send("PUT", `${path}&lease=${entry.lease ?? 0}`, octets(entry.value)) : send("DELETE", path);
+}
+
+/** As `write`, for an Undo. With `ttl_ms`, the key gets a new lease if it has none, or that has ended. */
+export async function restore(key, entry, revision) {
+  const anew = async () => {
+    const { lease } = await send("POST", "/v1/leases", { ttl_ms: entry.ttl_ms }, { repeatable: true });
+    return write(key, { ...entry, lease }, revision);
+  };
+  const ended = (error) =>
+    error.code === "lease_not_found" && entry.ttl_ms ? anew() : Promise.reject(error);
+  try {
+    await (entry?.ttl_ms && !entry.lease ? anew() : write(key, entry, revision).catch(ended));
+  } catch (error) {
+    throw error.status === 409 ? new Error(`Nothing was undone: ${keyText(key)} has changed again.`) : error;
+  }
 }
 
 /** Give the entry `was` a new value, or delete it (null), and give a function that tells so, with an Undo that
@@ -59,19 +74,8 @@ export async function change(key, was, value, undone) {
   const entry = value === null ? null : { value, lease: was?.lease ?? 0 };
   const { revision } = await write(key, entry, was?.mod_revision ?? 0);
   const undo = async () => {
-    const [old, expected] = [await read(key, { revision: revision - 1 }), entry ? revision : 0];
-    try {
-      await write(key, old, expected).catch(async (error) => {
-        // A lease may have ended with its last key.
-        if (error.code !== "lease_not_found" || !was.ttl_ms) throw error;
-        const { lease } = await send("POST", "/v1/leases", { ttl_ms: was.ttl_ms }, { repeatable: true });
-        await write(key, { ...old, lease }, expected);
-      });
-    } catch (error) {
-      throw error.status === 409
-        ? new Error(`Nothing was undone: ${keyText(key)} has changed again.`)
-        : error;
-    }
+    const old = await read(key, { revision: revision - 1 });
+    await restore(key, old && { ...old, ttl_ms: was.ttl_ms }, entry ? revision : 0);
     await undone();
     tell(`${keyText(key)} is as it was before.`);
   };

@@ -14,7 +14,7 @@ import { denials } from "./denied.js";
 
 export const title = "Packets";
 
-const KEY = /\b[ybndrfg8ejkmcpqxot1uwisza345h769]{51}[yo]\b/;
+export const PUBLIC_KEY = /\b[ybndrfg8ejkmcpqxot1uwisza345h769]{51}[yo]\b/;
 const RECORDS = [["Name", "mono"], ["Type"], ["Value", "mono wrap"], ["TTL", "number"]];
 const FIELDS = [["Field"], ["Value", "mono wrap"], ["Bytes", "number"]];
 const CHANGES = [["Key"], ["Change"], ["Signed", "number"]];
@@ -32,11 +32,11 @@ function wrong(text) {
 }
 
 export function mount(root, { signal, rest, go }) {
-  const key = KEY.exec(rest.toLowerCase())?.[0];
+  const key = PUBLIC_KEY.exec(rest.toLowerCase())?.[0];
   const typed = input({ class: "mono", value: key ?? rest });
   const hint = "52 letters and digits, or a name that has them.";
   const finder = form(field("Public key", typed, hint), h("button", null, "Look up"), async () => {
-    const wanted = KEY.exec(typed.value.toLowerCase())?.[0];
+    const wanted = PUBLIC_KEY.exec(typed.value.toLowerCase())?.[0];
     if (!wanted) throw mistake(typed, wrong(typed.value.trim()));
     go(`#/packets/${wanted}`);
   });

@@ -8,6 +8,7 @@ import { badge, command, copier, empty, failed, h, heading, loading, note } from
 import { redraw, roving, row, setText, show, table } from "../dom.js";
 import { check, input } from "../form.js";
 import { ago, asText, count, counted, octets } from "../format.js";
+import { restore } from "../keys/store.js";
 import { live } from "../live.js";
 import { holder, mayWrite, readable } from "../rights.js";
 
@@ -186,7 +187,7 @@ export function mount(root, { signal, query }) {
     await send("DELETE", `/v1/services/${path}`);
     await load();
     const undo = async () => {
-      await send("PUT", `/v1/kv/${PREFIX}${path}?ttl_ms=${silent.ttl_ms}`, octets(silent.value));
+      await restore(PREFIX + path, silent, 0);
       await load();
       tell(`${service} / ${id} is registered again.`);
     };

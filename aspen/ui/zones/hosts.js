@@ -8,6 +8,7 @@ const PRIVATE = /^(10\.|127\.|169\.254\.|192\.168\.|172\.(1[6-9]|2\d|3[01])\.|::
 
 export const zonePage = (name, part = "") => `#/zones/${encodeURIComponent(name)}${part}`;
 export const zoneRoute = (name, part = "") => `/v1/zones/${encodeURIComponent(name)}${part}`;
+export const fileName = (name) => `${bare(name).replace(/[^\w.-]/g, "_")}.zone`;
 
 /** "Bücher.example", also as a URL → "xn--bcher-kva.example". */
 export function asciiName(typed) {

@@ -26,7 +26,7 @@ export function mount(root, context) {
   return zone.mount(root, context);
 }
 
-async function allZones(signal) {
+export async function allZones(signal) {
   if (!mayRead("zone", "*")) {
     const missing = (error) => (error.status === 404 ? [] : Promise.reject(error));
     const one = (name) => json(zoneRoute(name, "?consistency=stale"), { signal }).catch(missing);

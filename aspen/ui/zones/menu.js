@@ -7,7 +7,7 @@ import { download, h } from "../dom.js";
 import { field, input, mistake } from "../form.js";
 import { bare, count, counted } from "../format.js";
 import { mayWrite } from "../rights.js";
-import { asciiName, zonePage, zoneRoute } from "./hosts.js";
+import { asciiName, fileName, zonePage, zoneRoute } from "./hosts.js";
 import { inLetters } from "./records/names.js";
 import { bytesOf, Review } from "./review.js";
 import { configure } from "./secondaries.js";
@@ -37,7 +37,7 @@ export function menu(zone, { go, reload }) {
 
 async function save({ name }, consistency = "stale") {
   const answer = await get(zoneRoute(name, `/export?consistency=${consistency}`), { patience: 0 });
-  download(await answer.arrayBuffer(), `${bare(name).replace(/[^\w.-]/g, "_")}.zone`, "text/dns");
+  download(await answer.arrayBuffer(), fileName(name), "text/dns");
 }
 
 function undo({ name }, { serial }) {
@@ -86,7 +86,8 @@ async function bringIn(zone, reload) {
 function mayHaveDs({ signed, steps, keys, parent }) {
   const now = steps.find(({ state }) => state === "now");
   if (now?.stage === "leave" && now.until_ms) return false;
-  const isEarly = ["settle", "join"].includes(now?.stage) && keys.every((key) => key.since_ms);
+  // At `join` it may have been entered since Aspen asked last.
+  const isEarly = now?.stage === "settle" && keys.every((key) => key.since_ms);
   return signed && !parent && !isEarly;
 }
 
@@ -96,17 +97,23 @@ async function remove(zone, go) {
   const risk = "Until you remove it there, the domain can’t be reached, not even at another provider.";
   const content = [
     h("p", null, "It stops answering at once. Your browser saves a copy of its records first."),
-    mayHaveDs(signing) && outlook("warn", "Your registrar probably still has its key (DS).", risk),
+    mayHaveDs(signing) && outlook("warn", "Your registrar may still have its key (DS).", risk),
     field(`Type ${name} to delete it`, typed),
   ];
-  const run = async () => {
+  const run = async (dismissed) => {
     if (asciiName(typed.value) !== bare(zone.name)) throw mistake(typed, `This isn’t ${name}.`);
     await save(zone, "consistent");
+    if (dismissed.aborted) throw new Error(`${name} was not deleted`);
     return send("DELETE", zoneRoute(zone.name)).catch(plainly);
   };
   const done = await dialog(`Delete ${name}?`, content, { action: "Delete the zone", run, danger: true });
   if (!done) return;
   go("#/zones");
-  const back = async () => (await undo(zone, done), go(zonePage(zone.name)), tell(`${name} is back.`));
-  tell(`Deleted ${name}.`, { undo: back });
+  const back = async () => {
+    await undo(zone, done);
+    location.hash = zonePage(zone.name);
+    tell(`${name} is back.`);
+  };
+  const mayUndo = mayWrite("zone", "*") || !(zone.follows || zone.settings.notify.length);
+  tell(`Deleted ${name}.`, { undo: mayUndo && back });
 }

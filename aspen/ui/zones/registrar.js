@@ -64,5 +64,5 @@ export async function mount(root, given, { signal, go, query }) {
   const onward = h("a", { class: "button", href: page }, "Go to the records");
   const top = [crumbs(["Zones", "#/zones"], [name, page]), heading("At your registrar", null, onward)];
   show(root, top, h("div", { class: "halves" }, h("div", { class: "step" }, above ? inside() : first), key));
-  return signing(key, { zone, signal, reload: () => signal.aborted || go(location.hash), isBrief: true });
+  return signing(key, { zone, signal, reload: () => go(location.hash), isBrief: true });
 }

@@ -8,16 +8,16 @@ import { field, input, mistake, select } from "../form.js";
 import { bare } from "../format.js";
 import { live } from "../live.js";
 import { mayWrite } from "../rights.js";
-import { addressType, memberAddresses, withoutPort, zoneRoute } from "./hosts.js";
+import { addressType, fileName, memberAddresses, withoutPort, zoneRoute } from "./hosts.js";
 
 const COLUMNS = [["Address"], ["Key (TSIG)", "wrap"], ["Change", "act"]];
 const [NEW, NONE] = ["A new key", "No key: trust its address"];
 
 /** The configuration of each program. `key` is a name or "", and `each` makes lines for every member. */
 const PROGRAMS = {
-  BIND: ({ zone, each, port, key, algorithm, secret }) => [
+  BIND: ({ zone, file, each, port, key, algorithm, secret }) => [
     key && `key "${key}" {\n  algorithm ${algorithm};\n  secret "${secret}";\n};`,
-    `zone "${zone}" {\n  type secondary;\n  file "${zone}.zone";\n  primaries {`,
+    `zone "${zone}" {\n  type secondary;\n  file "${file}";\n  primaries {`,
     each((host) => `    ${host} port ${port}${key && ` key "${key}"`};`),
     "  };\n};",
   ],
@@ -29,13 +29,19 @@ const PROGRAMS = {
     `acl:\n  - id: aspen-${zone}\n    remote: aspen-${zone}\n    action: notify`,
     `zone:\n  - domain: ${zone}\n    master: aspen-${zone}\n    acl: aspen-${zone}`,
   ],
-  NSD: ({ zone, each, port, key, algorithm, secret }) => [
+  NSD: ({ zone, file, each, port, key, algorithm, secret }) => [
     key && `key:\n  name: ${key}\n  algorithm: ${algorithm}\n  secret: "${secret}"`,
-    `zone:\n  name: ${zone}\n  zonefile: ${zone}.zone`,
+    `zone:\n  name: ${zone}\n  zonefile: ${file}`,
     each((host) => `  request-xfr: ${host}@${port} ${key || "NOKEY"}`),
     each((host) => `  allow-notify: ${host} ${key || "NOKEY"}`),
   ],
 };
+
+/** A name with \DDD (RFC 1035 §5.1) for each character that could mean something in a configuration. */
+function spelled(name) {
+  const escape = (text) => `\\${String(text.charCodeAt(text.length - 1)).padStart(3, "0")}`;
+  return name.replace(/\\\D|[^\w./\\-]/g, escape);
+}
 
 /** Change some settings. Gives the zone as it is afterwards. */
 export function configure({ name }, settings) {
@@ -49,9 +55,12 @@ async function showLines(zone, target, secret) {
   const algorithm = (await knownKeys()).find(({ name }) => bare(name) === key)?.algorithm ?? "hmac-sha256";
   const [program, lines, hosts] = [select(Object.keys(PROGRAMS)), h("div"), memberAddresses()];
   const each = (line) => (hosts.length ? hosts : ["ADDRESS"]).map(line).join("\n");
-  const values = { zone: bare(zone.name), each, port: live.status?.dns?.port ?? "PORT", key, algorithm };
+  const port = live.status?.dns?.port ?? "PORT";
+  const values = { zone: spelled(bare(zone.name)), file: fileName(zone.name), each, port, algorithm };
   const draw = () => {
-    const text = PROGRAMS[program.value]({ ...values, secret: secret ?? "SECRET" }).filter(Boolean);
+    const text = PROGRAMS[program.value]({ ...values, key: spelled(key), secret: secret ?? "SECRET" }).filter(
+      Boolean,
+    );
     show(lines, command("Add this to its configuration:", text.join("\n"), "the lines"));
   };
   program.addEventListener("change", draw);

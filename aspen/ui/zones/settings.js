@@ -24,13 +24,19 @@ const SETTINGS = {
 };
 
 const typed = (value) => [value].flat().join(", ");
+const differ = (names, one, other) => names.some((name) => typed(one[name]) !== typed(other[name]));
 const worded = (name, value) => typed(value) || SETTINGS[name][2];
 
 function following({ name, follows: { primaries, error, refreshed_at_ms: refreshed } }, reload) {
   const route = zoneRoute(name, "/primaries");
-  const again = () => send("POST", route, { primaries, replace: true }).then(reload);
   const stop = async () => {
-    await send("DELETE", route).then(reload);
+    const { serial } = await send("DELETE", route);
+    const again = async () => {
+      if ((await json(zoneRoute(name))).serial !== serial)
+        throw new Error("Nothing was undone: the zone was edited since, and those changes would be lost.");
+      await send("POST", route, { primaries, replace: true }).then(reload);
+    };
+    await reload();
     tell(`${bare(name)} follows no server now.`, { undo: again });
   };
   return [
@@ -65,18 +71,24 @@ function editor(zone, reload) {
   const save = async () => {
     const [names, seen] = [changed(), settings];
     if (!controls.default_ttl_s.reportValidity()) return;
+    const wanted = pick(names, value);
     ({ settings } = await json(zoneRoute(zone.name)));
-    if (names.some((name) => typed(seen[name]) !== typed(settings[name]))) {
+    if (differ(names, seen, settings)) {
       draw();
       throw new Error("Somebody has changed this meanwhile. Look at the difference again.");
     }
-    await configure(zone, pick(names, value)).catch((error) => {
+    const saved = await configure(zone, wanted).catch((error) => {
       throw new Error(error.message.replace(/^\w+/, (name) => SETTINGS[name]?.[0] ?? name));
     });
-    keep(key);
+    for (const name of names) controls[name].isTouched = typed(value(name)) !== typed(wanted[name]);
+    draw(); // it keeps what was typed while the save waited
     await reload();
     const before = pick(names, (name) => seen[name]);
-    const undo = () => configure(zone, before).then(reload);
+    const undo = async () => {
+      if (differ(names, saved.settings, (await json(zoneRoute(zone.name))).settings))
+        throw new Error("Nothing was undone: somebody has changed this again.");
+      await configure(zone, before).then(reload);
+    };
     tell(`Saved ${counted(names.length, "change")}.`, { undo });
   };
   const dock = new Dock({ save, discard: () => (keep(key), reload()) });

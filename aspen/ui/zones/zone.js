@@ -4,6 +4,7 @@ import { json } from "../api.js";
 import { badge, crumbs, empty, failed, h, heading, loading, redraw, show, tabLinks } from "../dom.js";
 import { bare } from "../format.js";
 import { live } from "../live.js";
+import { zoneRoute } from "./hosts.js";
 import { menu } from "./menu.js";
 import { Draft } from "./records/draft.js";
 import { mountHistory } from "./records/history.js";
@@ -31,7 +32,7 @@ function badges({ settings: { enabled }, follows, signed }, status) {
 export async function mount(root, { signal: leaving, go, rest, query }) {
   const [escaped, part = ""] = rest.split("/");
   const [name, tab] = [ownerOf(decodeURIComponent(escaped), "."), Object.hasOwn(TABS, part) ? part : ""];
-  const path = `/v1/zones/${encodeURIComponent(name)}`;
+  const path = zoneRoute(name);
   const href = (each) => `#/zones/${escaped}${each && `/${each}`}`;
   const head = heading(inLetters(bare(name)));
   const [state, actions] = [head.querySelector(".state"), head.querySelector(".buttons")];

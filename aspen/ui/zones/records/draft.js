@@ -6,10 +6,28 @@
 
 import { json } from "../../api.js";
 import { mayWrite } from "../../rights.js";
+import { zoneRoute } from "../hosts.js";
 import { orderOf } from "./names.js";
 
 const PAGES = 50; // of 1,000 names; further names are asked for one by one
 const REST = 10; // times as long as reading all records took, before they are read again
+
+/** A zone's route → its changes. All its drafts share them, since one may still save when its page is left. */
+const unsaved = new Map();
+/** The routes whose changes the browser couldn't store. They last as long as the page, which asks before it closes. */
+const unkept = new Set();
+
+function recall(path) {
+  if (unkept.has(path)) return;
+  try {
+    unsaved.set(path, new Map(JSON.parse(localStorage.getItem(path))));
+  } catch {
+    unsaved.set(path, new Map()); // `keep` notices that nothing can be stored
+  }
+}
+
+window.addEventListener("storage", ({ key }) => unsaved.has(key) && recall(key));
+window.addEventListener("beforeunload", (event) => unkept.size && event.preventDefault());
 
 export const keyOf = ({ name, type }) => `${name} ${type}`;
 export const present = (set) => [...new Set(set.data)].filter((data) => data !== null);
@@ -41,15 +59,12 @@ export function recordsOf(set) {
 /** Its events: "change"; "close" before an editor's records are taken from it; "return" when the focus needs a place. */
 export class Draft extends EventTarget {
   saved = new Map();
-  changes = new Map();
   /** Of `saved`; null until the first records are there. */
   serial = null;
   /** Whether `saved` has all names. */
   isWhole = false;
   /** Whether further pages are being read. */
   isLoading = true;
-  /** Whether the browser could store `changes`. */
-  isKept = true;
   /** `{number, title, notes}` of the save that `changes` undo. */
   undoing = null;
   /** Key → `{theirs, by, at_ms, pick}`: who came between, and what was chosen. */
@@ -64,19 +79,18 @@ export class Draft extends EventTarget {
 
   constructor(zone, signal) {
     super();
-    Object.assign(this, { zone, signal, path: `/v1/zones/${encodeURIComponent(zone.name)}` });
+    Object.assign(this, { zone, signal, path: zoneRoute(zone.name) });
     this.dryPath = this.path.replace("/v1/", "/v1/dry-run/");
-    this.#recall();
-    const elsewhere = ({ key }) => key === this.path && (this.#recall(), this.announce());
-    window.addEventListener("storage", elsewhere, { signal });
+    recall(this.path);
+    window.addEventListener("storage", ({ key }) => key === this.path && this.announce(), { signal });
   }
 
-  #recall() {
-    try {
-      this.changes = new Map(JSON.parse(localStorage.getItem(this.path)));
-    } catch {
-      this.isKept = false;
-    }
+  get changes() {
+    return unsaved.get(this.path);
+  }
+
+  get isKept() {
+    return !unkept.has(this.path);
   }
 
   announce(name = "change") {
@@ -87,12 +101,12 @@ export class Draft extends EventTarget {
   keep() {
     for (const [key, change] of this.changes)
       if (this.knows(key) && same(change, this.stored(change))) this.changes.delete(key);
+    unkept.delete(this.path);
     try {
       if (this.changes.size) localStorage.setItem(this.path, JSON.stringify([...this.changes]));
       else localStorage.removeItem(this.path);
-      this.isKept = true;
     } catch {
-      this.isKept = false;
+      if (this.changes.size) unkept.add(this.path);
     }
     this.announce();
   }

@@ -137,7 +137,9 @@ export class Editor {
     const typed = this.controls.map((control) => control.value);
     const has = (name) => ["A", "AAAA", "CNAME"].some((type) => draft.get({ name, type }).data.length);
     const isUntouched = this.first?.every((text, at) => text === typed[at]);
-    this.place = { name: ownerOf(this.name.value, zone), type: this.drawn };
+    // The name that is shown can end with the zone's, as in www.example.com.example.com: typed, it means another.
+    const given = this.name.value === this.name.defaultValue && (record.set ?? record).name;
+    this.place = { name: given || ownerOf(this.name.value, zone), type: this.drawn };
     this.data = isUntouched ? record.data : joined(this.fields, typed, (name) => targetOf(name, zone, has));
     this.isEmpty = typed.every((text, at) => !text.trim() || text === this.fields[at].usual);
     draft.editing = keyOf(this.place);

@@ -130,7 +130,10 @@ export class Saving {
     draft.announce("close");
     draft.changes.clear();
     this.#finish();
-    const undo = () => ((draft.changes = new Map([...changes, ...draft.changes])), draft.keep());
+    const undo = () => {
+      for (const [key, change] of changes) if (!draft.changes.has(key)) draft.changes.set(key, change);
+      draft.keep();
+    };
     if (changes.size) tell(`Discarded ${many([...changes.values()])}.`, { undo });
   }
 
