@@ -83,7 +83,7 @@ async function once(path, { signal, patience, headers, also = [], method, body }
 
 /** Repeats a request while `again(error)` holds and its patience lasts. */
 async function patiently(path, options, again) {
-  const until = Date.now() + options.patience;
+  const until = Date.now() + Math.min(options.patience, WRITE_MS); // nobody expects an import half an hour later
   for (;;) {
     try {
       return await once(path, options);
@@ -130,7 +130,10 @@ export async function send(method, path, body, { repeatable = false, ...options 
     if (!isOpen || (error.status >= 400 && error.status < 500)) throw error;
     throw new ApiError(error.status, "outcome_unknown", `${error.reason}; ${UNKNOWN}`);
   });
-  return response.headers.get("Content-Type")?.includes("json") ? response.json() : null;
+  if (!response.headers.get("Content-Type")?.includes("json")) return null;
+  return response.json().catch(() => {
+    throw new ApiError(0, "outcome_unknown", `the node’s answer broke off; ${UNKNOWN}`);
+  });
 }
 
 /** Events of a stream (HTML Living Standard §9.2.6), as long as it lasts: `{name, id, data}`. */

@@ -125,7 +125,11 @@ def test_a_dialog_that_is_dismissed_while_it_works_tells_the_result(wide, shop, 
     wide.route(f"**{shop.path}{slow}", dismiss)
     enter(wide.get_by_label("to delete it"), shop.name)
     shows(wide, said)
-    assert shop.node.request("GET", shop.path).status == (200 if "not" in said else 404)
+    if "not" not in said:
+        visit(wide, shop.place)
+        button(wide, "Bring it back").click()
+        shows(wide, "is back")
+    assert shop.answers("mail") == ["192.0.2.25"]
 
 
 def test_only_the_same_record_is_a_conflict(page, shop):

@@ -44,6 +44,20 @@ function undo({ name }, { serial }) {
   return send("POST", zoneRoute(name, "/undo"), { serial }).catch(plainly);
 }
 
+async function bringBack(zone, deletion, open) {
+  await undo(zone, deletion);
+  await open();
+  tell(`${inLetters(bare(zone.name))} is back.`);
+}
+
+/** For a zone that is missing: a button, if the history has its deletion. A browser may not have saved the copy. */
+export async function restorer(name, reload) {
+  if (!mayWrite("zone", name)) return null;
+  const { changes } = await json(zoneRoute(name, "/history?limit=1&consistency=stale")).catch(() => ({}));
+  const work = () => bringBack({ name }, changes[0], reload);
+  return changes?.[0]?.kind === "deleted" && h("p", { class: "buttons" }, button("Bring it back", work));
+}
+
 async function bringIn(zone, reload) {
   const file = input({ type: "file", required: true });
   const review = new Review((found) => {
@@ -109,11 +123,7 @@ async function remove(zone, go) {
   const done = await dialog(`Delete ${name}?`, content, { action: "Delete the zone", run, danger: true });
   if (!done) return;
   go("#/zones");
-  const back = async () => {
-    await undo(zone, done);
-    location.hash = zonePage(zone.name);
-    tell(`${name} is back.`);
-  };
+  const back = () => bringBack(zone, done, () => (location.hash = zonePage(zone.name)));
   const mayUndo = mayWrite("zone", "*") || !(zone.follows || zone.settings.notify.length);
   tell(`Deleted ${name}.`, { undo: mayUndo && back });
 }

@@ -5,7 +5,7 @@ import { badge, crumbs, empty, failed, h, heading, loading, redraw, show, tabLin
 import { bare } from "../format.js";
 import { live } from "../live.js";
 import { zoneRoute } from "./hosts.js";
-import { menu } from "./menu.js";
+import { menu, restorer } from "./menu.js";
 import { Draft } from "./records/draft.js";
 import { mountHistory } from "./records/history.js";
 import { inLetters, ownerOf } from "./records/names.js";
@@ -97,8 +97,10 @@ export async function mount(root, { signal: leaving, go, rest, query }) {
       }
       live.follow(follow, signal);
     } catch (error) {
+      const back = error.status === 404 && (await restorer(name, reload));
       if (signal.aborted) return;
-      const missing = error.status === 404 && empty("There is no such zone", "It may have been deleted.");
+      const missing =
+        error.status === 404 && empty("There is no such zone", "It may have been deleted.", back);
       // Unsaved changes can still be seen, copied and discarded.
       saving ??= new Saving(new Draft({ name, settings: {} }, signal));
       [tabs.hidden, actions.drawn] = [!zone, null];
