@@ -68,6 +68,11 @@ def unsaved(page: Page, *lines: str) -> None:
     expect(page.get_by_role("list", name="What changes").get_by_role("listitem")).to_have_text(list(lines))
 
 
+def catch_up(page: Page) -> None:
+    """The page asks the node now, not in two seconds."""
+    page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
+
+
 def save(page: Page, changes: str) -> None:
     button(page, f"Save {changes}").click()
     expect(page.get_by_role("region", name="Changes to save")).to_be_hidden()
@@ -94,7 +99,7 @@ def test_records_are_edited_looked_over_and_saved_in_one_step(page, shop):
     button(page, "Delete").last.click()
     assert shop.answers("backup") == []
     save(page, "4 changes")
-    look(page, "saved")
+    expect(button(page, "Edit raw")).to_be_focused()
     assert shop.answers("api") + shop.answers("backup") == ["192.0.2.18", "192.0.2.47", "192.0.2.26"]
     assert (len(shop.answers("@", "MX")), shop.answers("xn--bcher-kva")) == (2, [])
     assert api(shop.node, "GET", shop.path)["serial"] == 2
@@ -137,6 +142,7 @@ def test_only_the_same_record_is_a_conflict(page, shop):
     edit(page, "mail A", "192.0.2.26")
     edit(page, "api A 192.0.2.17", "192.0.2.47")
     shop.change("add", "news", "A", "192.0.2.7")
+    catch_up(page)
     expect(button(page, "Edit news A")).to_be_attached()
     expect(field(page, "IPv4 address")).to_be_focused()
     shop.change("set", "api", "A", "192.0.2.99")
@@ -150,6 +156,18 @@ def test_only_the_same_record_is_a_conflict(page, shop):
     page.keyboard.press("Control+s")
     shows(page, "Saved")
     assert shop.answers("api") + shop.answers("mail") == ["192.0.2.18", "192.0.2.47", "192.0.2.26"]
+
+
+def test_both_additions_are_kept_and_a_save_whose_answer_is_lost_is_made_once(wide, shop):
+    visit(wide, shop.place)
+    edit(wide, "api A 192.0.2.17", "192.0.2.47")
+    shop.change("add", "api", "A", "192.0.2.19")
+    catch_up(wide)
+    wide.get_by_label("with both changes").check()
+    wide.route(f"**{shop.path}./records", lambda at: (at.fetch(), at.abort("connectionrefused")), times=1)
+    save(wide, "1 change")
+    assert shop.answers("api") == ["192.0.2.18", "192.0.2.19", "192.0.2.47"]
+    assert api(shop.node, "GET", shop.path)["serial"] == 3
 
 
 def test_a_save_is_undone_but_for_what_has_changed_since(page, shop):
@@ -197,7 +215,7 @@ def test_many_of_5000_names_are_found_and_changed_at_once(wide, node):
     visit(wide, shop.place)
     expect(wide.get_by_role("table")).to_have_attribute("aria-rowcount", "5014")
     assert rows(wide, "Records of").count() < 400
-    wide.mouse.wheel(0, 75_000)
+    wide.locator("tbody").nth(50).evaluate("block => block.scrollIntoView()")
     expect(button(wide, "Edit host-2520 A")).to_be_attached()
     wide.get_by_label("Find a name").fill("10.0.7.")
     choose(wide, "Change all 250", "Delete them")
@@ -217,6 +235,7 @@ def test_a_token_gets_the_buttons_that_work_and_keeps_its_edits_when_it_ends(pag
     save(page, "1 change")
     edit(page, "api A 192.0.2.18", "192.0.2.48")
     api(shop.node, "DELETE", f"/v1/tokens/{name}")
+    catch_up(page)
     expect(button(page, "Copy your changes")).to_be_visible()
     expect(button(page, "Save")).to_have_count(0)
     look(page, "right-ended")

@@ -72,9 +72,10 @@ export class Draft extends EventTarget {
   /** The key of the set that an editor writes, and the rule that a change breaks: `{key, where, text}`. */
   editing = null;
   fault = null;
+  /** A name whose records are read even if the zone is too large to be read whole. */
+  wanted = null;
   #loads = 0;
   #restsUntil = 0;
-  #asked = null;
   #order = new Map();
 
   constructor(zone, signal) {
@@ -163,8 +164,7 @@ export class Draft extends EventTarget {
         page = await this.#read(page ? { after: found.at(-1).name } : {});
         serial ??= page.serial;
         found.push(...page.records);
-        if (page.more && pages === PAGES && this.#asked)
-          found.push(...(await this.#read(this.#asked)).records);
+        if (page.more && pages === PAGES) found.push(...(await this.#readWanted()));
         if (turn !== this.#loads) return;
         this.isLoading = page.more && pages < PAGES;
         if (!this.isLoading) this.#take(found, serial, !page.more);
@@ -181,16 +181,19 @@ export class Draft extends EventTarget {
     if (zone.serial !== this.serial && Date.now() >= this.#restsUntil) await this.load();
   }
 
-  /** Add the records of a name, in a zone that is too large to be read whole. */
-  async lookUp(name) {
-    const { records } = await this.#read({ name });
-    this.#asked = { name };
+  async lookUp() {
+    const records = await this.#readWanted();
     this.#take([...this.saved.values(), ...records], this.serial, this.isWhole);
   }
 
-  #read(query) {
+  async #readWanted() {
+    // What is typed into the filter needn't be a name.
+    return (await this.#read({ name: this.wanted }, [422])).records ?? [];
+  }
+
+  #read(query, also) {
     const asked = new URLSearchParams({ ...query, consistency: "stale" });
-    return json(`${this.path}/records?${asked}`, { signal: this.signal });
+    return json(`${this.path}/records?${asked}`, { signal: this.signal, also });
   }
 
   #take(sets, serial, isWhole) {

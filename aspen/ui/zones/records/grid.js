@@ -55,6 +55,7 @@ export class Grid {
     const [focused, blocks] = [document.activeElement, this.#blocks];
     const hadFocus = this.table.contains(focused);
     const count = Math.ceil(items.length / BLOCK);
+    const place = this.items.findIndex(({ id }) => id === this.current); // for its successor, if it is gone
     this.items = items;
     this.table.setAttribute("aria-rowcount", items.length + 1);
     for (const block of blocks.splice(count))
@@ -68,7 +69,7 @@ export class Grid {
       if (isWanted) this.#fill(at);
       else if (block.firstChild) block.replaceChildren();
     });
-    this.#mark(items.find(({ id }) => id === this.current) ?? items[0]);
+    this.#mark(items.find(({ id }) => id === this.current) ?? items[Math.max(place, 0)] ?? items.at(-1));
     if (hadFocus && document.activeElement !== focused)
       (focused.isConnected ? focused : this.#stop)?.focus({ preventScroll: true });
   }

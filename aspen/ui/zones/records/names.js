@@ -57,7 +57,8 @@ export function ownerOf(typed, zone) {
 
 /** The name that was typed as a value. Nobody needs to know of final dots: one with a dot in it is complete, unless
     the zone `has` it. */
-export function targetOf(typed, zone, has) {
+export function targetOf(given, zone, has) {
+  const typed = given.replace(/^https?:\/\/([^/]+)\/?$/i, "$1"); // as copied from a browser's address bar
   if (typed === "" || typed.endsWith(".")) return typed.replace(LABELS, encoded);
   const own = ownerOf(typed, zone);
   return typed.includes(".") && !has(own) ? `${typed.replace(LABELS, encoded)}.` : own;

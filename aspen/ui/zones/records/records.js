@@ -1,6 +1,6 @@
 // The tab "Records": all records of a zone on one page, to be filtered and edited where they stand.
 
-import { button } from "../../changes.js";
+import { attempt, button } from "../../changes.js";
 import { dialog, menuButton } from "../../dialog.js";
 import { aside, empty, h, loading, note, refocus, row, say, setText, show, update } from "../../dom.js";
 import { input, mistake } from "../../form.js";
@@ -162,8 +162,7 @@ export class Records {
       const q = this.filter.value.trim();
       history.replaceState(null, "", location.hash.split("?")[0] + (q && `?${new URLSearchParams({ q })}`));
       say(this.count.textContent);
-      // What is typed needn't be a name.
-      if (q && !this.draft.isWhole) this.draft.lookUp(ownerOf(q, this.draft.zone.name)).catch(() => {});
+      if (!this.draft.isWhole) attempt(() => this.draft.lookUp());
     }, SETTLED_MS);
   }
 
@@ -198,6 +197,7 @@ export class Records {
     types.value = chosen;
 
     const finds = this.#finder();
+    draft.wanted = ownerOf(this.filter.value, draft.zone.name);
     const isFiltered = Boolean(this.filter.value.trim() || chosen);
     this.#matching = all.filter(finds);
     const stays = ({ id }) => this.#touched.has(id) || id === editor?.record.id;

@@ -6,7 +6,7 @@ import { badge, copier, note, refocus } from "../../dom.js";
 import { bare, counted } from "../../format.js";
 import { plain } from "../wording.js";
 import { conflictOf, decided, question } from "./conflicts.js";
-import { keyOf, present, recordsOf } from "./draft.js";
+import { keyOf, present, recordsOf, same } from "./draft.js";
 import { nameIn } from "./names.js";
 import { prepareUndo, whoIs } from "./undo.js";
 import { TYPES, lasting, shown } from "./values.js";
@@ -76,10 +76,10 @@ export class Saving {
     return draft.announce();
   }
 
-  /** Ask for a dry run, once the changes have stayed the same for a moment. */
-  #check(changes) {
+  /** Ask for a dry run, once the changes have stayed the same for a moment. It names the authors of `theirs`. */
+  #check(changes, theirs) {
     const [{ draft }, body, before] = [this, bodyOf(changes), this.#checked];
-    this.#checked = JSON.stringify(body);
+    this.#checked = JSON.stringify([body, theirs]);
     if (this.#checked === before) return;
     this.#checking.abort();
     const { signal } = (this.#checking = new AbortController());
@@ -115,7 +115,7 @@ export class Saving {
       if (!isRefusal(error)) throw error;
       this.#refused(error);
       if (error.code !== "changed_since") throw new Error("nothing was saved");
-      if (draft.changes.size) return refocus(unanswered() ?? dock.title);
+      if (changes.some((each) => !same(each, draft.stored(each)))) return refocus(unanswered() ?? dock.title);
     }
     for (const [key, change] of sent) if (draft.changes.get(key) === change) draft.changes.delete(key);
     this.#finish();
@@ -147,7 +147,7 @@ export class Saving {
   #warning({ name, type, rule, reason }) {
     const [owner, target] = [nameIn(this.draft.zone, name), /(\S+): /.exec(reason)?.[1]];
     if (/no such name/.test(reason)) return [`${owner} points to ${bare(target)}, which doesn’t exist.`];
-    if (rule !== "no-address") return [`${owner} ${type}: ${plain(reason)}`];
+    if (rule !== "no-address") return [`${owner}${type && ` ${type}`}: ${plain(reason)}`];
     const place = { name: target.toLowerCase(), type: "A" };
     const mend = this.add && this.draft.mayChange(place) && (() => this.add(place));
     return [
@@ -160,8 +160,9 @@ export class Saving {
   draw() {
     const { draft, dock } = this;
     const [changes, chosen] = [[...draft.changes.values()], decided(draft)];
-    this.#check(chosen);
     const conflicts = changes.flatMap((change) => conflictOf(draft, change) ?? []);
+    const theirs = conflicts.map((conflict) => conflict.theirs);
+    this.#check(chosen, theirs);
     const may = changes.every((change) => draft.mayChange(change));
     const [{ undoing, isKept }, before] = [draft, this.#drawn];
     const fault = may && draft.fault?.key !== draft.editing && draft.fault;
