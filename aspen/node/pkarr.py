@@ -141,9 +141,9 @@ class Dht(Part):
         is_admitted = self._pkarr.intake.admits(public_key)
         return await self._dht.resolve(public_key, client, anew=anew) if is_admitted else None
 
-    async def publish(self, packet: SignedPacket) -> None:
+    def publish(self, packet: SignedPacket) -> None:
         if self.publishes:
-            await self._dht.publish(packet)
+            self._dht.publish(packet)
 
     def known(self, public_key: bytes) -> tuple[bool, bytes | None]:
         stored = self.node.packets.get(public_key)

@@ -168,7 +168,7 @@ class DhtNetwork:
         """How many packets are queued for publication."""
         return len(self._to_publish)
 
-    async def publish(self, packet: SignedPacket) -> None:
+    def publish(self, packet: SignedPacket) -> None:
         key = packet.public_key
         signature, at_ms, _ = self._published.get(key, (b"", 0, 0))
         if signature == packet.signature and self._now() - at_ms < _PUBLISHED_LATELY_MS:
@@ -260,7 +260,7 @@ class DhtRepublish:
             except PacketError as error:
                 republish_log.error("a stored packet doesn't verify", key=public_key.hex(), reason=str(error))
             else:
-                await self._network.publish(packet)
+                self._network.publish(packet)
         if len(page) < _PER_TURN:
             took_ms = now_ms - (self._round_began_ms or now_ms)
             if took_ms > limits.DHT_REPUBLISH_MS:

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
+import structlog
+
 from aspen.errors import CommandError, LevelTooLow, NotLeader, invariant
 from aspen.raft.core.admission import read_marker
 from aspen.raft.node.cluster import Consensus
@@ -11,6 +15,9 @@ from aspen.state.ports import Consistency, Freshness
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore
 from aspen.state.zone_work import check_work
+from aspen.tracing import Trace
+
+log = structlog.get_logger("aspen.http")
 
 
 class ClusterProposer:
@@ -22,11 +29,19 @@ class ClusterProposer:
     async def propose(self, command: Command) -> Result:
         check_proposal(self.consensus.store, self.settings, command)
         result = await self.consensus.propose(encode_command(command))
-        if isinstance(result, bytes):  # the leader's refusal (`Driver._checked`)
-            raise CommandError(f"the leader refused the command: {read_marker(result).reason}")
+        if isinstance(result, bytes):
+            raise _refusal(result)
         invariant(isinstance(result, Result), "the state machine returned an unknown result")
         answer: Result = result
         return answer
+
+    def submit(self, command: Command, trace: Trace, then: Callable[[object], None]) -> None:
+        """See `aspen.pkarr.relay.intake.Submitter`."""
+        try:
+            check_proposal(self.consensus.store, self.settings, command)
+            self.consensus.driver.propose(encode_command(command), _Callback(then), trace=trace)
+        except Exception as error:
+            then(error)
 
     async def barrier(self, consistency: Consistency) -> None:
         """Raises `NotLeader`, `NoLeader` or `Overloaded`."""
@@ -40,6 +55,29 @@ class ClusterProposer:
     def freshness(self) -> Freshness:
         consensus, driver = self.consensus, self.consensus.driver
         return Freshness(driver.applied_index, driver.leader_id, consensus.since_contact_ms())
+
+
+class _Callback:
+    """A `Waiter` that passes its result on at once. A future does so in the next turn of the event loop."""
+
+    def __init__(self, then: Callable[[object], None]) -> None:
+        self._then = then
+
+    def set_result(self, result: object) -> None:
+        try:
+            self._then(_refusal(result) if isinstance(result, bytes) else result)
+        except Exception:  # the driver calls this, and would stop the node
+            log.exception("a request failed")
+
+    def done(self) -> bool:
+        return False
+
+    set_exception, cancelled = set_result, done
+
+
+def _refusal(marker: bytes) -> CommandError:
+    """What the leader has put in the place of a command (`Driver._checked`)."""
+    return CommandError(f"the leader refused the command: {read_marker(marker).reason}")
 
 
 def check_proposal(store: TableStore, settings: LmdbSettings, command: Command) -> None:

@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack
 
 from http_fakes import Answer, Line
 from real_node import level_raised, real_node, set_limit
-from served_node import Lines
+from served_node import Lines, hand_on
 from signed_packets import NOW_US, PATH
 
 from aspen.config.sections import PkarrConfig
@@ -23,7 +23,7 @@ class RelayNode(Lines):
     def __init__(self, node) -> None:
         super().__init__(node.http.address)
         self.node, self.write, self.later_ms = node, node.proposer.propose, 0
-        self.commands, self.barriers = [], []
+        self.commands, self.barriers, self._propose = [], [], self.write
         self.meanwhile = []  # commands that take effect just before the next proposal or barrier
         self.failure = self.answer = None
         """What proposals and barriers raise; what proposals return in place of their result."""
@@ -52,6 +52,14 @@ class RelayNode(Lines):
         await self.open.wait()
         await self._reach_cluster()
         return self.answer or await self.write(command)
+
+    def submit(self, command, trace, then) -> None:
+        is_plain = self.open.is_set() and self.write == self._propose
+        if is_plain and not (self.failure or self.answer or self.meanwhile):
+            self.commands.append(command)
+            type(self.node.proposer).submit(self.node.proposer, command, trace, then)
+        else:
+            hand_on(self.propose(command), then)
 
     async def barrier(self, consistency) -> None:
         self.barriers.append(consistency)
@@ -83,6 +91,7 @@ async def relays(tmp_path, monkeypatch):
         started.append(relay := RelayNode(node))
         await level_raised(node)
         node.proposer.propose, node.proposer.barrier = relay.propose, relay.barrier
+        node.proposer.submit = relay.submit
         return relay
 
     async with AsyncExitStack() as stack:

@@ -61,6 +61,12 @@ class Lines(Client):
         return await EventLine.open(self.address, target, **headers)
 
 
+def hand_on(proposal: Any, then: Any) -> None:
+    """Give its result or error to `then`, as the proposer's `submit` does."""
+    task = asyncio.create_task(proposal)
+    task.add_done_callback(lambda _: task.cancelled() or then(task.exception() or task.result()))
+
+
 class Served(Lines):
     """A client of a node. It also knows what requests have asked of the node's proposer."""
 
@@ -75,9 +81,17 @@ class Served(Lines):
         self.held: asyncio.Event | None = None  # proposals wait for it
         self._propose, self._barrier = node.proposer.propose, node.proposer.barrier
         node.proposer.propose, node.proposer.barrier = self._proposing, self._waiting
+        self._submit, node.proposer.submit = node.proposer.submit, self._submitting
 
-    async def _proposing(self, command: Any) -> Any:
-        if CURRENT.get() is None:  # the node's own work
+    def _submitting(self, command: Any, trace: Any, then: Any) -> None:
+        if self.held is None and self.failure is None:
+            self.commands.append(command)
+            self._submit(command, trace, then)
+        else:
+            hand_on(self._proposing(command, of_request=True), then)
+
+    async def _proposing(self, command: Any, *, of_request: bool = False) -> Any:
+        if CURRENT.get() is None and not of_request:  # the node's own work
             return await self._propose(command)
         validate_command(command)
         self.commands.append(command)

@@ -63,7 +63,7 @@ class World:
 
     async def publish(self, *packets: SignedPacket) -> int | None:
         for each in packets:
-            await self.network.publish(each)
+            self.network.publish(each)
         return await self.network.stored_nodes(KEY)
 
 
@@ -162,7 +162,7 @@ async def test_what_is_remembered_and_what_waits_for_publication_are_bounded(wor
     assert sum(world.network.known(key)[0] for key in KEYS) == limits.DHT_CACHE_ENTRIES
     for key in KEYS[: limits.DHT_PUBLISH_WAITING + 1]:
         (other := copy.copy(OLD)).public_key = key  # to sign so many would take long
-        await world.network.publish(other)
+        world.network.publish(other)
     assert (world.network.waiting, world.network.publish_dropped) == (limits.DHT_PUBLISH_WAITING, 1)
 
 
@@ -189,7 +189,7 @@ async def test_the_leader_publishes_each_good_packet_once_a_round_in_the_order_o
     member, published = State(), asyncio.Queue()
     member.apply(*(PacketPut(each.public_key, each.payload) for each in stored))
     member.apply(put(1, by=somebody(99)), PacketPut(b"\xff" * 32, edited(0, bytes(64))))  # empty, forged
-    network = SimpleNamespace(publish=published.put, waiting=DHT_PUBLISH_PER_S)
+    network = SimpleNamespace(publish=published.put_nowait, waiting=DHT_PUBLISH_PER_S)
     duty = DhtRepublish(network, member.packets)
 
     async def turn(at_ms: int, reign_ms: int) -> list[SignedPacket]:

@@ -25,7 +25,7 @@ from aspen.pkarr.core.packet import MESSAGE_START, SIGNATURE_BYTES, SignedPacket
 from aspen.pkarr.relay.conditions import NO_CONDITIONS, Conditions
 from aspen.pkarr.relay.publish_policy import PublishPolicy
 from aspen.pkarr.relay.verifier import Verifier
-from aspen.state.commands import Rejected
+from aspen.state.commands import Command, Rejected
 from aspen.state.packets.commands import (
     PacketOutcome,
     PacketPut,
@@ -38,6 +38,12 @@ from aspen.state.packets.table import LmdbPackets, PacketLife, PacketRecord, unp
 from aspen.state.ports import Consistency, Proposer
 from aspen.tasks import Tasks
 from aspen.tracing import CURRENT, Trace
+
+
+class Submitter(Proposer, Protocol):
+    def submit(self, command: Command, trace: Trace, then: Callable[[object], None]) -> None:
+        """As `propose`, but `then` gets the result or the error, perhaps at once."""
+        ...
 
 
 class PacketNetwork(Protocol):
@@ -67,7 +73,7 @@ class PacketNetwork(Protocol):
         """The replica's packet was served. Once its TTL has passed, look for a more recent one."""
         ...
 
-    async def publish(self, packet: SignedPacket) -> None:
+    def publish(self, packet: SignedPacket) -> None:
         """Queue a packet for publication. It is dropped if a more recent one follows or the queue is full."""
         ...
 
@@ -106,7 +112,7 @@ class Intake:
 
     def __init__(
         self,
-        proposer: Proposer,
+        proposer: Submitter,
         packets: LmdbPackets,
         policy: PublishPolicy,
         network: PacketNetwork | None,
@@ -123,6 +129,7 @@ class Intake:
         self._repeat_delay = RepeatDelay()
         self._arrived: list[Put] = []
         self._new: list[_Verified] = []
+        self._has_entry = False
         self._timer: asyncio.TimerHandle | None = None
         self._verifier = verifier
         self._tasks = Tasks()
@@ -178,21 +185,24 @@ class Intake:
             elif may_share and _fits_shared_entry(put, packet):
                 (self._new if age is Age.NEWER else again).append((put, packet))
             else:
-                self._tasks.start(self._publish([(put, packet)], age))
+                self._tasks.start(self._publish_alone(put, packet, age))
+        loop = asyncio.get_running_loop()
         if again:
-            self._tasks.start(self._publish(again, Age.SIGNED_AGAIN))
-        if self._timer is None or len(self._new) + limits.PKARR_VERIFIED_TOGETHER > limits.PKARR_PUT_BATCH:
+            delay_ms = max([self._repeat_delay.next_ms(now_us // 1_000) for _ in again])
+            loop.call_later(delay_ms / 1_000, self._publish, again, Age.SIGNED_AGAIN)
+        # While an entry is under way, new packets wait for it, but not long, and so share a larger one.
+        if not self._has_entry or len(self._new) + limits.PKARR_VERIFIED_TOGETHER > limits.PKARR_PUT_BATCH:
             self._publish_new()
+        elif self._new and self._timer is None:
+            self._timer = loop.call_later(limits.PKARR_ENTRY_WAIT_MS / 1_000, self._publish_new)
 
-    def _publish_new(self, _ended: object = None) -> None:
-        """Those that come next wait for this entry, but not long, and so share a larger one."""
+    def _publish_new(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
         group, self._new, self._timer = self._new, [], None
+        self._has_entry = bool(group)
         if group:
-            self._tasks.start(self._publish(group, Age.NEWER)).add_done_callback(self._publish_new)
-            wait_s = limits.PKARR_ENTRY_WAIT_MS / 1_000
-            self._timer = asyncio.get_running_loop().call_later(wait_s, self._publish_new)
+            self._publish(group, Age.NEWER)
 
     def _admit(self, put: Put, packet: SignedPacket, now_us: int, has_lists: bool) -> Age:
         """Raises the `AspenError` to answer with."""
@@ -208,44 +218,49 @@ class Intake:
             raise _older(stored.timestamp_us)
         return age
 
-    async def _publish(self, group: Sequence[_Verified], age: Age) -> None:
-        if age is Age.SIGNED_AGAIN:
-            now_ms = wall_us() // 1_000
-            await asyncio.sleep(max([self._repeat_delay.next_ms(now_ms) for _ in group]) / 1_000)
-        began_s = time.monotonic()
-        failures = await (self._replicate_all(group) if len(group) > 1 else self._replicate_each(*group))
-        self.stages["replicate"].note(time.monotonic() - began_s, failures.count(None))
+    def _publish(self, group: Sequence[_Verified], age: Age) -> None:
+        """Propose one command. A task would cost a lone PUT a tenth of its time."""
+        pairs = tuple([put[:2] for put, _ in group])
+        common = Trace("", False, time.monotonic())
+        command = PacketsPut(pairs) if len(pairs) > 1 else PacketPut(*pairs[0])
+        self._proposer.submit(command, common, partial(self._applied, group, age, common))
+
+    def _applied(self, group: Sequence[_Verified], age: Age, common: Trace, result: object) -> None:
+        if isinstance(result, errors.LevelTooLow) and len(group) > 1:
+            for each in group:
+                self._publish([each], age)
+            return
+        results = result.results if isinstance(result, PacketsResult) else [result] * len(group)
+        failures = [_failure(each) for each in results]
+        self.stages["replicate"].note(time.monotonic() - common.began_s, failures.count(None))
         for (put, packet), failure in zip(group, failures, strict=True):
-            if failure is not None:
-                self._refuse(put, failure)
-                continue
-            # The leader regularly republishes what has been in the DHT before.
-            if self.network is not None and age is not Age.SIGNED_AGAIN:
-                await self.network.publish(packet)
-            self.outcomes["stored"] += 1
-            put.answer(None)
-
-    async def _replicate_all(self, group: Sequence[_Verified]) -> list[Exception | None]:
-        """Propose one command. Returns the error of each packet, or None."""
-        CURRENT.set(common := Trace("", False, 0.0))
-        try:
-            whole = await self._proposer.propose(PacketsPut(tuple([put[:2] for put, _ in group])))
-        except errors.LevelTooLow:
-            return [each for (each,) in await asyncio.gather(*map(self._replicate_each, group))]
-        except Exception as error:
-            return [error] * len(group)
-        for put, _ in group:
             put.trace.queued_s, put.trace.written = common.queued_s, common.written
-        return [*map(_failure, whole.results if isinstance(whole, PacketsResult) else [whole] * len(group))]
+            self._answer(put, packet, age, failure)
+        if age is Age.NEWER:
+            self._publish_new()
 
-    async def _replicate_each(self, verified: _Verified) -> list[Exception | None]:
-        put, packet = verified
+    async def _publish_alone(self, put: Put, packet: SignedPacket, age: Age) -> None:
+        if age is Age.SIGNED_AGAIN:
+            await asyncio.sleep(self._repeat_delay.next_ms(wall_us() // 1_000) / 1_000)
         CURRENT.set(put.trace)
+        began_s = time.monotonic()
         try:
             await self._replicate(packet, put.conditions)
         except Exception as error:
-            return [error]
-        return [None]
+            self._refuse(put, error)
+        else:
+            self.stages["replicate"].note(time.monotonic() - began_s)
+            self._answer(put, packet, age, None)
+
+    def _answer(self, put: Put, packet: SignedPacket, age: Age, failure: Exception | None) -> None:
+        if failure is not None:
+            self._refuse(put, failure)
+            return
+        # The leader regularly republishes what has been in the DHT before.
+        if self.network is not None and age is not Age.SIGNED_AGAIN:
+            self.network.publish(packet)
+        self.outcomes["stored"] += 1
+        put.answer(None)
 
     def _refuse(self, put: Put, error: Exception) -> None:
         self.count(error)
@@ -371,6 +386,8 @@ def _fits_shared_entry(put: Put, packet: SignedPacket) -> bool:
 
 
 def _failure(result: object) -> Exception | None:
+    if isinstance(result, Exception):
+        return result
     if isinstance(result, PacketResult):
         return _older(result.timestamp_us) if result.outcome is PacketOutcome.OLDER else None
     if isinstance(result, Rejected):

@@ -225,7 +225,8 @@ class NodeShell:
                 if job.compaction is not None and not job.compaction.done():
                     job.compaction.set_result(cut is not None)
         self.driver.stored(jobs)
-        self.writer.report_taken.set()
+        if not self.writer.report_taken.is_set():
+            self.writer.report_taken.set()
         if cut is not None:
             self._log_storage.compacted(*cut)
 

@@ -253,11 +253,12 @@ class StoreWriter:
             noted = [job for job in self._appends if job.compaction is None]
             self._appends.clear()
             if awaited:
-                self.report_taken.clear()
+                # Otherwise this thread would keep the interpreter's lock, and the leader would get the
+                # acknowledgement when the commands are applied.
+                if yields := bool(self._applies) and any(map(_is_awaited_by_others, noted)):
+                    self.report_taken.clear()
                 self._on_durable(noted, False, None)
-                if self._applies and any(map(_is_awaited_by_others, noted)):
-                    # Otherwise this thread would keep the interpreter's lock, and the leader would get the
-                    # acknowledgement when the commands are applied.
+                if yields:
                     self.report_taken.wait(WRITER_YIELD_MS / 1000)
                 noted = []
         if self._applies:
@@ -370,8 +371,9 @@ class StoreWriter:
 
 
 def _is_awaited(job: AppendJob) -> bool:
-    """Whether a vote or an acknowledgement depends on this append."""
-    return any(message.type is not MessageType.STORAGE_APPEND_RESP for message in job.responses)
+    """Whether a vote or an acknowledgement of entries depends on this append."""
+    unawaited = (MessageType.STORAGE_APPEND_RESP, None if job.entries else MessageType.APP_RESP)
+    return any(message.type not in unawaited for message in job.responses)
 
 
 def _is_awaited_by_others(job: AppendJob) -> bool:
