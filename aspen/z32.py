@@ -15,7 +15,13 @@ KEY_CHARS: Final = 52
 _KEY_BYTES: Final = 32
 _PAD_BITS: Final = KEY_CHARS * 5 - _KEY_BYTES * 8
 
-_PAIRS: Final = [first + second for first in ALPHABET for second in ALPHABET]
+# To give each digit of 5 bits an octet, the number is halved six times, and each upper half is moved up:
+# (by how many bits, the mask of the lower halves). That takes half the time of a loop over the digits.
+_HALVES: Final = [
+    (3 * digits, sum((32**digits - 1) << at for at in range(0, 512, 16 * digits)))
+    for digits in (32, 16, 8, 4, 2, 1)
+]
+_FROM_DIGITS: Final = ALPHABET.encode().ljust(256)
 
 # Digits are read by int(text, 32), far faster than a loop: translate to Python's base-32 digits, and
 # other octets to one that int() refuses.
@@ -30,7 +36,10 @@ def encode_key(key: bytes) -> str:
     if len(key) != _KEY_BYTES:
         raise IdentityError(f"a key is {_KEY_BYTES} bytes, not {len(key)}")
     number = int.from_bytes(key, "big") << _PAD_BITS
-    return "".join([_PAIRS[number >> shift & 1023] for shift in range(5 * KEY_CHARS - 10, -1, -10)])
+    for shift, mask in _HALVES:
+        lower = number & mask
+        number = lower | (number ^ lower) << shift
+    return number.to_bytes(KEY_CHARS, "big").translate(_FROM_DIGITS).decode()
 
 
 def decode_key(text_untrusted: str | bytes) -> bytes:
