@@ -41,6 +41,8 @@ async function open(takesFocus) {
   const moved = { "": listed[0]?.[1], peers: "#/cluster/load" }[name];
   if (moved) return (history.replaceState(null, "", moved), open(takesFocus));
   const [page, , mayOpen] = Object.hasOwn(PAGES, name) ? PAGES[name] : [];
+  const isOtherHolder = openedFor !== null && JSON.parse(openedFor).name !== holder.name;
+  if (isOtherHolder && page && !mayOpen() && listed.length) return go(listed[0][1]);
   const link = ([{ title }, href], at) =>
     h("a", { href, "aria-current": title === page?.title && "page", "data-shortcut": at + 1 }, title);
   show(document.getElementById("nav"), listed.map(link));
@@ -70,7 +72,8 @@ async function open(takesFocus) {
   try {
     return await page.mount(root, { signal, go: onward, rest: rest.join("/"), query, escaped });
   } catch (error) {
-    return signal.aborted || show(root, heading(page.title), failed("This page can’t be shown", error));
+    const why = failed("This page can’t be shown", error, () => open(true));
+    return signal.aborted || show(root, heading(page.title), why);
   }
 }
 

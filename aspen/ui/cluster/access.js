@@ -1,7 +1,7 @@
 // Who may read or write what: tokens for people and programs, and TSIG keys for other name servers.
 
 import { json, send } from "../api.js";
-import { button, tell } from "../changes.js";
+import { attempt, button, tell } from "../changes.js";
 import { dialog } from "../dialog.js";
 import { badge, command, empty, failed, h, loading, note, roving, show, table } from "../dom.js";
 import { field, input, mistake, select } from "../form.js";
@@ -44,9 +44,9 @@ function showOnce(title, purpose, secret, what) {
   return dialog(title, [command(purpose, secret, what), once], { cancel: "I have copied it" });
 }
 
-export function mount(root, { signal }) {
+export function mount(root, { signal, query }) {
   const [tokens, keys] = [h("div", null, loading()), h("div")];
-  const [addToken, addKey] = [button("New token…", newToken), button("New TSIG key…", newKey)];
+  const [addToken, addKey] = [button("New token…", () => newToken()), button("New TSIG key…", newKey)];
   show(
     root,
     section("Tokens", "A token lets a person or a program do what you tick, and no more.", addToken, tokens),
@@ -112,7 +112,7 @@ export function mount(root, { signal }) {
   /** A dialog that puts `body()` under the name that is typed. A refusal that concerns the name is shown at it. */
   async function create(title, path, name, content, body) {
     const run = () => {
-      const typed = encodeURIComponent(name.value.trim().toLowerCase());
+      const typed = encodeURIComponent(name.value.trim().toLowerCase().replace(/\s+/g, "-"));
       if (/^\.*$/.test(typed)) throw mistake(name, "Give it a name");
       return send("PUT", `${path}/${typed}`, body()).catch((error) => {
         if (error.code?.endsWith("_exists")) throw mistake(name, "This name is taken");
@@ -124,13 +124,13 @@ export function mount(root, { signal }) {
     return made;
   }
 
-  async function newToken() {
-    const [name, rights] = [input(), await askRights(zones, signal)];
+  async function newToken(zone) {
+    const [name, rights] = [input(), await askRights(zones, signal, zone)];
     const [life, hint] = [select(Object.keys(DAYS)), "Who or what will use it, such as office."];
     const content = [field("Name", name, hint), rights.content, field("Ends", life)];
     const body = () => ({ ...rights.chosen(), expires_in_s: DAYS[life.value] * 86_400 });
     const made = await create("New token", "/v1/tokens", name, content, body);
-    const purpose = "Its holder enters it on this page under “Use a token”, or gives it to a program:";
+    const purpose = `Its holder opens ${location.origin}/ui/ and chooses “Use a token”, or gives it to a program:`;
     if (made) await showOnce(`The token ${made.name}`, purpose, made.token, "the token");
   }
 
@@ -154,5 +154,7 @@ export function mount(root, { signal }) {
     tell(`${bare(made.name)} is stored. A zone uses it once its Settings name it.`);
   }
 
-  load();
+  // A zone's menu leads here with `?zone=`. A reload shouldn't open the dialog again.
+  history.replaceState(null, "", "#/cluster/access");
+  load().then(() => query.has("zone") && attempt(() => newToken(query.get("zone"))));
 }

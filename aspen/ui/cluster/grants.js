@@ -39,11 +39,12 @@ export function rules() {
   return { content, chosen: () => typed.value.split("\n").filter((line) => line.trim()) };
 }
 
-/** `content` asks for rights, and `chosen()` gives `{read, write, only}`. */
-export async function askRights(zones, signal) {
+/** `content` asks for rights, and `chosen()` gives `{read, write, only}`. The zone called `first` is ticked. */
+export async function askRights(zones, signal, first) {
   const [ticks, only] = [new Map(), rules()];
   const line = (resource) => {
-    const box = (verb) => input({ type: "checkbox", "aria-label": `${verb} ${inWords(resource)}` });
+    const checked = first !== undefined && resource === `zone:${first}`;
+    const box = (verb) => input({ type: "checkbox", "aria-label": `${verb} ${inWords(resource)}`, checked });
     const [read, write] = [box("Read"), box("Change")];
     ticks.set(resource, { read, write });
     write.addEventListener("change", () => (read.checked ||= write.checked));

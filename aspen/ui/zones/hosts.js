@@ -27,7 +27,7 @@ export function addressType(text) {
 }
 
 export function isPrivate(address) {
-  return PRIVATE.test(address);
+  return addressType(address) !== null && PRIVATE.test(address);
 }
 
 /** The entries of a list that was typed with commas or spaces. */

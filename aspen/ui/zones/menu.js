@@ -26,10 +26,12 @@ export function menu(zone, { go, reload }) {
     h("span", { class: "wide-only" }, mayChange ? "Import, export, delete" : "Export"),
     h("span", { class: "narrow-only" }, "More"),
   ];
+  const access = `#/cluster/access?zone=${encodeURIComponent(bare(zone.name))}`;
   return menuButton(label, [
     mayChange && !zone.follows && ["Import a file…", () => bringIn(zone, reload)],
     ["Export as a file", () => save(zone)],
     ["What to enter at the registrar", () => go(zonePage(zone.name, "/registrar"))],
+    mayWrite("admin") && ["Give somebody access…", () => go(access)],
     mayChange && [zone.settings.enabled ? "Disable" : "Enable", () => enable(!zone.settings.enabled)],
     mayChange && ["Delete…", () => remove(zone, go)],
   ]);

@@ -24,7 +24,8 @@ export async function mount(root, context) {
   const [, href, make] = WAYS.find(([, each]) => each === `#/zones/${context.rest}`) ?? WAYS[0];
   const halves = h("div", { class: "halves new-zone" }, loading());
   show(root, top, tabLinks("Where its records come from", WAYS, href), halves);
-  return show(halves, await make(context));
+  show(halves, await make(context));
+  return halves.querySelector("[autofocus]")?.focus();
 }
 
 /** A form whose button first shows the records that `source()` leads to, and then creates the zone. */

@@ -18,6 +18,7 @@ const HINTS = {
   named: "A name serves only www: the domain itself needs an address.",
   mail: "A name or an address. Without one, others are told that the domain has no mail.",
   servers: "The names by which the internet finds Aspen. Leave it empty to use those shown.",
+  own: "Aspen’s public address. Whoever runs Aspen knows it.",
   spf: "The TXT record (SPF) lets only your mail server send for you. Its provider may name another text.",
 };
 
@@ -72,7 +73,7 @@ export async function questions({ signal, go, zones }) {
   const [usual, members, draft] = [await usualServers(zones, signal), memberAddresses(), kept("new-zone")];
   const text = (name, value, more) => input({ class: "mono", value: draft[name] ?? value, ...more });
   const controls = {
-    domain: text("domain", "", { class: null, required: true }),
+    domain: text("domain", "", { class: null, required: true, autofocus: true }),
     web: text("web"),
     mail: text("mail"),
     servers: text("servers", usual.names.join(", ")),
@@ -100,8 +101,11 @@ export async function questions({ signal, go, zones }) {
     const isNamed = isHostName(asciiName(controls.web.value));
     setText(webHint, isNamed ? HINTS.named : `${both} Leave it empty if there is none.`);
     const asked = name ? [...new Set(hosts)] : [];
-    const hostField = (host) =>
-      (controls[host].field ??= field(`Address of ${inLetters(host)}`, controls[host]));
+    const hostField = (host) => {
+      const isOwn = members.includes(controls[host].value);
+      controls[host].field ??= field(`Address of ${inLetters(host)}`, controls[host], isOwn && HINTS.own);
+      return controls[host].field;
+    };
     redraw(hostFields, asked, () => asked.map(hostField));
     const hidden = records.find(([, type, value]) => type.startsWith("A") && isPrivate(value))?.[2];
     show(preview, [
@@ -109,7 +113,7 @@ export async function questions({ signal, go, zones }) {
       table("Records of the new zone", COLUMNS, records),
       name && hidden && note(badge("warn", `${hidden} is a private address: the internet can’t reach it.`)),
       controls.mail.value && note(HINTS.spf),
-      note("You can change all of it later. Next, you see what to enter at your registrar."),
+      note("@ is the domain itself. You can change all of it later."),
     ]);
   };
 

@@ -4,17 +4,27 @@ import { json } from "../api.js";
 import { crumbs, h, heading, note, show } from "../dom.js";
 import { bare } from "../format.js";
 import { live } from "../live.js";
-import { zonePage, zoneRoute } from "./hosts.js";
+import { isPrivate, zonePage, zoneRoute } from "./hosts.js";
 import { inLetters } from "./records/names.js";
 import { mount as signing } from "./signing.js";
 import { toCopy } from "./steps.js";
 import { outlook, plainly } from "./wording.js";
 
-const FEW = ["Most registrars want two name servers.", "Add a member or a secondary, and its NS record."];
 const FOREIGN = [
   "These came with the import.",
   "If they are your old provider’s, change the NS records first.",
 ];
+
+/** What keeps the internet from using these name servers, in one box: its reader may have to pass it on. */
+function obstacles(servers, fields) {
+  const [port, hidden] = [live.status?.dns?.port ?? 53, fields.map(([, value]) => value).find(isPrivate)];
+  const found = [
+    hidden && `The internet can’t reach ${hidden}.`,
+    port !== 53 && `Port 53 must lead to this node’s port ${port}.`,
+    servers.length < 2 && "Most registrars want a second name server (a member or a secondary).",
+  ].filter(Boolean);
+  return found.length > 0 && outlook("warn", "First ask whoever runs Aspen.", found.join(" "));
+}
 
 /** The zone of this cluster that a zone lies in, if the token may know it. */
 async function zoneAbove(name, signal) {
@@ -39,7 +49,7 @@ export async function mount(root, given, { signal, go, query }) {
     const glue = `.${host}`.endsWith(`.${zone.name}`) ? await read(host, "A", "AAAA") : [];
     fields.push([`Server ${at + 1}`, bare(host)], ...glue.map((each) => [`Address ${at + 1}`, each]));
   }
-  const [port, key] = [live.status?.dns?.port ?? 53, h("div")];
+  const key = h("div");
   const above = await zoneAbove(zone.name, signal);
   const inside = () => [
     h("h2", null, "No registrar is needed"),
@@ -58,8 +68,7 @@ export async function mount(root, given, { signal, go, query }) {
     toCopy(fields),
     fields.length > servers.length && note("Registrars call the addresses “glue records” or “host names”."),
     note("If the registrar lists a key (DS) of an earlier provider, remove that two days before."),
-    servers.length < 2 && outlook("warn", ...FEW),
-    port !== 53 && outlook("warn", `This node answers DNS at port ${port}.`, "Port 53 must lead there."),
+    obstacles(servers, fields),
   ];
   const onward = h("a", { class: "button", href: page }, "Go to the records");
   const top = [crumbs(["Zones", "#/zones"], [name, page]), heading("At your registrar", null, onward)];

@@ -90,7 +90,7 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
     if (!status.signed) return button(`Sign ${name}`, signing, { class: "primary" });
     if (!status.steps.length) return asking(FORCE);
     if (present() === "leave") return [button("Keep signing", signing), asking(FORCE)];
-    return [[undefined, "join"].includes(present()) && asking(EXCHANGE), asking(STOP)];
+    return [!present() && asking(EXCHANGE), asking(STOP)];
   };
   const content = () => {
     const why = zone.follows ? "Only its primary can sign it." : "Signing needs the right to write it.";
@@ -100,8 +100,9 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
     if (!status.steps.length) return block("Signed", h("p", null, plain(status.next)), end);
     const steps = stepsOf(status, actions);
     const { title, body } = steps.find(({ state }) => state === "now") ?? steps.at(-1);
-    if (isBrief)
-      return block(title, body, note(h("a", { href: zonePage(zone.name, "/signing") }, "All steps")));
+    const all = note(h("a", { href: zonePage(zone.name, "/signing") }, "All steps"));
+    const isEarly = present() === "settle" && !status.parent;
+    if (isBrief) return block(isEarly ? "The key for your registrar comes later" : title, body, all);
     const side = block("Key and signatures", keyFacts(status), end);
     return h("div", { class: "signing" }, stepList(status, steps), side);
   };

@@ -83,7 +83,9 @@ function present(step, status, actions) {
   if (stage !== "settle" || status.parent) return p(ends, "You needn’t do anything.");
   if (status.keys.some((key) => !key.since_ms))
     return p(ends, `If your registrar has key ${status.key_tag} already, leave it there.`);
-  const answer = actions.askedAt ? "The registry didn’t say that this one is new." : "The registry knows.";
+  const answer = actions.askedAt
+    ? "The registry wasn’t reached, or didn’t say that this one is new."
+    : "Aspen can ask the registry whether this one is new.";
   return [
     p(ends, "Come back then for the key: entered earlier, it would lock some visitors out."),
     actions && waits("off", "A new domain needn’t wait.", answer),
@@ -102,8 +104,8 @@ export function stepsOf(status, actions) {
   if (stage !== "settle") return [...steps, { state: "later", title: "Done: the old key is removed" }];
   const needsParent = status.next.includes("zone secure");
   const state = steps.at(-1).state === "done" && !needsParent ? "done" : "later";
-  const rest = needsParent ? `Sign ${bare(status.parent)}, too.` : "You needn’t do anything more.";
-  const renewed = note(rest, " Signatures are renewed by themselves.");
+  const rest = needsParent ? `Sign ${bare(status.parent)}, too. ` : "";
+  const renewed = note(rest, "Signatures are renewed by themselves.");
   return [
     {
       state: "done",

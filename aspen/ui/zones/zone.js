@@ -16,14 +16,19 @@ import * as signing from "./signing.js";
 import { needsRegistrar } from "./steps.js";
 
 const TABS = { "": "Records", history: "History", signing: "Signing", settings: "Settings" };
+const AT_REGISTRAR = {
+  join: "key not at the registrar yet",
+  submit: "new key not at the registrar yet",
+  leave: "key to be removed at the registrar",
+};
 
 function badges({ settings: { enabled }, follows, signed }, status) {
-  const waits = status?.steps.some((step) => needsRegistrar(step, status));
+  const waits = status?.steps.find((step) => needsRegistrar(step, status));
   const following = follows && `follows ${follows.primaries.join(", ")}`;
   return [
     follows?.expired ? badge("bad", "expired") : enabled ? badge("well", "online") : badge("off", "disabled"),
     following && badge(follows.error ? "warn" : "well", following, follows.error),
-    signed && waits && badge("warn", "signed, key not at the registrar yet"),
+    signed && waits && badge("warn", `signed, ${AT_REGISTRAR[waits.stage]}`),
     signed ? !waits && badge("well", "signed") : badge("off", "not signed"),
   ];
 }

@@ -4,7 +4,7 @@ import { attempt, button } from "../../changes.js";
 import { dialog, menuButton } from "../../dialog.js";
 import { aside, empty, h, loading, note, refocus, row, say, setText, show, update } from "../../dom.js";
 import { input, mistake } from "../../form.js";
-import { count, counted } from "../../format.js";
+import { bare, count, counted } from "../../format.js";
 import { holder } from "../../rights.js";
 import { keyOf, recordsOf } from "./draft.js";
 import { Editor, ttlChoice, ttlOf } from "./editor.js";
@@ -52,7 +52,8 @@ export class Records {
     const controls = [this.filter, this.types, this.count, this.many, this.adder];
     const bar = h("div", { class: "filter", oninput: () => this.#filtered() }, controls);
     show(root, bar, limitation(draft) && h("p", { class: "lead quiet" }, limitation(draft)));
-    root.append(this.instead, this.grid.element);
+    const apex = note(`@ stands for ${inLetters(bare(draft.zone.name))} itself.`);
+    root.append(this.instead, this.grid.element, apex);
 
     this.filter.addEventListener("keydown", (event) => {
       if (["Enter", "ArrowDown"].includes(event.key)) (event.preventDefault(), this.grid.focus());

@@ -184,9 +184,11 @@ export class Saving {
       warnings.slice(0, NOTES).map(warning),
       warnings.length > NOTES && note(`And ${counted(warnings.length - NOTES, "more warning")}.`),
     ];
+    const unsaved = undoing?.title ? undoing.title + many(chosen) : `${many(chosen)}, not saved yet`;
+    const state = changes.length ? unsaved : "The undo has nothing to change";
     const title = conflicts.length
       ? `Not saved: ${whoIs(conflicts[0].by ?? "somebody")} changed the same record meanwhile`
-      : (undoing?.title ?? "") + (changes.length ? `${many(chosen)}, not saved yet` : "nothing to change");
+      : state;
     const action = chosen.length ? `Save ${many(chosen)}` : "Keep theirs";
     const focused = dock.content.contains(document.activeElement) && document.activeElement;
     dock.show(title, content, may && changes.length ? action : null);

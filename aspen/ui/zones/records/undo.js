@@ -108,7 +108,7 @@ export async function prepareUndo(draft, isWanted) {
     });
   };
   const notes = [];
-  const title = draft.changes.size ? "" : `Undo the save of ${when(entry.at_ms)}: `;
+  const title = draft.changes.size ? "" : `To undo the save of ${when(entry.at_ms)}, save `;
   // Deletions first: they may make room for a CNAME.
   for (const old of [...sets.values()].sort((a, b) => Math.sign(a.data.length) - Math.sign(b.data.length))) {
     const [key, rivals] = [keyOf(old), rivalsOf(old)];
