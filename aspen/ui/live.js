@@ -65,7 +65,7 @@ class Live {
     });
   }
 
-  async #round() {
+  async #round(isRepeated = false) {
     try {
       learn(await json("/v1/tokens/self"));
       const [health, status, metrics] = await Promise.all([
@@ -77,6 +77,8 @@ class Live {
       const at = performance.now();
       this.samples = [...this.samples.filter((sample) => sample.at > at - SPAN_MS), { at, metrics }];
     } catch (error) {
+      // Another token may have been entered between the requests.
+      if (error.status === 403 && !isRepeated) return this.#round(true);
       this.error = error;
       if (error.status === 401 || error.status === 403) learn(null);
     }

@@ -33,6 +33,11 @@ export function mayWrite(kind, ...what) {
   return types.every((each) => holder.only.some((rule) => permits(rule, bare(name).toLowerCase(), each)));
 }
 
+/** As `mayWrite` for "zone" and "record", given the zone as the API shows it: the catalog reaches all zones. */
+export function mayWriteIn(zone, kind, ...what) {
+  return mayWrite(kind, zone.name, ...what) && (!zone.catalog || mayWrite("zone", "*"));
+}
+
 /** What it may read of one kind: zones, prefixes of keys, or services. "*" is all zones, "" all keys or services. */
 export function readable(kind) {
   if (holder.admin) return [kind === "zone" ? "*" : ""];

@@ -211,3 +211,24 @@ def test_the_list_and_what_is_left_for_a_reader(page, node, name):
         shows(page, why)
         expect(page.locator("main").get_by_role("button")).to_have_text([re.compile("Export")])
     look(page, "reader")
+
+
+@pytest.mark.parametrize("page", [1400], indirect=True)
+def test_the_root_opens_and_the_catalog_needs_the_right_to_all_zones(page, node):
+    api(node, "POST", "/v1/zones", {"name": ".", "nameservers": ["ns.example."]})
+    visit(page, "zones/.")
+    assert ["@", "NS", "ns.example."] in [row[:3] for row in cells(page, "Records of")]
+    api(node, "DELETE", "/v1/zones/...")
+
+    api(
+        node,
+        "POST",
+        "/v1/zones/catalog.example/catalog",
+        {"settings": {"notify": [f"{HOST}:{node.dns_port}"]}},
+    )
+    visit(page, "zones/catalog.example", token(node, "catalog", write=["zone:catalog.example"]))
+    shows(page, "Saving needs the right to write all zones")
+    expect(page.locator("main").get_by_role("button")).to_have_text([re.compile("Export")])
+    api(node, "DELETE", "/v1/zones/catalog.example")
+    shows(page, "Bringing it back needs the right")
+    expect(button(page, "Bring it back")).to_have_count(0)

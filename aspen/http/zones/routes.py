@@ -120,7 +120,8 @@ class ZoneRoutes:
                         call.caller.need(zone_resource(zone.apex), write=False)
                         return ZoneList((self._view_of(zone),), False)
             return ZoneList((), False)
-        signed, views, pace = {*self._zones.signed(), *self._zones.presigned()}, list[ZoneView](), Pace()
+        presigned, catalog = self._zones.presigned(), self._zones.catalog()
+        signed, views, pace = {*self._zones.signed(), *presigned}, list[ZoneView](), Pace()
         more = True
         while more and len(views) < limit:
             with pace:
@@ -129,7 +130,10 @@ class ZoneRoutes:
                 more = len(summaries) > count
                 for each in summaries[:count]:
                     after = each.apex
-                    views.append(self._view(each, each, signed=after in signed))
+                    view = self._view(
+                        each, each, catalog, signed=after in signed, presigned=after in presigned
+                    )
+                    views.append(view)
             await pace.rest()
         return ZoneList(tuple(views), more)
 
@@ -314,10 +318,17 @@ class ZoneRoutes:
             return self._view_of(zone)
 
     def _view_of(self, zone: LmdbZone) -> ZoneView:
-        return self._view(zone, zone.numbers(), signed=zone.signed is not None)
+        signed, presigned = zone.signed is not None, zone.presigned is not None
+        return self._view(zone, zone.numbers(), self._zones.catalog(), signed=signed, presigned=presigned)
 
     def _view(
-        self, zone: LmdbZone | ZoneSummary, numbers: ZoneNumbers | ZoneSummary, *, signed: bool
+        self,
+        zone: LmdbZone | ZoneSummary,
+        numbers: ZoneNumbers | ZoneSummary,
+        catalog: bytes | None,
+        *,
+        signed: bool,
+        presigned: bool,
     ) -> ZoneView:
         return ZoneView(
             name_to_text(zone.apex),
@@ -328,6 +339,8 @@ class ZoneRoutes:
             self._keys.missing(zone.settings),
             signed,
             _follows(zone.followed),
+            presigned,
+            zone.apex == catalog,
         )
 
 

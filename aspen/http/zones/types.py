@@ -46,6 +46,10 @@ class ZoneView(msgspec.Struct, frozen=True):
     """With DNSSEC."""
     follows: FollowView | None = None
     """Null for a zone that is edited here."""
+    presigned: bool = False
+    """Another server has signed it, so its records can't be changed one by one."""
+    catalog: bool = False
+    """It is the catalog zone. Changing it needs the right to write all zones."""
 
 
 class ZoneList(msgspec.Struct, frozen=True):
@@ -198,4 +202,5 @@ def record_sets(owner: bytes, node: Node, rrtype: int | None = None) -> Iterable
 
 def apex_of(raw_untrusted: str) -> bytes:
     """The zone in a path. Raises `HttpError`, `ZoneError.RuleBroken`."""
-    return apex_from_text(unquote(raw_untrusted).decode("utf-8", "replace"))
+    text = unquote(raw_untrusted).decode("utf-8", "replace")
+    return apex_from_text("." if text == "..." else text)  # browsers remove `.` and `%2E` from a path

@@ -35,8 +35,7 @@ export function add(signal) {
     const ended = AbortSignal.any([signal, over.signal]);
     live.follow(() => {
       const joined = live.status?.members.find((member) => !known.includes(member.node_id));
-      if (joined)
-        (over.abort(), tell(`${nameOf(joined)} has joined. It gets its vote once it has all data.`));
+      if (joined) (over.abort(), tell(`${nameOf(joined)} has joined.`));
     }, ended);
     const content = [
       command("Install Aspen on the new machine, and run this there:", `aspen cluster join ${ticket}`),

@@ -18,7 +18,9 @@ const COLUMNS = [
   ["Change", "act"],
 ];
 const byNumbers = new Intl.Collator("en", { numeric: true }).compare;
-const mayChange = () => mayWrite("admin") && live.status.members.length > 0 && live.status.losses_borne >= 0;
+const isMember = ({ members, node_id: own }) => members.some((member) => member.node_id === own);
+const mayChange = () => mayWrite("admin") && isMember(live.status) && live.status.losses_borne >= 0;
+const OUTSIDE = "Use the dashboard of a member. The list below may be old.";
 
 export function mount(root, { signal, buttons }) {
   const [outlook, list, notes] = [h("div"), h("div", null, loading()), h("div")];
@@ -32,7 +34,8 @@ export function mount(root, { signal, buttons }) {
     adding.hidden = !mayChange();
     const shown = status.members.map((member) => facts(member, status));
     shown.sort((one, other) => byNumbers(one.name, other.name));
-    update(outlook, shown.length > 0 && prospects(status, health));
+    const outside = h("p", { class: "outlook" }, badge("bad", "This node is not a member."), " ", OUTSIDE);
+    update(outlook, shown.length > 0 && (isMember(status) ? prospects(status, health) : outside));
     redraw(list, [shown, mayChange()], () =>
       shown.length
         ? table(

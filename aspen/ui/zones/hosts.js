@@ -7,7 +7,8 @@ const IPV4 = /^((25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)(\.(?!$)|$)){4}$/;
 const PRIVATE = /^(10\.|127\.|169\.254\.|192\.168\.|172\.(1[6-9]|2\d|3[01])\.|::1$|f[cd]..:|fe80:)/i;
 
 export const zonePage = (name, part = "") => `#/zones/${encodeURIComponent(name)}${part}`;
-export const zoneRoute = (name, part = "") => `/v1/zones/${encodeURIComponent(name)}${part}`;
+const inPath = (name) => (name === "." ? "..." : encodeURIComponent(name)); // browsers remove a single dot
+export const zoneRoute = (name, part = "") => `/v1/zones/${inPath(name)}${part}`;
 export const fileName = (name) => `${bare(name).replace(/[^\w.-]/g, "_")}.zone`;
 
 /** "Bücher.example", also as a URL → "xn--bcher-kva.example". */

@@ -3,10 +3,10 @@
 import { get, json, send } from "../api.js";
 import { button, tell } from "../changes.js";
 import { dialog, menuButton } from "../dialog.js";
-import { download, h } from "../dom.js";
+import { download, h, note } from "../dom.js";
 import { field, input, mistake } from "../form.js";
 import { bare, count, counted } from "../format.js";
-import { mayWrite } from "../rights.js";
+import { mayWrite, mayWriteIn } from "../rights.js";
 import { asciiName, fileName, zonePage, zoneRoute } from "./hosts.js";
 import { inLetters } from "./records/names.js";
 import { bytesOf, Review } from "./review.js";
@@ -16,7 +16,7 @@ import { outlook, plainly } from "./wording.js";
 const LISTED_RECORDS = 5_000; // of the old and the new zone together, in the history; half as many if it is signed
 
 export function menu(zone, { go, reload }) {
-  const [name, mayChange] = [inLetters(bare(zone.name)), mayWrite("zone", zone.name)];
+  const [name, mayChange] = [inLetters(bare(zone.name)), mayWriteIn(zone, "zone")];
   const enable = async (enabled) => {
     await configure(zone, { enabled }).then(reload);
     const text = enabled ? `${name} answers again.` : `${name} is disabled: it doesn’t answer.`;
@@ -56,8 +56,15 @@ async function bringBack(zone, deletion, open) {
 export async function restorer(name, reload) {
   if (!mayWrite("zone", name)) return null;
   const { changes } = await json(zoneRoute(name, "/history?limit=1&consistency=stale")).catch(() => ({}));
+  if (changes?.[0]?.kind !== "deleted") return null;
+  if (!mayWrite("zone", "*")) {
+    // Only the node knows whether the zone had a primary or secondaries.
+    const path = zoneRoute(name, "/undo").replace("/v1/", "/v1/dry-run/");
+    const answer = await send("POST", path, { serial: changes[0].serial }).catch((error) => error);
+    if (answer.status === 403) return note("Bringing it back needs the right to write all zones.");
+  }
   const work = () => bringBack({ name }, changes[0], reload);
-  return changes?.[0]?.kind === "deleted" && h("p", { class: "buttons" }, button("Bring it back", work));
+  return h("p", { class: "buttons" }, button("Bring it back", work));
 }
 
 async function bringIn(zone, reload) {

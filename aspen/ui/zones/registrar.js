@@ -67,7 +67,8 @@ export async function mount(root, given, { signal, go, query }) {
     h("p", null, `Sign in where you registered ${name}, look for “Name servers”, and enter:`),
     toCopy(fields),
     fields.length > servers.length && note("Registrars call the addresses “glue records” or “host names”."),
-    note("If the registrar lists a key (DS) of an earlier provider, remove that two days before."),
+    !zone.presigned &&
+      note("If the registrar lists a key (DS) of an earlier provider, remove that two days before."),
     obstacles(servers, fields),
   ];
   const onward = h("a", { class: "button", href: page }, "Go to the records");

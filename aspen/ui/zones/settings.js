@@ -5,7 +5,7 @@ import { button, difference, Dock, tell } from "../changes.js";
 import { facts, h, note, show } from "../dom.js";
 import { field, input, select } from "../form.js";
 import { bare, counted } from "../format.js";
-import { mayWrite } from "../rights.js";
+import { mayWrite, mayWriteIn } from "../rights.js";
 import { entries, zoneRoute } from "./hosts.js";
 import { keep, kept } from "./kept.js";
 import { configure, secondaries } from "./secondaries.js";
@@ -105,9 +105,10 @@ function editor(zone, reload) {
 
 export function mount(root, { zone, reload }) {
   const read = ([name, [label]]) => [label, worded(name, zone.settings[name])];
-  const why = note("You may read these settings. Saving needs the right to write the whole zone.");
+  const right = zone.catalog ? "all zones" : "the whole zone";
+  const why = note(`You may read these settings. Saving needs the right to write ${right}.`);
   const shown = [facts(Object.entries(SETTINGS).map(read), "facts even"), why];
-  const [fields, dock] = mayWrite("zone", zone.name) ? editor(zone, reload) : [shown];
+  const [fields, dock] = mayWriteIn(zone, "zone") ? editor(zone, reload) : [shown];
   const missing = zone.missing_keys.map((key) => outlook("warn", `No key is called ${bare(key)}.`));
   const halves = [
     [zone.follows && following(zone, reload), secondaries(zone, reload)],

@@ -5,9 +5,9 @@ import { button, tell } from "../changes.js";
 import { dialog } from "../dialog.js";
 import { facts, failed, h, loading, note, redraw, say, show } from "../dom.js";
 import { bare } from "../format.js";
-import { mayWrite } from "../rights.js";
+import { mayWriteIn } from "../rights.js";
 import { zonePage, zoneRoute } from "./hosts.js";
-import { needsRegistrar, stepsOf } from "./steps.js";
+import { keyFields, needsRegistrar, stepsOf } from "./steps.js";
 import { day, outlook, plain, plainly } from "./wording.js";
 
 const AGAIN_MS = 20_000;
@@ -80,7 +80,7 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
     else done(stage === "settle" ? "The domain is new, so its key is ready." : "This step is done.");
   };
   const take = (step) => change("POST", { step }).then(() => done("Aspen goes on."));
-  const actions = mayWrite("zone", zone.name) && !zone.follows && { look, take, askedAt: 0 };
+  const actions = mayWriteIn(zone, "zone") && !zone.follows && { look, take, askedAt: 0 };
   const signing = () => sign(zone).then(() => done(`${name} is signed.`));
   const asking = ([title, means, action, request]) => {
     const options = { action, run: () => change(...request), danger: title === FORCE[0], signal };
@@ -93,11 +93,13 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
     return [!present() && asking(EXCHANGE), asking(STOP)];
   };
   const content = () => {
-    const why = zone.follows ? "Only its primary can sign it." : "Signing needs the right to write it.";
+    const right = `Signing needs the right to write ${zone.catalog ? "all zones" : "it"}.`;
+    const why = zone.follows ? "Only its primary can sign it." : right;
     const end = actions ? h("p", { class: "buttons" }, buttons()) : note("You may read this zone. ", why);
     const block = (title, ...body) => h("div", { class: "step" }, h("h2", null, title), body);
     if (!status.signed) return block("Protect it against forged answers (DNSSEC)", h("p", null, WHAT), end);
-    if (!status.steps.length) return block("Signed", h("p", null, plain(status.next)), end);
+    const ds = status.ds && [h("p", null, "Your registrar needs this key (DS):"), keyFields(status)];
+    if (!status.steps.length) return block("Signed", h("p", null, plain(status.next)), ds, !isBrief && end);
     const steps = stepsOf(status, actions);
     const { title, body } = steps.find(({ state }) => state === "now") ?? steps.at(-1);
     const all = note(h("a", { href: zonePage(zone.name, "/signing") }, "All steps"));

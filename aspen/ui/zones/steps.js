@@ -31,7 +31,7 @@ export function toCopy(fields, ...below) {
   return h("div", { class: "to-copy" }, facts(fields.map(pair)), below);
 }
 
-function keyFields({ zone, ds, dnskey }) {
+export function keyFields({ zone, ds, dnskey }) {
   const [tag, algorithm, type, ...digest] = ds.split(" ");
   const [flags, , , ...key] = dnskey.split(" ");
   const other = (label, text, what) => h("span", null, label, copier(text, what));

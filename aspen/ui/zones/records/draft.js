@@ -5,7 +5,7 @@
 // Neither is ever altered, so whoever has drawn one can tell by its identity whether that still holds.
 
 import { json } from "../../api.js";
-import { mayWrite } from "../../rights.js";
+import { mayWriteIn } from "../../rights.js";
 import { zoneRoute } from "../hosts.js";
 import { orderOf } from "./names.js";
 
@@ -114,7 +114,8 @@ export class Draft extends EventTarget {
 
   /** Without a set: whether there is any that may be changed. */
   mayChange({ name, type } = {}) {
-    return !this.zone.follows && mayWrite("record", this.zone.name, name, type);
+    const { zone } = this;
+    return !zone.follows && !zone.presigned && mayWriteIn(zone, "record", name, type);
   }
 
   knows(key) {

@@ -51,7 +51,7 @@ export const nameIn = (zone, name) => inLetters(within(name, zone.name));
 export function ownerOf(typed, zone) {
   const name = typed.trim().toLowerCase().replace(LABELS, encoded);
   if (name === "" || name === "@") return zone;
-  if (name !== bare(name)) return name;
+  if (name === "." || name !== bare(name)) return name;
   return within(`${name}.`, zone) === `${name}.` && zone !== "." ? `${name}.${zone}` : `${name}.`;
 }
 

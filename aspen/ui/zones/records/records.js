@@ -17,9 +17,11 @@ const SETTLED_MS = 600; // after the last keystroke in the filter
 
 /** Why not all records can be edited here. */
 export function limitation(draft) {
-  const { follows } = draft.zone;
+  const { follows, presigned, catalog } = draft.zone;
   if (follows)
     return `This zone is a copy of that at ${follows.primaries.join(", ")}. Change its records there.`;
+  if (presigned) return "Another server signs this zone. Change its records there, and import it again.";
+  if (catalog && !draft.mayChange()) return "This is the catalog. Saving needs the right to write all zones.";
   if (!draft.mayChange()) return "You may read this zone. Saving needs the right to write it.";
   return holder.only.length > 0 && `You may change only these records: ${holder.only.join("; ")}.`;
 }
@@ -52,7 +54,7 @@ export class Records {
     const controls = [this.filter, this.types, this.count, this.many, this.adder];
     const bar = h("div", { class: "filter", oninput: () => this.#filtered() }, controls);
     show(root, bar, limitation(draft) && h("p", { class: "lead quiet" }, limitation(draft)));
-    const apex = note(`@ stands for ${inLetters(bare(draft.zone.name))} itself.`);
+    const apex = note(`@ stands for the zone’s own name, “${inLetters(bare(draft.zone.name))}”.`);
     root.append(this.instead, this.grid.element, apex);
 
     this.filter.addEventListener("keydown", (event) => {
