@@ -78,7 +78,7 @@ function present(step, status, actions) {
     return p(`Aspen does this in ${bare(status.parent)}, once that is signed.`);
   const other = stage === "publish" && !until && goOn("It has the new key", "key-seen");
   if (lacks) return [waits("warn", "Waiting for another server.", sentence(lacks)), other];
-  const ends = until ? `This lasts until ${when(until)}. ` : "Aspen is finding out how long this lasts. ";
+  const ends = until ? `The wait lasts until ${when(until)}. ` : "Aspen is finding out how long to wait. ";
   if (stage in AT_PARENT) return p("That is done, but caches still have the old key. ", ends);
   if (stage !== "settle" || status.parent) return p(ends, "You needn’t do anything.");
   if (status.keys.some((key) => !key.since_ms))
