@@ -17,10 +17,7 @@ _ROUTES: Final = "aspen.http.zones.routes:"
 _HISTORY: Final = "aspen.http.zones.history:"
 _KEY_TYPES: Final = "aspen.http.zones.tsig_keys:"
 _ZONE: Final = PathParameter(
-    "zone",
-    "The zone's name; a slash in it as %2F, the root also as `...`.",
-    reader=_TYPES + "apex_of",
-    slashes=False,
+    "zone", "Its name; a slash as %2F, the root also as `...`.", reader=_TYPES + "apex_of", slashes=False
 )
 _NAME: Final = PathParameter("name", "The key's name, a domain name.", reader=_KEY_TYPES + "name_of")
 _NO_ZONE: Final = {404: "There is no such zone."}
