@@ -37,6 +37,7 @@ from aspen.services.proposer import ClusterProposer
 from aspen.state.kv.reader import LmdbKv
 from aspen.state.machine import Machine
 from aspen.state.packets.table import LmdbPackets
+from aspen.state.ports import Proposer
 from aspen.state.zones.reader import LmdbZones
 from aspen.tasks import running
 from aspen.tls.certificates import Box
@@ -145,7 +146,8 @@ class NodeBase:
         )
         self.control = consensus.control
         self.housekeeper = Housekeeper(consensus.leading_term, self.clock)
-        self.proposer = ClusterProposer(consensus)
+        self.cluster_proposer = ClusterProposer(consensus)
+        self.proposer: Proposer = self.cluster_proposer
         origins = {name: origin.zone for name, origin in compile_origins(dns_settings(config)).items()}
         others = ServersByDns(PlainDns([parse_server(text) for text in config.dns_server.resolvers]))
         changes = ZoneChanges(self.proposer, self.zones, Box(self.cookies), self.now_s)

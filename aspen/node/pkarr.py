@@ -56,8 +56,9 @@ class Pkarr(Part):
         self._policy = policy = PublishPolicy(_publish_rules(config), node.settings, node.packets)
         network, future_ms = self.dht if for_clients else None, config.pkarr.future_secs * 1_000
         verifier = Verifier(may_start_process=config.dns_server.workers > 0 and (os.cpu_count() or 1) > 1)
+        proposer = node.cluster_proposer
         self.intake = Intake(
-            node.proposer, node.packets, policy, network, verifier, life=self._life, future_ms=future_ms
+            proposer, node.packets, policy, network, verifier, life=self._life, future_ms=future_ms
         )
         self.opened.push_async_callback(self.intake.close)
         events = LmdbPacketEvents(node.store)

@@ -27,14 +27,14 @@ class Replication(Part):
         config = node.config
         dashboard = config.admin_addr if config.admin_addr is not None else config.http_addr
         told = {DASHBOARD_SETTING: dashboard.encode(), PROCESS_SETTING: msgspec.json.encode(process)}
-        self._level = ClusterLevel(node.proposer, LEVEL, told)
+        self._level = ClusterLevel(node.cluster_proposer, LEVEL, told)
         self._roster: Roster | None = None
         self._seen: tuple[object, ...] = ()
         """The progress that all parts have been told of."""
 
     async def start(self) -> None:
         node, consensus, transport = self.node, self.node.consensus, self._network.transport
-        self.comparison = ClusterCheck(node.hashes, node.proposer, self._network.endpoint.reaches)
+        self.comparison = ClusterCheck(node.hashes, node.cluster_proposer, self._network.endpoint.reaches)
         slow = SlowLog(self.node.config.slow_operation_ms)
         listeners = Listeners(self._dns_changed, self._tell_parts, self._failed, self._replaced, slow)
         consensus.start(transport, listeners, open_stream=transport.open_stream)

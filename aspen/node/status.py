@@ -64,7 +64,7 @@ class NodeView(Part):
 
     def duties(self) -> Iterator[Duty]:
         after_ms = self.node.config.replace_after_secs * 1_000
-        yield VoterReplacement(self.node.proposer, self.waiting, after_ms)
+        yield VoterReplacement(self.node.cluster_proposer, self.waiting, after_ms)
 
     def checks(self) -> Iterator[Check]:
         yield check_members(Reach() if self._consensus.removed else self.reach())
