@@ -158,7 +158,7 @@ async def test_signing_goes_on_after_all(world):
     await world.unsecure()
     world.parent.put()
     assert "when the TTL of its DS has passed" in await world.told(HOUR_S)
-    assert "no cache has unsigned answers" in (await world.secure()).next
+    assert "already, leave it there. If not, add it on" in (await world.secure()).next
     assert not world.published(CDS)
     assert await world.live() == {Stage.SETTLE, Stage.JOIN}
     assert world.published(CDS) == ds

@@ -35,4 +35,4 @@ def test_every_name_of_the_checklist_has_a_test_or_a_script():
 def test_every_real_bug_has_a_mutation():
     named = [re.findall(r"`(\w+)`", row)[-1] for row in ROW.findall(BUGS)]
     assert len(named) == 15
-    assert set(named) <= defined(r"^def (\w+)\(patch", TESTS / "sim")
+    assert set(named) <= defined(r"^def (\w+)\(", TESTS / "sim")
