@@ -330,6 +330,7 @@ DNSSEC_INCEPTION_S: Final = 3_600  # signatures are valid from so long ago: vali
 DNSSEC_DNSKEY_TTL_S: Final = 3_600
 DNSSEC_PROPAGATION_S: Final = 3_600  # until every member has a change
 DNSSEC_CLOCKS_S: Final = 600  # between the clocks of one leader and the next
+DNSSEC_RSA_KEYS: Final = 64  # that stay ready to sign when their ring changes
 DNSSEC_CACHED_S: Final = 7 * 86_400  # resolvers keep nothing longer, whatever its TTL
 DNSSEC_DS_TTL_S: Final = 86_400  # of a DS whose TTL isn't known
 DNSSEC_DS_CHECK_MS: Final = 21_600_000  # between two looks at the DS of a zone without rollovers

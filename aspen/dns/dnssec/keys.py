@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable
 from enum import IntEnum
+from functools import lru_cache
 from typing import Final
 
 import msgspec
@@ -20,6 +21,8 @@ from cryptography.hazmat.primitives.asymmetric.padding import PKCS1v15
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 from cryptography.hazmat.primitives.serialization import load_der_private_key
+
+from aspen.limits import DNSSEC_RSA_KEYS
 
 RSASHA256: Final = 8
 ECDSAP256SHA256: Final = 13
@@ -117,6 +120,7 @@ def _open_ed25519(secret: bytes) -> tuple[bytes, Sign]:
     return private.public_key().public_bytes_raw(), private.sign
 
 
+@lru_cache(DNSSEC_RSA_KEYS)  # checking a key takes a tenth of a second, at each step of a rollover
 def _open_rsa(secret: bytes) -> tuple[bytes, Sign]:
     """RFC 3110 §2, §3."""
     private = load_der_private_key(secret, None)
