@@ -76,7 +76,7 @@ export function remove(member, signal) {
     "No data is lost: the other members have all of it.",
     member.node_id === leader && "It leads now. Another member takes over first.",
     member.node_id === own && "It serves this page. Afterwards, use the dashboard of another member.",
-    `${member.heard ? `${name} stops` : `If ${name} comes back, it stops`}. To use the machine again, empty its data directory and add it as a new member.`,
+    `${member.heard ? `${name} stops after a minute` : `If ${name} comes back, it stops`}. To use the machine again, empty its data directory and add it as a new member.`,
   ];
   const head = h("thead", null, line("th", [h("span", { class: "hidden" }, "What"), "Now", "Afterwards"]));
   const content = [
