@@ -56,13 +56,17 @@ class TcpWire(threading.Thread):
         self._ends.pop(one).close()
         self._ends.pop(other).close()
 
+    @property
+    def connections(self) -> int:
+        return len(self._ends) // 2
+
     def cut(self) -> int:
         """End all connections. Returns how many there were."""
         with self._lock:
             for end in self._ends:
                 with suppress(OSError):
                     end.shutdown(socket.SHUT_RDWR)
-            return len(self._ends) // 2
+            return self.connections
 
     def close(self) -> None:
         self._ended.set()

@@ -47,7 +47,8 @@ def test_cuts_in_the_middle_of_writes_lose_nothing_and_stop_nobody(tmp_path):
         with repeated(increment, pause_s=0) as increments, repeated(write) as written:
             for _ in range(3):
                 written.wait_for_more(5)
-                assert sum(wire.cut() for wire in wires) == 6  # each node dials two
+                wait_until(lambda: sum(wire.connections for wire in wires) == 6, "each node dials two")
+                assert all([wire.cut() for wire in wires])
                 written.wait_for_more(5)
                 wait_until(all_use_tcp, "all reach each other by TCP again")
         assert leader.status()["term"] == term  # nobody missed the leader
