@@ -133,7 +133,11 @@ def _open_rsa(secret: bytes) -> tuple[bytes, Sign]:
     return public, lambda data: private.sign(data, PKCS1v15(), hashes.SHA256())
 
 
-_OPEN: Final = {RSASHA256: _open_rsa, ECDSAP256SHA256: _open_ecdsa, ED25519: _open_ed25519}
+_OPEN: Final[dict[int, Callable[[bytes], tuple[bytes, Sign]]]] = {
+    RSASHA256: _open_rsa,
+    ECDSAP256SHA256: _open_ecdsa,
+    ED25519: _open_ed25519,
+}
 
 
 def key_tag(dnskey: bytes) -> int:
