@@ -23,6 +23,8 @@ COSTS = Path(__file__).with_name("costs.txt")
 LOOPS = {"uvloop": uvloop.new_event_loop, "asyncio": asyncio.new_event_loop}
 INSTALLED = ("cli", "e2e", "dns", "raft", "state", "http", "net")
 """Commands and whole nodes, what is compiled, and what depends on the event loop."""
+ONLY_ONCE = ("test_dnssec_rollovers.py", "test_undo.py", "test_dnssec_zones.py")
+"""Slow files in these folders whose subject isn't compiled; end-to-end tests have it with the wheel."""
 WORTH_A_LINE_S = 2.0
 """Files that take less are not listed, and count as nothing."""
 
@@ -65,7 +67,7 @@ def pytest_xdist_auto_num_workers() -> int:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    if item.path.parent.name in INSTALLED:
+    if item.path.parent.name in INSTALLED and item.path.name not in ONLY_ONCE:
         item.add_marker("installed")
 
 
