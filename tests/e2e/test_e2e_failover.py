@@ -123,6 +123,7 @@ def test_a_minority_never_acknowledges_goes_on_answering_and_says_what_is_wrong(
     with running(tmp_path, 3, enter=with_limits(LEADERLESS_MS=2_000)) as cluster:
         known, last, others = sign("known=yes"), cluster.leader(), cluster.followers()
         assert last.put(known).status == 204
+        wait_until(lambda: all(each.get("name") for each in last.status()["members"]), "all have told names")
         cluster.wait_caught_up()
         for node in others:
             node.kill()

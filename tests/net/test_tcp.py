@@ -188,6 +188,7 @@ async def test_clients_without_an_offer_get_a_closed_connection(wire, pair):
         await is_closed_for(wire.to, data)
         assert b.endpoint.refusals["malformed"] == count
     await is_closed_for(wire.to, b"half", ends=True)
+    await a.loses(b)  # who asks for an offer says that its TCP connection is lost, so `b` has closed that
     await a.tells(b, b"undisturbed")
 
 
