@@ -8,7 +8,7 @@ import secrets
 import signal
 import socket
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -249,23 +249,30 @@ async def _get(url: str) -> str | None:
 async def _run(command: str) -> str | None:
     import asyncio
 
-    process = await asyncio.create_subprocess_shell(
-        command,
-        stdin=asyncio.subprocess.DEVNULL,
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.STDOUT,
-        start_new_session=True,
-    )
-    assert process.stdout is not None  # for the type checker
-    output = b""
-    try:
-        while part := await process.stdout.read(4_096):
-            output = (output + part)[-SERVICE_OUTPUT_CHARS:]
-        code = await process.wait()
-    finally:
-        with suppress(ProcessLookupError):  # with all that the shell has started, also if it has ended
-            os.killpg(process.pid, signal.SIGKILL)
-        await process.wait()
+    # A pipe of asyncio's would stay open for as long as any descendant of the shell has it.
+    loop, printed, output = asyncio.get_running_loop(), asyncio.StreamReader(), b""
+    reading, writing = os.pipe()
+    with os.fdopen(reading, "rb", 0) as ours, os.fdopen(writing, "wb", 0) as theirs:
+        pipe, _ = await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(printed), ours)
+        with closing(pipe):
+            process = await asyncio.create_subprocess_shell(
+                command,
+                stdin=asyncio.subprocess.DEVNULL,
+                stdout=theirs,
+                stderr=theirs,
+                start_new_session=True,
+            )
+            theirs.close()
+            try:
+                while part := await printed.read(4_096):
+                    output = (output + part)[-SERVICE_OUTPUT_CHARS:]
+                code = await process.wait()
+            finally:
+                with suppress(
+                    ProcessLookupError
+                ):  # with all that the shell has started, also if it has ended
+                    os.killpg(process.pid, signal.SIGKILL)
+                await process.wait()
     said = output.decode("utf-8", "replace").strip()
     return None if code == 0 else said or f"exit code {code}"
 

@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+import os
+import signal
 import time
 from operator import itemgetter
 from pathlib import Path
@@ -187,3 +189,15 @@ async def test_a_check_leaves_no_processes(tmp_path, ends):
     assert "no answer" in str(await check_within(check, 0.5))
     command = Path("/proc", (tmp_path / "pid").read_text().strip(), "cmdline")
     await within(30, lambda: not command.exists() or not command.read_bytes())
+
+
+async def test_a_check_ends_although_a_process_of_another_session_keeps_its_output_open(tmp_path):
+    left = tmp_path / "pid"
+    check = check_of(f"setsid sh -c 'echo $$ > {left}; exec sleep 600'; :", ServiceInstance(("192.0.2.7",)))
+    checking = asyncio.ensure_future(check())
+    await within(30, lambda: left.exists() and left.read_text())
+    try:
+        checking.cancel()
+        await within(30, checking.done)
+    finally:
+        os.kill(int(left.read_text()), signal.SIGKILL)
