@@ -179,3 +179,9 @@ class TxnBody(msgspec.Struct, forbid_unknown_fields=True):
     compare: list[CompareBody] = []
     success: list[OpBody] = []
     failure: list[OpBody] = []
+
+
+def prefix_end(prefix: bytes) -> bytes | None:
+    """The first key after all that begin with `prefix`, if there can be one."""
+    head = prefix.rstrip(b"\xff")
+    return head[:-1] + bytes([head[-1] + 1]) if head else None

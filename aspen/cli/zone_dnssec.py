@@ -198,6 +198,7 @@ def _write(folder: Path, name: str, key: dict[str, Any]) -> str:
     public, private = stem.with_name(stem.name + ".key"), stem.with_name(stem.name + ".private")
     public.write_text(f"{zone} IN DNSKEY {key['dnskey']}\n", "utf-8")
     with open(os.open(private, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w", encoding="utf-8") as file:
+        os.fchmod(file.fileno(), 0o600)  # a file that was there keeps its mode otherwise
         file.write(private_file(stored))
     return str(private)
 

@@ -321,11 +321,15 @@ class KvCalls:
         consistency: str = "consistent",
         **query: Any,
     ) -> kv_types.KvScan:
-        """One page of the keys that begin with `prefix`, or from `start` on and before `end`. With the
+        """One page of the keys that begin with `prefix`, from `start` on and before `end`. With the
         `cursor` of the page before, the next one, of the same moment; `ClientCompacted` if that is too
         long ago. `query` takes further parameters of `aspen.operations.kv.SCAN`."""
         if cursor is None:
-            query |= {"prefix": prefix} if start is None and end is None else {"start": start, "end": end}
+            if start is None and end is None:
+                query["prefix"] = prefix
+            else:  # the node takes a prefix or a range
+                ends = [each for each in (end, kv_types.prefix_end(prefix)) if each is not None]
+                query |= {"start": max(prefix, start or b""), "end": min(ends, default=None)}
             query |= {"after": after, "revision": revision, "order": "desc" if descending else None}
             query |= {"keys_only": keys_only, "count_only": count_only}
         return await self.perform(

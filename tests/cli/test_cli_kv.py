@@ -100,6 +100,8 @@ def test_scans_of_all_shapes(kv, monkeypatch):
     shown = kv.json("scan", "--start", "b", "--end", "d")
     assert [(entry["key"], entry["value"]) for entry in shown["entries"]] == [("b", "B"), ("c", "C")]
     assert kv("scan", "--count").stdout == "4\n"
+    for bounds, count in (("--start a", 1), ("--end d", 1), ("--end b", 0), ("--start d", 0)):
+        assert kv("scan", "b", *bounds.split(), "--count").stdout == f"{count}\n"
     every = kv.json("scan", "--all", "--limit", "1", "--desc", "--keys-only")
     assert [entry["key"] for entry in every["entries"]] == ["d", "c", "b", "a"]
     kv("delete", "a")

@@ -130,8 +130,10 @@ def test_a_zone_signed_by_bind_moves_in(primary, stack, tmp_path):
     wait_until(lambda: primary.log().count("form=IXFR") >= 2, "changes go out by IXFR")
     assert "validation failed" not in follower.log()
     (tmp_path / "out").mkdir()
+    (tmp_path / "out" / next(tmp_path.glob("K*.private")).name).touch(0o644)
     aspen("dnssec-key", "export", ZONE, "--to", "out")
     assert {each.name for each in tmp_path.glob("out/K*")} == {each.name for each in tmp_path.glob("K*")}
+    assert {each.stat().st_mode & 0o777 for each in tmp_path.glob("out/*.private")} == {0o600}
 
 
 class CuttingProxy(socketserver.ThreadingTCPServer):

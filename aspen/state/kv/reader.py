@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from aspen import limits
 from aspen.errors import KeyValueStoreError
-from aspen.kv_types import KvEntry
+from aspen.kv_types import KvEntry, prefix_end
 from aspen.state.kv.revisions import (
     EVENT,
     HEADER,
@@ -102,8 +102,7 @@ class KvRange(NamedTuple):
 
 def under(prefix: bytes, *, after: bytes | None = None, descending: bool = False) -> KvRange:
     """The keys that begin with `prefix`; with `after`, those that follow it in the order of reading."""
-    head = prefix.rstrip(b"\xff")
-    end = head[:-1] + bytes([head[-1] + 1]) if head else None  # the first key after them, if there can be one
+    end = prefix_end(prefix)
     if after is None:
         return KvRange(prefix, end, descending)
     if descending:
