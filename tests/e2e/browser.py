@@ -25,13 +25,18 @@ AXE = "axe-core@4.10.3"
 WIDE, NARROW = 1400, 390
 HARMLESS = ("status of 4", "status of 503", "ERR_CONNECTION_REFUSED", "ERR_INCOMPLETE_CHUNKED_ENCODING")
 """Chromium reports answers that a page expects, too, and streams that end with their token."""
+JUDGE = """async () => {
+    const title = document.querySelector("h1");
+    const { violations } = await axe.run({ resultTypes: ["violations"] });
+    return { violations, redrawn: !title?.isConnected };
+}"""
 
 expect.set_options(timeout=PATIENCE_MS)
 
 
 @contextmanager
 def chromium() -> Iterator[Browser]:
-    path = shutil.which("chromium") or pytest.skip("chromium is not installed")
+    path = shutil.which("chromium-headless-shell") or pytest.skip("chromium-headless-shell is not installed")
     with sync_playwright() as driver:
         yield driver.chromium.launch(executable_path=path, args=FLAGS.split())
 
@@ -77,6 +82,7 @@ def look(page: Page, name: str) -> None:
     """Once nothing loads: the page doesn't scroll sideways, and axe finds nothing, in the light theme on a
     wide page and in the dark one on a narrow page."""
     front = page.locator("dialog, body:not(:has(dialog))")  # a button is busy while its dialog is open
+    page.locator("h1").wait_for(state="attached")
     expect(front.locator("[aria-busy=true]")).to_have_count(0)
     width = page.viewport_size["width"]
     for scheme in ("light", "dark") if width == NARROW else ("light",):
@@ -86,8 +92,11 @@ def look(page: Page, name: str) -> None:
     assert page.evaluate("document.documentElement.scrollWidth") <= width, name
     if not page.evaluate("'axe' in window"):
         page.evaluate((npm.installed(AXE) / "node_modules" / "axe-core" / "axe.min.js").read_text())
-    broken = page.evaluate("axe.run({resultTypes: ['violations']}).then((found) => found.violations)")
-    assert [(rule["id"], rule["nodes"][0]["html"]) for rule in broken] == [], name
+    found = page.evaluate(JUDGE)
+    if found["violations"] and found["redrawn"]:  # axe has seen parts of two pages
+        look(page, name)
+    else:
+        assert [(rule["id"], rule["nodes"][0]["html"]) for rule in found["violations"]] == [], name
 
 
 def api(node: NodeProcess, method: str, path: str, body: bytes | dict | None = None):
