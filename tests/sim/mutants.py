@@ -41,6 +41,9 @@ BUGS: Final = "known_bugs"
 NO_EFFECT: Final = "no effect: "
 PROCESSOR_S: Final = 5
 """A check that computes for longer is in an endless loop, and has failed."""
+SLOWER: Final = 4
+"""So has one that computes this many times as long as without the mutation, and `LEAST_S` at least."""
+LEAST_S: Final = 0.5
 WAITING_S: Final = 60
 
 _tests: Final[dict[str, pytest.Item]] = {}
@@ -90,7 +93,8 @@ def recorded(group: str) -> dict[str, str]:
 
 
 def _passes(check: str) -> bool:
-    signal.setitimer(signal.ITIMER_PROF, PROCESSOR_S)
+    limit_s = max(SLOWER * _passed[check].seconds, LEAST_S) if check in _passed else PROCESSOR_S
+    signal.setitimer(signal.ITIMER_PROF, limit_s)
     signal.alarm(WAITING_S)
     if check.startswith("seed "):
         return not run_seed(int(check.split()[1])).invariant
@@ -145,10 +149,10 @@ def _without_mutation(check: str) -> Passed | None:
     """None if the check fails all the same: then it can find nothing."""
 
     def work() -> Iterator[Passed]:
-        began = time.monotonic()
+        began = time.process_time()
         _changed.clear()
         if _passes(check):
-            yield Passed(time.monotonic() - began, _changed)
+            yield Passed(time.process_time() - began, _changed)
 
     return next(iter(_forked(work)), None)
 
