@@ -102,7 +102,7 @@ class SyncClient:
         consistency: str = "consistent",
         **query: Any,
     ) -> KvScan:
-        """One page of the keys that begin with `prefix`, or from `start` on and before `end`. With the
+        """One page of the keys that begin with `prefix`, from `start` on and before `end`. With the
         `cursor` of the page before, the next one, of the same moment; `ClientCompacted` if that is too
         long ago. `query` takes further parameters of `aspen.operations.kv.SCAN`."""
     def kv_txn(
@@ -157,7 +157,7 @@ class SyncClient:
         consistency: str = "consistent",
         **query: Any,
     ) -> KvScan:
-        """One page of the keys that begin with `prefix`, or from `start` on and before `end`. With the
+        """One page of the keys that begin with `prefix`, from `start` on and before `end`. With the
         `cursor` of the page before, the next one, of the same moment; `ClientCompacted` if that is too
         long ago. `query` takes further parameters of `aspen.operations.kv.SCAN`."""
     def watch(self, prefix: bytes = b"", *, start: int | None = None) -> Iterator[Changes]:
