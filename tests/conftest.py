@@ -61,9 +61,9 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers() -> int:
-    """Twice as many as processors: more than half of the time is spent waiting for other processes."""
+    """Twice as many as processors, because tests often wait. More take longer: idle nodes compute, too."""
     processors = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    return int(os.environ.get("TESTS_PER_PROCESSOR", 2)) * processors
+    return 2 * processors
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

@@ -150,8 +150,8 @@ def test_a_node_serves_the_sockets_it_is_handed_and_says_how_it_is(service, boun
     told(r"^STATUS=.*don't respond")
     for worker in workers:
         os.kill(worker, signal.SIGCONT)
+    told(r"^STATUS=node 1, leader, leader is node 1, term \d+, applied \d+")  # told once, so first
     told(r"^WATCHDOG=1$")
-    told(r"^STATUS=node 1, leader, leader is node 1, term \d+, applied \d+")
     node.send_signal(signal.SIGHUP)
     told(r"^RELOADING=1\nMONOTONIC_USEC=\d+$")
     told(r"^READY=1$")
