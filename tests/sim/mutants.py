@@ -44,7 +44,8 @@ PROCESSOR_S: Final = 5
 SLOWER: Final = 4
 """So has one that computes this many times as long as without the mutation, and `LEAST_S` at least."""
 LEAST_S: Final = 0.5
-WAITING_S: Final = 60
+WAITING_S: Final = 900
+"""`.ci/run` gives these checks only the processor time that the tests leave."""
 
 _tests: Final[dict[str, pytest.Item]] = {}
 _passed: Final[dict[str, Passed]] = {}
@@ -99,6 +100,7 @@ def _passes(check: str) -> bool:
     if check.startswith("seed "):
         return not run_seed(int(check.split()[1])).invariant
     item = _tests[check]
+    item.repr_failure = lambda _: ""  # nobody reads it, and it takes longer than most tests
     failed = item.session.testsfailed
     item.ihook.pytest_runtest_protocol(item=item, nextitem=None)
     return item.session.testsfailed == failed
