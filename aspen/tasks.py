@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
+from contextlib import suppress
 from itertools import islice
 from typing import Any, Self, TypeVar
 
@@ -42,6 +44,26 @@ def running(work: Coroutine[Any, Any, None], name: str) -> Callable[[], Coroutin
     tasks = Tasks()
     tasks.start(work, name)
     return tasks.stop
+
+
+async def readable(sock: socket.socket) -> None:
+    """Wait until something can be read from the socket, or accepted."""
+    loop, ready = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(sock, ready.set)
+    try:
+        await ready.wait()
+    finally:
+        loop.remove_reader(sock)
+
+
+async def accept(listener: socket.socket) -> tuple[socket.socket, Any]:
+    """As `loop.sock_accept`, which leaves a socket open if it is cancelled just after it has accepted."""
+    while True:
+        await readable(listener)
+        with suppress(BlockingIOError):  # the client has left already
+            accepted, address = listener.accept()
+            accepted.setblocking(False)
+            return accepted, address
 
 
 class Pace:

@@ -37,7 +37,7 @@ from aspen.net.records import EMPTY_BYTES, OPENING_BYTES, TOKEN_BYTES, Offer, Op
 from aspen.net.refusals import Refusals
 from aspen.net.udp import SocketAddress, describe, plain
 from aspen.ratelimit import Guard
-from aspen.tasks import Tasks
+from aspen.tasks import Tasks, accept
 
 log = structlog.get_logger("aspen.net")
 
@@ -396,10 +396,9 @@ class TcpConnections:
                 del self._offers[token]
 
     async def _accept(self, listener: socket.socket) -> None:
-        loop = asyncio.get_running_loop()
         while True:
             try:
-                accepted, address = await loop.sock_accept(listener)
+                accepted, address = await accept(listener)
             except OSError:
                 await asyncio.sleep(limits.NET_TCP_ACCEPT_PAUSE_MS / 1000)
                 continue

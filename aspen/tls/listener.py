@@ -20,7 +20,7 @@ import structlog
 
 from aspen import limits
 from aspen.ratelimit import Guard, client_of
-from aspen.tasks import Tasks
+from aspen.tasks import Tasks, accept, readable
 
 log = structlog.get_logger("aspen.tls")
 
@@ -48,16 +48,12 @@ async def _client_hello(sock: socket.socket) -> bytes:
 
 async def _seen(sock: socket.socket, size: int) -> bytes:
     """The first `size` bytes, or fewer if the client closes the connection."""
-    loop = asyncio.get_running_loop()
-    readable = asyncio.Event()
     # The kernel says so when all of them are there, not at the first (socket(7)).
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, size)
-    loop.add_reader(sock, readable.set)
     try:
-        await readable.wait()
+        await readable(sock)
         return sock.recv(size, socket.MSG_PEEK)
     finally:
-        loop.remove_reader(sock)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
 
 
@@ -95,10 +91,9 @@ class TlsListener:
             self._socket.close()
 
     async def _accept(self, listening: socket.socket) -> None:
-        loop = asyncio.get_running_loop()
         while True:
             try:
-                sock, address = await loop.sock_accept(listening)
+                sock, address = await accept(listening)
             except OSError as error:
                 # Too many open files, or a connection that ended before it was accepted.
                 log.warning("can't accept", reason=str(error))

@@ -212,3 +212,14 @@ async def test_silent_clients_are_few_and_have_little_time(pair, monkeypatch):
             clients[1].recv(1)
     monkeypatch.setattr("aspen.limits.NET_DIAL_MS", 50)
     await is_closed_for(b.address[1], b"")
+
+
+@pytest.mark.parametrize("turns", range(6))
+async def test_a_client_that_comes_while_the_endpoint_closes_is_not_left_open(pair, turns):
+    _, b = pair
+    with socket.create_connection(b.address, timeout=5) as client:
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        await b.endpoint.close()
+        with suppress(ConnectionError):
+            assert client.recv(1) == b""
