@@ -141,6 +141,23 @@ async def test_repeated_records_but_the_first_wait_until_one_moment(turn_clock, 
     assert waited == [8, 401, 503, 1_502, -3_600_013]  # a clock that was set back keeps nobody for longer
 
 
+async def test_repeated_records_are_dropped_if_their_client_leaves_meanwhile(turn_clock, start, monkeypatch):
+    set_limit(monkeypatch, "PKARR_TOGETHER_MS", 20_000)
+    client = await start()
+    client.later_ms = -(NOW_US // 1_000) % 20_000 + 1
+    assert await statuses(client, later(1), later(2)) == [204, 204]
+    line = await client.sent(put(later(3)))
+    async with asyncio.timeout(30):
+        while await client.metric('pkarr_put_stage_seconds_count{stage="verify"}') < 3:
+            pass
+    await line.close()
+    await client.get("/healthz")  # by now the node has read that it has left
+    turn_clock(20)
+    await within(30, lambda: len(client.commands) == 3)
+    assert (await client.put(*BOBS)).status == 204
+    assert (await client.get(PATH)).body == later(2)
+
+
 # --- lists, room and time ---------------------------------------------------------------------
 
 

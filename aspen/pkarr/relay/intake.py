@@ -162,8 +162,7 @@ class Intake:
 
     def _judge(self, puts: Sequence[Put], packets: Sequence[SignedPacket | Exception]) -> None:
         now_s, now_us = time.monotonic(), wall_us()
-        # A write that waits for a leader is dropped when its own client leaves.
-        may_share = self._proposer.freshness().leader_id != 0
+        may_share = self._has_leader()
         again: list[_Verified] = []
         has_lists: bool | None = None
         for put, packet in zip(puts, packets, strict=True):
@@ -182,19 +181,35 @@ class Intake:
             if age is Age.KNOWN:
                 self.outcomes["known"] += 1
                 put.answer(None)
+            elif age is Age.SIGNED_AGAIN:
+                again.append((put, packet))
             elif may_share and _fits_shared_entry(put, packet):
-                (self._new if age is Age.NEWER else again).append((put, packet))
+                self._new.append((put, packet))
             else:
                 self._tasks.start(self._publish_alone(put, packet, age))
-        loop = asyncio.get_running_loop()
         if again:
-            delay_ms = max([self._repeat_delay.next_ms(now_us // 1_000) for _ in again])
-            loop.call_later(delay_ms / 1_000, self._publish, again, Age.SIGNED_AGAIN)
+            self._tasks.start(self._publish_again(again))
         # While an entry is under way, new packets wait for it, but not long, and so share a larger one.
         if not self._has_entry or len(self._new) + limits.PKARR_VERIFIED_TOGETHER > limits.PKARR_PUT_BATCH:
             self._publish_new()
         elif self._new and self._timer is None:
-            self._timer = loop.call_later(limits.PKARR_ENTRY_WAIT_MS / 1_000, self._publish_new)
+            wait_s = limits.PKARR_ENTRY_WAIT_MS / 1_000
+            self._timer = asyncio.get_running_loop().call_later(wait_s, self._publish_new)
+
+    async def _publish_again(self, group: Sequence[_Verified]) -> None:
+        await asyncio.sleep(max([self._repeat_delay.next_ms(wall_us() // 1_000) for _ in group]) / 1_000)
+        shared: list[_Verified] = []
+        for put, packet in group:
+            if self._has_leader() and _fits_shared_entry(put, packet):
+                shared.append((put, packet))
+            else:
+                self._tasks.start(self._publish_alone(put, packet, Age.SIGNED_AGAIN))
+        if shared:
+            self._publish(shared, Age.SIGNED_AGAIN)
+
+    def _has_leader(self) -> bool:
+        """Without one no entry is shared: a write that waits is dropped when its own client leaves."""
+        return self._proposer.freshness().leader_id != 0
 
     def _publish_new(self) -> None:
         if self._timer is not None:
@@ -221,7 +236,8 @@ class Intake:
     def _publish(self, group: Sequence[_Verified], age: Age) -> None:
         """Propose one command. A task would cost a lone PUT a tenth of its time."""
         pairs = tuple([put[:2] for put, _ in group])
-        common = Trace("", False, time.monotonic())
+        # If it has to wait for a leader, the driver drops it when its only client leaves.
+        common = Trace("", False, time.monotonic(), client=None if group[1:] else group[0][0].trace.client)
         command = PacketsPut(pairs) if len(pairs) > 1 else PacketPut(*pairs[0])
         self._proposer.submit(command, common, partial(self._applied, group, age, common))
 
@@ -240,8 +256,6 @@ class Intake:
             self._publish_new()
 
     async def _publish_alone(self, put: Put, packet: SignedPacket, age: Age) -> None:
-        if age is Age.SIGNED_AGAIN:
-            await asyncio.sleep(self._repeat_delay.next_ms(wall_us() // 1_000) / 1_000)
         CURRENT.set(put.trace)
         began_s = time.monotonic()
         try:
