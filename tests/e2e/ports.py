@@ -7,6 +7,7 @@ import itertools
 import os
 import random
 import socket
+from collections import deque
 
 HOST = "127.0.0.1"
 FIRST, END = 20_000, 32_000
@@ -20,6 +21,8 @@ def _own_range() -> range:
 
 
 _PORTS = itertools.cycle(random.Random(os.getpid()).sample(_own_range(), len(_own_range())))
+_given: deque[int] = deque(maxlen=len(_own_range()) // 4)
+"""The latest ones. They may not be bound yet."""
 
 
 def _is_free(port: int) -> bool:
@@ -40,4 +43,7 @@ def free_port() -> int:
 def free_ports_in_a_row(count: int) -> int:
     """The first of `count` free ports that follow each other."""
     whole = range(_own_range().start, _own_range().stop - count + 1)
-    return next(port for port in _PORTS if port in whole and all(_is_free(port + i) for i in range(count)))
+    rows = (range(first, first + count) for first in _PORTS if first in whole)
+    row = next(row for row in rows if all(port not in _given and _is_free(port) for port in row))
+    _given.extend(row)
+    return row.start
