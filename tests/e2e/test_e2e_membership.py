@@ -128,7 +128,8 @@ def test_a_member_whose_data_is_set_back_is_removed_told_so_and_comes_back_as_an
         # A learner never stands for election: it finds out when it knocks.
         learner = stranger(4, leader)
         change(leader, "add-learner", learner.as_peer)
-        wait_until(lambda: 4 in learner.roles(), "the learner has the membership")
+        added = leader.says("commit_index")
+        wait_until(lambda: learner.says("applied_index", 0) >= added, "the learner has stored the membership")
         learner.kill()
         change(leader, "remove", 4)
         learner.start()
