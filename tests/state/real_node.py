@@ -42,6 +42,7 @@ async def real_node(folder: Path, **settings: Any) -> AsyncIterator[Node]:
 async def level_raised(node: Node) -> None:
     """A new cluster takes all commands a moment after its start."""
     await within(30, lambda: cluster_level(node.settings) == LEVEL)
+    await KvClient(node).scan("")  # the store has the entry a moment before the node counts it as applied
 
 
 def url_of(node: Node) -> str:
