@@ -268,9 +268,8 @@ async def _run(command: str) -> str | None:
                     output = (output + part)[-SERVICE_OUTPUT_CHARS:]
                 code = await process.wait()
             finally:
-                with suppress(
-                    ProcessLookupError
-                ):  # with all that the shell has started, also if it has ended
+                # With all that the shell has started, also if it has ended.
+                with suppress(ProcessLookupError):
                     os.killpg(process.pid, signal.SIGKILL)
                 await process.wait()
     said = output.decode("utf-8", "replace").strip()
