@@ -61,10 +61,9 @@ test: $(VENV)/.installed-test $(VENV)/.test-programs
 test-quick: $(VENV)/.installed-test
 	$(BIN)/$(PYTEST) -m "not long" --quick $(ARGS)
 
-# A failed test is tried once more, and named in the summary (docs/hacking.md, "Tests").
 test-installed: export PYTHONSAFEPATH := 1
 test-installed: wheel $(VENV)/.test-programs
-	$(INSTALLED)/bin/$(PYTEST) -m "long or installed" --loop asyncio --reruns 1 --rerun-show-tracebacks $(ARGS)
+	$(INSTALLED)/bin/$(PYTEST) -m "long or installed" --loop asyncio $(ARGS)
 
 lint: $(VENV)/.installed-test
 	$(BIN)/ruff format --check .
