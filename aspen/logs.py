@@ -12,7 +12,7 @@ import logging
 import re
 import sys
 from collections.abc import Iterable, Mapping, MutableMapping
-from typing import Any, Final, TextIO
+from typing import Any, Final
 from urllib.parse import quote
 
 from aspen.config import LogFormat, LogLevel
@@ -128,9 +128,9 @@ def _name_member(_logger: Any, _method: str, event: MutableMapping[str, Any]) ->
     return event
 
 
-def configure(log_format: LogFormat, level: LogLevel, stream: TextIO | None = None) -> None:
+def configure(log_format: LogFormat, level: LogLevel) -> None:
     """Set up structlog and the standard library's logging. Call this once, at the start of a process."""
-    stream = stream if stream is not None else sys.stderr
+    stream = sys.stderr
     people = log_format is LogFormat.CONSOLE or (log_format is LogFormat.AUTO and stream.isatty())
     shared: list[structlog.typing.Processor] = [
         structlog.contextvars.merge_contextvars,

@@ -110,13 +110,10 @@ class RateLimiter:
     bucket is full again. So many new peers can't empty another peer's bucket; at worst they refill it.
     """
 
-    def __init__(self, rate: Rate, peers: int = RATE_LIMIT_PEERS) -> None:
+    def __init__(self, rate: Rate, peers: int | None = None) -> None:
         self.rate = rate
-        self._peers = peers
+        self._peers = peers or RATE_LIMIT_PEERS
         self._full_at: OrderedDict[Hashable, float] = OrderedDict()
-
-    def __len__(self) -> int:
-        return len(self._full_at)
 
     def take(self, peer: Hashable, now_s: float, count: int = 1) -> float:
         """Take tokens from a peer's bucket. Returns 0, or if there are too few, the seconds until there are

@@ -10,8 +10,9 @@ import os
 import socket
 import time
 from collections import Counter
-from collections.abc import Callable
-from functools import cache
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -105,26 +106,38 @@ def _file(nodeid: str) -> str:
     return nodeid.partition("::")[0]
 
 
-@pytest.fixture
-def turn_clock(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
+class Clock:
     """`turn_clock(seconds)` moves the clocks of this process on, so the event loop's timers are due.
 
     With `timers=False` only the date changes. Ask for this fixture before those that start a node.
     """
-    ahead_s = {"time": 0.0, "monotonic": 0.0}
 
-    def shift(clock: str) -> None:
-        real_ns = getattr(time, clock + "_ns")
-        monkeypatch.setattr(time, clock, lambda: real_ns() / 1e9 + ahead_s[clock])
-        monkeypatch.setattr(time, clock + "_ns", lambda: real_ns() + int(ahead_s[clock] * 1e9))
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self._real = {"time": time.time_ns, "monotonic": time.monotonic_ns}
+        self._ahead_ns, self._stopped_ns = Counter[str](), dict[str, int]()
+        for clock in self._real:
+            monkeypatch.setattr(time, clock, lambda clock=clock: self._read_ns(clock) / 1e9)
+            monkeypatch.setattr(time, clock + "_ns", partial(self._read_ns, clock))
 
-    def turn(seconds: float, *, timers: bool = True) -> None:
-        ahead_s["time"] += seconds
-        ahead_s["monotonic"] += seconds if timers else 0
+    def _read_ns(self, clock: str) -> int:
+        return (self._stopped_ns.get(clock) or self._real[clock]()) + self._ahead_ns[clock]
 
-    for clock in ahead_s:
-        shift(clock)
-    return turn
+    def __call__(self, seconds: float, *, timers: bool = True) -> None:
+        self._ahead_ns.update(time=round(seconds * 1e9), monotonic=round(seconds * 1e9) * timers)
+
+    @contextmanager
+    def stopped(self) -> Iterator[None]:
+        """Inside, time passes only when it is turned: a test can hit a bound exactly, and nothing sleeps."""
+        self._stopped_ns = {clock: read() for clock, read in self._real.items()}
+        try:
+            yield
+        finally:
+            self._stopped_ns = {}
+
+
+@pytest.fixture
+def turn_clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
+    return Clock(monkeypatch)
 
 
 @pytest.fixture

@@ -106,10 +106,10 @@ class _ErrorAnswer(DnsWireError):
     """The server answers with an error."""
 
 
-def system_servers(path: Path = RESOLV_CONF) -> list[Server]:
+def system_servers() -> list[Server]:
     """The `nameserver` lines of resolv.conf(5)."""
     try:
-        lines = read_bounded(path, limits.CONFIG_FILE_BYTES).decode("utf-8", "replace").splitlines()
+        lines = read_bounded(RESOLV_CONF, limits.CONFIG_FILE_BYTES).decode("utf-8", "replace").splitlines()
     except OSError:
         return []
     words = (line.split() for line in lines)

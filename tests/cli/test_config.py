@@ -21,7 +21,6 @@ from aspen.config.cluster import against_readers
 from aspen.config.joined import JOINED_FILE, read_joined
 from aspen.config.security import apply_security_defaults, security_report
 from aspen.config.sources import LoadedConfig, load_config
-from aspen.dns.client import system_servers
 from aspen.errors import ConfigError, IdentityError
 from aspen.identity import Identity
 
@@ -368,8 +367,6 @@ def test_files_have_bounds(tmp_path):
         Path(JOINED_FILE).write_text(text)
         with pytest.raises(ConfigError, match=IN_FEW_WORDS[text].removeprefix("it is ")):
             read_joined(tmp_path)
-    FILE.write_text("nameserver 192.0.2.1\n" * 100_000)
-    assert system_servers(FILE) == []
 
 
 # --- security ---------------------------------------------------------------------------------

@@ -1,6 +1,5 @@
 """Logs: JSON for programs, lines for people, secrets for nobody."""
 
-import io
 import json
 import logging
 from urllib.parse import quote
@@ -8,94 +7,107 @@ from urllib.parse import quote
 import pytest
 import structlog
 
-from aspen import logs
-from aspen.config import SECRET_SETTINGS, LogFormat, LogLevel
+from aspen.cli.main import app
+from aspen.config import SECRET_SETTINGS
+
+REDACTED = "[redacted]"
 
 
-@pytest.fixture(autouse=True)
-def _restored_logging(monkeypatch):
-    monkeypatch.setattr(logs, "_known", set())
-    root = logging.getLogger()
-    handlers, level = root.handlers[:], root.level
-    yield
-    root.handlers[:] = handlers
+@pytest.fixture
+def logged_as(monkeypatch, capsys, closed):
+    """A logger of a process in which a node has started with these settings, and found its port taken."""
+
+    def logger(**settings: str):
+        for name, value in ({"node_id": "1", "cookie": "cookie of the tests"} | settings).items():
+            monkeypatch.setenv(f"ASPEN_{name.upper()}", value)
+        options = f"--data-dir data --host 127.0.0.1 --http-addr {closed} --dns-port 0 --quic-port 0"
+        with pytest.raises(SystemExit):
+            app(["node", "run", "--disable-mdns", "--workers", "0", *options.split()])
+        assert "node failed" in capsys.readouterr().err
+        return structlog.get_logger("aspen.node")
+
+    root, configure, uncached = logging.getLogger(), structlog.configure, {"cache_logger_on_first_use": False}
+    monkeypatch.setattr(structlog, "configure", lambda **given: configure(**given | uncached))
+    monkeypatch.setattr(root, "handlers", root.handlers[:])
+    level = root.level
+    yield logger
     root.setLevel(level)
     logging.captureWarnings(False)
     structlog.reset_defaults()
+    structlog.contextvars.clear_contextvars()
 
 
-def configured(log_format: LogFormat = LogFormat.JSON, level: LogLevel = LogLevel.INFO):
-    """A logger, and what it writes to."""
-    logs.configure(log_format, level, stream := io.StringIO())
-    return structlog.get_logger("aspen.node"), stream
+@pytest.fixture
+def events(capsys):
+    return lambda: [json.loads(line) for line in capsys.readouterr().err.splitlines()]
 
 
-def events(stream: io.StringIO) -> list[dict]:
-    return [json.loads(line) for line in stream.getvalue().splitlines()]
-
-
-def test_json_when_not_on_a_terminal_also_of_the_standard_library():
-    log, stream = configured(LogFormat.AUTO)
-    log.info("node started", node_id=3)
+def test_json_when_not_on_a_terminal_also_of_the_standard_library(logged_as, events):
+    logged_as().info("node started", node_id=3)
     logging.getLogger("aiohttp.server").error("it %s", "broke", extra={"token": "abc"})
     logging.getLogger("aiohttp.access").info("not worth a line")
-    own, other = events(stream)
+    own, other = events()
     assert (own["event"], own["node_id"], own["level"]) == ("node started", 3, "info")
     assert (own["logger"], own["timestamp"][-1]) == ("aspen.node", "Z")
-    assert (other["event"], other["logger"], other["token"]) == ("it broke", "aiohttp.server", logs.REDACTED)
+    assert (other["event"], other["logger"], other["token"]) == ("it broke", "aiohttp.server", REDACTED)
 
 
-def test_lines_for_people_from_a_level_on():
-    log, stream = configured(LogFormat.CONSOLE, LogLevel.WARNING)
+def test_lines_for_people_from_a_level_on(logged_as, capsys):
+    log = logged_as(log_format="console", log_level="warning")
     log.info("quiet")
     log.warning("loud", node_id=3)
-    (line,) = stream.getvalue().splitlines()
+    (line,) = capsys.readouterr().err.splitlines()
     assert {"loud", "node_id=3"} <= set(line.split())
 
 
-def test_which_names_are_those_of_secrets():
+def test_which_names_are_those_of_secrets(logged_as, events):
     secret = ["cookie", "adminToken", "X-Api-Token", "SECRET_KEY", "tsig_key", "password"]
     secret += [path.rpartition(".")[2] for path in SECRET_SETTINGS]
     others = ["key", "tokens_per_minute", "node_id", "cookies_seen", "endpoint_id"]
-    assert [name for name in secret + others if logs.is_secret_name(name)] == secret
+    logged_as().info("a", **dict.fromkeys(secret + others, "x"))
+    assert {name for name, value in events()[0].items() if value == REDACTED} == set(secret)
 
 
-def test_what_follows_the_name_of_a_secret_is_one_unless_it_is_a_sentence():
+def test_what_follows_the_name_of_a_secret_is_one_unless_it_is_a_sentence(logged_as, events):
+    log = logged_as()
     for text in (
         *("token: hunter22", "token: hunter22 for node 2", "token: hunter,and more", "secret:hunter"),
         *('body {"token": "hunter22 and more"}', "{'secret_key': 'hunter and more'}"),
         *("Cookie: hunter22=abc; b=c", "password=hunter and more", "Authorization: Bearer hunter of more"),
     ):
-        assert "hunter" not in logs.redact(text)
+        log.info(text)
+        assert "hunter" not in events()[0]["event"]
     for text in (
         *("/run/admin_token: No such file or directory", "/etc/cookie: Permission denied"),
         *("cookie: it is empty", "token: can't read /etc/token", "a bearer token is required"),
         "without a token: root, the node's user",
     ):
-        assert logs.redact(text) == text
+        log.info(text)
+        assert events()[0]["event"] == text
 
 
-def test_the_secrets_of_this_node_are_not_shown_wherever_they_stand():
-    logs.never_show(["correct horse", "correct horse battery", "node"])
-    said = {"node": ["found correct horse battery on the node"], "token": "cookie: correct horse"}
-    assert logs.redact(said) == {"node": [f"found {logs.REDACTED} on the node"], "token": logs.REDACTED}
+def test_the_secrets_of_this_node_are_not_shown_wherever_they_stand(logged_as, events):
+    secrets = {"admin_token": "a-correct-horse-is", "admin_token_accepted": "a-correct-horse-is-a-battery"}
+    log = logged_as(ticket="node", **secrets)  # so short a one may be an ordinary word
+    log.info("a", said={"node": ["found a-correct-horse-is-a-battery on the node"], "token": "cookie: x"})
+    assert events()[0]["said"] == {"node": [f"found {REDACTED} on the node"], "token": REDACTED}
 
 
 @pytest.mark.parametrize("secret", ['it\'s "my" c:\\pass wörd', "tab\there/and+there"])
-def test_the_secrets_of_this_node_are_not_shown_as_others_write_them(secret):
-    logs.never_show([secret])
-    log, stream = configured()
+def test_the_secrets_of_this_node_are_not_shown_as_others_write_them(logged_as, events, secret):
+    log = logged_as(cookie=secret)
     for written in (repr(secret), json.dumps(secret), quote(secret, safe=""), repr(secret.encode())):
         log.info("a", error=ValueError(f"not good: {written}"))
     log.info("b", by_name={secret: 1})
     log.error("broken", exc_info=ValueError({"given": secret}))
-    assert all(event["error"] for event in events(stream)[:4])
-    assert [str(event).count(logs.REDACTED) for event in events(stream)] == [1] * 6
+    told = events()
+    assert all(event["error"] for event in told[:4])
+    assert [str(event).count(REDACTED) for event in told] == [1] * 6
 
 
-@pytest.mark.parametrize("log_format", [LogFormat.JSON, LogFormat.CONSOLE])
-def test_no_secret_gets_out(log_format):
-    log, stream = configured(log_format)
+@pytest.mark.parametrize("log_format", ["json", "console"])
+def test_no_secret_gets_out(logged_as, capsys, log_format):
+    log = logged_as(log_format=log_format)
     log.info("a", cookie="hunter22", nested={"admin_token": "hunter22", "list": [{"secret_key": "hunter22"}]})
     log.info("b", header="Authorization: Bearer hunter22", url="http://x/?token=hunter22&a=1")
     log.info("cookie=hunter22", error=ValueError("bad cookie: 'hunter22'"), raw=b"hunter22")
@@ -104,5 +116,6 @@ def test_no_secret_gets_out(log_format):
     except ValueError:
         log.exception("broken")
     log.info("c", deep=json.loads('{"x":' * 20 + '{"cookie": "hunter22"}' + "}" * 20))
-    assert "hunter22" not in stream.getvalue()
-    assert "broken" in stream.getvalue()
+    told = capsys.readouterr().err
+    assert "hunter22" not in told
+    assert "broken" in told

@@ -1,11 +1,14 @@
 """Profiles: a thread that works is found, one that waits isn't; what is shown, and the flame graph."""
 
+import asyncio
 import threading
 import xml.etree.ElementTree as ET
 
 from command_line import aspen
+from http_fakes import Client
+from real_node import real_node, set_limit
 
-from aspen.profiler import profile
+PROFILE = "/v1/cluster/profile"
 
 
 def burn(stop: threading.Event) -> None:
@@ -17,31 +20,40 @@ def lie_in_wait(stop: threading.Event) -> None:
     stop.wait()
 
 
-def test_who_works_is_found_and_who_waits_is_not():
+async def test_who_works_is_found_and_who_waits_is_not(tmp_path):
     stop = threading.Event()
     threads = [threading.Thread(target=act, args=(stop,)) for act in (burn, lie_in_wait)]
-    for thread in threads:
-        thread.start()
-    try:
-        told = profile(0.5, threading.Event(), {})
-    finally:
-        stop.set()
+    async with real_node(tmp_path) as node:
         for thread in threads:
-            thread.join()
-    assert 0.5 <= told.seconds < 60
-    assert told.samples == sum(told.stacks.values()) == sum(told.parts.values()) > 0
-    names = {each.name.rpartition(":")[2]: each for each in told.functions}
-    assert names["burn"].own > 0.25 * told.samples  # threads of the test runner are looked at, too
-    assert names["burn"].total >= names["burn"].own
-    assert names["burn"].place.endswith(f"test_profile.py:{burn.__code__.co_firstlineno}")
+            thread.start()
+        try:
+            told = (await Client(node.http.address).post(PROFILE, {"seconds": 0.5}, Connection="close")).json
+        finally:
+            stop.set()
+            for thread in threads:
+                thread.join()
+    assert 0.5 <= told["seconds"] < 60
+    assert told["samples"] == sum(told["stacks"].values()) == sum(told["parts"].values()) > 0
+    names = {each["name"].rpartition(":")[2]: each for each in told["functions"]}
+    assert names["burn"]["total"] >= names["burn"]["own"] > 0.25 * told["looks"]
+    assert names["burn"]["place"].endswith(f"test_profile.py:{burn.__code__.co_firstlineno}")
     assert "lie_in_wait" not in names
-    assert any(stack.endswith(":burn") for stack in told.stacks)
-    assert profile(60, stop, {}).looks == 0  # it ends when it is told to
+    assert any(stack.endswith(":burn") for stack in told["stacks"])
+
+
+async def test_a_profile_ends_with_its_node(tmp_path, monkeypatch):
+    set_limit(monkeypatch, "SHUTDOWN_MS", 100)
+    async with real_node(tmp_path) as node:
+        clients = [Client(node.http.address) for _ in range(2)]
+        asking = [asyncio.create_task(each.post(PROFILE, {"seconds": 60})) for each in clients]
+        assert (await next(asyncio.as_completed(asking))).error == (503, "overloaded")
+    await asyncio.gather(*asking, *(each.close() for each in clients), return_exceptions=True)
+    await asyncio.wait_for(asyncio.get_running_loop().shutdown_default_executor(), 30)
 
 
 def test_bars_are_as_wide_as_their_share_and_stand_on_their_callers(node, tmp_path):
     stacks = {"a:run;b:<left>": 3, "a:run;c:right": 1}
-    node.documents["/v1/cluster/profile"] = {"stacks": stacks, "samples": 4, "seconds": 1}
+    node.documents[PROFILE] = {"stacks": stacks, "samples": 4, "seconds": 1}
     aspen("cluster", "profile", "--flame", f"{tmp_path}/a.svg", "--json", "--addr", node.url)
     groups = ET.parse(tmp_path / "a.svg").findall(".//{*}g")
     bars = {bar.findtext("{*}title").partition(": ")[0]: bar.find("{*}rect") for bar in groups}

@@ -3,58 +3,76 @@
 import io
 from unittest.mock import patch
 
-import pytest
-from hypothesis import example, given, settings
+import typer
+from command_line import aspen
+from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
+from real_node import set_limit
 from rich import box
 from rich.console import Console
 from rich.table import Column, Table
 from rich.text import Text
 
-from aspen.cli.table import print_table
+from aspen.cli.main import app
 
-COLUMNS = ("zone", "serial", "a longer name", "")
+COMMAND = typer.main.get_command(app)
 LONG = ("x" * 30, "y" * 90, "some words and more " * 4)
 CELLS = st.sampled_from(("", "a", "bb ccc", *LONG, "日本語のテキスト", "é", " b ", "[bold]x"))
 
 
-@example(title=None, rows=[("",) * len(COLUMNS)], width=10, encoding="utf-8", is_terminal=True)
-@settings(max_examples=300)
+def printed(*arguments: str, width: int, encoding="utf-8", is_terminal=True, table=None) -> str:
+    """By a command, or what rich makes of a table."""
+    output = type("Output", (io.StringIO,), {"encoding": encoding, "isatty": lambda _: is_terminal})()
+    with patch.dict("os.environ", COLUMNS=str(width), TERM="xterm"), patch("sys.stdout", output):
+        if table is None:
+            COMMAND.main(arguments, standalone_mode=False)
+        else:
+            Console(width=width if is_terminal else 200).print(table)
+    return output.getvalue()
+
+
+def list_zones(node, rows: list[tuple[str, str, str]]) -> list[str]:
+    zones = [{"name": a, "serial": b, "records": c, "settings": {"enabled": True}} for a, b, c in rows]
+    node.documents["/v1/zones"] = {"zones": zones, "more": False}
+    return ["zone", "list", "--addr", node.url]
+
+
+@example(title=None, rows=[("", "", "")], width=10, encoding="utf-8", is_terminal=True)
+@example(title="a.example.", rows=[("a", "z" * 250, "")], width=10, encoding="utf-8", is_terminal=False)
+@settings(max_examples=150, suppress_health_check=list(HealthCheck))
 @given(
-    title=st.sampled_from((None, "a title")),
-    rows=st.lists(st.tuples(*[CELLS] * len(COLUMNS)), max_size=4),
+    title=st.sampled_from((None, "a.example.")),
+    rows=st.lists(st.tuples(CELLS, CELLS, CELLS), max_size=4),
     width=st.sampled_from((10, 25, 40, 80, 132)),
     encoding=st.sampled_from(("utf-8", "ascii")),
     is_terminal=st.booleans(),
 )
-def test_the_look_is_that_of_rich(title, rows, width, encoding, is_terminal):
-    output = type("Output", (io.StringIO,), {"encoding": encoding, "isatty": lambda _: is_terminal})
-    columns = [Column(name, overflow="fold") for name in COLUMNS]
-    by_rich = Table(*columns, title=title, title_justify="left", box=box.SIMPLE_HEAD, pad_edge=False)
+def test_the_look_is_that_of_rich(node, title, rows, **output):
+    if title is None:
+        arguments, columns = list_zones(node, rows), ("zone", "serial", "records", "")
+    else:
+        zone = {"serial": 1, "records": 2, "signed": "no"}
+        of_zone = {name: value for name, value, _ in rows}
+        node.documents[f"/v1/zones/{title}"] = zone | {"name": title, "settings": of_zone}
+        arguments, columns = ["zone", "show", title, "--addr", node.url], ("setting", "value")
+        rows = [*zone.items(), *of_zone.items()]
+    columns = [Column(name, overflow="fold") for name in columns]
+    table = Table(*columns, title=title, title_justify="left", box=box.SIMPLE_HEAD, pad_edge=False)
     for row in rows:
-        by_rich.add_row(*map(Text, row))
-    with pytest.MonkeyPatch.context() as patched:
-        patched.setenv("COLUMNS", str(width))
-        patched.setenv("TERM", "xterm")
-        Console(file=(expected := output()), width=width if is_terminal else 200).print(by_rich)
-        patched.setattr("sys.stdout", written := output())
-        print_table(title, COLUMNS, rows)
-    assert written.getvalue() == expected.getvalue()
+        table.add_row(*(Text(str(cell)) for cell in row))
+    assert printed(*arguments, **output) == printed(table=table, **output)
 
 
-def test_a_column_without_room_is_left_empty(monkeypatch, capsys):
-    monkeypatch.setenv("COLUMNS", "10")
-    monkeypatch.setenv("TERM", "xterm")
-    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
-    print_table(None, COLUMNS, [("", "", "", "x" * 30)])
-    assert capsys.readouterr().out.count("x") == 30
+def test_a_column_without_room_is_left_empty(node):
+    zone = {"name": "", "serial": "", "records": "", "settings": {"enabled": False}}
+    node.documents["/v1/zones"] = {"zones": [zone], "more": False}
+    assert printed("zone", "list", "--addr", node.url, width=10).split()[-8:] == [*"disabled"]
 
 
-def test_rich_is_not_asked_for_each_row(monkeypatch, capsys):
-    monkeypatch.setattr("aspen.limits.TABLE_SLICE_ROWS", 7)
+def test_rich_is_not_asked_for_each_row(node, monkeypatch):
+    set_limit(monkeypatch, "TABLE_SLICE_ROWS", 7)
     rows = [(f"z{n}.example.", str(n), "v" * 250) for n in range(1_000)]
     with patch.object(Text, "__init__", autospec=True, side_effect=Text.__init__) as made:
-        print_table(None, ("zone", "serial", "value"), rows)
-    lines = capsys.readouterr().out.splitlines()
+        lines = aspen(*list_zones(node, rows)).stdout.splitlines()
     assert [line.split()[:2] for line in lines if "example" in line] == [[zone, n] for zone, n, _ in rows]
     assert made.call_count < 100

@@ -12,7 +12,7 @@ import dns.rrset
 import pytest
 from address_sources import Beacon, Found, asking, dns_server, remembered
 from name_servers import NameServer
-from real_node import url_of
+from real_node import set_limit, url_of
 from stations import until
 
 from aspen.config import ClusterBootstrapConfig, IrohConfig
@@ -207,3 +207,13 @@ async def test_no_multicast_is_no_failure(monkeypatch, stack):
     monkeypatch.setattr("zeroconf.asyncio.AsyncZeroconf.__init__", none)
     Beacon(stack, 17_001, b"a" * 32)
     await until(lambda: none.called)
+
+
+@pytest.mark.parametrize(
+    "text", ["", "# nameserver 127.0.0.1\nnameserver\n", "nameserver 127.0.0.1\n" * 100_000], ids=len
+)
+async def test_a_resolv_conf_without_servers_or_too_long_is_an_error(tmp_path, monkeypatch, text):
+    set_limit(monkeypatch, "RESOLV_CONF", file := tmp_path / "resolv.conf")
+    file.write_text(text)
+    with pytest.raises(NetworkError, match="no DNS server is known"):
+        await DnsSource(ORIGIN).find_info(KEYS[0].endpoint_id)

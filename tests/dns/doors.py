@@ -51,7 +51,8 @@ class Door:
         self._limit(idle_ms=seconds * 1_000)
 
     async def connect(self, **options):
-        reader, writer = await asyncio.open_connection(*self.address, **{"ssl": self.context, **options})
+        address = () if "sock" in options else self.address
+        reader, writer = await asyncio.open_connection(*address, **{"ssl": self.context, **options})
         self._stack.callback(lambda: writer.transport.abort())  # keeps the writer alive until then
         return reader, writer
 

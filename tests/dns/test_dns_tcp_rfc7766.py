@@ -13,10 +13,10 @@ from dns.message import make_query
 from dns_servers import KEY_NAME, query_for, unreadable
 from doors import Door
 from encrypted import SECONDS, V4_AND_V6, client_context
+from http_fakes import turns_until
 from loopback import eventually, exchange, framed, receive, serving
 
 from aspen.limits import DNS_TCP_PIPELINE
-from aspen.ratelimit import client_of
 
 QUERY = framed(query_for())
 BIG = f"big.{KEY_NAME}"
@@ -139,6 +139,9 @@ async def test_connections_are_limited_in_all_and_for_each_client(door, tls, lim
     kept[0][1].close()
     await eventually(lambda: door.connections == 1)
     await assert_answered(*await door.connect())
+    assert await rest_of((await door.connect())[0]) == b""
+    if limit == "connections_per_client":
+        await assert_answered(*await door.connect(local_addr=("127.0.0.2", 0)))
 
 
 @pytest.mark.parametrize("junk", [b"", b"abc", b"\x00\x01\x80" + bytes(9)])
@@ -168,14 +171,6 @@ async def test_garbage_breaks_nothing(door, tls):
 async def test_a_replica_that_can_not_be_read_is_servfail():
     async with serving(unreadable().view) as port:
         assert (await exchange(port, query_for(), tcp=True)).rcode() == dns.rcode.SERVFAIL
-
-
-def test_a_client_is_an_address_or_an_ipv6_network():
-    assert client_of(("192.0.2.1", 5)) == client_of(("::ffff:192.0.2.1", 5, 0, 0)) == "192.0.2.1"
-    assert client_of(("2001:db8:0:1:2::3", 5, 0, 0)) == client_of(("2001:db8:0:1:9::", 5, 0, 0))
-    assert client_of(("2001:db8:0:2::", 5, 0, 0)) != client_of(("2001:db8:0:1::", 5, 0, 0))
-    assert client_of(("fe80::1%eth0", 5, 0, 2)) == "fe80::/64"
-    assert client_of(None) == "unknown"
 
 
 @pytest.mark.parametrize(("bound", "host"), [*((host, host) for host in V4_AND_V6), ("::", "127.0.0.1")])
@@ -209,11 +204,14 @@ async def test_a_silent_or_slow_handshake_ends_in_time(door, monkeypatch):
 async def test_too_many_handshakes_cost_the_one_that_takes_longest(door, monkeypatch):
     monkeypatch.setattr("aspen.limits.TLS_HANDSHAKES", 4)
     await door.open(tls=True)
-    waiting = [await door.connect(ssl=None) for _ in range(4)]
-    await eventually(lambda: door.handshakes == 4)
+    sockets = [socket.create_connection(door.address) for _ in range(12)]  # before it accepts any
+    await turns_until(lambda: door.refused_handshakes == 8 or door.handshakes > 4)
+    assert door.handshakes == 4
+    waiting = [await door.connect(ssl=None, sock=each) for each in sockets]
     await assert_answered(*await door.connect())
-    await rest_of(waiting[0][0])
-    assert door.refused_handshakes == 1
+    for reader, _ in waiting[:9]:
+        await rest_of(reader)
+    assert (door.refused_handshakes, door.handshakes) == (9, 3)
 
 
 @both_loops

@@ -1,4 +1,4 @@
-"""The query log: what is taken of the answers, what a line says, what is left out."""
+"""The query log of a node: what is taken of the answers, what a line says, what is left out."""
 
 import asyncio
 import fcntl
@@ -6,41 +6,52 @@ import json
 import os
 import socket
 import time
-from contextlib import suppress
-from types import SimpleNamespace
+from contextlib import AsyncExitStack, closing
 
 import pytest
 import structlog.testing
-from dnslib import DNSRecord
+from dns_servers import query_for
+from http_fakes import Client
+from loopback import exchange, framed, next_message
+from real_node import real_node, set_limit
 
-from aspen.dns.server.datagrams import SLOT_BYTES
-from aspen.dns.server.query_log import OTHER_ZONES, QueryLog
-from aspen.dns.server.query_samples import QuerySampler, read_sample
-from aspen.dns.wire.name import name_from_text
-from aspen.limits import QUERY_LOG_PER_S, QUERY_LOG_ZONES, QUERY_SAMPLES_PER_S
-
-ZONE = name_from_text("example.com")
-CLIENT = bytes((192, 0, 2, 7))
+from aspen.api import NewZone, ZoneClient
+from aspen.limits import QUERY_LOG_FLUSH_MS
 
 
-def answer(name: str, rtype: str = "A") -> bytes:
-    return bytes(DNSRecord.question(name, rtype).reply().pack())
+class Logging:
+    """A client of a node with a query log. The clock stands until lines are to be written."""
 
+    def __init__(self, node, turn_clock) -> None:
+        self.node, self.port, self.turn_clock = node, node.dns_address[1], turn_clock
 
-PLAIN = answer("example.com")
+    async def ask(self, count: int = 1, name: str = "example.com") -> None:
+        """By TCP. The lines are written afterwards."""
+        reader, writer = await asyncio.open_connection("127.0.0.1", self.port)
+        with closing(writer):
+            writer.write(framed(query_for(name)) * count)
+            for _ in range(count):
+                await next_message(reader)
+        await self.passes(QUERY_LOG_FLUSH_MS / 1_000)
 
+    async def ask_at_once(self, *queries: bytes, answers: int | None = None) -> None:
+        """By UDP, so that the node reads them as one batch."""
+        with socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as udp:
+            for query in queries:
+                udp.sendto(query, ("127.0.0.1", self.port))
+            for _ in range(answers or len(queries)):
+                await asyncio.get_running_loop().sock_recv(udp, 4_096)
+        await self.passes(0)
 
-def log_lines(queries: QueryLog, count: int = 1, reply: bytes = PLAIN) -> None:
-    """Note so many answers, and write them."""
-    for _ in range(count):
-        queries.answered("tcp", CLIENT, reply)
-    queries.close()
+    async def passes(self, seconds: float) -> None:
+        self.turn_clock(seconds + 1e-6)
+        for _ in range(5):
+            await asyncio.sleep(0)
 
-
-def batch(answers: list[bytes]) -> SimpleNamespace:
-    """Answered datagrams (`Datagrams`)."""
-    area, sizes = b"".join(each.ljust(SLOT_BYTES, b"\0") for each in answers), list(map(len, answers))
-    return SimpleNamespace(area=area, reply_sizes=sizes, client=lambda slot: bytes((10, 0, 0, slot)))
+    async def zones(self) -> dict[str, float]:
+        text = (await Client(self.node.http.address).get("/metrics", Connection="close")).body.decode()
+        counts = (line.split('"') for line in text.splitlines() if line.startswith("aspen_dns_zone_queries"))
+        return {zone: float(count[1:]) for _, zone, count in counts}
 
 
 @pytest.fixture
@@ -49,116 +60,105 @@ def file(tmp_path):
 
 
 @pytest.fixture
-def pair():
-    node, worker = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-    with node, worker:
-        yield node, worker
+async def start(turn_clock, tmp_path, file, monkeypatch):
+    async def start(every: int = 1, log=file, zones=("example.com",), **bounds: int) -> Logging:
+        for name, value in bounds.items():
+            set_limit(monkeypatch, name, value)
+        settings = {"query_log": log and str(log), "query_log_every": every}
+        node = await stack.enter_async_context(real_node(tmp_path / "data", dns=settings))
+        for zone in zones:
+            await ZoneClient(node).create(NewZone(zone, ("ns.example.",)))
+        stack.enter_context(turn_clock.stopped())
+        turn_clock(-time.time() % 1 + 0.001)  # to the start of a second
+        return Logging(node, turn_clock)
+
+    async with AsyncExitStack() as stack:
+        yield start
 
 
-def received(node: socket.socket) -> list[tuple[bytes, int, bytes]]:
-    found = []
-    with suppress(BlockingIOError):
-        while True:
-            found.append(read_sample(node.recv(1_000)))
-    return found
+def lines_of(text: str | bytes) -> list[dict]:
+    return [json.loads(line) for line in text.splitlines()]
 
 
-@pytest.mark.parametrize(("every", "taken"), [(1, 24), (5, 4), (24, 1), (25, 0)])
-def test_one_of_every_so_many_is_taken(pair, every, taken):
-    sampler = QuerySampler(pair[1], every)
-    for count in (3, 8, 1, 12):
-        sampler.take(batch([PLAIN] * count), count)
-    samples = received(pair[0])
-    assert len(samples) == taken
-    for client, size, reply in samples:
-        assert client[:3] == bytes((10, 0, 0))
-        assert size == len(PLAIN)
-        assert b"\x07example\x03com" in reply
+@pytest.mark.parametrize(("every", "taken"), [(1, range(24)), (5, (4, 9, 14, 19)), (24, (23,)), (25, ())])
+async def test_one_of_every_so_many_is_taken(start, file, every, taken):
+    client, names = await start(every), [f"n{number}.example.com." for number in range(24)]
+    for first, end in ((0, 3), (3, 11), (11, 12), (12, 24)):
+        await client.ask_at_once(*map(query_for, names[first:end]))
+    file.touch()
+    await client.passes(1)
+    lines = lines_of(file.read_text())
+    assert [line["name"] for line in lines] == [names[number] for number in taken]
+    assert all((line["client"], line["transport"]) == ("127.0.0.1", "udp") for line in lines)
 
 
-def test_queries_without_an_answer_and_too_many_are_left_out(pair):
-    sampler = QuerySampler(pair[1], 1)
-    query = bytes(DNSRecord.question("example.com").pack())
-    sampler.take(batch([query, answer("a.example.com")]), 2)
-    assert len(received(pair[0])) == 1
-    count = 0
-    for _ in range(QUERY_SAMPLES_PER_S + 10):
-        sampler.take(batch([PLAIN]), 1)
-        count += len(received(pair[0]))
-    assert count == QUERY_SAMPLES_PER_S - 1
-    sampler.tick()
-    sampler.take(batch([PLAIN]), 1)
-    assert len(received(pair[0])) == 1
+async def test_queries_without_an_answer_or_a_question_and_too_many_are_left_out(start):
+    client, query = await start(QUERY_SAMPLES_PER_S=5), query_for("example.com", use_edns=0)
+    without_question = query[:4] + bytes(7) + b"\1" + query[-11:]
+    await client.ask_at_once(query[:5], without_question, query, answers=2)
+    assert await client.zones() == {"example.com.": 1}
+    await client.ask_at_once(*[query] * 8)
+    assert await client.zones() == {"example.com.": 4}
+    await client.passes(1)
+    await client.ask_at_once(query)
+    assert await client.zones() == {"example.com.": 5}
 
 
-async def test_a_line_has_what_operators_ask_for(file):
-    queries = QueryLog(file, 1, lambda name: ZONE if name.endswith(ZONE) else None)
-    queries.answered("tcp", CLIENT, answer("WWW.example.com", "AAAA"))
-    queries.answered("tls", b"", answer("other.test"))
-    queries.close()
-    first, second = map(json.loads, file.read_text().splitlines())
+@pytest.mark.parametrize("transport", ["udp", "tcp"])
+async def test_a_line_has_what_operators_ask_for_and_is_written_at_the_end(tmp_path, file, transport):
+    async with real_node(tmp_path / "data", dns={"query_log": str(file), "query_log_every": 1}) as node:
+        await ZoneClient(node).create(NewZone("example.com", ("ns.example.",)))
+        queries = query_for("WWW.Example.com", "AAAA"), query_for("other.test")
+        replies = [await exchange(node.dns_address[1], each, tcp=transport == "tcp") for each in queries]
+        assert await Logging(node, None).zones() == {"example.com.": 1, "other": 1}
+    first, second = lines_of(file.read_text())
     assert first.pop("time").endswith("+00:00")
-    asked = {"client": "192.0.2.7", "transport": "tcp", "name": "WWW.example.com.", "type": "AAAA"}
-    answered = {"rcode": "NOERROR", "bytes": len(answer("www.example.com")), "zone": "example.com."}
-    assert first == asked | answered
-    assert (second["client"], second["zone"]) == ("", OTHER_ZONES)
-    assert file.stat().st_mode & 0o077 == 0
-    assert queries.zones == {"example.com.": 1, OTHER_ZONES: 1}
+    asked = {"client": "127.0.0.1", "transport": transport, "name": "WWW.Example.com.", "type": "AAAA"}
+    assert first == asked | {"rcode": "NXDOMAIN", "bytes": len(replies[0].wire), "zone": "example.com."}
+    assert (second["rcode"], second["zone"], file.stat().st_mode & 0o077) == ("REFUSED", "other", 0)
 
 
-async def test_counts_are_estimates_and_zones_are_bounded():
-    queries = QueryLog(None, 10, lambda name: name)
-    log_lines(queries, 100)
-    assert queries.zones == {"example.com.": 100}
-    for number in range(10 * (QUERY_LOG_ZONES + 5)):
-        queries.answered("tcp", CLIENT, PLAIN.replace(b"example", b"%07d" % number))
-    assert len(queries.zones) == QUERY_LOG_ZONES + 1
-    assert queries.zones[OTHER_ZONES] == 60
+async def test_counts_are_estimates_and_zones_are_bounded(start):
+    client = await start(10, log=None, zones=("a.test", "b.test", "c.test", "d.test"), QUERY_LOG_ZONES=2)
+    for zone, count in zip("abcdab", (25, 5, 10, 10, 9, 0), strict=True):
+        await client.ask(count, f"{zone}.test")
+    assert await client.zones() == {"a.test.": 20, "b.test.": 10, "other": 20}
 
 
-async def test_lines_over_the_rate_or_without_a_file_are_counted(file, monkeypatch):
+async def test_lines_over_the_rate_or_without_a_file_are_counted(start, file):
     file.mkdir()
-    queries = QueryLog(file, 1, lambda _: None)
-    monkeypatch.setattr(time, "time", lambda: 1e9)
-    log_lines(queries, QUERY_LOG_PER_S)
+    client = await start(QUERY_LOG_PER_S=100)
+    await client.ask(100)
     file.rmdir()
-    log_lines(queries, 3)
-    monkeypatch.setattr(time, "time", lambda: 1e9 + 1)
-    log_lines(queries)
-    assert json.loads(file.read_text())["omitted"] == QUERY_LOG_PER_S + 3
+    await client.ask(3)
+    await client.passes(1)
+    await client.ask(2)
+    assert [line.get("omitted") for line in lines_of(file.read_text())] == [103, None]
 
 
-async def test_a_full_disk_is_reported_once_and_all_lost_lines_are_counted(file):
+async def test_a_full_disk_is_reported_once_and_all_lost_lines_are_counted(start, file):
     file.symlink_to("/dev/full")
-    queries = QueryLog(file, 1, lambda _: None)
+    client = await start()
     with structlog.testing.capture_logs() as told:
         for _ in range(3):
-            log_lines(queries, 2)
-    assert [entry["error"] for entry in told] == ["[Errno 28] No space left on device"]
+            await client.ask(2)
+    assert [entry["error"] for entry in told if "file" in entry] == ["[Errno 28] No space left on device"]
     file.unlink()
-    log_lines(queries)
+    await client.ask()
     assert json.loads(file.read_text())["omitted"] == 6
 
 
-async def test_a_pipe_that_nobody_reads_holds_up_nothing_and_lines_stay_whole_in_a_full_one(file):
+async def test_a_pipe_that_nobody_reads_holds_up_nothing_and_lines_stay_whole_in_a_full_one(start, file):
     os.mkfifo(file)
-    queries = QueryLog(file, 1, lambda _: None)
-    queries.answered("tcp", CLIENT, PLAIN)
-    await asyncio.wait_for(asyncio.to_thread(queries.close), 30)
+    client = await start()
+    await client.ask()
     with os.fdopen(os.open(file, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as reader:
-        log_lines(queries)
+        await client.ask()
         assert json.loads(reader.read(1_000))["omitted"] == 1
         room = fcntl.fcntl(reader, fcntl.F_SETPIPE_SZ, 4_096)
-        log_lines(queries, room // 50)
+        await client.ask(room // 50)
         octets = reader.read(2 * room)
         assert len(octets) == room
-        log_lines(queries, reply=answer("b.test"))
-        *earlier, last = map(json.loads, (octets + reader.read(room)).splitlines())
+        await client.ask(name="b.test")
+        *earlier, last = lines_of(octets + reader.read(room))
     assert (last["name"], len(earlier) + last["omitted"]) == ("b.test.", room // 50)
-
-
-async def test_an_answer_without_a_question_is_none_of_a_zone():
-    queries = QueryLog(None, 1, lambda _: ZONE)
-    header = PLAIN[:4] + bytes(7) + b"\x01"
-    queries.answered("tcp", CLIENT, header + b"\x00\x00\x29\x04\xd0" + bytes(6))  # FORMERR with EDNS
-    assert not queries.zones

@@ -4,8 +4,8 @@ from types import SimpleNamespace as Part
 
 from aspen.dns.server.udp import WorkerHeartbeats
 from aspen.node import discovery, dns, health, status, tls
-from aspen.node.status import Reach
 from aspen.node.zones import check_signatures
+from aspen.raft.core.messages import ConfState
 from aspen.state.zones.tables import Presigned
 
 NOW_S, DAY_S = 1_800_000_000, 86_400
@@ -25,12 +25,14 @@ def verdict(name: str, **facts) -> str:
     bundle = Part(not_after_s=end_s, not_before_s=end_s - fact("life_days", 0) * DAY_S)
     presigned = {apex: Presigned(NOW_S + days * DAY_S) for apex, days in fact("presigned_days", {}).items()}
     zones = Part(presigned=lambda followed: presigned)
+    joint = ConfState((1, 2, 3), voters_outgoing=(1, 4, 5))
+    changing = Part(conf_state=joint, members=[Part(node_id=number) for number in range(1, 6)])
     check = {
         "writer": lambda: health.check_writer(shell),
         "workers": lambda: dns.check_workers(pulses, fact("started", True), fact("at_ms", 0)),
         "membership": lambda: health.check_membership(member),
         "leader": lambda: health.check_leader(member),
-        "members": lambda: status.check_members(Reach(fact("silent"), 3, fact("heard"), fact("heard") - 2)),
+        "members": lambda: status.check_members(status.reach_of(changing, fact("heard"))),
         "replica": lambda: health.check_replica(member, fact("for_ms", 0), fact("max_stale_ms", 60_000)),
         "disk": lambda: health.check_disk(None, driver),
         "map": lambda: health.check_map(fact("store")),

@@ -44,11 +44,15 @@ CASES = {
         ({"leader": 0, "for_ms": limits.LEADERLESS_MS + 1}, f"unhealthy: {NO_LEADER}"),
         ({"leader": 0, "members": []}, WELL),  # said already
     ],
-    "members": [
-        ({"silent": (), "heard": 3}, WELL),
+    "members": [  # while voters change, the old and the new ones each need a majority
+        ({"heard": {1, 2, 3, 4, 5}}, WELL),
         (
-            {"silent": (3,), "heard": 2},
-            "degraded: node 3 is silent: 2 of 3 voters are heard, the next loss stops all writes",
+            {"heard": {1, 2, 3, 4}},
+            "degraded: node 5 is silent: 4 of 5 voters are heard, the next loss stops *",
+        ),
+        (
+            {"heard": {1, 2, 3}},
+            "degraded: * 3 of 5 voters are heard, nothing can be written until 1 more is back",
         ),
     ],
     "replica": [

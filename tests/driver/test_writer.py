@@ -2,6 +2,7 @@
 
 import threading
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from stores import opened
@@ -13,7 +14,6 @@ from aspen.raft.core.roster import Roster
 from aspen.raft.node import writer as writer_module
 from aspen.raft.node.storage import RaftStorage
 from aspen.raft.node.writer import Retention, StoreWriter
-from aspen.slow import SlowLog
 from aspen.state.store.environment import Store
 
 CHECKPOINT = b"checkpoint"
@@ -75,7 +75,7 @@ class Bench:
             on_installed=lambda install, switched: switched.set(),
             on_no_room=lambda error: None,
             on_failure=self.failures.append,
-            slow=SlowLog(),
+            slow=Mock(threshold_s=60),
         )
 
     def _durable(self, jobs: Any, dns_changed: bool, cut: Any) -> None:

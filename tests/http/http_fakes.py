@@ -206,3 +206,12 @@ async def within(seconds: float, condition: Callable[[], bool]) -> None:
     while not condition():
         assert time.monotonic() < deadline, "it did not come to pass"
         await asyncio.sleep(0.005)
+
+
+async def turns_until(condition: Callable[[], bool]) -> None:
+    """The same for what takes only some turns of the event loop. It looks after each, and needs no clock."""
+    for _ in range(10_000):
+        if condition():
+            return
+        await asyncio.sleep(0)
+    raise AssertionError("it did not come to pass")

@@ -201,9 +201,10 @@ class Nodes:
         self._health = Health(tuple(Check(name, HealthState(s), why) for name, s, why in checks), **able)
         self._patch.setattr(NodeHealth, "health", lambda _: self._health)
 
-    def count_rests(self, until: asyncio.Event | None = None) -> list[float]:
-        """The rests of long work by whose clock each step takes 2 ms. They last `until` it is set."""
-        rests, now = [], itertools.count(0, 0.002)
+    def count_rests(self, *steps_s: float, until: asyncio.Event | None = None) -> list[float]:
+        """The rests of long work whose steps take so long, and then 2 ms. They last `until` it is set."""
+        took_s = itertools.chain(steps_s, itertools.repeat(0.002))
+        rests, now = [], (at for step_s in took_s for at in (-step_s, 0.0))
 
         async def sleep(seconds: float) -> None:
             rests.append(seconds)

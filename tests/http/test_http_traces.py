@@ -3,13 +3,13 @@
 import asyncio
 import time
 
+import pytest
 import structlog
-from http_fakes import Client, within
+from http_fakes import Client, turns_until, within
 from served_node import get
 
-from aspen.limits import SLOW_LINES, TRACES, TRACES_PER_S
+from aspen.limits import TRACES, TRACES_PER_S
 from aspen.raft.core.ports import ApplyJob
-from aspen.slow import SlowLog
 from aspen.tracing import RequestIds, Trace
 
 
@@ -41,17 +41,24 @@ def test_stages_add_up_to_the_whole():
     assert trace.stages_ms(12.25) == quarters | {"writer": 125.0, "apply": 125.0, "sync": 750.0}
 
 
-def test_slow_operations_are_logged_within_bounds():
-    slow = SlowLog(100)
-    with structlog.testing.capture_logs() as told:
-        slow.note("http", 0.099)
-        SlowLog(0).note("http", 1e9)
-        assert not told
-        for _ in range(2 * SLOW_LINES):
-            slow.note("http", 0.25, path="/x")
-    assert SLOW_LINES <= len(told) < 2 * SLOW_LINES
-    fields = {"event": "slow operation", "operation": "http", "ms": 250.0, "path": "/x"}
-    assert told[0] == fields | {"log_level": "warning"}
+@pytest.mark.parametrize("slow_ms", [0, 2_000])
+async def test_slow_operations_are_logged_within_bounds(turn_clock, nodes, slow_ms):
+    async def take(seconds: float, count: int) -> None:
+        node.held, before = asyncio.Event(), len(node.commands)
+        puts = [asyncio.create_task(Client(node.address).put("/v1/kv/x", b"")) for _ in range(count)]
+        await turns_until(lambda: len(node.commands) == before + count)
+        turn_clock(seconds)
+        node.held.set()
+        await asyncio.gather(*puts)
+
+    node = await nodes.start(slow_operation_ms=slow_ms, SLOW_LINES=3, SLOW_LINES_PER_S=1)
+    with structlog.testing.capture_logs() as told, turn_clock.stopped():
+        for seconds, count in ((1.999, 1), (2.001, 5), (2.25, 2)):
+            await take(seconds, count)
+    slow = [line for line in told if line.get("operation") == "http"]
+    expected = [(2_001, None)] * 3 + [(2_250, 2), (2_250, None)]
+    assert [(line["ms"], line.get("unlogged")) for line in slow] == (expected if slow_ms else [])
+    assert all((line["event"], line["log_level"]) == ("slow operation", "warning") for line in slow)
 
 
 async def test_a_followed_or_slow_request_says_what_it_was(turn_clock, nodes):

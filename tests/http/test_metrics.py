@@ -1,21 +1,22 @@
 """`GET /metrics`, and the counting behind it. A whole node's metrics: tests/e2e/test_e2e_metrics.py."""
 
 import asyncio
+import time
 
 import dns.message
 import dns.query
 import pytest
+from loopback import exchange
 from prometheus_client.parser import text_string_to_metric_families
 
-from aspen.dns.answer.response_stats import RESPONSE_WORDS, ResponseTally
 from aspen.raft.core.driver import CommitTimes, LeaderTimes
 from aspen.raft.core.messages import Entry
 
 
-def reply_with(code: int) -> bytes:
-    message = dns.message.make_response(dns.message.make_query("_iroh.example.", "TXT", use_edns=0))
-    message.set_rcode(code)
-    return message.to_wire()
+async def response_times(node, **labels: str) -> list:
+    families = text_string_to_metric_families((await node.get("/metrics")).body.decode())
+    (times,) = (family.samples for family in families if family.name == "aspen_dns_response_seconds")
+    return [each for each in times if labels.items() <= each.labels.items()]
 
 
 async def test_the_route_serves_the_text_format(node):
@@ -25,18 +26,28 @@ async def test_the_route_serves_the_text_format(node):
     assert (await node.get("/metrics?name=x")).error == (400, "bad_query")
 
 
-@pytest.mark.parametrize("code", [0, 1, 2, 3, 5, 7, 16, 23])
-def test_an_answer_counts_by_its_whole_code_in_the_first_bucket_that_holds_its_time(code):
-    buckets = {0: 0, 25_000: 0, 25_001: 1, 10**6: 5, 10**9: 13, 10**9 + 1: 14, 10**15: 14}
-    for elapsed_ns, bucket in buckets.items():
-        tally = ResponseTally()
-        tally.note(reply_with(code), elapsed_ns)
-        assert tally.rcodes[code] == sum(tally.rcodes) == sum(map(sum, tally.buckets)) == 1
-        assert sum(tally.sums_ns) == elapsed_ns
-        assert code != 3 or (tally.buckets[3][bucket], tally.sums_ns[3]) == (1, elapsed_ns)
-        read = ResponseTally(tally.words())  # as it goes through the status page
-        assert len(tally.words()) == RESPONSE_WORDS, "workers count on it"
-        assert (read.buckets, read.sums_ns) == (tally.buckets, tally.sums_ns)
+@pytest.mark.parametrize("transport", ["udp", "tcp"])
+async def test_an_answer_counts_by_its_whole_code(node, transport):
+    queries = {
+        "NOERROR": dns.message.make_query("aspen.test", "SOA", use_edns=0),
+        "NXDOMAIN": dns.message.make_query("absent.aspen.test", "A"),
+        "REFUSED": dns.message.make_query("other.example", "A", use_edns=0),
+        "BADVERS": dns.message.make_query("aspen.test", "A", use_edns=1),
+    }
+    for query in queries.values():
+        await exchange(node.inside.dns_address[1], query.to_wire(), tcp=transport == "tcp")
+    counted = await response_times(node, transport=transport, le="+Inf")
+    assert {each.labels["rcode"]: each.value for each in counted} == dict.fromkeys(queries, 1)
+
+
+async def test_an_answer_counts_in_the_first_bucket_that_holds_its_time(node, monkeypatch):
+    times_ns, query = (0, 25_000, 25_001, 10**6, 10**9, 10**9 + 1), dns.message.make_query("a.example", "A")
+    for took_ns in times_ns:
+        with monkeypatch.context() as patched:
+            patched.setattr(time, "perf_counter_ns", iter((5, 5 + took_ns)).__next__)
+            await exchange(node.inside.dns_address[1], query.to_wire(), tcp=True)
+    *buckets, count, total = (each.value for each in await response_times(node, rcode="REFUSED"))
+    assert (buckets, count, total) == ([2, *[3] * 4, *[4] * 8, 5, 6], 6, sum(times_ns) / 1e9)
 
 
 async def test_an_answer_of_several_messages_counts_once_in_buckets_that_grow_to_infinity(node):
@@ -45,9 +56,7 @@ async def test_an_answer_of_several_messages_counts_once_in_buckets_that_grow_to
     await node.request("PATCH", "/v1/zones/example.com", b'{"settings": {"transfer_acl": ["127.0.0.1"]}}')
     host, port = node.inside.dns_address
     assert len(await asyncio.to_thread(list, dns.query.xfr(host, "example.com", port=port))) > 1
-    families = text_string_to_metric_families((await node.get("/metrics")).body.decode())
-    (times,) = (family.samples for family in families if family.name == "aspen_dns_response_seconds")
-    timed = [each for each in times if "le" in each.labels and each.labels["transport"] == "tcp"]
+    timed = [each for each in await response_times(node, transport="tcp") if "le" in each.labels]
     bounds, counts = [float(each.labels["le"]) for each in timed], [each.value for each in timed]
     assert (bounds, counts) == (sorted(set(bounds)), sorted(counts))
     assert (len(bounds), bounds[0], bounds[-2:], counts[-1]) == (15, 25e-6, [1, float("inf")], 1)

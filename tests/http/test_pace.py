@@ -7,28 +7,16 @@ import pytest
 from http_fakes import within
 
 from aspen.limits import MASTER_PIECE_BYTES, PACE_REST_MS, PACE_SLICE_MS, ZONE_CHECK_NAMES, ZONE_EXPORT_LINES
-from aspen.tasks import Pace
 
 ZONE = "/v1/zones/example.com"
 
 
-async def test_work_rests_as_long_as_it_took_within_bounds():
-    at, rests = [0.0], []
-
-    async def sleep(seconds: float) -> None:
-        rests.append(round(seconds, 6))
-
-    pace = Pace(lambda: at[0], sleep)
-    for took in (0.0004, 0.0005, 0.0003, 0.005, 0.0001, 7.0):
-        with pace:
-            at[0] += took
-        at[0] += 1  # what is awaited between two steps is nobody's work
-        await pace.rest()
-    assert rests == [0.0012, 0.005, PACE_REST_MS / 1_000]
-    with (pace := Pace(iter((0, PACE_SLICE_MS / 1_000)).__next__, sleep)):
-        rests.clear()
-    await pace.rest()
-    assert rests == [PACE_SLICE_MS / 1_000]
+async def test_work_rests_as_long_as_it_took_within_bounds(nodes):
+    node = await nodes.start(ZONE_EXPORT_LINES=1)
+    await node.post(ZONE + "/import", b"@ SOA n. h. 1 2 3 4 5\n@ NS n.\na TXT x\nb TXT x\nc TXT x\nd TXT x\n")
+    rests = nodes.count_rests(0.0004, 0.0005, 0.0003, 0.005, 0.0001, 7.0, PACE_SLICE_MS / 1_000)
+    await node.get(ZONE + "/export")
+    assert rests == pytest.approx([0.0012, 0.005, PACE_REST_MS / 1_000, PACE_SLICE_MS / 1_000])
 
 
 @pytest.mark.parametrize("waste", [b"; a comment that says nothing\n", b"\n", b" \t \n"])

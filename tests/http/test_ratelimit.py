@@ -1,69 +1,56 @@
-"""Guards, and token buckets with time as an argument. Whose bucket a request draws from: test_relay_rules."""
+"""Token buckets, as the relay's clients see them. Whose bucket a request draws from: test_relay_rules."""
+
+import random
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
-
-from aspen.ratelimit import Guard, Rate, RateLimiter, peer_of, retry_after
-
-
-def test_a_burst_then_the_rate_and_no_rate_is_no_limit():
-    limiter = RateLimiter(Rate(per_s=2, burst=3))
-    assert [limiter.take("a", 100.0) for _ in range(4)] == [0, 0, 0, 0.5]
-    assert limiter.take("a", 100.4) == pytest.approx(0.1)
-    assert limiter.take("a", 100.5) == 0
-    assert limiter.take("a", 100.5) == pytest.approx(0.5)
-    assert [limiter.take("a", 200.0) for _ in range(4)] == [0, 0, 0, 0.5]  # full again, no fuller
-    assert limiter.take("b", 200.0) == 0  # another's bucket
-    limiter = RateLimiter(Rate(0, 0))
-    assert all(limiter.take("a", 0.0) == 0 for _ in range(1_000))
-    assert len(limiter) == 0
+from real_node import set_limit
+from served_node import get
+from signed_packets import PATH
 
 
-def test_of_too_many_the_one_longest_silent_is_forgotten():
-    limiter = RateLimiter(Rate(per_s=0.001, burst=1), peers=3)
-    for peer in "abc":
-        assert limiter.take(peer, 0.0) == 0
-    assert limiter.take("a", 1.0) > 0
-    assert limiter.take("d", 1.0) == 0  # "a" goes: it was granted nothing since its first
-    assert len(limiter) == 3
-    assert limiter.take("b", 1.0) > 0
-    assert limiter.take("a", 1.0) == 0
+async def relay_with(start, per_s: float, burst: int):
+    return await start(proxies=["127.0.0.1"], gets_per_address=per_s, gets_per_address_burst=burst)
 
 
-@given(st.floats(0.1, 1_000), st.integers(1, 50), st.lists(st.floats(0, 3), min_size=1, max_size=200))
-def test_no_more_than_burst_and_rate_allow(per_s, burst, gaps):
-    limiter = RateLimiter(Rate(per_s, burst))
-    now_s = granted = 0.0
-    for gap_s in gaps:
-        now_s += gap_s
-        wait_s = limiter.take("a", now_s)
-        assert 0 <= wait_s <= 1 / per_s + 1e-6
-        granted += wait_s == 0
-    assert 1 <= granted <= burst + now_s * per_s + 1e-6
+async def waits(relay, clients: str) -> list[int]:
+    """Each letter is a client that asks. Its `Retry-After`, or 0 if it is answered."""
+    requests = [get(PATH, f"X-Forwarded-For: 192.0.2.{ord(client)}\r\n") for client in clients]
+    line = await relay.sent(b"".join(requests))
+    answers = [await line.answer() for _ in clients]
+    await line.close()
+    assert all(each.status == (429 if "retry-after" in each.headers else 404) for each in answers)
+    return [int(each.headers.get("retry-after", 0)) for each in answers]
 
 
-def test_retry_after_is_whole_seconds_and_at_least_one():
-    assert [retry_after(wait_s) for wait_s in (0.01, 1.0, 1.2, 59.5)] == ["1", "1", "2", "60"]
+async def test_a_burst_then_the_rate_and_waits_are_rounded_up(turn_clock, start):
+    relay = await relay_with(start, per_s=0.125, burst=3)
+    with turn_clock.stopped():
+        assert await waits(relay, "aaaa") == [0, 0, 0, 8]
+        for passed_s, told in ((6.75, [2]), (1.125, [1]), (0.125, [0, 8]), (1_000, [0, 0, 0, 8])):
+            turn_clock(passed_s)
+            assert await waits(relay, "a" * len(told)) == told
+        assert await waits(relay, "b") == [0]
 
 
-def test_a_v6_network_is_one_peer():
-    assert peer_of("192.0.2.7") == peer_of("::ffff:192.0.2.7") == "192.0.2.7"
-    assert peer_of("2001:db8:1:2:3:4:5:6") == peer_of("2001:db8:1:2::") == "2001:db8:1:2::/64"
-    assert peer_of("fe80::1%eth0") == "fe80::/64"
+async def test_no_rate_is_no_limit(start):
+    assert await waits(await relay_with(start, per_s=0, burst=1), "a" * 20) == [0] * 20
 
 
-REFUSING = [("aaab", False, [0, 1, 3], []), ([None] * 4, False, [0, 1, 2], [])]
-ENDING = "aabaca", True, [2, 4, 5], [0, 1]
+async def test_of_too_many_the_one_longest_silent_is_forgotten(turn_clock, start, monkeypatch):
+    set_limit(monkeypatch, "RATE_LIMIT_PEERS", 3)
+    relay = await relay_with(start, per_s=0.125, burst=1)
+    with turn_clock.stopped():  # "a" goes for "d": it was granted nothing since its first
+        assert await waits(relay, "abcadba") == [0, 0, 0, 8, 0, 8, 0]
 
 
-@pytest.mark.parametrize(("clients", "ends_oldest", "held", "ended"), [*REFUSING, ENDING])
-def test_a_guard_limits_in_all_and_for_each_client(clients, ends_oldest, held, ended):
-    seen = []
-    guard = Guard(3, 2, seen.append if ends_oldest else None)
-    for number, client in enumerate(clients):
-        guard.admit(number, client)
-    assert (list(guard), seen, guard.refused) == (held, ended, len(clients) - len(held))
-    for number in range(len(clients)):
-        guard.release(number)
-    assert len(guard) == guard.count("a") == 0
+@pytest.mark.parametrize(("per_s", "burst"), [(0.1, 1), (0.7, 7), (3, 2), (1_000, 50)])
+async def test_no_more_and_no_less_than_burst_and_rate_allow(turn_clock, start, per_s, burst):
+    relay, rng, passed_s, granted = await relay_with(start, per_s, burst), random.Random(1), 0.0, 0
+    with turn_clock.stopped():
+        assert (await waits(relay, "a" * (burst + 1))).count(0) == burst
+        for _ in range(20):
+            turn_clock(gap_s := rng.random() / per_s)
+            passed_s += gap_s
+            granted += (await waits(relay, "aa")).count(0)
+    assert granted <= passed_s * per_s
+    assert burst == 1 or granted == int(passed_s * per_s)  # a bucket of one overflows between requests

@@ -59,6 +59,8 @@ async def test_an_address_or_a_v6_network_that_publishes_too_often_waits(start):
     assert (await client.get(PATH, **one)).status == 200  # reading is another matter
     for host, status in ((":1", 204), (":2", 204), (":3", 429), ("0:1::3", 204)):
         assert await statuses(client, PAYLOAD, X_Forwarded_For=f"2001:db8:{host}") == [status]
+    for host, status in (("fe80::1%eth0", 204), ("fe80::ffff:0:0:2", 204), ("fe80::3%1", 429)):
+        assert await statuses(client, PAYLOAD, X_Forwarded_For=host) == [status]
 
 
 async def test_this_machine_is_exempt_unless_told_otherwise_and_refusals_are_counted(start):

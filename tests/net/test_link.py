@@ -1,147 +1,189 @@
-"""The link to one peer: its states, how long it waits after a failure, and how many frames may wait."""
+"""The link to one peer, on the wire: when it dials, by which way, and what it keeps open.
+
+The clock stands, so each wait is known exactly.
+"""
 
 import asyncio
 import random
-import socket
-from unittest.mock import Mock
+import time
+from itertools import pairwise
+from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
+import structlog.testing
+from stations import Carrier
 
+from aspen import limits
 from aspen.errors import InvariantViolation
-from aspen.limits import NET_RECONNECT_MAX_MS, NET_RECONNECT_MIN_MS, NET_UNREACHABLE_MS, RAFT_FRAME_BYTES
-from aspen.net.address_book import AddressBook
-from aspen.net.link import Dialler, Link, LinkState, Probe
 
-PEER = b"P" * 32
-DIALLING_DIRECTLY = (LinkState.DIALLING, LinkState.DIALLING_BOTH, LinkState.RELAYED_DIALLING)
+RELAYS = ["wss://a/relay", "wss://b/relay"]
 
 
-def linked(addresses: int = 1):
-    """Connections are proven and lost when the test says so; `network.open` has them."""
-    network, book = Mock(family=socket.AF_INET, now=lambda: network.time, time=0.0, open=[]), AddressBook()
-    network.ways_to, network.drop = lambda _: ["wss://a/relay", "wss://b/relay"], network.open.remove
+@pytest.fixture
+def passes(turn_clock):
+    async def passes(ms: float = 0, steps: int = 1) -> None:
+        """After each step the event loop does all that is due. QUIC paces, so a handshake needs several."""
+        for _ in range(steps):
+            turn_clock(ms / steps / 1_000)
+            for _ in range(30):
+                await asyncio.sleep(0)
 
-    def dial(key, address):
-        network.open.append(Mock(address=address, announced=False, refused_by=None, is_idle=True))
-        return network.open[-1]
-
-    for n in range(addresses):
-        book.add(PEER, (f"192.0.2.{n}", 7300), "manual")
-    return network, Dialler("test", network, dial, book, network, Mock(), Mock()), Link(PEER)
+    return passes
 
 
-async def test_a_direct_dial_is_followed_by_the_relay_and_a_direct_connection_replaces_that():
-    network, dialler, link = linked()
-    assert link.state is LinkState.IDLE
-    assert dialler.ensure_dialled(link)
-    assert not dialler.closed(link, network.open.pop())
-    assert link.state is LinkState.DIALLING_RELAY
-    assert dialler.closed(link, network.open.pop())
-    assert link.state is LinkState.BACKING_OFF
-    link.back_off(network.now(), random.Random(1))
-    assert not dialler.ensure_dialled(link)
+async def test_waits_after_failures_grow_with_jitter_and_a_sign_of_life_ends_them(
+    turn_clock, passes, station, a, b
+):
+    async def next_wait_ms() -> int:
+        while a.holds().connections:
+            await passes(10)
+        turn_clock(-0.000_01)  # so that a wait of whole steps isn't over by rounding
+        for waited_ms in range(0, 3_000, 10):
+            turn_clock(0.01)
+            if a.send(b, b"lost") and a.send(
+                b, bytes(limits.NET_DIAL_BACKLOG_BYTES - 4)
+            ):  # none is left over
+                await passes()
+                return waited_ms
+        pytest.fail("it never dials again")
 
-    network.time = link.retry_at
-    assert dialler.ensure_dialled(link)
-    assert link.state is LinkState.DIALLING
-    dialler.try_relay(link)
-    assert link.state is LinkState.DIALLING_BOTH
-    direct, relayed = network.open
-    assert dialler.opened(link, relayed)
-    assert (link.state, link.connection) == (LinkState.RELAYED_DIALLING, relayed)
-    assert dialler.opened(link, direct)
-    assert (link.state, link.connection) == (LinkState.DIRECT, direct)
-    assert relayed in network.open, "what was sent on it may still be on its way"
-    dialler.stop()
+    impostor = await station(3, identity=b.identity, cookie="another cookie")
+    with turn_clock.stopped():
+        assert a.knows(impostor).send(b, b"lost")
+        await passes()
+        waits_ms = [await next_wait_ms() for _ in range(30)]
+        assert waits_ms[0] == min(waits_ms) == limits.NET_RECONNECT_MIN_MS
+        assert all(wait_ms <= waits_ms[0] * 2**failures for failures, wait_ms in enumerate(waits_ms))
+        assert limits.NET_RECONNECT_MAX_MS / 2 < max(waits_ms) <= limits.NET_RECONNECT_MAX_MS
+        assert len(set(waits_ms[6:])) > 10  # peers don't come back in step
+        b.knows(a).channel.dial(a.id)
+        await passes(10, steps=10)
+        assert a.send(b, b"at once")
+        await passes(10, steps=10)
+        assert [frame for _, frame in drained(b.heard)] == [b"at once"]
+        await b.endpoint.close()
+        assert await next_wait_ms() == waits_ms[0]
+
+
+def drained(queue: asyncio.Queue) -> list:
+    return [queue.get_nowait() for _ in range(queue.qsize())]
+
+
+async def test_the_largest_frame_may_wait_and_no_peer_would_take_a_larger_one(a, b):
+    with pytest.raises(InvariantViolation):
+        a.knows(b).send(b, bytes(limits.RAFT_FRAME_BYTES + 1))
+    assert a.send(b, bytes(limits.RAFT_FRAME_BYTES))
+
+
+async def test_unreachable_is_said_once_in_a_while_but_the_loss_of_a_connection_at_once(
+    turn_clock, passes, a, b
+):
+    with turn_clock.stopped():
+        for _ in range(10):
+            assert not a.send(b, b"no address is known")
+            await passes(0.51 * limits.NET_UNREACHABLE_MS)
+        assert drained(a.unreachable) == [b.id] * 5
+        assert not a.send(b, b"still none")
+        await passes()
+        assert a.knows(b).send(b, b"hello")
+        await passes(10, steps=10)
+        await b.endpoint.close()
+        while a.holds().connections:
+            await passes(1)
+        assert drained(a.unreachable) == [b.id] * 2
+
+
+async def test_relays_are_tried_in_turn(turn_clock, passes, station, b):
+    asked = []
+    relays = SimpleNamespace(ways_to=lambda _: RELAYS, send=lambda relay, to, _: asked.append((relay, to)))
+    a = await station(1, relay=SimpleNamespace(serve=lambda _: relays))
+    with turn_clock.stopped():
+        for relay in (*RELAYS, RELAYS[0]):
+            asked.clear()
+            assert a.send(b, b"lost")
+            await passes()
+            assert set(asked) == {(relay, b.id)}
+            await passes(limits.NET_DIAL_MS + 1)
+            await passes(limits.NET_RECONNECT_MAX_MS + 1)
+
+
+async def test_probes_wait_longer_each_round_but_a_new_address_is_probed_at_once(
+    turn_clock, passes, station, monkeypatch
+):
+    async def seconds_of_dials(seconds: int) -> list[int]:
+        found = []
+        for second in range(seconds):
+            before = a.holds().connections
+            await passes(1_000)
+            found += [second] * (a.holds().connections > before)
+        return found
+
+    monkeypatch.setattr(limits, "NET_PROBE_MIN_MS", 4_000)
+    relay = Carrier()
+    a, b = await station(1, relay=relay), await station(2, relay=relay)
+    await a.tells(b)
+    monkeypatch.setattr(random.Random, "random", lambda _: 0.5)  # three quarters of the longest wait
+    monkeypatch.setattr(limits, "NET_DIAL_MS", 100)
+    with turn_clock.stopped():
+        turn_clock(-time.monotonic_ns() % 10**9 / 1e9)  # sums of whole seconds are exact
+        assert await seconds_of_dials(3) == []
+        for port in (1, 2):
+            a.book.add(b.id, ("127.0.0.1", port), "manual")
+            dials = await seconds_of_dials(42)
+            assert (dials[0], [later - at for at, later in pairwise(dials)]) == (0, [3, 6, 12, 19])
+
+
+@pytest.mark.parametrize("relay_ms", [100, 120_000], ids=["has failed", "goes on"])
+async def test_a_slow_direct_dial_leaves_nothing_of_one_through_a_relay_that(
+    turn_clock, passes, station, b, relay_ms
+):
+    a, held = await station(1, relay=Carrier()), []  # b isn't at the relay
+    a.tap(lambda wire, datagram, to: held.append((wire, datagram, to)))
+    with turn_clock.stopped(), structlog.testing.capture_logs() as told:
+        assert a.knows(b).send(b, b"hello")
+        with patch.object(limits, "NET_DIAL_MS", relay_ms):
+            await passes(limits.NET_RELAY_AFTER_MS + 1)
+        assert a.holds().connections == 2
+        await passes(2_000, steps=4)
+        for _ in range(20):
+            while held:
+                wire, datagram, to = held.pop(0)
+                wire(datagram, to)
+            await passes(1)
+        assert (a.paths(), a.holds().connections, b.heard.qsize()) == ({"direct"}, 1, 1)
+    assert "peer has a direct path" not in [entry["event"] for entry in told]
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_whatever_happens_a_link_has_the_connections_of_its_state(turn_clock, seed):
-    network, dialler, link = linked(addresses=3)
-    rng, seen, known, replaced = random.Random(seed), set(), [], set()
-    for _ in range(1_500):
-        unproven = [each for each in known if not each.announced]
-        match rng.randrange(7):
-            case 0:
-                dialler.ensure_dialled(link)
-            case 1:
-                dialler.try_relay(link)
-            case 2 if unproven:
-                connection = rng.choice(unproven)
-                replaced |= {link.connection} - {None}
-                connection.announced = dialler.opened(link, connection)
-            case 3 if known:
-                network.open.remove(lost := rng.choice(known))
-                if dialler.closed(link, lost):
-                    link.back_off(network.now(), rng)
-            case 4 | 5:  # the next address is dialled, or a second passes and what was replaced is closed
-                passed_s = rng.choice([0.25, 1])
-                network.time += passed_s
-                turn_clock(passed_s)
-                for _ in range(2):
-                    await asyncio.sleep(0)
-                replaced &= set(network.open) if passed_s < 1 else set()
-            case 6 if rng.random() < 0.1:
-                dialler.abandon(link)
-        seen.add(link.state)
-        known = [each for each in (*link.direct, link.relayed) if each is not None]
-        proven = [each for each in known if each.announced]
-        assert proven == ([] if link.connection is None else [link.connection])
-        assert bool(link.direct) == (link.state in (LinkState.DIRECT, *DIALLING_DIRECTLY))
-        assert len(link.direct) <= (1 if link.state is LinkState.DIRECT else 3)
-        assert link.is_idle == (not known)
-        assert set(network.open) == {*known, *replaced}
-    assert seen == set(LinkState)
-    dialler.stop()
-
-
-def test_the_wait_grows_with_jitter_between_its_bounds():
-    rng, waits = random.Random(1), []
-    for _ in range(200):
-        link = Link(PEER)
-        for _ in range(12):
-            link.back_off(1000.0, rng)
-        waits.append(round((link.retry_at - 1000.0) * 1000, 3))
-    assert NET_RECONNECT_MIN_MS <= min(waits) < max(waits) <= NET_RECONNECT_MAX_MS
-    assert max(waits) - min(waits) > NET_RECONNECT_MAX_MS / 2  # peers don't come back in step
-
-
-def test_the_first_wait_is_the_shortest_loses_what_waited_and_a_sign_of_life_starts_anew():
-    link = Link(PEER)
-    with pytest.raises(InvariantViolation):  # no peer would take it
-        Link(PEER).offer([bytes(RAFT_FRAME_BYTES + 1)])
-    for _ in range(2):
-        assert link.offer([bytes(RAFT_FRAME_BYTES)])
-        link.back_off(5.0, random.Random(1))
-        assert round((link.retry_at - 5.0) * 1000, 6) == NET_RECONNECT_MIN_MS
-        assert (link.waiting, link.waiting_bytes) == ([], 0)
-        for _ in range(8):
-            link.back_off(5.0, random.Random(1))
-        link.reset_backoff()
-        assert link.retry_at == 0.0
-
-
-def test_unreachable_is_said_once_in_a_while_but_the_loss_of_a_connection_at_once():
-    link = Link(PEER)
-    assert sum(link.report_due(ms / 1000) for ms in range(1000, 2000, 10)) == 1000 / NET_UNREACHABLE_MS
-    assert [link.report_due(3.0), link.report_due(3.01)] == [True, False]
-    link.opened(Mock())
-    assert link.report_due(3.02)
-
-
-def test_addresses_behind_relays_are_told_apart():
-    network, dialler, _ = linked(addresses=0)
-    for link in (Link(b"1" * 32), Link(b"2" * 32)):
-        for _ in range(3):  # by the first relay, the second, and the first again
-            assert dialler.ensure_dialled(link)
-            dialler.closed(link, network.open[-1])
-    assert len({each.address[:2] for each in network.open}) == 4
-    assert network.open[0].address == network.open[2].address
-
-
-def test_probes_wait_longer_each_round_but_a_new_address_is_probed_at_once():
-    probe, x, y, half = Probe(), ("x", 1), ("y", 1), Mock(random=lambda: 0.5)
-    due = [probe.is_due([x, y], at, half) for at in (0.0, 0.7, 0.8, 2.2, 2.4)]
-    assert due == [True, False, True, False, True]  # after 0.75 s, then 1.5 s
-    probe, rounds = Probe(), (([x], 0.0), ([x], 0.0), ([y, x], 0.1), ([x], 0.1), ([], 9.0))
-    assert [probe.is_due(*each, half) for each in rounds] == [True, False, True, False, False]
+async def test_whatever_happens_few_connections_are_open_and_in_the_end_one_direct(
+    turn_clock, passes, station, nowhere, seed
+):
+    rng, relay, direct = random.Random(seed), Carrier(), SimpleNamespace(works=False)
+    problems, ways = [], set()
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: problems.append(context))
+    a, b = await station(1, relay=relay, idle_ms=4_000), await station(2, relay=relay, idle_ms=4_000)
+    a.tap(lambda wire, datagram, to: (direct.works or to != b.address) and wire(datagram, to))
+    a.book.add(b.id, nowhere, "manual")
+    a.knows(b)
+    with turn_clock.stopped(), patch.object(limits, "NET_DIAL_MS", 2_000):
+        for _ in range(300):
+            match rng.randrange(16):
+                case 0:
+                    direct.works = not direct.works
+                case 1:
+                    relay.works = not relay.works
+                    a.endpoint.relays_changed()
+                case 2:
+                    a.channel.hang_up(b.id)
+                    assert a.holds().connections <= 1  # one that was replaced may be left
+            a.send(b, b"x")
+            await passes(rng.choice([10, 250, 1_000]))
+            assert a.holds().connections <= 4  # two addresses, the relay, and one that was replaced
+            ways |= a.paths()
+        direct.works = True
+        for _ in range(80):
+            a.send(b, b"x")
+            await passes(500)
+        assert (a.paths(), a.holds().connections, problems) == ({"direct"}, 1, [])
+    assert ways == {"direct", relay.URL}

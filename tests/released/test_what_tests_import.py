@@ -21,9 +21,6 @@ ALLOWED = {
         dns.answer.packet_answers dns.answer.packet_zone dns.server.members_file""",
     "what Aspen expects of the system and of aioquic": """systemd dns.server.datagrams dns.server.sockets
         net.quic_internals""",
-    "rules with values in and out, whose bounds a client can't hit exactly": """cli.table logs profiler
-        ratelimit slow tasks dns.client dns.answer.response_stats dns.server.query_log
-        dns.server.query_samples net.address_book net.link node.status""",
 }
 
 
