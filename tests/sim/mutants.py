@@ -44,6 +44,8 @@ PROCESSOR_S: Final = 5
 SLOWER: Final = 4
 """So has one that computes this many times as long as without the mutation, and `LEAST_S` at least."""
 LEAST_S: Final = 0.5
+SLOW_S: Final = 0.25
+"""With `--quicker`, a test takes the place of a seed that needs longer to find a mutation."""
 WAITING_S: Final = 900
 """`.ci/run` gives these checks only the processor time that the tests leave."""
 
@@ -130,9 +132,9 @@ def _unpickled(pipe: BinaryIO) -> Iterator[Any]:
         yield pickle.load(pipe)
 
 
-def _first_to_fail(task: tuple[Mutant, Sequence[str]]) -> str:
-    """Which of the checks finds a mutation; empty if none does."""
-    mutant, checks = task
+def _first_to_fail(task: tuple[Mutant, Sequence[str]]) -> tuple[str, float]:
+    """Which of the checks finds a mutation (empty if none does), and after how many seconds."""
+    (mutant, checks), began = task, time.monotonic()
 
     def work() -> Iterator[bool]:
         mutant.put_in()
@@ -144,7 +146,7 @@ def _first_to_fail(task: tuple[Mutant, Sequence[str]]) -> str:
 
     passed = len(_forked(work)) - 1 if checks else 0
     assert passed >= 0, f"{mutant} can't be put in"
-    return checks[passed] if passed < len(checks) else ""
+    return checks[passed] if passed < len(checks) else "", time.monotonic() - began
 
 
 def _without_mutation(check: str) -> Passed | None:
@@ -178,6 +180,7 @@ class Run:
         self._mutants = [each for each in all_mutants() if not options.names or each.is_among(options.names)]
         self._records = {group: recorded(group) for group in {each.group for each in self._mutants}}
         self._found: dict[Mutant, str] = {}
+        self._took_s: dict[Mutant, float] = {}
         self._broken: list[str] = []
         self.status = 2
 
@@ -189,7 +192,9 @@ class Run:
         functions()
         gc.freeze()  # or each child would copy all pages to collect its garbage
         self._repeat()
-        self._search([each for each in self._mutants if each not in self._found])
+        self._search([each for each in self._mutants if each not in self._found], self._options.seeds)
+        if self._options.quicker:
+            self._search([each for each, took_s in self._took_s.items() if each.guard and took_s > SLOW_S], 0)
         if self._options.record:
             self._record()
         self.status = self._report()
@@ -215,9 +220,9 @@ class Run:
                 _passed[check] = passed
 
     def _try(self, what: str, tasks: Sequence[tuple[Mutant, Sequence[str]]]) -> None:
-        for (mutant, _), check in zip(tasks, self._each(what, _first_to_fail, tasks), strict=True):
+        for (mutant, _), (check, seconds) in zip(tasks, self._each(what, _first_to_fail, tasks), strict=True):
             if check:
-                self._found[mutant] = check
+                self._found[mutant], self._took_s[mutant] = check, seconds
 
     def _repeat(self) -> None:
         """Try what is recorded."""
@@ -233,10 +238,10 @@ class Run:
         self._try_alone(sorted({checks[0] for _, checks in tasks}))
         self._try("recorded checks", [task for task in tasks if task[1][0] in _passed])
 
-    def _search(self, mutants: Sequence[Mutant]) -> None:
+    def _search(self, mutants: Sequence[Mutant], last_seed: int) -> None:
         if not mutants:
             return
-        seeds = [f"seed {seed}" for seed in range(1, self._options.seeds + 1)]
+        seeds = [f"seed {seed}" for seed in range(1, last_seed + 1)]
         if modules := sorted({each.group for each in mutants if each.guard}):
             self._try_alone([*seeds, *_tests], *modules)
         self._try("search", [(each, self._candidates(each, seeds)) for each in mutants])
@@ -288,6 +293,7 @@ def main() -> int:
     parser.add_argument("--tests", nargs="+", default=[str(TESTS / each) for each in CHECKS], metavar="PATH")
     parser.add_argument("--processes", type=int, default=os.cpu_count())
     parser.add_argument("--anew", action="store_true", help="search again for all that no seed has found")
+    parser.add_argument("--quicker", action="store_true", help="search for tests to replace slow seeds")
     parser.add_argument("--record", action="store_true", help=f"write what found each into {RECORDS.name}/")
     options = parser.parse_args()
     run = Run(options)
