@@ -54,7 +54,7 @@ wheel: $(INSTALLED)/.installed
 PYTEST := python -m pytest --numprocesses auto --maxprocesses 8 --dist loadfile --no-loadscope-reorder
 
 # Hundreds of nodes and commands are started: without compiled modules each would compile all of them again.
-test test-quick test-installed mutants: export PYTHONDONTWRITEBYTECODE :=
+test test-quick test-installed mutants lowest: export PYTHONDONTWRITEBYTECODE :=
 test: $(VENV)/.installed-test $(VENV)/.test-programs
 	$(BIN)/$(PYTEST) -m "not long" $(ARGS)
 
@@ -135,7 +135,7 @@ $(VENV)/bin/pip:
 
 $(LOWEST)/.installed: constraints-lowest.txt
 	python3.11 -m venv --clear $(LOWEST)
-	PIP_CONSTRAINT= $(LOWEST)/bin/pip install --quiet --no-deps --only-binary :all: --requirement $<
+	PIP_CONSTRAINT= $(LOWEST)/bin/pip install --quiet --no-compile --no-deps --only-binary :all: --requirement $<
 	@touch $@
 
 INSTALL := scripts/install-packages.sh $(VENV)

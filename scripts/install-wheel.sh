@@ -18,7 +18,7 @@ wheel=$(echo "$PWD"/build/wheel/*.whl)
 "$folder/bin/pip" freeze --all --exclude aspen-dns >build/wheel/newest.txt
 names=$(sed 's/==.*//; s/[-_.]/[-_.]/g' build/wheel/newest.txt | paste -sd '|')
 grep -viE "^($names)==" constraints.txt >build/wheel/tools.txt
-"$folder/bin/pip" install --quiet --constraint build/wheel/newest.txt --constraint build/wheel/tools.txt "$wheel[test]"
+"$folder/bin/pip" install --quiet --no-compile --constraint build/wheel/newest.txt --constraint build/wheel/tools.txt "$wheel[test]"
 
 # Tests and benchmarks import each other from the checkout. Aspen itself is found before it.
 echo "$PWD" >"$(echo "$folder"/lib/python3*/site-packages)/checkout.pth"

@@ -6,6 +6,7 @@ takes; `make test ARGS="--costs -m ''"` brings it up to date.
 """
 
 import asyncio
+import gc
 import os
 import socket
 import time
@@ -26,7 +27,7 @@ INSTALLED = ("cli", "e2e", "dns", "raft", "state", "http", "net")
 """Commands and whole nodes, what is compiled, and what depends on the event loop."""
 ONLY_ONCE = ("test_dnssec_rollovers.py", "test_undo.py", "test_dnssec_zones.py")
 """Slow files in these folders whose subject isn't compiled; end-to-end tests have it with the wheel."""
-WORTH_A_LINE_S = 2.0
+WORTH_A_LINE_S = 3.0
 """Files that take less are not listed, and count as nothing."""
 
 _took_s: Counter[str] = Counter()
@@ -77,6 +78,14 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     costs_s = _known_costs_s()
     sign = -1 if hasattr(config, "workerinput") else 1
     items.sort(key=lambda item: sign * costs_s.get(_file(item.nodeid), 0))
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """As in a node: otherwise each search for garbage reads all modules and tests again."""
+    if hasattr(session.config, "workerinput"):  # `make mutants` has none, and must still find all functions
+        gc.collect()
+        gc.freeze()
+        gc.set_threshold(10_000)
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
