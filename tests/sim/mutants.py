@@ -1,11 +1,13 @@
 """Put each mutation into the Raft core and show that a check fails: `python tests/sim/mutants.py`.
 
 Mutations are generated from the core's conditions (`raft_sim.guards`), or are known bugs
-(`raft_sim.mutations`). A check is a seed of the simulator, or a test. The files in `mutants/` record what
-found each mutation, and that is tried first. Otherwise seeds are tried, then tests: those in which the
-mutation changes a value. A mutation that nothing finds fails the run, unless its line gives a reason:
+(`raft_sim.mutations`). A check is a seed of the simulator, or a test. `mutants/found.txt` records what found
+each mutation, and that is tried first. Otherwise seeds are tried, then tests: those in which the mutation
+changes a value. A mutation that nothing finds fails the run, unless `mutants/no_effect.txt` gives a reason:
 
-    Log.slice: (low == high) is False => no effect: the slice of an empty range is empty, too
+    log Log.slice: (low == high) is False => the slice of an empty range is empty, too
+
+`found.txt` is generated. It has a line for each function, with a word for each of its mutations (`word_of`).
 """
 
 from __future__ import annotations
@@ -19,8 +21,9 @@ import signal
 import sys
 import tempfile
 import time
+import zlib
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple
 
@@ -34,7 +37,8 @@ from raft_sim.mutation import Patch
 from raft_sim.mutations import MUTATIONS
 
 TESTS: Final = Path(__file__).resolve().parents[1]
-RECORDS: Final = TESTS / "sim" / "mutants"
+FOUND: Final = TESTS / "sim" / "mutants" / "found.txt"
+REASONS: Final = FOUND.with_name("no_effect.txt")
 CHECKS: Final = ("raft", "sim/test_sim_stories.py", "driver/test_pending.py")
 """The tests that are tried, below `tests/`. None depends on a clock, so each gives the same result always."""
 BUGS: Final = "known_bugs"
@@ -66,6 +70,15 @@ class Mutant(NamedTuple):
         else:
             self.guard.put_in()
 
+    @property
+    def function(self) -> str:
+        """Its line in `FOUND`."""
+        return f"{self.group} {self.name.split(':')[0]}" if self.guard else BUGS
+
+    @property
+    def full_name(self) -> str:
+        return f"{self.group} {self.name}"
+
     def is_among(self, names: Sequence[str]) -> bool:
         return self.group in names or self.name.split(":")[0] in names
 
@@ -86,10 +99,36 @@ def all_mutants() -> list[Mutant]:
     return generated + [Mutant(BUGS, name) for name in MUTATIONS]
 
 
-def recorded(group: str) -> dict[str, str]:
-    """Mutation → the check that found it, or the reason why none can."""
-    path = RECORDS / f"{group}.txt"
-    return dict(line.split(" => ", 1) for line in (path.read_text().splitlines() if path.exists() else ()))
+def by_function() -> dict[str, list[Mutant]]:
+    grouped: dict[str, list[Mutant]] = {}
+    for mutant in all_mutants():
+        grouped.setdefault(mutant.function, []).append(mutant)
+    return grouped
+
+
+def word_of(check: str) -> str:
+    """The number of a seed, `t` and a hash of a test's name, `-` for no effect, `?` for not found."""
+    if check.startswith("seed "):
+        return check.removeprefix("seed ")
+    return "?" if not check else "-" if check.startswith(NO_EFFECT) else f"t{zlib.crc32(check.encode()):08x}"
+
+
+def read(file: Path) -> dict[str, str]:
+    return dict(line.split(" => ", 1) for line in file.read_text().splitlines())
+
+
+def _write(file: Path, lines: Mapping[str, str]) -> None:
+    file.write_text("".join(f"{name} => {text}\n" for name, text in lines.items()))
+
+
+def recorded() -> dict[Mutant, list[str]]:
+    """The word of each mutation. If their number in a function has changed, all words of the function."""
+    lines, found = read(FOUND), {}
+    for function, mutants in by_function().items():
+        words = lines.get(function, "").split()
+        for place, mutant in enumerate(mutants):
+            found[mutant] = [words[place]] if len(words) == len(mutants) else sorted(set(words))
+    return found
 
 
 # --- one check in a process of its own --------------------------------------------------------
@@ -178,7 +217,7 @@ class Run:
     def __init__(self, options: argparse.Namespace) -> None:
         self._options = options
         self._mutants = [each for each in all_mutants() if not options.names or each.is_among(options.names)]
-        self._records = {group: recorded(group) for group in {each.group for each in self._mutants}}
+        self._recorded, self._reasons = recorded(), read(REASONS)
         self._found: dict[Mutant, str] = {}
         self._took_s: dict[Mutant, float] = {}
         self._broken: list[str] = []
@@ -226,17 +265,22 @@ class Run:
 
     def _repeat(self) -> None:
         """Try what is recorded."""
-        tasks = []
+        tests, tasks = {word_of(test): test for test in _tests}, []
         for mutant in self._mutants:
-            check = self._records[mutant.group].get(mutant.name, "")
-            if self._options.anew and not (check.startswith("seed ") and self._options.seeds):
-                continue
-            if check.startswith(NO_EFFECT):
-                self._found[mutant] = check
-            elif check.startswith("seed ") or check in _tests:
-                tasks.append((mutant, [check]))
-        self._try_alone(sorted({checks[0] for _, checks in tasks}))
-        self._try("recorded checks", [task for task in tasks if task[1][0] in _passed])
+            words = self._recorded[mutant]
+            seeds = [f"seed {word}" for word in words if word.isdigit()]
+            if self._options.anew:
+                tasks.append((mutant, seeds if self._options.seeds else []))
+            elif mutant.full_name in self._reasons:
+                self._excuse(mutant)
+            else:
+                tasks.append((mutant, [*filter(None, map(tests.get, words)), *seeds]))
+        self._try_alone(sorted({check for _, checks in tasks for check in checks}))
+        self._try("recorded checks", [(each, [*filter(_passed.get, checks)]) for each, checks in tasks])
+
+    def _excuse(self, mutant: Mutant) -> None:
+        if mutant.full_name in self._reasons:
+            self._found.setdefault(mutant, NO_EFFECT + self._reasons[mutant.full_name])
 
     def _search(self, mutants: Sequence[Mutant], last_seed: int) -> None:
         if not mutants:
@@ -246,8 +290,7 @@ class Run:
             self._try_alone([*seeds, *_tests], *modules)
         self._try("search", [(each, self._candidates(each, seeds)) for each in mutants])
         for mutant in mutants:
-            if (reason := self._records[mutant.group].get(mutant.name, "")).startswith(NO_EFFECT):
-                self._found.setdefault(mutant, reason)
+            self._excuse(mutant)
 
     def _candidates(self, mutant: Mutant, seeds: Sequence[str]) -> list[str]:
         """The seeds in which it changes most values, then the tests, quickest first."""
@@ -259,17 +302,15 @@ class Run:
         return [*best, *sorted(filter(changes.get, _tests), key=lambda test: _passed[test].seconds)]
 
     def _record(self) -> None:
-        chosen = set(self._mutants)
-        for group, before in self._records.items():
-            checks = {
-                each.name: self._found.get(each) if each in chosen else before.get(each.name)
-                for each in all_mutants()
-                if each.group == group
-            }
-            lines = [f"{name} => {check}\n" for name, check in checks.items() if check]
-            (RECORDS / f"{group}.txt").write_text("".join(lines))
+        words = {each: before[0] if len(before) == 1 else "?" for each, before in self._recorded.items()}
+        words |= {each: word_of(self._found.get(each, "")) for each in self._mutants}
+        _write(FOUND, {name: " ".join(words[each] for each in its) for name, its in by_function().items()})
+        needed = {each.full_name for each, word in words.items() if word in ("-", "?")}
+        _write(REASONS, {name: reason for name, reason in self._reasons.items() if name in needed})
 
     def _report(self) -> int:
+        for mutant, check in self._found.items() if self._options.names else ():
+            print(f"{mutant} => {check}")
         for check in self._broken:
             print(f"FAILS WITHOUT A MUTATION: {check}")
         missed = [each for each in self._mutants if each not in self._found]
@@ -294,7 +335,7 @@ def main() -> int:
     parser.add_argument("--processes", type=int, default=os.cpu_count())
     parser.add_argument("--anew", action="store_true", help="search again for all that no seed has found")
     parser.add_argument("--quicker", action="store_true", help="search for tests to replace slow seeds")
-    parser.add_argument("--record", action="store_true", help=f"write what found each into {RECORDS.name}/")
+    parser.add_argument("--record", action="store_true", help=f"write what found each into {FOUND.name}")
     options = parser.parse_args()
     run = Run(options)
     quiet = ["-p", "no:terminal", "-p", "no:cacheprovider", "--override-ini", "addopts=", "--capture=no"]

@@ -12,9 +12,11 @@ from aspen.raft.core import progress, replication, step
 
 def test_each_mutation_has_a_record_and_each_record_a_mutation():
     """After a change of the core: `make mutants ARGS=--record`."""
-    groups = [path.stem for path in mutants.RECORDS.iterdir()]
-    recorded = {(group, name) for group in groups for name in mutants.recorded(group)}
-    assert {(each.group, each.name) for each in mutants.all_mutants()} == recorded
+    words = {function: line.split() for function, line in mutants.read(mutants.FOUND).items()}
+    expected = {function: len(its) for function, its in mutants.by_function().items()}
+    assert {function: len(its) - its.count("?") for function, its in words.items()} == expected
+    excused = {each.full_name for each, its in mutants.recorded().items() if its == ["-"]}
+    assert excused == mutants.read(mutants.REASONS).keys()
 
 
 @pytest.mark.parametrize(

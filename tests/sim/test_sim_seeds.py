@@ -4,7 +4,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from mutants import BUGS, recorded
+from mutants import BUGS, Mutant, recorded
 from raft_sim.campaign import replay_command, run_seeds, total_seen, unequal_hashes
 from raft_sim.profile import Fault
 
@@ -34,7 +34,7 @@ def test_a_run_does_not_depend_on_hash_seeds():
 
 def test_a_failing_seed_prints_the_command_that_replays_it():
     name = "skips_log_check"  # one that takes a while to show
-    seed = recorded(BUGS)[name].removeprefix("seed ")
+    (seed,) = recorded()[Mutant(BUGS, name)]
     options = ["--start", seed, "--mutation", name]
     failed = subprocess.run([sys.executable, str(RUN), *options], capture_output=True, text=True, check=False)
     assert failed.returncode == 1
