@@ -136,8 +136,12 @@ class Clock:
 
     @contextmanager
     def stopped(self) -> Iterator[None]:
-        """Inside, time passes only when it is turned: a test can hit a bound exactly, and nothing sleeps."""
+        """Inside, time passes only when it is turned: a test can hit a bound exactly, and nothing sleeps.
+
+        The clocks stop at their next whole second, so that sums of times have no errors of rounding.
+        """
         self._stopped_ns = {clock: read() for clock, read in self._real.items()}
+        self._ahead_ns.update({clock: -self._read_ns(clock) % 10**9 for clock in self._real})
         try:
             yield
         finally:

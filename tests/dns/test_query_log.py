@@ -5,7 +5,6 @@ import fcntl
 import json
 import os
 import socket
-import time
 from contextlib import AsyncExitStack, closing
 
 import pytest
@@ -69,8 +68,8 @@ async def start(turn_clock, tmp_path, file, monkeypatch):
         for zone in zones:
             await ZoneClient(node).create(NewZone(zone, ("ns.example.",)))
         stack.enter_context(turn_clock.stopped())
-        turn_clock(-time.time() % 1 + 0.001)  # to the start of a second
-        return Logging(node, turn_clock)
+        await (client := Logging(node, turn_clock)).passes(0)  # timers that are due come first
+        return client
 
     async with AsyncExitStack() as stack:
         yield start

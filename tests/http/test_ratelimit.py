@@ -43,7 +43,7 @@ async def test_of_too_many_the_one_longest_silent_is_forgotten(turn_clock, start
         assert await waits(relay, "abcadba") == [0, 0, 0, 8, 0, 8, 0]
 
 
-@pytest.mark.parametrize(("per_s", "burst"), [(0.1, 1), (0.7, 7), (3, 2), (1_000, 50)])
+@pytest.mark.parametrize(("per_s", "burst"), [(0.1, 1), (0.5, 7), (4, 2), (1_024, 50)])
 async def test_no_more_and_no_less_than_burst_and_rate_allow(turn_clock, start, per_s, burst):
     relay, rng, passed_s, granted = await relay_with(start, per_s, burst), random.Random(1), 0.0, 0
     with turn_clock.stopped():

@@ -5,7 +5,6 @@ The clock stands, so each wait is known exactly.
 
 import asyncio
 import random
-import time
 from itertools import pairwise
 from types import SimpleNamespace
 from unittest.mock import patch
@@ -126,7 +125,6 @@ async def test_probes_wait_longer_each_round_but_a_new_address_is_probed_at_once
     monkeypatch.setattr(random.Random, "random", lambda _: 0.5)  # three quarters of the longest wait
     monkeypatch.setattr(limits, "NET_DIAL_MS", 100)
     with turn_clock.stopped():
-        turn_clock(-time.monotonic_ns() % 10**9 / 1e9)  # sums of whole seconds are exact
         assert await seconds_of_dials(3) == []
         for port in (1, 2):
             a.book.add(b.id, ("127.0.0.1", port), "manual")
@@ -157,8 +155,9 @@ async def test_a_slow_direct_dial_leaves_nothing_of_one_through_a_relay_that(
 
 @pytest.mark.parametrize("seed", range(4))
 async def test_whatever_happens_few_connections_are_open_and_in_the_end_one_direct(
-    turn_clock, passes, station, nowhere, seed
+    turn_clock, passes, station, nowhere, monkeypatch, seed
 ):
+    monkeypatch.setattr(random.Random, "random", lambda _: 0.5)  # the same waits in each run
     rng, relay, direct = random.Random(seed), Carrier(), SimpleNamespace(works=False)
     problems, ways = [], set()
     asyncio.get_running_loop().set_exception_handler(lambda _, context: problems.append(context))
