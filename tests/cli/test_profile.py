@@ -24,6 +24,8 @@ async def test_who_works_is_found_and_who_waits_is_not(tmp_path):
     stop = threading.Event()
     threads = [threading.Thread(target=act, args=(stop,)) for act in (burn, lie_in_wait)]
     async with real_node(tmp_path) as node:
+        at_once = await Client(node.http.address).post(PROFILE, {"seconds": 1e-9}, Connection="close")
+        assert at_once.json["looks"] == 0
         for thread in threads:
             thread.start()
         try:

@@ -103,6 +103,13 @@ async def test_queries_without_an_answer_or_a_question_and_too_many_are_left_out
     assert await client.zones() == {"example.com.": 5}
 
 
+async def test_a_node_leaves_no_reader_in_the_event_loop_of_its_program(tmp_path):
+    before = set(descriptors := asyncio.get_running_loop()._selector.get_map())
+    async with real_node(tmp_path, dns={"query_log_every": 1}):
+        assert set(descriptors) > before
+    assert set(descriptors) == before
+
+
 @pytest.mark.parametrize("transport", ["udp", "tcp"])
 async def test_a_line_has_what_operators_ask_for_and_is_written_at_the_end(tmp_path, file, transport):
     async with real_node(tmp_path / "data", dns={"query_log": str(file), "query_log_every": 1}) as node:

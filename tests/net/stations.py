@@ -189,6 +189,7 @@ class Station:
             connections=len(connections),
             connection_ids=len(self.endpoint._by_id),
             links=len(self.channel._links),
+            replaced=len(self.channel._dialler._retiring),
             streams=sum(len(each.streams._streams) for each in connections),
             tcp=len(tcp._diallers) + len(tcp._receivers),
         )

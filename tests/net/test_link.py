@@ -65,6 +65,38 @@ async def test_waits_after_failures_grow_with_jitter_and_a_sign_of_life_ends_the
         assert await next_wait_ms() == waits_ms[0]
 
 
+async def test_a_wait_is_over_at_its_end(turn_clock, passes, a, b, nowhere, monkeypatch):
+    monkeypatch.setattr(limits, "NET_RECONNECT_MIN_MS", 2_000)
+    monkeypatch.setattr(limits, "NET_DIAL_MS", 100)
+    a.book.add(b.id, nowhere, "manual")
+    with turn_clock.stopped():
+        assert a.send(b, b"lost")
+        while a.holds().connections:
+            await passes(1_000)
+        assert [turn_clock(1) or a.send(b, b"again") for _ in range(2)] == [False, True]
+
+
+async def test_no_other_address_is_dialled_when_one_has_answered(turn_clock, passes, a, b, nowhere):
+    a.book.add(b.id, nowhere, "gossip")
+    a.tap(lambda wire, datagram, to: dialled.add(to) or wire(datagram, to))
+    dialled = set()
+    with turn_clock.stopped():
+        assert a.knows(b).send(b, b"hello")
+        await passes(500, steps=50)
+    assert (dialled, b.heard.qsize()) == ({b.address}, 1)
+
+
+async def test_a_link_that_was_hung_up_keeps_nothing_of_its_relay(station):
+    relay = Carrier()
+    a, b = await station(1, relay=relay), await station(2, relay=relay)
+    await a.tells(b)
+    a.channel.hang_up(b.id)
+    relay.works = False
+    with structlog.testing.capture_logs() as told:
+        await a.knows(b).tells(b)
+    assert "peer has a direct path" not in [entry["event"] for entry in told]
+
+
 def drained(queue: asyncio.Queue) -> list:
     return [queue.get_nowait() for _ in range(queue.qsize())]
 
@@ -184,5 +216,5 @@ async def test_whatever_happens_few_connections_are_open_and_in_the_end_one_dire
         for _ in range(80):
             a.send(b, b"x")
             await passes(500)
-        assert (a.paths(), a.holds().connections, problems) == ({"direct"}, 1, [])
+        assert (a.paths(), a.holds().connections, a.holds().replaced, problems) == ({"direct"}, 1, 0, [])
     assert ways == {"direct", relay.URL}
