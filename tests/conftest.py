@@ -8,6 +8,7 @@ takes; `make test ARGS="--costs -m ''"` brings it up to date.
 import asyncio
 import gc
 import os
+import signal
 import socket
 import time
 from collections import Counter
@@ -142,9 +143,13 @@ class Clock:
         """
         self._stopped_ns = {clock: read() for clock, read in self._real.items()}
         self._ahead_ns.update({clock: -self._read_ns(clock) % 10**9 for clock in self._real})
+        handler = signal.signal(signal.SIGALRM, lambda *_: pytest.fail("it waits while the clock is stopped"))
+        signal.alarm(120)  # no timeout of the event loop would end the test
         try:
             yield
         finally:
+            signal.alarm(0)
+            signal.signal(signal.SIGALRM, handler)
             self._stopped_ns = {}
 
 
