@@ -21,6 +21,15 @@ def profile(node: NodeProcess, options: str, code: int = 0) -> str:
     return done.stderr if code else done.stdout
 
 
+def while_busy(busy: NodeProcess, asked: NodeProcess, options: str) -> str:
+    """The profile of an idle node may have no sample at all."""
+    with ThreadPoolExecutor(4) as pool:
+        taken = pool.submit(profile, asked, options)
+        while not taken.done():
+            list(pool.map(lambda _: busy.request("PUT", "/v1/kv/busy", b"x" * 10_000), range(12)))
+    return taken.result()
+
+
 def take(node: NodeProcess, **body: float) -> int:
     return node.request("POST", "/v1/cluster/profile", body, timeout_s=60).status
 
@@ -28,16 +37,13 @@ def take(node: NodeProcess, **body: float) -> int:
 @pytest.mark.long
 def test_a_busy_node_says_what_it_does(cluster, tmp_path):
     node = cluster.leader()
-    with ThreadPoolExecutor(4) as pool:
-        taken = pool.submit(profile, node, f"--seconds 2 --json --flame {tmp_path}/node.svg")
-        while not taken.done():
-            list(pool.map(lambda _: node.request("PUT", "/v1/kv/busy", b"x" * 10_000), range(12)))
-    told = json.loads(taken.result())
+    told = json.loads(while_busy(node, node, f"--seconds 2 --json --flame {tmp_path}/node.svg"))
     assert told["samples"] > 0 < told["cpu"]["node"]
     assert told["parts"].get("lmdb", 0) + told["parts"].get("http", 0) > 0
     assert "worker 1" in told["cpu"]
     assert (tmp_path / "node.svg").read_text().startswith("<svg")
-    assert "with callees" in profile(node, f"--node {node.node_id} --seconds 1 --flame {tmp_path}/a.folded")
+    options = f"--node {node.node_id} --seconds 1 --flame {tmp_path}/a.folded"
+    assert "with callees" in while_busy(node, node, options)
     assert re.match(r".*:.* [1-9]\d*\n", (tmp_path / "a.folded").read_text())
     assert take(node, seconds=61) == 400
 
@@ -50,8 +56,8 @@ def test_any_member_is_looked_at_through_any_other(cluster):
         fields = Path(f"/proc/{other.pid}/stat").read_text().rpartition(")")[2].split()
         return (int(fields[11]) + int(fields[12])) / 100
 
-    before_s, told = cpu_s(), json.loads(profile(asked, "--node 2 --json"))
-    assert told["seconds"] >= 0.5
+    before_s, told = cpu_s(), json.loads(while_busy(other, asked, "--node 2 --seconds 1 --json"))
+    assert told["seconds"] >= 1
     assert "worker 1" in told["cpu"]
     assert told["cpu"]["node"] <= cpu_s() - before_s + 0.02  # the other's, not the own
     assert any("aspen.node" in stack or "asyncio" in stack for stack in told["stacks"])
