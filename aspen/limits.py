@@ -2,15 +2,20 @@
 
 Limits are here even if only one module uses them, so that this file shows how large everything can grow, and
 how long it can take. Relations between them are asserted at the end.
+
+The values in this file can be tuned. Those that are part of the replicated format can't: they are defined in
+`format_limits.py`, and repeated here by the import below.
 """
+
+# ruff: noqa: F403, F405
 
 from __future__ import annotations
 
 from typing import Final
 
+from aspen.format_limits import *
+
 # --- DNS (RFC 1035 §2.3.4, RFC 6891, RFC 7766) -------------------------------------------------
-DNS_NAME_BYTES: Final = 255
-DNS_LABEL_BYTES: Final = 63
 DNS_STRING_BYTES: Final = 255
 DNS_UDP_PLAIN_BYTES: Final = 512  # without EDNS
 DNS_UDP_EDNS_BYTES: Final = 1232  # advertised and never exceeded (DNS flag day 2020)
@@ -94,28 +99,19 @@ DNS_STALENESS_POLL_MS: Final = 500  # between two checks whether this node has c
 DNS_MAX_STALE_MS: Final = 60_000  # without contact; then answers carry an extended error
 DNS_MEMBERS_TTL_S: Final = 30  # of the records of the cluster's nodes; the same as in iroh
 DNS_FAILURE_LOG_MS: Final = 60_000  # between two log entries about a replica that can't be read
-DNS_CNAME_CHAIN: Final = 8
-DNS_NAME_POINTERS: Final = 127  # compression pointers followed in one name
-DNS_ORIGIN_BYTES: Final = 101  # wire name of an origin: leaves room for a key and labels below it
-DNS_READY_BYTES: Final = 65_535  # prepared DNS answers of one packet
 
 # --- pkarr (https://pkarr.org, BEP 44) ---------------------------------------------------------
-PKARR_PACKET_BYTES: Final = 1_000  # the DNS message inside
-PKARR_PAYLOAD_BYTES: Final = 64 + 8 + PKARR_PACKET_BYTES  # signature, timestamp, message
 PKARR_FUTURE_MS: Final = 300_000  # a timestamp further ahead is refused
 PKARR_RETENTION_MS: Final = 7 * 86_400_000  # a packet expires so long after it was last published
 PKARR_RENEW_PART: Final = 10  # publishing the same packet again within a tenth of it needs no log entry
 PKARR_TOGETHER_MS: Final = 500  # packets that repeat the stored records are written together at this interval
-PKARR_PUT_BATCH: Final = 256  # packets stored by one log entry
 PKARR_ENTRY_WAIT_MS: Final = 20  # at most, for the entry of the packets before
 PKARR_VERIFIED_TOGETHER: Final = 32  # packets; with more, the writer waits for their verdicts
 PKARR_VERIFIER_FROM: Final = 8  # packets in one turn of the event loop that start the verifying process
 PKARR_VERIFIER_MS: Final = 2_000  # for its answer to one batch; then it is ended
 PKARR_VERIFIER_PAUSE_MS: Final = 10_000  # before another one is started
-PKARR_EXPIRE_BATCH: Final = 256  # packets removed by one log entry
 PKARR_EXPIRE_MIN_MS: Final = 100  # between two checks for expired packets
 PKARR_EXPIRE_MAX_MS: Final = 60_000
-PKARR_EVENTS: Final = 100_000  # changes kept for watchers
 PKARR_REASON_BYTES: Final = 1_024  # the text that says why a key is on a list
 PKARR_WATCHES_PER_CLIENT: Final = 32  # streams open at the same time from one address
 PKARR_WATCH_BATCH: Final = 1_000  # events read before other tasks have their turn
@@ -182,24 +178,13 @@ DYNDNS_PER_S: Final = 2  # such requests from one address
 DYNDNS_BURST: Final = 60  # … at once, after a pause
 DYNDNS_TTL_S: Final = 60
 SERVICE_WAIT_MS: Final = 300_000  # maximum wait for a change of a service
-KV_KEY_BYTES: Final = 500
-KV_VALUE_BYTES: Final = 1_048_576
-KV_BATCH_KEYS: Final = 100
 KV_SCAN_DEFAULT: Final = 1_000
 KV_SCAN_MAX: Final = 10_000
 KV_COUNT_MAX: Final = 100_000  # keys counted by one request
-KV_SCAN_BYTES: Final = 8 * 1_048_576  # keys and values in one page of a scan
 KV_SLICE_KEYS: Final = 200  # read before other tasks have their turn
 KV_SLICE_BYTES: Final = 262_144  # … or so many bytes of keys and values (one larger value is read alone)
-KV_RESERVED_PREFIX: Final = b"_system:"
-KV_COMMAND_BYTES: Final = 2 * 1_048_576  # all keys and values in one command
-KV_DELETE_RANGE_KEYS: Final = 1_000  # deleted by one command
-KV_DELETE_RANGE_BYTES: Final = 8 * 1_048_576  # values deleted by one command (at least one key is deleted)
-KV_HISTORY_EVENTS: Final = 200_000  # changes kept for watches and for reads of earlier revisions
-KV_HISTORY_BYTES: Final = 128 * 1_048_576  # … or fewer, if their keys and replaced values need more than this
 SET_BACK_GAP: Final = 10_000_000_000  # revisions and log indexes that a restore skips: more than can be lost
 SET_BACKS: Final = 64  # such gaps remembered
-KV_HISTORY_COLLECT: Final = 64  # removed from the history by one command, beyond twice what it adds
 KV_IMPORT_BYTES: Final = 1_048_576  # keys and values that `aspen kv import` sets by one command
 KV_JSON_BYTES: Final = 8 * 1_048_576  # a line for `aspen kv import`, or the body of a transaction
 KV_WATCHES: Final = 4_096  # on one node
@@ -208,44 +193,15 @@ KV_WATCH_BYTES: Final = 262_144  # … or bytes sent (changes of one revision st
 KV_WATCH_RECENT: Final = 1_024  # newest revisions cached for watches
 KV_WATCH_RECENT_BYTES: Final = 8 * 1_048_576
 KV_MIN_REVISION_MS: Final = 4_000  # a read with `min_revision` waits so long
-KV_REQUEST_ID_BYTES: Final = 128  # an idempotency key
-KV_REQUEST_MS: Final = 600_000  # an idempotency key and its answer are remembered so long
-KV_REQUESTS: Final = 100_000  # idempotency keys remembered
-KV_REQUEST_RESULT_BYTES: Final = 4_096  # a longer answer isn't stored, only that the request was carried out
-KV_REQUESTS_COLLECT: Final = 16  # idempotency keys that one command forgets
-LEASE_TTL_MIN_MS: Final = 1_000
-LEASE_TTL_MAX_MS: Final = 365 * 86_400_000
-LEASES: Final = 100_000
-LEASE_BATCH: Final = 100  # leases renewed or ended by one command
 LEASE_CHECK_MS: Final = 200  # between two checks for expired leases
 LEASE_RETRY_MS: Final = 1_000  # before a failed expiry is proposed again
 LEASE_READ: Final = 1_000  # renewals read before other tasks have their turn
 
-# --- settings of the whole cluster -------------------------------------------------------------
-SETTING_NAME_BYTES: Final = 500
-SETTING_VALUE_BYTES: Final = 262_144
-
 # --- authored zones ----------------------------------------------------------------------------
-ZONES: Final = 10_000
-ZONE_NAME_BYTES: Final = DNS_NAME_BYTES - 2  # a name as text, without its final dot
-TTL_MAX_S: Final = 2**31 - 1  # RFC 2181 §8
-ZONE_TTL_MIN_S: Final = 60  # while the cluster is at level 1
-ZONE_TTL_MAX_S: Final = 604_800
 ZONE_TTL_DEFAULT_S: Final = 3_600
-ZONE_RECORDS: Final = 5_000_000
 ZONE_BATCH_RECORDS: Final = 100  # in one change by `ZoneClient`; those of larger ones are read in a thread
-ZONE_UPDATE_CHANGES: Final = 10_000  # in one command; a DNS update message holds a few thousand
-ZONE_UPDATE_BYTES: Final = 1_048_576
 ZONE_REWRITTEN_BYTES: Final = 8 * 1_048_576  # all records of the names that one command changes
-ZONE_RRSET_BYTES: Final = 64_000  # an RRset must fit into one message
-ZONE_NODE_BYTES: Final = 1_048_576  # all RRsets of one name
-ZONE_SETTING_ENTRIES: Final = 64  # in each list of a zone's settings
-ZONE_SETTING_CHARS: Final = 255  # each of these entries
-ZONE_STAGES: Final = 16  # imports at the same time
-ZONE_STAGE_RECORDS: Final = 1_000  # in one chunk
-ZONE_STAGE_BYTES: Final = 262_144  # records of one chunk
-ZONE_STAGE_MS: Final = 300_000  # without a new chunk; then an import counts as abandoned
-ZONE_STAGE_KEEP_MS: Final = 10_000  # … so one that is being signed or verified gets an empty chunk so often
+ZONE_STAGE_KEEP_MS: Final = 10_000  # interval of empty chunks that keep an import alive while it is signed
 ZONE_STAGE_RETRIES: Final = 20  # of a chunk whose outcome is unknown, or while there is no leader
 ZONE_STAGE_RETRY_MS: Final = 250
 ZONE_IMPORT_BYTES: Final = 512 * 1_048_576  # a master file over HTTP
@@ -268,11 +224,6 @@ ZONE_CHECK_UNASKED: Final = 100_000  # records of an imported zone that is check
 DRY_RUN_RRSETS: Final = 1_000  # listed by a dry run; others are counted
 ZONE_CHECK_DATA_CHARS: Final = 120  # length of a record's data in a finding
 ZONE_CHECK_TARGETS: Final = 4_096  # host names whose addresses a check remembers
-ZONE_CHANGES: Final = 1_000  # differences of one zone, kept for IXFR
-ZONE_CHANGES_BYTES: Final = 4 * 1_048_576  # … or fewer, if they need more than this
-ZONE_SIGNED_CHANGES_BYTES: Final = 256  # … for each record of a signed zone: several days of new signatures
-ZONE_SIGNED_CHANGES: Final = 100  # records of a signed zone for one more difference
-ZONE_DIFFERENCE_RECORDS: Final = 5_000  # a larger import keeps no difference for IXFR
 ZONE_REFRESHES: Final = 128  # of followed zones at the same time; as many of zones that failed before
 ZONE_REFRESHES_BEGUN: Final = 16  # … of them that began less than this time ago: most are over by then
 ZONE_REFRESH_BEGUN_MS: Final = 1_000
@@ -285,14 +236,12 @@ ZONE_REFRESH_MIN_S: Final = 2  # between two refreshes, whatever the SOA says
 ZONE_REFRESH_DELAY_MS: Final = 50  # changes of the state within this time are looked at together
 LOOKS_REST: Final = 10  # times as long as looking at all zones took, before they are looked at again
 ZONE_REFRESH_RETRY_MS: Final = 1_000  # after a refresh that failed in this cluster, not at the primary
-ZONE_REFRESH_ERROR_CHARS: Final = 400  # length of the reason why a refresh failed
 METRICS_FOLLOWED_ZONES: Final = 100  # with their age in the metrics, the oldest ones
 ZONE_NOTICES_APART_MS: Final = 500  # between two stored ones of a zone: each costs a write and a refresh
 ZONE_NOTICE_MS: Final = 50  # NOTIFY messages for a zone within this time are stored together
 CATALOG_CHECK_MS: Final = 500  # between two checks whether the catalog zone lacks a zone
 CATALOG_CHANGES: Final = 1_000  # zones added or removed there by one command
-ZONE_STEP_BYTES: Final = 3 * 1_048_576  # one change of a signed zone with its signatures
-ZONE_STEP_RECORDS: Final = 40_000  # … and in one difference from a primary: applied in half a second
+ZONE_STEP_RECORDS: Final = 40_000  # in one signed change or one diff from a primary: applied in 0.5 s
 MASTER_PIECE_BYTES: Final = 4_096  # read before other tasks have their turn
 MASTER_PIECE_RECORDS: Final = 64  # … and records
 MASTER_ENTRY_BYTES: Final = 262_144  # one entry of a master file with its comments and line ends
@@ -300,12 +249,10 @@ MASTER_GENERATED_RECORDS: Final = 1_000_000  # by one $GENERATE
 MASTER_INCLUDE_DEPTH: Final = 16  # files that include each other
 MASTER_MISTAKES: Final = 50  # errors listed; then reading ends
 MASTER_WARNINGS: Final = 50  # listed; the others are counted
-ZONE_COLLECT_NAMES: Final = 2_000  # names of replaced or deleted zones removed by one command
 ZONE_COLLECT_MS: Final = 1_000  # between two checks for such zones
 ZONE_EDIT_CHANGES: Final = 15_000  # in one command with an author: applied in half a second
 ZONE_REWRITE_RECORDS: Final = 100_000  # of a zone that is written anew for a change beyond one command
 ZONE_REWRITE_TRIES: Final = 3  # … while others change it
-HISTORY_AUTHOR_CHARS: Final = 2_048  # a key's name with every octet escaped fits
 HISTORY_MS: Final = 90 * 86_400_000  # an entry is kept
 HISTORY_ZONE_ENTRIES: Final = 10_000  # of one zone; more while its last week has an import or a deletion
 HISTORY_ZONE_BYTES: Final = 16 * 1_048_576  # … likewise; several of the largest steps
@@ -325,7 +272,6 @@ DNSSEC_SPREAD_S: Final = 10 * 86_400  # up to so much less: each name has its ow
 DNSSEC_REFRESH_S: Final = 10 * 86_400  # a signature is renewed when it has less than this left
 DNSSEC_EXPIRE_S: Final = DNSSEC_REFRESH_S - 86_400  # longest EXPIRE of a signed zone; signatures last longer
 DNSSEC_AHEAD_S: Final = 21_600  # … together with those that will have less so soon
-DNSSEC_LEAST_S: Final = 86_400  # a new signature with less than this left was made by a wrong clock: refused
 DNSSEC_INCEPTION_S: Final = 3_600  # signatures are valid from so long ago: validators' clocks may be late
 DNSSEC_DNSKEY_TTL_S: Final = 3_600
 DNSSEC_PROPAGATION_S: Final = 3_600  # until every member has a change

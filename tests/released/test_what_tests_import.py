@@ -16,7 +16,7 @@ ALLOWED = {
     "text of records": """dns.text.* dns.zones.master_file dns.zones.authored_text dns.dnssec.records
         dns.dnssec.key_files dns.dnssec.keys""",
     "replicated commands, and what they contain": """state.commands state.*.commands state.level
-        state.checkpoint state.settings dns.zones.rules dns.dnssec.rollover""",
+        state.checkpoint state.settings format_limits dns.zones.rules dns.dnssec.rollover""",
     "formats on disk and between processes": """raft.node.log_files raft.node.storage state.store.*
         dns.answer.packet_answers dns.answer.packet_zone dns.server.members_file""",
     "what Aspen expects of the system and of aioquic": """systemd dns.server.datagrams dns.server.sockets

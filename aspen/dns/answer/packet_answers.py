@@ -33,7 +33,13 @@ from typing import Final, NamedTuple
 from aspen.dns.wire.message import CLASS_IN, CNAME, NS
 from aspen.dns.wire.name import HEADER_BYTES, parents, relative_to
 from aspen.dns.wire.rdata import NAME
-from aspen.limits import DNS_CNAME_CHAIN, DNS_LABEL_BYTES, DNS_NAME_BYTES, DNS_ORIGIN_BYTES, DNS_READY_BYTES
+from aspen.format_limits import (
+    DNS_CNAME_CHAIN,
+    DNS_LABEL_BYTES,
+    DNS_NAME_BYTES,
+    DNS_ORIGIN_BYTES,
+    DNS_READY_BYTES,
+)
 
 READY_VERSION: Final = 1
 MARK_OFFSET: Final = 1

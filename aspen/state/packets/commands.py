@@ -7,7 +7,7 @@ from enum import IntEnum
 import msgspec
 
 from aspen.errors import CommandError
-from aspen.limits import PKARR_EXPIRE_BATCH, PKARR_PAYLOAD_BYTES, PKARR_PUT_BATCH
+from aspen.format_limits import PKARR_EXPIRE_BATCH, PKARR_PAYLOAD_BYTES, PKARR_PUT_BATCH
 
 _KEY_BYTES = 32
 

@@ -19,13 +19,8 @@ from typing import Any, Final, NamedTuple, cast
 from aspen.dns.answer.packet_zone import build_ready_answers
 from aspen.dns.wire.message import read_records
 from aspen.errors import invariant
-from aspen.limits import (
-    PKARR_CACHE_MAX_MS,
-    PKARR_CACHE_MIN_MS,
-    PKARR_PACKET_BYTES,
-    PKARR_RENEW_PART,
-    PKARR_RETENTION_MS,
-)
+from aspen.format_limits import PKARR_PACKET_BYTES
+from aspen.limits import PKARR_CACHE_MAX_MS, PKARR_CACHE_MIN_MS, PKARR_RENEW_PART, PKARR_RETENTION_MS
 from aspen.state.apply import ApplyContext
 from aspen.state.packets.commands import (
     ExpireResult,

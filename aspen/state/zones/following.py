@@ -14,7 +14,7 @@ from aspen.dns.dnssec.records import DNSKEY, NSEC, NSEC3PARAM, Part, part_of
 from aspen.dns.wire.message import SOA
 from aspen.dns.zones.zone import Node, ZoneSettings, soa_timers
 from aspen.errors import ZoneRuleError
-from aspen.limits import ZONES
+from aspen.format_limits import ZONES
 from aspen.state.apply import ApplyContext
 from aspen.state.zones import apply
 from aspen.state.zones.commands import StagedZone, ZoneFollow, ZoneNotice, ZoneRefresh, ZoneResult, ZoneStatus

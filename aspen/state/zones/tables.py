@@ -26,7 +26,12 @@ import msgspec
 
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings
-from aspen.limits import ZONE_CHANGES, ZONE_CHANGES_BYTES, ZONE_SIGNED_CHANGES, ZONE_SIGNED_CHANGES_BYTES
+from aspen.format_limits import (
+    ZONE_CHANGES,
+    ZONE_CHANGES_BYTES,
+    ZONE_SIGNED_CHANGES,
+    ZONE_SIGNED_CHANGES_BYTES,
+)
 from aspen.state.store.environment import TableStore, Txn, pairs_under
 from aspen.state.zones.content import Content, name_key, name_of_key
 

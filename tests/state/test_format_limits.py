@@ -1,0 +1,108 @@
+"""The bounds that `apply` reads are part of the replicated format: they never change."""
+
+import pytest
+from reachable import Definition, load, path_to, reachable_from
+
+from aspen import format_limits, limits
+
+PINNED = {
+    "DNS_NAME_BYTES": 255,
+    "DNS_LABEL_BYTES": 63,
+    "DNS_NAME_POINTERS": 127,
+    "DNS_CNAME_CHAIN": 8,
+    "DNS_ORIGIN_BYTES": 101,
+    "DNS_READY_BYTES": 65_535,
+    "TTL_MAX_S": 2_147_483_647,
+    "PKARR_PACKET_BYTES": 1_000,
+    "PKARR_PAYLOAD_BYTES": 1_072,
+    "PKARR_PUT_BATCH": 256,
+    "PKARR_EXPIRE_BATCH": 256,
+    "PKARR_EVENTS": 100_000,
+    "KV_KEY_BYTES": 500,
+    "KV_VALUE_BYTES": 1_048_576,
+    "KV_RESERVED_PREFIX": b"_system:",
+    "KV_BATCH_KEYS": 100,
+    "KV_COMMAND_BYTES": 2_097_152,
+    "KV_SCAN_BYTES": 8_388_608,
+    "KV_DELETE_RANGE_KEYS": 1_000,
+    "KV_DELETE_RANGE_BYTES": 8_388_608,
+    "KV_HISTORY_EVENTS": 200_000,
+    "KV_HISTORY_BYTES": 134_217_728,
+    "KV_HISTORY_EVENT_BYTES": 64,
+    "KV_HISTORY_COLLECT": 64,
+    "KV_REQUEST_ID_BYTES": 128,
+    "KV_REQUEST_MS": 600_000,
+    "KV_REQUESTS": 100_000,
+    "KV_REQUEST_RESULT_BYTES": 4_096,
+    "KV_REQUESTS_COLLECT": 16,
+    "LEASES": 100_000,
+    "LEASE_TTL_MIN_MS": 1_000,
+    "LEASE_TTL_MAX_MS": 31_536_000_000,
+    "LEASE_BATCH": 100,
+    "SETTING_NAME_BYTES": 500,
+    "SETTING_VALUE_BYTES": 262_144,
+    "ZONES": 10_000,
+    "ZONE_RECORDS": 5_000_000,
+    "ZONE_NAME_BYTES": 253,
+    "ZONE_TTL_MIN_S": 60,
+    "ZONE_TTL_MAX_S": 604_800,
+    "ZONE_RRSET_BYTES": 64_000,
+    "ZONE_NODE_BYTES": 1_048_576,
+    "ZONE_UPDATE_CHANGES": 10_000,
+    "ZONE_UPDATE_BYTES": 1_048_576,
+    "ZONE_STEP_BYTES": 3_145_728,
+    "ZONE_SETTING_ENTRIES": 64,
+    "ZONE_SETTING_CHARS": 255,
+    "ZONE_STAGES": 16,
+    "ZONE_STAGE_RECORDS": 1_000,
+    "ZONE_STAGE_BYTES": 262_144,
+    "ZONE_STAGE_MS": 300_000,
+    "ZONE_COLLECT_NAMES": 2_000,
+    "ZONE_CHANGES": 1_000,
+    "ZONE_CHANGES_BYTES": 4_194_304,
+    "ZONE_SIGNED_CHANGES": 100,
+    "ZONE_SIGNED_CHANGES_BYTES": 256,
+    "ZONE_DIFFERENCE_RECORDS": 5_000,
+    "ZONE_REFRESH_ERROR_CHARS": 400,
+    "HISTORY_AUTHOR_CHARS": 2_048,
+    "DNSSEC_LEAST_S": 86_400,
+}
+"""Add a line for a new bound. Never change a line: released versions apply the log with these values."""
+
+NOT_REPLICATED = {
+    "aspen.state.store.environment": "how the store's files are opened and synced",
+    "aspen.state.checkpoint": "the state hashes that a node keeps in memory",
+    "aspen.limits.DNS_CHANGES": "when a node empties its DNS caches",
+}
+"""The modules that may read `aspen.limits`, and the limit that any may read, with what they decide."""
+
+
+@pytest.fixture(scope="module")
+def reached():
+    methods = ("begin", "apply", "end")
+    roots = ["Machine", *(f"Machine.{method}" for method in methods)]
+    return reachable_from(*(Definition("aspen.state.machine", name) for name in roots))
+
+
+def test_values_are_pinned():
+    assert {name: value for name, value in vars(format_limits).items() if name.isupper()} == PINNED
+
+
+def test_limits_module_repeats_them():
+    assert {name: getattr(limits, name) for name in PINNED} == PINNED
+
+
+def test_apply_reads_no_tunable_limit(reached):
+    found = {
+        f"{path_to(reader, reached)} > {read}"
+        for reader in reached
+        if reader.module not in ("aspen.limits", *NOT_REPLICATED)
+        for read in load(reader.module).references(reader.name)
+        if read.module == "aspen.limits" and str(read) not in NOT_REPLICATED
+    }
+    assert not found, "Read these from aspen.format_limits:\n" + "\n".join(sorted(found))
+
+
+def test_apply_reads_every_format_limit(reached):
+    """This also shows that the search finds the handlers, the validators and what they call."""
+    assert {each.name for each in reached if each.module == "aspen.format_limits"} == set(PINNED)
