@@ -659,9 +659,13 @@ HEALTH_LOOK_MS: Final = 5_000  # between two checks for changes that are logged
 
 # --- a service manager (systemd) -----------------------------------------------------------------
 SERVICE_PROBE_MS: Final = 1_000  # for DNS to answer a query of the node itself
+SERVICE_PROBE_RETRY_MS: Final = 100  # before that query is sent again
 SERVICE_STATUS_MS: Final = 1_000  # between two updates of the status line
 SERVICE_EXTEND_MS: Final = 5_000  # between two requests for more time, each for twice this time
 SERVICE_PATIENCE_MS: Final = 1_800_000  # maximum time requested for a start or a stop
+ADDRESS_PATIENCE_MS: Final = 120_000  # maximum time requested while a listen address is missing
+ADDRESS_POLL_MS: Final = 500  # between two checks whether a missing listen address has appeared
+ADDRESS_LOG_MS: Final = 60_000  # between two warnings about a missing listen address
 
 # --- store -------------------------------------------------------------------------------------
 LMDB_MAP_BYTES: Final = 64 * 1024**3  # address space, not disk

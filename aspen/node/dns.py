@@ -219,6 +219,12 @@ class NodeDns(Part):
         """Whether every UDP worker answers."""
         return all(self._pulses())
 
+    @property
+    def udp_queries(self) -> int:
+        """The number of UDP queries handled so far. Workers update their share every second."""
+        tally = self._udp_tally()
+        return tally[WorkerMetric.HITS] + tally[WorkerMetric.MISSES]
+
     def _pulses(self) -> list[int]:
         return [self._page.worker(index).get(PULSE) for index in range(self._page.worker_count)]
 
