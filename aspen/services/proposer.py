@@ -10,7 +10,7 @@ from aspen.errors import CommandError, LevelTooLow, NotLeader, invariant
 from aspen.raft.core.admission import read_marker
 from aspen.raft.node.cluster import Consensus
 from aspen.state.commands import Command, Result, encode_command, validate_command
-from aspen.state.level import FIRST_LEVEL, LEVELS, cluster_level
+from aspen.state.level import FIRST_LEVEL, cluster_level, required_level
 from aspen.state.ports import Consistency, Freshness
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore
@@ -84,7 +84,7 @@ def check_proposal(store: TableStore, settings: LmdbSettings, command: Command) 
     """Raises what `Proposer.propose` does for a command that may not be proposed."""
     validate_command(command)
     check_work(store, command)
-    needed = LEVELS.get(type(command), FIRST_LEVEL)
+    needed = required_level(command)
     if needed > FIRST_LEVEL and needed > (level := cluster_level(settings)):
         raise LevelTooLow(
             f"this needs commands of level {needed}, and the cluster is at {level}: "

@@ -40,8 +40,23 @@ LEVELS: Final[dict[type[Command], int]] = {
     zones.ZoneForget: 5,
 }
 """Types of commands above the first level."""
+KEYED_ACL_LEVEL: Final = 6
+"""From this level on, a zone's ACLs may have entries `NETWORK#KEY`. Older members would store them unchanged,
+but then refuse every client of that ACL."""
 CLUSTER_SETTING: Final = "cluster-level"
 MEMBER_SETTING: Final = "cluster-level/{}"
+
+
+def required_level(command: Command) -> int:
+    """The level that the cluster must have before a command may be proposed."""
+    level = LEVELS.get(type(command), FIRST_LEVEL)
+    match command:
+        case zones.ZoneBy(command=inner) | zones.ZoneStep(child=inner) if inner is not None:
+            return max(level, required_level(inner))
+    settings = getattr(command, "settings", None)
+    if settings is not None and any("#" in entry for entry in (*settings.transfer_acl, *settings.update_acl)):
+        return max(level, KEYED_ACL_LEVEL)
+    return level
 
 
 def cluster_level(settings: LmdbSettings) -> int:
