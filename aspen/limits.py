@@ -224,6 +224,7 @@ ZONE_CHECK_UNASKED: Final = 100_000  # records of an imported zone that is check
 DRY_RUN_RRSETS: Final = 1_000  # listed by a dry run; others are counted
 ZONE_CHECK_DATA_CHARS: Final = 120  # length of a record's data in a finding
 ZONE_CHECK_TARGETS: Final = 4_096  # host names whose addresses a check remembers
+ZONE_ACLS_CACHED: Final = 1_024  # Parsed transfer and update ACLs that a node keeps.
 ZONE_REFRESHES: Final = 128  # of followed zones at the same time; as many of zones that failed before
 ZONE_REFRESHES_BEGUN: Final = 16  # … of them that began less than this time ago: most are over by then
 ZONE_REFRESH_BEGUN_MS: Final = 1_000
