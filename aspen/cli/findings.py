@@ -78,3 +78,8 @@ def remark_line(remark: dict[str, Any]) -> str:
     place = f"{remark['file']}:{remark['line']}: " if remark["line"] else ""
     record = f"`{remark['record']}`: " if remark.get("record") else ""
     return place + record + str(remark["reason"])
+
+
+def is_open(zone: dict[str, Any]) -> bool:
+    """Whether a zone, as a node shows it, accepts unsigned updates from everywhere."""
+    return any(each["rule"] == "open-updates" for each in zone.get("warnings", ()))

@@ -13,7 +13,7 @@ from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Consistency, JsonList, Nodes, Output, print_json, print_table, writing
 from aspen.cli.dry_run import Changing, record_lines
 from aspen.cli.failures import Exit
-from aspen.cli.findings import MARKS, counted, of_change, warn
+from aspen.cli.findings import MARKS, counted, is_open, of_change, warn
 from aspen.cli.names import mailbox_argument, name_argument, new_records
 from aspen.cli.zone_import import follow, import_zone, standing, unfollow
 from aspen.cli.zone_options import Name, ZoneSettings
@@ -59,7 +59,9 @@ def create(
     zone = nodes.ask_zones(lambda zones: zones.create({**new, "settings": settings.given}))
     nodes.show(zone, lambda: _print_zone(zone, nodes, f"created {zone['name']}"))
     if not nodes.as_json:
-        warn(nodes.ask_zones(lambda zones: of_change(zones, name)))
+        printed = {each["reason"] for each in zone.get("warnings", ()) if not nodes.dry_run}
+        found = nodes.ask_zones(lambda zones: of_change(zones, name))
+        warn(each for each in found if each["reason"] not in printed)
 
 
 @app.command()
@@ -189,8 +191,8 @@ def check(nodes: Nodes, name: Name, consistency: Consistency = "consistent") -> 
     """Say what is wrong with a zone.
 
     A problem is a record that would be refused if it came in today, or for which BIND doesn't load the zone.
-    Warnings are what named-checkzone and kzonecheck find beside that, and names that seem to lack their
-    final dot. Exits 1 if there is a problem.
+    Warnings are what named-checkzone and kzonecheck find beside that, names that seem to lack their
+    final dot, and ACLs that allow more than was probably meant. Exits 1 if there is a problem.
     """
     found = nodes.ask_zones(lambda zones: zones.check(name, consistency))
     if nodes.as_json:
@@ -217,6 +219,7 @@ app.add_group("dnssec-key", zone_dnssec.key_app)
 
 def _row(zone: dict[str, Any]) -> tuple[str, str, str, str]:
     state = {"disabled": not zone["settings"]["enabled"], "signed": zone.get("signed")}
+    state["open to unsigned updates"] = is_open(zone)
     shown = [name for name, holds in state.items() if holds]
     if follows := zone.get("follows"):
         shown += [f"{name} {text}" for name, text in standing(follows).items()]
@@ -235,6 +238,8 @@ def _print_zone(zone: dict[str, Any], output: Output, first: str = "") -> None:
         shown = ", ".join(map(str, value)) or "–" if isinstance(value, list) else str(value).lower()
         rows.append((name, shown))
     print_table(None if first else zone["name"], ("setting", "value"), rows)
+    for each in zone.get("warnings", ()):
+        print(f"warning: zone {zone['name']}: {each['reason']}", file=sys.stderr)
     for key in zone.get("missing_keys", ()):
         print(
             f"warning: zone {zone['name']} names the TSIG key {key}, which is not there: nobody can sign "

@@ -25,10 +25,20 @@ class ZoneSettings(Options):
             option(help="How fresh DNS answers from this zone must be."),
         ] = None,
         query_acl: Annotated[Networks, option("NET", "Networks that may ask; none given: everybody.")] = None,
-        transfer_acl: Annotated[Networks, option("NET", "Networks that may transfer the zone.")] = None,
-        transfer_key: Annotated[Keys, option("KEY", "TSIG keys that may.")] = None,
-        update_acl: Annotated[Networks, option("NET", "Networks that may update it by DNS.")] = None,
-        update_key: Annotated[Keys, option("KEY", "TSIG keys that may.")] = None,
+        transfer_acl: Annotated[
+            Networks,
+            option("NET", "Networks allowed to transfer the zone; NET#KEY also requires that TSIG key."),
+        ] = None,
+        transfer_key: Annotated[
+            Keys, option("KEY", "TSIG keys allowed to transfer the zone from any address.")
+        ] = None,
+        update_acl: Annotated[
+            Networks,
+            option("NET", "Networks allowed to send dynamic updates; NET#KEY also requires that TSIG key."),
+        ] = None,
+        update_key: Annotated[
+            Keys, option("KEY", "TSIG keys allowed to send dynamic updates from any address.")
+        ] = None,
         notify: Annotated[
             list[str] | None,
             option("ADDRESS", "Secondaries to tell of changes: ADDRESS, ADDRESS:PORT; then #KEY to sign."),

@@ -645,3 +645,14 @@ def test_a_change_is_shown_and_undone(sh):
     assert "restored example.com. and its 3 records" in sh("zone undo example.com --yes").stdout
     sh(f"record set example.com TXT {'x' * 250}")
     assert max(map(len, sh("zone log example.com").stdout.splitlines())) < 140
+
+
+def test_commands_warn_of_unsigned_updates(sh):
+    warning = "accepts unsigned updates from everywhere"
+    assert sh(f"{CREATE} --update-acl ::/0").stderr.count(warning) == 1
+    sh("zone configure example.com --update-acl 0.0.0.0/0", says=warning)
+    sh("zone show example.com", says=warning)
+    assert "0 problems, 1 warning" in sh("zone check example.com").stdout
+    assert "open to unsigned updates" in sh("zone list").stdout
+    findings = sh.json("doctor", code=None)["findings"]
+    assert [each["level"] for each in findings if each["topic"] == "zones"] == ["warning"]

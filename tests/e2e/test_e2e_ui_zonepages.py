@@ -195,6 +195,16 @@ def test_a_zone_is_copied_by_and_from_another_server(page, node, single, name, t
     assert (now["query_acl"], now["notify"], now["transfer_keys"]) == (["127.0.0.0/8"], [], [])
 
 
+def test_settings_warn_of_unsigned_updates(page, node, name):
+    zone(node, name)
+    visit(page, f"zones/{name}/settings")
+    page.get_by_label("Networks that may change records").fill("::/0")
+    button(page, "Save 1 change").click()
+    shows(page, "Anybody can change this zone")
+    shows(page, "open to unsigned updates")
+    look(page, "open-updates")
+
+
 def test_the_list_and_what_is_left_for_a_reader(page, node, name):
     zone(node, name := f"xn--bcher-kva.{name}")
     for _ in range(10):

@@ -13,8 +13,9 @@ from aspen.cli.cluster.health import transport_of
 from aspen.cli.common import DEFAULT_ADDR, Nodes, print_table
 from aspen.cli.config import ConfigFile, checked, load
 from aspen.cli.failures import Exit
-from aspen.cli.findings import MARKS, DoctorFinding, counted, ok, problem, skipped, warning
+from aspen.cli.findings import MARKS, DoctorFinding, counted, is_open, ok, problem, skipped, warning
 from aspen.errors import AspenError, ClientError, ClientUnavailable, ConfigError, IdentityError
+from aspen.limits import CONFIG_TEXT_CHARS
 from aspen.member_names import with_names
 
 if TYPE_CHECKING:
@@ -157,7 +158,23 @@ async def _of_node(client: Any, health: dict[str, Any]) -> tuple[dict[str, Any],
     findings = [replace(f, says=with_names(f.says, names)) for f in node_findings(status, peers, health)]
     if status.get("dns"):
         findings.append(await _dns(client.base.host or "127.0.0.1", status["dns"]))
-    return status, findings
+    return status, findings + await _zones(client)
+
+
+async def _zones(client: Any) -> list[DoctorFinding]:
+    """A warning if zones accept unsigned updates from everywhere."""
+    from aspen.client.zones import NodeZones
+    from aspen.config.values import shortened
+
+    try:
+        zones = [zone async for page in NodeZones(client).pages("stale") for zone in page if is_open(zone)]
+    except ClientError as error:
+        return [skipped("zones", f"their ACLs can't be read: {error}")]
+    if not zones:
+        return []
+    names = shortened(", ".join(zone["name"] for zone in zones), CONFIG_TEXT_CHARS)
+    do = "require a key: `aspen zone configure ZONE --update-acl 'NETWORK#KEY'`"
+    return [warning("zones", f"unsigned updates are accepted from everywhere in {names}", do)]
 
 
 async def _dns(host: str, dns: dict[str, Any]) -> DoctorFinding:

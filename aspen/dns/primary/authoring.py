@@ -11,16 +11,18 @@ from itertools import chain
 from typing import Any, Final
 
 import msgspec
+import structlog
 
 from aspen import limits
 from aspen.dns.primary.alias_edit import AliasEdit, ends_alias
 from aspen.dns.primary.delegation import parent_here
 from aspen.dns.primary.importing import ImportResult, ZoneImport
-from aspen.dns.primary.proposing import PlainChanges, Terms, check_done, check_editable
+from aspen.dns.primary.proposing import PlainChanges, Terms, check_done, check_editable, wait_for_level
 from aspen.dns.primary.staging import Stage
 from aspen.dns.primary.whole_zones import without_digest
 from aspen.dns.wire.message import ALIAS, CNAME, NS
 from aspen.dns.wire.name import name_from_text, name_to_text
+from aspen.dns.zones.acl import stored_acl
 from aspen.dns.zones.authored_text import (
     NewZone,
     RecordChange,
@@ -36,7 +38,9 @@ from aspen.dns.zones.master_file import record_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node, ZoneReader, ZoneSettings
 from aspen.errors import CommandTooLarge, InputError, LevelTooLow, Overloaded, ZoneError
+from aspen.state.level import KEYED_ACL_LEVEL, required_level
 from aspen.state.ports import Consistency
+from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import (
     OPEN_TTL,
     Author,
@@ -55,6 +59,8 @@ from aspen.state.zones.commands import (
 from aspen.state.zones.history import Entry, ZoneHistory
 from aspen.state.zones.update import make_update
 from aspen.tasks import Pace
+
+log = structlog.get_logger("aspen.dns.updates")
 
 _FIRST_SERIAL: Final = 1
 NeedRecords = Callable[[bytes, Iterable[tuple[bytes, str]]], None]
@@ -83,13 +89,27 @@ class ZoneAuthor:
         records = new_zone_records(new, apex, _FIRST_SERIAL)
         settings = checked_settings(new.settings)
         command = ZoneCreate(apex, settings, tuple(records))
-        return await self._propose(command, self._terms, [record_text(record) for record in records])
+        return await self._propose_settings(command, [record_text(record) for record in records])
 
     async def configure(self, apex: bytes, changes: dict[str, Any]) -> ZoneSettings:
         await self._proposer.barrier(Consistency.CONSISTENT)
         settings = changed_settings(self._zones.existing(apex).settings, changes)
-        await self._propose(ZoneConfigure(apex, settings), self._terms)
+        await self._propose_settings(ZoneConfigure(apex, settings))
         return settings
+
+    async def _propose_settings(
+        self, command: ZoneCreate | ZoneConfigure, shown: Sequence[str] = ()
+    ) -> ZoneResult:
+        try:
+            result = await self._propose(command, self._terms, shown)
+        except LevelTooLow:
+            if required_level(command) != KEYED_ACL_LEVEL:
+                raise
+            await wait_for_level(LmdbSettings(self._zones.store), KEYED_ACL_LEVEL, "supports NETWORK#KEY")
+            result = await self._propose(command, self._terms, shown)
+        if stored_acl(command.settings.update_acl).is_open:
+            log.warning("zone_accepts_unsigned_updates", zone=name_to_text(command.apex))
+        return result
 
     async def delete(self, apex: bytes, *, serial: int | None = None) -> ZoneResult:
         await self._proposer.barrier(Consistency.CONSISTENT)

@@ -125,12 +125,16 @@ async def at_newest_serial(attempt: Callable[[], Awaitable[ZoneResult]]) -> Zone
 
 
 async def wait_until_all_can_sign(settings: LmdbSettings) -> None:
+    await wait_for_level(settings, LEVELS[ZoneSign], "can sign")
+
+
+async def wait_for_level(settings: LmdbSettings, level: int, feature: str) -> None:
     """A new cluster has its level a moment after its start. Raises `LevelTooLow` if it doesn't get it."""
     for _ in range(limits.CLUSTER_LEVEL_WAIT_MS // limits.CLUSTER_LEVEL_RISE_MS):
-        if cluster_level(settings) >= LEVELS[ZoneSign]:
+        if cluster_level(settings) >= level:
             return
         await asyncio.sleep(limits.CLUSTER_LEVEL_RISE_MS / 1_000)
-    raise LevelTooLow("not every member of the cluster runs a version that can sign: upgrade all first")
+    raise LevelTooLow(f"not every member of the cluster runs a version that {feature}: upgrade all first")
 
 
 def check_editable(zone: ZoneReader) -> None:

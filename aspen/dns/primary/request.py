@@ -11,9 +11,9 @@ from aspen import limits
 from aspen.dns.answer.respond import DnsTransport
 from aspen.dns.wire.message import EDE_NOT_AUTHORITATIVE, OPCODE_MASK, Edns, Rcode, bare_reply, extended_error
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.wire.networks import networks, packed_address
+from aspen.dns.wire.networks import packed_address
 from aspen.dns.wire.tsig import TsigSigner
-from aspen.errors import ConfigError
+from aspen.dns.zones.acl import stored_acl
 
 log = structlog.get_logger("aspen.dns.updates")
 
@@ -66,15 +66,11 @@ class DnsRequest(NamedTuple):
         return (self.message[2] & OPCODE_MASK) >> 3
 
     def allowed(self, acl: tuple[str, ...], keys: tuple[str, ...]) -> bool:
-        """Whether a list of networks permits the client's address, or a list of keys the key that the message
-        is signed with."""
-        absolute = (key.lower().rstrip(".") + "." for key in keys)
-        if self.signer is not None and name_to_text(self.signer.key.name) in absolute:
+        """Whether the message is signed with one of `keys`, or matches an entry of `acl`."""
+        signed_with = None if self.signer is None else name_to_text(self.signer.key.name)
+        if signed_with in (key.lower().rstrip(".") + "." for key in keys):
             return True
-        try:
-            return packed_address(self.client) in networks(acl)
-        except ConfigError:  # an entry that an earlier version let in: nobody's
-            return False
+        return stored_acl(acl).allows(packed_address(self.client), signed_with)
 
     @property
     def client_text(self) -> str:

@@ -18,6 +18,7 @@ from aspen.dns.wire.message import ALIAS, NS, SOA
 from aspen.dns.wire.name import ROOT, name_to_text, relative_to
 from aspen.dns.wire.networks import Networks
 from aspen.dns.wire.notification import parse_target
+from aspen.dns.zones.acl import Acl
 from aspen.dns.zones.entry_checks import check_place
 from aspen.dns.zones.rules import ZoneRecord, check_apex, check_record
 from aspen.dns.zones.zone import ZoneSettings
@@ -242,8 +243,10 @@ def checked_settings(settings: ZoneSettings) -> ZoneSettings:
     for field in ("query_acl", "transfer_acl", "update_acl", "notify", "transfer_keys", "update_keys"):
         texts = getattr(settings, field)
         try:
-            if field.endswith("_acl"):
+            if field == "query_acl":
                 Networks(texts)
+            elif field.endswith("_acl"):
+                Acl(texts)
             elif field.endswith("_keys"):
                 keys[field] = tuple(name_to_text(parse_name(text, ROOT).lower()) for text in texts)
             else:

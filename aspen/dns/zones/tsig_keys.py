@@ -13,6 +13,7 @@ import msgspec
 
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.tsig import ALGORITHMS, Algorithm, TsigKey
+from aspen.dns.zones.acl import stored_acl
 from aspen.dns.zones.update_rules import checked_rule
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import DnsWireError, InputError
@@ -60,7 +61,8 @@ class TsigKeys:
     def missing(self, settings: ZoneSettings) -> tuple[str, ...]:
         """The keys that a zone's settings name but that don't exist."""
         of_notify = (entry.partition("#")[2] for entry in settings.notify)
-        named = [*settings.transfer_keys, *settings.update_keys, *filter(None, of_notify)]
+        of_acls = (*stored_acl(settings.transfer_acl).keys, *stored_acl(settings.update_acl).keys)
+        named = [*settings.transfer_keys, *settings.update_keys, *of_acls, *filter(None, of_notify)]
         stored = {name: self._settings.get(setting_name(name)) for name in named}
         return tuple(name for name, value in stored.items() if value is None or not decode_key(b"", value))
 

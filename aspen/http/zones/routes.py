@@ -29,6 +29,7 @@ from aspen.dns.primary.signing_status import SigningStatus
 from aspen.dns.secondary.following import FollowedZones
 from aspen.dns.secondary.transfer_client import TransferClient, parse_primary
 from aspen.dns.wire.name import label_offsets, name_to_text
+from aspen.dns.zones.acl import acl_warnings
 from aspen.dns.zones.authored_text import NewZone, RecordChange, apex_from_text, owner_from_text, read_type
 from aspen.dns.zones.master_file import write_master_file
 from aspen.dns.zones.tsig_keys import TsigKeys
@@ -341,6 +342,7 @@ class ZoneRoutes:
             _follows(zone.followed),
             presigned,
             zone.apex == catalog,
+            acl_warnings(zone.settings),
         )
 
 
@@ -389,13 +391,18 @@ def _owner(given: str, apex: bytes) -> bytes:
         raise ZoneError.RuleBroken(str(error), rule="name") from None
 
 
+def _acl_findings(zone: LmdbZone) -> list[ZoneFinding]:
+    name = name_to_text(zone.apex)
+    return [ZoneFinding("warning", name, "", each.rule, each.reason) for each in acl_warnings(zone.settings)]
+
+
 async def _checked(
     zone: LmdbZone, name: bytes | None, others: Iterable[ZoneFinding], *, signatures: bool
 ) -> ZoneChecked:
     """The findings of a zone, or of one name in it, and `others`."""
     found: Counter[Level] = Counter()
     told: dict[Level, list[ZoneFinding]] = {"problem": [], "warning": []}
-    findings = chain(check_zone(zone, name), others)
+    findings = chain(_acl_findings(zone) if name is None else (), check_zone(zone, name), others)
     if signatures and zone.signatures_id:
         renewed = zone.presigned is None
         findings = chain(findings, check_signatures(zone, int(time.time()), renewed=renewed))

@@ -12,6 +12,7 @@ from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.primary.security import KeyView
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.name import name_to_text
+from aspen.dns.zones.acl import AclWarning
 from aspen.dns.zones.authored_text import RecordChange, apex_from_text
 from aspen.dns.zones.import_review import Remark
 from aspen.dns.zones.zone import Node, ZoneSettings
@@ -50,6 +51,8 @@ class ZoneView(msgspec.Struct, frozen=True):
     """Another server has signed it, so its records can't be changed one by one."""
     catalog: bool = False
     """It is the catalog zone. Changing it needs the right to write all zones."""
+    warnings: tuple[AclWarning, ...] = ()
+    """Settings that allow more than was probably meant, such as unsigned updates from everywhere."""
 
 
 class ZoneList(msgspec.Struct, frozen=True):

@@ -24,10 +24,12 @@ const TSIG = [
 const ALGORITHMS = ["sha256", "sha384", "sha512", "sha224", "sha1", "md5"].map((hash) => `hmac-${hash}`);
 const DAYS = { Never: 0, "After a day": 1, "After 30 days": 30, "After 90 days": 90, "After a year": 365 };
 
-/** Whether a zone names a key. Secondaries and primaries have it behind a #. */
+/** Whether a zone names a key. Secondaries, primaries and ACL entries have it behind a #. */
 function uses({ settings, follows }, key) {
-  const servers = [...settings.notify, ...(follows?.primaries ?? [])].map((each) => each.split("#")[1] ?? "");
-  return [...settings.transfer_keys, ...settings.update_keys, ...servers].map(bare).includes(key);
+  const servers = [...settings.notify, ...(follows?.primaries ?? [])];
+  const entries = [...servers, ...settings.transfer_acl, ...settings.update_acl];
+  const suffixes = entries.map((each) => each.split("#")[1]?.toLowerCase() ?? "");
+  return [...settings.transfer_keys, ...settings.update_keys, ...suffixes].map(bare).includes(key);
 }
 
 function section(title, purpose, add, place) {

@@ -10,7 +10,7 @@ import { asciiName, zonePage, zoneRoute } from "./hosts.js";
 import * as newZone from "./new.js";
 import { inLetters } from "./records/names.js";
 import * as registrar from "./registrar.js";
-import { when } from "./wording.js";
+import { openUpdates, when } from "./wording.js";
 import * as zone from "./zone.js";
 
 export const title = "Zones";
@@ -54,7 +54,7 @@ function zoneTable(zones, samples) {
   const queries = new Map(samples.map(({ labels, value }) => [labels.zone, value]));
   const cells = (each) => [
     h("a", { href: zonePage(each.name), "data-key": each.name }, inLetters(bare(each.name))),
-    state(each),
+    [state(each), " ", openUpdates(each)],
     each.signed ? "signed" : h("span", { class: "quiet" }, "not signed"),
     count(each.records),
     ...(queries.size ? [count(queries.get(each.name) ?? 0)] : []),

@@ -12,20 +12,31 @@ import { configure, secondaries } from "./secondaries.js";
 import { outlook, when } from "./wording.js";
 
 const FRESHNESS = ["stale", "leader", "consistent"];
+const NETWORK_HINT = "192.0.2.0/24 needs no key. 192.0.2.0/24#KEY requires both the address and the key.";
+const KEY_HINT = "Names of TSIG keys. They are accepted from any address.";
+const WARNINGS = {
+  "open-updates": ["bad", "Anybody can change this zone."],
+  "address-or-key": ["warn", "The address or the key is enough."],
+};
 /** Each setting's label, its hint, and what an empty list means. */
 const SETTINGS = {
   default_ttl_s: ["Seconds that new records stay in caches (TTL)"],
   consistency: ["How fresh answers are", "stale: quickest, perhaps a moment old; others ask the leader."],
   query_acl: ["Networks that may ask", "Such as 192.0.2.0/24, with commas.", "everybody"],
-  transfer_acl: ["Networks that may copy the zone (transfer)", null, "none"],
-  transfer_keys: ["Keys that may copy the zone", "Names of TSIG keys.", "none"],
-  update_acl: ["Networks that may change records (dynamic update)", "A key is safer.", "none"],
-  update_keys: ["Keys that may change records", null, "none"],
+  transfer_acl: ["Networks that may copy the zone (transfer)", NETWORK_HINT, "none"],
+  transfer_keys: ["Keys that may copy the zone", KEY_HINT, "none"],
+  update_acl: ["Networks that may change records (dynamic update)", NETWORK_HINT, "none"],
+  update_keys: ["Keys that may change records", KEY_HINT, "none"],
 };
 
 const typed = (value) => [value].flat().join(", ");
 const differ = (names, one, other) => names.some((name) => typed(one[name]) !== typed(other[name]));
 const worded = (name, value) => typed(value) || SETTINGS[name][2];
+/** A sentence of the node, with the labels of this page in place of the names of settings. */
+const labelled = (text) =>
+  text
+    .replace(/\b(update|transfer)_(acl|keys)\b/g, (name) => `“${SETTINGS[name][0]}”`)
+    .replace(/^\w/, (letter) => letter.toUpperCase());
 
 function following({ name, follows: { primaries, error, refreshed_at_ms: refreshed } }, reload) {
   const route = zoneRoute(name, "/primaries");
@@ -110,9 +121,10 @@ export function mount(root, { zone, reload }) {
   const shown = [facts(Object.entries(SETTINGS).map(read), "facts even"), why];
   const [fields, dock] = mayWriteIn(zone, "zone") ? editor(zone, reload) : [shown];
   const missing = zone.missing_keys.map((key) => outlook("warn", `No key is called ${bare(key)}.`));
+  const warnings = zone.warnings.map(({ rule, reason }) => outlook(...WARNINGS[rule], `${labelled(reason)}.`));
   const halves = [
     [zone.follows && following(zone, reload), secondaries(zone, reload)],
-    [h("h2", null, "Answers and access"), missing, fields],
+    [h("h2", null, "Answers and access"), warnings, missing, fields],
   ].map((half) => h("div", { class: "step" }, half));
   show(root, h("div", { class: "halves" }, halves), dock);
 }

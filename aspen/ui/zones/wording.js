@@ -31,3 +31,9 @@ export function when(ms) {
 export function outlook(kind, title, ...more) {
   return h("p", { class: "outlook" }, badge(kind, title), " ", more);
 }
+
+/** The badge of a zone that accepts unsigned updates from everywhere. */
+export function openUpdates({ warnings }) {
+  const isOpen = warnings.some(({ rule }) => rule === "open-updates");
+  return isOpen && badge("bad", "open to unsigned updates");
+}

@@ -14,6 +14,7 @@ import { Saving } from "./records/saving.js";
 import * as settings from "./settings.js";
 import * as signing from "./signing.js";
 import { needsRegistrar } from "./steps.js";
+import { openUpdates } from "./wording.js";
 
 const TABS = { "": "Records", history: "History", signing: "Signing", settings: "Settings" };
 const AT_REGISTRAR = {
@@ -22,7 +23,9 @@ const AT_REGISTRAR = {
   leave: "key to be removed at the registrar",
 };
 
-function badges({ settings: { enabled }, follows, signed }, status) {
+function badges(zone, status) {
+  const { follows, signed } = zone;
+  const { enabled } = zone.settings;
   const waits = status?.steps.find((step) => needsRegistrar(step, status));
   const following = follows && `follows ${follows.primaries.join(", ")}`;
   return [
@@ -30,6 +33,7 @@ function badges({ settings: { enabled }, follows, signed }, status) {
     following && badge(follows.error ? "warn" : "well", following, follows.error),
     signed && waits && badge("warn", `signed, ${AT_REGISTRAR[waits.stage]}`),
     signed ? !waits && badge("well", "signed") : badge("off", "not signed"),
+    openUpdates(zone),
   ];
 }
 
