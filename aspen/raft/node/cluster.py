@@ -12,6 +12,8 @@ import secrets
 from dataclasses import dataclass
 from typing import Final
 
+import structlog
+
 from aspen.limits import ADDRESS_BOOK_PEERS, CONTROL_MS
 from aspen.raft.core.driver import member_config
 from aspen.raft.core.ports import AppendJob, Clock, Transport
@@ -24,6 +26,8 @@ from aspen.raft.node.snapshots import OpenStream
 from aspen.raft.node.storage import RaftStorage
 from aspen.raft.node.writer import Retention, StateMachine
 from aspen.state.store.environment import Store
+
+log = structlog.get_logger("aspen.raft")
 
 TICKS_PER_HEARTBEAT: Final = 5
 
@@ -82,6 +86,12 @@ class Consensus(ClusterMember):
         self.control = MembershipControl(self)
         self.log_storage = RaftStorage(store)
         self.log_storage.claim(node_id, endpoint_id)
+        if store.syncs_each_write:
+            log.warning(
+                "store_syncs_each_write",
+                reason="data.mdb is not in the file format of LMDB 0.9, so writes are slower",
+                hint="stop the node and run `aspen node compact` to convert it",
+            )
 
     def start(
         self,

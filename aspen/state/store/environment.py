@@ -29,6 +29,10 @@ to the saved version, whatever the disk has of later ones. The Raft log has all 
 Version 0.1.0 doesn't know `root`, and reuses the pages of a saved version. But it refuses `SCHEMA`. **So a
 saved version counts if its schema is `SCHEMA`: then nobody has written to its pages.** Until an environment
 has this schema, LMDB syncs each transaction itself, as in 0.1.0, and its newest version counts.
+
+The meta pages are read in the file format of LMDB 0.9. py-lmdb 3 also includes LMDB 1.0, whose format
+differs, so a new environment asks for 0.9. One that exists in another format keeps it, and LMDB syncs each
+transaction itself (`Store.syncs_each_write`).
 """
 
 from __future__ import annotations
@@ -65,6 +69,9 @@ _SLOT_BYTES: Final = 4_096 + 2 * 32_768
 """The file has two slots, for pages of any size. One stays complete while the other is written."""
 _META: Final = struct.Struct("=40xI84xQQQ")
 """LMDB's meta page: size of a page, root of the table of tables, last page, number of the transaction."""
+_FORMAT: Final = struct.Struct("=16xII")
+"""The start of a meta page: LMDB's magic number, and the version of the file format."""
+_FORMAT_OF_0_9: Final = (0xBEEFC0DE, 1)
 
 
 class DurableRoot:
@@ -159,6 +166,8 @@ def restore_root(folder: Path) -> tuple[bool, bool]:
             raise StorageError(f"can't open the store in {folder}: data.mdb is missing or cut short")
         return False, False
     with open(folder / "data.mdb", "r+b") as file, mmap(file.fileno(), 0) as data:
+        if found is None and _FORMAT.unpack_from(data) != _FORMAT_OF_0_9:
+            return False, False
         if found is None or not _has_schema(data, found[1]):
             (folder / ROOT_FILE).unlink(missing_ok=True)
             return _has_schema(data, data[: 2 * _META.unpack_from(data)[0]]), False
@@ -378,10 +387,15 @@ class Store:
 
     def use_schema(self) -> None:
         """Open the environment anew once it has `SCHEMA`: then transactions needn't wait for the disk."""
-        if self._root is None and not self._read_only:
+        if self.syncs_each_write:
             self._let_go()
             self.environment.close()
             self._open(self.folder)
+
+    @property
+    def syncs_each_write(self) -> bool:
+        """Whether each transaction waits for the disk, because `root` can't be used."""
+        return self._root is None and not self._read_only
 
     @property
     def path(self) -> Path:
@@ -475,6 +489,7 @@ def open_environment(path: Path, *, read_only: bool, map_bytes: int, sync: bool 
             make_private(path)
             with open(path / "lock.mdb", "ab", opener=private_opener) as readers:
                 allocate(readers.fileno(), limits.LMDB_READERS_BYTES)
+        is_new = _size_of(path) == 0
         environment = lmdb.open(
             str(path),
             map_size=max(map_bytes, 2 * _size_of(path)),
@@ -484,14 +499,25 @@ def open_environment(path: Path, *, read_only: bool, map_bytes: int, sync: bool 
             create=not read_only,
             mode=0o600,
             sync=sync,
-            # New pages needn't be filled with zeros first.
-            meminit=False,
+            # Otherwise the unused parts of pages would be written with old heap memory, which has secrets.
+            meminit=True,
             # Access is random, and the data may be larger than memory, so reading ahead is useless.
             readahead=False,
+            # The format of an existing file selects the engine.
+            **(_select_0_9() if is_new else {}),
         )
         if not read_only:
             environment.reader_check()  # slots of readers that were killed
         return environment
+
+
+def _select_0_9() -> dict[str, Any]:
+    """Return the argument of `lmdb.open` that selects LMDB 0.9, if py-lmdb offers that choice."""
+    try:
+        lmdb.version(lib_version=0)
+    except (TypeError, lmdb.Error):  # an earlier py-lmdb, or one that was built with another LMDB
+        return {}
+    return {"lib_version": 0}
 
 
 def _size_of(path: Path) -> int:
