@@ -17,6 +17,8 @@ RELEASED = "2ed70e5122cc0b07ce213e95b94cff934e26de2b"
 """Version 0.1.0."""
 WITH_ROOT = "0a5793dbe8487be01f4d47dbed62ce6ad3edc4e7"
 """The first commit in use that moves the log to files."""
+WITH_HISTORY = "f23540bd7e30560c6fa7b905891d870ce4c19d6c"
+"""The first commit in use that keeps a history of zones."""
 
 
 def git(*arguments: str) -> bytes:
@@ -45,11 +47,11 @@ def earlier(commit: str = FROM) -> str:
     return git("rev-parse", commit).decode().strip()
 
 
-def tree_of(into: Path, find: Callable[[], str] = earlier) -> tuple[str, Path]:
-    """A commit, and the program as it was there."""
+def tree_of(into: Path, find: Callable[[], str] = earlier, folder: str = "aspen") -> tuple[str, Path]:
+    """A commit, and the program (or another folder) as it was there."""
     try:
         commit = find()
-        archive = git("archive", commit, "aspen")
+        archive = git("archive", commit, folder)
     except (OSError, subprocess.SubprocessError) as error:
         said = error.stderr.decode().strip() if isinstance(error, subprocess.CalledProcessError) else error
         pytest.skip(f"no earlier build to upgrade from: {said}")

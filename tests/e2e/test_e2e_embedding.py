@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from clients import HOST, dns_query, http_request, sign, texts
 from cluster import COOKIE, without_settings
+from earlier_builds import released, tree_of
 from ports import free_port
 from processes import children, dns_workers
 
@@ -49,10 +50,22 @@ async def test_a_node_inside_a_program_does_what_a_process_does(tmp_path):
         assert (await KvClient(node).read("greeting")).value == b"hello"
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("example", EXAMPLES, ids=[path.stem for path in EXAMPLES])
-def test_example(example):
+def run_example(example):
     command = [sys.executable, str(example)]
     done = subprocess.run(command, env=without_settings(), capture_output=True, text=True, timeout=120)
     assert (done.returncode, "Traceback" in done.stderr) == (0, False), done.stderr
     assert done.stdout.strip()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("example", EXAMPLES, ids=[path.stem for path in EXAMPLES])
+def test_example(example):
+    run_example(example)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", ["pkarr_dns.py", "iroh_discovery.py"])
+def test_example_of_the_first_release(name, tmp_path):
+    """These two import modules that have moved since."""
+    tree_of(tmp_path, released, "examples")
+    run_example(tmp_path / "examples" / name)

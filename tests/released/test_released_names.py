@@ -33,6 +33,7 @@ INTERFACES = {
     "aspen.client": ".",
     "aspen.errors": "(Client|ControlPlane|KeyValueStore|Zone)[A-Za-z]*Error",
 }
+IMPORT = re.compile(r"^ *from (aspen[\w.]*) import (\([^)]*\)|.*)", re.M)
 LOG_METHODS = {"debug", "info", "warning", "error", "exception", "critical"}
 
 Found = Iterator[tuple[str, Iterable[str]]]
@@ -67,7 +68,7 @@ def present() -> Names:
     names: Names = defaultdict(set)
     command = app if hasattr(app, "params") else import_module("typer").main.get_command(app)
     found = of_command("aspen", command), in_source(), metrics(), settings(), interfaces(), routes()
-    for name, parts in chain(*found):
+    for name, parts in chain(*found, imports()):
         names[name].update(parts)
     return names
 
@@ -143,6 +144,29 @@ def interfaces() -> Found:
             home = getattr(value, "__module__", package if isinstance(value, str) else "")
             if name[0] != "_" and re.match(wanted, name) and home.startswith("aspen."):
                 yield from of_value(f"{package}.{name}", value)
+
+
+def imports() -> Found:
+    """Yield what the manual and the examples of this or a released version import, if it can be imported."""
+    recorded = read(FOLDER.glob("*.txt"))
+    released = {name.removeprefix("import ") for name in recorded if name.startswith("import ")}
+    for path in released | set(documented_imports()):
+        module, _, name = path.rpartition(".")
+        try:
+            value = getattr(import_module(module), name)
+        except (ModuleNotFoundError, AttributeError):
+            continue
+        has_own_lines = module in (*INTERFACES, "aspen.config")
+        yield f"import {path}", () if has_own_lines else parameters(value)
+
+
+def documented_imports() -> Iterator[str]:
+    root = SOURCE.parent
+    for file in [root / "README.md", *root.glob("docs/**/*.md"), *root.glob("examples/*.py")]:
+        for module, names in IMPORT.findall(file.read_text("utf-8")):
+            without_comments = re.sub("#.*", "", names)
+            for name in re.findall(r"(\w+)(?: as \w+)?", without_comments):
+                yield f"{module}.{name}"
 
 
 def of_value(name: str, value: Any) -> Found:

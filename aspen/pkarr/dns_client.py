@@ -1,0 +1,5 @@
+"""An alias for programs written for version 0.1.0. New code imports `aspen.pkarr.client`."""
+
+from aspen.pkarr.client import DnsSource
+
+__all__ = ["DnsSource"]

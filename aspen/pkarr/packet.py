@@ -1,0 +1,5 @@
+"""An alias for programs written for version 0.1.0. New code imports `aspen.pkarr.core.packet`."""
+
+from aspen.pkarr.core.packet import SignedPacket, order, parse_key, signable
+
+__all__ = ["SignedPacket", "order", "parse_key", "signable"]

@@ -1,0 +1,6 @@
+"""An alias for programs written for version 0.1.0. New code imports `aspen.pkarr.client`."""
+
+from aspen.pkarr.client import Publisher
+from aspen.pkarr.client import PublishProgress as Progress
+
+__all__ = ["Progress", "Publisher"]

@@ -1,0 +1,6 @@
+"""An alias for programs written for version 0.1.0. New code imports `aspen.pkarr.client`."""
+
+from aspen.pkarr.client import PkarrRelayClient as RelayClient
+from aspen.pkarr.client import parse_relay_url
+
+__all__ = ["RelayClient", "parse_relay_url"]

@@ -1,0 +1,6 @@
+"""An alias for programs written for version 0.1.0. New code imports `aspen.pkarr.client`."""
+
+from aspen.pkarr.client import DhtSource, Resolver
+from aspen.pkarr.client import ResolvedKey as Resolution
+
+__all__ = ["DhtSource", "Resolution", "Resolver"]
