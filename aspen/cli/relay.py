@@ -64,6 +64,7 @@ def relay(
     import uvloop
 
     from aspen import logs
+    from aspen.cli.node.addresses import wait_for_addresses
     from aspen.cli.node.run import stop_on_signals
     from aspen.config import LogFormat, LogLevel, parse_address
     from aspen.config.sources import read_secrets
@@ -89,10 +90,16 @@ def relay(
         raise ConfigError("--tls-cert and --tls-key must be given together")
     address = parse_address("--listen", listen)
     admin = None if admin_addr is None else parse_address("--admin-addr", admin_addr)
+    hosts = {"--listen": address[0]}
+    if admin is not None:
+        hosts["--admin-addr"] = admin[0]
 
     async def serve() -> None:
         stop = asyncio.Event()
         remove_handlers = stop_on_signals(stop)
+        await wait_for_addresses(hosts, stop)
+        if stop.is_set():
+            return
         server = StandaloneRelay(access, limits, certificates, tokens)
         await server.start(address, admin)
         if certificates is not None:

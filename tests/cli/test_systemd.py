@@ -1,10 +1,12 @@
 """What a service manager and a node say to each other. These tests play systemd; tests/packaging boots it."""
 
+import ctypes
 import fcntl
 import os
 import re
 import signal
 import socket
+import struct
 import subprocess
 import sys
 import time
@@ -15,7 +17,7 @@ import dns.query
 import pytest
 from clients import http_request
 from ports import free_port
-from processes import children
+from processes import children, wait_until
 
 from aspen.errors import ConfigError
 from aspen.systemd import GivenSockets, Manager, handed_over, watchdog_ms
@@ -164,3 +166,35 @@ def test_a_socket_for_what_is_switched_off_is_a_wrong_configuration(service, bou
     node, _ = service([("https", bound(SOCK_STREAM))], "--dns-port", "0", "--http-addr", "127.0.0.1:0")
     assert node.wait(60) == 2
     assert "https, which this node's settings don't enable" in "".join(capfd.readouterr())
+
+
+WITHHELD = "no sign of life to the service manager"
+
+
+def drop_short_datagrams(sock: socket.socket, below_bytes: int) -> None:
+    """Attach a socket filter (socket(7)). The length includes the UDP header of 8 bytes."""
+    load_length, jump_if_at_least, accept_bytes, so_attach_filter = 0x80, 0x35, 0x06, 26
+    steps = [
+        (load_length, 0, 0, 0),
+        (jump_if_at_least, 0, 1, below_bytes),
+        (accept_bytes, 0, 0, 0xFFFF),
+        (accept_bytes, 0, 0, 0),
+    ]
+    program = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
+    sock.setsockopt(
+        socket.SOL_SOCKET, so_attach_filter, struct.pack("HP", len(steps), ctypes.addressof(program))
+    )
+
+
+@pytest.mark.long
+def test_watchdog_follows_answers_when_probes_are_lost(service, bound, capfd):
+    port = free_port()
+    udp = bound(SOCK_DGRAM, port)
+    sockets = [("dns", udp), ("dns", bound(SOCK_STREAM, port))]
+    _, told = service(sockets, "--workers", "0", "--http-addr", "127.0.0.1:0")
+    told(r"^READY=1$")
+    drop_short_datagrams(udp, 64)  # the node's own queries, which are for the root
+    wait_until(lambda: WITHHELD in "".join(capfd.readouterr()), "a node that answers nothing is stalled")
+    for _ in range(8):  # more than can be left over from before the stall
+        dns.query.udp(dns.message.make_query("a" * 63, "A"), "127.0.0.1", 30, port)
+        told(r"^WATCHDOG=1$")

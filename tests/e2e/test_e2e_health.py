@@ -58,3 +58,13 @@ def test_full_updates_at_once_leave_a_node_its_signs_of_life(tmp_path):
             wait_until(lambda: b"WATCHDOG=1" in manager.recv(65_536).splitlines(), "a new sign of life")
             for name in names:
                 assert len(node.dig(f"{name}.{ZONE}", "A", tcp=True).answer[0]) == RECORDS
+
+
+@pytest.mark.long
+def test_one_stuck_worker_stops_the_watchdog(tmp_path):
+    settings = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "900000"}
+    impatient = with_limits(DNS_WORKER_SILENT_MS=2_000)
+    with running(tmp_path, 1, settings=settings, workers=2, enter=impatient) as (node,):
+        wait_until(lambda: "knows that this node is ready" in node.log(), "it is ready")
+        with node.paused(min(node.workers_alive())):
+            wait_until(lambda: "UDP workers that don't respond" in node.log(), "it withholds the message")

@@ -66,6 +66,7 @@ def test_what_the_service_and_its_sockets_promise():
         "CapabilityBoundingSet": "CAP_NET_BIND_SERVICE",
         "AmbientCapabilities": "CAP_NET_BIND_SERVICE",
         "Restart": "always",
+        "StartLimitIntervalSec": "0",
         "RestartPreventExitStatus": f"{Exit.USAGE:d} {Exit.NO_MEMBER:d}",
         "EnvironmentFile": "-/etc/aspen/aspen.env",
     }.items():

@@ -15,7 +15,7 @@ from aspen.cli.command import Group, option
 from aspen.cli.common import DataDir, Output
 from aspen.cli.failures import EXIT_CODES, Exit, exit_code
 from aspen.errors import AspenError, ConfigError, InvariantViolation, JoinError, RemovedError, StorageSetBack
-from aspen.limits import STEP_ASIDE_MS
+from aspen.limits import ADDRESS_PATIENCE_MS, SERVICE_PATIENCE_MS, STEP_ASIDE_MS
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop, Event
@@ -232,14 +232,34 @@ def _was_not_added(error: AspenError | OSError, data_dir: Path) -> bool:
 async def _serve(
     config: ClusterBootstrapConfig, load: Callable[[], ClusterBootstrapConfig], show_joining: bool
 ) -> bool:
-    """Start to answer DNS, if that is possible already, then import the node's modules and run it."""
+    """Wait for the listen addresses, start to answer DNS if possible, then import the node and run it."""
+    import asyncio
+
+    from aspen.cli.node.addresses import listen_hosts, missing_addresses, wait_for_addresses
+    from aspen.cli.node.patience import patience
     from aspen.services.groundwork import answer_first
-    from aspen.systemd import GivenSockets
+    from aspen.systemd import GivenSockets, Manager
 
     sockets = GivenSockets.from_environment(os.environ, os.getpid())
-    ground = await answer_first(config, sockets)
+    manager = Manager.from_environment(os.environ, os.getpid())
+    hosts = listen_hosts(config, sockets)
+    stop = asyncio.Event()
+    remove_handlers = stop_on_signals(stop)
+    # After this time systemd restarts the node, so a mistyped address doesn't hold up the boot for long.
+    with patience(manager, ADDRESS_PATIENCE_MS):
+        await wait_for_addresses(hosts, stop, manager.status)
+    if stop.is_set():
+        return False
+    remove_handlers()  # until the node's modules are imported, a signal ends the process at once
+    ground = None
     try:
-        return await _serve_on(ground, sockets, config, load, show_joining)
+        ground = await answer_first(config, sockets)
+        return await _serve_on(ground, sockets, manager, config, load, show_joining)
+    except ConfigError as error:
+        if await asyncio.to_thread(missing_addresses, hosts):
+            # An address vanished during the start. systemd wouldn't restart after a configuration error.
+            raise AspenError(str(error)) from None
+        raise
     finally:
         if ground is not None:
             await ground.close()
@@ -248,6 +268,7 @@ async def _serve(
 async def _serve_on(
     ground: Groundwork | None,
     sockets: GivenSockets,
+    manager: Manager,
     config: ClusterBootstrapConfig,
     load: Callable[[], ClusterBootstrapConfig],
     show_joining: bool,
@@ -261,21 +282,21 @@ async def _serve_on(
 
     import structlog
 
-    from aspen.cli.node.service import out_of_cluster, patience, report
+    from aspen.cli.node.patience import patience
+    from aspen.cli.node.service import out_of_cluster, report
     from aspen.node import bootstrap_node
     from aspen.node.founding import joins_anew, log_report
     from aspen.services.former_data import set_aside
-    from aspen.systemd import Manager
 
     log = structlog.get_logger("aspen.cli")
-    manager = Manager.from_environment(os.environ, os.getpid())
     # Objects created by the imports are never freed. To search them for garbage takes 50 ms each time, which
     # could delay heartbeats.
     gc.collect()
     gc.freeze()
     # By default Python searches after 700 new objects, which a few requests create.
     gc.set_threshold(10_000)
-    loop, stop = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    stop = asyncio.Event()
     remove_handlers = stop_on_signals(stop)
     if os.environ.get(PARENT_VARIABLE):
         loop.add_reader(sys.stdin.fileno(), _stop_at_end_of_input, loop, stop)
@@ -284,7 +305,7 @@ async def _serve_on(
     on_join = _show if show_joining else log_report
     starting = asyncio.ensure_future(bootstrap_node(config, sockets, on_join, ground))
     stopping = asyncio.ensure_future(stop.wait())
-    with patience(manager):
+    with patience(manager, SERVICE_PATIENCE_MS):
         await asyncio.wait({starting, stopping}, return_when=asyncio.FIRST_COMPLETED)
     if not starting.done():
         starting.cancel()  # bootstrap_node then stops the parts that it has started
@@ -324,7 +345,7 @@ async def _serve_on(
         log.info("node stopping", by_itself=by_itself)
         reporting.cancel()
         manager.stopping()
-        with patience(manager):
+        with patience(manager, SERVICE_PATIENCE_MS):
             if not by_itself:  # else writes would wait for an election
                 await node.consensus.control.step_aside(STEP_ASIDE_MS)
             await node.shutdown()

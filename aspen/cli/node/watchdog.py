@@ -1,0 +1,89 @@
+"""Tells a stalled node from an overloaded one, for the service manager's watchdog.
+
+A node is stalled if a vital check fails, if a UDP worker's heartbeat has stopped, or if DNS handles no
+queries. These checks run on the event loop, so a blocked loop sends no watchdog message either.
+
+Under overload the kernel drops queries, including the node's own, and a restart would only make things worse.
+So any handled query counts as progress. The node queries itself only if its counters stand still.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import socket
+from contextlib import ExitStack, suppress
+from typing import Final
+
+from aspen import limits
+from aspen.dns.wire.message import SOA, build_query
+from aspen.identity import Address
+from aspen.node import Node
+
+_ROOT: Final = b"\0"
+_LOOPBACK: Final = {"0.0.0.0": ("127.0.0.1",), "::": ("::1", "127.0.0.1")}  # noqa: S104 -- not bound here
+"""Where to query a server on a wildcard address. One on `::` serves IPv4 even if IPv6 is disabled."""
+
+
+class StallDetector:
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._queries = 0
+        """The number of UDP queries that were handled at the last check."""
+
+    async def stall(self) -> str | None:
+        """Why the node can't do its work; None if it has made progress since the last call."""
+        node = self._node
+        if not node.health.alive:
+            return "; ".join(check.reason for check in node.health.vital() if check.reason)
+        dns = node.dns
+        if dns is None:
+            return None
+        # The kernel keeps giving a stuck worker its share of the queries, however well the others work.
+        if stuck := dns.pulses.silent(node.clock.monotonic_ms()):
+            return f"UDP workers that don't respond: {', '.join(map(str, stuck))}"
+        before = self._queries
+        self._queries = dns.udp_queries
+        if self._queries == before and await _ignores_queries(dns.address):
+            return "DNS doesn't answer"
+        return None
+
+
+async def _ignores_queries(address: Address) -> bool:
+    """Whether repeated UDP queries to this node's own address get no reply, not even a refusal.
+
+    False if the machine has lost that address: that is no fault of the node, and a restart can't fix it.
+    """
+    host, port = address
+    loop = asyncio.get_running_loop()
+    query = build_query(secrets.randbits(16), _ROOT, SOA)
+    replied = asyncio.Event()
+
+    def receive(sock: socket.socket) -> None:
+        with suppress(OSError):  # an ICMP error is not a reply
+            sock.recv(limits.DNS_UDP_EDNS_BYTES)
+            replied.set()
+
+    with ExitStack() as opened:
+        sockets = []
+        for target in _LOOPBACK.get(host, (host,)):
+            with suppress(OSError):
+                family = socket.AF_INET6 if ":" in target else socket.AF_INET
+                sock = opened.enter_context(socket.socket(family, socket.SOCK_DGRAM))
+                sock.setblocking(False)
+                sock.bind((target, 0))  # fails unless the address is local, so no query leaves the machine
+                sock.connect((target, port))
+                loop.add_reader(sock.fileno(), receive, sock)
+                opened.callback(loop.remove_reader, sock.fileno())
+                sockets.append(sock)
+        if not sockets:
+            return False
+        for _ in range(limits.SERVICE_PROBE_MS // limits.SERVICE_PROBE_RETRY_MS):
+            for sock in sockets:
+                with suppress(OSError):  # counts as a lost query
+                    sock.send(query)
+            with suppress(TimeoutError):
+                await asyncio.wait_for(replied.wait(), limits.SERVICE_PROBE_RETRY_MS / 1_000)
+            if replied.is_set():
+                return False
+    return True
