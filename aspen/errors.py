@@ -279,6 +279,12 @@ class NoLeader(ProposalError):
     code = "no_leader"
 
 
+class NotReady(ProposalError):
+    """This node has not received the cluster's data yet, so it can't answer from its replica."""
+
+    code = "not_ready"
+
+
 class NotLeader(ProposalError):
     """Only the leader can do this. `leader_id` is the node id of the leader, 0 if unknown."""
 

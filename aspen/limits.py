@@ -523,6 +523,7 @@ REPLACE_AFTER_MIN_S: Final = 30  # a process needs some seconds to start again
 REPLACE_AFTER_MAX_S: Final = 30 * 86_400
 REPLACE_TELL_MS: Final = 10_000  # then the status tells when a silent voter is replaced
 REPLACE_LOOK_MS: Final = 5_000  # between two checks for silent voters
+INITIAL_SYNC_RETRY_MS: Final = 20  # A node without data waits this long before it repeats a failed barrier.
 RAFT_READY_LAG_ENTRIES: Final = 1_000  # a node further behind is not ready for traffic
 STEP_ASIDE_MS: Final = 1_000  # for a leader that stops to hand over
 CONTROL_MS: Final = 30_000  # for a membership change, including the time that a learner needs to catch up

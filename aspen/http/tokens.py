@@ -23,7 +23,7 @@ from aspen.http.server.routing import Call, Router
 from aspen.limits import TOKEN_EXPIRES_S, TOKENS
 from aspen.operations import admin as declared
 from aspen.reading import UNDECODABLE
-from aspen.state.ports import Consistency, Proposer, propose_setting
+from aspen.state.ports import Consistency, Proposer, propose_setting, require_data
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 
 log = structlog.get_logger("aspen.http")
@@ -83,9 +83,12 @@ class Tokens:
         self._settings = settings
 
     def find(self, bearer_untrusted: bytes) -> Access | None:
-        """The rights of a token; None if it isn't valid."""
+        """The rights of a token; None if it isn't valid. Raises `NotReady` if this node can't tell yet."""
         name, _, secret = bearer_untrusted.decode("latin-1").partition(".")
-        value = self._settings.get(PREFIX + name) if _NAME.fullmatch(name) else None
+        if not secret or not _NAME.fullmatch(name):
+            return None
+        require_data(self._proposer)
+        value = self._settings.get(PREFIX + name)
         stored = None if value is None else _read(value)
         if stored is None or not hmac.compare_digest(_hash(secret), stored.hash):
             return None

@@ -146,7 +146,7 @@ class NodeBase:
         )
         self.control = consensus.control
         self.housekeeper = Housekeeper(consensus.leading_term, self.clock)
-        self.cluster_proposer = ClusterProposer(consensus)
+        self.cluster_proposer = ClusterProposer(consensus, lambda: not ground.initial_sync.is_pending)
         self.proposer: Proposer = self.cluster_proposer
         origins = {name: origin.zone for name, origin in compile_origins(dns_settings(config)).items()}
         others = ServersByDns(PlainDns([parse_server(text) for text in config.dns_server.resolvers]))

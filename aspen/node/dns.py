@@ -81,6 +81,7 @@ class NodeDns(Part):
             records, self.settings, node.zones, self._live, texts, registry=RegistryReader(texts)
         )
         view.status.now_s = int(node.now_s())
+        view.status.staleness = Staleness(self._page.dns_staleness)
         self.view = view
         self._origin_keys = OriginKeys(view.online, node.settings, view.origins, node.signing.keys_of)
         self._origin_keys.look()
@@ -176,6 +177,8 @@ class NodeDns(Part):
                 self.view.renew()
                 self._origin_keys.look()
                 self._renew_in_process()
+        if self.view.status.staleness is Staleness.NO_DATA and not self.node.ground.initial_sync.is_pending:
+            self._look()
         self.notifier.progressed()
 
     # --- staleness ----------------------------------------------------------------------------
@@ -198,7 +201,9 @@ class NodeDns(Part):
         self.view.status.now_s = int(self.node.now_s())
         dns = self.node.config.dns_server
         staleness = Staleness.FRESH
-        if dns.max_stale_ms and now_ms - self._contact_ms > dns.max_stale_ms:
+        if self.node.ground.initial_sync.is_pending:
+            staleness = Staleness.NO_DATA
+        elif dns.max_stale_ms and now_ms - self._contact_ms > dns.max_stale_ms:
             staleness = Staleness.SILENT if dns.stale_answers == "refuse" else Staleness.MARKED
         if staleness is not self.view.status.staleness:
             self.view.status.staleness = staleness
@@ -211,8 +216,8 @@ class NodeDns(Part):
 
     @property
     def refuses(self) -> bool:
-        """Whether queries are refused because this node's data may be old."""
-        return self.view.status.staleness is Staleness.SILENT
+        """Whether queries are refused because this node's data is missing or may be old."""
+        return self.view.status.staleness in (Staleness.SILENT, Staleness.NO_DATA)
 
     @property
     def started(self) -> bool:

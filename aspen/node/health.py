@@ -70,9 +70,13 @@ def check_leader(consensus: Consensus) -> Check:
     return Check("leader", _UNHEALTHY if lasts else _DEGRADED, "no leader is known")
 
 
-def check_replica(consensus: Consensus, without_contact_ms: int, max_stale_ms: int) -> Check:
+def check_replica(
+    consensus: Consensus, without_contact_ms: int, max_stale_ms: int, *, is_syncing: bool = False
+) -> Check:
     """How old the answers may be. `without_contact_ms` is the time since this node led, or heard a leader."""
     driver = consensus.driver
+    if is_syncing:
+        return Check("replica", _DEGRADED, "this node has not received the cluster's data yet")
     behind = driver.raw.commit_index - driver.applied_index
     if behind > limits.RAFT_READY_LAG_ENTRIES:
         return Check("replica", _DEGRADED, f"catching up: {behind} entries behind")
@@ -156,7 +160,10 @@ class NodeHealth(Part):
         yield check_membership(consensus)
         yield check_leader(consensus)
         without_contact_ms = 0 if self._dns is None else self._dns.without_contact_ms()
-        yield check_replica(consensus, without_contact_ms, config.dns_server.max_stale_ms)
+        is_syncing = self.node.ground.initial_sync.is_pending
+        yield check_replica(
+            consensus, without_contact_ms, config.dns_server.max_stale_ms, is_syncing=is_syncing
+        )
         yield check_disk(config.data_path, consensus.driver)
         yield check_map(self.node.store)
         yield check_files(*DESCRIPTORS.used())

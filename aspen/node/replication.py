@@ -42,10 +42,13 @@ class Replication(Part):
         self.opened.push_async_callback(consensus.stop)
         self.run(self._level.keep_looking(), "cluster level")
         self.run(self.comparison.keep_reporting(), "reports of hashes")
+        if (initial_sync := node.ground.initial_sync).is_pending:
+            self.run(initial_sync.run(consensus.read_barrier, self._tell_parts), "initial sync")
 
     def _tell_parts(self) -> None:
         driver = self.node.consensus.driver
-        now = driver.applied_index, driver.roster, driver.leader_id, driver.role
+        is_syncing = self.node.ground.initial_sync.is_pending
+        now = driver.applied_index, driver.roster, driver.leader_id, driver.role, is_syncing
         if now == self._seen:
             return  # most of what the core does concerns the log only
         self._seen = now

@@ -44,7 +44,7 @@ class NodeView(Part):
         """`process` is what this member stores in `PROCESS_SETTING`."""
         super().__init__(node)
         self._consensus, self._settings, self._local = node.consensus, node.settings, local
-        self._backups = Backups(node.consensus, node.clock)
+        self._backups = Backups(node.cluster_proposer, node.clock)
         self._network, self._process, self._dns = network, process, dns
         node.control.silent = lambda: self.reach().silent
 

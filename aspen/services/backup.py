@@ -19,8 +19,9 @@ from aspen import __version__
 from aspen.errors import HttpError, StorageError
 from aspen.limits import BACKUPS
 from aspen.raft.core.ports import Clock
-from aspen.raft.node.cluster import Consensus
+from aspen.services.proposer import ClusterProposer
 from aspen.state.kv.revisions import read_state
+from aspen.state.ports import require_data
 from aspen.state.store.backup_format import BackupMember, Encoder, Header
 from aspen.state.store.chunks import Position, read_chunk
 from aspen.state.store.environment import STATE_SCHEMA, STATE_TABLES, Store, Txn
@@ -30,8 +31,11 @@ log = structlog.get_logger("aspen.services.backup")
 
 
 class Backups:
-    def __init__(self, consensus: Consensus, clock: Clock) -> None:
-        self._consensus, self._store, self._clock = consensus, consensus.store, clock
+    def __init__(self, proposer: ClusterProposer, clock: Clock) -> None:
+        self._proposer = proposer
+        self._consensus = proposer.consensus
+        self._store = proposer.consensus.store
+        self._clock = clock
         self._open: set[_ReadTransaction] = set()
         self.completed = self.broken_off = 0
         self.last_s = 0.0
@@ -46,9 +50,11 @@ class Backups:
     async def stream(self) -> AsyncGenerator[bytes, None]:
         """The bytes of a backup of the current state. Close the generator if you don't read all of it.
 
-        Raises `HttpError` if too many backups are being made or the node has no state, `StorageError` if the
-        backup is interrupted.
+        Raises `HttpError` if too many backups are being made or the node has no state, `NotReady` if it has
+        only a part of it, `StorageError` if the backup is interrupted.
         """
+        if self._consensus.initialised:
+            require_data(self._proposer)
         if len(self._open) >= BACKUPS:
             raise HttpError(503, "overloaded", "a backup of this node is being made already")
         transaction = _ReadTransaction(self._store)

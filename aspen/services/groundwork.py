@@ -13,11 +13,12 @@ from contextlib import ExitStack, closing
 from aspen.config import ClusterBootstrapConfig, ControlBackend
 from aspen.config.joined import read_joined
 from aspen.config.sections import DnsServerConfig
-from aspen.dns.answer.settings import CookiePolicy, DnsSettings, RrlSettings
+from aspen.dns.answer.settings import CookiePolicy, DnsSettings, RrlSettings, Staleness
 from aspen.dns.server.sockets import adopt_udp, bind_udp_and_tcp
 from aspen.dns.server.udp import UdpWorkers
 from aspen.errors import ConfigError
 from aspen.services.former_data import finish
+from aspen.services.initial_sync import InitialSync
 from aspen.state.level import check_level
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import DataDirectoryLock, Store
@@ -64,9 +65,12 @@ class Groundwork:
                 apply_again(self.store)
             self.settings = LmdbSettings(self.store)
             check_level(self.settings)
+            self.initial_sync = InitialSync(self.store)
             workers = _worker_count(config.dns_server, sockets)
             self.page = StatusPage.create(config.data_path / STATUS_PAGE_FILE, workers)
             stack.callback(self.page.close)
+            if self.initial_sync.is_pending:
+                self.page.dns_staleness = Staleness.NO_DATA.value
             self._stack = stack.pop_all()
 
     async def answer(self, config: ClusterBootstrapConfig) -> socket.socket:

@@ -11,7 +11,7 @@ from aspen.raft.core.admission import read_marker
 from aspen.raft.node.cluster import Consensus
 from aspen.state.commands import Command, Result, encode_command, validate_command
 from aspen.state.level import FIRST_LEVEL, cluster_level, required_level
-from aspen.state.ports import Consistency, Freshness
+from aspen.state.ports import Consistency, Freshness, require_data
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore
 from aspen.state.zone_work import check_work
@@ -23,8 +23,11 @@ log = structlog.get_logger("aspen.http")
 class ClusterProposer:
     """`aspen.state.ports.Proposer` over this node's `Consensus`."""
 
-    def __init__(self, consensus: Consensus) -> None:
-        self.consensus, self.settings = consensus, LmdbSettings(consensus.store)
+    def __init__(self, consensus: Consensus, has_data: Callable[[], bool] = lambda: True) -> None:
+        """`has_data` tells whether the node's initial sync is complete."""
+        self.consensus = consensus
+        self.settings = LmdbSettings(consensus.store)
+        self._has_data = has_data
 
     async def propose(self, command: Command) -> Result:
         check_proposal(self.consensus.store, self.settings, command)
@@ -44,8 +47,9 @@ class ClusterProposer:
             then(error)
 
     async def barrier(self, consistency: Consistency) -> None:
-        """Raises `NotLeader`, `NoLeader` or `Overloaded`."""
+        """Raises `NotLeader`, `NoLeader`, `NotReady` or `Overloaded`."""
         if consistency is Consistency.STALE:
+            require_data(self)
             return
         consensus = self.consensus
         if consistency is Consistency.LEADER and not consensus.is_leader:
@@ -54,7 +58,9 @@ class ClusterProposer:
 
     def freshness(self) -> Freshness:
         consensus, driver = self.consensus, self.consensus.driver
-        return Freshness(driver.applied_index, driver.leader_id, consensus.since_contact_ms())
+        return Freshness(
+            driver.applied_index, driver.leader_id, consensus.since_contact_ms(), self._has_data()
+        )
 
 
 class _Callback:

@@ -21,6 +21,7 @@ from aspen.pkarr.core.explain import explain
 from aspen.registry import DRAINED, PREFIX, read_instances
 from aspen.state.kv.reader import LmdbKv, under
 from aspen.state.packets.table import LmdbPackets
+from aspen.state.ports import Proposer, require_data
 from aspen.state.zones.reader import LmdbZones
 from aspen.tasks import Pace
 from aspen.z32 import encode_key
@@ -46,10 +47,14 @@ class SearchAnswer(msgspec.Struct, frozen=True):
 
 
 class Search:
-    def __init__(self, in_zones: ZoneSearch, zones: LmdbZones, kv: LmdbKv, packets: LmdbPackets) -> None:
+    def __init__(
+        self, proposer: Proposer, in_zones: ZoneSearch, zones: LmdbZones, kv: LmdbKv, packets: LmdbPackets
+    ) -> None:
+        self._proposer = proposer
         self._in_zones, self._zones, self._kv, self._packets = in_zones, zones, kv, packets
 
     async def get(self, call: Call) -> SearchAnswer:
+        require_data(self._proposer)
         wanted, most = _expression(call.query.get("q", "").strip().lower()), limits.SEARCH_HITS
         found, timed_out = await self._in_zones.find(call.caller, wanted, most + 1, zones=True, records=True)
         hits = [

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Protocol
 
-from aspen.errors import InvariantViolation, KeyValueStoreError
+from aspen.errors import InvariantViolation, KeyValueStoreError, NotReady
 from aspen.state.commands import Command, Result
 from aspen.state.kv.commands import KvOnce, KvPlainCommand, KvRefused, KvReplayed
 from aspen.state.settings import SettingCommand, SettingResult
@@ -35,6 +35,8 @@ class Freshness:
     """Node id of the leader known here; 0 when none is."""
     last_contact_ms: int
     """Milliseconds since this node heard from a leader: 0 on the leader, -1 if it never did."""
+    has_data: bool = True
+    """False until this node has caught up with its cluster for the first time."""
 
 
 class Proposer(Protocol):
@@ -58,11 +60,18 @@ class Proposer(Protocol):
     async def barrier(self, consistency: Consistency) -> None:
         """Return once a read of the local replica satisfies `consistency`.
 
-        Raises `NoLeader`, `NotLeader` or `Overloaded`.
+        Raises `NoLeader`, `NotLeader`, `NotReady` or `Overloaded`.
         """
         ...
 
     def freshness(self) -> Freshness: ...
+
+
+def require_data(proposer: Proposer) -> None:
+    """Call this before reading the replica without a barrier. Raises `NotReady` if the replica is still
+    incomplete, because "not found" could then be wrong."""
+    if not proposer.freshness().has_data:
+        raise NotReady("this node has not received the cluster's data yet; try another node")
 
 
 async def propose_kv(

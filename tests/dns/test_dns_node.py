@@ -220,9 +220,12 @@ async def test_a_name_is_a_key_read_from_its_highest_label_and_what_is_not_there
 @pytest.mark.parametrize(
     ("workers", "answers", "said"), [(0, "mark", ("NOERROR", [3])), (1, "refuse", ("SERVFAIL", [22]))]
 )
-async def test_a_node_without_its_cluster_says_so(tmp_path, silent, workers, answers, said):
-    peers = [f"2@{Identity.generate().z32}@127.0.0.1:{silent}"]
-    config = founding(tmp_path, peers, workers=workers, max_stale_ms=1, stale_answers=answers)
+async def test_a_node_without_its_cluster_says_so(tmp_path, workers, answers, said):
+    async with await bootstrap_node(config_of(tmp_path / "2", node_id=2, cookie=COOKIE)) as other:
+        peers = [f"2@{other.identity.z32}@127.0.0.1:{other.quic_address[1]}"]
+        async with real_node(tmp_path / "1", peers=peers):
+            pass
+    config = founding(tmp_path / "1", peers, workers=workers, max_stale_ms=1, stale_answers=answers)
     async with await bootstrap_node(config) as node:
         reply = await ask(node, "aspen.local.", "SOA", until=extended_errors)
         assert (outline(reply)[0], extended_errors(reply)) == said

@@ -215,7 +215,7 @@ async def test_get_and_head_tell_the_content_type_the_age_of_a_packet_and_how_fr
         for accept, media_type in (("*/*", own), ("text/html", own), (other, other)):
             status, headers, _ = await stocked.get(path, Accept=accept)
             assert (status, headers["content-type"], headers["vary"]) == (200, media_type, "Accept")
-    freshness = SimpleNamespace(applied_index=42, leader_id=1, last_contact_ms=7)
+    freshness = SimpleNamespace(applied_index=42, leader_id=1, last_contact_ms=7, has_data=True)
     stocked.node.proposer.freshness = lambda: freshness
     got, head = await stocked.get(PATH), await stocked.request("HEAD", PATH)
     of_each = {"date": "", "x-request-id": ""}

@@ -28,6 +28,7 @@ from aspen.dns.wire.message import (
     EDE_INVALID_QUERY_TYPE,
     EDE_NO_REACHABLE_AUTHORITY,
     EDE_NOT_AUTHORITATIVE,
+    EDE_NOT_READY,
     EDE_OTHER,
     EDE_PROHIBITED,
     EDE_SIGNATURE_EXPIRED,
@@ -88,6 +89,7 @@ _EDE_INVALID_DATA: Final = extended_error(EDE_INVALID_DATA)
 _EDE_STALE: Final = extended_error(EDE_STALE_ANSWER)
 _EDE_STALE_NXDOMAIN: Final = extended_error(EDE_STALE_NXDOMAIN)
 _EDE_OUT_OF_TOUCH: Final = extended_error(EDE_NO_REACHABLE_AUTHORITY)
+_EDE_NO_DATA: Final = extended_error(EDE_NOT_READY)
 _EDE_NOT_LOOKED_UP: Final = extended_error(EDE_NO_REACHABLE_AUTHORITY, "the DHT couldn't be asked")
 _EDE_NOT_SIGNED: Final = extended_error(EDE_OTHER, "this node can't open the key of the origin")
 _EDE_INVALID_TYPE: Final = extended_error(EDE_INVALID_QUERY_TYPE)
@@ -122,10 +124,13 @@ def answer(
     if query.qtype in META_QTYPES:
         return Reply(_bare(message, query, Rcode.NOTIMP), shared=for_all)
     source = locate(view, query.name, query.qtype)
+    if view.status.staleness is not Staleness.FRESH:
+        if view.status.staleness is Staleness.NO_DATA:  # any name may be in a zone that hasn't arrived
+            return Reply(_bare(message, query, Rcode.SERVFAIL, _EDE_NO_DATA), shared=False)
+        if view.status.staleness is Staleness.SILENT and source is not None:
+            return Reply(_bare(message, query, Rcode.SERVFAIL, _EDE_OUT_OF_TOUCH), shared=for_all)
     if source is None:
         return Reply(_bare(message, query, Rcode.REFUSED, _EDE_NOT_OURS), shared=for_all)
-    if view.status.staleness is Staleness.SILENT:
-        return Reply(_bare(message, query, Rcode.SERVFAIL, _EDE_OUT_OF_TOUCH), shared=for_all)
     limit = size_limit(query.edns, transport)
     name, dnssec_ok, compact_ok = message[HEADER_BYTES : query.question_end - 4], False, False
     if query.edns is not None:

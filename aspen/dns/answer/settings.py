@@ -85,6 +85,8 @@ class Staleness(Enum):
     """Without contact to the cluster: answers have extended error 3 or 19 (RFC 8914 §4.4, §4.20)."""
     SILENT = 2
     """Without contact to the cluster: SERVFAIL with extended error 22 (RFC 8914 §4.23)."""
+    NO_DATA = 3
+    """The node has not received the cluster's data yet: SERVFAIL with extended error 14 (RFC 8914 §4.15)."""
 
 
 class ViewStatus:

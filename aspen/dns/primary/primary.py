@@ -19,6 +19,7 @@ import structlog
 from aspen import limits
 from aspen.dns.answer import transfer
 from aspen.dns.answer.respond import DnsTransport, View, answer, error_reply, size_limit
+from aspen.dns.answer.settings import Staleness
 from aspen.dns.answer.transfer import Form, TransferZone
 from aspen.dns.primary.changes import ZoneChanges
 from aspen.dns.primary.notify import Notices
@@ -62,6 +63,7 @@ Send = Callable[[bytes], Awaitable[None]]
 _SIGNED_ONLINE: Final = Failure(
     Rcode.REFUSED, EDE_PROHIBITED, "signed while answering, so there are no signatures to transfer"
 )
+_NO_DATA: Final = Failure(Rcode.SERVFAIL, EDE_NOT_READY)
 _BUSY: Final = Failure(Rcode.SERVFAIL, EDE_NOT_READY, "too many transfers are under way")
 
 
@@ -103,6 +105,10 @@ class Primary:
     async def _serve(self, message: bytes, client: Any, transport: DnsTransport, send: Send) -> None:
         if len(message) < HEADER_BYTES or message[2] & FLAG_QR:
             return
+        if self._view().status.staleness is Staleness.NO_DATA:
+            # The reply is unsigned, because the TSIG keys are part of the missing data.
+            await send(_failure_reply(DnsRequest(message, client, transport, None), _NO_DATA))
+            return
         signer = None
         try:
             if (record := tsig.read_tsig(message)) is not None:
@@ -131,17 +137,7 @@ class Primary:
             details |= {"algorithm": used, "key_algorithm": own}
             failure = Failure(refusal.rcode, EDE_OTHER, f"signed by {used}, and the key is for {own}")
         self._refusals.note(f"tsig_{refusal.error.name.lower()}", **details)
-        try:
-            if asked.opcode == OPCODE_UPDATE:
-                zone = parse_update_zone(asked.message)
-                end, edns = zone.end, zone.edns
-            else:
-                query = parse_query(asked.message)
-                end, edns = query.question_end, query.edns
-            reply = failure.reply(asked.message, end, edns)
-        except DnsWireError:
-            reply = error_reply(asked.message, refusal.rcode)
-        return refusal.reply(reply, int(self._now_s()))
+        return refusal.reply(_failure_reply(asked, failure), int(self._now_s()))
 
     def _fitted(self, asked: DnsRequest, reply: bytes, room: int) -> bytes:
         """The reply, or if it doesn't fit with its signature, one with TC, so that the client retries over
@@ -280,6 +276,18 @@ class Primary:
             return Failure(Rcode.REFUSED, EDE_PROHIBITED)
         consistency = zone.settings.consistency
         return None if consistency == "stale" else await self._barrier(consistency)
+
+
+def _failure_reply(asked: DnsRequest, failure: Failure) -> bytes:
+    """The reply to a message of any opcode. It repeats the question or zone section, if that is valid."""
+    try:
+        if asked.opcode == OPCODE_UPDATE:
+            zone = parse_update_zone(asked.message)
+            return failure.reply(asked.message, zone.end, zone.edns)
+        query = parse_query(asked.message)
+        return failure.reply(asked.message, query.question_end, query.edns)
+    except DnsWireError:
+        return error_reply(asked.message, failure.rcode)
 
 
 def _is_from_primary(asked: DnsRequest, primaries: tuple[str, ...]) -> bool:

@@ -105,6 +105,7 @@ class Worker:
         self._online = OnlineSigning()
         self._keys = ReceivedKeys(self._online, self._node)
         self._refresh()
+        self._read_nodes()
         self._socket = socket.socket(fileno=options.descriptor)
         self._socket.setblocking(True)
         # `receive` returns after this time, so that `_tick` runs without queries, too.
@@ -120,11 +121,15 @@ class Worker:
         """Answer until a signal raises `SystemExit`."""
         datagrams, answers, words = self._datagrams, self._answers, self._page.words
         sampler = self._sampler
+        awaits_data = self._view.status.staleness is Staleness.NO_DATA
         self._counters.add(PULSE, 1)  # the worker answers from now on
         tick_at_s = time.monotonic() + _TICK_S
         try:
             while True:
                 sizes = datagrams.receive()
+                if awaits_data and self._page.dns_staleness != Staleness.NO_DATA.value:
+                    awaits_data = False
+                    self._tick()  # the node reports itself ready already, so don't wait for the next one
                 if words[CHANGES] != self._changes:
                     self._refresh()
                 for slot in answers.serve(datagrams, sizes):

@@ -30,7 +30,7 @@ from aspen.state.commands import Rejected
 from aspen.state.kv import commands
 from aspen.state.kv.leases import KvLease, LmdbLeases
 from aspen.state.kv.reader import LmdbKv
-from aspen.state.ports import Consistency, Proposer, propose_kv
+from aspen.state.ports import Consistency, Proposer, propose_kv, require_data
 
 REVISION: Final = "Aspen-Revision"
 
@@ -184,6 +184,8 @@ class KvRoutes:
         elif start - 1 > self.reader.revision():
             # The client has seen later changes than this replica has, or ones that a restore has lost.
             await self._fresh(call, start - 1)
+        else:
+            require_data(self.proposer)
         with self.hub.watch(range_, None if start is None else max(start - 1, 0)) as watch:
             first = self.hub.since(watch)  # raises before the answer begins
             events = self._events(watch, first, keys_only=keys_only)

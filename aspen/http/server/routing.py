@@ -23,7 +23,7 @@ from aspen.http.server.service import Request
 from aspen.http.server.usual_put import UsualPut
 from aspen.operations import Body, Operation, Right
 from aspen.reading import UNDECODABLE
-from aspen.state.ports import Consistency, Proposer
+from aspen.state.ports import Consistency, Proposer, require_data
 from aspen.tracing import Trace
 
 _CONSISTENCY: Final = {each.value: each for each in Consistency}
@@ -88,7 +88,9 @@ class Call:
     async def fresh(self, proposer: Proposer) -> None:
         """Wait for the consistency that the query asks for. `headers` then say how old the data may be."""
         consistency = _CONSISTENCY[self.query.get("consistency", "consistent")]
-        if consistency is not Consistency.STALE:
+        if consistency is Consistency.STALE:
+            require_data(proposer)
+        else:
             await proposer.barrier(consistency)
         self.headers = freshness_headers(proposer) | self.headers
 

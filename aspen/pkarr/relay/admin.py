@@ -17,7 +17,7 @@ from aspen.pkarr.core.explain import explain
 from aspen.pkarr.relay.publish_policy import ALLOWED, DENIED
 from aspen.state.packets.commands import PacketDelete, PacketOutcome, PacketResult
 from aspen.state.packets.table import LmdbPackets, PacketLife
-from aspen.state.ports import Proposer, propose_setting
+from aspen.state.ports import Proposer, propose_setting, require_data
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 from aspen.z32 import encode_key
 
@@ -59,6 +59,7 @@ def add_packet_admin(
     router: Router, proposer: Proposer, packets: LmdbPackets, settings: LmdbSettings, life: PacketLife
 ) -> None:
     async def show(call: Call, public_key: bytes) -> PacketInfo:
+        require_data(proposer)
         stored = packets.get(public_key)
         if stored is None:
             raise HttpError(404, "not_found", "nothing is stored under this key")
@@ -79,6 +80,7 @@ def add_packet_admin(
             raise HttpError(404, "not_found", "there is no packet under this key")
 
     async def listed(prefix: str, _call: Call) -> ListedKeys:
+        require_data(proposer)
         found = settings.under(prefix).items()
         return ListedKeys({name[len(prefix) :]: value.decode("utf-8", "replace") for name, value in found})
 

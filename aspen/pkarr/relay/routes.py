@@ -32,7 +32,7 @@ from aspen.pkarr.core.packet import MESSAGE_START, SignedPacket, order, parse_ke
 from aspen.pkarr.relay.conditions import NO_CONDITIONS, Conditions, Validated, etag
 from aspen.pkarr.relay.intake import Intake, Put, wall_us
 from aspen.state.packets.table import LmdbPackets, PacketRecord, answer_ttls, cache_ms
-from aspen.state.ports import Consistency, Proposer
+from aspen.state.ports import Consistency, Proposer, require_data
 from aspen.tracing import CURRENT, Trace
 from aspen.z32 import KEY_CHARS
 
@@ -125,6 +125,7 @@ class Relay:
         found, failure = None, None
         if policy == GetPolicy.NETWORK_ONLY:
             found, failure = await self._ask_all(public_key, client)
+        require_data(self._proposer)
         headers = freshness_headers(self._proposer)
         stored = self._packets.get(public_key)
         live = self._intake.live(stored)

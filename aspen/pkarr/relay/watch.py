@@ -10,7 +10,7 @@ that it hasn't seen may have been deleted, it gets the error `compacted` and mus
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import groupby
 from operator import attrgetter
@@ -26,17 +26,16 @@ from aspen.operations import pkarr
 from aspen.pkarr.core.packet import parse_key
 from aspen.pkarr.relay.publish_policy import PublishPolicy
 from aspen.state.packets.events import LmdbPacketEvents, PacketEvent, PacketEventKind
+from aspen.state.ports import Proposer, require_data
 from aspen.z32 import encode_key
 
 
 class PacketWatch:
     """The handlers. Call `progressed` on the loop when the replica has applied entries."""
 
-    def __init__(
-        self, events: LmdbPacketEvents, applied_index: Callable[[], int], policy: PublishPolicy
-    ) -> None:
+    def __init__(self, events: LmdbPacketEvents, proposer: Proposer, policy: PublishPolicy) -> None:
         self._events = events
-        self._applied_index = applied_index
+        self._proposer = proposer
         self._policy = policy
         self._seen = 0
         """All changes up to this index have been reported to the watchers in `_waiting`."""
@@ -46,6 +45,9 @@ class PacketWatch:
 
     def add_routes(self, router: Router) -> None:
         router.add({pkarr.WATCH_KEY: self.watch_key, pkarr.WATCH_ALL: self.stream})
+
+    def _applied_index(self) -> int:
+        return self._proposer.freshness().applied_index
 
     def progressed(self) -> None:
         """Wake the watchers of keys that have changed."""
@@ -76,6 +78,7 @@ class PacketWatch:
 
     async def stream(self, call: Call, key: bytes | None = None) -> web.StreamResponse:
         """The changes of one key, or of all."""
+        require_data(self._proposer)
         point = resume_point(call.request, call.query.get("from"))
         start = self._applied_index() + 1 if point is None else point
         if self._events.page(start, 1) is None:
