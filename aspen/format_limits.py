@@ -55,6 +55,9 @@ LEASE_BATCH: Final = 100  # leases renewed or ended by one command
 SETTING_NAME_BYTES: Final = 500
 SETTING_VALUE_BYTES: Final = 262_144
 
+# --- the machine's time ------------------------------------------------------------------------
+CLOCK_REWIND_BATCH: Final = 1_000  # packets, and idempotency keys, whose timestamps one command clamps
+
 # --- zones -------------------------------------------------------------------------------------
 ZONES: Final = 10_000
 ZONE_RECORDS: Final = 5_000_000  # records in one zone

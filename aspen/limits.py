@@ -334,6 +334,21 @@ TLS_CHAIN_CERTIFICATES: Final = 16
 TLS_SELF_SIGNED_DAYS: Final = 397
 TLS_SELF_SIGNED_RENEW_DAYS: Final = 30  # before it expires
 
+# --- clocks ------------------------------------------------------------------------------------
+CLOCK_DIFFERENCE_MS: Final = 5_000  # two clocks agree if they differ by less; a larger step is a jump
+CLOCK_TICK_MS: Final = 100  # between two updates of the time that DNS workers use
+CLOCK_PROBE_MS: Final = 1_000  # between two readings of a member's clock
+CLOCK_ROUND_TRIP_MS: Final = 2_000  # a reading that took longer is too imprecise, and is discarded
+CLOCK_READING_MS: Final = 15_000  # a member's clock counts for this long after it was read
+CLOCK_HANDOVER_MS: Final = 5_000  # between two attempts of a leader with a wrong clock to hand over
+CLOCK_REPAIR_MS: Final = 250  # between two checks of the leader for a stored time in the future
+CLOCK_REWIND_MS: Final = 30_000  # a stored time that is further ahead is set back
+CLOCK_EARLIEST_MS: Final = 1_767_225_600_000  # 2026-01-01; a clock that shows an earlier date was never set
+CLOCK_SAVE_MS: Final = 600_000  # between two writes of the current time to the data directory
+CLOCK_DOWNTIME_MS: Final = 2 * CLOCK_SAVE_MS  # a longer gap before a start is treated as a jump
+CLOCK_JUMPS: Final = 64  # forward jumps that are remembered; beyond that, the oldest two are merged
+CLOCK_SETTLE_MS: Final = 86_400_000  # key rollovers pause for at most this long after a forward jump
+
 # --- gossip ------------------------------------------------------------------------------------
 HOST_CHARS: Final = 255
 RELAY_URL_CHARS: Final = 512
@@ -652,7 +667,6 @@ DISK_WARN_PERCENT: Final = 80
 DISK_UNHEALTHY_PERCENT: Final = 95
 CERTIFICATE_WARN_S: Final = 14 * 86_400  # remaining life of a certificate
 CERTIFICATE_WARN_PART: Final = 1 / 4  # … or this part of its life, if that is less; ACME renews at a third
-CLOCK_DIFFERENCE_MS: Final = 5_000  # to the other nodes' clocks; announcements may take seconds to arrive
 LEADERLESS_MS: Final = 15_000  # an election takes less time
 FILES_WARN_PERCENT: Final = 80  # of the file descriptors that the process may use
 FILES_UNHEALTHY_PERCENT: Final = 95

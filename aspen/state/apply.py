@@ -18,7 +18,7 @@ class ApplyContext:
         self.index = index
         """Log index of the command's entry."""
         self.time_ms = time_ms
-        """The leader's clock when it proposed the command. It never goes back."""
+        """The leader's clock when it proposed the command. Only `ClockRewind` sets it back."""
         self.dns_changed = False
         """True if anything changed that DNS answers depend on, except single packets."""
         self.changed_packets: list[bytes] = []

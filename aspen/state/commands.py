@@ -36,13 +36,22 @@ class CheckpointReport(msgspec.Struct, frozen=True, tag=65, array_like=True, for
     digest: bytes
 
 
+class ClockRewind(msgspec.Struct, frozen=True, tag=66, array_like=True, forbid_unknown_fields=True):
+    """Set the machine's time back to this entry's timestamp (`aspen.state.rewind`). Level 6."""
+
+
 CheckpointCommand = Checkpoint | CheckpointReport
-Command = PacketCommand | KvCommand | SettingCommand | ZoneCommand | CheckpointCommand
+Command = PacketCommand | KvCommand | SettingCommand | ZoneCommand | CheckpointCommand | ClockRewind
 
 
 class CheckpointResult(msgspec.Struct, frozen=True):
     index: int
     """Log index of the checkpoint."""
+
+
+class ClockRewindResult(msgspec.Struct, frozen=True):
+    more: bool
+    """Whether another `ClockRewind` is needed to clamp the remaining timestamps."""
 
 
 class Rejected(msgspec.Struct, frozen=True):
@@ -51,7 +60,15 @@ class Rejected(msgspec.Struct, frozen=True):
     reason: str
 
 
-Result = PacketCommandResult | KvCommandResult | SettingResult | ZoneResult | CheckpointResult | Rejected
+Result = (
+    PacketCommandResult
+    | KvCommandResult
+    | SettingResult
+    | ZoneResult
+    | CheckpointResult
+    | ClockRewindResult
+    | Rejected
+)
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _DECODER: Final[msgspec.msgpack.Decoder[Command]] = msgspec.msgpack.Decoder(Command)
@@ -100,6 +117,7 @@ _VALIDATORS: Final[dict[type, Callable[[Any], None]]] = {
         (SettingCommand, validate_setting_command),
         (ZoneCommand, validate_zone_command),
         (CheckpointCommand, _validate_checkpoint_command),
+        (ClockRewind, lambda _command: None),  # it has no fields
     )
     for kind in get_args(kinds) or (kinds,)
 }

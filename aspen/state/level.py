@@ -15,13 +15,13 @@ from __future__ import annotations
 from typing import Final
 
 from aspen.errors import StorageError
-from aspen.state.commands import Command
+from aspen.state.commands import ClockRewind, Command
 from aspen.state.packets.commands import PacketReplace, PacketsPut
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones import commands as zones
 
 FIRST_LEVEL: Final = 1
-LEVEL: Final = 5
+LEVEL: Final = 6
 """Of this version. Raised with `LEVELS`."""
 LEVELS: Final[dict[type[Command], int]] = {
     zones.ZoneEdit: 2,
@@ -38,6 +38,7 @@ LEVELS: Final[dict[type[Command], int]] = {
     zones.ZoneBy: 5,
     zones.ZoneRestore: 5,
     zones.ZoneForget: 5,
+    ClockRewind: 6,
 }
 """Types of commands above the first level."""
 KEYED_ACL_LEVEL: Final = 6

@@ -5,7 +5,8 @@ time stamp and the command, never on a clock, randomness or iteration order. Nod
 the same index therefore hold the same state, byte for byte.
 
 Leaders' clocks may disagree. The machine keeps the highest time it has seen and gives commands
-that time or later, so state never sees time go back when leadership moves.
+that time or later, so state never sees time go back when leadership moves. Only `ClockRewind` lowers it
+(`aspen.state.rewind`).
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from aspen.state.commands import (
     Checkpoint,
     CheckpointReport,
     CheckpointResult,
+    ClockRewind,
     Rejected,
     Result,
     decode_command,
@@ -31,19 +33,18 @@ from aspen.state.commands import (
 )
 from aspen.state.kv import apply as kv
 from aspen.state.packets import table as packets
+from aspen.state.rewind import TIME_KEY, apply_clock_rewind
 from aspen.state.store.environment import TableStore, Txn
 from aspen.state.zones import recording
 
 _U64: Final = struct.Struct(">Q")
-_TIME: Final = b"time_ms"
-"""In table `machine`."""
 _HANDLERS: Final[dict[type, Callable[[ApplyContext, Any], Result]]] = {
     **packets.HANDLERS,
     **kv.HANDLERS,
     **settings.HANDLERS,
     **recording.HANDLERS,
 }
-"""All kinds of commands but those of checkpoints, which change nothing."""
+"""All kinds of commands but `ClockRewind`, and those of checkpoints, which change nothing."""
 
 
 class Machine:
@@ -63,7 +64,7 @@ class Machine:
 
     def begin(self, txn: Txn) -> None:
         """Read the time stored in `txn`. Call it first in every transaction that applies commands."""
-        value = txn.get(_TIME, db=self._store.tables["machine"])
+        value = txn.get(TIME_KEY, db=self._store.tables["machine"])
         self.time_ms = self._time_stored_ms = 0 if value is None else _U64.unpack(value)[0]
         self._moved = False
 
@@ -96,6 +97,9 @@ class Machine:
             if self._checkpoints is not None:
                 self._checkpoints.reported(command)
             return CheckpointResult(command.index)
+        if isinstance(command, ClockRewind):
+            self.time_ms = proposed_at_ms
+            return apply_clock_rewind(ApplyContext(self._store, txn, index, self.time_ms))
         context = ApplyContext(self._store, txn, index, self.time_ms)
         result = _HANDLERS[type(command)](context, command)
         self._moved |= context.dns_changed or bool(context.changed_packets)
@@ -113,7 +117,7 @@ class Machine:
     def end(self, txn: Txn) -> bool:
         """Store the time; return whether anything changed that DNS answers depend on."""
         if self.time_ms != self._time_stored_ms:
-            txn.put(_TIME, _U64.pack(self.time_ms), db=self._store.tables["machine"])
+            txn.put(TIME_KEY, _U64.pack(self.time_ms), db=self._store.tables["machine"])
         return self._moved
 
     def take_dns_changes(self) -> set[bytes] | None:

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
+from itertools import islice
 from operator import eq, gt, lt, ne
 from typing import Any, Final
 
@@ -29,6 +30,7 @@ from aspen.state.apply import ApplyContext
 from aspen.state.kv import commands as kv
 from aspen.state.kv import leases
 from aspen.state.kv.revisions import HEADER, U64, KvWriter, decode_entry, refused
+from aspen.state.store.environment import pairs_under
 
 _INT64: Final = range(-(2**63), 2**63)
 _IN_HEADER: Final = (
@@ -212,6 +214,23 @@ def _forget(context: ApplyContext) -> None:
         if U64.unpack_from(time_key)[0] + format_limits.KV_REQUEST_MS > context.time_ms:
             return
         _remove_request(context, time_key)
+
+
+def clamp_request_times(context: ApplyContext, limit: int) -> int:
+    """Move up to `limit` times of idempotency keys that lie in the future back to now. Returns their
+    number."""
+    txn = context.txn
+    requests = context.store.tables["requests"]
+    by_time = context.store.tables["requests_by_time"]
+    now = U64.pack(context.time_ms)
+    future = list(islice(pairs_under(txn, by_time, start=U64.pack(context.time_ms + 1)), limit))
+    for time_key, _ in future:
+        request_id = time_key[U64.size :]
+        digest_and_result = txn.get(request_id, db=requests)[U64.size :]
+        txn.delete(time_key, db=by_time)
+        txn.put(request_id, now + digest_and_result, db=requests)
+        txn.put(now + request_id, b"", db=by_time)
+    return len(future)
 
 
 def _remove_request(context: ApplyContext, time_key: bytes) -> None:

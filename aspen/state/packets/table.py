@@ -198,6 +198,22 @@ def apply_packets_expire(context: ApplyContext, command: PacketsExpire) -> Expir
     return ExpireResult(removed, removed >= command.limit)
 
 
+def clamp_packet_times(context: ApplyContext, limit: int) -> int:
+    """Move up to `limit` publication times that lie in the future back to now. Returns their number."""
+    txn = context.txn
+    packets = context.store.tables["packets"]
+    by_age = context.store.tables["packets_by_age"]
+    start = _AGE_KEY.pack(_LIVE, context.time_ms + 1, bytes(_KEY_BYTES))
+    future = list(islice(pairs_under(txn, by_age, bytes([_LIVE]), start), limit))
+    for age_key, _ in future:
+        key = age_key[-_KEY_BYTES:]
+        record = decode_record(key, txn.get(key, db=packets))._replace(received_at_ms=context.time_ms)
+        txn.delete(age_key, db=by_age)
+        txn.put(key, encode_record(record), db=packets)
+        txn.put(_age_key(record), b"", db=by_age)
+    return len(future)
+
+
 def _older_than(txn: Txn, by_age: Any, kind: int, before_ms: int, limit: int) -> list[bytes]:
     """Keys of the age table, oldest first."""
     end = _AGE_KEY.pack(kind, max(0, before_ms), bytes(_KEY_BYTES))

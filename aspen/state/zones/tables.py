@@ -253,6 +253,11 @@ class ZoneTables:
         value = self.follow_value(zone_id)
         return None if value is None else decode_follow_state(value)
 
+    def follow_states(self) -> list[tuple[int, FollowState]]:
+        """The id and state of each secondary zone."""
+        pairs = pairs_under(self._txn, self.zones, _FOLLOW)
+        return [(_U64.unpack(key[len(_FOLLOW) :])[0], decode_follow_state(value)) for key, value in pairs]
+
     def put_follow_state(self, zone_id: int, state: FollowState | None) -> None:
         key = _FOLLOW + _U64.pack(zone_id)
         if state is None:

@@ -1,0 +1,66 @@
+"""Sets the state machine's time back after a wrong clock has moved it into the future.
+
+The machine's time is the highest timestamp in the log, so one write under a clock that is a month ahead would
+freeze it for a month: new signatures would look expired, secondary zones would not be refreshed, and neither
+packets nor idempotency keys would age. `ClockRewind` is the only command that lowers the time. It also clamps
+the stored timestamps from which something later expires or falls due.
+
+Timestamps that are only displayed, such as those in the history of a zone, keep what the clock said. So do
+those of tombstones, which do no harm by staying longer.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from aspen.format_limits import CLOCK_REWIND_BATCH
+from aspen.state.apply import ApplyContext
+from aspen.state.commands import ClockRewindResult
+from aspen.state.kv.apply import clamp_request_times
+from aspen.state.packets.table import clamp_packet_times
+from aspen.state.store.environment import TableStore
+from aspen.state.zones.tables import ZoneTables
+
+TIME_KEY: Final = b"time_ms"
+"""The key of the machine's time in table `machine`."""
+_UNFINISHED_KEY: Final = b"rewinding"
+"""This key exists in table `machine` while timestamps remain to be clamped, so that a new leader resumes."""
+
+
+def apply_clock_rewind(context: ApplyContext) -> ClockRewindResult:
+    """Clamp a batch of timestamps to `context.time_ms`, which the machine has already set back."""
+    _clamp_zone_times(context)
+    packets = clamp_packet_times(context, CLOCK_REWIND_BATCH)
+    requests = clamp_request_times(context, CLOCK_REWIND_BATCH)
+    more = CLOCK_REWIND_BATCH in (packets, requests)
+    table = context.store.tables["machine"]
+    if more:
+        context.txn.put(_UNFINISHED_KEY, b"", db=table)
+    else:
+        context.txn.delete(_UNFINISHED_KEY, db=table)
+    return ClockRewindResult(more)
+
+
+def _clamp_zone_times(context: ApplyContext) -> None:
+    """Clamp the times of imports in progress, and of the last refresh of each secondary zone."""
+    tables = ZoneTables(context.store, context.txn)
+    now_ms = context.time_ms
+    for stage_id, stage in tables.stages():
+        if stage.at_ms > now_ms:
+            tables.put_stage(stage_id, msgspec.structs.replace(stage, at_ms=now_ms))
+    for zone_id, state in tables.follow_states():
+        if state.refreshed_at_ms > now_ms:
+            tables.put_follow_state(zone_id, msgspec.structs.replace(state, refreshed_at_ms=now_ms))
+
+
+def stored_time_ms(store: TableStore) -> int:
+    """The machine's time in this replica; 0 before the first command."""
+    with store.read() as txn:
+        return int.from_bytes(txn.get(TIME_KEY, db=store.tables["machine"]) or b"", "big")
+
+
+def is_rewind_unfinished(store: TableStore) -> bool:
+    with store.read() as txn:
+        return txn.get(_UNFINISHED_KEY, db=store.tables["machine"]) is not None
