@@ -73,7 +73,8 @@ def with_joined(config: ClusterBootstrapConfig) -> ClusterBootstrapConfig:
     if joined is None:
         return config
     file = config.data_path / JOINED_FILE
-    if config.node_id not in (0, joined.node_id):
+    # With `auto_cluster`, a node whose id was taken has joined under another one.
+    if config.node_id not in (0, joined.node_id) and not config.auto_cluster:
         raise ConfigError(f"node_id is {config.node_id}, but this node joined as {joined.node_id} ({file})")
     given = [text for text in config.peers if _agrees(text, joined, founding=config.auto_cluster > 0)]
     known = {parse_peer(text).node_id for text in given}

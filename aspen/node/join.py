@@ -16,6 +16,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from functools import lru_cache
 from typing import Final
 
+import msgspec
 import structlog
 
 from aspen.config import ClusterBootstrapConfig, RelayMode, format_address
@@ -125,8 +126,9 @@ class JoinClient:
         )
         service = self._service(ticket.cluster_id, by_ticket=bool(shown))
         async with one_service(self._config, self._identity, service, book) as (channel, bound):
-            request = JoinRequest(shown, self._config.node_id, reachable_addresses(bound))
-            admitted = await self._admission(channel, nodes, request)
+            wants_vote = not self._config.learner
+            request = JoinRequest(shown, self._config.node_id, reachable_addresses(bound), wants_vote)
+            admitted = await self._admission_under_free_id(channel, nodes, request)
         self._report(f"let in as node {admitted.node_id}")
         others = [member for member in admitted.members if member.endpoint_id != self._identity.endpoint_id]
         joined = Joined(
@@ -175,6 +177,19 @@ class JoinClient:
 
     def _refused(self, endpoint_id: bytes, code: str) -> None:
         self._in_the_way[endpoint_id] = code
+
+    async def _admission_under_free_id(
+        self, channel: Channel, nodes: Sequence[bytes], request: JoinRequest
+    ) -> Admitted:
+        """With `auto_cluster`, `node_id` is only a preference: a machine is replaced by starting another one
+        with the same command, while the lost one still holds that id."""
+        try:
+            return await self._admission(channel, nodes, request)
+        except JoinError as error:
+            if error.code != "node_id_taken" or not (self._config.auto_cluster and request.node_id):
+                raise
+        self._report(f"node id {request.node_id} is taken: asking for a free one")
+        return await self._admission(channel, nodes, msgspec.structs.replace(request, node_id=0))
 
     async def _admission(self, channel: Channel, nodes: Sequence[bytes], request: JoinRequest) -> Admitted:
         """Ask all nodes until one adds this node, or gives a reason that holds for all."""

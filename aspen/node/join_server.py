@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+import msgspec
 import structlog
 from prometheus_client.metrics_core import Metric
 
@@ -33,6 +34,8 @@ from aspen.node.base import NodeBase, Part
 from aspen.node.network import Network
 from aspen.raft.core.roster import Roster
 from aspen.ratelimit import RateLimiter
+from aspen.services.cluster_level import PROCESS_SETTING, Process
+from aspen.state.settings import SettingPut
 from aspen.z32 import encode_key
 
 log = structlog.get_logger("aspen.join")
@@ -213,8 +216,19 @@ class JoinServer(Part):
                 return join.Declined(join.OUTCOME_UNKNOWN, str(error))
             except ControlPlaneError as error:
                 return join.Declined("unavailable", str(error))
+            try:
+                await self._record_intent(node_id, request)
+            except ProposalError as error:
+                return join.Declined(join.OUTCOME_UNKNOWN, str(error))
             return self._admitted(node_id, by_ticket)
         return join.Declined("unavailable", refusal)
+
+    async def _record_intent(self, node_id: int, request: join.JoinRequest) -> None:
+        """Record that the new learner wants a vote. It says so itself once it has caught up, but the leader
+        must recognise a lost spare even if it never gets that far (`aspen.services.replacement`)."""
+        if request.wants_vote:
+            process = msgspec.json.encode(Process(wants_vote=True))
+            await self.node.cluster_proposer.propose(SettingPut(PROCESS_SETTING.format(node_id), process))
 
     def _admitted(self, node_id: int, by_ticket: bool) -> join.Admitted:
         roster, book = self._consensus.roster, self.node.address_book

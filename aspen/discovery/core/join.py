@@ -218,6 +218,8 @@ class JoinRequest(msgspec.Struct, frozen=True, array_like=True, tag="join"):
     """The node id it wants, or 0."""
     addresses: Addresses
     """The addresses of its QUIC endpoint."""
+    wants_vote: bool = False
+    """Whether it will ask for a vote. Earlier versions don't send this field, and ignore it."""
 
 
 class JoinMember(msgspec.Struct, frozen=True, array_like=True):
