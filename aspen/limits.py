@@ -517,7 +517,13 @@ RAFT_PENDING_PROPOSALS: Final = 8_192  # waiting for their outcome on one node
 RAFT_PENDING_READS: Final = 8_192
 RAFT_COMMIT_NOTICE_MS: Final = 5  # until a follower is told the commit index, if no append tells it before
 RAFT_COMMIT_ASKED_MS: Final = 1_000  # followers that have asked for something meanwhile are told at once
-RAFT_BATCHES_IN_FLIGHT: Final = 64  # appends that the writer thread hasn't made durable yet
+# At most this many appends wait for the disk; then heartbeats wait too. So it must be more than a busy node
+# produces during one slow sync. The limits on uncommitted and in-flight bytes bound their size.
+RAFT_BATCHES_IN_FLIGHT: Final = 8_192
+DISK_STALL_ELECTIONS: Final = 3  # A write or sync that takes this many minimum election timeouts is a stall.
+DISK_STALL_MIN_MS: Final = 2_000  # A shorter one never is, however short the election timeout.
+DISK_PROBE_MS: Final = 5_000  # An idle node tests its disk this often.
+DISK_REPORT_MS: Final = 1_000  # A member repeats the report of its disk fault this often.
 WRITER_APPLY_MS: Final = 500  # for the commands of one transaction; the next one applies the others
 WRITER_YIELD_MS: Final = 5  # for the event loop to send acknowledgements before commands are applied
 RAFT_PROPOSE_MS: Final = 4_000  # then the outcome of a write is unknown
@@ -561,7 +567,10 @@ RAFT_LOG_CACHE_BYTES: Final = 32 * 1_048_576
 SNAPSHOT_CHUNK_BYTES: Final = 262_144  # pairs in one chunk; a larger pair is sent alone
 SNAPSHOT_FRAME_BYTES: Final = 2 * 1_048_576
 SNAPSHOT_OFFERS: Final = 2  # read transactions held open for members that fetch a snapshot
-SNAPSHOT_OFFER_MS: Final = 20_000  # … so long after the last chunk was requested
+SNAPSHOT_ASK_MS: Final = 4_000  # An offer ends if the member hasn't asked for it within this time.
+SNAPSHOT_OFFER_MS: Final = 20_000  # An offer stays this long after its stream has ended, for a resumption.
+SNAPSHOT_STREAM_IDLE_MS: Final = 60_000  # An offer ends if its open stream takes no chunk for this long.
+SNAPSHOT_SUPERSEDE_MS: Final = 1_000  # A newer offer replaces a transfer that gets no chunk for this long.
 SNAPSHOT_RETRY_MS: Final = 1_000  # before an interrupted transfer continues
 SNAPSHOT_TRIES: Final = 10  # interruptions without a chunk between them; then the transfer is given up
 SNAPSHOT_PROGRESS_MS: Final = 2_000  # between two log entries about a transfer's progress
@@ -771,5 +780,7 @@ assert 4 * RAFT_MEMBERS <= FOUNDING_SEEN  # those who answer leave room for thos
 assert 4 * FOUNDING_TICK_MS < FOUNDING_ALIVE_MS < FOUNDING_PATIENCE_MS
 assert TICKET_LIFE_MIN_S <= TICKET_LIFE_S <= TICKET_LIFE_MAX_S
 assert HTTP_HEARTBEAT_MS < CLIENT_WATCH_SILENCE_MS < CLIENT_SILENCE_MS
+assert 2 * DISK_REPORT_MS < NET_SILENT_MS  # a report expires after that time
+assert NET_DIAL_MS + SNAPSHOT_SUPERSEDE_MS < SNAPSHOT_ASK_MS
 assert RAFT_PROPOSE_MS < CLIENT_REQUEST_MS  # the node's own answer comes first
 assert RAFT_PROPOSE_MS < 5_000  # a client hears within five seconds

@@ -87,8 +87,10 @@ def check_replica(
 
 
 def check_disk(data_dir: Path, driver: Driver) -> Check:
-    if driver.disk_full.error is not None:
-        return Check("disk", _UNHEALTHY, f"no free space: {driver.disk_full.error}")
+    if driver.disk.full is not None:
+        return Check("disk", _UNHEALTHY, f"no free space: {driver.disk.full}")
+    if driver.disk.stalled:
+        return Check("disk", _UNHEALTHY, "the disk is stalled: a write or sync has not returned")
     try:
         disk = os.statvfs(data_dir)
     except OSError as error:
@@ -185,5 +187,6 @@ class NodeHealth(Part):
         # The data of a removed node is outdated.
         answers = alive and dns is not None and dns.started and not dns.refuses and not consensus.removed
         able = all(check.status is HealthState.HEALTHY for check in checks if check.name in _FOR_READINESS)
-        ready = alive and able and (answers or dns is None) and consensus.driver.disk_full.error is None
+        persists = consensus.driver.disk.full is None and not consensus.driver.disk.stalled
+        ready = alive and able and (answers or dns is None) and persists
         return Health(tuple(checks), alive=alive, answers=answers, ready=ready)

@@ -147,7 +147,7 @@ class Node(NodeBase):
     async def compact(self) -> int:
         """Delete old log entries now. Returns the index of the oldest one left. Raises `StorageFull`, or a
         kind of `ControlPlaneError`."""
-        if (no_room := self.consensus.driver.disk_full.error) is not None:
+        if (no_room := self.consensus.driver.disk.full) is not None:
             hint = "cutting the log needs room, too; with the node stopped, `aspen node compact` makes it"
             raise StorageFull(f"{no_room}; {hint}")
         try:

@@ -24,11 +24,12 @@ from aspen.http.server.listeners import HttpServer
 from aspen.identity import EndpointId
 from aspen.limits import NET_SILENT_MS
 from aspen.member_names import with_names
-from aspen.metric_shapes import counter, gauge
+from aspen.metric_shapes import counter, gauge, gauges
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
 from aspen.node.network import Network
 from aspen.raft.core.roster import NO_CLUSTER, Member, Roster
+from aspen.raft.node.disk_faults import DiskFault
 from aspen.services.backup import Backups
 from aspen.services.cluster_level import DASHBOARD_SETTING, Process, process_of
 from aspen.services.former_data import former_data
@@ -61,6 +62,16 @@ class NodeView(Part):
             "When this node last sent one completely, in seconds since 1970; 0 if it hasn't since its start."
         )
         yield gauge("aspen_backup_last_timestamp_seconds", meaning, backups.last_s)
+        yield from self._member_metrics()
+
+    def _member_metrics(self) -> Iterator[Metric]:
+        reach = self.reach()
+        meaning = "Voters that may still fail before writes stop; negative if that many are missing."
+        yield gauge("aspen_raft_failure_tolerance", meaning, reach.spare)
+        members = self._consensus.roster.members
+        faults = {str(member.node_id): float(member.node_id in reach.disk_faults) for member in members}
+        meaning = "1 while a member reports that its disk is full or stalled."
+        yield gauges("aspen_raft_member_disk_fault", meaning, "peer", faults)
 
     def duties(self) -> Iterator[Duty]:
         after_ms = self.node.config.replace_after_secs * 1_000
@@ -72,7 +83,8 @@ class NodeView(Part):
     def reach(self) -> Reach:
         roster, heard = self._consensus.roster, {key for key, _incarnation in self._heard()}
         names = {each.node_id: self._process_of(each).name for each in roster.members}
-        return reach_of(roster, {each.node_id for each in roster.members if each.endpoint_id in heard}, names)
+        heard_ids = {each.node_id for each in roster.members if each.endpoint_id in heard}
+        return reach_of(roster, heard_ids, names, self._consensus.shell.disk_faults.by_member)
 
     def _process_of(self, member: Member) -> Process:
         own = member.node_id == self.node.node_id
@@ -117,7 +129,7 @@ class NodeView(Part):
             voters_heard=reach.voters_heard,
             losses_borne=reach.spare,
             outlook=reach.outlook,
-            replacement=planned(self._settings, roster, reach.names),
+            replacement=planned(self._settings, roster, reach.names, reach.disk_faults),
             former_data=str(former_data(consensus.store.data_dir) or ""),
         )
 
@@ -136,13 +148,21 @@ class NodeView(Part):
             dashboard=dashboard_url(listener, [host for host, _port in member.addresses]),
             name=process.name,
             version=process.version if is_current else "",
+            disk_fault=str(reach.disk_faults.get(member.node_id, "")),
         )
 
 
 def check_members(reach: Reach) -> Check:
-    """Whether this node hears all members. If there is no majority there is no leader either, and
-    `check_leader` reports it."""
-    return Check("members", HealthState.DEGRADED if reach.silent else HealthState.HEALTHY, str(reach))
+    """Whether this node hears all members, and all can persist.
+
+    If no majority is heard there is no leader either, and `check_leader` reports it. But voters with disk
+    faults answer heartbeats, so a leader can stay although nothing can be written.
+    """
+    if reach.disk_faults and reach.spare < 0:
+        return Check("members", HealthState.UNHEALTHY, str(reach))
+    if reach.disk_faults or reach.silent:
+        return Check("members", HealthState.DEGRADED, str(reach))
+    return Check("members")
 
 
 def dashboard_url(listener: bytes | None, hosts: Sequence[str]) -> str:
@@ -169,18 +189,30 @@ class Reach(NamedTuple):
     voters_heard: int = 0
     """Voters that this node hears, itself included."""
     spare: int = 0
-    """How many of them can fail before writes stop. If it is negative, that many must come back first."""
+    """How many working voters can fail before writes stop. If it is negative, that many must come back
+    first."""
     names: Mapping[int, str] = MappingProxyType({})
     """Node id → name of members."""
+    disk_faults: Mapping[int, DiskFault] = MappingProxyType({})
+    """Node id → fault of members that are heard but can't persist."""
+    voters_working: int = 0
+    """Voters that this node hears and that have no disk fault."""
 
     def __str__(self) -> str:
-        """A text for people; empty if nobody is silent."""
-        if not self.silent:
+        """A text for people; empty if all members work."""
+        failures = [f"node {node_id} has a {fault} disk" for node_id, fault in self.disk_faults.items()]
+        if self.silent:
+            who = ", ".join(map(str, self.silent))
+            missed = f"node {who} is" if len(self.silent) == 1 else f"nodes {who} are"
+            failures.append(f"{missed} silent")
+        if not failures:
             return ""
-        who = ", ".join(map(str, self.silent))
-        heard = f"{self.voters_heard} of {self.voters} voters {'is' if self.voters_heard == 1 else 'are'}"
-        missed = f"node {who} is" if len(self.silent) == 1 else f"nodes {who} are"
-        return with_names(f"{missed} silent: {heard} heard, {self.outlook}", self.names)
+        if self.disk_faults:
+            left = f"{self.voters_working} of {self.voters} voters can write"
+        else:
+            verb = "is" if self.voters_heard == 1 else "are"
+            left = f"{self.voters_heard} of {self.voters} voters {verb} heard"
+        return with_names(f"{', '.join(failures)}: {left}, {self.outlook}", self.names)
 
     @property
     def outlook(self) -> str:
@@ -193,12 +225,24 @@ class Reach(NamedTuple):
         return f"writes continue after {self.spare} more {'loss' if self.spare == 1 else 'losses'}"
 
 
-def reach_of(roster: Roster, heard: Collection[int], names: Mapping[int, str] | None = None) -> Reach:
+def reach_of(
+    roster: Roster,
+    heard: Collection[int],
+    names: Mapping[int, str] = MappingProxyType({}),
+    disk_faults: Mapping[int, DiskFault] = MappingProxyType({}),
+) -> Reach:
     """`heard` are node ids, including this node's own."""
     conf = roster.conf_state
     voters = {*conf.voters, *conf.voters_outgoing}
+    working = set(heard).difference(disk_faults)
     # While voters are being changed, the old and the new ones must each have a majority (Raft §6).
     groups = [set(group) for group in (conf.voters, conf.voters_outgoing) if group]
-    spare = min((len(group & set(heard)) - (len(group) // 2 + 1) for group in groups), default=0)
-    silent = tuple(member.node_id for member in roster.members if member.node_id not in heard)
-    return Reach(silent, len(voters), len(voters & set(heard)), spare, names or {})
+    return Reach(
+        silent=tuple(member.node_id for member in roster.members if member.node_id not in heard),
+        voters=len(voters),
+        voters_heard=len(voters.intersection(heard)),
+        spare=min((len(group & working) - (len(group) // 2 + 1) for group in groups), default=0),
+        names=names,
+        disk_faults={node_id: fault for node_id, fault in sorted(disk_faults.items()) if node_id in heard},
+        voters_working=len(voters & working),
+    )

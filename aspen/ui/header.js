@@ -65,6 +65,8 @@ function state({ status, health, error }) {
   if (health.checks.some((check) => check.name === "leader" && check.status !== "healthy"))
     return ["bad", "no leader"];
   if (silent) return ["warn", `${silent} of ${members.length} members silent`, `${silent} silent`];
+  const diskFaults = members.filter((member) => member.disk_fault).length;
+  if (diskFaults) return ["warn", `disk fault on ${diskFaults} of ${members.length} members`, "disk fault"];
   if (health.status !== "healthy")
     return [health.status === "degraded" ? "warn" : "bad", `this node is ${health.status}`, health.status];
   return ["well", members.length > 1 ? `all ${members.length} members healthy` : "healthy", "healthy"];

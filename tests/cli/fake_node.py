@@ -62,6 +62,7 @@ class FakeNode:
         """Why the next changes are refused. The leadership moves for them to node 2."""
         self.leader_id = 1
         self.silent: set[int] = set()
+        self.disk_faults: dict[int, str] = {}
         """Members that it doesn't hear."""
         self.check: dict[str, Any] = {}
         self.documents: dict[str, Any] = {}
@@ -149,6 +150,9 @@ class FakeNode:
 
     async def _status(self, _request: web.Request) -> web.StreamResponse:
         members = [{**member, "heard": member["node_id"] not in self.silent} for member in MEMBERS]
+        for member in members:
+            if member["node_id"] in self.disk_faults:
+                member["disk_fault"] = self.disk_faults[member["node_id"]]
         return web.json_response({**STATUS, "leader_id": self.leader_id, "members": members})
 
     async def _change(self, request: web.Request) -> web.StreamResponse:

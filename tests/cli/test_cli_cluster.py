@@ -88,6 +88,17 @@ def test_a_healthy_member_is_not_removed_by_mistake_for_a_silent_one(arguments, 
         aspen(*command)
 
 
+def test_status_shows_a_disk_fault(node):
+    node.disk_faults = {2: "full"}
+    assert "disk-full" in aspen("cluster", "status", "--addr", node.url).stdout
+
+
+def test_removing_a_healthy_member_beside_a_disk_fault_asks(node):
+    node.disk_faults = {2: "stalled"}
+    aspen("cluster", "remove", "1", "--addr", node.url, code=1, says="is unable to write to disk.")
+    aspen("cluster", "remove", "2", "--addr", node.url)
+
+
 def test_a_change_tells_what_it_waits_for(node):
     node.refusals = ["the members are unchanged: node 2 is silent"]
     result = aspen("cluster", "remove", "3", "--addr", node.url)

@@ -90,6 +90,26 @@ async def test_a_silent_voter_is_replaced_by_a_node_that_waits_for_a_vote(start,
     assert set(voters(replica)) == {1, 2, 3, newcomer.node_id} - {gone.node_id}
 
 
+async def test_a_node_whose_id_is_taken_joins_under_another(start):
+    await founded([start(i, 2, node_id=i + 1) for i in range(2)], (1, 2))
+    newcomer = await start(2, 2, node_id=2)
+    assert newcomer.node_id == 3
+    await newcomer.shutdown()
+    assert (await start(2, 2, node_id=2)).node_id == 3
+
+
+@pytest.mark.long
+async def test_a_lost_spare_is_removed_unlike_a_lost_read_replica(start, impatient):
+    voter, _ = await founded([start(i, 2, replace_after_secs=2) for i in range(2)], (1, 2))
+    replica = await start(2, 0, learner=True, ticket=voter.discovery.ticket())
+    await replica.shutdown()
+    spare = await start(3, 2)
+    await spare.shutdown()
+    await voter.consensus.read_barrier()
+    await until(lambda: voter.consensus.roster.member(spare.node_id) is None, "the spare is removed")
+    assert voter.consensus.roster.conf_state.learners == (replica.node_id,)
+
+
 async def test_given_node_ids_are_kept_and_a_member_that_lost_its_data_is_told_so(nodes, start, tmp_path):
     members = await founded([start(0, 2, node_id=8), start(1, 2)], (1, 8))
     assert [node.node_id for node in members] == [8, 1]

@@ -19,7 +19,8 @@ def verdict(name: str, **facts) -> str:
     shell = Part(failure=fact("failure"), writer=Part(alive=fact("alive", True), busy_ms=fact("busy_ms", 0)))
     raw = Part(commit_index=10 + fact("behind", 0))
     driver = Part(applied_index=10, raw=raw, leader_id=fact("leader", 1))
-    driver.leaders, driver.disk_full = Part(without_ms=fact("for_ms", 0)), Part(error=fact("no_room"))
+    driver.leaders = Part(without_ms=fact("for_ms", 0))
+    driver.disk = Part(full=fact("no_room"), stalled=False)
     member = Part(removed=fact("removed", False), roster=Part(members=fact("members", [1])), driver=driver)
     end_s = NOW_S + fact("left_days", 0) * DAY_S
     bundle = Part(not_after_s=end_s, not_before_s=end_s - fact("life_days", 0) * DAY_S)

@@ -124,7 +124,7 @@ async def test_a_leader_whose_disk_is_full_hands_over_and_comes_back(tmp_path, m
         full, other = members[1], members[2]
         fill_disk(full, monkeypatch)
         waiting = asyncio.ensure_future(put(full, b"during", b"v"))
-        await full.until(lambda: full.driver.disk_full.error is not None)
+        await full.until(lambda: full.driver.disk.full is not None)
         with pytest.raises(NoRoom):
             await put(full, b"refused", b"v")
         await other.until(lambda: other.driver.leader_id in (2, 3))
@@ -133,7 +133,7 @@ async def test_a_leader_whose_disk_is_full_hands_over_and_comes_back(tmp_path, m
         assert (full.kv.get(b"before").value, full.kv.get(b"meanwhile"), full.failures) == (b"v", None, [])
         monkeypatch.undo()
         await full.until(lambda: full.kv.get(b"meanwhile") is not None)
-        assert full.driver.disk_full.error is None
+        assert full.driver.disk.full is None
         await put(full, b"after", b"v")
         (outcome,) = await asyncio.gather(waiting, return_exceptions=True)
         assert isinstance(outcome, OutcomeUnknown) or other.kv.get(b"during") is not None
@@ -144,7 +144,7 @@ async def test_a_node_without_room_can_be_stopped(tmp_path, monkeypatch):
         member = members[1]
         fill_disk(member, monkeypatch)
         waiting = asyncio.ensure_future(put(member, b"k", b"v"))
-        await member.until(lambda: member.driver.disk_full.error is not None)
+        await member.until(lambda: member.driver.disk.full is not None)
         await member.stop()
         with pytest.raises(OutcomeUnknown):
             await waiting
@@ -209,6 +209,26 @@ async def test_a_peer_that_never_fetches_its_snapshot_is_offered_another(tmp_pat
         back = await fall_behind(members, tmp_path, 0, 0)  # the first two transfers die at once
         await back.until(lambda: back.kv.get(b"k119") is not None)
         assert back.replaced == 1
+
+
+async def test_an_ignored_offer_is_repeated(tmp_path, monkeypatch, short_log, members):
+    monkeypatch.setattr("aspen.limits.SNAPSHOT_OFFER_MS", 3_600_000)
+    back = await fall_behind(members, tmp_path)
+    with monkeypatch.context() as lost:
+        lost.setattr(back.consensus.shell.intake, "begin", begin := Mock())
+        await members[1].until(lambda: begin.called)
+    monkeypatch.setattr("aspen.limits.SNAPSHOT_ASK_MS", 50)
+    await back.until(lambda: back.replaced)
+
+
+async def test_an_installed_snapshot_frees_its_offer(tmp_path, monkeypatch, short_log, members):
+    monkeypatch.setattr("aspen.limits.SNAPSHOT_OFFERS", 1)
+    monkeypatch.setattr("aspen.limits.SNAPSHOT_OFFER_MS", 3_600_000)
+    back = await fall_behind(members, tmp_path)
+    await back.until(lambda: back.replaced)
+    learner = Member(4, tmp_path / "4", back.network)
+    await back.control.add_learner(4, learner.identity.endpoint_id, ())
+    await learner.until(lambda: learner.replaced)
 
 
 @pytest.mark.parametrize("how", ["restarted", "unreachable"])

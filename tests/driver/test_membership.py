@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -15,7 +16,7 @@ from aspen.config.joined import Joined, write_joined
 from aspen.errors import ControlPlaneError, NoLeader, ProposalError
 from aspen.identity import Identity
 from aspen.raft.core.admission import ChangeVoters, RefusalCode, Remove
-from aspen.raft.core.messages import ConfChangeTransition, ConfState
+from aspen.raft.core.messages import ConfChangeTransition, ConfState, Message, MessageType
 
 
 def address_of(node_id: int) -> tuple[tuple[str, int], ...]:
@@ -124,6 +125,20 @@ async def test_a_voter_that_returns_while_it_is_replaced_joins_anew_unlike_one_t
         await returns.until(lambda: returns.consensus.removed)
         await unwanted.until(lambda: unwanted.consensus.removed)
         assert (returns.joins_anew(config), unwanted.joins_anew(config)) == (True, False)
+
+
+async def test_restarts_do_not_postpone_the_replacement_of_a_full_voter(tmp_path, monkeypatch, members):
+    leader = members[1]
+    await add(leader, joiner(members, 4, tmp_path))
+    await put(members[4], b"caught", b"up")
+    await members[2].stop()  # from now on it persists nothing, but `look` has the leader hear it
+    await put(leader, b"missed", b"v")
+    look = looks(leader, monkeypatch)
+    report = partial(Message, MessageType.HEARTBEAT_RESP, to=1, sender=2)
+    assert not await look(10, then=lambda: leader.consensus.shell.receive(report(reject_hint=1)))
+    assert not await look(10)  # it has restarted, and the report has expired
+    assert await look(10)
+    assert voters(leader) == (1, 3, 4)
 
 
 async def test_asking_for_what_is_so_already_changes_nothing(members):

@@ -24,3 +24,25 @@ async def test_an_offer_that_replaces_the_one_being_fetched_is_not_lost(tmp_path
     finally:
         await intake.close()
         store.close()
+
+
+async def test_a_new_leader_supersedes_a_transfer_without_progress(tmp_path, monkeypatch):
+    monkeypatch.setattr("aspen.limits.SNAPSHOT_SUPERSEDE_MS", 10)
+    answers = [msgpack.encode(Manifest(True)), b""]
+
+    async def open_stream(node_id: int) -> Mock:
+        if node_id == 1:
+            await asyncio.Event().wait()  # the old leader never answers
+        return Mock(send=AsyncMock(), receive=AsyncMock(side_effect=answers))
+
+    store = Store.open(tmp_path)
+    received = asyncio.Queue()
+    intake = SnapshotIntake(store, open_stream, received.put_nowait)
+    try:
+        for leader_id in (1, 2):
+            reference = msgpack.encode(Reference(b"offer", leader_id, Roster()))
+            intake.begin(Message(MessageType.SNAP, sender=leader_id, snapshot=Snapshot(reference)))
+        assert (await asyncio.wait_for(received.get(), 30)).reference.node_id == 2
+    finally:
+        await intake.close()
+        store.close()

@@ -156,6 +156,26 @@ def test_a_leader_hands_over_only_to_a_voter_that_keeps_up(node_id, progress, ma
     assert admission.may_take_over(raw.raft, node_id), "a follower can't know"
 
 
+def test_a_voter_with_a_disk_fault_may_not_take_over():
+    raw = leader((1, 2, 3))
+    raw.raft.disk_faults = frozenset({2})
+    assert not admission.may_take_over(raw.raft, 2)
+
+
+def test_a_learner_with_a_disk_fault_is_not_promoted():
+    raw, roster = leader((1, 2), (3,)), roster_of((1, 2), (3,))
+    raw.raft.disk_faults = frozenset({3})
+    assert code_of(raw, roster, Promote(3).change(roster)) is RefusalCode.BEHIND
+
+
+def test_a_voter_with_a_disk_fault_does_not_count_towards_the_new_quorum():
+    raw, roster = leader((1, 2, 3)), roster_of((1, 2, 3))
+    raw.raft.disk_faults = frozenset({2})
+    refusal = admission.foreseen_refusal(raw.raft, roster, Remove(3).change(roster), ())
+    assert refusal.reason == "the new voters would have no quorum: node 2 is unable to write to disk"
+    assert code_of(raw, roster, Remove(2).change(roster)) is None
+
+
 # --- how it is told -----------------------------------------------------------------------------
 
 

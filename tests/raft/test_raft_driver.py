@@ -9,7 +9,7 @@ from raft_cluster import snapshot
 from raft_driven import ELECTION_TICKS, TICK_S, WAITS, Node, follower, leader, member, outcome, roster
 from raft_memory import MemoryStorage
 
-from aspen.errors import ControlPlaneError, NoLeader, NoRoom, OutcomeUnknown, StorageFull
+from aspen.errors import ControlPlaneError, NoLeader, NoRoom, OutcomeUnknown, Overloaded, StorageFull
 from aspen.raft.core.admission import AddLearner, ChangeRefusal, RefusalCode, Remove
 from aspen.raft.core.driver import LeaderTimes
 from aspen.raft.core.messages import ConfChangeV2, Entry, EntryKind, HardState, Message, encode_conf_change
@@ -254,6 +254,79 @@ def test_a_follower_whose_disk_is_full_answers_heartbeats_and_promises_nothing()
     assert node.sent(M.HEARTBEAT_RESP) == []
     node.is_sent(command())
     assert (node.raw.last_index, len(node.log["there is room on disk again"])) == (2, 1)
+
+
+def stalled_leader(members: Roster | None = None) -> Node:
+    """Returns a leader whose disk stalls while it writes entry 2, which no follower has acknowledged yet."""
+    node = leader(members)
+    node.disk_is_slow = True
+    node.propose()
+    node.driver.storage_stalled()
+    return node
+
+
+def test_a_leader_does_not_hand_over_to_a_voter_with_a_disk_fault():
+    node = leader()
+    node.raw.raft.disk_faults = frozenset({3})
+    node.driver.storage_full(FULL)
+    node.run()
+    assert node.sent_to(M.TIMEOUT_NOW) == [2]
+
+
+def test_a_stalled_leader_hands_over():
+    node = stalled_leader()
+    node.acknowledged(2, 3)
+    node.tick()
+    assert node.sent_to(M.TIMEOUT_NOW) == [3]
+    with pytest.raises(Overloaded, match="disk is not responding"):
+        node.propose()
+
+
+@pytest.mark.parametrize("appends_max", [1, 64])
+def test_a_stalled_leader_steps_down_if_nobody_takes_over(appends_max):
+    node = stalled_leader()
+    node.acknowledged(2, 3)
+    node.driver.appends_in_flight_max = appends_max
+    node.tick(ELECTION_TICKS + 1)
+    assert node.driver.role is Role.FOLLOWER
+
+
+@pytest.mark.parametrize(
+    ("voters", "acknowledging"),
+    [((1,), ()), ((1, 2), (2,)), ((1, 2, 3), ()), ((1, 2, 3), (2,))],
+    ids=["alone", "two voters", "all slow", "one slow"],
+)
+def test_a_stalled_leader_stays_unless_a_quorum_does_better(voters, acknowledging):
+    node = stalled_leader(roster(voters))
+    node.acknowledged(*acknowledging)
+    for _ in range(2 * LONGEST_TICKS):
+        node.hears(M.HEARTBEAT_RESP, *voters[1:])
+        node.tick()
+    assert (node.driver.role, node.sent(M.TIMEOUT_NOW)) == (Role.LEADER, [])
+    node.propose()
+    assert node.raw.last_index == 3
+
+
+def test_a_stalled_follower_withdraws_until_its_disk_responds():
+    node = follower()
+    node.driver.propose(b"command", Future[Any]())
+    node.driver.storage_stalled()
+    node.is_sent(command())
+    node.tick(LONGEST_TICKS)
+    assert (node.raw.last_index, node.driver.role, node.outbox) == (0, Role.FOLLOWER, [])
+    node.driver.storage_responds()
+    node.is_sent(command())
+    assert (node.raw.last_index, node.sent_to(M.PROP)) == (1, [2])
+
+
+def test_a_slow_disk_does_not_hold_back_heartbeats():
+    node = leader()
+    node.disk_is_slow = True
+    for _ in range(200):
+        node.propose()
+    node.outbox.clear()
+    node.tick()
+    assert node.sent_to(M.HEARTBEAT) == [2, 3]
 
 
 # --- snapshots --------------------------------------------------------------------------------

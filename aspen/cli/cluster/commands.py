@@ -242,7 +242,9 @@ def _show(nodes: Nodes, answer: dict[str, Any]) -> None:
         return
     if answer.get("outlook"):
         voters = sum(member.get("role") == "voter" for member in answer["members"])
-        print(f"{answer['voters_heard']} of {voters} voters heard: {answer['outlook']}")
+        faults = sum(member.get("role") == "voter" for member in members if member.get("disk_fault"))
+        unable = f", {faults} unable to write to disk" if faults else ""
+        print(f"{answer['voters_heard']} of {voters} voters heard{unable}: {answer['outlook']}")
     if answer.get("replacement"):
         print(answer["replacement"]["says"])
     if answer.get("former_data"):
@@ -258,6 +260,8 @@ def _row(member: dict[str, Any], leader: int) -> tuple[str, ...]:
     if node_id == leader and role != "leader":
         role = f"{role}, leader"
     state = "heard" if member.get("heard", True) else "silent"
+    if member.get("disk_fault"):
+        state = f"disk-{member['disk_fault']}"
     about = (member.get("name") or "–", member.get("version") or "–")
     return (str(node_id), role, str(member.get("endpoint_id", "")), addresses, state, *about)
 

@@ -71,12 +71,17 @@ class Members:
         return int(found[0]["node_id"])
 
     def check_loss(self, removed: Collection[int], *, yes: bool) -> None:
-        """Ask before healthy members are removed while others, which stay, are silent."""
-        silent = [m for m in self.all if not m.get("heard", True)]
-        healthy = [m for m in self.all if m["node_id"] in removed and m not in silent]
-        silent = [m for m in silent if m["node_id"] not in removed]
-        if silent and healthy and not yes:
-            facts = f"{_are(healthy, 'healthy')}, {_are(silent, 'silent')}."
+        """Ask before healthy members are removed while others that stay are silent or have a disk fault."""
+        leaving = [m for m in self.all if m["node_id"] in removed]
+        staying = [m for m in self.all if m["node_id"] not in removed]
+        healthy = [m for m in leaving if m.get("heard", True) and not m.get("disk_fault")]
+        failed = {
+            "silent": [m for m in staying if not m.get("heard", True)],
+            "unable to write to disk": [m for m in staying if m.get("disk_fault")],
+        }
+        failures = [_are(members, state) for state, members in failed.items() if members]
+        if failures and healthy and not yes:
+            facts = f"{_are(healthy, 'healthy')}, {', '.join(failures)}."
             self._nodes.confirm(facts, f"Remove {described(healthy)}?", "--yes")
 
     def change(self, action: str, request: dict[str, Any], timeout: float | None) -> dict[str, Any]:

@@ -52,6 +52,8 @@ class MemberStatus(msgspec.Struct, frozen=True):
     """The setting `node_name`, or its host's name. Empty if it has never run a version after 0.1.0."""
     version: str = ""
     """The version it runs, or ran when it was last heard. Empty if that is 0.1.0, or not known yet."""
+    disk_fault: str = ""
+    """`full` or `stalled` while it reports that it can't write to its disk; otherwise empty."""
 
 
 class DnsStatus(msgspec.Struct, frozen=True):
@@ -63,7 +65,7 @@ class DnsStatus(msgspec.Struct, frozen=True):
 
 
 class Replacement(msgspec.Struct, frozen=True):
-    """A silent voter that the leader will replace, as `replace_after_secs` says, unless it returns."""
+    """A voter that is unreachable or has a disk fault. The leader replaces it after `replace_after_secs`."""
 
     node_id: int
     by: int
@@ -99,7 +101,8 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     voters_heard: int = 0
     """Voters that the node asked receives messages from, itself included."""
     losses_borne: int = 0
-    """How many of them may fail before writes stop; if negative, how many are missing for writes."""
+    """Failure tolerance: how many more voters may fail before writes stop; if negative, how many are missing
+    for writes. Voters with a disk fault count as failed."""
     outlook: str = ""
     """The same in words."""
     replacement: Replacement | None = None

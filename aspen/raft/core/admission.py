@@ -8,7 +8,7 @@ reason into the marker.
 The core accepts a change only if no other one is pending and it is valid. The driver of the leader checks
 more: node ids and keys must not collide, the membership must still be the one that the proposing node saw, a
 learner must have caught up before it gets a vote (otherwise writes would wait for it; thesis §4.2.1), and the
-new voters must include a quorum that is alive.
+new voters must include a quorum that is alive and can persist.
 
 A *plan* is a goal, not a step. For the current membership it returns the change that is left to make, or
 None. So it can be repeated after a refusal, and after an unknown outcome the membership shows whether the
@@ -219,7 +219,7 @@ class RefusalCode(Enum):
     BEHIND = b"behind"
     """A new voter hasn't caught up."""
     UNSAFE = b"unsafe"
-    """The new voters would have no quorum that is alive."""
+    """The new voters would have no quorum that is alive and can persist."""
 
 
 class ChangeRefusal(NamedTuple):
@@ -286,7 +286,10 @@ def admitted(raft: RaftState, roster: Roster, entries: tuple[Entry, ...], now_ms
 
 def may_take_over(raft: RaftState, node_id: int) -> bool:
     """Whether a leader should hand over to a voter. It refuses proposals until that is done, so it must not
-    wait for a voter that is away or far behind. A node that doesn't lead can't know, and returns True."""
+    wait for a voter that can't persist, is away or is far behind. A node that doesn't lead knows only the
+    first of these."""
+    if node_id in raft.disk_faults:
+        return False
     if raft.role is not Role.LEADER or node_id == raft.node_id:
         return True
     progress = raft.progress.get(node_id)
@@ -308,7 +311,7 @@ def foreseen_refusal(
     members."""
     if raft.role is Role.LEADER:
         return refusal_of(raft, roster, Entry(kind=conf_change_kind(change), data=encode_conf_change(change)))
-    return _no_quorum(voters_after(roster, change), silent)
+    return _no_quorum(voters_after(roster, change), silent, raft.disk_faults)
 
 
 def refusal_of(raft: RaftState, roster: Roster, entry: Entry) -> ChangeRefusal | None:
@@ -372,6 +375,8 @@ def _behind_refusal(raft: RaftState, after: Configuration) -> ChangeRefusal | No
     """A new voter counts in the quorum at once, so writes could have to wait until it has caught up."""
     behind = []
     for node_id in sorted(after.voters - raft.configuration.voters):
+        if node_id in raft.disk_faults:
+            return ChangeRefusal(RefusalCode.BEHIND, f"node {node_id} is unable to write to disk")
         progress = raft.progress.get(node_id)
         if (
             progress is None
@@ -392,14 +397,23 @@ def _quorum_refusal(raft: RaftState, after: Configuration) -> ChangeRefusal | No
     if after.voters == raft.configuration.voters:
         return None
     others = after.voters - {raft.node_id}
-    return _no_quorum(
-        after.voters, [node_id for node_id in others if not raft.progress[node_id].recent_active]
-    )
+    silent = [node_id for node_id in others if not raft.progress[node_id].recent_active]
+    return _no_quorum(after.voters, silent, raft.disk_faults)
 
 
-def _no_quorum(voters: frozenset[int], silent: Collection[int]) -> ChangeRefusal | None:
-    missing = sorted(voters.intersection(silent))
-    if len(voters) - len(missing) > len(voters) // 2:
+def _no_quorum(
+    voters: frozenset[int], silent: Collection[int], disk_faults: Collection[int]
+) -> ChangeRefusal | None:
+    if len(voters.difference(silent, disk_faults)) > len(voters) // 2:
         return None
-    nodes = f"node {missing[0]} is" if len(missing) == 1 else f"nodes {', '.join(map(str, missing))} are"
-    return ChangeRefusal(RefusalCode.UNSAFE, f"the new voters would have no quorum: {nodes} silent")
+    causes = {
+        "silent": voters.intersection(silent),
+        "unable to write to disk": voters.intersection(disk_faults).difference(silent),
+    }
+    reason = ", ".join(f"{_nodes_are(sorted(nodes))} {cause}" for cause, nodes in causes.items() if nodes)
+    return ChangeRefusal(RefusalCode.UNSAFE, f"the new voters would have no quorum: {reason}")
+
+
+def _nodes_are(node_ids: Sequence[int]) -> str:
+    listed = ", ".join(map(str, node_ids))
+    return f"node {listed} is" if len(node_ids) == 1 else f"nodes {listed} are"

@@ -14,12 +14,15 @@ follows:
   before an election timeout ends. Only the lease counts them, by a clock.
 - **Membership.** A change takes effect when its entry is passed on to be applied. It is committed then, so it
   can't be undone. After a crash it is applied again.
-- **Full disk, removal, lease.** See `disk_full`, `removal` and `Lease`.
+- **Disk faults, removal, lease.** See `DiskGuard`, `removal` and `Lease`.
 
-While its disk is full, a member promises nothing. A leader hands over to the voter whose log lacks least, and
-steps down if none takes over within an election timeout. After that the member starts no election, doesn't
-vote, and accepts no entries, as if those messages had been lost (§5.5). It still answers heartbeats, because
-they promise nothing durable: so it knows the leader and the commit index, and reads continue.
+While its disk is full or stalled, a member *withdraws*: it promises nothing. A leader hands over to the voter
+whose log lacks least, and steps down if none takes over within an election timeout. After that the member
+starts no election, doesn't vote, and accepts no entries, as if those messages had been lost (§5.5). It still
+answers heartbeats, because they promise nothing durable: so it knows the leader and the commit index.
+
+A stalled disk may only be slow. So a leader with a stalled disk withdraws only when a quorum of the other
+voters has shown that it does better. A single node, or a cluster whose disks are all slow, keeps its leader.
 """
 
 from __future__ import annotations
@@ -66,6 +69,7 @@ from aspen.raft.core.ports import (
     open_envelope,
     seal,
 )
+from aspen.raft.core.progress import joint_committed_index
 from aspen.raft.core.rawnode import ProposalDropped, RaftConfig, RawNode, Ready, Role
 from aspen.raft.core.roster import (
     ChangeContext,
@@ -83,48 +87,76 @@ _TAKEN: Final = frozenset({MessageType.HEARTBEAT, MessageType.READ_INDEX_RESP})
 """A follower can process these without writing."""
 
 
-class DiskFullGuard:
-    """Decides what is processed while `error` is set."""
+class DiskGuard:
+    """Decides what a member does while its disk is full or stalled."""
 
     def __init__(self, raw: RawNode, election_seconds: float) -> None:
-        self.error: StorageFull | None = None
+        self.full: StorageFull | None = None
         """Why nothing can be stored; None while there is room."""
+        self.stalled = False
+        """Whether a write or sync is overdue."""
         self._raw = raw
         self._election_seconds = election_seconds
         self._lead_until = 0.0
+        self._last_index_at_stall = 0
+        self._is_handing_over = False
 
-    def begin(self, error: StorageFull, now: float) -> None:
+    @property
+    def withdrawn(self) -> bool:
+        """Whether this member accepts no writes, entries or vote requests."""
+        if self.full is not None:
+            return True
+        return self.stalled and (self._is_handing_over or self._raw.role is not Role.LEADER)
+
+    def fill(self, error: StorageFull, now: float) -> None:
         """Nothing can be stored for now. A leader starts to hand over."""
-        self.error = error
+        self.full = error
+        self._hand_over(now)
+
+    def stall(self) -> None:
+        """The disk doesn't respond. A leader hands over at a later tick, if the others do better."""
+        self.stalled = True
+        self._last_index_at_stall = self._raw.last_index
+        self._is_handing_over = False
+
+    def _hand_over(self, now: float) -> None:
+        self._is_handing_over = True
         self._lead_until = now
-        if self._raw.role is Role.LEADER and (successor := self._successor()):
+        if able := self._able_voters():
+            successor = max((match, node_id) for node_id, match in able.items())[1]
             self._raw.transfer_leader(successor)
             self._lead_until += self._election_seconds
 
-    def end(self) -> None:
-        self.error = None
-
-    def _successor(self) -> int:
-        """The active voter whose log lacks least; 0 if there is none."""
-        able = [
-            (member.match, node_id)
+    def _able_voters(self) -> dict[int, int]:
+        """On the leader, the match index of each other voter that is active and can persist."""
+        disk_faults = self._raw.raft.disk_faults
+        return {
+            node_id: member.match
             for node_id, member in self._raw.followers.items()
-            if member.recent_active and not member.is_learner
-        ]
-        return max(able, default=(0, 0))[1]
+            if member.recent_active and not member.is_learner and node_id not in disk_faults
+        }
+
+    def _others_do_better(self) -> bool:
+        """Whether a quorum without this node has persisted all entries that existed when the stall began."""
+        configuration = self._raw.raft.configuration
+        able = self._able_voters()
+        persisted = joint_committed_index(configuration.voters, configuration.voters_outgoing, able)
+        return persisted >= self._last_index_at_stall
 
     def may_tick(self, now: float) -> bool:
         """Whether the core gets a tick. A leader whose successor hasn't taken over in time steps down
         here."""
-        if self.error is None:
+        if not self.withdrawn:
+            if self.stalled and self._others_do_better():
+                self._hand_over(now)
             return True
-        if self._raw.role is Role.LEADER and now >= self._lead_until:
+        if now >= self._lead_until:
             self._raw.step_down()
         return self._raw.role is Role.LEADER
 
     def takes(self, message: Message) -> bool:
-        """Whether to process this message. While the disk is full, others are dropped."""
-        if self.error is None:
+        """Whether to process this message. A member that has withdrawn drops the others."""
+        if not self.withdrawn:
             return True
         if self._raw.role is Role.LEADER:
             return message.type is not MessageType.PROP
@@ -272,7 +304,7 @@ class Driver:
         self._campaign_from: int | None = None
         self._logged_refusal: VoteRefusal | None = None
         self.lease = Lease(raw, shell.boot_s, tick_s)
-        self.disk_full = DiskFullGuard(raw, raw.raft.config.election_ticks * tick_s)
+        self.disk = DiskGuard(raw, raw.raft.config.election_ticks * tick_s)
         self.removal = RemovalStatus(
             endpoint_id, roster, self.election_timeout_s, shell.now_s, shell.log, self._removed
         )
@@ -300,7 +332,7 @@ class Driver:
     def tick(self, due_s: float) -> float:
         """The tick that was due at `due_s`. Returns when the next one is due."""
         now_s = self._shell.now_s()
-        if self.disk_full.may_tick(now_s) and self.removal.may_tick(leads=self.role is Role.LEADER):
+        if self.disk.may_tick(now_s) and self.removal.may_tick(leads=self.role is Role.LEADER):
             self.raw.tick(self.lease.ticks_passed())
         self.proposals.expire(now_s)
         self.reads.expire(now_s)
@@ -338,10 +370,10 @@ class Driver:
     def _is_ignored(self, message: Message) -> bool:
         if self.stopped or not is_named(message, self.roster, self._present_leader()):
             return True
-        if not self.removal.takes(message) or not self.disk_full.takes(message):
+        if not self.removal.takes(message) or not self.disk.takes(message):
             return True
-        if self.disk_full.error is not None and self._appends_in_flight >= self.appends_in_flight_max:
-            return True  # no answer could leave before there is room
+        if self.disk.withdrawn and self._appends_in_flight >= self.appends_in_flight_max:
+            return True  # no answer could leave before the disk works again
         is_transfer = message.type is MessageType.TRANSFER_LEADER
         return is_transfer and not may_take_over(self.raw.raft, message.sender)
 
@@ -406,8 +438,10 @@ class Driver:
         is `OutcomeUnknown`.
         """
         self._check_in_service()
-        if self.disk_full.error is not None:
+        if self.disk.full is not None:
             raise NoRoom("this node's disk is full; try another node")
+        if self.disk.withdrawn:
+            raise Overloaded("this node's disk is not responding; try another node")
         self.proposals.add(command, waiter, self._shell.now_s(), change, trace)
         self._shell.wake()
 
@@ -430,7 +464,8 @@ class Driver:
         self.removal.check()
 
     def transfer_leader(self, to: int) -> bool:
-        """Ask the leader to hand over to a voter, which may fail. False if that voter is away or behind."""
+        """Ask the leader to hand over to a voter, which may fail. False if that voter is away, is behind or
+        can't persist."""
         if not may_take_over(self.raw.raft, to):
             return False
         self.raw.transfer_leader(to)
@@ -529,7 +564,7 @@ class Driver:
             return
         raw = self.raw
         if raw.leader_id:
-            if self.proposals.waiting and self.disk_full.error is None:
+            if self.proposals.waiting and not self.disk.withdrawn:
                 self._propose_waiting()
             if self.reads.waiting and (context := self.reads.next_round(self._shell.now_s())) is not None:
                 raw.read_index(context)
@@ -537,6 +572,9 @@ class Driver:
         # heartbeats and votes must go on meanwhile.
         while self._appends_in_flight < self.appends_in_flight_max and raw.has_ready():
             self._carry_out(raw.ready())
+        if self.disk.stalled and self.role is Role.LEADER:
+            # The `Ready` that says that this node no longer leads may be held back for as long as the stall.
+            self._role_changed(raw.leader_id, raw.role)
 
     def _carry_out(self, ready: Ready) -> None:
         if ready.soft_state is not None:
@@ -616,8 +654,8 @@ class Driver:
 
     def stored(self, jobs: Sequence[WriteJob]) -> None:
         """These jobs are durable: send their responses, and answer the requests that waited for them."""
-        if self.disk_full.error is not None:
-            self.disk_full.end()
+        if self.disk.full is not None:
+            self.disk.full = None
             self._shell.log.warning("there is room on disk again")
         outgoing: list[Message] = []
         for job in jobs:
@@ -661,10 +699,19 @@ class Driver:
     def storage_full(self, error: StorageFull) -> None:
         """The storage tries again until there is room: then it calls `stored`."""
         self._shell.log.error("no room on disk: nothing is acknowledged until there is", error=str(error))
-        self.disk_full.begin(error, self._shell.now_s())
+        self.disk.fill(error, self._shell.now_s())
         self.proposals.refuse(self.proposals.take_all(), NoRoom("this node's disk is full"))
         self._shell.progressed()
         self._shell.wake()
+
+    def storage_stalled(self) -> None:
+        """A write or sync is overdue. `storage_responds` is called when it has returned."""
+        self._shell.log.error("disk_stalled")
+        self.disk.stall()
+
+    def storage_responds(self) -> None:
+        self._shell.log.warning("disk_recovered")
+        self.disk.stalled = False
 
     # --- the end ------------------------------------------------------------------------------
 

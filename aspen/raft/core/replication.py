@@ -134,9 +134,9 @@ def _prepare(raft: RaftState, index: int) -> _Batch:
 
 
 def _maybe_send_snapshot(raft: RaftState, to: int, progress: Progress) -> bool:
-    """The log no longer has what the follower needs. An inactive follower is sent nothing: a snapshot is
-    large."""
-    if not progress.recent_active:
+    """The log no longer has what the follower needs. A snapshot is large, so a follower that is inactive or
+    can't persist is sent nothing."""
+    if not progress.recent_active or to in raft.disk_faults:
         return False
     try:
         snapshot = raft.log.snapshot()

@@ -212,13 +212,14 @@ _AFTER_APPEND: Final = frozenset(
 
 
 class RaftState:
-    """Only the modules of the core change it."""
+    """Only the modules of the core change it, except for `disk_faults`."""
 
     __slots__ = (
         "campaigns",
         "check_quorum",
         "config",
         "configuration",
+        "disk_faults",
         "election_elapsed",
         "heartbeat_elapsed",
         "lead_transferee",
@@ -260,6 +261,9 @@ class RaftState:
         """That of the last applied membership change, not of the last in the log."""
         self.progress: ProgressMap = {}
         """Of all members of `configuration`. Only a leader keeps it up to date."""
+        self.disk_faults: frozenset[int] = frozenset()
+        """The members that report that they can't persist, although they answer heartbeats. The shell sets
+        it. It decides who is offered leadership, a vote or a snapshot; safety doesn't depend on it."""
         self.votes: dict[int, bool] = {}
         """Answers in the current election: whether each voter granted its vote. Empty on a follower."""
         self.vote_refusal: VoteRefusal | None = None

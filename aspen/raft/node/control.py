@@ -140,6 +140,8 @@ class MembershipControl:
             raise ControlPlaneError.UnknownNode(f"node {to} is not a member")
         if to not in self.member.roster.conf_state.voters:
             raise ControlPlaneError.InvalidRequest(f"node {to} is not a voter")
+        if to in self.member.driver.raw.raft.disk_faults:
+            raise ControlPlaneError.Failed(f"node {to} can't lead: it is unable to write to disk")
         deadline = self.member.driver.now_ms() + timeout_ms
         while not await self._hand_over_to(to, deadline):
             await self.member.sleep_ms(CONTROL_PAUSE_MIN_MS)

@@ -415,6 +415,25 @@ class LogFiles:
             raise _failure(self._segments[-1].path, error) from None
         self._unsynced, self._is_lost = None, False
 
+    def probe(self) -> None:
+        """Test the disk without changing the log: write and sync a sector of the zeros after the last record.
+
+        Raises the same as `write`.
+        """
+        if not self._segments:
+            return
+        self.sync()
+        segment = self._segments[-1]
+        zeros = bytes(_SECTOR)
+        try:
+            if self._descriptor < 0:
+                self._open_newest(segment)
+            _write(self._descriptor, zeros, segment.end)
+        except OSError as error:
+            raise _failure(segment.path, error) from None
+        self._unsynced = zeros, segment.end
+        self.sync()
+
     def _term(self, index: int) -> int:
         start, term = self.start
         if index == start:

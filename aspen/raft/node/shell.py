@@ -23,6 +23,7 @@ from aspen.raft.core.messages import HardState, Message, MessageType
 from aspen.raft.core.ports import AppendJob, Clock, Transport, WriteJob
 from aspen.raft.core.rawnode import RawNode
 from aspen.raft.node.commit_notices import CommitNotices
+from aspen.raft.node.disk_faults import DiskFaults, StallDetector, is_disk_report
 from aspen.raft.node.snapshots import Incoming, OpenStream, SnapshotIntake, SnapshotOffers
 from aspen.raft.node.storage import Installed, RaftStorage
 from aspen.raft.node.writer import Install, Retention, StateMachine, StoreWriter
@@ -101,6 +102,8 @@ class NodeShell:
             on_failure=lambda error: self._from_writer(self._halt, error),
             slow=listeners.slow,
         )
+        self._stalls = StallDetector(self.driver, self.writer, tick_ms)
+        self.disk_faults = DiskFaults(self.driver, transport.send)
         self._notices = CommitNotices(
             transport.send,
             self._loop.call_later,
@@ -137,6 +140,8 @@ class NodeShell:
         self._tick_timer = self._loop.call_at(due_s, self._guard, self._tick, due_s)
 
     def _tick(self, due_s: float) -> None:
+        self._stalls.tick()
+        self.disk_faults.tick()
         self._arm_tick(self.driver.tick(due_s))
         self.offers.expire()
 
@@ -152,6 +157,7 @@ class NodeShell:
             return
         self.failure = error
         self._fall_silent()
+        self.writer.stop_soon()
         bug = None if isinstance(error, StorageError) else error
         self.log.critical("this node stops", error=str(error), exc_info=bug)
         self.driver.fail_requests()
@@ -162,8 +168,13 @@ class NodeShell:
     def receive(self, message: Message) -> None:
         """A message of the member that it names as its sender, proven by the connection."""
         self.heard_ms[message.sender] = self.driver.now_ms()
+        if is_disk_report(message):
+            self.disk_faults.received(message)
+            return
         self._notices.received(message)
         self._guard(self.driver.receive, message)
+        if message.type is MessageType.APP_RESP and not message.reject:
+            self._guard(self.offers.acknowledged, message.sender, message.index)
 
     def unreachable(self, node_id: int) -> None:
         """Messages to a member were lost."""

@@ -6,6 +6,9 @@ chunk, over a stream beside the Raft messages, into a new environment. Its core 
 when everything has arrived. After an interruption, the transfer continues behind the last chunk that was
 written. If an offer ends without success, the core is informed and offers another one.
 
+A transfer outlives a change of the leader as long as it makes progress, because the state is committed. If it
+makes none, a newer offer replaces it.
+
 Both sides have only one chunk in memory. Raft paper §7.
 """
 
@@ -109,12 +112,19 @@ class _Offer:
     tables: dict[str, Any]
     snapshot: Snapshot
     used_at: float
+    """When it was made, or last sent a chunk."""
     streams: int = 0
     node_id: int = 0
     """The member that it is for; 0 until the SNAP message is sent."""
     asked_for: bool = False
     complete: bool = False
     """Whether all of it was sent once."""
+
+    @property
+    def idle_limit_ms(self) -> int:
+        if self.streams:
+            return limits.SNAPSHOT_STREAM_IDLE_MS
+        return limits.SNAPSHOT_OFFER_MS if self.asked_for else limits.SNAPSHOT_ASK_MS
 
 
 class SnapshotOffers:
@@ -149,11 +159,22 @@ class SnapshotOffers:
         return snapshot
 
     def expire(self) -> None:
-        """End offers that weren't used for `SNAPSHOT_OFFER_MS`."""
-        limit = self._clock() - limits.SNAPSHOT_OFFER_MS / 1000
+        """End offers that nobody has asked for, or whose transfer has stopped.
+
+        The SNAP message may have been lost or ignored, and the core sends nothing to that member until the
+        offer ends. A member with a stalled disk keeps its stream open, but takes no more chunks.
+        """
+        now = self._clock()
         for offer_id, offer in list(self._offers.items()):
-            if not offer.streams and offer.used_at < limit:
+            if now - offer.used_at > offer.idle_limit_ms / 1000:
                 self._withdraw(offer_id, "not fetched in time")
+
+    def acknowledged(self, node_id: int, index: int) -> None:
+        """A member has the log up to `index`. End its offer if that includes the snapshot, so that another
+        member needn't wait for the place."""
+        for offer_id, offer in list(self._offers.items()):
+            if offer.node_id == node_id and offer.snapshot.metadata.index <= index:
+                self._withdraw(offer_id, "the member has caught up")
 
     def restarted(self, node_id: int) -> None:
         """A member has restarted. It has lost what it had fetched, and doesn't know the offer's name."""
@@ -199,6 +220,7 @@ class SnapshotOffers:
                 return
             offer.streams += 1
             offer.asked_for = True
+            offer.used_at = self._clock()
             log.info("snapshot transfer", to=node_id, chunk=fetch.position.sequence)
             try:
                 await self._send(fetch.offer_id, offer, fetch.position, stream)
@@ -222,6 +244,7 @@ class SnapshotOffers:
                 return
             await stream.send(encode_chunk(chunk))
             position = chunk.end
+            offer.used_at = self._clock()
 
 
 # --- the side that needs it --------------------------------------------------------------------
@@ -259,8 +282,8 @@ class SnapshotIntake:
         self.incoming: Incoming | None = None
 
     def begin(self, message: Message) -> None:
-        """Start a transfer. If one is running, this one starts when that has failed: the leader may have
-        withdrawn the earlier offer, and makes no other until this one has expired."""
+        """Start a transfer. If one is running, this one starts when that has failed or makes no progress:
+        the earlier offer may be withdrawn, or come from a leader that is gone."""
         if self.incoming is not None:
             self._next = message
             return
@@ -295,26 +318,47 @@ class SnapshotIntake:
     async def _transfer(self, incoming: Incoming) -> None:
         metadata = incoming.message.snapshot.metadata if incoming.message.snapshot else SnapshotMetadata()
         log.info("snapshot transfer begins", source=incoming.reference.node_id, index=metadata.index)
-        started, tries = time.monotonic(), 0
+        started = time.monotonic()
+        if await self._fetch_unless_superseded(incoming):
+            seconds = round(time.monotonic() - started, 2)
+            log.info("snapshot received", index=metadata.index, pairs=incoming.pairs, seconds=seconds)
+            self._on_complete(incoming)
+            return
+        self.discard()
+        if self._next is not None:
+            self.begin(self._next)
+
+    async def _fetch_unless_superseded(self, incoming: Incoming) -> bool:
+        """As `_fetch`, but give up if no chunk arrives while a newer offer waits."""
+        fetching = asyncio.ensure_future(self._fetch(incoming))
+        try:
+            while True:
+                before = incoming.position
+                await asyncio.wait([fetching], timeout=limits.SNAPSHOT_SUPERSEDE_MS / 1000)
+                if fetching.done():
+                    return fetching.result()
+                if self._next is not None and incoming.position == before:
+                    log.info("snapshot_superseded", source=incoming.reference.node_id, by=self._next.sender)
+                    return False
+        finally:
+            fetching.cancel()
+            await asyncio.gather(fetching, return_exceptions=True)
+
+    async def _fetch(self, incoming: Incoming) -> bool:
+        """Fetch all chunks, and resume after interruptions. Returns whether the snapshot is complete."""
+        tries = 0
         while tries < limits.SNAPSHOT_TRIES:
             before = incoming.position
             try:
-                if await self._fetch_some(incoming):
-                    seconds = round(time.monotonic() - started, 2)
-                    log.info("snapshot received", index=metadata.index, pairs=incoming.pairs, seconds=seconds)
-                    self._on_complete(incoming)
-                    return
-                break
+                return await self._fetch_some(incoming)
             except ConnectionError as error:
                 log.info("snapshot transfer cut", reason=str(error), pairs=incoming.pairs)
             except AspenError as error:
                 log.warning("snapshot transfer failed", reason=str(error))
-                break
+                return False
             tries = 0 if incoming.position != before else tries + 1
             await asyncio.sleep(limits.SNAPSHOT_RETRY_MS / 1000)
-        self.discard()
-        if self._next is not None:
-            self.begin(self._next)
+        return False
 
     async def _fetch_some(self, incoming: Incoming) -> bool:
         """Fetch the remaining chunks. Returns False if the offer has ended.

@@ -209,6 +209,10 @@ class RaftStorage:
         """Make durable what `write` has left to this. Raises as `write` does."""
         self._files.sync()
 
+    def probe(self) -> None:
+        """Test whether the disk takes a write and a sync. Raises as `write` does."""
+        self._files.probe()
+
     def applied(self, index: int) -> None:
         """Report that the state of `index` is committed in LMDB."""
         self._applied = index

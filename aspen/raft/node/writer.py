@@ -11,6 +11,9 @@ ones in time, as follower and as leader.
 
 After a failed sync the node stops, because it can't know which data the kernel has dropped. If only the disk
 is full, nothing was written, and the thread tries again. Nothing is reported until there is room.
+
+A disk that hangs reports no error, so the thread shows when it waits for the disk (`DiskWait`), and the event
+loop watches that. An idle thread probes the disk, so that a fault is known before a write depends on it.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
@@ -28,7 +32,7 @@ import structlog
 
 from aspen.errors import StorageFull
 from aspen.histogram import Histogram
-from aspen.limits import RAFT_ROOM_RETRY_MS, TRACES_WAITING, WRITER_APPLY_MS, WRITER_YIELD_MS
+from aspen.limits import DISK_PROBE_MS, RAFT_ROOM_RETRY_MS, TRACES_WAITING, WRITER_APPLY_MS, WRITER_YIELD_MS
 from aspen.raft.core.messages import Entry, EntryKind, HardState, MessageType
 from aspen.raft.core.ports import (
     HEAD_BYTES,
@@ -103,6 +107,23 @@ class _StoppedWaiting(Exception):
     dropped."""
 
 
+class DiskWait:
+    """The writer thread enters this context while it waits for the disk. Applying commands and installing a
+    snapshot don't count: they take long on a healthy node, too."""
+
+    def __init__(self) -> None:
+        self._count = 0
+        self.current = 0
+        """The number of the wait that is under way; 0 if there is none. Any thread may read it."""
+
+    def __enter__(self) -> None:
+        self._count += 1
+        self.current = self._count
+
+    def __exit__(self, *_: object) -> None:
+        self.current = 0
+
+
 class StoreWriter:
     """Owns the thread, which calls `on_durable`, `on_installed`, `on_no_room` and `on_failure`.
 
@@ -146,6 +167,7 @@ class StoreWriter:
         self._ending = False
         self._own_thread = threading.Thread(target=self._run, name="aspen-writer", daemon=True)
         self._busy_since: float | None = None
+        self.disk_wait = DiskWait()
         self.report_taken = threading.Event()
         """Set by the event loop's thread when it has processed a report."""
         self.apply_seconds = Histogram()
@@ -172,10 +194,14 @@ class StoreWriter:
             job.handed_s = time.monotonic()
         self._jobs.put(job)
 
-    def stop(self) -> None:
-        """Finish the queued jobs, if the disk has room, then end the thread."""
+    def stop_soon(self) -> None:
+        """Have the thread finish the queued jobs, if the disk has room, and then end."""
         self._stopping.set()
         self._jobs.put(_STOP)
+
+    def stop(self) -> None:
+        """As `stop_soon`, and wait for the end."""
+        self.stop_soon()
         self._own_thread.join()
 
     def _run(self) -> None:
@@ -190,19 +216,22 @@ class StoreWriter:
                         self._on_installed(job.install, switched)
                         switched.wait()
                     self._appends.append(job)
-                else:
+                elif self._appends or self._applies:
                     self._write()
+                else:
+                    self._when_there_is_room(self._probe)
+                    self._on_durable([], False, None)
         except _StoppedWaiting:
             pass
         except Exception as error:
             self._on_failure(error)
 
     def _take_over(self) -> bool:
-        """Take the waiting jobs from the queue, or wait for one. False if all are finished and the thread is
-        to end."""
+        """Take the waiting jobs from the queue, or wait for one until a probe is due. False if all are
+        finished and the thread is to end."""
         while self._installing is None and not self._ending:
             try:
-                job = self._jobs.get(block=not (self._appends or self._applies))
+                job = self._jobs.get(block=not (self._appends or self._applies), timeout=DISK_PROBE_MS / 1000)
             except queue.Empty:
                 break
             if job is _STOP:
@@ -213,7 +242,7 @@ class StoreWriter:
                 self._installing = job
             else:
                 self._appends.append(job)
-        return bool(self._appends or self._applies or self._installing)
+        return bool(self._appends or self._applies or self._installing) or not self._ending
 
     def _when_there_is_room(self, act: Callable[[], R]) -> R:
         """Call `act` and return its result. While the disk is full, try again. Raises `_StoppedWaiting`."""
@@ -230,6 +259,14 @@ class StoreWriter:
                     raise _StoppedWaiting from None
             finally:
                 self._busy_since = None
+
+    def _probe(self) -> None:
+        with self.disk_wait:
+            self._log.probe()
+
+    def _sync_store(self) -> None:
+        with self.disk_wait:
+            self._store.sync()
 
     def _make_current(self, install: Install) -> None:
         """Make a received snapshot durable, then make its environment the current one by a rename."""
@@ -264,7 +301,9 @@ class StoreWriter:
         if self._applies:
             # Nobody waits for the others: they are reported with the entries up to there.
             self._apply_some(noted)
-        cut = self._log.compact(0 if compactions else self._retention.entries, self._retention.size_bytes)
+        keep_entries = 0 if compactions else self._retention.entries
+        with self.disk_wait:
+            cut = self._log.compact(keep_entries, self._retention.size_bytes)
         if cut or compactions:
             self._on_durable(compactions, False, cut)
 
@@ -278,7 +317,8 @@ class StoreWriter:
             if entries and job.entries and job.entries[0].index <= entries[-1].index:
                 entries = [entry for entry in entries if entry.index < job.entries[0].index]
             entries += job.entries
-        self._log.write(hard_state, entries, sync=sync)
+        with self.disk_wait:
+            self._log.write(hard_state, entries, sync=sync)
         self._measured(0.0, time.monotonic() - began_s, entries=len(entries))
 
     def _apply_some(self, noted: Sequence[AppendJob]) -> None:
@@ -295,7 +335,7 @@ class StoreWriter:
             jobs.append(job)
         if any(job.rosters for job in jobs):
             # At a start, `take_identity` reads the membership before the log is applied again.
-            self._when_there_is_room(self._store.sync)
+            self._when_there_is_room(self._sync_store)
         self._when_there_is_room(partial(self._log.applied, done.parts[-1].entries[-1].index))
         if done.checkpoint:
             self._machine.checkpoint(done.checkpoint)
@@ -305,11 +345,12 @@ class StoreWriter:
         machine = self._machine
         self._traces.begin()
         began = time.monotonic()
-        with self._store.write() as txn:
+        with ExitStack() as until_committed, self._store.write() as txn:
             machine.begin(txn)
             parts, checkpoint = self._apply(txn, began + WRITER_APPLY_MS / 1000)
             dns_changed = machine.end(txn)
             whole = time.monotonic()
+            until_committed.enter_context(self.disk_wait)
             self._log.sync()
         done = _Transaction(parts, checkpoint, dns_changed, began, whole, time.monotonic())
         apply_s, sync_s = done.applied_s - done.begun_s, done.durable_s - done.applied_s

@@ -48,11 +48,14 @@ export function add(signal) {
   });
 }
 
+/** Whether a member is reachable and can write to its disk. */
+export const works = (member) => member.heard && !member.disk_fault;
+
 /** The voters among these members, and how many more of them may fail. */
 function votes(members) {
   const voters = members.filter((member) => member.role === "voter");
   const silent = voters.filter((member) => !member.heard).length;
-  const spare = voters.length - silent - (Math.floor(voters.length / 2) + 1);
+  const spare = voters.filter(works).length - (Math.floor(voters.length / 2) + 1);
   return [`${voters.length}${silent ? `, ${silent} silent` : ""}`, spare < 0 ? "none: writes stop" : spare];
 }
 

@@ -6,7 +6,7 @@ import { aside, badge, empty, h, loading, note, redraw, roving, show, table, upd
 import { counted, sentence } from "../format.js";
 import { live, value } from "../live.js";
 import { mayWrite } from "../rights.js";
-import { add, lead, nameOf, promote, remove } from "./changes.js";
+import { add, lead, nameOf, promote, remove, works } from "./changes.js";
 
 const COLUMNS = [
   ["Name", "strong"],
@@ -64,8 +64,14 @@ function facts(member, status) {
     ? Math.max(0, status.commit_index - status.applied_index)
     : value(live.metrics, "aspen_raft_peer_lag_entries", ({ peer }) => peer === String(member.node_id));
   const isOlder = status.members.some((other) => byNumbers(member.version, other.version) < 0);
-  const health = isOwn ? ownHealth() : member.heard ? ["well", "healthy"] : ["bad", "silent"];
+  const health = healthOf(member, isOwn);
   return { ...member, name: nameOf(member), isOwn, leads, lag, isOlder, health };
+}
+
+function healthOf(member, isOwn) {
+  if (member.disk_fault) return ["bad", `disk ${member.disk_fault}`];
+  if (isOwn) return ownHealth();
+  return member.heard ? ["well", "healthy"] : ["bad", "silent"];
 }
 
 /** Silent members have their own rows. */
@@ -80,8 +86,8 @@ function cells(member, signal) {
   const votes = member.role === "voter";
   const isLast = votes && live.status.members.filter(({ role }) => role === "voter").length === 1;
   const items = [
-    heard && votes && !leads && ["Let it lead", () => lead(member)],
-    heard && !votes && ["Give it a vote", () => promote(member)],
+    works(member) && votes && !leads && ["Let it lead", () => lead(member)],
+    works(member) && !votes && ["Give it a vote", () => promote(member)],
     !isLast && ["Remove…", () => remove(member, signal)],
   ];
   const properties = { class: "small", "aria-label": `Change ${name}`, "data-key": member.node_id };
@@ -99,17 +105,21 @@ function cells(member, signal) {
   ];
 }
 
-/** Who is silent and what another failure would mean; then all else that is wrong with this node. */
+/** Who is silent or has a disk fault, and what another failure would mean; then this node's own problems. */
 function prospects({ members, losses_borne: spare, leader_id: leader, outlook, replacement }, health) {
   const silent = members.filter((member) => !member.heard).map(nameOf);
-  const others = members.length - silent.length;
+  const others = members.filter(works).length;
+  const failures = members
+    .filter((member) => member.disk_fault)
+    .map((member) => `The disk of ${nameOf(member)} is ${member.disk_fault}.`);
+  if (silent.length) failures.unshift(`${silent.join(", ")} ${silent.length === 1 ? "is" : "are"} silent.`);
   let first = others === 1 ? "This node is the only member." : `All ${others} members work.`;
   let rest = "";
-  if (silent.length) {
-    first = `${silent.join(", ")} ${silent.length === 1 ? "is" : "are"} silent.`;
+  if (failures.length) {
+    first = failures.join(" ");
     if (spare >= 0) rest = `The other ${others === 1 ? "member does" : `${others} members do`} all the work.`;
   }
-  const kind = spare < 0 || !leader ? "bad" : silent.length ? "warn" : "well";
+  const kind = spare < 0 || !leader ? "bad" : failures.length ? "warn" : "well";
   const wrong = health.checks.filter(({ name, status }) => status !== "healthy" && name !== "members");
   return h(
     "div",
@@ -119,7 +129,7 @@ function prospects({ members, losses_borne: spare, leader_id: leader, outlook, r
       h(
         "p",
         null,
-        "Members can’t be changed either. Start silent ones again. If they are lost for good, see “Backup” in the manual.",
+        "Members can’t be changed either. Start silent ones again and repair failed disks. If they are lost for good, see “Backup” in the manual.",
       ),
     replacement && h("p", null, sentence(replacement.says)),
     wrong.map(({ reason }) => h("p", null, badge("warn", sentence(reason)))),

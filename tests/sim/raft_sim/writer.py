@@ -103,7 +103,7 @@ class Writer:
     def _no_room(self) -> None:
         """Nothing has happened, and nothing is promised until there is room: try again later."""
         self._world.count("commits without room")
-        if self._process.driver.disk_full.error is None:
+        if self._process.driver.disk.full is None:
             self._process.driver.storage_full(StorageFull("no room"))
         self._world.kernel.schedule(ROOM_RETRY, self.on_commit)
 

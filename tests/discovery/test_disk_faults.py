@@ -1,0 +1,129 @@
+"""Whole nodes whose disk is full or hangs: who leads, what every member shows, and who is replaced."""
+
+import asyncio
+import errno
+import os
+import threading
+from pathlib import Path
+
+import aiohttp
+import pytest
+from real_node import COOKIE, url_of
+from stations import until
+from whole_nodes import voters
+
+from aspen.errors import ControlPlaneError
+from aspen.state.settings import SettingPut
+
+
+class Disks:
+    """Injects faults into the writes and syncs of a node's Raft log."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self._faults: dict[Path, str] = {}
+        self._healed = threading.Event()
+        real_pwrite = os.pwrite
+        real_fdatasync = os.fdatasync
+
+        def pwrite(descriptor: int, data: bytes, at: int) -> int:
+            if self._fault_of(descriptor) == "full":
+                raise OSError(errno.ENOSPC, "No space left on device")
+            return real_pwrite(descriptor, data, at)
+
+        def fdatasync(descriptor: int) -> None:
+            if self._fault_of(descriptor) == "stalled":
+                self._healed.wait()
+            real_fdatasync(descriptor)
+
+        monkeypatch.setattr(os, "pwrite", pwrite)
+        monkeypatch.setattr(os, "fdatasync", fdatasync)
+
+    def _fault_of(self, descriptor: int) -> str | None:
+        path = Path(f"/proc/self/fd/{descriptor}").readlink()
+        return self._faults.get(path.parent) if path.name.startswith("log-") else None
+
+    def fail(self, node, fault: str) -> None:
+        self._faults[node.store.path] = fault
+
+    def heal(self) -> None:
+        self._faults.clear()
+        self._healed.set()
+
+
+@pytest.fixture
+def disks(monkeypatch, nodes):
+    """It depends on `nodes`, so that the disks are healed before the nodes stop."""
+    monkeypatch.setattr("aspen.limits.DISK_STALL_MIN_MS", 0)
+    monkeypatch.setattr("aspen.raft.node.writer.DISK_PROBE_MS", 50)
+    monkeypatch.setattr("aspen.raft.node.writer.RAFT_ROOM_RETRY_MS", 20)
+    made = Disks(monkeypatch)
+    yield made
+    made.heal()
+
+
+async def three_voters(nodes) -> list:
+    """Returns the nodes, the leader first."""
+    first = await nodes.found("1")
+    for name in "23":
+        await nodes.start(name, cookie=COOKIE, ticket=first.discovery.ticket())
+    await until(lambda: all(len(voters(node)) == 3 for node in nodes.started))
+    await until(lambda: any(node.consensus.is_leader for node in nodes.started))
+    return sorted(nodes.started, key=lambda node: not node.consensus.is_leader)
+
+
+async def get(node, path: str) -> tuple[int, str]:
+    async with aiohttp.request("GET", url_of(node) + path) as answer:
+        return answer.status, await answer.text()
+
+
+def faults_seen_by(node) -> dict[int, str]:
+    return {each.node_id: each.disk_fault for each in node.view.status().members if each.disk_fault}
+
+
+@pytest.mark.parametrize("fault", ["full", "stalled"])
+async def test_every_member_shows_a_disk_fault_in_a_quiet_cluster(nodes, disks, fault):
+    leader, failed, other = members = await three_voters(nodes)
+    disks.fail(failed, fault)
+    await until(lambda: all(faults_seen_by(node) == {failed.node_id: fault} for node in members))
+    assert [node.view.status().losses_borne for node in members] == [0, 0, 0]
+    assert (await get(failed, "/readyz"))[0] == 503
+    assert f"has a {fault} disk: 2 of 3 voters can write" in (await get(other, "/health"))[1]
+    metrics = (await get(other, "/metrics"))[1]
+    assert f'aspen_raft_member_disk_fault{{peer="{failed.node_id}"}} 1.0' in metrics
+    assert "aspen_raft_failure_tolerance 0.0" in metrics
+    with pytest.raises(ControlPlaneError.Failed, match="unable to write to disk"):
+        await leader.control.transfer_leader(failed.node_id)
+    disks.heal()
+    await until(lambda: all(node.view.status().losses_borne == 1 for node in members))
+
+
+async def test_a_leader_whose_disk_hangs_is_succeeded(nodes, disks):
+    leader, *others = await three_voters(nodes)
+    disks.fail(leader, "stalled")
+    await until(lambda: any(node.consensus.is_leader for node in others))
+    await until(lambda: not leader.consensus.is_leader)
+
+
+async def test_a_single_node_accepts_writes_during_a_stall(nodes, disks):
+    node = await nodes.found("1")
+    disks.fail(node, "stalled")
+    await until(lambda: faults_seen_by(node))
+    write = asyncio.ensure_future(node.proposer.propose(SettingPut("during", b"the stall")))
+    await asyncio.sleep(0)
+    disks.heal()
+    await write
+    assert node.consensus.driver.leaders.changes == 1
+
+
+@pytest.mark.long
+async def test_a_voter_with_a_full_disk_is_replaced(nodes, disks, impatient):
+    settings = {"cookie": COOKIE, "auto_cluster": 3, "replace_after_secs": 2}
+    first = await nodes.start("1", **settings | {"auto_cluster": 1})
+    await until(lambda: first.consensus.is_leader)
+    for name in "234":
+        await nodes.start(name, ticket=first.discovery.ticket(), **settings)
+    await until(lambda: len(voters(first)) == 3)
+    full = next(n for n in nodes.started[1:] if n.node_id in voters(first) and not n.consensus.is_leader)
+    disks.fail(full, "full")
+    await until(lambda: "has a full disk" in str(first.view.status().replacement))
+    await until(lambda: set(voters(first)) == {1, 2, 3, 4} - {full.node_id})
