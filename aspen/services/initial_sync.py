@@ -20,7 +20,7 @@ import structlog
 from aspen.errors import ProposalError, StorageError
 from aspen.identity import sync_directory
 from aspen.limits import INITIAL_SYNC_RETRY_MS
-from aspen.state.store.environment import STATE_TABLES, Store
+from aspen.state.store.environment import META_APPLIED, Store
 
 log = structlog.get_logger("aspen.node")
 
@@ -61,4 +61,4 @@ class InitialSync:
 
 def _is_empty(store: Store) -> bool:
     with store.read() as txn:
-        return not any(txn.stat(store.tables[name])["entries"] for name in STATE_TABLES)
+        return txn.get(META_APPLIED, db=store.tables["meta"]) is None

@@ -19,7 +19,6 @@ from real_node import COOKIE, config_of, real_node, url_of
 
 from aspen.api import Consistency, KvClient, WriteCommand
 from aspen.errors import ConfigError, NoLeader, StorageError
-from aspen.identity import Identity
 from aspen.limits import DNS_KV_TEXT_BYTES
 from aspen.node import bootstrap_node
 from aspen.state.zones.commands import ZoneDelete, ZoneStatus

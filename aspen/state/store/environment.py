@@ -279,6 +279,8 @@ TABLES: Final = ("meta", "log", *STATE_TABLES)
 CURRENT_FILE: Final = "current"
 _FOLDER: Final = re.compile(r"state-\d+")
 _META_SCHEMA: Final = b"schema"
+META_APPLIED: Final = b"applied"
+"""The key of the last applied entry's position. A store that has applied nothing lacks it."""
 
 
 def allocate(descriptor: int, size: int) -> None:
