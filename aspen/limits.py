@@ -606,9 +606,16 @@ CLUSTER_LEVEL_RISE_MS: Final = 200  # … while the cluster's level is below thi
 CHECKPOINT_MS: Final = 30_000  # for every member to report its hash
 CHECKPOINT_UNREACHED_MS: Final = 3_000  # … for members without a connection to the node that was asked
 CHECKPOINT_LOOK_MS: Final = 1_000  # between two reports to a client that waits
-CHECKPOINTS_KEPT: Final = 8
+CHECKPOINT_REPEAT_MS: Final = 1_000  # A check repeats its checkpoint at most this often.
+CHECKPOINTS_KEPT: Final = 64
+CHECKPOINT_BATCH_BYTES: Final = 1_048_576  # A batch of pairs ends early at this size.
 CHECKPOINT_BATCH_PAIRS: Final = 512  # hashed before other tasks have their turn
 CHECKPOINT_PAUSE_MS: Final = 0.5
+HASH_CHECK_INTERVAL_S: Final = 300  # The default time between two periodic state hash checks.
+HASH_CHECK_INTERVAL_MAX_S: Final = 30 * 86_400
+HASH_RECHECK_MS: Final = 10_000  # The interval while hashes differ.
+HASH_CHECK_IDLE_FACTOR: Final = 50  # After a hash, the leader waits at least 50 times as long as it took.
+HASH_CHECK_POLL_MS: Final = 500  # The leader tests this often whether a check is due.
 
 # --- QUIC endpoint -----------------------------------------------------------------------------
 NET_HANDSHAKE_MS: Final = 5_000
@@ -617,6 +624,9 @@ NET_SILENT_MS: Final = 5_000  # then a member counts as silent; others are heard
 NET_CONNECTIONS: Final = 256
 NET_UNAUTHENTICATED: Final = 64  # connections in the handshake at the same time
 NET_SEND_BACKLOG_BYTES: Final = 32 * 1_048_576  # per peer; beyond it, messages are dropped
+NET_DUPLICATE_ALIVE_MS: Final = 500  # A process is alive if it is heard this long after its rival appeared.
+NET_DUPLICATE_WAIT_MS: Final = 2_000  # If it isn't heard within this time, the rival takes its place.
+NET_DUPLICATE_RETRY_MS: Final = 300  # Meanwhile the rival dials again at this interval.
 NET_RECONNECT_MIN_MS: Final = 50
 NET_RECONNECT_MAX_MS: Final = 2_000
 NET_HELLO_BYTES: Final = 1_024

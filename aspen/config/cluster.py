@@ -151,6 +151,11 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     """`auto` writes text on a terminal, and JSON lines otherwise."""
     log_level: LogLevel = LogLevel.INFO
     """Messages below this level are not logged."""
+    hash_check_interval_secs: Annotated[int, msgspec.Meta(ge=0, le=limits.HASH_CHECK_INTERVAL_MAX_S)] = (
+        limits.HASH_CHECK_INTERVAL_S
+    )
+    """While this node leads, it compares the state hashes of all members this often; 0 turns the check off.
+    With much data it waits longer, so that hashing takes at most 2 % of the time."""
     slow_operation_ms: Annotated[int, msgspec.Meta(ge=0)] = limits.SLOW_OPERATION_MS
     """Log requests, commits and DNS answers over connections that take longer than this; 0 logs none."""
     iroh: sections.IrohConfig = msgspec.field(default_factory=sections.IrohConfig)

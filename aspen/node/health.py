@@ -35,7 +35,7 @@ _UNHEALTHY: Final = HealthState.UNHEALTHY
 _LOGGED: Final = frozenset({"clock", "disk", "files", "map"})
 _FOR_READINESS: Final = frozenset({"membership", "leader", "replica"})
 _FIRST: Final = (
-    *("writer", "workers", "membership", "leader", "replica", "members", "disk", "map", "files"),
+    *("writer", "workers", "membership", "leader", "replica", "state", "members", "disk", "map", "files"),
     *("certificate", "signatures", "followed"),
 )
 """The order in which checks are shown. Others follow."""
@@ -186,7 +186,10 @@ class NodeHealth(Part):
         self._log(checks)
         # The data of a removed node is outdated.
         answers = alive and dns is not None and dns.started and not dns.refuses and not consensus.removed
+        has_diverged = any(check.name == "state" and check.status is _UNHEALTHY for check in checks)
         able = all(check.status is HealthState.HEALTHY for check in checks if check.name in _FOR_READINESS)
         persists = consensus.driver.disk.full is None and not consensus.driver.disk.stalled
         ready = alive and able and (answers or dns is None) and persists
-        return Health(tuple(checks), alive=alive, answers=answers, ready=ready)
+        return Health(
+            tuple(checks), alive=alive, answers=answers and not has_diverged, ready=ready and not has_diverged
+        )

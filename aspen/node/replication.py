@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import msgspec
 import structlog
+from prometheus_client.metrics_core import Metric
 
+from aspen.http.admin.health import Check, HealthState
+from aspen.member_names import with_names
+from aspen.metric_shapes import gauge, gauges
 from aspen.node.base import NodeBase, Part
 from aspen.node.network import Network
 from aspen.raft.core.roster import Roster
 from aspen.raft.node.shell import Listeners
 from aspen.services.cluster_check import ClusterCheck
-from aspen.services.cluster_level import DASHBOARD_SETTING, PROCESS_SETTING, ClusterLevel, Process
+from aspen.services.cluster_level import DASHBOARD_SETTING, PROCESS_SETTING, ClusterLevel, Process, process_of
+from aspen.services.divergence import Divergence, PeriodicHashCheck
+from aspen.services.housekeeping import Duty
 from aspen.slow import SlowLog
 from aspen.state.level import LEVEL, check_level
 
@@ -19,7 +27,7 @@ log = structlog.get_logger("aspen.node")
 
 class Replication(Part):
     """Consensus, and what every member does beside it: it stores what others need to know of it, and reports
-    hashes of its state."""
+    and compares hashes of the state."""
 
     def __init__(self, node: NodeBase, network: Network, process: Process) -> None:
         super().__init__(node)
@@ -28,6 +36,8 @@ class Replication(Part):
         dashboard = config.admin_addr if config.admin_addr is not None else config.http_addr
         told = {DASHBOARD_SETTING: dashboard.encode(), PROCESS_SETTING: msgspec.json.encode(process)}
         self._level = ClusterLevel(node.cluster_proposer, LEVEL, told)
+        self._divergence = Divergence(node.hashes, node.cluster_proposer)
+        node.hashes.on_news = self._divergence.compare
         self._roster: Roster | None = None
         self._seen: tuple[object, ...] = ()
         """The progress that all parts have been told of."""
@@ -44,6 +54,39 @@ class Replication(Part):
         self.run(self.comparison.keep_reporting(), "reports of hashes")
         if (initial_sync := node.ground.initial_sync).is_pending:
             self.run(initial_sync.run(consensus.read_barrier, self._tell_parts), "initial sync")
+
+    def members_changed(self) -> None:
+        self._divergence.members_changed()
+
+    def duties(self) -> Iterator[Duty]:
+        node = self.node
+        period_ms = node.config.hash_check_interval_secs * 1_000
+        yield PeriodicHashCheck(node.cluster_proposer, node.hashes, self._divergence, period_ms)
+
+    def checks(self) -> Iterator[Check]:
+        divergence = self._divergence
+        if divergence.is_self_diverged:
+            reason = "this node's data differs from that of the majority: remove it and join it anew"
+            yield Check("state", HealthState.UNHEALTHY, reason)
+        elif divergence.diverged:
+            names = {each: process_of(self.node.settings, each).name for each in sorted(divergence.diverged)}
+            who = ", ".join(f"node {node_id}" for node_id in names)
+            reason = with_names(f"the data of {who} differs from that of the majority", names)
+            yield Check("state", HealthState.DEGRADED, reason)
+        elif divergence.is_split:
+            reason = "the members' data differs, and no majority agrees: see `aspen cluster check`"
+            yield Check("state", HealthState.DEGRADED, reason)
+        else:
+            yield Check("state")
+
+    def metrics(self) -> Iterator[Metric]:
+        divergence = self._divergence
+        members = [member.node_id for member in self.node.consensus.roster.members]
+        diverged = {str(node_id): float(node_id in divergence.diverged) for node_id in members}
+        meaning = "1 if a member's state hash differs from that of the majority."
+        yield gauges("aspen_state_diverged", meaning, "member", diverged)
+        meaning = "1 if the members' state hashes differ and none has a majority."
+        yield gauge("aspen_state_split", meaning, divergence.is_split)
 
     def _tell_parts(self) -> None:
         driver = self.node.consensus.driver
@@ -66,6 +109,7 @@ class Replication(Part):
     def _replaced(self) -> None:
         """A snapshot has replaced the state; the writer thread waits. Raises `StorageError`."""
         check_level(self.node.settings)
+        self._divergence.state_replaced()
         # The epoch first: a worker that sees a new generation then also sees the new epoch.
         self.node.page.epoch += 1
         self.node.page.note_changes(None)

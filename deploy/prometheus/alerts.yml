@@ -59,6 +59,23 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value | printf \"%.0f\" }} committed entries to apply."
           description: Its disk or its processor is too slow; aspen_raft_fsync_seconds and aspen_raft_apply_seconds tell which.
 
+      - alert: AspenStateDiverged
+        expr: max by (job, member) (aspen_state_diverged{job="aspen"}) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "The data of node {{ $labels.member }} differs from that of the majority."
+          description: It may serve wrong answers. Save its data directory, remove the member, and join it anew.
+
+      - alert: AspenStateSplit
+        expr: max by (job) (aspen_state_split{job="aspen"}) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: The members' data differs, and no majority agrees.
+          description: Start all members, then run aspen cluster check to see which one differs.
+
       - alert: AspenWritesFail
         expr: sum by (instance, reason) (rate(aspen_raft_proposal_failures_total{job="aspen"}[5m])) > 0.1
         for: 2m

@@ -28,6 +28,8 @@ tests:
       - {series: 'aspen_tls_certificate_not_after_timestamp_seconds{job="aspen", instance="a"}', values: "7776000x240"}
       - {series: 'aspen_zones_presigned_not_after_timestamp_seconds{job="aspen", instance="a"}', values: "7776000x240"}
       - {series: 'aspen_zones_not_renewed{job="aspen", instance="a"}', values: "0x240"}
+      - {series: 'aspen_state_diverged{job="aspen", instance="a", member="2"}', values: "0x240"}
+      - {series: 'aspen_state_split{job="aspen", instance="a"}', values: "0x240"}
       - {series: 'aspen_relay_clients{job="aspen", instance="a"}', values: "0x240"}
       - {series: 'aspen_relay_max_clients{job="aspen", instance="a"}', values: "1024x240"}
       - {series: 'up{job="aspen-relay", instance="r"}', values: "1x240"}
@@ -94,6 +96,8 @@ tests:
       - {series: 'aspen_tls_certificate_not_after_timestamp_seconds{job="aspen", instance="a"}', values: "86400x240"}
       - {series: 'aspen_zones_presigned_not_after_timestamp_seconds{job="aspen", instance="a"}', values: "86400x240"}
       - {series: 'aspen_zones_not_renewed{job="aspen", instance="a"}', values: "1x240"}
+      - {series: 'aspen_state_diverged{job="aspen", instance="a", member="2"}', values: "1x240"}
+      - {series: 'aspen_state_split{job="aspen", instance="a"}', values: "1x240"}
       - {series: 'up{job="aspen-relay", instance="r"}', values: "0x240"}
       - {series: 'aspen_relay_clients{job="aspen-relay", instance="s"}', values: "1000x240"}
       - {series: 'aspen_relay_max_clients{job="aspen-relay", instance="s"}', values: "1024x240"}
@@ -104,6 +108,8 @@ tests:
           - {labels: '{alertname="AspenElections"}', value: 1}
           - {labels: '{alertname="AspenMemberLags"}', value: 1}
           - {labels: '{alertname="AspenApplyLags"}', value: 1}
+          - {labels: '{alertname="AspenStateDiverged"}', value: 1}
+          - {labels: '{alertname="AspenStateSplit"}', value: 1}
           - {labels: '{alertname="AspenWritesFail"}', value: 1}
           - {labels: '{alertname="AspenDnsFails"}', value: 1}
           - {labels: '{alertname="AspenDnsSlow"}', value: 1}

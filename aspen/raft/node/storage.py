@@ -30,6 +30,7 @@ from aspen.raft.core.messages import ConfState, Entry, HardState, Snapshot
 from aspen.raft.core.roster import Roster, decode_roster, encode_roster
 from aspen.raft.node.log_files import LogFiles, decode_entry, encode_entry
 from aspen.state.store.environment import (
+    META_APPLIED,
     SCHEMA,
     SCHEMA_WITH_LOG,
     Store,
@@ -43,7 +44,6 @@ _U64: Final = struct.Struct(">Q")
 _POSITION: Final = struct.Struct(">QQ")
 
 _META_HARD_STATE: Final = b"hard_state"
-_META_APPLIED: Final = b"applied"
 _META_LOG_START: Final = b"log_start"
 _META_ROSTER: Final = b"roster"
 _META_IDENTITY: Final = b"node"
@@ -104,7 +104,7 @@ class RaftStorage:
 
     def read_applied(self, txn: Txn) -> tuple[int, int, Roster]:
         """The applied index, its term and the roster, as a transaction sees them."""
-        index, term = _read_position(txn, self.store.tables["meta"], _META_APPLIED)
+        index, term = _read_position(txn, self.store.tables["meta"], META_APPLIED)
         roster = txn.get(_META_ROSTER, db=self.store.tables["meta"])
         return index, term, Roster() if roster is None else decode_roster(roster)
 
@@ -232,7 +232,7 @@ class RaftStorage:
         put_own_part(txn, tables, node, install)
 
     def put_applied(self, txn: Txn, index: int, term: int) -> None:
-        txn.put(_META_APPLIED, _POSITION.pack(index, term), db=self.store.tables["meta"])
+        txn.put(META_APPLIED, _POSITION.pack(index, term), db=self.store.tables["meta"])
 
     def put_roster(self, txn: Txn, roster: Roster) -> None:
         txn.put(_META_ROSTER, encode_roster(roster), db=self.store.tables["meta"])
@@ -266,7 +266,7 @@ def put_own_part(txn: Txn, tables: dict[str, Any], node: NodeRecord, install: In
     position = _POSITION.pack(install.index, install.term)
     put_schema(txn, meta, SCHEMA_WITH_LOG)
     txn.put(_META_HARD_STATE, _HARD_STATE.pack(*msgspec.structs.astuple(install.hard_state)), db=meta)
-    txn.put(_META_APPLIED, position, db=meta)
+    txn.put(META_APPLIED, position, db=meta)
     txn.put(_META_LOG_START, position, db=meta)
     txn.put(_META_ROSTER, encode_roster(install.roster), db=meta)
     txn.put(_META_IDENTITY, msgspec.msgpack.encode(node), db=meta)
