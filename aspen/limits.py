@@ -380,6 +380,8 @@ MDNS_LINKS: Final = 16  # on which a node announces itself
 MDNS_LOOKUPS: Final = 64  # services looked up at the same time
 MDNS_LOOKUP_MS: Final = 3_000
 MDNS_REFRESH_MS: Final = 5_000  # between two checks of this node's own addresses
+MDNS_STARTUP_MS: Final = 15_000  # for the first four queries, which zeroconf sends by itself
+MDNS_QUERY_MS: Final = 500  # for zeroconf to send one query, which it delays by up to 120 ms
 MDNS_RETRY_MS: Final = 30_000
 
 # --- sources of addresses: DNS, pkarr, bootstrap hosts -----------------------------------------
