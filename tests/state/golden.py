@@ -1,0 +1,92 @@
+"""Makes the golden digests in `golden_digests.txt`: those of the named logs, or of all.
+
+    python tests/state/golden.py [NAME ...]
+
+The working tree writes each log. The first release that knows all of its commands, taken from git, then
+applies it and makes the digests; every later release must agree. So running this can't hide a change of
+`apply`. A log with commands of an unreleased level gets the digests of the working tree.
+"""
+
+import os
+import subprocess
+import sys
+import tempfile
+from importlib import import_module
+from pathlib import Path
+from typing import NamedTuple
+
+from golden_log import WORKLOADS, Digests, Log
+
+FOLDER = Path(__file__).parent
+DIGESTS = FOLDER / "golden_digests.txt"
+HEADING = "# Made by golden.py: log, release, digests of commands, states and results, command tags.\n"
+RELEASES = {"2ed70e5": 1, "0a5793d": 4, "f23540b": 5}
+"""Each released commit with its level, oldest first. After a release, add it and run this program."""
+UNRELEASED = "unreleased"
+
+for module in sorted(FOLDER.glob("workloads_*.py")):
+    import_module(module.stem)
+
+
+class Golden(NamedTuple):
+    release: str
+    digests: Digests
+
+
+def releases_with(level: int) -> list[str]:
+    return [commit for commit, highest in RELEASES.items() if highest >= level]
+
+
+def read_digests() -> dict[str, Golden]:
+    rows = [line.split() for line in DIGESTS.read_text().splitlines() if not line.startswith("#")]
+    return {name: Golden(release, Digests(*digests)) for name, release, *digests in rows}
+
+
+def write_digests(made: dict[str, Golden]) -> None:
+    rows = [" ".join((name, each.release, *each.digests)) + "\n" for name, each in sorted(made.items())]
+    DIGESTS.write_text(HEADING + "".join(rows))
+
+
+def replay_with(commit: str, entries: Path) -> tuple[str, str]:
+    """Return the digests of states and results that the code of a commit makes of a log."""
+    tree = entries.with_name(commit)
+    if not tree.exists():
+        tree.mkdir()
+        archive = subprocess.check_output(["git", "archive", commit, "aspen"], cwd=FOLDER.parents[1])
+        subprocess.run(["tar", "-x"], input=archive, cwd=tree, check=True)
+    command = [sys.executable, FOLDER / "golden_replay.py", entries]
+    printed = subprocess.check_output(command, env=os.environ | {"PYTHONPATH": str(tree)}, text=True)
+    states, results, source = printed.split(maxsplit=2)
+    assert source.startswith(str(tree)), f"{source} ran instead of {commit}"
+    return states, results
+
+
+def make(name: str, scratch: Path) -> Golden:
+    entries = scratch / "entries"
+    with entries.open("wb") as copy:
+        log = Log(copy)
+        WORKLOADS[name](log)
+    own = log.finish()
+    releases = releases_with(log.level)
+    if not releases:
+        return Golden(UNRELEASED, own)
+    made = {commit: replay_with(commit, entries) for commit in releases}
+    if len(set(made.values())) > 1:
+        sys.exit(f"The releases disagree about {name}: {made}")
+    states, results = made[releases[0]]
+    return Golden(releases[0], own._replace(states=states, results=results))
+
+
+def main(names: list[str]) -> None:
+    if unknown := set(names) - set(WORKLOADS):
+        sys.exit(f"There is no golden log {', '.join(unknown)}. These exist: {', '.join(WORKLOADS)}")
+    made = {name: each for name, each in read_digests().items() if name in WORKLOADS}
+    with tempfile.TemporaryDirectory() as scratch:
+        for name in names or WORKLOADS:
+            made[name] = make(name, Path(scratch))
+            print(name, made[name].release)
+            write_digests(made)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])
