@@ -69,7 +69,8 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     """The settings with which `bootstrap_node` starts a node."""
 
     node_id: NodeId = 0
-    """Id of this node, from 1. No other node of the cluster may have it."""
+    """Id of this node, from 1. No other node of the cluster may have it. With `auto_cluster`, a new node
+    whose id is taken joins under a free one."""
     node_name: str = ""
     """Name of this node in statuses and logs, and for commands that take a member. By default the host's
     name."""
@@ -126,8 +127,9 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     """Found a cluster of this many nodes, as soon as they have found each other. All of them need the same
     value."""
     replace_after_secs: Annotated[int, msgspec.Meta(ge=0, le=limits.REPLACE_AFTER_MAX_S)] = 0
-    """With `auto_cluster`: a voter that has been silent for so long (at least 30) is replaced by a node
-    that waits for a vote. 0 leaves this to you."""
+    """With `auto_cluster`: a voter that has been silent or unable to write to disk for so long (at least
+    30) is replaced by a spare, a node that waits for a vote. A spare in that state is removed. 0 leaves this
+    to you."""
     init: bool = False
     """Found a cluster of this node and its `peers`, unless the node is a member already. Without `peers` and
     `node_id` the node id is 1."""
