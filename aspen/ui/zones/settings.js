@@ -121,7 +121,9 @@ export function mount(root, { zone, reload }) {
   const shown = [facts(Object.entries(SETTINGS).map(read), "facts even"), why];
   const [fields, dock] = mayWriteIn(zone, "zone") ? editor(zone, reload) : [shown];
   const missing = zone.missing_keys.map((key) => outlook("warn", `No key is called ${bare(key)}.`));
-  const warnings = zone.warnings.map(({ rule, reason }) => outlook(...WARNINGS[rule], `${labelled(reason)}.`));
+  const warnings = zone.warnings.map(({ rule, reason }) =>
+    outlook(...WARNINGS[rule], `${labelled(reason)}.`),
+  );
   const halves = [
     [zone.follows && following(zone, reload), secondaries(zone, reload)],
     [h("h2", null, "Answers and access"), warnings, missing, fields],
