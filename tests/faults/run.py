@@ -1,9 +1,11 @@
-"""Harm a cluster of real nodes at random, and judge what its clients were told.
+"""Inject random faults into a cluster of real nodes, and check what its clients saw.
 
     python tests/faults/run.py --seconds 60 --seed 1 --faults kill,stop,partition
 
-Faults: kill (-9), stop (SIGSTOP), transfer (of leadership), disk (full), fsync (fails), clock (steps),
-partition, delay, loss. Those that this machine doesn't grant are left out, with the reason in one line.
+Brief faults: kill (-9), stop (SIGSTOP), transfer (of leadership), disk (full), fsync (fails), partition,
+delay, loss. Episodes of up to 40 s, on one node at a time: clock (jumps ahead or back), full, slow and hung
+(disks), join (of a new node). Faults that this machine doesn't allow are skipped, with the reason.
+Clients use keys, packets, leases and a signed zone, and look names up at every node.
 With --workload keys, five clients use all commands of the key-value store.
 The seed makes the schedule of faults and the choices of the clients; processes and their timing are real,
 so a run can't be replayed.
@@ -20,17 +22,21 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent))
 
-from fault_runner import judge
+from fault_runner import judge, service_checks
+from fault_runner.availability import OUTAGE_S
 from fault_runner.key_history import KeyHistory
 from fault_runner.namespaces import move_inside
-from fault_runner.nemesis import Nemesis
+from fault_runner.nemesis import FIRST_ROUND_S, Nemesis
+from fault_runner.service_checks import ServiceChecks
 from fault_runner.stories import STORIES
 from fault_runner.testbed import FAULTS, Testbed
 from fault_runner.workload import Workload
 
+import aspen
+
 
 async def harm(
-    bed: Testbed, nemesis: Nemesis, seconds: float, clients: Workload | KeyHistory
+    bed: Testbed, nemesis: Nemesis, seconds: float, *clients: Workload | KeyHistory | ServiceChecks
 ) -> judge.Verdicts:
     """Harm, heal, stop the clients, and judge the nodes."""
     harming = asyncio.create_task(nemesis.run())
@@ -39,35 +45,51 @@ async def harm(
         harming.result()  # it never ends by itself: this raises
     harming.cancel()
     await asyncio.gather(harming, return_exceptions=True)
-    print(f"\n{'at':>6}  {'fault':<10} {'held':>6}  what")
-    for began_s, fault, held_s, what in nemesis.injected:
-        print(f"{began_s:5.1f}s  {fault:<10} {held_s:5.1f}s  {what}")
+    print(f"\n{'at':>7}  {'fault':<10} {'held':>6}  what")
+    for began_s, fault, held_s, what in sorted(nemesis.injected):
+        print(f"{began_s:6.1f}s  {fault:<10} {held_s:5.1f}s  {what}")
     print(f"faults: {listed(Counter(fault for _, fault, _, _ in nemesis.injected))}")
     await asyncio.to_thread(bed.heal)
     healed = time.monotonic()
-    problem = await asyncio.to_thread(judge.converges, bed)
+    problem = await asyncio.to_thread(settle, bed)
     print(f"healed: waited {time.monotonic() - healed:.1f} s for all nodes to be level")
-    await clients.stop()
+    await asyncio.gather(*(each.stop() for each in clients))
     return {
         "converges": problem or await asyncio.to_thread(judge.converges, bed),
         "no node ended by itself": "; ".join(nemesis.ended_alone) or None,
+        "new nodes join": "; ".join(nemesis.failed_joins) or None,
         "same state": None if problem else await asyncio.to_thread(judge.same_state, bed),
     }
 
 
+def settle(bed: Testbed) -> str | None:
+    """Remove a node whose join was cut short, and wait for the others. Returns what went wrong."""
+    try:
+        bed.remove_joiner()
+    except AssertionError as error:
+        return str(error)
+    return judge.converges(bed)
+
+
 async def mixed(bed: Testbed, nemesis: Nemesis, options: argparse.Namespace) -> judge.Verdicts:
     workload = Workload(bed.nodes, options.seed + 0.5, options.reads)
+    checks = ServiceChecks(bed, options.seed + 0.25)
+    await checks.start()
     workload.start(options.clients, options.publishers)
-    found = await harm(bed, nemesis, options.seconds, workload)
+    found = await harm(bed, nemesis, options.seconds, workload, checks)
     print(f"clients: {listed(workload.outcomes)}")
+    print(f"names: {listed(checks.names.outcomes)}")
+    print(f"leases: {listed(checks.leases.outcomes)}")
+    print(f"longest write outage with a healthy majority: {checks.outages.describe(nemesis.began_s)}")
+    found[f"no write outage over {OUTAGE_S:g} s"] = checks.outages.problem(nemesis.began_s)
     if found["converges"]:
         return found
     await workload.read_all()
+    found |= await checks.verdicts(workload.packets)
     return found | {
         "linearizable": judge.linearizable(workload.history.operations),
         "revisions follow time": judge.revisions_in_order(workload.told),
         "silent without sync": judge.silent_without_sync(workload.told, nemesis.without_sync),
-        "packets everywhere": judge.packets_everywhere(bed, workload.packets),
         "writes got through": None if workload.outcomes["write ok"] else "no write was ever acknowledged",
     }
 
@@ -93,16 +115,20 @@ def run(options: argparse.Namespace, no_namespaces: str | None, base: Path) -> b
     print(f"faults: seed {options.seed}, {options.nodes} nodes, {options.seconds:g} s", flush=True)
     times_ms = {"MIN": options.election_ms, "MAX": 2 * options.election_ms}
     settings = {f"ASPEN_ELECTION_TIMEOUT_{end}_MS": str(time_ms) for end, time_ms in times_ms.items()}
-    bed = Testbed(base, options.nodes, options.seed, no_namespaces, **settings)
+    bed = Testbed(base, options.nodes, options.seed, no_namespaces, **settings, **service_checks.SETTINGS)
+    for node in bed:
+        node.tree = options.source
     try:
         bed.start()
+        source = options.source or Path(aspen.__file__).parent
+        print(f"nodes run Aspen {bed.nodes[0].says('version')} from {source}", flush=True)
         for name in options.stories:
             story, fault = STORIES[name]
             if granted(name, fault):
                 story(bed)
                 print(f"ok      {story.__doc__}", flush=True)
         faults = [each for each in options.faults if granted(each, each)]
-        nemesis = Nemesis(bed, random.Random(options.seed), faults)
+        nemesis = Nemesis(bed, random.Random(options.seed), faults, options.seconds)
         workload = keys if options.workload == "keys" else mixed
         return not options.seconds or judge.show(asyncio.run(workload(bed, nemesis, options)))
     finally:
@@ -116,16 +142,17 @@ def names(text: str) -> list[str]:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     add = parser.add_argument
-    add("--seconds", type=float, default=60, help="of harm; 0 for stories only")
+    add("--seconds", type=float, default=FIRST_ROUND_S, help="of faults; 0 for stories only")
     add("--seed", type=int, default=1)
     add("--nodes", type=int, default=3)
     add("--election-ms", type=int, default=150, help="shortest time without a heartbeat before an election")
-    add("--workload", default="mixed", choices=["mixed", "keys"], help="mixed: registers and packets")
+    add("--workload", default="mixed", choices=["mixed", "keys"], help="mixed: all kinds of data")
     add("--clients", type=int, help="8, or 5 of the workload keys")
     add("--publishers", type=int, default=2)
     add("--reads", default="consistent", choices=["consistent", "stale"], help="stale ones must be found out")
     add("--faults", type=names, default=FAULTS, help="separated by commas; all by default")
     add("--stories", type=names, default=[], help=f"to play first, of {', '.join(STORIES)}")
+    add("--source", metavar="FOLDER", type=lambda text: Path(text).resolve(), help="run another checkout")
     add("--keep", metavar="FOLDER", type=Path, help="leave data and logs here")
     options = parser.parse_args()
     if unknown := ({*options.faults} - {*FAULTS}) | ({*options.stories} - {*STORIES}):

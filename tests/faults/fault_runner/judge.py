@@ -75,9 +75,9 @@ def same_state(bed: Cluster) -> str | None:
     """`None` if all nodes hold the same, as they tell it over HTTP, by their own check of their hashes, and
     as it lies in their stores."""
     first, *others = bed
-    scanned = dict(_scan(first))
+    scanned = dict(scan(first))
     for node in others:
-        if dict(_scan(node)) != scanned:
+        if dict(scan(node)) != scanned:
             return f"the keys of {node} and {first} differ"
     check = first.request("POST", "/v1/cluster/check", b'{"timeout_ms": 10000}')
     if check.status != 200 or not check.json["alike"]:
@@ -89,7 +89,8 @@ def same_state(bed: Cluster) -> str | None:
     return None
 
 
-def _scan(node: NodeProcess) -> Iterator[tuple[bytes, tuple[bytes, int]]]:
+def scan(node: NodeProcess) -> Iterator[tuple[bytes, tuple[bytes, int]]]:
+    """All keys of a node's replica, each with its value and revision."""
     after = ""
     while True:
         page = node.request("GET", f"/v1/kv?limit=500&consistency=stale{after}").json

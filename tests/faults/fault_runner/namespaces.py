@@ -54,6 +54,7 @@ class SmallDisk:
     def __init__(self, path: Path) -> None:
         """Raises `PermissionError` where mounting is not allowed."""
         self.path = path
+        self.is_full = False
         path.mkdir(parents=True, exist_ok=True)
         self._mount("-t", "tmpfs", "-o", f"size={self.ROOM_BYTES}", "none")
 
@@ -64,6 +65,7 @@ class SmallDisk:
 
     def fill(self) -> None:
         """Leave no room: the size becomes what is used now."""
+        self.is_full = True
         for spare_pages in (0, 4, 16, 64):  # it may grow while we look
             found = os.statvfs(self.path)
             used = (found.f_blocks - found.f_bfree + spare_pages) * found.f_frsize
@@ -73,6 +75,7 @@ class SmallDisk:
 
     def make_room(self) -> None:
         self._mount("-o", f"remount,size={self.ROOM_BYTES}")
+        self.is_full = False
 
     def give_up(self) -> None:
         """With all that is on it. A folder that something is mounted on can't be deleted."""

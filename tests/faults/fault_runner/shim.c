@@ -1,8 +1,9 @@
-/* Preloaded into a node: a wall clock that can be set, and a disk whose syncs can fail.
+/* Preloaded into a node: a wall clock that can be set, and a disk whose syncs can fail, be slow or hang.
 
-   Both are told by a page shared with the runner: words[0] is added to the wall clock, in nanoseconds;
-   words[1] says which syncs fail with EIO: 1 all of them, 2 only those of LMDB's file. System calls are made
-   directly, so nothing here depends on what else is loaded. */
+   The runner controls them through a shared page: words[0] is added to the wall clock, in nanoseconds;
+   words[1] says which syncs fail with EIO: 1 all of them, 2 only those of LMDB's file; words[2] is the latency
+   of each sync, in milliseconds. System calls are made directly, so nothing here depends on what else is
+   loaded. */
 
 #define _GNU_SOURCE
 #include <errno.h>
@@ -17,10 +18,10 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { CLOCK_OFFSET, FAILING_SYNCS };
+enum { CLOCK_OFFSET, FAILING_SYNCS, SYNC_LATENCY, WORDS };
 enum { NONE, ALL, STATE };
 
-static const int64_t no_faults[2];
+static const int64_t no_faults[WORDS];
 static const volatile int64_t *words = no_faults;
 
 __attribute__((constructor)) static void attach(void) {
@@ -77,6 +78,19 @@ static int fails(int file) {
   return strstr(path, "/data.mdb") != NULL;
 }
 
-int fsync(int file) { return fails(file) ? io_error() : (int)syscall(SYS_fsync, file); }
+/* The latency is read again after each step, so that a hung sync returns when the disk recovers. */
+static void stall(void) {
+  enum { STEP_MS = 10 };
+  const struct timespec step = {.tv_nsec = STEP_MS * 1000000};
+  for (int64_t waited_ms = 0; waited_ms < words[SYNC_LATENCY]; waited_ms += STEP_MS)
+    syscall(SYS_nanosleep, &step, NULL);
+}
 
-int fdatasync(int file) { return fails(file) ? io_error() : (int)syscall(SYS_fdatasync, file); }
+static int sync_file(long call, int file) {
+  stall();
+  return fails(file) ? io_error() : (int)syscall(call, file);
+}
+
+int fsync(int file) { return sync_file(SYS_fsync, file); }
+
+int fdatasync(int file) { return sync_file(SYS_fdatasync, file); }

@@ -38,9 +38,12 @@ class Switch:
         """`tuns`: the last number of each wire's address → file descriptor."""
         command, pipe = [sys.executable, __file__, json.dumps([seed, list(tuns.items())])], subprocess.PIPE
         self._process = subprocess.Popen(command, stdin=pipe, stdout=pipe, pass_fds=list(tuns.values()))
+        self.impaired: frozenset[tuple[int, int]] = frozenset()
+        """The directed links that have conditions now."""
 
     def set(self, conditions: Mapping[tuple[int, int], Conditions]) -> None:
         """These directed links (from, to) have these conditions; all others are good."""
+        self.impaired = frozenset(conditions)
         self._process.stdin.write(json.dumps(list(conditions.items())).encode() + b"\n")
         self._process.stdin.flush()
 

@@ -25,6 +25,7 @@ from fault_runner.testbed import TOKEN
 CONNECT_S, OPERATION_S = 1.0, 2.5
 PAUSE_S = 0.02  # after a refusal
 KEYS_AT_A_TIME, OPERATIONS_PER_KEY, OTHER_KEYS = 3, 200, 50
+KEYS_PER_PUBLISHER = 1_000  # Without a bound, snapshots would take ever longer in a long run.
 NOTHING_DONE = frozenset({"not_sent", "no_leader", "not_leader", "overloaded", "no_room"})
 HEAD = f"Authorization: Bearer {TOKEN}\r\nAccept: application/octet-stream, */*\r\n"
 
@@ -196,11 +197,14 @@ class Workload:
 
     async def _publisher(self, publisher: int) -> None:
         rng, mine = self._rng, []
+        numbers = itertools.count()
         with closing(Connections()) as connections:
             while not self._stopping:
-                again = rng.choice(mine) if mine and rng.random() < 0.3 else None
-                packet = sign(f"number={publisher}-{len(mine)}", identity=again)
-                mine.append(packet.identity)
+                is_update = len(mine) == KEYS_PER_PUBLISHER or (mine and rng.random() < 0.3)
+                identity = rng.choice(mine) if is_update else None
+                packet = sign(f"number={publisher}-{next(numbers)}", identity=identity)
+                if not is_update:
+                    mine.append(packet.identity)
                 answer = await self.packets[packet.z32].put(packet, connections, rng.choice(self._nodes))
                 self.outcomes["packet ok" if answer.status == 204 else f"packet {answer.json['error']}"] += 1
                 await asyncio.sleep(PAUSE_S)
