@@ -53,6 +53,21 @@ def test_a_key_is_printed_as_the_program_reads_it(node, tmp_path, program, form)
         assert (done.returncode, done.stderr, texts(node.dig(name, "A"), "A")) == (0, "", ["192.0.2.1"])
 
 
+@pytest.mark.parametrize(
+    ("source", "is_signed", "is_allowed"),
+    [("127.0.0.2", True, True), ("127.0.0.2", False, False), ("127.0.0.1", True, False)],
+)
+def test_nsupdate_and_dig_need_address_and_key(node, source, is_signed, is_allowed):
+    acls = ("--update-acl", "127.0.0.2#k", "--transfer-acl", "127.0.0.2#k")
+    aspen(node, "zone", "configure", ZONE, *acls, "--update-key", "", "--transfer-key", "")
+    signing = ("-y", f"hmac-sha256:k:{secret_of(node)}") if is_signed else ()
+    connection = f"server 127.0.0.1 {node.dns_port}\nlocal {source}\nzone {ZONE}.\n"
+    updated = run("nsupdate", *signing, stdin=f"{connection}update add www.{ZONE}. 60 A 192.0.2.1\nsend\n")
+    transferred = run("dig", *signing, "-b", source, "-p", str(node.dns_port), "@127.0.0.1", ZONE, "AXFR")
+    assert updated.stderr == ("" if is_allowed else "update failed: REFUSED\n")
+    assert ("192.0.2.53" in transferred.stdout) == is_allowed
+
+
 # --- ACME clients -------------------------------------------------------------------------------
 
 

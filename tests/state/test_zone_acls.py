@@ -1,0 +1,107 @@
+"""Who may update and transfer a zone: `NETWORK#KEY`, and the warnings about ACLs that allow too much."""
+
+import dns.tsig
+import dns.update
+import pytest
+from dns.rcode import NOERROR, REFUSED
+from real_node import set_limit
+from structlog.testing import capture_logs
+from zone_node import KEYRING, ZONE, zone_node
+
+from aspen.errors import LevelTooLow, ZoneError
+from aspen.state.level import CLUSTER_SETTING
+from aspen.state.settings import SettingPut
+
+OTHER_KEY = dns.tsig.Key("other.", KEYRING.secret)
+KEYED = "192.0.2.0/24#Transfer.Example"
+
+
+@pytest.fixture
+async def node(tmp_path):
+    async with zone_node(tmp_path) as node:
+        await node.create()
+        yield node
+
+
+async def rcode_of_update(node, address: str, key: dns.tsig.Key | None) -> int:
+    update = dns.update.UpdateMessage("example.com", keyring=key)
+    update.add("www", 60, "A", "192.0.2.1")
+    reply = await node.datagram(update.to_wire(), (address, 1))
+    return reply[3] & 0x0F
+
+
+async def configure(node, **settings) -> dict:
+    return (await node.send("PATCH", ZONE, {"settings": settings})).json
+
+
+async def test_keyed_entry_needs_address_and_key(node):
+    await node.add_key()
+    await node.add_key("other")
+    await configure(node, update_acl=[KEYED, "2001:db8::/32#other", "198.51.100.7"])
+    for address, key, expected in (
+        ("192.0.2.9", KEYRING, NOERROR),
+        ("::ffff:192.0.2.9", KEYRING, NOERROR),
+        ("192.0.2.9", None, REFUSED),
+        ("192.0.2.9", OTHER_KEY, REFUSED),
+        ("203.0.113.9", KEYRING, REFUSED),
+        ("2001:db8::9", OTHER_KEY, NOERROR),
+        ("2001:db8::9", KEYRING, REFUSED),
+        ("198.51.100.7", None, NOERROR),
+        ("198.51.100.7", KEYRING, NOERROR),
+    ):
+        assert await rcode_of_update(node, address, key) == expected, (address, key)
+
+
+async def test_keyed_entry_keeps_the_rules_of_its_key(node):
+    await node.add_key(only=["mail.example.com A"])
+    await configure(node, update_acl=[KEYED])
+    assert await rcode_of_update(node, "192.0.2.9", KEYRING) == REFUSED
+
+
+async def test_invalid_entries_are_refused(node):
+    for entry in ("192.0.2.0/24#", "#key", "nonsense#key", "192.0.2.0/24#a..b"):
+        with pytest.raises(ZoneError.RuleBroken, match="update_acl"):
+            await node.zones.configure("example.com", update_acl=[entry])
+    with pytest.raises(ZoneError.RuleBroken, match="query_acl"):
+        await node.zones.configure("example.com", query_acl=[KEYED])
+
+
+async def test_missing_key_of_an_entry_is_reported(node):
+    assert (await configure(node, transfer_acl=[KEYED]))["missing_keys"] == ["transfer.example."]
+
+
+async def test_keyed_entry_needs_all_members_upgraded(node, monkeypatch):
+    set_limit(monkeypatch, "CLUSTER_LEVEL_WAIT_MS", 0)
+    await node.propose(SettingPut(CLUSTER_SETTING, b"5"))
+    with pytest.raises(LevelTooLow, match="NETWORK#KEY"):
+        await node.zones.configure("example.com", transfer_acl=[KEYED])
+    created = await node.create("example.net", settings={"update_acl": [KEYED]})
+    assert "NETWORK#KEY" in created.body.decode()
+    assert (await node.send("GET", "/v1/zones/example.net")).status == 404
+
+
+async def test_warnings(node):
+    empty = dict.fromkeys(("update_acl", "update_keys", "transfer_acl", "transfer_keys"), ())
+    for settings, expected in (
+        ({"update_acl": ["0.0.0.0/0"]}, ["open-updates"]),
+        ({"update_acl": ["::/0"], "update_keys": ["k"]}, ["open-updates"]),
+        ({"update_acl": ["2000::/3"]}, ["open-updates"]),
+        ({"update_acl": ["0.0.0.0/1", "128.0.0.0/2", "192.0.0.0/3"]}, ["open-updates"]),
+        ({"update_acl": ["0.0.0.0/0#k", "::/0#k"]}, []),
+        ({"update_acl": ["10.0.0.0/8", "fc00::/7", "2001:db8::/32"]}, []),
+        ({"transfer_acl": ["0.0.0.0/0"], "update_keys": ["k"]}, []),
+        ({"update_acl": ["10.0.0.0/8"], "update_keys": ["k"]}, ["address-or-key"]),
+        ({"transfer_acl": ["10.0.0.0/8"], "transfer_keys": ["k"]}, ["address-or-key"]),
+        ({"update_acl": ["10.0.0.0/8#K"], "update_keys": ["k"]}, ["address-or-key"]),
+        ({"update_acl": ["10.0.0.0/8#k"], "update_keys": ["other"]}, []),
+    ):
+        warnings = (await configure(node, **empty | settings))["warnings"]
+        findings = (await node.get(f"{ZONE}/check"))["findings"]
+        assert [each["rule"] for each in warnings] == expected, settings
+        assert [each["rule"] for each in findings] == expected, settings
+
+
+async def test_opening_a_zone_is_logged(node):
+    with capture_logs() as logs:
+        await node.zones.configure("example.com", update_acl=["0.0.0.0/0"])
+    assert "zone_accepts_unsigned_updates" in [entry["event"] for entry in logs]
