@@ -10,7 +10,7 @@
 #   make bench     figures of the same wheel, beside Knot's and etcd's; SOURCE=1 measures the source
 #   make sim       SEEDS=200 START=1: run the Raft simulator
 #   make mutants   take each condition of the Raft core away in turn, and have the simulator or a test find it
-#   make faults    SECONDS=60: harm a cluster of real nodes and judge what its clients saw
+#   make faults    SECONDS=180: inject faults into real nodes and check what clients saw; WHEEL=1 runs the installed wheel
 #   make soak      SECONDS=3600: load a cluster that is upset all the while; what is lost, what grows
 #   make scripts   DIR=…: run Raft scripts in etcd-raft's data-driven form
 #   make docs      the documentation as a site, in build/docs; warnings are errors
@@ -101,10 +101,12 @@ sim: $(VENV)/.installed-test
 mutants: $(VENV)/.installed-test
 	$(BIN)/python tests/sim/mutants.py $(ARGS)
 
-SECONDS ?= 60
+SECONDS ?= 180
 
-faults: $(VENV)/.installed-test
-	$(BIN)/python tests/faults/run.py --seconds $(SECONDS) $(ARGS)
+faults: export PYTHONSAFEPATH := 1
+faults: export PYTHONDONTWRITEBYTECODE :=
+faults: $(if $(WHEEL),$(INSTALLED)/.installed,$(VENV)/.installed-test)
+	$(if $(WHEEL),$(INSTALLED)/bin,$(BIN))/python tests/faults/run.py --seconds $(SECONDS) $(ARGS)
 
 soak: SECONDS := 3600
 soak: $(VENV)/.installed-test

@@ -50,8 +50,9 @@ async def harm(
         print(f"{began_s:6.1f}s  {fault:<10} {held_s:5.1f}s  {what}")
     print(f"faults: {listed(Counter(fault for _, fault, _, _ in nemesis.injected))}")
     await asyncio.to_thread(bed.heal)
+    await nemesis.finish_join()
     healed = time.monotonic()
-    problem = await asyncio.to_thread(settle, bed)
+    problem = await asyncio.to_thread(judge.converges, bed)
     print(f"healed: waited {time.monotonic() - healed:.1f} s for all nodes to be level")
     await asyncio.gather(*(each.stop() for each in clients))
     return {
@@ -60,15 +61,6 @@ async def harm(
         "new nodes join": "; ".join(nemesis.failed_joins) or None,
         "same state": None if problem else await asyncio.to_thread(judge.same_state, bed),
     }
-
-
-def settle(bed: Testbed) -> str | None:
-    """Remove a node whose join was cut short, and wait for the others. Returns what went wrong."""
-    try:
-        bed.remove_joiner()
-    except AssertionError as error:
-        return str(error)
-    return judge.converges(bed)
 
 
 async def mixed(bed: Testbed, nemesis: Nemesis, options: argparse.Namespace) -> judge.Verdicts:

@@ -4,18 +4,24 @@ The runner is a program of its own, since it moves into namespaces. What this ma
 left out, each with its reason in one line of what it prints.
 """
 
+import asyncio
 import os
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 sys.path.insert(0, str(Path(__file__).parent))
 
+from fault_runner import service_checks, testbed
+from fault_runner.availability import Outages
 from fault_runner.judge import linearizable, revisions_in_order, silent_without_sync
+from fault_runner.leases import LONG_KEY
 from fault_runner.nemesis import NoSync
 from fault_runner.workload import Told
+from processes import wait_until
 from raft_sim.history import History, Kind, Operation, Outcome
 
 RUN = Path(__file__).with_name("run.py")
@@ -40,6 +46,53 @@ def test_clients_of_a_harmed_cluster_were_told_the_truth(tmp_path, name):
     lied = "FAILED linearizable" in done.stdout or "FAILED revisions follow time" in done.stdout
     expected = (1, True, False) if name == "stale reads" else (0, False, True)
     assert (done.returncode, lied, "verdict: ok\n" in done.stdout) == expected, done.stdout
+
+
+@pytest.fixture
+def bed(tmp_path):
+    """One node on loopback."""
+    bed = testbed.Testbed(tmp_path, 1, 1, "not needed", **service_checks.SETTINGS)
+    try:
+        bed.start()
+        yield bed
+    finally:
+        bed.end()
+
+
+@pytest.mark.long
+async def test_data_deleted_behind_the_clients_fails_the_verdicts(bed):
+    (node,) = bed
+    checks = service_checks.ServiceChecks(bed, seed=1)
+    await checks.start()
+    key, packet, record = checks.names.acknowledged[:3]
+    for method, path, body in (
+        ("DELETE", key.path, None),
+        ("DELETE", packet.path.replace("/pkarr/", "/v1/packets/"), None),
+        ("POST", record.path, {"changes": [{"op": "delete", "name": record.domain}]}),
+        ("DELETE", f"/v1/kv/{LONG_KEY}", None),
+    ):
+        assert node.request(method, path, body).status in (200, 204)
+    await asyncio.to_thread(wait_until, lambda: checks.names.wrong_denials, "a deleted name is looked up")
+    await checks.stop()
+    failed = {name for name, problem in (await checks.verdicts({})).items() if problem}
+    assert failed >= {
+        "no acknowledged key lost",
+        "no acknowledged packet lost",
+        "no acknowledged record of the signed zone lost",
+        "no lease ended early",
+        "no wrong NXDOMAIN",
+    }
+
+
+def test_an_outage_of_one_kind_of_write_is_found():
+    clock = SimpleNamespace(now_s=0.0)
+    outages = Outages(clock, ["keys", "records"])
+    for _ in range(2):
+        clock.now_s += 6.0
+        outages.end("keys")
+    assert outages.problem(0.0) is None
+    outages.end("records")
+    assert outages.problem(0.0).startswith("12.0 s (records")
 
 
 @pytest.mark.parametrize(("outcome", "well"), [(Outcome.OK, False), (Outcome.UNKNOWN, True)])

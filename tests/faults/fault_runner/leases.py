@@ -50,10 +50,10 @@ class Leases:
         """Hold one lease after the other. The last one is watched until it ends."""
         with closing(Connections()) as connections:
             while not stopping.is_set():
-                await self._hold_one(node, connections)
+                await self._hold_one(node, connections, stopping)
                 await asyncio.sleep(POLL_S)
 
-    async def _hold_one(self, node: FaultyNode, connections: Connections) -> None:
+    async def _hold_one(self, node: FaultyNode, connections: Connections, stopping: asyncio.Event) -> None:
         key = f"leased/{next(self._numbers)}"
         renewed_s = time.monotonic()
         body = json.dumps({"ttl_ms": int(TTL_S * 1_000)}).encode()
@@ -64,6 +64,8 @@ class Leases:
         if (await connections.request(node, "PUT", f"/v1/kv/{key}?lease={lease}", b"held")).status != 200:
             return
         for _ in range(self._rng.randint(0, MOST_RENEWALS)):
+            if stopping.is_set():
+                break
             await asyncio.sleep(TTL_S / 3)
             sent_s = time.monotonic()
             status = (await connections.request(node, "POST", f"/v1/leases/{lease}")).status

@@ -284,14 +284,12 @@ class Nemesis:
 
     # --- episodes -----------------------------------------------------------------------------
 
-    async def _patient(self, episode: Episode) -> tuple[FaultyNode, str]:
+    async def _episode_victim(self, episode: Episode) -> tuple[FaultyNode, str]:
         """The node that an episode hits, and its description."""
-        leader = await asyncio.to_thread(self._bed.leading)
         for _ in range(LEADER_TRIES):
-            if leader is not None:
+            if leader := await asyncio.to_thread(self._bed.leading):
                 break
             await asyncio.sleep(POLL_S * self._time_scale)
-            leader = await asyncio.to_thread(self._bed.leading)
         if leader is not None and episode.hits_leader:
             return leader, f"{leader} (leader)"
         node = self._rng.choice([node for node in self._nodes if node is not leader] or self._nodes)
@@ -302,7 +300,7 @@ class Nemesis:
 
     async def clock(self, episode: Episode) -> str:
         """The wall clock jumps, and is corrected later. The monotonic clock is not affected."""
-        node, who = await self._patient(episode)
+        node, who = await self._episode_victim(episode)
         node.step_clock(episode.jump_s)
         await self._hold_episode(episode)
         node.step_clock(0)
@@ -319,14 +317,14 @@ class Nemesis:
         return await self._delay_syncs(episode, HUNG_MS)
 
     async def _delay_syncs(self, episode: Episode, latency_ms: int) -> str:
-        node, who = await self._patient(episode)
+        node, who = await self._episode_victim(episode)
         node.delay_syncs(latency_ms)
         await self._hold_episode(episode)
         node.delay_syncs(0)
         return who
 
     async def full(self, episode: Episode) -> str:
-        node, who = await self._patient(episode)
+        node, who = await self._episode_victim(episode)
         await asyncio.to_thread(node.disk.fill)
         await self._hold_episode(episode)
         await asyncio.to_thread(node.disk.make_room)
@@ -334,19 +332,29 @@ class Nemesis:
 
     async def join(self, episode: Episode) -> str:
         """A new node joins under load, as a learner or a voter. Then it is ended and removed."""
+        if self._bed.joiner:
+            return f"none: {self._bed.joiner} could not be removed"
         joiner = self._bed.start_joiner(votes=episode.joiner_votes)
-        problem = await self._wait_joined(joiner)
-        took_s = time.monotonic() - joiner.created_s
-        if problem:
-            self.failed_joins.append(f"{joiner} {problem}: {joiner.log()[-600:]}")
-        await self._hold(*BETWEEN_S)
+        joined_s = await self.finish_join()
+        role = "voter" if joiner.votes else "learner"
+        return f"{joiner} as a {role}: " + ("failed" if joined_s is None else f"joined in {joined_s:.1f} s")
+
+    async def finish_join(self) -> float | None:
+        """Wait for the joiner, if there is one, and remove it. Returns how long it took to join, if it did."""
+        joiner = self._bed.joiner
+        joined_s = None
+        if joiner and not joiner.may_end:
+            if problem := await self._wait_joined(joiner):
+                self.failed_joins.append(f"{joiner} {problem}: {joiner.log()[-600:]}")
+            else:
+                joined_s = time.monotonic() - joiner.created_s
+                await self._hold(*BETWEEN_S)  # clients go on asking it
+            joiner.may_end = True
         try:
             await asyncio.to_thread(self._bed.remove_joiner)
         except AssertionError as error:
             self.failed_joins.append(str(error))
-            await asyncio.Future()  # the next joiner would find this one in its place
-        role = "voter" if joiner.votes else "learner"
-        return f"{joiner} {problem}" if problem else f"{joiner} joined as a {role} in {took_s:.1f} s"
+        return joined_s
 
     async def _wait_joined(self, joiner: JoiningNode) -> str | None:
         """What went wrong, if anything."""
