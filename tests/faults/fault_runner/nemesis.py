@@ -340,7 +340,7 @@ class Nemesis:
         return f"{joiner} as a {role}: " + ("failed" if joined_s is None else f"joined in {joined_s:.1f} s")
 
     async def finish_join(self) -> float | None:
-        """Wait for the joiner, if there is one, and remove it. Returns how long it took to join, if it did."""
+        """Wait for the joiner, if there is one, and remove it. Returns how long a successful join took."""
         joiner = self._bed.joiner
         joined_s = None
         if joiner and not joiner.may_end:
