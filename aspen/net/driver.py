@@ -356,13 +356,7 @@ class Driver(ABC, Generic[C]):
     def _started(self, header: packet.QuicHeader, datagram: Datagram, now: float) -> C | None:
         address, chosen_id = datagram.sender, header.destination_cid
         ids: tuple[bytes, bytes | None] = chosen_id, None
-        if header.token:
-            try:
-                original_id = self._retry.validate_token(
-                    address=address, destination_cid=chosen_id, token=header.token, now=now
-                )
-            except ValueError:
-                return None
+        if (original_id := self._id_before_retry(header, address, now)) is not None:
             ids = original_id, chosen_id
         elif len(self._unproven) >= self._retry_above:
             self._send(self._retry_for(header, address, now), address, datagram.ancillary)
@@ -373,6 +367,19 @@ class Driver(ABC, Generic[C]):
             connection.ids.add(chosen_id)  # the client uses it until it has learned one of this node's
             self._route_ids(connection, connection.ids)
         return connection
+
+    def _id_before_retry(self, header: packet.QuicHeader, address: SocketAddress, now: float) -> bytes | None:
+        """The connection id in a valid Retry token of this server; None if the packet has no such token.
+
+        Any other token counts as none (RFC 9000 §8.1.3): a client may have it from another server of the same
+        name.
+        """
+        try:
+            return self._retry.validate_token(
+                address=address, destination_cid=header.destination_cid, token=header.token, now=now
+            )
+        except ValueError:
+            return None
 
     def _retry_for(self, header: packet.QuicHeader, address: SocketAddress, now: float) -> bytes:
         source_id = os.urandom(CONNECTION_ID_BYTES)

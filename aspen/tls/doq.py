@@ -63,6 +63,13 @@ class DoqConnection(Connection):
         self._queries: dict[int, tuple[float, bytearray]] = {}
         """Incomplete queries by stream, with the time of their first byte; the oldest first."""
         self._sending: set[int] = set()
+        """Streams whose query is complete, until both sides have finished them."""
+
+    def receive(self, datagram_untrusted: bytes, address: SocketAddress, now: float) -> None:
+        # Forget finished streams only between datagrams. While a datagram's events are handled, a stream may
+        # be finished although its FIN is still queued, which would then look like the end of a new query.
+        self._sending = {each for each in self._sending if not self.quic.is_stream_finished(each)}
+        super().receive(datagram_untrusted, address, now)
 
     def _failed(self, reason: str) -> None:
         self.close(DoqError.PROTOCOL_ERROR)
@@ -124,7 +131,6 @@ class DoqConnection(Connection):
             self.close(DoqError.PROTOCOL_ERROR, "edns-tcp-keepalive")
             return
         answers = self._answers
-        self._sending = {other for other in self._sending if not self.quic.is_stream_finished(other)}
         self._sending.add(stream_id)
         is_slow = answers.defer is not None and needs_time(query_untrusted)
         reply = None if is_slow else answers.answer(query_untrusted, self._client)

@@ -81,8 +81,10 @@ class Doq:
         self.clients.append(Client(quic, **options))
         return self.clients[-1]
 
-    def client(self, alpn="doq", **options):
+    def client(self, alpn="doq", token=b"", **options):
         """Its idle time is long: what ends a connection is the server's."""
         trust = {"server_name": "localhost", "cafile": ca_file(self.folder)}
-        options["configuration"] = QuicConfiguration(alpn_protocols=[alpn], idle_timeout=36_000, **trust)
+        options["configuration"] = QuicConfiguration(
+            alpn_protocols=[alpn], idle_timeout=36_000, token=token, **trust
+        )
         return connect("127.0.0.1", self.port, create_protocol=self._new_client, **options)

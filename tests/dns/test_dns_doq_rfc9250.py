@@ -216,6 +216,29 @@ async def test_8_1_2_many_newcomers_prove_their_address_first(start, monkeypatch
         assert client.was_sent_back
 
 
+@pytest.mark.parametrize("is_crowded", [False, True])
+async def test_rfc9000_8_1_3_foreign_token_counts_as_none(start, monkeypatch, is_crowded):
+    if is_crowded:
+        monkeypatch.setattr("aspen.limits.DOQ_RETRY_ABOVE", 0)
+    async with asyncio.timeout(SECONDS), start().client(token=b"of another server" * 4) as client:
+        assert (await client.ask(0)).answer
+        assert client.was_sent_back == is_crowded
+
+
+async def test_4_2_late_fin_may_follow_the_next_query(start):
+    async with start().client() as client:
+        client.send(0, QUERY, end=False)
+        await client.reply(0)
+        for _ in range(2):  # by the second round trip, the answer is acknowledged
+            await client.ping()
+        client.quic.send_stream_data(4, QUERY, True)
+        client.quic.send_stream_data(0, b"", True)
+        client.quic._streams_queue.sort(key=lambda stream: -stream.stream_id)  # their order in the packet
+        client.transmit()
+        assert (await client.reply(4)).answer
+        assert (await client.ask(8)).answer
+
+
 async def test_one_client_has_so_many_connections_and_no_more(start, monkeypatch):
     monkeypatch.setattr("aspen.limits.DOQ_CONNECTIONS_PER_CLIENT", 3)
     doq = start()
