@@ -4,31 +4,47 @@ Each node announces a service `_aspen._udp.local`, named by its endpoint id, and
 record has a tag of the cluster: a hash of the gossip topic, which is derived from the cluster secret. The tag
 separates clusters on one network. It reveals nothing of a secret that can't be guessed. Found addresses go
 into the address book.
+
+A link may carry nothing at first, because a switch is booting or a firewall is still closed. So a node keeps
+querying (§5.2), as often as it asks its other sources of addresses, and it announces itself and queries again
+when a link gets its carrier (§8).
 """
 
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import hashlib
 import os
 import socket
+import struct
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from typing import Final
 
 import structlog
-from zeroconf import IPVersion, ServiceStateChange, Zeroconf
+from zeroconf import DNSQuestionType, IPVersion, ServiceStateChange, Zeroconf
 from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
+from aspen.discovery.lookups import keep_looking
 from aspen.errors import IdentityError
 from aspen.identity import Address
-from aspen.limits import MDNS_LINKS, MDNS_LOOKUP_MS, MDNS_LOOKUPS, MDNS_REFRESH_MS, MDNS_RETRY_MS
+from aspen.limits import (
+    MDNS_LINKS,
+    MDNS_LOOKUP_MS,
+    MDNS_LOOKUPS,
+    MDNS_QUERY_MS,
+    MDNS_REFRESH_MS,
+    MDNS_RETRY_MS,
+    MDNS_STARTUP_MS,
+)
 from aspen.net.address_book import AddressBook
 from aspen.net.reachable import link_addresses
-from aspen.tasks import Tasks
+from aspen.tasks import Tasks, running
 from aspen.z32 import decode_key, encode_key
 
 log = structlog.get_logger("aspen.mdns")
@@ -37,6 +53,10 @@ SERVICE: Final = "_aspen._udp.local."
 SOURCE: Final = "mdns"
 _LABEL_CHARS: Final = 52  # an endpoint id is one label
 _TAG_BYTES: Final = 8
+_SIOCGIFFLAGS: Final = 0x8913  # netdevice(7)
+_IFF_RUNNING: Final = 0x40
+_IFREQ: Final = struct.Struct("16sH22x")
+"""The name of an interface, and its flags."""
 
 
 def cluster_tag(topic: bytes) -> str:
@@ -52,6 +72,8 @@ class Mdns:
     _address_book: AddressBook
     _own_address: Callable[[], Address]
     """The address that QUIC is bound to."""
+    _is_anybody_missing: Callable[[], bool] = lambda: True
+    """Whether to query often. The default suits a node that has no cluster yet."""
 
     def __post_init__(self) -> None:
         self._name = f"{encode_key(self._endpoint_id)}.{SERVICE}"
@@ -91,13 +113,36 @@ class Mdns:
             await zeroconf.zeroconf.async_wait_for_start()
             _hear_one_link(zeroconf.zeroconf, interface)
             async with AsyncServiceBrowser(zeroconf.zeroconf, SERVICE, handlers=[self._heard]):
-                await self._keep_announcing(zeroconf, addresses)
+                stop_querying = running(self._keep_querying(zeroconf.zeroconf), "mDNS queries")
+                try:
+                    await self._keep_announcing(zeroconf, interface, addresses)
+                finally:
+                    await stop_querying()
 
-    async def _keep_announcing(self, zeroconf: AsyncZeroconf, addresses: list[str]) -> None:
+    async def _keep_querying(self, zeroconf: Zeroconf) -> None:
+        """A browser queries four times at its start, and then only to refresh what it has found."""
+        await asyncio.sleep(MDNS_STARTUP_MS / 1000)
+        await keep_looking({SOURCE: partial(self._query, zeroconf)}, self._is_anybody_missing, lambda: None)
+
+    async def _query(self, zeroconf: Zeroconf) -> bool:
+        """Send one query, by starting another browser. This is a `Look`, whose answers arrive later.
+
+        The browser also reports the services in the cache, so lookups that failed earlier are repeated.
+        """
+        multicast = DNSQuestionType.QM  # a unicast answer reaches only one of the nodes on a machine
+        async with AsyncServiceBrowser(zeroconf, SERVICE, handlers=[self._heard], question_type=multicast):
+            await asyncio.sleep(MDNS_QUERY_MS / 1000)
+        return False
+
+    async def _keep_announcing(self, zeroconf: AsyncZeroconf, interface: str, addresses: list[str]) -> None:
         announced = None
+        had_carrier = True
         while True:
+            has_carrier = _has_carrier(interface)
+            link_came_up = has_carrier and not had_carrier
+            had_carrier = has_carrier
             said = self._own_address()[1], cluster_tag(self._topics()[0])
-            if said != announced:
+            if said != announced or link_came_up:
                 info = AsyncServiceInfo(
                     SERVICE,
                     self._name,
@@ -112,6 +157,8 @@ class Mdns:
                 else:
                     await zeroconf.async_update_service(info)
                 announced = said
+            if link_came_up:
+                await self._query(zeroconf.zeroconf)
             await asyncio.sleep(MDNS_REFRESH_MS / 1000)
 
     def _heard(
@@ -138,6 +185,19 @@ class Mdns:
             log.debug("not a node of ours", name=name)
         finally:
             self._lookups.discard((zeroconf, name))
+
+
+def _has_carrier(interface: str) -> bool:
+    """Whether an interface is up and connected. True where the system doesn't tell."""
+    if sys.platform != "linux" or not interface:
+        return True
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        try:
+            reply = fcntl.ioctl(sock, _SIOCGIFFLAGS, _IFREQ.pack(interface.encode(), 0))
+        except OSError:  # the interface is gone
+            return False
+    _, flags = _IFREQ.unpack(reply)
+    return bool(flags & _IFF_RUNNING)
 
 
 def _hear_one_link(zeroconf: Zeroconf, interface: str) -> None:

@@ -11,6 +11,7 @@ import os
 import random
 import time
 from collections.abc import Iterator, Sequence
+from functools import partial
 
 import structlog
 from prometheus_client.metrics_core import Metric
@@ -152,7 +153,10 @@ class Discovery(Part):
             self.run(self._keep_gossiping(), "gossip")
         if config.iroh.enable_mdns:
             own_id = self._identity.endpoint_id
-            mdns = Mdns(own_id, self.topics, self._address_book, lambda: self.node.quic_address)
+            is_anybody_missing = partial(_is_anybody_missing, self.node, self._network)
+            mdns = Mdns(
+                own_id, self.topics, self._address_book, lambda: self.node.quic_address, is_anybody_missing
+            )
             self.run(mdns.run(), "multicast DNS")
 
     def routes(self, http: HttpServer) -> None:
@@ -343,6 +347,7 @@ class NodeLookups(Part):
         self._network, self._resolver = network, resolver
         self._consensus, self._book = node.consensus, node.address_book
         self._own_id = node.identity.endpoint_id
+        self._missing = partial(_missing_members, node, network)
         self._remembered = Remembered(node.config.data_path)
 
     async def start(self) -> None:
@@ -353,7 +358,8 @@ class NodeLookups(Part):
         self._network.greet_all()
         self.opened.push_async_callback(self._remember)
         self.run(self._keep_remembering(), "addresses of members")
-        self.run(keep_looking(sources, self._is_anybody_missing, self._network.greet_all), "lookups")
+        is_anybody_missing = partial(_is_anybody_missing, self.node, self._network)
+        self.run(keep_looking(sources, is_anybody_missing, self._network.greet_all), "lookups")
 
     def _sources(self) -> dict[str, Look]:
         iroh = self.node.config.iroh
@@ -412,17 +418,19 @@ class NodeLookups(Part):
         known = self._book.known(endpoint_id)
         return tuple(each.address for each in known if each.source in PROVEN)[: limits.REMEMBERED_ADDRESSES]
 
-    def _missing(self) -> list[EndpointId]:
-        """Members that aren't connected. Before there are any, the configured peers."""
-        expected = [member.endpoint_id for member in self._consensus.roster.members]
-        expected = expected or [peer.endpoint_id for peer in self.node.config.manual_peers]
-        connected = {connection.endpoint_id for connection in self._network.endpoint.connections()}
-        return [each for each in expected if each != self._own_id and each not in connected]
 
-    def _is_anybody_missing(self) -> bool:
-        """Whether a member isn't connected, or this node knows no members and has no connections."""
-        knows_others = self._network.endpoint.connections() or self._consensus.roster.members
-        return bool(self._missing()) or not knows_others
+def _missing_members(node: NodeBase, network: Network) -> list[EndpointId]:
+    """Members that aren't connected. Before there are any, the configured peers."""
+    expected = [member.endpoint_id for member in node.consensus.roster.members]
+    expected = expected or [peer.endpoint_id for peer in node.config.manual_peers]
+    connected = {connection.endpoint_id for connection in network.endpoint.connections()}
+    return [each for each in expected if each != node.identity.endpoint_id and each not in connected]
+
+
+def _is_anybody_missing(node: NodeBase, network: Network) -> bool:
+    """Whether a member isn't connected, or this node knows no members and has no connections."""
+    knows_others = network.endpoint.connections() or node.consensus.roster.members
+    return bool(_missing_members(node, network)) or not knows_others
 
 
 def discovery_origins(config: ClusterBootstrapConfig, host: str) -> tuple[str, ...]:

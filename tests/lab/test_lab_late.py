@@ -1,14 +1,16 @@
-"""Addresses and names that arrive after a node has started, and hosts without IPv6."""
+"""Addresses, names and links that arrive after a node has started, and hosts without IPv6."""
 
 import socket
 from contextlib import closing
+from functools import partial
 
 import pytest
-from forked import ForkedAspen
+from forked import ForkedAspen, with_limits
 from processes import wait_until
 from relayed import QUIET
 
 LATE = "10.9.0.7"
+MDNS_GROUP = "224.0.0.251"
 WAITING = "waiting_for_address"
 
 
@@ -125,3 +127,52 @@ def test_lost_address_is_not_a_stall(host, node, notified):
     host.ip("addr flush dev lan")
     for _ in range(5):
         notified("WATCHDOG=1")
+
+
+def enter_with(*steps) -> None:
+    for step in steps:
+        step()
+
+
+@pytest.fixture
+def seeker(host):
+    """Starts a node that looks for others on a link without a carrier.
+
+    Returns a function that waits for a number of its mDNS queries or announcements.
+    """
+
+    def start(**limits: int):
+        node = host.node(1, ASPEN_DNS_SERVER_WORKERS="0")
+        node.bind = "10.8.0.1"
+        node.arguments = ["--auto-cluster", "3"]
+        node.enter = partial(enter_with, node.enter, with_limits(**limits))
+        node.start()
+        return hear
+
+    def hear(count: int, *, responses: bool) -> None:
+        while count:
+            message = listener.recv(9_000)
+            is_response = bool(message[2] & 0x80)
+            count -= is_response == responses
+
+    host.ip("link add near type veth peer name far", "addr add 10.8.0.1/24 dev near", "link set near up")
+    with host.open_socket(socket.SOCK_DGRAM) as listener:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        listener.bind((MDNS_GROUP, 5353))
+        membership = socket.inet_aton(MDNS_GROUP) + socket.inet_aton("10.8.0.1")
+        listener.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, membership)
+        listener.settimeout(60)
+        yield start
+
+
+@pytest.mark.long
+def test_rfc6762_5_2_mdns_keeps_querying(seeker):
+    hear = seeker(MDNS_STARTUP_MS=0, LOOKUP_MIN_MS=100, LOOKUP_MAX_MS=100)
+    hear(5, responses=False)  # zeroconf by itself stops after four
+
+
+def test_rfc6762_8_mdns_announces_when_the_link_comes_up(host, seeker):
+    hear = seeker(MDNS_STARTUP_MS=3_600_000, MDNS_REFRESH_MS=100)
+    hear(3, responses=True)
+    host.ip("link set far up")
+    hear(3, responses=True)
