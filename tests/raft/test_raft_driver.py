@@ -319,6 +319,33 @@ def test_a_stalled_follower_withdraws_until_its_disk_responds():
     assert (node.raw.last_index, node.sent_to(M.PROP)) == (1, [2])
 
 
+def test_an_election_attempt_during_a_stall_leaves_no_stale_role():
+    node = follower()
+    node.disk_is_slow = True
+    node.driver.appends_in_flight_max = 1
+    node.is_sent(command())
+    node.tick(LONGEST_TICKS)
+    node.driver.storage_stalled()
+    node.run()
+    node.driver.storage_responds()
+    node.heartbeat(2)
+    node.write()
+    assert (node.driver.role, node.driver.leader_id) == (Role.FOLLOWER, 2)
+
+
+def test_a_follower_with_a_disk_fault_is_offered_no_snapshot():
+    disk = MemoryStorage()
+    disk.apply_snapshot(snapshot(5))
+    node = Node(disk=disk)
+    node.raw.raft.disk_faults = frozenset({2})
+    node.raw.campaign()
+    node.run()
+    node.hears(M.PRE_VOTE_RESP, 2, 3)
+    node.hears(M.VOTE_RESP, 2, 3)
+    node.hears(M.APP_RESP, 2, 3, index=5, reject=True)
+    assert node.sent_to(M.SNAP) == [3]
+
+
 def test_a_slow_disk_does_not_hold_back_heartbeats():
     node = leader()
     node.disk_is_slow = True
