@@ -41,6 +41,15 @@ groups:
           summary: "{{ $value | printf \"%.0f\" }} elections in ten minutes."
           description: Nodes or the network between them are too slow for the election timeout (profile, election_timeout_min_ms), or a node is restarted again and again.
 
+      - alert: AspenMemberDiskFault
+        expr: max by (job, peer) (aspen_raft_member_disk_fault{job="aspen"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Node {{ $labels.peer }} can't write to its disk."
+          description: The disk is full or stalled, so the node doesn't count towards the quorum. Repair the disk or replace the member.
+
       - alert: AspenMemberLags
         expr: aspen_raft_peer_lag_entries{job="aspen"} > 1000
         for: 2m

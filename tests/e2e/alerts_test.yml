@@ -13,6 +13,7 @@ tests:
       - {series: 'aspen_raft_leader_id{job="aspen", instance="a"}', values: "1x240"}
       - {series: 'aspen_raft_elections_total{job="aspen", instance="a"}', values: "1x240"}
       - {series: 'aspen_raft_peer_lag_entries{job="aspen", instance="a", peer="2"}', values: "900x240"}
+      - {series: 'aspen_raft_member_disk_fault{job="aspen", instance="a", peer="2"}', values: "0x240"}
       - {series: 'aspen_raft_commit_index{job="aspen", instance="a"}', values: "0+100x240"}
       - {series: 'aspen_raft_applied_index{job="aspen", instance="a"}', values: "0+100x240"}
       - {series: 'aspen_raft_last_contact_seconds{job="aspen", instance="a"}', values: "0x240"}
@@ -72,6 +73,7 @@ tests:
     input_series:
       - {series: 'aspen_raft_elections_total{job="aspen", instance="a"}', values: "0+1x240"}
       - {series: 'aspen_raft_peer_lag_entries{job="aspen", instance="a", peer="2"}', values: "0+100x240"}
+      - {series: 'aspen_raft_member_disk_fault{job="aspen", instance="a", peer="2"}', values: "1x240"}
       - {series: 'aspen_raft_commit_index{job="aspen", instance="a"}', values: "0+100x240"}
       - {series: 'aspen_raft_applied_index{job="aspen", instance="a"}', values: "0x240"}
       - {series: 'aspen_raft_proposal_failures_total{job="aspen", instance="a", reason="no_room"}', values: "0+15x240"}
@@ -106,6 +108,7 @@ tests:
         eval_time: 50m
         exp_samples:
           - {labels: '{alertname="AspenElections"}', value: 1}
+          - {labels: '{alertname="AspenMemberDiskFault"}', value: 1}
           - {labels: '{alertname="AspenMemberLags"}', value: 1}
           - {labels: '{alertname="AspenApplyLags"}', value: 1}
           - {labels: '{alertname="AspenStateDiverged"}', value: 1}
