@@ -20,6 +20,7 @@ from aspen.node.network import Network
 from aspen.raft.core.admission import Founder
 from aspen.services.cluster_level import Process
 from aspen.tasks import running
+from aspen.tls.wanted import wanted_by
 
 log = structlog.get_logger("aspen.join")
 
@@ -35,7 +36,8 @@ class Membership(Part):
         self._voters = 0 if config.learner or self._joined is None else config.auto_cluster or RAFT_MEMBERS
         """A vote is free while the cluster has fewer voters. With 0 the node stays a learner."""
         name = config.node_name or "-".join(socket.gethostname().split())
-        self.process = Process(name, __version__, network.incarnation.hex(), self._voters > 0)
+        certificate = wanted_by(config.dns_server.https_config)
+        self.process = Process(name, __version__, network.incarnation.hex(), self._voters > 0, certificate)
 
     async def start(self) -> None:
         config, consensus = self.node.config, self.node.consensus

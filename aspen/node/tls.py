@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, Literal
 
@@ -24,13 +24,16 @@ from aspen.http.acme_challenge import add_acme_challenge
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import Https, HttpServer
 from aspen.identity import Identity
+from aspen.metric_shapes import counter, gauge
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
+from aspen.services.cluster_level import process_of
 from aspen.services.housekeeping import Duty
 from aspen.tls.acme import AcmeDuty, AlpnAnswers
 from aspen.tls.certificates import Box, Certificates, Files, SelfSigned, Shared, certificate_metrics
 from aspen.tls.doq import DoqServer
 from aspen.tls.listener import TlsListener
+from aspen.tls.wanted import WantedCertificate, wanted_by
 
 _RESET_CONTEXT: Final = "aspen 2026 doq reset identity v1"
 _DOT: Final = "dot"  # RFC 7858's registered ALPN
@@ -41,6 +44,9 @@ class Tls(Part):
         """Raises `ConfigError` if the certificate can't be loaded."""
         super().__init__(node)
         self.config = https = node.config.dns_server.https_config
+        self._own_request = wanted_by(https)
+        self._shared: Shared | None = None
+        self._acme: AcmeDuty | None = None
         self.certificates = None if https is None else self._load(https)
 
     def _load(self, https: HttpsConfig) -> Certificates:
@@ -51,7 +57,8 @@ class Tls(Part):
         node = self.node
         self_signed = SelfSigned(node.config.data_path / "tls", https.domains or _own_names(node.config))
         if https.mode is CertMode.LETS_ENCRYPT:
-            return Certificates(Shared(node.settings, Box(node.cookies), self_signed))
+            self._shared = Shared(node.settings, Box(node.cookies), self_signed)
+            return Certificates(self._shared)
         return Certificates(self_signed)
 
     def https(self) -> Https | None:
@@ -64,6 +71,17 @@ class Tls(Part):
         return Https((node.config.https_host, https.port), self.certificates.context, challenged)
 
     async def start(self) -> None:
+        node = self.node
+        if self.config is not None and self._own_request is not None:
+            records = AcmeRecords(node.zone_changes, node.signing.others)
+            self._acme = AcmeDuty(
+                self.config,
+                node.proposer,
+                node.settings,
+                Box(node.cookies),
+                records,
+                lambda: list(self._requests().values()),
+            )
         if self.certificates is not None:
             self.certificates.start()
             self.opened.push_async_callback(self.certificates.stop)
@@ -72,16 +90,59 @@ class Tls(Part):
         add_acme_challenge(http.router, self.node.settings, self.node.proposer)
 
     def duties(self) -> Iterator[Duty]:
-        node, https = self.node, self.config
-        if https is not None and https.mode is CertMode.LETS_ENCRYPT:
-            records = AcmeRecords(node.zone_changes, node.signing.others)
-            yield AcmeDuty(https, node.proposer, node.settings, Box(node.cookies), records)
+        if self._acme is not None:
+            yield self._acme
 
-    def metrics(self) -> Iterable[Metric]:
-        return () if self.certificates is None else certificate_metrics(self.certificates)
+    def metrics(self) -> Iterator[Metric]:
+        if self.certificates is not None:
+            yield from certificate_metrics(self.certificates)
+        if (acme := self._acme) is None:
+            return
+        yield counter("aspen_acme_orders", "ACME orders that this node attempted as the leader.", acme.orders)
+        yield counter("aspen_acme_order_failures", "Those of them that failed.", acme.failures)
+        meaning = "1 if the cluster's last ACME order failed and its certificate is still needed."
+        yield gauge("aspen_acme_last_order_failed", meaning, acme.last_order_failed)
+        meaning = "Names in this node's domains for which it serves no certificate from the CA."
+        yield gauge("aspen_acme_uncovered_names", meaning, len(self._uncovered_names()))
 
     def checks(self) -> Iterator[Check]:
-        yield check_certificate(self.certificates, self.node.now_s())
+        validity = check_certificate(self.certificates, self.node.now_s())
+        problems = list(self._acme_problems())
+        if not problems:
+            yield validity
+            return
+        is_expired = validity.status is HealthState.UNHEALTHY
+        status = HealthState.UNHEALTHY if is_expired else HealthState.DEGRADED
+        yield Check(validity.name, status, "; ".join(filter(None, [validity.reason, *problems])))
+
+    def _acme_problems(self) -> Iterator[str]:
+        if self._acme is None or self._shared is None:
+            return
+        if self._shared.is_fallback:
+            yield "the certificate is self-signed until the CA issues one"
+        elif uncovered := self._uncovered_names():
+            yield f"the certificate doesn't cover {', '.join(uncovered)}"
+        if self._acme.last_order_failed:
+            yield "the last ACME order failed: search the leader's log for `no certificate`"
+        requests = self._requests()
+        own = requests[self.node.node_id]
+        if others := [str(node_id) for node_id, each in requests.items() if each.issuer != own.issuer]:
+            yield f"the ACME CA or profile differs from that of node {', '.join(others)}"
+
+    def _uncovered_names(self) -> list[str]:
+        """The names in `domains` that the CA hasn't certified."""
+        if self._own_request is None or self._shared is None or self.certificates is None:
+            return []
+        certified = () if self._shared.is_fallback else self.certificates.bundle.names
+        return [name for name in self._own_request.names if name not in certified]
+
+    def _requests(self) -> dict[int, WantedCertificate]:
+        """The certificates that the members ask for, sorted by node id. Older versions don't publish one."""
+        node = self.node
+        node_ids = [member.node_id for member in node.consensus.roster.members]
+        requests = {node_id: process_of(node.settings, node_id).certificate for node_id in node_ids}
+        requests[node.node_id] = self._own_request  # the published one may predate a restart
+        return {node_id: each for node_id, each in sorted(requests.items()) if each is not None}
 
 
 def _own_names(config: ClusterBootstrapConfig) -> list[str]:

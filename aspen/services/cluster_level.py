@@ -17,6 +17,7 @@ from aspen.logs import members_are
 from aspen.services.proposer import ClusterProposer
 from aspen.state.level import CLUSTER_SETTING, MEMBER_SETTING, cluster_level, member_level
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
+from aspen.tls.wanted import WantedCertificate
 
 DASHBOARD_SETTING: Final = "dashboard/{}"
 """The setting with the address of a member's admin listener, as configured (`0.0.0.0:8080`)."""
@@ -35,6 +36,8 @@ class Process(msgspec.Struct, frozen=True):
     """As in its `Hello`, hexadecimal. If the member runs with another one, `version` may be outdated."""
     wants_vote: bool = False
     """Whether it takes a vote as soon as one is free. Members that don't say so are never given one."""
+    certificate: WantedCertificate | None = None
+    """What its ACME settings ask for."""
 
 
 def process_of(settings: LmdbSettings, node_id: int) -> Process:

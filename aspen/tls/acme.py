@@ -1,9 +1,10 @@
 """Certificates from an ACME authority (RFC 8555), for the whole cluster.
 
-The leader orders one certificate for all names and stores it, encrypted, in the replicated settings, from
-which every node loads it (`SharedCertificate`). There is only one order at a time. The settings also contain
-the order and its time, so that the next attempt, of this leader or another one, waits long enough and
-continues the same order. The account's key is stored there, too.
+The leader orders one certificate for the names of all members (`wanted.py`) and stores it, encrypted, in the
+replicated settings, from which every node loads it (`SharedCertificate`). There is only one order at a time.
+The settings also contain the order, its time and whether it failed. So every node can report a failure, and
+the next attempt, of this leader or another one, waits long enough and continues the same order. The account's
+key is stored there, too.
 
 So are the responses to the authority's challenges, because it may connect to any node.
 `http/acme_challenge.py` answers HTTP-01 (RFC 8555 §8.3), and `AlpnAnswers` TLS-ALPN-01 (RFC 8737), with a
@@ -18,9 +19,9 @@ import ssl
 import time
 from asyncio import to_thread
 from base64 import urlsafe_b64encode
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
 
@@ -38,6 +39,7 @@ from aspen.state.ports import Consistency, Proposer
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 from aspen.tls import certificates
 from aspen.tls.certificates import CERTIFICATE, Box, Bundle, SharedCertificate, key_pem
+from aspen.tls.wanted import Issuer, WantedCertificate, reconcile
 
 if TYPE_CHECKING:
     from aspen.tls.authority import Authority, Order
@@ -108,13 +110,6 @@ def _proof(name: str, key_authorization: str) -> Bundle:
     return Bundle((certificates.make_self_signed(key, [name], time.time(), [extension]),), key)
 
 
-class WantedCertificate(msgspec.Struct, frozen=True, array_like=True):
-    authority: str
-    """URL of the ACME directory."""
-    names: tuple[str, ...]
-    profile: str | None
-
-
 class StoredOrder(msgspec.Struct, frozen=True, array_like=True):
     """An order, as stored in the settings."""
 
@@ -127,6 +122,8 @@ class StoredOrder(msgspec.Struct, frozen=True, array_like=True):
     """The key of the new certificate."""
     pause_ms: int = 0
     """The least time from `at_ms` to the next try, if the authority limits the rate of requests."""
+    failed: bool = False
+    """Whether the last attempt failed, and its certificate is still needed."""
 
 
 async def fulfil(
@@ -239,12 +236,36 @@ def renew_at_s(bundle: Bundle, suggested_s: float | None) -> float:
 
 
 @dataclass(slots=True)
+class _Stopwatch:
+    """Measures the time since a wall-clock timestamp, so that a wrong clock never prolongs a wait.
+
+    The timestamp may be another leader's, so only the wall clock can tell its age. A large step of that clock
+    in either direction ends the wait, and the monotonic clock ends it at the latest.
+    """
+
+    _since_ms: int | None = None
+    _first_seen_s: float = 0.0
+
+    def elapsed_ms(self, since_ms: int, now_ms: int) -> float:
+        if since_ms != self._since_ms:
+            self._since_ms = since_ms
+            self._first_seen_s = time.monotonic()
+        return max(abs(now_ms - since_ms), (time.monotonic() - self._first_seen_s) * 1_000)
+
+
+@dataclass(slots=True)
 class _Suggestion:
-    """When the authority suggests to renew the certificate with this serial. In seconds since 1970."""
+    """When the CA suggests to renew the certificate with this serial (RFC 9773)."""
 
     serial: int
     at_s: float | None = None
-    ask_at_s: float = 0.0
+    """In seconds since 1970."""
+    asked_at_ms: int = 0
+    ask_after_ms: int = 0
+    stopwatch: _Stopwatch = field(default_factory=_Stopwatch)
+
+    def is_outdated(self, now_ms: int) -> bool:
+        return self.stopwatch.elapsed_ms(self.asked_at_ms, now_ms) >= self.ask_after_ms
 
 
 ACCOUNT: Final = "tls/acme-account/"
@@ -265,26 +286,42 @@ class AcmeDuty:
     _settings: LmdbSettings
     _box: Box
     _records: ChallengeRecords
+    _requests: Callable[[], Sequence[WantedCertificate]]
+    """What the members ask for, including this one, in the order of their node ids."""
 
     def __post_init__(self) -> None:
-        https = self._https
-        names = [name.lower().rstrip(".") for name in https.domains]
-        names = [str(ip_address(name)) if is_address(name) else name for name in names]
-        self._wanted = WantedCertificate(https.directory_url, tuple(dict.fromkeys(names)), https.acme_profile)
+        self._wanted = self._reconciled()
+        """It is updated between orders only."""
         self._suggestion = _Suggestion(-1)
+        self._since_order = _Stopwatch()
         self._tries = 0
         """Orders since the last usable certificate."""
+        self.orders = 0
+        """Orders that this node has attempted."""
         self.failures = 0
-        """Failed orders."""
+        """Those of them that failed."""
+
+    @property
+    def last_order_failed(self) -> bool:
+        """Whether the cluster still needs a certificate whose last order failed. Followers know this, too."""
+        order = self._stored_order
+        return order is not None and order.failed
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         """See `Duty`. Errors of the authority are logged; the pauses between attempts grow."""
+        self._wanted = self._reconciled()
         await self._seal_anew()
         if await self._is_time(now_ms):
             await self._proposer.barrier(Consistency.CONSISTENT)  # an earlier leader may have done it
+            self._wanted = self._reconciled()
             if await self._is_time(now_ms):
                 await self._order(now_ms)
         return False
+
+    def _reconciled(self) -> WantedCertificate:
+        stored = self._stored_certificate
+        current = None if stored is None else Issuer(stored.authority, stored.profile)
+        return reconcile(self._requests(), current)
 
     async def _seal_anew(self) -> None:
         """While the cluster secret is being changed: seal the values again with the new one."""
@@ -299,9 +336,19 @@ class AcmeDuty:
     async def _is_time(self, now_ms: int) -> bool:
         if not await self._is_due(now_ms):
             self._tries = 0
+            await self._forget_failure()
             return False
         begun = self._begun
-        return begun is None or abs(now_ms - begun.at_ms) >= max(self._pause_ms, begun.pause_ms)
+        if begun is None:
+            return True
+        return self._since_order.elapsed_ms(begun.at_ms, now_ms) >= max(self._pause_ms, begun.pause_ms)
+
+    async def _forget_failure(self) -> None:
+        """A failed order no longer matters: a mistyped name was removed, or a wrong clock was corrected."""
+        if self.last_order_failed:
+            await self._proposer.barrier(Consistency.CONSISTENT)  # don't overwrite a newer order
+            if (order := self._stored_order) is not None:
+                await self._remember(order, failed=False)
 
     @property
     def _pause_ms(self) -> int:
@@ -319,10 +366,11 @@ class AcmeDuty:
         certificate, now_s = bundle.chain[0], now_ms / 1_000
         if certificate.serial_number != self._suggestion.serial:
             self._suggestion = _Suggestion(certificate.serial_number)
-        if self._suggestion.ask_at_s <= now_s < bundle.not_after_s:
+        if now_s < bundle.not_after_s and self._suggestion.is_outdated(now_ms):
             after_s = await self._ask_suggestion(certificate) or limits.ACME_SUGGESTION_S
             after_s = min(max(after_s, limits.ACME_SUGGESTION_MIN_S), limits.ACME_SUGGESTION_MAX_S)
-            self._suggestion.ask_at_s = now_s + after_s
+            self._suggestion.asked_at_ms = now_ms
+            self._suggestion.ask_after_ms = after_s * 1_000
         return now_s >= renew_at_s(bundle, self._suggestion.at_s)
 
     async def _ask_suggestion(self, certificate: x509.Certificate) -> int:
@@ -342,23 +390,36 @@ class AcmeDuty:
         return after_s
 
     @property
+    def _stored_certificate(self) -> SharedCertificate | None:
+        try:
+            return certificates.opened(self._box, self._settings.get(CERTIFICATE) or b"")
+        except CertificateError:
+            return None
+
+    @property
     def _current(self) -> tuple[str | None, Bundle] | None:
         """The latest certificate from this authority, and its profile."""
+        stored = self._stored_certificate
+        if stored is None or stored.authority != self._wanted.authority:
+            return None
         try:
-            stored = certificates.opened(self._box, self._settings.get(CERTIFICATE) or b"")
-            return (stored.profile, stored.bundle) if stored.authority == self._wanted.authority else None
+            return stored.profile, stored.bundle
         except CertificateError:
+            return None
+
+    @property
+    def _stored_order(self) -> StoredOrder | None:
+        try:
+            content = self._box.open(ORDER, self._settings.get(ORDER) or b"")
+            return msgspec.msgpack.decode(content, type=StoredOrder)
+        except (CertificateError, *UNDECODABLE):
             return None
 
     @property
     def _begun(self) -> StoredOrder | None:
         """The latest order, if it was for the present names, authority and profile."""
-        try:
-            content = self._box.open(ORDER, self._settings.get(ORDER) or b"")
-            begun = msgspec.msgpack.decode(content, type=StoredOrder)
-        except (CertificateError, *UNDECODABLE):
-            return None
-        return begun if begun.wanted == self._wanted else None
+        order = self._stored_order
+        return order if order is not None and order.wanted == self._wanted else None
 
     # --- an order -------------------------------------------------------------------------------
 
@@ -368,18 +429,21 @@ class AcmeDuty:
         begun = await self._remember(begun, at_ms=now_ms, pause_ms=0)
         began = time.monotonic()
         self._tries += 1
+        self.orders += 1
         log.info("ordering a certificate", authority=self._wanted.authority, names=self._wanted.names)
         try:
             async with asyncio.timeout(limits.ACME_ORDER_MS / 1_000):
                 await self._obtain(begun)
         except RateLimited as error:
             pause_ms = int((time.monotonic() - began + error.retry_after_s) * 1_000)
-            await self._remember(self._begun or begun, pause_ms=pause_ms)
-            self._failed(str(error), error.retry_after_s)
+            await self._failed(begun, str(error), pause_ms)
         except (CertificateError, ProposalError) as error:
-            self._failed(str(error))
+            await self._failed(begun, str(error))
         except TimeoutError:
-            self._failed(f"no certificate within {limits.ACME_ORDER_MS // 1_000} seconds")
+            await self._failed(begun, f"no certificate within {limits.ACME_ORDER_MS // 1_000} seconds")
+        except Exception as error:  # a defect, or a broken installation of the ACME library
+            await self._failed(begun, repr(error))
+            raise
         for name in self._settings.under(CHALLENGE):
             if name.startswith(DNS_CHALLENGE):
                 try:
@@ -388,15 +452,17 @@ class AcmeDuty:
                     log.warning("a record of an ACME challenge was not removed", reason=str(error))
             await self._proposer.propose(SettingDelete(name))
 
-    def _failed(self, reason: str, retry_after_s: int = 0) -> None:
+    async def _failed(self, begun: StoredOrder, reason: str, pause_ms: int = 0) -> None:
+        """`pause_ms` is the wait that the CA's rate limit demands."""
         self.failures += 1
-        log.error("no certificate", reason=reason, next_try_s=max(self._pause_ms // 1_000, retry_after_s))
+        log.error("no certificate", reason=reason, next_try_s=max(self._pause_ms, pause_ms) // 1_000)
+        await self._remember(self._begun or begun, pause_ms=pause_ms, failed=True)
 
     async def _obtain(self, begun: StoredOrder) -> None:
         """Raises `CertificateError` for every error at the authority."""
         authority = await self._connect()
         contact = (self._https.letsencrypt_contact or "").removeprefix("mailto:")
-        await to_thread(authority.sign_in, contact, self._https.acme_binding)
+        await to_thread(authority.sign_in, contact, self._https.acme_binding if self._is_own_ca else None)
         wanted, current = self._wanted, self._current
         if not await _is_open(authority, begun):
             replaced = None if current is None else current[1].chain[0]
@@ -407,11 +473,17 @@ class AcmeDuty:
         bundle = Bundle.parse(chain_pem, begun.key_pem)
         shared = SharedCertificate(wanted.authority, bundle.chain_pem, bundle.key_pem, wanted.profile)
         await self._put_sealed(CERTIFICATE, msgspec.msgpack.encode(shared))
-        await self._remember(begun, url="", key_pem=b"")
+        await self._remember(begun, url="", key_pem=b"", failed=False)
 
     async def _connect(self) -> Authority:
         account_key = await self._account_key()
-        return await to_thread(_session, self._wanted.authority, account_key, self._https.acme_ca_file)
+        ca_file = self._https.acme_ca_file if self._is_own_ca else None
+        return await to_thread(_session, self._wanted.authority, account_key, ca_file)
+
+    @property
+    def _is_own_ca(self) -> bool:
+        """Whether this node's trust root and account binding are meant for the CA that the cluster uses."""
+        return self._wanted.authority == self._https.directory_url
 
     # --- what the settings hold -----------------------------------------------------------------
 

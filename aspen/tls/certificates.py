@@ -163,8 +163,8 @@ class Certificates:
         self._problem = None
         if new is not None:
             self._adopt(new)
-        if now_s > self.bundle.not_after_s and now_s - self._expiry_logged_s > _DAY_S:
-            self._expiry_logged_s = now_s
+        if now_s > self.bundle.not_after_s and time.monotonic() - self._expiry_logged_s > _DAY_S:
+            self._expiry_logged_s = time.monotonic()
             log.error("the certificate has expired", names=list(self.bundle.names))
         return new is not None
 
@@ -216,6 +216,10 @@ def server_context(bundle: Bundle, alpn: Sequence[str]) -> ssl.SSLContext:
 def certificate_metrics(certificates: Certificates) -> Iterator[Metric]:
     meaning = "When the certificate in use expires, in seconds since 1970."
     yield gauge("aspen_tls_certificate_not_after_timestamp_seconds", meaning, certificates.bundle.not_after_s)
+    meaning = "When the certificate in use became valid, in seconds since 1970."
+    yield gauge(
+        "aspen_tls_certificate_not_before_timestamp_seconds", meaning, certificates.bundle.not_before_s
+    )
     yield counter("aspen_tls_certificate_loads", "Certificates loaded.", certificates.loads)
     meaning = "Certificates that could not be loaded."
     yield counter("aspen_tls_certificate_failures", meaning, certificates.failures)
@@ -250,6 +254,8 @@ class SelfSigned:
         return self._bundle
 
     def _is_due(self, bundle: Bundle, now_s: float) -> bool:
+        if now_s < bundle.not_before_s:
+            return True  # it was created while the clock was ahead
         return bundle.not_after_s - now_s < limits.TLS_SELF_SIGNED_RENEW_DAYS * _DAY_S
 
     def _stored(self, now_s: float) -> Bundle | None:
@@ -425,6 +431,11 @@ class Shared:
         self._box = box
         self._fallback = fallback
         self._seen: bytes | None = None
+
+    @property
+    def is_fallback(self) -> bool:
+        """Whether the cluster's certificate hasn't been loaded yet."""
+        return self._seen is None
 
     def load(self, now_s: float) -> Bundle | None:
         sealed = self._settings.get(CERTIFICATE)

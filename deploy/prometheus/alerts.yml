@@ -191,13 +191,36 @@ groups:
           description: Raise LimitNOFILE.
 
       - alert: AspenCertificateExpires
-        expr: aspen_tls_certificate_not_after_timestamp_seconds{job=~"aspen|aspen-relay"} - time() < 14 * 86400
+        # Under 14 days and under a quarter of its lifetime, so that a six-day certificate doesn't always fire.
+        expr: >-
+          aspen_tls_certificate_not_after_timestamp_seconds{job=~"aspen|aspen-relay"} - time() < 14 * 86400
+          unless
+          aspen_tls_certificate_not_after_timestamp_seconds - time()
+          >= (aspen_tls_certificate_not_after_timestamp_seconds - aspen_tls_certificate_not_before_timestamp_seconds) / 4
         for: 10m
         labels:
           severity: warning
         annotations:
           summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}."
-          description: Those by ACME are renewed when a third of their life is left, its own 30 days before; see the log for why not.
+          description: ACME and self-signed certificates should have been renewed by now. The log says why they weren't.
+
+      - alert: AspenAcmeOrderFails
+        expr: aspen_acme_last_order_failed{job="aspen"} == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The cluster of {{ $labels.instance }} can't get a certificate from its CA."
+          description: The leader logs the reason as "no certificate".
+
+      - alert: AspenCertificateLacksNames
+        expr: aspen_acme_uncovered_names{job="aspen"} > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has no certificate from the CA for {{ $value }} of its names."
+          description: Clients reject it. Run aspen health, and check that the leader has the same ACME settings.
 
       - alert: AspenSignaturesExpire
         expr: aspen_zones_presigned_not_after_timestamp_seconds{job="aspen"} - time() < 3 * 86400

@@ -128,3 +128,22 @@ tests:
           - {labels: '{alertname="AspenSignaturesNotRenewed"}', value: 1}
           - {labels: '{alertname="AspenRelayDown"}', value: 1}
           - {labels: '{alertname="AspenRelayFull"}', value: 1}
+
+  - name: A six-day certificate expires late, and ACME fails
+    interval: 1m
+    input_series:
+      - {series: 'aspen_tls_certificate_not_before_timestamp_seconds{job="aspen", instance="fresh"}', values: "-259200x60"}
+      - {series: 'aspen_tls_certificate_not_after_timestamp_seconds{job="aspen", instance="fresh"}', values: "259200x60"}
+      - {series: 'aspen_tls_certificate_not_before_timestamp_seconds{job="aspen", instance="overdue"}', values: "-432000x60"}
+      - {series: 'aspen_tls_certificate_not_after_timestamp_seconds{job="aspen", instance="overdue"}', values: "86400x60"}
+      - {series: 'aspen_acme_last_order_failed{job="aspen", instance="fresh"}', values: "1x5 0x55"}
+      - {series: 'aspen_acme_last_order_failed{job="aspen", instance="overdue"}', values: "1x60"}
+      - {series: 'aspen_acme_uncovered_names{job="aspen", instance="fresh"}', values: "0x60"}
+      - {series: 'aspen_acme_uncovered_names{job="aspen", instance="overdue"}', values: "2x60"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", alertname=~"Aspen(Acme|Certificate).*"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="AspenCertificateExpires"}', value: 1}
+          - {labels: '{alertname="AspenAcmeOrderFails"}', value: 1}
+          - {labels: '{alertname="AspenCertificateLacksNames"}', value: 1}

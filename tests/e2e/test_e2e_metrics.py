@@ -112,7 +112,8 @@ def ask_and_count(http_port: int, dns_port: int, https: HttpsConfig) -> None:
     assert 0 <= free < used < mapped
     assert after("aspen_dns_udp_ready_replies_total") > 0
     assert after("aspen_dns_worker_open_fds", worker="0") > 0 < after("process_open_fds")
-    assert after.check_form() == DOCUMENTED.keys() - {"aspen_relay_info"}
+    of_acme = {name for name in DOCUMENTED if name.startswith("aspen_acme_")}  # they need a CA
+    assert after.check_form() == DOCUMENTED.keys() - of_acme - {"aspen_relay_info"}
     assert len(DOCUMENTED) == len(ROWS)
 
 

@@ -116,6 +116,22 @@ def test_a_cluster_gets_one_certificate_by_acme(tmp_path):
 
 @needs_pebble
 @pytest.mark.long
+def test_members_with_different_names_share_a_certificate(tmp_path):
+    cluster = Cluster(tmp_path, 2)
+    with running_pebble(tmp_path, cluster.nodes[0].http_port) as pebble:
+        port = by_acme(cluster.nodes[0], pebble, "localhost")["port"]
+        by_acme(cluster.nodes[1], pebble, "127.0.0.1")
+
+        def names() -> set[str]:
+            found = shown(port).extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+            return {str(name.value) for name in found}
+
+        with started(cluster):
+            wait_until(lambda: names() == {"localhost", "127.0.0.1"}, "it covers both", 60)
+
+
+@needs_pebble
+@pytest.mark.long
 def test_port_443_is_enough_for_acme(tmp_path):
     """TLS-ALPN-01 (RFC 8737): the authority comes to the HTTPS listener."""
     cluster, port = Cluster(tmp_path, 1), free_port()

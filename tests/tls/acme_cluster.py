@@ -13,6 +13,7 @@ from aspen.identity import ClusterSecret, ClusterSecrets
 from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.tls.acme import AcmeDuty
 from aspen.tls.certificates import Box, Bundle, make_self_signed, opened
+from aspen.tls.wanted import wanted_by
 
 CERTIFICATE, ACCOUNT, CHALLENGE = "tls/certificate", "tls/acme-account/", "tls/acme-challenge/"
 """Names of stored settings."""
@@ -52,11 +53,13 @@ class Cluster(OneMember):
         return opened(self.box, self.get(CERTIFICATE))
 
 
-def duty(cluster: Cluster, authority, *domains: str, **settings) -> AcmeDuty:
+def duty(cluster: Cluster, authority, *domains: str, others=(), **settings) -> AcmeDuty:
+    """`others` are the settings of the other members."""
     ca_file = getattr(authority, "ca_file", None)
     settings |= {"acme_directory": authority.url, "acme_ca_file": ca_file and str(ca_file)}
     https = HttpsConfig(cert_mode="lets_encrypt", domains=list(domains) or ["localhost"], **settings)
-    return AcmeDuty(https, cluster, cluster, cluster.box, cluster)
+    requests = [wanted_by(each) for each in (https, *others)]
+    return AcmeDuty(https, cluster, cluster, cluster.box, cluster, lambda: requests)
 
 
 def made(*names: str, key=None) -> Bundle:

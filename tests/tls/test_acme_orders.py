@@ -10,6 +10,7 @@ import pytest
 from acme_cluster import ACCOUNT, CERTIFICATE, CHALLENGE, Cluster, duty, made, now_ms
 from fake_authority import KEY_ID, FakeAuthority, fake_authority
 
+from aspen.config import HttpsConfig
 from aspen.errors import CertificateError
 from aspen.identity import ClusterSecret, fingerprint
 from aspen.limits import ACME_RETRY_MAX_MS, ACME_RETRY_MIN_MS
@@ -214,3 +215,74 @@ async def test_when_a_certificate_is_renewed(authority, life_days, suggested_day
     for at_ms, orders in ((began_ms - 60_000, 1), (now_ms() + 60_000, 2)):
         await leader.run(at_ms + renewed_day * 86_400_000, 0)
         assert len(authority.orders) == orders
+
+
+MONTH_MS = 30 * 86_400_000
+
+
+async def test_failure_is_visible_until_an_order_succeeds(authority):
+    cluster = Cluster()
+    leader = duty(cluster, authority, "a.example")
+    follower = duty(cluster, authority, "a.example")
+    authority.limit = 403, "unauthorized", {}
+    await leader.run(now_ms(), 0)
+    assert follower.last_order_failed
+    authority.limit = None
+    await leader.run(now_ms() + ACME_RETRY_MIN_MS, 0)
+    assert not follower.last_order_failed
+
+
+async def test_failure_is_forgotten_when_the_clock_is_corrected(authority):
+    leader = duty(Cluster(), authority, "a.example")
+    await leader.run(now_ms(), 0)
+    authority.limit = 403, "unauthorized", {}
+    await leader.run(now_ms() + 12 * MONTH_MS, 0)
+    assert leader.last_order_failed
+    await leader.run(now_ms(), 0)
+    assert not leader.last_order_failed
+
+
+async def test_renewal_information_is_refreshed_when_the_clock_is_corrected(authority):
+    authority.window = window(50, 51)
+    leader = duty(Cluster(), authority, "a.example")
+    await leader.run(now_ms() - ACME_RETRY_MIN_MS, 0)
+    await leader.run(now_ms() + MONTH_MS, 0)
+    authority.window = window(-2, -1)
+    await leader.run(now_ms(), 0)
+    assert len(authority.orders) == 2
+
+
+async def test_backoff_ends_by_the_monotonic_clock(turn_clock, authority):
+    authority.limit = 403, "unauthorized", {}
+    leader = duty(Cluster(), authority, "a.example")
+    wall_ms = now_ms()
+    await leader.run(wall_ms, 0)
+    await leader.run(wall_ms, 0)
+    turn_clock(ACME_RETRY_MIN_MS / 1_000)
+    await leader.run(wall_ms, 0)
+    assert leader.failures == 2
+
+
+async def test_certificate_covers_the_names_of_all_members(authority):
+    cluster = Cluster()
+    other = HttpsConfig(cert_mode="acme", domains=["b.example"], acme_directory=authority.url)
+    await duty(cluster, authority, "a.example", others=[other]).run(now_ms(), 0)
+    assert cluster.served.bundle.names == ("a.example", "b.example")
+
+
+async def test_one_member_does_not_change_the_ca(authority):
+    cluster = Cluster()
+    await duty(cluster, authority, "a.example").run(now_ms(), 0)
+    other = HttpsConfig(cert_mode="acme", domains=["a.example"], acme_directory=authority.url)
+    async with fake_authority() as second:
+        await duty(cluster, second, "a.example", others=[other]).run(now_ms(), 0)
+    assert cluster.served.authority == authority.url
+
+
+async def test_staging_ca_loses_to_any_other(authority, monkeypatch):
+    cluster = Cluster()
+    other = HttpsConfig(cert_mode="acme", domains=["a.example"], acme_directory=authority.url)
+    async with fake_authority() as staging:
+        monkeypatch.setattr("aspen.tls.wanted._STAGING", staging.url)
+        await duty(cluster, staging, "a.example", others=[other]).run(now_ms(), 0)
+    assert cluster.served.authority == authority.url

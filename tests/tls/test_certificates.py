@@ -61,6 +61,14 @@ async def test_a_self_signed_certificate_is_kept_and_renewed_with_its_key(tmp_pa
         await at_start()
 
 
+async def test_self_signed_certificate_from_the_future_is_replaced(tmp_path, turn_clock):
+    async with node_with(tmp_path) as node:
+        for step_s in (1_000 * DAY_S, -1_000 * DAY_S):
+            turn_clock(step_s, timers=False)
+            node.certificates.refresh()
+        assert node.certificates.bundle.not_before_s < time.time()
+
+
 async def counted(node, name: str, value: float) -> None:
     async with asyncio.timeout(30), aiohttp.ClientSession(url_of(node)) as http:
         while True:
