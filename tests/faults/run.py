@@ -112,8 +112,7 @@ def run(options: argparse.Namespace, no_namespaces: str | None, base: Path) -> b
         node.tree = options.source
     try:
         bed.start()
-        source = options.source or Path(aspen.__file__).parent
-        print(f"nodes run Aspen {bed.nodes[0].says('version')} from {source}", flush=True)
+        print(f"the nodes run {options.source or Path(aspen.__file__).parent}", flush=True)
         for name in options.stories:
             story, fault = STORIES[name]
             if granted(name, fault):
