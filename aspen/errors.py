@@ -13,7 +13,7 @@
     ├── BackupError, CannotSign
     ├── HttpError               an HTTP request is refused
     ├── StorageError            the disk or LMDB failed: StorageFull, StorageSetBack
-    ├── RemovedError, JoinError, NetworkError
+    ├── RemovedError, DuplicateNodeError, JoinError, NetworkError
     ├── ClientError             what the HTTP client raises: one class for each kind of outcome
     └── StatusError             each class has one `code` and one HTTP status
         ├── ProposalError       a write did not certainly happen
@@ -218,6 +218,16 @@ class RemovedError(AspenError):
 
     def __init__(self) -> None:
         super().__init__(f"this node was removed from its cluster. {_COME_BACK}")
+
+
+class DuplicateNodeError(AspenError):
+    """The cluster is connected to another process with this node's identity key."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "another process runs with this node's identity key: this machine or its data directory is a "
+            "clone. To use this machine, delete its data directory with identity.key, and join as a new node"
+        )
 
 
 class JoinError(CodedError):

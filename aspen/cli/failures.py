@@ -18,6 +18,7 @@ from aspen.errors import (
     ClientOutcomeUnknown,
     ClientUnavailable,
     ConfigError,
+    DuplicateNodeError,
     InputError,
     JoinError,
     RemovedError,
@@ -93,7 +94,7 @@ def exit_code(error: AspenError) -> Exit:
             return Exit.UNAVAILABLE
         case ClientOutcomeUnknown() | JoinError(code="unanswered"):
             return Exit.OUTCOME_UNKNOWN
-        case StorageSetBack() | RemovedError():
+        case StorageSetBack() | RemovedError() | DuplicateNodeError():
             return Exit.NO_MEMBER
         case ConfigError() | InputError() | JoinError(code="malformed"):
             return Exit.USAGE

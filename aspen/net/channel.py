@@ -20,7 +20,7 @@ import structlog
 
 from aspen.errors import HandshakeError
 from aspen.identity import EndpointId
-from aspen.limits import NET_CONNECTIONS, NET_DIAL_MS, RAFT_FRAME_BYTES
+from aspen.limits import NET_CONNECTIONS, NET_DIAL_MS, NET_DUPLICATE_RETRY_MS, RAFT_FRAME_BYTES
 from aspen.net.connection import NodeConnection
 from aspen.net.driver import State
 from aspen.net.handshake import REFUSAL_CODES, Admit, AuthenticatedPeer, Hello
@@ -66,7 +66,8 @@ class Service:
     """Called in a task of its own for each stream that a peer opened. The stream is closed when it returns,
     and reset when it raises. Without it, streams are refused."""
     on_refused: Callable[[EndpointId, str], None] = _ignore
-    """Called with each proven peer that refuses this node, and the code."""
+    """Called with each proven peer that refuses this node, and the code. The code is `recovered` if a peer
+    says `removed` as a member of another cluster, which it has recovered from this one."""
 
 
 class Channel:
@@ -297,8 +298,11 @@ class Channel:
             self._dialler.report_unreachable(link)
 
     def closed(self, connection: NodeConnection) -> None:
-        if connection.refusal is not None and connection.refused_by is not None:
-            self._service.on_refused(connection.refused_by, connection.refusal[0])
+        code = None if connection.refusal is None else connection.refusal[0]
+        if code == "removed" and connection.is_other_cluster:
+            code = "recovered"
+        if code is not None and connection.refused_by is not None:
+            self._service.on_refused(connection.refused_by, code)
         if (peer := connection.peer) is not None:
             how = {"dialled": connection.dialled, "protocol": connection.alpn}
             self._say("peer disconnected", node_id=peer.node_id, **how)
@@ -312,6 +316,13 @@ class Channel:
             if connection.was_reset and self._driver.now() - connection.opened_at > _RESET_AGE_S:
                 link.reset_backoff()  # the reset proves that the peer is running again
                 self._dialler.ensure_dialled(link)
+            elif code == "probing":
+                asyncio.get_running_loop().call_later(NET_DUPLICATE_RETRY_MS / 1000, self._dial_now, link)
+
+    def _dial_now(self, link: Link) -> None:
+        if link.state is LinkState.BACKING_OFF:
+            link.reset_backoff()
+            self.dial(link.endpoint_id)
 
     def flushing(self) -> None:
         if self._waiting:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from typing import Final, Protocol
 
 from aioquic.quic import events
@@ -75,6 +76,8 @@ class NodeConnection(Connection):
         """Code and reason, if this connection was refused."""
         self.refused_by: EndpointId | None = None
         """The peer that refused this node, if it has proven its key."""
+        self.check_rivals: Callable[[NodeConnection, AuthenticatedPeer], str | None] = lambda *_: None
+        """Returns a refusal code for an admitted peer if another process has its key. Set by the endpoint."""
         self.frames_received: list[bytes] = []
         self.streams = Streams(quic, lambda: mark(self))
         self.tcp: FrameSender | None = None
@@ -95,6 +98,11 @@ class NodeConnection(Connection):
     def peer(self) -> AuthenticatedPeer | None:
         """The other end, once it is proven."""
         return None if self._handshake is None else self._handshake.peer
+
+    @property
+    def is_other_cluster(self) -> bool:
+        """Whether the other end has named another cluster than this node's."""
+        return self._handshake is not None and self._handshake.is_other_cluster
 
     def send(self, frames: list[bytes]) -> bool:
         """Queue frames on an open connection that this node dialled. Whether QUIC has to send them."""
@@ -180,6 +188,8 @@ class NodeConnection(Connection):
         credentials = self._credentials.get(alpn)
         if credentials is None:
             raise HandshakeError("version", "no application protocol in common")
+        admit = credentials.admit
+        credentials = replace(credentials, admit=lambda peer: admit(peer) or self.check_rivals(self, peer))
         if self.listener_id is None:
             self._handshake = ListenerHandshake(credentials, alpn, nonce)
             return

@@ -20,6 +20,7 @@ from aspen.net.address_book import AddressBook
 from aspen.net.channel import Channel, Service
 from aspen.net.connection import NodeConnection
 from aspen.net.driver import Ancillary, Datagram, Driver, State
+from aspen.net.duplicates import DuplicateGuard
 from aspen.net.handshake import Credentials
 from aspen.net.link import Dialler
 from aspen.net.quic_internals import QuicPipe, configuration, make_certificate
@@ -97,6 +98,7 @@ class Endpoint(Driver[NodeConnection]):
         self.refusals = self._refusals.counts
         """The number of refused peers by code."""
         self._tcp = TcpConnections(self.channel, self._refusals, tcp_silence_ms)
+        self._duplicates = DuplicateGuard(self, (ALPN_RAFT, ALPN_GOSSIP))
         self._channels: dict[str, Channel] = {}
         self._credentials: dict[str, Credentials] = {}
         self._idle_s, self._loopback_bytes = limits.NET_IDLE_MS / 1000, limits.NET_LOOPBACK_DATAGRAM_BYTES
@@ -188,12 +190,15 @@ class Endpoint(Driver[NodeConnection]):
     def _dial(self, alpn: str, peer_id: EndpointId, address: SocketAddress) -> NodeConnection:
         quic = self._pipe([alpn], address, (None, None))
         connection = NodeConnection(quic, address, self.now(), self._credentials, self.mark, alpn, peer_id)
+        connection.check_rivals = self._duplicates.refusal
         return self.connect(connection)
 
     def _accept(self, address: SocketAddress, now: float, ids: tuple[bytes, bytes | None]) -> NodeConnection:
         certificate, key = self._certified
         quic = self._pipe(list(self._channels), address, ids, certificate=certificate, private_key=key)
-        return NodeConnection(quic, address, now, self._credentials, self.mark)
+        connection = NodeConnection(quic, address, now, self._credentials, self.mark)
+        connection.check_rivals = self._duplicates.refusal
+        return connection
 
     def _pipe(
         self, alpn: list[str], address: SocketAddress, ids: tuple[bytes | None, bytes | None], **settings: Any
@@ -232,7 +237,7 @@ class Endpoint(Driver[NodeConnection]):
         connection.is_silent = self._is_starting and not connection.alpn
 
     def _closed(self, connection: NodeConnection) -> None:
-        if connection.refusal is not None:
+        if connection.refusal is not None and connection.refusal[0] != "probing":  # that one is no fault
             peer = udp.describe(connection.address)
             self._refusals.note(*connection.refusal, peer=peer, dialled=connection.dialled)
         if connection.alpn in self._channels:  # else it ended before it named a protocol

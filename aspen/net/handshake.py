@@ -41,7 +41,9 @@ from aspen.limits import NET_HELLO_BYTES
 COOKIE_CONTEXT: Final = "aspen 2026 quic handshake v1"
 _UNPROVEN: Final = ("wrong_cookie", "wrong_key", "version", "malformed", "timeout", "too_many")
 _NOT_ADMITTED: Final = ("node_id_claimed", "foreign_cluster", "not_admitted", "removed")
-REFUSAL_CODES: Final = frozenset(_UNPROVEN + _NOT_ADMITTED)
+_SECOND_PROCESS: Final = ("probing", "duplicate")
+"""See `aspen.net.duplicates`. Earlier versions take these codes for a plain close."""
+REFUSAL_CODES: Final = frozenset(_UNPROVEN + _NOT_ADMITTED + _SECOND_PROCESS)
 INCARNATION_BYTES: Final = 8
 NONCE_BYTES: Final = 32
 
@@ -110,6 +112,14 @@ class Handshake:
         """A dialler uses the first. A listener accepts any, and answers with the same."""
         self._claimed: AuthenticatedPeer | None = None
         self._transcript = b""
+
+    @property
+    def is_other_cluster(self) -> bool:
+        """Whether both sides have named a cluster, and not the same one."""
+        if self._claimed is None:
+            return False
+        own, other = self._hello.cluster_id, self._claimed.cluster_id
+        return any(own) and any(other) and own != other
 
     def receive(self, data_untrusted: bytes) -> bytes:
         """Take bytes from the stream; return bytes to send. Raises `HandshakeError`."""

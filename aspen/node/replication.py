@@ -11,6 +11,7 @@ from prometheus_client.metrics_core import Metric
 from aspen.http.admin.health import Check, HealthState
 from aspen.member_names import with_names
 from aspen.metric_shapes import gauge, gauges
+from aspen.net.endpoint import ALPN_RAFT
 from aspen.node.base import NodeBase, Part
 from aspen.node.network import Network
 from aspen.raft.core.roster import Roster
@@ -38,6 +39,7 @@ class Replication(Part):
         self._level = ClusterLevel(node.cluster_proposer, LEVEL, told)
         self._divergence = Divergence(node.hashes, node.cluster_proposer)
         node.hashes.on_news = self._divergence.compare
+        node.consensus.connected_keys = self._connected_keys
         self._roster: Roster | None = None
         self._seen: tuple[object, ...] = ()
         """The progress that all parts have been told of."""
@@ -87,6 +89,10 @@ class Replication(Part):
         yield gauges("aspen_state_diverged", meaning, "member", diverged)
         meaning = "1 if the members' state hashes differ and none has a majority."
         yield gauge("aspen_state_split", meaning, divergence.is_split)
+
+    def _connected_keys(self) -> set[bytes]:
+        peers = {each.endpoint_id for each in self._network.endpoint.connections() if each.alpn == ALPN_RAFT}
+        return peers | {self.node.identity.endpoint_id}
 
     def _tell_parts(self) -> None:
         driver = self.node.consensus.driver

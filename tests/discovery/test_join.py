@@ -94,6 +94,7 @@ async def test_a_signed_ticket_is_all_a_new_node_needs(nodes, member, refused, t
     await until(lambda: again.consensus.leader_id, "it is back")
 
     await again.shutdown()  # the file of a cluster that this one was recovered from is no hindrance
+    await member.shutdown()
     command = "cluster", "recover", "--data-dir", tmp_path / "new", "--accept-loss"
     told = (await asyncio.to_thread(aspen, *command)).stdout
     recovered = (await nodes.start("new")).consensus.cluster_id.hex()

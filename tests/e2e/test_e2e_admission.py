@@ -35,7 +35,7 @@ def test_a_stranger_is_refused_logged_once_and_counted(request, cluster, tmp_pat
     assert stranger.request("GET", "/readyz").status == 503
     packet = sign("while=knocking")
     assert others[0].put(packet).status == 204
-    assert stranger.request("GET", packet.path).status == 404
+    assert stranger.request("GET", packet.path).status == 503
     if code == "wrong_cookie":  # gossip is for all who have the cluster's secret
         peers = stranger.request("GET", "/v1/peers").json["peers"]
         assert all(peer["announced_ms_ago"] < 0 for peer in peers)

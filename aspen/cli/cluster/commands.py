@@ -372,9 +372,12 @@ def recover(
     command only prints what the node has. Recover the member whose log ends with the highest term and, among
     those, the highest index. Delete the data of the others and add them again as learners. Never start lost
     members with their old data: the new cluster refuses them, but together they may be a majority and answer
-    clients beside it.
+    clients beside it. The command refuses if the members that it can reach are a majority with this one.
     """
+    import asyncio
+
     from aspen.services.offline import stopped_node
+    from aspen.services.recovery_probe import require_lost_majority
 
     with stopped_node(data_dir) as node:
         told = _survivor(node.survivor)
@@ -383,6 +386,7 @@ def recover(
         if accept_loss:
             if told["voters"] == [told["node_id"]]:
                 raise AspenError("this node is the only voter: start it, there is nothing to recover from")
+            asyncio.run(require_lost_majority(data_dir, node.survivor.node_id, node.survivor.roster))
             told["new_cluster_id"] = node.recover().cluster_id.hex()
     if output.as_json:
         print_json({"recovered": accept_loss, **told})

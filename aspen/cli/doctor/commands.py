@@ -226,6 +226,10 @@ _REFUSALS: Final[_Advice] = {
         "a node uses the node id of another node",
         "give every node its own node_id, and never copy a data directory to a second node",
     ),
+    "duplicate": (
+        "two processes use one identity key",
+        "stop the clone (`duplicate_identity` in the log has its address), and join it as a new node",
+    ),
     "foreign_cluster": (
         "a node of another cluster has the same cluster secret",
         "use a different secret for each cluster",

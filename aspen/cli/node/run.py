@@ -14,7 +14,15 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 from aspen.cli.command import Group, option
 from aspen.cli.common import DataDir, Output
 from aspen.cli.failures import EXIT_CODES, Exit, exit_code
-from aspen.errors import AspenError, ConfigError, InvariantViolation, JoinError, RemovedError, StorageSetBack
+from aspen.errors import (
+    AspenError,
+    ConfigError,
+    DuplicateNodeError,
+    InvariantViolation,
+    JoinError,
+    RemovedError,
+    StorageSetBack,
+)
 from aspen.limits import ADDRESS_PATIENCE_MS, SERVICE_PATIENCE_MS, STEP_ASIDE_MS
 
 if TYPE_CHECKING:
@@ -361,7 +369,7 @@ async def _serve_on(
         return not manager.listens
     if by_itself:
         failure = node.consensus.shell.failure
-        if isinstance(failure, StorageSetBack):
+        if isinstance(failure, StorageSetBack | DuplicateNodeError):
             raise failure
         raise AspenError("the node stopped because of an error: see its log")
     return False

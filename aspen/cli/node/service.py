@@ -32,8 +32,10 @@ def status_line(node: Node) -> str:
 
 
 async def out_of_cluster(node: Node) -> None:
-    """Return when the node was removed from the cluster `NODE_REMOVED_MS` ago."""
-    while node.consensus.driver.removal.removed_ms < limits.NODE_REMOVED_MS:  # noqa: ASYNC110 (time has no event)
+    """Return when the node was removed from the cluster `NODE_REMOVED_MS` ago, but not by a recovery."""
+    consensus = node.consensus
+    removal = consensus.driver.removal
+    while consensus.is_removal_provisional or removal.removed_ms < limits.NODE_REMOVED_MS:  # noqa: ASYNC110 (time has no event)
         await asyncio.sleep(limits.SERVICE_STATUS_MS / 1000)
 
 

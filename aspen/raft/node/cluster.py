@@ -9,11 +9,13 @@ from __future__ import annotations
 import asyncio
 import random
 import secrets
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Final
 
 import structlog
 
+from aspen.errors import DuplicateNodeError
 from aspen.limits import ADDRESS_BOOK_PEERS, CONTROL_MS
 from aspen.raft.core.driver import member_config
 from aspen.raft.core.ports import AppendJob, Clock, Transport
@@ -21,6 +23,7 @@ from aspen.raft.core.rawnode import RawNode
 from aspen.raft.core.roster import NO_CLUSTER
 from aspen.raft.node.control import MembershipControl
 from aspen.raft.node.member import ClusterMember
+from aspen.raft.node.recovery import RecoveryClaim
 from aspen.raft.node.shell import Listeners, NodeShell
 from aspen.raft.node.snapshots import OpenStream
 from aspen.raft.node.storage import RaftStorage
@@ -83,6 +86,9 @@ class Consensus(ClusterMember):
         self._last_key: dict[int, bytes] = {}
         """Node id → key of its last connection. Used while a member changes its key."""
         self._joining = joining
+        self.connected_keys: Callable[[], Collection[bytes]] = tuple
+        """Returns the keys of all connected members, including this node. The node sets it."""
+        self._recovery = RecoveryClaim()
         self.control = MembershipControl(self)
         self.log_storage = RaftStorage(store)
         self.log_storage.claim(node_id, endpoint_id)
@@ -189,11 +195,25 @@ class Consensus(ClusterMember):
         """A member has connected to this node with that key."""
         if self.driver.roster.member(peer_node_id) is not None:
             self._last_key[peer_node_id] = peer_endpoint_id
+        self._recovery.connections_changed(self.driver, self.connected_keys())
 
     def refused_by(self, peer_endpoint_id: bytes, reason: str) -> None:
         """A peer with a proven key has refused this node's connection."""
-        if reason == "removed" and not self.is_leader and self._knows(peer_endpoint_id):
+        if not self._knows(peer_endpoint_id):
+            return
+        if reason == "removed" and not self.is_leader:
+            self._recovery.is_believed = False
             self.driver.removal.reported()
+        elif reason == "recovered":
+            self._recovery.heard(self.driver, peer_endpoint_id, self.connected_keys())
+        elif reason == "duplicate" and self.driver.last_contact_ms is None:
+            # A process that has had a leader is the established one, whatever a single peer has seen.
+            self.shell.halt(DuplicateNodeError())
+
+    @property
+    def is_removal_provisional(self) -> bool:
+        """Whether only a recovered node says that this one was removed. It must then keep its data."""
+        return self._recovery.is_believed and not self.roster.has_removed(self.endpoint_id)
 
     def _knows(self, endpoint_id: bytes) -> bool:
         roster = self.driver.roster

@@ -17,7 +17,7 @@ from typing import Any
 
 import structlog
 
-from aspen.errors import InvariantViolation, StorageError
+from aspen.errors import DuplicateNodeError, InvariantViolation, StorageError
 from aspen.raft.core.driver import Driver
 from aspen.raft.core.messages import HardState, Message, MessageType
 from aspen.raft.core.ports import AppendJob, Clock, Transport, WriteJob
@@ -99,7 +99,7 @@ class NodeShell:
             on_durable=self._written,
             on_installed=lambda install, switched: self._from_writer(self._switch, install, switched),
             on_no_room=lambda error: self._from_writer(self.driver.storage_full, error),
-            on_failure=lambda error: self._from_writer(self._halt, error),
+            on_failure=lambda error: self._from_writer(self.halt, error),
             slow=listeners.slow,
         )
         self._stalls = StallDetector(self.driver, self.writer, tick_ms)
@@ -150,15 +150,16 @@ class NodeShell:
         try:
             act(*arguments)
         except Exception as error:
-            self._halt(error)
+            self.halt(error)
 
-    def _halt(self, error: Exception) -> None:
+    def halt(self, error: Exception) -> None:
+        """Fall silent at once, and have the node stop with this error."""
         if self.failure is not None:
             return
         self.failure = error
         self._fall_silent()
         self.writer.stop_soon()
-        bug = None if isinstance(error, StorageError) else error
+        bug = None if isinstance(error, StorageError | DuplicateNodeError) else error
         self.log.critical("this node stops", error=str(error), exc_info=bug)
         self.driver.fail_requests()
         self._listeners.failed(error)

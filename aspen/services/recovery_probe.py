@@ -1,0 +1,53 @@
+"""Finds out, before a recovery, whether the cluster's majority is really lost (shell).
+
+A TLS handshake at a member's QUIC address proves that a process with its key runs there. That needs no
+cluster secret, and works with members of all versions. Members that only a relay reaches are not found.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from pathlib import Path
+
+from aspen.discovery.lookups import Remembered
+from aspen.errors import AspenError
+from aspen.identity import Address
+from aspen.limits import NET_DIAL_MS
+from aspen.net.endpoint import ALPN_RAFT
+from aspen.net.probe_key import probe_key
+from aspen.raft.core.roster import Member, Roster
+from aspen.raft.node.recovery import has_majority
+
+
+async def require_lost_majority(data_dir: Path, node_id: int, roster: Roster) -> None:
+    """Raises `AspenError` if the running members are a majority, alone or with the stopped node `node_id`."""
+    remembered = Remembered(data_dir).read()
+    others = [member for member in roster.members if member.node_id != node_id]
+    probes = [_is_running(roster, member, remembered.get(member.endpoint_id, ())) for member in others]
+    results = await asyncio.gather(*probes)
+    running = [member for member, is_running in zip(others, results, strict=True) if is_running]
+    stopped = [member for member in roster.members if member.node_id == node_id]
+    if running and has_majority(roster, [member.endpoint_id for member in (*running, *stopped)]):
+        who = ", ".join(str(member.node_id) for member in running)
+        raise AspenError(
+            f"the majority is not lost (running members: {who}), so nothing was changed. Start this node "
+            "instead. If those members can't continue, stop them first, then recover"
+        )
+
+
+async def _is_running(roster: Roster, member: Member, remembered: tuple[Address, ...]) -> bool:
+    resolved = await asyncio.gather(*map(_resolve, {*member.addresses, *remembered}))
+    addresses = {address for found in resolved for address in found}
+    keys = await asyncio.gather(*(probe_key(address, ALPN_RAFT) for address in addresses))
+    return any(key is not None and roster.by_endpoint(key) == member for key in keys)
+
+
+async def _resolve(address: Address) -> list[Address]:
+    """The numeric addresses of a host; none if its name can't be resolved in time."""
+    try:
+        async with asyncio.timeout(NET_DIAL_MS / 1000):
+            found = await asyncio.get_running_loop().getaddrinfo(*address, type=socket.SOCK_DGRAM)
+    except (OSError, UnicodeError):
+        return []
+    return [(str(socket_address[0]), address[1]) for *_, socket_address in found]

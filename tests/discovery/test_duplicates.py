@@ -1,0 +1,53 @@
+"""A second process with a member's key: a clone, or the node itself at another address."""
+
+import shutil
+
+from real_node import COOKIE
+from stations import soon, until
+from structlog.testing import capture_logs
+
+from aspen.errors import DuplicateNodeError
+from aspen.state.kv.commands import KvSet
+
+
+async def leader_and_learner(nodes):
+    """Also copies the learner's data to the folder `copy`."""
+    leader = await nodes.found("leader")
+    settings = {"node_id": 2, "cookie": COOKIE}
+    learner = await nodes.start("learner", **settings)
+    await leader.control.add_learner(2, learner.identity.endpoint_id, (learner.quic_address,))
+    await until(lambda: learner.health.health().ready, "the learner is ready")
+    await learner.shutdown()
+    shutil.copytree(nodes.base / "learner", nodes.base / "copy")
+    learner = await nodes.start("learner", **settings)
+    await soon(learner.consensus.read_barrier())
+    return leader, learner
+
+
+async def test_a_clone_ends_and_the_original_stays(nodes):
+    leader, original = await leader_and_learner(nodes)
+    with capture_logs() as logs:
+        clone = await nodes.start("copy", node_id=2, cookie=COOKIE)
+        await soon(clone.wait_closed())
+    assert isinstance(clone.consensus.shell.failure, DuplicateNodeError)
+    [entry] = [entry for entry in logs if entry["event"] == "duplicate_identity"]
+    assert entry["running"].endswith(f":{original.quic_address[1]}")
+    assert entry["refused"].endswith(f":{clone.quic_address[1]}")
+    await original.proposer.propose(KvSet(((b"a", b"1"),)))
+    assert leader.kv.revision()
+
+
+async def test_a_member_that_died_may_return_at_another_address(nodes, monkeypatch):
+    monkeypatch.setattr("aspen.limits.NET_DUPLICATE_WAIT_MS", 700)
+    _, first = await leader_and_learner(nodes)
+    await die(first)
+    second = await nodes.start("learner", node_id=2, cookie=COOKIE)
+    await until(lambda: second.consensus.leader_id, "it hears the leader")
+
+
+async def die(node) -> None:
+    """Stop a node without a word to its peers."""
+    for part in node.parts.listed:
+        if hasattr(part, "endpoint"):
+            part.endpoint._send = lambda *_: None
+    await node.shutdown()
