@@ -575,6 +575,7 @@ SNAPSHOT_ASK_MS: Final = 4_000  # An offer ends if the member hasn't asked for i
 SNAPSHOT_OFFER_MS: Final = 20_000  # An offer stays this long after its stream has ended, for a resumption.
 SNAPSHOT_STREAM_IDLE_MS: Final = 60_000  # An offer ends if its open stream takes no chunk for this long.
 SNAPSHOT_SUPERSEDE_MS: Final = 1_000  # A newer offer replaces a transfer that gets no chunk for this long.
+SNAPSHOT_NO_ROOM_MS: Final = 6_000  # A member without room for a snapshot reports a full disk for this long.
 SNAPSHOT_RETRY_MS: Final = 1_000  # before an interrupted transfer continues
 SNAPSHOT_TRIES: Final = 10  # interruptions without a chunk between them; then the transfer is given up
 SNAPSHOT_PROGRESS_MS: Final = 2_000  # between two log entries about a transfer's progress
@@ -795,6 +796,7 @@ assert 4 * FOUNDING_TICK_MS < FOUNDING_ALIVE_MS < FOUNDING_PATIENCE_MS
 assert TICKET_LIFE_MIN_S <= TICKET_LIFE_S <= TICKET_LIFE_MAX_S
 assert HTTP_HEARTBEAT_MS < CLIENT_WATCH_SILENCE_MS < CLIENT_SILENCE_MS
 assert 2 * DISK_REPORT_MS < NET_SILENT_MS  # a report expires after that time
+assert REPLACE_LOOK_MS < SNAPSHOT_NO_ROOM_MS  # the leader's check sees each such report
 assert NET_DIAL_MS + SNAPSHOT_SUPERSEDE_MS < SNAPSHOT_ASK_MS
 assert RAFT_PROPOSE_MS < CLIENT_REQUEST_MS  # the node's own answer comes first
 assert RAFT_PROPOSE_MS < 5_000  # a client hears within five seconds
