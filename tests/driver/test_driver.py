@@ -221,6 +221,18 @@ async def test_an_ignored_offer_is_repeated(tmp_path, monkeypatch, short_log, me
     await back.until(lambda: back.replaced)
 
 
+async def test_no_room_for_a_snapshot_is_a_disk_fault(tmp_path, monkeypatch, short_log, members):
+    monkeypatch.setattr("aspen.limits.SNAPSHOT_OFFER_MS", 3_600_000)
+    monkeypatch.setattr("aspen.limits.SNAPSHOT_NO_ROOM_MS", 300)
+    monkeypatch.setattr("aspen.limits.DISK_REPORT_MS", 20)
+    leader = members[1]
+    with monkeypatch.context() as full:
+        full.setattr("aspen.raft.node.snapshots.write_chunk", Mock(side_effect=StorageFull("no space left")))
+        back = await fall_behind(members, tmp_path)
+        await leader.until(lambda: leader.consensus.shell.disk_faults.by_member == {3: "full"})
+    await back.until(lambda: back.replaced)
+
+
 async def test_an_installed_snapshot_frees_its_offer(tmp_path, monkeypatch, short_log, members):
     monkeypatch.setattr("aspen.limits.SNAPSHOT_OFFERS", 1)
     monkeypatch.setattr("aspen.limits.SNAPSHOT_OFFER_MS", 3_600_000)

@@ -19,6 +19,7 @@ import structlog
 from aspen import limits
 from aspen.raft.core.driver import Driver
 from aspen.raft.core.messages import Message, MessageType
+from aspen.raft.node.snapshots import SnapshotIntake
 from aspen.raft.node.writer import StoreWriter
 
 log = structlog.get_logger("aspen.raft")
@@ -73,10 +74,13 @@ class StallDetector:
 class DiskFaults:
     """The disk faults of all members, as far as this node knows them."""
 
-    def __init__(self, driver: Driver, send: Callable[[Sequence[Message]], None]) -> None:
+    def __init__(
+        self, driver: Driver, intake: SnapshotIntake, send: Callable[[Sequence[Message]], None]
+    ) -> None:
         self.by_member: dict[int, DiskFault] = {}
         """Node id → fault of each member that can't persist, this node included."""
         self._driver = driver
+        self._intake = intake
         self._send = send
         self._reported_ms: dict[int, int] = {}
         """Node id → when each fault in `by_member` was last reported."""
@@ -107,7 +111,7 @@ class DiskFaults:
         self._note(report.sender, fault)
 
     def _own_fault(self) -> DiskFault | None:
-        if self._driver.disk.full is not None:
+        if self._driver.disk.full is not None or self._intake.lacks_room:
             return DiskFault.FULL
         return DiskFault.STALLED if self._driver.disk.stalled else None
 

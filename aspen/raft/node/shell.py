@@ -103,7 +103,6 @@ class NodeShell:
             slow=listeners.slow,
         )
         self._stalls = StallDetector(self.driver, self.writer, tick_ms)
-        self.disk_faults = DiskFaults(self.driver, transport.send)
         self._notices = CommitNotices(
             transport.send,
             self._loop.call_later,
@@ -112,6 +111,7 @@ class NodeShell:
         )
         self.offers = SnapshotOffers(log_storage, self.driver.node_id, self.driver.snapshot_lost)
         self.intake = SnapshotIntake(log_storage.store, open_stream, self._fetched)
+        self.disk_faults = DiskFaults(self.driver, self.intake, transport.send)
         log_storage.offer_snapshot = self.offers.offer
 
     # --- life ---------------------------------------------------------------------------------
@@ -170,12 +170,17 @@ class NodeShell:
         """A message of the member that it names as its sender, proven by the connection."""
         self.heard_ms[message.sender] = self.driver.now_ms()
         if is_disk_report(message):
-            self.disk_faults.received(message)
+            self._guard(self._take_disk_report, message)
             return
         self._notices.received(message)
         self._guard(self.driver.receive, message)
         if message.type is MessageType.APP_RESP and not message.reject:
             self._guard(self.offers.acknowledged, message.sender, message.index)
+
+    def _take_disk_report(self, report: Message) -> None:
+        self.disk_faults.received(report)
+        if report.sender in self.disk_faults.by_member:
+            self.offers.cannot_persist(report.sender)
 
     def unreachable(self, node_id: int) -> None:
         """Messages to a member were lost."""

@@ -27,7 +27,7 @@ import msgspec
 import structlog
 
 from aspen import limits
-from aspen.errors import AspenError, RaftWireError, StorageError
+from aspen.errors import AspenError, RaftWireError, StorageError, StorageFull
 from aspen.raft.core.log import LogUnavailable
 from aspen.raft.core.messages import Message, Snapshot, SnapshotMetadata
 from aspen.raft.core.roster import Roster
@@ -188,6 +188,13 @@ class SnapshotOffers:
             if offer.node_id == node_id and not offer.asked_for:
                 self._withdraw(offer_id, "the member can't be reached")
 
+    def cannot_persist(self, node_id: int) -> None:
+        """A member reports a disk fault. If it isn't fetching its snapshot, it has given up or ignored the
+        offer, and gets a new one when it has recovered."""
+        for offer_id, offer in list(self._offers.items()):
+            if offer.node_id == node_id and not offer.streams:
+                self._withdraw(offer_id, "the member can't write to its disk")
+
     def _withdraw(self, offer_id: bytes, reason: str) -> None:
         """End the offer. Its streams are interrupted."""
         offer = self._offers.pop(offer_id)
@@ -280,6 +287,16 @@ class SnapshotIntake:
         self._next: Message | None = None
         """The last SNAP message that arrived during the transfer."""
         self.incoming: Incoming | None = None
+        self._no_room_until_s = 0.0
+
+    @property
+    def lacks_room(self) -> bool:
+        """Whether a snapshot has recently failed to fit on the disk. The log may still take writes."""
+        return time.monotonic() < self._no_room_until_s
+
+    def _note_failure(self, error: AspenError) -> None:
+        if isinstance(error, StorageFull):
+            self._no_room_until_s = time.monotonic() + limits.SNAPSHOT_NO_ROOM_MS / 1000
 
     def begin(self, message: Message) -> None:
         """Start a transfer. If one is running, this one starts when that has failed or makes no progress:
@@ -300,6 +317,7 @@ class SnapshotIntake:
             self._task = asyncio.ensure_future(self._transfer(self.incoming))
         except AspenError as error:
             member_log.warning("a snapshot can't be fetched", sender=message.sender, reason=str(error))
+            self._note_failure(error)
 
     def discard(self) -> None:
         """Discard the received snapshot and its files."""
@@ -355,6 +373,7 @@ class SnapshotIntake:
                 log.info("snapshot transfer cut", reason=str(error), pairs=incoming.pairs)
             except AspenError as error:
                 log.warning("snapshot transfer failed", reason=str(error))
+                self._note_failure(error)
                 return False
             tries = 0 if incoming.position != before else tries + 1
             await asyncio.sleep(limits.SNAPSHOT_RETRY_MS / 1000)
