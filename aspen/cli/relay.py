@@ -64,7 +64,7 @@ def relay(
     import uvloop
 
     from aspen import logs
-    from aspen.cli.node.addresses import wait_for_addresses
+    from aspen.cli.node.addresses import ListenHost, wait_for_addresses
     from aspen.cli.node.run import stop_on_signals
     from aspen.config import LogFormat, LogLevel, parse_address
     from aspen.config.sources import read_secrets
@@ -90,9 +90,9 @@ def relay(
         raise ConfigError("--tls-cert and --tls-key must be given together")
     address = parse_address("--listen", listen)
     admin = None if admin_addr is None else parse_address("--admin-addr", admin_addr)
-    hosts = {"--listen": address[0]}
+    hosts = [ListenHost("--listen", address[0], binds_all=certificates is None)]
     if admin is not None:
-        hosts["--admin-addr"] = admin[0]
+        hosts.append(ListenHost("--admin-addr", admin[0], binds_all=True))
 
     async def serve() -> None:
         stop = asyncio.Event()

@@ -82,6 +82,21 @@ def test_node_waits_for_its_name_to_resolve(host, node):
     wait_started(node)
 
 
+def test_http_waits_for_every_address_of_its_name(host, node):
+    (host.folder / "hosts").write_text(f"{host.address} both.example\n{LATE} both.example\n")
+    node.settings["ASPEN_HTTP_ADDR"] = "both.example:8080"
+    start_waiting(node)
+    host.ip(f"addr add {LATE}/24 dev lan")
+    wait_started(node)
+
+
+def test_node_waits_for_the_interface_of_a_link_local_address(host, node):
+    node.settings["ASPEN_DNS_SERVER_HOST"] = "fe80::7%near"
+    start_waiting(node)
+    host.ip("link add near type veth peer name far", "addr add fe80::7/64 dev near nodad", "link set near up")
+    wait_started(node)
+
+
 def test_wait_names_the_setting(host, node, notified):
     node.bind = LATE
     start_waiting(node)

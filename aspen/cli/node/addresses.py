@@ -15,75 +15,94 @@ import errno
 import re
 import socket
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 import structlog
 
 from aspen import limits
 from aspen.cli.ports import bind_error
-from aspen.config import ClusterBootstrapConfig, is_address
+from aspen.config import ClusterBootstrapConfig, is_address, is_loopback
 from aspen.systemd import GivenSockets
 
 log = structlog.get_logger("aspen.cli")
 
-ListenHosts = Mapping[str, str]
-"""The address or host name to bind, by the name of the setting that configures it."""
-
-_HOST_NAME: Final = re.compile(r"([\w-]{1,63}\.)*(?!\d+\.?$)[\w-]{1,63}\.?")
+_HOST_NAME: Final = re.compile(r"([\w-]{1,63}\.)*(?!\d+\.?$)[\w-]{1,63}\.?", re.ASCII)
 """The last label isn't numeric (RFC 1123 §2.1), so `192.0.2.444` is not a host name."""
 
 
-def listen_hosts(config: ClusterBootstrapConfig, sockets: GivenSockets) -> ListenHosts:
+class ListenHost(NamedTuple):
+    setting: str
+    """The setting or flag that configures it."""
+    host: str
+    binds_all: bool = False
+    """Plain HTTP binds every address of a host name. The other listeners bind the first."""
+
+
+def listen_hosts(config: ClusterBootstrapConfig, sockets: GivenSockets) -> list[ListenHost]:
     """The hosts that a node binds, except for listeners whose sockets the service manager has passed.
 
     Raft over TCP and the DHT use the host of QUIC. The node's relay uses that of HTTP.
     """
-    hosts = {"host" if config.quic_host == config.host else "quic_host": config.quic_host}
+    hosts = [ListenHost("host" if config.quic_host == config.host else "quic_host", config.quic_host)]
     if sockets.address("http") is None:
-        hosts["http_addr"] = config.http_listen[0]
+        hosts.append(ListenHost("http_addr", config.http_listen[0], binds_all=True))
     if config.admin_listen is not None and sockets.address("admin") is None:
-        hosts["admin_addr"] = config.admin_listen[0]
+        hosts.append(ListenHost("admin_addr", config.admin_listen[0], binds_all=True))
 
     dns = config.dns_server
     dns_setting = "host" if dns.host is None else "dns_server.host"
     if dns.enable and sockets.address("dns") is None:
-        hosts[dns_setting] = config.dns_host
+        hosts.append(ListenHost(dns_setting, config.dns_host))
 
     https = dns.https_config
     if https is None:
         return hosts
     own_setting = None if https.host is None else "dns_server.https_config.host"
     if sockets.address("https") is None:
-        hosts[own_setting or "http_addr"] = config.https_host
+        hosts.append(ListenHost(own_setting or "http_addr", config.https_host))
     binds_dot = https.enable_dot and sockets.address("dot") is None
     binds_doq = https.enable_doq and not sockets.count("doq")
     if dns.enable and (binds_dot or binds_doq):
-        hosts[own_setting or dns_setting] = config.encrypted_dns_host
+        hosts.append(ListenHost(own_setting or dns_setting, config.encrypted_dns_host))
     return hosts
 
 
-def missing_addresses(hosts: ListenHosts) -> str:
-    """Describe the hosts that can't be bound yet; empty if there are none. Blocks while it resolves names.
+def missing_addresses(hosts: Sequence[ListenHost]) -> str:
+    """Describe the hosts that can't be bound yet; empty if there are none. Blocks while it resolves names."""
+    problems = [problem for each in dict.fromkeys(hosts) for problem in _problems(each)]
+    return "; ".join(dict.fromkeys(problems))
 
-    Errors that waiting can't fix, such as a malformed address, are left for the listener to report.
-    """
-    problems = []
-    for setting, host in hosts.items():
-        if not is_address(host) and not _HOST_NAME.fullmatch(host):
+
+def _problems(listen: ListenHost) -> Iterator[str]:
+    """Errors that waiting can't fix, such as a malformed address, are left for the listener to report."""
+    setting, host, binds_all = listen
+    if is_address(host):
+        addresses = [host]
+    elif _HOST_NAME.fullmatch(host):
+        try:
+            found = socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM)
+        except socket.gaierror as error:
+            yield f"{host} ({setting}) doesn't resolve: {error.strerror}"
+            return
+        first, *others = (str(address[0]) for *_, address in found)
+        # `localhost` may list ::1 on a machine without IPv6.
+        addresses = [first, *(each for each in others if binds_all and not is_loopback(each))]
+    else:
+        return
+    for address in addresses:
+        failure = bind_error(address, 0, socket.SOCK_DGRAM)
+        if failure is None:
             continue
-        error = bind_error(host, 0, socket.SOCK_DGRAM)
-        if isinstance(error, socket.gaierror):
-            problems.append(f"{host} ({setting}) doesn't resolve: {error.strerror}")
-        elif error is not None and error.errno in (errno.EADDRNOTAVAIL, errno.ENODEV):
-            tentative = ", or is still tentative" if ":" in host else ""
-            problems.append(f"{host} ({setting}) is not an address of this machine{tentative}")
-    return "; ".join(problems)
+        is_interface_missing = isinstance(failure, socket.gaierror) or failure.errno == errno.ENODEV
+        if is_interface_missing or failure.errno == errno.EADDRNOTAVAIL:
+            tentative = ", or is still tentative" if ":" in address else ""
+            yield f"{address} ({setting}) is not an address of this machine{tentative}"
 
 
 async def wait_for_addresses(
-    hosts: ListenHosts, stop: asyncio.Event, show_status: Callable[[str], None] | None = None
+    hosts: Sequence[ListenHost], stop: asyncio.Event, show_status: Callable[[str], None] | None = None
 ) -> None:
     """Return when all hosts can be bound, or when `stop` is set."""
     began_s = time.monotonic()
