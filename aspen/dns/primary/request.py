@@ -68,7 +68,7 @@ class DnsRequest(NamedTuple):
     def allowed(self, acl: tuple[str, ...], keys: tuple[str, ...]) -> bool:
         """Whether the message is signed with one of `keys`, or matches an entry of `acl`."""
         signed_with = None if self.signer is None else name_to_text(self.signer.key.name)
-        if signed_with in (key.lower().rstrip(".") + "." for key in keys):
+        if any(signed_with == key.lower().rstrip(".") + "." for key in keys):
             return True
         return stored_acl(acl).allows(packed_address(self.client), signed_with)
 

@@ -120,6 +120,7 @@ class Nemesis:
         self._time_scale = min(1.0, seconds / FIRST_ROUND_S)
         self._process_lane = asyncio.Lock()
         self._network_lane = asyncio.Lock()
+        self._is_calm = False
         self.began_s = time.monotonic()
         self.injected: list[tuple[float, str, float, str]] = []
         """When each fault began, its name, how long it was held, and what was done."""
@@ -167,7 +168,11 @@ class Nemesis:
     async def _calm(self) -> AsyncIterator[None]:
         """Let the current brief faults end, and begin no others."""
         async with self._process_lane, self._network_lane:
-            yield
+            self._is_calm = True
+            try:
+                yield
+            finally:
+                self._is_calm = False
 
     async def _record(self, name: str, fault: Awaitable[str]) -> None:
         began = time.monotonic()
@@ -351,7 +356,9 @@ class Nemesis:
                 await self._hold(*BETWEEN_S)  # clients go on asking it
             joiner.may_end = True
         try:
-            await asyncio.to_thread(self._bed.remove_joiner)
+            # With a dead voter among four, any brief fault would cost the quorum that the removal needs.
+            async with nullcontext() if self._is_calm else self._calm():
+                await asyncio.to_thread(self._bed.remove_joiner)
         except AssertionError as error:
             self.failed_joins.append(str(error))
         return joined_s
