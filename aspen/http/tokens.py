@@ -11,7 +11,7 @@ import hmac
 import math
 import re
 import secrets
-import time
+from collections.abc import Callable
 from typing import Annotated, Final
 
 import msgspec
@@ -78,8 +78,9 @@ _decoder: Final = msgspec.json.Decoder(_Stored)
 class Tokens:
     """The tokens of the replica, and their routes. A token with limited rights may only ask for its own."""
 
-    def __init__(self, proposer: Proposer, settings: LmdbSettings) -> None:
+    def __init__(self, proposer: Proposer, settings: LmdbSettings, now_s: Callable[[], float]) -> None:
         self._proposer = proposer
+        self._now_s = now_s
         self._settings = settings
 
     def find(self, bearer_untrusted: bytes) -> Access | None:
@@ -95,7 +96,7 @@ class Tokens:
         expires_s = stored.expires_s or math.inf
 
         def is_valid() -> bool:
-            return time.time() < expires_s and self._settings.get(PREFIX + name) == value
+            return self._now_s() < expires_s and self._settings.get(PREFIX + name) == value
 
         return Access(name, stored.rights, is_valid) if is_valid() else None
 
@@ -121,7 +122,7 @@ class Tokens:
         rights = checked_rights(body.read, body.write, body.only)
         if len(self._settings.under(PREFIX)) >= TOKENS:
             raise HttpError(409, "too_many", f"there are {TOKENS} tokens; revoke one")
-        secret, now_s = secrets.token_urlsafe(_SECRET_BYTES), int(time.time())
+        secret, now_s = secrets.token_urlsafe(_SECRET_BYTES), int(self._now_s())
         expires_s = now_s + body.expires_in_s if body.expires_in_s else 0
         stored = _Stored(_hash(secret), rights, now_s, expires_s)
         command = SettingPut(PREFIX + name, msgspec.json.encode(stored), only_if_absent=True)

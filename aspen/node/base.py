@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections.abc import Coroutine, Iterable
 from contextlib import AsyncExitStack
+from functools import partial
 from typing import Any
 
 from prometheus_client.metrics_core import Metric
@@ -30,13 +31,14 @@ from aspen.node.founding import joined_cluster
 from aspen.raft.core.ports import Clock
 from aspen.raft.node.cluster import Consensus, Timing
 from aspen.raft.node.writer import Retention
+from aspen.services.clock_file import load_clock
 from aspen.services.cluster_check import Hashes
 from aspen.services.groundwork import Groundwork, dns_settings
 from aspen.services.housekeeping import Duty, Housekeeper
 from aspen.services.proposer import ClusterProposer
 from aspen.state.kv.reader import LmdbKv
 from aspen.state.machine import Machine
-from aspen.state.packets.table import LmdbPackets
+from aspen.state.packets.table import LmdbPackets, PacketClock
 from aspen.state.ports import Proposer
 from aspen.state.zones.reader import LmdbZones
 from aspen.tasks import running
@@ -129,7 +131,12 @@ class NodeBase:
         self.tsig_keys = TsigKeys(self.settings)
         self.cookies = ClusterSecrets.of(config.all_cookies)
         self.address_book = AddressBook()
-        self.clock = Clock(lambda: time.monotonic_ns() // 1_000_000, lambda: time.time_ns() // 1_000_000)
+        system = Clock(lambda: time.monotonic_ns() // 1_000_000, lambda: time.time_ns() // 1_000_000)
+        self.cluster_clock = load_clock(system, config.data_path, store)
+        self.clock = Clock(system.monotonic_ms, self.cluster_clock.wall_ms)
+        """Use it instead of `time.time`, which may be wrong."""
+        packet_cutoff_ms = partial(self.cluster_clock.cutoff_ms, config.pkarr.retention_secs * 1_000)
+        self.packet_clock = PacketClock(self.clock.wall_ms, packet_cutoff_ms)
         self.hashes = Hashes(store)
         self.machine = Machine(store, self.hashes.checkpoints)
         election_ms = config.election_timeout_min_ms, config.election_timeout_max_ms

@@ -27,7 +27,6 @@ from aspen.discovery.mdns import Mdns
 from aspen.dns.client import DohDns, PlainDns
 from aspen.errors import GossipError, JoinError, TicketError
 from aspen.http.admin.cluster import PeerAddress, PeerConnection, PeersStatus, PeerStatus, add_peers
-from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address, ClusterSecret, EndpointId, verify
 from aspen.metric_shapes import counters, gauge
@@ -71,7 +70,7 @@ class Discovery(Part):
             verify=verify,
             bound_to=self._bound_to,
             contacts=self._contacts,
-            wall_ahead_ms=lambda: (time.time_ns() - time.monotonic_ns()) // 1_000_000,
+            wall_ahead_ms=lambda: node.clock.wall_ms() - node.clock.monotonic_ms(),
         )
         self.gossip = gossip.GossipCore(ports, random.Random())  # noqa: S311  jitter, not secrecy
         self.relays = NodeRelays(node, network, self.gossip, http)
@@ -115,7 +114,7 @@ class Discovery(Part):
 
     def signed_ticket(self, life_s: int) -> tuple[str, int]:
         sign, own_id = self._identity.sign, self._identity.endpoint_id
-        ticket = self._ticket().sign(own_id, sign, int(time.time()), os.urandom(NONCE_BYTES), life_s)
+        ticket = self._ticket().sign(own_id, sign, int(self.node.now_s()), os.urandom(NONCE_BYTES), life_s)
         log.info("a signed ticket was issued", expires_at_s=ticket.expires_at_s)
         return ticket.encode(), ticket.expires_at_s
 
@@ -161,9 +160,6 @@ class Discovery(Part):
 
     def routes(self, http: HttpServer) -> None:
         add_peers(http.router, self)
-
-    def checks(self) -> Iterator[Check]:
-        yield check_clock(self.gossip.clock_ahead_ms())
 
     def metrics(self) -> Iterator[Metric]:
         core = self.gossip
@@ -328,15 +324,6 @@ class Discovery(Part):
 def _shown(status: ConnectionStatus) -> PeerConnection:
     way, age_ms = status.relay or format_address(status.address), int(status.age_s * 1000)
     return PeerConnection(status.alpn, status.dialled, way, round(status.rtt_ms, 2), age_ms, status.uses_tcp)
-
-
-def check_clock(off_ms: int) -> Check:
-    """Compares this clock with those of the other nodes. `off_ms` is positive if this one is ahead."""
-    if abs(off_ms) < limits.CLOCK_DIFFERENCE_MS:
-        return Check("clock")
-    way = "ahead of" if off_ms > 0 else "behind"
-    reason = f"this clock is {abs(off_ms) / 1000:.1f} s {way} the other nodes'"
-    return Check("clock", HealthState.DEGRADED, reason)
 
 
 class NodeLookups(Part):

@@ -46,7 +46,7 @@ from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address
 from aspen.metric_shapes import counter, counters, cumulative, gauge, gauges
 from aspen.node.base import NodeBase, Part
-from aspen.node.pkarr import Dht, packet_life
+from aspen.node.pkarr import Dht
 from aspen.services.groundwork import bound_sockets, dns_settings
 from aspen.services.housekeeping import Duty
 from aspen.slow import SlowLog
@@ -73,7 +73,9 @@ class NodeDns(Part):
         self._addresses_of, self._page = addresses_of, node.page
         self.settings = dns_settings(node.config)
         self._live = LiveNodes()
-        records: PacketSource = LmdbRecords(node.store, packet_life(node.config.pkarr))
+        records: PacketSource = LmdbRecords(
+            node.store, node.packet_clock, strict_ttl=node.config.pkarr.strict_ttl
+        )
         if dht is not None and dht.asks:
             records = FallbackRecords(WithNodes(records, self._live), dht)  # members aren't looked for
         texts = LmdbTexts(node.store)

@@ -31,7 +31,7 @@ class Http(Part):
         )
         self.certificates = tls.certificates
         self.server.guard.accept(config.admin_tokens)
-        self._tokens = Tokens(node.proposer, node.settings)
+        self._tokens = Tokens(node.proposer, node.settings, node.now_s)
         self.server.guard.find_limited = self._tokens.find
 
     async def start(self) -> None:

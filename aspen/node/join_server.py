@@ -189,7 +189,7 @@ class JoinServer(Part):
             raise Overloaded("this member got too many invalid tickets lately")
         consensus = self._consensus
         try:
-            ticket = join.check_term(request.ticket, consensus.cluster_id, verify, int(time.time()))
+            ticket = join.check_term(request.ticket, consensus.cluster_id, verify, int(self.node.now_s()))
             await consensus.read_barrier()  # the issuer may have become a member a moment ago
             members = {member.endpoint_id for member in consensus.roster.members}
             join.check_nodes(ticket, members, consensus.roster.has_removed)

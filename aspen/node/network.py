@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from typing import Final
 
 import structlog
 from prometheus_client.metrics_core import Metric
@@ -21,12 +22,17 @@ from aspen.relay.core import COOKIE_CONTEXT
 
 log = structlog.get_logger("aspen.node")
 
+CLOCK_FRAME: Final = b"\xc1clock"
+"""The prefix of clock probes (`aspen.node.clock`). Raft messages are MessagePack, which never starts so."""
+
 
 class Network(Part):
     """A part with a protocol of its own gives it to `endpoint.serve` in its constructor."""
 
     def __init__(self, node: NodeBase) -> None:
         super().__init__(node)
+        self.on_clock_frame: Callable[[AuthenticatedPeer, bytes], None]
+        """`NodeClock` sets it in its constructor."""
         self.incarnation = os.urandom(INCARNATION_BYTES)
         self.relays = RelayPool(node.identity, node.cookies.authenticators(COOKIE_CONTEXT))
         config, consensus = node.config, node.consensus
@@ -43,8 +49,8 @@ class Network(Part):
             hello=self.hello,
             admit=self.admit,
             uses_tcp=True,
-            may_repeat=lambda frame: self.transport.may_repeat(frame),
-            on_frame=lambda peer, frame: self.transport.frame_received(peer, frame),
+            may_repeat=lambda frame: frame.startswith(CLOCK_FRAME) or self.transport.may_repeat(frame),
+            on_frame=self._frame_received,
             on_unreachable=lambda endpoint_id: self.transport.peer_unreachable(endpoint_id),
             on_refused=consensus.refused_by,
             on_connected=self._connected,
@@ -73,6 +79,12 @@ class Network(Part):
         """Dial the configured peers and all members."""
         consensus = self.node.consensus
         self.transport.greet([*consensus.known_peers, *(each.node_id for each in consensus.roster.members)])
+
+    def _frame_received(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
+        if frame_untrusted.startswith(CLOCK_FRAME):
+            self.on_clock_frame(peer, frame_untrusted)
+        else:
+            self.transport.frame_received(peer, frame_untrusted)
 
     def _connected(self, peer: AuthenticatedPeer) -> None:
         self.node.consensus.connected(peer.node_id, peer.endpoint_id)

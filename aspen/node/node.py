@@ -20,6 +20,7 @@ from aspen.errors import ControlPlaneError, StorageFull
 from aspen.http.admin.cluster import CheckReport
 from aspen.identity import Address, ClusterSecret, Identity
 from aspen.node.base import NodeBase, Parts
+from aspen.node.clock import NodeClock
 from aspen.node.discovery import Discovery, NodeLookups
 from aspen.node.dns import NodeDns
 from aspen.node.founding import enter, log_report
@@ -100,6 +101,7 @@ class Node(NodeBase):
             self._replication,
             self.discovery.relays,  # they carry the last datagrams of the network's connections
             network,
+            NodeClock(self, network),
             self.join_server,
             self.discovery,
             membership,

@@ -15,7 +15,6 @@ from typing import Final
 from prometheus_client.metrics_core import Metric
 
 from aspen.config import ClusterBootstrapConfig, format_address, is_address, is_loopback
-from aspen.config.sections import PkarrConfig
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address
 from aspen.metric_shapes import counter, counters, gauge, histograms
@@ -42,23 +41,26 @@ from aspen.z32 import decode_key
 DEFAULT_RELAY: Final = "https://dns.iroh.link/pkarr"
 
 
-def packet_life(config: PkarrConfig) -> PacketLife:
-    return PacketLife(config.retention_secs * 1_000, config.strict_ttl)
-
-
 class Pkarr(Part):
     def __init__(self, node: NodeBase) -> None:
         super().__init__(node)
         config, iroh = node.config, node.config.iroh
         for_clients = config.dns_server.enable_dht_fallback or config.publishes_to_dht
         self.dht = Dht(node, self) if for_clients or (iroh.enable_pkarr and iroh.enable_pkarr_dht) else None
-        self._life = packet_life(config.pkarr)
+        self._life = PacketLife(config.pkarr.retention_secs * 1_000, config.pkarr.strict_ttl)
         self._policy = policy = PublishPolicy(_publish_rules(config), node.settings, node.packets)
         network, future_ms = self.dht if for_clients else None, config.pkarr.future_secs * 1_000
         verifier = Verifier(may_start_process=config.dns_server.workers > 0 and (os.cpu_count() or 1) > 1)
         proposer = node.cluster_proposer
         self.intake = Intake(
-            proposer, node.packets, policy, network, verifier, life=self._life, future_ms=future_ms
+            proposer,
+            node.packets,
+            policy,
+            network,
+            verifier,
+            life=self._life,
+            clock=node.packet_clock,
+            future_ms=future_ms,
         )
         self.opened.push_async_callback(self.intake.close)
         events = LmdbPacketEvents(node.store)
@@ -71,11 +73,15 @@ class Pkarr(Part):
         node = self.node
         Relay(node.proposer, node.packets, self.intake).add_routes(http.router)
         self._watch.add_routes(http.router)
-        add_packet_admin(http.router, node.proposer, node.packets, node.settings, self._life)
+        add_packet_admin(
+            http.router, node.proposer, node.packets, node.settings, self._life, node.packet_clock
+        )
 
     def duties(self) -> Iterator[Duty]:
-        tombstones_ms = self.node.config.pkarr.tombstone_secs * 1_000
-        yield PacketExpiry(self.node.proposer, self.node.packets, self._life.retention_ms, tombstones_ms)
+        node = self.node
+        tombstones_ms = node.config.pkarr.tombstone_secs * 1_000
+        cutoff_ms = node.cluster_clock.expiry_cutoff_ms
+        yield PacketExpiry(node.proposer, node.packets, cutoff_ms, self._life.retention_ms, tombstones_ms)
 
     def metrics(self) -> Iterator[Metric]:
         yield counters("aspen_pkarr_puts", "PUTs of packets, by result.", "outcome", self.intake.outcomes)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Iterator, Sequence
 from functools import partial
 from heapq import nsmallest
@@ -37,7 +36,7 @@ from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
 from aspen.operations.admin import SEARCH
 from aspen.services.history_expiry import HistoryExpiry
-from aspen.services.housekeeping import Duty, ZoneCollection
+from aspen.services.housekeeping import ConditionalDuty, Duty, ZoneCollection
 from aspen.services.proposer import check_proposal
 from aspen.services.search import Search
 from aspen.state.settings import LmdbSettings
@@ -51,11 +50,16 @@ class Zones(Part):
         self._dns = dns
         folder = str(node.config.data_path)
         self._transfers = TransferClient(
-            node.tsig_keys, time.time, lambda: dns.local_host if dns else None, folder
+            node.tsig_keys, node.now_s, lambda: dns.local_host if dns else None, folder
         )
         self._aliases = Aliases(node.settings, node.proposer, lambda: dns.view if dns else None)
         self._refresher = ZoneRefresher(
-            node.zones, node.proposer, self._transfers, node.consensus.leading_term, node.clock.wall_ms
+            node.zones,
+            node.proposer,
+            self._transfers,
+            node.consensus.leading_term,
+            node.clock.wall_ms,
+            node.cluster_clock.expiry_cutoff_ms,
         )
 
     async def start(self) -> None:
@@ -101,9 +105,17 @@ class Zones(Part):
 
     def duties(self) -> Iterator[Duty]:
         node, dns = self.node, self._dns
-        yield from node.signing.duties
+        clock = node.cluster_clock
+        # Signatures made at a disputed time might not validate, and a jump must not shorten a rollover.
+        yield ConditionalDuty(
+            node.signing.renewal, lambda: clock.uncertainty_ms < 1_000 * limits.DNSSEC_INCEPTION_S
+        )
+        yield ConditionalDuty(
+            node.signing.rollovers, partial(clock.has_settled, 1_000 * limits.DNSSEC_CLOCKS_S)
+        )
+        yield node.signing.sealing
         yield ZoneCollection(node.proposer, node.zones)
-        yield HistoryExpiry(node.proposer, node.zones.store)
+        yield HistoryExpiry(node.proposer, node.zones.store, clock.expiry_cutoff_ms)
         yield CatalogDuty(node.signing.changes, lambda: () if dns is None else dns.view.online.zones)
         yield AliasDuty(self._aliases, ZoneAuthor(node.zone_changes))
 
@@ -132,7 +144,7 @@ class Zones(Part):
             node.signing.rollovers.waiting if node.consensus.is_leader else 0,
         )
         yield gauge("aspen_zones", "Authored zones, enabled or not.", node.zones.count())
-        yield from _followed(node.zones.followed(), time.time())
+        yield from _followed(node.zones.followed(), node.now_s())
         yield counters("aspen_zone_refreshes", "Refreshes by this node.", "result", self._refresher.results)
 
 

@@ -247,7 +247,7 @@ class DhtRepublish:
         self._led_for_ms = led_for_ms
         if self._after is None:
             began_ms = self._round_began_ms
-            if began_ms is not None and now_ms - began_ms < limits.DHT_REPUBLISH_MS:
+            if began_ms is not None and abs(now_ms - began_ms) < limits.DHT_REPUBLISH_MS:
                 return False
             self._after, self._round_began_ms = b"", now_ms
         if self._network.waiting >= _PER_TURN:

@@ -40,7 +40,6 @@ def dns_settings(config: ClusterBootstrapConfig) -> DnsSettings:
         log_every=dns.query_log_every,
         query_acl=tuple(dns.query_acl),
         kv_prefix=dns.kv_prefix,
-        packet_retention_ms=config.pkarr.retention_secs * 1_000,
         packet_ttl_strict=config.pkarr.strict_ttl,
         ask_elsewhere=dns.enable_dht_fallback,
     )

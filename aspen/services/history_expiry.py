@@ -4,13 +4,23 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Iterator
-from typing import ClassVar, Final
+from typing import ClassVar, Final, NamedTuple
 
 from aspen import limits
+from aspen.services.housekeeping import Cutoff
 from aspen.state.ports import Proposer
 from aspen.state.store.environment import TableStore
 from aspen.state.zones.commands import Way, ZoneForget
 from aspen.state.zones.history import HistoryTable, Kind, Span
+
+
+class _Times(NamedTuple):
+    entries_ms: int
+    """Older entries have expired."""
+    contents_ms: int
+    """Older replaced and deleted contents have expired."""
+    latest_ms: int
+    """A later timestamp was made by a wrong clock."""
 
 
 class HistoryExpiry:
@@ -19,36 +29,42 @@ class HistoryExpiry:
     name: Final = "history expiry"
     interval_ms: ClassVar[int] = limits.HISTORY_CHECK_MS
 
-    def __init__(self, proposer: Proposer, store: TableStore) -> None:
+    def __init__(self, proposer: Proposer, store: TableStore, cutoff_ms: Cutoff) -> None:
         self._proposer = proposer
         self._store = store
+        self._cutoff_ms = cutoff_ms
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        for command in await asyncio.to_thread(self._due, now_ms):
+        times = _Times(
+            entries_ms=self._cutoff_ms(limits.HISTORY_MS),
+            contents_ms=self._cutoff_ms(limits.HISTORY_KEPT_MS),
+            latest_ms=now_ms + limits.HISTORY_KEPT_MS,
+        )
+        for command in await asyncio.to_thread(self._due, times):
             await self._proposer.propose(command)
         return False
 
-    def _due(self, now_ms: int) -> list[ZoneForget]:
+    def _due(self, times: _Times) -> list[ZoneForget]:
         with self._store.read() as txn:
             table = HistoryTable(self._store, txn)
-            spans = {apex: _within_own_bounds(table, apex, span, now_ms) for apex, span in table.spans()}
+            spans = {apex: _within_own_bounds(table, apex, span, times) for apex, span in table.spans()}
             share, commands = _share(span.size for span in spans.values()), list[ZoneForget]()
             for apex, span in spans.items():
                 while span.size > share:
                     span = _without_oldest(table, apex, span)
                 parts = range(span.first, table.span(apex).first, -limits.HISTORY_FORGET_ENTRIES)
                 commands += [ZoneForget(apex, number, 0) for number in reversed(parts)]
-            return [*commands, *_contents_due(table, now_ms)]
+            return [*commands, *_contents_due(table, times)]
 
 
-def _within_own_bounds(table: HistoryTable, apex: bytes, span: Span, now_ms: int) -> Span:
+def _within_own_bounds(table: HistoryTable, apex: bytes, span: Span, times: _Times) -> Span:
     while span.first < span.end:
         oldest, count = table.head(apex, span.first), span.end - span.first
-        age_ms = now_ms - oldest.at_ms
         is_full = count > limits.HISTORY_ZONE_ENTRIES or (count > 1 and span.size > limits.HISTORY_ZONE_BYTES)
         # Its undo needs all later entries, too. What a primary sends is no import.
         is_whole = oldest.kind in (Kind.IMPORTED, Kind.DELETED) and oldest.author.way is not Way.TRANSFER
-        if age_ms <= limits.HISTORY_MS and (not is_full or (is_whole and age_ms <= limits.HISTORY_KEPT_MS)):
+        is_protected = is_whole and times.contents_ms <= oldest.at_ms <= times.latest_ms
+        if oldest.at_ms >= times.entries_ms and (not is_full or is_protected):
             break
         span = _without_oldest(table, apex, span)
     return span
@@ -66,12 +82,12 @@ def _share(sizes: Iterable[int]) -> int:
     return left // len(ordered) if ordered else limits.HISTORY_BYTES
 
 
-def _contents_due(table: HistoryTable, now_ms: int) -> Iterator[ZoneForget]:
+def _contents_due(table: HistoryTable, times: _Times) -> Iterator[ZoneForget]:
     """Those older than a week. While the others have too many records: first the oldest of which their zone
     has a newer one, then the oldest of the rest."""
     kept = list(table.all_kept())
     newest = {apex: number for apex, number, _ in kept}
-    young = [each for each in kept if now_ms - each[2].at_ms <= limits.HISTORY_KEPT_MS]
+    young = [each for each in kept if each[2].at_ms >= times.contents_ms]
     young.sort(key=lambda each: (each[1] == newest[each[0]], each[2].at_ms, each[1]), reverse=True)
     records, staying = 0, set[tuple[bytes, int]]()
     for apex, number, content in young:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import ClassVar, Final, Protocol
 
 import structlog
@@ -24,6 +25,9 @@ from aspen.state.zones.reader import LmdbZones
 from aspen.tasks import Tasks
 
 log = structlog.get_logger("aspen.services.housekeeping")
+
+Cutoff = Callable[[int], int]
+"""Given a lifetime, returns the timestamp before which data has expired (`ClusterClock.expiry_cutoff_ms`)."""
 
 
 class Duty(Protocol):
@@ -42,6 +46,22 @@ class Duty(Protocol):
         """
 
 
+class ConditionalDuty:
+    """A `Duty` that skips its turns while a condition doesn't hold."""
+
+    def __init__(self, duty: Duty, condition: Callable[[], bool]) -> None:
+        self.name = duty.name
+        self._duty = duty
+        self._condition = condition
+
+    @property
+    def interval_ms(self) -> int:
+        return self._duty.interval_ms
+
+    async def run(self, now_ms: int, led_for_ms: int) -> bool:
+        return self._condition() and await self._duty.run(now_ms, led_for_ms)
+
+
 class Housekeeper:
     """Runs the duties while this node is the leader."""
 
@@ -50,17 +70,28 @@ class Housekeeper:
         self._leading_term = leading_term
         self._clock = clock
         self._tasks = Tasks()
+        self._wakeups: list[asyncio.Event] = []
         self.stop = self._tasks.stop
 
     def start(self, duties: Iterable[Duty]) -> None:
         for duty in duties:
             self._tasks.start(self._keep_doing(duty), duty.name)
 
+    def wake(self) -> None:
+        """Give every duty its next turn now, because the time has changed."""
+        for wakeup in self._wakeups:
+            wakeup.set()
+
     async def _keep_doing(self, duty: Duty) -> None:
+        wakeup = asyncio.Event()
+        self._wakeups.append(wakeup)
         term: int | None = None
         since_ms = 0
         while True:
-            await asyncio.sleep(duty.interval_ms / 1000)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(duty.interval_ms / 1000):
+                    await wakeup.wait()
+            wakeup.clear()
             if self._leading_term() != term:
                 term, since_ms = self._leading_term(), self._clock.monotonic_ms()
             try:
@@ -95,17 +126,20 @@ class PacketExpiry:
 
     name: Final = "packet expiry"
 
-    def __init__(self, proposer: Proposer, packets: LmdbPackets, packets_ms: int, tombstones_ms: int) -> None:
+    def __init__(
+        self, proposer: Proposer, packets: LmdbPackets, cutoff_ms: Cutoff, packets_ms: int, tombstones_ms: int
+    ) -> None:
         """The lifetimes count from the last publication."""
         self._proposer = proposer
         self._packets = packets
+        self._cutoff_ms = cutoff_ms
         self._packets_ms = packets_ms
         self._tombstones_ms = tombstones_ms
         part_ms = min(packets_ms, tombstones_ms) // limits.PKARR_RENEW_PART
         self.interval_ms = min(max(part_ms, limits.PKARR_EXPIRE_MIN_MS), limits.PKARR_EXPIRE_MAX_MS)
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        before_ms = now_ms - self._packets_ms, now_ms - self._tombstones_ms
+        before_ms = self._cutoff_ms(self._packets_ms), self._cutoff_ms(self._tombstones_ms)
         if not self._packets.due(*before_ms):
             return False
         result = await self._proposer.propose(PacketsExpire(*before_ms))

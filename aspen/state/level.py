@@ -44,6 +44,8 @@ LEVELS: Final[dict[type[Command], int]] = {
 KEYED_ACL_LEVEL: Final = 6
 """From this level on, a zone's ACLs may have entries `NETWORK#KEY`. Older members would store them unchanged,
 but then refuse every client of that ACL."""
+CLOCK_PROBE_LEVEL: Final = 6
+"""Members of this level answer probes of their clocks. Older ones would log them as malformed frames."""
 CLUSTER_SETTING: Final = "cluster-level"
 MEMBER_SETTING: Final = "cluster-level/{}"
 

@@ -163,6 +163,17 @@ groups:
           summary: "The disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} to make a write durable (99th percentile)."
           description: Every write waits for the faster half of the members' disks.
 
+      - alert: AspenClockWrong
+        expr: >-
+          abs(aspen_clock_skew_seconds{job="aspen"}) + aspen_clock_uncertainty_seconds{job="aspen"}
+          + aspen_clock_stored_ahead_seconds{job="aspen"} > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} sees clocks that differ by {{ $value | humanizeDuration }}."
+          description: Check NTP on the members. `aspen health` on this one says which clock is wrong.
+
       - alert: AspenDiskNearlyFull
         expr: aspen_store_disk_free_bytes{job="aspen"} / aspen_store_disk_bytes{job="aspen"} < 0.1
         for: 10m

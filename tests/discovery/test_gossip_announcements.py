@@ -128,32 +128,6 @@ def test_while_the_cookie_is_changed_announcements_of_both_are_believed():
     assert node.core.refused == {"topic": 1}
 
 
-@pytest.mark.parametrize("off_ms", [30_000, -30_000, 3_600_000, -3_600_000])
-def test_a_clock_is_compared_however_far_it_is_off_but_one_wrong_of_three_makes_no_other_wrong(node, off_ms):
-    node.hears_of(timestamp_us=NOW_US - off_ms * 1_000)
-    node.hears_of(endpoint_id=endpoint_id_of(5), node_id=5, timestamp_us=NOW_US - off_ms * 1_000)
-    assert node.core.clock_ahead_ms() == off_ms
-    other = Node()
-    other.hears_of()
-    other.hears_of(endpoint_id=endpoint_id_of(5), node_id=5, timestamp_us=NOW_US + HOUR_US)
-    assert other.core.clock_ahead_ms() == 0
-
-
-@pytest.mark.parametrize("changes", [{"node_id": 0}, {"node_id": 12}, {"timestamp_us": NOW_US - HOUR_US}])
-def test_neither_strangers_nor_old_announcements_say_what_time_it_is(node, changes):
-    node.hears_of()
-    node.hears_of(**{"timestamp_us": NOW_US + HOUR_US, **changes})
-    assert node.core.clock_ahead_ms() == 0
-
-
-def test_what_a_clock_was_once_is_forgotten(node):
-    node.hears_of(timestamp_us=NOW_US - HOUR_US)
-    node.core.tick(START_MS + limits.GOSSIP_KNOWN_MS)
-    assert node.core.clock_ahead_ms() == 3_600_000
-    node.core.tick(START_MS + limits.GOSSIP_KNOWN_MS + 1)
-    assert node.core.clock_ahead_ms() == 0
-
-
 def test_a_free_node_id_may_be_anyones_and_a_replayed_announcement_changes_nothing(node):
     node.hears_of(timestamp_us=NOW_US + 2, node_id=12)
     node.hears_of(endpoint_id=endpoint_id_of(8), node_id=0)

@@ -32,7 +32,7 @@ from aspen.dns.wire.networks import UNKNOWN
 from aspen.state.apply import ApplyContext
 from aspen.state.kv.reader import LmdbTexts
 from aspen.state.packets.commands import PacketPut
-from aspen.state.packets.table import LmdbRecords, PacketLife, apply_packet_put
+from aspen.state.packets.table import LmdbRecords, PacketClock, apply_packet_put
 from aspen.state.store.environment import Store
 from aspen.state.store.status_page import StatusPage
 from aspen.z32 import encode_key
@@ -225,7 +225,11 @@ class Replica:
         self.page.note_changes({key})
 
     def view(self) -> View:
-        return View.build(LmdbRecords(self.store, PacketLife()), DnsSettings(), MemoryZones())
+        return View.build(
+            LmdbRecords(self.store, PacketClock(lambda: 0, lambda: 0), strict_ttl=False),
+            DnsSettings(),
+            MemoryZones(),
+        )
 
     def counted(self, metric: str) -> int:
         """Workers tell every second, and when they end."""

@@ -112,7 +112,7 @@ class SignedWorld(OneMember):
         self._security = self._node()
         self._nodes = [self._security.changes, self._node().changes]
         self._keys, self._author = self._nodes[0].keys, ZoneAuthor(self._nodes[0])
-        self._duties = self._security.duties
+        self._lead(self._security)
         self._online = Answerer(0).view.online
         self._origin_keys = OriginKeys(self._online, self._settings, self._made, self._security.keys_of)
 
@@ -122,7 +122,10 @@ class SignedWorld(OneMember):
 
     def lead_anew(self) -> None:
         """Another node leads, which knows only what is in the state."""
-        self._duties = self._node().duties
+        self._lead(self._node())
+
+    def _lead(self, security: ZoneSecurity) -> None:
+        self._duties = security.renewal, security.rollovers, security.sealing
 
     def apply(self, *commands: Command) -> Any:
         self.commands += commands

@@ -50,6 +50,7 @@ async def until_next(sentence: str) -> None:
 
 async def test_a_check_may_leave_out_the_signatures(node, turn_clock):
     await aspen("secure", ZONE)
+    await node.housekeeper.stop()  # it would renew the signatures at once
     turn_clock(90 * DAY_S, timers=False)
     async with NodeClient(url_of(node)) as client:
         assert not (await NodeZones(client).check(ZONE, signatures=False))["problems"]

@@ -16,6 +16,7 @@ from aspen.dns.wire.message import DS, NS
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rrset import RRset
 from aspen.errors import OutcomeUnknown, SigningKeyUnusable
+from aspen.state.commands import ClockRewind
 
 DONE = "nothing is left to do."
 
@@ -43,6 +44,18 @@ async def test_a_zone_is_signed_its_key_exchanged_and_it_becomes_unsigned(seed, 
     with refused("about to become unsigned"):
         await world.ds_seen()
     assert await world.live(lambda: not world.is_signed(), seed) == {Stage.LEAVE, Stage.PUBLISH}
+
+
+async def test_a_rollover_that_began_under_a_future_clock_ends_in_time(world):
+    await world.trusted()
+    world.now_s += 365 * DAY_S
+    await world.roll_over()
+    await world.renew()
+    world.now_s -= 365 * DAY_S
+    world.apply(ClockRewind())
+    world.lead_anew()
+    await world.renew()
+    assert await world.live() == {Stage.PUBLISH, Stage.SUBMIT, Stage.RESIGN}
 
 
 @pytest.mark.parametrize("dies", [False, True], ids=["", "the leader dies at each step"])

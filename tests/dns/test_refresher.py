@@ -18,6 +18,7 @@ from zone_parts import APEX, Follower
 from aspen.dns.wire.name import name_from_text
 from aspen.errors import NoLeader, ZoneError
 from aspen.limits import ZONE_REFRESH_LATE_MS, ZONE_REFRESHES_BEGUN
+from aspen.state.commands import ClockRewind
 from aspen.state.zones.commands import ZoneChunk, ZoneNotice, ZoneRefresh
 
 REFRESH_S, RETRY_S, EXPIRE_S = 3_600, 600, 86_400
@@ -114,6 +115,20 @@ async def test_health_names_a_zone_that_is_overdue_or_failing_or_expired(server,
     assert "zone.example. (expired)" in member.complaint()
 
 
+async def test_a_refresh_in_the_future_is_due_again_after_a_rewind(server, member):
+    assert await member.asks_after(30 * EXPIRE_S)
+    assert not await member.asks_after(-30 * EXPIRE_S)
+    await member.propose(ClockRewind())
+    assert await member.asks_after(REFRESH_S)
+
+
+async def test_a_retry_is_not_postponed_by_a_clock_that_goes_back(server, member):
+    await server.aclose()
+    assert await member.asks_after(30 * EXPIRE_S)
+    await member.fails("no server answers at")
+    assert await member.asks_after(REFRESH_S - 30 * EXPIRE_S)
+
+
 async def test_an_expired_zone_is_servfail_until_a_primary_is_back(turn_clock, node, servers):
     async def ask(stands: Any, rrtype: str = "TXT", name: str = f"www.{ZONE}") -> dns.message.Message:
         """When the zone stands so."""
@@ -127,7 +142,7 @@ async def test_an_expired_zone_is_servfail_until_a_primary_is_back(turn_clock, n
     await servers[0].aclose()
     await notify(node)
     assert (await ask(lambda zone: zone["error"])).answer
-    turn_clock(EXPIRE_S, timers=False)
+    turn_clock(EXPIRE_S)
     await node.zones.configure(ZONE, default_ttl_s=1)  # it looks at the clock after any change
     for question in ((), ("AXFR", ZONE)):
         reply = await ask(lambda zone: zone["expired"], *question)

@@ -97,7 +97,14 @@ class Follower(Leader):
         self.follow = partial(followed.follow, by=Author("a test", Way.PYTHON))
         self.unfollow, self.asked = followed.unfollow, transfers.transfer
         self.notified = Notices(self, self.zones).notified
-        refresher = ZoneRefresher(self.zones, self, transfers, self.leading_term, lambda: self.time_ms)
+        refresher = ZoneRefresher(
+            self.zones,
+            self,
+            transfers,
+            self.leading_term,
+            lambda: self.time_ms,
+            lambda life_ms: self.time_ms - life_ms,
+        )
         self.results = refresher.results
         self.start(refresher)
 

@@ -3,7 +3,7 @@
 from types import SimpleNamespace as Part
 
 from aspen.dns.server.udp import WorkerHeartbeats
-from aspen.node import discovery, dns, health, status, tls
+from aspen.node import clock, dns, health, status, tls
 from aspen.node.zones import check_signatures
 from aspen.raft.core.messages import ConfState
 from aspen.state.zones.tables import Presigned
@@ -39,7 +39,7 @@ def verdict(name: str, **facts) -> str:
         "map": lambda: health.check_map(fact("store")),
         "certificate": lambda: tls.check_certificate(Part(bundle=bundle), NOW_S),
         "signatures": lambda: check_signatures(zones, NOW_S, fact("locked", ()), fact("failed", 0)),
-        "clock": lambda: discovery.check_clock(fact("ahead_ms")),
+        "clock": lambda: clock.check_clock(fact("ahead_ms")),
     }[name]()
     assert check.name == name
     return f"{check.status}: {check.reason}"

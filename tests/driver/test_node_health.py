@@ -78,7 +78,7 @@ CASES = {
         ({"failed": 2}, "degraded: signatures of 2 zones can't be renewed: this node's log says why"),
     ],
     "clock": [
-        ({"ahead_ms": limits.CLOCK_DIFFERENCE_MS - 1}, WELL),
+        ({"ahead_ms": 0}, WELL),
         ({"ahead_ms": limits.CLOCK_DIFFERENCE_MS}, "degraded: * 5.0 s ahead of *"),
         ({"ahead_ms": -3_600_000}, "degraded: this clock is 3600.0 s behind the other nodes'"),
     ],

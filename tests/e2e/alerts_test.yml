@@ -100,6 +100,9 @@ tests:
       - {series: 'aspen_zones_not_renewed{job="aspen", instance="a"}', values: "1x240"}
       - {series: 'aspen_state_diverged{job="aspen", instance="a", member="2"}', values: "1x240"}
       - {series: 'aspen_state_split{job="aspen", instance="a"}', values: "1x240"}
+      - {series: 'aspen_clock_skew_seconds{job="aspen", instance="a"}', values: "-60x240"}
+      - {series: 'aspen_clock_uncertainty_seconds{job="aspen", instance="a"}', values: "0x240"}
+      - {series: 'aspen_clock_stored_ahead_seconds{job="aspen", instance="a"}', values: "0x240"}
       - {series: 'up{job="aspen-relay", instance="r"}', values: "0x240"}
       - {series: 'aspen_relay_clients{job="aspen-relay", instance="s"}', values: "1000x240"}
       - {series: 'aspen_relay_max_clients{job="aspen-relay", instance="s"}', values: "1024x240"}
@@ -113,6 +116,7 @@ tests:
           - {labels: '{alertname="AspenApplyLags"}', value: 1}
           - {labels: '{alertname="AspenStateDiverged"}', value: 1}
           - {labels: '{alertname="AspenStateSplit"}', value: 1}
+          - {labels: '{alertname="AspenClockWrong"}', value: 1}
           - {labels: '{alertname="AspenWritesFail"}', value: 1}
           - {labels: '{alertname="AspenDnsFails"}', value: 1}
           - {labels: '{alertname="AspenDnsSlow"}', value: 1}

@@ -83,6 +83,7 @@ async def relays(tmp_path, monkeypatch):
         time, "time_ns", lambda: 1_000 * NOW_US + sum(10**6 * r.later_ms for r in started[-1:])
     )
     set_limit(monkeypatch, "CLUSTER_LEVEL_RISE_MS", 1)
+    set_limit(monkeypatch, "CLOCK_DIFFERENCE_MS", 10**15)  # `later_ms` is time that has passed, not a jump
 
     async def start(dns=None, proxies=(), **pkarr) -> RelayNode:
         settings = {"dns": dns, "trusted_proxies": list(proxies), "pkarr": PkarrConfig(**pkarr)}

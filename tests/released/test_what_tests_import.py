@@ -13,6 +13,7 @@ ALLOWED = {
         relay.core raft.node.snapshots pkarr.dht pkarr.dht_network""",
     "the Raft core, and the order of its writes and messages": """raft.core.* tracing raft.node.writer
         raft.node.commit_notices raft.node.transport""",
+    "the rules by which members agree on the time": "services.cluster_clock",
     "text of records": """dns.text.* dns.zones.master_file dns.zones.authored_text dns.dnssec.records
         dns.dnssec.key_files dns.dnssec.keys""",
     "replicated commands, and what they contain": """state.commands state.*.commands state.level

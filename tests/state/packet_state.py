@@ -13,7 +13,7 @@ from aspen.state.commands import Command
 from aspen.state.packets.commands import PacketOutcome, PacketResult
 from aspen.state.packets.events import LmdbPacketEvents
 from aspen.state.packets.overdue import OverduePackets
-from aspen.state.packets.table import LmdbPackets, LmdbRecords, PacketLife, SnapshotRecords
+from aspen.state.packets.table import LmdbPackets, LmdbRecords, PacketClock, PacketLife, SnapshotRecords
 
 
 class State(OneMember):
@@ -30,6 +30,12 @@ class State(OneMember):
         self.reads += 1
         return self.packets.get(KEY)
 
+    def _cutoff_ms(self, lifetime_ms: int) -> int:
+        return max(0, self.now_ms - lifetime_ms)
+
+    def _clock(self, **life: Any) -> PacketClock:
+        return PacketClock(lambda: self.now_ms, lambda: self._cutoff_ms(PacketLife(**life).retention_ms))
+
     def do(self, command: Command, time_ms: int = 0) -> Any:
         self.time_ms = time_ms
         return self.apply(command)
@@ -41,9 +47,10 @@ class State(OneMember):
 
     def answers(self, **life: Any) -> bytes | None:
         """What DNS has for the key. The relay must agree on whether it is over."""
-        answers = LmdbRecords(self.store, PacketLife(**life), lambda: self.now_ms).packet_answers(KEY)
+        clock = self._clock(**life)
+        answers = LmdbRecords(self.store, clock, strict_ttl=PacketLife(**life).strict_ttl).packet_answers(KEY)
         if (stored := self.packets.get(KEY)) is not None and not stored.tombstone:
-            assert PacketLife(**life).is_over(stored, self.now_ms) is (answers is None)
+            assert PacketLife(**life).is_over(stored, clock) is (answers is None)
         return answers
 
     def has_address(self, name: str, **life: Any) -> bool:
@@ -52,14 +59,14 @@ class State(OneMember):
 
     def moment(self, **life: Any) -> Any:
         """The reader of a UDP worker."""
-        return SnapshotRecords(self.store, PacketLife(**life), lambda: self.now_ms)
+        return SnapshotRecords(self.store, self._clock(**life))
 
     def renewed_after_ms(self, **life: Any) -> int:
         return PacketLife(**life).renew_ms(self.packets.get(KEY))
 
     def expiry(self, packets_ms: int, tombstones_ms: int) -> Any:
         """The leader's duty."""
-        return PacketExpiry(self, self.packets, packets_ms, tombstones_ms)
+        return PacketExpiry(self, self.packets, self._cutoff_ms, packets_ms, tombstones_ms)
 
     def page(self, from_index: int, limit: int) -> tuple[list[tuple[Any, ...]], bool] | None:
         """Index, kind, timestamp and keys of changes, and whether there are more. None if some are lost."""

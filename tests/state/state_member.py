@@ -11,7 +11,7 @@ from aspen.state.kv.commands import KvSet
 from aspen.state.kv.leases import LmdbLeases
 from aspen.state.lease_expiry import LeaseClock
 from aspen.state.packets.events import LmdbPacketEvents
-from aspen.state.packets.table import LmdbPackets, LmdbRecords, PacketLife
+from aspen.state.packets.table import LmdbPackets, LmdbRecords, PacketClock
 
 
 def packet(timestamp_us, text="x"):
@@ -27,7 +27,8 @@ class Member(OneMember):
         self.due = LeaseClock(leases).due
         """What a leader of so many milliseconds proposes for leases, and whether it has more."""
         self.packet, self.packet_events = LmdbPackets(self.store).get, LmdbPacketEvents(self.store).page
-        self.answers = LmdbRecords(self.store, PacketLife(), wall_ms=lambda: self.time_ms).packet_answers
+        clock = PacketClock(lambda: self.time_ms, cutoff_ms=lambda: 0)
+        self.answers = LmdbRecords(self.store, clock, strict_ttl=False).packet_answers
 
     def put(self, **pairs):
         return self.apply(KvSet(tuple((key.encode(), value.encode()) for key, value in pairs.items())))

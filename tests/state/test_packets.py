@@ -140,9 +140,9 @@ async def test_the_leader_expires_what_is_due_in_batches_is_silent_otherwise_and
     duty = state.expiry(packets_ms=1_000, tombstones_ms=5_000)
     for state.time_ms in (10, 11):
         state.apply(*(put(1, A, by=somebody(state.time_ms * 300 + number)) for number in range(300)))
-    for now_ms, expected in ((1_010, []), (1_011, [256, 44]), (1_012, [256, 44])):
+    for state.now_ms, expected in ((1_010, []), (1_011, [256, 44]), (1_012, [256, 44])):
         before = state.index
-        while await duty.run(now_ms, 0):
+        while await duty.run(state.now_ms, 0):
             pass
         assert [len(keys) for _, _, *keys in state.told(before + 1)] == expected
         assert state.index == before + len(expected)

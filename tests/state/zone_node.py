@@ -133,7 +133,8 @@ class ZoneNode:
     async def expire_history(self, days: float = 0) -> None:
         """As the leader would, so many days from now."""
         now_ms = self.node.clock.wall_ms() + int(days * 86_400_000)
-        await HistoryExpiry(self.node.proposer, self.node.zones.store).run(now_ms, 0)
+        duty = HistoryExpiry(self.node.proposer, self.node.zones.store, lambda life_ms: now_ms - life_ms)
+        await duty.run(now_ms, 0)
 
     async def update_catalog(self) -> None:
         await CatalogDuty(self.node.zone_changes, lambda: ()).run(0, 0)

@@ -321,9 +321,6 @@ class GossipCore:
         """Nodes that this one exchanges messages with → when each sent its last."""
         self.known: dict[EndpointId, KnownNode] = {}
         """Nodes whose announcement arrived within `GOSSIP_KNOWN_MS`, the latest last."""
-        self._ahead: dict[EndpointId, tuple[int, int]] = {}
-        """Node → (milliseconds that this clock is ahead of that one, when it was measured), the latest last.
-        Announcements that are refused as too old or from the future count too: they differ most."""
         self.refused: Counter[str] = Counter()
         """Refused announcements by reason."""
         self.sent: Counter[type[GossipMessage]] = Counter()
@@ -393,7 +390,6 @@ class GossipCore:
             self._send_all(IHave(tuple(self._recent())))
         since_ms = now_ms - limits.GOSSIP_KNOWN_MS
         self.known = {each: known for each, known in self.known.items() if known.at_ms >= since_ms}
-        self._ahead = {each: measured for each, measured in self._ahead.items() if measured[1] >= since_ms}
 
     def announce_soon(self) -> None:
         """Something about this node has changed."""
@@ -409,16 +405,6 @@ class GossipCore:
         """What has happened since the last call."""
         events, self._events = self._events, []
         return events
-
-    def clock_ahead_ms(self) -> int:
-        """How far this clock is ahead of most others; negative if it is behind.
-
-        This is the median; of two values in the middle, the smaller difference. So one wrong clock of three
-        doesn't make the other two look wrong.
-        """
-        differences = sorted(ahead_ms for ahead_ms, _ in self._ahead.values()) or [0]
-        middle = len(differences) // 2
-        return min(differences[middle], differences[-1 - middle], key=abs)
 
     # --- peers ------------------------------------------------------------------------------------
 
@@ -522,15 +508,11 @@ class GossipCore:
             raise GossipError("topic", "an announcement of another cluster")
         if endpoint_id == self._ports.own_id:
             raise GossipError("own", "an announcement of this node's own")
-        is_newer = claim.timestamp_us > self._latest_us.get(endpoint_id, -1)
-        try:
-            sealed.check_time(self._wall_ms * 1_000)
-        except GossipError:
-            is_member = claim.node_id and self._ports.bound_to(claim.node_id) == endpoint_id
-            if is_member and is_newer:  # its clock counts although its announcement is refused
-                self._verify(sealed)
-            raise
-        if not is_newer:
+        now_us = self._wall_ms * 1_000
+        sealed.check_time(now_us)
+        latest_us = self._latest_us.get(endpoint_id, -1)
+        # A last timestamp in the future was accepted before this clock went back, and counts no more.
+        if claim.timestamp_us <= latest_us <= now_us + limits.GOSSIP_FUTURE_MS * 1_000:
             raise GossipError("replayed", "an announcement no newer than the last")
         if claim.node_id and self._ports.bound_to(claim.node_id) not in (None, endpoint_id):
             raise GossipError("node_id", f"node id {claim.node_id} belongs to another key")
@@ -543,12 +525,9 @@ class GossipCore:
         return self._now_ms + self._ports.wall_ahead_ms()
 
     def _verify(self, sealed: Sealed) -> None:
-        """Verify the signature, charge the author's limit and then that of all, and note the author's clock.
-        Raises `GossipError`."""
+        """Verify the signature, and charge the author's limit and then that of all. Raises `GossipError`."""
         claim = sealed.open(self._ports.verify)
         if self._authors.take(claim.endpoint_id, self._now_ms / 1_000):
             raise GossipError("peer_rate", "a node announces itself too often")
         if self._all.take(None, self._now_ms / 1_000):
             raise GossipError("rate", "too many announcements in all")
-        ahead_ms = self._wall_ms - claim.timestamp_us // 1_000
-        keep_latest(self._ahead, claim.endpoint_id, (ahead_ms, self._now_ms), limits.GOSSIP_KNOWN_PEERS)

@@ -15,7 +15,7 @@ from aspen.dns.wire.message import ID_BYTES
 from aspen.dns.wire.name import HEADER_BYTES
 from aspen.dns.wire.networks import UNKNOWN
 from aspen.errors import IdentityError
-from aspen.limits import DNSSEC_ONLINE_REPLIES
+from aspen.limits import DNSSEC_ONLINE_REPLIES, DNSSEC_ONLINE_STEP_S
 from aspen.z32 import KEY_CHARS, decode_key
 
 
@@ -61,7 +61,8 @@ class SignedKeyAnswers:
         label = query[key_at + 1 : key_at + 1 + KEY_CHARS].lower()
         kept = self._kept.get((around, label))
         view = self._view
-        if kept is not None and view.status.now_s < kept.until_s:
+        # A reply that seems to last longer than a step was signed before the clock went back.
+        if kept is not None and 0 < kept.until_s - view.status.now_s <= DNSSEC_ONLINE_STEP_S:
             answers = packet_of(view, kept.public_key)
             if answers == kept.answers:
                 self.public_key = kept.public_key

@@ -14,7 +14,7 @@ import msgspec
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.networks import Networks
 from aspen.errors import ConfigError
-from aspen.limits import DNS_NEGATIVE_S, DNS_STRING_BYTES, PKARR_RETENTION_MS
+from aspen.limits import DNS_NEGATIVE_S, DNS_STRING_BYTES
 
 
 class CookiePolicy(StrEnum):
@@ -71,8 +71,6 @@ class DnsSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     rrl: RrlSettings = RrlSettings()
     log_every: int = 0
     """One of this many answers is logged and counted for its zone; 0: none."""
-    packet_retention_ms: int = PKARR_RETENTION_MS
-    """A packet that wasn't published for longer has expired."""
     packet_ttl_strict: bool = False
     """Serve each record of a packet only for its own TTL after the packet was published."""
 

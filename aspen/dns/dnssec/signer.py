@@ -91,8 +91,7 @@ class ZoneSigner:
         result = dict(self._key_records) if at_apex else {}
         result[NSEC] = RRset(nsec_ttl, (nsec_rdata(following, {RRSIG, *types, NSEC, *result}),))
         there = dnssec[RRSIG].rdatas if dnssec else ()
-        due_s = limits.DNSSEC_REFRESH_S + limits.DNSSEC_AHEAD_S
-        fresh = (rrsig for rrsig in there if records.seconds_left(rrsig, self._now_s) >= due_s)
+        fresh = (rrsig for rrsig in there if not is_due(rrsig, self._now_s))
         known = {(covered(rrsig), signing_tag(rrsig)): rrsig for rrsig in fresh}
         rrsigs = []
         for rrtype, rrset in (*rrsets.items(), *result.items()):
@@ -112,6 +111,12 @@ class ZoneSigner:
         valid_s = self._now_s - limits.DNSSEC_INCEPTION_S, expiration_s
         fields = records.rrsig_fields(owner, rrtype, rrset.ttl, key.algorithm, key.tag, self._apex, valid_s)
         return fields + key.sign(records.signed_data(fields, owner, rrtype, rrset))
+
+
+def is_due(rrsig: bytes, now_s: int) -> bool:
+    """Whether a signature must be replaced: it expires soon, or a clock that was ahead has postdated it."""
+    expires_soon = records.seconds_left(rrsig, now_s) < limits.DNSSEC_REFRESH_S + limits.DNSSEC_AHEAD_S
+    return expires_soon or records.seconds_valid(rrsig, now_s) < 0
 
 
 def sign_zone(

@@ -83,7 +83,7 @@ class AliasDuty:
         self._aliases = aliases
         self._author = author
         self._failed: dict[Alias, int] = {}
-        """Aliases that a zone can't have, and when to try again."""
+        """Aliases that a zone can't have, and when that was last tried."""
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         view = self._aliases.view()
@@ -91,7 +91,11 @@ class AliasDuty:
             return False
         if view.services is not None:  # else the zone would change with each turn
             view = view._replace(services=view.services.without_turns())
-        self._failed = {alias: until for alias, until in self._failed.items() if until > now_ms}
+        self._failed = {
+            alias: at_ms
+            for alias, at_ms in self._failed.items()
+            if abs(now_ms - at_ms) < limits.ALIAS_RETRY_MS
+        }
         pace, waiting, sizes = Pace(), dict[bytes, list[_Change]](), Counter[bytes]()
         aliases = tuple(self._aliases.all())
         targets = {(alias.apex, alias.owner): alias.folded_target for alias in aliases}
@@ -136,7 +140,7 @@ class AliasDuty:
             await self._make(changes[middle:], now_ms)
 
     def _fail(self, alias: Alias, now_ms: int, error: Exception) -> None:
-        self._failed[alias] = now_ms + limits.ALIAS_RETRY_MS
+        self._failed[alias] = now_ms
         names = {"name": name_to_text(alias.owner), "target": alias.target}
         log.warning("an ALIAS can't be followed", **names, reason=str(error))
 

@@ -60,8 +60,8 @@ class KeyView(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class ZoneSecurity:
-    """All of a node's signing. The node changes zones by `changes`, and runs the `duties`. Every method
-    raises `ZoneError` or `ProposalError`."""
+    """All of a node's signing. The node changes zones by `changes`, and runs `renewal`, `rollovers` and
+    `sealing` while it leads. Every method raises `ZoneError` or `ProposalError`."""
 
     def __init__(
         self, changes: ZoneChanges, origins: Mapping[bytes, ZoneReader], others: ServersByDns
@@ -70,7 +70,7 @@ class ZoneSecurity:
         self._signers = Signers(changes, origins)
         self.renewal = SignatureRenewal(changes)
         self.rollovers = KeyRollovers(self._signers, others)
-        self.duties = self.renewal, self.rollovers, KeySealing(changes)
+        self.sealing = KeySealing(changes)
 
     async def status(self, apex: bytes) -> SigningStatus:
         return await signing_status(self._signers, apex)

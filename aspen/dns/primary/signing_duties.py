@@ -30,6 +30,7 @@ from aspen.dns.dnssec.rollover import (
     with_next_stage,
     with_rollover,
 )
+from aspen.dns.dnssec.signer import is_due
 from aspen.dns.primary.changes import ZoneChanges, check_allowed
 from aspen.dns.primary.delegation import delegate, ds_at, exchange_ds, parent_here
 from aspen.dns.primary.other_servers import ServerAnswer, ServersByDns
@@ -109,6 +110,10 @@ class SignatureRenewal:
         """A first look comes soon: the cluster may have been down until signatures expired."""
         return limits.DNSSEC_RENEW_MS if self._has_looked else limits.DNSSEC_FIRST_LOOK_MS
 
+    def rescan(self) -> None:
+        """Check every signature in the next turn, including those of zones where nothing seemed due."""
+        self._looked = {}
+
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         self._has_looked = True
         now_s = now_ms // 1_000
@@ -139,12 +144,13 @@ class SignatureRenewal:
             looked = self._looked.get(apex)
             if looked is not None and looked[0] == state and now_s < looked[1]:
                 return
+        schedule = self._looked  # the result of this scan must not undo a `rescan` during it
         least, due, renewed = _SOONEST_S, list[bytes](), 0
         async for batch in pace.batches(zone.walk_dnssec(), limits.DNSSEC_LOOK_NAMES):
             for owner, node in batch:
                 lefts = [seconds_left(rrsig, now_s) - limits.DNSSEC_REFRESH_S for rrsig in node[RRSIG].rdatas]
                 is_outdated = node[NSEC].ttl != nsec_ttl or not keys.have_signed(node)
-                if is_outdated or min(lefts) < limits.DNSSEC_AHEAD_S:
+                if is_outdated or any(is_due(rrsig, now_s) for rrsig in node[RRSIG].rdatas):
                     due.append(owner)
                 # Other signatures of a name stay, and may be due soon.
                 least = min([least, *(left for left in lefts if left >= limits.DNSSEC_AHEAD_S)])
@@ -154,7 +160,7 @@ class SignatureRenewal:
         if due:
             with pace:
                 renewed += await self._sign(apex, due)
-        self._looked[apex] = state, now_s + least
+        schedule[apex] = state, now_s + least
         if renewed:
             log.info("signatures_renewed", zone=name_to_text(apex), names=renewed)
 
@@ -201,7 +207,7 @@ class KeyRollovers:
         asking = {signer.apex for signer in busy}
         self._asked = {of: asked for of, asked in self._asked.items() if of[0] in asking}
         await asyncio.gather(*(self._try(each, self.go_on(each, now_s)) for each in busy))
-        if now_ms >= self._checks_at_ms:
+        if not 0 < self._checks_at_ms - now_ms <= limits.DNSSEC_DS_CHECK_MS:  # due, or the clock went back
             self._checks_at_ms = now_ms + limits.DNSSEC_DS_CHECK_MS
             await asyncio.gather(*(self._try(each, self._check_ds(each)) for each in settled))
         self.waiting = sum(map(_waits_for_parent, busy))
@@ -321,6 +327,9 @@ class KeyRollovers:
     async def _next(self, signer: Signer, keys: ZoneKeys, rollover: Rollover, now_s: int) -> KeyRing:
         """The ring with the next state of a rollover; the same one if it has to wait."""
         apex, ring, stage = signer.apex, keys.ring, rollover.stage
+        if rollover.until_s > now_s + limits.DNSSEC_LONGEST_WAIT_S + limits.DNSSEC_CLOCKS_S:
+            # A clock that was ahead has set this deadline. Begin the wait again.
+            return put(ring, rollover, msgspec.structs.replace(rollover, until_s=0, spread_s=0, expires_s=0))
         if rollover.spread_s and now_s >= rollover.spread_s:
             return put(ring, rollover, await self._after_secondaries(apex, rollover, now_s))
         if now_s < rollover.until_s:
@@ -364,12 +373,16 @@ class KeyRollovers:
         spread_s = expires_s = until_s = 0
         at_s = now_s
         for signed_s, (refresh_s, retry_s, expire_s), removed_ttl_s in reversed(versions):
-            at_s, ttl_s = signed_s or at_s, max(ttl_s, removed_ttl_s)  # an older version had the rest, too
+            at_s = min(signed_s, now_s) or at_s
+            ttl_s = max(ttl_s, removed_ttl_s)  # an older version had the rest, too
             spread_s = max(spread_s, at_s + refresh_s + retry_s)
             expires_s = max(expires_s, at_s + expire_s)
             # A late secondary may still answer from it.
             last_s = now_s if has_secondaries and at_s + expire_s > now_s else at_s
             until_s = max(until_s, last_s + refresh_s + retry_s + min(ttl_s, limits.DNSSEC_CACHED_S))
+        # A secondary stops answering after EXPIRE, so a longer REFRESH needn't be waited for.
+        until_s = min(until_s, now_s + limits.DNSSEC_LONGEST_WAIT_S - limits.DNSSEC_CLOCKS_S)
+        spread_s = min(spread_s, now_s + limits.DNSSEC_EXPIRE_S)
         return msgspec.structs.replace(
             rollover,
             until_s=until_s + limits.DNSSEC_CLOCKS_S,
@@ -404,7 +417,7 @@ class KeyRollovers:
         before, next_s, pause_s = self._asked.get((apex, stage), (None, 0, 0))
         if before != ring:
             pause_s = 0
-        elif now_s < next_s:
+        elif next_s - pause_s <= now_s < next_s:
             return False
         pause_s = min(max(2 * pause_s, limits.DNSSEC_PARENT_MIN_S), limits.DNSSEC_PARENT_MAX_S)
         self._asked[apex, stage] = ring, now_s + pause_s, pause_s

@@ -73,13 +73,17 @@ class ZoneRefresher:
         transfers: TransferClient,
         leading_term: Callable[[], int | None],
         wall_ms: Callable[[], int],
+        cutoff_ms: Callable[[int], int],
     ) -> None:
-        """`leading_term` returns the term in which this node leads, or None."""
+        """`leading_term` returns the term in which this node leads, or None. `cutoff_ms` returns the time
+        before which a refresh is older than the given lifetime."""
         self._zones = zones
         self._proposer = proposer
         self._transfers = transfers
         self._leading_term = leading_term
         self._wall_ms = wall_ms
+        self._cutoff_ms = cutoff_ms
+        self._scanned_at_ms = 0
         self._progress = asyncio.Event()
         # Of zones whose last refresh succeeded, and of those where it failed.
         self._open = _two_queues(limits.ZONE_REFRESHES)
@@ -136,6 +140,11 @@ class ZoneRefresher:
             self._next_ms = _NEVER
             return
         changes, now_ms = self._zones.follow_changes(), self._wall_ms()
+        if now_ms < self._scanned_at_ms - limits.CLOCK_DIFFERENCE_MS:
+            # The clock went back, so retries are scheduled for a time that is far away now.
+            self._seen = -1
+            self._failures.clear()
+        self._scanned_at_ms = now_ms
         if changes == self._seen and now_ms < self._next_ms:
             return
         if changes != self._seen:
@@ -212,7 +221,7 @@ class ZoneRefresher:
         self.results["failed"] += 1
         state = zone.state
         expire_s = max(state.expire_s, state.refresh_s + state.retry_s)  # so that there is a second try
-        left_ms = state.refreshed_at_ms + 1_000 * expire_s - self._wall_ms()
+        left_ms = state.refreshed_at_ms - self._cutoff_ms(1_000 * expire_s)
         expires = left_ms <= 0 and not zone.expired
         rest_ms = 0.0
         if took_ms > limits.ZONE_REFRESH_LONG_MS:

@@ -61,7 +61,7 @@ class CookieSecretDuty:
         fresh = secrets.token_bytes(SECRET_BYTES)
         if maker is None:
             value = CookieSecrets(secrets.token_bytes(SECRET_BYTES), fresh, rolled_at_ms=now_ms)
-        elif now_ms - maker.secrets.rolled_at_ms >= DNS_COOKIE_SECRET_MS:
+        elif abs(now_ms - maker.secrets.rolled_at_ms) >= DNS_COOKIE_SECRET_MS:
             value = maker.secrets.rolled(fresh, now_ms)
         else:
             return False

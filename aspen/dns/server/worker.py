@@ -55,7 +55,7 @@ from aspen.limits import DNS_CACHE_LIFE_MS, DNS_TICK_MS
 from aspen.logs import configure
 from aspen.state.kv.reader import LmdbTexts
 from aspen.state.packets.overdue import OverduePackets
-from aspen.state.packets.table import LmdbPackets, LmdbRecords, PacketLife, SnapshotRecords
+from aspen.state.packets.table import LmdbPackets, LmdbRecords, PacketClock, SnapshotRecords
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import Store
 from aspen.state.store.status_page import CHANGES, EPOCH, PULSE, StatusPage
@@ -185,21 +185,21 @@ class Worker:
         self._replicated = LmdbSettings(store)
         zones = MomentZones(store)
         settings = options.settings
-        life = PacketLife(settings.packet_retention_ms, settings.packet_ttl_strict)
+        clock = PacketClock(self._page.wall_ms, lambda: self._page.packet_cutoff_ms)
         records: PacketSource
         self._moments = (zones,)
-        if life.strict_ttl:
-            records = LmdbRecords(store, life)
+        if settings.packet_ttl_strict:
+            records = LmdbRecords(store, clock, strict_ttl=True)
         else:
-            records = moment = SnapshotRecords(store, life)
+            records = moment = SnapshotRecords(store, clock)
             self._moments = (zones, moment)
         if settings.ask_elsewhere:
-            records = RaisingRecords(records, OverduePackets(LmdbPackets(store)).is_due)
+            records = RaisingRecords(records, OverduePackets(LmdbPackets(store), clock.wall_ms).is_due)
         texts = LmdbTexts(store)
         registry = RegistryReader(texts)
         self._view = View.build(records, settings, zones, self._live, texts, self._online, registry)
         self._view.status.staleness = Staleness(self._page.dns_staleness)
-        self._view.status.now_s = int(time.time())
+        self._view.status.now_s = self._page.wall_ms() // 1_000
         if before is None:
             self._answers = UdpAnswers(
                 self._view,
@@ -230,7 +230,7 @@ class Worker:
             self._sampler.tick()
         self._read_nodes()
         self._look_at_keys()
-        self._view.status.now_s = int(time.time())
+        self._view.status.now_s = self._page.wall_ms() // 1_000
         staleness = Staleness(self._page.dns_staleness)
         if staleness is not self._view.status.staleness:
             self._view.status.staleness = staleness

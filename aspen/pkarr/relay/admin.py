@@ -5,7 +5,6 @@ The lists are settings of the whole cluster. A node's configuration can add keys
 
 from __future__ import annotations
 
-import time
 from functools import partial
 
 import msgspec
@@ -16,7 +15,7 @@ from aspen.operations import pkarr
 from aspen.pkarr.core.explain import explain
 from aspen.pkarr.relay.publish_policy import ALLOWED, DENIED
 from aspen.state.packets.commands import PacketDelete, PacketOutcome, PacketResult
-from aspen.state.packets.table import LmdbPackets, PacketLife
+from aspen.state.packets.table import LmdbPackets, PacketClock, PacketLife
 from aspen.state.ports import Proposer, propose_setting, require_data
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 from aspen.z32 import encode_key
@@ -56,7 +55,12 @@ class ListedKeys(msgspec.Struct, frozen=True):
 
 
 def add_packet_admin(
-    router: Router, proposer: Proposer, packets: LmdbPackets, settings: LmdbSettings, life: PacketLife
+    router: Router,
+    proposer: Proposer,
+    packets: LmdbPackets,
+    settings: LmdbSettings,
+    life: PacketLife,
+    clock: PacketClock,
 ) -> None:
     async def show(call: Call, public_key: bytes) -> PacketInfo:
         require_data(proposer)
@@ -66,7 +70,7 @@ def add_packet_admin(
         if stored.tombstone:
             state = "unpublished" if stored.payload else "deleted"
         else:
-            state = "expired" if life.is_over(stored, time.time_ns() // 1_000_000) else "live"
+            state = "expired" if life.is_over(stored, clock) else "live"
         explained = explain(stored.payload, public_key) if call.query.get("fields") and stored.payload else ()
         key, fields = encode_key(public_key), tuple(PacketField(*field) for field in explained)
         return PacketInfo(key, stored.timestamp_us, stored.received_at_ms, state, stored.payload, fields)

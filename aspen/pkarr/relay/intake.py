@@ -34,7 +34,7 @@ from aspen.state.packets.commands import (
     PacketsPut,
     PacketsResult,
 )
-from aspen.state.packets.table import LmdbPackets, PacketLife, PacketRecord, unpublishes
+from aspen.state.packets.table import LmdbPackets, PacketClock, PacketLife, PacketRecord, unpublishes
 from aspen.state.ports import Consistency, Proposer
 from aspen.tasks import Tasks
 from aspen.tracing import CURRENT, Trace
@@ -119,12 +119,14 @@ class Intake:
         verifier: Verifier,
         *,
         life: PacketLife,
+        clock: PacketClock,
         future_ms: int,
     ) -> None:
         """`future_ms`: how far a timestamp may be ahead of this node's clock."""
         self._proposer = proposer
         self._packets = packets
         self.policy, self.network, self.life = policy, network, life
+        self._clock = clock
         self._future_ms = future_ms
         self._repeat_delay = RepeatDelay()
         self._arrived: list[Put] = []
@@ -142,6 +144,9 @@ class Intake:
         await self._verifier.close()
         self._new.clear()
         await self._tasks.stop()
+
+    def wall_us(self) -> int:
+        return self._clock.wall_ms() * 1_000
 
     def count(self, error: Exception) -> None:
         if isinstance(error, errors.AspenError):
@@ -161,7 +166,7 @@ class Intake:
             self._verifier.verify([put[:2] for put in some], partial(self._judge, some))
 
     def _judge(self, puts: Sequence[Put], packets: Sequence[SignedPacket | Exception]) -> None:
-        now_s, now_us = time.monotonic(), wall_us()
+        now_s, now_us = time.monotonic(), self.wall_us()
         may_share = self._has_leader()
         again: list[_Verified] = []
         has_lists: bool | None = None
@@ -197,7 +202,7 @@ class Intake:
             self._timer = asyncio.get_running_loop().call_later(wait_s, self._publish_new)
 
     async def _publish_again(self, group: Sequence[_Verified]) -> None:
-        await asyncio.sleep(max([self._repeat_delay.next_ms(wall_us() // 1_000) for _ in group]) / 1_000)
+        await asyncio.sleep(max([self._repeat_delay.next_ms(self._clock.wall_ms()) for _ in group]) / 1_000)
         shared: list[_Verified] = []
         for put, packet in group:
             if self._has_leader() and _fits_shared_entry(put, packet):
@@ -343,7 +348,7 @@ class Intake:
 
     def live(self, stored: PacketRecord | None) -> PacketRecord | None:
         """The stored packet; None if it is unpublished or expired."""
-        if stored is None or stored.tombstone or self.life.is_over(stored, wall_us() // 1_000):
+        if stored is None or stored.tombstone or self.life.is_over(stored, self._clock):
             return None
         return stored
 
@@ -354,7 +359,7 @@ class Intake:
 
         Raises `AspenError` if they refuse it, or if it can't be proposed now.
         """
-        self._check_future(packet, wall_us())
+        self._check_future(packet, self.wall_us())
         stored = self._packets.get(packet.public_key)
         self.policy.check(packet.public_key, adds_key=stored is None)
         if stored is None or order(packet.payload) > stored.order:
@@ -407,10 +412,6 @@ def _failure(result: object) -> Exception | None:
     if isinstance(result, Rejected):
         return errors.HttpError(400, "rejected", result.reason)
     return errors.InvariantViolation("the result is that of another command")
-
-
-def wall_us() -> int:
-    return time.time_ns() // 1_000
 
 
 def _older(stored_us: int) -> errors.HttpError:

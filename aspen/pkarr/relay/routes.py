@@ -30,7 +30,7 @@ from aspen.operations import pkarr
 from aspen.operations.pkarr import RELAY_PAYLOAD, SIGNED_PACKET
 from aspen.pkarr.core.packet import MESSAGE_START, SignedPacket, order, parse_key
 from aspen.pkarr.relay.conditions import NO_CONDITIONS, Conditions, Validated, etag
-from aspen.pkarr.relay.intake import Intake, Put, wall_us
+from aspen.pkarr.relay.intake import Intake, Put
 from aspen.state.packets.table import LmdbPackets, PacketRecord, answer_ttls, cache_ms
 from aspen.state.ports import Consistency, Proposer, require_data
 from aspen.tracing import CURRENT, Trace
@@ -171,7 +171,7 @@ class Relay:
         self, request: Request, found: Validated, media_type: str, headers: dict[str, str]
     ) -> web.StreamResponse:
         headers["ETag"] = tag = etag(found)
-        modified_us = min(found.timestamp_us, wall_us())
+        modified_us = min(found.timestamp_us, self._intake.wall_us())
         headers["Last-Modified"] = format_date_time(modified_us // 1_000_000)
         headers["Cache-Control"] = f"public, max-age={self._cache_seconds(found, media_type)}"
         headers["Vary"] = "Accept"
@@ -190,7 +190,7 @@ class Relay:
             return 0  # this node may have kept it for its TTL already
         left_ms = min(1_000 * min(answer_ttls(message), default=0), limits.PKARR_CACHE_MAX_MS)
         if is_strict:
-            left_ms -= wall_us() // 1_000 - found.received_at_ms
+            left_ms -= self._intake.wall_us() // 1_000 - found.received_at_ms
         return max(0, left_ms) // 1_000
 
 

@@ -6,9 +6,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from aspen.limits import DHT_CACHE_ENTRIES
+from aspen.limits import DHT_CACHE_ENTRIES, PKARR_CACHE_MAX_MS
 from aspen.ratelimit import keep_latest
-from aspen.state.packets.table import LmdbPackets, cache_ms, system_wall_ms
+from aspen.state.packets.table import LmdbPackets, cache_ms
 
 _MESSAGE_START = 72
 
@@ -16,7 +16,7 @@ _MESSAGE_START = 72
 class OverduePackets:
     """Remembers when keys were last reported."""
 
-    def __init__(self, packets: LmdbPackets, wall_ms: Callable[[], int] = system_wall_ms) -> None:
+    def __init__(self, packets: LmdbPackets, wall_ms: Callable[[], int]) -> None:
         self._packets = packets
         self._wall_ms = wall_ms
         self._next_ms: dict[bytes, int] = {}
@@ -25,7 +25,8 @@ class OverduePackets:
     def is_due(self, public_key: bytes) -> bool:
         """Whether to look for a more recent packet now. Then the next time is a TTL later."""
         now_ms = self._wall_ms()
-        if now_ms < self._next_ms.get(public_key, 0):
+        # A longer wait was set before the clock went back.
+        if 0 < self._next_ms.get(public_key, 0) - now_ms <= PKARR_CACHE_MAX_MS:
             return False
         stored = self._packets.get(public_key)
         if stored is None or stored.tombstone:

@@ -11,14 +11,12 @@ is applied, in the order of the log, so that all members decide alike.
 from __future__ import annotations
 
 import struct
-import time
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice, starmap, takewhile
 from typing import Any, Final, NamedTuple, cast
 
 from aspen.dns.answer.packet_zone import build_ready_answers
 from aspen.dns.wire.message import read_records
-from aspen.errors import invariant
 from aspen.format_limits import PKARR_PACKET_BYTES
 from aspen.limits import PKARR_CACHE_MAX_MS, PKARR_CACHE_MIN_MS, PKARR_RENEW_PART, PKARR_RETENTION_MS
 from aspen.state.apply import ApplyContext
@@ -230,22 +228,29 @@ def _age_key(record: PacketRecord) -> bytes:
     return _AGE_KEY.pack(_DEAD, since_ms, record.public_key)
 
 
+class PacketClock(NamedTuple):
+    """The times by which a node judges the age of packets (`aspen.services.cluster_clock`)."""
+
+    wall_ms: Callable[[], int]
+    cutoff_ms: Callable[[], int]
+    """Packets that were last published before this time have outlived their retention."""
+
+
 class PacketLife(NamedTuple):
-    """How long a packet is served after its last publication, by the clock of the node that reads it. The
-    leader removes it later."""
+    """How long a packet is served after its last publication. The leader removes it later."""
 
     retention_ms: int = PKARR_RETENTION_MS
     strict_ttl: bool = False
     """Serve each record only for its own TTL, as a resolver's cache would."""
 
-    def is_over(self, record: PacketRecord, now_ms: int) -> bool:
+    def is_over(self, record: PacketRecord, clock: PacketClock) -> bool:
         """Whether none of the packet's records is served any more."""
-        age_ms = now_ms - record.received_at_ms
-        if age_ms > self.retention_ms:
+        if record.received_at_ms < clock.cutoff_ms():
             return True
-        return self.strict_ttl and age_ms > 1_000 * max(
-            answer_ttls(record.payload[_MESSAGE_START:]), default=0
-        )
+        if not self.strict_ttl:
+            return False
+        longest_ttl_s = max(answer_ttls(record.payload[_MESSAGE_START:]), default=0)
+        return clock.wall_ms() - record.received_at_ms > 1_000 * longest_ttl_s
 
     def renew_ms(self, record: PacketRecord) -> int:
         """If a packet is published again within this time, it needs no log entry to renew its life."""
@@ -264,10 +269,6 @@ def answer_ttls(message: bytes) -> Iterator[int]:
     """The TTLs of a DNS message's answers, in seconds."""
     for record in read_records(message):
         yield 0 if record.ttl >> 31 else record.ttl  # RFC 2181 §8
-
-
-def system_wall_ms() -> int:
-    return time.time_ns() // 1_000_000
 
 
 class LmdbPackets:
@@ -323,13 +324,10 @@ class PacketUsage(NamedTuple):
 class LmdbRecords:
     """Prepared DNS answers by key (a `cluster_records.PacketSource`), except those of expired packets."""
 
-    def __init__(
-        self, store: TableStore, life: PacketLife, wall_ms: Callable[[], int] = system_wall_ms
-    ) -> None:
+    def __init__(self, store: TableStore, clock: PacketClock, *, strict_ttl: bool) -> None:
         self._store = store
-        self._life = life
-        self._retention_ms = life.retention_ms
-        self._wall_ms = wall_ms
+        self._clock = clock
+        self._strict_ttl = strict_ttl
 
     def packet_answers(self, public_key: bytes) -> bytes | None:
         store = self._store
@@ -338,10 +336,10 @@ class LmdbRecords:
         if value is None:
             return None
         _, received_at_ms, flags, length = _HEADER.unpack_from(value)
-        age_ms = self._wall_ms() - received_at_ms
-        if flags & _TOMBSTONE or age_ms > self._retention_ms:
+        if flags & _TOMBSTONE or received_at_ms < self._clock.cutoff_ms():
             return None
-        if self._life.strict_ttl:
+        if self._strict_ttl:
+            age_ms = self._clock.wall_ms() - received_at_ms
             return _answers_still_valid(decode_record(public_key, value), age_ms)
         answers: bytes = value[_HEADER.size : _HEADER.size + length]
         return answers
@@ -351,16 +349,13 @@ class SnapshotRecords:
     """The same for a hundred thousand reads per second: many reads share one transaction and one time.
 
     Both are taken at the first read after a `release`. The transaction keeps LMDB from reusing pages, so the
-    caller must release it whenever data has changed, and every second.
+    caller must release it whenever data has changed, and every second. Strict TTLs need the current time, and
+    therefore `LmdbRecords`.
     """
 
-    def __init__(
-        self, store: TableStore, life: PacketLife, wall_ms: Callable[[], int] = system_wall_ms
-    ) -> None:
+    def __init__(self, store: TableStore, clock: PacketClock) -> None:
         self._store = store
-        invariant(not life.strict_ttl, "strict TTLs need the current time: reads can't share a transaction")
-        self._life = life
-        self._wall_ms = wall_ms
+        self._clock = clock
         self._oldest = b""
         self._get: Callable[[bytes], bytes | None] = self._begin
 
@@ -378,7 +373,7 @@ class SnapshotRecords:
 
     def _begin(self, public_key: bytes) -> bytes | None:
         store = self._store
-        self._oldest = max(0, self._wall_ms() - self._life.retention_ms).to_bytes(8, "big")
+        self._oldest = self._clock.cutoff_ms().to_bytes(8, "big")
         self._get = get = store.environment.begin(db=store.packets_table).get
         return cast("bytes | None", get(public_key))
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import mmap
 import os
+import time
 from collections.abc import Collection
 from pathlib import Path
 from typing import Final, NamedTuple, Self
@@ -36,6 +37,10 @@ DNS_STALENESS: Final = 5
 """Whether the node has contact with its cluster: a value of `dns.answer.settings.Staleness`."""
 MEMBERS: Final = 6
 """Counts changes of the file with the cluster's nodes (`dns.server.members_file`)."""
+CLOCK_OFFSET: Final = 7
+"""The cluster's time minus the monotonic clock, in milliseconds; 0 until the node has written it."""
+PACKET_CUTOFF: Final = 8
+"""Packets that were last published before this time have expired."""
 
 _RING_START: Final = 64
 CHANGE_MARK_BYTES: Final = 8
@@ -78,6 +83,8 @@ class StatusPage:
     epoch = _word(EPOCH)
     dns_staleness = _word(DNS_STALENESS)
     members = _word(MEMBERS)
+    clock_offset_ms = _word(CLOCK_OFFSET)
+    packet_cutoff_ms = _word(PACKET_CUTOFF)
 
     def __init__(self, mapping: mmap.mmap) -> None:
         self._mapping = mapping
@@ -125,6 +132,11 @@ class StatusPage:
         with open(path, "w+b", opener=private_opener) as file:
             allocate(file.fileno(), words * _WORD_BYTES)
             return cls(mmap.mmap(file.fileno(), words * _WORD_BYTES))
+
+    def wall_ms(self) -> int:
+        """The time that the node acts on; that of the system clock while the node is still starting."""
+        offset_ms: int = self.words[CLOCK_OFFSET]
+        return time.monotonic_ns() // 1_000_000 + offset_ms if offset_ms else time.time_ns() // 1_000_000
 
     def note_changes(self, public_keys: Collection[bytes] | None) -> None:
         """Report that the packets of these keys have changed; None means that anything may have changed.

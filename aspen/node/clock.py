@@ -1,0 +1,161 @@
+"""Keeps the node's `ClusterClock` informed: reads the other members' clocks, and passes the time on to the
+DNS workers and the data directory.
+
+A member's clock is read with a probe on the Raft connection. The reply repeats the time at which the probe
+was sent, so the round trip bounds the error of the reading::
+
+    probe = CLOCK_FRAME ‖ 0x00 ‖ sender's monotonic ms i64 ‖ 0 i64
+    reply = CLOCK_FRAME ‖ 0x01 ‖ the same i64              ‖ system time ms i64
+"""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+import structlog
+from prometheus_client.metrics_core import Metric
+
+from aspen import limits
+from aspen.http.admin.health import Check, HealthState
+from aspen.metric_shapes import gauge
+from aspen.net.endpoint import ALPN_RAFT
+from aspen.net.handshake import AuthenticatedPeer
+from aspen.node.base import NodeBase, Part
+from aspen.node.network import CLOCK_FRAME, Network
+from aspen.services.clock_duties import ClockHandover, StoredTimeRepair, stored_time_ahead_ms
+from aspen.services.clock_file import SavedClock, save_clock
+from aspen.services.cluster_clock import Jump
+from aspen.services.housekeeping import Duty
+from aspen.state.level import CLOCK_PROBE_LEVEL, member_level
+
+log = structlog.get_logger("aspen.clock")
+
+_BODY: Final = struct.Struct(">?qq")
+
+
+class NodeClock(Part):
+    def __init__(self, node: NodeBase, network: Network) -> None:
+        super().__init__(node)
+        self._clock = node.cluster_clock
+        self._endpoint = network.endpoint
+        self._channel = network.endpoint.channel(ALPN_RAFT)
+        network.on_clock_frame = self._received
+        self._probed_at_ms: dict[int, int] = {}
+        self._steps = 0
+        self._jumps: tuple[Jump, ...] = node.cluster_clock.jumps
+        self._must_save = asyncio.Event()
+
+    async def start(self) -> None:
+        self.run(self._keep_ticking(), "clock")
+        self.run(self._keep_saving(), "clock file")
+
+    # --- every tick -------------------------------------------------------------------------------
+
+    async def _keep_ticking(self) -> None:
+        while True:
+            self._probe()
+            self._clock.update()
+            self._publish()
+            await asyncio.sleep(limits.CLOCK_TICK_MS / 1_000)
+
+    def _probe(self) -> None:
+        """Probe the connected members whose turn it is. One that has just connected is probed at once."""
+        node = self.node
+        now_ms = node.clock.monotonic_ms()
+        others = {
+            each.node_id: each for each in node.consensus.roster.members if each.node_id != node.node_id
+        }
+        self._clock.keep_readings_of(others)
+        since_ms = now_ms - limits.CLOCK_PROBE_MS
+        self._probed_at_ms = {each: at_ms for each, at_ms in self._probed_at_ms.items() if at_ms > since_ms}
+        due = [member for member in others.values() if member.node_id not in self._probed_at_ms]
+        if not due:
+            return
+        connected = {each.endpoint_id for each in self._endpoint.connections() if each.alpn == ALPN_RAFT}
+        for member in due:
+            if member.endpoint_id not in connected:
+                continue
+            if member_level(node.settings, member.node_id) >= CLOCK_PROBE_LEVEL:
+                self._probed_at_ms[member.node_id] = now_ms
+                self._channel.send(member.endpoint_id, [CLOCK_FRAME + _BODY.pack(False, now_ms, 0)])
+
+    def _received(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
+        if len(frame_untrusted) != len(CLOCK_FRAME) + _BODY.size:
+            log.debug("clock_frame_malformed", node_id=peer.node_id)
+            return
+        is_reply, sent_ms, system_ms = _BODY.unpack_from(frame_untrusted, len(CLOCK_FRAME))
+        if is_reply:
+            self._clock.observe(peer.node_id, sent_ms, system_ms)
+        else:
+            reply = CLOCK_FRAME + _BODY.pack(True, sent_ms, self._clock.system.wall_ms())
+            self._channel.send(peer.endpoint_id, [reply])
+
+    def _publish(self) -> None:
+        node = self.node
+        clock = self._clock
+        node.page.clock_offset_ms = max(1, clock.offset_ms)  # the word is unsigned, and 0 means unknown
+        node.page.packet_cutoff_ms = node.packet_clock.cutoff_ms()
+        if clock.steps != self._steps:
+            self._steps = clock.steps
+            log.warning("clock_stepped", now_ms=clock.wall_ms(), skew_ms=clock.skew_ms)
+            self._must_save.set()
+            node.housekeeper.wake()
+        if clock.jumps != self._jumps:
+            self._jumps = clock.jumps
+            self._must_save.set()
+
+    async def _keep_saving(self) -> None:
+        while True:
+            self._must_save.clear()
+            saved = SavedClock(self._clock.wall_ms(), self._clock.jumps)
+            await asyncio.to_thread(save_clock, self.node.config.data_path, saved)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(limits.CLOCK_SAVE_MS / 1_000):
+                    await self._must_save.wait()
+
+    # --- as a part of the node --------------------------------------------------------------------
+
+    def duties(self) -> Iterator[Duty]:
+        yield ClockHandover(self.node.consensus, self._clock)
+        yield StoredTimeRepair(self.node.cluster_proposer, self._clock, self._rewound)
+
+    def _rewound(self) -> None:
+        """Signatures that were made under the wrong clock aren't valid yet: replace them now."""
+        self.node.signing.renewal.rescan()
+        self.node.housekeeper.wake()
+
+    def checks(self) -> Iterator[Check]:
+        clock = self._clock
+        stored_ahead_ms = stored_time_ahead_ms(self.node.store, clock)
+        yield check_clock(clock.skew_ms, clock.uncertainty_ms, stored_ahead_ms)
+
+    def metrics(self) -> Iterator[Metric]:
+        clock = self._clock
+        meaning = "How far the system clock is ahead of the majority's; negative if behind, 0 if it agrees."
+        yield gauge("aspen_clock_skew_seconds", meaning, clock.skew_ms / 1_000)
+        meaning = "How far the members' clocks are apart while no majority agrees on the time; else 0."
+        yield gauge("aspen_clock_uncertainty_seconds", meaning, clock.uncertainty_ms / 1_000)
+        meaning = "How far the time of the last write lies in the future; 0 up to 30 seconds."
+        stored_ahead_ms = stored_time_ahead_ms(self.node.store, clock)
+        yield gauge("aspen_clock_stored_ahead_seconds", meaning, stored_ahead_ms / 1_000)
+
+
+def check_clock(skew_ms: int, uncertainty_ms: int = 0, stored_ahead_ms: int = 0) -> Check:
+    """`skew_ms` is positive if the system clock is ahead of the other members' clocks."""
+    if skew_ms:
+        direction = "ahead of" if skew_ms > 0 else "behind"
+        reason = f"this clock is {abs(skew_ms) / 1_000:.1f} s {direction} the other nodes'"
+    elif uncertainty_ms:
+        reason = f"the members' clocks are {uncertainty_ms / 1_000:.1f} s apart, and no majority agrees"
+    elif stored_ahead_ms:
+        reason = (
+            f"the time of the last write is {stored_ahead_ms / 1_000:.0f} s in the future: check this clock, "
+            "and upgrade all members so that the leader can set the stored time back"
+        )
+    else:
+        return Check("clock")
+    return Check("clock", HealthState.DEGRADED, reason)

@@ -1,0 +1,132 @@
+"""Which time a node acts on, and what counts as age, when clocks jump or disagree."""
+
+import pytest
+
+from aspen import limits
+from aspen.raft.core.ports import Clock
+from aspen.services.cluster_clock import ClusterClock
+
+START_MS = 1_800_000_000_000
+HOUR_MS = 3_600_000
+WEEK_MS = 7 * 24 * HOUR_MS
+MONTH_MS = 30 * 24 * HOUR_MS
+
+
+class Machine:
+    """A node whose system clock is `error_ms` ahead of the true time."""
+
+    def __init__(self, error_ms=0, last_seen_ms=0):
+        self.elapsed_ms = 0
+        self.error_ms = error_ms
+        self.system = Clock(lambda: self.elapsed_ms, lambda: self.true_ms + self.error_ms)
+        self.clock = ClusterClock(self.system, last_seen_ms)
+
+    @property
+    def true_ms(self):
+        return START_MS + self.elapsed_ms
+
+    def hears(self, *errors_ms):
+        for node_id, error_ms in enumerate(errors_ms, 2):
+            self.clock.observe(node_id, self.elapsed_ms, self.true_ms + error_ms)
+        self.clock.update()
+
+    def jump_to(self, error_ms):
+        self.error_ms = error_ms
+        self.clock.update()
+
+
+@pytest.mark.parametrize("error_ms", [10_000, -10_000, MONTH_MS, -MONTH_MS])
+@pytest.mark.parametrize("peers", [1, 2, 4])
+def test_a_jump_that_peers_lack_is_never_followed(error_ms, peers):
+    node = Machine()
+    node.hears(*[0] * peers)
+    node.error_ms = error_ms
+    assert node.clock.wall_ms() == node.true_ms
+    assert node.clock.skew_ms == error_ms
+    assert node.clock.expiry_cutoff_ms(WEEK_MS) == 0
+
+
+@pytest.mark.parametrize("error_ms", [MONTH_MS, -MONTH_MS])
+def test_a_node_that_starts_wrong_adopts_the_majority(error_ms):
+    node = Machine(error_ms, last_seen_ms=START_MS)
+    node.hears(0, 0)
+    assert node.clock.wall_ms() == node.true_ms
+    assert node.clock.cutoff_ms(WEEK_MS) == node.true_ms - WEEK_MS
+
+
+def test_one_wrong_peer_of_two_changes_nothing():
+    node = Machine()
+    node.hears(0, -MONTH_MS)
+    assert node.clock.agreeing_members() == [2]
+    assert node.clock.expiry_cutoff_ms(WEEK_MS) == node.true_ms - WEEK_MS
+
+
+def test_a_disputed_time_expires_by_the_earliest_clock():
+    node = Machine(MONTH_MS)
+    node.hears(0)
+    assert node.clock.expiry_cutoff_ms(WEEK_MS) == node.true_ms - WEEK_MS
+    assert not node.clock.has_settled(HOUR_MS)
+
+
+def test_a_slow_reply_is_no_reading():
+    node = Machine()
+    node.elapsed_ms = 60_000
+    for node_id in (2, 3):
+        node.clock.observe(node_id, 0, START_MS)
+    node.clock.update()
+    assert node.clock.skew_ms == 0
+
+
+def test_an_unreachable_wrong_clock_is_forgotten():
+    node = Machine()
+    node.hears(MONTH_MS)
+    node.elapsed_ms += limits.CLOCK_DISSENT_MS + 1
+    node.clock.keep_readings_of([2])
+    node.clock.update()
+    assert node.clock.uncertainty_ms == 0
+
+
+def test_a_partitioned_node_keeps_the_majoritys_time():
+    node = Machine(MONTH_MS)
+    node.hears(0, 0)
+    node.elapsed_ms += limits.CLOCK_READING_MS
+    node.clock.keep_readings_of([2, 3])
+    node.clock.update()
+    assert node.clock.wall_ms() == node.true_ms
+
+
+@pytest.mark.parametrize("errors_ms", [[MONTH_MS], [HOUR_MS, MONTH_MS], [MONTH_MS, 0]])
+def test_data_outlives_jumps_by_exactly_its_lifetime(errors_ms):
+    node = Machine()
+    for error_ms in errors_ms:
+        node.jump_to(error_ms)
+    node.elapsed_ms = WEEK_MS - 1
+    assert node.clock.wall_ms() == node.true_ms + errors_ms[-1]
+    assert node.clock.cutoff_ms(WEEK_MS) <= START_MS
+    node.elapsed_ms = WEEK_MS + 1
+    assert node.clock.cutoff_ms(WEEK_MS) > START_MS
+
+
+def test_a_gap_before_the_start_is_age_only_if_a_majority_confirms_it():
+    written_ms = START_MS - MONTH_MS
+    node = Machine(last_seen_ms=written_ms)
+    assert node.clock.cutoff_ms(WEEK_MS) < written_ms
+    node.hears(0)
+    assert node.clock.cutoff_ms(WEEK_MS) > written_ms
+
+
+def test_a_jump_settles_within_a_day():
+    node = Machine()
+    node.jump_to(MONTH_MS)
+    assert not node.clock.has_settled(HOUR_MS)
+    node.elapsed_ms = limits.CLOCK_SETTLE_MS
+    assert node.clock.has_settled(HOUR_MS)
+
+
+def test_remembered_jumps_are_bounded():
+    node = Machine()
+    for number in range(1, 2 * limits.CLOCK_JUMPS):
+        node.elapsed_ms += 1_000
+        node.jump_to(number * WEEK_MS)
+    assert len(node.clock.jumps) == limits.CLOCK_JUMPS
+    assert node.clock.cutoff_ms(WEEK_MS) < START_MS
