@@ -60,7 +60,7 @@ class Checkpoints:
     def take(self, index: int) -> None:
         """Hash the state, which is committed up to `index`. Skipped while another hash runs."""
         if self.is_hashing:
-            log.info("checkpoint skipped: the one before is still being hashed", index=index)
+            log.warning("checkpoint skipped: the one before is still being hashed", index=index)
             return
         self.last_active_s = time.monotonic()
         self._given_up = threading.Event()
