@@ -64,7 +64,7 @@ class Pkarr(Part):
         )
         self.opened.push_async_callback(self.intake.close)
         events = LmdbPacketEvents(node.store)
-        self._watch = PacketWatch(events, proposer, policy)
+        self._watch = PacketWatch(events, proposer, lambda: node.consensus.driver.applied_index, policy)
 
     def progressed(self) -> None:
         self._watch.progressed()

@@ -1,7 +1,7 @@
 """Streams of server-sent events, shown by watches of keys: order, heartbeats, bounds, and how they end."""
 
 import asyncio
-from unittest.mock import Mock
+from unittest.mock import Mock, PropertyMock
 
 import structlog
 from http_fakes import within
@@ -56,7 +56,9 @@ async def test_a_silent_line_has_heartbeats(nodes):
 
 
 async def test_an_error_of_the_source_is_told_and_a_bug_breaks_the_stream_off(node):
-    node.inside.proposer.freshness = failing = Mock(side_effect=ZeroDivisionError("a secret"))
+    freshness = Mock(has_data=True)
+    type(freshness).last_contact_ms = failing = PropertyMock(side_effect=ZeroDivisionError("a secret"))
+    node.inside.proposer.freshness = lambda: freshness
     with structlog.testing.capture_logs() as told:
         rest = await (await node.stream("/v1/watch?from=1")).line.reader.read()
     assert "a stream failed" in [line["event"] for line in told]

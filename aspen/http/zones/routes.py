@@ -6,7 +6,6 @@ Reads wait for the consistency they ask for (by default linearizable), then look
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import Counter
 from collections.abc import Iterable
 from functools import partial
@@ -275,7 +274,9 @@ class ZoneRoutes:
         try:
             with self._zones.existing(apex) as zone:
                 async with asyncio.timeout(limits.ZONE_CHECK_MS / 1_000):
-                    return await _checked(zone, name, others, signatures=query["signatures"] and name is None)
+                    signatures = query["signatures"] and name is None
+                    now_s = int(self._security.changes.now_s())
+                    return await _checked(zone, name, others, now_s, signatures=signatures)
         except TimeoutError:
             reason = f"the zone wasn't looked through within {limits.ZONE_CHECK_MS // 1_000} seconds"
             raise HttpError(503, "timeout", reason) from None
@@ -397,7 +398,7 @@ def _acl_findings(zone: LmdbZone) -> list[ZoneFinding]:
 
 
 async def _checked(
-    zone: LmdbZone, name: bytes | None, others: Iterable[ZoneFinding], *, signatures: bool
+    zone: LmdbZone, name: bytes | None, others: Iterable[ZoneFinding], now_s: int, *, signatures: bool
 ) -> ZoneChecked:
     """The findings of a zone, or of one name in it, and `others`."""
     found: Counter[Level] = Counter()
@@ -405,7 +406,7 @@ async def _checked(
     findings = chain(_acl_findings(zone) if name is None else (), check_zone(zone, name), others)
     if signatures and zone.signatures_id:
         renewed = zone.presigned is None
-        findings = chain(findings, check_signatures(zone, int(time.time()), renewed=renewed))
+        findings = chain(findings, check_signatures(zone, now_s, renewed=renewed))
     async for step in Pace().batches(findings, limits.ZONE_CHECK_NAMES):
         for finding in filter(None, step):
             found[finding.level] += 1

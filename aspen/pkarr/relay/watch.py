@@ -10,7 +10,7 @@ that it hasn't seen may have been deleted, it gets the error `compacted` and mus
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import groupby
 from operator import attrgetter
@@ -33,9 +33,16 @@ from aspen.z32 import encode_key
 class PacketWatch:
     """The handlers. Call `progressed` on the loop when the replica has applied entries."""
 
-    def __init__(self, events: LmdbPacketEvents, proposer: Proposer, policy: PublishPolicy) -> None:
+    def __init__(
+        self,
+        events: LmdbPacketEvents,
+        proposer: Proposer,
+        applied_index: Callable[[], int],
+        policy: PublishPolicy,
+    ) -> None:
         self._events = events
         self._proposer = proposer
+        self._applied_index = applied_index
         self._policy = policy
         self._seen = 0
         """All changes up to this index have been reported to the watchers in `_waiting`."""
@@ -45,9 +52,6 @@ class PacketWatch:
 
     def add_routes(self, router: Router) -> None:
         router.add({pkarr.WATCH_KEY: self.watch_key, pkarr.WATCH_ALL: self.stream})
-
-    def _applied_index(self) -> int:
-        return self._proposer.freshness().applied_index
 
     def progressed(self) -> None:
         """Wake the watchers of keys that have changed."""
