@@ -94,7 +94,7 @@ class Node(NodeBase):
         self.join_server = JoinServer(self, network)
         self._membership = membership = Membership(self, network, on_join)
         self._replication = Replication(self, network, membership.process)
-        self.view = NodeView(self, self, network, membership.process, dns)
+        self.view = NodeView(self, self, network, membership.process, dns, self._replication.divergence)
         self.rotation, self.health = IdentityRotation(self), NodeHealth(self, dns)
         own_packet = OwnPacket(self, pkarr.dht)
         parts = (

@@ -37,8 +37,8 @@ class Replication(Part):
         dashboard = config.admin_addr if config.admin_addr is not None else config.http_addr
         told = {DASHBOARD_SETTING: dashboard.encode(), PROCESS_SETTING: msgspec.json.encode(process)}
         self._level = ClusterLevel(node.cluster_proposer, LEVEL, told)
-        self._divergence = Divergence(node.hashes, node.cluster_proposer)
-        node.hashes.on_news = self._divergence.compare
+        self.divergence = Divergence(node.hashes, node.cluster_proposer)
+        node.hashes.on_news = self.divergence.compare
         node.consensus.connected_keys = self._connected_keys
         self._roster: Roster | None = None
         self._seen: tuple[object, ...] = ()
@@ -58,15 +58,15 @@ class Replication(Part):
             self.run(initial_sync.run(consensus.read_barrier, self._tell_parts), "initial sync")
 
     def members_changed(self) -> None:
-        self._divergence.members_changed()
+        self.divergence.members_changed()
 
     def duties(self) -> Iterator[Duty]:
         node = self.node
         period_ms = node.config.hash_check_interval_secs * 1_000
-        yield PeriodicHashCheck(node.cluster_proposer, node.hashes, self._divergence, period_ms)
+        yield PeriodicHashCheck(node.cluster_proposer, node.hashes, self.divergence, period_ms)
 
     def checks(self) -> Iterator[Check]:
-        divergence = self._divergence
+        divergence = self.divergence
         if divergence.is_self_diverged:
             reason = "this node's data differs from that of the majority: remove it and join it anew"
             yield Check("state", HealthState.UNHEALTHY, reason)
@@ -82,7 +82,7 @@ class Replication(Part):
             yield Check("state")
 
     def metrics(self) -> Iterator[Metric]:
-        divergence = self._divergence
+        divergence = self.divergence
         members = [member.node_id for member in self.node.consensus.roster.members]
         diverged = {str(node_id): float(node_id in divergence.diverged) for node_id in members}
         meaning = "1 if a member's state hash differs from that of the majority."
@@ -115,7 +115,7 @@ class Replication(Part):
     def _replaced(self) -> None:
         """A snapshot has replaced the state; the writer thread waits. Raises `StorageError`."""
         check_level(self.node.settings)
-        self._divergence.state_replaced()
+        self.divergence.state_replaced()
         # The epoch first: a worker that sees a new generation then also sees the new epoch.
         self.node.page.epoch += 1
         self.node.page.note_changes(None)

@@ -32,6 +32,7 @@ from aspen.raft.core.roster import NO_CLUSTER, Member, Roster
 from aspen.raft.node.disk_faults import DiskFault
 from aspen.services.backup import Backups
 from aspen.services.cluster_level import DASHBOARD_SETTING, Process, process_of
+from aspen.services.divergence import Divergence
 from aspen.services.former_data import former_data
 from aspen.services.housekeeping import Duty
 from aspen.services.replacement import VoterReplacement, planned
@@ -40,12 +41,19 @@ from aspen.z32 import encode_key
 
 class NodeView(Part):
     def __init__(
-        self, node: NodeBase, local: LocalNode, network: Network, process: Process, dns: NodeDns | None
+        self,
+        node: NodeBase,
+        local: LocalNode,
+        network: Network,
+        process: Process,
+        dns: NodeDns | None,
+        divergence: Divergence,
     ) -> None:
         """`process` is what this member stores in `PROCESS_SETTING`."""
         super().__init__(node)
         self._consensus, self._settings, self._local = node.consensus, node.settings, local
-        self._backups = Backups(node.cluster_proposer, node.clock)
+        self._backups = Backups(node.cluster_proposer, node.clock, divergence)
+        self._divergence = divergence
         self._network, self._process, self._dns = network, process, dns
         node.control.silent = lambda: self.reach().silent
 
@@ -149,6 +157,7 @@ class NodeView(Part):
             name=process.name,
             version=process.version if is_current else "",
             disk_fault=str(reach.disk_faults.get(member.node_id, "")),
+            diverged=member.node_id in self._divergence.diverged,
         )
 
 

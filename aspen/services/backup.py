@@ -16,9 +16,10 @@ from typing import Any
 import structlog
 
 from aspen import __version__
-from aspen.errors import HttpError, StorageError
+from aspen.errors import HttpError, NotReady, StorageError
 from aspen.limits import BACKUPS
 from aspen.raft.core.ports import Clock
+from aspen.services.divergence import Divergence
 from aspen.services.proposer import ClusterProposer
 from aspen.state.kv.revisions import read_state
 from aspen.state.ports import require_data
@@ -31,8 +32,9 @@ log = structlog.get_logger("aspen.services.backup")
 
 
 class Backups:
-    def __init__(self, proposer: ClusterProposer, clock: Clock) -> None:
+    def __init__(self, proposer: ClusterProposer, clock: Clock, divergence: Divergence) -> None:
         self._proposer = proposer
+        self._divergence = divergence
         self._consensus = proposer.consensus
         self._store = proposer.consensus.store
         self._clock = clock
@@ -50,11 +52,14 @@ class Backups:
     async def stream(self) -> AsyncGenerator[bytes, None]:
         """The bytes of a backup of the current state. Close the generator if you don't read all of it.
 
-        Raises `HttpError` if too many backups are being made or the node has no state, `NotReady` if it has
-        only a part of it, `StorageError` if the backup is interrupted.
+        Raises `HttpError` if too many backups are being made, or if the node has no state or has diverged.
+        Raises `NotReady` if it has only a part of the state, and `StorageError` if the backup is interrupted.
         """
         if self._consensus.initialised:
             require_data(self._proposer)
+        if self._divergence.is_self_diverged:  # the backup would pass `verify`, and replace good ones
+            reason = "this node's data differs from that of the majority: back up another member"
+            raise HttpError(503, NotReady.code, reason)
         if len(self._open) >= BACKUPS:
             raise HttpError(503, "overloaded", "a backup of this node is being made already")
         transaction = _ReadTransaction(self._store)

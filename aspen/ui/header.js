@@ -67,6 +67,8 @@ function state({ status, health, error }) {
   if (silent) return ["warn", `${silent} of ${members.length} members silent`, `${silent} silent`];
   const diskFaults = members.filter((member) => member.disk_fault).length;
   if (diskFaults) return ["warn", `disk fault on ${diskFaults} of ${members.length} members`, "disk fault"];
+  const diverged = members.filter((member) => member.diverged).length;
+  if (diverged) return ["bad", `${diverged} of ${members.length} members diverged`, "diverged"];
   if (health.status !== "healthy")
     return [health.status === "degraded" ? "warn" : "bad", `this node is ${health.status}`, health.status];
   return ["well", members.length > 1 ? `all ${members.length} members healthy` : "healthy", "healthy"];

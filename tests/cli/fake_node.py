@@ -62,8 +62,9 @@ class FakeNode:
         """Why the next changes are refused. The leadership moves for them to node 2."""
         self.leader_id = 1
         self.silent: set[int] = set()
-        self.disk_faults: dict[int, str] = {}
         """Members that it doesn't hear."""
+        self.disk_faults: dict[int, str] = {}
+        self.diverged: set[int] = set()
         self.check: dict[str, Any] = {}
         self.documents: dict[str, Any] = {}
         """What it answers at these paths."""
@@ -153,6 +154,8 @@ class FakeNode:
         for member in members:
             if member["node_id"] in self.disk_faults:
                 member["disk_fault"] = self.disk_faults[member["node_id"]]
+            if member["node_id"] in self.diverged:
+                member["diverged"] = True
         return web.json_response({**STATUS, "leader_id": self.leader_id, "members": members})
 
     async def _change(self, request: web.Request) -> web.StreamResponse:

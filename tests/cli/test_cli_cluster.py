@@ -99,6 +99,17 @@ def test_removing_a_healthy_member_beside_a_disk_fault_asks(node):
     aspen("cluster", "remove", "2", "--addr", node.url)
 
 
+def test_status_shows_a_diverged_member(node):
+    node.diverged = {2}
+    assert "diverged" in aspen("cluster", "status", "--addr", node.url).stdout
+
+
+def test_removing_a_healthy_member_beside_a_diverged_one_asks(node):
+    node.diverged = {2}
+    aspen("cluster", "remove", "1", "--addr", node.url, code=1, says="is damaged.")
+    aspen("cluster", "remove", "2", "--addr", node.url)
+
+
 def test_a_change_tells_what_it_waits_for(node):
     node.refusals = ["the members are unchanged: node 2 is silent"]
     result = aspen("cluster", "remove", "3", "--addr", node.url)

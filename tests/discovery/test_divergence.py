@@ -2,8 +2,9 @@
 
 import asyncio
 
+import aiohttp
 import pytest
-from real_node import COOKIE
+from real_node import COOKIE, url_of
 from stations import until
 
 from aspen.node import Node
@@ -58,6 +59,25 @@ async def test_a_diverged_member_is_not_ready(nodes):
     metrics = [metric for part in one.parts.listed for metric in part.metrics()]
     [diverged] = [metric for metric in metrics if metric.name == "aspen_state_diverged"]
     assert [sample.labels for sample in diverged.samples if sample.value] == [{"member": "3"}]
+
+
+async def test_status_names_the_diverged_member(nodes):
+    members = await cluster_of(nodes, 3)
+    damage(members[2])
+    await members[0].check(30_000)
+    await states_become(members, "degraded", "degraded", "unhealthy")
+    for node in members:
+        assert [each.node_id for each in node.view.status().members if each.diverged] == [3]
+
+
+async def test_a_diverged_member_makes_no_backup(nodes):
+    members = await cluster_of(nodes, 3)
+    damage(members[2])
+    await members[0].check(30_000)
+    await states_become(members, "degraded", "degraded", "unhealthy")
+    async with aiohttp.request("GET", url_of(members[2]) + "/v1/cluster/backup") as answer:
+        assert answer.status == 503
+        assert "back up another member" in await answer.text()
 
 
 async def test_a_diverged_leader_hands_over(nodes):

@@ -260,6 +260,8 @@ def _row(member: dict[str, Any], leader: int) -> tuple[str, ...]:
     if node_id == leader and role != "leader":
         role = f"{role}, leader"
     state = "heard" if member.get("heard", True) else "silent"
+    if member.get("diverged") and state == "heard":
+        state = "diverged"
     if member.get("disk_fault"):
         state = f"disk-{member['disk_fault']}"
     about = (member.get("name") or "–", member.get("version") or "–")

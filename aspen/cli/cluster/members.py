@@ -71,13 +71,14 @@ class Members:
         return int(found[0]["node_id"])
 
     def check_loss(self, removed: Collection[int], *, yes: bool) -> None:
-        """Ask before healthy members are removed while others that stay are silent or have a disk fault."""
+        """Ask before healthy members are removed while others that stay have failed."""
         leaving = [m for m in self.all if m["node_id"] in removed]
         staying = [m for m in self.all if m["node_id"] not in removed]
-        healthy = [m for m in leaving if m.get("heard", True) and not m.get("disk_fault")]
+        healthy = [m for m in leaving if _is_healthy(m)]
         failed = {
             "silent": [m for m in staying if not m.get("heard", True)],
             "unable to write to disk": [m for m in staying if m.get("disk_fault")],
+            "damaged": [m for m in staying if m.get("diverged")],
         }
         failures = [_are(members, state) for state, members in failed.items() if members]
         if failures and healthy and not yes:
@@ -116,6 +117,10 @@ class Members:
         if before and self._leader_id not in (0, before):
             moved = f"; node {self._leader_id} leads instead of node {before}"
         error.args = (with_names(f"{error}{moved}", self.names),)
+
+
+def _is_healthy(member: Member) -> bool:
+    return member.get("heard", True) and not member.get("disk_fault") and not member.get("diverged")
 
 
 def _are(members: Sequence[Member], state: str) -> str:

@@ -54,6 +54,8 @@ class MemberStatus(msgspec.Struct, frozen=True):
     """The version it runs, or ran when it was last heard. Empty if that is 0.1.0, or not known yet."""
     disk_fault: str = ""
     """`full` or `stalled` while it reports that it can't write to its disk; otherwise empty."""
+    diverged: bool = False
+    """Whether its data differed from that of the majority in the latest state hash check."""
 
 
 class DnsStatus(msgspec.Struct, frozen=True):

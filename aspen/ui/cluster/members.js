@@ -64,19 +64,27 @@ function facts(member, status) {
     ? Math.max(0, status.commit_index - status.applied_index)
     : value(live.metrics, "aspen_raft_peer_lag_entries", ({ peer }) => peer === String(member.node_id));
   const isOlder = status.members.some((other) => byNumbers(member.version, other.version) < 0);
-  const health = healthOf(member, isOwn);
+  const health = healthOf(member, isOwn, status);
   return { ...member, name: nameOf(member), isOwn, leads, lag, isOlder, health };
 }
 
-function healthOf(member, isOwn) {
+const isHealthy = (member) => works(member) && !member.diverged;
+
+function healthOf(member, isOwn, status) {
   if (member.disk_fault) return ["bad", `disk ${member.disk_fault}`];
-  if (isOwn) return ownHealth();
-  return member.heard ? ["well", "healthy"] : ["bad", "silent"];
+  if (!member.heard) return ["bad", "silent"];
+  if (member.diverged) return ["bad", "diverged"];
+  return isOwn ? ownHealth(ownChecks(live.health, status.members)) : ["well", "healthy"];
 }
 
-/** Silent members have their own rows. */
-function ownHealth() {
-  const states = live.health.checks.filter(({ name }) => name !== "members").map(({ status }) => status);
+/** The health checks, except those that only repeat what the members' rows show. */
+function ownChecks(health, members) {
+  const shownInRows = members.some((member) => member.diverged) ? ["members", "state"] : ["members"];
+  return health.checks.filter(({ name }) => !shownInRows.includes(name));
+}
+
+function ownHealth(checks) {
+  const states = checks.map(({ status }) => status);
   if (states.includes("unhealthy")) return ["bad", "unhealthy"];
   return states.includes("degraded") ? ["warn", "degraded"] : ["well", "healthy"];
 }
@@ -86,8 +94,8 @@ function cells(member, signal) {
   const votes = member.role === "voter";
   const isLast = votes && live.status.members.filter(({ role }) => role === "voter").length === 1;
   const items = [
-    works(member) && votes && !leads && ["Let it lead", () => lead(member)],
-    works(member) && !votes && ["Give it a vote", () => promote(member)],
+    isHealthy(member) && votes && !leads && ["Let it lead", () => lead(member)],
+    isHealthy(member) && !votes && ["Give it a vote", () => promote(member)],
     !isLast && ["Remove…", () => remove(member, signal)],
   ];
   const properties = { class: "small", "aria-label": `Change ${name}`, "data-key": member.node_id };
@@ -105,22 +113,25 @@ function cells(member, signal) {
   ];
 }
 
-/** Who is silent or has a disk fault, and what another failure would mean; then this node's own problems. */
+/** Which members have failed, and what another failure would mean; then this node's own problems. */
 function prospects({ members, losses_borne: spare, leader_id: leader, outlook, replacement }, health) {
   const silent = members.filter((member) => !member.heard).map(nameOf);
-  const others = members.filter(works).length;
+  const others = members.filter(isHealthy).length;
   const failures = members
     .filter((member) => member.disk_fault)
     .map((member) => `The disk of ${nameOf(member)} is ${member.disk_fault}.`);
+  for (const member of members.filter(({ diverged }) => diverged))
+    failures.push(`The data of ${nameOf(member)} differs from that of the majority.`);
   if (silent.length) failures.unshift(`${silent.join(", ")} ${silent.length === 1 ? "is" : "are"} silent.`);
   let first = others === 1 ? "This node is the only member." : `All ${others} members work.`;
   let rest = "";
   if (failures.length) {
     first = failures.join(" ");
     if (spare >= 0) rest = `The other ${others === 1 ? "member does" : `${others} members do`} all the work.`;
+    if (members.some(({ diverged }) => diverged)) rest = "Remove that member and join it as a new node.";
   }
   const kind = spare < 0 || !leader ? "bad" : failures.length ? "warn" : "well";
-  const wrong = health.checks.filter(({ name, status }) => status !== "healthy" && name !== "members");
+  const wrong = ownChecks(health, members).filter(({ status }) => status !== "healthy");
   return h(
     "div",
     { class: "outlook" },
