@@ -197,7 +197,7 @@ class NodeDns(Part):
         self._look_at_workers()
         since_ms = self.node.consensus.since_contact_ms()
         now_ms = self.node.clock.monotonic_ms()
-        if since_ms >= 0:
+        if since_ms >= 0 and not self._misses_writes:
             # A leader that lost its role had contact while it led, whatever it heard before.
             self._contact_ms = max(self._contact_ms, now_ms - since_ms)
         self.view.status.now_s = int(self.node.now_s())
@@ -212,8 +212,15 @@ class NodeDns(Part):
             self._page.dns_staleness = staleness.value  # workers look at it every second
             self._renew_in_process()
 
+    @property
+    def _misses_writes(self) -> bool:
+        """A follower with a disk fault still hears its leader, but its data ages as if it were cut off."""
+        consensus = self.node.consensus
+        return consensus.node_id in consensus.shell.disk_faults.by_member and not consensus.is_leader
+
     def without_contact_ms(self) -> int:
-        """Time since this node led or heard a leader; if it never did, since its start."""
+        """Time since this node led, or heard a leader whose writes it could store; at first, since its
+        start."""
         return self.node.clock.monotonic_ms() - self._contact_ms
 
     @property

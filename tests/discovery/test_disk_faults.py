@@ -61,11 +61,11 @@ def disks(monkeypatch, nodes):
     made.heal()
 
 
-async def three_voters(nodes) -> list:
+async def three_voters(nodes, **settings) -> list:
     """Returns the nodes, the leader first."""
     first = await nodes.found("1")
     for name in "23":
-        await nodes.start(name, cookie=COOKIE, ticket=first.discovery.ticket())
+        await nodes.start(name, cookie=COOKIE, ticket=first.discovery.ticket(), **settings)
     await until(lambda: all(len(voters(node)) == 3 for node in nodes.started))
     await until(lambda: any(node.consensus.is_leader for node in nodes.started))
     return sorted(nodes.started, key=lambda node: not node.consensus.is_leader)
@@ -95,6 +95,16 @@ async def test_every_member_shows_a_disk_fault_in_a_quiet_cluster(nodes, disks, 
         await leader.control.transfer_leader(failed.node_id)
     disks.heal()
     await until(lambda: all(node.view.status().losses_borne == 1 for node in members))
+
+
+async def test_dns_answers_go_stale_during_a_disk_fault(nodes, disks):
+    await three_voters(nodes, dns={"workers": 0, "max_stale_ms": 500, "stale_answers": "refuse"})
+    follower = next(node for node in nodes.started[1:] if not node.consensus.is_leader)
+    await until(lambda: follower.health.health().answers)
+    disks.fail(follower, "full")
+    await until(lambda: not follower.health.health().answers)
+    disks.heal()
+    await until(lambda: follower.health.health().answers)
 
 
 async def test_a_leader_whose_disk_hangs_is_succeeded(nodes, disks):
