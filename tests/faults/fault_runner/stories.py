@@ -5,7 +5,7 @@ import time
 from contextlib import suppress
 from http.client import HTTPException
 
-from clients import sign
+from clients import Answer, sign
 from processes import wait_until
 
 from fault_runner.switch import Conditions
@@ -113,8 +113,12 @@ class Leased:
         assert _write(node, f"{key}?lease={self._lease}", b"held") == (200, "")
 
     def _ask(self, path: str, body: bytes) -> dict[str, int]:
-        self._asked = time.monotonic()
-        answer = self._node.request("POST", path, body)
+        def answered() -> Answer | None:
+            self._asked = time.monotonic()
+            answer = self._node.request("POST", path, body)
+            return None if answer.status == 503 else answer  # as while the leader hands over
+
+        answer = wait_until(answered, "a leader takes the request")
         self._answered = time.monotonic()
         assert answer.status in (200, 201), answer.body
         return answer.json
@@ -135,23 +139,33 @@ class Leased:
         return True
 
 
+def _skew_s(node: FaultyNode) -> float:
+    """How far the node says that its clock is ahead of the majority's."""
+    lines = node.request("GET", "/metrics").body.decode().splitlines()
+    return next(float(line.split()[-1]) for line in lines if line.startswith("aspen_clock_skew_seconds"))
+
+
+def _step_under_leases(bed: Testbed, victim: FaultyNode, offset_s: float) -> None:
+    key = f"clock-{victim.node_id}-{offset_s:g}"
+    left = Leased(bed.leader(), f"{key}-left")
+    kept = Leased(bed.leader(), f"{key}-kept")
+    victim.step_clock(offset_s)
+    time.sleep(TTL_S / 10)
+    kept.renew()
+    wait_until(lambda: sum(leased.is_gone() for leased in (left, kept)) == 2, "the leases end")
+    wait_until(lambda: round(_skew_s(victim) / offset_s) == 1, f"{victim} notices the step")
+    wait_until(lambda: bed.leader() is not victim, "a node with the right time leads")
+    victim.step_clock(0)
+    wait_until(lambda: _skew_s(victim) == 0, f"{victim} notices the correction")
+
+
 def stepping_clocks(bed: Testbed) -> None:
-    """An hour's step of a follower's or the leader's clock ends no lease early, and keeps none alive."""
-    leader = bed.leader()
-    term = leader.says("term")
-    for victim in (bed.followers()[0], leader):
-        for offset_s in (STEP_S, -STEP_S):
-            key = f"clock-{victim.node_id}-{offset_s:g}"
-            both = [Leased(leader, f"{key}-{which}") for which in ("left", "kept")]
-            victim.step_clock(offset_s)
-            # Packets signed now are far ahead of a clock that was set back: it was, then.
-            is_taken = victim.put(sign("clock=stepped")).status == 204
-            assert is_taken == (offset_s > 0), f"{victim} has not stepped"
-            time.sleep(TTL_S / 10)
-            both[1].renew()
-            wait_until(lambda both=both: sum(leased.is_gone() for leased in both) == 2, "the leases end")
-        victim.step_clock(0)
-    assert leader.says("term") == term, "there was an election"
+    """An hour's step of a clock ends no lease early and keeps none alive. A leader with it hands over."""
+    term = bed.leader().says("term")
+    _step_under_leases(bed, bed.followers()[0], STEP_S)
+    assert bed.leader().says("term") == term, "there was an election"
+    for offset_s in (STEP_S, -STEP_S):
+        _step_under_leases(bed, bed.leader(), offset_s)
     bed.wait_caught_up()
     for node in bed:
         assert not node.request("GET", "/v1/kv?prefix=clock-&consistency=stale").json["entries"]
