@@ -347,6 +347,7 @@ class Publisher:
             newer = await target.publish(packet)
         except (NetworkError, InputError) as error:
             self._failed(progress, target, str(error))
+            self._drop_postdated_packet()
             return False
         if newer is not None:
             # Another node has the same key, or our clock was ahead earlier: the next packet must be newer.
@@ -358,6 +359,16 @@ class Publisher:
         if all(each.published is not None for each in self.progress.values()):
             self._everywhere.set()
         return True
+
+    def _drop_postdated_packet(self) -> None:
+        """Forget a packet that was signed while the clock was ahead, unless a target has accepted one as new.
+
+        Relays refuse timestamps in the future, and every later packet would get an even higher one.
+        """
+        accepted_us = [each.published.timestamp_us for each in self.progress.values() if each.published]
+        latest_us = max(self._wall_us(), self._floor_us, *accepted_us) + limits.PKARR_FUTURE_MS * 1_000
+        if self._packet is not None and self._packet.timestamp_us > latest_us:
+            self._packet = None
 
     async def _keep(self, target: PkarrPlace) -> None:
         while True:

@@ -105,6 +105,16 @@ async def test_a_packet_is_signed_anew_after_a_day_and_timestamps_rise_if_the_cl
         assert publisher.current() == packet(world.record, later_us=later_us)
 
 
+async def test_a_postdated_packet_that_nobody_accepted_is_replaced(world):
+    world.now_us = NOW_US + 720 * HOUR_US
+    place = Place("a", fail=2)
+    publisher = world.start(place)
+    await place.told(1)
+    world.now_us = NOW_US
+    await publisher.wait_published()
+    assert publisher.progress["a"].published == OLD
+
+
 # --- relays -----------------------------------------------------------------------------------
 
 
