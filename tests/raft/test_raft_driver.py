@@ -307,6 +307,24 @@ def test_a_stalled_leader_stays_unless_a_quorum_does_better(voters, acknowledgin
     assert node.raw.last_index == 3
 
 
+def test_an_idle_stalled_leader_tests_the_other_disks_first():
+    node = leader()
+    node.disk_is_slow = True
+    node.driver.storage_stalled()
+    node.tick()
+    assert node.sent(M.TIMEOUT_NOW) == []
+    node.acknowledged(2, 3)
+    node.tick()
+    assert node.sent_to(M.TIMEOUT_NOW) == [3]
+
+
+def test_a_member_with_a_full_disk_learns_of_its_removal():
+    node = follower()
+    node.driver.storage_full(FULL)
+    report_removal(node)
+    assert node.driver.removal.removed
+
+
 def test_a_stalled_follower_withdraws_until_its_disk_responds():
     node = follower()
     node.driver.propose(b"command", Future[Any]())

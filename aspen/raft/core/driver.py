@@ -29,6 +29,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
@@ -118,6 +119,11 @@ class DiskGuard:
         self.stalled = True
         self._last_index_at_stall = self._raw.last_index
         self._is_handing_over = False
+        if self._raw.role is Role.LEADER and self._others_do_better():
+            # They may have persisted those entries long ago, and be as slow now. An empty entry tests them.
+            with suppress(ProposalDropped):
+                self._raw.propose(b"")
+            self._last_index_at_stall = self._raw.last_index
 
     def _hand_over(self, now: float) -> None:
         self._is_handing_over = True
@@ -332,7 +338,8 @@ class Driver:
     def tick(self, due_s: float) -> float:
         """The tick that was due at `due_s`. Returns when the next one is due."""
         now_s = self._shell.now_s()
-        if self.disk.may_tick(now_s) and self.removal.may_tick(leads=self.role is Role.LEADER):
+        # The removal comes first: a member that was replaced for a disk fault must learn of it.
+        if self.removal.may_tick(leads=self.role is Role.LEADER) and self.disk.may_tick(now_s):
             self.raw.tick(self.lease.ticks_passed())
         self.proposals.expire(now_s)
         self.reads.expire(now_s)
@@ -708,6 +715,7 @@ class Driver:
         """A write or sync is overdue. `storage_responds` is called when it has returned."""
         self._shell.log.error("disk_stalled")
         self.disk.stall()
+        self._shell.wake()
 
     def storage_responds(self) -> None:
         self._shell.log.warning("disk_recovered")
