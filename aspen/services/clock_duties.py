@@ -82,6 +82,7 @@ class StoredTimeRepair:
             return False  # it is this clock that is wrong
         if cluster_level(self._proposer.settings) < required_level(ClockRewind()):
             return False  # the health check `clock` asks for the upgrade
-        is_alone = len(self._consensus.roster.members) == 1
+        if self._clock.is_confirmed or len(self._consensus.roster.members) == 1:
+            return True
         # A leader that has just started must first hear what the other clocks say.
-        return is_alone or led_for_ms >= limits.CLOCK_PROBE_MS + limits.CLOCK_ROUND_TRIP_MS
+        return led_for_ms >= limits.CLOCK_PROBE_MS + limits.CLOCK_ROUND_TRIP_MS

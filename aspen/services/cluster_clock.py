@@ -6,7 +6,7 @@ write. The node then acts on:
 
 1. its system clock, if that agrees with a majority of the known clocks, or is the only one;
 2. otherwise the majority's time;
-3. without a majority, the time from before the step, if another member still has that time;
+3. without a majority, the time from before the step or the restart, if another member still has that time;
 4. otherwise its system clock. The time is then *disputed*, and the true one may be any of the known ones.
 
 **A jump is not age.** A node without peers can't tell a clock that goes wrong from one that is corrected, so
@@ -61,8 +61,11 @@ class ClusterClock:
         """How much earlier or later than `wall_ms` the true time may be; 0 unless it is disputed."""
         self._lock = threading.Lock()
         self._readings: dict[int, _Reading] = {}
-        self._jumps_before_start: tuple[Jump, ...] | None = self.jumps
-        """None once a majority has confirmed the time."""
+        self.is_confirmed = False
+        """Whether a majority of two or more clocks agrees on `wall_ms`."""
+        self._was_confirmed = False
+        self._jumps_before_start = self.jumps
+        self._last_run_offset_ms = last_seen_ms - system.monotonic_ms()
         now_ms = system.wall_ms()
         self._system_offset_ms = now_ms - system.monotonic_ms()
         self.offset_ms = self._system_offset_ms
@@ -154,10 +157,11 @@ class ClusterClock:
             chosen_ms = self._without_majority(own_ms, others_ms) if majority_ms is None else majority_ms
             if not agree(chosen_ms, self.offset_ms):
                 self._stepped(monotonic_ms + self.offset_ms, monotonic_ms + chosen_ms)
-            if majority_ms is not None and others_ms and self._jumps_before_start is not None:
+            self.is_confirmed = majority_ms is not None and bool(others_ms)
+            if self.is_confirmed and not self._was_confirmed:
                 # The gap before the start was downtime, and a step since then has only corrected this node.
                 self.jumps = self._jumps_before_start
-                self._jumps_before_start = None
+                self._was_confirmed = True
                 self._forget_jumps_after(monotonic_ms + chosen_ms)
             possible_ms = [chosen_ms, *others_ms] if majority_ms is None else [chosen_ms]
             self.maybe_earlier_ms = chosen_ms - min(possible_ms)
@@ -168,7 +172,16 @@ class ClusterClock:
 
     def _without_majority(self, own_ms: int, others_ms: Sequence[int]) -> int:
         is_supported = any(agree(other_ms, self.offset_ms) for other_ms in others_ms)
-        return self.offset_ms if is_supported and not agree(own_ms, self.offset_ms) else own_ms
+        if is_supported:
+            return own_ms if agree(own_ms, self.offset_ms) else self.offset_ms
+        if not self._was_confirmed and not self._continues_last_run(own_ms):
+            return next(filter(self._continues_last_run, others_ms), own_ms)
+        return own_ms
+
+    def _continues_last_run(self, offset_ms: int) -> bool:
+        """Whether, by this clock, the node has started soon after the last time that it saw before."""
+        downtime_ms = offset_ms - self._last_run_offset_ms
+        return -limits.CLOCK_DIFFERENCE_MS < downtime_ms <= limits.CLOCK_DOWNTIME_MS
 
     def _stepped(self, from_ms: int, to_ms: int) -> None:
         self.steps += 1

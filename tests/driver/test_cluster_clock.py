@@ -54,6 +54,15 @@ def test_a_node_that_starts_wrong_adopts_the_majority(error_ms):
     assert node.clock.cutoff_ms(WEEK_MS) == node.true_ms - WEEK_MS
 
 
+@pytest.mark.parametrize(
+    ("own_ms", "peers_ms"), [(MONTH_MS, 0), (-MONTH_MS, 0), (0, MONTH_MS), (0, -MONTH_MS)]
+)
+def test_after_a_restart_the_last_time_seen_breaks_a_tie(own_ms, peers_ms):
+    node = Machine(own_ms, last_seen_ms=START_MS - 60_000)
+    node.hears(peers_ms)
+    assert node.clock.wall_ms() == node.true_ms
+
+
 def test_one_wrong_peer_of_two_changes_nothing():
     node = Machine()
     node.hears(0, -MONTH_MS)
