@@ -160,7 +160,9 @@ def test_a_cluster_is_founded_from_the_outside_and_finds_a_replica_that_differs(
             value = txn.get(b"key-2", db=store.tables["kv"])
             txn.put(b"key-2", value[:-1] + bytes([value[-1] ^ 1]), db=store.tables["kv"])
         cluster.leader().told("cluster", "check", "--timeout", "1", code=4)
-        cluster.restore()
+        liar.start()
+        liar.wait_answers()  # it isn't ready once it knows that it has diverged
+        cluster.leader()
         for node in cluster:
             members = node.told("cluster", "check", code=1)["members"]
             assert [each["node_id"] for each in members if each["state"] == "differs"] == [liar.node_id]

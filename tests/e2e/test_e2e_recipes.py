@@ -209,7 +209,8 @@ async def test_a_session_that_is_not_there_holds_nothing(client):
     for wait in (Lock(session, b"none").acquire(), Barrier(session, b"none", 1).wait()):
         with pytest.raises(RuntimeError, match="context manager"):
             await wait
-    async with session, Lock(session, b"none"):
+    async with session:
+        await Lock(session, b"none").acquire()  # a release would let the next one in before the session ends
         waiting = asyncio.create_task(Lock(session, b"none").acquire())
         await until_there_are(2, client, b"none/")
     for wait in (waiting, Lock(session, b"none").acquire()):

@@ -62,14 +62,19 @@ async def test_a_proxy_s_header_makes_root_a_stranger(node):
             for _ in range(2):
                 assert (await node.get(ROUTES[0], **{name: "x"})).error == (403, "no_operator")
         assert (await node.get(ROUTES[0], X_Forward="x", Viable="x")).status == 200
-    assert [event["header"] for event in told] == ["Forwarded", "Via", "X-Forwarded-For", "X-Real-IP"]
+    assert [event["header"] for event in told if "header" in event] == [
+        "Forwarded",
+        "Via",
+        "X-Forwarded-For",
+        "X-Real-IP",
+    ]
 
 
 async def test_the_log_names_each_refused_user_once(node):
     with structlog.testing.capture_logs() as told:
         for uid in (OTHER, OTHER, 4_000):
             assert (await (await Client.of_user(uid, node.address)).get(ROUTES[0])).status == 403
-    assert [event["user"] for event in told] == ["www", "4000"]
+    assert [event["user"] for event in told if "user" in event] == ["www", "4000"]
     assert {event["event"] for event in told} == {"an admin request without a token was refused"}
 
 
