@@ -26,7 +26,13 @@ from aspen.net.endpoint import ALPN_RAFT
 from aspen.net.handshake import AuthenticatedPeer
 from aspen.node.base import NodeBase, Part
 from aspen.node.network import CLOCK_FRAME, Network
-from aspen.services.clock_duties import ClockHandover, StoredTimeRepair, stored_time_ahead_ms
+from aspen.services.clock_duties import (
+    ClockHandover,
+    JumpSharing,
+    StoredTimeRepair,
+    stored_jumps,
+    stored_time_ahead_ms,
+)
 from aspen.services.clock_file import SavedClock, save_clock
 from aspen.services.cluster_clock import Jump
 from aspen.services.housekeeping import Duty
@@ -47,6 +53,7 @@ class NodeClock(Part):
         self._probed_at_ms: dict[int, int] = {}
         self._steps = 0
         self._jumps: tuple[Jump, ...] = node.cluster_clock.jumps
+        self._adopted: tuple[Jump, ...] = ()
         self._must_save = asyncio.Event()
 
     async def start(self) -> None:
@@ -59,6 +66,7 @@ class NodeClock(Part):
         while True:
             self._probe()
             self._clock.update()
+            self._adopt_stored_jumps()
             self._publish()
             await asyncio.sleep(limits.CLOCK_TICK_MS / 1_000)
 
@@ -94,6 +102,13 @@ class NodeClock(Part):
             reply = CLOCK_FRAME + _BODY.pack(True, sent_ms, self._clock.system.wall_ms())
             self._channel.send(peer.endpoint_id, [reply])
 
+    def _adopt_stored_jumps(self) -> None:
+        """Adopt them when they change, and again after a step: a clock that was behind has dropped some."""
+        stored = stored_jumps(self.node.settings)
+        if stored != self._adopted or self._clock.steps != self._steps:
+            self._adopted = stored
+            self._clock.adopt(stored)
+
     def _publish(self) -> None:
         node = self.node
         clock = self._clock
@@ -122,6 +137,7 @@ class NodeClock(Part):
     def duties(self) -> Iterator[Duty]:
         yield ClockHandover(self.node.consensus, self._clock)
         yield StoredTimeRepair(self.node.cluster_proposer, self._clock, self._rewound)
+        yield JumpSharing(self.node.cluster_proposer, self._clock)
 
     def _rewound(self) -> None:
         """Signatures that were made under the wrong clock aren't valid yet: replace them now."""

@@ -1,23 +1,27 @@
-"""What a leader does about wrong clocks: it hands over if its own is wrong, and repairs a stored time that
-lies in the future."""
+"""What a leader does about wrong clocks: it hands over if its own is wrong, repairs a stored time that
+lies in the future, and stores the jumps of the time with the data."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import ClassVar, Final
 
+import msgspec
 import structlog
 
 from aspen import limits
 from aspen.raft.node.cluster import Consensus
-from aspen.services.cluster_clock import ClusterClock
+from aspen.services.cluster_clock import ClusterClock, Jump
 from aspen.services.proposer import ClusterProposer
 from aspen.state.commands import ClockRewind, ClockRewindResult
 from aspen.state.level import cluster_level, required_level
 from aspen.state.rewind import is_rewind_unfinished, stored_time_ms
+from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.state.store.environment import TableStore
 
 log = structlog.get_logger("aspen.clock")
+
+_JUMPS_SETTING: Final = "clock-jumps"
 
 
 class ClockHandover:
@@ -69,7 +73,11 @@ class StoredTimeRepair:
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         store = self._consensus.store
         ahead_ms = stored_time_ahead_ms(store, self._clock)
-        if not (ahead_ms or is_rewind_unfinished(store)) or not self._may_rewind(now_ms, led_for_ms):
+        if not (ahead_ms or is_rewind_unfinished(store)):
+            return False
+        if now_ms < limits.CLOCK_EARLIEST_MS:
+            return False  # it is this clock that is wrong
+        if not _has_compared_clocks(self._proposer, self._clock, led_for_ms):
             return False
         result = await self._proposer.propose(ClockRewind())
         if ahead_ms:
@@ -77,12 +85,38 @@ class StoredTimeRepair:
             self._on_rewound()
         return isinstance(result, ClockRewindResult) and result.more
 
-    def _may_rewind(self, now_ms: int, led_for_ms: int) -> bool:
-        if now_ms < limits.CLOCK_EARLIEST_MS:
-            return False  # it is this clock that is wrong
-        if cluster_level(self._proposer.settings) < required_level(ClockRewind()):
-            return False  # the health check `clock` asks for the upgrade
-        if self._clock.is_confirmed or len(self._consensus.roster.members) == 1:
-            return True
-        # A leader that has just started must first hear what the other clocks say.
-        return led_for_ms >= limits.CLOCK_PROBE_MS + limits.CLOCK_ROUND_TRIP_MS
+
+def stored_jumps(settings: LmdbSettings) -> tuple[Jump, ...]:
+    return msgspec.json.decode(settings.get(_JUMPS_SETTING) or b"[]", type=tuple[Jump, ...])
+
+
+class JumpSharing:
+    """A `Duty`: stores the jumps of the time in a replicated setting.
+
+    Timestamps from before a jump look older than they are. A member that joins later, or a cluster that is
+    restored from a backup, would otherwise expire that data at once.
+    """
+
+    name: Final = "sharing of clock jumps"
+    interval_ms: ClassVar[int] = limits.CLOCK_REPAIR_MS
+
+    def __init__(self, proposer: ClusterProposer, clock: ClusterClock) -> None:
+        self._proposer = proposer
+        self._clock = clock
+
+    async def run(self, now_ms: int, led_for_ms: int) -> bool:
+        jumps = self._clock.jumps
+        if jumps == stored_jumps(self._proposer.settings) or self._clock.uncertainty_ms:
+            return False
+        if _has_compared_clocks(self._proposer, self._clock, led_for_ms):
+            await self._proposer.propose(SettingPut(_JUMPS_SETTING, msgspec.json.encode(jumps)))
+        return False
+
+
+def _has_compared_clocks(proposer: ClusterProposer, clock: ClusterClock, led_for_ms: int) -> bool:
+    """Whether all members answer probes of their clocks, and a new leader has had the time to hear them."""
+    if cluster_level(proposer.settings) < required_level(ClockRewind()):
+        return False  # the health check `clock` asks for the upgrade
+    if clock.is_confirmed or len(proposer.consensus.roster.members) == 1:
+        return True
+    return led_for_ms >= limits.CLOCK_PROBE_MS + limits.CLOCK_ROUND_TRIP_MS

@@ -12,7 +12,8 @@ write. The node then acts on:
 **A jump is not age.** A node without peers can't tell a clock that goes wrong from one that is corrected, so
 it follows both. But it remembers the span of time that a forward jump has skipped, and `cutoff_ms` leaves
 such spans out: data expires only after its lifetime has really passed. A long gap before the node's start
-counts as a jump too, unless a majority confirms the time.
+counts as a jump too, unless a majority confirms the time. The leader stores the jumps with the data, so that
+later members and restored backups know them too (`clock_duties.JumpSharing`).
 """
 
 from __future__ import annotations
@@ -141,6 +142,14 @@ class ClusterClock:
             limits.CLOCK_READING_MS if agree(reading.offset_ms, self.offset_ms) else limits.CLOCK_DISSENT_MS
         )
 
+    def adopt(self, jumps: Sequence[Jump]) -> None:
+        """Add the jumps that are stored with the cluster's data."""
+        with self._lock:
+            if not self._was_confirmed:
+                self._jumps_before_start = _merged([*self._jumps_before_start, *jumps])
+            self.jumps = _merged([*self.jumps, *jumps])
+            self._forget_jumps_after(self.system.monotonic_ms() + self.offset_ms)
+
     def agreeing_members(self) -> list[int]:
         """The other members whose system clocks agree with `wall_ms`."""
         return [node_id for node_id, each in self._readings.items() if agree(each.offset_ms, self.offset_ms)]
@@ -192,16 +201,26 @@ class ClusterClock:
 
     def _remember(self, jump: Jump) -> None:
         self._forget_jumps_after(jump.from_ms)
-        jumps = [*self.jumps, jump]
-        if len(jumps) > limits.CLOCK_JUMPS:
-            jumps[:2] = [Jump(jumps[0].from_ms, jumps[1].to_ms)]
-        self.jumps = tuple(jumps)
+        self.jumps = _merged([*self.jumps, jump])
 
     def _forget_jumps_after(self, now_ms: int) -> None:
         """The clock is back at `now_ms`, so it will pass through the later time after all."""
         self.jumps = tuple(
             Jump(jump.from_ms, min(jump.to_ms, now_ms)) for jump in self.jumps if jump.from_ms < now_ms
         )
+
+
+def _merged(jumps: Sequence[Jump]) -> tuple[Jump, ...]:
+    """The same spans in order and without overlaps. If there are too many, the oldest ones are joined."""
+    merged: list[Jump] = []
+    for jump in sorted(jumps):
+        if merged and jump.from_ms < merged[-1].to_ms:
+            merged[-1] = Jump(merged[-1].from_ms, max(merged[-1].to_ms, jump.to_ms))
+        else:
+            merged.append(jump)
+    while len(merged) > limits.CLOCK_JUMPS:
+        merged[:2] = [Jump(merged[0].from_ms, merged[1].to_ms)]
+    return tuple(merged)
 
 
 def _majority_offset(own_ms: int, others_ms: Sequence[int]) -> int | None:

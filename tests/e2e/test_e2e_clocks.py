@@ -94,6 +94,14 @@ def step(node, clock, error_s):
     assert node.request("PUT", "/v1/kv/any", b"1").status == 200
 
 
+def restored_from(node, tmp_path):
+    aspen("cluster", "backup", tmp_path / "backup", "--addr", node.addr)
+    restored = NodeProcess(7, tmp_path / "restored", workers=0)
+    place = "--data-dir", restored.data_dir, "--node-id", "7", "--address", f"{HOST}:{restored.quic_port}"
+    aspen("cluster", "restore", tmp_path / "backup", *place)
+    return restored
+
+
 def restart(node):
     node.stop()
     node.start()
@@ -162,13 +170,22 @@ def test_a_backup_with_a_future_time_is_repaired(alone, tmp_path):
     step(node, clock, MONTH_S)
     packet = published(node)
     assert add_record(node, "during")
-    aspen("cluster", "backup", tmp_path / "backup", "--addr", node.addr)
-    restored = NodeProcess(7, tmp_path / "restored", workers=0)
-    place = "--data-dir", restored.data_dir, "--node-id", "7", "--address", f"{HOST}:{restored.quic_port}"
-    aspen("cluster", "restore", tmp_path / "backup", *place)
+    restored = restored_from(node, tmp_path)
     with restored:
         restored.wait_ready()
         wait_until(lambda: add_record(restored, "after"), "the zone can be changed")
         wait_until(lambda: validates(restored, "during"), "postdated signatures are replaced")
         stored = restored.request("GET", f"/v1/packets/{packet.z32}").json
         assert stored["last_seen_ms"] <= time.time() * 1_000
+
+
+def test_a_backup_keeps_packets_from_before_a_jump(alone, tmp_path):
+    node, clock = alone
+    packet = published(node)
+    step(node, clock, -MONTH_S)
+    wait_until(lambda: "stored_time_rewound" in node.log(), "the node follows its clock")
+    step(node, clock, 0)
+    wait_until(lambda: b"clock-jumps" in node.tables()["settings"], "the jump is stored")
+    with restored_from(node, tmp_path) as restored:
+        restored.wait_ready()
+        assert restored.resolves(packet)
