@@ -16,10 +16,12 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
+import lmdb
 import structlog
 from prometheus_client.metrics_core import Metric
 
 from aspen import limits
+from aspen.errors import StorageError
 from aspen.http.admin.health import Check, HealthState
 from aspen.metric_shapes import gauge
 from aspen.net.endpoint import ALPN_RAFT
@@ -64,9 +66,12 @@ class NodeClock(Part):
 
     async def _keep_ticking(self) -> None:
         while True:
-            self._probe()
             self._clock.update()
-            self._adopt_stored_jumps()
+            try:
+                self._probe()
+                self._adopt_stored_jumps()
+            except (StorageError, lmdb.Error) as error:  # the time must be kept even without the store
+                log.debug("clock_settings_unreadable", reason=str(error))
             self._publish()
             await asyncio.sleep(limits.CLOCK_TICK_MS / 1_000)
 
@@ -169,8 +174,8 @@ def check_clock(skew_ms: int, uncertainty_ms: int = 0, stored_ahead_ms: int = 0)
         reason = f"the members' clocks are {uncertainty_ms / 1_000:.1f} s apart, and no majority agrees"
     elif stored_ahead_ms:
         reason = (
-            f"the time of the last write is {stored_ahead_ms / 1_000:.0f} s in the future: check this clock, "
-            "and upgrade all members so that the leader can set the stored time back"
+            f"the time of the last write is {stored_ahead_ms / 1_000:.0f} s in the future: if this clock is "
+            "right, the leader sets the stored time back, provided that all members know level 6"
         )
     else:
         return Check("clock")
