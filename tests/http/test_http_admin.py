@@ -23,7 +23,14 @@ async def test_a_loopback_listener_serves_all(node):
     assert (answer.status, answer.json["leader_id"]) == (200, 1)
     (member,), addresses = answer.json["members"], ["{}:{}".format(*node.inside.quic_address)]
     own = {"node_id": 1, "endpoint_id": node.inside.identity.z32, "role": "voter", "addresses": addresses}
-    assert member == own | {"heard": True, "disk_fault": "", "dashboard": "", "name": ANY, "version": ANY}
+    assert member == own | {
+        "heard": True,
+        "disk_fault": "",
+        "diverged": False,
+        "dashboard": "",
+        "name": ANY,
+        "version": ANY,
+    }
     assert "access-control-allow-origin" not in answer.headers
     assert (await node.get(f"{STATUS}?verbose=1")).error == (400, "bad_query")
 
