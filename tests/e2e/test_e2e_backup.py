@@ -52,7 +52,6 @@ def test_a_snapshot_and_a_backup_have_the_history_and_a_deleted_zone(tmp_path):
 def old(tmp_path_factory):
     """Three nodes with packets, keys and a zone. The last test ends them."""
     with running(tmp_path_factory.mktemp("old"), 3, workers=0) as cluster:
-        wait_until(lambda: any("can apply newer" in each.log() for each in cluster), "the level is raised")
         assert len(asyncio.run(put_all(PACKETS, cluster.nodes)).acknowledged) == len(PACKETS)
         node = cluster.nodes[0]
         pairs = [{"key": base64.b64encode(b"k/%d" % n).decode(), "value": "dmFsdWU="} for n in range(50)]
@@ -60,6 +59,9 @@ def old(tmp_path_factory):
         records = ["--ns", "ns", "--record", "ns 300 A 192.0.2.1", "--record", "www 300 A 192.0.2.7"]
         aspen("zone", "create", "made.test", *records, "--addr", node.addr)
         wait_until(lambda: any("can apply newer" in each.log() for each in cluster), "the level is raised")
+        wait_until(
+            lambda: b"dns/cookie-secret" in node.tables()["settings"], "the leader has made its first writes"
+        )
         cluster.wait_caught_up()
         yield cluster
 
@@ -81,17 +83,9 @@ def grow(cluster, newcomer):
     cluster.wait_same_state()
 
 
-def backup_of_idle(node, file):
-    """What the backup command prints, and the node's tables; None if these have changed meanwhile."""
-    before = node.tables()
-    file.unlink(missing_ok=True)
-    made = told("backup", file, "--addr", node.addr)
-    return (made, before) if node.tables() == before else None
-
-
 def test_a_backup_becomes_a_new_cluster(old, tmp_path):
     file, data_dir, follower = tmp_path / "aspen.backup", tmp_path / "restored", old.followers()[0]
-    made, expected = wait_until(partial(backup_of_idle, follower, file), "no member writes by itself")
+    made, expected = told("backup", file, "--addr", follower.addr), follower.tables()
     assert (made["pairs"], made["node_id"]) == (sum(map(len, expected.values())), follower.node_id)
     assert file.stat().st_mode & 0o777 == 0o600
     assert not list(tmp_path.glob("*.part"))
