@@ -3,15 +3,19 @@ configurations serve what it says."""
 
 import http.client
 import os
+import select
 import shutil
 import socket
+import socketserver
 import ssl
 import subprocess
 import tempfile
+import threading
 import tomllib
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
+from itertools import count
 from pathlib import Path
 
 import dns.message
@@ -25,6 +29,7 @@ from processes import end_with_parent, wait_until
 pytestmark = [pytest.mark.long, pytest.mark.skipif(os.geteuid() != 0, reason="proxies run as other users")]
 
 NAME = "dns.example.com"
+THREADS = 2
 NGINX = """
 daemon off; user USER; pid FOLDER/pid; error_log stderr;
 events {}
@@ -56,14 +61,20 @@ PROXIES = {
     "traefik": ("nobody", "", TRAEFIK_SITE, TRAEFIK),
 }
 """Name → packaged user, main file, file of the site with the program's defaults, arguments."""
+SHIPPED = {
+    "nginx": ROOT / "deploy" / "nginx" / "nginx.conf",
+    "haproxy": ROOT / "deploy" / "haproxy" / "haproxy.cfg",
+}
+CLIENT_ADDRESSES = (f"127.1.{number // 250}.{number % 250 + 1}" for number in count())
+"""Each of these addresses may publish one packet at the node `behind`."""
 
 
 @contextmanager
-def proxy(name: str, user: str, node_port: int, site: str = "") -> Iterator[int]:
-    """The port of a proxy that runs as this user."""
+def proxy(name: str, user: str, node_port: int, site: str = "", main: str = "") -> Iterator[int]:
+    """Runs a proxy as this user and yields its port. `site` and `main` replace the default files."""
     if shutil.which(name) is None:
         pytest.skip(f"needs {name}")
-    _, main, default_site, arguments = PROXIES[name]
+    _, default_main, default_site, arguments = PROXIES[name]
     port = free_port()
     with tempfile.TemporaryDirectory() as folder:
         shutil.chown(folder, user)
@@ -73,7 +84,7 @@ def proxy(name: str, user: str, node_port: int, site: str = "") -> Iterator[int]
                 text = text.replace(word, str(value))
             return text
 
-        for file, text in (("main", main), ("site.yml", site or default_site)):
+        for file, text in (("main", main or default_main), ("site.yml", site or default_site)):
             (Path(folder) / file).write_text(filled_in(text))
         process = subprocess.Popen(
             [name, *map(filled_in, arguments)],
@@ -169,31 +180,198 @@ def shakes_hands(port: int) -> bool:
     return False
 
 
-@pytest.mark.parametrize("name", ["nginx", "caddy"])
-def test_the_configurations_of_the_manual(request, behind, name, tmp_path):
-    _, nginx, caddy = blocks_for(request)["security.md"]
-    if name == "caddy":
-        site = CADDY + caddy.replace("8080", "NODE")
-    else:
-        certificate = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", f"/CN={NAME}"]
-        files = ["-keyout", tmp_path / "privkey.pem", "-out", tmp_path / "fullchain.pem"]
-        subprocess.run([*certificate, *files], check=True, capture_output=True)
-        site = nginx.replace("8080", "NODE").replace("443", "PORT").replace("[::]:PORT", "[::1]:PORT")
-        site = site.replace("/etc/letsencrypt/live/dns.example.com", str(tmp_path))
-    mine, other = ("127.0.0.2", "127.0.0.3") if name == "nginx" else ("127.0.0.4", "127.0.0.5")
+def publish(port: int, address: str = "", **headers: str) -> int:
+    """Publishes a new key over a new connection, as iroh does, and returns the status."""
     packet = sign("behind a proxy")
-    with proxy(name, PROXIES[name][0], behind.http_port, site) as port, closing(Https(port)) as watch:
-        wait_until(partial(shakes_hands, port), "the proxy has made its certificate")
+    client = Https(port, address or next(CLIENT_ADDRESSES))
+    return ask(client, "PUT", packet.path, packet.payload, **headers).status
+
+
+def resolve(port: int, name: str) -> Answer:
+    query = dns.message.make_query(name, "TXT").to_wire()
+    return ask(Https(port), "POST", "/dns-query", query, Content_Type="application/dns-message")
+
+
+class Tap(socketserver.ThreadingTCPServer):
+    """Forwards TCP between a proxy and a node, and records which connections carry PUTs."""
+
+    daemon_threads = True
+
+    def __init__(self, node_port: int) -> None:
+        super().__init__((HOST, 0), socketserver.BaseRequestHandler)
+        self.port = self.server_address[1]
+        self.node_port = node_port
+        self.put_connections: set[socket.socket] = set()
+        self.close_next_reused = False
+        """If set, the next connection to be reused is closed instead, as if the node had found it idle."""
+
+    def finish_request(self, request, client_address) -> None:
+        is_reused = False
+        with suppress(OSError), socket.create_connection((HOST, self.node_port)) as upstream:
+            while True:
+                source = select.select([request, upstream], [], [])[0][0]
+                data = source.recv(65_536)
+                if not data:
+                    return
+                if source is upstream:
+                    is_reused = True
+                    request.sendall(data)
+                    continue
+                if is_reused and self.close_next_reused:
+                    self.close_next_reused = False
+                    return
+                if data.startswith(b"PUT "):
+                    self.put_connections.add(request)
+                upstream.sendall(data)
+
+
+@pytest.fixture
+def tap(behind):
+    with Tap(behind.http_port) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        yield server
+        server.shutdown()
+
+
+@pytest.fixture(scope="module")
+def certificates(tmp_path_factory):
+    """A folder with a certificate in the files that nginx and HAProxy expect."""
+    folder = tmp_path_factory.mktemp("certificates")
+    key = folder / "privkey.pem"
+    chain = folder / "fullchain.pem"
+    command = ["openssl", "req", "-x509", "-nodes", "-subj", f"/CN={NAME}", "-keyout", key, "-out", chain]
+    subprocess.run([*command, "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"], check=True)
+    (folder / f"{NAME}.pem").write_text(chain.read_text() + key.read_text())
+    return folder
+
+
+@pytest.fixture
+def documented(certificates):
+    """Starts a proxy with the manual's configuration, moved to loopback and a temporary folder."""
+
+    def start(name: str, node_port: int, backup_port: int = 0) -> int:
+        if name == "caddy":
+            text = (ROOT / "docs" / "security.md").read_text("utf-8")
+            block = text.partition("### Caddy")[2].partition("```text\n")[2].partition("```")[0]
+            site = CADDY + block.replace("8080", "NODE")
+            port = stack.enter_context(proxy(name, "caddy", node_port, site))
+        else:
+            main = SHIPPED[name].read_text("utf-8")
+            replacements = {
+                "127.0.0.1:8080": "127.0.0.1:NODE",
+                "listen 443": "listen 127.0.0.1:PORT",
+                "bind :443": "bind 127.0.0.1:PORT",
+                "[::]:443": "[::1]:PORT",
+                "pid /run/nginx.pid;": "pid FOLDER/pid; daemon off;",
+                "/var/log/nginx/error.log": "stderr",
+                "/var/lib/haproxy": "FOLDER",
+                "worker_processes auto": f"worker_processes {THREADS}",
+                "\nglobal\n": f"\nglobal\n    nbthread {THREADS}\n",
+                f"/etc/letsencrypt/live/{NAME}": str(certificates),
+                "/etc/haproxy": str(certificates),
+            }
+            if backup_port:
+                replacements |= {"# server ": "server ", "10.0.0.2:8080": f"{HOST}:{backup_port}"}
+            for old, new in replacements.items():
+                main = main.replace(old, new)
+            port = stack.enter_context(proxy(name, "root", node_port, main=main))
+        wait_until(partial(shakes_hands, port), "the proxy serves HTTPS")
+        return port
+
+    with ExitStack() as stack:
+        yield start
+
+
+def test_manual_shows_the_shipped_files(request):
+    _, nginx, haproxy, _ = blocks_for(request)["security.md"]
+    assert nginx == SHIPPED["nginx"].read_text("utf-8")
+    assert haproxy == SHIPPED["haproxy"].read_text("utf-8")
+
+
+@pytest.mark.parametrize("name", [*SHIPPED, "caddy"])
+def test_proxy_serves_public_routes_only(documented, behind, name):
+    port = documented(name, behind.http_port)
+    packet = sign("behind a proxy")
+    assert ask(Https(port, next(CLIENT_ADDRESSES)), "PUT", packet.path, packet.payload).status == 204
+    assert ask(Https(port), "GET", packet.path).body == packet.payload
+    assert "behind a proxy" in dns.message.from_wire(resolve(port, packet.name()).body).to_text()
+    assert ask(Https(port), "GET", "/readyz").status == 200
+    assert ask(Https(port), "GET", "/v1/zones").status == 404
+
+
+@pytest.mark.parametrize("name", [*SHIPPED, "caddy"])
+def test_proxy_streams_events(documented, behind, name):
+    port = documented(name, behind.http_port)
+    packet = sign("watched")
+    with closing(Https(port)) as watch:
         watch.request("GET", f"/v1/packets/watch?key={packet.z32}")
         events = watch.getresponse()
         assert events.readline().startswith(b"retry: ")
-        # Each client has a limit of its own.
-        for address, each, status in ((mine, packet, 204), (mine, sign("b"), 429), (other, sign("c"), 204)):
-            forged = {"Forwarded": f"for=192.0.2.{status % 200}"}
-            assert ask(Https(port, address), "PUT", each.path, each.payload, **forged).status == status
+        assert ask(Https(port, next(CLIENT_ADDRESSES)), "PUT", packet.path, packet.payload).status == 204
         assert b"event: stored\n" in iter(events.readline, b"")
-        assert ask(Https(port), "GET", packet.path).body == packet.payload
-        query = dns.message.make_query(packet.name(), "TXT").to_wire()
-        answer = ask(Https(port), "POST", "/dns-query", query, Content_Type="application/dns-message")
-        assert "behind a proxy" in dns.message.from_wire(answer.body).to_text()
-        assert ask(Https(port), "GET", "/v1/zones").status == 404
+
+
+@pytest.mark.parametrize("name", [*SHIPPED, "caddy"])
+def test_limits_count_the_real_client_address(documented, behind, name):
+    port = documented(name, behind.http_port)
+    address = next(CLIENT_ADDRESSES)
+    assert publish(port, address) == 204
+    assert publish(port, address, Forwarded="for=192.0.2.1") == 429
+    assert publish(port, address, X_Forwarded_For="192.0.2.2") == 429
+    assert publish(port) == 204
+
+
+@pytest.mark.parametrize("name", SHIPPED)
+def test_clients_share_upstream_connections(documented, tap, name):
+    port = documented(name, tap.port)
+    for _ in range(50):
+        assert publish(port) == 204
+    assert 1 <= len(tap.put_connections) <= 2 * THREADS
+
+
+@pytest.mark.parametrize("name", SHIPPED)
+def test_put_is_retried_when_the_node_closes_an_idle_connection(documented, tap, name):
+    port = documented(name, tap.port)
+    tap.close_next_reused = True
+    statuses = {publish(port) for _ in range(10)}
+    assert not tap.close_next_reused
+    assert statuses == {204}
+
+
+@pytest.mark.parametrize("name", SHIPPED)
+def test_dns_query_is_retried_when_the_node_closes_an_idle_connection(documented, tap, name):
+    port = documented(name, tap.port)
+    tap.close_next_reused = True
+    statuses = {resolve(port, "aspen.local").status for _ in range(10)}
+    assert not tap.close_next_reused
+    assert statuses == {200}
+
+
+@pytest.mark.parametrize("name", SHIPPED)
+def test_backup_takes_over_from_a_stopped_node(documented, behind, name):
+    port = documented(name, free_port(), backup_port=behind.http_port)
+    assert publish(port) == 204
+
+
+@pytest.fixture(scope="module")
+def unready(tmp_path_factory):
+    """A node that answers HTTP but belongs to no cluster."""
+    one = NodeProcess(2, tmp_path_factory.mktemp("unready") / "node")
+    try:
+        one.start()
+        one.wait_answers()
+        yield one
+    finally:
+        one.end_whatever_is_left()
+
+
+def test_haproxy_avoids_an_unready_node(documented, unready, behind):
+    port = documented("haproxy", unready.http_port, backup_port=behind.http_port)
+    wait_until(lambda: ask(Https(port), "GET", "/readyz").status == 200, "the health check has failed")
+    assert publish(port) == 204
+
+
+def test_haproxy_falls_back_to_an_unready_node(documented, unready, capfd):
+    port = documented("haproxy", unready.http_port)
+    wait_until(lambda: "aspen/local is DOWN" in capfd.readouterr().err, "the health check has failed")
+    assert ask(Https(port), "GET", "/healthz").status == 200
