@@ -26,6 +26,7 @@ PKARR_PACKET_BYTES: Final = 1_000  # the DNS message in a packet
 PKARR_PAYLOAD_BYTES: Final = 64 + 8 + PKARR_PACKET_BYTES  # signature, timestamp, message
 PKARR_PUT_BATCH: Final = 256  # packets stored by one command
 PKARR_EXPIRE_BATCH: Final = 256  # packets removed by one command
+PKARR_SOURCE_BYTES: Final = 6  # the tag that identifies the sender of a new key
 PKARR_EVENTS: Final = 100_000  # changes kept for watchers
 
 # --- key-value store ---------------------------------------------------------------------------

@@ -10,7 +10,16 @@ from aspen.state.store.environment import TableStore, Txn
 class ApplyContext:
     """Applying a command may depend on this, on the command and on the state only."""
 
-    __slots__ = ("changed_packets", "dns_changed", "index", "store", "time_ms", "txn", "zone_difference")
+    __slots__ = (
+        "changed_packets",
+        "dns_changed",
+        "index",
+        "packet_sources",
+        "store",
+        "time_ms",
+        "txn",
+        "zone_difference",
+    )
 
     def __init__(self, store: TableStore, txn: Txn, index: int, time_ms: int) -> None:
         self.store = store
@@ -23,5 +32,7 @@ class ApplyContext:
         """True if anything changed that DNS answers depend on, except single packets."""
         self.changed_packets: list[bytes] = []
         """Public keys whose packets changed in a way that changes DNS answers."""
+        self.packet_sources: dict[bytes, bytes] | None = None
+        """Public key → source, while a `PacketsFrom` is applied."""
         self.zone_difference: Any = None
         """The `ZoneDifference` of the zone that was changed last; None if it wasn't worked out."""

@@ -3,7 +3,7 @@
 A command is MessagePack with a tag for its type. Applying it needs nothing else but the time that the leader
 wrote beside it (`proposed_at_ms`). Tags are never reused, and the fields of a tag never change
 (`state.level`): packets have 1 and 10 to 19, keys 2, 3 and 20 to 39, zones 40 to 59, settings 60 to 63, the
-cluster 64 to 79, the history of zones 80 to 89.
+cluster 64 to 66, eviction 67 to 79, the history of zones 80 to 89.
 """
 
 from __future__ import annotations

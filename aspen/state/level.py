@@ -16,7 +16,7 @@ from typing import Final
 
 from aspen.errors import StorageError
 from aspen.state.commands import ClockRewind, Command
-from aspen.state.packets.commands import PacketReplace, PacketsPut
+from aspen.state.packets.commands import PacketReplace, PacketsEvict, PacketsFrom, PacketsPut
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones import commands as zones
 
@@ -39,6 +39,8 @@ LEVELS: Final[dict[type[Command], int]] = {
     zones.ZoneRestore: 5,
     zones.ZoneForget: 5,
     ClockRewind: 6,
+    PacketsFrom: 6,
+    PacketsEvict: 6,
 }
 """Types of commands above the first level."""
 KEYED_ACL_LEVEL: Final = 6

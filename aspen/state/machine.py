@@ -32,6 +32,7 @@ from aspen.state.commands import (
     validate_command,
 )
 from aspen.state.kv import apply as kv
+from aspen.state.packets import eviction
 from aspen.state.packets import table as packets
 from aspen.state.rewind import TIME_KEY, apply_clock_rewind
 from aspen.state.store.environment import TableStore, Txn
@@ -40,6 +41,7 @@ from aspen.state.zones import recording
 _U64: Final = struct.Struct(">Q")
 _HANDLERS: Final[dict[type, Callable[[ApplyContext, Any], Result]]] = {
     **packets.HANDLERS,
+    **eviction.HANDLERS,
     **kv.HANDLERS,
     **settings.HANDLERS,
     **recording.HANDLERS,

@@ -159,7 +159,7 @@ def _told(changes: Sequence[PacketEvent], key: bytes | None) -> ServerSentEvent:
     index, kind = changes[-1].log_index, changes[-1].kind
     stamps = {each: change.timestamp_us for change in changes for each in change.keys if key in (None, each)}
     data: dict[str, Any] = {"index": index, "keys": [encode_key(each) for each in stamps]}
-    if kind is not PacketEventKind.EXPIRED:
+    if kind not in (PacketEventKind.EXPIRED, PacketEventKind.EVICTED):
         data["timestamp_us"] = max(stamps.values())
         if len(stamps) > 1:
             data["timestamps_us"] = [*stamps.values()]

@@ -7,7 +7,7 @@ from enum import IntEnum
 import msgspec
 
 from aspen.errors import CommandError
-from aspen.format_limits import PKARR_EXPIRE_BATCH, PKARR_PAYLOAD_BYTES, PKARR_PUT_BATCH
+from aspen.format_limits import PKARR_EXPIRE_BATCH, PKARR_PAYLOAD_BYTES, PKARR_PUT_BATCH, PKARR_SOURCE_BYTES
 
 _KEY_BYTES = 32
 
@@ -60,7 +60,32 @@ class PacketsPut(msgspec.Struct, frozen=True, tag=13, array_like=True, forbid_un
     """Public key and payload of each."""
 
 
-PacketCommand = PacketPut | PacketDelete | PacketsExpire | PacketReplace | PacketsPut
+PutCommand = PacketPut | PacketReplace | PacketsPut
+
+
+class PacketsFrom(msgspec.Struct, frozen=True, tag=67, array_like=True, forbid_unknown_fields=True):
+    """Apply `put`, and make the keys that it adds evictable (`aspen.state.packets.admissions`). Level 6."""
+
+    put: PutCommand
+    sources: tuple[bytes, ...] = ()
+    """An opaque tag for the sender of each packet. Renewals have none: they add a key only if it was removed
+    while they were under way, and it then gets the unknown source."""
+
+
+class PacketsEvict(msgspec.Struct, frozen=True, tag=68, array_like=True, forbid_unknown_fields=True):
+    """Remove the packets and tombstones of those of these keys that are evictable. Level 6."""
+
+    public_keys: tuple[bytes, ...]
+
+
+PacketCommand = PutCommand | PacketDelete | PacketsExpire | PacketsFrom | PacketsEvict
+
+
+def keys_of(put: PutCommand) -> list[bytes]:
+    """The public key of each packet, in order."""
+    if isinstance(put, PacketsPut):
+        return [public_key for public_key, _ in put.packets]
+    return [put.public_key]
 
 
 class PacketOutcome(IntEnum):
@@ -95,7 +120,11 @@ class ExpireResult(msgspec.Struct, frozen=True):
     """Whether the limit was reached."""
 
 
-PacketCommandResult = PacketResult | PacketsResult | ExpireResult
+class EvictResult(msgspec.Struct, frozen=True):
+    removed: int
+
+
+PacketCommandResult = PacketResult | PacketsResult | ExpireResult | EvictResult
 
 
 def validate_packet_command(command: PacketCommand) -> None:
@@ -114,6 +143,17 @@ def validate_packet_command(command: PacketCommand) -> None:
         case PacketsExpire():
             if not 1 <= command.limit <= PKARR_EXPIRE_BATCH:
                 raise CommandError(f"1 to {PKARR_EXPIRE_BATCH} packets expire at a time")
+        case PacketsFrom():
+            validate_packet_command(command.put)
+            if command.sources and len(command.sources) != len(keys_of(command.put)):
+                raise CommandError("either every packet has a source, or none")
+            if any(len(source) != PKARR_SOURCE_BYTES for source in command.sources):
+                raise CommandError(f"a source is {PKARR_SOURCE_BYTES} bytes")
+        case PacketsEvict():
+            if not 1 <= len(command.public_keys) <= PKARR_EXPIRE_BATCH:
+                raise CommandError(f"1 to {PKARR_EXPIRE_BATCH} packets are evicted at a time")
+            if any(len(public_key) != _KEY_BYTES for public_key in command.public_keys):
+                raise CommandError("a public key is 32 bytes")
 
 
 def _check_packet(public_key: bytes, payload: bytes) -> None:

@@ -35,10 +35,12 @@ class PacketEventKind(IntEnum):
     DELETED = 3
     """By an operator."""
     EXPIRED = 4
+    EVICTED = 5
+    """By the leader, because the store exceeded its capacity."""
 
 
 class PacketEvent(NamedTuple):
-    """A change. Only `EXPIRED` concerns several packets."""
+    """A change. Only `EXPIRED` and `EVICTED` concern several packets."""
 
     log_index: int
     kind: PacketEventKind

@@ -4,6 +4,8 @@ A value has the payload and the DNS answers prepared from it, so that a query ne
 
     timestamp µs u64 ‖ received_at ms u64 ‖ flags u8 ‖ length of answers u16 ‖ answers ‖ payload
 
+The value of an evictable key ends with its admission number u64 (`aspen.state.packets.admissions`).
+
 The most recent packet wins (the higher timestamp, then the larger message). This is decided when the command
 is applied, in the order of the log, so that all members decide alike.
 """
@@ -20,6 +22,7 @@ from aspen.dns.wire.message import read_records
 from aspen.format_limits import PKARR_PACKET_BYTES
 from aspen.limits import PKARR_CACHE_MAX_MS, PKARR_CACHE_MIN_MS, PKARR_RENEW_PART, PKARR_RETENTION_MS
 from aspen.state.apply import ApplyContext
+from aspen.state.packets.admissions import NOT_EVICTABLE, admit, forget_admission
 from aspen.state.packets.commands import (
     ExpireResult,
     PacketCommandResult,
@@ -48,6 +51,8 @@ _LIVE: Final = 0
 _DEAD: Final = 1
 """A tombstone, in the age table."""
 _TOMBSTONE: Final = 1
+_EVICTABLE: Final = 2
+_ADMISSION_BYTES: Final = 8
 _KEY_BYTES: Final = 32
 _SIGNATURE_BYTES: Final = 64
 _MESSAGE_START: Final = 72
@@ -64,6 +69,8 @@ class PacketRecord(NamedTuple):
     tombstone: bool
     answers: bytes
     payload: bytes
+    admission: int = NOT_EVICTABLE
+    """The key's number in the admission list."""
 
     @property
     def order(self) -> bytes:
@@ -81,14 +88,39 @@ def unpublishes(payload: bytes) -> bool:
 def decode_record(public_key: bytes, value: bytes) -> PacketRecord:
     timestamp_us, received_at_ms, flags, answers_bytes = _HEADER.unpack_from(value)
     end = _HEADER.size + answers_bytes
-    answers, payload = value[_HEADER.size : end], value[end:]
-    return PacketRecord(public_key, timestamp_us, received_at_ms, bool(flags & _TOMBSTONE), answers, payload)
+    answers = value[_HEADER.size : end]
+    if flags & _EVICTABLE:
+        payload = value[end:-_ADMISSION_BYTES]
+        admission = int.from_bytes(value[-_ADMISSION_BYTES:], "big")
+    else:
+        payload = value[end:]
+        admission = NOT_EVICTABLE
+    tombstone = bool(flags & _TOMBSTONE)
+    return PacketRecord(public_key, timestamp_us, received_at_ms, tombstone, answers, payload, admission)
 
 
 def encode_record(record: PacketRecord) -> bytes:
     flags = _TOMBSTONE if record.tombstone else 0
+    admission = b""
+    if record.admission != NOT_EVICTABLE:
+        flags |= _EVICTABLE
+        admission = record.admission.to_bytes(_ADMISSION_BYTES, "big")
     header = _HEADER.pack(record.timestamp_us, record.received_at_ms, flags, len(record.answers))
-    return header + record.answers + record.payload
+    return header + record.answers + record.payload + admission
+
+
+def read_record(context: ApplyContext, public_key: bytes) -> PacketRecord | None:
+    """The packet or tombstone that is stored under a key."""
+    value = context.txn.get(public_key, db=context.store.tables["packets"])
+    return None if value is None else decode_record(public_key, value)
+
+
+def remove_record(context: ApplyContext, record: PacketRecord) -> None:
+    """Remove a stored packet or tombstone, and its index entries."""
+    tables = context.store.tables
+    context.txn.delete(_age_key(record), db=tables["packets_by_age"])
+    context.txn.delete(record.public_key, db=tables["packets"])
+    forget_admission(context, record.admission)
 
 
 def apply_packet_put(context: ApplyContext, command: PacketPut) -> PacketResult:
@@ -127,9 +159,12 @@ def _put(context: ApplyContext, command: PacketPut) -> tuple[PacketResult, Seque
         if new_order == old_order:
             outcome, answers, payload = PacketOutcome.IDENTICAL, old.answers, old.payload
         txn.delete(_age_key(old), db=by_age)
+        admission = old.admission
+    else:
+        admission = admit(context, key)
     if answers is None:
         answers = build_ready_answers(message, encode_key(key).encode())
-    record = PacketRecord(key, timestamp_us, context.time_ms, tombstone, answers, payload)
+    record = PacketRecord(key, timestamp_us, context.time_ms, tombstone, answers, payload, admission)
     txn.put(key, encode_record(record), db=packets)
     txn.put(_age_key(record), b"", db=by_age)
     result = PacketResult(outcome, timestamp_us)
@@ -167,6 +202,7 @@ def apply_packet_delete(context: ApplyContext, command: PacketDelete) -> PacketR
     if old.tombstone and not old.payload:
         return PacketResult(PacketOutcome.ABSENT, old.timestamp_us)
     record = PacketRecord(key, old.timestamp_us, context.time_ms, True, b"", b"")
+    forget_admission(context, old.admission)
     txn.delete(_age_key(old), db=by_age)
     txn.put(key, encode_record(record), db=packets)
     txn.put(_age_key(record), b"", db=by_age)
@@ -178,15 +214,15 @@ def apply_packet_delete(context: ApplyContext, command: PacketDelete) -> PacketR
 
 def apply_packets_expire(context: ApplyContext, command: PacketsExpire) -> ExpireResult:
     """Remove what was last published before the times given, the oldest first, up to the limit."""
-    txn, tables = context.txn, context.store.tables
-    packets, by_age = tables["packets"], tables["packets_by_age"]
+    txn = context.txn
+    packets = context.store.tables["packets"]
+    by_age = context.store.tables["packets_by_age"]
     expired: list[bytes] = []
     removed = 0
     for kind, before_ms in ((_LIVE, command.packets_before_ms), (_DEAD, command.tombstones_before_ms)):
         for age_key in _older_than(txn, by_age, kind, before_ms, command.limit - removed):
             key = age_key[-_KEY_BYTES:]
-            txn.delete(age_key, db=by_age)
-            txn.delete(key, db=packets)
+            remove_record(context, decode_record(key, txn.get(key, db=packets)))
             removed += 1
             if kind == _LIVE:
                 expired.append(key)

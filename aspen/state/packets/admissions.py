@@ -1,0 +1,70 @@
+"""The admission list: every evictable key with the source that added it, in the order of arrival.
+
+Its rows are at the end of the table `packets_by_age`::
+
+    0xff ‖ admission number u64 → source (6) ‖ public key (32)
+
+A new key appends one row, so the keys of one transaction share a page. The key's record holds the admission
+number, which lets the row be removed with the record. Later packets of the key leave the row as it is:
+otherwise anyone could replay another user's packet and have it counted for a flood.
+
+A key without a row is never evicted. That applies to keys added below level 6, and to those that an operator
+has deleted.
+"""
+
+from __future__ import annotations
+
+import struct
+from itertools import islice
+from typing import Final, NamedTuple
+
+from aspen.format_limits import PKARR_SOURCE_BYTES
+from aspen.state.apply import ApplyContext
+from aspen.state.store.environment import StoreReader, pairs_under
+
+NOT_EVICTABLE: Final = 0
+"""The admission number of a key without a row."""
+UNKNOWN_SOURCE: Final = bytes(PKARR_SOURCE_BYTES)
+"""The source of keys that no client has added, such as those found in the DHT."""
+_TABLE: Final = "packets_by_age"
+_PREFIX: Final = b"\xff"
+_ROW_KEY: Final = struct.Struct(">cQ")
+
+
+class Admission(NamedTuple):
+    number: int
+    source: bytes
+    public_key: bytes
+
+
+def admit(context: ApplyContext, public_key: bytes) -> int:
+    """Append a new key to the list, if the command has sources. Returns its admission number."""
+    sources = context.packet_sources
+    if sources is None:
+        return NOT_EVICTABLE
+    txn = context.txn
+    table = context.store.tables[_TABLE]
+    cursor = txn.cursor(db=table)
+    number = 1
+    if cursor.last() and cursor.key().startswith(_PREFIX):
+        number += _ROW_KEY.unpack(cursor.key())[1]
+    source = sources.get(public_key, UNKNOWN_SOURCE)
+    txn.put(_ROW_KEY.pack(_PREFIX, number), source + public_key, db=table)
+    return number
+
+
+def forget_admission(context: ApplyContext, number: int) -> None:
+    if number != NOT_EVICTABLE:
+        context.txn.delete(_ROW_KEY.pack(_PREFIX, number), db=context.store.tables[_TABLE])
+
+
+class LmdbAdmissions(StoreReader):
+    def page(self, after: int, limit: int) -> list[Admission]:
+        """Up to `limit` rows with numbers above `after`, oldest first."""
+        start = _ROW_KEY.pack(_PREFIX, after + 1)
+        with self._store.read() as txn:
+            rows = islice(pairs_under(txn, self._store.tables[_TABLE], _PREFIX, start), limit)
+            return [
+                Admission(_ROW_KEY.unpack(key)[1], value[:PKARR_SOURCE_BYTES], value[PKARR_SOURCE_BYTES:])
+                for key, value in rows
+            ]
