@@ -497,7 +497,13 @@ HTTP_DISCARD_MS: Final = 1_000
 HTTP_REFUSAL_MS: Final = 10  # for the parser to refuse a part of a head after which the client sends no more
 HTTP_BACKLOG: Final = 1_024  # connections the kernel holds before they are accepted
 HTTP2_STREAMS: Final = 100  # requests of one HTTP/2 connection at the same time (RFC 9113 §6.5.2)
-HTTP2_RESETS: Final = 200  # requests that the client of one HTTP/2 connection may cancel
+HTTP2_RESETS: Final = 200  # burst of cancellations on one connection; each completed response earns one back
+HTTP2_RESETS_PER_S: Final = 50  # the sustained rate of cancellations beyond those that responses have earned
+HTTP2_HEADER_BLOCK_BYTES: Final = 262_144  # Headers up to this size are decoded, so only their stream fails.
+HTTP2_HEADER_LIST_BYTES: Final = 524_288  # the same limit after decompression, with 32 bytes for each field
+HTTP2_BODY_WAIT_MS: Final = 50  # A request waits this long for a small body before its handler starts.
+HTTP2_SEND_BUFFER_BYTES: Final = 65_536  # A handler is paused while more of its response is unsent.
+HTTP2_LINGER_MS: Final = 1_000  # After GOAWAY, the client has this long to read the last response.
 HTTP_PRESENCE_MS: Final = 1_000  # for the system of a client that has closed its side to acknowledge a byte
 HTTP2_IDLE_FRAMES: Final = 1_000  # pings, settings, window updates and empty data between two requests
 HTTP_QUERY_PARAMETERS: Final = 16
@@ -759,7 +765,7 @@ assert (6 + 4 / 3) * (KV_KEY_BYTES + KV_VALUE_BYTES) < KV_JSON_BYTES
 assert KV_KEY_BYTES + 8 < LMDB_KEY_BYTES  # a revision or a lease stands before the key in some tables
 assert 4 * LEASE_CHECK_MS < LEASE_TTL_MIN_MS
 assert KV_VALUE_BYTES < HTTP_BODY_BYTES < RAFT_ENTRY_BYTES < RAFT_FRAME_BYTES
-assert HTTP_HEADER_BYTES < HTTP_HEAD_BYTES
+assert HTTP_HEADER_BYTES < HTTP_HEAD_BYTES < HTTP2_HEADER_BLOCK_BYTES < HTTP2_HEADER_LIST_BYTES
 assert max(HTTP_STREAMS, HTTP_CONNECTIONS_PER_CLIENT) < HTTP_CONNECTIONS
 assert HTTP_HEARTBEAT_MS < HTTP_SEND_MS
 assert ZONE_RRSET_BYTES < DNS_TCP_MESSAGE_BYTES - DNS_NAME_BYTES - 200  # header, question, SOA, OPT
