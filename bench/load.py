@@ -112,11 +112,15 @@ def _medians(results: list[Result]) -> Result:
     )
 
 
-def report(name: str, ours: float, theirs: float, peer: str) -> None:
-    """The line of one figure."""
-    digits = 0 if max(ours, theirs) >= 1_000 else 2
-    ratio = ours / theirs if theirs else float("nan")
-    print(
-        f"bench: {name} aspen={ours:.{digits}f} peer={theirs:.{digits}f} ({peer}) ratio={ratio:.2f}",
-        flush=True,
-    )
+def report(name: str, ours: float, theirs: float | None = None, peer: str = "") -> None:
+    """Prints the line of one figure."""
+    print("bench:", figure_text(name, ours, theirs, peer), flush=True)
+
+
+def figure_text(name: str, ours: float, theirs: float | None, peer: str) -> str:
+    digits = 0 if max(ours, theirs or 0) >= 1_000 else 2
+    text = f"{name} aspen={ours:.{digits}f}"
+    if theirs is None:
+        return text
+    ratio = f"{ours / theirs:.2f}" if theirs else "-"
+    return f"{text} peer={theirs:.{digits}f} ({peer}) ratio={ratio}"

@@ -7,7 +7,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "e2e"))
 
-from clients import HOST, Published, now_us, sign
+from clients import HOST, Published, http_request, now_us, sign
 from cluster import Cluster, NodeProcess, running, started
 from ports import free_port
 from processes import end_with_parent, wait_until
@@ -19,6 +19,7 @@ __all__ = [
     "Published",
     "end_with_parent",
     "free_port",
+    "http_request",
     "now_us",
     "running",
     "sign",

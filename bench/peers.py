@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.nodes import HOST, end_with_parent, free_port
+from bench.traffic import SERVER_NAME, Certificate
 
 START_S = 20
 
@@ -68,6 +69,7 @@ class IrohDnsServer:
     pid: int
     http_port: int
     dns_port: int
+    https_port: int | None
 
     @property
     def addr(self) -> str:
@@ -79,9 +81,20 @@ def iroh_available() -> bool:
 
 
 @contextmanager
-def iroh_dns_server(folder: Path, origin: str) -> Iterator[IrohDnsServer]:
-    """One iroh-dns-server with its defaults, but without rate limits, metrics and the BitTorrent DHT."""
-    http_port, dns_port = free_port(), free_port()
+def iroh_dns_server(
+    folder: Path, origin: str, certificate: Certificate | None = None
+) -> Iterator[IrohDnsServer]:
+    """One iroh-dns-server with its defaults, but without rate limits, metrics and the BitTorrent DHT.
+
+    With a certificate, it serves HTTPS too.
+    """
+    http_port = free_port()
+    dns_port = free_port()
+    https_port = None
+    https = ""
+    if certificate is not None:
+        https_port = free_port()
+        https = _iroh_https_section(folder / "iroh", https_port, certificate)
     config = folder / "iroh.toml"
     config.write_text(
         f"""
@@ -96,6 +109,7 @@ bind_addr = "{HOST}"
 origins = ["{origin}.", "."]
 default_soa = "ns1.{origin} hostmaster.{origin} 0 10800 3600 604800 3600"
 default_ttl = 900
+{https}
 """
     )
     environment = os.environ | {"IROH_DNS_DATA_DIR": str(folder / "iroh"), "RUST_LOG": "error"}
@@ -108,11 +122,26 @@ default_ttl = 900
             preexec_fn=end_with_parent,
         )
     try:
-        await_listener(http_port, process)
-        yield IrohDnsServer(process.pid, http_port, dns_port)
+        await_listener(https_port or http_port, process)
+        yield IrohDnsServer(process.pid, http_port, dns_port, https_port)
     finally:
         process.terminate()
         process.wait(10)
+
+
+def _iroh_https_section(data_dir: Path, port: int, certificate: Certificate) -> str:
+    """Copies the certificate to where iroh-dns-server expects it, and returns the configuration."""
+    cache = data_dir / "cert_cache"
+    cache.mkdir(parents=True)
+    shutil.copy(certificate.cert_file, cache / f"{SERVER_NAME}.crt")
+    shutil.copy(certificate.key_file, cache / f"{SERVER_NAME}.key")
+    return f"""
+[https]
+port = {port}
+bind_addr = "{HOST}"
+domains = ["{SERVER_NAME}"]
+cert_mode = "manual"
+"""
 
 
 def await_listener(port: int, process: subprocess.Popen[bytes]) -> None:

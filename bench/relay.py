@@ -1,81 +1,257 @@
-"""Signed packets beside iroh-dns-server: PUT/s and latency on one node, DNS answers and the CPU time for
-each.
+"""One node as a pkarr relay, beside iroh-dns-server: PUTs as iroh endpoints send them, then DNS answers.
 
-Both take the same packets over HTTP from wrk, then answer DNS queries for them from dnsperf. iroh-dns-server
-answers a PUT before the packet is on disk; Aspen after the sync. Both run with their defaults, but without
-rate limits and without the BitTorrent DHT. For the DNS figures, all of a server's threads are pinned to one
-core.
+Both servers take the same requests from the generator of `bench.traffic`, with the same certificate.
+iroh-dns-server answers a PUT before the packet is on disk; Aspen after the sync. Both run with their
+defaults, but without rate limits and without the BitTorrent DHT. For the DNS figures, all of a server's
+threads are pinned to one core.
 """
 
 from __future__ import annotations
 
 import argparse
-import asyncio
 import shutil
-import sys
 import tempfile
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
+from statistics import median
+from typing import Final
 
 from bench import dns_load, load, peers
-from bench.dns_servers import ORIGIN, Server, pin
-from bench.endpoints import put
-from bench.nodes import NodeProcess, Published, running, sign
-from bench.put import CONNECTIONS, packets
+from bench.dns_servers import ORIGIN, Server, cpu_s, own_memory_mib, pin
+from bench.nodes import Published, http_request, sign
+from bench.traffic import (
+    Certificate,
+    Generator,
+    add_aspen_option,
+    aspen_program,
+    describe,
+    https_cluster,
+    https_port,
+)
 
-NAMES = 2_000
-TEXT = "relay=https://relay.example./"
+ASPEN: Final = "aspen"
+BASELINE: Final = "baseline"
+IROH: Final = "iroh-dns-server"
+
+CLIENTS: Final = 64
+RENEWAL_CLIENTS: Final = 1_024
+"""Aspen lets renewals wait up to half a second to share a disk write, so 64 clients would leave it idle."""
+WARM_UP_PUTS: Final = 500
+SETTLE_S: Final = 0.2
+"""A server closes connections and writes packets after its last answer. That CPU time counts too."""
+IDLE_CONNECTIONS: Final = 5_000
+DNS_NAMES: Final = 2_000
 
 
-async def publish(server: NodeProcess | peers.IrohDnsServer, published: list[Published]) -> None:
-    for start in range(0, len(published), CONNECTIONS):
-        some = published[start : start + CONNECTIONS]
-        await asyncio.gather(*(put(server, each.path, each.payload) for each in some))
+@dataclass(frozen=True)
+class Workload:
+    """A way to send PUTs. Its figures are named `<prefix>_<figure>`."""
+
+    prefix: str
+    tls: bool
+    connection: str = "close"
+    """What a client does with its connection after a PUT: `close` or `reuse`."""
+    renew: bool = False
+    """Whether the endpoints have published the same records before, and offer their TLS session tickets."""
+    clients: int = CLIENTS
+    figures: Sequence[str] = ("rps", "cpu_us", "p50_ms", "p99_ms")
 
 
-def bench(folder: Path, *, seconds: int, rounds: int) -> None:
-    with (
-        running(folder / "aspen", 1, profile="default", own_sessions=False) as ours,
-        peers.iroh_dns_server(folder, ORIGIN) as theirs,
-    ):
-        node = ours.leader()
-        sides = (
-            load.Side("aspen", node.addr, packets(node), [node.pid]),
-            load.Side("iroh", theirs.addr, packets(theirs), [theirs.pid]),
-        )
-        for connections, name in ((CONNECTIONS, "relay_put"), (1, "relay_put_lone")):
-            result, other = load.compare(
-                sides, folder, connections=connections, seconds=seconds, rounds=rounds
+WORKLOADS: Final = {
+    "tls": Workload("relay_tls", tls=True),
+    "renewal": Workload(
+        "relay_renewal",
+        tls=True,
+        renew=True,
+        clients=RENEWAL_CLIENTS,
+        figures=["rps", "cpu_us", "resumed_percent"],
+    ),
+    "plain": Workload("relay_plain", tls=False),
+    "kept": Workload("relay_put", tls=False, connection="reuse"),
+    "lone": Workload("relay_put_lone", tls=False, connection="reuse", clients=1, figures=["p50_ms"]),
+}
+PARTS: Final = (*WORKLOADS, "idle", "dns")
+
+
+@dataclass(frozen=True)
+class Relay:
+    """A running server."""
+
+    name: str
+    pid: int
+    http_port: int
+    https_port: int
+    dns_port: int
+
+
+Figures = dict[str, float]
+
+
+class Bench:
+    """Starts the servers, and measures them in interleaved rounds."""
+
+    def __init__(self, folder: Path, programs: Mapping[str, Path], *, seconds: float, rounds: int) -> None:
+        self.folder = folder
+        self.programs = programs
+        self.seconds = seconds
+        self.rounds = rounds
+        self.generator = Generator(folder)
+        self.certificate = Certificate.create(folder)
+
+    @contextmanager
+    def relays(self) -> Iterator[list[Relay]]:
+        """Runs each Aspen and, if it is installed, iroh-dns-server, all with empty stores."""
+        folder = Path(tempfile.mkdtemp(dir=self.folder))
+        relays = []
+        with ExitStack() as stack:
+            for name, program in self.programs.items():
+                [node] = stack.enter_context(https_cluster(folder / name, 1, program, self.certificate))
+                relays.append(Relay(name, node.pid, node.http_port, https_port(node), node.dns_port))
+            if peers.iroh_available():
+                iroh = stack.enter_context(peers.iroh_dns_server(folder, ORIGIN, self.certificate))
+                assert iroh.https_port is not None
+                relays.append(Relay(IROH, iroh.pid, iroh.http_port, iroh.https_port, iroh.dns_port))
+            yield relays
+
+    def run(self, relay: Relay, workload: Workload, count: int) -> Figures:
+        """Sends `count` PUTs. Raises `RuntimeError` if any of them fails."""
+        port = relay.https_port if workload.tls else relay.http_port
+        with self.generator.prepared(
+            [port],
+            count,
+            tls=workload.tls,
+            connection=workload.connection,
+            renew=workload.renew,
+            clients=workload.clients,
+        ) as run:
+            before_s = cpu_s([relay.pid])
+            run.proceed()
+            summary = run.summary()
+            time.sleep(SETTLE_S)
+            spent_s = cpu_s([relay.pid]) - before_s
+        if summary.failed:
+            raise RuntimeError(
+                f"{workload.prefix}: PUTs to {relay.name} failed: {describe(summary.failures)}"
             )
-            if connections > 1:
-                load.report(f"{name}_rps", result.rps, other.rps, "iroh-dns-server")
-                load.report(f"{name}_cpu_us", result.cpu_us, other.cpu_us, "iroh-dns-server")
-            load.report(f"{name}_p50_ms", result.p50_ms, other.p50_ms, "iroh-dns-server")
+        return {
+            "rps": summary.rps,
+            "cpu_us": spent_s / count * 1e6,
+            "p50_ms": summary.p50_ms,
+            "p99_ms": summary.p99_ms,
+            "resumed_percent": 100 * summary.resumed / count,
+        }
+
+    def medians(self, relays: Sequence[Relay], workload: Workload) -> dict[str, Figures]:
+        """Returns each relay's medians. A warm-up run determines how many PUTs fill a round."""
+        warm_up = replace(workload, renew=False)
+        counts = {}
+        for relay in relays:
+            rps = self.run(relay, warm_up, WARM_UP_PUTS)["rps"]
+            counts[relay] = max(WARM_UP_PUTS, int(rps * self.seconds))
+        results: dict[str, list[Figures]] = {relay.name: [] for relay in relays}
+        for _ in range(self.rounds):
+            for relay in relays:
+                results[relay.name].append(self.run(relay, workload, counts[relay]))
+        return {name: _medians(runs) for name, runs in results.items()}
+
+    def puts(self, relays: Sequence[Relay], workload: Workload) -> None:
+        medians = self.medians(relays, workload)
+        for figure in workload.figures:
+            report(f"{workload.prefix}_{figure}", {name: each[figure] for name, each in medians.items()})
+
+    def idle_connection_kib(self, relay: Relay) -> float:
+        """Returns the memory that a TLS connection holds after its PUT, without the kernel's share."""
+        # The same number of PUTs first, so that the caches and buffers of the write path have grown.
+        self.run(relay, WORKLOADS["kept"], IDLE_CONNECTIONS)
+        with self.generator.prepared([relay.https_port], IDLE_CONNECTIONS, connection="hold") as run:
+            before_mib = own_memory_mib([relay.pid])
+            run.proceed()
+            summary = run.summary()
+            time.sleep(SETTLE_S)
+            grown_mib = own_memory_mib([relay.pid]) - before_mib
+        [held] = summary.connections
+        if held < IDLE_CONNECTIONS:
+            print(f"# {relay.name} held only {held:,} connections; failures: {describe(summary.failures)}")
+        return grown_mib * 1_024 / held
+
+    def idle(self) -> None:
+        """Uses new processes, because used ones would put the connections into memory that they had freed."""
+        with self.relays() as relays:
+            report("relay_idle_kib", {relay.name: self.idle_connection_kib(relay) for relay in relays})
+
+    def dns(self, relays: Sequence[Relay]) -> None:
         if shutil.which("dnsperf") is None:
+            print("# no DNS figures: dnsperf is not installed (Debian: apt-get install dnsperf)")
             return
-        published = [sign(TEXT) for _ in range(NAMES)]
-        for server in (node, theirs):
-            asyncio.run(publish(server, published))
-        asked = dns_load.hot_queries(folder / "queries", [each.identity.endpoint_id for each in published])
-        for server in (node, theirs):
-            pin(server.pid, dns_load.SERVER_CORE)
-        both = Server("aspen", node.dns_port, (node.pid,)), Server("iroh", theirs.dns_port, (theirs.pid,))
-        figures = dns_load.rounds_of(both, asked, seconds, rounds)
-        dns_load.report_both("relay_dns", figures["aspen"], figures["iroh"], "iroh-dns-server")
+        packets = [sign("relay=https://relay.example./") for _ in range(DNS_NAMES)]
+        for relay in relays:
+            with ThreadPoolExecutor(CLIENTS) as pool:
+                list(pool.map(partial(_put, relay), packets))
+            pin(relay.pid, dns_load.SERVER_CORE)
+        asked = dns_load.hot_queries(self.folder / "queries", [each.identity.endpoint_id for each in packets])
+        servers = [Server(relay.name, relay.dns_port, (relay.pid,)) for relay in relays]
+        figures = dns_load.rounds_of(servers, asked, max(1, round(self.seconds)), self.rounds)
+        report("relay_dns_qps", {name: each.qps for name, each in figures.items()})
+        report("relay_dns_cpu_us", {name: each.cpu_us for name, each in figures.items()})
+
+
+def _medians(runs: Sequence[Figures]) -> Figures:
+    return {figure: median(run[figure] for run in runs) for figure in runs[0]}
+
+
+def _put(relay: Relay, packet: Published) -> None:
+    answer = http_request(relay.http_port, "PUT", packet.path, packet.payload)
+    if answer.status != 204:
+        raise RuntimeError(f"{relay.name} answered a PUT with {answer.status}: {answer.body[:200]!r}")
+
+
+def report(name: str, values: Mapping[str, float]) -> None:
+    """Prints Aspen's figure and, as a comment that `--json` doesn't collect, the baseline's."""
+    for side, label in ((ASPEN, "bench:"), (BASELINE, "# baseline:")):
+        if side in values:
+            print(label, load.figure_text(name, values[side], values.get(IROH), IROH), flush=True)
+
+
+def _parts(text: str) -> list[str]:
+    parts = text.split(",")
+    if unknown := set(parts) - set(PARTS):
+        raise argparse.ArgumentTypeError(f"unknown: {', '.join(sorted(unknown))}")
+    return parts
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.relay", description=__doc__)
-    parser.add_argument("--seconds", type=int, default=4, help="of each run")
+    parser.add_argument("--seconds", type=float, default=2, help="approximate length of each run")
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--only", type=_parts, default=PARTS, help=f"some of {','.join(PARTS)}")
+    add_aspen_option(parser)
+    parser.add_argument(
+        "--baseline",
+        type=aspen_program,
+        metavar="VENV",
+        help="another installation to measure in the same rounds",
+    )
     options = parser.parse_args()
-    if not load.available() or not peers.iroh_available():
-        print(
-            "# skipped: needs wrk and iroh-dns-server (cargo install iroh-dns-server --locked)",
-            file=sys.stderr,
-        )
-        return 0
+    programs = {ASPEN: options.aspen}
+    if options.baseline is not None:
+        programs[BASELINE] = options.baseline
+    if not peers.iroh_available():
+        print(f"# no comparison: {IROH} is not on the PATH (cargo install {IROH} --locked)")
     with tempfile.TemporaryDirectory(prefix="aspen-bench-") as folder:
-        bench(Path(folder), seconds=options.seconds, rounds=options.rounds)
+        bench = Bench(Path(folder), programs, seconds=options.seconds, rounds=options.rounds)
+        with bench.relays() as relays:
+            for name, workload in WORKLOADS.items():
+                if name in options.only:
+                    bench.puts(relays, workload)
+            if "dns" in options.only:
+                bench.dns(relays)
+        if "idle" in options.only:
+            bench.idle()
     return 0
 
 

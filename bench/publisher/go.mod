@@ -1,0 +1,3 @@
+module aspen/bench/publisher
+
+go 1.19

@@ -1,0 +1,91 @@
+package main
+
+import (
+	"log"
+	"sync"
+	"time"
+)
+
+// closedLoop publishes once for each endpoint, with a fixed number of requests in flight.
+func closedLoop(endpoints []*endpoint) {
+	if *connection != "close" && *connection != "reuse" && *connection != "hold" {
+		log.Fatalf("unknown value %q of -connection", *connection)
+	}
+	connecting = make(chan struct{}, *handshakes)
+	if *renew {
+		signAll(endpoints)
+		unmeasured := newTally(time.Now())
+		publishAll(endpoints, unmeasured)
+		if len(unmeasured.failures) > 0 {
+			log.Fatalf("first publications failed: %v", unmeasured.failures)
+		}
+	}
+	signAll(endpoints)
+	results := newTally(ready())
+	publishAll(endpoints, results)
+	results.report(true)
+}
+
+func signAll(endpoints []*endpoint) {
+	for _, each := range endpoints {
+		each.sign()
+	}
+}
+
+func publishAll(endpoints []*endpoint, results *tally) {
+	shareOut(endpoints, func(queue <-chan *endpoint) {
+		var previous endpoint
+		for each := range queue {
+			each.link = previous.link
+			each.publish(results, time.Now())
+			switch *connection {
+			case "close":
+				each.disconnect()
+			case "reuse":
+				previous.link = each.link
+				each.link = nil
+			}
+		}
+		previous.disconnect()
+	})
+}
+
+// shareOut runs -clients workers that take the endpoints from one queue, and waits for them.
+func shareOut(endpoints []*endpoint, work func(<-chan *endpoint)) {
+	queue := make(chan *endpoint, len(endpoints))
+	for _, each := range endpoints {
+		queue <- each
+	}
+	close(queue)
+	var workers sync.WaitGroup
+	for i := 0; i < *clients; i++ {
+		spawn(&workers, func() { work(queue) })
+	}
+	workers.Wait()
+}
+
+func spawn(group *sync.WaitGroup, work func()) {
+	group.Add(1)
+	go func() {
+		defer group.Done()
+		work()
+	}()
+}
+
+// openLoop lets the endpoints arrive evenly over -duration, however slowly the relays answer. Each publishes
+// once and holds its connection. Latency counts from the scheduled arrival, to avoid coordinated omission.
+// There is one report after the last arrival, and another when every request has ended.
+func openLoop(endpoints []*endpoint) {
+	signAll(endpoints)
+	results := newTally(ready())
+	var requests sync.WaitGroup
+	for i := range endpoints {
+		each := endpoints[i]
+		arrival := results.began.Add(*duration / time.Duration(len(endpoints)) * time.Duration(i))
+		time.Sleep(time.Until(arrival))
+		spawn(&requests, func() { each.publish(results, arrival) })
+	}
+	results.report(false)
+	requests.Wait()
+	results.report(true)
+}
