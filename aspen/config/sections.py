@@ -10,7 +10,14 @@ import msgspec
 
 from aspen.config.values import shown
 from aspen.errors import ConfigError
-from aspen.limits import DNS_MAX_STALE_MS, DNS_WORKERS, PKARR_FUTURE_MS, PKARR_RETENTION_MS
+from aspen.limits import (
+    DHT_PUBLISH_MAX_PER_S,
+    DHT_PUBLISH_PER_S,
+    DNS_MAX_STALE_MS,
+    DNS_WORKERS,
+    PKARR_FUTURE_MS,
+    PKARR_RETENTION_MS,
+)
 
 Port = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
 
@@ -140,6 +147,9 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     enable_dht_publish: bool | None = None
     """Publish accepted packets to the BitTorrent DHT. By default this is on if `iroh.enable_pkarr` and
     `iroh.enable_pkarr_dht` are on."""
+    dht_publish_per_sec: Annotated[int, msgspec.Meta(ge=1, le=DHT_PUBLISH_MAX_PER_S)] = DHT_PUBLISH_PER_S
+    """Packets per second that this node publishes to the DHT. The leader's hourly round gets at least half of
+    them, so each one keeps 3,600 to 7,200 keys alive there."""
     dht_bootstrap_nodes: list[str] = []
     """DHT nodes to ask first, `host:port`. By default well-known ones."""
     dht_port: Port = 0

@@ -12,9 +12,13 @@ import os
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+import structlog
 from prometheus_client.metrics_core import Metric
 
+from aspen import limits
 from aspen.config import ClusterBootstrapConfig, format_address, is_address, is_loopback
+from aspen.errors import AspenError
+from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address
 from aspen.metric_shapes import counter, counters, gauge, histograms
@@ -24,7 +28,9 @@ from aspen.pkarr.client import DhtSource, PkarrPlace, PkarrRelayClient, Publishe
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.core.records import EndpointInfo, parse_address
 from aspen.pkarr.dht import DhtClient, parse_bootstrap
-from aspen.pkarr.dht_network import DhtNetwork, DhtRepublish
+from aspen.pkarr.dht_network import DhtNetwork, Found
+from aspen.pkarr.dht_publisher import DhtPublisher
+from aspen.pkarr.dht_republish import DhtRepublish
 from aspen.pkarr.relay.admin import add_packet_admin
 from aspen.pkarr.relay.intake import Intake
 from aspen.pkarr.relay.publish_policy import LIMITS, PublishPolicy, PublishRules
@@ -37,6 +43,8 @@ from aspen.state.packets.events import LmdbPacketEvents
 from aspen.state.packets.overdue import OverduePackets
 from aspen.state.packets.table import PacketLife
 from aspen.z32 import decode_key
+
+log = structlog.get_logger("aspen.node.pkarr")
 
 DEFAULT_RELAY: Final = "https://dns.iroh.link/pkarr"
 
@@ -119,38 +127,61 @@ class Dht(Part):
         bootstrap = parse_bootstrap(dns.dht_bootstrap_nodes)
         self.client = DhtClient(bootstrap, host=_dht_host(config.quic_host), port=dns.dht_port)
         self._dht = DhtNetwork(self.client, node.clock.monotonic_ms, store=self._store)
-        self.stored_nodes, self.look_up = self._dht.stored_nodes, self._dht.look_up
+        self.look_up = self._dht.look_up
+        self._publisher = DhtPublisher(self.client, dns.dht_publish_per_sec, self._adopt)
+        self.report = self._publisher.report
+        self._republish = DhtRepublish(self._publisher, node.packets, node.settings, node.proposer)
 
     async def start(self) -> None:
         await self.client.start()
         self.opened.push_async_callback(self.client.close)
-        self._dht.start()
         self.opened.push_async_callback(self._dht.close)
+        self._publisher.start()
+        self.opened.push_async_callback(self._publisher.close)
 
     def duties(self) -> Iterator[Duty]:
         if self.publishes:
-            yield DhtRepublish(self._dht, self.node.packets)
+            yield self._republish
+
+    def checks(self) -> Iterator[Check]:
+        if not self.publishes:
+            return
+        interval_s = self._republish_interval_s()
+        life_s = limits.DHT_ITEM_LIFE_MS / 1_000
+        if interval_s <= life_s:
+            yield Check("dht", HealthState.HEALTHY)
+            return
+        reason = (
+            f"republishing all packets takes {interval_s / 60:.0f} minutes or more, but the DHT keeps them "
+            f"for {life_s / 60:.0f}: check that it is reachable, or raise dns_server.dht_publish_per_sec"
+        )
+        yield Check("dht", HealthState.DEGRADED, reason)
+
+    def _republish_interval_s(self) -> float:
+        return self._republish.interval_s(self.node.clock.wall_ms()) if self.publishes else 0.0
 
     def metrics(self) -> Iterator[Metric]:
-        dht = self._dht
-        yield counter("aspen_dht_lookups", "Look-ups in the BitTorrent DHT.", dht.lookups)
-        yield counter("aspen_dht_found", "Look-ups that found a packet.", dht.found)
-        yield counter("aspen_dht_published", "Packets published to the DHT.", dht.published)
+        yield counter("aspen_dht_lookups", "Look-ups in the BitTorrent DHT.", self._dht.lookups)
+        yield counter("aspen_dht_found", "Look-ups that found a packet.", self._dht.found)
+        publisher = self._publisher
+        yield counter("aspen_dht_published", "Packets published to the DHT.", publisher.published)
         meaning = "Packets that no DHT node accepted."
-        yield counter("aspen_dht_publish_failures", meaning, dht.publish_failures)
+        yield counter("aspen_dht_publish_failures", meaning, publisher.failures)
+        meaning = "Publications that found a more recent item in the DHT."
+        yield counter("aspen_dht_publish_conflicts", meaning, publisher.conflicts)
         meaning = "Packets not queued because the queue was full."
-        yield counter("aspen_dht_publish_dropped", meaning, dht.publish_dropped)
-        yield gauge("aspen_dht_publish_waiting", "Packets queued to be published.", dht.waiting)
+        yield counter("aspen_dht_publish_dropped", meaning, publisher.dropped)
+        yield gauge("aspen_dht_publish_waiting", "Packets queued to be published.", publisher.waiting)
+        meaning = "Longest time between two republications of a packet; 0 if publishing is off."
+        yield gauge("aspen_dht_republish_interval_seconds", meaning, self._republish_interval_s())
 
-    async def resolve(
-        self, public_key: bytes, client: str | None = None, *, anew: bool = False
-    ) -> SignedPacket | None:
+    async def resolve(self, public_key: bytes, client: str | None = None, *, anew: bool = False) -> Found:
         is_admitted = self._pkarr.intake.admits(public_key)
         return await self._dht.resolve(public_key, client, anew=anew) if is_admitted else None
 
-    def publish(self, packet: SignedPacket) -> None:
+    def publish(self, packet: SignedPacket, *, is_renewal: bool) -> None:
         if self.publishes:
-            self._dht.publish(packet)
+            self._publisher.publish(packet, is_renewal=is_renewal)
 
     def known(self, public_key: bytes) -> tuple[bool, bytes | None]:
         stored = self.node.packets.get(public_key)
@@ -167,6 +198,14 @@ class Dht(Part):
         stored = self.node.packets.get(packet.public_key)
         if (stored is not None and not stored.tombstone) or self.node.config.dns_server.store_dht_results:
             await self._pkarr.intake.take_found(packet)
+
+    async def _adopt(self, newer: SignedPacket) -> None:
+        """Replace a stored packet, even an empty one, by the more recent one that its publication found."""
+        self._dht.remember(newer.public_key, newer)
+        try:
+            await self._pkarr.intake.take_found(newer)
+        except AspenError as error:
+            log.info("dht_packet_not_stored", key=newer.z32, reason=str(error))
 
 
 def _dht_host(host: str) -> str:

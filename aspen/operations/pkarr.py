@@ -22,6 +22,8 @@ from aspen.operations import (
 
 SIGNED_PACKET: Final = "application/x-pkarr-signed-packet"
 RELAY_PAYLOAD: Final = "application/pkarr.org/relays#payload"
+STORED_NODES: Final = "Pkarr-Dht-Stored-Nodes"
+INVALID_ITEM_SEQUENCE: Final = "Pkarr-Invalid-Signed-Packet-Seq"
 
 _KEY: Final = PathParameter(
     "key",
@@ -53,7 +55,7 @@ PUT: Final = _public(
     {
         400: "The key, size, signature, timestamp or DNS message is invalid; `error` names which.",
         403: "The relay's lists don't allow this key.",
-        409: "A more recent packet is stored under this key, or was deleted.",
+        409: "A more recent packet is stored under this key or was deleted, or, at `/{key}`, is in the DHT.",
         412: "A condition doesn't hold for what is stored.",
         429: "Too many packets from this address, under this key, or in all.",
         507: "The relay has no room for more keys.",
@@ -75,7 +77,7 @@ PUT: Final = _public(
     body=Body({RELAY_PAYLOAD: _PAYLOAD, SIGNED_PACKET: _PAYLOAD, "*/*": BINARY}, 0),
     in_path=(_KEY,),
     status=204,
-    headers={"Pkarr-Dht-Stored-Nodes": "At `/{key}`: how many nodes of the DHT have it, if that is known."},
+    headers={STORED_NODES: "At `/{key}`: how many DHT nodes have acknowledged this packet; may be 0."},
     ignores_unknown=True,
     description="The packet is durable on a majority of the cluster when this is answered. A packet without "
     "answers unpublishes the key.",
@@ -87,7 +89,8 @@ GET: Final = _public(
     {SIGNED_PACKET: _PAYLOAD, RELAY_PAYLOAD: _PAYLOAD},
     {
         304: "The client has it already (`If-None-Match`, `If-Modified-Since`).",
-        404: "There is no packet under this key.",
+        404: "There is no packet under this key. If the DHT's most recent item isn't a valid packet, "
+        f"`{INVALID_ITEM_SEQUENCE}` has its sequence number.",
         429: "Too many lookups from this address.",
     },
     (

@@ -10,9 +10,11 @@ An answer counts only if it comes from the address asked, with the transaction i
 from __future__ import annotations
 
 import asyncio
+import heapq
 import secrets
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -36,6 +38,9 @@ DEFAULT_BOOTSTRAP: Final = (
 )
 _TRANSACTION_BYTES: Final = 4
 
+_Reply = krpc.DhtAnswer | krpc.DhtError | None
+"""None if the node didn't answer in time."""
+
 
 def parse_bootstrap(texts: Sequence[str] | None) -> list[Address]:
     """Parse `host:port` of bootstrap nodes; by default the well-known ones. Raises `ConfigError`."""
@@ -50,14 +55,17 @@ def parse_bootstrap(texts: Sequence[str] | None) -> list[Address]:
 
 class DhtLookup(NamedTuple):
     packet: SignedPacket | None
-    """The most recent one; None if there is none."""
+    """The most recent one; None if there is none, or if `invalid` supersedes it."""
     nodes_answered: int
     """If 0, the DHT couldn't be reached."""
     timed_out: bool = False
+    invalid: krpc.InvalidItem | None = None
+    """The key's most recent item, if that isn't a valid packet."""
 
     def result(self) -> SignedPacket | None:
         """The packet, or None if there is none. Raises `NetworkError` if that isn't known."""
-        if self.packet is None and (self.timed_out or not self.nodes_answered):
+        has_item = self.packet is not None or self.invalid is not None
+        if not has_item and (self.timed_out or not self.nodes_answered):
             how = "too few nodes" if self.nodes_answered else "no node"
             raise NetworkError("network_unreachable", f"{how} of the DHT answered in time")
         return self.packet
@@ -65,11 +73,13 @@ class DhtLookup(NamedTuple):
 
 class Stored(NamedTuple):
     nodes: int
-    """How many nodes have stored the packet."""
+    """How many nodes have acknowledged the packet."""
     newer: SignedPacket | None
-    """If there is a more recent packet, nothing was stored."""
+    """A more recent packet that the DHT has."""
     refusals: tuple[str, ...]
     """Errors of the other nodes."""
+    is_outdated: bool = False
+    """Whether the DHT has a more recent item. That needn't be a valid packet, so `newer` may be None."""
 
 
 class DhtClient(asyncio.DatagramProtocol):
@@ -87,13 +97,14 @@ class DhtClient(asyncio.DatagramProtocol):
         self._bind = (host, port)
         self.own_id = secrets.token_bytes(krpc.ID_BYTES)
         self._transport: asyncio.DatagramTransport | None = None
-        self._waiting: dict[tuple[bytes, Address], asyncio.Future[krpc.DhtAnswer | krpc.DhtError | None]] = {}
+        self._waiting: dict[tuple[bytes, Address], asyncio.Future[_Reply]] = {}
         self._nodes: dict[Address, bytes] = {}
         """Nodes that answered, the most recent last. Lookups begin there."""
         self._own_hosts: dict[str, set[str]] = {}
         """Our public address according to other nodes → the nodes that reported it."""
         self._bootstrap_found: tuple[Address, ...] = ()
-        self._bootstrap_found_at = -float("inf")
+        self._bootstrap_good_until_s = -float("inf")
+        self._bootstrap_lock = asyncio.Lock()
 
     async def start(self) -> None:
         """Raises `ConfigError` if the socket can't be bound."""
@@ -104,6 +115,9 @@ class DhtClient(asyncio.DatagramProtocol):
             )
         except OSError as error:
             raise ConfigError(f"the DHT can't bind {self._bind[0]}:{self._bind[1]}: {error}") from None
+        # Replies to many simultaneous lookups arrive while the event loop is busy with other work.
+        udp = self._transport.get_extra_info("socket")
+        udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, limits.DHT_RECEIVE_BUFFER_BYTES)
 
     async def close(self) -> None:
         if self._transport is not None:
@@ -115,35 +129,32 @@ class DhtClient(asyncio.DatagramProtocol):
 
     async def get(self, public_key: bytes, timeout_ms: int = limits.DHT_LOOKUP_MS) -> DhtLookup:
         """The most recent packet that the nodes closest to a key return in time."""
-        lookup, best = await self._walk(public_key, timeout_ms, limits.DHT_SETTLE_MS)
-        return DhtLookup(best, lookup.answers, not lookup.done)
+        search = _Search(self, public_key)
+        await search.run(timeout_ms, has_found=search.has_item)
+        lookup = search.lookup
+        packet = search.packet if search.invalid is None else None
+        return DhtLookup(packet, lookup.answers, not lookup.done, search.invalid)
 
     async def put(self, packet: SignedPacket, timeout_ms: int = limits.DHT_LOOKUP_MS) -> Stored:
-        """Store a packet at the nodes closest to its key, unless one of them has a more recent one."""
-        lookup, best = await self._walk(packet.public_key, timeout_ms)
-        if best is not None and best.more_recent_than(packet):
-            return Stored(0, best, ())
-        fields = krpc.item_fields(packet)
-        tokens = {each.address: each.token for each in lookup.closest if each.token is not None}
-        puts = {at: partial(krpc.put_query, self.own_id, token, fields) for at, token in tokens.items()}
-        said = await asyncio.gather(*(self._ask(address, put) for address, put in puts.items()))
-        refusals = tuple(
-            "a more recent packet is there" if each.code == krpc.TOO_OLD else f"{each.code} {each.text}"
-            for each in said
-            if isinstance(each, krpc.DhtError)
-        )
-        return Stored(sum(isinstance(each, krpc.DhtAnswer) for each in said), None, refusals)
+        """Store a packet at the nodes closest to its key, unless one of them has a more recent item."""
+        return await DhtPut(self, packet).run(timeout_ms)
 
     async def ask_for(self, address: Address, wanted: bytes) -> krpc.DhtAnswer | None:
         """Send a `get` to one node. Returns None if it doesn't answer."""
-        said = await self._ask(address, partial(krpc.get_query, self.own_id, wanted))
+        return self._note_reply(address, await self._send_get(address, wanted))
+
+    def _send_get(self, address: Address, wanted: bytes) -> asyncio.Future[_Reply]:
+        return self._send(address, partial(krpc.get_query, self.own_id, wanted))
+
+    def _note_reply(self, address: Address, reply: _Reply) -> krpc.DhtAnswer | None:
+        """Remember a node that has answered a `get`, and forget one that hasn't. Returns its answer."""
         self._nodes.pop(address, None)
-        if not isinstance(said, krpc.DhtAnswer):
+        if not isinstance(reply, krpc.DhtAnswer):
             return None
-        if said.own_host is not None:
-            self._hear_own_host(said.own_host, address[0])
-        keep_latest(self._nodes, address, said.node_id, limits.DHT_NODES)
-        return said
+        if reply.own_host is not None:
+            self._hear_own_host(reply.own_host, address[0])
+        keep_latest(self._nodes, address, reply.node_id, limits.DHT_NODES)
+        return reply
 
     def _hear_own_host(self, host: str, teller: str) -> None:
         """Choose an id that matches our address once enough nodes have reported the same one (BEP 42)."""
@@ -156,21 +167,35 @@ class DhtClient(asyncio.DatagramProtocol):
         if len(tellers) >= limits.DHT_ADDRESS_TELLERS or len(self._own_hosts) > limits.DHT_ADDRESS_TELLERS:
             self._own_hosts.clear()
 
-    async def _ask(
-        self, address: Address, query: Callable[[bytes], bytes]
-    ) -> krpc.DhtAnswer | krpc.DhtError | None:
+    def _send(self, address: Address, query: Callable[[bytes], bytes]) -> asyncio.Future[_Reply]:
+        """Send a query. The future is cancelled if the client is closed before the reply or the timeout.
+
+        A publication takes forty queries or more, so they use callbacks rather than a task each.
+        """
+        loop = asyncio.get_running_loop()
+        reply: asyncio.Future[_Reply] = loop.create_future()
         if self._transport is None:
-            return None
+            reply.set_result(None)
+            return reply
         transaction = secrets.token_bytes(_TRANSACTION_BYTES)
-        self._waiting[transaction, address] = asyncio.get_running_loop().create_future()
         try:
             self._transport.sendto(query(transaction), address)
-            async with asyncio.timeout(limits.DHT_QUERY_MS / 1_000):
-                return await self._waiting[transaction, address]
-        except (TimeoutError, OSError):
-            return None
-        finally:
+        except OSError:
+            reply.set_result(None)
+            return reply
+
+        def time_out() -> None:
+            if not reply.done():
+                reply.set_result(None)
+
+        def forget(_: object) -> None:
+            timer.cancel()
             self._waiting.pop((transaction, address), None)
+
+        timer = loop.call_later(limits.DHT_QUERY_MS / 1_000, time_out)
+        self._waiting[transaction, address] = reply
+        reply.add_done_callback(forget)
+        return reply
 
     def datagram_received(self, data: bytes, addr: tuple[str | int, ...]) -> None:
         if len(data) > limits.DHT_DATAGRAM_BYTES:
@@ -183,67 +208,164 @@ class DhtClient(asyncio.DatagramProtocol):
         if waiter is not None and not waiter.done():
             waiter.set_result(message)
 
-    async def _walk(
-        self, public_key: bytes, timeout_ms: int, settle_ms: int | None = None
-    ) -> tuple[Lookup, SignedPacket | None]:
-        """Run one lookup. Returns it and the most recent packet. With `settle_ms`, it ends that long after
-        the first packet was found."""
-        target = krpc.target(public_key)
-        lookup = await self._new_lookup(target)
-        best: SignedPacket | None = None
-
-        async def ask(address: Address) -> None:
-            nonlocal best
-            answer = await self.ask_for(address, target)
-            if answer is None:
-                lookup.failed(address)
-                return
-            others = (each for each in answer.contacts if each.node_id != self.own_id)
-            lookup.answered(address, answer.node_id, others, answer.token)
-            try:
-                packet = krpc.read_item(public_key, answer.fields)
-            except PacketError as error:
-                log.debug("a node's item was refused", node=address, check=error.code, reason=str(error))
-                return
-            if packet is not None and (best is None or packet.more_recent_than(best)):
-                best = packet
-
-        asking: set[asyncio.Task[None]] = set()
-        now = asyncio.get_running_loop().time
-        ends_at = now() + timeout_ms / 1_000
-        try:
-            while not lookup.done and now() < ends_at:
-                for address in lookup.next_to_ask(limits.DHT_ASKED_AT_ONCE):
-                    asking.add(asyncio.create_task(ask(address)))
-                if not asking:
-                    break
-                _, asking = await asyncio.wait(
-                    asking, timeout=ends_at - now(), return_when=asyncio.FIRST_COMPLETED
-                )
-                if settle_ms is not None and best is not None:
-                    ends_at = min(ends_at, now() + settle_ms / 1_000)
-        finally:
-            for task in asking:
-                task.cancel()
-        return lookup, best
-
     async def _new_lookup(self, target: bytes) -> Lookup:
-        """It begins at known nodes, and at bootstrap nodes if there are few."""
+        """A lookup begins at known nodes, and at bootstrap nodes if there are few."""
         wanted = int.from_bytes(target, "big")
-        known = sorted(
-            (krpc.DhtContact(node_id, address) for address, node_id in self._nodes.items()),
-            key=lambda contact: int.from_bytes(contact.node_id, "big") ^ wanted,
-        )[: 2 * limits.DHT_CLOSEST]
-        are_few = len(known) < 2 * limits.DHT_CLOSEST
-        return Lookup(target, known, await self._bootstrap_addresses() if are_few else ())
+        seeds = 2 * limits.DHT_CLOSEST
+        nodes = self._nodes
+        closest = heapq.nsmallest(seeds, nodes, key=lambda at: int.from_bytes(nodes[at], "big") ^ wanted)
+        known = [krpc.DhtContact(nodes[address], address) for address in closest]
+        return Lookup(target, known, await self._bootstrap_addresses() if len(known) < seeds else ())
 
     async def _bootstrap_addresses(self) -> tuple[Address, ...]:
+        """Simultaneous lookups share one name resolution, also if it fails."""
         loop = asyncio.get_running_loop()
-        if self._bootstrap_found and loop.time() - self._bootstrap_found_at < limits.DHT_BOOTSTRAP_MS / 1_000:
+        async with self._bootstrap_lock:
+            if loop.time() < self._bootstrap_good_until_s:
+                return self._bootstrap_found
+            resolve = partial(loop.getaddrinfo, family=socket.AF_INET, type=socket.SOCK_DGRAM)
+            resolving = (resolve(*each) for each in self._bootstrap)
+            answers = await asyncio.gather(*resolving, return_exceptions=True)
+            found = (info[4] for each in answers if not isinstance(each, BaseException) for info in each)
+            self._bootstrap_found = tuple(dict.fromkeys((str(at[0]), int(at[1])) for at in found))
+            good_ms = limits.DHT_BOOTSTRAP_MS if self._bootstrap_found else limits.DHT_UNREACHABLE_MS
+            self._bootstrap_good_until_s = loop.time() + good_ms / 1_000
             return self._bootstrap_found
-        resolve = partial(loop.getaddrinfo, family=socket.AF_INET, type=socket.SOCK_DGRAM)
-        answers = await asyncio.gather(*(resolve(*each) for each in self._bootstrap), return_exceptions=True)
-        found = (info[4] for each in answers if not isinstance(each, BaseException) for info in each)
-        self._bootstrap_found = tuple(dict.fromkeys((str(at[0]), int(at[1])) for at in found))
-        self._bootstrap_found_at = loop.time()
-        return self._bootstrap_found
+
+
+class _Search:
+    """Drives one `Lookup`, and keeps the most recent items in its answers."""
+
+    def __init__(self, client: DhtClient, public_key: bytes) -> None:
+        self._client = client
+        self._public_key = public_key
+        self._target = krpc.target(public_key)
+        self.lookup = Lookup(self._target, (), ())
+        self.packet: SignedPacket | None = None
+        self._invalid: krpc.InvalidItem | None = None
+        self._verified: list[tuple[object, ...]] = []
+        """The items seen so far. Most nodes return the same one, which is verified only once."""
+        self._progressed = asyncio.Event()
+
+    @property
+    def invalid(self) -> krpc.InvalidItem | None:
+        """The most recent item, if it isn't a valid packet."""
+        invalid = self._invalid
+        if invalid is not None and self.packet is not None and self.packet.timestamp_us >= invalid.sequence:
+            return None
+        return invalid
+
+    def has_item(self) -> bool:
+        return self.packet is not None or self._invalid is not None
+
+    async def run(self, timeout_ms: int, has_found: Callable[[], bool]) -> None:
+        """Ask nodes until the lookup is done or times out, or until `DHT_SETTLE_MS` after `has_found`."""
+        self.lookup = lookup = await self._client._new_lookup(self._target)
+        now = asyncio.get_running_loop().time
+        ends_at = now() + timeout_ms / 1_000
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(ends_at) as timeout:
+                while not lookup.done:
+                    for address in lookup.next_to_ask(limits.DHT_ASKED_AT_ONCE):
+                        reply = self._client._send_get(address, self._target)
+                        reply.add_done_callback(partial(self._replied, address))
+                    self._progressed.clear()
+                    await self._progressed.wait()
+                    settled_at = now() + limits.DHT_SETTLE_MS / 1_000
+                    if settled_at < ends_at and has_found():
+                        ends_at = settled_at
+                        timeout.reschedule(ends_at)
+
+    def _replied(self, address: Address, reply: asyncio.Future[_Reply]) -> None:
+        self._progressed.set()
+        answer = self._client._note_reply(address, None if reply.cancelled() else reply.result())
+        if answer is None:
+            self.lookup.failed(address)
+            return
+        own_id = self._client.own_id
+        others = (each for each in answer.contacts if each.node_id != own_id)
+        self.lookup.answered(address, answer.node_id, others, answer.token)
+        self._read_item(address, answer.fields)
+
+    def _read_item(self, address: Address, fields_untrusted: Mapping[bytes, krpc.Value]) -> None:
+        item = tuple(map(fields_untrusted.get, (b"sig", b"seq", b"k", b"v")))
+        if item in self._verified:
+            return
+        self._verified.append(item)
+        try:
+            packet = krpc.read_item(self._public_key, fields_untrusted)
+        except PacketError as error:
+            log.debug("a node's item was refused", node=address, check=error.code, reason=str(error))
+            invalid = krpc.read_invalid_item(self._public_key, fields_untrusted)
+            if invalid is not None and (self._invalid is None or invalid.sequence > self._invalid.sequence):
+                self._invalid = invalid
+            return
+        if packet is not None and (self.packet is None or packet.more_recent_than(self.packet)):
+            self.packet = packet
+
+
+class DhtPut:
+    """One publication of a packet: a lookup of the closest nodes, then a `put` to each (BEP 44).
+
+    `stored` can be read while `run` is in progress, for a caller that can't wait until the end.
+    """
+
+    def __init__(self, client: DhtClient, packet: SignedPacket) -> None:
+        self.packet = packet
+        self._client = client
+        self._search = _Search(client, packet.public_key)
+        self._replies: dict[Address, asyncio.Future[_Reply]] = {}
+
+    @property
+    def reached_dht(self) -> bool:
+        """Whether any node has answered the lookup."""
+        return self._search.lookup.answers > 0
+
+    @property
+    def stored(self) -> Stored:
+        """The result so far."""
+        replies = [each.result() for each in self._replies.values() if each.done() and not each.cancelled()]
+        nodes = sum(isinstance(each, krpc.DhtAnswer) for each in replies)
+        errors = [each for each in replies if isinstance(each, krpc.DhtError)]
+        refusals = tuple(
+            "a more recent packet is there" if each.code == krpc.TOO_OLD else f"{each.code} {each.text}"
+            for each in errors
+        )
+        # Unlike an item, an error isn't signed. So it counts only if most nodes send it.
+        too_old = sum(each.code == krpc.TOO_OLD for each in errors)
+        is_outdated = self._has_found_newer() or 2 * too_old > len(self._replies)
+        return Stored(nodes, self._newer_packet(), refusals, is_outdated)
+
+    async def run(self, timeout_ms: int = limits.DHT_LOOKUP_MS) -> Stored:
+        await self._search.run(timeout_ms, has_found=self._has_found_newer)
+        self.store_at_closest()
+        if self._replies:
+            await asyncio.wait(self._replies.values())
+        if self.stored.is_outdated and not self._has_found_newer():
+            # The more recent item arrived after the lookup.
+            self._search = _Search(self._client, self.packet.public_key)
+            await self._search.run(timeout_ms, has_found=self._has_found_newer)
+        return self.stored
+
+    def store_at_closest(self) -> None:
+        """Send the packet to the closest nodes that have answered so far, each node once.
+
+        A single unreachable node holds up the end of a lookup for `DHT_QUERY_MS`, although the closest live
+        nodes are usually known by then. A caller with a deadline therefore calls this early.
+        """
+        if self._has_found_newer():
+            return
+        fields = krpc.item_fields(self.packet)
+        for node in self._search.lookup.closest:
+            if node.token is not None and node.address not in self._replies:
+                query = partial(krpc.put_query, self._client.own_id, node.token, fields)
+                self._replies[node.address] = self._client._send(node.address, query)
+
+    def _newer_packet(self) -> SignedPacket | None:
+        found = self._search.packet
+        return found if found is not None and found.more_recent_than(self.packet) else None
+
+    def _has_found_newer(self) -> bool:
+        invalid = self._search.invalid
+        is_superseded = invalid is not None and invalid.sequence > self.packet.timestamp_us
+        return is_superseded or self._newer_packet() is not None

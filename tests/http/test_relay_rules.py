@@ -11,7 +11,7 @@ import small_dht
 from http_fakes import Line, within
 from real_node import set_limit
 from relay_node import put
-from signed_packets import ALICE, BOB, KEY, NOW_US, PACKET, PATH, PAYLOAD, later, packet, somebody
+from signed_packets import ALICE, BOB, KEY, NOW_US, PACKET, PATH, PAYLOAD, later, packet
 
 from aspen.api import Consistency
 from aspen.errors import NoLeader
@@ -331,30 +331,6 @@ async def test_who_asks_the_network_is_denied_a_packet_only_by_all(dht, start):
         assert (await client.get(NETWORK_ONLY)).body == PAYLOAD
     dht.refuses = True
     assert (await client.get(NETWORK_ONLY)).status == 503  # what this replica has may be old
-
-
-async def test_what_is_accepted_is_published_unless_its_records_are_there_already(dht, start):
-    client = await start(dht.told)
-    assert "pkarr-dht-stored-nodes" not in (await client.put(PATH, PAYLOAD)).headers
-    await within(30, lambda: bool(dht.puts))
-    assert await statuses(client, later(-1), later(1), later(2), later(2)) == [409, 204, 204, 204]
-    assert client.written == [later(number) for number in range(3)]
-    as_to_a_pkarr_relay = await client.put(f"/{ALICE.z32}", packet(later_us=9).payload)
-    assert (as_to_a_pkarr_relay.headers["pkarr-dht-stored-nodes"], dht.puts) == ("1", [NOW_US, NOW_US + 9])
-
-
-async def test_of_packets_that_arrive_together_only_those_with_new_records_are_published(dht, start):
-    client, owners = await start(dht.told), [*map(somebody, range(4))]
-    for owner in owners:
-        await client.write(PacketPut(owner.endpoint_id, packet(by=owner).payload))
-    records = [(), ("@ TXT new",)] * 2
-    made = [packet(*records[n], later_us=n + 1, by=owner) for n, owner in enumerate(owners)]
-    answers = await client.together(*(put(each.payload, f"/pkarr/{each.z32}") for each in made))
-    for answer, each in zip(answers, made, strict=True):
-        assert (answer.status, (await client.get(f"/{each.z32}")).body) == (204, each.payload)
-    await client.put(f"/{ALICE.z32}", later(9))  # it is answered when the DHT has it, after the others
-    await within(30, lambda: len(dht.puts) >= 3)
-    assert sorted(dht.puts) == [NOW_US + 2, NOW_US + 4, NOW_US + 9]
 
 
 async def test_what_is_found_elsewhere_is_replicated_by_the_rules_of_a_put(dht, start):

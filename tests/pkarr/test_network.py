@@ -1,21 +1,17 @@
-"""The DHT as the relay and DNS see it: memory, bounds, coalescing, publication in turn and in rounds."""
+"""Lookups in the DHT as the relay and DNS see them: caching, bounds and coalescing."""
 
 import asyncio
-import copy
-from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
-from packet_state import State
-from signed_packets import KEY, edited, packet, put, refused, somebody
+from signed_packets import KEY, packet, refused
 
 from aspen import limits
 from aspen.errors import NetworkError, NoLeader
-from aspen.limits import DHT_CACHE_MIN_MS, DHT_LOOKUPS, DHT_PUBLISH_PER_S, DHT_REPUBLISH_MS
+from aspen.limits import DHT_CACHE_MIN_MS, DHT_LOOKUPS
 from aspen.pkarr.core.packet import SignedPacket
-from aspen.pkarr.dht import DhtLookup, Stored
-from aspen.pkarr.dht_network import DhtNetwork, DhtRepublish
-from aspen.state.packets.commands import PacketPut
+from aspen.pkarr.dht import DhtLookup
+from aspen.pkarr.dht_network import DhtNetwork
 
 OLD, NEW = packet(), packet(later_us=5)
 KEYS = [number.to_bytes(32) for number in range(10_000)]
@@ -28,8 +24,9 @@ class World:
 
     def __init__(self) -> None:
         self.now_ms = 1_000_000
-        self.found, self.stored = DhtLookup(None, 8), Stored(8, None, ())
-        self.gets, self.puts, self.proposed = 0, [], []
+        self.found = DhtLookup(None, 8)
+        self.gets = 0
+        self.proposed = []
         self.open = asyncio.Event()
         self.open.set()
         self.network = DhtNetwork(self, lambda: self.now_ms, store=self.store)
@@ -38,10 +35,6 @@ class World:
         self.gets += 1
         await self.open.wait()
         return self.found
-
-    async def put(self, packet: SignedPacket) -> Stored:
-        self.puts.append(packet)
-        return self.stored
 
     async def store(self, found: SignedPacket) -> None:
         self.proposed.append(found)
@@ -60,11 +53,6 @@ class World:
         for _ in range(2):
             await asyncio.sleep(0)
         return tasks
-
-    async def publish(self, *packets: SignedPacket) -> int | None:
-        for each in packets:
-            self.network.publish(each)
-        return await self.network.stored_nodes(KEY)
 
 
 @pytest.fixture
@@ -156,49 +144,7 @@ async def test_a_dht_that_does_not_answer_is_said_so_and_left_alone_for_a_moment
     assert await world.resolve(None) == (None, 3)
 
 
-async def test_what_is_remembered_and_what_waits_for_publication_are_bounded(world):
+async def test_cache_is_bounded(world):
     for key in KEYS[: limits.DHT_CACHE_ENTRIES + 10]:
         await world.network.resolve(key)
     assert sum(world.network.known(key)[0] for key in KEYS) == limits.DHT_CACHE_ENTRIES
-    for key in KEYS[: limits.DHT_PUBLISH_WAITING + 1]:
-        (other := copy.copy(OLD)).public_key = key  # to sign so many would take long
-        world.network.publish(other)
-    assert (world.network.waiting, world.network.publish_dropped) == (limits.DHT_PUBLISH_WAITING, 1)
-
-
-async def test_the_most_recent_that_waits_is_published_and_not_again_before_half_the_time(world):
-    assert await world.publish() is None
-    world.network.start()
-    assert (await world.publish(OLD, NEW, OLD), world.puts, world.network.published) == (8, [NEW], 1)
-    assert (await world.publish(NEW), world.puts) == (8, [NEW])
-    world.now_ms += DHT_REPUBLISH_MS // 2
-    assert (await world.publish(NEW), world.puts) == (8, [NEW] * 2)
-    world.stored = Stored(0, None, ("no room",))
-    assert (await world.publish(packet(later_us=9)), len(world.puts)) == (0, 3)
-
-
-async def test_a_more_recent_packet_in_the_dht_wins_and_is_remembered(world):
-    world.stored = Stored(0, NEW, ())
-    world.network.start()
-    await world.publish(OLD)
-    assert (world.network.published, world.proposed, await world.resolve(None)) == (0, [NEW], (NEW, 0))
-
-
-async def test_the_leader_publishes_each_good_packet_once_a_round_in_the_order_of_keys_at_a_pace():
-    stored = sorted((packet(by=somebody(number)) for number in range(25)), key=lambda each: each.public_key)
-    member, published = State(), asyncio.Queue()
-    member.apply(*(PacketPut(each.public_key, each.payload) for each in stored))
-    member.apply(put(1, by=somebody(99)), PacketPut(b"\xff" * 32, edited(0, bytes(64))))  # empty, forged
-    network = SimpleNamespace(publish=published.put_nowait, waiting=DHT_PUBLISH_PER_S)
-    duty = DhtRepublish(network, member.packets)
-
-    async def turn(at_ms: int, reign_ms: int) -> list[SignedPacket]:
-        await duty.run(at_ms, reign_ms)
-        return [published.get_nowait() for _ in range(published.qsize())]
-
-    assert await turn(0, 0) == []  # what was accepted just now goes first
-    network.waiting, pace = 0, DHT_PUBLISH_PER_S
-    for at_s in range(20):
-        assert await turn(at_s * 1_000, at_s * 1_000) == stored[at_s * pace :][:pace]
-    assert await turn(DHT_REPUBLISH_MS, DHT_REPUBLISH_MS) == stored[:pace]
-    assert await turn(DHT_REPUBLISH_MS + 1_000, 10) == stored[:pace]  # a new reign, a new round

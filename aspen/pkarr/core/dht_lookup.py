@@ -82,7 +82,7 @@ class Lookup:
         candidate.node_id, candidate.distance = node_id, self._distance(node_id, address)
         candidate.token = token
         for contact in list(contacts)[:DHT_CONTACTS_PER_ANSWER]:
-            if _may_name(address, contact.address):
+            if contact.address not in self._candidates and _may_name(address, contact.address):
                 self._add(contact)
 
     def failed(self, address: Address) -> None:

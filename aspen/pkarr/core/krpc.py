@@ -28,13 +28,16 @@ from functools import lru_cache
 from ipaddress import IPv4Address
 from typing import Final, NamedTuple
 
+from nacl.bindings import crypto_sign_open
+from nacl.exceptions import BadSignatureError
+
 from aspen.errors import InputError, PacketError
 from aspen.identity import Address
 from aspen.limits import DHT_NODES
-from aspen.pkarr.core.packet import SignedPacket
+from aspen.pkarr.core.packet import SIGNATURE_BYTES, SignedPacket
 
 ID_BYTES: Final = 20
-_CONTACT: Final = struct.Struct(">20s4sH")
+_CONTACT: Final = struct.Struct(">20s4BH")
 _TOKEN_BYTES: Final = 256
 _TRANSACTION_BYTES: Final = 32
 _ADDRESS_BYTES: Final = 6
@@ -67,6 +70,13 @@ class DhtError(NamedTuple):
     transaction: bytes
     code: int
     text: str
+
+
+class InvalidItem(NamedTuple):
+    """An item that the key's owner has signed, but that isn't a valid packet. Like any item, it supersedes
+    those with lower sequence numbers."""
+
+    sequence: int
 
 
 TOO_OLD: Final = 302
@@ -119,9 +129,9 @@ def parse(datagram_untrusted: bytes) -> DhtAnswer | DhtError:
 def _contacts(compact: bytes) -> Iterator[DhtContact]:
     """Decode "compact node info" (BEP 5); an incomplete contact at the end is ignored."""
     whole = len(compact) - len(compact) % _CONTACT.size
-    for node_id, host, port in _CONTACT.iter_unpack(compact[:whole]):
+    for node_id, a, b, c, d, port in _CONTACT.iter_unpack(compact[:whole]):
         if port:
-            yield DhtContact(node_id, (str(IPv4Address(host)), port))
+            yield DhtContact(node_id, (f"{a}.{b}.{c}.{d}", port))
 
 
 Value = int | bytes | Sequence["Value"] | Mapping[bytes, "Value"]
@@ -272,3 +282,19 @@ def read_item(public_key: bytes, fields_untrusted: Mapping[bytes, Value]) -> Sig
     if not isinstance(sequence, int) or not 0 < sequence < 2**63:
         raise PacketError("timestamp", "the item's sequence number is no timestamp")
     return SignedPacket.parse(public_key, signature + sequence.to_bytes(8, "big") + value)
+
+
+def read_invalid_item(public_key: bytes, fields_untrusted: Mapping[bytes, Value]) -> InvalidItem | None:
+    """Verify the signature of an item that `read_item` has refused. Returns None if it is forged."""
+    value = fields_untrusted.get(b"v")
+    signature = fields_untrusted.get(b"sig")
+    sequence = fields_untrusted.get(b"seq")
+    if value is None or not isinstance(signature, bytes) or len(signature) != SIGNATURE_BYTES:
+        return None
+    if not isinstance(sequence, int) or not -(2**63) <= sequence < 2**63:
+        return None
+    try:
+        crypto_sign_open(signature + b"3:seqi%de1:v%b" % (sequence, encode(value)), public_key)
+    except BadSignatureError:
+        return None
+    return InvalidItem(sequence)

@@ -22,6 +22,8 @@ from typing import NamedTuple, Protocol, cast
 from aspen import errors, limits
 from aspen.histogram import Histogram
 from aspen.pkarr.core.packet import MESSAGE_START, SIGNATURE_BYTES, SignedPacket, order
+from aspen.pkarr.dht import Stored
+from aspen.pkarr.dht_network import Found
 from aspen.pkarr.relay.conditions import NO_CONDITIONS, Conditions
 from aspen.pkarr.relay.publish_policy import PublishPolicy
 from aspen.pkarr.relay.verifier import Verifier
@@ -59,10 +61,8 @@ class PacketNetwork(Protocol):
         """Whether packets are published there."""
         ...
 
-    async def resolve(
-        self, public_key: bytes, client: str | None = None, *, anew: bool = False
-    ) -> SignedPacket | None:
-        """The most recent packet found, verified; None if there is none.
+    async def resolve(self, public_key: bytes, client: str | None = None, *, anew: bool = False) -> Found:
+        """The most recent item found, verified; None if there is none.
 
         The result may come from a cache unless `anew`. Raises `NetworkError` if there are too many lookups,
         in all or for the client, or if no node answers.
@@ -73,12 +73,15 @@ class PacketNetwork(Protocol):
         """The replica's packet was served. Once its TTL has passed, look for a more recent one."""
         ...
 
-    def publish(self, packet: SignedPacket) -> None:
-        """Queue a packet for publication. It is dropped if a more recent one follows or the queue is full."""
+    def publish(self, packet: SignedPacket, *, is_renewal: bool) -> None:
+        """Queue a packet for publication. It is dropped if a more recent one follows or the queue is full.
+
+        `is_renewal`: its records were stored before, so packets with new records go first.
+        """
         ...
 
-    async def stored_nodes(self, public_key: bytes) -> int | None:
-        """How many nodes have stored the key's last packet; None if that isn't known within a moment."""
+    async def report(self, packet: SignedPacket, wait_s: float) -> Stored:
+        """What the DHT has done with a packet that was just queued, after `wait_s` at the latest."""
         ...
 
 
@@ -184,6 +187,8 @@ class Intake:
                 self._refuse(put, error)
                 continue
             if age is Age.KNOWN:
+                if self.network is not None:
+                    self.network.publish(packet, is_renewal=True)  # the DHT may have lost it
                 self.outcomes["known"] += 1
                 put.answer(None)
             elif age is Age.SIGNED_AGAIN:
@@ -275,9 +280,8 @@ class Intake:
         if failure is not None:
             self._refuse(put, failure)
             return
-        # The leader regularly republishes what has been in the DHT before.
-        if self.network is not None and age is not Age.SIGNED_AGAIN:
-            self.network.publish(packet)
+        if self.network is not None:
+            self.network.publish(packet, is_renewal=age is Age.SIGNED_AGAIN)
         self.outcomes["stored"] += 1
         put.answer(None)
 

@@ -1,6 +1,7 @@
 """The pkarr relay: publishing and resolving signed packets over HTTP (https://pkarr.org, "Relays").
 
-A PUT is read here, and then taken by `aspen.pkarr.relay.intake`.
+A PUT is read here, and then taken by `aspen.pkarr.relay.intake`, which replicates the packet and queues it
+for the DHT. At `/{key}`, the answer also waits for the DHT's result.
 
 `Relay.get` answers from the local replica and, if the client's `policy` allows it, from the DHT. A packet
 from there is verified but not replicated, and `Aspen-Source` says so. `NetworkOnly` asks both the DHT and the
@@ -13,6 +14,7 @@ payloads: signature ‖ timestamp ‖ DNS message.
 from __future__ import annotations
 
 import asyncio
+import time
 from enum import StrEnum
 from functools import partial
 from typing import Final
@@ -28,7 +30,10 @@ from aspen.http.server.service import Request
 from aspen.http.server.usual_put import UsualPut
 from aspen.operations import pkarr
 from aspen.operations.pkarr import RELAY_PAYLOAD, SIGNED_PACKET
+from aspen.pkarr.core.krpc import InvalidItem
 from aspen.pkarr.core.packet import MESSAGE_START, SignedPacket, order, parse_key
+from aspen.pkarr.dht import Stored
+from aspen.pkarr.dht_network import Found
 from aspen.pkarr.relay.conditions import NO_CONDITIONS, Conditions, Validated, etag
 from aspen.pkarr.relay.intake import Intake, Put
 from aspen.state.packets.table import LmdbPackets, PacketRecord, answer_ttls, cache_ms
@@ -65,6 +70,11 @@ class Relay:
     # --- PUT ----------------------------------------------------------------------------------
 
     async def put(self, call: Call, key_untrusted: str) -> web.StreamResponse:
+        await self._accept(call, key_untrusted)
+        return web.Response(status=204)
+
+    async def _accept(self, call: Call, key_untrusted: str) -> SignedPacket:
+        """Returns the request's packet once it is replicated."""
         request, trace = call.request, CURRENT.get()
         assert trace is not None
         client = self._policy.client_of(request)
@@ -84,7 +94,7 @@ class Relay:
         self._intake.take(Put(key, payload_untrusted, client, Conditions.of(request), trace, answer))
         if (failure := await ended) is not None:
             raise failure
-        return web.Response(status=204)
+        return SignedPacket.verified(key, payload_untrusted)
 
     def take_usual_put(self, put: UsualPut, host: str, trace: Trace, answer: Answer) -> bool:
         """As `put`, for a request that needs no handler. Returns false if it does."""
@@ -107,12 +117,20 @@ class Relay:
         return True
 
     async def put_and_report(self, call: Call, key_untrusted: str) -> web.StreamResponse:
-        """As a pkarr relay answers, whose clients look at the number of nodes."""
-        response = await self.put(call, key_untrusted)
-        nodes = None if self._network is None else await self._network.stored_nodes(parse_key(key_untrusted))
-        if nodes is not None:
-            response.headers["Pkarr-Dht-Stored-Nodes"] = str(nodes)
-        return response
+        """Answer as a pkarr relay does, with the DHT's result.
+
+        A count of 0 is stated too, because pkarr's clients read a missing header as 1. It is no error, as it
+        is for a pkarr relay: the packet is durable, and the cluster serves it.
+        """
+        deadline_s = time.monotonic() + limits.DHT_REPORT_MS / 1_000
+        packet = await self._accept(call, key_untrusted)
+        nodes = 0
+        if self._network is not None and self._network.publishes:
+            stored = await self._network.report(packet, max(0.0, deadline_s - time.monotonic()))
+            if stored.is_outdated:
+                raise _outdated(stored)
+            nodes = stored.nodes
+        return web.Response(status=204, headers={pkarr.STORED_NODES: str(nodes)})
 
     # --- GET ----------------------------------------------------------------------------------
 
@@ -122,7 +140,8 @@ class Relay:
         self._policy.limit_gets(client)
         public_key = parse_key(key_untrusted)
         policy = call.query["policy"]
-        found, failure = None, None
+        found: Found = None
+        failure: errors.AspenError | None = None
         if policy == GetPolicy.NETWORK_ONLY:
             found, failure = await self._ask_all(public_key, client)
         require_data(self._proposer)
@@ -136,7 +155,10 @@ class Relay:
                 self._network.served(public_key)
         # A packet that was unpublished here must not return from the DHT.
         known = live if stored is None or not stored.tombstone else stored
-        if found is not None and (known is None or order(found.payload) > known.order):
+        if isinstance(found, InvalidItem) and (known is None or found.sequence > known.timestamp_us):
+            headers[pkarr.INVALID_ITEM_SEQUENCE] = str(found.sequence)
+            return problem(404, "not_found", "the DHT's most recent item is not a valid packet", headers)
+        if isinstance(found, SignedPacket) and (known is None or order(found.payload) > known.order):
             headers[_SOURCE] = "network"
             return self._serve(call.request, found, media_type, headers)
         if live is not None:
@@ -146,10 +168,8 @@ class Relay:
             raise failure  # the source that failed may have a packet
         return _not_found(stored, headers)
 
-    async def _ask_all(
-        self, public_key: bytes, client: str | None
-    ) -> tuple[SignedPacket | None, errors.AspenError | None]:
-        """Wait until the replica is up to date, and ask the DHT if that is switched on. Returns its packet,
+    async def _ask_all(self, public_key: bytes, client: str | None) -> tuple[Found, errors.AspenError | None]:
+        """Wait until the replica is up to date, and ask the DHT if that is switched on. Returns its item,
         and the error if one of the two failed; raises `ProposalError` or `NetworkError` if both did."""
         failure: errors.AspenError | None = None
         try:
@@ -192,6 +212,13 @@ class Relay:
         if is_strict:
             left_ms -= self._intake.wall_us() // 1_000 - found.received_at_ms
         return max(0, left_ms) // 1_000
+
+
+def _outdated(stored: Stored) -> errors.HttpError:
+    if stored.newer is None:
+        return errors.HttpError(409, "older", "the DHT has a more recent item under this key")
+    details = {"stored_timestamp_us": stored.newer.timestamp_us}
+    return errors.HttpError(409, "older", "the DHT has a more recent packet under this key", details=details)
 
 
 def _not_found(stored: PacketRecord | None, headers: dict[str, str]) -> web.Response:

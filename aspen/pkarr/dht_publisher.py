@@ -1,0 +1,245 @@
+"""The queue of packets that a node publishes to the DHT (pkarr's relay specification, "PUT"; BEP 44).
+
+Every accepted PUT queues its packet, even if the DHT had it before: only a new publication shows that it
+still does. Publications start at a fixed rate, however many packets arrive, and many are in progress at once,
+because each spends most of its time waiting for unreachable nodes.
+
+The queue holds one packet per key, the most recent. It has four lanes, which are served in the order of
+`Lane`. A key may wait in several, and leaves all of them when its publication starts. There are two
+exceptions to that order:
+
+- Every second slot is offered to the leader's round first. Otherwise a busy relay would let the packets of
+  offline owners expire.
+- The most recent `AWAITED` packet goes first, and may borrow slots from the next second. Under overload, some
+  clients then get their result in time, rather than all of them too late.
+
+Anybody can replay a packet, and a publication costs forty datagrams or more. So publications of the same
+packet are also limited per key. Beyond that limit, a PUT shares the result of the last one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from enum import Enum, auto
+from typing import Final
+
+import structlog
+
+from aspen import limits
+from aspen.pkarr.core.packet import SignedPacket
+from aspen.pkarr.dht import DhtClient, DhtPut, Stored
+from aspen.ratelimit import Rate, RateLimiter, keep_latest
+from aspen.tasks import Tasks
+
+log = structlog.get_logger("aspen.pkarr.publisher")
+
+_NOT_STORED: Final = Stored(0, None, ())
+
+
+class Lane(Enum):
+    AWAITED = auto()
+    """A client waits for the result."""
+    CHANGED = auto()
+    """The records are new."""
+    RENEWED = auto()
+    """The records are those that were stored before."""
+    ROUND = auto()
+    """The leader republishes a stored packet."""
+
+
+class Publication:
+    """A packet that is queued, being published, or was published."""
+
+    def __init__(self, packet: SignedPacket) -> None:
+        self.packet = packet
+        self.put: DhtPut | None = None
+        """Set while the publication is in progress."""
+        self.started_s = 0.0
+        self.ended = asyncio.Event()
+        """Also set if a more recent packet has replaced this one in the queue."""
+        self.was_unreachable = False
+        """Whether it has ended without an answer from any node."""
+        self._result = _NOT_STORED
+
+    @property
+    def stored(self) -> Stored:
+        """The result so far."""
+        return self._result if self.put is None else self.put.stored
+
+    def end(self) -> None:
+        """Keep the result, and free the state of the lookup."""
+        if self.put is not None:
+            self._result = self.put.stored
+            self.was_unreachable = not (self.put.reached_dht or self._result.is_outdated)
+        self.put = None
+        self.ended.set()
+
+
+class DhtPublisher:
+    def __init__(
+        self, client: DhtClient, per_s: int, adopt: Callable[[SignedPacket], Awaitable[None]]
+    ) -> None:
+        """`per_s` publications start each second. If one finds a more recent packet in the DHT, `adopt` is
+        called with it before the publication ends."""
+        self._client = client
+        self.per_s = per_s
+        self._adopt = adopt
+        self._queued: dict[bytes, Publication] = {}
+        self._lanes: dict[Lane, OrderedDict[bytes, None]] = {lane: OrderedDict() for lane in Lane}
+        self._started: OrderedDict[bytes, Publication] = OrderedDict()
+        """The last publication that has started for each key, for a bounded number of keys."""
+        repeats = Rate(1_000 / limits.DHT_REPEAT_MS, limits.DHT_REPEAT_BURST)
+        self._repeats = RateLimiter(repeats, limits.DHT_PUBLISH_WAITING)
+        self._in_progress = 0
+        self._is_rounds_slot = False
+        self._has_work = asyncio.Event()
+        self._tasks = Tasks()
+        self.published = 0
+        self.failures = 0
+        self.conflicts = 0
+        self.dropped = 0
+
+    def start(self) -> None:
+        self._tasks.start(self._dispatch())
+
+    async def close(self) -> None:
+        await self._tasks.stop()
+
+    @property
+    def waiting(self) -> int:
+        """How many packets are queued."""
+        return len(self._queued)
+
+    @property
+    def waiting_in_round(self) -> int:
+        return len(self._lanes[Lane.ROUND])
+
+    def publish(self, packet: SignedPacket, *, is_renewal: bool) -> None:
+        """Queue the packet of an accepted PUT. If its lane is full, it is left to the leader's next round."""
+        key = packet.public_key
+        last = self._started.get(key)
+        is_repeat = last is not None and last.packet == packet and key not in self._queued
+        if is_repeat and self._repeats.take(key, time.monotonic()) > 0:
+            return
+        lane = Lane.RENEWED if is_renewal else Lane.CHANGED
+        if key in self._queued or self._has_room(lane):
+            self._enqueue(packet, lane)
+        else:
+            self.dropped += 1
+            self._started.pop(key, None)  # `report` must not take its result for that of this PUT
+
+    def republish(self, packet: SignedPacket) -> Publication:
+        """Queue a packet for the leader's round, which bounds its own lane."""
+        last = self._started.get(packet.public_key)
+        if last is not None and last.packet == packet:
+            is_recent = time.monotonic() - last.started_s < limits.DHT_REPUBLISH_SKIP_MS / 1_000
+            if not last.ended.is_set() or (is_recent and last.stored.nodes):
+                return last
+        return self._enqueue(packet, Lane.ROUND)
+
+    async def report(self, packet: SignedPacket, wait_s: float) -> Stored:
+        """The result for a packet that was just passed to `publish`. If the publication doesn't end within
+        `wait_s`, this is the result so far."""
+        key = packet.public_key
+        publication = self._started.get(key)
+        if key in self._queued or publication is None or packet.more_recent_than(publication.packet):
+            if not self._has_room(Lane.AWAITED):
+                return _NOT_STORED
+            publication = self._enqueue(packet, Lane.AWAITED)
+        if publication.packet != packet:
+            return Stored(0, publication.packet, (), is_outdated=True)  # another PUT has overtaken it
+        store_s = min(limits.DHT_REPORT_STORE_MS / 1_000, wait_s / 2)
+        await _wait(publication.ended, wait_s - store_s)
+        if publication.put is not None:
+            publication.put.store_at_closest()
+        await _wait(publication.ended, store_s)
+        if self._queued.get(key) is publication:
+            self._demote(key)
+        return publication.stored
+
+    def _has_room(self, lane: Lane) -> bool:
+        return len(self._lanes[lane]) < limits.DHT_PUBLISH_WAITING
+
+    def _enqueue(self, packet: SignedPacket, lane: Lane) -> Publication:
+        """Returns the key's queued publication. A more recent packet takes over the place of an older one."""
+        key = packet.public_key
+        publication = self._queued.get(key)
+        if publication is None or packet.more_recent_than(publication.packet):
+            if publication is not None:
+                publication.end()
+            publication = self._queued[key] = Publication(packet)
+        self._lanes[lane][key] = None
+        self._has_work.set()
+        return publication
+
+    def _demote(self, key: bytes) -> None:
+        """Take a key out of the `AWAITED` lane, because its client has been answered."""
+        self._lanes[Lane.AWAITED].pop(key, None)
+        if not any(key in keys for keys in self._lanes.values()):
+            self._queued.pop(key).end()  # `publish` has counted it as dropped
+
+    def _dequeue(self) -> Publication:
+        self._is_rounds_slot = not self._is_rounds_slot
+        order = (Lane.ROUND, *Lane) if self._is_rounds_slot else tuple(Lane)
+        lane = next(each for each in order if self._lanes[each])
+        key, _ = self._lanes[lane].popitem(last=lane is Lane.AWAITED)
+        for keys in self._lanes.values():
+            keys.pop(key, None)
+        return self._queued.pop(key)
+
+    async def _dispatch(self) -> None:
+        """Start publications at even intervals."""
+        now = asyncio.get_running_loop().time
+        interval_s = 1 / self.per_s
+        next_s = now()
+        while True:
+            if not self._queued:
+                self._has_work.clear()
+                await self._has_work.wait()
+                next_s = max(next_s, now())
+                continue
+            borrow_s = limits.DHT_PUBLISH_BORROW_MS / 1_000 if self._lanes[Lane.AWAITED] else 0.0
+            is_saturated = self._in_progress >= self.per_s * limits.DHT_PUBLISH_OVERLAP_S
+            if now() + borrow_s < next_s or is_saturated:
+                await asyncio.sleep(interval_s)
+                continue
+            self._start(self._dequeue())
+            # Slots that were missed because the event loop was busy are made up for, within a bound.
+            next_s = max(next_s, now() - limits.DHT_PUBLISH_CATCH_UP_MS / 1_000) + interval_s
+
+    def _start(self, publication: Publication) -> None:
+        self._in_progress += 1
+        publication.put = DhtPut(self._client, publication.packet)
+        publication.started_s = time.monotonic()
+        keep_latest(self._started, publication.packet.public_key, publication, limits.DHT_PUBLISH_WAITING)
+        self._tasks.start(self._run(publication, publication.put))
+
+    async def _run(self, publication: Publication, put: DhtPut) -> None:
+        key = publication.packet.z32
+        try:
+            stored = await put.run()
+            if stored.is_outdated:
+                self.conflicts += 1
+                log.info("dht_has_newer_item", key=key, is_packet=stored.newer is not None)
+                if stored.newer is not None:
+                    await self._adopt(stored.newer)
+            elif stored.nodes:
+                self.published += 1
+            else:
+                self.failures += 1
+                log.debug("dht_publish_failed", key=key, refusals=stored.refusals[:3])
+        except Exception:
+            log.exception("publication failed", key=key)
+        finally:
+            self._in_progress -= 1
+            publication.end()
+
+
+async def _wait(event: asyncio.Event, timeout_s: float) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await event.wait()

@@ -1,0 +1,165 @@
+"""The leader's hourly round, which republishes all stored packets: DHT nodes drop an item after two hours
+(BEP 44).
+
+A round goes through the keys in order, as fast as `DhtPublisher` allows. The next one begins an hour after
+the last one began, or at once if that is over. So each packet is republished once an hour, or once per round
+if rounds take longer.
+
+The round's position is a replicated setting, so a new or restarted leader resumes there. It is the last key
+up to which all publications have ended: a change of leader repeats a few seconds of work, and skips nothing.
+A position derived from the time would need no state, but would skip keys whenever the cluster is down or the
+round is late. The position doesn't advance while the DHT is unreachable.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+import msgspec
+import structlog
+from msgspec.structs import replace
+
+from aspen import limits
+from aspen.errors import PacketError
+from aspen.pkarr.core.packet import SignedPacket
+from aspen.pkarr.dht_publisher import DhtPublisher, Publication
+from aspen.state.packets.table import LmdbPackets
+from aspen.state.ports import Consistency, Proposer, propose_setting
+from aspen.state.settings import LmdbSettings, SettingPut
+from aspen.tasks import Pace
+
+log = structlog.get_logger("aspen.pkarr.republish")
+
+_SETTING: Final = "dht/republish"
+_QUEUED_TURNS: Final = 2
+"""Packets are queued for this many turns, so that a late turn doesn't leave the publisher idle."""
+
+
+class Round(msgspec.Struct, frozen=True):
+    """The progress of the current round, or of the last one."""
+
+    began_ms: int
+    after: bytes | None
+    """All keys up to this one have been republished; None if the round is complete."""
+    last_took_ms: int = 0
+    """The duration of the last complete round."""
+
+
+class DhtRepublish:
+    """A periodic leader task (`aspen.services.housekeeping.Duty`)."""
+
+    name: Final = "dht-republish"
+
+    def __init__(
+        self, publisher: DhtPublisher, packets: LmdbPackets, settings: LmdbSettings, proposer: Proposer
+    ) -> None:
+        self.interval_ms = limits.DHT_REPUBLISH_TURN_MS
+        self._publisher = publisher
+        self._packets = packets
+        self._settings = settings
+        self._proposer = proposer
+        self._led_for_ms = 0
+        self._round: Round | None = None
+        self._saved_at_ms = 0
+        """As `led_for_ms`."""
+        self._pending: deque[Publication] = deque()
+        """The publications after the round's position, in the order of their keys."""
+        self._next_after: bytes | None = None
+        """The last key that was read from the store; None if there are no more."""
+        self._is_probing = False
+        """Whether the DHT was unreachable. Then one packet at a time is tried."""
+
+    def interval_s(self, now_ms: int) -> float:
+        """How long a packet goes without being republished, at worst. Every member can tell.
+
+        That is the longest of the period, the time that the stored packets need at the configured rate, the
+        duration of the last round, and the time since the current one began.
+        """
+        count = self._packets.count()
+        durations_ms = [limits.DHT_REPUBLISH_MS, 1_000 * count // self._publisher.per_s]
+        if count and (saved := self._load()) is not None:
+            durations_ms += [saved.last_took_ms, now_ms - saved.began_ms]
+        return max(durations_ms) / 1_000
+
+    async def run(self, now_ms: int, led_for_ms: int) -> bool:
+        current = self._round
+        if current is None or led_for_ms <= self._led_for_ms:
+            # A new term: another leader may have continued meanwhile.
+            self._round = None
+            await self._proposer.barrier(Consistency.CONSISTENT)
+            current = self._load() or Round(now_ms, b"")
+            self._rewind(current)
+            self._saved_at_ms = led_for_ms
+        self._led_for_ms = led_for_ms
+        if current.after is None and abs(now_ms - current.began_ms) >= limits.DHT_REPUBLISH_MS:
+            current = Round(now_ms, b"", current.last_took_ms)
+            self._rewind(current)
+        if current.after is not None:
+            current = self._advance(current)
+            await self._queue_more()
+            if not self._pending and self._next_after is None:
+                current = _completed(current, now_ms)
+        self._round = current
+        await self._save(current, led_for_ms)
+        return False
+
+    def _rewind(self, current: Round) -> None:
+        self._pending.clear()
+        self._next_after = current.after
+
+    def _advance(self, current: Round) -> Round:
+        """Move the position past the publications that have ended."""
+        while self._pending and self._pending[0].ended.is_set():
+            publication = self._pending.popleft()
+            self._is_probing = publication.was_unreachable
+            if publication.was_unreachable:
+                self._rewind(current)
+            else:
+                current = replace(current, after=publication.packet.public_key)
+        return current
+
+    async def _queue_more(self) -> None:
+        per_s = self._publisher.per_s
+        ahead = max(1, _QUEUED_TURNS * per_s * self.interval_ms // 1_000)
+        most_pending = 1 if self._is_probing else per_s * limits.DHT_REPUBLISH_PENDING_S
+        wanted = min(ahead - self._publisher.waiting_in_round, most_pending - len(self._pending))
+        if self._next_after is None or wanted <= 0:
+            return
+        page = self._packets.payloads(self._next_after, wanted)
+        self._next_after = page[-1][0] if len(page) == wanted else None
+        pace = Pace()
+        for public_key, payload in page:
+            with pace:
+                self._queue(public_key, payload)
+            await pace.rest()
+
+    def _queue(self, public_key: bytes, payload: bytes) -> None:
+        try:
+            packet = SignedPacket.parse(public_key, payload)
+        except PacketError as error:
+            log.error("a stored packet doesn't verify", key=public_key.hex(), reason=str(error))
+        else:
+            self._pending.append(self._publisher.republish(packet))
+
+    def _load(self) -> Round | None:
+        value = self._settings.get(_SETTING)
+        return None if value is None else msgspec.json.decode(value, type=Round)
+
+    async def _save(self, current: Round, led_for_ms: int) -> None:
+        """Each change of a setting empties the DNS caches, so the position is saved rarely. A new leader
+        saves it more often, so that the round advances even if no leader lasts."""
+        saved = self._load()
+        if current == saved or (saved is None and not self._packets.count()):
+            return
+        interval_ms = min(limits.DHT_REPUBLISH_SAVE_MS, led_for_ms // limits.DHT_REPUBLISH_SAVE_PART)
+        if current.after is None or led_for_ms - self._saved_at_ms >= interval_ms:
+            await propose_setting(self._proposer, SettingPut(_SETTING, msgspec.json.encode(current)))
+            self._saved_at_ms = led_for_ms
+
+
+def _completed(current: Round, now_ms: int) -> Round:
+    took_ms = max(0, now_ms - current.began_ms)
+    if took_ms > limits.DHT_REPUBLISH_MS:
+        log.warning("republishing takes longer than its period", took_s=took_ms // 1_000)
+    return Round(current.began_ms, None, took_ms)
