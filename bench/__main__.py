@@ -21,7 +21,19 @@ import time
 from pathlib import Path
 from typing import Any, Final
 
-NAMES: Final = ("relay", "backup", "commands", "dns", "kv", "net", "put", "shares", "size", "snapshot")
+NAMES: Final = (
+    "relay",
+    "storm",
+    "backup",
+    "commands",
+    "dns",
+    "kv",
+    "net",
+    "put",
+    "shares",
+    "size",
+    "snapshot",
+)
 FIGURE: Final = re.compile(
     r"^bench: (?P<name>\S+) aspen=(?P<aspen>[\d.]+|failed)"
     r"(?: peer=(?P<peer>[\d.]+|failed) \((?P<peer_name>[^)]+)\) ratio=(?:[\d.]+|-))?"

@@ -1,116 +1,170 @@
-"""iroh endpoints: what it costs three nodes that each endpoint signs its packet anew every five minutes.
+"""Simulated iroh endpoints publish to three nodes over TLS, while the leader is killed and restarted.
 
-The records stay the same and the timestamp moves. Each PUT comes by a connection of its own, as from an
-endpoint that is silent for five minutes in between. Counted are the processor time and the writes to disk
-of all three nodes together, beyond those of the idle cluster.
+Each endpoint behaves as iroh's publisher does. It signs its packet anew every five minutes, sends it over a
+new connection to any node that accepts one, and holds that connection idle for 90 seconds. After the n-th
+failure in a row it retries n seconds later. At the end, each endpoint's last acknowledged packet is read
+back from every node. The exit code is 1 if any is missing.
 """
 
 from __future__ import annotations
 
 import argparse
-import asyncio
-import itertools
 import tempfile
-import time
+from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final
 
-from aspen.pkarr.core.packet import SignedPacket
-from bench.dns_servers import cpu_s
-from bench.nodes import HOST, Cluster, NodeProcess, Published, now_us, running, sign
-from bench.peers import IrohDnsServer
+from bench.dns_servers import cpu_s, own_memory_mib
+from bench.load import report
+from bench.nodes import Cluster, NodeProcess
+from bench.traffic import (
+    Certificate,
+    Generator,
+    Run,
+    Summary,
+    add_aspen_option,
+    current_term,
+    describe,
+    https_cluster,
+    https_port,
+)
 
-PERIOD_S = 300  # between two publications of an endpoint
-PACE_S = 0.005
-IDLE_S = 5
-LOADING = 32  # first publications at one time
-RECORD = "relay=https://euc1-1.relay.example.link./"
-
-
-class Spent(NamedTuple):
-    """By all nodes, since they started."""
-
-    at_s: float
-    cpu_s: float
-    written_bytes: int
-    entries: int
-
-    @classmethod
-    def by(cls, cluster: Cluster) -> Spent:
-        written = 0
-        for node in cluster:
-            counts = dict(line.split(": ") for line in Path(f"/proc/{node.pid}/io").read_text().splitlines())
-            written += int(counts["write_bytes"])
-        entries = cluster.nodes[0].request("GET", "/v1/cluster/status").json["applied_index"]
-        return cls(time.monotonic(), cpu_s([node.pid for node in cluster]), written, entries)
-
-    def since(self, before: Spent) -> tuple[float, float, float]:
-        """Processor time, bytes written and log entries, each a second."""
-        passed_s = self.at_s - before.at_s
-        return (
-            (self.cpu_s - before.cpu_s) / passed_s,
-            (self.written_bytes - before.written_bytes) / passed_s,
-            (self.entries - before.entries) / passed_s,
-        )
+IDLE_SHARE: Final = 90 / 300
+"""The part of its period for which an endpoint holds its connection."""
+OUTAGE_SHARE: Final = 0.1
+"""The killed leader stays down for this part of a period."""
+SAMPLES: Final = 600
+SAMPLES_PER_LINE: Final = 30
 
 
-async def put(node: NodeProcess | IrohDnsServer, path: str, payload: bytes) -> None:
-    """One PUT over a connection of its own. Raises `RuntimeError` unless it is taken."""
-    reader, writer = await asyncio.open_connection(HOST, node.http_port)
-    head = (
-        f"PUT {path} HTTP/1.1\r\nHost: {HOST}\r\nConnection: close\r\nContent-Length: {len(payload)}\r\n\r\n"
+@dataclass
+class Usage:
+    """The resources that a node and its workers have used, across a restart."""
+
+    node: NodeProcess
+    counted_s: float
+    """The CPU time that the current processes had used at the last sample."""
+    cpu_s: float = 0.0
+    memory_mib: float = 0.0
+    peak_memory_mib: float = 0.0
+
+    def sample(self) -> None:
+        if not self.node.alive:
+            self.counted_s = 0.0
+            self.memory_mib = 0.0
+            return
+        total_s = cpu_s([self.node.pid])
+        self.cpu_s += total_s - self.counted_s
+        self.counted_s = total_s
+        self.memory_mib = own_memory_mib([self.node.pid])
+        self.peak_memory_mib = max(self.peak_memory_mib, self.memory_mib)
+
+
+def kill_time_s(seconds: float, period_s: float) -> float:
+    """Returns a time within the last period, because a later renewal would hide a packet that was lost."""
+    return max(seconds / 2, seconds - 0.8 * period_s)
+
+
+def supervise(run: Run, cluster: Cluster, usages: list[Usage], seconds: float, period_s: float) -> Summary:
+    """Samples the nodes at each of the generator's reports, and kills and restarts the leader on time."""
+    kill_at_s = kill_time_s(seconds, period_s)
+    restart_at_s = kill_at_s + OUTAGE_SHARE * min(period_s, seconds)
+    victim: NodeProcess | None = None
+    restarted = False
+    samples = 0
+    while True:
+        summary = run.summary()
+        for usage in usages:
+            usage.sample()
+        if summary.final:
+            return summary
+        samples += 1
+        if samples % SAMPLES_PER_LINE == 0:
+            print_progress(summary, usages)
+        if victim is None and summary.seconds >= kill_at_s:
+            victim = cluster.leader()
+            victim.kill()
+            print(f"# {summary.seconds:4.0f} s: killed the leader, {victim}", flush=True)
+        elif victim is not None and not restarted and summary.seconds >= restart_at_s:
+            victim.start()
+            restarted = True
+            print(f"# {summary.seconds:4.0f} s: restarted {victim}", flush=True)
+
+
+def print_progress(summary: Summary, usages: list[Usage]) -> None:
+    connections = "/".join(map(str, summary.connections))
+    memory = "/".join(f"{usage.memory_mib:.0f}" for usage in usages)
+    print(
+        f"# {summary.seconds:4.0f} s: {summary.acknowledged:,} acknowledged, {summary.failed:,} failed, "
+        f"connections {connections}, memory {memory} MiB",
+        flush=True,
     )
-    writer.write(head.encode() + payload)
-    answer = await reader.read()
-    writer.close()
-    if not answer.startswith(b"HTTP/1.1 204 "):
-        raise RuntimeError(f"not taken: {answer[:200]!r}")
 
 
-async def measure(cluster: Cluster, packets: list[Published], rate: float, seconds: int) -> None:
-    nodes = itertools.cycle(cluster)
-    count = int(rate * seconds)
-    again = [
-        (each.path, SignedPacket.sign(each.identity, each.payload[72:], now_us()).payload)
-        for each in itertools.islice(itertools.cycle(packets), count)
-    ]
-    room = asyncio.Semaphore(LOADING)
+def report_load(summary: Summary, usages: list[Usage]) -> None:
+    print(f"# failed attempts, which the endpoints retried: {describe(summary.failures)}")
+    for usage, connections in zip(usages, summary.peak_connections, strict=True):
+        print(
+            f"# {usage.node}: {100 * usage.cpu_s / summary.seconds:.1f} % of a core, "
+            f"at most {usage.peak_memory_mib:.0f} MiB and {connections:,} connections"
+        )
+    report("endpoints_acknowledged", summary.acknowledged)
+    report("endpoints_failed", summary.failed)
+    report("endpoints_resumed_percent", 100 * summary.resumed / max(1, summary.acknowledged))
+    report("endpoints_p50_ms", summary.p50_ms)
+    report("endpoints_p99_ms", summary.p99_ms)
+    report("endpoints_max_ms", summary.max_ms)
+    report("endpoints_peak_connections", max(summary.peak_connections))
+    report("endpoints_cpu_percent", 100 * sum(usage.cpu_s for usage in usages) / summary.seconds)
+    report("endpoints_memory_mib", max(usage.peak_memory_mib for usage in usages))
 
-    async def load(each: Published) -> None:
-        async with room:
-            await put(next(nodes), each.path, each.payload)
 
-    await asyncio.gather(*map(load, packets))
-    await asyncio.sleep(1)
-    before = Spent.by(cluster)
-    await asyncio.sleep(IDLE_S)
-    begin = Spent.by(cluster)
-    idle_cpu, idle_bytes, _ = begin.since(before)
-    async with asyncio.TaskGroup() as group:
-        done = 0
-        while done < count:
-            for path, payload in again[done : (done := int(rate * (time.monotonic() - begin.at_s)))]:
-                group.create_task(put(next(nodes), path, payload))
-            await asyncio.sleep(PACE_S)
-    cpu, written, entries = Spent.by(cluster).since(begin)
-    print(f"bench: endpoints_cpu_percent aspen={100 * (cpu - idle_cpu):.2f}")
-    print(f"bench: endpoints_written_mb_s aspen={(written - idle_bytes) / 1e6:.2f}")
-    print(f"bench: endpoints_entries_s aspen={entries:.2f}")
+def simulate(cluster: Cluster, generator: Generator, endpoints: int, seconds: float, period_s: float) -> int:
+    """Returns the number of acknowledged packets that are missing, summed over the nodes."""
+    flags = {
+        "mode": "endpoints",
+        "duration": f"{seconds}s",
+        "period": f"{period_s}s",
+        "idle": f"{IDLE_SHARE * period_s:f}s",
+        "progress": f"{seconds / SAMPLES:f}s",
+        "timeout": "30s",
+    }
+    with generator.prepared([https_port(node) for node in cluster], endpoints, **flags) as run:
+        term = current_term(cluster)
+        index = cluster.wait_caught_up()
+        usages = [Usage(node, cpu_s([node.pid])) for node in cluster]
+        run.proceed()
+        summary = supervise(run, cluster, usages, seconds, period_s)
+        report("endpoints_count", endpoints)
+        report("endpoints_duration_s", seconds)
+        report_load(summary, usages)
+        cluster.wait_ready()
+        report("endpoints_entries_s", (cluster.wait_caught_up() - index) / summary.seconds)
+        report("endpoints_elections", current_term(cluster) - term)
+        run.proceed()
+        read_back = run.read()
+    for node, missing in zip(cluster, read_back["lost"], strict=True):
+        print(f"# {node}: {missing:,} of {read_back['checked']:,} acknowledged packets are missing")
+    lost: int = sum(read_back["lost"])
+    report("endpoints_lost", lost)
+    return lost
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.endpoints", description=__doc__)
-    parser.add_argument("--endpoints", type=int, default=30_000)
-    parser.add_argument("--seconds", type=int, default=15)
-    parser.add_argument("--keys", type=int, default=3_000, help="stored before, and signed anew in turn")
+    parser.add_argument("--endpoints", type=int, default=20_000)
+    parser.add_argument("--seconds", type=float, default=600, help="length of the run")
+    parser.add_argument(
+        "--period", type=float, default=300, help="seconds between publications; the idle time scales with it"
+    )
+    add_aspen_option(parser)
     options = parser.parse_args()
-    with (
-        tempfile.TemporaryDirectory(prefix="aspen-bench-") as folder,
-        running(Path(folder), 3, workers=0) as cluster,
-    ):
-        packets = [sign(RECORD) for _ in range(options.keys)]
-        asyncio.run(measure(cluster, packets, options.endpoints / PERIOD_S, options.seconds))
-    return 0
+    with tempfile.TemporaryDirectory(prefix="aspen-bench-") as name:
+        folder = Path(name)
+        generator = Generator(folder)
+        with https_cluster(folder, 3, options.aspen, Certificate.create(folder)) as cluster:
+            lost = simulate(cluster, generator, options.endpoints, options.seconds, options.period)
+    return 1 if lost else 0
 
 
 if __name__ == "__main__":

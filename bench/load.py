@@ -118,7 +118,7 @@ def report(name: str, ours: float, theirs: float | None = None, peer: str = "") 
 
 
 def figure_text(name: str, ours: float, theirs: float | None, peer: str) -> str:
-    digits = 0 if max(ours, theirs or 0) >= 1_000 else 2
+    digits = 0 if max(ours, theirs or 0) >= 1_000 or isinstance(ours, int) else 2
     text = f"{name} aspen={ours:.{digits}f}"
     if theirs is None:
         return text

@@ -7,7 +7,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "e2e"))
 
-from clients import HOST, Published, http_request, now_us, sign
+from clients import HOST, Published, dns_query, http_request, now_us, sign, texts
 from cluster import Cluster, NodeProcess, running, started
 from ports import free_port
 from processes import end_with_parent, wait_until
@@ -17,6 +17,7 @@ __all__ = [
     "Cluster",
     "NodeProcess",
     "Published",
+    "dns_query",
     "end_with_parent",
     "free_port",
     "http_request",
@@ -24,5 +25,6 @@ __all__ = [
     "running",
     "sign",
     "started",
+    "texts",
     "wait_until",
 ]

@@ -17,11 +17,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from statistics import median
 from typing import Final
 
-from bench import dns_load, load, peers
+from bench import dns_load, load, peers, proxies
 from bench.dns_servers import ORIGIN, Server, cpu_s, own_memory_mib, pin
 from bench.nodes import Published, http_request, sign
 from bench.traffic import (
@@ -42,6 +43,7 @@ CLIENTS: Final = 64
 RENEWAL_CLIENTS: Final = 1_024
 """Aspen lets renewals wait up to half a second to share a disk write, so 64 clients would leave it idle."""
 WARM_UP_PUTS: Final = 500
+MIN_PUTS_PER_CLIENT: Final = 3
 SETTLE_S: Final = 0.2
 """A server closes connections and writes packets after its last answer. That CPU time counts too."""
 IDLE_CONNECTIONS: Final = 5_000
@@ -75,7 +77,7 @@ WORKLOADS: Final = {
     "kept": Workload("relay_put", tls=False, connection="reuse"),
     "lone": Workload("relay_put_lone", tls=False, connection="reuse", clients=1, figures=["p50_ms"]),
 }
-PARTS: Final = (*WORKLOADS, "idle", "dns")
+PARTS: Final = (*WORKLOADS, "proxies", "idle", "dns")
 
 
 @dataclass(frozen=True)
@@ -87,6 +89,12 @@ class Relay:
     http_port: int
     https_port: int
     dns_port: int
+    proxy_pid: int | None = None
+    """The proxy that listens on `https_port`, if the server doesn't."""
+
+    def cpu_s(self) -> tuple[float, float]:
+        """Returns the CPU time that the server and its proxy have used so far."""
+        return cpu_s([self.pid]), cpu_s([self.proxy_pid] if self.proxy_pid else [])
 
 
 Figures = dict[str, float]
@@ -104,13 +112,14 @@ class Bench:
         self.certificate = Certificate.create(folder)
 
     @contextmanager
-    def relays(self) -> Iterator[list[Relay]]:
+    def relays(self, settings: Mapping[str, str] | None = None) -> Iterator[list[Relay]]:
         """Runs each Aspen and, if it is installed, iroh-dns-server, all with empty stores."""
         folder = Path(tempfile.mkdtemp(dir=self.folder))
         relays = []
         with ExitStack() as stack:
             for name, program in self.programs.items():
-                [node] = stack.enter_context(https_cluster(folder / name, 1, program, self.certificate))
+                cluster = https_cluster(folder / name, 1, program, self.certificate, settings)
+                [node] = stack.enter_context(cluster)
                 relays.append(Relay(name, node.pid, node.http_port, https_port(node), node.dns_port))
             if peers.iroh_available():
                 iroh = stack.enter_context(peers.iroh_dns_server(folder, ORIGIN, self.certificate))
@@ -129,40 +138,72 @@ class Bench:
             renew=workload.renew,
             clients=workload.clients,
         ) as run:
-            before_s = cpu_s([relay.pid])
+            server_before_s, proxy_before_s = relay.cpu_s()
             run.proceed()
             summary = run.summary()
             time.sleep(SETTLE_S)
-            spent_s = cpu_s([relay.pid]) - before_s
+            server_after_s, proxy_after_s = relay.cpu_s()
         if summary.failed:
             raise RuntimeError(
                 f"{workload.prefix}: PUTs to {relay.name} failed: {describe(summary.failures)}"
             )
+        server_us = (server_after_s - server_before_s) / count * 1e6
+        proxy_us = (proxy_after_s - proxy_before_s) / count * 1e6
         return {
             "rps": summary.rps,
-            "cpu_us": spent_s / count * 1e6,
+            "cpu_us": server_us + proxy_us,
+            "aspen_cpu_us": server_us,
+            "proxy_cpu_us": proxy_us,
             "p50_ms": summary.p50_ms,
             "p99_ms": summary.p99_ms,
             "resumed_percent": 100 * summary.resumed / count,
         }
 
-    def medians(self, relays: Sequence[Relay], workload: Workload) -> dict[str, Figures]:
+    def medians(self, relays: Sequence[Relay], workload: Workload) -> dict[Relay, Figures]:
         """Returns each relay's medians. A warm-up run determines how many PUTs fill a round."""
         warm_up = replace(workload, renew=False)
         counts = {}
         for relay in relays:
             rps = self.run(relay, warm_up, WARM_UP_PUTS)["rps"]
-            counts[relay] = max(WARM_UP_PUTS, int(rps * self.seconds))
-        results: dict[str, list[Figures]] = {relay.name: [] for relay in relays}
+            counts[relay] = max(WARM_UP_PUTS, MIN_PUTS_PER_CLIENT * workload.clients, int(rps * self.seconds))
+        results: dict[Relay, list[Figures]] = {relay: [] for relay in relays}
         for _ in range(self.rounds):
             for relay in relays:
-                results[relay.name].append(self.run(relay, workload, counts[relay]))
-        return {name: _medians(runs) for name, runs in results.items()}
+                results[relay].append(self.run(relay, workload, counts[relay]))
+        return {relay: _medians(runs) for relay, runs in results.items()}
 
     def puts(self, relays: Sequence[Relay], workload: Workload) -> None:
         medians = self.medians(relays, workload)
         for figure in workload.figures:
-            report(f"{workload.prefix}_{figure}", {name: each[figure] for name, each in medians.items()})
+            report(f"{workload.prefix}_{figure}", {relay.name: medians[relay][figure] for relay in relays})
+
+    def behind_proxies(self) -> None:
+        """Measures Aspen behind each proxy, in the same rounds as iroh-dns-server without one."""
+        with self.relays(proxies.NODE_SETTINGS) as relays, ExitStack() as stack:
+            nodes = [relay for relay in relays if relay.name != IROH]
+            peer = [relay for relay in relays if relay.name == IROH]
+            proxied = {}
+            for proxy in proxies.COMMANDS:
+                if shutil.which(proxy) is None:
+                    print(
+                        f"# no figures for {proxy}: it is not on the PATH (Debian: apt-get install {proxy})"
+                    )
+                else:
+                    proxied[proxy] = [stack.enter_context(self.behind(proxy, node)) for node in nodes]
+            if not proxied:
+                return
+            medians = self.medians([*chain.from_iterable(proxied.values()), *peer], WORKLOADS["tls"])
+        for proxy, sides in proxied.items():
+            for figure in WORKLOADS["tls"].figures:
+                report(f"relay_{proxy}_{figure}", {side.name: medians[side][figure] for side in sides + peer})
+            for figure in ("aspen_cpu_us", "proxy_cpu_us"):
+                report(f"relay_{proxy}_{figure}", {side.name: medians[side][figure] for side in sides})
+
+    @contextmanager
+    def behind(self, proxy: str, relay: Relay) -> Iterator[Relay]:
+        folder = Path(tempfile.mkdtemp(dir=self.folder))
+        with proxies.running(proxy, folder, relay.http_port, self.certificate) as (pid, port):
+            yield replace(relay, proxy_pid=pid, https_port=port)
 
     def idle_connection_kib(self, relay: Relay) -> float:
         """Returns the memory that a TLS connection holds after its PUT, without the kernel's share."""
@@ -226,7 +267,7 @@ def _parts(text: str) -> list[str]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.relay", description=__doc__)
-    parser.add_argument("--seconds", type=float, default=2, help="approximate length of each run")
+    parser.add_argument("--seconds", type=float, default=1.5, help="approximate length of each run")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--only", type=_parts, default=PARTS, help=f"some of {','.join(PARTS)}")
     add_aspen_option(parser)
@@ -250,6 +291,8 @@ def main() -> int:
                     bench.puts(relays, workload)
             if "dns" in options.only:
                 bench.dns(relays)
+        if "proxies" in options.only:
+            bench.behind_proxies()
         if "idle" in options.only:
             bench.idle()
     return 0

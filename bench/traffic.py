@@ -195,6 +195,12 @@ def https_cluster(
         yield cluster
 
 
+def current_term(cluster: Cluster) -> int:
+    """Returns the Raft term once the nodes agree on a leader. Each election raises it by one."""
+    term: int = cluster.leader().says("term")
+    return term
+
+
 def aspen_program(text: str) -> Path:
     """Parses an option that names a virtual environment with Aspen, or the `aspen` command in it."""
     path = Path(text).absolute()
