@@ -112,6 +112,29 @@ PKARR_VERIFIER_MS: Final = 2_000  # for its answer to one batch; then it is ende
 PKARR_VERIFIER_PAUSE_MS: Final = 10_000  # before another one is started
 PKARR_EXPIRE_MIN_MS: Final = 100  # between two checks for expired packets
 PKARR_EXPIRE_MAX_MS: Final = 60_000
+PKARR_MAX_PACKETS: Final = 10_000_000  # the default of `max_packets`
+PKARR_MAX_MIB: Final = 8_192  # the default of `max_mib`; with its headroom, under a fifth of `LMDB_MAP_BYTES`
+# While the leader evicts, the store may exceed `max_packets` by a tenth and `max_mib` by half, or by these
+# minima if they are larger.
+PKARR_HEADROOM_PART: Final = 10
+PKARR_HEADROOM_BYTES_PART: Final = 2
+PKARR_HEADROOM_MIN_PACKETS: Final = 4_096
+PKARR_HEADROOM_MIN_BYTES: Final = 2 * 1024**2
+# Rate per second and burst of the new keys that a node admits from one source while the store is full.
+PKARR_HEADROOM_ADDRESS_RATE: Final = (10, 100)
+PKARR_HEADROOM_NETWORK_RATE: Final = (40, 400)
+# With this much room left, the size of the store is checked only every `PKARR_CAPACITY_FAR_MS`.
+PKARR_FAR_PACKETS: Final = 100_000
+PKARR_FAR_BYTES: Final = 1024**3
+PKARR_CAPACITY_FAR_MS: Final = 1_000
+PKARR_CAPACITY_NEAR_MS: Final = 50  # with less room, the leader checks it at this interval
+PKARR_NEWCOMER_PART: Final = 10  # eviction spares a network's first key while it is among the newest tenth
+PKARR_NEWEST_WEIGHT: Final = 64  # in eviction, the newest key weighs this many times as much as the oldest
+PKARR_EVICTION_PAGE: Final = 512  # rows of the admission list that are read in one transaction
+PKARR_EVICTED_PER_SCAN: Final = 250_000  # bounds the memory of a scan
+PKARR_EVICTION_IDLE_FACTOR: Final = 2  # after a scan, wait this many times its duration
+PKARR_EVICTION_STEP_PART: Final = 100  # over `max_mib`, one command evicts at most a hundredth of the packets
+PKARR_EVICTION_LOG_MS: Final = 60_000  # between two log events about evictions
 PKARR_REASON_BYTES: Final = 1_024  # the text that says why a key is on a list
 PKARR_WATCHES_PER_CLIENT: Final = 32  # streams open at the same time from one address
 PKARR_WATCH_BATCH: Final = 1_000  # events read before other tasks have their turn

@@ -16,6 +16,8 @@ from aspen.limits import (
     DNS_MAX_STALE_MS,
     DNS_WORKERS,
     PKARR_FUTURE_MS,
+    PKARR_MAX_MIB,
+    PKARR_MAX_PACKETS,
     PKARR_RETENTION_MS,
 )
 
@@ -328,10 +330,11 @@ class PkarrConfig(msgspec.Struct, kw_only=True):
     """After a packet was unpublished or deleted, older packets of its key are refused for this time."""
     future_secs: Annotated[int, msgspec.Meta(ge=0)] = PKARR_FUTURE_MS // 1_000
     """How far a packet's timestamp may be ahead of this node's clock."""
-    max_packets: Annotated[int, msgspec.Meta(ge=0)] = 0
-    """When this many packets are stored, packets of new keys are refused; 0 means no limit."""
-    max_mib: Annotated[int, msgspec.Meta(ge=0)] = 0
-    """When the packets take this much disk space, packets of new keys are refused; 0 means no limit."""
+    max_packets: Annotated[int, msgspec.Meta(ge=0)] = PKARR_MAX_PACKETS
+    """Beyond this many packets, those of the networks that add the most keys are evicted; 0 means no
+    limit."""
+    max_mib: Annotated[int, msgspec.Meta(ge=0)] = PKARR_MAX_MIB
+    """The same for the disk space that the packets take; 0 means no limit."""
     denied_keys: list[str] = []
     """Keys (z-base-32) whose packets are refused."""
     allowed_keys: list[str] = []

@@ -32,6 +32,7 @@ from aspen.pkarr.dht_network import DhtNetwork, Found
 from aspen.pkarr.dht_publisher import DhtPublisher
 from aspen.pkarr.dht_republish import DhtRepublish
 from aspen.pkarr.relay.admin import add_packet_admin
+from aspen.pkarr.relay.capacity import Capacity, KeyAdmission
 from aspen.pkarr.relay.intake import Intake
 from aspen.pkarr.relay.publish_policy import LIMITS, PublishPolicy, PublishRules
 from aspen.pkarr.relay.routes import Relay
@@ -39,6 +40,8 @@ from aspen.pkarr.relay.verifier import Verifier
 from aspen.pkarr.relay.watch import PacketWatch
 from aspen.ratelimit import Rate
 from aspen.services.housekeeping import Duty, PacketExpiry
+from aspen.services.packet_eviction import PacketEviction
+from aspen.state.packets.admissions import LmdbAdmissions
 from aspen.state.packets.events import LmdbPacketEvents
 from aspen.state.packets.overdue import OverduePackets
 from aspen.state.packets.table import PacketLife
@@ -56,7 +59,12 @@ class Pkarr(Part):
         for_clients = config.dns_server.enable_dht_fallback or config.publishes_to_dht
         self.dht = Dht(node, self) if for_clients or (iroh.enable_pkarr and iroh.enable_pkarr_dht) else None
         self._life = PacketLife(config.pkarr.retention_secs * 1_000, config.pkarr.strict_ttl)
-        self._policy = policy = PublishPolicy(_publish_rules(config), node.settings, node.packets)
+        self._capacity = Capacity(config.pkarr.max_packets, config.pkarr.max_mib * 1_048_576)
+        admission = KeyAdmission(self._capacity, node.packets, node.settings, node.cookies.current)
+        self._policy = policy = PublishPolicy(_publish_rules(config), node.settings, admission)
+        self._eviction = PacketEviction(
+            node.proposer, node.packets, LmdbAdmissions(node.store), self._capacity, policy.allowed_keys
+        )
         network, future_ms = self.dht if for_clients else None, config.pkarr.future_secs * 1_000
         verifier = Verifier(may_start_process=config.dns_server.workers > 0 and (os.cpu_count() or 1) > 1)
         proposer = node.cluster_proposer
@@ -90,6 +98,7 @@ class Pkarr(Part):
         tombstones_ms = node.config.pkarr.tombstone_secs * 1_000
         cutoff_ms = node.cluster_clock.expiry_cutoff_ms
         yield PacketExpiry(node.proposer, node.packets, cutoff_ms, self._life.retention_ms, tombstones_ms)
+        yield self._eviction
 
     def metrics(self) -> Iterator[Metric]:
         yield counters("aspen_pkarr_puts", "PUTs of packets, by result.", "outcome", self.intake.outcomes)
@@ -97,6 +106,12 @@ class Pkarr(Part):
         yield histograms("aspen_pkarr_put_stage_seconds", meaning, "stage", self.intake.stages)
         meaning = "Requests refused by a rate limit."
         yield counters("aspen_pkarr_rate_limited", meaning, "limit", self._policy.limited, LIMITS)
+        meaning = "Packets and tombstones that this node has evicted as the leader."
+        yield counter("aspen_pkarr_evicted", meaning, self._eviction.evicted)
+        meaning = "The setting `max_packets`; 0 means no limit."
+        yield gauge("aspen_pkarr_max_packets", meaning, self._capacity.max_packets)
+        meaning = "The setting `max_mib`, in bytes; 0 means no limit."
+        yield gauge("aspen_pkarr_max_bytes", meaning, self._capacity.max_bytes)
 
 
 def _publish_rules(config: ClusterBootstrapConfig) -> PublishRules:
@@ -110,8 +125,6 @@ def _publish_rules(config: ClusterBootstrapConfig) -> PublishRules:
         trusted_proxies=config.proxy_networks,
         denied=frozenset(map(decode_key, pkarr.denied_keys)),
         allowed=frozenset(map(decode_key, pkarr.allowed_keys)),
-        max_packets=pkarr.max_packets,
-        max_bytes=pkarr.max_mib * 1_048_576,
     )
 
 

@@ -10,11 +10,16 @@ from served_node import Lines, hand_on
 from signed_packets import NOW_US, PATH
 
 from aspen.config.sections import PkarrConfig
+from aspen.state.packets.commands import PacketsFrom
 
 
 def put(payload: bytes, path: str = PATH, fields: str = "") -> bytes:
     head = f"PUT {path} HTTP/1.1\r\nHost: relay.test\r\n{fields}Content-Length: {len(payload)}\r\n\r\n"
     return head.encode() + payload
+
+
+def without_sources(command):
+    return command.put if isinstance(command, PacketsFrom) else command
 
 
 class RelayNode(Lines):
@@ -48,7 +53,7 @@ class RelayNode(Lines):
         return [await line.answer() for line in lines]
 
     async def propose(self, command):
-        self.commands.append(command)
+        self.commands.append(without_sources(command))
         await self.open.wait()
         await self._reach_cluster()
         return self.answer or await self.write(command)
@@ -56,7 +61,7 @@ class RelayNode(Lines):
     def submit(self, command, trace, then) -> None:
         is_plain = self.open.is_set() and self.write == self._propose
         if is_plain and not (self.failure or self.answer or self.meanwhile):
-            self.commands.append(command)
+            self.commands.append(without_sources(command))
             type(self.node.proposer).submit(self.node.proposer, command, trace, then)
         else:
             hand_on(self.propose(command), then)

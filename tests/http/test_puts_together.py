@@ -13,7 +13,7 @@ import pytest
 import uvloop
 from http_fakes import Line, within
 from real_node import set_limit
-from relay_node import put, relays
+from relay_node import put, relays, without_sources
 from served_node import get
 from signed_packets import BOB, PATH, PAYLOAD, edited, later, packet, signed, somebody
 from structlog.testing import capture_logs
@@ -81,7 +81,7 @@ async def test_what_an_entry_for_several_cannot_express_has_its_own(client):
 
 async def test_each_has_its_own_entry_if_it_unpublishes_or_a_member_is_too_old(client):
     async def at_level_three(command):
-        if isinstance(command, PacketsPut):
+        if isinstance(without_sources(command), PacketsPut):
             raise LevelTooLow("a member is older")
         return await write(command)
 

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 from http_fakes import Client, within
+from relay_node import without_sources
 from signed_packets import ALICE, BAD_PAYLOADS, BOB, KEY, MESSAGE, NOW_US, PATH, PAYLOAD, later, signed
 
 from aspen.api import Consistency
@@ -186,7 +187,7 @@ async def test_a_replica_that_lags_catches_up_before_it_refuses(client):
 
 async def test_while_a_member_is_older_timestamps_decide(stocked):
     async def at_level_1(command):
-        if isinstance(command, PacketReplace):
+        if isinstance(without_sources(command), PacketReplace):
             raise LevelTooLow("not every member runs a version that knows them")
         return await stocked.propose(command)
 

@@ -18,6 +18,7 @@ from aspen.errors import NoLeader
 from aspen.identity import Identity
 from aspen.limits import PKARR_CACHE_MIN_MS, PKARR_FUTURE_MS, PKARR_REASON_BYTES
 from aspen.pkarr.core.krpc import item_fields
+from aspen.state.level import CLUSTER_SETTING
 from aspen.state.packets.commands import PacketDelete, PacketPut, PacketsPut
 from aspen.state.settings import SettingDelete, SettingPut
 
@@ -193,8 +194,9 @@ async def test_an_operator_denies_a_key_forgives_it_and_allows_only_some_keys(cl
 
 
 @pytest.mark.parametrize(("setting", "most"), [("max_packets", "1 packets"), ("max_mib", "1 MiB of packets")])
-async def test_a_full_relay_takes_no_new_keys(start, setting, most):
+async def test_a_full_relay_takes_no_new_keys_while_a_member_is_older(start, setting, most):
     client = await start(**{setting: 1})
+    await client.write(SettingPut(CLUSTER_SETTING, b"5"))
     assert await statuses(client, PAYLOAD) == [204]
     large = packet(*(f"n{number} TXT {'x' * 200}" for number in range(4))).payload
     while setting == "max_mib" and (room := 2**20 - (usage := client.node.packets.usage()).disk_bytes) > 0:

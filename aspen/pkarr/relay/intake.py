@@ -35,6 +35,7 @@ from aspen.state.packets.commands import (
     PacketResult,
     PacketsPut,
     PacketsResult,
+    PutCommand,
 )
 from aspen.state.packets.table import LmdbPackets, PacketClock, PacketLife, PacketRecord, unpublishes
 from aspen.state.ports import Consistency, Proposer
@@ -99,6 +100,8 @@ class Age(Enum):
 class Put(NamedTuple):
     public_key: bytes
     payload_untrusted: bytes
+    address: str
+    """The client's IP address, also behind a trusted proxy."""
     client: str | None
     """Whose rate limits it counts for."""
     conditions: Conditions
@@ -238,7 +241,9 @@ class Intake:
         is_refused = age is Age.OLDER and not put.conditions.name_packets
         # What needs no write doesn't count against rate limits.
         writer = None if is_refused or age is Age.KNOWN else put.client
-        self.policy.check(put.public_key, adds_key=stored is None, writer=writer, has_lists=has_lists)
+        self.policy.check(
+            put.public_key, adds_key=stored is None, address=put.address, writer=writer, has_lists=has_lists
+        )
         if stored is not None and is_refused:
             raise _older(stored.timestamp_us)
         return age
@@ -248,7 +253,9 @@ class Intake:
         pairs = tuple([put[:2] for put, _ in group])
         # If it has to wait for a leader, the driver drops it when its only client leaves.
         common = Trace("", False, time.monotonic(), client=None if group[1:] else group[0][0].trace.client)
-        command = PacketsPut(pairs) if len(pairs) > 1 else PacketPut(*pairs[0])
+        plain: PutCommand = PacketsPut(pairs) if len(pairs) > 1 else PacketPut(*pairs[0])
+        addresses = [put.address for put, _ in group] if age is Age.NEWER else []
+        command = self.policy.admission.with_sources(plain, addresses)
         self._proposer.submit(command, common, partial(self._applied, group, age, common))
 
     def _applied(self, group: Sequence[_Verified], age: Age, common: Trace, result: object) -> None:
@@ -269,7 +276,7 @@ class Intake:
         CURRENT.set(put.trace)
         began_s = time.monotonic()
         try:
-            await self._replicate(packet, put.conditions)
+            await self._replicate(packet, put.conditions, put.address)
         except Exception as error:
             self._refuse(put, error)
         else:
@@ -307,11 +314,11 @@ class Intake:
         has_same_records = not stored.tombstone and stored.payload[MESSAGE_START:] == packet.message
         return Age.SIGNED_AGAIN if has_same_records else Age.NEWER
 
-    async def _replicate(self, packet: SignedPacket, conditions: Conditions) -> None:
+    async def _replicate(self, packet: SignedPacket, conditions: Conditions, address: str) -> None:
         """Raises `HttpError` 409 if a more recent packet is stored, 412 if a condition doesn't hold."""
         key, payload = packet.public_key, packet.payload
         if not conditions.name_packets:
-            result = await self._propose(PacketPut(key, payload, conditions.unless_after_us))
+            result = await self._propose(PacketPut(key, payload, conditions.unless_after_us), address)
             if result.outcome is PacketOutcome.MODIFIED:
                 reason = "a packet later than If-Unmodified-Since is stored under this key"
                 raise _modified(reason, result.timestamp_us)
@@ -335,17 +342,17 @@ class Intake:
                     raise _older(stored_us)
             replaced = b"" if stored is None else stored.payload[:SIGNATURE_BYTES]
             try:
-                result = await self._propose(PacketReplace(key, payload, replaced))
+                result = await self._propose(PacketReplace(key, payload, replaced), address)
             except errors.LevelTooLow:
                 # Older members compare timestamps only, which nearly always gives the same result.
-                result = await self._propose(PacketPut(key, payload, stored_us))
+                result = await self._propose(PacketPut(key, payload, stored_us), address)
             if result.outcome is not PacketOutcome.MODIFIED:
                 return
             is_current = True  # this replica has applied the command
 
-    async def _propose(self, command: PacketPut | PacketReplace) -> PacketResult:
+    async def _propose(self, command: PacketPut | PacketReplace, address: str) -> PacketResult:
         """The command's result, unless it is an error."""
-        result = await self._proposer.propose(command)
+        result = await self._proposer.propose(self.policy.admission.with_sources(command, [address]))
         if (failure := _failure(result)) is not None:
             raise failure
         return cast(PacketResult, result)
@@ -367,7 +374,8 @@ class Intake:
         stored = self._packets.get(packet.public_key)
         self.policy.check(packet.public_key, adds_key=stored is None)
         if stored is None or order(packet.payload) > stored.order:
-            await self._proposer.propose(PacketPut(packet.public_key, packet.payload))
+            put = PacketPut(packet.public_key, packet.payload)
+            await self._proposer.propose(self.policy.admission.with_sources(put, []))
 
     def admits(self, public_key: bytes) -> bool:
         """Whether a key may publish. If not, its packets aren't fetched from the DHT either."""

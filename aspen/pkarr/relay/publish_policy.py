@@ -17,16 +17,14 @@ from functools import lru_cache
 from ipaddress import ip_address
 from typing import Final
 
-from multidict import MultiMapping
-
 from aspen.errors import HttpError
 from aspen.http.server.forwarded import ClientAddress, Network
 from aspen.http.server.service import Request
 from aspen.limits import PKARR_WATCHES_PER_CLIENT, RATE_LIMIT_PEERS
+from aspen.pkarr.relay.capacity import KeyAdmission
 from aspen.ratelimit import Guard, Rate, RateLimiter, peer_of, retry_after
-from aspen.state.packets.table import LmdbPackets
 from aspen.state.settings import LmdbSettings
-from aspen.z32 import encode_key
+from aspen.z32 import decode_key, encode_key
 
 _LISTS: Final = "pkarr/"
 DENIED: Final = _LISTS + "denied/"
@@ -49,20 +47,16 @@ class PublishRules:
     denied: frozenset[bytes]
     allowed: frozenset[bytes]
     """If there are any, here or in the cluster's settings, other keys are refused."""
-    max_packets: int
-    """With so many packets, new keys are refused; 0: no limit."""
-    max_bytes: int
-    """The same for their size on disk."""
 
 
 class PublishPolicy:
     """Every check raises `HttpError`: 403, 429 or 507."""
 
-    def __init__(self, rules: PublishRules, settings: LmdbSettings, packets: LmdbPackets) -> None:
+    def __init__(self, rules: PublishRules, settings: LmdbSettings, admission: KeyAdmission) -> None:
         self._rules = rules
         self._settings = settings
-        self._packets = packets
-        self._addresses = ClientAddress(rules.trusted_proxies)
+        self.admission = admission
+        self.addresses = ClientAddress(rules.trusted_proxies)
         self._puts = RateLimiter(rules.put_per_address)
         self._keys = RateLimiter(rules.put_per_key)
         self._all = RateLimiter(rules.put_in_all, 1)
@@ -73,13 +67,10 @@ class PublishPolicy:
 
     def client_of(self, request: Request) -> str | None:
         """The client that a request counts for; None if it isn't limited."""
-        return self._client(self._addresses.of(request))
+        return self.client_at(self.addresses.of(request))
 
-    def client_at(self, host: str, headers: MultiMapping[str]) -> str | None:
-        """The same for a connection from `host` and the headers of a request."""
-        return self._client(self._addresses.behind(host, headers))
-
-    def _client(self, address: str) -> str | None:
+    def client_at(self, address: str) -> str | None:
+        """The same for an address that `addresses` has returned."""
         peer, is_loopback = _known(address)
         return None if is_loopback and not self._rules.limit_loopback else peer
 
@@ -97,16 +88,22 @@ class PublishPolicy:
         return bool(self._rules.allowed) or self._settings.any_under(_LISTS)
 
     def check(
-        self, public_key: bytes, *, adds_key: bool = False, writer: str | None = None, has_lists: bool = True
+        self,
+        public_key: bytes,
+        *,
+        adds_key: bool = False,
+        address: str | None = None,
+        writer: str | None = None,
+        has_lists: bool = True,
     ) -> None:
         """Whether packets may be published under a key. Without `has_lists` that takes no read.
 
-        `adds_key`: there is none yet, so there must be room for one more. `writer`: the client whose packet
-        is about to be written, which counts for the limits by key and for all clients.
+        `adds_key`: there is none yet, so there must be room for one more from `address`. `writer`: the
+        client whose packet is about to be written, which counts for the limits by key and for all clients.
         """
         self._check_lists(public_key, has_lists)
         if adds_key:
-            self._check_room()
+            self.admission.check(address)
         if writer is not None:
             self._take(self._keys, public_key, "put_per_key", "packets under this key")
             self._take(self._all, None, "put_in_all", "packets from all clients together")
@@ -125,19 +122,10 @@ class PublishPolicy:
         if is_restricted and public_key not in rules.allowed and settings.get(ALLOWED + z32) is None:
             raise HttpError(403, "not_allowed", "this relay accepts packets only under the keys on its list")
 
-    def _check_room(self) -> None:
-        """Packets that are being replicated aren't counted yet, so the limit may be exceeded by a few."""
-        rules = self._rules
-        if not (rules.max_packets or rules.max_bytes):
-            return
-        usage = self._packets.usage()
-        if rules.max_packets and usage.packets >= rules.max_packets:
-            limit = f"{rules.max_packets} packets"
-        elif rules.max_bytes and usage.disk_bytes >= rules.max_bytes:
-            limit = f"{rules.max_bytes // 1_048_576} MiB of packets"
-        else:
-            return
-        raise HttpError(507, "full", f"this relay keeps {limit} at most, and has them")
+    def allowed_keys(self) -> frozenset[bytes]:
+        """The keys on this node's allow list and on the cluster's."""
+        listed = self._settings.under(ALLOWED)
+        return self._rules.allowed | {decode_key(name.removeprefix(ALLOWED)) for name in listed}
 
     @contextmanager
     def watching(self, request: Request) -> Iterator[None]:

@@ -77,7 +77,8 @@ class Relay:
         """Returns the request's packet once it is replicated."""
         request, trace = call.request, CURRENT.get()
         assert trace is not None
-        client = self._policy.client_of(request)
+        address = self._policy.addresses.of(request)
+        client = self._policy.client_at(address)
         try:
             self._policy.limit_puts(client)
             key = parse_key(key_untrusted)
@@ -91,7 +92,7 @@ class Relay:
             if not ended.cancelled():
                 ended.set_result(error)
 
-        self._intake.take(Put(key, payload_untrusted, client, Conditions.of(request), trace, answer))
+        self._intake.take(Put(key, payload_untrusted, address, client, Conditions.of(request), trace, answer))
         if (failure := await ended) is not None:
             raise failure
         return SignedPacket.verified(key, payload_untrusted)
@@ -106,14 +107,15 @@ class Relay:
             key = parse_key(key_untrusted)
         except errors.PacketError:
             return False
-        client = self._policy.client_at(host, put.headers)
+        address = self._policy.addresses.behind(host, put.headers)
+        client = self._policy.client_at(address)
         try:
             self._policy.limit_puts(client)
         except errors.HttpError as error:
             self._intake.count(error)
             asyncio.get_running_loop().call_soon(answer, error)
         else:
-            self._intake.take(Put(key, put.body_untrusted, client, NO_CONDITIONS, trace, answer))
+            self._intake.take(Put(key, put.body_untrusted, address, client, NO_CONDITIONS, trace, answer))
         return True
 
     async def put_and_report(self, call: Call, key_untrusted: str) -> web.StreamResponse:
