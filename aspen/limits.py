@@ -756,6 +756,14 @@ LMDB_TABLES: Final = 48
 STORE_SYNC_MS: Final = 500  # from a write until the data is synced; the Raft log is synced at once
 STORE_READERS_END_MS: Final = 10_000  # for the workers of a killed node to end
 STORE_ROOM_BYTES: Final = 65_536  # a disk with less free space counts as full
+# The renewal journal is merged when it has as many rows as there are packets, within these bounds.
+RENEWAL_MERGE_MIN_ROWS: Final = 4_096
+RENEWAL_MERGE_MAX_ROWS: Final = 250_000
+RENEWAL_JOURNAL_ROWS: Final = 400_000  # Beyond this many rows, renewals are written in place.
+RENEWAL_MERGE_STEPS: Final = 8  # Each renewal advances a merge by this many steps. A row takes up to four.
+RENEWAL_MERGE_MIN_STEPS: Final = 128  # Each transaction with renewals adds this many steps.
+RENEWAL_BATCH_ROWS: Final = 2_048  # At most this many rows are indexed, sorted or skipped without yielding.
+RENEWAL_INDEX_SEGMENT_ROWS: Final = 40_000  # The index of the journal grows and shrinks by this many rows.
 
 # --- configuration -----------------------------------------------------------------------------
 CONFIG_FILE_BYTES: Final = 1_048_576  # a TOML file of settings, or joined.toml
@@ -778,6 +786,7 @@ DOCTOR_ASK_MS: Final = 5_000  # for one external service to answer
 # Relations that must hold whatever is tuned above.
 assert DNS_UDP_PLAIN_BYTES <= DNS_UDP_EDNS_BYTES <= DNS_QUERY_BYTES <= DNS_TCP_MESSAGE_BYTES
 assert DNS_UPDATES_REMEMBERED_MS >= 2_000 * TSIG_FUDGE_S
+assert RENEWAL_MERGE_MAX_ROWS * (1 + 4 / RENEWAL_MERGE_STEPS) <= RENEWAL_JOURNAL_ROWS
 assert PKARR_VERIFIED_TOGETHER <= PKARR_PUT_BATCH
 assert TSIG_KEY_NAME_CHARS + 8 < SETTING_NAME_BYTES
 assert DNS_QUERY_BYTES + 1_024 < DNS_FORWARD_BYTES
