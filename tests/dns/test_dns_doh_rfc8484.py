@@ -180,6 +180,7 @@ async def test_accept_settles_the_form_of_the_answer(doh):
     query, resolve = f"/dns-query{words}", f"/resolve{words}"
     for answered, *requests in (
         (DNS_JSON, (query, DNS_JSON), (resolve, DNS_JSON), (url, DNS_JSON), (url, f"{MESSAGE};q=0, */*")),
+        (DNS_JSON, (query, "application/x-javascript"), (resolve, "application/x-javascript")),
         (MESSAGE, (query, MESSAGE), (f"{resolve}&ct={MESSAGE}", "*/*"), (url, "  ")),
         (JSON, (query, "*/*"), (url, f"{JSON}, {MESSAGE};q=0.9"), (url, f"{JSON.upper()};Q=1")),
         (JSON, (url, f"application/*;q=0.5, {JSON};q=0.7")),  # RFC 9110 §12.5.1: the most specific

@@ -34,11 +34,13 @@ from aspen.state.ports import Proposer
 
 DNS_MESSAGE: Final = "application/dns-message"
 DNS_JSON: Final = "application/dns-json"
+_JAVASCRIPT: Final = "application/x-javascript"
+"""An old name for DNS as JSON. In `Accept` it means `DNS_JSON`, as it does for iroh-dns-server."""
 
 _CONTENT_TYPES: Final = {
     DNS_JSON: DNS_JSON,
     JSON: JSON,
-    "application/x-javascript": JSON,
+    _JAVASCRIPT: JSON,
     DNS_MESSAGE: DNS_MESSAGE,
 }
 """Values of `ct` → the answer's content type."""
@@ -213,6 +215,8 @@ def preferred(accept_untrusted: str | None, offers: Sequence[str]) -> str | None
     ranges: dict[str, float] = {}
     for part in accept_untrusted.split(","):
         ranges.setdefault(*_media_range(part))
+    if _JAVASCRIPT in ranges:
+        ranges.setdefault(DNS_JSON, ranges[_JAVASCRIPT])
 
     def quality(offer: str) -> float:
         """That of the most specific range that covers the offer."""
