@@ -58,7 +58,7 @@ PUT: Final = _public(
         409: "A more recent packet is stored under this key or was deleted, or, at `/{key}`, is in the DHT.",
         412: "A condition doesn't hold for what is stored.",
         429: "Too many packets from this address, under this key, or in all.",
-        507: "The relay has no room for more keys.",
+        507: "The relay is full, and admits no new key from this client now.",
     },
     parameters=(
         Parameter(
@@ -110,8 +110,8 @@ BARE_PUT: Final = replace(PUT, route="PUT /{key}")
 BARE_GET: Final = replace(GET, route="GET /{key}")
 
 _EVENTS: Final = (
-    "Server-sent events `stored`, `unpublished`, `deleted`, `expired`: JSON with `index`, `keys` and, "
-    "unless they expired, `timestamp_us`, the highest of `timestamps_us` if these are several. "
+    "Server-sent events `stored`, `unpublished`, `deleted`, `expired`, `evicted`: JSON with `index`, `keys` "
+    "and, for the first three, `timestamp_us`, the highest of `timestamps_us` if these are several. "
     "`progress` has the index up to which all changes were sent. `end` is the last event; its data is "
     "that of an error."
 )

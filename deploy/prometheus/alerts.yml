@@ -192,6 +192,14 @@ groups:
           summary: "The store of {{ $labels.instance }} has reached {{ $value | humanizePercentage }} of what it can grow to."
           description: At its full size no write succeeds. aspen_store_table_bytes tells what takes the room.
 
+      - alert: AspenPacketsEvicted
+        expr: increase(aspen_pkarr_evicted_total{job="aspen"}[15m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "The packet store is full, and {{ $labels.instance }} evicts packets."
+          description: A flood of new keys loses its own packets. If these are real users, raise max_packets or max_mib.
+
       - alert: AspenFilesNearlyAllOpen
         expr: process_open_fds{job="aspen"} / process_max_fds{job="aspen"} > 0.8
         for: 5m
