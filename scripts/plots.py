@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import json
 import math
+import re
 import sys
 from html import escape
 from pathlib import Path
@@ -25,106 +26,192 @@ PEERS: Final = ("knot", "nsd", "etcd", "etcd leader", "iroh-dns-server", "TCP")
 """Programs that do the same; other figures stand beside a bound, or beside Aspen under other conditions."""
 
 SUMMARY: Final = {
-    "dns_hot_qps": "DNS answers a second, one core each",
+    "relay_tls_rps": "pkarr PUTs per second, one node, a new TLS connection each",
+    "relay_renewal_rps": "… renewals that offer a session ticket, as running iroh endpoints send them",
+    "relay_nginx_rps": "… a new TLS connection each, with Aspen behind nginx",
+    "relay_plain_rps": "… a new plain connection each",
+    "relay_put_rps": "… over kept connections",
+    "relay_idle_kib": "memory per idle TLS connection, KiB",
+    "renewal_300_per_s_disk_bytes": "disk writes per renewal, bytes",
+    "relay_dns_qps": "DNS answers per second, one core each, 2,000 pkarr names",
+    "dns_hot_qps": "… 10,000 pkarr names",
+    "dns_million_qps": "… a million pkarr names",
     "dns_signed_zone_qps": "… from a signed zone",
-    "dns_signed_qps": "… signed when they are asked for",
-    "dns_million_start_ms": "start with a million names, ms",
+    "dns_signed_qps": "… with online signing",
+    "dns_million_start_ms": "startup with a million names, ms",
     "dns_million_memory_mib": "… memory, MiB",
-    "put_1node_rps": "durable writes a second, one node",
+    "put_1node_rps": "durable writes per second, one node",
     "put_3node_rps": "… three nodes",
-    "put_3node_lone_p50_ms": "… one after the other, median, ms",
-    "kv_get_linearizable_rps": "linearizable reads a second by HTTP",
+    "put_3node_lone_p50_ms": "… median latency of a single client, ms",
+    "kv_get_linearizable_rps": "linearizable reads per second over HTTP",
     "snapshot_1m_s": "a new member receives a million packets, s",
 }
-"""The result in ten lines."""
+"""The headline figures."""
 
 SECTIONS: Final = {
+    "relay": "The relay beside iroh-dns-server, which answers a PUT before it is on disk",
+    "renewals": "Disk writes per renewal",
+    "storm": "A reconnect storm against three nodes",
+    "endpoints": "Simulated iroh endpoints against three nodes, with the leader killed once",
     "dns": "DNS over UDP",
     "put": "Writes",
-    "relay": "Packets beside iroh-dns-server, which answers a PUT before it is on disk",
     "kv": "Reads of keys over HTTP, etcd's through its JSON gateway",
     "net": "Connections between nodes, beside TCP without encryption",
     "snapshot": "A snapshot of a million packets to a member",
     "backup": "A backup of a million packets",
 }
+
+
+def _put_rows(prefix: str, workload: str) -> dict[str, str]:
+    return {
+        f"{prefix}_rps": f"PUTs per second, {workload}",
+        f"{prefix}_p50_ms": "… median latency, ms",
+        f"{prefix}_p99_ms": "… p99 latency, ms",
+        f"{prefix}_cpu_us": "… server CPU per PUT, µs",
+    }
+
+
+def _proxy_rows(prefix: str, proxy: str) -> dict[str, str]:
+    return {
+        **_put_rows(prefix, f"a new TLS connection each, Aspen behind {proxy}"),
+        f"{prefix}_aspen_cpu_us": "… of that in Aspen, µs",
+        f"{prefix}_proxy_cpu_us": f"… of that in {proxy}, µs",
+    }
+
+
+def _probe_rows(kind: str, probe: str) -> dict[str, str]:
+    return {
+        f"{kind}_failed_percent": f"{probe}: failed or slower than 2 s, %",
+        f"{kind}_p50_ms": "… median latency of the others, ms",
+        f"{kind}_max_ms": "… maximum, ms",
+    }
+
+
+RENEWAL_FIGURE: Final = re.compile(r"renewal_(?P<rate>[\d.]+)_per_s_(?P<part>disk|live|merge)_bytes")
+RENEWAL_MEANS: Final = {
+    "disk": "bytes per renewal at {rate} renewals per second",
+    "live": "… of that written at once",
+    "merge": "… of that written later, when the renewal journal is merged",
+}
+
+STORM_TARGETS: Final = {"leader": "against the leader", "all": "against all nodes"}
+STORM_MEANS: Final = {
+    "capacity_rps": "capacity before the storm, PUTs per second",
+    "offered_rps": "new TLS connections per second during the storm",
+    "goodput_rps": "goodput, PUTs per second",
+    "p50_ms": "… median latency, ms",
+    "p99_ms": "… p99 latency, ms",
+    "elections": "elections",
+    "recovery_s": "time to recover after the storm, s",
+    **_probe_rows("healthz_https", "`/healthz` over HTTPS"),
+    **_probe_rows("healthz_http", "`/healthz` over HTTP"),
+    **_probe_rows("dns_udp", "DNS over UDP"),
+    **_probe_rows("dns_tcp", "DNS over TCP"),
+    **_probe_rows("put", "another client's PUT over HTTPS"),
+}
+
 MEANS: Final = {
-    "relay_put_rps": "PUTs a second, one node, 64 connections",
-    "relay_put_cpu_us": "… server CPU a PUT, µs",
-    "relay_put_p50_ms": "… median, ms",
-    "relay_put_lone_p50_ms": "… a lone client, median, ms",
-    "relay_dns_qps": "DNS answers a second, 2,000 names",
-    "relay_dns_cpu_us": "… server CPU an answer, µs",
-    "dns_hot_qps": "answers a second, 10,000 pkarr names",
-    "dns_hot_cpu_us": "… server CPU an answer, µs",
+    **_put_rows("relay_tls", "a new TLS connection each"),
+    "relay_renewal_rps": "renewals per second, a new TLS connection with a session ticket each",
+    "relay_renewal_cpu_us": "… server CPU per PUT, µs",
+    "relay_renewal_resumed_percent": "… sessions resumed, %",
+    **_put_rows("relay_plain", "a new plain connection each"),
+    **_put_rows("relay_put", "64 kept connections"),
+    "relay_put_lone_p50_ms": "median latency of a single client, ms",
+    **_proxy_rows("relay_nginx", "nginx"),
+    **_proxy_rows("relay_haproxy", "HAProxy"),
+    "relay_idle_kib": "memory per idle TLS connection, KiB",
+    "relay_dns_qps": "DNS answers per second, 2,000 names",
+    "relay_dns_cpu_us": "… server CPU per answer, µs",
+    "endpoints_count": "endpoints",
+    "endpoints_duration_s": "length of the run, s",
+    "endpoints_acknowledged": "acknowledged PUTs",
+    "endpoints_lost": "… packets missing from a node at the end",
+    "endpoints_resumed_percent": "… with a resumed TLS session, %",
+    "endpoints_p50_ms": "… median latency, ms",
+    "endpoints_p99_ms": "… p99 latency, ms",
+    "endpoints_max_ms": "… maximum latency, ms",
+    "endpoints_failed": "attempts that failed and were retried",
+    "endpoints_elections": "elections",
+    "endpoints_entries_s": "log entries per second",
+    "endpoints_cpu_percent": "CPU of all nodes together, % of a core",
+    "endpoints_peak_connections": "peak connections of one node",
+    "endpoints_memory_mib": "peak memory of one node, MiB",
+    "dns_hot_qps": "answers per second, 10,000 pkarr names",
+    "dns_hot_cpu_us": "… server CPU per answer, µs",
     "dns_hot_nsd_qps": "the same beside NSD",
-    "dns_hot_nsd_cpu_us": "… server CPU an answer, µs",
-    "dns_million_qps": "answers a second, a million names at random",
-    "dns_million_cpu_us": "… server CPU an answer, µs",
-    "dns_million_start_ms": "… start until the first answer, ms",
-    "dns_million_memory_mib": "… memory of its own, MiB",
-    "dns_million_start_of_10000_ms": "… start compared with 10,000 names, ms",
-    "dns_writes_qps": "answers a second during 300 commits a second",
-    "dns_writes_cpu_us": "… server CPU an answer, µs",
-    "dns_writes_p99_ms": "… 99th percentile at 20,000 queries a second, ms",
+    "dns_hot_nsd_cpu_us": "… server CPU per answer, µs",
+    "dns_million_qps": "answers per second, a million names at random, warm page cache",
+    "dns_million_cpu_us": "… server CPU per answer, µs",
+    "dns_million_start_ms": "… startup until the first answer, ms",
+    "dns_million_memory_mib": "… anonymous memory, MiB",
+    "dns_million_start_of_10000_ms": "… startup compared with 10,000 names, ms",
+    "dns_million_major_faults": "… major page faults",
+    "dns_million_cold_qps": "answers per second right after a start with a cold page cache",
+    "dns_million_cold_major_faults": "… major page faults",
+    "dns_million_cold_start_ms": "… startup until the first answer, ms",
+    "dns_writes_qps": "answers per second during 300 commits per second",
+    "dns_writes_cpu_us": "… server CPU per answer, µs",
+    "dns_writes_p99_ms": "… p99 latency at 20,000 queries per second, ms",
     "dns_writes_lost": "… queries without an answer",
-    "dns_flood_qps": "answers a second for names that don't exist",
-    "dns_flood_cpu_us": "… server CPU an answer, µs",
-    "dns_flood_others_p99_ms": "… 99th percentile of other clients meanwhile, ms",
+    "dns_flood_qps": "answers per second for names that don't exist",
+    "dns_flood_cpu_us": "… server CPU per answer, µs",
+    "dns_flood_others_p99_ms": "… p99 latency of other clients meanwhile, ms",
     "dns_flood_others_lost": "… their queries without an answer",
-    "dns_cookies_qps": "answers a second with DNS cookies",
-    "dns_cookies_cpu_us": "… server CPU an answer, µs",
+    "dns_cookies_qps": "answers per second with DNS cookies",
+    "dns_cookies_cpu_us": "… server CPU per answer, µs",
     "dns_cookies_first_qps": "… to first queries, which Knot answers with nothing but its cookie",
-    "dns_cookies_first_cpu_us": "… server CPU an answer, µs",
-    "dns_workers_qps": "answers a second by two workers, if the load runs on the same two cores",
-    "dns_workers_cpu_us": "… server CPU an answer, µs",
-    "dns_workers_scale": "… and if each had a core of its own: times as many as one, by CPU an answer",
-    "dns_signed_qps": "answers a second from a signed origin, beside `onlinesign`",
-    "dns_signed_cpu_us": "… server CPU an answer, µs",
+    "dns_cookies_first_cpu_us": "… server CPU per answer, µs",
+    "dns_workers_qps": "answers per second by two workers, if the load runs on the same two cores",
+    "dns_workers_cpu_us": "… server CPU per answer, µs",
+    "dns_workers_scale": "… and if each had a core of its own: speedup over one worker, from CPU per answer",
+    "dns_signed_qps": "answers per second from a signed origin, beside `onlinesign`",
+    "dns_signed_cpu_us": "… server CPU per answer, µs",
     "dns_signed_new_cpu_us": "… with a new signature each, µs",
-    "dns_zone_qps": "answers a second from a zone of 100,000 names",
-    "dns_zone_cpu_us": "… server CPU an answer, µs",
-    "dns_signed_zone_qps": "answers a second from a signed zone of 10,000 names",
-    "dns_signed_zone_cpu_us": "… server CPU an answer, µs",
+    "dns_zone_qps": "answers per second from a zone of 100,000 names",
+    "dns_zone_cpu_us": "… server CPU per answer, µs",
+    "dns_signed_zone_qps": "answers per second from a signed zone of 10,000 names",
+    "dns_signed_zone_cpu_us": "… server CPU per answer, µs",
     "dns_signed_zone_nxdomain_qps": "… for names that don't exist there",
-    "dns_signed_zone_nxdomain_cpu_us": "… server CPU an answer, µs",
-    "put_1node_rps": "PUTs a second, one node, 64 connections",
-    "put_1node_cpu_us": "… CPU of all nodes a PUT, µs",
-    "put_1node_p50_ms": "… median, ms",
-    "put_1node_p99_ms": "… 99th percentile, ms",
-    "put_1node_lone_p50_ms": "a lone client, one node, median, ms",
-    "put_1node_lone_p99_ms": "… 99th percentile, ms",
-    "put_3node_rps": "PUTs a second, three nodes, 64 connections",
-    "put_3node_cpu_us": "… CPU of all nodes a PUT, µs",
-    "put_3node_p50_ms": "… median, ms",
-    "put_3node_p99_ms": "… 99th percentile, ms",
-    "put_3node_lone_p50_ms": "a lone client, three nodes, median, ms",
-    "put_3node_lone_p99_ms": "… 99th percentile, ms",
-    "put_3node_follower_rps": "PUTs a second to a follower of three, which forwards them",
-    "put_3node_follower_cpu_us": "… CPU of all nodes a PUT, µs",
-    "put_3node_follower_p50_ms": "… median, ms",
-    "put_3node_follower_p99_ms": "… 99th percentile, ms",
-    "put_3node_follower_lone_p50_ms": "… a lone client, median, ms",
-    "put_3node_follower_lone_p99_ms": "… 99th percentile, ms",
-    "kv_get_stale_rps": "stale reads of a key a second, one node",
-    "kv_get_stale_cpu_us": "… server CPU a read, µs",
-    "kv_get_linearizable_rps": "linearizable reads of a key a second, one node",
-    "kv_get_linearizable_cpu_us": "… server CPU a read, µs",
-    "kv_scan_100_stale_rps": "stale scans of 100 keys a second, one node",
-    "kv_scan_100_stale_cpu_us": "… server CPU a scan, µs",
-    "net_round_trips": "round trips a second between members, one after the other",
+    "dns_signed_zone_nxdomain_cpu_us": "… server CPU per answer, µs",
+    "put_1node_rps": "PUTs per second, one node, 64 connections",
+    "put_1node_cpu_us": "… CPU of all nodes per PUT, µs",
+    "put_1node_p50_ms": "… median latency, ms",
+    "put_1node_p99_ms": "… p99 latency, ms",
+    "put_1node_lone_p50_ms": "a single client, one node, median latency, ms",
+    "put_1node_lone_p99_ms": "… p99 latency, ms",
+    "put_3node_rps": "PUTs per second, three nodes, 64 connections",
+    "put_3node_cpu_us": "… CPU of all nodes per PUT, µs",
+    "put_3node_p50_ms": "… median latency, ms",
+    "put_3node_p99_ms": "… p99 latency, ms",
+    "put_3node_lone_p50_ms": "a single client, three nodes, median latency, ms",
+    "put_3node_lone_p99_ms": "… p99 latency, ms",
+    "put_3node_follower_rps": "PUTs per second to a follower of three, which forwards them",
+    "put_3node_follower_cpu_us": "… CPU of all nodes per PUT, µs",
+    "put_3node_follower_p50_ms": "… median latency, ms",
+    "put_3node_follower_p99_ms": "… p99 latency, ms",
+    "put_3node_follower_lone_p50_ms": "… a single client, median latency, ms",
+    "put_3node_follower_lone_p99_ms": "… p99 latency, ms",
+    "kv_get_stale_rps": "stale reads of a key per second, one node",
+    "kv_get_stale_cpu_us": "… server CPU per read, µs",
+    "kv_get_linearizable_rps": "linearizable reads of a key per second, one node",
+    "kv_get_linearizable_cpu_us": "… server CPU per read, µs",
+    "kv_scan_100_stale_rps": "stale scans of 100 keys per second, one node",
+    "kv_scan_100_stale_cpu_us": "… server CPU per scan, µs",
+    "net_round_trips": "round trips per second between members, one at a time",
     "net_round_trips_quic": "… by QUIC alone",
-    "net_pipelined_round_trips": "round trips a second between members, 64 under way",
+    "net_pipelined_round_trips": "round trips per second between members, 64 in flight",
     "net_pipelined_round_trips_quic": "… by QUIC alone",
-    "net_throughput_mb": "MB a second between members",
+    "net_throughput_mb": "MB per second between members",
     "net_throughput_mb_quic": "… by QUIC alone",
     "snapshot_1m_s": "until it is installed and durable, s",
-    "snapshot_1m_mb_s": "… MB a second",
-    "snapshot_1m_sender_mib": "… more memory of the sender, MiB",
-    "snapshot_1m_receiver_mib": "… more memory of the receiver, MiB",
+    "snapshot_1m_mb_s": "… MB per second",
+    "snapshot_1m_sender_mib": "… extra memory of the sender, MiB",
+    "snapshot_1m_receiver_mib": "… extra memory of the receiver, MiB",
     "snapshot_1m_dns_ms": "… slowest DNS answer of the sender meanwhile, ms",
     "backup_1m_s": "`aspen cluster backup`, s",
     "backup_1m_mb": "… size of the file, MB",
-    "backup_1m_node_mib": "… more memory of the node, MiB",
+    "backup_1m_node_mib": "… extra memory of the node, MiB",
     "backup_1m_dns_ms": "… median DNS answer meanwhile, ms",
     "backup_1m_put_ms": "… median PUT meanwhile, ms",
     "backup_1m_verify_s": "`verify`, s",
@@ -164,13 +251,29 @@ SIZE_MEANS: Final = {
     "zones_udp": "… queries by UDP in a second of the worker's time, zones at random; memory of the worker",
 }
 
-LOWER_IS_BETTER: Final = ("_ms", "_s", "_mib", "_us")
-WIDTH, ROW, LEFT, RIGHT = 980, 26, 430, 90
+LOWER_IS_BETTER: Final = ("_ms", "_s", "_mib", "_kib", "_us", "_bytes", "_faults")
+HEAD: Final = ("| | Aspen | compared with | ratio (above 1 is better) |", "|---|---|---|---|")
+WIDTH: Final = 1_160
+ROW: Final = 26
+LEFT: Final = 610
+RIGHT: Final = 90
 
 
 def compared(said: dict[str, Any]) -> list[dict[str, Any]]:
-    """Those that stand beside another program, in the order of the page."""
-    return [each for name in SECTIONS for each in section(said, name) if each.get("peer_name") in PEERS]
+    """Returns the figures that have a ratio to another program's, in the order of the page."""
+    figures = [each for name in SECTIONS for each in section(said, name)]
+    return [each for each in figures if each.get("peer_name") in PEERS and has_ratio(each)]
+
+
+def meaning_of(name: str) -> str:
+    """Returns the label of a figure's row. Raises `KeyError` if it has none."""
+    if renewal := RENEWAL_FIGURE.fullmatch(name):
+        return RENEWAL_MEANS[renewal["part"]].format(rate=renewal["rate"])
+    return MEANS[name]
+
+
+def has_ratio(each: dict[str, Any]) -> bool:
+    return bool(each["aspen"] and each.get("peer"))
 
 
 def section(said: dict[str, Any], name: str) -> list[dict[str, Any]]:
@@ -180,7 +283,7 @@ def section(said: dict[str, Any], name: str) -> list[dict[str, Any]]:
 
 
 def factor(each: dict[str, Any]) -> float:
-    """How many times as good as the peer, whichever way is good."""
+    """Returns the ratio to the peer, inverted where lower is better, so that above 1 always favours Aspen."""
     ratio: float = each["aspen"] / each["peer"]
     return 1 / ratio if each["name"].endswith(LOWER_IS_BETTER) else ratio
 
@@ -204,29 +307,46 @@ def svg(said: dict[str, Any]) -> str:
         end = middle + math.log(factor(each)) * scale
         left, width = min(middle, end), abs(end - middle)
         color = "#2a7f62" if end >= middle else "#b3543a"
-        label = escape(f"{MEANS[each['name']]} ({each['peer_name']})")
+        label = escape(f"{meaning_of(each['name'])} ({each['peer_name']})")
         parts += [
             f'<text x="{LEFT - 8}" y="{y + 14}" text-anchor="end">{label}</text>',
             f'<rect x="{left:.1f}" y="{y}" width="{width:.1f}" height="{ROW - 8}" fill="{color}"/>',
-            f'<text x="{WIDTH - RIGHT + 8}" y="{y + 14}">× {factor(each):.2f}</text>',
+            f'<text x="{WIDTH - RIGHT + 8}" y="{y + 14}">{factor(each):.2f}</text>',
         ]
     parts.append(f'<line x1="{middle}" y1="28" x2="{middle}" y2="{height - 16}" stroke="#333"/>')
     return "\n".join([*parts, "</svg>"]) + "\n"
 
 
 def table(said: dict[str, Any]) -> str:
-    head = ["| | Aspen | beside | times as good |", "|---|---|---|---|"]
     by_name = {each["name"]: each for each in said["figures"]}
     result = [_row(by_name[name], meaning) for name, meaning in SUMMARY.items() if name in by_name]
     plot = ["![Aspen beside its peers](performance.svg)", ""] if compared(said) else []
-    parts = [*head, *result, "", f"Measured on {said['machine']}.", "", "## All figures", "", *plot]
+    parts = [*HEAD, *result, "", f"Measured on {said['machine']}.", "", "## All figures", "", *plot]
     for name, title in SECTIONS.items():
         if rows := section(said, name):
-            rows_shown = [_row(each, MEANS[each["name"]]) for each in rows]
-            parts += [f"### {title}", "", *_measured_on(rows), *head, *rows_shown, ""]
+            parts += [f"### {title}", "", *_measured_on(rows), *section_table(name, rows), ""]
     if rows := section(said, SIZE):
         parts += [f"### {SIZE_TITLE}", "", *_measured_on(rows), SIZE_NOTE, "", *size_table(rows), ""]
     return "\n".join(parts[:-1])
+
+
+def section_table(name: str, figures: list[dict[str, Any]]) -> list[str]:
+    if name == "storm":
+        return storm_table(figures)
+    if name == "endpoints":
+        rows = [f"| {meaning_of(each['name'])} | {_figure(each['aspen'])} |" for each in figures]
+        return ["| | Aspen |", "|---|---|", *rows]
+    return [*HEAD, *(_row(each, meaning_of(each["name"])) for each in figures)]
+
+
+def storm_table(figures: list[dict[str, Any]]) -> list[str]:
+    """Returns a column for each target. A cell is empty if there was nothing to measure."""
+    shown = {each["name"]: _figure(each["aspen"]) for each in figures}
+    rows = [f"| | {' | '.join(STORM_TARGETS.values())} |", "|---|---|---|"]
+    for name, meaning in STORM_MEANS.items():
+        cells = [shown.get(f"storm_{target}_{name}", "") for target in STORM_TARGETS]
+        rows.append(f"| {meaning} | {' | '.join(cells)} |")
+    return rows
 
 
 def _measured_on(rows: list[dict[str, Any]]) -> list[str]:
@@ -278,13 +398,16 @@ def _wait(value: float | None) -> str:
 
 
 def _row(each: dict[str, Any], meaning: str) -> str:
-    beside = (
-        f"{_figure(each['peer'])} ({each['peer_name']}) | × {factor(each):.2f}" if each.get("peer") else "|"
-    )
-    return f"| {meaning} | {_figure(each['aspen'])} | {beside} |"
+    start = f"| {meaning} | {_figure(each['aspen'])} |"
+    if not each.get("peer") and each.get("peer_name") not in PEERS:
+        return f"{start} | |"
+    start += f" {_figure(each['peer'])} ({each['peer_name']}) |"
+    return f"{start} {factor(each):.2f} |" if has_ratio(each) else f"{start} |"
 
 
-def _figure(value: float) -> str:
+def _figure(value: float | None) -> str:
+    if value is None:
+        return "failed"
     return f"{value:,.0f}" if value >= 100 or value == int(value) else f"{value:.2f}"
 
 

@@ -1,8 +1,10 @@
 """What the benchmarks make of measurements, and what scripts/plots.py and the pages make of their figures."""
 
 import json
+import math
 import re
 import sys
+from concurrent.futures import Future
 from xml.etree import ElementTree
 
 import pytest
@@ -12,10 +14,12 @@ sys.path += [str(ROOT), str(ROOT / "scripts")]
 
 import plots
 
+from bench import endpoints, proxies, relay, storm
 from bench import size_figures as size
 from bench.__main__ import figure
 from bench.size_figures import Measured, Sample, Wait
 from bench.size_operations import stages
+from bench.traffic import Certificate
 
 SMALL = Measured(0.06, 2.0, 1.0, (Wait(2.0, 20.0), Wait(3.0, 30.0)))
 LARGE = Measured(0.4, 12.0, 3.0, (Wait(4.0, 400.0), Wait(25.0, 410.0)))
@@ -71,6 +75,46 @@ def test_figures_of_some_benchmarks_leave_those_of_others():
     assert {each["machine"] for each in both["figures"][1:]} == {"four"}
     assert "Measured on four." in plots.table(both)
     assert plots.merged(both, both) == both
+
+
+def test_every_relay_workload_has_rows():
+    names = {f"{each.prefix}_{figure}" for each in relay.WORKLOADS.values() for figure in each.figures}
+    assert names <= plots.MEANS.keys()
+
+
+def test_zero_has_no_ratio():
+    line = "bench: relay_renewal_resumed_percent aspen=100 peer=0 (iroh-dns-server) ratio=-"
+    said = {"machine": "two", "figures": [{"bench": "relay", **figure(line)}]}
+    assert "| … sessions resumed, % | 100 | 0 (iroh-dns-server) | |" in plots.table(said)
+    assert plots.compared(said) == []
+
+
+def test_storm_table_has_a_column_per_target():
+    lines = ["bench: storm_leader_recovery_s aspen=failed", "bench: storm_all_recovery_s aspen=0.40"]
+    rows = plots.storm_table([figure(line) for line in lines])
+    assert "| time to recover after the storm, s | failed | 0.40 |" in rows
+
+
+def test_recovery_needs_a_streak_of_fast_probes():
+    latencies_s = [0.01, 0.01, 0.01, math.inf, 0.01, 1.5, *[0.01] * storm.RECOVERED_ROUNDS]
+    rounds = []
+    for at_s, latency_s in enumerate(latencies_s):
+        probe = Future()
+        probe.set_result(latency_s)
+        rounds.append(storm.Round(at_s, {"put": [probe]}))
+    assert storm.recovery_s(rounds, storm_s=2) == 4
+    assert storm.recovery_s(rounds[:-1], storm_s=2) is None
+
+
+def test_leader_is_killed_within_the_last_period():
+    assert 300 < endpoints.kill_time_s(600, period_s=300) < 600
+
+
+@pytest.mark.parametrize("name", proxies.COMMANDS)
+def test_shipped_proxy_configuration_moves_to_loopback(tmp_path, name):
+    *_, config = proxies.COMMANDS[name](tmp_path, 1001, 1002, Certificate.create(tmp_path))
+    text = (tmp_path / config).read_text("utf-8")
+    assert re.findall(r"^ *(?:listen|bind) (\S+)", text, re.MULTILINE) == ["127.0.0.1:1001"]
 
 
 def test_the_plot_shows_who_is_better():

@@ -1,0 +1,45 @@
+"""The benchmarks' load generator, against real nodes."""
+
+import shutil
+import sys
+
+import pytest
+
+from bench.traffic import Certificate, Generator, aspen_program, https_cluster, https_port
+
+pytestmark = [pytest.mark.long, pytest.mark.skipif(shutil.which("go") is None, reason="needs Go")]
+
+
+@pytest.fixture(scope="module")
+def generator(tmp_path_factory):
+    return Generator(tmp_path_factory.mktemp("generator"))
+
+
+@pytest.fixture(scope="module")
+def ports(tmp_path_factory):
+    """The HTTPS ports of two nodes that don't replicate to each other."""
+    folder = tmp_path_factory.mktemp("relays")
+    certificate = Certificate.create(folder)
+    program = aspen_program(sys.prefix)
+    with (
+        https_cluster(folder / "first", 1, program, certificate) as first,
+        https_cluster(folder / "second", 1, program, certificate) as second,
+    ):
+        yield [https_port(node) for node in (*first, *second)]
+
+
+def test_renewals_resume_their_sessions(generator, ports):
+    with generator.prepared(ports[:1], 10, renew=True) as run:
+        run.proceed()
+        summary = run.summary()
+    assert (summary.acknowledged, summary.resumed) == (10, 10)
+
+
+def test_read_back_counts_missing_packets(generator, ports):
+    with generator.prepared(ports, 10, mode="endpoints", duration="100ms", period="100ms") as run:
+        run.proceed()
+        assert run.summary().acknowledged == 10
+        run.proceed()
+        read_back = run.read()
+    assert read_back["checked"] == 10
+    assert sum(read_back["lost"]) == 10, "each packet is on only one of the two nodes"
