@@ -1,6 +1,7 @@
-"""Benchmarks beside peers. `python -m bench` runs all of them, `python -m bench.put` one.
+"""Benchmarks beside peers. `python -m bench` runs them in turn, and `python -m bench.relay` runs one.
+`bench.endpoints` takes ten minutes, so it runs only if it is named.
 
-Every figure is one line: `bench: <name> aspen=<x> peer=<y> (<peer>) ratio=<x/y>`. Rounds of ours and of
-the peer's interleave, so that both meet the same weather; what is printed are medians. `bench.size` puts
-`failed` in the place of a figure, and goes on.
+Every figure is one line: `bench: <name> aspen=<x> peer=<y> (<peer>) ratio=<x/y>`. Our rounds and the
+peer's are interleaved, so that noise affects both alike, and the figures are medians. `bench.size` and
+`bench.storm` print `failed` in place of a figure that they couldn't measure, and continue.
 """

@@ -11,9 +11,17 @@ import (
 	"flag"
 	"log"
 	"os"
+	"runtime"
+	"runtime/debug"
 	"strconv"
 	"strings"
 	"time"
+)
+
+// The generator shares its cores with the servers, so it trades memory for fewer garbage collections.
+const (
+	gcPercent        = 800
+	memoryLimitBytes = 2 << 30
 )
 
 var (
@@ -40,6 +48,8 @@ var (
 func main() {
 	log.SetFlags(0)
 	log.SetPrefix("publisher: ")
+	debug.SetGCPercent(gcPercent)
+	debug.SetMemoryLimit(memoryLimitBytes)
 	flag.Func("ports", "ports of the relays on 127.0.0.1, separated by commas", addRelays)
 	flag.Parse()
 	if len(relays) == 0 {
@@ -86,6 +96,7 @@ func awaitCaller() bool {
 
 // ready reports that the preparations are done, and returns the time at which the caller starts the run.
 func ready() time.Time {
+	runtime.GC()
 	emit(map[string]bool{"ready": true})
 	if !awaitCaller() {
 		os.Exit(1)
