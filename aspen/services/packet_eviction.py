@@ -23,15 +23,15 @@ import heapq
 import mmap
 import time
 from collections.abc import Callable, Iterator
-from itertools import islice
 from typing import Final
 
 import structlog
 
 from aspen import limits
 from aspen.errors import InvariantViolation
+from aspen.limits import PKARR_SOURCE_BYTES
 from aspen.pkarr.relay.capacity import TAG_BYTES, Capacity
-from aspen.state.packets.admissions import Admission, LmdbAdmissions
+from aspen.state.packets.admissions import LmdbAdmissions
 from aspen.state.packets.commands import EvictResult, PacketsEvict
 from aspen.state.packets.table import LmdbPackets, PacketUsage
 from aspen.state.ports import Proposer
@@ -40,6 +40,7 @@ from aspen.tasks import Pace
 log = structlog.get_logger("aspen.services.eviction")
 
 _FLOAT_BYTES: Final = 4
+_TAGS: Final[int] = 256**TAG_BYTES
 
 
 class Ranking:
@@ -55,29 +56,41 @@ class Ranking:
         self._growth: float = limits.PKARR_NEWEST_WEIGHT ** (1 / max(rows, 1))
         self._networks = _totals_by_tag()
         self._addresses = _totals_by_tag()
+        self._threshold = 0.0
         self._highest: list[tuple[float, bytes]] = []
         """A min-heap of scores and public keys."""
 
-    def add(self, page: list[Admission]) -> None:
+    def add(self, page: list[bytes]) -> None:
+        """Rank the next rows. Those that were appended after the list was counted are ignored."""
+        # This loop runs for millions of rows, so it works on local variables.
         networks = self._networks
         addresses = self._addresses
+        weight = self._weight
+        growth = self._growth
+        threshold = self._threshold
+        rows_left = self._rows_left
+        newcomers = self._newcomers
+        for row in page[:rows_left]:
+            rows_left -= 1
+            weight *= growth
+            network, address = divmod(int.from_bytes(row[:PKARR_SOURCE_BYTES], "big"), _TAGS)
+            network_before = networks[network]
+            networks[network] = network_total = network_before + weight
+            addresses[address] = address_total = addresses[address] + weight
+            score = network_total + address_total
+            if score > threshold and (network_before or rows_left >= newcomers):
+                threshold = self._keep(score, row[PKARR_SOURCE_BYTES:])
+        self._weight = weight
+        self._rows_left = rows_left
+
+    def _keep(self, score: float, public_key: bytes) -> float:
+        """Add a candidate unless it is exempt. Returns the score that the next one must exceed."""
         highest = self._highest
-        for _, source, public_key in page:
-            self._rows_left -= 1
-            self._weight *= self._growth
-            network = int.from_bytes(source[:TAG_BYTES], "big")
-            address = int.from_bytes(source[TAG_BYTES:], "big")
-            is_spared = self._rows_left < self._newcomers and not networks[network]
-            networks[network] += self._weight
-            addresses[address] += self._weight
-            score = networks[network] + addresses[address]
-            is_full = len(highest) == self._wanted
-            if is_spared or (is_full and score <= highest[0][0]) or public_key in self._exempt:
-                continue
-            if is_full:
-                heapq.heapreplace(highest, (score, public_key))
-            else:
-                heapq.heappush(highest, (score, public_key))
+        if public_key not in self._exempt:
+            heapq.heappush(highest, (score, public_key))
+        if len(highest) > self._wanted:
+            self._threshold = heapq.heappop(highest)[0]
+        return self._threshold
 
     def drain(self) -> Iterator[bytes]:
         """Remove and yield the public keys, lowest score first."""
@@ -88,7 +101,7 @@ class Ranking:
 def _totals_by_tag() -> memoryview[float]:
     """An array with a zero for each tag. Unlike a dictionary it has a bound, and never stalls to resize. The
     kernel provides its pages on first use."""
-    return memoryview(mmap.mmap(-1, _FLOAT_BYTES * 256**TAG_BYTES, flags=mmap.MAP_PRIVATE)).cast("f")
+    return memoryview(mmap.mmap(-1, _FLOAT_BYTES * _TAGS, flags=mmap.MAP_PRIVATE)).cast("f")
 
 
 class PacketEviction:
@@ -159,23 +172,16 @@ class PacketEviction:
         """Up to `wanted` keys to evict, in order. `staying` is the number of packets that fit."""
         pace = Pace()
         rows = 0
-        async for page in pace.batches(self._rows(), limits.PKARR_EVICTION_PAGE):
+        async for (page,) in pace.batches(self._admissions.pages(limits.PKARR_EVICTION_PAGE), 1):
             rows += len(page)
         newcomers = staying // limits.PKARR_NEWCOMER_PART
         ranking = Ranking(rows, newcomers, wanted, self._allowed_keys())
-        async for page in pace.batches(islice(self._rows(), rows), limits.PKARR_EVICTION_PAGE):
+        async for (page,) in pace.batches(self._admissions.pages(limits.PKARR_EVICTION_PAGE), 1):
             ranking.add(page)
         victims: list[bytes] = []
         async for keys in pace.batches(ranking.drain(), limits.PKARR_EVICTION_PAGE):
             victims += keys
         return victims[::-1]
-
-    def _rows(self) -> Iterator[Admission]:
-        """The admission list, read in short transactions."""
-        after = 0
-        while page := self._admissions.page(after, limits.PKARR_EVICTION_PAGE):
-            yield from page
-            after = page[-1].number
 
     async def _evict(self, victims: list[bytes]) -> None:
         """Evict from the start of `victims` until the store is within its bounds."""

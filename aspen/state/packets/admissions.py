@@ -15,12 +15,13 @@ has deleted.
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterator
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import Final
 
 from aspen.format_limits import PKARR_SOURCE_BYTES
 from aspen.state.apply import ApplyContext
-from aspen.state.store.environment import StoreReader, pairs_under
+from aspen.state.store.environment import StoreReader
 
 NOT_EVICTABLE: Final = 0
 """The admission number of a key without a row."""
@@ -29,12 +30,6 @@ UNKNOWN_SOURCE: Final = bytes(PKARR_SOURCE_BYTES)
 _TABLE: Final = "packets_by_age"
 _PREFIX: Final = b"\xff"
 _ROW_KEY: Final = struct.Struct(">cQ")
-
-
-class Admission(NamedTuple):
-    number: int
-    source: bytes
-    public_key: bytes
 
 
 def admit(context: ApplyContext, public_key: bytes) -> int:
@@ -59,12 +54,16 @@ def forget_admission(context: ApplyContext, number: int) -> None:
 
 
 class LmdbAdmissions(StoreReader):
-    def page(self, after: int, limit: int) -> list[Admission]:
-        """Up to `limit` rows with numbers above `after`, oldest first."""
-        start = _ROW_KEY.pack(_PREFIX, after + 1)
-        with self._store.read() as txn:
-            rows = islice(pairs_under(txn, self._store.tables[_TABLE], _PREFIX, start), limit)
-            return [
-                Admission(_ROW_KEY.unpack(key)[1], value[:PKARR_SOURCE_BYTES], value[PKARR_SOURCE_BYTES:])
-                for key, value in rows
-            ]
+    def pages(self, size: int) -> Iterator[list[bytes]]:
+        """The values of all rows, oldest first. Each page of `size` rows is read in its own transaction."""
+        start = _PREFIX
+        while True:
+            with self._store.read() as txn:
+                cursor = txn.cursor(db=self._store.tables[_TABLE])
+                # The list ends where the table does.
+                pairs = list(islice(cursor.iternext(), size)) if cursor.set_range(start) else []
+            if not pairs:
+                return
+            yield [value for _, value in pairs]
+            last_key, _ = pairs[-1]
+            start = last_key + b"\0"
