@@ -159,8 +159,9 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     store_dht_results: bool = False
     """Store packets that were found in the DHT, as if they had been published here."""
     workers: Annotated[int, msgspec.Meta(ge=0, le=DNS_WORKERS)] = 0
-    """Number of UDP worker processes. With 0 the node's process answers. In
-    your own Python program the default is 0."""
+    """Number of UDP worker processes. With 0 the node starts no child process at all: its own process answers
+    UDP, and also verifies the signatures of pkarr packets, for which a busy node otherwise starts a separate
+    process. In your own Python program the default is 0."""
     cookies: Literal["off", "on", "required"] = "on"
     """DNS cookies (RFC 7873). With `required`, a UDP client that sends a cookie must include a valid server
     cookie."""
