@@ -33,6 +33,8 @@ DNS_PADDING_BLOCK_BYTES: Final = 468  # encrypted answers are padded to a multip
 DNS_CACHE_ENTRIES: Final = 65_536  # replies in the cache of a UDP worker: about 20 MB, never over 45
 DNS_CACHE_ENTRY_BYTES: Final = 512  # of a query and its reply; longer ones aren't cached
 DNS_CACHE_TRUNCATED: Final = 1_024  # … beside them, replies that didn't fit into a datagram
+DNS_CACHE_BYPASS_MIN_TICKS: Final = 10  # busy seconds for which a worker bypasses a cache that rarely hits
+DNS_CACHE_BYPASS_MAX_TICKS: Final = 60  # that time doubles after each failed attempt, up to this
 DNS_CACHE_LIFE_MS: Final = 5_000  # maximum age of a cached reply, even if its data hasn't changed
 DNS_TICK_MS: Final = 1_000  # between two runs of a UDP worker's periodic work
 DNS_CHANGES: Final = 4_096  # changed packets that workers learn one by one; beyond, caches are emptied
@@ -755,6 +757,12 @@ LMDB_READERS_BYTES: Final = (LMDB_READERS - 1) * 64 + 192  # size of LMDB's file
 LMDB_TABLES: Final = 48
 STORE_SYNC_MS: Final = 500  # from a write until the data is synced; the Raft log is synced at once
 STORE_READERS_END_MS: Final = 10_000  # for the workers of a killed node to end
+STORE_PRELOAD_POLL_MS: Final = 1_000  # between two checks whether the store has grown or been replaced
+STORE_PRELOAD_SEGMENT_BYTES: Final = 16 * 1_048_576  # read, mapped and locked at a time
+STORE_PRELOAD_BUFFER_BYTES: Final = 131_072  # receives the preloaded data, which is discarded
+STORE_PRELOAD_MEMORY_PERCENT: Final = 80  # a store may fill this share of the available memory
+STORE_SWEEP_MS: Final = 30_000  # between two sweeps; proactive reclaim takes pages that idle for minutes
+STORE_SWEEP_IDLE_FACTOR: Final = 200  # after a sweep, wait at least 200 times as long as its CPU time
 STORE_ROOM_BYTES: Final = 65_536  # a disk with less free space counts as full
 # The renewal journal is merged when it has as many rows as there are packets, within these bounds.
 RENEWAL_MERGE_MIN_ROWS: Final = 4_096
@@ -850,3 +858,4 @@ assert REPLACE_LOOK_MS < SNAPSHOT_NO_ROOM_MS  # the leader's check sees each suc
 assert NET_DIAL_MS + SNAPSHOT_SUPERSEDE_MS < SNAPSHOT_ASK_MS
 assert RAFT_PROPOSE_MS < CLIENT_REQUEST_MS  # the node's own answer comes first
 assert RAFT_PROPOSE_MS < 5_000  # a client hears within five seconds
+assert STORE_PRELOAD_SEGMENT_BYTES // STORE_PRELOAD_BUFFER_BYTES <= 1_024  # IOV_MAX

@@ -4,7 +4,9 @@
 
 - `hot`: 10,000 names `_iroh.<key>.aspen.local TXT`, asked at random; beside Knot and NSD.
 - `million`: the same with 1,000,000 packets, names drawn anew for each query; also the time from the start
-  of the process to the first answer, and the memory that is the server's own.
+  of the process to the first answer, and the memory that is the server's own. The page cache is warm. Then
+  the store is evicted, as by a reboot, and the first seconds after a start are measured (`dns_million_cold`),
+  beside a start without preloading.
 - `writes`: `hot` while 300 packets a second change, each by a commit of its own, as the node's writer does
   it; beside our own figure without. Half of the changed names are asked for. p99 at 20,000 queries a second.
 - `flood`: random names that don't exist; and what another client meets meanwhile, asking for hot names.
@@ -36,7 +38,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from aspen.limits import DNSSEC_ONLINE_PER_S
 from aspen.state.packets.commands import PacketPut
@@ -52,7 +54,9 @@ from bench.dns_servers import (
     apply,
     aspen,
     aspen_over,
+    evict,
     fill,
+    major_faults,
     make_keys,
     make_message,
     own_memory_mib,
@@ -93,11 +97,15 @@ class Bench:
             theirs = stack.enter_context(start_peer(self.make(f"{name}-{peer}"), data, **peer_options))
             both = (ours, theirs)
             on_core(both)
+            faults_before = [major_faults(server.pids) for server in both]
             figures = load.rounds_of(both, asked, self.seconds, self.rounds)
             load.report_both(name, figures["aspen"], figures[peer], peer)
             if len(data.keys) == MILLION:
                 load.report(f"{name}_start_ms", ours.start_ms, theirs.start_ms, peer, 0)
                 load.report(f"{name}_memory_mib", *map(own_memory_mib, (ours.pids, theirs.pids)), peer, 1)
+                our_faults = major_faults(ours.pids) - faults_before[0]
+                their_faults = major_faults(theirs.pids) - faults_before[1]
+                load.report(f"{name}_major_faults", our_faults, their_faults, peer, 0)
 
 
 def on_core(servers: tuple[Server, ...]) -> None:
@@ -115,11 +123,34 @@ def hot(bench: Bench) -> None:
 
 def million(bench: Bench) -> None:
     data = Data(make_keys(MILLION))
-    bench.compare("dns_million", data, load.random_queries(bench.folder / "queries", data.keys, MILLION))
+    asked = load.random_queries(bench.folder / "queries", data.keys, MILLION)
+    bench.compare("dns_million", data, asked)
     with aspen(bench.make("small"), Data(make_keys(HOT))) as small, ExitStack() as stack:
         store = Store.open(bench.folder / "dns_million-aspen")
         again = stack.enter_context(aspen_over(store, bench.folder / "dns_million-aspen"))
         load.report("dns_million_start_of_10000_ms", again.start_ms, small.start_ms, "10,000 packets", 0)
+    ours = cold_start(bench, asked, preload=True)
+    unaided = cold_start(bench, asked, preload=False)
+    peer = "without preloading"
+    load.report("dns_million_cold_qps", ours.qps, unaided.qps, peer, 0)
+    load.report("dns_million_cold_major_faults", ours.major_faults, unaided.major_faults, peer, 0)
+    load.report("dns_million_cold_start_ms", ours.start_ms, unaided.start_ms, peer, 0)
+
+
+class ColdStart(NamedTuple):
+    qps: float
+    major_faults: int
+    start_ms: float
+
+
+def cold_start(bench: Bench, asked: load.Load, *, preload: bool) -> ColdStart:
+    """The first seconds of a server whose store of a million packets is not in the page cache."""
+    folder = bench.folder / "dns_million-aspen"
+    evict(folder)
+    with aspen_over(Store.open(folder), folder, preload=preload) as server:
+        on_core((server,))
+        figures = load.dnsperf(server, asked, bench.seconds)
+        return ColdStart(figures.qps, major_faults(server.pids), server.start_ms)
 
 
 def writes(bench: Bench) -> None:

@@ -15,7 +15,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -37,6 +37,7 @@ from aspen.state.machine import Machine
 from aspen.state.packets.table import PacketRecord, encode_record
 from aspen.state.settings import SettingPut
 from aspen.state.store.environment import Store
+from aspen.state.store.preload import Preloader
 from aspen.state.store.status_page import StatusPage
 from aspen.state.zones.commands import ZoneActivate, ZoneResult, ZoneStage, ZoneStatus
 from aspen.z32 import encode_key
@@ -161,7 +162,10 @@ def aspen(folder: Path, data: Data, workers: int = 1) -> Iterator[Server]:
 
 
 @contextmanager
-def aspen_over(store: Store, folder: Path, workers: int = 1, *, signed: bool = False) -> Iterator[Server]:
+def aspen_over(
+    store: Store, folder: Path, workers: int = 1, *, signed: bool = False, preload: bool = True
+) -> Iterator[Server]:
+    """Workers over an open store. This process stands in for the node, so it runs the preloader."""
     page = StatusPage.create(folder / "status.page", workers=workers)
     sockets = bind_udp(HOST, 0, workers)
     port = sockets[0].getsockname()[1]
@@ -171,15 +175,23 @@ def aspen_over(store: Store, folder: Path, workers: int = 1, *, signed: bool = F
         udp.give_keys(
             [msgspec.msgpack.encode((wire_name(ORIGIN), KeyRing((StoredKey(bytes(31) + b"\x07"),))))]
         )
-    with asyncio.Runner() as runner:
+    with asyncio.Runner() as runner, ExitStack() as stack:
+        stack.callback(store.close)
+        stack.callback(page.close)
         started_at = time.monotonic()
+        if preload:
+            stack.callback(Preloader(store).close)
         runner.run(udp.start())
-        try:
-            yield started(Server("aspen", port, tuple(udp.pids)), started_at)
-        finally:
-            runner.run(udp.close())
-            page.close()
-            store.close()
+        stack.callback(lambda: runner.run(udp.close()))
+        yield started(Server("aspen", port, tuple(udp.pids)), started_at)
+
+
+def evict(folder: Path) -> None:
+    """Drop a closed store from the page cache, as a reboot would. Other files stay cached."""
+    for path in folder.glob("state-*/data.mdb"):
+        with open(path, "rb") as file:
+            os.fsync(file.fileno())
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def write_zone(path: Path, origin: str, lines: Iterator[str]) -> None:
@@ -338,6 +350,15 @@ def cpu_s(pids: Sequence[int]) -> float:
         fields = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
         ticks += int(fields[11]) + int(fields[12])
     return ticks / os.sysconf("SC_CLK_TCK")
+
+
+def major_faults(pids: Sequence[int]) -> int:
+    """How often processes and their descendants have waited for a page from the disk so far."""
+    faults = 0
+    for process in (member for pid in pids for member in family(pid)):
+        fields = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
+        faults += int(fields[9])
+    return faults
 
 
 def own_memory_mib(pids: Sequence[int]) -> float:

@@ -22,6 +22,7 @@ from aspen.services.initial_sync import InitialSync
 from aspen.state.level import check_level
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import DataDirectoryLock, Store
+from aspen.state.store.preload import Preloader
 from aspen.state.store.status_page import STATUS_PAGE_FILE, StatusPage
 from aspen.systemd import GivenSockets
 
@@ -58,6 +59,7 @@ class Groundwork:
             stack.callback(DataDirectoryLock(config.data_path).release)
             finish(config.data_path)
             self.store = stack.enter_context(closing(Store.open(config.data_path)))
+            self.preloader = stack.enter_context(closing(Preloader(self.store)))
             if self.store.was_set_back:
                 from aspen.services.offline import apply_again  # takes time to import, and is rarely needed
 

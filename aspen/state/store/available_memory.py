@@ -1,0 +1,66 @@
+"""Estimates how much page cache this process can fill without causing memory pressure.
+
+Both the machine and the process's control groups (version 1 or 2) limit it.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+_CGROUP_LIMIT_FILES: Final = ("memory.max", "memory.high", "memory.limit_in_bytes")
+
+
+def available_bytes(locked_bytes: int = 0, root: Path = Path("/")) -> int:
+    """Return the memory that is free or holds page cache, including the caller's own locked file pages."""
+    return min([_machine_bytes(root, locked_bytes), *_cgroup_bytes(root)])
+
+
+def _machine_bytes(root: Path, locked_bytes: int) -> int:
+    available_kib = _read_fields(root / "proc/meminfo").get("MemAvailable:")
+    if available_kib is None:
+        # systemd's ProcSubset=pid hides the file. Assume that other programs need half of the memory.
+        return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 2
+    return available_kib * 1_024 + locked_bytes
+
+
+def _cgroup_bytes(root: Path) -> Iterator[int]:
+    """Yield what each cgroup limit leaves beside the group's anonymous memory."""
+    for group in _cgroups(root):
+        usage = _read_fields(group / "memory.stat")
+        anonymous_bytes = usage.get("anon", usage.get("total_rss", 0))  # version 2, version 1
+        for name in _CGROUP_LIMIT_FILES:
+            limit = _read(group / name).strip()
+            if limit.isdigit():  # "max" means no limit
+                yield max(0, int(limit) - anonymous_bytes)
+
+
+def _cgroups(root: Path) -> Iterator[Path]:
+    """Yield the directories of this process's memory cgroup and its ancestors, whose limits apply too."""
+    for line in _read(root / "proc/self/cgroup").splitlines():
+        _, controllers, path = line.split(":", 2)
+        if not controllers:
+            mount = root / "sys/fs/cgroup"
+        elif "memory" in controllers.split(","):
+            mount = root / "sys/fs/cgroup/memory"
+        else:
+            continue
+        group = Path(path.lstrip("/"))
+        for each in (group, *group.parents):
+            yield mount / each
+
+
+def _read_fields(path: Path) -> dict[str, int]:
+    """Parse a file whose lines begin with a name and a number."""
+    rows = (line.split() for line in _read(path).splitlines())
+    return {row[0]: int(row[1]) for row in rows}
+
+
+def _read(path: Path) -> str:
+    """Return an empty text for a file that this system lacks or hides."""
+    try:
+        return path.read_text("utf-8", "surrogateescape")
+    except OSError:
+        return ""

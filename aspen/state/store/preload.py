@@ -1,0 +1,235 @@
+"""Keeps the store in the page cache, so that no query waits for the disk.
+
+LMDB maps its file without readahead. Each page that isn't cached therefore costs a synchronous 4 KiB read,
+during which a UDP worker answers nobody. The cache is cold after a reboot, and hosts with proactive reclaim
+(DAMON, `memory.reclaim`) evict idle pages even while memory is plentiful.
+
+`Preloader` runs a thread that reads the file sequentially and maps it a second time:
+
+- It loads the whole file at the start and when a snapshot has replaced it, and then whatever is appended.
+- It keeps the pages mapped, because reclaim takes unmapped pages first.
+- It sweeps the file periodically. This marks every page as recently used, and reads evicted ones again.
+- With `lock`, it also locks the pages in memory. The workers share them, so they need no lock of their own.
+
+A store that doesn't fit into memory is loaded once, as far as it fits. After that it is left to the kernel,
+because sweeps would evict the pages that queries really use.
+
+The thread makes large reads instead of using readahead or huge pages. Those fill the cache with large folios,
+in which each of LMDB's 4 KiB writes takes several times the CPU time, and lookups are no faster. It maps the
+file through ctypes, which releases the GIL during a call; the `mmap` module doesn't.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import math
+import mmap
+import os
+import resource
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+
+import structlog
+
+from aspen import limits
+from aspen.errors import ConfigError
+from aspen.state.store.available_memory import available_bytes
+from aspen.state.store.environment import Store
+
+log = structlog.get_logger("aspen.store")
+
+_SEGMENT_BYTES: Final = limits.STORE_PRELOAD_SEGMENT_BYTES
+_MIB: Final = 1_048_576
+_MADV_POPULATE_READ: Final = 22
+_MLOCK_ONFAULT: Final = 1
+_MAP_FAILED: Final = ctypes.c_void_p(-1).value
+
+_libc: Final[Any] = ctypes.CDLL(None, use_errno=True)
+_libc.mmap.restype = ctypes.c_void_p
+_libc.mmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t, *[ctypes.c_int] * 3, ctypes.c_int64)
+_libc.munmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t)
+_libc.mlock.argtypes = (ctypes.c_void_p, ctypes.c_size_t)
+_libc.madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
+
+
+def _last_error() -> OSError:
+    code = ctypes.get_errno()
+    return OSError(code, os.strerror(code))
+
+
+class _MappedFile:
+    """A growing file that is mapped read-only, segment by segment. All methods raise `OSError`."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.locked_bytes = 0
+        """The length of the locked segments. The last of them may extend beyond the end of the file."""
+        self._descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_RANDOM)  # no readahead
+        self._buffer = bytearray(limits.STORE_PRELOAD_BUFFER_BYTES)
+        self._addresses: dict[int, int] = {}
+        """The address of each mapped segment, by its offset in the file."""
+
+    def size(self) -> int:
+        return os.fstat(self._descriptor).st_size
+
+    def load(self, offset: int, length: int) -> None:
+        """Read the first `length` bytes of the segment at `offset` into the page cache, and map them."""
+        # The data is discarded, so one small buffer receives all of it.
+        buffers = [self._buffer] * math.ceil(length / len(self._buffer))
+        os.preadv(self._descriptor, buffers, offset)
+        if _libc.madvise(self._address(offset), length, _MADV_POPULATE_READ) != 0:
+            error = _last_error()
+            if error.errno != errno.EINVAL:
+                raise error
+            # Linux before 5.14 lacks this advice. There, only locked pages are mapped, which mlock does.
+            if offset < self.locked_bytes and _libc.mlock(self._address(offset), length) != 0:
+                raise _last_error()
+
+    def lock(self, size: int) -> None:
+        """Lock the segments up to `size`. This reads nothing: each page is locked when it is faulted in."""
+        while self.locked_bytes < size:
+            address = ctypes.c_void_p(self._address(self.locked_bytes))
+            if _libc.mlock2(address, ctypes.c_size_t(_SEGMENT_BYTES), _MLOCK_ONFAULT) != 0:
+                raise _last_error()
+            self.locked_bytes += _SEGMENT_BYTES
+
+    def unmap(self) -> None:
+        """Remove all mappings and their locks. The pages stay cached until the kernel needs the memory."""
+        for address in self._addresses.values():
+            _libc.munmap(address, _SEGMENT_BYTES)
+        self._addresses.clear()
+        self.locked_bytes = 0
+
+    def close(self) -> None:
+        self.unmap()
+        os.close(self._descriptor)
+
+    def _address(self, offset: int) -> int:
+        if offset not in self._addresses:
+            address = _libc.mmap(
+                None, _SEGMENT_BYTES, mmap.PROT_READ, mmap.MAP_SHARED, self._descriptor, offset
+            )
+            if address == _MAP_FAILED:
+                raise _last_error()
+            self._addresses[offset] = address
+        return self._addresses[offset]
+
+
+class Preloader:
+    """Keeps a store's current file in memory, from its creation until `close`."""
+
+    def __init__(
+        self, store: Store, *, lock: bool = False, available: Callable[[int], int] = available_bytes
+    ) -> None:
+        """Raises `ConfigError` if `lock` is set and the process may not lock as much as the store needs."""
+        self.loaded_bytes = 0
+        """How much of the file is being kept in the page cache."""
+        self.problem = ""
+        """Why the store is not completely loaded or locked; empty if it is."""
+        self._store = store
+        self._lock = lock
+        self._available = available
+        self._file = _MappedFile(self._current_path())
+        self._is_new_file = True
+        self._sweep_at_s = 0.0
+        self._closing = threading.Event()
+        if lock and (problem := self._try_lock(self._file.size())):
+            self._file.close()
+            raise ConfigError(problem)
+        self._thread = threading.Thread(target=self._run, name="aspen-preload", daemon=True)
+        self._thread.start()
+
+    @property
+    def locked_bytes(self) -> int:
+        return min(self._file.locked_bytes, self.loaded_bytes)
+
+    def close(self) -> None:
+        self._closing.set()
+        self._thread.join()
+        self._file.close()
+
+    def _current_path(self) -> Path:
+        return self._store.path / "data.mdb"
+
+    def _run(self) -> None:
+        while not self._closing.is_set():
+            try:
+                problem = self._poll()
+            except OSError as error:
+                problem = f"the store can't be preloaded: {error}"
+            if problem and not self.problem:
+                log.warning("store_preload_incomplete", reason=problem)
+            self.problem = problem
+            self._closing.wait(limits.STORE_PRELOAD_POLL_MS / 1_000)
+
+    def _poll(self) -> str:
+        """Load what is new, or everything if a sweep is due. Returns the new value of `problem`."""
+        self._follow_snapshot()
+        size = self._file.size()
+        began_s = time.monotonic()
+        is_sweep = self._is_new_file or began_s >= self._sweep_at_s
+        if not is_sweep and size == self.loaded_bytes:
+            return self.problem
+
+        budget = self._available(self.locked_bytes) * limits.STORE_PRELOAD_MEMORY_PERCENT // 100
+        if size > budget:
+            self._leave_to_kernel(budget)
+            return f"the store has {size // _MIB} MiB, but only {budget // _MIB} MiB of memory are available"
+
+        problem = self._try_lock(size) if self._lock else ""
+        began_cpu_s = time.thread_time()
+        self._load(0 if is_sweep else self.loaded_bytes, size)
+        if is_sweep:
+            backoff_s = (time.thread_time() - began_cpu_s) * limits.STORE_SWEEP_IDLE_FACTOR
+            self._sweep_at_s = time.monotonic() + max(limits.STORE_SWEEP_MS / 1_000, backoff_s)
+        if self._is_new_file and self.loaded_bytes == size:
+            self._is_new_file = False
+            log.info("store_preloaded", bytes=size, duration_ms=round((time.monotonic() - began_s) * 1_000))
+        return problem
+
+    def _follow_snapshot(self) -> None:
+        """Switch to the file that a snapshot has installed. Closing the old one frees its disk space."""
+        path = self._current_path()
+        if path != self._file.path:
+            replaced = self._file
+            self._file = _MappedFile(path)
+            self._is_new_file = True
+            self.loaded_bytes = 0
+            replaced.close()
+
+    def _leave_to_kernel(self, budget: int) -> None:
+        """Stop holding a file that is too large. If it is new, first load as much of it as fits."""
+        self._file.unmap()
+        if self._is_new_file:
+            self._is_new_file = False
+            self._load(0, budget)
+            self._file.unmap()
+        self.loaded_bytes = 0
+
+    def _load(self, start: int, end: int) -> None:
+        for offset in range(start - start % _SEGMENT_BYTES, end, _SEGMENT_BYTES):
+            if self._closing.is_set():
+                return
+            length = min(_SEGMENT_BYTES, end - offset)
+            self._file.load(offset, length)
+            self.loaded_bytes = max(self.loaded_bytes, offset + length)
+
+    def _try_lock(self, size: int) -> str:
+        """Lock the file up to `size`. Returns the reason if that fails, else an empty text."""
+        try:
+            self._file.lock(size)
+        except OSError as error:
+            limit, _ = resource.getrlimit(resource.RLIMIT_MEMLOCK)
+            if limit == resource.RLIM_INFINITY:
+                return f"lock_store: the store can't be locked in memory: {error.strerror}"
+            needed = size + -size % _SEGMENT_BYTES
+            return (
+                f"lock_store needs to lock {needed // _MIB} MiB, but RLIMIT_MEMLOCK is {limit // 1_024} KiB: "
+                "set LimitMEMLOCK=infinity in the systemd unit, or run `ulimit -l unlimited`"
+            )
+        return ""
