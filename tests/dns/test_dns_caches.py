@@ -82,9 +82,20 @@ def test_a_packet_takes_its_own_replies_and_no_others():
 def test_the_cache_is_bounded(served):
     worker, sample = Worker(served), query_for("aaaaaa.aspen.local")
     for number in range(DNS_CACHE_ENTRIES + 10):
-        worker.ask_wire(sample.replace(b"aaaaaa", b"%06d" % number))
+        query = sample.replace(b"aaaaaa", b"%06d" % number)
+        worker.ask_wire(query)
+        worker.ask_wire(query)  # without hits, the cache would be bypassed
     assert worker.ask(query_for(options=[GenericOption(65_001, bytes(350))])).answer
     assert len(worker.cached) == 10
+
+
+def test_a_thrashing_cache_is_bypassed_at_once(served):
+    worker = Worker(served)
+    sample = query_for("aaaaaa.aspen.local")
+    queries = [sample.replace(b"aaaaaa", b"%06d" % number) for number in range(DNS_CACHE_ENTRIES + 10)]
+    for query in queries:
+        worker.ask_wire(query)
+    assert queries[-1][2:] not in worker.cached
 
 
 def test_templates_are_bounded():

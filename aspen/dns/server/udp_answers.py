@@ -42,6 +42,12 @@ class ReplyCache:
         """Without their ids, by the query after its id."""
         self._by_mark: dict[bytes, list[bytes]] = {}
         """The queries that were answered from a packet."""
+        self.hits = 0
+        """How often one of `replies` was used since the cache was last cleared."""
+
+    def is_thrashing(self) -> bool:
+        """Whether the cache has filled up before its replies were used once each, on average."""
+        return self.hits < limits.DNS_CACHE_ENTRIES <= len(self.replies)
 
     def keep(self, query: bytes, reply: bytes, packets: Iterable[bytes]) -> None:
         """Keep a reply that was made from the packets of these public keys."""
@@ -68,12 +74,12 @@ class ReplyCache:
         self.truncated.clear()
         self.replies.clear()
         self._by_mark.clear()
+        self.hits = 0
 
 
 log = structlog.get_logger("aspen.dns.udp")
 
 _MANY: Final = 10_000  # queries a second for which it matters whether the cache saves time
-_REST_TICKS: Final = 10  # with so many queries, before the cache is tried first again
 _NO_LIMIT: Final = RrlSettings()
 _NAME_AT: Final = HEADER_BYTES - ID_BYTES
 
@@ -175,7 +181,9 @@ class UdpAnswers:
         are faster."""
         self._cache_ticks = cache_life_ms // limits.DNS_TICK_MS
         self._ticks = 0
-        self._rest_ticks = 0
+        self._bypass_ticks = 0
+        """How many more busy ticks pass before the cache is tried first again."""
+        self._next_bypass_ticks = limits.DNS_CACHE_BYPASS_MIN_TICKS
         self._was_filled = False  # at the last tick: an empty cache has no hits at first
         self._before = (0, 0)  # hits and misses at the last tick
         self._forwards = forwards
@@ -304,13 +312,24 @@ class UdpAnswers:
             reply = self.cache.replies.get(key)
             if reply is not None:
                 self._hits += 1
+                self.cache.hits += 1
                 return reply
         reply = self._templates.answer(query)
         if reply is not None:
             self._misses += 1
             if self._cache_first:
-                self.cache.keep(key, reply, self._templates.packets)
+                if self.cache.is_thrashing():
+                    self._bypass_cache()
+                else:
+                    self.cache.keep(key, reply, self._templates.packets)
         return reply
+
+    def _bypass_cache(self) -> None:
+        """Try templates first for a while. Filling the cache in vain costs a fifth of the rate, so the
+        attempts to use it again back off exponentially."""
+        self._cache_first = False
+        self._bypass_ticks = self._next_bypass_ticks
+        self._next_bypass_ticks = min(2 * self._bypass_ticks, limits.DNS_CACHE_BYPASS_MAX_TICKS)
 
     def _answer(self, query: bytes, client: bytes) -> bytes | None:
         """The reply to a query without a cookie; None as in `reply_to`."""
@@ -386,11 +405,13 @@ class UdpAnswers:
         hits, misses = self._hits - self._before[0], self._misses - self._before[1]
         self._before = self._hits, self._misses
         if self._caching and hits + misses > _MANY:
-            if self._rest_ticks:
-                self._rest_ticks -= 1
-            elif hits < misses and self._was_filled:
-                self._rest_ticks = _REST_TICKS
-            self._cache_first = not self._rest_ticks
+            if self._bypass_ticks:
+                self._bypass_ticks -= 1
+                self._cache_first = not self._bypass_ticks
+            elif hits >= misses:
+                self._next_bypass_ticks = limits.DNS_CACHE_BYPASS_MIN_TICKS
+            elif self._was_filled:
+                self._bypass_cache()
         self._was_filled = bool(self.cache.replies)
 
     def totals(self) -> list[int]:
