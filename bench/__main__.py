@@ -24,6 +24,7 @@ from typing import Any, Final
 NAMES: Final = (
     "relay",
     "storm",
+    "renewals",
     "backup",
     "commands",
     "dns",
@@ -44,7 +45,7 @@ def main() -> int:
     here = Path(__file__).parent
     parser = argparse.ArgumentParser(prog="python -m bench")
     parser.add_argument("--json", type=Path, metavar="FILE", help="the figures, for machines")
-    parser.add_argument("names", nargs="*", metavar="NAME", help=", ".join(NAMES))
+    parser.add_argument("names", nargs="*", metavar="NAME", help=", ".join([*NAMES, "endpoints"]))
     options, further = parser.parse_known_args()
     if further and not options.names:
         parser.error(f"{further[0]}: for which benchmark?")

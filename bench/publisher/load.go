@@ -12,7 +12,13 @@ func closedLoop(endpoints []*endpoint) {
 		log.Fatalf("unknown value %q of -connection", *connection)
 	}
 	connecting = make(chan struct{}, *handshakes)
-	if *renew {
+	if !*renew {
+		// Without a session cache a client asks for no ticket. iroh-dns-server's answer would wait about 40 ms
+		// behind its tickets, so a fixed number of clients would measure that delay instead of its capacity.
+		for _, each := range endpoints {
+			each.sessions = nil
+		}
+	} else {
 		signAll(endpoints)
 		unmeasured := newTally(time.Now())
 		publishAll(endpoints, unmeasured)

@@ -29,7 +29,7 @@ var (
 	first   = flag.Int("first", 0, "number of the first endpoint, which determines its key and its address")
 	count   = flag.Int("count", 3000, "number of endpoints")
 	useTLS  = flag.Bool("tls", true, "connect with TLS")
-	timeout = flag.Duration("timeout", 10*time.Second, "time limit of a request, including its connection")
+	timeout = flag.Duration("timeout", 60*time.Second, "time limit of a request, including its connection")
 
 	clients    = flag.Int("clients", 64, "closed-loop: concurrent requests")
 	handshakes = flag.Int("handshakes", 64, "closed-loop: concurrent connection attempts")
