@@ -1,4 +1,4 @@
-"""Counts the file descriptors of this process.
+"""Counts the file descriptors of this process, and raises their limit.
 
 Counting needs a descriptor itself. One is kept in reserve, so that it works even if all are in use.
 """
@@ -13,6 +13,22 @@ from contextlib import contextmanager, suppress
 from typing import Final
 
 _LISTS: Final = ("/proc/self/fd", "/dev/fd")  # Linux; macOS
+_HIGHEST_LIMIT: Final = 1_048_576  # Linux's default for `fs.nr_open`
+
+
+def file_limit() -> int:
+    """How many file descriptors this process may have."""
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return _HIGHEST_LIMIT if soft == resource.RLIM_INFINITY else soft
+
+
+def raise_file_limit() -> None:
+    """Raise the soft limit to the hard one. Shells keep it at 1,024 only for programs that use select(2)."""
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = _HIGHEST_LIMIT if hard == resource.RLIM_INFINITY else min(hard, _HIGHEST_LIMIT)
+    if wanted > file_limit():
+        with suppress(OSError, ValueError):  # The system's own maximum may be lower; the limit then stays.
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
 class Descriptors:

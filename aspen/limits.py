@@ -361,10 +361,20 @@ DOQ_IDLE_MS: Final = 10_000  # without a datagram
 DOQ_QUIET_MS: Final = 30_000  # without a query, whatever else the client sends
 
 # --- TLS (RFC 8446): HTTPS, DNS over TLS, DNS over QUIC --------------------------------------------
+TCP_BACKLOG: Final = 4_096  # connections that the kernel holds before they are accepted
+TCP_ACCEPT_BATCH: Final = 128  # connections accepted in one iteration of the event loop
+TCP_KEEPALIVE_IDLE_S: Final = 120  # before the first probe; longer than iroh keeps its idle connection
+TCP_KEEPALIVE_INTERVAL_S: Final = 10
+TCP_KEEPALIVE_PROBES: Final = 3  # unanswered; then the connection is closed
+TCP_FLUSH_MS: Final = 60_000  # for a client to read what is still buffered when its connection is closed
+TCP_ACTIVE_CONNECTIONS: Final = 8_192  # that aren't idle; beyond it, the oldest stalled one is closed
+TCP_EVICTION_GRACE_MS: Final = 1_000  # A client may take this long before it counts as stalled.
 TLS_HANDSHAKE_MS: Final = 5_000
-TLS_HANDSHAKES: Final = 256  # at the same time, on one listener
-TLS_HANDSHAKES_PER_CLIENT: Final = 32
-TLS_BACKLOG: Final = 512  # connections the kernel holds before they are accepted
+TLS_HANDSHAKES: Final = 4_096  # at the same time, on one listener, including those that are queued
+TLS_HANDSHAKES_FILE_SHARE: Final = 1 / 8  # They also take at most this share of the file limit.
+TLS_HANDSHAKES_PER_CLIENT: Final = 256  # from one address or IPv6 /64; loopback and proxies are exempt
+TLS_THREADS: Final = 1  # compute the handshakes of one listener; the event loop can't keep more of them busy
+TLS_BATCH: Final = 16  # steps of handshakes that are handed to a thread together
 TLS_CLOSE_MS: Final = 2_000  # for a client to read the last bytes and close the connection
 TLS_REFRESH_MS: Final = 2_000  # between two checks for a new certificate
 TLS_FILE_BYTES: Final = 262_144  # a certificate or key file
@@ -516,7 +526,11 @@ ACME_RETRY_AFTER_S: Final = 7 * 86_400  # … at most, whatever the authority as
 # --- HTTP --------------------------------------------------------------------------------------
 HTTP_BODY_BYTES: Final = 2 * 1_048_576
 HTTP_HEADER_BYTES: Final = 8_190
-HTTP_CONNECTIONS: Final = 4_096
+HTTP_CONNECTIONS: Final = 4_096  # of an admin listener or an iroh relay; see also `http_max_connections`
+HTTP_CONNECTIONS_FILE_SHARE: Final = 2 / 3  # of the file limit, for the public listeners by default
+HTTP_CONNECTIONS_FILE_SHARE_MAX: Final = 3 / 4  # if the operator sets their number
+HTTP_CONNECTIONS_MEMORY_SHARE: Final = 1 / 2  # of the memory, by default, if each of them took:
+HTTP_CONNECTION_BYTES: Final = 65_536  # the most for an idle TLS connection, after large requests
 HTTP_CONNECTIONS_PER_CLIENT: Final = 512  # from one address or IPv6 /64; loopback and proxies are exempt
 HTTP_HEAD_MS: Final = 10_000  # to send the request line and headers
 HTTP_BODY_MS: Final = 10_000  # to send the whole body, and a second more for each so many bytes received:
@@ -532,7 +546,6 @@ HTTP_READ_BUFFER_BYTES: Final = 65_536  # body of one request, read ahead of its
 HTTP_DISCARD_BYTES: Final = 262_144  # read of a refused body, so that the client receives the answer
 HTTP_DISCARD_MS: Final = 1_000
 HTTP_REFUSAL_MS: Final = 10  # for the parser to refuse a part of a head after which the client sends no more
-HTTP_BACKLOG: Final = 1_024  # connections the kernel holds before they are accepted
 HTTP2_STREAMS: Final = 100  # requests of one HTTP/2 connection at the same time (RFC 9113 §6.5.2)
 HTTP2_RESETS: Final = 200  # burst of cancellations on one connection; each completed response earns one back
 HTTP2_RESETS_PER_S: Final = 50  # the sustained rate of cancellations beyond those that responses have earned
@@ -810,6 +823,7 @@ assert 3 * ACME_ALPN_NAMES < TLS_HANDSHAKES_PER_CLIENT  # an authority may conne
 assert ACME_DNS_MAX_MS < ACME_ORDER_MS
 assert ACME_ORDER_MS < ACME_RETRY_MIN_MS  # the previous leader's order has ended by then
 assert TLS_HANDSHAKES_PER_CLIENT < TLS_HANDSHAKES
+assert 2 * (HTTP_IN_FLIGHT + HTTP_STREAMS) < TCP_ACTIVE_CONNECTIONS  # HTTP and HTTPS share a pool
 assert SNAPSHOT_CHUNK_BYTES + KV_VALUE_BYTES + KV_KEY_BYTES < SNAPSHOT_FRAME_BYTES
 assert KV_VALUE_BYTES + KV_KEY_BYTES < KV_COMMAND_BYTES < RAFT_ENTRY_BYTES
 # A line may have its key and value as text, with an escape of six characters for each byte, and in base64.

@@ -68,6 +68,7 @@ def relay(
     from aspen.cli.node.run import stop_on_signals
     from aspen.config import LogFormat, LogLevel, parse_address
     from aspen.config.sources import read_secrets
+    from aspen.descriptors import raise_file_limit
     from aspen.ratelimit import Rate
     from aspen.relay.core import RelayLimits
     from aspen.relay.server import StandaloneRelay
@@ -110,6 +111,7 @@ def relay(
         if certificates is not None:
             await certificates.stop()
 
+    raise_file_limit()
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(serve())
 

@@ -108,6 +108,9 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     http_idle_secs: Annotated[int, msgspec.Meta(ge=1, le=86_400)] = limits.HTTP_KEEPALIVE_MS // 1_000
     """Close HTTP connections without a request for so long. If a load balancer before the node keeps them for
     longer, clients sporadically receive 502 from it."""
+    http_max_connections: Annotated[int, msgspec.Meta(ge=0)] = 0
+    """How many connections the public HTTP and HTTPS listeners keep open together. Beyond it, the longest
+    idle one is closed. 0 means two thirds of the file limit, or fewer if memory is scarce."""
     quic_host: str = NOT_GIVEN
     """Address that QUIC binds, if it isn't that of `host`."""
     quic_port: sections.Port = DEFAULT_QUIC_PORT

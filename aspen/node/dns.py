@@ -317,6 +317,8 @@ class NodeDns(Part):
         tcp = self.tcp.connections
         yield gauge("aspen_dns_tcp_connections", "Connections open for DNS over TCP.", len(tcp))
         yield counter("aspen_dns_tcp_refused", "DNS over TCP connections over a limit.", tcp.refused)
+        meaning = "Idle or stalled DNS over TCP connections that were closed to make room."
+        yield counter("aspen_dns_tcp_evicted", meaning, tcp.evicted)
         forms = {form.value: count for form, count in self.primary.transfers.items()}
         notifier = self.notifier
         yield counters("aspen_dns_transfers", "Zone transfers answered, by what they held.", "form", forms)

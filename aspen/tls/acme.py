@@ -19,9 +19,10 @@ import ssl
 import time
 from asyncio import to_thread
 from base64 import urlsafe_b64encode
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
 
@@ -81,21 +82,27 @@ class AlpnAnswers:
         self._settings = settings
         self._proposer = proposer
 
-    async def context(self, hello: bytes) -> ssl.SSLContext | None:
-        """The context for a connection with this ClientHello; None if the client isn't an authority."""
-        if _OFFERED not in hello:
-            return None
+    def context(self, hello: bytes) -> Coroutine[Any, Any, ssl.SSLContext] | None:
+        """Provides the context for a connection with this ClientHello; None if the client isn't a CA."""
+        return self._challenge_context() if _OFFERED in hello else None
+
+    async def _challenge_context(self) -> ssl.SSLContext:
         with suppress(ProposalError):
             await self._proposer.barrier(Consistency.CONSISTENT)  # the answer may be a moment old
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.sni_callback = self._choose
+        # The callback runs in a thread, so the store is read here.
+        context.sni_callback = partial(self._choose, self._settings.under(_ALPN_CHALLENGE))
         return context
 
     def _choose(
-        self, connection: ssl.SSLSocket | ssl.SSLObject, name: str | None, _context: ssl.SSLContext
+        self,
+        challenges: dict[str, bytes],
+        connection: ssl.SSLSocket | ssl.SSLObject,
+        name: str | None,
+        _context: ssl.SSLContext,
     ) -> int | None:
         """Choose the certificate for the requested name, or end the handshake with an alert."""
-        found = self._settings.get(_ALPN_CHALLENGE + name.lower()) if name else None
+        found = challenges.get(_ALPN_CHALLENGE + name.lower()) if name else None
         if found is None:
             return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
         connection.context = certificates.server_context(_proof(*found.decode().split()), (ALPN,))

@@ -196,6 +196,10 @@ def server_context(bundle: Bundle, alpn: Sequence[str]) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_RENEGOTIATION
+    # All enabled ciphers are strong, so the client may choose the one that is fastest for it.
+    context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
+    # Each session ticket costs a tenth of a handshake. A client that resumes gets a new one.
+    context.num_tickets = 1
     if alpn:
         context.set_alpn_protocols(list(alpn))
     # OpenSSL wants a file, and keys must not be written to disk. So the file is in memory.

@@ -1,9 +1,18 @@
-"""A TCP listener for TLS connections, with limits (RFC 8446).
+"""A TCP listener for TLS connections (RFC 8446), which keeps handshakes from starving the event loop.
 
-asyncio's TLS servers report a connection only after its handshake. They can't limit handshakes, and can't
-choose the protocol by the negotiated ALPN (RFC 7301). This listener counts a connection from its start.
-Handshakes have a deadline, and limits in total and per client. Beyond the limit, the oldest handshake is
-ended, because a correct one takes only a moment. After the handshake, the protocol that fits the ALPN takes
+A handshake costs as much CPU time as several requests, and after a restart all clients reconnect at once.
+So connections are accepted promptly, but each step of a handshake waits in a queue for a thread. OpenSSL
+releases the interpreter lock, so Raft, DNS and established connections run meanwhile. The threads only
+compute, on buffers that nothing else touches until they are done; all I/O stays on the event loop.
+
+There are three queues, served in this order:
+
+1. handshakes that have begun, because their CPU time would otherwise be lost;
+2. new ones from localhost and trusted proxies, so that health checks pass during a storm;
+3. all other new ones.
+
+Handshakes have a deadline, and limits in total and per client. Under overload, the oldest one that hasn't
+begun is dropped, which wastes no work. After the handshake, the protocol that fits the ALPN (RFC 7301) takes
 over.
 """
 
@@ -12,147 +21,286 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from typing import Final
+from collections import OrderedDict
+from collections.abc import Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
+from enum import Enum, auto
+from functools import partial
+from typing import Any, Final, cast
 
 import structlog
 
 from aspen import limits
-from aspen.ratelimit import Guard, client_of
-from aspen.tasks import Tasks, accept, readable
+from aspen.descriptors import file_limit
+from aspen.ratelimit import Guard
+from aspen.tcp.acceptor import Acceptor
+from aspen.tcp.clients import Clients
+from aspen.tls.transport import RECORD_BYTES, TlsSession, TlsTransport
 
 log = structlog.get_logger("aspen.tls")
 
 MakeProtocol = Callable[[str | None], asyncio.Protocol]
-"""The protocol for a connection, by its ALPN (None: the client named none that is known)."""
+"""Makes the protocol for a connection from its ALPN, which is None if the client named no known one."""
 
-Choose = Callable[[bytes], Awaitable[ssl.SSLContext | None]]
-"""The context for a client that only wants to see a certificate, by its ClientHello; None for all others."""
+Choose = Callable[[bytes], Coroutine[Any, Any, ssl.SSLContext] | None]
+"""Examines a ClientHello. For a client that only wants to see a certificate, as a CA does for TLS-ALPN-01, it
+returns a coroutine that provides the context. For all others it returns None."""
 
-_ACCEPT_RETRY_S: Final = 0.5
-_HEADER_BYTES: Final = 5  # of a record (RFC 8446 §5.1)
-_HANDSHAKE: Final = 22
-_RECORD_BYTES: Final = 16_384
+_RECORD_HEADER_BYTES: Final = 5  # RFC 8446 §5.1
+_HANDSHAKE_RECORD: Final = 22
 
-
-async def _client_hello(sock: socket.socket) -> bytes:
-    """The first TLS record. It stays in the socket for the handshake. It is incomplete if the client doesn't
-    use TLS, or closes the connection early."""
-    header = await _seen(sock, _HEADER_BYTES)
-    length = int.from_bytes(header[3:], "big")
-    if len(header) < _HEADER_BYTES or header[0] != _HANDSHAKE or length > _RECORD_BYTES:
-        return header
-    return await _seen(sock, _HEADER_BYTES + length)
-
-
-async def _seen(sock: socket.socket, size: int) -> bytes:
-    """The first `size` bytes, or fewer if the client closes the connection."""
-    # The kernel says so when all of them are there, not at the first (socket(7)).
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, size)
-    try:
-        await readable(sock)
-        return sock.recv(size, socket.MSG_PEEK)
-    finally:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
+_Queue = OrderedDict["_Handshake", None]
 
 
 class TlsListener:
     """Use it from one event loop."""
 
     def __init__(
-        self, context: Callable[[], ssl.SSLContext], make_protocol: MakeProtocol, choose: Choose | None = None
+        self,
+        context: Callable[[], ssl.SSLContext],
+        make_protocol: MakeProtocol,
+        choose: Choose | None = None,
+        clients: Clients | None = None,
     ) -> None:
         """`context` is called for each connection."""
-        self._context = context
-        self._make_protocol = make_protocol
-        self._choose = choose
-        self.handshakes = Guard(limits.TLS_HANDSHAKES, limits.TLS_HANDSHAKES_PER_CLIENT, end_oldest=_cut)
-        self._shaking = Tasks()
-        self._socket: socket.socket | None = None
-        self._tasks = Tasks()
+        self.context = context
+        self.make_protocol = make_protocol
+        self.choose = choose
+        self._clients = clients or Clients()
+        self._capacity = min(limits.TLS_HANDSHAKES, int(file_limit() * limits.TLS_HANDSHAKES_FILE_SHARE))
+        self.handshakes = Guard(self._capacity, limits.TLS_HANDSHAKES_PER_CLIENT, end_oldest=_Handshake.abort)
+        self._begun: _Queue = OrderedDict()
+        self._priority: _Queue = OrderedDict()
+        self._others: _Queue = OrderedDict()
+        self._threads = ThreadPoolExecutor(limits.TLS_THREADS, "aspen-tls")
+        self._batches: set[asyncio.Future[list[_Outcome]]] = set()
+        """Those that the threads are working on."""
+        self._dispatching: asyncio.Handle | None = None
+        self._acceptor = Acceptor(lambda: _Handshake(self))
 
     def start(self, sock: socket.socket) -> tuple[str, int]:
         """Listen on a bound socket, which `close` closes. Returns its address."""
-        sock.setblocking(False)
-        sock.listen(limits.TLS_BACKLOG)
-        self._socket = sock
-        self._tasks.start(self._accept(sock), "tls listener")
-        host, port = sock.getsockname()[:2]
-        return host, port
+        return self._acceptor.start(sock)
 
     async def close(self) -> None:
-        """Stop accepting, and end all handshakes. Connections after their handshake stay open."""
-        await self._tasks.stop()
-        for sock in self.handshakes:
-            _cut(sock)
-        await self._shaking.wait()
-        if self._socket is not None:
-            self._socket.close()
+        """Stop accepting, and end all handshakes. Established connections stay open."""
+        self._acceptor.close()
+        for handshake in self.handshakes:
+            handshake.abort()
+        if self._batches:
+            await asyncio.wait(self._batches)
+        self._threads.shutdown()
 
-    async def _accept(self, listening: socket.socket) -> None:
-        while True:
+    def admit(self, handshake: _Handshake) -> bool:
+        client = self._clients.limited_as(handshake.host)
+        # If the queue is short, the listener is full of stalled handshakes, and the guard ends the oldest.
+        if len(self.handshakes) >= self._capacity and len(self._others) > self._capacity // 2:
+            self.handshakes.refused += 1
+            next(iter(self._others)).abort()
+        return self.handshakes.admit(handshake, client)
+
+    def release(self, handshake: _Handshake) -> None:
+        self.handshakes.release(handshake)
+        for queue in (self._begun, self._priority, self._others):
+            queue.pop(handshake, None)
+
+    def enqueue(self, handshake: _Handshake) -> None:
+        """Schedule the handshake's next step."""
+        if handshake.has_begun:
+            self._begun[handshake] = None
+        elif self._clients.has_priority(handshake.host):
+            self._priority[handshake] = None
+        else:
+            self._others[handshake] = None
+        if self._dispatching is None:
+            self._dispatching = asyncio.get_running_loop().call_soon(self._dispatch)
+
+    def _dispatch(self) -> None:
+        """Give each free thread a batch of steps. A handover for each step would cost too much."""
+        self._dispatching = None
+        loop = asyncio.get_running_loop()
+        while len(self._batches) < limits.TLS_THREADS and (handshakes := self._dequeue()):
+            sessions = [handshake.begin_step() for handshake in handshakes]
+            batch = loop.run_in_executor(self._threads, _advance, sessions)
+            batch.add_done_callback(partial(self._batch_done, handshakes))
+            self._batches.add(batch)
+
+    def _dequeue(self) -> list[_Handshake]:
+        handshakes: list[_Handshake] = []
+        while len(handshakes) < limits.TLS_BATCH and (queue := self._begun or self._priority or self._others):
+            handshake, _ = queue.popitem(last=False)
             try:
-                sock, address = await accept(listening)
-            except OSError as error:
-                # Too many open files, or a connection that ended before it was accepted.
-                log.warning("can't accept", reason=str(error))
-                await asyncio.sleep(_ACCEPT_RETRY_S)
-                continue
-            if self.handshakes.admit(sock, client_of(address)):
-                self._shaking.start(self._shake(sock))
+                handshake.create_session()
+            except Exception:
+                handshake.fail()
             else:
-                sock.close()
+                handshakes.append(handshake)
+        return handshakes
 
-    async def _shake(self, sock: socket.socket) -> None:
+    def _batch_done(self, handshakes: list[_Handshake], batch: asyncio.Future[list[_Outcome]]) -> None:
+        self._batches.discard(batch)
+        self._dispatch()
+        for handshake, outcome in zip(handshakes, batch.result(), strict=True):
+            try:
+                handshake.end_step(outcome)
+            except Exception:
+                handshake.fail()
+
+
+class _Outcome(Enum):
+    NEEDS_DATA = auto()
+    COMPLETE = auto()
+    FAILED = auto()
+
+
+def _advance(sessions: list[TlsSession]) -> list[_Outcome]:
+    """Continue each handshake as far as its data allows. This runs in a thread."""
+    outcomes = []
+    for session in sessions:
         try:
-            shown = await self._shown(sock)
-            await asyncio.get_running_loop().connect_accepted_socket(
-                lambda: _Switch(self._make_protocol) if shown is None else _End(),
-                sock,
-                ssl=shown or self._context(),
-                ssl_handshake_timeout=limits.TLS_HANDSHAKE_MS / 1_000,
-                ssl_shutdown_timeout=limits.TLS_CLOSE_MS / 1_000,
-            )
-        except OSError:
-            pass  # the client's fault, or the deadline; `ssl.SSLError` is one too
-        except Exception:
-            sock.close()  # no transport has it yet, and the client would wait
-            log.exception("a TLS handshake failed")
-        finally:
-            self.handshakes.release(sock)
-
-    async def _shown(self, sock: socket.socket) -> ssl.SSLContext | None:
-        """The context of a client that only wants to see a certificate."""
-        if self._choose is None:
-            return None
-        try:
-            async with asyncio.timeout(limits.TLS_HANDSHAKE_MS / 1_000):
-                return await self._choose(await _client_hello(sock))
-        except BaseException:
-            sock.close()
-            raise
+            session.ssl.do_handshake()
+        except ssl.SSLWantReadError:
+            outcomes.append(_Outcome.NEEDS_DATA)
+        except ssl.SSLError:
+            outcomes.append(_Outcome.FAILED)
+        else:
+            outcomes.append(_Outcome.COMPLETE)
+    return outcomes
 
 
-class _Switch(asyncio.Protocol):
-    """Replaces itself by the right protocol after the handshake."""
+class _Handshake(asyncio.Protocol):
+    """The protocol of a TCP connection until its handshake is complete."""
 
-    def __init__(self, make_protocol: MakeProtocol) -> None:
-        self._make_protocol = make_protocol
+    _tcp: asyncio.Transport
+    host: str
+
+    def __init__(self, listener: TlsListener) -> None:
+        self._listener = listener
+        self._received = bytearray()
+        self._has_hello = False
+        self._has_eof = False
+        self._is_in_thread = False
+        self._session: TlsSession | None = None
+        self._deadline: asyncio.TimerHandle | None = None
+        self._challenge: asyncio.Task[ssl.SSLContext] | None = None
+        """For a client that only wants to see a certificate, the task that provides the context."""
+
+    @property
+    def has_begun(self) -> bool:
+        return self._session is not None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        ssl_object: ssl.SSLObject = transport.get_extra_info("ssl_object")
-        protocol = self._make_protocol(ssl_object.selected_alpn_protocol())
-        transport.set_protocol(protocol)
-        protocol.connection_made(transport)
+        self._tcp = cast(asyncio.Transport, transport)
+        self.host = transport.get_extra_info("peername")[0]
+        if self._listener.admit(self):
+            self._set_deadline()
+        else:
+            self._tcp.abort()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._leave()
+
+    def data_received(self, data: bytes) -> None:
+        self._received += data
+        if len(self._received) > _RECORD_HEADER_BYTES + RECORD_BYTES:
+            self._tcp.pause_reading()
+        if not self._has_hello:
+            if _lacks_first_record(self._received):
+                return
+            self._has_hello = True
+            choose = self._listener.choose
+            if choose is not None and (lookup := choose(bytes(self._received))) is not None:
+                self._challenge = asyncio.get_running_loop().create_task(lookup)
+                self._challenge.add_done_callback(self._challenge_ready)
+        if not self._is_in_thread and (self._challenge is None or self._challenge.done()):
+            self._listener.enqueue(self)
+
+    def _challenge_ready(self, lookup: asyncio.Task[ssl.SSLContext]) -> None:
+        if not lookup.cancelled() and not self._tcp.is_closing():
+            self._listener.enqueue(self)
+
+    def eof_received(self) -> bool:
+        """A client may have sent the end of its handshake and a request before it closed."""
+        self._has_eof = True
+        if not (self._is_in_thread or (self.has_begun and self._received)):
+            self.abort()
+        return True
+
+    def create_session(self) -> None:
+        if self._session is None:
+            context = self._listener.context() if self._challenge is None else self._challenge.result()
+            self._session = TlsSession(context)
+            self._set_deadline()  # The time in the queue isn't the client's fault.
+
+    def begin_step(self) -> TlsSession:
+        """Pass on what has arrived. The session belongs to a thread until `end_step`."""
+        assert self._session is not None
+        self._session.incoming.write(self._received)
+        self._received.clear()
+        self._tcp.resume_reading()
+        self._is_in_thread = True
+        return self._session
+
+    def end_step(self, outcome: _Outcome) -> None:
+        assert self._session is not None
+        self._is_in_thread = False
+        if self._tcp.is_closing():
+            return
+        if outcome is _Outcome.COMPLETE:
+            self._establish(self._session)
+            return
+        self._tcp.write(self._session.outgoing.read())  # the next flight, or an alert
+        if outcome is _Outcome.NEEDS_DATA and self._received:
+            self._listener.enqueue(self)
+        elif outcome is _Outcome.FAILED or self._has_eof:
+            self.abort()
+
+    def _establish(self, session: TlsSession) -> None:
+        self._leave()
+        self._tcp.resume_reading()
+        if self._challenge is None:
+            protocol = self._listener.make_protocol(session.ssl.selected_alpn_protocol())
+        else:
+            protocol = _CloseAtOnce()
+        transport = TlsTransport(self._tcp, session, protocol)
+        transport.start()
+        if self._received:
+            transport.data_received(bytes(self._received))
+        if self._has_eof:
+            transport.eof_received()
+
+    def fail(self) -> None:
+        """A bug costs only this connection. Call this while the exception is being handled."""
+        log.exception("a TLS handshake failed")
+        self.abort()
+
+    def abort(self) -> None:
+        self._leave()
+        self._tcp.abort()
+
+    def _set_deadline(self) -> None:
+        if self._deadline is not None:
+            self._deadline.cancel()
+        self._deadline = asyncio.get_running_loop().call_later(limits.TLS_HANDSHAKE_MS / 1_000, self.abort)
+
+    def _leave(self) -> None:
+        self._listener.release(self)
+        if self._deadline is not None:
+            self._deadline.cancel()
+            self._deadline = None
+        if self._challenge is not None:
+            self._challenge.cancel()
 
 
-class _End(asyncio.Protocol):
+class _CloseAtOnce(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         transport.close()
 
 
-def _cut(sock: socket.socket) -> None:
-    """Shut down a connection during the handshake, when there is no transport yet. TLS then fails."""
-    with suppress(OSError):  # it has ended
-        sock.shutdown(socket.SHUT_RDWR)
+def _lacks_first_record(received: bytearray) -> bool:
+    """Whether more must arrive for the ClientHello to be complete. False if the client doesn't speak TLS."""
+    if len(received) < _RECORD_HEADER_BYTES:
+        return True
+    length = int.from_bytes(received[3:_RECORD_HEADER_BYTES], "big")
+    is_tls = received[0] == _HANDSHAKE_RECORD and length <= RECORD_BYTES
+    return is_tls and len(received) < _RECORD_HEADER_BYTES + length

@@ -129,19 +129,24 @@ async def test_a_client_that_takes_no_answers_is_cut_off(door):
 @both_loops
 @with_and_without_tls
 @pytest.mark.parametrize("limit", ["connections_max", "connections_per_client"])
-async def test_connections_are_limited_in_all_and_for_each_client(door, tls, limit):
+async def test_the_longest_idle_connection_makes_room(door, tls, limit):
     await door.open(tls=tls, **{limit: 2})
-    kept = [await door.connect() for _ in range(2)]
-    for connection in kept:
-        await assert_answered(*connection)
-    assert await rest_of((await door.connect())[0]) == b""
-    assert (door.refused, door.connections) == (1, 2)
-    kept[0][1].close()
-    await eventually(lambda: door.connections == 1)
+    first, second = [await door.connect() for _ in range(2)]
+    await assert_answered(*second)
+    await assert_answered(*first)
     await assert_answered(*await door.connect())
+    assert await rest_of(second[0]) == b""
+    await assert_answered(*first)
+    assert (door.refused, door.connections) == (0, 2)
+
+
+@both_loops
+async def test_a_client_cannot_exceed_its_limit_with_new_connections(door):
+    await door.open(connections_per_client=1)
+    await door.connect()
     assert await rest_of((await door.connect())[0]) == b""
-    if limit == "connections_per_client":
-        await assert_answered(*await door.connect(local_addr=("127.0.0.2", 0)))
+    assert door.refused == 1
+    await assert_answered(*await door.connect(local_addr=("127.0.0.2", 0)))
 
 
 @pytest.mark.parametrize("junk", [b"", b"abc", b"\x00\x01\x80" + bytes(9)])
@@ -218,6 +223,7 @@ async def test_too_many_handshakes_cost_the_one_that_takes_longest(door, monkeyp
 async def test_one_client_has_so_many_handshakes_and_no_more(door, monkeypatch):
     monkeypatch.setattr("aspen.limits.TLS_HANDSHAKES_PER_CLIENT", 3)
     await door.open(tls=True)
+    monkeypatch.setattr("aspen.tcp.clients.Clients.limited_as", lambda *_: "192.0.2.1")
     waiting = [await door.connect(ssl=None) for _ in range(5)]
     await eventually(lambda: door.refused_handshakes == 2)
     assert door.handshakes == 3

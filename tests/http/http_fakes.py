@@ -169,7 +169,8 @@ class Client:
 
     async def request(self, method: str, target: str, body: bytes | None = None, **headers: str) -> Answer:
         """`headers` by name with underscores for hyphens; `Host` is right unless given."""
-        fields = {"Host": f"{self.address[0]}:{self.address[1]}"}
+        host, port = self.address[:2]
+        fields = {"Host": f"[{host}]:{port}" if ":" in host else f"{host}:{port}"}
         if body is not None:
             fields["Content-Length"] = str(len(body))
         fields |= {name.replace("_", "-"): value for name, value in headers.items()}

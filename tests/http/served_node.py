@@ -18,7 +18,6 @@ from aspen.config import HttpsConfig
 from aspen.http.admin.cluster import CheckReport, MemberCheck
 from aspen.http.admin.health import Check, Health, HealthState
 from aspen.http.server import service
-from aspen.http.server.forwarded import parse_address
 from aspen.node import Node, bootstrap_node
 from aspen.node.health import NodeHealth
 from aspen.node.node import reload
@@ -26,7 +25,10 @@ from aspen.state.commands import validate_command
 from aspen.state.kv.commands import KvSet
 from aspen.systemd import GivenSockets
 from aspen.tasks import Pace
+from aspen.tcp.clients import Clients
 from aspen.tracing import CURRENT
+
+_LIMITED_AS = Clients.limited_as
 
 
 def get(target: str, fields: str = "") -> bytes:
@@ -164,6 +166,7 @@ class Nodes:
     def __init__(self, folder: Path, stack: AsyncExitStack, monkeypatch: pytest.MonkeyPatch) -> None:
         self._folder, self._stack, self._patch = folder, stack, monkeypatch
         self._numbers = itertools.count()
+        self.limit(TCP_EVICTION_GRACE_MS=600_000)  # Only what is tested ends a stalled connection.
 
     async def start(self, name: str = "", **settings: Any) -> Served:
         """Settings in capitals are constants of `aspen.limits`. The same `name` has the same data."""
@@ -194,7 +197,7 @@ class Nodes:
 
     def clients_come_from(self, address: str) -> None:
         """Those of this machine have no limit of their own."""
-        self._patch.setattr(service, "parse_address", lambda _: parse_address(address))
+        self._patch.setattr(Clients, "limited_as", lambda clients, _: _LIMITED_AS(clients, address))
 
     def feel(self, *checks: tuple[str, str, str], **able: bool) -> None:
         """The health of nodes that start after the first call: name, status and reason of each check."""

@@ -1,16 +1,19 @@
 """Connections: slow, broken, greedy and malformed ones, byte by byte. Where a server has room for one
-connection, the admission of another shows that it has let go of the first."""
+connection, the admission of another shows that it has finished with the first."""
 
 import asyncio
 import re
 import socket
 import time
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 from http_fakes import Client, Line, within
 from served_node import get
 from signed_packets import PATH, PAYLOAD
+
+from aspen.errors import ConfigError
 
 GET = b"GET / HTTP/1.1\r\nHost: a\r\n"
 HEALTH = get("/healthz")
@@ -55,6 +58,8 @@ async def test_malformed_requests_and_bodies_whose_end_is_in_doubt_get_400_and_t
         b"BREW / HTTP/1.1\r\nHost: a\r\n\r\n",
         b"GET / HTTP/1.1\r\n\r\n",
         get("http://["),
+        *(b"GET / HTTP/1.1\r\nHost: %b\r\n\r\n" % host for host in (b"a b", b"a/b", b"u@a", b"a:x", b"[::1")),
+        WHOLE.replace(b"localhost", b"a b"),
         *(GET + field + b"\r\n\r\n" for field in (b"Host: b", b": b", b"A b: c", b" folded", b"X: \0")),
         PUT + b"Content-Length: many\r\n\r\n",
         PUT + b"Content-Length: -1\r\n\r\n",
@@ -87,7 +92,6 @@ async def test_rfc9110_5_5_a_header_of_an_answer_may_have_a_tab_but_no_line_brea
 
 async def test_a_head_too_large_gets_431(node):
     for data in (
-        get("/" + "a" * 9_000),
         GET + b"X: " + b"a" * 9_000 + b"\r\n\r\n",
         GET + b"a" * 9_000 + b": x\r\n\r\n",
         GET + (b"X: " + b"a" * 2_000 + b"\r\n") * 99,
@@ -97,6 +101,24 @@ async def test_a_head_too_large_gets_431(node):
         for start in range(0, len(data), 1_000):
             line.writer.write(data[start : start + 1_000])
         assert (await line.answer()).error == (431, "head_too_large"), data[:40]
+
+
+@pytest.mark.parametrize("length", [9_000, 100_000])
+async def test_rfc9112_3_a_long_target_gets_414(node, length):
+    assert (await node.exchange(get("/" + "a" * length)[:70_000])).error == (414, "target_too_long")
+
+
+async def test_rfc9112_6_1_chunked_http_1_0_closes_the_connection(node):
+    head = PUT.replace(b"1.1", b"1.0") + b"Connection: keep-alive\r\n" + CHUNKED
+    line = await node.sent(head + b"%x\r\n%b\r\n0\r\n\r\n" % (len(PAYLOAD), PAYLOAD) + HEALTH)
+    assert (await line.answer()).status == 204
+    assert await line.ended()
+
+
+@pytest.mark.parametrize("extension", [b" ;a", b"\t; a = b"])
+async def test_rfc9112_7_1_1_whitespace_may_precede_a_chunk_extension(node, extension):
+    body = b"%x%b\r\n%b\r\n0%b\r\n\r\n" % (len(PAYLOAD), extension, PAYLOAD, extension)
+    assert (await node.exchange(PUT + CHUNKED + body)).status == 204
 
 
 async def test_requests_are_told_apart_however_they_are_framed(node):
@@ -280,28 +302,94 @@ async def test_pipelined_requests_are_answered_in_order_and_an_unread_body_is_no
     assert (await line.answer()).error == (404, "not_found")
 
 
-async def test_connections_beyond_the_bound_are_told_so(nodes):
-    node = await nodes.start(HTTP_CONNECTIONS=2)
-    first, _, extra = await node.admitted(), await node.admitted(), await node.sent()
-    assert ((await extra.answer()).error, await extra.ended()) == ((503, "overloaded"), True)
-    await first.close()
+async def test_the_longest_idle_connection_makes_room(nodes):
+    node = await nodes.start(http_max_connections=2)
+    first = await node.admitted()
+    second = await node.admitted()
+    await first.send(HEALTH)
+    assert (await first.answer()).status == 200
+    assert (await node.exchange(HEALTH)).status == 200
+    assert await second.ended()
+    await first.send(HEALTH)
+    assert (await first.answer()).status == 200
+
+
+@pytest.mark.parametrize("sent", [b"", GET, PUT + LENGTH + b"\r\nx"], ids=["silent", "head", "body"])
+async def test_a_stalled_connection_makes_room(nodes, sent):
+    node = await nodes.start(http_max_connections=1, HTTP_HEAD_MS=600_000, HTTP_BODY_MS=600_000)
+    nodes.limit(TCP_EVICTION_GRACE_MS=0)
+    stalled = await node.sent(sent)
     await node.admitted()
+    assert await stalled.ended()
 
 
-async def test_one_client_cannot_have_all_connections(nodes):
+async def test_a_connection_that_is_being_served_is_not_evicted(nodes):
+    node = await nodes.start(http_max_connections=1, TCP_EVICTION_GRACE_MS=0)
+    served = await node.held_up(WHOLE)
+    refused = await node.sent()
+    assert (await refused.answer()).error == (503, "overloaded")
+    assert await refused.ended()
+    node.held.set()
+    assert (await served.answer()).status == 204
+
+
+async def test_active_connections_have_a_lower_bound(nodes):
+    node = await nodes.start(TCP_ACTIVE_CONNECTIONS=2, HTTP_BODY_MS=600_000)
+    oldest, *_ = [await awaited(node, LENGTH + b"\r\n") for _ in range(3)]
+    assert await oldest.ended()
+    assert node.connections == 2
+
+
+async def test_a_bound_above_the_file_limit_is_refused(nodes):
+    with pytest.raises(ConfigError, match="needs a file limit of at least 4000000"):
+        await nodes.start(http_max_connections=3_000_000)
+
+
+async def test_connections_have_tcp_keepalive(node):
+    line = await node.admitted()
+    client_port = line.writer.get_extra_info("sockname")[1]
+    ports = [f"{node.address[1]:04X}", f"{client_port:04X}"]
+
+    def server_timer() -> str:
+        rows = [row.split() for row in Path("/proc/net/tcp").read_text().splitlines()]
+        return next(row[5][:2] for row in rows if [row[1][-4:], row[2][-4:]] == ports)
+
+    await within(30, lambda: server_timer() == "02")  # proc(5): the keepalive timer is running
+
+
+async def test_loopback_and_proxies_have_no_limit_per_client(nodes):
     node = await nodes.start(HTTP_CONNECTIONS_PER_CLIENT=2, trusted_proxies=["10.0.0.0/8"])
-    for exempt in ("127.0.0.1", "::1", "10.1.2.3", "::ffff:10.1.2.3"):
+    for exempt in ("127.0.0.1", "127.1.2.3", "::1", "10.1.2.3", "::ffff:10.1.2.3"):
         nodes.clients_come_from(exempt)
-        assert [(await node.exchange(HEALTH)).status for _ in range(3)] == [200] * 3
+        for _ in range(3):
+            await node.admitted()
+    assert node.connections == 15
+
+
+async def test_a_client_at_its_limit_loses_its_own_idle_connection(nodes):
+    node = await nodes.start(HTTP_CONNECTIONS_PER_CLIENT=2)
     lines = []
-    for address in ("2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"):
+    for address in ("2001:db8:0:1::1", "2001:db8::1", "2001:db8::2", "2001:db8::3"):
         nodes.clients_come_from(address)
         lines.append(await node.admitted())
-    nodes.clients_come_from("2001:db8::3")  # the network of the first two
-    assert [(await node.exchange(b"")).error for _ in range(2)] == [(503, "overloaded")] * 2
-    await lines[0].close()
-    await node.admitted()
-    assert (await node.exchange(b"")).status == 503
+    assert await lines[1].ended()
+    assert node.connections == 3
+
+
+async def test_a_client_cannot_exceed_its_limit_with_busy_connections(nodes):
+    nodes.clients_come_from("192.0.2.1")
+    node = await nodes.start(HTTP_CONNECTIONS_PER_CLIENT=1)
+    await awaited(node, LENGTH + b"\r\n")
+    assert (await node.exchange(b"")).error == (503, "overloaded")
+
+
+async def test_health_checks_pass_while_requests_are_refused(nodes):
+    node = await nodes.start(HTTP_IN_FLIGHT=1)
+    await node.held_up(WHOLE)
+    assert (await node.exchange(WHOLE)).error == (503, "overloaded")
+    for path in ("/healthz", "/readyz"):
+        assert (await node.exchange(get(path))).status == 200
+    node.held.set()
 
 
 async def test_requests_beyond_the_bound_are_told_so_but_slow_bodies_take_no_room(nodes):

@@ -178,14 +178,15 @@ async def test_who_sends_an_octet_now_and_then_is_cut_off(nodes):
             assert (answer.result().error, await line.ended()) == ((408, "timeout"), True)
 
 
-async def test_connections_of_both_protocols_are_counted_together(nodes):
+async def test_all_public_connections_share_one_bound(nodes):
     node = await nodes.start_https(HTTP_CONNECTIONS=2)
-    assert (await (await secured(node, get("/healthz"))).answer()).status == 200
-    peer = await http2(node)
-    assert (await peer.request("/healthz")).status == 200
-    assert (await (await secured(node)).answer()).error == (503, "overloaded")
-    await asyncio.wait_for((await http2(node)).line.ended(), 30)
-    assert ((await peer.request("/healthz")).status, node.connections) == (200, 2)
+    plain = await node.admitted()
+    secure = await secured(node, get("/healthz"))
+    assert (await secure.answer()).status == 200
+    for evicted in (plain, secure):
+        assert (await (await http2(node)).request("/healthz")).status == 200
+        assert await evicted.ended()
+    assert node.connections == 2
 
 
 # --- HTTP/2 -----------------------------------------------------------------------------------

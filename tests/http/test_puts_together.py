@@ -254,4 +254,4 @@ async def test_each_request_is_answered_once_and_in_order(nodes, seed):
     await within(30, lambda: not node.connections)
     for _ in range(48):  # none of the others counts for the client any more
         await node.admitted()
-    assert (await node.exchange(b"")).status == 503
+    assert node.connections == 48

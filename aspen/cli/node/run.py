@@ -190,6 +190,9 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
 
     import uvloop
 
+    from aspen.descriptors import raise_file_limit
+
+    raise_file_limit()
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             again = runner.run(_serve(loaded.config, lambda: load().config, show_joining))

@@ -3,10 +3,11 @@
 Each message follows its length in two octets. A client may send further queries before it has the answers
 (RFC 7766 §6.2.1.1). Limits apply to the number of connections, in total and for each client; to the time
 without a query, and from the first octet of a message to its last; and to the answers that wait for a client
-to read them. A client that has closed its sending side still receives its answers.
+to read them. When the server is full, the longest idle connection makes room (RFC 7766 §6.2.3). A client that
+has closed its sending side still receives its answers.
 
 For TLS, the caller accepts the connections (`new_connection`). Answers are then padded for clients that pad
-their queries, and asyncio can't close only one side.
+their queries, and the connection can't be half closed.
 """
 
 from __future__ import annotations
@@ -22,7 +23,9 @@ from aspen.dns.answer.respond import View
 from aspen.dns.server.answers import Defer, MessageAnswers, Padding
 from aspen.dns.server.forward import needs_time
 from aspen.dns.wire.networks import UNKNOWN, packed_address
-from aspen.ratelimit import Guard, client_of
+from aspen.ratelimit import client_of
+from aspen.tcp.acceptor import Acceptor
+from aspen.tcp.pool import ConnectionPool
 
 log = structlog.get_logger("aspen.dns.stream")
 
@@ -41,28 +44,22 @@ class TcpServer(MessageAnswers):
         """
         super().__init__(view, Padding.ASKED if encrypted else Padding.NONE, defer=defer)
         self.encrypted = encrypted
-        self.connections: Guard[_Connection] = Guard(
+        self.connections: ConnectionPool[_Connection] = ConnectionPool(
             limits.DNS_TCP_CONNECTIONS, limits.DNS_TCP_CONNECTIONS_PER_CLIENT
         )
-        self._server: asyncio.Server | None = None
+        self._acceptor = Acceptor(self.new_connection)
 
     async def start_on(self, sock: socket.socket) -> tuple[str, int]:
         """Listen on a bound socket, which `close` closes. Returns its address."""
-        self._server = await asyncio.get_running_loop().create_server(self.new_connection, sock=sock)
-        host, port = sock.getsockname()[:2]
-        return host, port
+        return self._acceptor.start(sock)
 
     def new_connection(self) -> asyncio.Protocol:
         return _Connection(self)
 
     async def close(self) -> None:
-        if self._server is not None:
-            self._server.close()
+        self._acceptor.close()
         for connection in self.connections:
             connection.transport.abort()
-        if self._server is not None:
-            await self._server.wait_closed()
-            self._server = None
 
 
 class _Connection(asyncio.Protocol):
@@ -93,7 +90,7 @@ class _Connection(asyncio.Protocol):
         self._address = UNKNOWN
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.transport = cast(asyncio.Transport, transport)  # uvloop's is one by behaviour alone
+        self.transport = cast(asyncio.Transport, transport)
         self._peer = transport.get_extra_info("peername")
         self._address = packed_address(self._peer)
         if not self._server.connections.admit(self, client_of(self._peer)):
@@ -112,6 +109,7 @@ class _Connection(asyncio.Protocol):
         self._writable.set()
 
     def data_received(self, data: bytes) -> None:
+        self._server.connections.mark_active(self)
         self._received += data
         if self._turn is None and not self._blocked:
             self._answer_some()
@@ -119,13 +117,20 @@ class _Connection(asyncio.Protocol):
     def eof_received(self) -> bool:
         self._ended = True
         if self._server.encrypted:
-            # asyncio ends a TLS connection when this returns, after what has been written.
+            # The transport ends a TLS connection when this returns, after what has been written.
             for _ in range(_LAST_TURNS):
                 if self._blocked or self.transport.is_closing() or not self._has_message():
                     break
                 self._answer_some()
         self._close_when_done()
         return not self._server.encrypted  # keep our side open: answers may still be on their way
+
+    def waits_for_client(self) -> bool:
+        return self._blocked or not self._deferred
+
+    def evict(self) -> None:
+        self.transport.close()  # with TLS, this sends close_notify
+        self.transport.abort()
 
     def pause_writing(self) -> None:
         self._blocked = True
@@ -157,6 +162,8 @@ class _Connection(asyncio.Protocol):
             return
         self._read(len(self._deferred) < limits.DNS_TCP_DEFERRED)
         self._set_deadline(bool(replies))
+        if not (self._received or self._deferred or self.transport.get_write_buffer_size()):
+            self._server.connections.mark_idle(self)
         self._close_when_done()
 
     def _answer_received(self) -> tuple[list[bytes], int, bool]:

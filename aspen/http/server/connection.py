@@ -30,7 +30,7 @@ from aspen import limits as bounds
 from aspen.errors import HttpError
 from aspen.http.server.errors import problem, raw_problem
 from aspen.http.server.service import SERVER_NAME, HttpService, Request, StreamSignal
-from aspen.http.server.usual_put import read_put
+from aspen.http.server.usual_put import is_valid_host, read_put
 from aspen.tracing import CURRENT
 
 log = structlog.get_logger("aspen.http")
@@ -49,7 +49,7 @@ _MALFORMED: Final = (400, "bad_request", "the request is not well-formed HTTP/1.
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")  # RFC 9110 §5.5 allows a tab in a value
 
 # The lines of a chunked body (RFC 9112 §7.1).
-_CHUNK_SIZE: Final = re.compile(rb"([0-9A-Fa-f]{1,16})(;[\t -~\x80-\xff]*)?\r\n")
+_CHUNK_SIZE: Final = re.compile(rb"([0-9A-Fa-f]{1,16})([ \t]*;[\t -~\x80-\xff]*)?\r\n")
 _CHUNK_END: Final = re.compile(rb"\r\n")
 _TRAILER: Final = re.compile(rb"([-!#-'*+.^`|~\w]+:[\t -~\x80-\xff]*)?\r\n")
 
@@ -92,13 +92,14 @@ class Exchange(asyncio.Transport, ABC):
         """Since when the client has read nothing of its answer."""
         self._loop = asyncio.get_running_loop()
         self._line_bytes = line_bytes
-        server = web.Server(self._handle, max_line_size=line_bytes, max_field_size=line_bytes, **_OPTIONS)
-        self._aiohttp: asyncio.Protocol = server()
+        self._aiohttp: asyncio.Protocol | None = None
+        """Created when the first request needs it: most connections carry only a fast-path PUT."""
         self._received = bytearray()
         self._head_bytes = 0
         """Of `_received`, those that aiohttp has got as the head of a request that hasn't begun."""
         self.sends_no_more = False
-        self._news = asyncio.Event()
+        self._news: asyncio.Future[None] | None = None
+        """While a handler waits for the client, resolved when that sends more or ends."""
         self._request: Request | None = None
         self._put: asyncio.Future[None] | None = None
         """Instead of `_request`, while a usual PUT is being answered."""
@@ -138,7 +139,12 @@ class Exchange(asyncio.Transport, ABC):
             if not self._begin(request):
                 self._refuse(*_MALFORMED)
                 return _SENT
+            if not all(map(is_valid_host, request.headers.getall("Host", ()))):  # RFC 9112 §3.2
+                self._refuse(400, "bad_request", "the Host header is not a host name or address with a port")
+                return _SENT
             response = await service.answer(request, self)
+            if "Transfer-Encoding" in request.headers and request.version < (1, 1):
+                response.force_close()  # A proxy may disagree on where the request ends (RFC 9112 §6.1).
             # aiohttp passes each answer through a dozen coroutines. Most answers are complete and keep the
             # connection open; to write only these here saves a seventh of the time that a GET takes.
             if (
@@ -168,11 +174,20 @@ class Exchange(asyncio.Transport, ABC):
 
     def _feed(self, data: bytes) -> None:
         try:
-            self._aiohttp.data_received(data)
+            (self._aiohttp or self._start_aiohttp()).data_received(data)
         except Exception:
             # A bug in the parser must not cost more than this connection.
             log.exception("the HTTP parser failed")
             self._end_with(*_MALFORMED)
+
+    def _start_aiohttp(self) -> asyncio.Protocol:
+        most = self._line_bytes
+        server = web.Server(self._handle, max_line_size=most, max_field_size=most, **_OPTIONS)
+        self._aiohttp = protocol = server()
+        protocol.connection_made(self)
+        if self.stalled_since is not None:
+            protocol.pause_writing()
+        return protocol
 
     def _take(self, most: int) -> bytes:
         taken = bytes(self._received[:most])
@@ -183,12 +198,21 @@ class Exchange(asyncio.Transport, ABC):
         """Wait until the client sends more, or ends."""
         if self.transport is None:
             raise ConnectionResetError("the client has disconnected")
-        self._news.clear()
-        await self._news.wait()
+        self._news = self._loop.create_future()
+        try:
+            await self._news
+        finally:
+            self._news = None
+
+    def _wake(self) -> None:
+        if self._news is not None and not self._news.done():
+            self._news.set_result(None)
 
     def _flaw(self) -> tuple[int, str, str]:
         """The error for a head that isn't accepted."""
         lines = self._received[: self._head_bytes].rstrip().split(b"\r\n")
+        if len(lines[0]) > self._line_bytes:
+            return 414, "target_too_long", f"the request line is longer than {self._line_bytes} bytes"
         if max(map(len, lines)) > self._line_bytes:
             return 431, "head_too_large", f"a line of headers over {self._line_bytes} bytes"
         if len(lines) > 1 + bounds.HTTP_HEADERS:
@@ -207,18 +231,21 @@ class Exchange(asyncio.Transport, ABC):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.transport = None
-        self._news.set()
+        self._wake()
         if self.signal is not None:
             self.signal.end()
-        self._loop.call_soon(self._aiohttp.connection_lost, exc)  # after it has begun what it was fed
+        if self._aiohttp is not None:
+            self._loop.call_soon(self._aiohttp.connection_lost, exc)  # after it has begun what it was fed
 
     def pause_writing(self) -> None:
         self.stalled_since = self._loop.time()
-        self._aiohttp.pause_writing()
+        if self._aiohttp is not None:
+            self._aiohttp.pause_writing()
 
     def resume_writing(self) -> None:
         self.stalled_since = None
-        self._aiohttp.resume_writing()
+        if self._aiohttp is not None:
+            self._aiohttp.resume_writing()
 
     # --- aiohttp's transport ------------------------------------------------------------------
 
@@ -255,13 +282,12 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
-        self.host: str = (transport.get_extra_info("peername") or ("",))[0]
-        self._aiohttp.connection_made(self)
+        self.host: str = transport.get_extra_info("peername")[0]
         if not self.service.admit(self, transport):
             self._end_with(503, "overloaded", "too many connections")
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.service.open.release(self)
+        self.service.release(self)
         super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
@@ -270,16 +296,17 @@ class HttpConnection(Exchange, asyncio.Protocol):
             return
         self._received += data
         if self._awaits_head:
+            self.service.pool.mark_active(self)
             self._read_head()
         else:
-            self._news.set()
+            self._wake()
             if len(self._received) > bounds.HTTP_READ_BUFFER_BYTES:
                 self.pause_reading()
 
     def eof_received(self) -> bool:
         """The client sends no more. It may still wait for the answer to what it sent."""
         self.sends_no_more = True
-        self._news.set()
+        self._wake()
         if self.signal is not None:
             self.signal.half_close()
         if self._awaits_head:
@@ -302,10 +329,19 @@ class HttpConnection(Exchange, asyncio.Protocol):
                 self._end_with(408, "timeout", reason)
             self.close()
 
+    def waits_for_client(self) -> bool:
+        return self._awaits_head or self._news is not None or self.stalled_since is not None
+
+    def evict(self) -> None:
+        self.close()  # with TLS, this sends close_notify
+        self.abort()
+
     def stop(self) -> None:
         self._stopping = True
         if self._request is None and self._put is None:
             self.close()
+            if not self._has_unsent_data():
+                self.abort()  # Don't wait for an idle client to close its side.
         elif self.signal is not None:
             self.signal.end()
             if self.stalled_since is not None:
@@ -329,7 +365,10 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if received and not fed and not self._is_new:
             self._due = self._after(limits.head_ms)
         self._head_bytes = len(received)
-        self._feed(bytes(received[fed:]))
+        if received:
+            self._feed(bytes(received[fed:]))
+        else:
+            self._mark_idle()
         if self._head_bytes > limits.head_bytes and self._flaw() is _MALFORMED:
             self._end_with(431, "head_too_large", f"more than {limits.head_bytes} bytes of headers")
         elif self._head_bytes > limits.head_bytes:
@@ -405,8 +444,18 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._awaits_head = True
             if self._received or self.sends_no_more or self._paused:
                 self._read_head()
+            else:
+                self._mark_idle()
         else:
             self.close()
+
+    def _mark_idle(self) -> None:
+        # Evicting a connection whose answer is still buffered would cut the answer off.
+        if not self._is_new and not self._has_unsent_data():
+            self.service.pool.mark_idle(self)
+
+    def _has_unsent_data(self) -> bool:
+        return self.transport is not None and self.transport.get_write_buffer_size() > 0
 
     # --- the body -----------------------------------------------------------------------------
 

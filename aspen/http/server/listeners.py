@@ -14,8 +14,9 @@ import socket
 import ssl
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from functools import lru_cache, partial
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 import structlog
@@ -32,13 +33,15 @@ from aspen.http.server.openapi import document
 from aspen.http.server.presence import Presence
 from aspen.http.server.request import target_of
 from aspen.http.server.routing import Call, Resource, Router
-from aspen.http.server.service import SERVER_NAME, HttpLimits, HttpService, Request
+from aspen.http.server.service import SERVER_NAME, HttpLimits, HttpService, OpenConnection, Request, new_pool
 from aspen.http.server.usual_put import UsualPut
-from aspen.limits import HTTP_BACKLOG, TRACES, TRACES_PER_S
+from aspen.limits import HTTP_CONNECTIONS, TRACES, TRACES_PER_S
 from aspen.operations import JSON, Operation, Right
 from aspen.ratelimit import Rate, RateLimiter
 from aspen.slow import SlowLog
 from aspen.systemd import NO_SOCKETS, GivenSockets
+from aspen.tcp.acceptor import Acceptor
+from aspen.tcp.pool import ConnectionPool
 from aspen.tls.listener import Choose, TlsListener
 from aspen.tracing import CURRENT, HEADER, RequestIds, Trace
 
@@ -74,6 +77,8 @@ _DOCUMENT_OPERATION: Final = Operation(
     tag="about",
 )
 _READING: Final = frozenset({"GET", "HEAD", "OPTIONS"})
+_PROBES: Final = frozenset({"/healthz", "/healthcheck", "/readyz"})
+"""They are answered even under overload. Otherwise a load balancer would move the load to the other nodes."""
 _HEADERS: Final = {"Server": SERVER_NAME}
 _PUBLIC_HEADERS: Final = {
     **_HEADERS,
@@ -147,6 +152,7 @@ class Listener:
         choose: Choose | None = None,
         *,
         admin: bool,
+        pool: ConnectionPool[OpenConnection] | None = None,
     ) -> None:
         """Only with `admin` does it serve the admin routes."""
         self._all = router
@@ -155,38 +161,28 @@ class Listener:
         self._document = b""
         self._router.add({_DOCUMENT_OPERATION: self._get_document})
         self._guard = guard
-        self.service = HttpService(self._answer, self._take_usual_put, limits)
-        self._server: asyncio.Server | None = None
-        self._tls = (
-            None if context is None else TlsListener(lambda: context(*_ALPN), self._protocol, choose=choose)
-        )
+        self.service = HttpService(self._answer, self._take_usual_put, limits, pool)
+        self._acceptor = Acceptor(self._protocol)
+        self.tls: TlsListener | None = None
+        if context is not None:
+            self.tls = TlsListener(partial(context, *_ALPN), self._protocol, choose, self.service.clients)
         self.address: Address = ("", 0)
 
     async def start(self, address: Address, bound: socket.socket | None = None) -> None:
         """Listen on `bound`, or on a new socket at the address. Raises `ConfigError` if that fails."""
         host, port = address
-        loop = asyncio.get_running_loop()
         try:
-            if self._tls is not None:
-                at = self._tls.start(bound or bind_tcp(host, port))
-            else:
-                if bound is None and ":" in host:
-                    bound = bind_tcp(host, port)  # asyncio's own would refuse IPv4 on `::`
-                place: dict[str, Any] = {"host": host, "port": port} if bound is None else {"sock": bound}
-                self._server = await loop.create_server(self._protocol, backlog=HTTP_BACKLOG, **place)
-                at = self._server.sockets[0].getsockname()
-        except (OSError, socket.gaierror) as error:
-            kind = "HTTP" if self._tls is None else "HTTPS"
+            self.address = (self.tls or self._acceptor).start(bound or bind_tcp(host, port))
+        except OSError as error:
+            kind = "HTTP" if self.tls is None else "HTTPS"
             raise ConfigError(f"{kind} can't listen on {host}:{port}: {error}") from None
-        self.address = (at[0], at[1])
         self.service.sweep()
 
     async def close(self) -> None:
         """Accept no more connections, wait a limited time for requests, then close all connections."""
-        if self._server is not None:
-            self._server.close()
-        if self._tls is not None:
-            await self._tls.close()
+        self._acceptor.close()
+        if self.tls is not None:
+            await self.tls.close()
         await self.service.close()
 
     async def _get_document(self, call: Call) -> web.StreamResponse:
@@ -205,11 +201,16 @@ class Listener:
     def _take_usual_put(self, connection: HttpConnection, put: UsualPut) -> bool:
         """As `_answer`, without a handler. Returns whether `connection.answer_put` will be called."""
         take, service = self._all.take_usual_put, self.service
-        if take is None or not connection.host or service.in_flight >= service.limits.in_flight:
+        if take is None:
             return False
         trace = self._tracing.begin(None)
         trace.client = Presence(connection)
-        return take(put, connection.host, trace, partial(self._answer_put, connection, put.path, trace))
+        answer = partial(self._answer_put, connection, put.path, trace)
+        if service.in_flight >= service.limits.in_flight:
+            # Under overload, a refusal must cost less than the PUT would.
+            asyncio.get_running_loop().call_soon(answer, _overloaded(service))
+            return True
+        return take(put, connection.host, trace, answer)
 
     def _answer_put(
         self, connection: HttpConnection, path: str, trace: Trace, error: Exception | None
@@ -270,9 +271,8 @@ class Listener:
         self, request: Request, exchange: Exchange, resource: Resource, in_path: tuple[str, ...]
     ) -> web.StreamResponse:
         service = self.service
-        if service.in_flight >= service.limits.in_flight:
-            reason = f"{service.limits.in_flight} requests are being answered; try again"
-            raise HttpError(503, "overloaded", reason)
+        if service.in_flight >= service.limits.in_flight and resource.first.operation.path not in _PROBES:
+            raise _overloaded(service)
         service.in_flight += 1
         try:
             method = request.method
@@ -296,6 +296,10 @@ class Listener:
             }
             return web.Response(status=204, headers=cors)
         raise HttpError(405, "method_not_allowed", f"{method} is not for this path", headers={"Allow": allow})
+
+
+def _overloaded(service: HttpService) -> HttpError:
+    return HttpError(503, "overloaded", f"{service.limits.in_flight} requests are being answered; try again")
 
 
 @lru_cache(1)
@@ -353,6 +357,8 @@ class HttpServer:
         self._admin_on_public = admin_listen is None and (bool(admin_token) or names_loopback(listen[0]))
         self._https = https
         self._limits = limits
+        self.pool = new_pool(limits)
+        """The connections of the public listeners. The admin listener has a pool of its own."""
         self._sockets = sockets
         self.tracing = Tracing(slow)
         self._listeners: list[Listener] = []
@@ -360,13 +366,15 @@ class HttpServer:
     async def start(self) -> None:
         """Start all listeners, or none. Raises `ConfigError`."""
         make = partial(Listener, self.router, self.guard, self._limits, tracing=self.tracing)
-        plan = [("http", self._listen, make(admin=self._admin_on_public))]
+        plan = [("http", self._listen, make(admin=self._admin_on_public, pool=self.pool))]
         if self._admin_listen is not None:
-            plan.append(("admin", self._admin_listen, make(admin=True)))
+            admin_pool = new_pool(replace(self._limits, connections=HTTP_CONNECTIONS))
+            plan.append(("admin", self._admin_listen, make(admin=True, pool=admin_pool)))
         if (https := self._https) is not None:
             # A loopback address isn't enough here: HTTPS listeners are meant for other machines.
             admin = self._admin_listen is None and self.guard.asks_for_token
-            plan.append(("https", https.address, make(https.context, choose=https.choose, admin=admin)))
+            secure = make(https.context, choose=https.choose, admin=admin, pool=self.pool)
+            plan.append(("https", https.address, secure))
         try:
             for name, address, listener in plan:
                 await listener.start(address, self._sockets.stream(name))
@@ -398,8 +406,16 @@ class HttpServer:
         return self._listeners[-1].address if self._https is not None else None
 
     @property
+    def pools(self) -> set[ConnectionPool[OpenConnection]]:
+        return {listener.service.pool for listener in self._listeners}
+
+    @property
     def connections(self) -> int:
-        return sum(len(listener.service.open) for listener in self._listeners)
+        return sum(map(len, self.pools))
+
+    @property
+    def tls(self) -> TlsListener | None:
+        return self._listeners[-1].tls if self._listeners else None
 
     async def close(self) -> None:
         await asyncio.gather(*(listener.close() for listener in self._listeners))

@@ -1,21 +1,23 @@
 """The state that the connections of one listener share, those of HTTP/1.1 and of HTTP/2.
 
-`HttpService` counts connections, requests and streams of events. It checks the deadlines of all connections
+`HttpService` counts requests and streams of events, and has a pool of connections. It checks their deadlines
 in one sweep, without a timer for each request.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Hashable
+import math
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
 from aiohttp import web
 
 from aspen import limits as bounds
-from aspen.http.server.forwarded import Network, parse_address
-from aspen.ratelimit import Guard, peer_of
+from aspen.http.server.forwarded import Network
+from aspen.tcp.clients import Clients
+from aspen.tcp.pool import ConnectionPool, Evictable
 
 Request = web.BaseRequest
 SERVER_NAME: Final = "aspen"
@@ -27,6 +29,7 @@ class HttpLimits:
     """The bounds of one listener; tests shorten them."""
 
     connections: int = bounds.HTTP_CONNECTIONS
+    """The public HTTP and HTTPS listeners share this bound."""
     connections_per_client: int = bounds.HTTP_CONNECTIONS_PER_CLIENT
     unlimited_clients: tuple[Network, ...] = ()
     """Networks of proxies, whose connections are not limited by client."""
@@ -76,9 +79,11 @@ class StreamSignal:
         return not self.ended
 
 
-class OpenConnection(Hashable, Protocol):
+class OpenConnection(Evictable, Protocol):
+    service: HttpService
+
     def sweep(self, now: float) -> None:
-        """Called several times per deadline: end what has exceeded one."""
+        """End what has exceeded a deadline. Called several times per deadline, unless it is idle."""
         ...
 
     def stop(self) -> None:
@@ -88,14 +93,20 @@ class OpenConnection(Hashable, Protocol):
     def close(self) -> None: ...
 
 
+def new_pool(limits: HttpLimits) -> ConnectionPool[OpenConnection]:
+    return ConnectionPool(limits.connections, limits.connections_per_client)
+
+
 class HttpService:
     def __init__(
         self,
         answer: Callable[..., Awaitable[web.StreamResponse]],
         take_usual_put: Callable[..., bool],
         limits: HttpLimits,
+        pool: ConnectionPool[OpenConnection] | None = None,
     ) -> None:
-        """`answer` gets each request and its `Exchange`, unless `take_usual_put` has taken it."""
+        """`answer` gets each request and its `Exchange`, unless `take_usual_put` has taken it. Several
+        listeners can share a `pool`."""
         self.answer = answer
         self.take_usual_put = take_usual_put
         self.limits = limits
@@ -103,18 +114,24 @@ class HttpService:
         """Requests being answered. Those whose body is still arriving don't count."""
         self.streams = 0
         """Requests answered by a stream of events; they don't count as in flight."""
-        self.open = Guard[OpenConnection](limits.connections, limits.connections_per_client)
+        self.pool = new_pool(limits) if pool is None else pool
+        self.clients = Clients(limits.unlimited_clients)
         self.tasks: set[asyncio.Future[Any]] = set()
         """Those of all requests."""
         self._sweep_timer: asyncio.TimerHandle | None = None
+        self._closing: dict[OpenConnection, asyncio.Future[None]] = {}
+        """The connections that `close` is waiting for."""
 
     def admit(self, connection: OpenConnection, transport: asyncio.BaseTransport) -> bool:
-        """Count a new connection. This machine and trusted proxies are not limited as clients."""
-        peername = transport.get_extra_info("peername")
-        address = parse_address(peername[0]) if isinstance(peername, tuple) else None
-        proxies = self.limits.unlimited_clients
-        exempt = address is None or address.is_loopback or any(address in network for network in proxies)
-        return self.open.admit(connection, None if exempt else peer_of(str(address)))
+        """Add a new connection to the pool. Returns whether there is room for it."""
+        host = transport.get_extra_info("peername")[0]
+        return self.pool.admit(connection, self.clients.limited_as(host))
+
+    def release(self, connection: OpenConnection) -> None:
+        """Call this when a connection has been closed."""
+        self.pool.release(connection)
+        if connection in self._closing:
+            self._closing.pop(connection).set_result(None)
 
     def sweep(self) -> None:
         """End what has exceeded a deadline, now and until `close`."""
@@ -122,20 +139,36 @@ class HttpService:
         shortest_ms = min(limits.head_ms, limits.send_ms, limits.keepalive_ms)
         self._sweep_timer = loop.call_later(shortest_ms / 1_000 / _SWEEPS_PER_DEADLINE, self.sweep)
         now = loop.time()
-        for connection in self.open:
+        for connection in self._own(self.pool.not_idle()):
             connection.sweep(now)
+        for connection in self._own(self.pool.idle_before(now - limits.keepalive_ms / 1_000)):
+            connection.close()
+
+    def _own(self, connections: Iterable[OpenConnection]) -> list[OpenConnection]:
+        return [connection for connection in connections if connection.service is self]
 
     async def close(self) -> None:
         """Wait a limited time for requests, then close all connections."""
         if self._sweep_timer is not None:
             self._sweep_timer.cancel()
-        for connection in self.open:
+        for connection in self._own(self.pool):
             connection.stop()
         if self.tasks:
             await asyncio.wait(self.tasks, timeout=bounds.SHUTDOWN_MS / 1_000)
         for task in self.tasks:
             task.cancel()
-        for connection in self.open:
-            connection.close()
+        await self._close_connections()
         if self.tasks:
             await asyncio.wait(self.tasks, timeout=bounds.SHUTDOWN_MS / 1_000)
+
+    async def _close_connections(self) -> None:
+        """Give clients a moment to read their last answers."""
+        for connection in self._own(self.pool.idle_before(math.inf)):
+            connection.evict()
+        for connection in self._own(self.pool):
+            self._closing[connection] = asyncio.get_running_loop().create_future()
+            connection.close()
+        if self._closing:
+            await asyncio.wait(self._closing.values(), timeout=bounds.TLS_CLOSE_MS / 1_000)
+        for connection in self._own(self.pool):
+            connection.evict()

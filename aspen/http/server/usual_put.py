@@ -18,6 +18,7 @@ from aspen.limits import HTTP_HEADERS, HTTP_USUAL_HEADS, HTTP_USUAL_PUT_BYTES
 
 _START: Final = re.compile(rb"PUT (/[/a-z0-9]*) HTTP/1\.1\r\n")
 _FIELD: Final = re.compile(r"([A-Za-z0-9-]+):[ \t]*+([ -~]*)")  # `*+`: or many spaces take quadratic time
+_HOST: Final = re.compile(r"(\[[\w.:%~-]+\]|[\w.~%!$&'()*+,;=-]*)(:[0-9]*)?", re.ASCII)  # RFC 9110 §7.2
 _ONCE: Final = frozenset({"host", "content-length", "connection"})
 _WITHOUT_EFFECT: Final = re.compile(
     r"accept(-encoding|-language)?|authorization|cache-control|content-type|cookie|origin|pragma|priority"
@@ -30,6 +31,10 @@ class UsualPut(NamedTuple):
     headers: CIMultiDict[str]
     """Shared with other requests: don't change them."""
     body_untrusted: bytes
+
+
+def is_valid_host(header_untrusted: str) -> bool:
+    return _HOST.fullmatch(header_untrusted.strip(" \t")) is not None
 
 
 def read_put(data_untrusted: bytearray) -> UsualPut | None:
@@ -52,5 +57,6 @@ def _read_headers(head_untrusted: bytes) -> tuple[CIMultiDict[str], int]:
             return headers, 0
         headers[name] = field[2].rstrip()
     length, stays_open = headers.get("content-length", ""), headers.get("connection", "keep-alive").lower()
-    is_usual = "host" in headers and stays_open == "keep-alive" and len(headers) <= HTTP_HEADERS
+    has_host = "host" in headers and is_valid_host(headers["host"])
+    is_usual = has_host and stays_open == "keep-alive" and len(headers) <= HTTP_HEADERS
     return headers, int(length) if is_usual and length.isdigit() and len(length) <= 4 else 0

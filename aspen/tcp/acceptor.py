@@ -1,0 +1,79 @@
+"""Accepts TCP connections in batches.
+
+uvloop's `create_server` accepts one connection per iteration of the event loop, so on a busy node new clients
+wait behind all existing ones. That matters because every publication of an iroh endpoint is a new connection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable
+from typing import Final
+
+import structlog
+
+from aspen import limits
+from aspen.tcp.transport import TcpTransport
+
+log = structlog.get_logger("aspen.tcp")
+
+_RETRY_S: Final = 0.5
+
+
+class Acceptor:
+    def __init__(self, make_protocol: Callable[[], asyncio.Protocol]) -> None:
+        self._make_protocol = make_protocol
+        self._socket: socket.socket | None = None
+        self._retry: asyncio.TimerHandle | None = None
+
+    def start(self, sock: socket.socket) -> tuple[str, int]:
+        """Listen on a bound socket, which `close` closes. Returns its address."""
+        self._socket = sock
+        sock.setblocking(False)
+        _set_inherited_options(sock)
+        sock.listen(limits.TCP_BACKLOG)
+        self._listen(sock)
+        host, port = sock.getsockname()[:2]
+        return host, port
+
+    def close(self) -> None:
+        """Stop accepting. Connections that were accepted stay open."""
+        if self._retry is not None:
+            self._retry.cancel()
+        if self._socket is not None:
+            asyncio.get_running_loop().remove_reader(self._socket.fileno())
+            self._socket.close()
+            self._socket = None
+
+    def _listen(self, listening: socket.socket) -> None:
+        asyncio.get_running_loop().add_reader(listening.fileno(), self._accept, listening)
+
+    def _accept(self, listening: socket.socket) -> None:
+        loop = asyncio.get_running_loop()
+        for _ in range(limits.TCP_ACCEPT_BATCH):
+            try:
+                sock, peer = listening.accept()
+            except BlockingIOError:
+                return
+            except ConnectionError:
+                continue  # The client left before it was accepted.
+            except OSError as error:
+                # Out of file descriptors or memory. The socket stays readable, so back off.
+                log.warning("can't accept", reason=str(error))
+                loop.remove_reader(listening.fileno())
+                self._retry = loop.call_later(_RETRY_S, self._listen, listening)
+                return
+            TcpTransport(loop, sock, peer, self._make_protocol()).start()
+
+
+def _set_inherited_options(listening: socket.socket) -> None:
+    """Accepted sockets inherit these options, which saves system calls for each connection.
+
+    TCP keepalive frees the connections of clients that vanish without closing them, as mobile ones do.
+    """
+    listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    listening.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, limits.TCP_KEEPALIVE_IDLE_S)
+    listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, limits.TCP_KEEPALIVE_INTERVAL_S)
+    listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, limits.TCP_KEEPALIVE_PROBES)

@@ -1,0 +1,213 @@
+"""An asyncio transport for an accepted socket.
+
+The event loop offers its own transport for such a socket only through a coroutine. The task for it, and the
+iterations of the loop until the first read, cost more than a whole PUT.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from contextlib import suppress
+from typing import Any, Final, cast
+
+import structlog
+
+from aspen import limits
+
+log = structlog.get_logger("aspen.tcp")
+
+_READ_BYTES: Final = 65_536
+_HIGH_WATER_BYTES: Final = 65_536
+_DETACHED: Final = asyncio.Protocol()
+"""Replaces the protocol of a closed transport. Without the reference cycle, both are freed at once."""
+
+
+class TcpTransport(asyncio.Transport):
+    """`write` sends at once what the kernel takes, and buffers the rest. The protocol is told to pause while
+    that buffer is above its high-water mark, and to resume when it is empty."""
+
+    __slots__ = (
+        "_fd",
+        "_has_eof",
+        "_high_water",
+        "_is_closing",
+        "_is_reading",
+        "_is_writing_paused",
+        "_loop",
+        "_peer",
+        "_protocol",
+        "_socket",
+        "_timer",
+        "_unsent",
+        "_wants_eof",
+    )
+
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, sock: socket.socket, peer: Any, protocol: asyncio.Protocol
+    ) -> None:
+        self._loop = loop
+        self._socket = sock
+        self._fd = sock.fileno()
+        """-1 after the socket has been closed."""
+        self._peer = peer
+        self._protocol = protocol
+        self._unsent = bytearray()
+        self._high_water = _HIGH_WATER_BYTES
+        self._is_reading = False
+        self._is_writing_paused = False
+        self._is_closing = False
+        self._has_eof = False
+        """Whether the client has closed its sending side."""
+        self._wants_eof = False
+        """Whether our sending side is to be closed once the buffer is empty."""
+        self._timer: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        try:
+            self._socket.setblocking(False)
+            self.resume_reading()
+            self._protocol.connection_made(self)
+        except Exception as error:
+            self._fail(error)
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        if name == "peername":
+            return self._peer
+        if name == "socket":
+            return self._socket
+        if name == "sockname" and self._fd >= 0:
+            return self._socket.getsockname()
+        return default
+
+    def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
+        self._protocol = cast(asyncio.Protocol, protocol)
+
+    # --- reading ------------------------------------------------------------------------------
+
+    def pause_reading(self) -> None:
+        if self._is_reading:
+            self._is_reading = False
+            self._loop.remove_reader(self._fd)
+
+    def resume_reading(self) -> None:
+        if not (self._is_reading or self._is_closing or self._has_eof):
+            self._is_reading = True
+            self._loop.add_reader(self._fd, self._read)
+
+    def _read(self) -> None:
+        try:
+            data = self._socket.recv(_READ_BYTES)
+        except BlockingIOError:
+            return
+        except OSError as error:
+            self._close_socket(error)
+            return
+        try:
+            if data:
+                self._protocol.data_received(data)
+                return
+            self._has_eof = True
+            self.pause_reading()
+            if not self._protocol.eof_received():
+                self.close()
+        except Exception as error:
+            self._fail(error)
+
+    # --- writing ------------------------------------------------------------------------------
+
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        if low:
+            raise ValueError("the low-water mark of this transport is always 0")
+        self._high_water = _HIGH_WATER_BYTES if high is None else high
+
+    def get_write_buffer_size(self) -> int:
+        return len(self._unsent)
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        if self._is_closing or self._wants_eof:
+            return
+        if not self._unsent:
+            sent = self._send(data)
+            if sent == len(data) or self._is_closing:
+                return
+            data = memoryview(data)[sent:]
+            self._loop.add_writer(self._fd, self._flush)
+        self._unsent += data
+        if len(self._unsent) > self._high_water and not self._is_writing_paused:
+            self._is_writing_paused = True
+            self._protocol.pause_writing()
+
+    def write_eof(self) -> None:
+        self._wants_eof = True
+        if not self._unsent:
+            with suppress(OSError):  # If the connection has been reset, the next read reports that.
+                self._socket.shutdown(socket.SHUT_WR)
+
+    def _send(self, data: bytes | bytearray | memoryview) -> int:
+        """Returns how many bytes the kernel has taken."""
+        try:
+            return self._socket.send(data)
+        except BlockingIOError:
+            return 0
+        except OSError as error:
+            self._close_socket(error)
+            return 0
+
+    def _flush(self) -> None:
+        sent = self._send(self._unsent)
+        del self._unsent[:sent]
+        if self._unsent or self._fd < 0:
+            return
+        self._loop.remove_writer(self._fd)
+        if self._is_closing:
+            self._close_socket(None)
+        elif self._wants_eof:
+            self.write_eof()
+        elif self._is_writing_paused:
+            self._is_writing_paused = False
+            try:
+                self._protocol.resume_writing()
+            except Exception as error:
+                self._fail(error)
+
+    # --- closing ------------------------------------------------------------------------------
+
+    def is_closing(self) -> bool:
+        return self._is_closing
+
+    def close(self) -> None:
+        """Close once the buffer has been sent, or after `TCP_FLUSH_MS` if the client doesn't read it."""
+        if not self._unsent:
+            self._close_socket(None)
+        elif not self._is_closing:
+            self._is_closing = True
+            self.pause_reading()
+            self._timer = self._loop.call_later(limits.TCP_FLUSH_MS / 1_000, self.abort)
+
+    def abort(self) -> None:
+        self._close_socket(None)
+
+    def _fail(self, error: Exception) -> None:
+        """A bug in the protocol costs only this connection."""
+        log.error("connection_failed", exc_info=error)
+        self._close_socket(error)
+
+    def _close_socket(self, error: Exception | None) -> None:
+        if self._fd < 0:
+            return
+        self._is_closing = True
+        self.pause_reading()
+        if self._unsent:
+            self._loop.remove_writer(self._fd)
+            self._unsent = bytearray()
+        if self._timer is not None:
+            self._timer.cancel()
+        self._fd = -1
+        self._socket.close()
+        self._loop.call_soon(self._report_closed, error)
+
+    def _report_closed(self, error: Exception | None) -> None:
+        protocol = self._protocol
+        self._protocol = _DETACHED
+        protocol.connection_lost(error)
