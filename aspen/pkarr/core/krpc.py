@@ -22,8 +22,9 @@ Nodes accept values of up to 1000 octets. libtorrent counts the bencoded value, 
 from __future__ import annotations
 
 import hashlib
+import re
 import struct
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from ipaddress import IPv4Address
 from typing import Final, NamedTuple
@@ -94,7 +95,7 @@ def put_query(own_id: bytes, token: bytes, item: Mapping[bytes, Value], transact
 
 
 def _query(transaction: bytes, method: bytes, arguments: dict[bytes, Value]) -> bytes:
-    return encode({b"t": transaction, b"y": b"q", b"q": method, b"a": arguments, b"ro": 1})
+    return b"d1:a%b1:q%b2:roi1e1:t%b1:y1:qe" % (encode(arguments), encode(method), encode(transaction))
 
 
 def parse(datagram_untrusted: bytes) -> DhtAnswer | DhtError:
@@ -120,18 +121,24 @@ def parse(datagram_untrusted: bytes) -> DhtAnswer | DhtError:
     if not isinstance(token, bytes) or len(token) > _TOKEN_BYTES:
         token = None
     nodes = fields.get(b"nodes")
-    contacts = tuple(_contacts(nodes)) if isinstance(nodes, bytes) else ()
+    contacts = _contacts(nodes) if isinstance(nodes, bytes) else ()
     own = message.get(b"ip")
     own_host = str(IPv4Address(own[:4])) if isinstance(own, bytes) and len(own) == _ADDRESS_BYTES else None
     return DhtAnswer(transaction, node_id, contacts, token, fields, own_host)
 
 
-def _contacts(compact: bytes) -> Iterator[DhtContact]:
+def _contacts(compact: bytes) -> tuple[DhtContact, ...]:
     """Decode "compact node info" (BEP 5); an incomplete contact at the end is ignored."""
     whole = len(compact) - len(compact) % _CONTACT.size
-    for node_id, a, b, c, d, port in _CONTACT.iter_unpack(compact[:whole]):
-        if port:
-            yield DhtContact(node_id, (f"{a}.{b}.{c}.{d}", port))
+    contacts = [_contact(compact[at : at + _CONTACT.size]) for at in range(0, whole, _CONTACT.size)]
+    return tuple([contact for contact in contacts if contact is not None])
+
+
+@lru_cache(DHT_NODES)
+def _contact(compact: bytes) -> DhtContact | None:
+    """The answers to one lookup mostly name the same nodes, hence the cache. None if the port is 0."""
+    node_id, *host, port = _CONTACT.unpack(compact)
+    return DhtContact(node_id, (".".join(map(str, host)), port)) if port else None
 
 
 Value = int | bytes | Sequence["Value"] | Mapping[bytes, "Value"]
@@ -140,20 +147,19 @@ DEPTH: Final = 8
 """How deep lists and dictionaries may be nested; the DHT's messages have two levels."""
 _DIGITS: Final = 20
 """Of an integer: a signed 64-bit integer has at most 19 digits and a sign."""
+_LENGTH_PREFIX: Final = re.compile(rb"(0|[1-9][0-9]{0,19}):")
 
 
 def encode(value: Value) -> bytes:
     """The canonical encoding: sorted keys, no leading zeros."""
-    match value:
-        case int():
-            return b"i%de" % value
-        case bytes():
-            return b"%d:%b" % (len(value), value)
-        case Mapping():
-            parts = (encode(key) + encode(value[key]) for key in sorted(value))
-            return b"d" + b"".join(parts) + b"e"
-        case _:
-            return b"l" + b"".join(map(encode, value)) + b"e"
+    if isinstance(value, bytes):
+        return b"%d:%b" % (len(value), value)
+    if isinstance(value, int):
+        return b"i%de" % value
+    if isinstance(value, Mapping):
+        parts = [b"%d:%b%b" % (len(key), key, encode(value[key])) for key in sorted(value)]
+        return b"d%be" % b"".join(parts)
+    return b"l%be" % b"".join(map(encode, value))
 
 
 def decode(data_untrusted: bytes) -> Value:
@@ -189,11 +195,11 @@ def _value(data: bytes, at: int, depth: int) -> tuple[Value, int]:
 
 
 def _string(data: bytes, at: int) -> tuple[bytes, int]:
-    if not data[at : at + 1].isdigit():
+    prefix = _LENGTH_PREFIX.match(data, at)
+    if prefix is None:
         raise InputError(f"no string begins at offset {at}")
-    colon = _find(data, b":", at, _DIGITS)
-    length = _integer(data[at:colon], at)
-    start, end = colon + 1, colon + 1 + length
+    start = prefix.end()
+    end = start + int(prefix[1])
     if end > len(data):
         raise InputError(f"the string at offset {at} is cut short")
     return data[start:end], end
