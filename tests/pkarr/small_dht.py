@@ -5,11 +5,16 @@ import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
+from unittest.mock import AsyncMock
 
+from aspen import limits
+from aspen.identity import Identity
 from aspen.net.reachable import reachable_addresses
 from aspen.node.pkarr import numeric
 from aspen.pkarr.core.krpc import decode, encode
 from aspen.pkarr.dht import DhtClient
+from aspen.pkarr.dht_publisher import DhtPublisher
+from aspen.pkarr.dht_republish import DhtRepublish
 
 HOST = "127.0.0.1"
 
@@ -21,7 +26,10 @@ class Node(asyncio.DatagramProtocol):
         self.id = bytes((number,)) * 20
         self.others: list[Node] = []
         self.puts: list[int] = []  # their sequence numbers
+        self.keys: list[bytes] = []  # and their public keys
         self.refuses = False
+        self.is_unreachable = False
+        self.put_error: int | None = None  # the code with which it refuses every `put`
         self.item: dict[bytes, Any] = {}  # what it answers every `get` with
         self.other_messages: list[bytes] = []
 
@@ -31,18 +39,30 @@ class Node(asyncio.DatagramProtocol):
         self.contact = self.id + socket.inet_aton(host) + port.to_bytes(2, "big")
 
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
+        if self.is_unreachable:
+            return
         query: Any = decode(data)
         if query[b"y"] != b"q":
             self.other_messages.append(data)
             return
         self.asked_by = addr
+        if query[b"q"] == b"put" and self.put_error is not None:
+            self.transport.sendto(encode({b"t": query[b"t"], b"y": b"e", b"e": [self.put_error, b""]}), addr)
+            return
         if query[b"q"] == b"put":
             self.puts.append(query[b"a"][b"seq"])
+            self.keys.append(query[b"a"][b"k"])
         nodes = b"".join(other.contact for other in self.others)
         fields = {b"id": self.id, b"token": b"token", b"nodes": nodes, **self.item}
         answer = {b"t": query[b"t"], b"y": b"r", b"r": fields, b"ip": bytes((9, 8, 7, 6, 0, 1))}
         error = {b"t": query[b"t"], b"y": b"e", b"e": [202, b"Server Error"]}
         self.transport.sendto(encode(error if self.refuses else answer), addr)
+
+
+def signed_item(owner: Identity, value: Any, sequence: int) -> dict[bytes, Any]:
+    """An item with a valid signature, whatever its value is."""
+    signature = owner.sign(b"3:seqi%de1:v%b" % (sequence, encode(value)))
+    return {b"k": owner.endpoint_id, b"seq": sequence, b"sig": signature, b"v": value}
 
 
 @asynccontextmanager
@@ -61,6 +81,37 @@ async def running(*hosts: str) -> AsyncIterator[tuple[DhtClient, list[Node]]]:
     await client.close()
     for node in nodes:
         node.transport.close()
+
+
+def started_publisher(client: DhtClient, per_s: int) -> DhtPublisher:
+    publisher = DhtPublisher(client, per_s, AsyncMock())
+    publisher.start()
+    return publisher
+
+
+class Leader:
+    """A node's round in one term, whose turns the test gives."""
+
+    def __init__(self, node, publisher: DhtPublisher) -> None:
+        self.publisher = publisher
+        self.duty = DhtRepublish(publisher, node.packets, node.settings, node.proposer)
+        self.led_for_ms = 0
+
+    async def turn(self, now_ms: int = 0) -> None:
+        """One turn, and the publications that it has queued."""
+        self.led_for_ms += limits.DHT_REPUBLISH_SAVE_MS
+        publisher = self.publisher
+        queued = []
+        republish = publisher.republish
+        publisher.republish = lambda each: queued.append(republish(each)) or queued[-1]
+        await self.duty.run(now_ms, self.led_for_ms)
+        del publisher.republish
+        for each in queued:
+            await each.ended.wait()
+
+    async def finish(self, now_ms: int = 0) -> None:
+        for _ in range(6):
+            await self.turn(now_ms)
 
 
 def told_and_published(host: str) -> tuple[list[str], list[str]]:

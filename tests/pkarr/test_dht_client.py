@@ -5,12 +5,12 @@ import os
 import socket
 
 import pytest
-from signed_packets import KEY, PACKET
-from small_dht import HOST, running
+from signed_packets import ALICE, BOB, KEY, NOW_US, PACKET, packet
+from small_dht import HOST, running, signed_item
 
 from aspen.errors import NetworkError
 from aspen.limits import DHT_ADDRESS_TELLERS, DHT_CLOSEST
-from aspen.pkarr.core.krpc import encode, is_valid, target
+from aspen.pkarr.core.krpc import TOO_OLD, InvalidItem, encode, is_valid, item_fields, target
 from aspen.pkarr.dht import DhtClient
 
 TARGET = bytes(20)
@@ -90,3 +90,47 @@ async def test_a_bootstrap_node_that_is_away_is_no_obstacle_and_alone_is_nothing
             away.datagram_received = lambda *_: None
             monkeypatch.setattr("aspen.limits.DHT_QUERY_MS", 1)
             await client.close()
+
+
+@pytest.mark.parametrize("value", [b"not a DNS message", b"", [1, b"list"]])
+async def test_invalid_item_supersedes_older_packet(value):
+    async with running(HOST, HOST) as (client, nodes):
+        nodes[0].item = item_fields(PACKET)
+        nodes[1].item = signed_item(ALICE, value, NOW_US + 1)
+        found = await client.get(KEY)
+        assert (found.result(), found.invalid) == (None, InvalidItem(NOW_US + 1))
+
+
+@pytest.mark.parametrize(
+    "item", [signed_item(ALICE, b"older", NOW_US - 1), signed_item(BOB, b"forged", NOW_US + 1) | {b"k": KEY}]
+)
+async def test_older_or_forged_item_is_ignored(item):
+    async with running(HOST, HOST) as (client, nodes):
+        nodes[0].item = item_fields(PACKET)
+        nodes[1].item = item
+        found = await client.get(KEY)
+        assert (found.result(), found.invalid) == (PACKET, None)
+        assert (await client.put(PACKET)).nodes == 2
+
+
+@pytest.mark.parametrize(("refusing", "is_outdated"), [(1, False), (2, True)])
+async def test_too_old_error_needs_a_majority(refusing, is_outdated):
+    async with running(*[HOST] * 3) as (client, nodes):
+        for node in nodes[:refusing]:
+            node.put_error = TOO_OLD
+        stored = await client.put(PACKET)
+        assert (stored.nodes, stored.is_outdated) == (3 - refusing, is_outdated)
+
+
+async def test_packet_that_wins_a_race_is_fetched():
+    newer = packet(later_us=1)
+    async with running(HOST) as (client, (node,)):
+        answer = node.datagram_received
+
+        def answer_then_store_newer(data, address):
+            answer(data, address)
+            node.item = item_fields(newer)
+            node.put_error = TOO_OLD
+
+        node.datagram_received = answer_then_store_newer
+        assert (await client.put(PACKET)).newer == newer

@@ -1,0 +1,139 @@
+"""What PUTs send to the DHT, and what the relay reports of it (pkarr's relay specification)."""
+
+import pytest
+import small_dht
+from http_fakes import within
+from real_node import set_limit
+from relay_node import put
+from signed_packets import ALICE, KEY, NOW_US, PACKET, PATH, PAYLOAD, later, packet, somebody
+
+from aspen import limits
+from aspen.pkarr.core.krpc import item_fields
+from aspen.pkarr.core.packet import SignedPacket
+from aspen.pkarr.core.records import build_message
+from aspen.state.packets.commands import PacketPut
+
+BARE = f"/{ALICE.z32}"
+COUNT = "pkarr-dht-stored-nodes"
+INVALID = "pkarr-invalid-signed-packet-seq"
+EMPTY = SignedPacket.sign(ALICE, build_message(KEY, []), NOW_US + 1).payload
+NEWER = packet("@ TXT newer", later_us=9)
+SECOND_PUTS = {
+    "new records": (packet(later_us=1).payload, {}),
+    "signed again": (later(1), {}),
+    "identical": (PAYLOAD, {}),
+    "conditional": (later(1), {"If_Match": str(NOW_US)}),
+    "empty": (EMPTY, {}),
+}
+
+
+@pytest.fixture
+async def dht(monkeypatch):
+    """Three nodes. Nothing times out."""
+    for name in ("QUERY", "LOOKUP", "REPORT"):
+        set_limit(monkeypatch, f"DHT_{name}_MS", 30_000)
+    set_limit(monkeypatch, "DHT_REPEAT_MS", 3_600_000)
+    async with small_dht.running(*[small_dht.HOST] * 3) as (_, nodes):
+        yield nodes
+
+
+@pytest.fixture
+async def client(dht, start):
+    bootstrap = ["{}:{}".format(*dht[0].address)]
+    return await start(
+        {"dht_bootstrap_nodes": bootstrap, "enable_dht_fallback": True, "enable_dht_publish": True}
+    )
+
+
+async def count(client, payload: bytes, **headers: str) -> tuple[int, str | None]:
+    answer = await client.put(BARE, payload, **headers)
+    return answer.status, answer.headers.get(COUNT)
+
+
+@pytest.mark.parametrize("path", [PATH, BARE])
+@pytest.mark.parametrize("kind", SECOND_PUTS)
+async def test_every_accepted_put_is_published(dht, client, kind, path):
+    payload, headers = SECOND_PUTS[kind]
+    await client.put(BARE, PAYLOAD)
+    assert (await client.put(path, payload, **headers)).status == 204
+    await within(30, lambda: dht[0].puts == [NOW_US, SignedPacket(KEY, payload).timestamp_us])
+
+
+async def test_packets_that_share_an_entry_are_published(dht, client):
+    owners = [somebody(number) for number in range(4)]
+    for owner in owners[:2]:
+        await client.write(PacketPut(owner.endpoint_id, packet(by=owner).payload))
+    packets = [packet(later_us=1, by=owner) for owner in owners]
+    await client.together(*(put(each.payload, f"/pkarr/{each.z32}") for each in packets))
+    await within(30, lambda: set(dht[0].keys) == {owner.endpoint_id for owner in owners})
+
+
+async def test_refused_put_is_not_published(dht, client):
+    await client.put(BARE, PAYLOAD)
+    assert await count(client, later(-1)) == (409, None)
+    assert await count(client, later(1), If_Match="7") == (412, None)
+    await client.put(BARE, later(2))
+    assert dht[0].puts == [NOW_US, NOW_US + 2]
+
+
+async def test_count_is_that_of_this_put(dht, client):
+    assert await count(client, PAYLOAD) == (204, "3")
+    dht[1].put_error = 202
+    assert await count(client, PAYLOAD) == (204, "2")
+    dht[0].put_error = dht[2].put_error = 202
+    assert await count(client, later(1)) == (204, "0")
+
+
+async def test_count_is_zero_at_the_deadline(dht, client, monkeypatch):
+    set_limit(monkeypatch, "DHT_REPORT_MS", 10)
+    dht[0].is_unreachable = True
+    assert await count(client, PAYLOAD) == (204, "0")
+
+
+async def test_repeated_put_is_not_amplified(dht, client):
+    counts = [await count(client, PAYLOAD) for _ in range(20)]
+    assert counts == [(204, "3")] * 20
+    assert len(dht[0].puts) == 1 + limits.DHT_REPEAT_BURST
+
+
+async def test_replay_does_not_block_the_owner(dht, client):
+    for _ in range(2 * limits.DHT_REPEAT_BURST):
+        await client.put(BARE, PAYLOAD)
+    assert await count(client, later(1)) == (204, "3")
+    assert dht[0].puts[-1] == NOW_US + 1
+
+
+@pytest.mark.parametrize("payload", [PAYLOAD, EMPTY], ids=["records", "empty"])
+async def test_newer_packet_gives_409_and_is_served(dht, client, payload):
+    dht[1].item = item_fields(NEWER)
+    answer = await client.put(BARE, payload)
+    assert (answer.error, answer.json["stored_timestamp_us"]) == ((409, "older"), NEWER.timestamp_us)
+    assert (await client.get(BARE + "?policy=CacheOnly")).body == NEWER.payload
+    assert [node.puts for node in dht] == [[], [], []]
+
+
+async def test_newer_packet_gives_409_for_a_repeat(dht, client):
+    await client.put(BARE, PAYLOAD)
+    dht[1].item = item_fields(NEWER)
+    assert await count(client, PAYLOAD) == (409, None)
+
+
+async def test_newer_invalid_item_gives_409(dht, client):
+    dht[1].item = small_dht.signed_item(ALICE, b"no packet", NOW_US + 1)
+    assert await count(client, PAYLOAD) == (409, None)
+
+
+@pytest.mark.parametrize("query", ["", "?policy=NetworkOnly"])
+async def test_invalid_item_gives_404_with_its_sequence(dht, client, query):
+    dht[0].item = item_fields(PACKET)
+    dht[1].item = small_dht.signed_item(ALICE, b"no packet", NOW_US + 1)
+    for _ in range(2):  # the second answer may be cached
+        answer = await client.get(BARE + query)
+        assert (answer.status, answer.headers[INVALID]) == (404, str(NOW_US + 1))
+
+
+@pytest.mark.parametrize(("sequence", "status"), [(NOW_US, 200), (NOW_US + 1, 404)])
+async def test_invalid_item_hides_only_an_older_stored_packet(dht, client, sequence, status):
+    await client.write(PacketPut(KEY, PAYLOAD))
+    dht[1].item = small_dht.signed_item(ALICE, b"no packet", sequence)
+    assert (await client.get(BARE + "?policy=NetworkOnly")).status == status
