@@ -200,6 +200,15 @@ groups:
           summary: "The packet store is full, and {{ $labels.instance }} evicts packets."
           description: A flood of new keys loses its own packets. If these are real users, raise max_packets or max_mib.
 
+      - alert: AspenDhtRepublishLate
+        expr: aspen_dht_republish_interval_seconds{job="aspen"} > 7200
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} reports that republishing to the DHT takes {{ $value | humanizeDuration }}."
+          description: The DHT drops packets after two hours. Check that the leader reaches it, or raise dht_publish_per_sec.
+
       - alert: AspenFilesNearlyAllOpen
         expr: process_open_fds{job="aspen"} / process_max_fds{job="aspen"} > 0.8
         for: 5m

@@ -94,6 +94,7 @@ tests:
       - {series: 'aspen_store_free_bytes{job="aspen", instance="a"}', values: "1x240"}
       - {series: 'aspen_store_map_bytes{job="aspen", instance="a"}', values: "100x240"}
       - {series: 'aspen_pkarr_evicted_total{job="aspen", instance="a"}', values: "0+10x240"}
+      - {series: 'aspen_dht_republish_interval_seconds{job="aspen", instance="a"}', values: "7201x240"}
       - {series: 'process_open_fds{job="aspen", instance="a"}', values: "900x240"}
       - {series: 'process_max_fds{job="aspen", instance="a"}', values: "1000x240"}
       - {series: 'aspen_tls_certificate_not_after_timestamp_seconds{job="aspen", instance="a"}', values: "86400x240"}
@@ -128,6 +129,7 @@ tests:
           - {labels: '{alertname="AspenDiskNearlyFull"}', value: 1}
           - {labels: '{alertname="AspenStoreNearlyFull"}', value: 1}
           - {labels: '{alertname="AspenPacketsEvicted"}', value: 1}
+          - {labels: '{alertname="AspenDhtRepublishLate"}', value: 1}
           - {labels: '{alertname="AspenFilesNearlyAllOpen"}', value: 1}
           - {labels: '{alertname="AspenCertificateExpires"}', value: 1}
           - {labels: '{alertname="AspenSignaturesExpire"}', value: 1}
