@@ -5,7 +5,7 @@
 aiohttp gets the head of one request at a time, and the body as the handler reads it. So the connection always
 knows what it waits for, and can give that a deadline and a size. It is also aiohttp's transport, and replaces
 the parser's errors by JSON. Only a usual PUT (`usual_put.py`) passes aiohttp by. `Exchange` is the part that
-streams of HTTP/2 have, too.
+handlers see. Each stream of HTTP/2 is served by an `HttpConnection` of its own (`http2.py`).
 
 Only aiohttp's documented interface is used.
 """
@@ -72,7 +72,7 @@ _SENT: Final = _Sent()
 
 
 class Exchange(asyncio.Transport, ABC):
-    """A request and its answer, on a connection of HTTP/1.1 or a stream of HTTP/2."""
+    """A request and its answer, as handlers see them."""
 
     def __init__(self, service: HttpService, line_bytes: int) -> None:
         self.service = service
@@ -357,6 +357,9 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if not fed and received[:4] == b"PUT " and self._takes_put():
             return
         end = received.find(b"\r\n\r\n", fed - 3 if fed > 3 else 0) + 4
+        if (end if end >= 4 else len(received)) > limits.head_bytes:
+            self._refuse_long_head()
+            return
         # The parser would wait for the rest of HTTP/2's preface (RFC 9113 §3.4) before it refuses that.
         if end >= 4 and received[:4] != b"PRI ":
             self._awaits_head, self._head_bytes = False, end
@@ -369,14 +372,19 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._feed(bytes(received[fed:]))
         else:
             self._mark_idle()
-        if self._head_bytes > limits.head_bytes and self._flaw() is _MALFORMED:
-            self._end_with(431, "head_too_large", f"more than {limits.head_bytes} bytes of headers")
-        elif self._head_bytes > limits.head_bytes:
-            self._refuse(*self._flaw())
-        elif self.sends_no_more:
+        if self.sends_no_more:
             self._loop.call_later(bounds.HTTP_REFUSAL_MS / 1_000 if self._head_bytes else 0, self.close)
         else:
             self._go_on_reading()
+
+    def _refuse_long_head(self) -> None:
+        """The answer doesn't depend on how much of the head has arrived beyond the limit."""
+        most = self.service.limits.head_bytes
+        self._head_bytes = most + 1
+        if self._flaw() is _MALFORMED:
+            self._end_with(431, "head_too_large", f"more than {most} bytes of headers")
+        else:
+            self._refuse(*self._flaw())
 
     def _takes_put(self) -> bool:
         put, service = read_put(self._received), self.service

@@ -1,80 +1,34 @@
-"""HTTP/2 (RFC 9113) on TLS connections that negotiate it, with the sans-IO library `h2`.
+"""HTTP/2 (RFC 9113) on TLS connections that negotiate it.
 
-DNS clients need it (kdig, dig; RFC 8484 §5.2 recommends it as the minimum), and browsers prefer it. The
-library handles frames, HPACK and the states of streams. `Http2Connection` adds limits: streams at one time,
-resets (opening and resetting streams makes the server work for nothing), frames without content, time without
-a request, time without reading an answer.
+iroh endpoints and browsers prefer it, and DNS clients need it (kdig, dig; RFC 8484 §5.2).
 
-`Http2Stream` gives aiohttp the head of its request as one of HTTP/1.0, and turns the answer into frames. In
-that version an answer has no chunks, and its end needs no mark.
+    socket ──► Http2Connection ──► Http2Stream ──► HttpConnection ──► handler
+               (http2_framing.py)  (http2_messages.py)
+
+Each stream is the transport of an HTTP/1.1 connection of its own, which serves one request. Both protocols
+therefore share the parser, the limits, the PUT fast path and every error message.
+
+A connection ends gracefully when the client sends GOAWAY, the node stops, or the client cancels too many
+requests: the server sends GOAWAY, refuses new streams, completes the open ones, and then closes.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from contextlib import suppress
-from string import punctuation
-from typing import Final, cast
-from urllib.parse import quote_from_bytes
+from typing import Any, Final, cast
 
 import structlog
-from aiohttp import web
-from h2 import events
-from h2.config import H2Configuration
-from h2.connection import H2Connection
-from h2.errors import ErrorCodes
-from h2.exceptions import H2Error, ProtocolError
-from h2.settings import SettingCodes, Settings
 
 from aspen import limits as bounds
-from aspen.http.server.connection import Exchange
-from aspen.http.server.service import HttpService, Request
+from aspen.http.server.connection import HttpConnection, octets_of
+from aspen.http.server.errors import problem
+from aspen.http.server.http2_framing import Data, ErrorCode, Event, Framer, FramingError, Headers
+from aspen.http.server.http2_messages import MalformedRequest, RequestTranslator, ResponseTranslator
+from aspen.http.server.service import SERVER_NAME, HttpService
 
 log = structlog.get_logger("aspen.http")
 
-_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-_FRAME_HEAD_BYTES: Final = 9
-_FRAME_BYTES: Final = 16_384  # what a peer may send without being told of more (RFC 9113 §6.5.2)
-_HEADERS: Final = 1
-_CONTINUATION: Final = 9
-_END_HEADERS: Final = 0x4
-_OF_HTTP1: Final = (b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade")
-"""Headers that concern one connection of HTTP/1.1 only (RFC 9113 §8.2.2)."""
-_PARSED_METHODS: Final = (b"GET", b"HEAD", b"POST", b"PUT", b"PATCH", b"DELETE", b"OPTIONS")
-
-
-class FrameSizes:
-    """Checks the lengths of frames as they arrive (RFC 9113 §4.1). `h2` refuses a frame that is too long only
-    when it has arrived whole, and would keep up to 16 MiB until then."""
-
-    def __init__(self) -> None:
-        self._skip = len(_PREFACE)
-        self._head = b""
-        self._block = 0
-
-    def are_right(self, data: bytes) -> bool:
-        """Whether no frame exceeds the size announced, and no header block its limit."""
-        position = 0
-        while position < len(data):
-            step = min(self._skip, len(data) - position)
-            self._skip -= step
-            position += step
-            missing = _FRAME_HEAD_BYTES - len(self._head)
-            self._head += data[position : position + missing]
-            position += missing
-            if len(self._head) < _FRAME_HEAD_BYTES:
-                return True
-            self._skip = int.from_bytes(self._head[:3], "big")
-            kind, flags = self._head[3], self._head[4]
-            self._head = b""
-            if kind in (_HEADERS, _CONTINUATION):
-                self._block += self._skip
-            if self._skip > _FRAME_BYTES or self._block > bounds.HTTP_HEAD_BYTES:
-                return False
-            if flags & _END_HEADERS:
-                self._block = 0
-        return True
+_SERVER: Final = {"Server": SERVER_NAME}
 
 
 class Http2Connection(asyncio.Protocol):
@@ -82,272 +36,411 @@ class Http2Connection(asyncio.Protocol):
 
     def __init__(self, service: HttpService) -> None:
         self.service = service
-        self._loop = asyncio.get_running_loop()
-        self.h2 = H2Connection(H2Configuration(client_side=False, header_encoding=False))
-        self._frames = FrameSizes()
-        self.streams: dict[int, Http2Stream] = {}
-        self._resets = 0
-        self.idle_frames = 0
-        self._idle_since: float | None = None
-        """Since when no request is being answered."""
-        self.blocked_since: float | None = None
+        self.loop = asyncio.get_running_loop()
+        self.framer = Framer()
+        self._streams: dict[int, Http2Stream] = {}
+        self._senders: dict[int, Http2Stream] = {}
+        """The streams that have something to send, in the order of their turns."""
+        self._flush_scheduled = False
+        self._idle_since = self.loop.time()
+        """When the last stream ended."""
+        self._head_since: float | None = self._idle_since
+        """Since when the preface or a header block has been incomplete."""
+        self._blocked_since: float | None = None
         """Since when the client has read nothing."""
-        self._ending = False
+        self._reset_credit: float = bounds.HTTP2_RESETS
+        self._last_reset_at = self._idle_since
+        self._closed: asyncio.Future[None] | None = None
+        """A node that stops waits for this."""
 
     # --- beginning and end --------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         if not self.service.admit(self, transport):
-            self.transport.abort()
-            return
-        self._idle_since = self._loop.time()
-        self.h2.local_settings = Settings(
-            client=False,
-            initial_values={
-                SettingCodes.MAX_CONCURRENT_STREAMS: bounds.HTTP2_STREAMS,
-                SettingCodes.MAX_HEADER_LIST_SIZE: bounds.HTTP_HEAD_BYTES,
-            },
-        )
-        self.h2.initiate_connection()
-        self.flush()
+            self.close()  # GOAWAY tells the client that it can retry all its requests
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.service.open.release(self)
-        for stream_id in list(self.streams):
-            self._forget(stream_id)
-
-    def pause_writing(self) -> None:
-        self.blocked_since = self._loop.time()
-        self.transport.pause_reading()  # no more requests until the client reads its answers
-
-    def resume_writing(self) -> None:
-        self.blocked_since = None
-        self.transport.resume_reading()
-        self._send_waiting()
+        self.service.release(self)
+        for stream in list(self._streams.values()):
+            self._forget(stream)
+        self._release_service()
 
     def sweep(self, now: float) -> None:
         limits = self.service.limits
-        send_due = now - limits.send_ms / 1_000
-        if self.blocked_since is not None and self.blocked_since < send_due:
+        idle_too_long = not self._streams and _is_overdue(self._idle_since, limits.keepalive_ms, now)
+        if _is_overdue(self._blocked_since, limits.send_ms, now):
             self.transport.abort()
-        elif self._idle_since is not None and self._idle_since < now - limits.keepalive_ms / 1_000:
+        elif idle_too_long or _is_overdue(self._head_since, limits.head_ms, now):
             self.close()
         else:
-            for stream in list(self.streams.values()):
-                if stream.stalled_since is not None and stream.stalled_since < send_due:
+            for stream in list(self._senders.values()):
+                if _is_overdue(stream.stalled_since, limits.send_ms, now):
                     stream.abort()
+            self._mark_if_idle()  # the last response may have left the write buffer by now
+
+    def _mark_if_idle(self) -> None:
+        """The pool may evict an idle connection at once, so nothing may be left to receive or to send."""
+        if not (self._streams or self.framer.awaits_head or self.transport.get_write_buffer_size()):
+            self.service.pool.mark_idle(self)
+
+    def waits_for_client(self) -> bool:
+        if self._blocked_since is not None:
+            return True
+        return all(stream.waits_for_client() for stream in self._streams.values())
+
+    def evict(self) -> None:
+        self.close()
+        self.transport.abort()
 
     def stop(self) -> None:
-        self._ending = True
-        for stream in list(self.streams.values()):
-            if stream.signal is not None:
-                stream.signal.end()
-
-    def close(self, error: ErrorCodes = ErrorCodes.NO_ERROR) -> None:
-        """Send GOAWAY (RFC 9113 §6.8) and close."""
-        with suppress(H2Error):  # it is closed already
-            self.h2.close_connection(error)
+        if not self._streams:
+            self.close()
+            if not self.transport.get_write_buffer_size():
+                self.transport.abort()  # Don't wait for an idle client to close its side.
+            return
+        self._closed = self.loop.create_future()
+        self.service.tasks.add(self._closed)
+        self.framer.go_away(ErrorCode.NO_ERROR)
+        for stream in list(self._streams.values()):
+            stream.stop()
         self.flush()
+
+    def close(self, code: ErrorCode = ErrorCode.NO_ERROR) -> None:
+        """Send GOAWAY (RFC 9113 §6.8) and close, without waiting for open streams."""
+        self.framer.go_away(code)
+        self._write()
         self.transport.close()
+        self._release_service()
+
+    def _release_service(self) -> None:
+        if self._closed is not None:
+            self.service.tasks.discard(self._closed)
+            self._closed.cancel()
 
     # --- receiving ----------------------------------------------------------------------------
 
     def data_received(self, data: bytes) -> None:
-        if not self._frames.are_right(data):
-            self.close(ErrorCodes.FRAME_SIZE_ERROR)
-            return
+        # Streams see their data only after all frames have been processed. So a request that is cancelled or
+        # found malformed in the same read costs no handler, and a small PUT arrives whole.
+        with_news: dict[int, Http2Stream] = {}
         try:
-            received = self.h2.receive_data(data)
-        except ProtocolError:
-            self.flush()  # GOAWAY, with the reason
-            self.transport.close()
+            for event in self.framer.receive(data):
+                self.service.pool.mark_active(self)  # Control frames leave a connection idle.
+                if (stream := self._apply(event)) is not None:
+                    with_news[stream.id] = stream
+            for stream in with_news.values():
+                stream.deliver()
+        except FramingError as error:
+            self.close(error.code)
             return
         except Exception:
-            # A bug in h2 must not cost more than this connection.
+            # A bug must not cost more than this connection.
             log.exception("the HTTP/2 parser failed")
             self.transport.abort()
             return
-        for event in received:
-            self._event(event)
+        if not self.framer.awaits_head:
+            self._head_since = None
+        elif self._head_since is None or with_news:
+            self._head_since = self.loop.time()
+            self.service.pool.mark_active(self)
         self.flush()
-        if self._resets > bounds.HTTP2_RESETS or self.idle_frames > bounds.HTTP2_IDLE_FRAMES:
-            self.close(ErrorCodes.ENHANCE_YOUR_CALM)
 
-    def _event(self, event: events.Event) -> None:
-        if isinstance(event, events.RequestReceived):
-            self.idle_frames = 0
-            if self._ending:
-                self.reset(event.stream_id, ErrorCodes.REFUSED_STREAM)
+    def _apply(self, event: Event) -> Http2Stream | None:
+        """Returns the stream if it may have something to deliver."""
+        stream = self._streams.get(event.stream_id)
+        if not isinstance(event, Headers | Data):
+            assert stream is not None
+            self._cancel(stream)
+            return None
+        if stream is not None and stream.discards_request:
+            if event.end_stream:
+                self._forget(stream)
+            return stream
+        try:
+            if isinstance(event, Data):
+                assert stream is not None
+                stream.request.add_data(event.data)
+            elif stream is not None:
+                stream.request.add_trailers(event.fields, end_stream=event.end_stream)
             else:
-                self._idle_since = None
-                self.streams[event.stream_id] = Http2Stream(self, event.stream_id)
-                self.streams[event.stream_id].head_received(event.headers)
-        elif isinstance(event, events.DataReceived):
-            self.idle_frames += not event.data
-            if event.stream_id in self.streams:
-                self.streams[event.stream_id].body_received(event.data, event.flow_controlled_length)
-            else:  # answered already, or reset
-                self.h2.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
-        elif isinstance(event, events.StreamEnded):
-            if event.stream_id in self.streams:
-                self.streams[event.stream_id].end_received()
-        elif isinstance(event, events.StreamReset):
-            self._resets += 1
-            self._forget(event.stream_id)
-        else:
-            self.idle_frames += not isinstance(event, events.TrailersReceived)
-            if isinstance(event, events.WindowUpdated | events.RemoteSettingsChanged):
-                self._send_waiting()
+                stream = Http2Stream(self, event.stream_id, RequestTranslator(event.fields))
+                self._streams[stream.id] = stream
+            if event.end_stream:
+                stream.request.end()
+        except MalformedRequest as error:
+            self._reject(event, stream, str(error))
+            return None
+        return stream
+
+    def _reject(self, event: Headers | Data, stream: Http2Stream | None, reason: str) -> None:
+        """Reset a malformed request (RFC 9113 §8.1.1). A 400 response before the reset says why (§8.2.1)."""
+        stream_id = event.stream_id
+        if stream is None or not stream.response.begun:
+            if stream is None:
+                is_head = isinstance(event, Headers) and (b":method", b"HEAD") in event.fields
+            else:
+                is_head = stream.request.method == b"HEAD"
+            response = ResponseTranslator(to_head_request=is_head)
+            response.feed(octets_of(problem(400, "bad_request", reason), "HTTP/1.1", _SERVER))
+            status, fields = response.heads[0]
+            self.framer.send_headers(stream_id, status, fields, end_stream=False)
+            if 0 < len(response.body) <= self.framer.room(stream_id):
+                self.framer.send_data(stream_id, bytes(response.body), end_stream=False)
+        self.framer.reset(stream_id, ErrorCode.PROTOCOL_ERROR)
+        if stream is not None and stream.started:
+            self._cancel(stream)
+        elif stream is not None:
+            self._forget(stream)
+
+    def _cancel(self, stream: Http2Stream) -> None:
+        """Forget a stream that the client has reset, or has made the server reset.
+
+        Its handler may still be running, so resets could evade the limit of concurrent streams ("rapid
+        reset", RFC 9113 §10.5). Each one takes a token from a bucket, which time and completed responses
+        refill.
+        """
+        self._forget(stream)
+        now = self.loop.time()
+        self._add_reset_credit((now - self._last_reset_at) * bounds.HTTP2_RESETS_PER_S)
+        self._last_reset_at = now
+        self._reset_credit -= 1
+        if self._reset_credit < 0 and not self.framer.going_away:
+            self.framer.go_away(ErrorCode.ENHANCE_YOUR_CALM)
+
+    def _add_reset_credit(self, tokens: float) -> None:
+        self._reset_credit = min(self._reset_credit + tokens, bounds.HTTP2_RESETS)
+
+    def _forget(self, stream: Http2Stream) -> None:
+        del self._streams[stream.id]
+        self._senders.pop(stream.id, None)
+        stream.detach()
+        if not self._streams:
+            self._idle_since = self.loop.time()
 
     # --- sending ------------------------------------------------------------------------------
 
-    def _send_waiting(self) -> None:
-        for stream in list(self.streams.values()):
-            if stream.stalled_since is not None:
-                stream.send_frames()
+    def pause_writing(self) -> None:
+        self._blocked_since = self.loop.time()
+        self.service.pool.mark_active(self)  # only active connections are swept
+        self.transport.pause_reading()  # no more requests until the client reads its responses
 
-    def reset(self, stream_id: int, error: ErrorCodes) -> None:
-        """End a stream. Nothing is sent for one that both sides have ended."""
-        with suppress(H2Error):
-            self.h2.reset_stream(stream_id, error)
-        self._forget(stream_id)
+    def resume_writing(self) -> None:
+        self._blocked_since = None
+        self.transport.resume_reading()
+        self.flush_soon()
+
+    def reset(self, stream: Http2Stream, code: ErrorCode) -> None:
+        self.framer.reset(stream.id, code)
+        self._forget(stream)
+        self.flush_soon()
+
+    def send_soon(self, stream: Http2Stream) -> None:
+        self._senders[stream.id] = stream
+        self.flush_soon()
+
+    def flush_soon(self) -> None:
+        """Flush in the next iteration of the event loop, so that responses share a TLS record."""
+        if not self._flush_scheduled:
+            self._flush_scheduled = True
+            self.loop.call_soon(self._scheduled_flush)
+
+    def _scheduled_flush(self) -> None:
+        self._flush_scheduled = False
         self.flush()
 
-    def _forget(self, stream_id: int) -> None:
-        if (stream := self.streams.pop(stream_id, None)) is not None:
-            stream.open_window()
-            stream.connection_lost(None)
-            if not self.streams:
-                self._idle_since = self._loop.time()
-
     def flush(self) -> None:
-        data = self.h2.data_to_send()
+        """Send what the flow-control windows allow. Streams take turns, one frame at a time."""
+        turns = list(self._senders.values())
+        while turns:
+            turns = [stream for stream in turns if self._take_turn(stream)]
+        self._write()
+        if self.framer.going_away and not self._streams:
+            self.close()
+        else:
+            self._mark_if_idle()
+
+    def _take_turn(self, stream: Http2Stream) -> bool:
+        """Returns whether the stream may be able to send more."""
+        if self._blocked_since is not None or self.transport.is_closing() or not stream.send_frame():
+            return False
+        del self._senders[stream.id]
+        if stream.response.body:
+            self._senders[stream.id] = stream
+        elif stream.response.complete:
+            self._add_reset_credit(1)
+            if stream.request.ended:
+                self._forget(stream)
+            else:
+                stream.discard_request()
+        if len(self.framer.output) >= bounds.HTTP2_SEND_BUFFER_BYTES:
+            self._write()
+        return stream.id in self._senders
+
+    def _write(self) -> None:
+        data = bytes(self.framer.output)
+        self.framer.output.clear()
         if data and not self.transport.is_closing():
             self.transport.write(data)
 
 
-class Http2Stream(Exchange):
-    def __init__(self, connection: Http2Connection, stream_id: int) -> None:
-        super().__init__(connection.service, bounds.HTTP_HEAD_BYTES)
-        self.transport = connection.transport
+class _StreamProtocol(HttpConnection):
+    """The HTTP/1.1 server behind one stream. Only the HTTP/2 connection is admitted to the pool."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+        self.host = transport.get_extra_info("peername")[0]
+
+
+class Http2Stream(asyncio.Transport):
+    """One request and its response."""
+
+    def __init__(self, connection: Http2Connection, stream_id: int, request: RequestTranslator) -> None:
+        self.id = stream_id
+        self.request = request
+        self.response = ResponseTranslator(to_head_request=request.method == b"HEAD")
+        self.stalled_since: float | None = None
+        """Since when a part of the response has been waiting to be sent."""
+        self.discards_request = False
+        """Whether the whole response has been sent before the end of the request."""
         self._connection = connection
-        self._id = stream_id
-        self._unread = 0
-        """What the body has taken from the window and not given back."""
-        self._head_sent = self._closed = False
-        self._unsent = bytearray()
-        self._other_method: str | None = None
-        """The parser refuses methods that it doesn't know, so it gets GET instead of this one."""
-        self._aiohttp.connection_made(self)
+        self._protocol: HttpConnection | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        """It ends the wait for a small body, or for the rest of a request that is being discarded."""
+        self._reading_paused = False
+        self._writing_paused = False
+        self._detached = False
 
-    def head_received(self, headers: Sequence[tuple[bytes, bytes]]) -> None:
-        """RFC 9113 §8.3.1. `h2` has refused line breaks in names and values."""
-        named = dict(headers)
-        target = quote_from_bytes(named.get(b":path", b""), safe=punctuation).encode()
-        if (method := named[b":method"]) not in _PARSED_METHODS:
-            method, self._other_method = b"GET", method.decode("ascii", "replace")
-        lines = [b"%b %b HTTP/1.0" % (method, target)]
-        lines.append(b"Host: " + named.get(b":authority", named.get(b"host", b"")))
-        lines += [b"%b: %b" % field for field in headers if field[0][:1] != b":" and field[0] != b"host"]
-        self._received += b"\r\n".join(lines) + b"\r\n\r\n"
-        self._head_bytes = len(self._received)
-        self._feed(bytes(self._received))
+    @property
+    def started(self) -> bool:
+        """Whether the HTTP/1.1 server has the request."""
+        return self._protocol is not None
 
-    async def _handle(self, request: Request) -> web.StreamResponse:
-        if self._other_method is not None:
-            request = request.clone(method=self._other_method)
-        return await super()._handle(request)
+    # --- for the connection -------------------------------------------------------------------
 
-    def body_received(self, data: bytes, counted: int) -> None:
-        """`counted` includes padding. The window stays closed while the handler reads too slowly."""
-        self._received += data
-        self._unread += counted
-        self._news.set()
-        if len(self._received) <= 2 * bounds.HTTP_READ_BUFFER_BYTES:
-            self.open_window()
-
-    def end_received(self) -> None:
-        self.sends_no_more = True
-        self._news.set()
-
-    def open_window(self) -> None:
-        unread, self._unread = self._unread, 0
-        if unread:
-            self._connection.h2.acknowledge_received_data(unread, self._id)
-            self._connection.flush()
-
-    async def read(self) -> bytes:
-        while not (self._received or self.sends_no_more):
-            await self._more()
-        self.open_window()
-        return self._take(len(self._received))
-
-    def _send(self, data: bytes) -> None:
-        if not self.is_closing():
-            self._unsent += data
-            self._loop.call_soon(self.send_frames)  # if `close` comes first, the last frame ends the stream
-            if len(self._unsent) > _FRAME_BYTES:
-                self.send_frames()
-
-    def send_frames(self) -> None:
-        """Send what the client's flow-control window has room for (RFC 9113 §5.2)."""
-        if self.transport is None:
+    def deliver(self) -> None:
+        """Pass on what has arrived. A small body is awaited for a moment, because many clients send it apart
+        from the headers, and only a whole PUT can take the fast path."""
+        if self._detached:
             return
-        try:
-            ended = self._send_what_fits()
-        except H2Error:  # `h2` refuses the answer; or the stream is closed, and nothing is sent
-            self._fail()
-            return
-        self._connection.flush()
-        if ended:  # RFC 9113 §8.1: the rest of the request isn't needed
-            self._connection.reset(self._id, ErrorCodes.NO_ERROR)
-        elif (self._unsent or self._closed) and self.stalled_since is None:
-            self.pause_writing()
-        elif not (self._unsent or self._closed) and self.stalled_since is not None:
-            self.resume_writing()
+        if self._protocol is not None:
+            body = self.request.take_body()
+            if body and not self.response.complete:
+                self._protocol.data_received(body)
+            self._open_window()
+        elif not self.request.small_body_follows:
+            self._start()
+        elif self._timer is None:
+            self._timer = self._connection.loop.call_later(bounds.HTTP2_BODY_WAIT_MS / 1_000, self._start)
 
-    def _send_what_fits(self) -> bool:
-        """Returns whether the answer has ended."""
-        connection, h2 = self._connection, self._connection.h2
-        if not self._head_sent:
-            head, _, self._unsent = self._unsent.partition(b"\r\n\r\n")
-            status, *lines = bytes(head).split(b"\r\n")
-            fields = [(name.lower(), value) for name, _, value in (line.partition(b": ") for line in lines)]
-            kept = [field for field in fields if field[0] not in _OF_HTTP1]
-            h2.send_headers(self._id, [(b":status", status.split()[1]), *kept])
-            self._head_sent = True
-        while connection.blocked_since is None:
-            room = min(h2.local_flow_control_window(self._id), h2.max_outbound_frame_size)
-            ends = self._closed and len(self._unsent) <= room
-            if not ends and (room <= 0 or not self._unsent):
-                break
-            h2.send_data(self._id, bytes(self._unsent[:room]), end_stream=ends)
-            del self._unsent[:room]
-            connection.idle_frames = 0  # the client will send WINDOW_UPDATE for this
-            if self.stalled_since is not None:
-                self.stalled_since = self._loop.time()
-            if ends:
+    def _start(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        service = self._connection.service
+        protocol = self._protocol = _StreamProtocol(service)
+        protocol.connection_made(self)
+        head = self.request.take_head()
+        if len(head) > service.limits.head_bytes:
+            # HPACK can inflate a few bytes to a huge head. This much of it suffices to have it refused.
+            protocol.data_received(head[: service.limits.head_bytes + 1])
+        else:
+            protocol.data_received(head + self.request.take_body())
+        self._open_window()
+
+    def _open_window(self) -> None:
+        if not (self._reading_paused or self._detached or self.request.ended):
+            self._connection.framer.open_window(self.id)
+            self._connection.flush_soon()
+
+    def send_frame(self) -> bool:
+        """Send the headers that are waiting, and a DATA frame. Returns false if no window has room for it."""
+        framer = self._connection.framer
+        response = self.response
+        while response.heads:
+            status, fields = response.heads.pop(0)
+            is_last = response.complete and not response.heads and not response.body
+            framer.send_headers(self.id, status, fields, end_stream=is_last)
+            if is_last:
                 return True
-            connection.flush()
-        return False
+        data = bytes(response.body[: framer.room(self.id)])
+        if response.body and not data:
+            return False
+        del response.body[: len(data)]
+        if data or response.complete:
+            framer.send_data(self.id, data, end_stream=response.complete and not response.body)
+        self.stalled_since = self._connection.loop.time() if response.body else None
+        if self._writing_paused and not response.body:
+            self._writing_paused = False
+            cast(HttpConnection, self._protocol).resume_writing()
+        return True
+
+    def discard_request(self) -> None:
+        """Give the client a moment to read the response and stop sending. RFC 9113 §8.1 allows a reset at
+        once, but some clients then drop the response (curl 7.88 does)."""
+        connection = self._connection
+        self.discards_request = True
+        delay_s = connection.service.limits.discard_ms / 1_000
+        self._timer = connection.loop.call_later(delay_s, connection.reset, self, ErrorCode.NO_ERROR)
+        self.resume_reading()
+
+    def waits_for_client(self) -> bool:
+        if self.response.body:
+            return self._connection.framer.room(self.id) == 0
+        return self._protocol is not None and self._protocol.waits_for_client()
+
+    def stop(self) -> None:
+        """The node stops: an event stream ends, and any other request is completed."""
+        if self._protocol is not None and self._protocol.signal is not None:
+            self._protocol.stop()
+
+    def detach(self) -> None:
+        """The stream is closed."""
+        self._detached = True
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._protocol is not None:
+            self._protocol.connection_lost(None)
+            self._protocol = None
+
+    # --- the transport of the HTTP/1.1 server -------------------------------------------------
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        if self.is_closing():
+            return
+        self.response.feed(bytes(data))
+        if self.stalled_since is None:
+            self.stalled_since = self._connection.loop.time()
+        self._connection.send_soon(self)
+        if len(self.response.body) > bounds.HTTP2_SEND_BUFFER_BYTES and not self._writing_paused:
+            self._writing_paused = True
+            cast(HttpConnection, self._protocol).pause_writing()
+
+    def get_write_buffer_size(self) -> int:
+        return len(self.response.body)
+
+    def pause_reading(self) -> None:
+        """What the window still allows is delivered nonetheless."""
+        self._reading_paused = True
+
+    def resume_reading(self) -> None:
+        self._reading_paused = False
+        self._open_window()
 
     def is_closing(self) -> bool:
-        return self._closed or super().is_closing()
+        return self._detached or self.response.complete or self._connection.transport.is_closing()
 
     def close(self) -> None:
-        """aiohttp calls this, too, after a handler that was cancelled: its answer must not seem whole."""
-        if not self._closed:
-            self.abort()
-
-    def _finish(self) -> None:
-        self._closed = True
-        self.send_frames()
-
-    def _fail(self) -> None:
-        if self.transport is not None:
-            self._connection.reset(self._id, ErrorCodes.INTERNAL_ERROR)
+        """A complete response is still sent. An incomplete one must not look complete."""
+        if not self._detached and not self.response.complete:
+            self._connection.reset(self, ErrorCode.INTERNAL_ERROR)
 
     def abort(self) -> None:
-        if self.transport is not None:
-            self._connection.reset(self._id, ErrorCodes.CANCEL)
+        if not self._detached and not self.discards_request:
+            self._connection.reset(self, ErrorCode.CANCEL)
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        return self._connection.transport.get_extra_info(name, default)
+
+
+def _is_overdue(since: float | None, limit_ms: int, now: float) -> bool:
+    return since is not None and now - since > limit_ms / 1_000

@@ -1,0 +1,499 @@
+"""The framing layer of an HTTP/2 server (RFC 9113 §3 to §6): frames, stream states and flow control.
+
+`Framer` does no I/O. It turns received bytes into events, and collects the frames to send in `output`.
+`http2_messages.py` gives the events their meaning.
+
+An error is a *stream error* wherever the RFC allows it, so that the other streams go on: the header block of
+a refused stream is still decoded, which keeps the HPACK table in step, and its DATA still returns to the
+connection's window. Only broken framing is a *connection error*. Open streams outlive a GOAWAY in either
+direction. The `h2` library can do neither, so only its HPACK decoder, `hpack`, is used.
+
+An idle connection keeps little more than the client's HPACK table. Responses don't use a dynamic table, and
+closed streams leave no state behind.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import Final, NamedTuple, cast
+
+import hpack
+
+from aspen import limits
+
+Field = tuple[bytes, bytes]
+
+_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+_FRAME_HEADER: Final = struct.Struct(">IBI")
+"""The length (24 bits) with the type (8 bits), the flags, and the stream id."""
+_SETTING: Final = struct.Struct(">HI")
+_GOAWAY_PAYLOAD: Final = struct.Struct(">II")
+_WORD_BYTES: Final = 4
+_PRIORITY_BYTES: Final = 5
+_PING_BYTES: Final = 8
+_FIELD_OVERHEAD_BYTES: Final = 32  # in the size of a header list (§6.5.2)
+_MAX_31_BITS: Final = 2**31 - 1  # the highest stream id, and the largest window
+_MAX_24_BITS: Final = 2**24 - 1
+
+# Both sides begin with these values, and the server never announces others (§6.5.2).
+_FRAME_BYTES: Final = 16_384
+_WINDOW_BYTES: Final = 65_535
+_TABLE_BYTES: Final = 4_096
+
+# Frame types (§6).
+_DATA: Final = 0
+_HEADERS: Final = 1
+_PRIORITY: Final = 2
+_RST_STREAM: Final = 3
+_SETTINGS: Final = 4
+_PUSH_PROMISE: Final = 5
+_PING: Final = 6
+_GOAWAY: Final = 7
+_WINDOW_UPDATE: Final = 8
+_CONTINUATION: Final = 9
+
+# Flags.
+_ACK: Final = 0x1
+_END_STREAM: Final = 0x1
+_END_HEADERS: Final = 0x4
+_PADDED: Final = 0x8
+_HAS_PRIORITY: Final = 0x20
+
+# Settings (§6.5.2).
+_HEADER_TABLE_SIZE: Final = 1
+_ENABLE_PUSH: Final = 2
+_MAX_CONCURRENT_STREAMS: Final = 3
+_INITIAL_WINDOW_SIZE: Final = 4
+_MAX_FRAME_SIZE: Final = 5
+_MAX_HEADER_LIST_SIZE: Final = 6
+
+# HPACK (RFC 7541 §6, appendix A).
+_LITERAL_FIELD: Final = b"\x00"
+_LITERAL_STATUS: Final = b"\x08"
+_NO_DYNAMIC_TABLE: Final = b"\x20"
+_INDEXED_STATUS: Final = {200: b"\x88", 204: b"\x89", 304: b"\x8b", 400: b"\x8c", 404: b"\x8d", 500: b"\x8e"}
+
+
+class ErrorCode(IntEnum):
+    """The reason in an RST_STREAM or GOAWAY frame (§7)."""
+
+    NO_ERROR = 0
+    PROTOCOL_ERROR = 1
+    INTERNAL_ERROR = 2
+    FLOW_CONTROL_ERROR = 3
+    STREAM_CLOSED = 5
+    FRAME_SIZE_ERROR = 6
+    REFUSED_STREAM = 7
+    CANCEL = 8
+    COMPRESSION_ERROR = 9
+    ENHANCE_YOUR_CALM = 11
+
+
+class FramingError(Exception):
+    """A connection error (§5.4.1). The caller must send GOAWAY with the code, and close the connection."""
+
+    def __init__(self, code: ErrorCode) -> None:
+        super().__init__(code.name)
+        self.code = code
+
+
+class _StreamError(Exception):
+    """A stream error (§5.4.2) in the frame that is being processed."""
+
+    def __init__(self, code: ErrorCode) -> None:
+        super().__init__(code.name)
+        self.code = code
+
+
+class Headers(NamedTuple):
+    """The headers of a new stream, or the trailers of an open one."""
+
+    stream_id: int
+    fields: list[Field]
+    end_stream: bool
+
+
+class Data(NamedTuple):
+    stream_id: int
+    data: bytes
+    end_stream: bool
+
+
+class Reset(NamedTuple):
+    """The client has cancelled an open stream, or caused a stream error on it."""
+
+    stream_id: int
+
+
+Event = Headers | Data | Reset
+
+
+@dataclass(slots=True)
+class _Stream:
+    """A stream that is open or half-closed (§5.1)."""
+
+    send_window: int
+    client_ended: bool
+    server_ended: bool = False
+    receive_window: int = _WINDOW_BYTES
+
+
+@dataclass(slots=True)
+class _HeaderBlock:
+    """A HEADERS frame and the CONTINUATION frames that have followed it so far."""
+
+    stream_id: int
+    end_stream: bool
+    depends_on_itself: bool
+    encoded: bytearray
+
+
+class Framer:
+    def __init__(self) -> None:
+        self.output = bytearray()
+        """Frames to send. The caller removes them."""
+        self.going_away = False
+        """Whether GOAWAY has been sent. New streams are refused from then on."""
+        self._input = b""
+        self._has_preface = False
+        self._has_settings = False
+        self._decoder = hpack.Decoder(limits.HTTP2_HEADER_LIST_BYTES)
+        self._block: _HeaderBlock | None = None
+        self._table_size_update = b""
+        """What the next header block must begin with, after the client has shrunk its table."""
+        self._streams: dict[int, _Stream] = {}
+        self._highest_id = 0
+        self._highest_accepted_id = 0
+        self._highest_interrupted_id = 0
+        """The highest stream that was reset while the client might still be sending on it."""
+        self._send_window = _WINDOW_BYTES
+        self._initial_send_window = _WINDOW_BYTES
+        self._receive_window = _WINDOW_BYTES
+        self._idle_frames = 0
+        """Frames without a part of a request, since the last request or response data (§10.5)."""
+
+    @property
+    def awaits_head(self) -> bool:
+        """Whether the connection preface or a header block is incomplete."""
+        return not self._has_settings or self._block is not None
+
+    # --- receiving ----------------------------------------------------------------------------
+
+    def receive(self, data_untrusted: bytes) -> Iterator[Event]:
+        """Process the frames that are complete, one at a time: the caller may reset a stream between two
+        events, and must take all of them. Raises `FramingError`."""
+        data = self._input + data_untrusted
+        position = 0 if self._has_preface else self._read_preface(data)
+        while self._has_preface and len(data) - position >= _FRAME_HEADER.size:
+            length_and_type, flags, stream_id = _FRAME_HEADER.unpack_from(data, position)
+            length, frame_type = divmod(length_and_type, 256)
+            _require(length <= _FRAME_BYTES, ErrorCode.FRAME_SIZE_ERROR)
+            start = position + _FRAME_HEADER.size
+            if start + length > len(data):
+                break
+            position = start + length
+            event = self._process(frame_type, flags, stream_id & _MAX_31_BITS, data[start:position])
+            if event is not None:
+                yield event
+        self._input = data[position:]
+
+    def _read_preface(self, data: bytes) -> int:
+        """Returns the number of bytes consumed. The server's SETTINGS wait for the client's preface, so that
+        they share a TLS record with the acknowledgement of the client's SETTINGS."""
+        _require(_PREFACE.startswith(data[: len(_PREFACE)]))
+        if len(data) < len(_PREFACE):
+            return 0
+        self._has_preface = True
+        self._send_settings()
+        return len(_PREFACE)
+
+    def _process(self, frame_type: int, flags: int, stream_id: int, payload: bytes) -> Event | None:
+        _require(self._has_settings or frame_type == _SETTINGS)
+        _require((frame_type == _CONTINUATION) == (self._block is not None))
+        _require(frame_type != _PUSH_PROMISE)
+        if frame_type not in (_DATA, _HEADERS) or not payload:
+            self._idle_frames += 1
+            _require(self._idle_frames <= limits.HTTP2_IDLE_FRAMES, ErrorCode.ENHANCE_YOUR_CALM)
+        handler = _HANDLERS.get(frame_type)
+        if handler is None:  # §5.5: unknown frames are ignored
+            return None
+        try:
+            return handler(self, flags, stream_id, payload)
+        except _StreamError as error:
+            was_open = stream_id in self._streams
+            self.reset(stream_id, error.code)
+            return Reset(stream_id) if was_open else None
+
+    def _find(self, stream_id: int) -> _Stream | None:
+        """The stream that a frame names, or None if it is closed. It must have been opened (§5.1)."""
+        _require(stream_id % 2 == 1 and stream_id <= self._highest_id)
+        return self._streams.get(stream_id)
+
+    def _on_data(self, flags: int, stream_id: int, payload: bytes) -> Event | None:
+        stream = self._find(stream_id)
+        data = _without_padding(flags, payload)
+        # The streams' windows bound what is buffered, so the connection's reopens at once.
+        self._receive_window = self._refill(0, self._receive_window - len(payload))
+        if stream is None and stream_id <= self._highest_interrupted_id:
+            return None
+        if stream is None or stream.client_ended:
+            raise _StreamError(ErrorCode.STREAM_CLOSED)
+        stream.receive_window -= len(payload)
+        if stream.receive_window < 0:
+            raise _StreamError(ErrorCode.FLOW_CONTROL_ERROR)
+        stream.client_ended = bool(flags & _END_STREAM)
+        self._forget_if_closed(stream_id)
+        if data:
+            self._idle_frames = 0
+        return Data(stream_id, data, stream.client_ended)
+
+    def _on_headers(self, flags: int, stream_id: int, payload: bytes) -> Event | None:
+        _require(stream_id % 2 == 1)
+        fragment = _without_padding(flags, payload)
+        depends_on_itself = False
+        if flags & _HAS_PRIORITY:
+            _require(len(fragment) >= _PRIORITY_BYTES, ErrorCode.FRAME_SIZE_ERROR)
+            depends_on_itself = _read_31_bits(fragment) == stream_id
+            fragment = fragment[_PRIORITY_BYTES:]
+        self._block = _HeaderBlock(stream_id, bool(flags & _END_STREAM), depends_on_itself, bytearray())
+        return self._on_continuation(flags, stream_id, fragment)
+
+    def _on_continuation(self, flags: int, stream_id: int, payload: bytes) -> Event | None:
+        block = self._block
+        assert block is not None
+        _require(stream_id == block.stream_id)
+        block.encoded += payload
+        _require(len(block.encoded) <= limits.HTTP2_HEADER_BLOCK_BYTES, ErrorCode.ENHANCE_YOUR_CALM)
+        if not flags & _END_HEADERS:
+            return None
+        self._block = None
+        try:
+            fields = cast("list[Field]", self._decoder.decode(bytes(block.encoded), raw=True))
+        except hpack.OversizedHeaderListError:
+            raise FramingError(ErrorCode.ENHANCE_YOUR_CALM) from None
+        except (hpack.HPACKError, IndexError):
+            raise FramingError(ErrorCode.COMPRESSION_ERROR) from None
+        if stream_id > self._highest_id:
+            self._open(block)
+        elif (stream := self._streams.get(stream_id)) is None:
+            # These are trailers that have crossed a reset, or else the client reuses an id (§5.1.1).
+            _require(stream_id <= self._highest_interrupted_id)
+            return None
+        elif stream.client_ended:
+            raise _StreamError(ErrorCode.STREAM_CLOSED)
+        else:
+            stream.client_ended = block.end_stream
+            self._forget_if_closed(stream_id)
+        return Headers(stream_id, fields, block.end_stream)
+
+    def _open(self, block: _HeaderBlock) -> None:
+        self._highest_id = block.stream_id
+        if self.going_away:
+            raise _StreamError(ErrorCode.REFUSED_STREAM)
+        self._idle_frames = 0
+        if len(self._streams) >= limits.HTTP2_STREAMS:  # §5.1.2
+            raise _StreamError(ErrorCode.REFUSED_STREAM)
+        if block.depends_on_itself:
+            raise _StreamError(ErrorCode.PROTOCOL_ERROR)
+        self._highest_accepted_id = block.stream_id
+        self._streams[block.stream_id] = _Stream(self._initial_send_window, block.end_stream)
+
+    def _on_priority(self, _flags: int, stream_id: int, payload: bytes) -> None:
+        """Priorities are deprecated (§5.3.2), so the frame is only checked."""
+        _require(stream_id != 0)
+        if len(payload) != _PRIORITY_BYTES:
+            code = ErrorCode.FRAME_SIZE_ERROR
+        elif _read_31_bits(payload) == stream_id:
+            code = ErrorCode.PROTOCOL_ERROR
+        else:
+            return
+        _require(stream_id % 2 == 1 and stream_id <= self._highest_id, code)  # idle streams can't be reset
+        raise _StreamError(code)
+
+    def _on_rst_stream(self, _flags: int, stream_id: int, payload: bytes) -> Event | None:
+        _require(len(payload) == _WORD_BYTES, ErrorCode.FRAME_SIZE_ERROR)
+        if self._find(stream_id) is None:
+            return None
+        del self._streams[stream_id]
+        return Reset(stream_id)
+
+    def _on_settings(self, flags: int, stream_id: int, payload: bytes) -> None:
+        _require(stream_id == 0)
+        if flags & _ACK:
+            _require(not payload, ErrorCode.FRAME_SIZE_ERROR)
+            return
+        _require(len(payload) % _SETTING.size == 0, ErrorCode.FRAME_SIZE_ERROR)
+        initial_window = self._initial_send_window
+        for setting, value in _SETTING.iter_unpack(payload):
+            if setting == _HEADER_TABLE_SIZE and value < _TABLE_BYTES:
+                self._table_size_update = _NO_DYNAMIC_TABLE  # RFC 7541 §4.2
+            elif setting == _ENABLE_PUSH:
+                _require(value <= 1)
+            elif setting == _INITIAL_WINDOW_SIZE:
+                _require(value <= _MAX_31_BITS, ErrorCode.FLOW_CONTROL_ERROR)
+                initial_window = value
+            elif setting == _MAX_FRAME_SIZE:
+                _require(_FRAME_BYTES <= value <= _MAX_24_BITS)
+        for stream in self._streams.values():  # §6.9.2: a window may become negative
+            stream.send_window += initial_window - self._initial_send_window
+            _require(stream.send_window <= _MAX_31_BITS, ErrorCode.FLOW_CONTROL_ERROR)
+        self._initial_send_window = initial_window
+        self._has_settings = True
+        self._send(_SETTINGS, _ACK, 0, b"")
+
+    def _on_ping(self, flags: int, stream_id: int, payload: bytes) -> None:
+        _require(stream_id == 0)
+        _require(len(payload) == _PING_BYTES, ErrorCode.FRAME_SIZE_ERROR)
+        if not flags & _ACK:
+            self._send(_PING, _ACK, 0, payload)
+
+    def _on_goaway(self, _flags: int, stream_id: int, payload: bytes) -> None:
+        _require(stream_id == 0)
+        _require(len(payload) >= _GOAWAY_PAYLOAD.size, ErrorCode.FRAME_SIZE_ERROR)
+        self.go_away(ErrorCode.NO_ERROR)
+
+    def _on_window_update(self, _flags: int, stream_id: int, payload: bytes) -> None:
+        _require(len(payload) == _WORD_BYTES, ErrorCode.FRAME_SIZE_ERROR)
+        increment = _read_31_bits(payload)
+        if stream_id == 0:
+            _require(increment > 0)
+            self._send_window += increment
+            _require(self._send_window <= _MAX_31_BITS, ErrorCode.FLOW_CONTROL_ERROR)
+        elif (stream := self._find(stream_id)) is not None:
+            if increment == 0:
+                raise _StreamError(ErrorCode.PROTOCOL_ERROR)
+            stream.send_window += increment
+            if stream.send_window > _MAX_31_BITS:
+                raise _StreamError(ErrorCode.FLOW_CONTROL_ERROR)
+
+    # --- sending ------------------------------------------------------------------------------
+
+    def send_headers(self, stream_id: int, status: int, fields: Iterable[Field], *, end_stream: bool) -> None:
+        block = self._table_size_update + _encode_headers(status, fields)
+        self._table_size_update = b""
+        frame_type = _HEADERS
+        flags = _END_STREAM if end_stream else 0
+        while len(block) > _FRAME_BYTES:
+            self._send(frame_type, flags, stream_id, block[:_FRAME_BYTES])
+            block = block[_FRAME_BYTES:]
+            frame_type = _CONTINUATION
+            flags = 0
+        self._send(frame_type, flags | _END_HEADERS, stream_id, block)
+        if end_stream:
+            self._end(stream_id)
+
+    def room(self, stream_id: int) -> int:
+        """How many bytes the stream's next DATA frame may carry (§5.2)."""
+        return max(0, min(_FRAME_BYTES, self._send_window, self._streams[stream_id].send_window))
+
+    def send_data(self, stream_id: int, data: bytes, *, end_stream: bool) -> None:
+        """Send at most `room` bytes."""
+        self._send_window -= len(data)
+        self._streams[stream_id].send_window -= len(data)
+        self._idle_frames = 0  # the client will send WINDOW_UPDATE for this
+        self._send(_DATA, _END_STREAM if end_stream else 0, stream_id, data)
+        if end_stream:
+            self._end(stream_id)
+
+    def _end(self, stream_id: int) -> None:
+        self._streams[stream_id].server_ended = True
+        self._forget_if_closed(stream_id)
+
+    def _forget_if_closed(self, stream_id: int) -> None:
+        stream = self._streams[stream_id]
+        if stream.client_ended and stream.server_ended:
+            del self._streams[stream_id]
+
+    def reset(self, stream_id: int, code: ErrorCode) -> None:
+        stream = self._streams.pop(stream_id, None)
+        if stream is None or not stream.client_ended or code is ErrorCode.STREAM_CLOSED:
+            self._highest_interrupted_id = max(self._highest_interrupted_id, stream_id)
+        self._send(_RST_STREAM, 0, stream_id, code.to_bytes(_WORD_BYTES))
+
+    def open_window(self, stream_id: int) -> None:
+        """Let the client send more of its request body."""
+        stream = self._streams[stream_id]
+        if not stream.client_ended:
+            stream.receive_window = self._refill(stream_id, stream.receive_window)
+
+    def _refill(self, stream_id: int, window: int) -> int:
+        """Send WINDOW_UPDATE if half of a receive window is used up. Returns the new window."""
+        if window > _WINDOW_BYTES // 2:
+            return window
+        self._send(_WINDOW_UPDATE, 0, stream_id, (_WINDOW_BYTES - window).to_bytes(_WORD_BYTES))
+        return _WINDOW_BYTES
+
+    def go_away(self, code: ErrorCode) -> None:
+        """Tell the client which streams have been accepted, so that it can retry all others (§6.8)."""
+        if self.going_away and code is ErrorCode.NO_ERROR:
+            return
+        if not self._has_preface:
+            self._send_settings()  # §3.4: they must be the first frame
+        self.going_away = True
+        self._send(_GOAWAY, 0, 0, _GOAWAY_PAYLOAD.pack(self._highest_accepted_id, code))
+
+    def _send_settings(self) -> None:
+        list_bytes = limits.HTTP_HEAD_BYTES + limits.HTTP_HEADERS * _FIELD_OVERHEAD_BYTES
+        payload = _SETTING.pack(_MAX_CONCURRENT_STREAMS, limits.HTTP2_STREAMS)
+        payload += _SETTING.pack(_MAX_HEADER_LIST_SIZE, list_bytes)
+        self._send(_SETTINGS, 0, 0, payload)
+
+    def _send(self, frame_type: int, flags: int, stream_id: int, payload: bytes) -> None:
+        self.output += _FRAME_HEADER.pack(len(payload) << 8 | frame_type, flags, stream_id)
+        self.output += payload
+
+
+_HANDLERS: Final[dict[int, Callable[[Framer, int, int, bytes], Event | None]]] = {
+    _DATA: Framer._on_data,
+    _HEADERS: Framer._on_headers,
+    _PRIORITY: Framer._on_priority,
+    _RST_STREAM: Framer._on_rst_stream,
+    _SETTINGS: Framer._on_settings,
+    _PING: Framer._on_ping,
+    _GOAWAY: Framer._on_goaway,
+    _WINDOW_UPDATE: Framer._on_window_update,
+    _CONTINUATION: Framer._on_continuation,
+}
+
+
+def _require(condition: bool, otherwise: ErrorCode = ErrorCode.PROTOCOL_ERROR) -> None:
+    if not condition:
+        raise FramingError(otherwise)
+
+
+def _read_31_bits(payload: bytes) -> int:
+    return int.from_bytes(payload[:_WORD_BYTES]) & _MAX_31_BITS
+
+
+def _without_padding(flags: int, payload: bytes) -> bytes:
+    """The first byte of a padded frame is the length of the padding at its end (§6.1)."""
+    if not flags & _PADDED:
+        return payload
+    _require(len(payload) > 0, ErrorCode.FRAME_SIZE_ERROR)
+    _require(payload[0] < len(payload))
+    return payload[1 : len(payload) - payload[0]]
+
+
+def _encode_headers(status: int, fields: Iterable[Field]) -> bytes:
+    """Encode fields as literals without indexing or Huffman coding (RFC 7541 §6.2.2). That needs no state,
+    and takes as many bytes as in HTTP/1.1."""
+    parts = [_INDEXED_STATUS.get(status) or _LITERAL_STATUS + b"\x03%d" % status]
+    for name, value in fields:
+        parts += (_LITERAL_FIELD, _encode_length(len(name)), name, _encode_length(len(value)), value)
+    return b"".join(parts)
+
+
+def _encode_length(length: int) -> bytes:
+    """Encode an integer with a 7-bit prefix (RFC 7541 §5.1)."""
+    if length < 0x7F:
+        return length.to_bytes(1)
+    encoded = bytearray([0x7F])
+    length -= 0x7F
+    while length > 0x7F:
+        encoded.append(0x80 | length & 0x7F)
+        length >>= 7
+    encoded.append(length)
+    return bytes(encoded)

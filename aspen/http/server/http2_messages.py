@@ -1,0 +1,251 @@
+"""Translates HTTP/2 requests into HTTP/1.1, and HTTP/1.1 responses back (RFC 9113 §8). It does no I/O.
+
+Only what RFC 9113 calls malformed is rejected here. That includes everything that could change the meaning of
+the translated request, such as a line break in a value. All other checks and limits are left to the HTTP/1.1
+server, so that both protocols get the same answer.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from aspen.http.server.http2_framing import Field
+from aspen.limits import HTTP_USUAL_PUT_BYTES
+
+_TOKEN: Final = re.compile(rb"[-!#-'*+.^_`|~0-9A-Za-z]+")  # RFC 9110 §5.6.2
+_NAME: Final = re.compile(rb"[-!#-'*+.^_`|~0-9a-z]+")
+_FORBIDDEN_IN_VALUE: Final = re.compile(rb"[\0\r\n]")
+_WHITESPACE: Final = b" \t"
+_SCHEME: Final = re.compile(rb"[A-Za-z][-+.0-9A-Za-z]*")
+_PATH: Final = re.compile(rb"/[^ ]*")
+_AUTHORITY: Final = re.compile(rb"[^ @/]+")
+_PSEUDO_HEADERS: Final = frozenset({b":method", b":scheme", b":authority", b":path"})
+_CONNECTION_SPECIFIC: Final = frozenset(
+    {b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"}
+)
+_CRLF: Final = b"\r\n"
+_END_OF_HEAD: Final = b"\r\n\r\n"
+_WITHOUT_CONTENT: Final = (204, 304)
+
+
+class MalformedRequest(Exception):
+    """A stream error (RFC 9113 §8.1.1). The message is sent to the client."""
+
+
+class RequestTranslator:
+    """Validates the parts of one request as they arrive, and returns them as HTTP/1.1.
+
+    A handler must not act on a request that turns out to be malformed, so the translation is incomplete until
+    the client has ended the stream. A body with `content-length` lacks its last byte until then, and any
+    other is chunked and lacks its last chunk.
+    """
+
+    def __init__(self, fields_untrusted: list[Field]) -> None:
+        """Raises `MalformedRequest`, as do `add_data`, `add_trailers` and `end`."""
+        pseudo, fields = _split_fields(fields_untrusted)
+        self.method = pseudo.get(b":method", b"")
+        self.ended = False
+        self.length = _content_length(fields)
+        self._request_line = b"%b %b HTTP/1.1" % (self.method, _target(pseudo))
+        self._fields: list[Field] | None = _with_host(pseudo.get(b":authority"), fields)
+        """None once the head has been taken."""
+        self._received_bytes = 0
+        self._body = bytearray()
+        self._trailers: list[Field] = []
+        self._chunked = False
+
+    @property
+    def small_body_follows(self) -> bool:
+        """Whether the client is about to send the rest of a small request. Ask this before `take_head`."""
+        if self.ended or max(self.length or 0, self._received_bytes) > HTTP_USUAL_PUT_BYTES:
+            return False
+        return all(name != b"expect" for name, _ in self._fields or ())
+
+    def add_data(self, data: bytes) -> None:
+        self._received_bytes += len(data)
+        if self.length is not None and self._received_bytes > self.length:
+            raise MalformedRequest("the body is longer than content-length")
+        if self.method != b"CONNECT":  # §8.5: its data is for the tunnel, and no tunnel is ever opened
+            self._body += data
+
+    def add_trailers(self, fields_untrusted: list[Field], *, end_stream: bool) -> None:
+        pseudo, self._trailers = _split_fields(fields_untrusted)
+        if pseudo or not end_stream:
+            raise MalformedRequest("trailers must end the stream and can't have pseudo-headers")
+
+    def end(self) -> None:
+        if self.length is not None and self._received_bytes < self.length:
+            raise MalformedRequest("the body is shorter than content-length")
+        self.ended = True
+
+    def take_head(self) -> bytes:
+        """Call this once, before `take_body`."""
+        assert self._fields is not None
+        fields = _with_one_cookie(self._fields)
+        self._fields = None
+        is_empty = self.method == b"CONNECT" or (self.ended and not self._body and not self._trailers)
+        self._chunked = not self.length and not is_empty
+        if self._chunked:
+            fields = [field for field in fields if field[0] != b"content-length"]
+            fields.append((b"transfer-encoding", b"chunked"))
+        return self._request_line + _CRLF + _field_lines(fields)
+
+    def take_body(self) -> bytes:
+        """What has arrived since the last call."""
+        size = len(self._body)
+        if size and self._received_bytes == self.length and not self.ended:
+            size -= 1
+        body = bytes(self._body[:size])
+        del self._body[:size]
+        if self._chunked and body:
+            body = b"%x\r\n%b\r\n" % (size, body)
+        if self._chunked and self.ended:
+            self._chunked = False
+            body += b"0\r\n" + _field_lines(self._trailers)
+        return body
+
+
+def _split_fields(fields_untrusted: list[Field]) -> tuple[dict[bytes, bytes], list[Field]]:
+    """Validate fields (§8.2, §8.3), and separate the pseudo-headers from the others."""
+    pseudo: dict[bytes, bytes] = {}
+    fields: list[Field] = []
+    for name, value in fields_untrusted:
+        if _FORBIDDEN_IN_VALUE.search(value) or value.strip(_WHITESPACE) != value:
+            raise MalformedRequest("a header value contains NUL, CR or LF, or begins or ends with whitespace")
+        if name in _PSEUDO_HEADERS:
+            if fields or name in pseudo:
+                raise MalformedRequest(f"{name.decode()} is repeated or follows a regular header")
+            pseudo[name] = value
+        elif not _NAME.fullmatch(name):
+            raise MalformedRequest("a header name is neither a lower-case token nor a request pseudo-header")
+        elif name in _CONNECTION_SPECIFIC or (name == b"te" and value.lower() != b"trailers"):
+            raise MalformedRequest(f"the header {name.decode()} is connection-specific")
+        else:
+            fields.append((name, value))
+    return pseudo, fields
+
+
+def _target(pseudo: dict[bytes, bytes]) -> bytes:
+    """Validate the pseudo-headers (§8.3.1, §8.5), and return the request target."""
+    method = pseudo.get(b":method", b"")
+    if not _TOKEN.fullmatch(method):
+        raise MalformedRequest(":method is missing or invalid")
+    if b":authority" in pseudo and not _AUTHORITY.fullmatch(pseudo[b":authority"]):
+        raise MalformedRequest(":authority is not a host with an optional port")
+    if method == b"CONNECT":
+        if pseudo.keys() != {b":method", b":authority"}:
+            raise MalformedRequest("CONNECT needs :authority, and neither :scheme nor :path")
+        return pseudo[b":authority"]
+    if not _SCHEME.fullmatch(pseudo.get(b":scheme", b"")):
+        raise MalformedRequest(":scheme is missing or invalid")
+    path = pseudo.get(b":path", b"")
+    if not _PATH.fullmatch(path) and (method, path) != (b"OPTIONS", b"*"):
+        raise MalformedRequest(":path is missing or invalid")
+    return path
+
+
+def _content_length(fields: list[Field]) -> int | None:
+    values = [value for name, value in fields if name == b"content-length"]
+    if not values:
+        return None
+    if len(values) > 1 or not values[0].isdigit():
+        raise MalformedRequest("content-length is not a single number")
+    try:
+        return int(values[0])
+    except ValueError:
+        raise MalformedRequest("content-length has too many digits") from None
+
+
+def _with_one_cookie(fields: list[Field]) -> list[Field]:
+    """Join the crumbs into which a client may split its cookies (§8.2.3)."""
+    crumbs = [value for name, value in fields if name == b"cookie"]
+    if len(crumbs) < 2:
+        return fields
+    others = [field for field in fields if field[0] != b"cookie"]
+    return [*others, (b"cookie", b"; ".join(crumbs))]
+
+
+def _with_host(authority: bytes | None, fields: list[Field]) -> list[Field]:
+    """Turn `:authority` into `host`. A request may have both if they agree (§8.3.1)."""
+    if authority is None:
+        return fields
+    hosts = [value for name, value in fields if name == b"host"]
+    if not hosts:
+        return [(b"host", authority), *fields]
+    if _normalized(hosts[0]) != _normalized(authority):
+        raise MalformedRequest("host differs from :authority")
+    return fields
+
+
+def _normalized(authority: bytes) -> bytes:
+    return authority.lower().removesuffix(b":443")
+
+
+def _field_lines(fields: list[Field]) -> bytes:
+    return b"".join([b"%b: %b\r\n" % field for field in fields]) + _CRLF
+
+
+class ResponseTranslator:
+    """Parses the server's own HTTP/1.1 response to one request. The caller removes what it has sent from
+    `heads` and `body`."""
+
+    def __init__(self, *, to_head_request: bool) -> None:
+        self.heads: list[tuple[int, list[Field]]] = []
+        """The status and fields of any interim responses, then those of the final one."""
+        self.body = bytearray()
+        self.begun = False
+        """Whether the head of the final response has been parsed."""
+        self.complete = False
+        self._to_head_request = to_head_request
+        self._unparsed = b""
+        self._chunked = False
+        self._bytes_left = 0
+        """The rest of the body, or of its current chunk."""
+
+    def feed(self, data: bytes) -> None:
+        data = self._unparsed + data
+        self._unparsed = b""
+        while data and not self.complete:
+            if self._bytes_left:
+                data = self._read_content(data)
+                continue
+            line, separator, rest = data.partition(_CRLF if self.begun else _END_OF_HEAD)
+            if not separator:
+                self._unparsed = data
+                return
+            if not self.begun:
+                self._read_head(line)
+            elif line:  # otherwise it is the line break after a chunk
+                self._bytes_left = int(line, 16)
+                self.complete = self._bytes_left == 0
+            data = rest
+
+    def _read_head(self, head: bytes) -> None:
+        status_line, *lines = head.split(_CRLF)
+        status = int(status_line.split()[1])
+        fields = []
+        length = 0
+        for line in lines:
+            name, _, value = line.partition(b":")
+            name = name.lower()
+            if name == b"content-length":
+                length = int(value)
+            elif name == b"transfer-encoding":
+                self._chunked = True
+            if name not in _CONNECTION_SPECIFIC:  # §8.2.2
+                fields.append((name, value.strip(_WHITESPACE)))
+        self.heads.append((status, fields))
+        if status >= 200:
+            self.begun = True
+            self._bytes_left = length
+            has_content = not self._to_head_request and status not in _WITHOUT_CONTENT
+            self.complete = not (has_content and (length or self._chunked))
+
+    def _read_content(self, data: bytes) -> bytes:
+        """Returns what follows the body or the chunk."""
+        content = data[: self._bytes_left]
+        self.body += content
+        self._bytes_left -= len(content)
+        self.complete = not self._bytes_left and not self._chunked
+        return data[len(content) :]

@@ -1,0 +1,462 @@
+"""HTTP/2 (RFC 9113): flow control, stream errors that spare other streams, and the end of a connection."""
+
+import asyncio
+import json
+import random
+
+import hpack
+import pytest
+from h2.errors import ErrorCodes
+from h2.settings import SettingCodes
+from http2_client import (
+    CONTINUATION,
+    DATA,
+    END_HEADERS,
+    END_STREAM,
+    GOAWAY,
+    HEADERS,
+    KEY,
+    OPERATOR,
+    PING,
+    PRIORITY,
+    PUSH_PROMISE,
+    RST_STREAM,
+    SETTINGS,
+    TOKEN,
+    WINDOW_UPDATE,
+    frame,
+    http2,
+    pseudo_headers,
+)
+from http_fakes import within
+from served_node import get
+from signed_packets import PATH, PAYLOAD
+from structlog.testing import capture_logs
+
+from aspen.limits import (
+    HTTP2_HEADER_BLOCK_BYTES,
+    HTTP2_IDLE_FRAMES,
+    HTTP2_RESETS,
+    HTTP2_STREAMS,
+    HTTP_HEAD_BYTES,
+    KV_VALUE_BYTES,
+)
+
+LARGE = bytes(range(256)) * 2_000
+METHOD, SCHEME, AUTHORITY, TARGET = HEALTH = pseudo_headers("/healthz")
+MALFORMED_HEADS = {
+    "trailing space": [*HEALTH, ("x", "a ")],
+    "leading tab": [*HEALTH, ("x", "\ta")],
+    "line break": [*HEALTH, ("x", "a\r\ny: b")],
+    "NUL": [*HEALTH, ("x", "a\0")],
+    "upper-case name": [*HEALTH, ("X", "a")],
+    "empty name": [*HEALTH, ("", "a")],
+    "colon in a name": [*HEALTH, ("x:y", "a")],
+    "te": [*HEALTH, ("te", "gzip")],
+    "connection": [*HEALTH, ("connection", "close")],
+    "transfer-encoding": [*HEALTH, ("transfer-encoding", "chunked")],
+    "negative length": [*HEALTH, ("content-length", "-1")],
+    "two lengths": [*HEALTH, ("content-length", "0"), ("content-length", "1")],
+    "endless length": [*HEALTH, ("content-length", "9" * 5_000)],
+    "length without a body": [*HEALTH, ("content-length", "1")],
+    "other host": [*HEALTH, ("host", "other.test")],
+    "response pseudo-header": [*HEALTH, (":status", "200")],
+    "repeated pseudo-header": [*HEALTH, TARGET],
+    "late pseudo-header": [METHOD, SCHEME, AUTHORITY, ("x", "a"), TARGET],
+    "no method": [SCHEME, AUTHORITY, TARGET],
+    "no scheme": [METHOD, AUTHORITY, TARGET],
+    "no path": [METHOD, SCHEME, AUTHORITY],
+    "userinfo": [METHOD, SCHEME, (":authority", "me@localhost"), TARGET],
+    "empty path": pseudo_headers(""),
+    "absolute path": pseudo_headers("https://localhost/healthz"),
+    "space in the path": pseudo_headers("/healthz HTTP/1.1"),
+    "space in the method": pseudo_headers("/", "GET /healthz"),
+    "CONNECT with a path": pseudo_headers("/", "CONNECT"),
+}
+
+
+@pytest.fixture
+async def node(nodes):
+    return await nodes.start_https(admin_token=TOKEN)
+
+
+@pytest.fixture
+async def peer(node):
+    return await http2(node)
+
+
+async def finish(peer, upload) -> int:
+    """End a PUT that was begun earlier, and return its status."""
+    peer.h2.end_stream(upload.id)
+    return (await peer.answer(upload)).status
+
+
+# --- requests and responses -------------------------------------------------------------------
+
+
+async def test_requests_share_a_connection(peer, node):
+    node.failure = RuntimeError("a bug")
+    assert (await peer.request(KEY, **OPERATOR)).error == (500, "internal")
+    for stream in [peer.ask("/healthz") for _ in range(50)]:
+        await peer.answer(stream)
+        assert json.loads(stream.body)["ready"]
+    assert node.connections == 1
+
+
+async def test_bodies_interleave(peer):
+    halting = peer.put(b"one ", end=False)
+    large = peer.put(b"", end=False)
+    await peer.upload(large, LARGE)
+    assert (await peer.answer(large)).status == 200
+    assert (await peer.request(KEY, **OPERATOR)).body == LARGE
+    peer.h2.send_data(halting.id, b"two", end_stream=True, pad_length=7)
+    await peer.answer(halting)
+    assert (await peer.request(KEY, **OPERATOR)).body == b"one two"
+
+
+async def test_packet_may_arrive_after_its_headers(peer):
+    stream = peer.ask(PATH, "PUT", end=False, content_length=str(len(PAYLOAD)))
+    await peer.request("/healthz")
+    await peer.upload(stream, PAYLOAD)
+    assert (await peer.answer(stream)).status == 204
+
+
+async def test_expect_gets_100_continue(peer):
+    stream = peer.put(b"", end=False, expect="100-continue", content_length="1")
+    await peer.until(lambda: stream.interim)
+    await peer.upload(stream, b"x")
+    await peer.answer(stream)
+    assert (stream.interim, stream.status) == ([100], 200)
+
+
+async def test_frames_may_be_split_anywhere(peer):
+    stream = peer.ask("/healthz")
+    for byte in peer.h2.data_to_send():
+        await peer.line.send(bytes([byte]))
+        await asyncio.sleep(0)
+    assert (await peer.answer(stream)).status == 200
+
+
+async def test_long_response_headers_use_continuation(peer, monkeypatch):
+    monkeypatch.setattr("aspen.pkarr.relay.routes.freshness_headers", lambda _: {"X": "y" * 20_000})
+    await peer.request(PATH, "PUT", PAYLOAD)
+    assert (await peer.request(PATH)).headers["x"] == "y" * 20_000
+
+
+async def test_client_may_shrink_its_hpack_table(peer):
+    peer.h2.update_settings({SettingCodes.HEADER_TABLE_SIZE: 0})
+    assert (await peer.request("/healthz")).status == 200
+
+
+async def test_5_2_response_waits_for_its_window(peer, node):
+    await node.set(k=LARGE)
+    peer.opens_windows = False
+    stream = peer.ask(KEY, **OPERATOR)
+    await peer.until(lambda: len(stream.body) == 65_535)
+    assert (await peer.request("/healthz", "HEAD")).ended
+    peer.h2.increment_flow_control_window(2_000_000)
+    peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 2_000_000})
+    assert (await peer.answer(stream)).body == LARGE
+
+
+async def test_download_shares_the_connection_window(peer, node):
+    await node.set(k=LARGE)
+    peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 2_000_000})
+    first = peer.ask(KEY, **OPERATOR)
+    second = peer.ask(KEY, **OPERATOR)
+    await peer.until(lambda: first.ended or second.ended)
+    assert min(len(first.body), len(second.body)) > len(LARGE) // 2
+
+
+async def test_8_1_refused_body_is_not_awaited(nodes):
+    peer = await http2(await nodes.start_https(admin_token=TOKEN, HTTP_DISCARD_MS=50))
+    stream = peer.put(b"x", end=False, content_length=str(KV_VALUE_BYTES + 1))
+    await peer.until(lambda: stream.reset is not None)
+    assert (stream.error, stream.reset) == ((413, "value_too_large"), ErrorCodes.NO_ERROR)
+
+
+async def test_refused_body_may_still_be_sent(nodes):
+    peer = await http2(await nodes.start_https(admin_token=TOKEN, HTTP_DISCARD_MS=60_000))
+    stream = await peer.answer(peer.ask(KEY, "PUT", end=False, content_length=str(len(LARGE))))
+    assert stream.status == 401
+    await peer.upload(stream, LARGE)
+    peer.send_raw(frame(GOAWAY, 0, bytes(8)))
+    assert (await peer.ended(), stream.reset) == (ErrorCodes.NO_ERROR, None)
+
+
+async def test_deadlines(nodes):
+    times = {"HTTP_SEND_MS": 200, "HTTP_BODY_MS": 100, "HTTP_KEEPALIVE_MS": 500}
+    node = await nodes.start_https(admin_token=TOKEN, **times)
+    await node.set(k=LARGE)
+    peer = await http2(node)
+    assert (await peer.answer(peer.put(b"x", end=False))).error == (408, "timeout")
+    peer.opens_windows = False
+    assert (await peer.request(KEY, **OPERATOR)).reset == ErrorCodes.CANCEL
+    assert await peer.ended() == ErrorCodes.NO_ERROR
+
+
+async def test_incomplete_header_block_times_out(nodes):
+    peer = await http2(await nodes.start_https(HTTP_HEAD_MS=300))
+    await peer.request("/healthz")
+    peer.send_raw(frame(HEADERS, 3, b"\x82"))
+    assert await peer.ended() == ErrorCodes.NO_ERROR
+
+
+# --- stream errors ----------------------------------------------------------------------------
+
+
+async def test_8_1_1_malformed_head_is_a_stream_error(peer):
+    bystander = peer.put(b"x", end=False)
+    for case, fields in MALFORMED_HEADS.items():
+        stream = await peer.answer(peer.open(fields))
+        assert (stream.error, stream.reset) == ((400, "bad_request"), ErrorCodes.PROTOCOL_ERROR), case
+    assert await finish(peer, bystander) == 200
+
+
+@pytest.mark.parametrize(("length", "rest"), [("0", b"x"), ("3", b"x"), ("4", b"")])
+async def test_8_1_1_wrong_content_length_writes_nothing(peer, node, length, rest):
+    stream = peer.put(b"", end=False, content_length=length, expect="100-continue")
+    await peer.until(lambda: stream.interim)
+    await peer.upload(stream, b"abc"[: int(length)], end=False)
+    await peer.request("/healthz")
+    await peer.upload(stream, rest)
+    assert (await peer.answer(stream)).reset == ErrorCodes.PROTOCOL_ERROR
+    assert (await peer.request(KEY, **OPERATOR)).status == 404
+    assert not node.commands
+
+
+async def test_8_1_malformed_trailers_are_a_stream_error(peer, node):
+    for fields, flags in (([("x", "a")], 0), ([TARGET], END_STREAM), ([("X", "a")], END_STREAM)):
+        stream = peer.put(b"x", end=False)
+        peer.send_raw_headers(stream.id, fields, flags)
+        assert (await peer.answer(stream)).reset == ErrorCodes.PROTOCOL_ERROR
+    assert not node.commands
+
+
+async def test_bad_frame_on_a_stream_is_a_stream_error(peer):
+    bystander = peer.put(b"x", end=False)
+    for frame_type, payload, code in (
+        (WINDOW_UPDATE, bytes(4), ErrorCodes.PROTOCOL_ERROR),
+        (WINDOW_UPDATE, b"\x7f\xff\xff\xff", ErrorCodes.FLOW_CONTROL_ERROR),
+        (PRIORITY, bytes(4), ErrorCodes.FRAME_SIZE_ERROR),
+        (DATA, b"after the end", ErrorCodes.STREAM_CLOSED),
+        (HEADERS, b"", ErrorCodes.STREAM_CLOSED),
+    ):
+        stream = await peer.subscribe()
+        peer.send_raw(frame(frame_type, stream.id, payload, END_HEADERS))
+        assert (await peer.answer(stream)).reset == code
+    assert await finish(peer, bystander) == 200
+
+
+async def test_rejected_streams_keep_hpack_in_step(peer):
+    rejected = peer.ask("/healthz", end=False, te="gzip", x_request_id="from-headers")
+    peer.h2.send_headers(rejected.id, [("x-request-id", "from-trailers")], end_stream=True)
+    for request_id in ("from-headers", "from-trailers"):  # they are now sent as indexes
+        assert (await peer.request("/healthz", x_request_id=request_id)).headers["x-request-id"] == request_id
+
+
+async def test_rejected_bodies_return_to_the_connection_window(peer):
+    for _ in range(10):
+        await peer.answer(peer.put(bytes(16_000), te="gzip"))
+    assert (await peer.answer(peer.put(bytes(16_000)))).status == 200
+
+
+async def test_oversized_head_gets_431(peer):
+    bystander = peer.put(b"x", end=False)
+    assert (await peer.request("/healthz", x="y" * (HTTP_HEAD_BYTES + 5_000))).status == 431
+    assert (await peer.answer(peer.open([*HEALTH, *[("x", "y" * 3_000)] * 90]))).status == 431
+    assert await finish(peer, bystander) == 200
+
+
+async def test_5_1_2_streams_beyond_the_limit_are_refused(peer):
+    streams = [peer.ask("/healthz") for _ in range(HTTP2_STREAMS + 2 * HTTP2_RESETS)]
+    await peer.until(lambda: all(stream.closed for stream in streams))
+    assert {stream.status for stream in streams[:HTTP2_STREAMS]} == {200}
+    assert {stream.reset for stream in streams[HTTP2_STREAMS:]} == {ErrorCodes.REFUSED_STREAM}
+    assert (await peer.request("/healthz")).status == 200
+
+
+# --- cancellation -----------------------------------------------------------------------------
+
+
+def cancel_requests(peer, count: int) -> None:
+    for _ in range(count):
+        peer.h2.reset_stream(peer.ask("/healthz").id, ErrorCodes.CANCEL)
+
+
+async def test_cancelled_request_begins_no_write(peer, node):
+    node.held = asyncio.Event()
+    cancelled = peer.put(b"gone", "/v1/kv/gone")
+    kept = peer.put(b"there")
+    peer.flush()
+    await within(30, lambda: len(node.commands) == 2)
+    peer.h2.reset_stream(cancelled.id, ErrorCodes.CANCEL)
+    await peer.request("/healthz")  # behind the reset
+    node.held.set()
+    assert (await peer.answer(kept)).status == 200
+    assert (await peer.request("/v1/kv/gone", **OPERATOR)).status == 404
+
+
+async def test_event_stream_ends_with_its_client(peer, node, nodes):
+    nodes.limit(KV_WATCHES=1)
+    peer.h2.reset_stream((await peer.subscribe()).id, ErrorCodes.CANCEL)
+    async with asyncio.timeout(30):
+        while (await peer.request("/v1/watch", "HEAD", **OPERATOR)).status != 200:
+            pass
+    await peer.subscribe()
+    await peer.line.close()
+    await node.admitted(get("/v1/watch", f"Authorization: Bearer {TOKEN}\r\n"))
+
+
+async def test_completed_requests_earn_cancellations(nodes, node):
+    nodes.limit(HTTP2_RESETS=5, HTTP2_RESETS_PER_S=0)
+    peer = await http2(node)
+    for _ in range(30):
+        cancel_requests(peer, 1)
+        assert (await peer.request("/healthz")).status == 200
+
+
+async def test_time_earns_cancellations(turn_clock, peer):
+    for _ in range(2):
+        cancel_requests(peer, HTTP2_RESETS)
+        assert (await peer.request("/healthz")).status == 200
+        turn_clock(5)
+
+
+async def test_rapid_reset_ends_the_connection_gracefully(peer):
+    bystander = peer.put(b"x", end=False)
+    cancel_requests(peer, 2 * HTTP2_RESETS)
+    await peer.until(lambda: peer.goaway is not None)
+    assert await finish(peer, bystander) == 200
+    assert await peer.ended() == ErrorCodes.ENHANCE_YOUR_CALM
+
+
+async def test_provoked_resets_count_as_cancellations(peer):
+    for _ in range(2 * HTTP2_RESETS):
+        peer.send_raw(frame(WINDOW_UPDATE, peer.ask("/healthz").id, bytes(4)))
+    assert await peer.ended() == ErrorCodes.ENHANCE_YOUR_CALM
+
+
+# --- the end of a connection ------------------------------------------------------------------
+
+
+async def test_6_8_open_streams_outlive_the_clients_goaway(peer, node):
+    await node.set(large=LARGE)
+    upload = peer.put(b"x", end=False)
+    download = peer.ask("/v1/kv/large", **OPERATOR)
+    peer.send_raw(frame(GOAWAY, 0, bytes(8)))
+    assert await finish(peer, upload) == 200
+    assert (await peer.answer(download)).body == LARGE
+    assert await peer.ended() == ErrorCodes.NO_ERROR
+
+
+async def test_6_8_stopping_node_sends_goaway_first(peer, node):
+    await node.set(large=LARGE)
+    upload = peer.put(b"x", end=False)
+    events = await peer.subscribe()
+    peer.opens_windows = False
+    download = peer.ask("/v1/kv/large", **OPERATOR)
+    await peer.until(lambda: download.body)
+    stopping = asyncio.create_task(node.stop())
+    await peer.until(lambda: peer.goaway is not None)
+    assert (peer.goaway, peer.last_stream_id) == (ErrorCodes.NO_ERROR, download.id)
+    assert (await peer.request("/healthz")).reset == ErrorCodes.REFUSED_STREAM
+    peer.h2.increment_flow_control_window(len(LARGE))
+    assert await finish(peer, upload) == 200
+    assert (await peer.answer(events)).ended
+    peer.h2.increment_flow_control_window(len(LARGE), download.id)
+    assert (await peer.answer(download)).body == LARGE
+    await peer.ended()
+    await stopping
+
+
+async def test_longest_idle_connection_is_evicted_with_goaway(nodes):
+    node = await nodes.start_https(admin_token=TOKEN, HTTP_CONNECTIONS=3)
+    busy = await http2(node)
+    await busy.subscribe()
+    oldest = await http2(node)
+    await oldest.request("/healthz")
+    newer = await http2(node)
+    await newer.request("/healthz")
+    oldest.h2.ping(b"not busy")
+    await oldest.until(lambda: oldest.pings_acknowledged)
+    assert (await (await http2(node)).request("/healthz")).status == 200
+    assert (await oldest.ended(), oldest.last_stream_id) == (ErrorCodes.NO_ERROR, 1)
+    assert (await busy.request("/healthz")).status == 200
+    assert (await newer.request("/healthz")).status == 200
+
+
+async def test_refused_connection_gets_goaway(nodes):
+    node = await nodes.start_https(admin_token=TOKEN, HTTP_CONNECTIONS=1)
+    await (await http2(node)).subscribe()
+    refused = await http2(node)
+    refused.ask("/healthz")
+    assert (await refused.ended(), refused.last_stream_id) == (ErrorCodes.NO_ERROR, 0)
+
+
+async def test_broken_framing_is_a_connection_error(node):
+    fragments = frame(CONTINUATION, 1, bytes(16_384)) * (HTTP2_HEADER_BLOCK_BYTES // 16_384)
+    for garbage, code in (
+        (b"GET / HTTP/1.1\r\n\r\n", ErrorCodes.FRAME_SIZE_ERROR),
+        (frame(SETTINGS, 0, b"x"), ErrorCodes.FRAME_SIZE_ERROR),
+        (frame(DATA, 0), ErrorCodes.PROTOCOL_ERROR),
+        (frame(DATA, 1), ErrorCodes.PROTOCOL_ERROR),
+        (frame(HEADERS, 2, flags=END_HEADERS), ErrorCodes.PROTOCOL_ERROR),
+        (frame(PUSH_PROMISE, 1, bytes(4)), ErrorCodes.PROTOCOL_ERROR),
+        (frame(HEADERS, 1) + frame(PING, 0, bytes(8)), ErrorCodes.PROTOCOL_ERROR),
+        (frame(HEADERS, 1, b"\xff\x7f", END_HEADERS), ErrorCodes.COMPRESSION_ERROR),
+        (frame(WINDOW_UPDATE, 0, b"\x7f\xff\xff\xff"), ErrorCodes.FLOW_CONTROL_ERROR),
+        (frame(HEADERS, 1, b"\x82") + fragments, ErrorCodes.ENHANCE_YOUR_CALM),
+        (frame(HEADERS, 1) + frame(CONTINUATION, 1) * HTTP2_IDLE_FRAMES, ErrorCodes.ENHANCE_YOUR_CALM),
+        (frame(SETTINGS, 0, flags=1) * HTTP2_IDLE_FRAMES, ErrorCodes.ENHANCE_YOUR_CALM),
+    ):
+        peer = await http2(node)
+        peer.send_raw(garbage)
+        assert await peer.ended() == code, garbage[:20]
+
+
+def random_frames(rng: random.Random, stream_ids: list[int]) -> bytes:
+    """A request, or any frame on one of the latest streams. None of them is a connection error."""
+    encode = hpack.Encoder().encode
+    stream_id = rng.choice(stream_ids[-4:])
+    end = rng.choice([0, END_STREAM])
+    match rng.randrange(8):
+        case 0 | 1 | 2:
+            stream_ids.append(stream_ids[-1] + 2)
+            method = rng.choice(["GET", "HEAD", "PUT", "PUT", "BREW"])
+            fields = [*pseudo_headers(rng.choice([PATH, "/v1/kv/large", KEY, "/v1/watch"]), method)]
+            extras = [("content-length", rng.choice("013")), ("expect", "100-continue"), ("te", "gzip")]
+            fields += [*OPERATOR.items(), *rng.sample(extras, rng.choice([0, 0, 1, 2]))]
+            never_indexed = [hpack.NeverIndexedHeaderTuple(*field) for field in fields]
+            return frame(HEADERS, stream_ids[-1], encode(never_indexed), END_HEADERS | end)
+        case 3 | 4:
+            return frame(DATA, stream_id, rng.choice([b"", b"x", b"abc", PAYLOAD, bytes(16_384)]), end)
+        case 5:
+            return frame(RST_STREAM, stream_id, bytes(4))
+        case 6:
+            return frame(WINDOW_UPDATE, stream_id, rng.choice([0, 1, 100_000]).to_bytes(4))
+        case _:
+            window = rng.choice([0, 10, 65_535])
+            setting = SettingCodes.INITIAL_WINDOW_SIZE.to_bytes(2) + window.to_bytes(4)
+            return frame(SETTINGS, 0, setting) + frame(WINDOW_UPDATE, 0, (100_000).to_bytes(4))
+
+
+async def test_random_frames_spare_the_connection(nodes, node, peer, caplog):
+    nodes.limit(HTTP2_RESETS_PER_S=10**9)
+    await node.set(large=LARGE[:100_000])
+    await peer.request("/healthz")
+    peer.flush()
+    rng = random.Random(9113)
+    stream_ids = [1]
+    with capture_logs() as logs:
+        for _ in range(600):
+            frames = [random_frames(rng, stream_ids) for _ in range(rng.randint(1, 4))]
+            await peer.line.send(b"".join(frames) + frame(PING, 0, bytes(8)))
+            frame_type = None
+            while frame_type != PING:
+                frame_type = (await peer.read_raw())[3]
+                assert frame_type != GOAWAY
+        await peer.line.close()
+        await within(30, lambda: node.connections == 0)
+    assert not [entry for entry in logs if entry["log_level"] == "error"]
+    assert not caplog.records  # the event loop logs exceptions in callbacks
