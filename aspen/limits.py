@@ -553,7 +553,6 @@ HTTP2_HEADER_BLOCK_BYTES: Final = 262_144  # Headers up to this size are decoded
 HTTP2_HEADER_LIST_BYTES: Final = 524_288  # the same limit after decompression, with 32 bytes for each field
 HTTP2_BODY_WAIT_MS: Final = 50  # A request waits this long for a small body before its handler starts.
 HTTP2_SEND_BUFFER_BYTES: Final = 65_536  # A handler is paused while more of its response is unsent.
-HTTP2_LINGER_MS: Final = 1_000  # After GOAWAY, the client has this long to read the last response.
 HTTP_PRESENCE_MS: Final = 1_000  # for the system of a client that has closed its side to acknowledge a byte
 HTTP2_IDLE_FRAMES: Final = 1_000  # pings, settings, window updates and empty data between two requests
 HTTP_QUERY_PARAMETERS: Final = 16
