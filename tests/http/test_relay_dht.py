@@ -84,6 +84,18 @@ async def test_count_is_that_of_this_put(dht, client):
     assert await count(client, later(1)) == (204, "0")
 
 
+@pytest.mark.parametrize("headers", [{}, {"If_None_Match": "*"}], ids=["fast path", "handler"])
+async def test_count_is_zero_without_a_dht(start, headers):
+    client = await start()
+    assert await count(client, PAYLOAD, **headers) == (204, "0")
+    assert COUNT not in (await client.put(PATH, PAYLOAD, **headers)).headers
+
+
+async def test_web_pages_may_read_the_headers(client):
+    exposed = (await client.get(BARE)).headers["access-control-expose-headers"].lower().split(", ")
+    assert {COUNT, INVALID} <= set(exposed)
+
+
 async def test_count_is_zero_at_the_deadline(dht, client, monkeypatch):
     set_limit(monkeypatch, "DHT_REPORT_MS", 10)
     dht[0].is_unreachable = True

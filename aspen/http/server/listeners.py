@@ -37,6 +37,7 @@ from aspen.http.server.service import SERVER_NAME, HttpLimits, HttpService, Open
 from aspen.http.server.usual_put import UsualPut
 from aspen.limits import HTTP_CONNECTIONS, TRACES, TRACES_PER_S
 from aspen.operations import JSON, Operation, Right
+from aspen.operations.pkarr import INVALID_ITEM_SEQUENCE, STORED_NODES
 from aspen.ratelimit import Rate, RateLimiter
 from aspen.slow import SlowLog
 from aspen.systemd import NO_SOCKETS, GivenSockets
@@ -58,7 +59,8 @@ _EXPOSED: Final = ", ".join(
         "Aspen-Last-Contact-Ms",
         "Aspen-Revision",
         "Aspen-Source",
-        "Pkarr-Dht-Stored-Nodes",
+        STORED_NODES,
+        INVALID_ITEM_SEQUENCE,
         HEADER,
     )
 )
@@ -216,7 +218,8 @@ class Listener:
         self, connection: HttpConnection, path: str, trace: Trace, error: Exception | None
     ) -> None:
         if error is None:
-            status, octets = 204, _done(time.time() // 1) % trace.request_id.encode()
+            status = 204
+            octets = _done(time.time() // 1, path.startswith("/pkarr/")) % trace.request_id.encode()
         else:
             if isinstance(error, AspenError) and not isinstance(error, InvariantViolation):
                 response = answer_to(error)
@@ -302,10 +305,14 @@ def _overloaded(service: HttpService) -> HttpError:
     return HttpError(503, "overloaded", f"{service.limits.in_flight} requests are being answered; try again")
 
 
-@lru_cache(1)
-def _done(_second: float) -> bytes:
-    """The answer to a usual PUT in this second, with `%s` for the request id."""
-    return octets_of(web.Response(status=204), "HTTP/1.1", {**_PUBLIC_HEADERS, HEADER: "%s"})
+@lru_cache(2)
+def _done(_second: float, is_iroh_path: bool) -> bytes:
+    """The answer to a usual PUT in this second, with `%s` for the request id.
+
+    `PUT /{key}` takes the fast path only if the relay doesn't publish to the DHT, so its count is 0.
+    """
+    count = {} if is_iroh_path else {STORED_NODES: "0"}
+    return octets_of(web.Response(status=204), "HTTP/1.1", {**_PUBLIC_HEADERS, **count, HEADER: "%s"})
 
 
 def _answer_to_bug(
