@@ -144,6 +144,22 @@ async def test_repeated_records_but_the_first_wait_until_one_moment(turn_clock, 
     assert waited == [8, 401, 503, 1_502, -3_600_013]  # a clock that was set back keeps nobody for longer
 
 
+async def test_renewals_of_one_interval_share_an_entry(turn_clock, start, monkeypatch):
+    set_limit(monkeypatch, "PKARR_TOGETHER_MS", 20_000)
+    client = await start()
+    client.later_ms = -(NOW_US // 1_000) % 20_000 + 1
+    assert await statuses(client, later(1), later(2)) == [204, 204]
+    lines = []
+    async with asyncio.timeout(30):
+        for number in (3, 4, 5):
+            lines.append(await client.sent(put(later(number))))
+            while await client.metric('pkarr_put_stage_seconds_count{stage="verify"}') < number:
+                pass
+    turn_clock(20)
+    assert [(await line.answer()).status for line in lines] == [204] * 3
+    assert len(client.commands) == 3
+
+
 async def test_repeated_records_are_dropped_if_their_client_leaves_meanwhile(turn_clock, start, monkeypatch):
     set_limit(monkeypatch, "PKARR_TOGETHER_MS", 20_000)
     client = await start()

@@ -137,6 +137,8 @@ class Intake:
         self._repeat_delay = RepeatDelay()
         self._arrived: list[Put] = []
         self._new: list[_Verified] = []
+        self._renewals: list[_Verified] = []
+        """Packets with the stored records, which wait to share an entry (`RepeatDelay`)."""
         self._has_entry = False
         self._timer: asyncio.TimerHandle | None = None
         self._verifier = verifier
@@ -149,6 +151,7 @@ class Intake:
     async def close(self) -> None:
         await self._verifier.close()
         self._new.clear()
+        self._renewals.clear()
         await self._tasks.stop()
 
     def wall_us(self) -> int:
@@ -174,7 +177,8 @@ class Intake:
     def _judge(self, puts: Sequence[Put], packets: Sequence[SignedPacket | Exception]) -> None:
         now_s, now_us = time.monotonic(), self.wall_us()
         may_share = self._has_leader()
-        again: list[_Verified] = []
+        has_renewal_task = bool(self._renewals)
+        delay_ms = 0
         has_lists: bool | None = None
         for put, packet in zip(puts, packets, strict=True):
             trace = put.trace
@@ -195,13 +199,14 @@ class Intake:
                 self.outcomes["known"] += 1
                 put.answer(None)
             elif age is Age.SIGNED_AGAIN:
-                again.append((put, packet))
+                self._renewals.append((put, packet))
+                delay_ms = self._repeat_delay.next_ms(now_us // 1_000)
             elif may_share and _fits_shared_entry(put, packet):
                 self._new.append((put, packet))
             else:
                 self._tasks.start(self._publish_alone(put, packet, age))
-        if again:
-            self._tasks.start(self._publish_again(again))
+        if self._renewals and not has_renewal_task:
+            self._tasks.start(self._publish_renewals(delay_ms))
         # While an entry is under way, new packets wait for it, but not long, and so share a larger one.
         if not self._has_entry or len(self._new) + limits.PKARR_VERIFIED_TOGETHER > limits.PKARR_PUT_BATCH:
             self._publish_new()
@@ -209,16 +214,19 @@ class Intake:
             wait_s = limits.PKARR_ENTRY_WAIT_MS / 1_000
             self._timer = asyncio.get_running_loop().call_later(wait_s, self._publish_new)
 
-    async def _publish_again(self, group: Sequence[_Verified]) -> None:
-        await asyncio.sleep(max([self._repeat_delay.next_ms(self._clock.wall_ms()) for _ in group]) / 1_000)
+    async def _publish_renewals(self, delay_ms: int) -> None:
+        """Propose all renewals that have arrived by the end of the delay, so that they share one write."""
+        await asyncio.sleep(delay_ms / 1_000)
+        group = self._renewals
+        self._renewals = []
         shared: list[_Verified] = []
         for put, packet in group:
             if self._has_leader() and _fits_shared_entry(put, packet):
                 shared.append((put, packet))
             else:
                 self._tasks.start(self._publish_alone(put, packet, Age.SIGNED_AGAIN))
-        if shared:
-            self._publish(shared, Age.SIGNED_AGAIN)
+        for start in range(0, len(shared), limits.PKARR_PUT_BATCH):
+            self._publish(shared[start : start + limits.PKARR_PUT_BATCH], Age.SIGNED_AGAIN)
 
     def _has_leader(self) -> bool:
         """Without one no entry is shared: a write that waits is dropped when its own client leaves."""
