@@ -126,6 +126,7 @@ class NodeBase:
         self.ground, self.sockets, self.page, self.parts = ground, ground.sockets, ground.page, Parts()
         self.parts.opened.push_async_callback(ground.close)
         self.store = store = ground.store
+        store.renewals.load()  # Otherwise the first request for a packet would stall the event loop.
         self.settings = ground.settings
         self.kv, self.packets, self.zones = LmdbKv(store), LmdbPackets(store), LmdbZones(store)
         self.tsig_keys = TsigKeys(self.settings)

@@ -23,6 +23,7 @@ from aspen.node.base import NodeBase, Part
 from aspen.raft.core.rawnode import RawNode, Role
 from aspen.raft.node.cluster import Consensus
 from aspen.state.store.environment import STATE_TABLES
+from aspen.state.store.renewals.rows import JOURNAL_TABLE
 
 _META_PAGES: Final = 2
 
@@ -52,7 +53,7 @@ class NodeMetrics(Part, Page):
         info, root = store.environment.info(), store.environment.stat()
         disk = os.statvfs(store.data_dir)
         page_bytes = int(root["psize"])
-        shown = {name: tables[name] for name in (*STATE_TABLES, "log")}
+        shown = {name: tables[name] for name in (*STATE_TABLES, "log", JOURNAL_TABLE)}
         entries = {name: stat["entries"] for name, stat in shown.items()}
         table_bytes = {name: _pages(stat) * page_bytes for name, stat in shown.items()}
         pages = info["last_pgno"] + 1

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Iterator
 from typing import Any
 
 import structlog
@@ -24,8 +24,9 @@ from aspen.services.proposer import ClusterProposer
 from aspen.state.kv.revisions import read_state
 from aspen.state.ports import require_data
 from aspen.state.store.backup_format import BackupMember, Encoder, Header
-from aspen.state.store.chunks import Position, read_chunk
+from aspen.state.store.chunks import Chunk, Position, read_chunks
 from aspen.state.store.environment import STATE_SCHEMA, STATE_TABLES, Store, Txn
+from aspen.state.store.logical import count_entries
 from aspen.tasks import Pace
 
 log = structlog.get_logger("aspen.services.backup")
@@ -69,12 +70,15 @@ class Backups:
             log.info("backup begins", index=header.index, pairs=header.pairs_total)
             encoder = Encoder()
             yield encoder.begin(header)
-            position: Position | None = Position()
+            chunks = transaction.use(read_chunks, Position())
             pace = Pace()
-            while position is not None:
+            while True:
                 with pace:  # the thread holds the interpreter's lock
-                    data, position = await asyncio.to_thread(transaction.use, _read, encoder, position)
-                yield data
+                    data = await asyncio.to_thread(transaction.use, _encode_next, encoder, chunks)
+                if data is None:
+                    break
+                if data:
+                    yield data
                 await pace.rest()
             yield encoder.end()
             log.info("backup ends", index=header.index)
@@ -103,7 +107,7 @@ class Backups:
             aspen_version=__version__,
             members=members,
             tables=STATE_TABLES,
-            pairs={name: int(txn.stat(tables[name])["entries"]) for name in STATE_TABLES},
+            pairs={name: count_entries(txn, tables, name) for name in STATE_TABLES},
         )
 
 
@@ -128,6 +132,10 @@ class _ReadTransaction:
                 self._txn = None
 
 
-def _read(txn: Txn, tables: dict[str, Any], encoder: Encoder, at: Position) -> tuple[bytes, Position | None]:
-    chunk = read_chunk(txn, tables, at)
-    return (b"", None) if chunk is None else (encoder.chunk(chunk), chunk.end)
+def _encode_next(
+    _txn: Txn, _tables: dict[str, Any], encoder: Encoder, chunks: Iterator[Chunk | None]
+) -> bytes | None:
+    """The next chunk's frame, which is empty if the chunk isn't complete yet; None at the end."""
+    for chunk in chunks:
+        return b"" if chunk is None else encoder.chunk(chunk)
+    return None

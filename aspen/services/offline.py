@@ -42,7 +42,7 @@ from aspen.raft.node.storage import Installed, NodeRecord, RaftStorage, copy_own
 from aspen.state.kv.revisions import move_on
 from aspen.state.machine import Machine
 from aspen.state.store.backup_format import Decoder, Header, ReadChunk
-from aspen.state.store.chunks import Position, read_chunk, write_chunk
+from aspen.state.store.chunks import Position, read_chunks, write_chunk
 from aspen.state.store.environment import (
     STATE_SCHEMA,
     DataDirectoryLock,
@@ -313,14 +313,13 @@ def compact_store(data_dir: Path) -> Compacted:
 
 def _copy(store: Store, environment: Any) -> None:
     log, tables = RaftStorage(store), open_tables(environment, create=True)
-    position, more = Position(), True
-    while more:
-        with store.read() as source, write_to(environment) as txn:
-            for _ in range(limits.BACKUP_COMMIT_CHUNKS):
-                if (chunk := read_chunk(source, store.tables, position)) is None:
-                    more = False
-                    break
-                position = write_chunk(txn, tables, chunk, position)
+    position = Position()
+    with store.read() as source:
+        chunks = filter(None, read_chunks(source, store.tables, position))
+        for first in chunks:
+            with write_to(environment) as txn:
+                for chunk in chain([first], islice(chunks, limits.BACKUP_COMMIT_CHUNKS - 1)):
+                    position = write_chunk(txn, tables, chunk, position)
     with write_to(environment) as txn:
         copy_own_part(log, txn, tables)
 

@@ -14,6 +14,7 @@ class ApplyContext:
         "changed_packets",
         "dns_changed",
         "index",
+        "may_defer_renewals",
         "packet_sources",
         "store",
         "time_ms",
@@ -32,6 +33,8 @@ class ApplyContext:
         """True if anything changed that DNS answers depend on, except single packets."""
         self.changed_packets: list[bytes] = []
         """Public keys whose packets changed in a way that changes DNS answers."""
+        self.may_defer_renewals = False
+        """Whether renewals may go to the journal. This has no effect on the logical state."""
         self.packet_sources: dict[bytes, bytes] | None = None
         """Public key → source, while a `PacketsFrom` is applied."""
         self.zone_difference: Any = None

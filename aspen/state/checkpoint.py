@@ -26,6 +26,7 @@ from aspen.limits import (
 )
 from aspen.state.commands import CheckpointReport
 from aspen.state.store.environment import STATE_TABLES, Store, Txn
+from aspen.state.store.logical import LogicalState, Pair
 
 log = structlog.get_logger("aspen.state")
 
@@ -109,9 +110,10 @@ class Checkpoints:
 def hash_state(txn: Txn, tables: dict[str, Any], given_up: threading.Event | None = None) -> bytes | None:
     """BLAKE3 over every pair of every state table, in order; None if it was stopped."""
     hasher = blake3.blake3()
+    state = LogicalState(txn, tables)
     for name in STATE_TABLES:
         hasher.update(_framed(name.encode()))
-        for batch in _batches(txn.cursor(db=tables[name])):
+        for batch in _batches(state.pairs(name)):
             if given_up is not None and given_up.is_set():
                 return None
             hasher.update(b"".join(batch))
@@ -119,11 +121,15 @@ def hash_state(txn: Txn, tables: dict[str, Any], given_up: threading.Event | Non
     return hasher.digest()
 
 
-def _batches(pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[list[bytes]]:
+def _batches(pairs: Iterable[Pair | None]) -> Iterator[list[bytes]]:
     """The framed pairs, in lists of bounded length and size."""
     batch: list[bytes] = []
     size = 0
-    for key, value in pairs:
+    for pair in pairs:
+        if pair is None:
+            yield []  # This is a chance to pause or to give up.
+            continue
+        key, value = pair
         # With lengths, since a byte could otherwise move from a key to its value without changing the hash.
         batch.append(_framed(key) + _framed(value))
         size += len(value)

@@ -18,6 +18,7 @@ from aspen.errors import StorageError
 from aspen.state.commands import ClockRewind, Command
 from aspen.state.packets.commands import PacketReplace, PacketsEvict, PacketsFrom, PacketsPut
 from aspen.state.settings import LmdbSettings
+from aspen.state.store.environment import TableStore, Txn
 from aspen.state.zones import commands as zones
 
 FIRST_LEVEL: Final = 1
@@ -48,6 +49,8 @@ KEYED_ACL_LEVEL: Final = 6
 but then refuse every client of that ACL."""
 CLOCK_PROBE_LEVEL: Final = 6
 """Members of this level answer probes of their clocks. Older ones would log them as malformed frames."""
+RENEWAL_JOURNAL_LEVEL: Final = 6
+"""From this level on, members defer renewals. Until then, a node may still return to an older version."""
 CLUSTER_SETTING: Final = "cluster-level"
 MEMBER_SETTING: Final = "cluster-level/{}"
 
@@ -67,6 +70,11 @@ def required_level(command: Command) -> int:
 def cluster_level(settings: LmdbSettings) -> int:
     """The level that every member can apply."""
     return _level(settings.get(CLUSTER_SETTING))
+
+
+def level_in(store: TableStore, txn: Txn) -> int:
+    """The cluster's level as a transaction sees it."""
+    return _level(txn.get(CLUSTER_SETTING.encode(), db=store.tables["settings"]))
 
 
 def member_level(settings: LmdbSettings, node_id: int) -> int:

@@ -2,7 +2,7 @@
 
 `apply` is deterministic: what it writes depends on the state, the log index, the leader's
 time stamp and the command, never on a clock, randomness or iteration order. Nodes that applied
-the same index therefore hold the same state, byte for byte.
+the same index therefore hold the same logical state (`aspen.state.store.renewals`), byte for byte.
 
 Leaders' clocks may disagree. The machine keeps the highest time it has seen and gives commands
 that time or later, so state never sees time go back when leadership moves. Only `ClockRewind` lowers it
@@ -32,6 +32,7 @@ from aspen.state.commands import (
     validate_command,
 )
 from aspen.state.kv import apply as kv
+from aspen.state.level import RENEWAL_JOURNAL_LEVEL, level_in
 from aspen.state.packets import eviction
 from aspen.state.packets import table as packets
 from aspen.state.rewind import TIME_KEY, apply_clock_rewind
@@ -45,8 +46,9 @@ _HANDLERS: Final[dict[type, Callable[[ApplyContext, Any], Result]]] = {
     **kv.HANDLERS,
     **settings.HANDLERS,
     **recording.HANDLERS,
+    ClockRewind: lambda context, _: apply_clock_rewind(context),
 }
-"""All kinds of commands but `ClockRewind`, and those of checkpoints, which change nothing."""
+"""All kinds of commands but those of checkpoints, which change nothing."""
 
 
 class Machine:
@@ -63,12 +65,14 @@ class Machine:
         self._dns_changed = False
         self._changed_packets: set[bytes] = set()
         self._moved = False
+        self._may_defer_renewals = False
 
     def begin(self, txn: Txn) -> None:
         """Read the time stored in `txn`. Call it first in every transaction that applies commands."""
         value = txn.get(TIME_KEY, db=self._store.tables["machine"])
         self.time_ms = self._time_stored_ms = 0 if value is None else _U64.unpack(value)[0]
         self._moved = False
+        self._may_defer_renewals = level_in(self._store, txn) >= RENEWAL_JOURNAL_LEVEL
 
     @staticmethod
     def refuses(data: bytes) -> str | None:
@@ -101,9 +105,10 @@ class Machine:
             return CheckpointResult(command.index)
         if isinstance(command, ClockRewind):
             self.time_ms = proposed_at_ms
-            return apply_clock_rewind(ApplyContext(self._store, txn, index, self.time_ms))
         context = ApplyContext(self._store, txn, index, self.time_ms)
+        context.may_defer_renewals = self._may_defer_renewals
         result = _HANDLERS[type(command)](context, command)
+        self._store.renewals.end_command(txn)
         self._moved |= context.dns_changed or bool(context.changed_packets)
         self._dns_changed |= context.dns_changed
         self._changed_packets.update(context.changed_packets)

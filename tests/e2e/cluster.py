@@ -26,7 +26,8 @@ from ports import free_port
 from processes import children, dns_workers, end_with_parent, resident_kib, session_members, wait_until
 
 from aspen.identity import Identity
-from aspen.state.store.environment import Store
+from aspen.state.store.environment import STATE_TABLES, Store
+from aspen.state.store.logical import LogicalState
 
 COOKIE = f"e2e-{secrets.token_hex(8)}-only-for-these-tests"  # others beside us are heard by multicast
 ORIGINS = ("aspen.local", "example.test")
@@ -174,8 +175,8 @@ class NodeProcess:
     def tables(self) -> dict[str, dict[bytes, bytes]]:
         """The replicated state as it lies in this node's LMDB, read beside the running node."""
         with closing(Store.open(self.data_dir, read_only=True)) as store, store.read() as txn:
-            names = store.tables.keys() - {"meta", "log"}
-            return {name: dict(txn.cursor(db=store.tables[name])) for name in sorted(names)}
+            state = LogicalState(txn, store.tables)
+            return {name: dict(filter(None, state.pairs(name))) for name in sorted(STATE_TABLES)}
 
     # --- what it says -------------------------------------------------------------------------
 

@@ -8,8 +8,10 @@ from functools import partial
 
 import pytest
 from cluster import running
+from forked import with_limits
 from load import meanwhile, publish
 from processes import wait_until
+from renewing import SMALL_JOURNAL, Renewer
 
 EXT4_IOC_SHUTDOWN = 0x8004587D
 WITHOUT_FLUSH = struct.pack("I", 2)
@@ -70,3 +72,20 @@ def test_what_was_acknowledged_is_there_after_a_power_cut(disk):
             node.wait_ready()
             assert all(map(node.stored, acknowledged))
             assert node.resolves(acknowledged[-1])
+
+
+@pytest.mark.long
+def test_renewals_survive_a_power_cut(disk):
+    """The store is synced often, so that the cuts find it in the middle of merges."""
+    with running(disk.path, 1, enter=with_limits(**SMALL_JOURNAL, STORE_SYNC_MS=20)) as (node,):
+        renewer = Renewer(node)
+        for renewals in (30, 70, 110):
+            with renewer.running():
+                renewer.wait_for(renewals)
+                disk.cut_power()
+                node.kill()
+            disk.unmount()
+            disk.mount()
+            node.start()
+            node.wait_ready()
+            renewer.check(node)

@@ -19,7 +19,7 @@ from aspen.pkarr.core.records import build_message
 from aspen.state.kv.commands import KvSet
 from aspen.state.packets.commands import PacketPut
 from aspen.state.store.backup_format import Decoder, Encoder, Header
-from aspen.state.store.chunks import Chunk, Position, read_chunk
+from aspen.state.store.chunks import Chunk, Position, read_chunks
 from aspen.state.store.environment import STATE_SCHEMA, STATE_TABLES
 
 NOISE = random.Random(7).randbytes
@@ -128,13 +128,12 @@ def test_a_chunk_that_would_swell_is_not_unpacked():
 @pytest.fixture(scope="module")
 def source():
     """A backup of many frames (of a million packets: bench), and what it is of."""
-    member, chunks = OneMember(), []
+    member = OneMember()
     message = build_message(bytes(32), ["@ A 192.0.2.1", "@ TXT found"])
     member.apply(*(PacketPut(NOISE(32), NOISE(64) + (1).to_bytes(8, "big") + message) for _ in range(2_000)))
     member.apply(*(KvSet(((b"k%d" % n, NOISE(50_000)),)) for n in range(120)))
     with member.store.read() as txn:
-        while chunk := read_chunk(txn, member.store.tables, chunks[-1].end if chunks else Position()):
-            chunks.append(chunk)
+        chunks = list(read_chunks(txn, member.store.tables, Position()))
     held = rows(member.store)
     assert (len(held["packets"]), len(chunks) > 20) == (2_000, True)
     return b"".join(frames(header(**{name: len(pairs) for name, pairs in held.items()}), chunks)), held

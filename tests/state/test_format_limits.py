@@ -73,6 +73,9 @@ PINNED = {
 
 NOT_REPLICATED = {
     "aspen.state.store.environment": "how the store's files are opened and synced",
+    "aspen.state.store.renewals.merge": "when deferred renewals reach their tables",
+    "aspen.state.store.renewals.view": "how pending renewals are indexed in memory",
+    "aspen.state.store.renewals.writer": "which renewals are deferred",
     "aspen.state.checkpoint": "the state hashes that a node keeps in memory",
     "aspen.limits.DNS_CHANGES": "when a node empties its DNS caches",
 }

@@ -38,7 +38,7 @@ from aspen.state.store.chunks import (
     count_pairs,
     decode_chunk,
     encode_chunk,
-    read_chunk,
+    read_chunks,
     write_chunk,
 )
 from aspen.state.store.environment import Store, Txn, open_environment, open_tables, write_to
@@ -243,15 +243,18 @@ class SnapshotOffers:
 
     async def _send(self, offer_id: bytes, offer: _Offer, position: Position, stream: SnapshotStream) -> None:
         await stream.send(_ENCODER.encode(Manifest(True, count_pairs(offer.txn, offer.tables))))
-        while offer_id in self._offers:
-            chunk = read_chunk(offer.txn, offer.tables, position)
+        if offer_id not in self._offers:
+            return
+        for chunk in read_chunks(offer.txn, offer.tables, position):
             if chunk is None:
-                await stream.send(_END)
-                offer.complete = True
+                await asyncio.sleep(0)
+            else:
+                await stream.send(encode_chunk(chunk))
+            if offer_id not in self._offers:  # Its transaction has ended.
                 return
-            await stream.send(encode_chunk(chunk))
-            position = chunk.end
             offer.used_at = self._clock()
+        await stream.send(_END)
+        offer.complete = True
 
 
 # --- the side that needs it --------------------------------------------------------------------

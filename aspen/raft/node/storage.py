@@ -29,16 +29,9 @@ from aspen.raft.core.log import LogCompacted, LogUnavailable
 from aspen.raft.core.messages import ConfState, Entry, HardState, Snapshot
 from aspen.raft.core.roster import Roster, decode_roster, encode_roster
 from aspen.raft.node.log_files import LogFiles, decode_entry, encode_entry
-from aspen.state.store.environment import (
-    META_APPLIED,
-    SCHEMA,
-    SCHEMA_WITH_LOG,
-    Store,
-    Txn,
-    put_schema,
-    read_schema,
-    write_to,
-)
+from aspen.state.store.environment import META_APPLIED, Store, Txn, write_to
+from aspen.state.store.renewals.rows import META_EXTENT, read_extent
+from aspen.state.store.schema import SCHEMA, SCHEMA_WITH_LOG, SCHEMA_WITH_RENEWALS, put_schema, read_schema
 
 _U64: Final = struct.Struct(">Q")
 _POSITION: Final = struct.Struct(">QQ")
@@ -278,7 +271,8 @@ def copy_own_part(log: RaftStorage, txn: Txn, tables: dict[str, Any]) -> None:
     store = log.store
     with store.read() as source:
         for name, value in source.cursor(db=store.tables["meta"]):
-            txn.put(name, value, db=tables["meta"])
+            if name != META_EXTENT:  # The copy has the logical state, and an empty renewal journal.
+                txn.put(name, value, db=tables["meta"])
     position = _POSITION.pack(log.applied_index, log.applied_term)
     put_schema(txn, tables["meta"], SCHEMA_WITH_LOG)
     txn.put(_META_LOG_START, position, db=tables["meta"])
@@ -320,7 +314,7 @@ def move_log(environment: Any, tables: dict[str, Any], folder: Path) -> None:
         txn.delete(_META_HARD_STATE, db=meta)
         txn.delete(_META_LOG_START, db=meta)
         txn.drop(table, delete=False)
-        put_schema(txn, meta, SCHEMA)
+        put_schema(txn, meta, SCHEMA_WITH_RENEWALS if read_extent(txn, tables).rows else SCHEMA)
 
 
 def _read_position(txn: Txn, meta: Any, name: bytes) -> tuple[int, int]:

@@ -8,17 +8,21 @@ The value of an evictable key ends with its admission number u64 (`aspen.state.p
 
 The most recent packet wins (the higher timestamp, then the larger message). This is decided when the command
 is applied, in the order of the log, so that all members decide alike.
+
+The stored value may lack the latest renewal of its packet (`aspen.state.store.renewals`). Only the fast path
+of DNS reads it directly; everything else goes through `store.renewals`.
 """
 
 from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from itertools import islice, starmap, takewhile
+from itertools import islice
 from typing import Any, Final, NamedTuple, cast
 
 from aspen.dns.answer.packet_zone import build_ready_answers
 from aspen.dns.wire.message import read_records
+from aspen.errors import InvariantViolation
 from aspen.format_limits import PKARR_PACKET_BYTES
 from aspen.limits import PKARR_CACHE_MAX_MS, PKARR_CACHE_MIN_MS, PKARR_RENEW_PART, PKARR_RETENTION_MS
 from aspen.state.apply import ApplyContext
@@ -36,7 +40,8 @@ from aspen.state.packets.commands import (
     PacketsResult,
 )
 from aspen.state.packets.events import PacketEventKind, append_events, event_row
-from aspen.state.store.environment import TableStore, Txn, pairs_under
+from aspen.state.store.environment import TableStore, pairs_under
+from aspen.state.store.renewals.writer import PacketWriter
 from aspen.z32 import encode_key
 
 _HEADER: Final = struct.Struct(">QQBH")
@@ -109,18 +114,24 @@ def encode_record(record: PacketRecord) -> bytes:
     return header + record.answers + record.payload + admission
 
 
+def _writer(context: ApplyContext) -> PacketWriter:
+    return context.store.renewals.writer(context.txn)
+
+
 def read_record(context: ApplyContext, public_key: bytes) -> PacketRecord | None:
     """The packet or tombstone that is stored under a key."""
-    value = context.txn.get(public_key, db=context.store.tables["packets"])
+    value = _writer(context).get(public_key)
     return None if value is None else decode_record(public_key, value)
 
 
 def remove_record(context: ApplyContext, record: PacketRecord) -> None:
     """Remove a stored packet or tombstone, and its index entries."""
-    tables = context.store.tables
-    context.txn.delete(_age_key(record), db=tables["packets_by_age"])
-    context.txn.delete(record.public_key, db=tables["packets"])
+    _writer(context).delete(record.public_key, _age_key(record))
     forget_admission(context, record.admission)
+
+
+def _replace_record(context: ApplyContext, old: PacketRecord, new: PacketRecord) -> None:
+    _writer(context).replace(new.public_key, encode_record(new), _age_key(new), _age_key(old))
 
 
 def apply_packet_put(context: ApplyContext, command: PacketPut) -> PacketResult:
@@ -139,14 +150,13 @@ def apply_packets_put(context: ApplyContext, command: PacketsPut) -> PacketsResu
 
 def _put(context: ApplyContext, command: PacketPut) -> tuple[PacketResult, Sequence[bytes]]:
     """Returns the row of the change, too, if there is one."""
-    txn, tables = context.txn, context.store.tables
-    packets, by_age = tables["packets"], tables["packets_by_age"]
+    writer = _writer(context)
     key, payload = command.public_key, command.payload
     message = payload[_MESSAGE_START:]
     timestamp_us = int.from_bytes(payload[_SIGNATURE_BYTES:_MESSAGE_START], "big")
     tombstone = unpublishes(payload)
     outcome, answers = PacketOutcome.STORED, b"" if tombstone else None
-    stored = txn.get(key, db=packets)
+    stored = writer.get(key)
     if stored is not None:
         old = decode_record(key, stored)
         new_order, old_order = payload[_SIGNATURE_BYTES:], old.order
@@ -158,15 +168,20 @@ def _put(context: ApplyContext, command: PacketPut) -> tuple[PacketResult, Seque
             return PacketResult(PacketOutcome.OLDER, old.timestamp_us), ()
         if new_order == old_order:
             outcome, answers, payload = PacketOutcome.IDENTICAL, old.answers, old.payload
-        txn.delete(_age_key(old), db=by_age)
+        elif message == old.payload[_MESSAGE_START:]:
+            answers = old.answers  # They depend only on the key and the message.
         admission = old.admission
     else:
         admission = admit(context, key)
     if answers is None:
         answers = build_ready_answers(message, encode_key(key).encode())
     record = PacketRecord(key, timestamp_us, context.time_ms, tombstone, answers, payload, admission)
-    txn.put(key, encode_record(record), db=packets)
-    txn.put(_age_key(record), b"", db=by_age)
+    value = encode_record(record)
+    age_key = _age_key(record)
+    if stored is None:
+        writer.insert(key, value, age_key)
+    elif not (context.may_defer_renewals and writer.defer(key, stored, value, age_key)):
+        writer.replace(key, value, age_key, _age_key(old))
     result = PacketResult(outcome, timestamp_us)
     if outcome is not PacketOutcome.STORED:
         return result, ()
@@ -178,9 +193,8 @@ def _put(context: ApplyContext, command: PacketPut) -> tuple[PacketResult, Seque
 def apply_packet_replace(context: ApplyContext, command: PacketReplace) -> PacketResult:
     """Apply a `PacketPut` if the packet to be replaced is the one that is stored."""
     key, payload = command.public_key, command.payload
-    value = context.txn.get(key, db=context.store.tables["packets"])
-    if value is not None:
-        stored = decode_record(key, value)
+    stored = read_record(context, key)
+    if stored is not None:
         # If this packet is already stored, it was published before, and its condition held then.
         is_there = stored.payload[_SIGNATURE_BYTES:] == payload[_SIGNATURE_BYTES:]
         if stored.payload[:_SIGNATURE_BYTES] != command.replaced and not is_there:
@@ -192,20 +206,15 @@ def apply_packet_replace(context: ApplyContext, command: PacketReplace) -> Packe
 
 def apply_packet_delete(context: ApplyContext, command: PacketDelete) -> PacketResult:
     """Replace a packet by a tombstone without payload."""
-    txn, tables = context.txn, context.store.tables
-    packets, by_age = tables["packets"], tables["packets_by_age"]
     key = command.public_key
-    stored = txn.get(key, db=packets)
-    if stored is None:
+    old = read_record(context, key)
+    if old is None:
         return PacketResult(PacketOutcome.ABSENT, 0)
-    old = decode_record(key, stored)
     if old.tombstone and not old.payload:
         return PacketResult(PacketOutcome.ABSENT, old.timestamp_us)
     record = PacketRecord(key, old.timestamp_us, context.time_ms, True, b"", b"")
     forget_admission(context, old.admission)
-    txn.delete(_age_key(old), db=by_age)
-    txn.put(key, encode_record(record), db=packets)
-    txn.put(_age_key(record), b"", db=by_age)
+    _replace_record(context, old, record)
     if not old.tombstone:
         context.changed_packets.append(key)
     append_events(context, [event_row(PacketEventKind.DELETED, old.timestamp_us, key)])
@@ -214,18 +223,16 @@ def apply_packet_delete(context: ApplyContext, command: PacketDelete) -> PacketR
 
 def apply_packets_expire(context: ApplyContext, command: PacketsExpire) -> ExpireResult:
     """Remove what was last published before the times given, the oldest first, up to the limit."""
-    txn = context.txn
-    packets = context.store.tables["packets"]
-    by_age = context.store.tables["packets_by_age"]
     expired: list[bytes] = []
     removed = 0
     for kind, before_ms in ((_LIVE, command.packets_before_ms), (_DEAD, command.tombstones_before_ms)):
-        for age_key in _older_than(txn, by_age, kind, before_ms, command.limit - removed):
-            key = age_key[-_KEY_BYTES:]
-            remove_record(context, decode_record(key, txn.get(key, db=packets)))
+        start = _first_age_key(kind, 0)
+        end = _first_age_key(kind, before_ms)
+        for record in _records_by_age(context, start, end, command.limit - removed):
+            remove_record(context, record)
             removed += 1
             if kind == _LIVE:
-                expired.append(key)
+                expired.append(record.public_key)
     if expired:
         context.changed_packets.extend(expired)
         append_events(context, [event_row(PacketEventKind.EXPIRED, 0, *expired)])
@@ -234,25 +241,26 @@ def apply_packets_expire(context: ApplyContext, command: PacketsExpire) -> Expir
 
 def clamp_packet_times(context: ApplyContext, limit: int) -> int:
     """Move up to `limit` publication times that lie in the future back to now. Returns their number."""
-    txn = context.txn
-    packets = context.store.tables["packets"]
-    by_age = context.store.tables["packets_by_age"]
-    start = _AGE_KEY.pack(_LIVE, context.time_ms + 1, bytes(_KEY_BYTES))
-    future = list(islice(pairs_under(txn, by_age, bytes([_LIVE]), start), limit))
-    for age_key, _ in future:
-        key = age_key[-_KEY_BYTES:]
-        record = decode_record(key, txn.get(key, db=packets))._replace(received_at_ms=context.time_ms)
-        txn.delete(age_key, db=by_age)
-        txn.put(key, encode_record(record), db=packets)
-        txn.put(_age_key(record), b"", db=by_age)
+    start = _first_age_key(_LIVE, context.time_ms + 1)
+    future = _records_by_age(context, start, _first_age_key(_DEAD, 0), limit)
+    for record in future:
+        _replace_record(context, record, record._replace(received_at_ms=context.time_ms))
     return len(future)
 
 
-def _older_than(txn: Txn, by_age: Any, kind: int, before_ms: int, limit: int) -> list[bytes]:
-    """Keys of the age table, oldest first."""
-    end = _AGE_KEY.pack(kind, max(0, before_ms), bytes(_KEY_BYTES))
-    pairs = pairs_under(txn, by_age, start=_AGE_KEY.pack(kind, 0, bytes(_KEY_BYTES)))
-    return [key for key, _ in islice(takewhile(lambda pair: pair[0] < end, pairs), limit)]
+def _records_by_age(context: ApplyContext, start: bytes, end: bytes, limit: int) -> list[PacketRecord]:
+    """Up to `limit` records whose age entries lie from `start` up to `end`, oldest first."""
+    records: list[PacketRecord] = []
+    for age_key in _writer(context).find_ages(start, end, limit):
+        record = read_record(context, age_key[-_KEY_BYTES:])
+        if record is None:
+            raise InvariantViolation("an age entry has no packet")
+        records.append(record)
+    return records
+
+
+def _first_age_key(kind: int, time_ms: int) -> bytes:
+    return _AGE_KEY.pack(kind, max(0, time_ms), bytes(_KEY_BYTES))
 
 
 def _age_key(record: PacketRecord) -> bytes:
@@ -315,19 +323,17 @@ class LmdbPackets:
 
     def get(self, public_key: bytes) -> PacketRecord | None:
         """The packet stored under a key, even if it has expired or is a tombstone."""
-        store = self._store
-        with store.read() as txn:
-            value = txn.get(public_key, db=store.packets_table)
-        return None if value is None else decode_record(public_key, value)
+        return _current_record(self._store, public_key)
 
     def payloads(self, after: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         """(public key, payload) of at most `limit` packets under keys after `after` (`b""`: from the first).
 
         Tombstones are left out. Fewer than `limit` mean that there are no more.
         """
-        with self._store.read() as txn:
+        with self._store.renewals.read() as view:
             start = after + b"\0" if after else b""
-            records = starmap(decode_record, pairs_under(txn, self._store.packets_table, start=start))
+            pairs = pairs_under(view.txn, self._store.packets_table, start=start)
+            records = (decode_record(key, view.renewed(key, value)) for key, value in pairs)
             live = ((record.public_key, record.payload) for record in records if not record.tombstone)
             return list(islice(live, limit))
 
@@ -343,13 +349,37 @@ class LmdbPackets:
         return PacketUsage(int(stat["entries"]), int(pages * stat["psize"]))
 
     def due(self, packets_before_ms: int, tombstones_before_ms: int) -> bool:
-        """Whether a `PacketsExpire` with these times would remove anything."""
+        """Whether a `PacketsExpire` with these times would remove anything, if only stale age entries.
+
+        Skipping those here could take long, and would have to be repeated at every check.
+        """
         with self._store.read() as txn:
-            by_age = self._store.tables["packets_by_age"]
-            return any(
-                _older_than(txn, by_age, kind, before_ms, 1)
-                for kind, before_ms in ((_LIVE, packets_before_ms), (_DEAD, tombstones_before_ms))
-            )
+            cursor = txn.cursor(db=self._store.tables["packets_by_age"])
+            for kind, before_ms in ((_LIVE, packets_before_ms), (_DEAD, tombstones_before_ms)):
+                if cursor.set_range(_first_age_key(kind, 0)) and cursor.key() < _first_age_key(
+                    kind, before_ms
+                ):
+                    return True
+        return False
+
+
+def _current_record(store: TableStore, public_key: bytes) -> PacketRecord | None:
+    value = store.renewals.get(public_key)
+    return None if value is None else decode_record(public_key, value)
+
+
+def _unexpired_record(store: TableStore, public_key: bytes, cutoff_ms: int) -> PacketRecord | None:
+    """The key's packet with its latest renewal, unless it is a tombstone or older than the cutoff."""
+    record = _current_record(store, public_key)
+    if record is None or record.tombstone or record.received_at_ms < cutoff_ms:
+        return None
+    return record
+
+
+def _answers_if_renewed(store: TableStore, public_key: bytes, cutoff_ms: int) -> bytes | None:
+    """The slow path of DNS, for a packet that has expired unless it has a pending renewal."""
+    record = _unexpired_record(store, public_key, cutoff_ms)
+    return None if record is None else record.answers
 
 
 class PacketUsage(NamedTuple):
@@ -367,16 +397,21 @@ class LmdbRecords:
 
     def packet_answers(self, public_key: bytes) -> bytes | None:
         store = self._store
+        if self._strict_ttl:
+            record = _unexpired_record(store, public_key, self._clock.cutoff_ms())
+            if record is None:
+                return None
+            return _answers_still_valid(record, self._clock.wall_ms() - record.received_at_ms)
         # The transaction ends here, with its last reference. `with` would take half as long again.
         value = store.environment.begin().get(public_key, db=store.packets_table)
         if value is None:
             return None
         _, received_at_ms, flags, length = _HEADER.unpack_from(value)
-        if flags & _TOMBSTONE or received_at_ms < self._clock.cutoff_ms():
+        if flags & _TOMBSTONE:
             return None
-        if self._strict_ttl:
-            age_ms = self._clock.wall_ms() - received_at_ms
-            return _answers_still_valid(decode_record(public_key, value), age_ms)
+        cutoff_ms = self._clock.cutoff_ms()
+        if received_at_ms < cutoff_ms:
+            return _answers_if_renewed(store, public_key, cutoff_ms)
         answers: bytes = value[_HEADER.size : _HEADER.size + length]
         return answers
 
@@ -401,8 +436,10 @@ class SnapshotRecords:
 
     def packet_answers(self, public_key: bytes) -> bytes | None:
         value = self._get(public_key)
-        if value is None or value[_RECEIVED_AT:_FLAGS_AT] < self._oldest:
+        if value is None:
             return None
+        if value[_RECEIVED_AT:_FLAGS_AT] < self._oldest:
+            return _answers_if_renewed(self._store, public_key, int.from_bytes(self._oldest, "big"))
         # A tombstone has no answers.
         end = _ANSWERS_AT + (value[_LENGTH_AT] << 8 | value[_LENGTH_AT + 1])
         return value[_ANSWERS_AT:end] or None

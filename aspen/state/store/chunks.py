@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import struct
 import zlib
+from collections.abc import Iterator
 from typing import Any, Final
 
 import msgspec
@@ -17,6 +18,7 @@ from aspen.errors import StorageError
 from aspen.limits import SNAPSHOT_CHUNK_BYTES
 from aspen.reading import UNDECODABLE
 from aspen.state.store.environment import STATE_TABLES, Txn
+from aspen.state.store.logical import LogicalState, Pair, count_entries
 
 _CHECKSUM: Final = struct.Struct(">I")
 
@@ -64,25 +66,39 @@ def decode_chunk(frame_untrusted: bytes) -> Chunk:
 
 def count_pairs(txn: Txn, tables: dict[str, Any]) -> int:
     """The number of pairs in all tables, to show progress."""
-    return sum(int(txn.stat(tables[name])["entries"]) for name in STATE_TABLES)
+    return sum(count_entries(txn, tables, name) for name in STATE_TABLES)
 
 
-def read_chunk(txn: Txn, tables: dict[str, Any], position: Position) -> Chunk | None:
-    """The chunk at `position`; None at the end."""
+def read_chunks(txn: Txn, tables: dict[str, Any], position: Position) -> Iterator[Chunk | None]:
+    """The chunks from `position` on. None stands for a bounded amount of work that has completed no chunk."""
+    state = LogicalState(txn, tables)
+    sequence = position.sequence
+    start = b"" if position.after is None else position.after + b"\0"
     for table in range(position.table, len(STATE_TABLES)):
-        after = position.after if table == position.table else None
-        cursor = txn.cursor(db=tables[STATE_TABLES[table]])
-        found = cursor.first() if after is None else cursor.set_range(after + b"\0")
-        pairs: list[tuple[bytes, bytes]] = []
-        size = 0
-        while found and size < SNAPSHOT_CHUNK_BYTES:
-            pair = cursor.item()
-            pairs.append(pair)
-            size += len(pair[0]) + len(pair[1])
-            found = cursor.next()
-        if pairs:
-            return Chunk(position.sequence, table, tuple(pairs))
-    return None
+        for pairs in _in_chunks(state.pairs(STATE_TABLES[table], start)):
+            if pairs is None:
+                yield None
+            else:
+                yield Chunk(sequence, table, pairs)
+                sequence += 1
+        start = b""
+
+
+def _in_chunks(pairs: Iterator[Pair | None]) -> Iterator[tuple[Pair, ...] | None]:
+    chunk: list[Pair] = []
+    size = 0
+    for pair in pairs:
+        if pair is None:
+            yield None
+            continue
+        chunk.append(pair)
+        size += len(pair[0]) + len(pair[1])
+        if size >= SNAPSHOT_CHUNK_BYTES:
+            yield tuple(chunk)
+            chunk = []
+            size = 0
+    if chunk:
+        yield tuple(chunk)
 
 
 def write_chunk(txn: Txn, tables: dict[str, Any], chunk: Chunk, position: Position) -> Position:

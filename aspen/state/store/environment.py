@@ -61,6 +61,16 @@ import lmdb
 from aspen import limits
 from aspen.errors import StorageError, StorageFull
 from aspen.identity import replace_file, sync_directory
+from aspen.state.store.renewals.journal import RenewalJournal
+from aspen.state.store.renewals.rows import JOURNAL_TABLE
+from aspen.state.store.schema import (
+    META_SCHEMA,
+    SCHEMA,
+    SCHEMA_WITH_LOG,
+    SCHEMA_WITH_RENEWALS,
+    put_schema,
+    read_schema,
+)
 
 ROOT_FILE: Final = "root"
 _HEAD: Final = struct.Struct(">IIQ")
@@ -196,7 +206,7 @@ def _has_schema(data: mmap, meta_pages: bytes) -> bool:
         return False
     _, root, _, _ = max((_META.unpack_from(meta_pages, at) for at in (0, size)), key=itemgetter(3))
     table = value(root, 2, b"meta")
-    schema = value(int.from_bytes(table[40:], sys.byteorder), 0, _META_SCHEMA)
+    schema = value(int.from_bytes(table[40:], sys.byteorder), 0, META_SCHEMA)
     return schema.isdigit() and int(schema) >= SCHEMA
 
 
@@ -250,6 +260,8 @@ class TableStore(Protocol):
 
     tables: dict[str, Any]
     packets_table: Any
+    """Its values may lack pending renewals. `renewals` has the logical ones."""
+    renewals: RenewalJournal
     environment: Any
 
     def read(self) -> Txn: ...
@@ -262,10 +274,6 @@ class StoreReader:
         self._store = store
 
 
-SCHEMA: Final = 3
-"""The schema of a folder with the Raft log in files."""
-SCHEMA_WITH_LOG: Final = 2
-"""The schema of version 0.1.0, with the Raft log in LMDB. `aspen.raft.node.storage` moves it to files."""
 STATE_SCHEMA: Final = 2
 """The schema of `STATE_TABLES`, which a backup contains."""
 _PACKET_TABLES: Final = ("packets", "packets_by_age", "packet_events")
@@ -273,12 +281,12 @@ _KEY_TABLES: Final = ("kv", "kv_events", "kv_history", "kv_tombstones")
 _LEASE_TABLES: Final = ("leases", "lease_keys", "leases_by_renewal")
 KV_TABLES: Final = (*_KEY_TABLES, *_LEASE_TABLES, "requests", "requests_by_time")
 STATE_TABLES: Final = ("machine", "settings", *_PACKET_TABLES, *KV_TABLES, "zones", "rrsets", "zone_changes")
-"""The replicated state: equal on all members at the same applied index. Snapshots contain these tables."""
-TABLES: Final = ("meta", "log", *STATE_TABLES)
-"""The first two have this node's own data."""
+"""The replicated state. As `aspen.state.store.logical` reads it, it is equal on all members at the same
+applied index. Snapshots contain these tables."""
+TABLES: Final = ("meta", "log", JOURNAL_TABLE, *STATE_TABLES)
+"""The first three have this node's own data."""
 CURRENT_FILE: Final = "current"
 _FOLDER: Final = re.compile(r"state-\d+")
-_META_SCHEMA: Final = b"schema"
 META_APPLIED: Final = b"applied"
 """The key of the last applied entry's position. A store that has applied nothing lacks it."""
 
@@ -332,7 +340,7 @@ class DataDirectoryLock:
 class Store:
     """The LMDB environment in use and its tables, by name: `store.tables["kv"]`.
 
-    `switch` exchanges the environment, so look `environment` and `tables` up at each use.
+    `switch` exchanges the environment, so look `environment`, `tables` and `renewals` up at each use.
     """
 
     def __init__(self, data_dir: Path, folder: str, *, read_only: bool, map_bytes: int) -> None:
@@ -355,6 +363,7 @@ class Store:
             self._root = DurableRoot(self.environment, path) if saves else None
         self.tables = open_tables(self.environment, create=not self._read_only)
         self.packets_table = self.tables["packets"]
+        self.renewals = RenewalJournal(self.tables, self.read)
 
     @classmethod
     def open(cls, data_dir: Path, *, read_only: bool = False, map_bytes: int = limits.LMDB_MAP_BYTES) -> Self:
@@ -382,9 +391,10 @@ class Store:
             with self.write() as txn:
                 put_schema(txn, self.tables["meta"], SCHEMA)
             self.use_schema()
-        elif found is not None and found not in (SCHEMA, SCHEMA_WITH_LOG):
+        elif found is not None and found not in (SCHEMA_WITH_LOG, SCHEMA, SCHEMA_WITH_RENEWALS):
             raise StorageError(
-                f"the store in {self.data_dir} has schema {found}; this version reads {SCHEMA}"
+                f"the store in {self.data_dir} has schema {found}; "
+                f"this version reads up to {SCHEMA_WITH_RENEWALS}"
             )
 
     def use_schema(self) -> None:
@@ -565,9 +575,15 @@ def _has_room(path: Path) -> bool:
 
 
 def open_tables(environment: Any, *, create: bool) -> dict[str, Any]:
+    """Without `create`, the renewal journal is left out if the store, being of an older version, has none."""
+    names = list(TABLES)
     try:
+        if not create:
+            with environment.begin() as txn:
+                if txn.get(JOURNAL_TABLE.encode()) is None:
+                    names.remove(JOURNAL_TABLE)
         with environment.begin(write=True) if create else nullcontext() as txn:
-            return {name: environment.open_db(name.encode(), txn, create=create) for name in TABLES}
+            return {name: environment.open_db(name.encode(), txn, create=create) for name in names}
     except lmdb.Error as error:
         raise StorageError(f"the store lacks a table: {error}") from None
 
@@ -584,15 +600,6 @@ def pairs_under(
             return
         yield pair
         found = cursor.next()
-
-
-def put_schema(txn: Txn, meta: Any, schema: int) -> None:
-    txn.put(_META_SCHEMA, str(schema).encode(), db=meta)
-
-
-def read_schema(txn: Txn, meta: Any) -> int | None:
-    found = txn.get(_META_SCHEMA, db=meta)
-    return None if found is None else int(found)
 
 
 def current_folder(data_dir: Path) -> str | None:

@@ -13,6 +13,7 @@ from contextlib import AbstractContextManager
 from typing import Any
 
 from aspen.state.store.environment import STATE_TABLES
+from aspen.state.store.renewals.journal import RenewalJournal
 
 
 class MemoryTable:
@@ -29,7 +30,8 @@ class MemoryCursor:
         self._at = 0
 
     def __iter__(self) -> Iterator[tuple[bytes, bytes]]:
-        return iter([(key, self._table.pairs[key]) for key in self._table.keys])
+        """The pairs from the current one on."""
+        return iter([(key, self._table.pairs[key]) for key in self._table.keys[self._at :]])
 
     def first(self) -> bool:
         return self.set_range(b"")
@@ -105,6 +107,8 @@ class MemoryStore:
     def __init__(self) -> None:
         self.tables = {name: MemoryTable() for name in STATE_TABLES}
         self.packets_table = self.tables["packets"]
+        self.renewals = RenewalJournal(self.tables, self.read)
+        """It defers nothing, because it has no table here."""
         self.environment = self
 
     def read(self) -> MemoryTxn:

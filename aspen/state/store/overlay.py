@@ -8,6 +8,7 @@ from contextlib import AbstractContextManager
 from typing import Any
 
 from aspen.state.store.environment import TableStore, Txn
+from aspen.state.store.renewals.journal import RenewalJournal
 
 
 class Overlay:
@@ -16,6 +17,7 @@ class Overlay:
     def __init__(self, store: TableStore, layer: Layer | None = None) -> None:
         self.tables, self.packets_table, self.environment = store.tables, store.packets_table, None
         self.real, self.layer = store, layer
+        self.renewals = RenewalJournal(self.tables, self.read)
 
     def read(self) -> Txn:
         return self.layer or self.real.read()

@@ -1,0 +1,62 @@
+"""Reads whole tables of the replicated state, for state hashes, snapshots and backups.
+
+These must be the same on all members, whichever renewals a member still has in its journal
+(`aspen.state.store.renewals`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from aspen import limits
+from aspen.state.store.environment import Txn
+from aspen.state.store.renewals.rows import read_extent
+from aspen.state.store.renewals.view import PacketView, RenewalIndex
+
+Pair = tuple[bytes, bytes]
+
+
+def count_entries(txn: Txn, tables: dict[str, Any], name: str) -> int:
+    """The number of pairs in a logical table."""
+    stale = read_extent(txn, tables).stale_ages if name == "packets_by_age" else 0
+    return int(txn.stat(tables[name])["entries"]) - stale
+
+
+class LogicalState:
+    """The tables as one read transaction sees them, however long it stays open."""
+
+    def __init__(self, txn: Txn, tables: dict[str, Any]) -> None:
+        self._view = PacketView(txn, tables, RenewalIndex())
+
+    def pairs(self, name: str, start: bytes = b"") -> Iterator[Pair | None]:
+        """The pairs of a table from the key `start` on.
+
+        None stands for a bounded amount of work that has produced no pair. So the caller regains control
+        regularly, and can yield to the event loop or give up.
+        """
+        view = self._view
+        cursor = view.txn.cursor(db=view.tables[name])
+        stored: Iterator[Pair] = iter(cursor) if cursor.set_range(start) else iter(())
+        if view.extent.rows and name == "packets":
+            return self._renewed(stored)
+        if view.extent.stale_ages and name == "packets_by_age":
+            return self._without_stale(stored)
+        return stored
+
+    def _renewed(self, stored: Iterator[Pair]) -> Iterator[Pair | None]:
+        yield from self._index()
+        for public_key, value in stored:
+            yield public_key, self._view.renewed(public_key, value)
+
+    def _without_stale(self, stored: Iterator[Pair]) -> Iterator[Pair | None]:
+        yield from self._index()
+        for count, pair in enumerate(stored, 1):
+            if not self._view.is_stale(pair[0]):
+                yield pair
+            if count % limits.RENEWAL_BATCH_ROWS == 0:
+                yield None
+
+    def _index(self) -> Iterator[None]:
+        while not self._view.index_some():
+            yield None

@@ -1,0 +1,124 @@
+"""Merges the renewal journal into the packet tables, a few steps in each transaction.
+
+A merge covers the rows that the journal had when it began. It has four phases:
+
+1. Read the rows, and sort their public keys and the age entries that they replaced.
+2. Write the logical value of each key to `packets`, in key order.
+3. Delete the stale age entries, in their order.
+4. Delete the rows, oldest first.
+
+No step changes the logical state. So a merge can be abandoned after any transaction, and a new one repeats
+its work without writing a page twice. But it must be abandoned if a transaction was aborted: it would take
+the lost steps for done, and delete rows that are still needed.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterator
+
+from aspen import limits
+from aspen.state.store.renewals.rows import (
+    AGE_KEY_BYTES,
+    JOURNAL_TABLE,
+    KEY_BYTES,
+    NO_FLOOR,
+    ROW_NUMBER,
+    is_renewal,
+    replaced_age_key,
+)
+from aspen.state.store.renewals.view import PacketView, read_rows
+
+
+class Merge:
+    def __init__(self, view: PacketView) -> None:
+        self._view = view
+        self._phases = self._run(view.extent.first, view.extent.end)
+        self.later_floor = NO_FLOOR
+        """The floor of the rows that were appended since the merge began. The writer lowers it."""
+
+    def advance(self, view: PacketView, steps: int) -> bool:
+        """Do about that many steps in the view's write transaction. Returns whether the merge is complete."""
+        self._view = view
+        for done in self._phases:
+            steps -= done
+            if steps <= 0:
+                return False
+        view.extent.floor = self.later_floor
+        return True
+
+    def _run(self, first: int, end: int) -> Iterator[int]:
+        """Yields the number of steps done. `_view` may belong to another transaction after each `yield`."""
+        public_keys = _Sorter(KEY_BYTES)
+        age_keys = _Sorter(AGE_KEY_BYTES)
+        for start in range(first, end, limits.RENEWAL_MERGE_MIN_STEPS):
+            stop = min(end, start + limits.RENEWAL_MERGE_MIN_STEPS)
+            for row in filter(is_renewal, read_rows(self._view.txn, self._view.tables, start, stop)):
+                public_keys.add(row[:KEY_BYTES])
+                age_keys.add(replaced_age_key(row))
+            yield stop - start
+        for public_key in public_keys.distinct():
+            self._write_value(public_key)
+            yield 1
+        for age_key in age_keys.distinct():
+            # The entry is still in use if its key was written again at that very time.
+            if self._view.is_stale(age_key):
+                delete_stale_age(self._view, age_key)
+            yield 1
+        for start in range(first, end, limits.RENEWAL_MERGE_MIN_STEPS):
+            stop = min(end, start + limits.RENEWAL_MERGE_MIN_STEPS)
+            self._delete_rows(start, stop)
+            yield stop - start
+
+    def _write_value(self, public_key: bytes) -> None:
+        view = self._view
+        stored = view.txn.get(public_key, db=view.tables["packets"])
+        if stored is None:
+            return
+        value = view.renewed(public_key, stored)
+        if value != stored:
+            view.txn.put(public_key, value, db=view.tables["packets"])
+
+    def _delete_rows(self, start: int, stop: int) -> None:
+        view = self._view
+        for number in range(start, stop):
+            view.txn.delete(ROW_NUMBER.pack(number), db=view.tables[JOURNAL_TABLE])
+        view.extent.first = stop
+
+
+def delete_stale_age(view: PacketView, age_key: bytes) -> None:
+    """Delete a stale age entry, unless that has been done before."""
+    if view.txn.delete(age_key, db=view.tables["packets_by_age"]):
+        view.extent.stale_ages -= 1
+
+
+class _Sorter:
+    """Sorts keys of one size in short runs, which it packs. So no call takes long, and a key takes no more
+    memory than its bytes."""
+
+    def __init__(self, key_bytes: int) -> None:
+        self._key_bytes = key_bytes
+        self._unsorted: list[bytes] = []
+        self._runs: list[bytes] = []
+
+    def add(self, key: bytes) -> None:
+        self._unsorted.append(key)
+        if len(self._unsorted) >= limits.RENEWAL_BATCH_ROWS:
+            self._end_run()
+
+    def distinct(self) -> Iterator[bytes]:
+        """Each key once, in order."""
+        self._end_run()
+        previous = b""
+        for key in heapq.merge(*map(self._unpack, self._runs)):
+            if key != previous:
+                yield key
+            previous = key
+
+    def _end_run(self) -> None:
+        self._runs.append(b"".join(sorted(self._unsorted)))
+        self._unsorted.clear()
+
+    def _unpack(self, run: bytes) -> Iterator[bytes]:
+        for start in range(0, len(run), self._key_bytes):
+            yield run[start : start + self._key_bytes]

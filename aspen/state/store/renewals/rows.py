@@ -1,0 +1,120 @@
+"""The formats of the renewal journal, and the parts of a packet's value that it touches.
+
+::
+
+    packet_renewals: row number u64 → renewal or cancellation
+    renewal:         public key ‖ replaced received_at u64 ‖ timestamp µs u64 ‖ received_at ms u64 ‖ signature
+    cancellation:    public key
+    meta:            "renewals" → `Extent`
+
+`aspen.state.packets.table` defines the values of `packets` and the keys of `packets_by_age`.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Any, Final
+
+import msgspec
+
+JOURNAL_TABLE: Final = "packet_renewals"
+META_EXTENT: Final = b"renewals"
+KEY_BYTES: Final = 32
+AGE_KEY_BYTES: Final = 41
+NO_FLOOR: Final = b"\xff" * 8
+"""Later than any time. Times stay encoded here, because big-endian bytes compare like the numbers."""
+ROW_NUMBER: Final = struct.Struct(">Q")
+_EXTENT: Final = struct.Struct(">QQ8sQQ")
+
+# Offsets in a value of `packets`.
+_RECEIVED_AT: Final = 8
+_FLAGS_AT: Final = 16
+_ANSWERS_LENGTH_AT: Final = 17
+_ANSWERS_AT: Final = 19
+_TOMBSTONE: Final = 1
+# Offsets in its payload.
+_SIGNATURE_BYTES: Final = 64
+_MESSAGE_AT: Final = 72
+# Offsets in a row.
+_ROW_TIMES_AT: Final = 40
+_ROW_RECEIVED_AT: Final = 48
+_ROW_SIGNATURE_AT: Final = 56
+_LIVE: Final = b"\0"
+"""The first byte of an age entry that is not a tombstone's."""
+
+
+class Extent(msgspec.Struct):
+    """The journal has the rows from `first` up to, but not including, `end`. Numbers are never reused."""
+
+    first: int = 0
+    end: int = 0
+    floor: bytes = NO_FLOOR
+    """No row replaces an earlier time of receipt. So older values and age entries need no lookup."""
+    stale_ages: int = 0
+    """The number of stale entries in `packets_by_age`."""
+    version: int = 0
+    """Incremented whenever the extent is stored. It reveals an aborted transaction to the next one."""
+
+    @property
+    def rows(self) -> int:
+        return self.end - self.first
+
+    def encode(self) -> bytes:
+        return _EXTENT.pack(*msgspec.structs.astuple(self))
+
+
+def read_extent(txn: Any, tables: dict[str, Any]) -> Extent:
+    """The journal is empty in a store that has no such table: one in memory, or of an older version."""
+    if JOURNAL_TABLE not in tables:
+        return Extent()
+    stored = txn.get(META_EXTENT, db=tables["meta"])
+    return Extent() if stored is None else Extent(*_EXTENT.unpack(stored))
+
+
+def received_at(value: bytes) -> bytes:
+    return value[_RECEIVED_AT:_FLAGS_AT]
+
+
+def renewal_row(public_key: bytes, old: bytes, new: bytes) -> bytes | None:
+    """The row that turns the value `old` into `new`, or None if the change can't be deferred."""
+    if old[_FLAGS_AT] & _TOMBSTONE or received_at(new) < received_at(old):
+        return None
+    payload_at = _payload_at(new)
+    signature = new[payload_at : payload_at + _SIGNATURE_BYTES]
+    row = public_key + received_at(old) + new[:_FLAGS_AT] + signature
+    return row if apply_row(row, old) == new else None
+
+
+def apply_row(row: bytes, value: bytes) -> bytes:
+    """The value with the times and the signature of a renewal."""
+    payload_at = _payload_at(value)
+    times = row[_ROW_TIMES_AT:_ROW_SIGNATURE_AT]
+    signature = row[_ROW_SIGNATURE_AT:]
+    timestamp = row[_ROW_TIMES_AT:_ROW_RECEIVED_AT]
+    return times + value[_FLAGS_AT:payload_at] + signature + timestamp + value[payload_at + _MESSAGE_AT :]
+
+
+def is_renewal(row: bytes) -> bool:
+    return len(row) > KEY_BYTES
+
+
+def replaced_age_key(row: bytes) -> bytes:
+    """The age entry that a renewal has left behind."""
+    return _LIVE + row[KEY_BYTES:_ROW_TIMES_AT] + row[:KEY_BYTES]
+
+
+def may_be_stale(age_key: bytes, floor: bytes) -> bool:
+    return age_key.startswith(_LIVE) and age_key[1:-KEY_BYTES] >= floor
+
+
+def is_age_of_row(age_key: bytes, row: bytes) -> bool:
+    return age_key[1:-KEY_BYTES] == row[_ROW_RECEIVED_AT:_ROW_SIGNATURE_AT]
+
+
+def is_age_of_value(age_key: bytes, value: bytes) -> bool:
+    """Whether `age_key`, which is not a tombstone's, belongs to the value."""
+    return not value[_FLAGS_AT] & _TOMBSTONE and age_key[1:-KEY_BYTES] == received_at(value)
+
+
+def _payload_at(value: bytes) -> int:
+    return _ANSWERS_AT + (value[_ANSWERS_LENGTH_AT] << 8 | value[_ANSWERS_LENGTH_AT + 1])
