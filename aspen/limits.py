@@ -780,6 +780,8 @@ STORE_ROOM_BYTES: Final = 65_536  # a disk with less free space counts as full
 RENEWAL_MERGE_MIN_ROWS: Final = 4_096
 RENEWAL_MERGE_MAX_ROWS: Final = 250_000
 RENEWAL_JOURNAL_ROWS: Final = 400_000  # Beyond this many rows, renewals are written in place.
+# The renewal of an older packet is written in place, so that DNS and expiry rarely need the journal.
+RENEWAL_DEFER_AGE_MS: Final = PKARR_RETENTION_MS - 86_400_000
 RENEWAL_MERGE_STEPS: Final = 8  # Each renewal advances a merge by this many steps. A row takes up to four.
 RENEWAL_MERGE_MIN_STEPS: Final = 128  # Each transaction with renewals adds this many steps.
 RENEWAL_BATCH_ROWS: Final = 2_048  # At most this many rows are indexed, sorted or skipped without yielding.

@@ -265,6 +265,13 @@ def test_renewal_leaves_the_packets_table_alone(store):
     assert state.packets.get(KEY).timestamp_us == 2
 
 
+def test_renewal_shortly_before_expiry_is_written_in_place(store):
+    state = member(store)
+    state.do(put(1, A), 1_000)
+    state.do(put(2, A), 1_001 + limits.RENEWAL_DEFER_AGE_MS)
+    assert extent(store).end == 0
+
+
 def test_other_records_reach_the_packets_table_at_once(store):
     state = renewed_once(store)
     changed = put(3, "@ A 192.0.2.2")

@@ -47,15 +47,16 @@ class PacketWriter(PacketView):
         self.txn.delete(public_key, db=self.tables["packets"])
 
     def defer(self, public_key: bytes, old: bytes, new: bytes, age_key: bytes) -> bool:
-        """Replace the logical value `old` by `new` with a row of the journal, if that is a renewal and the
-        journal has room. Returns whether it did."""
+        """Replace the logical value `old` by `new` with a row of the journal, if that is a renewal that
+        the journal may take. Returns whether it did."""
         row = renewal_row(public_key, old, new)
         if row is None or JOURNAL_TABLE not in self.tables:
             return False
         self._renewals += 1
-        if self.extent.rows >= limits.RENEWAL_JOURNAL_ROWS:
-            return False
         replaced = received_at(old)
+        age_ms = int.from_bytes(received_at(new)) - int.from_bytes(replaced)
+        if age_ms > limits.RENEWAL_DEFER_AGE_MS or self.extent.rows >= limits.RENEWAL_JOURNAL_ROWS:
+            return False
         self.extent.floor = min(self.extent.floor, replaced)
         if self._merge is not None:
             self._merge.later_floor = min(self._merge.later_floor, replaced)
