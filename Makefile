@@ -7,7 +7,7 @@
 #   make test-installed  the long tests and others, with what users install: the wheel, with the newest dependencies
 #   make lint      formatting, lint, types, layers
 #   make lowest    three nodes with the lowest versions that pyproject.toml allows; needs python3.11
-#   make bench     figures of the same wheel, beside Knot's and etcd's; SOURCE=1 measures the source
+#   make bench     figures of the same wheel, beside iroh-dns-server, Knot and etcd; SOURCE=1 measures the source
 #   make sim       SEEDS=200 START=1: run the Raft simulator
 #   make mutants   take each condition of the Raft core away in turn, and have the simulator or a test find it
 #   make faults    SECONDS=180: inject faults into real nodes and check what clients saw; WHEEL=1 runs the installed wheel
