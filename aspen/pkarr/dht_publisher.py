@@ -35,7 +35,7 @@ from aspen.pkarr.dht import DhtClient, DhtPut, Stored
 from aspen.ratelimit import Rate, RateLimiter, keep_latest
 from aspen.tasks import Tasks
 
-log = structlog.get_logger("aspen.pkarr.publisher")
+log = structlog.get_logger("aspen.pkarr.network")
 
 _NOT_STORED: Final = Stored(0, None, ())
 
@@ -224,14 +224,15 @@ class DhtPublisher:
             stored = await put.run()
             if stored.is_outdated:
                 self.conflicts += 1
-                log.info("dht_has_newer_item", key=key, is_packet=stored.newer is not None)
+                log.info("the DHT has a more recent packet", key=key, is_packet=stored.newer is not None)
                 if stored.newer is not None:
                     await self._adopt(stored.newer)
             elif stored.nodes:
                 self.published += 1
             else:
                 self.failures += 1
-                log.debug("dht_publish_failed", key=key, refusals=stored.refusals[:3])
+                if put.reached_dht:  # an outage would log every packet
+                    log.info("no node of the DHT took a packet", key=key, said=stored.refusals[:3])
         except Exception:
             log.exception("publication failed", key=key)
         finally:
