@@ -148,6 +148,9 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     """Number of applied log entries to keep. A member that needs older ones receives a snapshot."""
     log_keep_mib: Annotated[int, msgspec.Meta(ge=1)] = limits.RAFT_LOG_KEEP_BYTES // 1_048_576
     """Keep fewer entries if they take more disk space than this."""
+    lock_store: bool = False
+    """Lock the store in memory, so that the kernel never evicts it from the page cache. The limit of locked
+    memory (`LimitMEMLOCK=`, `ulimit -l`) must exceed the store's size."""
     profile: Profile = Profile.DEFAULT
     """A set of timings: `default`, or `lan` for a fast network."""
     control_backend: ControlBackend = ControlBackend.RAFT

@@ -27,6 +27,7 @@ from aspen.raft.core.driver import Driver
 from aspen.raft.node.cluster import Consensus
 from aspen.raft.node.shell import NodeShell
 from aspen.state.store.environment import Store
+from aspen.state.store.preload import Preloader
 
 log = structlog.get_logger("aspen.health")
 
@@ -109,6 +110,12 @@ def check_map(store: Store) -> Check:
     return _filling("map", "the store's map", used, info["map_size"])
 
 
+def check_memory(preloader: Preloader) -> Check:
+    """With `lock_store`, the whole store should be locked in memory."""
+    problem = preloader.problem
+    return Check("memory", _DEGRADED, problem) if problem else Check("memory")
+
+
 def check_files(used: int, limit: int) -> Check:
     """File descriptors. Each connection needs one; without a free one, new connections are refused."""
     percent = 100 * used / limit if limit else 0.0
@@ -168,6 +175,8 @@ class NodeHealth(Part):
         )
         yield check_disk(config.data_path, consensus.driver)
         yield check_map(self.node.store)
+        if config.lock_store:
+            yield check_memory(self.node.ground.preloader)
         yield check_files(*DESCRIPTORS.used())
 
     def vital(self) -> list[Check]:

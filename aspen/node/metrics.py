@@ -64,6 +64,11 @@ class NodeMetrics(Part, Page):
         yield gauge("aspen_store_used_bytes", meaning, pages * page_bytes)
         meaning = "Pages in it that can be reused, and the list of them."
         yield gauge("aspen_store_free_bytes", meaning, max(0, pages - in_use) * page_bytes)
+        preloader = self.node.ground.preloader
+        meaning = "The part of the store's file that is kept in the page cache."
+        yield gauge("aspen_store_preloaded_bytes", meaning, preloader.loaded_bytes)
+        meaning = "The part of the store's file that is locked in memory."
+        yield gauge("aspen_store_locked_bytes", meaning, preloader.locked_bytes)
         meaning = "Slots of readers in use, including UDP workers."
         yield gauge("aspen_store_readers", meaning, info["num_readers"])
         meaning = "Free space on the data directory's file system for users other than root."

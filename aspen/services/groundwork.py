@@ -50,7 +50,8 @@ class Groundwork:
     """Locks the data directory and opens the store. `close` ends and releases everything."""
 
     def __init__(self, config: ClusterBootstrapConfig, sockets: GivenSockets) -> None:
-        """Raises `StorageError` if the data directory is taken or can't be trusted."""
+        """Raises `StorageError` if the data directory is taken or can't be trusted, and `ConfigError` if
+        `lock_store` exceeds the limit of locked memory."""
         self.sockets = sockets
         self.workers: UdpWorkers | None = None
         """They answer UDP after `answer` was called."""
@@ -59,7 +60,7 @@ class Groundwork:
             stack.callback(DataDirectoryLock(config.data_path).release)
             finish(config.data_path)
             self.store = stack.enter_context(closing(Store.open(config.data_path)))
-            self.preloader = stack.enter_context(closing(Preloader(self.store)))
+            self.preloader = stack.enter_context(closing(Preloader(self.store, lock=config.lock_store)))
             if self.store.was_set_back:
                 from aspen.services.offline import apply_again  # takes time to import, and is rarely needed
 

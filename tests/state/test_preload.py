@@ -167,6 +167,31 @@ def test_lock_is_released_when_memory_runs_short(store):
         assert locked_bytes(store.path) == 0
 
 
+def test_node_refuses_to_start_with_a_low_memlock_limit(tmp_path):
+    node = NodeProcess(1, tmp_path / "node")
+    node.settings = {"ASPEN_LOCK_STORE": "true"}
+    command = ["prlimit", "--memlock=65536", *node.command()]
+    if os.geteuid() == 0:
+        command = ["setpriv", "--bounding-set=-ipc_lock", "--inh-caps=-ipc_lock", *command]
+    done = subprocess.run(command, env=node.environment(), capture_output=True, text=True, timeout=60)
+    assert done.returncode == 2
+    assert "needs to lock 16 MiB, but RLIMIT_MEMLOCK is 64 KiB" in done.stderr
+
+
+@needs_root
+def test_node_reports_its_locked_store(tmp_path):
+    node = NodeProcess(1, tmp_path / "node")
+    node.init = True
+    node.settings = {"ASPEN_LOCK_STORE": "true"}
+    with node:
+        node.wait_ready()
+        wait_until(lambda: "store_preloaded" in node.log(), "the store is loaded")
+        assert locked_bytes(node.data_dir / "state-1", node.pid) > 0
+        assert b"aspen_store_locked_bytes 0" not in node.request("GET", "/metrics").body
+        checks = {check["name"]: check["status"] for check in node.request("GET", "/health").json["checks"]}
+        assert checks["memory"] == "healthy"
+
+
 MEMINFO = {"proc/meminfo": "MemTotal: 9000 kB\nMemAvailable: 8000 kB\n"}
 CGROUP_V2 = {
     "proc/self/cgroup": "0::/system.slice/aspen.service\n",
