@@ -68,6 +68,7 @@ ODD_PATHS = [
     "/a/../healthz",
     "//healthz",
     "/healthz/",
+    "/relay",
     "/%68ealthz",
     "/?",
     "/#",
@@ -77,7 +78,17 @@ ODD_PATHS = [
 ]
 ODD_SUFFIXES = ["?", "?&", "?x=%", "?x=é", "#fragment", "/", ";a=b", "?limit=1&limit=1"]
 PARAMETER_VALUES = ["0", "1", "true", "A", "k", "stale", "aspen.local", ALICE.z32, "", "%00"]
-HOSTS = ["localhost"] * 30 + ["LOCALHOST:443", "[::1]:1", "other.test", "a:b", "a%", "[", "é", None]
+HOSTS = ["localhost"] * 30 + [
+    "LOCALHOST:443",
+    "[::1]:1",
+    "::1:443",
+    "other.test",
+    "a:b",
+    "a%",
+    "[",
+    "é",
+    None,
+]
 HEADER_VALUES = {
     "accept": [
         "*/*",

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import re
 from functools import lru_cache
+from ipaddress import IPv6Address
 from typing import Final, NamedTuple
 
 from multidict import CIMultiDict
@@ -34,7 +35,18 @@ class UsualPut(NamedTuple):
 
 
 def is_valid_host(header_untrusted: str) -> bool:
-    return _HOST.fullmatch(header_untrusted.strip(" \t")) is not None
+    host = header_untrusted.strip(" \t")
+    return _HOST.fullmatch(host) is not None or _is_unbracketed_ipv6(host)
+
+
+def _is_unbracketed_ipv6(host: str) -> bool:
+    """BIND's `dig +https @::1` sends `::1:443`."""
+    address, _, port = host.rpartition(":")
+    try:
+        IPv6Address(address)
+    except ValueError:
+        return False
+    return port.isascii() and port.isdigit()
 
 
 def read_put(data_untrusted: bytearray) -> UsualPut | None:
