@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 import dns.message
+import pytest
 from h2.errors import ErrorCodes
 from http2_client import TOKEN, Http2, http2, secured
 from http_fakes import Line
@@ -315,6 +316,7 @@ async def over_http2(peer: Http2, request: Request) -> Response:
     return Response.of(stream.status, stream.fields, stream.body)
 
 
+@pytest.mark.long
 async def test_generated_requests_get_the_same_response(nodes):
     """Each request is sent three times, by alternating protocols. If the first and the last response differ,
     the request has changed something or reads a clock, and the values in the second may differ as well."""
