@@ -45,6 +45,8 @@ CAPACITY_PUTS: Final = (500, 2_000)
 SPARE_FILES: Final = 100
 """File descriptors that a generator process doesn't use for connections."""
 
+ORDINARY_CLIENT: Final = "127.0.0.2"
+"""A node serves handshakes from 127.0.0.1 and from trusted proxies first. This address has no such priority."""
 PROBE_INTERVAL_S: Final = 0.2
 PROBE_TIMEOUT_S: Final = 2.0
 PROBE_THREADS: Final = 256
@@ -62,16 +64,21 @@ class Prober:
         self._tls.check_hostname = False
         self._published = published
         self.kinds: Mapping[str, Callable[[NodeProcess], bool]] = {
-            "healthz_https": lambda node: self._https(node, "GET", "/healthz") == 200,
+            "healthz_https": lambda node: self._https(node, HOST, "GET", "/healthz") == 200,
+            "healthz_https_ordinary": lambda node: (
+                self._https(node, ORDINARY_CLIENT, "GET", "/healthz") == 200
+            ),
             "healthz_http": self._healthy,
             "dns_udp": lambda node: self._resolves(node, tcp=False),
             "dns_tcp": lambda node: self._resolves(node, tcp=True),
             "put": self._publishes,
         }
 
-    def _https(self, node: NodeProcess, method: str, path: str, body: bytes | None = None) -> int:
+    def _https(
+        self, node: NodeProcess, source: str, method: str, path: str, body: bytes | None = None
+    ) -> int:
         client = http.client.HTTPSConnection(
-            HOST, https_port(node), timeout=PROBE_TIMEOUT_S, context=self._tls
+            HOST, https_port(node), timeout=PROBE_TIMEOUT_S, context=self._tls, source_address=(source, 0)
         )
         with closing(client):
             client.request(method, path, body)
@@ -87,7 +94,7 @@ class Prober:
 
     def _publishes(self, node: NodeProcess) -> bool:
         packet = sign("probe")
-        return self._https(node, "PUT", packet.path, packet.payload) == 204
+        return self._https(node, ORDINARY_CLIENT, "PUT", packet.path, packet.payload) == 204
 
     def latency_s(self, kind: str, node: NodeProcess) -> float:
         """Returns infinity if the probe fails or takes longer than its timeout."""
