@@ -46,7 +46,7 @@ SPARE_FILES: Final = 100
 """File descriptors that a generator process doesn't use for connections."""
 
 ORDINARY_CLIENT: Final = "127.0.0.2"
-"""A node serves handshakes from 127.0.0.1 and from trusted proxies first. This address has no such priority."""
+"""A node serves handshakes from 127.0.0.1 and trusted proxies first. This address has no priority."""
 PROBE_INTERVAL_S: Final = 0.2
 PROBE_TIMEOUT_S: Final = 2.0
 PROBE_THREADS: Final = 256
