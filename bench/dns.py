@@ -40,7 +40,9 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from aspen.config import LogFormat, LogLevel
 from aspen.limits import DNSSEC_ONLINE_PER_S
+from aspen.logs import configure
 from aspen.state.packets.commands import PacketPut
 from aspen.state.store.environment import Store
 from aspen.state.store.status_page import StatusPage
@@ -292,6 +294,7 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--flood", nargs=2, metavar=("PORT", "QUERIES"), help=argparse.SUPPRESS)
     arguments = parser.parse_args()
+    configure(LogFormat.AUTO, LogLevel.WARNING)
     if shutil.which("dnsperf") is None:
         print("# skipped: dnsperf is not installed")
         return 0

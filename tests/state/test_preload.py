@@ -5,6 +5,7 @@ import os
 import resource
 import shutil
 import subprocess
+import sys
 from contextlib import closing
 from pathlib import Path
 
@@ -167,12 +168,41 @@ def test_lock_is_released_when_memory_runs_short(store):
         assert locked_bytes(store.path) == 0
 
 
+def with_memlock_limit(limit_bytes: int, command: list[str]) -> list[str]:
+    limited = ["prlimit", f"--memlock={limit_bytes}", *command]
+    if os.geteuid() != 0:
+        return limited
+    return ["setpriv", "--bounding-set=-ipc_lock", "--inh-caps=-ipc_lock", *limited]
+
+
+OUTGROW_THE_LIMIT = """
+import sys, time
+from aspen import limits
+limits.STORE_PRELOAD_SEGMENT_BYTES = 65_536
+limits.STORE_PRELOAD_POLL_MS = 10
+from aspen.state.store.environment import Store
+from aspen.state.store.preload import Preloader
+
+store = Store.open(sys.argv[1])
+preloader = Preloader(store, lock=True)
+with store.write() as txn:
+    txn.put(b"large", bytes(1_000_000), db=store.tables["log"])
+while not preloader.problem or preloader.loaded_bytes < 1_000_000:
+    time.sleep(0.01)
+print(preloader.locked_bytes, preloader.problem)
+"""
+
+
+def test_store_that_outgrows_the_memlock_limit_is_still_preloaded(tmp_path):
+    command = with_memlock_limit(131_072, [sys.executable, "-c", OUTGROW_THE_LIMIT, str(tmp_path / "node")])
+    output = subprocess.check_output(command, text=True, timeout=60)
+    assert output.splitlines()[-1].startswith("131072 lock_store needs to lock")
+
+
 def test_node_refuses_to_start_with_a_low_memlock_limit(tmp_path):
     node = NodeProcess(1, tmp_path / "node")
     node.settings = {"ASPEN_LOCK_STORE": "true"}
-    command = ["prlimit", "--memlock=65536", *node.command()]
-    if os.geteuid() == 0:
-        command = ["setpriv", "--bounding-set=-ipc_lock", "--inh-caps=-ipc_lock", *command]
+    command = with_memlock_limit(65_536, node.command())
     done = subprocess.run(command, env=node.environment(), capture_output=True, text=True, timeout=60)
     assert done.returncode == 2
     assert "needs to lock 16 MiB, but RLIMIT_MEMLOCK is 64 KiB" in done.stderr

@@ -21,6 +21,7 @@ file through ctypes, which releases the GIL during a call; the `mmap` module doe
 
 from __future__ import annotations
 
+import contextvars
 import ctypes
 import errno
 import math
@@ -141,7 +142,10 @@ class Preloader:
         if lock and (problem := self._try_lock(self._file.size())):
             self._file.close()
             raise ConfigError(problem)
-        self._thread = threading.Thread(target=self._run, name="aspen-preload", daemon=True)
+        context = contextvars.copy_context()  # so that log events name the node
+        self._thread = threading.Thread(
+            target=context.run, args=(self._run,), name="aspen-preload", daemon=True
+        )
         self._thread.start()
 
     @property
