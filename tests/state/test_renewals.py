@@ -181,11 +181,13 @@ def test_random_commands_give_the_oracles_state(tmp_path, small_journal, seed):
 
 
 @pytest.mark.parametrize("failing", ["commit", "step"])
-@pytest.mark.parametrize("at", range(0, 16, 3))
-def test_aborted_merge_loses_nothing(store, small_journal, monkeypatch, failing, at):
+@pytest.mark.parametrize("at", [0, 3, 6, 9])
+@pytest.mark.parametrize("capacity", [16, 48], ids=["journal full", "journal has room"])
+def test_aborted_merge_loses_nothing(store, small_journal, monkeypatch, failing, at, capacity):
     def fail(*_):
         raise StorageFull("the disk is full")
 
+    monkeypatch.setattr(limits, "RENEWAL_JOURNAL_ROWS", capacity)
     state = member(store)
     oracle = member()
     for each in (state, oracle):
@@ -204,6 +206,15 @@ def test_aborted_merge_loses_nothing(store, small_journal, monkeypatch, failing,
         transaction(oracle, entries)
     assert extent(store).first >= 16
     assert logical(store) == logical(oracle.store)
+
+
+def test_readers_do_not_see_aborted_renewals(store):
+    state = member(store)
+    renew_all(state, 2_000_000)
+    renewals = PacketsPut(tuple((key, payload(2_000_001)) for key in KEYS))
+    transaction(state, [(9, 2_000_001, renewals)], aborts=True)
+    renew_all(state, 2_000_002, KEYS[1:2])
+    assert [state.packets.get(key).timestamp_us for key in KEYS[:2]] == [2_000_000, 2_000_002]
 
 
 def test_long_read_keeps_its_version(store, small_journal):
@@ -295,6 +306,17 @@ def test_strict_ttl_counts_from_the_renewal(store, now_ms, is_served):
     assert (state.answers(strict_ttl=True) is not None) is is_served
 
 
+def test_renewal_during_a_clock_rewind_shortens_the_life(store):
+    """The rewind has not reached the last key yet, whose stored time is still in the future."""
+    keys = [number.to_bytes(32, "big") for number in range(limits.CLOCK_REWIND_BATCH + 1)]
+    state = member(store)
+    renew_all(state, 9_000_000, keys)
+    state.do(ClockRewind(), 1_000)
+    state.do(PacketPut(keys[-1], payload(9_000_001)), 1_000)
+    state.now_ms = 60_000
+    assert state.moment(retention_ms=50_000).packet_answers(keys[-1]) is None
+
+
 def test_expiry_spares_a_renewed_packet(store):
     state = renewed_once(store)
     assert state.do(PacketsExpire(100_000, 0, 10)).removed == 0
@@ -327,12 +349,12 @@ def test_index_forgets_merged_rows(store, small_journal, monkeypatch):
     state = member(store)
     tracemalloc.start()
     try:
-        for step in range(200):
-            renew_all(state, 2_000_000 + step)
+        for step in range(300):
+            renew_all(state, 2_000_000 + step, KEYS[:4])
         snapshot = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/store/renewals/*")])
     finally:
         tracemalloc.stop()
-    assert sum(trace.size for trace in snapshot.traces) < 50_000
+    assert sum(trace.size for trace in snapshot.traces) < 30_000
 
 
 def test_each_transaction_merges_a_bounded_part(store):
