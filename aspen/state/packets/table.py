@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from itertools import islice
 from typing import Any, Final, NamedTuple, cast
 
 from aspen.dns.answer.packet_zone import build_ready_answers
@@ -330,12 +329,17 @@ class LmdbPackets:
 
         Tombstones are left out. Fewer than `limit` mean that there are no more.
         """
+        found: list[tuple[bytes, bytes]] = []
+        start = after + b"\0" if after else b""
         with self._store.renewals.read() as view:
-            start = after + b"\0" if after else b""
-            pairs = pairs_under(view.txn, self._store.packets_table, start=start)
-            records = (decode_record(key, view.renewed(key, value)) for key, value in pairs)
-            live = ((record.public_key, record.payload) for record in records if not record.tombstone)
-            return list(islice(live, limit))
+            # mypyc would turn a generator expression into a list of the whole table.
+            for key, value in pairs_under(view.txn, self._store.packets_table, start=start):
+                if len(found) == limit:
+                    break
+                record = decode_record(key, view.renewed(key, value))
+                if not record.tombstone:
+                    found.append((key, record.payload))
+        return found
 
     def count(self) -> int:
         """Packets and tombstones."""
@@ -397,11 +401,6 @@ class LmdbRecords:
 
     def packet_answers(self, public_key: bytes) -> bytes | None:
         store = self._store
-        if self._strict_ttl:
-            record = _unexpired_record(store, public_key, self._clock.cutoff_ms())
-            if record is None:
-                return None
-            return _answers_still_valid(record, self._clock.wall_ms() - record.received_at_ms)
         # The transaction ends here, with its last reference. `with` would take half as long again.
         value = store.environment.begin().get(public_key, db=store.packets_table)
         if value is None:
@@ -410,10 +409,21 @@ class LmdbRecords:
         if flags & _TOMBSTONE:
             return None
         cutoff_ms = self._clock.cutoff_ms()
+        if self._strict_ttl:
+            return self._strict_answers(decode_record(public_key, value), cutoff_ms)
         if received_at_ms < cutoff_ms:
             return _answers_if_renewed(store, public_key, cutoff_ms)
         answers: bytes = value[_HEADER.size : _HEADER.size + length]
         return answers
+
+    def _strict_answers(self, stored: PacketRecord, cutoff_ms: int) -> bytes | None:
+        """A pending renewal matters only if a record has expired by the stored time."""
+        now_ms = self._clock.wall_ms()
+        shortest_ttl_ms = 1_000 * min(answer_ttls(stored.payload[_MESSAGE_START:]))
+        if stored.received_at_ms >= max(cutoff_ms, now_ms - shortest_ttl_ms):
+            return stored.answers
+        record = _unexpired_record(self._store, stored.public_key, cutoff_ms)
+        return None if record is None else _answers_still_valid(record, now_ms - record.received_at_ms)
 
 
 class SnapshotRecords:

@@ -110,8 +110,11 @@ class PacketView:
         if not may_be_stale(age_key, self.extent.floor):
             return False
         public_key = age_key[-KEY_BYTES:]
-        row = self._pending_row(public_key)
-        if row is not None:
+        number = self._latest_number(public_key)
+        if number < self.extent.first:
+            return False  # A merge deletes stale entries before their rows.
+        row = self._row(number)
+        if is_renewal(row):
             return not is_age_of_row(age_key, row)
         stored = self.txn.get(public_key, db=self.tables["packets"])
         return stored is None or not is_age_of_value(age_key, stored)
@@ -121,8 +124,12 @@ class PacketView:
         number = self._latest_number(public_key)
         if number < self.extent.first:
             return None
-        row: bytes = self.txn.get(ROW_NUMBER.pack(number), db=self.tables[JOURNAL_TABLE])
+        row = self._row(number)
         return row if is_renewal(row) else None
+
+    def _row(self, number: int) -> bytes:
+        row: bytes = self.txn.get(ROW_NUMBER.pack(number), None, self.tables[JOURNAL_TABLE])
+        return row
 
     def _latest_number(self, public_key: bytes) -> int:
         if not self._is_indexed:
