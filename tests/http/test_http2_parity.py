@@ -21,6 +21,7 @@ from signed_packets import ALICE, BOB, PATH, PAYLOAD, later
 
 from aspen.config.sections import PkarrConfig
 from aspen.limits import (
+    DNS_TCP_MESSAGE_BYTES,
     HTTP_HEAD_BYTES,
     HTTP_HEADER_BYTES,
     HTTP_HEADERS,
@@ -130,7 +131,12 @@ BODIES = [
     QUERY,
     PAYLOAD,
 ]
-BODY_SIZES = [PKARR_PAYLOAD_BYTES, 16_384, 65_535, 65_535, KV_VALUE_BYTES]
+BODY_SIZES = [1, 16_384, 16_385, 65_535, 65_536]  # around the sizes of a frame and of a window
+BODY_LIMITS = [
+    ("PUT", PATH, PKARR_PAYLOAD_BYTES),
+    ("POST", "/dns-query", DNS_TCP_MESSAGE_BYTES),
+    ("PUT", "/v1/kv/large", KV_VALUE_BYTES),
+]
 
 
 @dataclass
@@ -181,7 +187,12 @@ def is_event_stream(fields: list[tuple[str, str]]) -> bool:
 
 
 def generate(rng: random.Random, paths: dict[str, Any]) -> Request:
-    if rng.random() < 0.1:  # what iroh sends
+    kind = rng.random()
+    if kind < 0.1:
+        method, target, limit = rng.choice(BODY_LIMITS)
+        headers = [("authorization", f"Bearer {TOKEN}"), ("content-type", "application/dns-message")]
+        request = Request(method, target, "localhost", headers, rng.randbytes(limit + rng.randrange(2)))
+    elif kind < 0.2:  # what iroh sends
         request = Request("PUT", PATH, "localhost", body=later(rng.randrange(1_000)))
     else:
         request = request_for_route(rng, paths)
@@ -222,7 +233,7 @@ def request_for_route(rng: random.Random, paths: dict[str, Any]) -> Request:
     if rng.random() < (0.9 if "requestBody" in operation else 0.1):
         request.body = rng.choice(BODIES)
         if rng.random() < 0.15:
-            request.body = rng.randbytes(rng.choice(BODY_SIZES) + rng.randrange(2))
+            request.body = rng.randbytes(rng.choice(BODY_SIZES))
         if "requestBody" in operation and rng.random() < 0.7:
             request.headers.append(("content-type", next(iter(operation["requestBody"]["content"]))))
     return request
