@@ -105,4 +105,7 @@ class RequestIds:
         """A request's id, and whether it is the client's. An invalid id of a client is ignored."""
         if given_untrusted is not None and _ID.fullmatch(given_untrusted):
             return given_untrusted, True
-        return f"{self._prefix}{next(self._count):x}", False
+        return self.new(), False
+
+    def new(self) -> str:
+        return f"{self._prefix}{next(self._count):x}"

@@ -80,7 +80,7 @@ bodies as well; `python scripts/pages.py` writes this page anew.
 body. Not described here: `/relay`, where nodes speak with a [relay](cluster.md#relays) over WebSocket.
 
 Errors are JSON: `{"error": code, "reason": text}`. Further statuses that any route may answer with are 400
-(a request that can't be read), 404, 405, 413, 431, 500 and 503 (`no_leader`, `not_ready`, `overloaded`,
+(a request that can't be read), 404, 405, 413, 414, 431, 500 and 503 (`no_leader`, `not_ready`, `overloaded`,
 `outcome_unknown`, …)."""
 METHODS: Final = ("get", "head", "put", "post", "delete", "patch")
 BEGIN, END = "<!-- begin: made by python scripts/pages.py -->", "<!-- end -->"

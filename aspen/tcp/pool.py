@@ -12,7 +12,7 @@ is a second, lower bound on their number.
 
 from __future__ import annotations
 
-import asyncio
+import time
 from collections import OrderedDict
 from collections.abc import Hashable, Iterator
 from typing import Generic, Protocol, TypeVar
@@ -63,7 +63,7 @@ class ConnectionPool(Generic[C]):
         return [*self._new, *self._active]
 
     def idle_before(self, time_s: float) -> list[C]:
-        """The connections that have been idle since before a time of the event loop."""
+        """The connections that have been idle since before a time of `time.monotonic`."""
         found = []
         for connection, since_s in self._idle.items():
             if since_s >= time_s:
@@ -77,7 +77,7 @@ class ConnectionPool(Generic[C]):
         if not self._make_room(client):
             self.refused += 1
             return False
-        self._new[connection] = _now_s()
+        self._new[connection] = time.monotonic()
         self._clients[connection] = client
         if client is not None:
             self._by_client.setdefault(client, []).append(connection)
@@ -89,12 +89,12 @@ class ConnectionPool(Generic[C]):
             return
         if len(self._active) >= limits.TCP_ACTIVE_CONNECTIONS:
             self._evict(self._oldest_stalled(before_s=float("inf")))
-        self._active[connection] = _now_s()
+        self._active[connection] = time.monotonic()
 
     def mark_idle(self, connection: C) -> None:
         """Call this when all requests have been answered."""
         if self._active.pop(connection, None) is not None:
-            self._idle[connection] = _now_s()
+            self._idle[connection] = time.monotonic()
 
     def release(self, connection: C) -> None:
         """Does nothing if the connection was refused or has been released."""
@@ -119,7 +119,7 @@ class ConnectionPool(Generic[C]):
         if self._idle:
             return self._evict(next(iter(self._idle)))
         # A connection always waits for its client for a round trip or two.
-        before_s = _now_s() - limits.TCP_EVICTION_GRACE_MS / 1_000
+        before_s = time.monotonic() - limits.TCP_EVICTION_GRACE_MS / 1_000
         silent = next(iter(self._new), None)
         if silent is not None and self._new[silent] < before_s:
             return self._evict(silent)
@@ -137,7 +137,7 @@ class ConnectionPool(Generic[C]):
                 break
             if connection.waits_for_client():
                 return connection
-            self._active[connection] = _now_s()
+            self._active[connection] = time.monotonic()
             self._active.move_to_end(connection)
         return None
 
@@ -149,7 +149,3 @@ class ConnectionPool(Generic[C]):
         self.evicted += 1
         connection.evict()
         return True
-
-
-def _now_s() -> float:
-    return asyncio.get_running_loop().time()

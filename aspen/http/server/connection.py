@@ -101,8 +101,8 @@ class Exchange(asyncio.Transport, ABC):
         self._news: asyncio.Future[None] | None = None
         """While a handler waits for the client, resolved when that sends more or ends."""
         self._request: Request | None = None
-        self._put: asyncio.Future[None] | None = None
-        """Instead of `_request`, while a usual PUT is being answered."""
+        self._has_put = False
+        """Whether a usual PUT is being answered, which has no `_request`."""
         self._answer_begun = False
 
     @abstractmethod
@@ -250,7 +250,7 @@ class Exchange(asyncio.Transport, ABC):
     # --- aiohttp's transport ------------------------------------------------------------------
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        if self._request is None and self._put is None:  # no handler writes, so this is the parser's error
+        if self._request is None and not self._has_put:  # no handler writes, so this is the parser's error
             self._refuse(*self._flaw())
         else:
             self._answer_begun = True
@@ -276,6 +276,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._has_waited = False
         """For a part of this body."""
         self._paused = self._upgraded = self._stopping = False
+        self._put_answered: asyncio.Future[None] | None = None
+        """A server that stops waits for this, if a usual PUT is being answered."""
 
     def _after(self, ms: int) -> float:
         return self._loop.time() + ms / 1_000
@@ -338,10 +340,13 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     def stop(self) -> None:
         self._stopping = True
-        if self._request is None and self._put is None:
+        if self._request is None and not self._has_put:
             self.close()
             if not self._has_unsent_data():
                 self.abort()  # Don't wait for an idle client to close its side.
+        elif self._has_put and self._put_answered is None:
+            self._put_answered = self._loop.create_future()
+            self.service.tasks.add(self._put_answered)
         elif self.signal is not None:
             self.signal.end()
             if self.stalled_since is not None:
@@ -352,9 +357,9 @@ class HttpConnection(Exchange, asyncio.Protocol):
     def _read_head(self) -> None:
         """Give aiohttp what has arrived of the next head, and nothing behind it."""
         received, fed, limits = self._received, self._head_bytes, self.service.limits
-        if not fed and received[:1] in b"\r\n":
+        if not fed and received.startswith((b"\r", b"\n")):
             received = self._received = received.lstrip(b"\r\n")  # RFC 9112 §2.2
-        if not fed and received[:4] == b"PUT " and self._takes_put():
+        if not fed and received.startswith(b"PUT ") and self._takes_put():
             return
         end = received.find(b"\r\n\r\n", fed - 3 if fed > 3 else 0) + 4
         if (end if end >= 4 else len(received)) > limits.head_bytes:
@@ -392,15 +397,16 @@ class HttpConnection(Exchange, asyncio.Protocol):
             return False
         self._received.clear()
         self._awaits_head = self._is_new = False
-        self._due, self._put = None, self._loop.create_future()
-        service.tasks.add(self._put)
+        self._due = None
+        self._has_put = True
         service.in_flight += 1
         return True
 
     def answer_put(self, octets: bytes) -> None:
-        answered, self._put = cast("asyncio.Future[None]", self._put), None
-        answered.cancel()  # a server that stops waits for this
-        self.service.tasks.discard(answered)
+        self._has_put = False
+        if self._put_answered is not None:
+            self._put_answered.cancel()
+            self.service.tasks.discard(self._put_answered)
         self.service.in_flight -= 1
         self._send(octets)
         self._await_next(keep_alive=True)

@@ -110,12 +110,12 @@ class Tracing:
 
     def __init__(self, slow: SlowLog) -> None:
         self.slow = slow
-        self._ids = RequestIds(os.urandom(4).hex())
+        self.ids = RequestIds(os.urandom(4).hex())
         self._carried = RateLimiter(Rate(TRACES_PER_S, TRACES), peers=1)
 
     def begin(self, given_untrusted: str | None) -> Trace:
         """Begin the trace of a request, which may have an id."""
-        request_id, given = self._ids.of(given_untrusted)
+        request_id, given = self.ids.of(given_untrusted)
         carried = given and self._carried.take(None, time.monotonic()) == 0
         trace = Trace(request_id, carried, time.monotonic())
         CURRENT.set(trace)
@@ -205,8 +205,7 @@ class Listener:
         take, service = self._all.take_usual_put, self.service
         if take is None:
             return False
-        trace = self._tracing.begin(None)
-        trace.client = Presence(connection)
+        trace = Trace(self._tracing.ids.new(), False, time.monotonic(), client=Presence(connection))
         answer = partial(self._answer_put, connection, put.path, trace)
         if service.in_flight >= service.limits.in_flight:
             # Under overload, a refusal must cost less than the PUT would.

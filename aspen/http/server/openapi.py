@@ -36,6 +36,7 @@ class PowerDnsProblem(msgspec.Struct):
 
 _COMMON: Final = {
     400: "The request is malformed.",
+    414: "The request's target is too long.",
     431: "The request's head is too large.",
     503: "The node or the cluster can't now; try again.",
 }

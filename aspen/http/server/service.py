@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import time
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
@@ -141,7 +142,7 @@ class HttpService:
         now = loop.time()
         for connection in self._own(self.pool.not_idle()):
             connection.sweep(now)
-        for connection in self._own(self.pool.idle_before(now - limits.keepalive_ms / 1_000)):
+        for connection in self._own(self.pool.idle_before(time.monotonic() - limits.keepalive_ms / 1_000)):
             connection.close()
 
     def _own(self, connections: Iterable[OpenConnection]) -> list[OpenConnection]:
