@@ -11,9 +11,8 @@ from __future__ import annotations
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Hashable, Iterator
 from dataclasses import dataclass
-from ipaddress import IPv6Address
+from ipaddress import IPv6Address, ip_address
 from math import ceil
-from socket import AF_INET, inet_pton
 from typing import Any, Final, Generic, TypeVar
 
 from aspen.limits import RATE_LIMIT_PEERS
@@ -142,13 +141,9 @@ def peer_of(address: str) -> str:
 
     An IPv4-mapped IPv6 address (RFC 4291 §2.5.5.2) counts as the IPv4 address. Raises `ValueError`.
     """
-    if ":" not in address:
-        try:
-            inet_pton(AF_INET, address)  # much faster than `ipaddress`
-        except OSError:
-            raise ValueError(f"{address!r} is not an IP address") from None
-        return address
-    ip = IPv6Address(address.partition("%")[0])
+    ip = ip_address(address.partition("%")[0])
+    if not isinstance(ip, IPv6Address):
+        return str(ip)
     if ip.ipv4_mapped is not None:
         return str(ip.ipv4_mapped)
     return f"{IPv6Address(int(ip) >> _V6_HOST_BITS << _V6_HOST_BITS)}/64"

@@ -26,7 +26,7 @@ class Clients:
         host = host.removeprefix(_MAPPED)
         if host.startswith("127.") or self.has_priority(host):
             return None
-        return peer_of(host)
+        return peer_of(host) if ":" in host else host
 
     def has_priority(self, host: str) -> bool:
         """Whether this is localhost or a trusted proxy, where health checks come from."""
