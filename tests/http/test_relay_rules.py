@@ -19,7 +19,7 @@ from aspen.identity import Identity
 from aspen.limits import PKARR_CACHE_MIN_MS, PKARR_FUTURE_MS, PKARR_REASON_BYTES
 from aspen.pkarr.core.krpc import item_fields
 from aspen.state.level import CLUSTER_SETTING
-from aspen.state.packets.commands import PacketDelete, PacketPut, PacketsPut
+from aspen.state.packets.commands import PacketDelete, PacketPut, PacketsEvict, PacketsPut
 from aspen.state.settings import SettingDelete, SettingPut
 
 PROXY, CLIENT = "127.0.0.1", "198.51.100.9"
@@ -360,6 +360,14 @@ async def test_what_is_found_elsewhere_is_replicated_by_the_rules_of_a_put(dht, 
     assert client.written == [packet(later_us=n).payload for n in (0, 1)]
     client = await start(storing, denied_keys=[BOB.z32])
     assert ((await client.get(BOBS[0])).error, await lookups(client)) == (NOT_FOUND, 0)
+
+
+async def test_packet_from_the_dht_is_evictable(dht, start):
+    client = await start(dht.asked | {"store_dht_results": True})
+    dht.item = item_fields(PACKET)
+    assert (await client.get(NETWORK_ONLY)).status == 200
+    await within(30, lambda: client.node.packets.get(KEY))
+    assert (await client.write(PacketsEvict((KEY,)))).removed == 1
 
 
 @pytest.mark.parametrize("by_dns", [False, True])
