@@ -7,6 +7,7 @@ iterations of the loop until the first read, cost more than a whole PUT.
 from __future__ import annotations
 
 import asyncio
+import os
 import socket
 from contextlib import suppress
 from typing import Any, Final, cast
@@ -106,6 +107,7 @@ class TcpTransport(asyncio.Transport):
         try:
             if data:
                 self._protocol.data_received(data)
+                self._close_if_reset()
                 return
             self._has_eof = True
             self.pause_reading()
@@ -113,6 +115,12 @@ class TcpTransport(asyncio.Transport):
                 self.close()
         except Exception as error:
             self._fail(error)
+
+    def _close_if_reset(self) -> None:
+        """After a socket error, uvloop calls the reader only once more. If that call returns the data that
+        preceded a reset, no later one would report the reset."""
+        if self._fd >= 0 and (code := self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)):
+            self._close_socket(OSError(code, os.strerror(code)))
 
     # --- writing ------------------------------------------------------------------------------
 

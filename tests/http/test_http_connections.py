@@ -4,6 +4,7 @@ connection, the admission of another shows that it has finished with the first."
 import asyncio
 import re
 import socket
+import struct
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -36,6 +37,15 @@ async def test_a_listener_on_all_ipv6_addresses_takes_ipv4_too(nodes):
         port = (await nodes.start(http_addr=listen)).address[1]
         for host in ("127.0.0.1", "::1"):
             assert (await Client((host, port)).get("/healthz")).status == 200
+
+
+async def test_reset_behind_data_closes_the_connection(nodes):
+    node = await nodes.start(HTTP_HEAD_MS=600_000)
+    with socket.create_connection(node.address) as client:
+        await within(30, lambda: node.connections == 1)
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # close with a reset
+        client.sendall(GET)
+    await within(5, lambda: node.connections == 0)
 
 
 async def test_absolute_targets_upgrades_and_http_1_0_are_served(node):

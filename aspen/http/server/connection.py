@@ -39,6 +39,7 @@ _EXCHANGE: Final[web.RequestKey[Exchange]] = web.RequestKey("exchange")
 _OPTIONS: Final[Mapping[str, Any]] = {
     "keepalive_timeout": 1e8,  # seconds: `sweep` ends idle connections
     "lingering_time": 0,  # `_answered` drops unread bodies
+    "tcp_keepalive": False,  # connections inherit it from the listening socket
     "max_headers": bounds.HTTP_HEADERS,
     "read_bufsize": bounds.HTTP_READ_BUFFER_BYTES,
     "auto_decompress": False,
