@@ -110,20 +110,26 @@ def _split_fields(fields_untrusted: list[Field]) -> tuple[dict[bytes, bytes], li
     """Validate fields (§8.2, §8.3), and separate the pseudo-headers from the others."""
     pseudo: dict[bytes, bytes] = {}
     fields: list[Field] = []
+    # With HPACK, one byte repeats a field of four kilobytes. So each distinct field is scanned only once.
+    for name, value in dict.fromkeys(fields_untrusted):
+        _validate_field(name, value)
     for name, value in fields_untrusted:
-        if _FORBIDDEN_IN_VALUE.search(value) or value.strip(_WHITESPACE) != value:
-            raise MalformedRequest("a header value contains NUL, CR or LF, or begins or ends with whitespace")
-        if name in _PSEUDO_HEADERS:
-            if fields or name in pseudo:
-                raise MalformedRequest(f"{name.decode()} is repeated or follows a regular header")
-            pseudo[name] = value
-        elif not _NAME.fullmatch(name):
-            raise MalformedRequest("a header name is neither a lower-case token nor a request pseudo-header")
-        elif name in _CONNECTION_SPECIFIC or (name == b"te" and value.lower() != b"trailers"):
-            raise MalformedRequest(f"the header {name.decode()} is connection-specific")
-        else:
+        if name not in _PSEUDO_HEADERS:
             fields.append((name, value))
+        elif fields or name in pseudo:
+            raise MalformedRequest(f"{name.decode()} is repeated or follows a regular header")
+        else:
+            pseudo[name] = value
     return pseudo, fields
+
+
+def _validate_field(name: bytes, value: bytes) -> None:
+    if _FORBIDDEN_IN_VALUE.search(value) or value.strip(_WHITESPACE) != value:
+        raise MalformedRequest("a header value contains NUL, CR or LF, or begins or ends with whitespace")
+    if name not in _PSEUDO_HEADERS and not _NAME.fullmatch(name):
+        raise MalformedRequest("a header name is neither a lower-case token nor a request pseudo-header")
+    if name in _CONNECTION_SPECIFIC or (name == b"te" and value.lower() != b"trailers"):
+        raise MalformedRequest(f"the header {name.decode()} is connection-specific")
 
 
 def _target(pseudo: dict[bytes, bytes]) -> bytes:
