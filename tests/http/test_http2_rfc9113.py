@@ -159,6 +159,18 @@ async def test_5_2_response_waits_for_its_window(peer, node):
     assert (await peer.answer(stream)).body == LARGE
 
 
+async def test_unsent_responses_are_bounded(nodes, peer, node):
+    nodes.limit(HTTP2_UNSENT_BYTES=8 * len(LARGE))
+    await node.set(k=LARGE)
+    peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 0})
+    stalled = [peer.ask(KEY, **OPERATOR) for _ in range(8)]
+    await peer.until(lambda: all(stream.fields for stream in stalled))
+    reader = await http2(node)
+    assert (await reader.request(KEY, **OPERATOR)).body == LARGE
+    await peer.request("/healthz", "HEAD")  # behind the reset
+    assert [stream.reset for stream in stalled if stream.closed] == [ErrorCodes.CANCEL]
+
+
 async def test_download_shares_the_connection_window(peer, node):
     await node.set(k=LARGE)
     peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 2_000_000})

@@ -366,6 +366,7 @@ class Http2Stream(asyncio.Transport):
         if response.body and not data:
             return False
         del response.body[: len(data)]
+        self._connection.service.send_budget.charge(self, len(response.body))
         if data or response.complete:
             framer.send_data(self.id, data, end_stream=response.complete and not response.body)
         self.stalled_since = self._connection.loop.time() if response.body else None
@@ -396,6 +397,8 @@ class Http2Stream(asyncio.Transport):
     def detach(self) -> None:
         """The stream is closed."""
         self._detached = True
+        self.response.body.clear()
+        self._connection.service.send_budget.charge(self, 0)
         if self._timer is not None:
             self._timer.cancel()
         if self._protocol is not None:
@@ -408,6 +411,7 @@ class Http2Stream(asyncio.Transport):
         if self.is_closing():
             return
         self.response.feed(bytes(data))
+        self._connection.service.send_budget.charge(self, len(self.response.body))
         if self.stalled_since is None:
             self.stalled_since = self._connection.loop.time()
         self._connection.send_soon(self)

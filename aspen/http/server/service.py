@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
@@ -98,6 +99,32 @@ def new_pool(limits: HttpLimits) -> ConnectionPool[OpenConnection]:
     return ConnectionPool(limits.connections, limits.connections_per_client)
 
 
+class SendBudget:
+    """Bounds the response bytes that wait in all HTTP/2 streams of a listener.
+
+    A client that keeps its flow-control window closed could otherwise hold a hundred whole responses on each
+    of its connections (RFC 9113 §10.5).
+    """
+
+    def __init__(self) -> None:
+        self._charges: OrderedDict[asyncio.WriteTransport, int] = OrderedDict()
+        """The stream that has gone longest without progress is first."""
+        self._total = 0
+
+    def charge(self, stream: asyncio.WriteTransport, unsent_bytes: int) -> None:
+        """Record what a stream holds now. If that exceeds the budget, other streams are aborted."""
+        self._total -= self._charges.pop(stream, 0)
+        if not unsent_bytes:
+            return
+        charge = min(unsent_bytes, int(bounds.HTTP2_UNSENT_BYTES * bounds.HTTP2_UNSENT_STREAM_SHARE))
+        self._charges[stream] = charge
+        self._total += charge
+        while self._total > bounds.HTTP2_UNSENT_BYTES:
+            stalled, freed = self._charges.popitem(last=False)
+            self._total -= freed
+            stalled.abort()
+
+
 class HttpService:
     def __init__(
         self,
@@ -116,6 +143,7 @@ class HttpService:
         self.streams = 0
         """Requests answered by a stream of events; they don't count as in flight."""
         self.pool = new_pool(limits) if pool is None else pool
+        self.send_budget = SendBudget()
         self.clients = Clients(limits.unlimited_clients)
         self.tasks: set[asyncio.Future[Any]] = set()
         """Those of all requests."""
