@@ -19,6 +19,7 @@ from aspen import limits
 log = structlog.get_logger("aspen.tcp")
 
 _READ_BYTES: Final = 65_536
+_DONT_WAIT: Final = int(socket.MSG_DONTWAIT)  # saves the system call that makes a socket non-blocking
 _HIGH_WATER_BYTES: Final = 65_536
 _DETACHED: Final = asyncio.Protocol()
 """Replaces the protocol of a closed transport. Without the reference cycle, both are freed at once."""
@@ -66,11 +67,12 @@ class TcpTransport(asyncio.Transport):
 
     def start(self) -> None:
         try:
-            self._socket.setblocking(False)
             self.resume_reading()
             self._protocol.connection_made(self)
         except Exception as error:
             self._fail(error)
+        if self._is_reading:
+            self._read()  # On a busy node, the request has arrived by now.
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         if name == "peername":
@@ -98,7 +100,7 @@ class TcpTransport(asyncio.Transport):
 
     def _read(self) -> None:
         try:
-            data = self._socket.recv(_READ_BYTES)
+            data = self._socket.recv(_READ_BYTES, _DONT_WAIT)
         except BlockingIOError:
             return
         except OSError as error:
@@ -155,7 +157,7 @@ class TcpTransport(asyncio.Transport):
     def _send(self, data: bytes | bytearray | memoryview) -> int:
         """Returns how many bytes the kernel has taken."""
         try:
-            return self._socket.send(data)
+            return self._socket.send(data, _DONT_WAIT)
         except BlockingIOError:
             return 0
         except OSError as error:

@@ -2,14 +2,15 @@
 
 A handshake costs as much CPU time as several requests, and after a restart all clients reconnect at once.
 So connections are accepted promptly, but each step of a handshake waits in a queue for a thread. OpenSSL
-releases the interpreter lock, so Raft, DNS and established connections run meanwhile. The threads only
-compute, on buffers that nothing else touches until they are done; all I/O stays on the event loop.
+releases the interpreter lock, so Raft, DNS and established connections run meanwhile. The thread only
+computes, on buffers that nothing else touches until it is done; all I/O stays on the event loop.
 
-There are three queues, served in this order:
+There are three queues:
 
-1. handshakes that have begun, because their CPU time would otherwise be lost;
-2. new ones from localhost and trusted proxies, so that health checks pass during a storm;
-3. all other new ones.
+- handshakes that have begun. They are completed in every other batch, so that their requests arrive together
+  and share a Raft entry;
+- new ones of clients with priority, so that health checks pass during a storm;
+- all other new ones.
 
 Handshakes have a deadline, and limits in total and per client. Under overload, the oldest one that hasn't
 begun is dropped, which wastes no work. After the handshake, the protocol that fits the ALPN (RFC 7301) takes
@@ -72,9 +73,10 @@ class TlsListener:
         self._begun: _Queue = OrderedDict()
         self._priority: _Queue = OrderedDict()
         self._others: _Queue = OrderedDict()
-        self._threads = ThreadPoolExecutor(limits.TLS_THREADS, "aspen-tls")
-        self._batches: set[asyncio.Future[list[_Outcome]]] = set()
-        """Those that the threads are working on."""
+        self._thread = ThreadPoolExecutor(1, "aspen-tls")
+        self._batch: asyncio.Future[list[_Outcome]] | None = None
+        """The batch that the thread is working on."""
+        self._begun_are_next = False
         self._dispatching: asyncio.Handle | None = None
         self._acceptor = Acceptor(lambda: _Handshake(self))
 
@@ -87,9 +89,9 @@ class TlsListener:
         self._acceptor.close()
         for handshake in self.handshakes:
             handshake.abort()
-        if self._batches:
-            await asyncio.wait(self._batches)
-        self._threads.shutdown()
+        if self._batch is not None:
+            await asyncio.wait([self._batch])
+        self._thread.shutdown()
 
     def admit(self, handshake: _Handshake) -> bool:
         client = self._clients.limited_as(handshake.host)
@@ -106,28 +108,37 @@ class TlsListener:
 
     def enqueue(self, handshake: _Handshake) -> None:
         """Schedule the handshake's next step."""
+        if handshake in self._priority or handshake in self._others:
+            return
         if handshake.has_begun:
             self._begun[handshake] = None
-        elif self._clients.has_priority(handshake.host):
+        elif self._clients.takes_priority(handshake.host):
             self._priority[handshake] = None
         else:
             self._others[handshake] = None
-        if self._dispatching is None:
+        if self._dispatching is None and self._batch is None:
             self._dispatching = asyncio.get_running_loop().call_soon(self._dispatch)
 
     def _dispatch(self) -> None:
-        """Give each free thread a batch of steps. A handover for each step would cost too much."""
+        """Give the thread a batch of steps, if it is free. A handover for each step would cost too much."""
         self._dispatching = None
-        loop = asyncio.get_running_loop()
-        while len(self._batches) < limits.TLS_THREADS and (handshakes := self._dequeue()):
-            sessions = [handshake.begin_step() for handshake in handshakes]
-            batch = loop.run_in_executor(self._threads, _advance, sessions)
-            batch.add_done_callback(partial(self._batch_done, handshakes))
-            self._batches.add(batch)
+        if self._batch is not None or not (handshakes := self._next_batch()):
+            return
+        sessions = [handshake.begin_step() for handshake in handshakes]
+        self._batch = asyncio.get_running_loop().run_in_executor(self._thread, _advance, sessions)
+        self._batch.add_done_callback(partial(self._batch_done, handshakes))
 
-    def _dequeue(self) -> list[_Handshake]:
+    def _next_batch(self) -> list[_Handshake]:
+        if self._begun_are_next and self._begun:
+            self._begun_are_next = False
+            return self._dequeue(limits.TLS_BEGUN_BATCH, self._begun)
+        self._begun_are_next = True
+        new = self._dequeue(limits.TLS_NEW_BATCH, self._priority, self._others)
+        return new or self._dequeue(limits.TLS_BEGUN_BATCH, self._begun)
+
+    def _dequeue(self, most: int, *queues: _Queue) -> list[_Handshake]:
         handshakes: list[_Handshake] = []
-        while len(handshakes) < limits.TLS_BATCH and (queue := self._begun or self._priority or self._others):
+        while len(handshakes) < most and (queue := next(filter(None, queues), None)):
             handshake, _ = queue.popitem(last=False)
             try:
                 handshake.create_session()
@@ -138,7 +149,7 @@ class TlsListener:
         return handshakes
 
     def _batch_done(self, handshakes: list[_Handshake], batch: asyncio.Future[list[_Outcome]]) -> None:
-        self._batches.discard(batch)
+        self._batch = None
         self._dispatch()
         for handshake, outcome in zip(handshakes, batch.result(), strict=True):
             try:

@@ -133,6 +133,7 @@ class UdpWorkers:
         descriptors = options.descriptor, options.forward_descriptor, options.samples_descriptor
         return await asyncio.create_subprocess_exec(
             sys.executable,
+            "-P",  # Don't import anything from the working directory.
             "-m",
             "aspen.dns.server.worker",
             msgspec.json.encode(options).decode(),

@@ -79,6 +79,8 @@ class Exchange(asyncio.Transport, ABC):
         self.service = service
         self.transport: asyncio.Transport | None = None
         """None if the client has disconnected."""
+        self.host = ""
+        """The address of the connection's peer."""
         self.answer_headers: Mapping[str, str] = {}
         """Headers of every answer. A handler that sends its answer itself adds them."""
         self.signal: StreamSignal | None = None
@@ -285,7 +287,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
-        self.host: str = transport.get_extra_info("peername")[0]
+        self.host = transport.get_extra_info("peername")[0]
         if not self.service.admit(self, transport):
             self._end_with(503, "overloaded", "too many connections")
 

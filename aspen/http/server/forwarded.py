@@ -53,10 +53,9 @@ class ClientAddress:
         return any(address in network for network in self._trusted)
 
 
-@lru_cache(RATE_LIMIT_PEERS)
 def _plain(host: str) -> str:
     """An address of the socket, without IPv6's form of IPv4 addresses."""
-    return str(parse_address(host) or host)
+    return str(parse_address(host) or host) if ":" in host else host
 
 
 def _hops(headers: MultiMapping[str]) -> Iterator[str]:

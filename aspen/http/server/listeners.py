@@ -273,7 +273,9 @@ class Listener:
         self, request: Request, exchange: Exchange, resource: Resource, in_path: tuple[str, ...]
     ) -> web.StreamResponse:
         service = self.service
-        if service.in_flight >= service.limits.in_flight and resource.first.operation.path not in _PROBES:
+        if resource.first.operation.path in _PROBES:
+            service.clients.note_health_check(exchange.host)
+        elif service.in_flight >= service.limits.in_flight:
             raise _overloaded(service)
         service.in_flight += 1
         try:

@@ -71,7 +71,11 @@ class PublishPolicy:
 
     def client_at(self, address: str) -> str | None:
         """The same for an address that `addresses` has returned."""
-        peer, is_loopback = _known(address)
+        if ":" in address:
+            peer, is_loopback = _known(address)
+        else:  # An IPv4 address needs no parsing.
+            peer = address
+            is_loopback = address.startswith("127.")
         return None if is_loopback and not self._rules.limit_loopback else peer
 
     def limit_puts(self, client: str | None) -> None:

@@ -71,9 +71,9 @@ class Verifier:
     async def _run(self) -> int:
         """Returns the exit status of the process."""
         pipe = asyncio.subprocess.PIPE
-        process = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", __name__, stdin=pipe, stdout=pipe
-        )
+        # With -P, it imports nothing from the working directory.
+        command = (sys.executable, "-P", "-m", __name__)
+        process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe)
         assert process.stdout is not None
         try:
             await process.stdout.readexactly(1)
