@@ -15,7 +15,7 @@ from stations import soon, until
 from aspen.errors import ConfigError
 from aspen.identity import Identity
 from aspen.limits import RELAY_DATAGRAM_BYTES, RELAY_UNPROVEN_PER_ADDRESS
-from aspen.relay.core import Datagram, Gone, decode_frame, encode_frame, prove
+from aspen.relay.core import Datagram, Gone
 
 ONE, TWO = Identity.from_seed(b"1" * 32), Identity.from_seed(b"2" * 32)
 LOOPBACK, ALL = ("127.0.0.1", 0), ("0.0.0.0", 0)
@@ -128,24 +128,16 @@ async def test_a_relay_by_tls_is_used_if_its_certificate_is_trusted(relay, line,
     await line(there)
 
 
-async def test_a_host_header_that_is_no_text_is_refused_as_any_wrong_name(relay):
+async def test_invalid_host_header_gets_400(relay):
     there = await relay(open=True)
     reader, writer = await asyncio.open_connection(*there.address)
     writer.write(
         b"GET /relay HTTP/1.1\r\nHost: caf\xe9\xff\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
         b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
     )
-    assert b" 101 " in await reader.readuntil(b"\r\n\r\n")
-    _, size = await reader.readexactly(2)
-    challenge = decode_frame(await reader.readexactly(size))
-    proof = encode_frame(prove(ONE, challenge, "relay.example.com", ()))
-    writer.write(bytes((0x82, 0x80 | 126)) + len(proof).to_bytes(2, "big") + bytes(4) + proof)
-    async with asyncio.timeout(30):
-        _, size = await reader.readexactly(2)
-        size = int.from_bytes(await reader.readexactly(2), "big") if size == 126 else size
-        refused = decode_frame(await reader.readexactly(size))
+    status_line = await reader.readline()
     writer.close()
-    assert refused.code == "wrong_name"
+    assert b" 400 " in status_line
 
 
 # --- clients that misbehave ---------------------------------------------------------------------------
