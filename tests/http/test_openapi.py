@@ -1,5 +1,7 @@
 """The OpenAPI document: whole, true to the routes, and served."""
 
+import asyncio
+
 JSON = "application/json"
 
 
@@ -19,7 +21,8 @@ async def test_the_document_is_that_of_the_listener_and_has_every_route(nodes, n
     assert set(paths["/pkarr/{key}"]) == {"get", "head", "put", "options", "parameters"}
 
     put, (name,) = paths["/v1/tokens/{name}"]["put"], paths["/v1/tokens/{name}"]["parameters"]
-    assert set(put["responses"]) == {"201", "400", "401", "403", "408", "409", "413", "415", "431", "503"}
+    statuses = {"201", "400", "401", "403", "408", "409", "413", "414", "415", "431", "503"}
+    assert set(put["responses"]) == statuses
     assert (name["required"], put["requestBody"]) == (True, {"required": True, "content": named("NewToken")})
     assert put["responses"]["201"]["content"] == named("TokenShown")
     taken = "There is a token of this name, or there are too many."
@@ -27,3 +30,13 @@ async def test_the_document_is_that_of_the_listener_and_has_every_route(nodes, n
     assert set(answer.json["components"]["schemas"]) >= {"Problem", "NewToken", "TokenShown"}
     metrics = paths["/metrics"]["get"]["responses"]
     assert (set(metrics["200"]["content"]), set(metrics) >= {"401", "403"}) == ({"text/plain"}, True)
+
+
+async def test_concurrent_requests_share_one_build(node, monkeypatch):
+    builds = []
+    monkeypatch.setattr("aspen.http.server.listeners.document", lambda *_, **__: builds.append(1))
+    lines = [await node.sent(b"") for _ in range(5)]
+    for line in lines:
+        line.writer.write(b"GET /openapi.json HTTP/1.1\r\nHost: a\r\n\r\n")
+    await asyncio.gather(*(line.answer() for line in lines))
+    assert len(builds) == 1

@@ -161,6 +161,7 @@ class Listener:
         self._router = router.only(public=True, admin=admin)
         self._tracing = tracing or Tracing(SlowLog())
         self._document = b""
+        self._document_lock = asyncio.Lock()
         self._router.add({_DOCUMENT_OPERATION: self._get_document})
         self._guard = guard
         self.service = HttpService(self._answer, self._take_usual_put, limits, pool)
@@ -188,10 +189,10 @@ class Listener:
         await self.service.close()
 
     async def _get_document(self, call: Call) -> web.StreamResponse:
-        if not self._document:
-            # It takes a third of a second.
-            made = await asyncio.to_thread(document, self._router.handlers, version=__version__)
-            self._document = msgspec.json.encode(made)
+        async with self._document_lock:  # Building it takes a third of a second, so requests share that.
+            if not self._document:
+                made = await asyncio.to_thread(document, self._router.handlers, version=__version__)
+                self._document = msgspec.json.encode(made)
         return web.Response(body=self._document, content_type=JSON)
 
     def _protocol(self, alpn: str | None = None) -> asyncio.Protocol:
