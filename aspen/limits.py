@@ -363,12 +363,14 @@ DOQ_QUIET_MS: Final = 30_000  # without a query, whatever else the client sends
 # --- TLS (RFC 8446): HTTPS, DNS over TLS, DNS over QUIC --------------------------------------------
 TCP_BACKLOG: Final = 4_096  # connections that the kernel holds before they are accepted
 TCP_ACCEPT_BATCH: Final = 128  # connections accepted in one iteration of the event loop
+TCP_POLL_BATCH: Final = 256  # connections of one listener that are served in one iteration
 TCP_KEEPALIVE_IDLE_S: Final = 120  # before the first probe; longer than iroh keeps its idle connection
 TCP_KEEPALIVE_INTERVAL_S: Final = 10
 TCP_KEEPALIVE_PROBES: Final = 3  # unanswered; then the connection is closed
 TCP_FLUSH_MS: Final = 60_000  # for a client to read what is still buffered when its connection is closed
-TCP_ACTIVE_CONNECTIONS: Final = 8_192  # that aren't idle; beyond it, the oldest stalled one is closed
-TCP_EVICTION_GRACE_MS: Final = 1_000  # A client may take this long before it counts as stalled.
+# The next two aren't final, so that tests can change them for the compiled pool.
+TCP_ACTIVE_CONNECTIONS: int = 8_192  # that aren't idle; beyond it, the oldest stalled one is closed
+TCP_EVICTION_GRACE_MS: int = 1_000  # A client may take this long before it counts as stalled.
 TLS_HANDSHAKE_MS: Final = 5_000
 TLS_HANDSHAKES: Final = 4_096  # at the same time, on one listener, including those that are queued
 TLS_HANDSHAKES_FILE_SHARE: Final = 1 / 8  # They also take at most this share of the file limit.

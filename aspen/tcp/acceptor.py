@@ -14,6 +14,7 @@ from typing import Final
 import structlog
 
 from aspen import limits
+from aspen.tcp.poller import Poller
 from aspen.tcp.transport import TcpTransport
 
 log = structlog.get_logger("aspen.tcp")
@@ -25,6 +26,7 @@ class Acceptor:
     def __init__(self, make_protocol: Callable[[], asyncio.Protocol]) -> None:
         self._make_protocol = make_protocol
         self._socket: socket.socket | None = None
+        self._poller: Poller | None = None
         self._retry: asyncio.TimerHandle | None = None
 
     def start(self, sock: socket.socket) -> tuple[str, int]:
@@ -33,7 +35,9 @@ class Acceptor:
         sock.setblocking(False)
         _set_inherited_options(sock)
         sock.listen(limits.TCP_BACKLOG)
-        self._listen(sock)
+        self._poller = Poller()
+        self._poller.join()
+        self._listen(sock, self._poller)
         host, port = sock.getsockname()[:2]
         return host, port
 
@@ -45,12 +49,14 @@ class Acceptor:
             asyncio.get_running_loop().remove_reader(self._socket.fileno())
             self._socket.close()
             self._socket = None
+        if self._poller is not None:
+            self._poller.leave()
+            self._poller = None
 
-    def _listen(self, listening: socket.socket) -> None:
-        asyncio.get_running_loop().add_reader(listening.fileno(), self._accept, listening)
+    def _listen(self, listening: socket.socket, poller: Poller) -> None:
+        poller.loop.add_reader(listening.fileno(), self._accept, listening, poller)
 
-    def _accept(self, listening: socket.socket) -> None:
-        loop = asyncio.get_running_loop()
+    def _accept(self, listening: socket.socket, poller: Poller) -> None:
         for _ in range(limits.TCP_ACCEPT_BATCH):
             try:
                 sock, peer = listening.accept()
@@ -61,10 +67,10 @@ class Acceptor:
             except OSError as error:
                 # Out of file descriptors or memory. The socket stays readable, so back off.
                 log.warning("can't accept", reason=str(error))
-                loop.remove_reader(listening.fileno())
-                self._retry = loop.call_later(_RETRY_S, self._listen, listening)
+                poller.loop.remove_reader(listening.fileno())
+                self._retry = poller.loop.call_later(_RETRY_S, self._listen, listening, poller)
                 return
-            TcpTransport(loop, sock, peer, self._make_protocol()).start()
+            TcpTransport(poller, sock, peer, self._make_protocol()).start()
 
 
 def _set_inherited_options(listening: socket.socket) -> None:

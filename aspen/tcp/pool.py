@@ -14,13 +14,13 @@ from __future__ import annotations
 
 import time
 from collections import OrderedDict
-from collections.abc import Hashable, Iterator
+from collections.abc import Iterator
 from typing import Generic, Protocol, TypeVar
 
 from aspen import limits
 
 
-class Evictable(Hashable, Protocol):
+class Evictable(Protocol):
     def waits_for_client(self) -> bool:
         """Whether it is up to the client to make progress."""
         ...
@@ -112,7 +112,7 @@ class ConnectionPool(Generic[C]):
     def _make_room(self, client: str | None) -> bool:
         own = self._by_client.get(client, []) if client is not None else []
         if len(own) >= self._per_client:
-            idle = (connection for connection in own if connection in self._idle)
+            idle = [connection for connection in own if connection in self._idle]
             return self._evict(min(idle, key=self._idle.__getitem__, default=None))
         if len(self._clients) < self.capacity:
             return True

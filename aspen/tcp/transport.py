@@ -2,12 +2,14 @@
 
 The event loop offers its own transport for such a socket only through a coroutine. The task for it, and the
 iterations of the loop until the first read, cost more than a whole PUT.
+
+This module is compiled, so the class can't inherit from `asyncio.Transport`. Like uvloop's transports, it is
+one by its behaviour.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
 from contextlib import suppress
 from typing import Any, Final, cast
@@ -15,40 +17,23 @@ from typing import Any, Final, cast
 import structlog
 
 from aspen import limits
+from aspen.tcp.poller import READ, WRITE, Poller
 
 log = structlog.get_logger("aspen.tcp")
 
 _READ_BYTES: Final = 65_536
 _DONT_WAIT: Final = int(socket.MSG_DONTWAIT)  # saves the system call that makes a socket non-blocking
 _HIGH_WATER_BYTES: Final = 65_536
-_DETACHED: Final = asyncio.Protocol()
+_DETACHED: Final[asyncio.Protocol] = asyncio.Protocol()
 """Replaces the protocol of a closed transport. Without the reference cycle, both are freed at once."""
 
 
-class TcpTransport(asyncio.Transport):
+class TcpTransport:
     """`write` sends at once what the kernel takes, and buffers the rest. The protocol is told to pause while
     that buffer is above its high-water mark, and to resume when it is empty."""
 
-    __slots__ = (
-        "_fd",
-        "_has_eof",
-        "_high_water",
-        "_is_closing",
-        "_is_reading",
-        "_is_writing_paused",
-        "_loop",
-        "_peer",
-        "_protocol",
-        "_socket",
-        "_timer",
-        "_unsent",
-        "_wants_eof",
-    )
-
-    def __init__(
-        self, loop: asyncio.AbstractEventLoop, sock: socket.socket, peer: Any, protocol: asyncio.Protocol
-    ) -> None:
-        self._loop = loop
+    def __init__(self, poller: Poller, sock: socket.socket, peer: Any, protocol: asyncio.Protocol) -> None:
+        self._poller = poller
         self._socket = sock
         self._fd = sock.fileno()
         """-1 after the socket has been closed."""
@@ -66,9 +51,10 @@ class TcpTransport(asyncio.Transport):
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
+        self._poller.join()
         try:
             self.resume_reading()
-            self._protocol.connection_made(self)
+            self._protocol.connection_made(cast(asyncio.Transport, self))
         except Exception as error:
             self._fail(error)
         if self._is_reading:
@@ -86,17 +72,31 @@ class TcpTransport(asyncio.Transport):
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
         self._protocol = cast(asyncio.Protocol, protocol)
 
+    def _watch(self) -> None:
+        """Tell the poller what this transport is waiting for now."""
+        events = (READ if self._is_reading else 0) | (WRITE if self._unsent else 0)
+        if events:
+            self._poller.watch(self._fd, events, self._ready)
+        else:
+            self._poller.unwatch(self._fd)
+
+    def _ready(self, events: int) -> None:
+        if events & WRITE and self._unsent:
+            self._flush()
+        if events & READ and self._is_reading:
+            self._read()
+
     # --- reading ------------------------------------------------------------------------------
 
     def pause_reading(self) -> None:
         if self._is_reading:
             self._is_reading = False
-            self._loop.remove_reader(self._fd)
+            self._watch()
 
     def resume_reading(self) -> None:
         if not (self._is_reading or self._is_closing or self._has_eof):
             self._is_reading = True
-            self._loop.add_reader(self._fd, self._read)
+            self._watch()
 
     def _read(self) -> None:
         try:
@@ -109,7 +109,6 @@ class TcpTransport(asyncio.Transport):
         try:
             if data:
                 self._protocol.data_received(data)
-                self._close_if_reset()
                 return
             self._has_eof = True
             self.pause_reading()
@@ -117,12 +116,6 @@ class TcpTransport(asyncio.Transport):
                 self.close()
         except Exception as error:
             self._fail(error)
-
-    def _close_if_reset(self) -> None:
-        """After a socket error, uvloop calls the reader only once more. If that call returns the data that
-        preceded a reset, no later one would report the reset."""
-        if self._fd >= 0 and (code := self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)):
-            self._close_socket(OSError(code, os.strerror(code)))
 
     # --- writing ------------------------------------------------------------------------------
 
@@ -137,13 +130,14 @@ class TcpTransport(asyncio.Transport):
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if self._is_closing or self._wants_eof:
             return
-        if not self._unsent:
+        if self._unsent:
+            self._unsent += data
+        else:
             sent = self._send(data)
-            if sent == len(data) or self._is_closing:
+            if sent == len(data) or self.is_closing():
                 return
-            data = memoryview(data)[sent:]
-            self._loop.add_writer(self._fd, self._flush)
-        self._unsent += data
+            self._unsent += memoryview(data)[sent:]
+            self._watch()
         if len(self._unsent) > self._high_water and not self._is_writing_paused:
             self._is_writing_paused = True
             self._protocol.pause_writing()
@@ -169,7 +163,7 @@ class TcpTransport(asyncio.Transport):
         del self._unsent[:sent]
         if self._unsent or self._fd < 0:
             return
-        self._loop.remove_writer(self._fd)
+        self._watch()
         if self._is_closing:
             self._close_socket(None)
         elif self._wants_eof:
@@ -193,7 +187,7 @@ class TcpTransport(asyncio.Transport):
         elif not self._is_closing:
             self._is_closing = True
             self.pause_reading()
-            self._timer = self._loop.call_later(limits.TCP_FLUSH_MS / 1_000, self.abort)
+            self._timer = self._poller.loop.call_later(limits.TCP_FLUSH_MS / 1_000, self.abort)
 
     def abort(self) -> None:
         self._close_socket(None)
@@ -207,15 +201,15 @@ class TcpTransport(asyncio.Transport):
         if self._fd < 0:
             return
         self._is_closing = True
-        self.pause_reading()
-        if self._unsent:
-            self._loop.remove_writer(self._fd)
-            self._unsent = bytearray()
+        self._is_reading = False
+        self._unsent.clear()
+        self._poller.unwatch(self._fd)
+        self._poller.leave()
         if self._timer is not None:
             self._timer.cancel()
         self._fd = -1
         self._socket.close()
-        self._loop.call_soon(self._report_closed, error)
+        self._poller.loop.call_soon(self._report_closed, error)
 
     def _report_closed(self, error: Exception | None) -> None:
         protocol = self._protocol

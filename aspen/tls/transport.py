@@ -11,16 +11,15 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Iterator
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from aspen import limits
 
 RECORD_BYTES: Final = 16_384
 """The most plaintext in one record (RFC 8446 §5.1)."""
 
-_DETACHED: Final = asyncio.Protocol()
+_DETACHED: Final[asyncio.Protocol] = asyncio.Protocol()
 """Replaces the protocol of a closed transport. Without the reference cycle, both are freed at once."""
 
 _Data = bytes | bytearray | memoryview
@@ -29,16 +28,14 @@ _Data = bytes | bytearray | memoryview
 class TlsSession:
     """OpenSSL's state of one connection, and the buffers of ciphertext on either side of it."""
 
-    __slots__ = ("incoming", "outgoing", "ssl")
-
     def __init__(self, context: ssl.SSLContext) -> None:
         self.incoming = ssl.MemoryBIO()
         self.outgoing = ssl.MemoryBIO()
         self.ssl = context.wrap_bio(self.incoming, self.outgoing, server_side=True)
 
 
-class TlsTransport(asyncio.Transport, asyncio.Protocol):
-    __slots__ = ("_is_closing", "_protocol", "_session", "_tcp", "_timer")
+class TlsTransport:
+    """An asyncio transport and protocol by its behaviour: a compiled class can't inherit from those."""
 
     def __init__(self, tcp: asyncio.Transport, session: TlsSession, protocol: asyncio.Protocol) -> None:
         """The session's handshake must be complete."""
@@ -50,8 +47,8 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
 
     def start(self) -> None:
         """Take over the TCP transport, and deliver what arrived with the end of the handshake."""
-        self._tcp.set_protocol(self)
-        self._protocol.connection_made(self)
+        self._tcp.set_protocol(cast(asyncio.Protocol, self))
+        self._protocol.connection_made(cast(asyncio.Transport, self))
         self._deliver()
 
     # --- the protocol of the TCP transport ----------------------------------------------------
@@ -165,7 +162,8 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
             self._tcp.write(outgoing.read())
 
 
-def _pieces(data: _Data) -> Iterator[memoryview]:
+def _pieces(data: _Data) -> list[_Data]:
+    if len(data) <= RECORD_BYTES:
+        return [data] if data else []
     view = memoryview(data)
-    for start in range(0, len(view), RECORD_BYTES):
-        yield view[start : start + RECORD_BYTES]
+    return [view[start : start + RECORD_BYTES] for start in range(0, len(view), RECORD_BYTES)]
