@@ -14,6 +14,7 @@ class ApplyContext:
         "changed_packets",
         "dns_changed",
         "index",
+        "last_admission",
         "may_defer_renewals",
         "packet_sources",
         "store",
@@ -37,5 +38,7 @@ class ApplyContext:
         """Whether renewals may go to the journal. This has no effect on the logical state."""
         self.packet_sources: dict[bytes, bytes] | None = None
         """Public key → source, while a `PacketsFrom` is applied."""
+        self.last_admission = 0
+        """The admission number of the last key that this command has added; 0 if it has added none."""
         self.zone_difference: Any = None
         """The `ZoneDifference` of the zone that was changed last; None if it wasn't worked out."""

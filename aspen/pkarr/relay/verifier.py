@@ -9,11 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import signal
+import socket
 import struct
 import sys
+import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Final
+from contextlib import suppress
+from typing import Final, cast
 
 import structlog
 
@@ -21,6 +24,8 @@ from aspen import limits
 from aspen.pkarr.core.packet import KEY_BYTES, SignedPacket
 from aspen.pkarr.core.records import check_answers
 from aspen.tasks import Tasks
+from aspen.tcp.poller import Poller
+from aspen.tcp.transport import TcpTransport
 
 log = structlog.get_logger("aspen.pkarr")
 
@@ -35,10 +40,8 @@ Then = Callable[[Sequence[SignedPacket | Exception]], None]
 class Verifier:
     def __init__(self, *, may_start_process: bool) -> None:
         self._may_start = may_start_process
-        self._input: asyncio.StreamWriter | None = None
-        """That of the process, while it is ready."""
-        self._sent: deque[tuple[Sequence[Unverified], Then]] = deque()
-        self._has_sent = asyncio.Event()
+        self._channel: _Channel | None = None
+        """The channel to the process, while that runs."""
         self._tasks = Tasks()
 
     def verify(self, batch: Sequence[Unverified], then: Then) -> None:
@@ -46,16 +49,12 @@ class Verifier:
         if len(batch) >= limits.PKARR_VERIFIER_FROM and self._may_start:
             self._may_start = False
             self._tasks.start(self._keep_running(), "verifier")
+        channel = self._channel
         # The way to the process and back takes longer than one signature.
-        if self._input is None or (len(batch) == 1 and not self._sent):
+        if channel is None or not channel.is_ready or (len(batch) == 1 and not channel.pending):
             then([_verified(*each) for each in batch])
-            return
-        last = len(batch) - 1
-        frames = [_HEAD.pack(key, len(body), at == last) + body for at, (key, body) in enumerate(batch)]
-        if not self._input.is_closing():  # uvloop would raise; `_run` finds that the process has ended
-            self._input.write(b"".join(frames))
-        self._sent.append((batch, then))
-        self._has_sent.set()
+        else:
+            channel.send(batch, then)
 
     async def close(self) -> None:
         await self._tasks.stop()
@@ -70,34 +69,85 @@ class Verifier:
 
     async def _run(self) -> int:
         """Returns the exit status of the process."""
-        pipe = asyncio.subprocess.PIPE
-        # With -P, it imports nothing from the working directory.
-        command = (sys.executable, "-P", "-m", __name__)
-        process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe)
-        assert process.stdout is not None
+        ours, theirs = socket.socketpair()
+        channel = _Channel()
+        # Unlike the event loop's transports, this one releases the interpreter lock while it writes. The
+        # kernel often runs the woken process in our place, and the writer thread would wait meanwhile.
+        transport = TcpTransport(Poller(), ours, None, channel)
+        transport.start()
+        process = None
         try:
-            await process.stdout.readexactly(1)
-            self._input = process.stdin
-            log.info("put_workers_ready", workers=1)
-            while await self._has_sent.wait():
-                async with asyncio.timeout(limits.PKARR_VERIFIER_MS / 1_000):
-                    verdicts = await process.stdout.readexactly(len(self._sent[0][0]))
-                batch, then = self._sent.popleft()
-                if not self._sent:
-                    self._has_sent.clear()
-                pairs = zip(batch, verdicts, strict=True)
-                then([SignedPacket.verified(*each) if good else _verified(*each) for each, good in pairs])
-        except (asyncio.IncompleteReadError, TimeoutError):
-            pass
+            with theirs:
+                # With -P, it imports nothing from the working directory.
+                command = (sys.executable, "-P", "-m", __name__)
+                process = await asyncio.create_subprocess_exec(*command, stdin=theirs, stdout=theirs)
+            self._channel = channel
+            await channel.wait_until_failed()
         finally:
-            self._input = None
-            self._has_sent.clear()
-            while self._sent:
-                self.verify(*self._sent.popleft())
-            if process.returncode is None:
-                process.kill()
-            await process.communicate()
+            self._channel = None
+            transport.abort()
+            for batch, then in channel.take_pending():
+                self.verify(batch, then)
+            if process is not None:
+                with suppress(ProcessLookupError):
+                    process.kill()
+                await process.wait()
         return process.returncode or 0
+
+
+class _Channel(asyncio.Protocol):
+    """The socket to the verifying process, which sends one byte when it is ready, and then its verdicts."""
+
+    _transport: asyncio.Transport
+
+    def __init__(self) -> None:
+        self.is_ready = False
+        self.pending: deque[tuple[Sequence[Unverified], Then]] = deque()
+        self._verdicts = bytearray()
+        self._waiting_since_s = 0.0
+        self._closed = asyncio.Event()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._closed.set()
+
+    def send(self, batch: Sequence[Unverified], then: Then) -> None:
+        if not self.pending:
+            self._waiting_since_s = time.monotonic()
+        self.pending.append((batch, then))
+        last = len(batch) - 1
+        frames = [_HEAD.pack(key, len(body), at == last) + body for at, (key, body) in enumerate(batch)]
+        self._transport.write(b"".join(frames))
+
+    def data_received(self, data: bytes) -> None:
+        if not self.is_ready:
+            self.is_ready = True
+            log.info("put_workers_ready", workers=1)
+            return
+        self._waiting_since_s = time.monotonic()
+        self._verdicts += data
+        while self.pending and len(self._verdicts) >= len(self.pending[0][0]):
+            batch, then = self.pending.popleft()
+            pairs = zip(batch, self._verdicts[: len(batch)], strict=True)
+            del self._verdicts[: len(batch)]
+            then([SignedPacket.verified(*each) if good else _verified(*each) for each, good in pairs])
+
+    def take_pending(self) -> list[tuple[Sequence[Unverified], Then]]:
+        batches = list(self.pending)
+        self.pending.clear()
+        return batches
+
+    async def wait_until_failed(self) -> None:
+        """Return when the process has ended, or has let a batch wait for `PKARR_VERIFIER_MS`."""
+        while not self._closed.is_set():
+            waited_s = time.monotonic() - self._waiting_since_s if self.pending else 0.0
+            left_s = limits.PKARR_VERIFIER_MS / 1_000 - waited_s
+            if left_s <= 0:
+                return
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._closed.wait(), left_s)
 
 
 def _verified(public_key: bytes, payload_untrusted: bytes) -> SignedPacket | Exception:

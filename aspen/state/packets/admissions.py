@@ -39,10 +39,12 @@ def admit(context: ApplyContext, public_key: bytes) -> int:
         return NOT_EVICTABLE
     txn = context.txn
     table = context.store.tables[_TABLE]
-    cursor = txn.cursor(db=table)
-    number = 1
-    if cursor.last() and cursor.key().startswith(_PREFIX):
-        number += _ROW_KEY.unpack(cursor.key())[1]
+    number = context.last_admission + 1
+    if context.last_admission == NOT_EVICTABLE:
+        cursor = txn.cursor(db=table)
+        if cursor.last() and cursor.key().startswith(_PREFIX):
+            number += _ROW_KEY.unpack(cursor.key())[1]
+    context.last_admission = number
     source = sources.get(public_key, UNKNOWN_SOURCE)
     txn.put(_ROW_KEY.pack(_PREFIX, number), source + public_key, db=table)
     return number
