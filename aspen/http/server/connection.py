@@ -290,6 +290,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self.host = transport.get_extra_info("peername")[0]
         if not self.service.admit(self, transport):
             self._end_with(503, "overloaded", "too many connections")
+            self.abort()  # Outside the pool, it must not wait for a TLS client to close its side.
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.service.release(self)
