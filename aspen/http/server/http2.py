@@ -58,7 +58,7 @@ class Http2Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         if not self.service.admit(self, transport):
-            self.close()  # GOAWAY tells the client that it can retry all its requests
+            self.evict()  # GOAWAY tells the client that it can retry all its requests
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.service.release(self)
