@@ -106,10 +106,12 @@ async def test_pages_of_this_very_origin_and_tools_are_let_in_by_the_names_of_th
         assert (await node.get(STATUS, Host=host, **headers)).status == status, (host, headers)
     names = "localhost", "LOCALHOST:8080", "localhost.:1"
     loopback = [*names, "127.0.0.1", "127.1.2.3:99", "[::1]", "[::1]:8080", "::1"]
-    others = "", ":8080", "[]", "0.0.0.0:80", "::", "192.168.0.1", "localhost.example", "127.0.0.1.nip.io"
-    disguised = "127.0.0.1@example.org", "[::1]@example.org", "[::1].example.org:80"
-    for host in (*loopback, *others, *disguised):
+    others = "", ":8080", "0.0.0.0:80", "::", "192.168.0.1", "localhost.example", "127.0.0.1.nip.io"
+    malformed = "[]", "127.0.0.1@example.org", "[::1]@example.org", "[::1].example.org:80"
+    for host in (*loopback, *others):
         assert (await node.get(STATUS, Host=host)).status == (200 if host in loopback else 403), host
+    for host in malformed:
+        assert (await node.get(STATUS, Host=host)).status == 400, host
 
 
 async def test_health_for_those_who_watch(nodes):

@@ -12,7 +12,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeAlias
 
 from aiohttp import web
 
@@ -21,7 +21,7 @@ from aspen.http.server.forwarded import Network
 from aspen.tcp.clients import Clients
 from aspen.tcp.pool import ConnectionPool, Evictable
 
-Request = web.BaseRequest
+Request: TypeAlias = web.BaseRequest
 SERVER_NAME: Final = "aspen"
 _SWEEPS_PER_DEADLINE: Final = 5
 

@@ -40,13 +40,17 @@ def is_valid_host(header_untrusted: str) -> bool:
 
 
 def _is_unbracketed_ipv6(host: str) -> bool:
-    """BIND's `dig +https @::1` sends `::1:443`."""
+    """Some clients leave the brackets out: BIND's `dig +https @::1` sends `::1:443`."""
     address, _, port = host.rpartition(":")
+    return _is_ipv6(host) or (_is_ipv6(address) and port.isascii() and port.isdigit())
+
+
+def _is_ipv6(text: str) -> bool:
     try:
-        IPv6Address(address)
+        IPv6Address(text)
     except ValueError:
         return False
-    return port.isascii() and port.isdigit()
+    return True
 
 
 def read_put(data_untrusted: bytearray) -> UsualPut | None:

@@ -80,7 +80,8 @@ class Verifier:
             with theirs:
                 # With -P, it imports nothing from the working directory.
                 command = (sys.executable, "-P", "-m", __name__)
-                process = await asyncio.create_subprocess_exec(*command, stdin=theirs, stdout=theirs)
+                descriptor = theirs.fileno()
+                process = await asyncio.create_subprocess_exec(*command, stdin=descriptor, stdout=descriptor)
             self._channel = channel
             await channel.wait_until_failed()
         finally:

@@ -251,7 +251,9 @@ class MembershipControl:
     # --- waiting ------------------------------------------------------------------------------
 
     def _check_founded(self) -> None:
-        if not self.member.roster.members and not self.member.leader_id:
+        # Right after a bootstrap, the members are in the log but have not been applied yet.
+        member = self.member
+        if not (member.roster.members or member.leader_id or member.driver.initialised):
             raise ControlPlaneError.NotInitialized("this node belongs to no cluster yet")
 
     async def _barrier(self, timeout_ms: int) -> None:
