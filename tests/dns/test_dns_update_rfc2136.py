@@ -134,7 +134,8 @@ async def test_garbage_is_refused(node):
     @given(st.binary(max_size=200))
     def holds(garbage):
         for head in (raw()[:3], raw()[:-4], raw(b"1", b"1")[:-2]):
-            assert node.run(rcode_of(node, head + garbage)) in (None, FORMERR, NOTZONE, NOTAUTH)
+            if head + garbage != raw():  # That is a valid update, which changes nothing.
+                assert node.run(rcode_of(node, head + garbage)) in (None, FORMERR, NOTZONE, NOTAUTH)
 
     await asyncio.to_thread(holds)
 
