@@ -104,7 +104,7 @@ STORM_MEANS: Final = {
     "elections": "elections",
     "recovery_s": "time to recover after the storm, s",
     **_probe_rows("healthz_https", "`/healthz` over HTTPS from localhost, which has priority"),
-    **_probe_rows("healthz_https_ordinary", "`/healthz` over HTTPS from another address"),
+    **_probe_rows("healthz_https_ordinary", "`/healthz` over HTTPS from an address that has checked before"),
     **_probe_rows("healthz_http", "`/healthz` over HTTP"),
     **_probe_rows("dns_udp", "DNS over UDP"),
     **_probe_rows("dns_tcp", "DNS over TCP"),
