@@ -140,6 +140,7 @@ def test_the_performance_page_and_the_readme_show_the_figures_there_are():
     assert plots.PLOT.read_text("utf-8") == plots.svg(said)
     named = {each["name"]: [each["aspen"], each.get("peer")] for each in said["figures"]}
     readme = (ROOT / "README.md").read_text("utf-8")
-    shown = re.findall(r"per second, .*\| ([\d,]+) \(\w+: ([\d,]+)\) \|", readme)
-    for name, row in zip(("dns_hot_qps", "put_3node_rps"), shown, strict=True):
+    shown = re.findall(r"\| (\d[\d,]{2,})(?:, durable)? \([\w-]+: ([\d,]+\d)", readme)
+    names = ("relay_tls_rps", "relay_put_rps", "dns_million_qps", "put_3node_rps")
+    for name, row in zip(names, shown, strict=True):
         assert [float(number.replace(",", "")) for number in row] == pytest.approx(named[name], rel=0.02)
