@@ -29,6 +29,7 @@ from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
 from aspen.services.cluster_level import process_of
 from aspen.services.housekeeping import Duty
+from aspen.tcp.clients import Clients
 from aspen.tls.acme import AcmeDuty, AlpnAnswers
 from aspen.tls.certificates import Box, Certificates, Files, SelfSigned, Shared, certificate_metrics
 from aspen.tls.doq import DoqServer
@@ -229,7 +230,11 @@ class EncryptedDns(Part):
         dns.add_transport("tls", dot)
         self.opened.push_async_callback(dot.close)
         # Clients of RFC 7858 need name no ALPN; DNS is all that is spoken here.
-        listener = TlsListener(lambda: certificates.context(_DOT), lambda _alpn: dot.new_connection())
+        listener = TlsListener(
+            lambda: certificates.context(_DOT),
+            lambda _alpn: dot.new_connection(),
+            clients=Clients(self.node.config.proxy_networks),
+        )
         self.opened.push_async_callback(listener.close)
         listener.start(sock)
 

@@ -105,7 +105,7 @@ class Exchange(asyncio.Transport, ABC):
         """While a handler waits for the client, resolved when that sends more or ends."""
         self._request: Request | None = None
         self._has_put = False
-        """Whether a usual PUT is being answered, which has no `_request`."""
+        """Whether a PUT is being answered on the fast path, which has no `_request`."""
         self._answer_begun = False
 
     @abstractmethod
@@ -280,7 +280,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         """For a part of this body."""
         self._paused = self._upgraded = self._stopping = False
         self._put_answered: asyncio.Future[None] | None = None
-        """A server that stops waits for this, if a usual PUT is being answered."""
+        """A server that stops waits for this, if a PUT is being answered on the fast path."""
 
     def _after(self, ms: int) -> float:
         return self._loop.time() + ms / 1_000

@@ -309,7 +309,7 @@ def _overloaded(service: HttpService) -> HttpError:
 
 @lru_cache(2)
 def _done(_second: float, is_iroh_path: bool) -> bytes:
-    """The answer to a usual PUT in this second, with `%s` for the request id.
+    """The answer to a fast-path PUT in this second, with `%s` for the request id.
 
     `PUT /{key}` takes the fast path only if the relay doesn't publish to the DHT, so its count is 0.
     """
