@@ -40,13 +40,13 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from aspen.base.z32 import encode_key
 from aspen.config import LogFormat, LogLevel
 from aspen.limits import DNSSEC_ONLINE_PER_S
-from aspen.logs import configure
 from aspen.state.packets.commands import PacketPut
 from aspen.state.store.environment import Store
 from aspen.state.store.status_page import StatusPage
-from aspen.z32 import encode_key
+from aspen.telemetry.logs import configure
 from bench import dns_load as load
 from bench.dns_servers import (
     COOKIE_SECRET,

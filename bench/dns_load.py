@@ -12,9 +12,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from statistics import median
 
+from aspen.base.z32 import encode_key
 from aspen.dns.wire.cookie_secrets import CookieSecrets
 from aspen.dns.wire.cookies import CookieMaker
-from aspen.z32 import encode_key
 from bench.dns_servers import HOST, ORIGIN, ZONE, Server, cpu_s, wire_name
 
 SERVER_CORE, LOAD_CORE = 0, 1

@@ -21,6 +21,7 @@ from pathlib import Path
 
 import msgspec
 
+from aspen.base.z32 import encode_key
 from aspen.dns.answer.lookup import DnsSettings
 from aspen.dns.answer.packet_zone import build_ready_answers
 from aspen.dns.dnssec.keys import StoredKey
@@ -40,7 +41,6 @@ from aspen.state.store.environment import Store
 from aspen.state.store.preload import Preloader
 from aspen.state.store.status_page import StatusPage
 from aspen.state.zones.commands import ZoneActivate, ZoneResult, ZoneStage, ZoneStatus
-from aspen.z32 import encode_key
 from bench.dns_signed import sign
 
 HOST = "127.0.0.1"

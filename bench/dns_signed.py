@@ -7,9 +7,9 @@ import time
 from pathlib import Path
 
 from aspen.dns.dnssec.rollover import UNCHANGED
-from aspen.dns.primary.changes import ZoneChanges
 from aspen.dns.wire.name import name_to_text
 from aspen.identity import ClusterSecrets
+from aspen.identity.key_encryption import Box
 from aspen.state.commands import Command, Result, encode_command
 from aspen.state.level import CLUSTER_SETTING, LEVEL
 from aspen.state.machine import Machine
@@ -17,7 +17,7 @@ from aspen.state.ports import Consistency, Freshness
 from aspen.state.settings import SettingPut
 from aspen.state.store.environment import Store
 from aspen.state.zones.reader import LmdbZones
-from aspen.tls.certificates import Box
+from aspen.zones.edit.changes import ZoneChanges
 
 
 class _Applier:

@@ -33,6 +33,7 @@ from typing import Final
 import aiohttp
 
 from aspen import limits
+from aspen.base.z32 import encode_key
 from aspen.identity import Identity
 from aspen.pkarr.core.packet import signable
 from aspen.pkarr.core.records import build_message
@@ -45,7 +46,6 @@ from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.state.store.environment import Store
 from aspen.state.store.renewals.rows import Extent, read_extent
 from aspen.state.store.renewals.writer import merge_threshold
-from aspen.z32 import encode_key
 from bench import load, peers
 from bench.dns_servers import ORIGIN
 from bench.nodes import Cluster, NodeProcess, now_us, started, wait_until

@@ -1,5 +1,5 @@
 """A node that says what its time went into: `aspen node run`, with a thread that looks at the others' stacks
-(`aspen.profiler`). At the end the counts are written to the file that `ASPEN_BENCH_SAMPLES` names.
+(`aspen.telemetry.profiler`). At the end the counts are written to the file that `ASPEN_BENCH_SAMPLES` names.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections import Counter
 from pathlib import Path
 
 from aspen.cli.main import main as aspen
-from aspen.profiler import Looks, part_of
+from aspen.telemetry.profiler import Looks, part_of
 
 INTERVAL_S = 0.002
 

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from aspen.profiler import OTHER, PARTS
+from aspen.telemetry.profiler import OTHER, PARTS
 from bench import load
 from bench.nodes import Cluster, NodeProcess, started, wait_until
 from bench.put import CONNECTIONS, packets

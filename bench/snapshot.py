@@ -26,9 +26,9 @@ from pathlib import Path
 
 import dns.exception
 
+from aspen.base.z32 import encode_key
 from aspen.state.packets.commands import PacketPut
 from aspen.state.store.environment import STATE_TABLES, Store
-from aspen.z32 import encode_key
 from bench.dns_servers import apply, make_keys, make_message
 from bench.nodes import NodeProcess, Published, running, sign, wait_until
 

@@ -28,7 +28,6 @@ import msgspec
 import typer
 from typer.testing import CliRunner
 
-from aspen import kv_types
 from aspen.cli.failures import EXIT_CODES
 from aspen.cli.main import app
 from aspen.cli.node.run import run
@@ -47,6 +46,7 @@ from aspen.config.sections import PkarrConfig
 from aspen.config.sources import ELSEWHERE, NODE_DEFAULTS, option_settings
 from aspen.config.values import types_of
 from aspen.node import bootstrap_node
+from aspen.operations import kv_types
 
 DOCS: Final = Path(__file__).parents[1] / "docs"
 CLI_PAGE: Final = DOCS / "cli.md"

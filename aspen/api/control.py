@@ -6,11 +6,11 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from aspen.api.kv import Handle
+from aspen.base.z32 import encode_key
 from aspen.config import format_address
 from aspen.errors import ControlPlaneError, IdentityError
 from aspen.identity import parse_endpoint_id
 from aspen.limits import CONTROL_MS
-from aspen.z32 import encode_key
 
 # --- requests and answers ---------------------------------------------------------------------
 

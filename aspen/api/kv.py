@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import ClassVar, Protocol, TypeVar
 
 from aspen.errors import CommandError, KeyValueStoreError, NoLeader, NotLeader, OutcomeUnknown, ProposalError
-from aspen.kv_types import KvEntry
 from aspen.limits import KV_SCAN_BYTES, KV_SCAN_DEFAULT, KV_SCAN_MAX, KV_WATCH_BYTES, KV_WATCH_EVENTS
+from aspen.operations.kv_types import KvEntry
 from aspen.raft.node.control import MembershipControl
 from aspen.state.kv import commands
 from aspen.state.kv.commands import Compare, KvPlainCommand, KvResult, KvTxnResult, LeaseResult, TxnOp

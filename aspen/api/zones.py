@@ -6,22 +6,22 @@ from collections.abc import AsyncIterable, AsyncIterator, Iterable
 from typing import Any, Protocol
 
 from aspen.api.kv import Handle
-from aspen.dns.primary.authoring import ZoneAuthor
-from aspen.dns.primary.importing import ImportResult
-from aspen.dns.primary.proposing import PlainChanges
 from aspen.dns.text.presentation import format_rdata, type_name, type_number
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.zones.authored_text import NewZone as NewZone
-from aspen.dns.zones.authored_text import RecordChange as RecordChange
-from aspen.dns.zones.authored_text import RecordSet as RecordSet
-from aspen.dns.zones.authored_text import apex_from_text, owner_from_text
-from aspen.dns.zones.master_file import write_master_file
+from aspen.dns.zones.record_input import NewZone as NewZone
+from aspen.dns.zones.record_input import RecordChange as RecordChange
+from aspen.dns.zones.record_input import RecordSet as RecordSet
+from aspen.dns.zones.record_input import apex_from_text, owner_from_text
 from aspen.dns.zones.zone import ZoneSettings
+from aspen.dns.zones.zone_file import write_master_file
 from aspen.errors import InputError, ZoneError
 from aspen.limits import CLIENT_IMPORT_BYTES
 from aspen.state.ports import Consistency
 from aspen.state.zones.commands import Author, Way, ZoneResult
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
+from aspen.zones.edit.author import ZoneAuthor
+from aspen.zones.edit.importing import ImportResult
+from aspen.zones.edit.proposing import PlainChanges
 
 
 class ZoneStore(Protocol):

@@ -18,12 +18,12 @@ from typing import IO, TYPE_CHECKING, Annotated, Any, Literal, TypeVar
 
 import typer
 
+from aspen.base.files import decode_text
 from aspen.cli.command import Options, option
 from aspen.cli.failures import reported
 from aspen.cli.table import print_table as print_table
 from aspen.cli.table import printable as printable
 from aspen.errors import AspenError, ClientUnavailable, InputError
-from aspen.reading import decode_text
 
 if TYPE_CHECKING:
     from aspen.client import NodeClient

@@ -72,7 +72,7 @@ def _ask(where: tuple[str, int], name: str, rrtype: str, tcp: bool) -> ShownRepl
     import secrets
 
     from aspen.dns.text.presentation import type_number
-    from aspen.dns.text.words import parse_name
+    from aspen.dns.text.tokens import parse_name
     from aspen.dns.wire.message import build_query
 
     qtype = {"ANY": 255, "IXFR": 251, "AXFR": 252}.get(rrtype.upper()) or type_number(rrtype)

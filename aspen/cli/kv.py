@@ -26,7 +26,7 @@ from aspen.errors import InputError
 
 if TYPE_CHECKING:
     from aspen.client.calls import KvCalls
-    from aspen.kv_types import Change, Changes, KvEntry, LeaseInfo
+    from aspen.operations.kv_types import Change, Changes, KvEntry, LeaseInfo
 
 
 def input_bytes(text: str) -> bytes:

@@ -22,7 +22,7 @@ PLACES: Final = {
     "peers": "cluster.health:peers",
     "doctor": "doctor.commands:doctor",
     "config": "config:app",
-    "zone": "zone:app",
+    "zone": "zone.commands:app",
     "record": "record:app",
     "dig": "dig:dig",
     "kv": "kv:app",
@@ -104,7 +104,7 @@ def _run(command: Any, name: str) -> None:
     except Exception as error:
         if os.environ.get(TRACEBACK_VARIABLE):
             raise
-        from aspen.logs import redact
+        from aspen.telemetry.logs import redact
 
         print(f"aspen: unexpected {type(error).__name__}: {redact(str(error))}", file=sys.stderr)
         cause = "This is a defect of Aspen"

@@ -165,7 +165,7 @@ def type_argument(text: str) -> str:
 
 def ttl_argument(text: str) -> int:
     """Seconds, or a time like `1h30m`."""
-    from aspen.dns.text.words import parse_ttl
+    from aspen.dns.text.tokens import parse_ttl
 
     try:
         return parse_ttl(text)

@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from aspen import errors
+from aspen.base.z32 import encode_key
 from aspen.cli.command import Group, Options, argument, option
 from aspen.cli.common import Nodes, Output, print_json, printable
 from aspen.cli.failures import Exit
 from aspen.cli.names import TypedRecord, new_records, ttl_argument
-from aspen.z32 import encode_key
 
 if TYPE_CHECKING:
     from aspen.client.calls import NodeCalls

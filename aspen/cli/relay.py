@@ -11,7 +11,7 @@ from aspen.errors import ConfigError, IdentityError
 from aspen.limits import RELAY_BYTES_BURST, RELAY_BYTES_PER_S, RELAY_CLIENTS
 
 if TYPE_CHECKING:
-    from aspen.relay.core import RelayAccess
+    from aspen.nat_relay.core import RelayAccess
 
 _COOKIE_VARIABLE = "ASPEN_COOKIE"
 _TOKEN_VARIABLE = "ASPEN_ADMIN_TOKEN"  # noqa: S105  its name
@@ -63,15 +63,15 @@ def relay(
 
     import uvloop
 
-    from aspen import logs
+    from aspen.base.ratelimit import Rate
     from aspen.cli.node.addresses import ListenHost, wait_for_addresses
     from aspen.cli.node.run import stop_on_signals
     from aspen.config import LogFormat, LogLevel, parse_address
     from aspen.config.sources import read_secrets
-    from aspen.descriptors import raise_file_limit
-    from aspen.ratelimit import Rate
-    from aspen.relay.core import RelayLimits
-    from aspen.relay.server import StandaloneRelay
+    from aspen.nat_relay.core import RelayLimits
+    from aspen.nat_relay.server import StandaloneRelay
+    from aspen.telemetry import logs
+    from aspen.telemetry.descriptors import raise_file_limit
 
     access = _access(cookie_file, allow, open_, name)
     token = os.environ.get(_TOKEN_VARIABLE, "").strip()
@@ -122,8 +122,8 @@ def _access(
     """Raises `ConfigError`."""
     from aspen.config.sources import read_secrets
     from aspen.identity import ClusterSecrets, parse_endpoint_id
-    from aspen.logs import never_show
-    from aspen.relay.core import COOKIE_CONTEXT, RelayAccess
+    from aspen.nat_relay.core import COOKIE_CONTEXT, RelayAccess
+    from aspen.telemetry.logs import never_show
 
     texts = [text for path in cookie_files or () for text in read_secrets("--cookie-file", path)]
     if os.environ.get(_COOKIE_VARIABLE):

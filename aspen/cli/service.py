@@ -14,7 +14,7 @@ from aspen.limits import SERVICE_TTL_MS, SERVICE_WAIT_MS
 if TYPE_CHECKING:
     from aspen.client.calls import KvCalls
     from aspen.client.services import Services
-    from aspen.registry import ListedInstance, ServiceInstances
+    from aspen.operations.registry import ListedInstance, ServiceInstances
 
 app = Group("Services: instances that are in DNS while their checks pass.")
 
@@ -62,7 +62,7 @@ def register(
     import signal
 
     from aspen.client.services import check_of, process_label
-    from aspen.registry import ServiceInstance, checked, service_key
+    from aspen.operations.registry import ServiceInstance, checked, service_key
 
     name = instance_id or process_label()
     service_key(service, name)

@@ -11,12 +11,12 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from aspen.client.names import *  # noqa: F403  type checkers see what `__getattr__` gives
+    from aspen.client.exports import *  # noqa: F403  type checkers see what `__getattr__` gives
 
 
 def __getattr__(name: str) -> Any:
     """The first name asked for imports all: who needs `aspen.client.plain` alone doesn't wait for aiohttp."""
-    names = import_module("aspen.client.names")
+    names = import_module("aspen.client.exports")
     globals().update({name: value for name, value in vars(names).items() if not name.startswith("_")})
     if name not in globals():
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

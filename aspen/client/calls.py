@@ -15,10 +15,10 @@ from urllib.parse import quote, urlsplit
 
 import msgspec
 
-from aspen import errors, kv_types
+from aspen import errors
+from aspen.base.files import UNDECODABLE
 from aspen.limits import CLIENT_REQUEST_MS, CONTROL_MS, KV_SCAN_DEFAULT, PROFILE_ASK_MS
-from aspen.operations import Operation, admin, kv, pkarr, zones
-from aspen.reading import UNDECODABLE
+from aspen.operations import Operation, admin, kv, kv_types, pkarr, zones
 
 if TYPE_CHECKING:
     from yarl import URL

@@ -12,7 +12,7 @@ from aspen import limits
 from aspen.client.failover import ClusterCalls
 from aspen.client.node import NodeClient
 from aspen.errors import ClientCompacted, ClientUnavailable
-from aspen.kv_types import Changes
+from aspen.operations.kv_types import Changes
 
 
 class Client(ClusterCalls):

@@ -21,10 +21,10 @@ from itertools import count
 from typing import Any, Final, Self, TypeVar
 
 from aspen import errors
+from aspen.base.tasks import Tasks
 from aspen.client.calls import HttpAnswer, KvCalls, compare, op_delete, op_get, op_put
-from aspen.kv_types import KvEntry
 from aspen.limits import CLIENT_REQUEST_MS
-from aspen.tasks import Tasks
+from aspen.operations.kv_types import KvEntry
 
 T = TypeVar("T")
 

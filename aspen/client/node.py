@@ -26,9 +26,9 @@ from aspen.client.calls import (
     unreachable,
 )
 from aspen.errors import ClientError
-from aspen.kv_types import Changes
 from aspen.limits import CLIENT_CONNECT_MS, CLIENT_REQUEST_MS, CLIENT_RESPONSE_BYTES, CLIENT_SILENCE_MS
 from aspen.operations import admin, kv
+from aspen.operations.kv_types import Changes
 
 
 def parse_addr(text: str) -> URL:

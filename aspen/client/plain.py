@@ -20,9 +20,9 @@ from http.client import (
 from threading import Timer
 from typing import TypeVar
 
+from aspen.base.happy_eyeballs import connect
 from aspen.client.calls import NodeCalls, Query, no_tls, parse_url, sendable, target, unanswered, unreachable
 from aspen.client.failover import ClusterCalls
-from aspen.dialling import connect
 from aspen.errors import ClientError
 from aspen.limits import CLIENT_CONNECT_MS, CLIENT_REQUEST_MS, CLIENT_RESPONSE_BYTES
 

@@ -14,12 +14,12 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import asdict, replace
 
+from aspen.base.happy_eyeballs import DIAL_NEXT_S
 from aspen.client.calls import KvCalls
-from aspen.dialling import DIAL_NEXT_S
 from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown, ClientUnavailable, InputError
 from aspen.limits import DNS_LABEL_BYTES, SERVICE_OUTPUT_CHARS, SERVICE_TTL_MS
 from aspen.operations import services
-from aspen.registry import (
+from aspen.operations.registry import (
     OWNER,
     DrainBody,
     ListedInstance,

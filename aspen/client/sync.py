@@ -16,7 +16,7 @@ from typing import Any, Self, TypeVar
 
 import aspen.client.coordination
 from aspen.client.cluster import Client
-from aspen.kv_types import Changes
+from aspen.operations.kv_types import Changes
 
 T = TypeVar("T")
 

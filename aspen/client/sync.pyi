@@ -5,7 +5,16 @@ from typing import Any, Self, TypeVar
 
 from aspen.client.calls import HttpAnswer, Query
 from aspen.client.cluster import Client
-from aspen.kv_types import Changes, KvEntry, KvIncremented, KvScan, KvWritten, LeaseInfo, LeaseList, TxnResult
+from aspen.operations.kv_types import (
+    Changes,
+    KvEntry,
+    KvIncremented,
+    KvScan,
+    KvWritten,
+    LeaseInfo,
+    LeaseList,
+    TxnResult,
+)
 
 T = TypeVar("T")
 

@@ -23,6 +23,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from aspen import limits
+from aspen.base.z32 import decode_key
 from aspen.config import sections
 from aspen.config.values import (
     SECRET_SETTINGS,
@@ -45,7 +46,6 @@ from aspen.config.values import (
 )
 from aspen.errors import ConfigError, IdentityError
 from aspen.identity import ClusterSecret, EndpointId, Identity
-from aspen.z32 import decode_key
 
 Milliseconds = Annotated[int, msgspec.Meta(ge=0, le=3_600_000)]
 NodeId = Annotated[int, msgspec.Meta(ge=0, le=limits.RAFT_NODE_ID)]

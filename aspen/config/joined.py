@@ -14,11 +14,10 @@ from typing import Final
 
 import msgspec
 
+from aspen.base.files import reason, replace_file
 from aspen.config.cluster import ClusterBootstrapConfig
 from aspen.config.values import TomlError, parse_peer, read_toml, shortened, shown
 from aspen.errors import ConfigError
-from aspen.identity import replace_file
-from aspen.reading import reason
 
 JOINED_FILE: Final = "joined.toml"
 _CLUSTER_ID: Final = re.compile("[0-9a-f]{32}")

@@ -17,13 +17,13 @@ from typing import Any, Final
 
 import msgspec
 
+from aspen.base.files import read_bounded, reason
 from aspen.config.cluster import TIMINGS, ClusterBootstrapConfig, check, setting_types
 from aspen.config.joined import JOINED_FILE, LEARNT, with_joined
 from aspen.config.sections import DnsServerConfig, HttpsConfig, IrohConfig, PkarrConfig
 from aspen.config.values import TomlError, read_toml, shortened, wrong_type
 from aspen.errors import ConfigError
 from aspen.limits import CONFIG_LIKE_NAMED, CONFIG_SHOWN_CHARS, CONFIG_TEXT_CHARS, SECRET_FILE_BYTES
-from aspen.reading import read_bounded, reason
 
 PREFIX: Final = "ASPEN_"
 CONFIG_VARIABLE: Final = "ASPEN_CONFIG"

@@ -16,9 +16,9 @@ from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin, 
 import msgspec
 
 from aspen import limits
+from aspen.base.files import decode_text, read_bounded
 from aspen.errors import ConfigError, IdentityError
 from aspen.identity import EndpointId, parse_endpoint_id
-from aspen.reading import decode_text, read_bounded
 
 _SETTING_END: Final = re.compile("[:, ]")
 

@@ -17,9 +17,9 @@ from typing import Any, Final
 
 import blake3
 
-from aspen.dns.primary.proposing import PlainChanges
 from aspen.errors import ControlPlaneError, InvariantViolation, NoLeader, NotLeader, invariant
 from aspen.identity import Identity
+from aspen.kv.lease_expiry import LeaseClock
 from aspen.limits import LEASE_CHECK_MS, RAFT_MEMBERS
 from aspen.raft.core.admission import Founder
 from aspen.raft.core.driver import Driver, member_config
@@ -33,12 +33,12 @@ from aspen.raft.node.member import ClusterMember
 from aspen.state.commands import Command, Result, encode_command, validate_command
 from aspen.state.kv.leases import LmdbLeases
 from aspen.state.kv.reader import LmdbKv
-from aspen.state.lease_expiry import LeaseClock
 from aspen.state.machine import Machine
 from aspen.state.packets.table import LmdbPackets
 from aspen.state.ports import Consistency, Freshness
 from aspen.state.store.memory import MemoryStore
 from aspen.state.zones.reader import LmdbZones
+from aspen.zones.edit.proposing import PlainChanges
 
 START_MS: Final = 1_700_000_000_000
 """The time of day at which a simulation begins."""

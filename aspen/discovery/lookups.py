@@ -21,6 +21,8 @@ import msgspec
 import structlog
 
 from aspen import limits
+from aspen.base.files import UNDECODABLE
+from aspen.base.z32 import decode_key, encode_key
 from aspen.discovery.core.gossip import Addresses, Peer
 from aspen.dns.client import DnsClient
 from aspen.dns.wire.message import CLASS_IN, SRV, TXT, RecordView, read_records
@@ -29,8 +31,6 @@ from aspen.errors import IdentityError, NetworkError
 from aspen.identity import Address
 from aspen.pkarr.client import DnsSource
 from aspen.pkarr.core.records import parse_address, strings_of
-from aspen.reading import UNDECODABLE
-from aspen.z32 import decode_key, encode_key
 
 SERVICE: Final = "_aspen._udp"
 _SRV_FIXED_BYTES: Final = 6  # priority, weight, port

@@ -30,6 +30,8 @@ import structlog
 from zeroconf import DNSQuestionType, IPVersion, ServiceStateChange, Zeroconf
 from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
+from aspen.base.tasks import Tasks, running
+from aspen.base.z32 import decode_key, encode_key
 from aspen.discovery.lookups import keep_looking
 from aspen.errors import IdentityError
 from aspen.identity import Address
@@ -43,9 +45,7 @@ from aspen.limits import (
     MDNS_STARTUP_MS,
 )
 from aspen.net.address_book import AddressBook
-from aspen.net.reachable import link_addresses
-from aspen.tasks import Tasks, running
-from aspen.z32 import decode_key, encode_key
+from aspen.net.local_addresses import link_addresses
 
 log = structlog.get_logger("aspen.mdns")
 

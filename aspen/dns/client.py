@@ -19,11 +19,11 @@ import aiohttp
 from yarl import URL
 
 from aspen import limits
-from aspen.dialling import DIAL_NEXT_S, alternating
+from aspen.base.files import read_bounded
+from aspen.base.happy_eyeballs import DIAL_NEXT_S, alternating
 from aspen.dns.wire.message import FLAG_QR, FLAG_RD, FLAG_TC, Rcode, build_query, validate_message
 from aspen.dns.wire.name import HEADER_BYTES
 from aspen.errors import ConfigError, DnsWireError, NetworkError
-from aspen.reading import read_bounded
 
 RESOLV_CONF: Final = Path("/etc/resolv.conf")
 DNS_PORT: Final = 53

@@ -17,12 +17,12 @@ from typing import Annotated, Final
 import msgspec
 import structlog
 
+from aspen.base.files import UNDECODABLE
 from aspen.errors import HttpError, InputError
-from aspen.http.rights import Access, Rights, checked_rights
+from aspen.http.permissions import Access, Rights, checked_rights
 from aspen.http.server.routing import Call, Router
 from aspen.limits import TOKEN_EXPIRES_S, TOKENS
 from aspen.operations import admin as declared
-from aspen.reading import UNDECODABLE
 from aspen.state.ports import Consistency, Proposer, propose_setting, require_data
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 

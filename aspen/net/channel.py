@@ -18,6 +18,7 @@ from typing import Final
 
 import structlog
 
+from aspen.base.z32 import encode_key
 from aspen.errors import HandshakeError
 from aspen.identity import EndpointId
 from aspen.limits import NET_CONNECTIONS, NET_DIAL_MS, NET_DUPLICATE_RETRY_MS, RAFT_FRAME_BYTES
@@ -28,7 +29,6 @@ from aspen.net.link import Dialler, Link, LinkState
 from aspen.net.streams import KIND_FRAMES, KIND_TCP, KIND_TCP_STREAM, FrameReader, FrameStream
 from aspen.net.tcp import TcpConnections
 from aspen.net.udp import plain
-from aspen.z32 import encode_key
 
 log = structlog.get_logger("aspen.net")
 

@@ -36,10 +36,10 @@ from aioquic.quic import events, packet
 from aioquic.quic.retry import QuicRetryTokenHandler
 
 from aspen import limits
+from aspen.base.ratelimit import Guard, client_of
 from aspen.identity import Address, Identity
 from aspen.net.quic_internals import CONNECTION_ID_BYTES, VERSION, QuicPipe, ResetTokens
 from aspen.net.udp import SocketAddress, received_from, relay_of
-from aspen.ratelimit import Guard, client_of
 
 _DATAGRAM_MAX_BYTES: Final = 65_536
 _ANCILLARY_BYTES: Final = 2 * socket.CMSG_SPACE(20)  # IP_PKTINFO and IPV6_PKTINFO

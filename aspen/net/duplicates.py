@@ -15,13 +15,13 @@ from collections.abc import Collection
 import structlog
 
 from aspen import limits
+from aspen.base.ratelimit import keep_latest
+from aspen.base.z32 import encode_key
 from aspen.identity import EndpointId
 from aspen.net.connection import NodeConnection
 from aspen.net.driver import Driver, State
 from aspen.net.handshake import AuthenticatedPeer
 from aspen.net.udp import describe
-from aspen.ratelimit import keep_latest
-from aspen.z32 import encode_key
 
 log = structlog.get_logger("aspen.net")
 

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from aspen import limits
+from aspen.base.tasks import Tasks
 from aspen.errors import invariant
 from aspen.identity import Address, ClusterSecrets, EndpointId, Identity
 from aspen.net import udp
@@ -27,7 +28,6 @@ from aspen.net.quic_internals import QuicPipe, configuration, make_certificate
 from aspen.net.refusals import Refusals
 from aspen.net.tcp import TcpConnections
 from aspen.net.udp import SocketAddress
-from aspen.tasks import Tasks
 
 ALPN_RAFT: Final = "aspen-raft/1"
 ALPN_GOSSIP: Final = "aspen-gossip/1"

@@ -28,15 +28,15 @@ from typing import Final
 import structlog
 
 from aspen import limits
-from aspen.dialling import DIAL_NEXT_S, alternating
+from aspen.base.happy_eyeballs import DIAL_NEXT_S, alternating
+from aspen.base.tasks import Tasks
+from aspen.base.z32 import encode_key
 from aspen.errors import invariant
 from aspen.identity import Address, EndpointId
 from aspen.net.address_book import AddressBook
 from aspen.net.connection import NodeConnection
 from aspen.net.driver import Driver, State
 from aspen.net.udp import Relays, SocketAddress, numeric, relay_address, resolve
-from aspen.tasks import Tasks
-from aspen.z32 import encode_key
 
 log = structlog.get_logger("aspen.net")
 

@@ -29,6 +29,8 @@ from typing import Protocol
 import structlog
 
 from aspen import limits
+from aspen.base.ratelimit import Guard
+from aspen.base.tasks import Tasks, accept
 from aspen.errors import HandshakeError, invariant
 from aspen.net import streams
 from aspen.net.connection import NodeConnection
@@ -36,8 +38,6 @@ from aspen.net.driver import State
 from aspen.net.records import EMPTY_BYTES, OPENING_BYTES, TOKEN_BYTES, Offer, Opener, Sealer
 from aspen.net.refusals import Refusals
 from aspen.net.udp import SocketAddress, describe, plain
-from aspen.ratelimit import Guard
-from aspen.tasks import Tasks, accept
 
 log = structlog.get_logger("aspen.net")
 

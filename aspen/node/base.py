@@ -15,34 +15,34 @@ from typing import Any
 
 from prometheus_client.metrics_core import Metric
 
+from aspen.base.tasks import running
+from aspen.cluster.clock_file import load_clock
+from aspen.cluster.duties import Duty, Housekeeper
+from aspen.cluster.early_start import Groundwork, dns_settings
+from aspen.cluster.hash_check import Hashes
+from aspen.cluster.proposer import ClusterProposer
 from aspen.config import ClusterBootstrapConfig
 from aspen.dns.answer.origin import compile_origins
 from aspen.dns.client import PlainDns, parse_server
-from aspen.dns.primary.changes import ZoneChanges
-from aspen.dns.primary.other_servers import ServersByDns
-from aspen.dns.primary.proposing import PlainChanges
-from aspen.dns.primary.security import ZoneSecurity
 from aspen.dns.zones.tsig_keys import TsigKeys
 from aspen.http.admin.health import Check
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address, ClusterSecrets, Identity
+from aspen.identity.key_encryption import Box
 from aspen.net.address_book import AddressBook
-from aspen.node.founding import joined_cluster
+from aspen.node.bootstrap import joined_cluster
 from aspen.raft.core.ports import Clock
 from aspen.raft.node.cluster import Consensus, Timing
 from aspen.raft.node.writer import Retention
-from aspen.services.clock_file import load_clock
-from aspen.services.cluster_check import Hashes
-from aspen.services.groundwork import Groundwork, dns_settings
-from aspen.services.housekeeping import Duty, Housekeeper
-from aspen.services.proposer import ClusterProposer
 from aspen.state.kv.reader import LmdbKv
 from aspen.state.machine import Machine
 from aspen.state.packets.table import LmdbPackets, PacketClock
 from aspen.state.ports import Proposer
 from aspen.state.zones.reader import LmdbZones
-from aspen.tasks import running
-from aspen.tls.certificates import Box
+from aspen.zones.dnssec.admin import ZoneSecurity
+from aspen.zones.dnssec.parent_checks import ServersByDns
+from aspen.zones.edit.changes import ZoneChanges
+from aspen.zones.edit.proposing import PlainChanges
 
 
 class Part:

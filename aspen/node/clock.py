@@ -21,24 +21,24 @@ import structlog
 from prometheus_client.metrics_core import Metric
 
 from aspen import limits
-from aspen.errors import StorageError
-from aspen.http.admin.health import Check, HealthState
-from aspen.metric_shapes import gauge
-from aspen.net.endpoint import ALPN_RAFT
-from aspen.net.handshake import AuthenticatedPeer
-from aspen.node.base import NodeBase, Part
-from aspen.node.network import CLOCK_FRAME, Network
-from aspen.services.clock_duties import (
+from aspen.cluster.clock import Jump
+from aspen.cluster.clock_duties import (
     ClockHandover,
     JumpSharing,
     StoredTimeRepair,
     stored_jumps,
     stored_time_ahead_ms,
 )
-from aspen.services.clock_file import SavedClock, save_clock
-from aspen.services.cluster_clock import Jump
-from aspen.services.housekeeping import Duty
+from aspen.cluster.clock_file import SavedClock, save_clock
+from aspen.cluster.duties import Duty
+from aspen.errors import StorageError
+from aspen.http.admin.health import Check, HealthState
+from aspen.net.endpoint import ALPN_RAFT
+from aspen.net.handshake import AuthenticatedPeer
+from aspen.node.base import NodeBase, Part
+from aspen.node.network import CLOCK_FRAME, Network
 from aspen.state.level import CLOCK_PROBE_LEVEL, member_level
+from aspen.telemetry.metrics import gauge
 
 log = structlog.get_logger("aspen.clock")
 

@@ -17,6 +17,7 @@ import structlog
 from prometheus_client.metrics_core import Metric
 
 from aspen import limits
+from aspen.base.z32 import encode_key
 from aspen.config import ClusterBootstrapConfig, format_address, is_address
 from aspen.discovery.core import gossip
 from aspen.discovery.core.gossip import KINDS
@@ -29,20 +30,19 @@ from aspen.errors import GossipError, JoinError, TicketError
 from aspen.http.admin.cluster import PeerAddress, PeerConnection, PeersStatus, PeerStatus, add_peers
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address, ClusterSecret, EndpointId, verify
-from aspen.metric_shapes import counters, gauge
 from aspen.net.address_book import PROVEN
 from aspen.net.channel import Service
 from aspen.net.endpoint import ALPN_GOSSIP, ALPN_RAFT, ConnectionStatus
 from aspen.net.handshake import AuthenticatedPeer
+from aspen.net.local_addresses import reachable_addresses
 from aspen.net.probe_key import probe_key
-from aspen.net.reachable import reachable_addresses
 from aspen.node.base import NodeBase, Part
 from aspen.node.http import Http
 from aspen.node.network import Network
 from aspen.node.relay import NodeRelays
 from aspen.pkarr.client import Resolver
 from aspen.raft.core.roster import NO_CLUSTER, Roster, encode_roster
-from aspen.z32 import encode_key
+from aspen.telemetry.metrics import counters, gauge
 
 log = structlog.get_logger("aspen.discovery")
 gossip_log = structlog.get_logger("aspen.gossip")

@@ -20,12 +20,12 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.process_collector import ProcessCollector
 
 from aspen import limits
+from aspen.cluster.duties import Duty
+from aspen.cluster.early_start import bound_sockets, dns_settings
 from aspen.dns.answer.cluster_records import LiveNodes, PacketSource, PublishedNode, WithNodes
 from aspen.dns.answer.lookup import KeySource, View, locate
 from aspen.dns.answer.response_stats import LATENCY_BOUNDS_NS, ResponseTally
 from aspen.dns.answer.settings import CookiePolicy, Staleness
-from aspen.dns.primary.notify import Notifier
-from aspen.dns.primary.primary import Primary
 from aspen.dns.server.answers import Defer, MessageAnswers, Padding
 from aspen.dns.server.cookie_secret import CookieSecretDuty, cluster_cookies
 from aspen.dns.server.dht_answers import WaitingAnswers, waiting_stream
@@ -44,15 +44,15 @@ from aspen.http.dns.doh import DohRoutes
 from aspen.http.server.forwarded import ClientAddress
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address
-from aspen.metric_shapes import counter, counters, cumulative, gauge, gauges
 from aspen.node.base import NodeBase, Part
 from aspen.node.pkarr import Dht
-from aspen.services.groundwork import bound_sockets, dns_settings
-from aspen.services.housekeeping import Duty
-from aspen.slow import SlowLog
 from aspen.state.kv.reader import LmdbTexts
 from aspen.state.packets.table import LmdbRecords
 from aspen.state.store.status_page import PULSE
+from aspen.telemetry.metrics import counter, counters, cumulative, gauge, gauges
+from aspen.telemetry.slow_log import SlowLog
+from aspen.zones.primary.handler import Primary
+from aspen.zones.primary.notify import Notifier
 
 log = structlog.get_logger("aspen.dns")
 

@@ -17,7 +17,6 @@ import lmdb
 import structlog
 
 from aspen import limits
-from aspen.descriptors import DESCRIPTORS
 from aspen.errors import StorageError
 from aspen.http.admin.health import Check, Health, HealthState, add_health
 from aspen.http.server.listeners import HttpServer
@@ -28,6 +27,7 @@ from aspen.raft.node.cluster import Consensus
 from aspen.raft.node.shell import NodeShell
 from aspen.state.store.environment import Store
 from aspen.state.store.preload import Preloader
+from aspen.telemetry.descriptors import DESCRIPTORS
 
 log = structlog.get_logger("aspen.health")
 

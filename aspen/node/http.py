@@ -8,17 +8,17 @@ from collections.abc import Iterator
 from prometheus_client.metrics_core import Metric
 
 from aspen import limits
-from aspen.descriptors import file_limit
 from aspen.errors import ConfigError
 from aspen.http.admin.ui import add_dashboard
 from aspen.http.server.listeners import HttpServer
 from aspen.http.server.service import HttpLimits
 from aspen.http.tokens import Tokens
-from aspen.metric_shapes import counter, gauge
 from aspen.node.base import NodeBase, Part
 from aspen.node.tls import Tls
-from aspen.slow import SlowLog
 from aspen.state.store.available_memory import available_bytes
+from aspen.telemetry.descriptors import file_limit
+from aspen.telemetry.metrics import counter, gauge
+from aspen.telemetry.slow_log import SlowLog
 
 
 def max_connections(configured: int) -> int:

@@ -19,6 +19,7 @@ from typing import Final
 import msgspec
 import structlog
 
+from aspen.base.z32 import encode_key
 from aspen.config import ClusterBootstrapConfig, RelayMode, format_address
 from aspen.config.joined import Joined
 from aspen.discovery.core import join as protocol
@@ -27,15 +28,14 @@ from aspen.discovery.core.join import Admitted, JoinRequest, SignedTicket, Ticke
 from aspen.errors import ConfigError, InputError, JoinError, TicketError
 from aspen.identity import Address, ClusterSecret, ClusterSecrets, Identity, verify
 from aspen.limits import JOIN_PAUSE_MS, JOIN_SERVE_MS, JOIN_TRY_MS, NET_DIAL_MS
+from aspen.nat_relay.client import RelayPool
+from aspen.nat_relay.core import COOKIE_CONTEXT, RelayUrl, parse_relay_url
 from aspen.net.address_book import AddressBook
 from aspen.net.channel import Channel, Service
 from aspen.net.endpoint import ALPN_JOIN, ALPN_TICKET, Endpoint
 from aspen.net.handshake import INCARNATION_BYTES, AuthenticatedPeer, Hello
-from aspen.net.reachable import reachable_addresses
+from aspen.net.local_addresses import reachable_addresses
 from aspen.raft.core.roster import NO_CLUSTER
-from aspen.relay.client import RelayPool
-from aspen.relay.core import COOKIE_CONTEXT, RelayUrl, parse_relay_url
-from aspen.z32 import encode_key
 
 log = structlog.get_logger("aspen.join")
 

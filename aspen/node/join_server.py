@@ -21,11 +21,13 @@ import structlog
 from prometheus_client.metrics_core import Metric
 
 from aspen import limits
-from aspen.discovery.core import founding, join
+from aspen.base.ratelimit import RateLimiter
+from aspen.base.z32 import encode_key
+from aspen.cluster.level import PROCESS_SETTING, Process
+from aspen.discovery.core import bootstrap, join
 from aspen.discovery.core.gossip import a_minute
 from aspen.errors import ControlPlaneError, InputError, Overloaded, ProposalError, TicketError
 from aspen.identity import verify
-from aspen.metric_shapes import counters
 from aspen.net.channel import Service
 from aspen.net.endpoint import ALPN_FOUND, ALPN_JOIN, ALPN_TICKET
 from aspen.net.handshake import AuthenticatedPeer
@@ -33,10 +35,8 @@ from aspen.net.streams import FrameStream
 from aspen.node.base import NodeBase, Part
 from aspen.node.network import Network
 from aspen.raft.core.roster import Roster
-from aspen.ratelimit import RateLimiter
-from aspen.services.cluster_level import PROCESS_SETTING, Process
 from aspen.state.settings import SettingPut
-from aspen.z32 import encode_key
+from aspen.telemetry.metrics import counters
 
 log = structlog.get_logger("aspen.join")
 
@@ -121,17 +121,17 @@ class JoinServer(Part):
             )
 
     def _answer_founding(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
-        """Tell a node without a cluster (`aspen.discovery.core.founding`) about this one."""
+        """Tell a node without a cluster (`aspen.discovery.core.bootstrap`) about this one."""
         roster, endpoint = self._consensus.roster, self._network.endpoint
         if not roster.members:
             return
-        seats = tuple(founding.Seat(member.node_id, member.endpoint_id) for member in roster.members)
+        seats = tuple(bootstrap.Seat(member.node_id, member.endpoint_id) for member in roster.members)
         try:
-            message = founding.decode(frame_untrusted)
+            message = bootstrap.decode(frame_untrusted)
         except InputError:
             return
-        if isinstance(message, founding.Here | founding.Promise):
-            belongs = founding.encode(founding.Belongs(roster.cluster_id, seats))
+        if isinstance(message, bootstrap.Here | bootstrap.Promise):
+            belongs = bootstrap.encode(bootstrap.Belongs(roster.cluster_id, seats))
             endpoint.channel(ALPN_FOUND).send(peer.endpoint_id, [belongs])
 
     # --- one request ------------------------------------------------------------------------------
@@ -225,7 +225,7 @@ class JoinServer(Part):
 
     async def _record_intent(self, node_id: int, request: join.JoinRequest) -> None:
         """Record that the new learner wants a vote. It says so itself once it has caught up, but the leader
-        must recognise a lost spare even if it never gets that far (`aspen.services.replacement`)."""
+        must recognise a lost spare even if it never gets that far (`aspen.cluster.replacement`)."""
         if request.wants_vote:
             process = msgspec.json.encode(Process(wants_vote=True))
             await self.node.cluster_proposer.propose(SettingPut(PROCESS_SETTING.format(node_id), process))

@@ -8,19 +8,19 @@ import socket
 import structlog
 
 from aspen import __version__
+from aspen.base.tasks import running
+from aspen.cluster.level import Process
 from aspen.config.joined import read_joined
 from aspen.errors import ControlPlaneError
 from aspen.limits import JOIN_REPORT_MS, RAFT_MEMBERS, RAFT_REMOVED_GRACE_MS
 from aspen.net.endpoint import ALPN_RAFT
 from aspen.net.handshake import AuthenticatedPeer
-from aspen.net.reachable import reachable_addresses
+from aspen.net.local_addresses import reachable_addresses
 from aspen.node.base import NodeBase, Part
 from aspen.node.join import Report, without_repeats
 from aspen.node.network import Network
 from aspen.raft.core.admission import Founder
-from aspen.services.cluster_level import Process
-from aspen.tasks import running
-from aspen.tls.wanted import wanted_by
+from aspen.tls.order_selection import wanted_by
 
 log = structlog.get_logger("aspen.join")
 

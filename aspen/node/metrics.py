@@ -18,12 +18,12 @@ from aspen import __version__
 from aspen.errors import NoLeader, NoRoom, OutcomeUnknown, Overloaded, StorageError
 from aspen.http.admin.health import add_metrics
 from aspen.http.server.listeners import HttpServer
-from aspen.metric_shapes import Page, counter, counters, gauge, gauges, histogram
 from aspen.node.base import NodeBase, Part
 from aspen.raft.core.rawnode import RawNode, Role
 from aspen.raft.node.cluster import Consensus
 from aspen.state.store.environment import STATE_TABLES
 from aspen.state.store.renewals.rows import JOURNAL_TABLE
+from aspen.telemetry.metrics import Page, counter, counters, gauge, gauges, histogram
 
 _META_PAGES: Final = 2
 

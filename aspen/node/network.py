@@ -10,15 +10,15 @@ from typing import Final
 import structlog
 from prometheus_client.metrics_core import Metric
 
-from aspen.metric_shapes import counters, gauge, gauges
+from aspen.nat_relay.client import RelayPool
+from aspen.nat_relay.core import COOKIE_CONTEXT
 from aspen.net.channel import Service
 from aspen.net.endpoint import ALPN_RAFT, Endpoint
 from aspen.net.handshake import INCARNATION_BYTES, AuthenticatedPeer, Hello
 from aspen.node.base import NodeBase, Part
 from aspen.node.join import PROTOCOL_VERSION, bind_quic
 from aspen.raft.node.transport import RaftTransport
-from aspen.relay.client import RelayPool
-from aspen.relay.core import COOKIE_CONTEXT
+from aspen.telemetry.metrics import counters, gauge, gauges
 
 log = structlog.get_logger("aspen.node")
 

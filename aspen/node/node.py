@@ -11,6 +11,8 @@ from __future__ import annotations
 import asyncio
 from typing import Final, NamedTuple, Self
 
+from aspen.base.systemd import NO_SOCKETS, GivenSockets
+from aspen.cluster.early_start import Groundwork
 from aspen.config import ClusterBootstrapConfig, ControlBackend, settings
 from aspen.config.joined import with_joined
 from aspen.config.security import apply_security_defaults
@@ -20,16 +22,16 @@ from aspen.errors import ControlPlaneError, StorageFull
 from aspen.http.admin.cluster import CheckReport
 from aspen.identity import Address, ClusterSecret, Identity
 from aspen.node.base import NodeBase, Parts
+from aspen.node.bootstrap import enter, log_report
 from aspen.node.clock import NodeClock
 from aspen.node.discovery import Discovery, NodeLookups
 from aspen.node.dns import NodeDns
-from aspen.node.founding import enter, log_report
 from aspen.node.health import NodeHealth
 from aspen.node.http import Http
 from aspen.node.identity import IdentityRotation, take_identity
 from aspen.node.join import Report
 from aspen.node.join_server import JoinServer
-from aspen.node.keys import Keys
+from aspen.node.kv import Keys
 from aspen.node.membership import Membership
 from aspen.node.metrics import NodeMetrics
 from aspen.node.network import Network, TcpPort
@@ -40,8 +42,6 @@ from aspen.node.status import NodeView
 from aspen.node.tls import EncryptedDns, Tls
 from aspen.node.zones import Zones
 from aspen.raft.core.admission import Founder
-from aspen.services.groundwork import Groundwork
-from aspen.systemd import NO_SOCKETS, GivenSockets
 
 
 async def bootstrap_node(

@@ -16,13 +16,15 @@ import structlog
 from prometheus_client.metrics_core import Metric
 
 from aspen import limits
+from aspen.base.ratelimit import Rate
+from aspen.base.z32 import decode_key
+from aspen.cluster.duties import Duty, PacketExpiry
 from aspen.config import ClusterBootstrapConfig, format_address, is_address, is_loopback
 from aspen.errors import AspenError
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address
-from aspen.metric_shapes import counter, counters, gauge, histograms
-from aspen.net.reachable import reachable_addresses
+from aspen.net.local_addresses import reachable_addresses
 from aspen.node.base import NodeBase, Part
 from aspen.pkarr.client import DhtSource, PkarrPlace, PkarrRelayClient, Publisher, Resolver
 from aspen.pkarr.core.packet import SignedPacket
@@ -31,6 +33,7 @@ from aspen.pkarr.dht import DhtClient, parse_bootstrap
 from aspen.pkarr.dht_network import DhtNetwork, Found
 from aspen.pkarr.dht_publisher import DhtPublisher
 from aspen.pkarr.dht_republish import DhtRepublish
+from aspen.pkarr.eviction import PacketEviction
 from aspen.pkarr.relay.admin import add_packet_admin
 from aspen.pkarr.relay.capacity import Capacity, KeyAdmission
 from aspen.pkarr.relay.intake import Intake
@@ -38,14 +41,11 @@ from aspen.pkarr.relay.publish_policy import LIMITS, PublishPolicy, PublishRules
 from aspen.pkarr.relay.routes import Relay
 from aspen.pkarr.relay.verifier import Verifier
 from aspen.pkarr.relay.watch import PacketWatch
-from aspen.ratelimit import Rate
-from aspen.services.housekeeping import Duty, PacketExpiry
-from aspen.services.packet_eviction import PacketEviction
 from aspen.state.packets.admissions import LmdbAdmissions
 from aspen.state.packets.events import LmdbPacketEvents
 from aspen.state.packets.overdue import OverduePackets
 from aspen.state.packets.table import PacketLife
-from aspen.z32 import decode_key
+from aspen.telemetry.metrics import counter, counters, gauge, histograms
 
 log = structlog.get_logger("aspen.node.pkarr")
 

@@ -17,6 +17,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import msgpack
 
+from aspen.base.files import UNDECODABLE
 from aspen.errors import ControlPlaneError, HttpError
 from aspen.http.admin.cluster import add_profile
 from aspen.http.server.listeners import HttpServer
@@ -27,8 +28,7 @@ from aspen.net.handshake import AuthenticatedPeer
 from aspen.net.streams import FrameStream
 from aspen.node.base import NodeBase, Part
 from aspen.node.network import Network
-from aspen.profiler import Profile, profile
-from aspen.reading import UNDECODABLE
+from aspen.telemetry.profiler import Profile, profile
 
 
 class _Wanted(msgspec.Struct, frozen=True, array_like=True):

@@ -20,14 +20,14 @@ from aspen.errors import ConfigError
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address, EndpointId
 from aspen.limits import RELAY_LOOK_MS, RELAY_PROBE_MS
-from aspen.metric_shapes import gauges
-from aspen.net.reachable import reachable_addresses
+from aspen.nat_relay.core import COOKIE_CONTEXT, RelayAccess, RelayUrl, parse_relay_url
+from aspen.nat_relay.server import RelayServer, relay_metrics
+from aspen.net.local_addresses import reachable_addresses
 from aspen.node.base import NodeBase, Part
 from aspen.node.http import Http
 from aspen.node.join import configured_relays
 from aspen.node.network import Network
-from aspen.relay.core import COOKIE_CONTEXT, RelayAccess, RelayUrl, parse_relay_url
-from aspen.relay.server import RelayServer, relay_metrics
+from aspen.telemetry.metrics import gauges
 
 log = structlog.get_logger("aspen.relay")
 

@@ -8,20 +8,20 @@ import msgspec
 import structlog
 from prometheus_client.metrics_core import Metric
 
+from aspen.cluster.divergence import Divergence, PeriodicHashCheck
+from aspen.cluster.duties import Duty
+from aspen.cluster.hash_check import ClusterCheck
+from aspen.cluster.level import DASHBOARD_SETTING, PROCESS_SETTING, ClusterLevel, Process, process_of
 from aspen.http.admin.health import Check, HealthState
-from aspen.member_names import with_names
-from aspen.metric_shapes import gauge, gauges
 from aspen.net.endpoint import ALPN_RAFT
 from aspen.node.base import NodeBase, Part
 from aspen.node.network import Network
+from aspen.operations.member_names import with_names
 from aspen.raft.core.roster import Roster
 from aspen.raft.node.shell import Listeners
-from aspen.services.cluster_check import ClusterCheck
-from aspen.services.cluster_level import DASHBOARD_SETTING, PROCESS_SETTING, ClusterLevel, Process, process_of
-from aspen.services.divergence import Divergence, PeriodicHashCheck
-from aspen.services.housekeeping import Duty
-from aspen.slow import SlowLog
 from aspen.state.level import LEVEL, check_level
+from aspen.telemetry.metrics import gauge, gauges
+from aspen.telemetry.slow_log import SlowLog
 
 log = structlog.get_logger("aspen.node")
 

@@ -9,6 +9,13 @@ from typing import NamedTuple
 from prometheus_client.metrics_core import Metric
 
 from aspen import __version__
+from aspen.base.z32 import encode_key
+from aspen.cluster.backup import Backups
+from aspen.cluster.divergence import Divergence
+from aspen.cluster.duties import Duty
+from aspen.cluster.level import DASHBOARD_SETTING, Process, process_of
+from aspen.cluster.rejoin import former_data
+from aspen.cluster.replacement import VoterReplacement, planned
 from aspen.config import format_address, is_loopback, parse_address
 from aspen.http.admin.cluster import (
     ClusterStatus,
@@ -23,20 +30,13 @@ from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import EndpointId
 from aspen.limits import NET_SILENT_MS
-from aspen.member_names import with_names
-from aspen.metric_shapes import counter, gauge, gauges
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
 from aspen.node.network import Network
+from aspen.operations.member_names import with_names
 from aspen.raft.core.roster import NO_CLUSTER, Member, Roster
 from aspen.raft.node.disk_faults import DiskFault
-from aspen.services.backup import Backups
-from aspen.services.cluster_level import DASHBOARD_SETTING, Process, process_of
-from aspen.services.divergence import Divergence
-from aspen.services.former_data import former_data
-from aspen.services.housekeeping import Duty
-from aspen.services.replacement import VoterReplacement, planned
-from aspen.z32 import encode_key
+from aspen.telemetry.metrics import counter, gauge, gauges
 
 
 class NodeView(Part):

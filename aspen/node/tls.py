@@ -10,31 +10,32 @@ import blake3
 from prometheus_client.metrics_core import Metric
 
 from aspen import limits
+from aspen.cluster.duties import Duty
+from aspen.cluster.level import process_of
 from aspen.config import CertMode, ClusterBootstrapConfig, HttpsConfig
-from aspen.dns.primary.authoring import ZoneAuthor
-from aspen.dns.primary.other_servers import ServersByDns
-from aspen.dns.primary.proposing import PlainChanges
 from aspen.dns.server.answers import MessageAnswers, Padding
 from aspen.dns.server.sockets import adopt_udp, bind_tcp, bind_udp
 from aspen.dns.server.stream import TcpServer
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.zones.authored_text import RecordChange
+from aspen.dns.zones.record_input import RecordChange
 from aspen.errors import CertificateError, ConfigError, NetworkError, ZoneError
 from aspen.http.acme_challenge import add_acme_challenge
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import Https, HttpServer
 from aspen.identity import Identity
-from aspen.metric_shapes import counter, gauge
+from aspen.identity.key_encryption import Box
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
-from aspen.services.cluster_level import process_of
-from aspen.services.housekeeping import Duty
 from aspen.tcp.clients import Clients
+from aspen.telemetry.metrics import counter, gauge
 from aspen.tls.acme import AcmeDuty, AlpnAnswers
-from aspen.tls.certificates import Box, Certificates, Files, SelfSigned, Shared, certificate_metrics
+from aspen.tls.certificates import Certificates, Files, SelfSigned, Shared, certificate_metrics
 from aspen.tls.doq import DoqServer
 from aspen.tls.listener import TlsListener
-from aspen.tls.wanted import WantedCertificate, wanted_by
+from aspen.tls.order_selection import WantedCertificate, wanted_by
+from aspen.zones.dnssec.parent_checks import ServersByDns
+from aspen.zones.edit.author import ZoneAuthor
+from aspen.zones.edit.proposing import PlainChanges
 
 _RESET_CONTEXT: Final = "aspen 2026 doq reset identity v1"
 _DOT: Final = "dot"  # RFC 7858's registered ALPN

@@ -12,36 +12,36 @@ from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 
 from aspen import limits
-from aspen.dns.primary.aliases import AliasDuty, Aliases
-from aspen.dns.primary.authoring import ZoneAuthor
-from aspen.dns.primary.catalog import CatalogDuty
-from aspen.dns.primary.changes import ZoneChanges
-from aspen.dns.primary.security import ZoneSecurity
-from aspen.dns.secondary.refresh import ZoneRefresher
-from aspen.dns.secondary.transfer_client import TransferClient
+from aspen.cluster.duties import ConditionalDuty, Duty, ZoneCollection
+from aspen.cluster.proposer import check_proposal
 from aspen.dns.wire.name import name_to_text
 from aspen.errors import InputError, StorageError
 from aspen.http.admin.health import Check, HealthState
-from aspen.http.pdns.routes import PowerDnsRoutes
 from aspen.http.server.forwarded import ClientAddress
 from aspen.http.server.listeners import HttpServer
 from aspen.http.server.routing import Router
-from aspen.http.zones.defaults import ZoneDefaults
-from aspen.http.zones.dry_run import Trial, add_dry_runs
-from aspen.http.zones.dyndns import UPDATE, DynDns
-from aspen.http.zones.routes import ZoneRoutes
-from aspen.http.zones.tsig_keys import add_tsig_keys
-from aspen.metric_shapes import counters, gauge
+from aspen.identity.key_encryption import Box
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
+from aspen.node.search import Search
 from aspen.operations.admin import SEARCH
-from aspen.services.history_expiry import HistoryExpiry
-from aspen.services.housekeeping import ConditionalDuty, Duty, ZoneCollection
-from aspen.services.proposer import check_proposal
-from aspen.services.search import Search
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.reader import FollowedZone, LmdbZones
-from aspen.tls.certificates import Box
+from aspen.telemetry.metrics import counters, gauge
+from aspen.zones.dnssec.admin import ZoneSecurity
+from aspen.zones.edit.aliases import AliasDuty, Aliases
+from aspen.zones.edit.author import ZoneAuthor
+from aspen.zones.edit.changes import ZoneChanges
+from aspen.zones.edit.history_expiry import HistoryExpiry
+from aspen.zones.powerdns.routes import PowerDnsRoutes
+from aspen.zones.primary.catalog import CatalogDuty
+from aspen.zones.routes.defaults import ZoneDefaults
+from aspen.zones.routes.dry_run import Trial, add_dry_runs
+from aspen.zones.routes.dyndns import UPDATE, DynDns
+from aspen.zones.routes.routes import ZoneRoutes
+from aspen.zones.routes.tsig_keys import add_tsig_keys
+from aspen.zones.secondary.refresh import ZoneRefresher
+from aspen.zones.secondary.transfer_client import TransferClient
 
 
 class Zones(Part):

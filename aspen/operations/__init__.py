@@ -28,7 +28,7 @@ NUMBER_MAX: Final = 10**19 - 1
 
 
 class Right(Enum):
-    """What a request needs. From `ANY_TOKEN` on, a token with limited rights can have it (`http/rights.py`):
+    """What a request needs. From `ANY_TOKEN` on, a limited token can have it (`http/permissions.py`):
     to read for GET, to write for other methods."""
 
     PUBLIC = auto()

@@ -163,7 +163,7 @@ SEARCH: Final = Operation(
     "GET /v1/search",
     "Find a text in all zones, services, keys and packets that the token may read",
     "What this node's replica has; `stopped` says where the search ended early.",
-    "aspen.services.search:SearchAnswer",
+    "aspen.node.search:SearchAnswer",
     parameters=(Parameter("q", "In any case. An address also finds its PTR record.", required=True),),
     right=Right.ANY_TOKEN,
     tag="search",

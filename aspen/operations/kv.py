@@ -1,4 +1,4 @@
-"""The operations of the key-value store: keys, transactions, watches and leases (`http/kv/routes.py`)."""
+"""The operations of the key-value store: keys, transactions, watches and leases (`kv/routes.py`)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from aspen import kv_types, limits
+from aspen import limits
 from aspen.operations import (
     BINARY,
     CONSISTENCY,
@@ -21,9 +21,10 @@ from aspen.operations import (
     Parameter,
     PathParameter,
     Right,
+    kv_types,
 )
 
-_ANSWERS: Final = "aspen.http.kv.answers:"
+_ANSWERS: Final = "aspen.kv.responses:"
 _REVISION: Final = {"Aspen-Revision": "The store's revision."}
 _DONE: Final = _REVISION | {
     "Aspen-Replayed": "`true` if this repeats the answer to the first request with this idempotency key."
@@ -33,13 +34,13 @@ _KEY: Final = PathParameter(
     "key",
     f"The key: any bytes, percent-escaped, 1 to {limits.KV_KEY_BYTES}.",
     {"type": "string", "minLength": 1, "maxLength": limits.KV_KEY_BYTES},
-    "aspen.http.kv.requests:key_of",
+    "aspen.kv.requests:key_of",
 )
 _LEASE: Final = PathParameter(
     "lease",
     "The lease.",
     {"type": "integer", "minimum": 1, "maximum": 10**18},
-    "aspen.http.kv.requests:lease_of",
+    "aspen.kv.requests:lease_of",
 )
 ONCE: Final = Parameter(
     "Idempotency-Key",

@@ -1,4 +1,4 @@
-"""The operations of registered services (`http/kv/services.py`)."""
+"""The operations of registered services (`kv/services.py`)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Final
 
 from aspen import limits
 from aspen.operations import CONSISTENCY, Body, Operation, Parameter, PathParameter, Right
-from aspen.registry import (
+from aspen.operations.registry import (
     OWNER,
     DrainBody,
     ServiceBody,
@@ -21,7 +21,7 @@ from aspen.registry import (
 
 _SERVICE: Final = PathParameter("service", "The service: a DNS label.")
 _INSTANCE: Final = PathParameter(
-    "instance", "`<service>/<id>`, both DNS labels.", reader="aspen.http.kv.services:instance_of"
+    "instance", "`<service>/<id>`, both DNS labels.", reader="aspen.kv.services:instance_of"
 )
 _service: Final = partial(Operation, tag="services", right=Right.SERVICE)
 

@@ -1,4 +1,4 @@
-"""The operations of authored zones and their TSIG keys (`http/zones`)."""
+"""The operations of authored zones and their TSIG keys (`zones/routes`)."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from aspen.operations import CONSISTENCY, TEXT, Body, Operation, Parameter, Path
 
 MASTER_FILE: Final = "text/dns"
 """RFC 4027."""
-_TYPES: Final = "aspen.http.zones.types:"
-_ROUTES: Final = "aspen.http.zones.routes:"
-_HISTORY: Final = "aspen.http.zones.history:"
-_KEY_TYPES: Final = "aspen.http.zones.tsig_keys:"
+_TYPES: Final = "aspen.zones.routes.types:"
+_ROUTES: Final = "aspen.zones.routes.routes:"
+_HISTORY: Final = "aspen.zones.routes.history:"
+_KEY_TYPES: Final = "aspen.zones.routes.tsig_keys:"
 _ZONE: Final = PathParameter(
     "zone", "Its name; a slash as %2F, the root also as `...`.", reader=_TYPES + "apex_of", slashes=False
 )
@@ -246,7 +246,7 @@ IMPORT_KEYS: Final = _zone(
     {**_NO_ZONE, 422: "They aren't keys for a zone, or the zone is signed already."},
     body=Body(_TYPES + "KeyImport"),
 )
-_DEFAULTS: Final = "aspen.http.zones.defaults:Defaults"
+_DEFAULTS: Final = "aspen.zones.routes.defaults:Defaults"
 DEFAULTS: Final = _zones(
     "GET /v1/zone-defaults",
     "Name servers of zones that the PowerDNS API creates without any",

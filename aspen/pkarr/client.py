@@ -17,6 +17,8 @@ import structlog
 from yarl import URL
 
 from aspen import limits
+from aspen.base.tasks import Tasks
+from aspen.base.z32 import encode_key
 from aspen.dns.client import DnsClient, PlainDns
 from aspen.dns.wire.message import TXT
 from aspen.dns.wire.name import name_from_text
@@ -25,8 +27,6 @@ from aspen.identity import Identity
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.core.records import LABEL, EndpointInfo, build_message, texts_at
 from aspen.pkarr.dht import DhtClient
-from aspen.tasks import Tasks
-from aspen.z32 import encode_key
 
 log = structlog.get_logger("aspen.pkarr.publisher")
 

@@ -21,12 +21,12 @@ from typing import Final, NamedTuple
 import structlog
 
 from aspen import limits
+from aspen.base.ratelimit import keep_latest
 from aspen.errors import ConfigError, InputError, NetworkError, PacketError
 from aspen.identity import Address
 from aspen.pkarr.core import krpc
 from aspen.pkarr.core.dht_lookup import Lookup
 from aspen.pkarr.core.packet import SignedPacket
-from aspen.ratelimit import keep_latest
 
 log = structlog.get_logger("aspen.pkarr.dht")
 

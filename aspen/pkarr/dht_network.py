@@ -17,14 +17,14 @@ from typing import NamedTuple
 import structlog
 
 from aspen import limits
+from aspen.base.ratelimit import keep_latest
+from aspen.base.tasks import Tasks
 from aspen.dns.answer.packet_zone import build_ready_answers
 from aspen.errors import AspenError, NetworkError
 from aspen.pkarr.core.krpc import InvalidItem
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.dht import DhtClient
-from aspen.ratelimit import keep_latest
 from aspen.state.packets.table import answer_ttls
-from aspen.tasks import Tasks
 
 log = structlog.get_logger("aspen.pkarr.network")
 

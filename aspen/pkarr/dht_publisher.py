@@ -30,10 +30,10 @@ from typing import Final
 import structlog
 
 from aspen import limits
+from aspen.base.ratelimit import Rate, RateLimiter, keep_latest
+from aspen.base.tasks import Tasks
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.dht import DhtClient, DhtPut, Stored
-from aspen.ratelimit import Rate, RateLimiter, keep_latest
-from aspen.tasks import Tasks
 
 log = structlog.get_logger("aspen.pkarr.network")
 

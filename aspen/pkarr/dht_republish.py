@@ -21,13 +21,13 @@ import structlog
 from msgspec.structs import replace
 
 from aspen import limits
+from aspen.base.tasks import Pace
 from aspen.errors import PacketError
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.dht_publisher import DhtPublisher, Publication
 from aspen.state.packets.table import LmdbPackets
 from aspen.state.ports import Consistency, Proposer, propose_setting
 from aspen.state.settings import LmdbSettings, SettingPut
-from aspen.tasks import Pace
 
 log = structlog.get_logger("aspen.pkarr.republish")
 
@@ -47,7 +47,7 @@ class Round(msgspec.Struct, frozen=True):
 
 
 class DhtRepublish:
-    """A periodic leader task (`aspen.services.housekeeping.Duty`)."""
+    """A periodic leader task (`aspen.cluster.duties.Duty`)."""
 
     name: Final = "dht-republish"
 

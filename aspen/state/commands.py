@@ -13,8 +13,8 @@ from typing import Any, Final, get_args
 
 import msgspec
 
+from aspen.base.files import UNDECODABLE
 from aspen.errors import CommandError, StorageError
-from aspen.reading import UNDECODABLE
 from aspen.state.kv.commands import KvCommand, KvCommandResult, validate_kv_command
 from aspen.state.packets.commands import PacketCommand, PacketCommandResult, validate_packet_command
 from aspen.state.settings import SettingCommand, SettingResult, validate_setting_command

@@ -6,7 +6,7 @@ and halts at others: if it skipped them, its state would differ.
 
 So a type must not be proposed before all members can apply it. Each member writes its level into a setting of
 the cluster, and the leader raises the *cluster's level* to the lowest of them
-(`aspen.services.cluster_level`). It never falls, since older versions can't read the log or the state any
+(`aspen.cluster.level`). It never falls, since older versions can't read the log or the state any
 more: they refuse to start.
 """
 

@@ -19,7 +19,6 @@ from aspen.errors import CommandError, KeyValueStoreError, StorageError
 from aspen.limits import DNS_CHANGES, PROPOSAL_REASON_CHARS
 from aspen.state import settings
 from aspen.state.apply import ApplyContext
-from aspen.state.checkpoint import Checkpoints
 from aspen.state.commands import (
     Checkpoint,
     CheckpointReport,
@@ -36,6 +35,7 @@ from aspen.state.level import RENEWAL_JOURNAL_LEVEL, level_in
 from aspen.state.packets import eviction
 from aspen.state.packets import table as packets
 from aspen.state.rewind import TIME_KEY, apply_clock_rewind
+from aspen.state.state_hash import Checkpoints
 from aspen.state.store.environment import TableStore, Txn
 from aspen.state.zones import recording
 

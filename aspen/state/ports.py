@@ -5,6 +5,7 @@ A handler writes with a `Proposer` and reads the local replica. It doesn't know 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Protocol
@@ -94,3 +95,7 @@ async def propose_setting(proposer: Proposer, command: SettingCommand) -> bool:
     if not isinstance(result, SettingResult):
         raise InvariantViolation("a command of settings was answered as if it were another")
     return result.changed
+
+
+Cutoff = Callable[[int], int]
+"""Given a lifetime, returns the timestamp before which data has expired (`ClusterClock.expiry_cutoff_ms`)."""

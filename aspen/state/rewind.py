@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from aspen.format_limits import CLOCK_REWIND_BATCH
+from aspen.limits.format import CLOCK_REWIND_BATCH
 from aspen.state.apply import ApplyContext
 from aspen.state.commands import ClockRewindResult
 from aspen.state.kv.apply import clamp_request_times

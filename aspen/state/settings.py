@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from aspen.errors import CommandError
-from aspen.format_limits import SETTING_NAME_BYTES, SETTING_VALUE_BYTES
+from aspen.limits.format import SETTING_NAME_BYTES, SETTING_VALUE_BYTES
 from aspen.state.apply import ApplyContext
 from aspen.state.store.environment import StoreReader, pairs_under
 

@@ -8,7 +8,7 @@ from ipaddress import IPv4Network, IPv6Network, ip_address
 from typing import Final
 
 from aspen import limits
-from aspen.ratelimit import Rate, RateLimiter, keep_latest, peer_of
+from aspen.base.ratelimit import Rate, RateLimiter, keep_latest, peer_of
 
 _LOCALHOST: Final = frozenset({"127.0.0.1", "::1"})
 _MAPPED: Final = "::ffff:"

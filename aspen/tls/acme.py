@@ -32,18 +32,19 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from aspen import limits
+from aspen.base.files import UNDECODABLE
 from aspen.config import HttpsConfig, is_address
 from aspen.errors import CertificateError, ProposalError, RateLimited
 from aspen.identity import fingerprint
-from aspen.reading import UNDECODABLE
+from aspen.identity.key_encryption import Box
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 from aspen.tls import certificates
-from aspen.tls.certificates import CERTIFICATE, Box, Bundle, SharedCertificate, key_pem
-from aspen.tls.wanted import Issuer, WantedCertificate, reconcile
+from aspen.tls.certificates import CERTIFICATE, Bundle, SharedCertificate, key_pem
+from aspen.tls.order_selection import Issuer, WantedCertificate, reconcile
 
 if TYPE_CHECKING:
-    from aspen.tls.authority import Authority, Order
+    from aspen.tls.acme_client import Authority, Order
 
 log = structlog.get_logger("aspen.tls.acme")
 
@@ -521,7 +522,7 @@ class AcmeDuty:
 
 def _session(directory_url: str, account_key: bytes, ca_file: str | None) -> Authority:
     """Blocks. The first call imports the `acme` library, which takes a while."""
-    from aspen.tls.authority import Authority
+    from aspen.tls.acme_client import Authority
 
     return Authority(directory_url, account_key, ca_file)
 

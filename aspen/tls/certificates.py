@@ -22,8 +22,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 import msgspec
-import nacl.exceptions
-import nacl.secret
 import structlog
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -33,11 +31,11 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from prometheus_client.metrics_core import Metric
 
 from aspen import limits
+from aspen.base.files import UNDECODABLE, replace_file
+from aspen.base.tasks import Tasks
 from aspen.errors import CertificateError
-from aspen.identity import ClusterSecret, ClusterSecrets, replace_file
-from aspen.metric_shapes import counter, gauge
-from aspen.reading import UNDECODABLE
-from aspen.tasks import Tasks
+from aspen.identity.key_encryption import Box
+from aspen.telemetry.metrics import counter, gauge
 
 if TYPE_CHECKING:
     from aspen.state.settings import LmdbSettings
@@ -367,44 +365,6 @@ def _read_bounded(file: Path) -> bytes:
     if len(content) > limits.TLS_FILE_BYTES:
         raise CertificateError(f"{file} is longer than {limits.TLS_FILE_BYTES} bytes")
     return content
-
-
-_CONTEXT: Final = "aspen 2026 private keys in settings v1"
-
-
-class Box:
-    """Encrypts the private keys in the replicated settings, with a key derived from the cluster secret."""
-
-    def __init__(self, cookies: ClusterSecrets) -> None:
-        self._cookies = cookies
-
-    def seal(self, name: str, value: bytes) -> bytes:
-        """Encrypt `value` for the setting `name`. The result differs each time."""
-        return bytes(_aead(self._cookies.current).encrypt(value, aad=name.encode()))
-
-    def open(self, name: str, sealed: bytes) -> bytes:
-        """Decrypt a value. Raises `CertificateError` if it was sealed with another cluster secret, or for
-        another setting."""
-        for cookie in self._cookies.all:
-            if (value := _opened(cookie, name, sealed)) is not None:
-                return value
-        raise CertificateError(f"the setting {name} was sealed with another cluster secret")
-
-    def is_old(self, name: str, sealed: bytes) -> bool:
-        """Whether it was sealed with an older cluster secret that is still accepted."""
-        opens = any(_opened(cookie, name, sealed) is not None for cookie in self._cookies.all[1:])
-        return opens and _opened(self._cookies.current, name, sealed) is None
-
-
-def _aead(cookie: ClusterSecret) -> nacl.secret.Aead:
-    return nacl.secret.Aead(cookie.derive(_CONTEXT))
-
-
-def _opened(cookie: ClusterSecret, name: str, sealed: bytes) -> bytes | None:
-    try:
-        return _aead(cookie).decrypt(sealed, aad=name.encode())
-    except (nacl.exceptions.CryptoError, nacl.exceptions.ValueError, nacl.exceptions.TypeError):
-        return None
 
 
 CERTIFICATE: Final = "tls/certificate"

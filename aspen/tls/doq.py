@@ -21,6 +21,7 @@ import structlog
 from aioquic.quic import events
 
 from aspen import limits
+from aspen.base.ratelimit import client_of
 from aspen.dns.server.answers import MessageAnswers
 from aspen.dns.server.forward import needs_time
 from aspen.dns.server.sockets import reply_source
@@ -30,7 +31,6 @@ from aspen.identity import Identity
 from aspen.net.driver import Ancillary, Connection, Driver, State
 from aspen.net.quic_internals import QuicPipe, configuration
 from aspen.net.udp import SocketAddress
-from aspen.ratelimit import client_of
 from aspen.tls.certificates import Certificates
 
 log = structlog.get_logger("aspen.dns.doq")

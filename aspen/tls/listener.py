@@ -32,10 +32,10 @@ from typing import Any, Final, cast
 import structlog
 
 from aspen import limits
-from aspen.descriptors import file_limit
-from aspen.ratelimit import Guard
+from aspen.base.ratelimit import Guard
 from aspen.tcp.acceptor import Acceptor
 from aspen.tcp.clients import Clients
+from aspen.telemetry.descriptors import file_limit
 from aspen.tls.transport import RECORD_BYTES, TlsSession, TlsTransport
 
 log = structlog.get_logger("aspen.tls")

@@ -26,7 +26,7 @@ from aspen.identity import Identity
 )
 def test_usage(monkeypatch, cookie, arguments, says):
     monkeypatch.setenv("ASPEN_COOKIE", cookie)
-    monkeypatch.setattr("aspen.logs.configure", lambda *_: None)  # would last beyond this test
+    monkeypatch.setattr("aspen.telemetry.logs.configure", lambda *_: None)  # would last beyond this test
     aspen("relay", *arguments.split(), code=2, says=says)
 
 

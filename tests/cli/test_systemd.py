@@ -19,8 +19,8 @@ from clients import http_request
 from ports import free_port
 from processes import children, wait_until
 
+from aspen.base.systemd import GivenSockets, Manager, handed_over, watchdog_ms
 from aspen.errors import ConfigError
-from aspen.systemd import GivenSockets, Manager, handed_over, watchdog_ms
 
 AS_THE_MANAGER = """
 import os, sys

@@ -7,10 +7,10 @@ from unittest.mock import AsyncMock, Mock, patch
 
 from stations import RAFT, until
 
+from aspen.base.tasks import running
 from aspen.discovery import lookups, mdns
 from aspen.dns.client import DohDns, PlainDns
 from aspen.net.probe_key import probe_key
-from aspen.tasks import running
 
 
 class Found(dict):

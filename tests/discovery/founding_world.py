@@ -5,8 +5,8 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from aspen.discovery.core import founding
-from aspen.discovery.core.founding import Belongs, Decided, Founding, FoundingRecord, Here, Promise, TooLate
+from aspen.discovery.core import bootstrap
+from aspen.discovery.core.bootstrap import Belongs, Decided, Founding, FoundingRecord, Here, Promise, TooLate
 from aspen.discovery.core.gossip import Peer
 from aspen.limits import FOUNDING_TICK_MS
 
@@ -91,7 +91,7 @@ class World:
             self.send(machine.endpoint_id, to, message)
 
     def send(self, sender: bytes, to: bytes, message) -> None:
-        frame = founding.encode(message)
+        frame = bootstrap.encode(message)
         if to not in self.machines or (sender in self.apart) != (to in self.apart):
             return
         for _ in range(2 if self.rng.random() < 0.05 else 1):
@@ -102,7 +102,7 @@ class World:
 
     def _deliver(self, sender: bytes, to: bytes, frame: bytes) -> None:
         machine = self.machines[to]
-        message = founding.decode(frame)
+        message = bootstrap.decode(frame)
         self.knows[to].add(sender)
         if machine.joined:
             # A member of a cluster answers whoever waits, as `aspen.node.join` does.

@@ -16,7 +16,7 @@ SETTINGS = {"cookie": COOKIE, "hash_check_interval_secs": 1, "dns": {"workers": 
 def frequent_checks(monkeypatch):
     monkeypatch.setattr("aspen.limits.HASH_RECHECK_MS", 50)
     monkeypatch.setattr("aspen.limits.HASH_CHECK_IDLE_FACTOR", 1)
-    monkeypatch.setattr("aspen.services.divergence.PeriodicHashCheck.interval_ms", 20)
+    monkeypatch.setattr("aspen.cluster.divergence.PeriodicHashCheck.interval_ms", 20)
 
 
 async def cluster_of(nodes, size: int) -> list[Node]:
@@ -123,7 +123,7 @@ async def test_nobody_is_blamed_without_a_majority(nodes):
 
 
 async def test_check_repeats_for_a_member_that_missed_it(nodes, monkeypatch):
-    monkeypatch.setattr("aspen.services.cluster_check.CHECKPOINT_REPEAT_MS", 50)
+    monkeypatch.setattr("aspen.cluster.hash_check.CHECKPOINT_REPEAT_MS", 50)
     monkeypatch.setitem(SETTINGS, "hash_check_interval_secs", 0)
     one, two = await cluster_of(nodes, 2)
     with monkeypatch.context() as patched:
@@ -136,7 +136,7 @@ async def test_check_repeats_for_a_member_that_missed_it(nodes, monkeypatch):
 
 
 async def test_concurrent_checks_hear_every_member(nodes, monkeypatch):
-    monkeypatch.setattr("aspen.services.cluster_check.CHECKPOINT_REPEAT_MS", 50)
+    monkeypatch.setattr("aspen.cluster.hash_check.CHECKPOINT_REPEAT_MS", 50)
     members = await cluster_of(nodes, 3)
     reports = await asyncio.gather(*(node.check(30_000) for node in 2 * members))
     assert all(report.alike for report in reports)

@@ -4,8 +4,8 @@ import pytest
 from founding_world import World, key_of
 
 from aspen import limits
-from aspen.discovery.core import founding
-from aspen.discovery.core.founding import Belongs, Founding, Here, Promise, Propose, Seat, TooLate, Withdraw
+from aspen.discovery.core import bootstrap
+from aspen.discovery.core.bootstrap import Belongs, Founding, Here, Promise, Propose, Seat, TooLate, Withdraw
 from aspen.discovery.core.gossip import Peer
 from aspen.errors import InputError
 from aspen.limits import FOUNDING_BALLOT, FOUNDING_SEEN, HOST_CHARS, RAFT_MEMBERS, RAFT_NODE_ID
@@ -197,7 +197,7 @@ def test_whoever_finds_a_cluster_asks_to_be_let_in():
     promised.receive(D, Belongs(b"c" * 16, seats(B, D)), 2)
     assert promised.outcome is None  # A may have decided
     promised.receive(A, Belongs(b"d" * 16, seats(A, B, C)), 3)
-    assert promised.outcome == founding.Decided(seats(A, B, C), founds=False, cluster_id=b"d" * 16)
+    assert promised.outcome == bootstrap.Decided(seats(A, B, C), founds=False, cluster_id=b"d" * 16)
 
 
 def test_a_member_that_has_lost_its_memory_is_no_member_by_word_of_others():
@@ -240,7 +240,7 @@ def test_a_member_that_has_lost_its_memory_is_no_member_by_word_of_others():
 def test_garbage_and_what_is_out_of_bounds_is_none_of_its_messages(message):
     says = None if isinstance(message, bytes) else "not a message about founding"
     with pytest.raises(InputError, match=says):
-        founding.decode(message if isinstance(message, bytes) else founding.encode(message))
+        bootstrap.decode(message if isinstance(message, bytes) else bootstrap.encode(message))
 
 
 @pytest.mark.parametrize(
@@ -253,4 +253,4 @@ def test_garbage_and_what_is_out_of_bounds_is_none_of_its_messages(message):
     ],
 )
 def test_what_is_within_them_is(message):
-    assert founding.decode(founding.encode(message)) == message
+    assert bootstrap.decode(bootstrap.encode(message)) == message

@@ -95,7 +95,7 @@ async def test_workers_answer_as_soon_as_the_node_is_ready(nodes):
 
 async def test_a_partial_replica_stays_closed_after_a_restart(nodes, monkeypatch):
     leader = await nodes.found("leader")
-    monkeypatch.setattr("aspen.services.initial_sync.InitialSync.run", lambda *_: asyncio.Event().wait())
+    monkeypatch.setattr("aspen.cluster.initial_sync.InitialSync.run", lambda *_: asyncio.Event().wait())
     node = await start_alone(nodes)
     await add_learner(leader, node)
     await leader.proposer.propose(KvSet(((b"a", b"1"),)))

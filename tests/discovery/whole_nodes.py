@@ -10,8 +10,8 @@ from real_node import COOKIE, config_of
 from stations import until
 
 from aspen.config.joined import JOINED_FILE
-from aspen.logs import redact
 from aspen.node import Node, bootstrap_node
+from aspen.telemetry.logs import redact
 
 
 class Nodes:
@@ -54,7 +54,7 @@ def impatient(monkeypatch):
     """Silent voters may be replaced within seconds."""
     monkeypatch.setattr("aspen.limits.REPLACE_AFTER_MIN_S", 1)
     monkeypatch.setattr("aspen.limits.REPLACE_TELL_MS", 500)
-    monkeypatch.setattr("aspen.services.replacement.VoterReplacement.interval_ms", 100)
+    monkeypatch.setattr("aspen.cluster.replacement.VoterReplacement.interval_ms", 100)
 
 
 def voters(node: Node) -> tuple[int, ...]:

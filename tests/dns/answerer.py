@@ -11,6 +11,7 @@ from dns_zones import MemoryZones, zone_from_text
 from loopback import serving
 from packets import MemoryRecords, make_packet
 
+from aspen.base.z32 import encode_key
 from aspen.dns.answer.cluster_records import LiveNodes, PublishedNode
 from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.answer.respond import DnsTransport, answer
@@ -19,9 +20,8 @@ from aspen.dns.answer.zone_check import check_zone
 from aspen.dns.dnssec.online import OnlineSigning
 from aspen.dns.dnssec.rollover import KeyRing, ZoneKeys
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.zones.master_file import write_master_file
 from aspen.dns.zones.zone import MemoryZone
-from aspen.z32 import encode_key
+from aspen.dns.zones.zone_file import write_master_file
 
 TRANSPORTS = [each.name for each in DnsTransport]
 

@@ -6,10 +6,10 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from dns_servers import publication
 from real_node import HOST, real_node
 
+from aspen.base.systemd import NO_SOCKETS
+from aspen.cluster.early_start import answer_first
 from aspen.config import HttpsConfig
 from aspen.errors import ConfigError
-from aspen.services.groundwork import answer_first
-from aspen.systemd import NO_SOCKETS
 
 
 @asynccontextmanager

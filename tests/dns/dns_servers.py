@@ -15,6 +15,7 @@ import msgspec
 from dns_zones import MemoryZones, wire
 from packets import KEY, Z32, MemoryRecords, make_packet
 
+from aspen.base.z32 import encode_key
 from aspen.dns.answer.cluster_records import LiveNodes, PublishedNode
 from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.answer.respond import DnsTransport, Reply, answer
@@ -35,7 +36,6 @@ from aspen.state.packets.commands import PacketPut
 from aspen.state.packets.table import LmdbRecords, PacketClock, apply_packet_put
 from aspen.state.store.environment import Store
 from aspen.state.store.status_page import StatusPage
-from aspen.z32 import encode_key
 
 KEY_NAME = f"{Z32}.aspen.local."
 IROH = f"_iroh.{KEY_NAME}"

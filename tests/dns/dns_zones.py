@@ -6,9 +6,9 @@ import dns.name
 import dns.zonefile
 
 from aspen.dns.wire.name import label_offsets, name_from_text
-from aspen.dns.zones.master_file import MasterFileReader, MasterRecord
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import MemoryZone, ZoneReader, ZoneSettings
+from aspen.dns.zones.zone_file import MasterFileReader, MasterRecord
 from aspen.state.zones.commands import ZoneConfigure, ZoneCreate
 
 SOA_AND_NS = """

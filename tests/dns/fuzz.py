@@ -19,12 +19,12 @@ from dns_servers import Served, Worker, long_texts, queries_for, query_for
 from dns_zones import zone_from_text
 from packets import KEY, Z32
 
+from aspen.base.z32 import encode_key
 from aspen.dns.dnssec.keys import StoredKey
 from aspen.dns.dnssec.online import OnlineSigning
 from aspen.dns.dnssec.rollover import KeyRing, ZoneKeys
 from aspen.dns.wire.message import parse_query, validate_message
 from aspen.errors import DnsWireError
-from aspen.z32 import encode_key
 
 CORPUS = Path(__file__).parent / "corpus.txt"
 CUT_KEY, NODE_KEY = bytes(range(1, 33)), bytes(range(2, 34))

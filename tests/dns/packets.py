@@ -8,9 +8,9 @@ import dns.message
 import dns.name
 import dns.rrset
 
+from aspen.base.z32 import encode_key
 from aspen.dns.answer.packet_zone import build_ready_answers
 from aspen.dns.wire.message import validate_message
-from aspen.z32 import encode_key
 
 KEY = bytes(range(32))
 Z32 = encode_key(KEY)

@@ -27,22 +27,17 @@ from aspen.dns.dnssec.keys import Role, StoredKey
 from aspen.dns.dnssec.records import KEY_TYPES, RRSIG, original_ttl
 from aspen.dns.dnssec.rollover import UNCHANGED, KeyRing, PolicyChange, Stage, ZoneKeys
 from aspen.dns.dnssec.signer import ZoneSigner, sign_zone
-from aspen.dns.primary.authoring import ZoneAuthor
-from aspen.dns.primary.changes import ZoneChanges
-from aspen.dns.primary.other_servers import ServerAnswer, ServersByDns
-from aspen.dns.primary.primary import Primary
-from aspen.dns.primary.security import ZoneSecurity
-from aspen.dns.primary.signing import Drafts, new_keys
 from aspen.dns.server.origin_keys import OriginKeys
 from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import DS, NS, A
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.authored_text import SOA_TIMES, NewZone, RecordChange, RecordSet, new_zone_records
+from aspen.dns.zones.record_input import SOA_TIMES, NewZone, RecordChange, RecordSet, new_zone_records
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings, make_rrset
 from aspen.errors import ProposalError, ZoneError
 from aspen.identity import ClusterSecrets
+from aspen.identity.key_encryption import Box
 from aspen.limits import DNSSEC_CLOCKS_S, DNSSEC_DNSKEY_TTL_S, DNSSEC_REFRESH_S
 from aspen.node.tls import AcmeRecords
 from aspen.state.commands import Command, Result
@@ -50,7 +45,12 @@ from aspen.state.level import CLUSTER_SETTING, LEVEL
 from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.state.store.environment import Store
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneConfigure, ZoneCreate
-from aspen.tls.certificates import Box
+from aspen.zones.dnssec.admin import ZoneSecurity
+from aspen.zones.dnssec.parent_checks import ServerAnswer, ServersByDns
+from aspen.zones.edit.author import ZoneAuthor
+from aspen.zones.edit.changes import ZoneChanges
+from aspen.zones.edit.signed_changes import Drafts, new_keys
+from aspen.zones.primary.handler import Primary
 
 ZONE = "example.com"
 APEX = name_from_text(ZONE)

@@ -13,11 +13,11 @@ from dns_zones import configuration, creation, wire
 from loopback import exchange
 from one_member import OneMember
 
+from aspen.base.z32 import encode_key
 from aspen.dns.wire.message import FLAG_TC, Rcode
 from aspen.limits import DNS_CACHE_ENTRIES, DNS_CACHE_LIFE_MS, DNS_CHANGES, DNS_PLACES, DNS_PLANS, DNS_TICK_MS
 from aspen.state.store.status_page import StatusPage
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneDelete, ZoneUpdate
-from aspen.z32 import encode_key
 
 LIFE_TICKS = DNS_CACHE_LIFE_MS // DNS_TICK_MS
 

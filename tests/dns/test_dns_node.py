@@ -18,11 +18,11 @@ from packets import OTHER_Z32
 from real_node import COOKIE, config_of, real_node, url_of
 
 from aspen.api import Consistency, KvClient, WriteCommand
+from aspen.base.z32 import encode_key
 from aspen.errors import ConfigError, NoLeader, StorageError
 from aspen.limits import DNS_KV_TEXT_BYTES
 from aspen.node import bootstrap_node
 from aspen.state.zones.commands import ZoneDelete, ZoneStatus
-from aspen.z32 import encode_key
 
 KINDS = ("stale", "consistent", "leader")
 TEXT = "a A 192.0.2.1\n*.w TXT wild\nto CNAME a.leader."

@@ -20,7 +20,7 @@ QUERY = query_for()
 OF_A_WHOLE_NODE = "aspen.node aspen.http aspen.raft aspen.net"
 HEAVY = {
     "aspen.dns.server.worker": "dns dnslib",
-    "aspen.logs, aspen.services.groundwork": f"aiohttp aioquic rich pydantic {OF_A_WHOLE_NODE}",
+    "aspen.telemetry.logs, aspen.cluster.early_start": f"aiohttp aioquic rich pydantic {OF_A_WHOLE_NODE}",
 }
 
 

@@ -16,11 +16,11 @@ from answerer import TRANSPORTS, OriginAnswerer, query_of
 from packets import KEY
 from validators import delv, outline, resolved, strict_unbound, stub
 
+from aspen.base.z32 import encode_key
 from aspen.dns.dnssec.rollover import KeyRing, ZoneKeys, with_rollover
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.name import name_from_text
 from aspen.limits import DNSSEC_ONLINE_STEP_S
-from aspen.z32 import encode_key
 
 ORIGIN = "keys.test."
 Z32, OTHER, NODE = encode_key(KEY), encode_key(bytes(32)), encode_key(bytes([7] * 32))

@@ -17,12 +17,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from aspen.dns.text.presentation import check_rdata, format_rdata, type_name
-from aspen.dns.text.words import parse_ttl
+from aspen.dns.text.tokens import parse_ttl
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rdata import read_rdata
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.master_file import MasterFileReader, record_text, write_master_file
 from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.zone_file import MasterFileReader, record_text, write_master_file
 from aspen.errors import DnsWireError, InputError, MasterFileError
 from aspen.limits import MASTER_ENTRY_BYTES
 

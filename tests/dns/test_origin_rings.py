@@ -9,12 +9,12 @@ from rollover_model import NONE, Caches, ds_answers
 from signed_world import DAY_S, HOUR_S, ZONE, ds_for, refused
 from validators import resolved, strict_unbound, stub
 
+from aspen.base.z32 import encode_key
 from aspen.dns.dnssec.records import CDS, DNSKEY
 from aspen.dns.dnssec.rollover import KeyPolicy, PolicyChange, Stage
 from aspen.dns.wire.message import DS, SOA
 from aspen.dns.wire.name import name_from_text
 from aspen.limits import DNSSEC_DNSKEY_TTL_S
-from aspen.z32 import encode_key
 
 ORIGIN = "keys.example.com"
 APEX = name_from_text(ORIGIN)

@@ -15,8 +15,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from aspen.dns.text.presentation import check_rdata, format_rdata, parse_rdata, type_name, type_number
-from aspen.dns.text.typed_data import typed_words
-from aspen.dns.text.words import split_words
+from aspen.dns.text.tokens import split_words
+from aspen.dns.text.user_input import typed_words
 from aspen.dns.wire.name import ROOT
 from aspen.errors import InputError
 from aspen.identity import Identity

@@ -9,9 +9,9 @@ import pytest
 from answerer import checked
 
 from aspen.dns.text.presentation import parse_rdata, type_number
-from aspen.dns.text.words import parse_name, split_words
+from aspen.dns.text.tokens import parse_name, split_words
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.zones.authored_text import RecordChange, read_changes
+from aspen.dns.zones.record_input import RecordChange, read_changes
 from aspen.dns.zones.rules import ZoneRecord, check_record
 from aspen.errors import ZoneError
 

@@ -13,15 +13,15 @@ from zone_world import World
 from aspen import limits
 from aspen.dns.answer.respond import DnsTransport
 from aspen.dns.answer.transfer import plan_transfer, transfer_steps
-from aspen.dns.primary.notify import Notices, Notifier
-from aspen.dns.secondary.following import FollowedZones
-from aspen.dns.secondary.refresh import ZoneRefresher
-from aspen.dns.secondary.transfer_client import TransferClient, parse_primary
 from aspen.dns.wire.message import parse_query
 from aspen.dns.zones.zone import MemoryZone
 from aspen.errors import NoLeader
 from aspen.node.zones import check_followed
 from aspen.state.zones.commands import Author, Way
+from aspen.zones.primary.notify import Notices, Notifier
+from aspen.zones.secondary.admin import FollowedZones
+from aspen.zones.secondary.refresh import ZoneRefresher
+from aspen.zones.secondary.transfer_client import TransferClient, parse_primary
 
 APEX = b"\4zone\7example\0"
 

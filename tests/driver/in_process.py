@@ -14,26 +14,26 @@ from types import SimpleNamespace
 
 import msgspec
 
+from aspen.base.tasks import running
+from aspen.cluster.duties import Housekeeper
+from aspen.cluster.hash_check import ClusterCheck, Hashes
+from aspen.cluster.level import DASHBOARD_SETTING, PROCESS_SETTING, ClusterLevel, process_of
+from aspen.cluster.proposer import ClusterProposer
+from aspen.cluster.replacement import VoterReplacement
 from aspen.config import ClusterBootstrapConfig
 from aspen.identity import Identity
-from aspen.node.founding import joins_anew
+from aspen.node.bootstrap import joins_anew
 from aspen.raft.core.messages import Message, MessageType
 from aspen.raft.core.ports import Clock
 from aspen.raft.node.cluster import Consensus, Timing
 from aspen.raft.node.shell import Listeners
 from aspen.raft.node.writer import Retention
-from aspen.services.cluster_check import ClusterCheck, Hashes
-from aspen.services.cluster_level import DASHBOARD_SETTING, PROCESS_SETTING, ClusterLevel, process_of
-from aspen.services.housekeeping import Housekeeper
-from aspen.services.proposer import ClusterProposer
-from aspen.services.replacement import VoterReplacement
 from aspen.state.kv.commands import KvResult, KvSet
 from aspen.state.kv.reader import LmdbKv
 from aspen.state.machine import Machine
 from aspen.state.packets.table import LmdbPackets
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import STATE_TABLES, Store
-from aspen.tasks import running
 
 TIMING = Timing(heartbeat_ms=30, election_min_ms=3_000, election_max_ms=4_500)
 """A busy machine causes no election, so node 1 leads. Tests that want one call `Member.time_out`."""

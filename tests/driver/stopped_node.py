@@ -6,7 +6,7 @@ from stores import opened
 from typer.testing import CliRunner
 
 from aspen.cli.main import app
-from aspen.services.offline import apply_again
+from aspen.cluster.offline import apply_again
 from aspen.state.kv.reader import LmdbKv
 
 

@@ -12,9 +12,9 @@ from aspen.errors import CommandError, ControlPlaneError
 from aspen.limits import CHECKPOINT_UNREACHED_MS, CHECKPOINTS_KEPT, RAFT_MEMBERS
 from aspen.raft.core.ports import open_envelope
 from aspen.raft.node.storage import RaftStorage
-from aspen.state import checkpoint, commands
-from aspen.state.checkpoint import Checkpoints, hash_state
+from aspen.state import commands, state_hash
 from aspen.state.commands import Checkpoint, CheckpointReport
+from aspen.state.state_hash import Checkpoints, hash_state
 
 PATIENT_MS = 30_000
 
@@ -115,8 +115,8 @@ def test_every_byte_and_its_place_counts(tmp_path):
 
 
 def test_a_hash_in_the_making_is_given_up_when_the_store_is_left(tmp_path, monkeypatch):
-    monkeypatch.setattr(checkpoint, "CHECKPOINT_BATCH_PAIRS", 1)
-    monkeypatch.setattr(checkpoint, "CHECKPOINT_PAUSE_MS", 20)
+    monkeypatch.setattr(state_hash, "CHECKPOINT_BATCH_PAIRS", 1)
+    monkeypatch.setattr(state_hash, "CHECKPOINT_PAUSE_MS", 20)
     hashes = {}
     with opened(tmp_path) as store:
         fill(store, {b"%04d" % i: b"v" for i in range(1_000)})

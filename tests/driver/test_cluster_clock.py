@@ -3,8 +3,8 @@
 import pytest
 
 from aspen import limits
+from aspen.cluster.clock import ClusterClock
 from aspen.raft.core.ports import Clock
-from aspen.services.cluster_clock import ClusterClock
 
 START_MS = 1_800_000_000_000
 HOUR_MS = 3_600_000

@@ -5,7 +5,7 @@ import sys
 
 COUNT = """
 import os, resource
-from aspen.descriptors import DESCRIPTORS
+from aspen.telemetry.descriptors import DESCRIPTORS
 DESCRIPTORS.keep_reserve()
 resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))
 before = DESCRIPTORS.used()

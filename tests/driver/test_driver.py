@@ -21,7 +21,7 @@ from aspen.errors import NoLeader, NoRoom, NotLeader, OutcomeUnknown, ProposalEr
 from aspen.identity import Identity
 from aspen.raft.core.rawnode import Role
 from aspen.state.store import chunks as snapshot
-from aspen.tracing import CURRENT, Trace
+from aspen.telemetry.tracing import CURRENT, Trace
 
 
 @pytest.mark.usefixtures("short_log")

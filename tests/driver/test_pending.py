@@ -11,7 +11,7 @@ from aspen.limits import RAFT_ASKED_AGAIN_MS, RAFT_PROPOSE_MS, RAFT_READ_RETRY_M
 from aspen.raft.core.messages import Entry
 from aspen.raft.core.pending import PendingProposals, PendingReads
 from aspen.raft.core.ports import ApplyJob, open_envelope
-from aspen.tracing import CURRENT, Trace
+from aspen.telemetry.tracing import CURRENT, Trace
 
 INCARNATION = b"12345678"
 LATER_S = 3_600.0

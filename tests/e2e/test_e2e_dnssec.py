@@ -23,7 +23,7 @@ from test_e2e_rotation import NEW_COOKIE, give_file, reload, write
 from validators import delv
 from zone_primary import shift_clock
 
-from aspen.z32 import encode_key
+from aspen.base.z32 import encode_key
 
 ORIGIN, ZONE, HOUR_S = "example.test", "zone.example", 3_600
 DOH = {"Content-Type": "application/dns-message"}

@@ -78,7 +78,10 @@ for number in range(60):
     with store.write() as txn:
         txn.put(b"%d" % (number % 7), b"%d" % number * 2_000, db=store.tables["settings"])
 """
-COMPACT = "from aspen.services.offline import compact_store; compact_store(data_dir)"
+COMPACT = """
+from aspen.cli.main import app
+app(["node", "compact", "--data-dir", str(data_dir)])
+"""
 BREAK_OFF = """
 from aspen.raft.node import storage
 from aspen.state.store.environment import Store

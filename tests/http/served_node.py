@@ -14,6 +14,8 @@ from http_fakes import Answer, Client, EventLine, Line, within
 from real_node import COOKIE, config_of, real_node, set_limit
 
 from aspen import limits
+from aspen.base.systemd import GivenSockets
+from aspen.base.tasks import Pace
 from aspen.config import HttpsConfig
 from aspen.http.admin.cluster import CheckReport, MemberCheck
 from aspen.http.admin.health import Check, Health, HealthState
@@ -23,10 +25,8 @@ from aspen.node.health import NodeHealth
 from aspen.node.node import reload
 from aspen.state.commands import validate_command
 from aspen.state.kv.commands import KvSet
-from aspen.systemd import GivenSockets
-from aspen.tasks import Pace
 from aspen.tcp.clients import Clients
-from aspen.tracing import CURRENT
+from aspen.telemetry.tracing import CURRENT
 
 _LIMITED_AS = Clients.limited_as
 

@@ -10,9 +10,9 @@ import pytest
 from http_fakes import Client
 from served_node import get
 
+from aspen.base.z32 import encode_key
 from aspen.errors import ConfigError, ControlPlaneError
 from aspen.limits import CHECKPOINT_MS, CONTROL_MAX_MS, CONTROL_MS, HTTP_CONTROL_BYTES
-from aspen.z32 import encode_key
 
 STATUS, TOKEN = "/v1/cluster/status", "correct horse battery staple"
 LOOPBACK, EVERYWHERE = "127.0.0.1:0", "0.0.0.0:0"

@@ -274,7 +274,7 @@ async def test_scans_of_all_shapes(node):
 
 
 async def test_pages_are_of_one_moment_and_a_range_is_deleted_command_by_command(node, monkeypatch):
-    monkeypatch.setattr("aspen.format_limits.KV_DELETE_RANGE_KEYS", 2)
+    monkeypatch.setattr("aspen.limits.format.KV_DELETE_RANGE_KEYS", 2)
     old = [(b"p%d" % n, b"old") for n in range(10)]
     async with Client([node.url]) as kv:
         await kv.kv_batch([*old, (b"q", b"")])
@@ -290,7 +290,7 @@ async def test_pages_are_of_one_moment_and_a_range_is_deleted_command_by_command
 
 
 async def test_a_cursor_too_old_says_so(node, monkeypatch):
-    monkeypatch.setattr("aspen.format_limits.KV_HISTORY_EVENTS", 2)
+    monkeypatch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", 2)
     await node.set(a=b"", b=b"", c=b"")
     cursor = (await node.get("/v1/kv?limit=1")).json["cursor"]
     for n in range(5):

@@ -10,7 +10,7 @@ from served_node import get
 
 from aspen.limits import TRACES, TRACES_PER_S
 from aspen.raft.core.ports import ApplyJob
-from aspen.tracing import RequestIds, Trace
+from aspen.telemetry.tracing import RequestIds, Trace
 
 
 def test_only_what_looks_like_an_id_is_taken():

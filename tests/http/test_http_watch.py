@@ -75,7 +75,7 @@ async def test_who_has_seen_more_than_the_whole_cluster_has_is_told(node, client
 
 
 async def test_a_watch_that_starts_too_early_is_refused(node, client, monkeypatch):
-    monkeypatch.setattr("aspen.format_limits.KV_HISTORY_EVENTS", 3)
+    monkeypatch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", 3)
     await write(node, *range(10))
     with pytest.raises(ClientCompacted) as refused:
         await anext(client.kv_watch(start=5))

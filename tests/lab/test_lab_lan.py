@@ -6,9 +6,9 @@ import pytest
 from processes import wait_until
 from relayed import NO_MDNS, QUIET, all_is_well, captured, found, holds, on_lan, put
 
+from aspen.base.z32 import decode_key
 from aspen.discovery.core.gossip import TOPIC_CONTEXT
 from aspen.identity import ClusterSecret
-from aspen.z32 import decode_key
 
 
 @pytest.fixture

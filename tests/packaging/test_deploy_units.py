@@ -10,9 +10,9 @@ from booted import SYSTEM_PYTHON, make
 from command_line import Exit
 from documented import ROOT
 
+from aspen.base.systemd import SOCKET_NAMES
 from aspen.config.sources import load_config
 from aspen.identity import Identity
-from aspen.systemd import SOCKET_NAMES
 
 SYSTEMD = ROOT / "deploy" / "systemd"
 UNITS = {path.name: path.read_text() for path in SYSTEMD.iterdir() if path.suffix in (".service", ".socket")}

@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock
 
 from aspen import limits
 from aspen.identity import Identity
-from aspen.net.reachable import reachable_addresses
+from aspen.net.local_addresses import reachable_addresses
 from aspen.node.pkarr import numeric
 from aspen.pkarr.core.krpc import decode, encode
 from aspen.pkarr.dht import DhtClient

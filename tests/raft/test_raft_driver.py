@@ -17,7 +17,7 @@ from aspen.raft.core.messages import MessageType as M
 from aspen.raft.core.ports import MARKER, AppendJob, ApplyJob, announce, open_envelope, seal
 from aspen.raft.core.rawnode import Role
 from aspen.raft.core.roster import Roster
-from aspen.tracing import Trace
+from aspen.telemetry.tracing import Trace
 
 FULL = StorageFull("no space left")
 FOUNDERS = [(1, b"key 1", ()), (2, b"key 2", ())]

@@ -7,12 +7,12 @@ from unittest.mock import Mock
 import aiohttp
 from stations import soon, until
 
+from aspen.base.ratelimit import Rate
 from aspen.identity import ClusterSecrets, Identity
+from aspen.nat_relay import core
+from aspen.nat_relay.client import RelayClient, RelayPool
+from aspen.nat_relay.server import StandaloneRelay
 from aspen.node.relay import NodeRelays
-from aspen.ratelimit import Rate
-from aspen.relay import core
-from aspen.relay.client import RelayClient, RelayPool
-from aspen.relay.server import StandaloneRelay
 from aspen.tls.certificates import Certificates, SelfSigned
 
 COOKIE = "a cookie for tests of relays"

@@ -9,8 +9,8 @@ from relay_stations import limited
 
 from aspen.errors import ConfigError, RelayError
 from aspen.limits import RELAY_DATAGRAM_BYTES, RELAY_FRAME_BYTES
-from aspen.relay import core
-from aspen.relay.core import Datagram, Gone, Hub, Refused, RelayLimits, decode_frame, encode_frame
+from aspen.nat_relay import core
+from aspen.nat_relay.core import Datagram, Gone, Hub, Refused, RelayLimits, decode_frame, encode_frame
 
 _KEY = st.binary(min_size=32, max_size=32)
 _NAME = st.text("abcdefghijklmnopqrstuvwxyz0123456789.-:[]", max_size=261)

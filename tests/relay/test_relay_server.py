@@ -15,7 +15,7 @@ from stations import soon, until
 from aspen.errors import ConfigError
 from aspen.identity import Identity
 from aspen.limits import RELAY_DATAGRAM_BYTES, RELAY_UNPROVEN_PER_ADDRESS
-from aspen.relay.core import Datagram, Gone
+from aspen.nat_relay.core import Datagram, Gone
 
 ONE, TWO = Identity.from_seed(b"1" * 32), Identity.from_seed(b"2" * 32)
 LOOPBACK, ALL = ("127.0.0.1", 0), ("0.0.0.0", 0)

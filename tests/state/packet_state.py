@@ -6,9 +6,9 @@ from typing import Any
 from one_member import OneMember
 from signed_packets import KEY
 
+from aspen.cluster.duties import PacketExpiry
 from aspen.dns.answer.packet_answers import Outcome, find_answer
 from aspen.dns.wire.name import name_from_text
-from aspen.services.housekeeping import PacketExpiry
 from aspen.state.commands import Command
 from aspen.state.packets.commands import PacketOutcome, PacketResult
 from aspen.state.packets.events import LmdbPacketEvents

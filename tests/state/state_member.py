@@ -5,11 +5,11 @@ from unittest.mock import Mock
 from one_member import OneMember
 from signed_packets import put
 
+from aspen.kv.lease_expiry import LeaseClock
 from aspen.state.commands import encode_command
 from aspen.state.kv import reader, revisions
 from aspen.state.kv.commands import KvSet
 from aspen.state.kv.leases import LmdbLeases
-from aspen.state.lease_expiry import LeaseClock
 from aspen.state.packets.events import LmdbPacketEvents
 from aspen.state.packets.table import LmdbPackets, LmdbRecords, PacketClock
 

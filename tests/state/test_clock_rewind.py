@@ -3,7 +3,7 @@
 from packet_state import State
 from signed_packets import KEY, A, put, somebody
 
-from aspen.format_limits import CLOCK_REWIND_BATCH, KV_REQUEST_MS
+from aspen.limits.format import CLOCK_REWIND_BATCH, KV_REQUEST_MS
 from aspen.state.commands import ClockRewind
 from aspen.state.kv.commands import KvOnce, KvReplayed, KvSet
 from aspen.state.packets.commands import PacketsExpire

@@ -3,7 +3,8 @@
 import pytest
 from reachable import Definition, load, path_to, reachable_from
 
-from aspen import format_limits, limits
+from aspen import limits
+from aspen.limits import format as format_limits
 
 PINNED = {
     "DNS_NAME_BYTES": 255,
@@ -76,7 +77,7 @@ NOT_REPLICATED = {
     "aspen.state.store.renewals.merge": "when deferred renewals reach their tables",
     "aspen.state.store.renewals.view": "how pending renewals are indexed in memory",
     "aspen.state.store.renewals.writer": "which renewals are deferred",
-    "aspen.state.checkpoint": "the state hashes that a node keeps in memory",
+    "aspen.state.state_hash": "the state hashes that a node keeps in memory",
     "aspen.limits.DNS_CHANGES": "when a node empties its DNS caches",
 }
 """The modules that may read `aspen.limits`, and the limit that any may read, with what they decide."""
@@ -105,9 +106,9 @@ def test_apply_reads_no_tunable_limit(reached):
         for read in load(reader.module).references(reader.name)
         if read.module == "aspen.limits" and str(read) not in NOT_REPLICATED
     }
-    assert not found, "Read these from aspen.format_limits:\n" + "\n".join(sorted(found))
+    assert not found, "Read these from aspen.limits.format:\n" + "\n".join(sorted(found))
 
 
 def test_apply_reads_every_format_limit(reached):
     """This also shows that the search finds the handlers, the validators and what they call."""
-    assert {each.name for each in reached if each.module == "aspen.format_limits"} == set(PINNED)
+    assert {each.name for each in reached if each.module == "aspen.limits.format"} == set(PINNED)

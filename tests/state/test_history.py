@@ -10,7 +10,7 @@ from zone_node import HEAD, KEYRING, OPEN, ZONE, op, zone_node
 from zone_world import n
 
 from aspen.dns.text.presentation import format_rdata, type_name
-from aspen.dns.zones.authored_text import RecordChange
+from aspen.dns.zones.record_input import RecordChange
 from aspen.errors import LevelTooLow, ZoneError
 from aspen.state.zones.commands import ZoneChunk, ZoneCollect
 

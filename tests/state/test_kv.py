@@ -11,7 +11,7 @@ from stores import opened, rows
 
 from aspen.api import Compare, CompareTarget, Comparison, KvChange, TxnDelete, TxnGet, TxnPut
 from aspen.errors import KeyValueStoreError
-from aspen.kv_types import KvEntry
+from aspen.operations.kv_types import KvEntry
 from aspen.state.kv.commands import KvDelete, KvDeleteRange, KvIncrement, KvResult, KvSet, KvTxn
 from aspen.state.store.environment import KV_TABLES
 
@@ -37,10 +37,10 @@ def test_a_range_is_deleted_and_no_more_than_one_command_may(member, monkeypatch
     member.put(a="", ab="", abc="", ac="", b="", c="")
     assert member.apply(KvDeleteRange(b"ab", b"ac")) == KvResult(2, 2)
     assert member.keys() == [b"a", b"ac", b"b", b"c"]
-    monkeypatch.setattr("aspen.format_limits.KV_DELETE_RANGE_KEYS", 2)
+    monkeypatch.setattr("aspen.limits.format.KV_DELETE_RANGE_KEYS", 2)
     results = [member.apply(DELETE_ALL) for _ in range(3)]
     assert results == [KvResult(3, 2, more=True), KvResult(4, 2), KvResult(4, 0)]
-    monkeypatch.setattr("aspen.format_limits.KV_DELETE_RANGE_BYTES", 1)
+    monkeypatch.setattr("aspen.limits.format.KV_DELETE_RANGE_BYTES", 1)
     member.put(a="x", b="x")
     assert member.apply(DELETE_ALL) == KvResult(6, 1, more=True), "one key always goes"
 
@@ -112,7 +112,7 @@ def test_a_transaction_is_one_revision_and_its_gets_see_what_is_before_them(memb
     assert (result.revision, got) == (2, [KvEntry(b"a", b"1", 1, 1, 1), KvEntry(b"a", b"9", 1, 2, 2), None])
     assert [outcome.changed for outcome in result.outcomes] == [0, 1, 0, 1, 0, 0]
     assert member.apply(KvTxn((), (TxnGet(b"a"),))).revision == 2, "only looking moves nothing"
-    monkeypatch.setattr("aspen.format_limits.KV_SCAN_BYTES", 100)
+    monkeypatch.setattr("aspen.limits.format.KV_SCAN_BYTES", 100)
     member.put(a="x" * 80)
     too_much = KvTxn((), (TxnDelete(b"b"), TxnPut(b"c", b"x" * 80), TxnGet(b"a"), TxnGet(b"c")))
     assert (member.apply(too_much).code, member.pairs()) == ("result_too_large", [(b"a", b"x" * 80)])
@@ -124,7 +124,7 @@ def test_every_kept_revision_reads_as_it_was_and_its_events_lead_there(commands,
     """A model of plain dictionaries against the tables, with a history that is cut off all the time."""
     member, model = Member(), {0: {}}
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("aspen.format_limits.KV_HISTORY_EVENTS", kept)
+        patch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", kept)
         for command in commands:
             revision = member.apply(command).revision
             model[revision] = dict(member.pairs())
@@ -149,7 +149,7 @@ def test_every_kept_revision_reads_as_it_was_and_its_events_lead_there(commands,
         member.get(b"a", state.revision + 1)
     member.put(z="1")
     with pytest.MonkeyPatch.context() as patch:  # what is cut off leaves nothing behind
-        patch.setattr("aspen.format_limits.KV_HISTORY_EVENTS", 1)
+        patch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", 1)
         member.put(z="2")
     assert (member.history().events, member.history().compacted) == (1, state.revision + 1)
     assert member.sizes("kv_history", "kv_tombstones") == (1, 0)
@@ -158,7 +158,7 @@ def test_every_kept_revision_reads_as_it_was_and_its_events_lead_there(commands,
 
 
 def test_the_history_is_bounded_in_bytes_and_says_so_exactly(member, monkeypatch):
-    monkeypatch.setattr("aspen.format_limits.KV_HISTORY_BYTES", 1_000)
+    monkeypatch.setattr("aspen.limits.format.KV_HISTORY_BYTES", 1_000)
     for n in range(20):
         member.put(a="x" * 100 + str(n))
     state = member.history()
@@ -194,7 +194,7 @@ def test_events_of_one_revision_are_never_parted_and_pages_of_them_fit(member):
 def test_memory_and_disk_hold_the_same(tmp_path_factory, commands):
     with opened(tmp_path_factory.mktemp("kv")) as store, pytest.MonkeyPatch.context() as patch:
         disk, memory = Member(store), Member()
-        patch.setattr("aspen.format_limits.KV_HISTORY_EVENTS", 5)
+        patch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", 5)
         assert [*map(disk.apply, commands)] == [*map(memory.apply, commands)]
         assert rows(store, KV_TABLES) == rows(memory.store, KV_TABLES)
         for how in product((False, True), (None, disk.history().compacted)):

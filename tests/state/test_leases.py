@@ -70,7 +70,7 @@ def test_a_renewal_that_comes_first_wins(log):
 
 
 def test_many_keys_go_in_several_commands_and_nobody_joins_or_renews_meanwhile(log, monkeypatch):
-    monkeypatch.setattr("aspen.format_limits.KV_DELETE_RANGE_KEYS", 2)
+    monkeypatch.setattr("aspen.limits.format.KV_DELETE_RANGE_KEYS", 2)
     lease = log.apply(LeaseGrant(5_000)).lease
     log.set("abcde", lease=lease)
     assert log.apply(LeaseRevoke(lease)).changed == 2
@@ -81,8 +81,8 @@ def test_many_keys_go_in_several_commands_and_nobody_joins_or_renews_meanwhile(l
 
 
 def test_too_many_leases_and_too_many_remembered_answers_are_refused(log, monkeypatch):
-    monkeypatch.setattr("aspen.format_limits.LEASES", 1)
-    monkeypatch.setattr("aspen.format_limits.KV_REQUESTS", 1)
+    monkeypatch.setattr("aspen.limits.format.LEASES", 1)
+    monkeypatch.setattr("aspen.limits.format.KV_REQUESTS", 1)
     assert log.apply(LeaseGrant(5_000)).lease == 1
     assert log.apply(LeaseGrant(5_000)).code == log.set("a", ttl_ms=5_000).code == "too_many"
     assert log.keys() == []

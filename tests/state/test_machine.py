@@ -16,12 +16,12 @@ from stores import store as store
 
 from aspen.errors import StorageError
 from aspen.limits import DNS_CHANGES
-from aspen.state.checkpoint import hash_state
 from aspen.state.commands import Command, Rejected, encode_command
 from aspen.state.kv.commands import KvDelete, KvSet, KvTxn, TxnPut
 from aspen.state.level import CLUSTER_SETTING, LEVELS, check_level, cluster_level
 from aspen.state.packets.commands import PacketOutcome, PacketPut, PacketResult
 from aspen.state.settings import LmdbSettings, SettingPut
+from aspen.state.state_hash import hash_state
 from aspen.state.store.environment import TABLES
 
 SET = KvSet(((b"k", b"v"),))

@@ -17,9 +17,9 @@ from workloads_random import mixed_commands
 
 from aspen.dns.wire.rdata import read_rdata
 from aspen.errors import DnsWireError
-from aspen.state.checkpoint import hash_state
 from aspen.state.commands import Command
 from aspen.state.level import FIRST_LEVEL, LEVEL, LEVELS
+from aspen.state.state_hash import hash_state
 
 GOLDEN = read_digests()
 LOGS = [

@@ -17,7 +17,6 @@ from stores import opened, rows
 from aspen import limits
 from aspen.errors import StorageFull
 from aspen.pkarr.core.records import build_message
-from aspen.state.checkpoint import hash_state
 from aspen.state.commands import ClockRewind, encode_command
 from aspen.state.level import CLUSTER_SETTING, RENEWAL_JOURNAL_LEVEL
 from aspen.state.packets.commands import (
@@ -30,6 +29,7 @@ from aspen.state.packets.commands import (
     PacketsPut,
 )
 from aspen.state.settings import SettingPut
+from aspen.state.state_hash import hash_state
 from aspen.state.store.chunks import Position, count_pairs, read_chunks
 from aspen.state.store.renewals import merge
 from aspen.state.store.renewals.rows import JOURNAL_TABLE, read_extent
@@ -60,7 +60,7 @@ def small_journal(monkeypatch):
     for name, value in small.items():
         monkeypatch.setattr(limits, f"RENEWAL_{name}", value)
     monkeypatch.setattr(limits, "STORE_SYNC_MS", 1e9)
-    monkeypatch.setattr("aspen.state.checkpoint.CHECKPOINT_PAUSE_MS", 0)
+    monkeypatch.setattr("aspen.state.state_hash.CHECKPOINT_PAUSE_MS", 0)
 
 
 def member(store=None, level=RENEWAL_JOURNAL_LEVEL):

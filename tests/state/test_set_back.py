@@ -40,7 +40,7 @@ def test_who_has_seen_what_was_lost_is_told_from_where_all_is_known(state, lost)
 
 def test_only_who_has_seen_no_more_than_there_is_goes_on_also_when_the_history_moves_on(state, monkeypatch):
     assert [state.seen(after) for after in (2, 3, NEW - 1, NEW)] == [[3, NEW], [NEW], [NEW], []]
-    monkeypatch.setattr("aspen.format_limits.KV_HISTORY_EVENTS", 1)
+    monkeypatch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", 1)
     state.put(k="newer")
     for lost in (4, NEW - 2):
         with pytest.raises(KeyValueStoreError.Compacted):

@@ -10,7 +10,7 @@ from real_node import real_node, url_of
 from aspen import errors
 from aspen.client.calls import HttpAnswer, read_event, refusal
 from aspen.config.joined import JOINED_FILE, read_joined
-from aspen.discovery.core import founding, join
+from aspen.discovery.core import bootstrap, join
 from aspen.discovery.core.gossip import Sealed, decode_message
 from aspen.dns.server import members_file
 from aspen.raft.core.messages import Entry, EntryKind, Message, MessageType, Snapshot, decode_conf_change
@@ -44,7 +44,7 @@ _SNAPSHOT = Snapshot(packed([b"", 1, [bytes(16), [], [_MEMBER]]]))
     [
         (errors.InputError, join.decode_request, packed(["join", _MARK, 0, []])),
         (errors.InputError, join.decode_answer, packed(["declined", _MARK, ""])),
-        (errors.InputError, founding.decode, packed(["here", 1, 1, [[bytes(32), [[_MARK, 1]]]]])),
+        (errors.InputError, bootstrap.decode, packed(["here", 1, 1, [[bytes(32), [[_MARK, 1]]]]])),
         (errors.GossipError, decode_message, packed([_MARK])),
         (errors.GossipError, decode_message, packed([1, [bytes(32), [[_MARK, 1]]]])),
         (errors.GossipError, Sealed, packed([_MARK, b""])),

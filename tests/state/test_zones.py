@@ -13,7 +13,7 @@ from zone_world import NEW, STAGE, WWW, ZONE, World, a, add, basics, delete, n, 
 
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.limits import LMDB_KEY_BYTES, ZONE_CHANGES, ZONE_STAGE_MS
-from aspen.state.checkpoint import hash_state
+from aspen.state.state_hash import hash_state
 from aspen.state.store.environment import STATE_TABLES, Store
 from aspen.state.zones import commands as c
 from aspen.state.zones.commands import ZoneSettings, ZoneStatus

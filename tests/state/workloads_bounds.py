@@ -1,4 +1,4 @@
-"""Golden logs that reach the bounds of `aspen.format_limits`, and go one step beyond them.
+"""Golden logs that reach the bounds of `aspen.limits.format`, and go one step beyond them.
 
 The numbers are written out: a workload that read them would follow a change of the bound. Logs whose names
 begin with `many_` take seconds, and run with the long tests.
@@ -11,12 +11,12 @@ from workloads_random import payload
 from workloads_zones import DAY_S, dnssec_records, read_zone, stage
 from zone_world import CNAME, MX, ZONE, A, a, basics, n, named, soa
 
+from aspen.base.z32 import encode_key
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.state.kv import commands as kv
 from aspen.state.packets.commands import PacketPut, PacketsExpire
 from aspen.state.settings import SettingPut
 from aspen.state.zones import commands as zones
-from aspen.z32 import encode_key
 
 MIB = 1_048_576
 PRIVATE_TYPE = 65_280

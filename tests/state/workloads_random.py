@@ -5,6 +5,7 @@ import struct
 from golden_log import Dice, Log, golden
 from zone_world import CNAME, DNAME, MX, NS, SOA, TXT, A, basics, n, soa
 
+from aspen.base.z32 import encode_key
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.identity import Identity
 from aspen.state.commands import Checkpoint, CheckpointReport
@@ -12,7 +13,6 @@ from aspen.state.kv import commands as kv
 from aspen.state.packets.commands import PacketDelete, PacketPut, PacketReplace, PacketsExpire, PacketsPut
 from aspen.state.settings import SettingDelete, SettingPut
 from aspen.state.zones import commands as zones
-from aspen.z32 import encode_key
 
 COMMANDS = 1_500
 APEXES = ("example.com.", "sub.example.com.", "example.net.")

@@ -17,17 +17,17 @@ from http_fakes import Answer, Client
 from real_node import level_raised, real_node
 
 from aspen.api import ZoneClient
-from aspen.dns.primary.aliases import AliasDuty, Aliases
-from aspen.dns.primary.authoring import ZoneAuthor
-from aspen.dns.primary.catalog import CatalogDuty
+from aspen.base.tasks import Pace
 from aspen.errors import LevelTooLow
 from aspen.node import Node
-from aspen.services.history_expiry import HistoryExpiry
 from aspen.state.level import LEVEL, LEVELS
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import Author, Way, ZoneBy
 from aspen.state.zones.history import ZoneHistory
-from aspen.tasks import Pace
+from aspen.zones.edit.aliases import AliasDuty, Aliases
+from aspen.zones.edit.author import ZoneAuthor
+from aspen.zones.edit.history_expiry import HistoryExpiry
+from aspen.zones.primary.catalog import CatalogDuty
 
 ZONE = "/v1/zones/example.com"
 NS1 = {"name": "ns1", "type": "A", "ttl": 300, "data": ["192.0.2.53"]}
@@ -160,7 +160,7 @@ def op(operation: str, name: str, rrtype: str | None = None, *data: str, **more:
 def rests_of_transfers(monkeypatch: Any) -> AsyncMock:
     """It is awaited wherever a transfer that goes out would let others have their turn."""
     rest = AsyncMock()
-    monkeypatch.setattr("aspen.dns.primary.primary.Pace", lambda: Pace(itertools.count().__next__, rest))
+    monkeypatch.setattr("aspen.zones.primary.handler.Pace", lambda: Pace(itertools.count().__next__, rest))
     return rest
 
 
@@ -176,4 +176,4 @@ def break_exports(monkeypatch: Any) -> None:
         yield from ["x 300 IN A 192.0.2.1\n"] * 1_000
         raise RuntimeError("the disk is gone")
 
-    monkeypatch.setattr("aspen.http.zones.routes.write_master_file", breaks)
+    monkeypatch.setattr("aspen.zones.routes.routes.write_master_file", breaks)

@@ -7,18 +7,18 @@ from typing import Any
 
 from one_member import OneMember
 
-from aspen.dns.primary.authoring import as_update
-from aspen.dns.primary.staging import with_lowest_ttls
+from aspen.cluster.duties import ZoneCollection
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import canonical_rdata
-from aspen.services.housekeeping import ZoneCollection
 from aspen.state.commands import Command
-from aspen.state.zone_work import check_work
+from aspen.state.zone_cost import check_work
 from aspen.state.zones import commands as c
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneSettings
 from aspen.state.zones.content import Content
 from aspen.state.zones.reader import LmdbZone, MomentZones
+from aspen.zones.edit.author import as_update
+from aspen.zones.edit.staging import with_lowest_ttls
 
 A, NS, CNAME, SOA, MX, TXT, SRV, DNAME = 1, 2, 5, 6, 15, 16, 33, 39
 ZONE, WWW, NEW = "example.com.", "www.example.com.", "new.example.com."

@@ -10,10 +10,11 @@ from real_node import COOKIE
 from aspen.config import HttpsConfig
 from aspen.errors import NoRoom
 from aspen.identity import ClusterSecret, ClusterSecrets
+from aspen.identity.key_encryption import Box
 from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.tls.acme import AcmeDuty
-from aspen.tls.certificates import Box, Bundle, make_self_signed, opened
-from aspen.tls.wanted import wanted_by
+from aspen.tls.certificates import Bundle, make_self_signed, opened
+from aspen.tls.order_selection import wanted_by
 
 CERTIFICATE, ACCOUNT, CHALLENGE = "tls/certificate", "tls/acme-account/", "tls/acme-challenge/"
 """Names of stored settings."""

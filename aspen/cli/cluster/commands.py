@@ -13,19 +13,19 @@ from typing import IO, TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from aspen import limits
+from aspen.base.z32 import encode_key
 from aspen.cli.cluster.members import SPELLINGS, MemberArgument, Members, Timeout, Yes, ms_of
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Advance, DataDir, Nodes, Output, input_text, print_json, progress, writing
 from aspen.cli.failures import Exit
 from aspen.cli.table import print_table
 from aspen.errors import AspenError, ClientOutcomeUnknown, ClientUnavailable, InputError
-from aspen.member_names import with_names
-from aspen.z32 import encode_key
+from aspen.operations.member_names import with_names
 
 if TYPE_CHECKING:
     from aspen.client import NodeClient
     from aspen.client.calls import Json
-    from aspen.services.offline import Survivor
+    from aspen.cluster.offline import Survivor
     from aspen.state.store.backup_format import Decoder
 
 app = Group(
@@ -306,7 +306,7 @@ def verify(output: Output, file: Backup) -> None:
 
     Exits 1 if it is damaged.
     """
-    from aspen.services import offline
+    from aspen.cluster import offline
 
     with open(file, "rb") as source, _pairs_shown("verified") as step:
         decoder = offline.verify(source, step)
@@ -330,10 +330,10 @@ def restore(
     the same cluster secret, or its certificates can't be unsealed), then add the other nodes as learners.
     """
     from aspen.cli.ports import start_line
+    from aspen.cluster import offline
     from aspen.config import parse_address
     from aspen.config.sources import variable_of
     from aspen.node.identity import IDENTITY_FILE
-    from aspen.services import offline
 
     addresses = tuple(parse_address("--address", text) for text in address or ())
     with open(file, "rb") as source, _pairs_shown("restored") as step:
@@ -378,8 +378,8 @@ def recover(
     """
     import asyncio
 
-    from aspen.services.offline import stopped_node
-    from aspen.services.recovery_probe import require_lost_majority
+    from aspen.cluster.offline import stopped_node
+    from aspen.cluster.recovery_probe import require_lost_majority
 
     with stopped_node(data_dir) as node:
         told = _survivor(node.survivor)

@@ -10,7 +10,7 @@ from aspen import limits
 from aspen.cli.command import argument, option
 from aspen.cli.common import Nodes
 from aspen.errors import ClientError, ClientNotFound, InputError
-from aspen.member_names import with_names
+from aspen.operations.member_names import with_names
 
 if TYPE_CHECKING:
     from aspen.client.calls import NodeCalls

@@ -35,6 +35,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from aspen.base.tasks import running
 from aspen.cli.failures import Exit
 from aspen.cli.node.run import PARENT_VARIABLE, PID_FILE, remove_pid, write_pid
 from aspen.cli.ports import bind_error
@@ -43,7 +44,6 @@ from aspen.config.sources import read_secrets
 from aspen.errors import AspenError, ConfigError
 from aspen.identity import Identity
 from aspen.limits import DEV_LINE_BYTES, DEV_PORTS_MS, DEV_READY_MS, SHUTDOWN_MS
-from aspen.tasks import running
 
 HOST: Final = "127.0.0.1"
 MAKE_VARIABLE: Final = "ASPEN_DEV_MAKE"

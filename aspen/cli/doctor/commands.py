@@ -16,7 +16,7 @@ from aspen.cli.failures import Exit
 from aspen.cli.findings import MARKS, DoctorFinding, counted, is_open, ok, problem, skipped, warning
 from aspen.errors import AspenError, ClientError, ClientUnavailable, ConfigError, IdentityError
 from aspen.limits import CONFIG_TEXT_CHARS
-from aspen.member_names import with_names
+from aspen.operations.member_names import with_names
 
 if TYPE_CHECKING:
     from aspen.config import ClusterBootstrapConfig
@@ -55,8 +55,8 @@ def _print(findings: list[DoctorFinding]) -> None:
 
 
 async def _examine(file: Path | None, addrs: list[str], token: str | None) -> list[DoctorFinding]:
+    from aspen.cli.doctor.external import outside_findings
     from aspen.cli.doctor.machine import machine_findings
-    from aspen.cli.doctor.outside import outside_findings
     from aspen.config import format_address
 
     loaded, findings = _configuration(file)
@@ -181,7 +181,7 @@ async def _dns(host: str, dns: dict[str, Any]) -> DoctorFinding:
     """Whether the node answers a DNS query for the SOA record of its first origin. `host` has its HTTP."""
     from ipaddress import ip_address
 
-    from aspen.cli.doctor.outside import dns_error
+    from aspen.cli.doctor.external import dns_error
     from aspen.dns.client import PlainDns
     from aspen.dns.wire.message import SOA
 

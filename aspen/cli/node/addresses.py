@@ -22,9 +22,9 @@ from typing import Final, NamedTuple
 import structlog
 
 from aspen import limits
+from aspen.base.systemd import GivenSockets
 from aspen.cli.ports import bind_error
 from aspen.config import ClusterBootstrapConfig, is_address, is_loopback
-from aspen.systemd import GivenSockets
 
 log = structlog.get_logger("aspen.cli")
 

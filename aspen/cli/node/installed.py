@@ -12,9 +12,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from aspen.base.files import reason
 from aspen.cli.command import command_of
 from aspen.errors import AspenError
-from aspen.reading import reason
 
 _SYSTEMCTL_S: Final = 10
 _SETTINGS: Final = "ExecStart,Environment,EnvironmentFiles,User,WorkingDirectory"

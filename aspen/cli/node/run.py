@@ -28,11 +28,11 @@ from aspen.limits import ADDRESS_PATIENCE_MS, SERVICE_PATIENCE_MS, STEP_ASIDE_MS
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop, Event
 
+    from aspen.base.systemd import GivenSockets, Manager
+    from aspen.cluster.early_start import Groundwork
     from aspen.config import ClusterBootstrapConfig
     from aspen.config.sources import LoadedConfig
     from aspen.node import Node
-    from aspen.services.groundwork import Groundwork
-    from aspen.systemd import GivenSockets, Manager
 
 app = Group("Run a node, or make its store smaller.")
 
@@ -160,9 +160,9 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
     With `show_joining`, standard output shows the progress of a node that joins, and the log has only
     warnings.
     """
-    from aspen import logs
     from aspen.config.security import apply_security_defaults, security_report
     from aspen.config.sources import NODE_DEFAULTS, load_config
+    from aspen.telemetry import logs
 
     defaults = {**NODE_DEFAULTS, **({"log_level": "warning"} if show_joining else {})}
 
@@ -190,7 +190,7 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
 
     import uvloop
 
-    from aspen.descriptors import raise_file_limit
+    from aspen.telemetry.descriptors import raise_file_limit
 
     raise_file_limit()
     try:
@@ -246,10 +246,10 @@ async def _serve(
     """Wait for the listen addresses, start to answer DNS if possible, then import the node and run it."""
     import asyncio
 
+    from aspen.base.systemd import GivenSockets, Manager
     from aspen.cli.node.addresses import listen_hosts, missing_addresses, wait_for_addresses
-    from aspen.cli.node.patience import patience
-    from aspen.services.groundwork import answer_first
-    from aspen.systemd import GivenSockets, Manager
+    from aspen.cli.node.timeout_extension import patience
+    from aspen.cluster.early_start import answer_first
 
     sockets = GivenSockets.from_environment(os.environ, os.getpid())
     manager = Manager.from_environment(os.environ, os.getpid())
@@ -293,11 +293,11 @@ async def _serve_on(
 
     import structlog
 
-    from aspen.cli.node.patience import patience
     from aspen.cli.node.service import out_of_cluster, report
+    from aspen.cli.node.timeout_extension import patience
+    from aspen.cluster.rejoin import set_aside
     from aspen.node import bootstrap_node
-    from aspen.node.founding import joins_anew, log_report
-    from aspen.services.former_data import set_aside
+    from aspen.node.bootstrap import joins_anew, log_report
 
     log = structlog.get_logger("aspen.cli")
     # Objects created by the imports are never freed. To search them for garbage takes 50 ms each time, which
@@ -463,7 +463,7 @@ def compact(output: Output, data_dir: DataDir) -> None:
     and deletes all applied log entries. The disk must have room for both stores; if it doesn't, copy the data
     directory to one that has. If the command is interrupted, the node keeps its old store.
     """
-    from aspen.services.offline import compact_store
+    from aspen.cluster.offline import compact_store
 
     told = compact_store(data_dir)._asdict()
     before, after = (size / 1_048_576 for size in told.values())

@@ -12,10 +12,10 @@ from typing import Final
 import structlog
 
 from aspen import limits
-from aspen.cli.node.patience import patience
+from aspen.base.systemd import Manager
+from aspen.cli.node.timeout_extension import patience
 from aspen.cli.node.watchdog import StallDetector
 from aspen.node import Node
-from aspen.systemd import Manager
 
 log = structlog.get_logger("aspen.service")
 

@@ -45,10 +45,10 @@ from typing import Annotated, Final, NamedTuple, Protocol, get_args
 import msgspec
 
 from aspen import limits
+from aspen.base.files import UNDECODABLE
+from aspen.base.ratelimit import Rate, RateLimiter, keep_latest
 from aspen.errors import GossipError
 from aspen.identity import EndpointId
-from aspen.ratelimit import Rate, RateLimiter, keep_latest
-from aspen.reading import UNDECODABLE
 
 KEY_BYTES: Final = 32
 MESSAGE_ID_BYTES: Final = 16

@@ -34,11 +34,11 @@ from typing import Annotated, Final
 import msgspec
 
 from aspen import limits
+from aspen.base.files import UNDECODABLE
+from aspen.base.z32 import encode_key
 from aspen.discovery.core.gossip import KEY_BYTES, SIGNATURE_BYTES, Addresses, Peer, Sign, Verify
 from aspen.errors import InputError, TicketError
 from aspen.identity import Address
-from aspen.reading import UNDECODABLE
-from aspen.z32 import encode_key
 
 PREFIX: Final = "aspen"
 SIGNED_PREFIX: Final = "aspensigned"

@@ -19,12 +19,12 @@ from typing import Final, Protocol
 
 import msgspec
 
+from aspen.base.z32 import encode_key
 from aspen.dns.answer.packet_answers import CutRRset, add_record, pack_answers
 from aspen.dns.wire.message import AAAA, SRV, TXT, A
 from aspen.dns.wire.rdata import character_strings
 from aspen.dns.zones.zone import Node, ZoneReader, make_rrset
 from aspen.limits import DNS_MEMBERS_TTL_S
-from aspen.z32 import encode_key
 
 _IROH: Final = b"\x05_iroh"
 _SERVICE: Final = b"\x06_aspen\x04_udp"

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from enum import Enum
 from typing import Final, NamedTuple
 
+from aspen.base.z32 import KEY_CHARS, decode_key
 from aspen.dns.answer.cluster_records import LiveNodes, PacketSource
 from aspen.dns.answer.kv_zone import KeyNames, Texts
 from aspen.dns.answer.layers import ServedZone, with_dnssec_records
@@ -59,7 +60,6 @@ from aspen.dns.zones.zone import (
 )
 from aspen.errors import IdentityError
 from aspen.limits import DNS_CNAME_CHAIN, DNS_NAME_BYTES
-from aspen.z32 import KEY_CHARS, decode_key
 
 __all__ = ["DnsSettings", "KeySource", "View", "find_in_packet", "locate", "resolve", "search"]
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from aspen.base.z32 import KEY_CHARS, decode_key
 from aspen.dns.answer.lookup import View, packet_of
 from aspen.dns.answer.packet_answers import READY_VERSION, find_answer
 from aspen.dns.answer.respond import DnsTransport, answer
@@ -16,7 +17,6 @@ from aspen.dns.wire.name import HEADER_BYTES
 from aspen.dns.wire.networks import UNKNOWN
 from aspen.errors import IdentityError
 from aspen.limits import DNSSEC_ONLINE_REPLIES, DNSSEC_ONLINE_STEP_S
-from aspen.z32 import KEY_CHARS, decode_key
 
 
 class _Form(NamedTuple):

@@ -33,7 +33,7 @@ from typing import Final, NamedTuple
 from aspen.dns.wire.message import CLASS_IN, CNAME, NS
 from aspen.dns.wire.name import HEADER_BYTES, parents, relative_to
 from aspen.dns.wire.rdata import NAME
-from aspen.format_limits import (
+from aspen.limits.format import (
     DNS_CNAME_CHAIN,
     DNS_LABEL_BYTES,
     DNS_NAME_BYTES,

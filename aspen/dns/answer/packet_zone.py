@@ -29,7 +29,7 @@ from aspen.dns.wire.name import parents, relative_to
 from aspen.dns.wire.rdata import NAME, PLAIN_NAME, read_rdata
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import WILDCARD, Node
-from aspen.format_limits import DNS_READY_BYTES
+from aspen.limits.format import DNS_READY_BYTES
 
 ZONE_VERSION: Final = 2
 _FIXED: Final = struct.Struct(">HIB")

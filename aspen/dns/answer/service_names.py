@@ -23,7 +23,7 @@ from aspen.dns.wire.name import labels_of, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import WILDCARD, Node, ZoneReader
 from aspen.limits import SERVICE_ANSWERS
-from aspen.registry import INSTANCES_LABEL, ServiceInstance
+from aspen.operations.registry import INSTANCES_LABEL, ServiceInstance
 
 _SERVICE: Final = b"\x07service"
 _PROTOCOLS: Final = frozenset({b"_tcp", b"_udp"})

@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from aspen.base.z32 import ALPHABET, KEY_CHARS, TO_DIGITS
 from aspen.dns.answer.layers import ServedZone
 from aspen.dns.answer.lookup import KeySource, View, locate, parent_of
 from aspen.dns.answer.online_templates import SignedKeyAnswers
@@ -59,7 +60,6 @@ from aspen.dns.wire.writer import Records, ReplyWriter
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, WILDCARD, Node, SignedZone, ZoneReader, negative_ttl
 from aspen.errors import DnsWireError
 from aspen.limits import DNS_LABEL_BYTES, DNS_NAME_BYTES, DNS_PLACES, DNS_PLANS, DNS_PROOFS
-from aspen.z32 import ALPHABET, KEY_CHARS, TO_DIGITS
 
 _SAMPLE_NAME: Final = b"\x01x\x00"
 _SAMPLE_KEY: Final = bytes((KEY_CHARS,)) + ALPHABET[:1].encode() * KEY_CHARS

@@ -17,7 +17,7 @@ from aspen.dns.answer.lookup import Verdict, search
 from aspen.dns.dnssec.records import RRSIG
 from aspen.dns.dnssec.signer import expire_fault
 from aspen.dns.dnssec.verify import VerifiedZone, ZoneVerifier
-from aspen.dns.text.doubts import doubt, doubt_of_texts
+from aspen.dns.text.lint import doubt, doubt_of_texts
 from aspen.dns.text.presentation import CHECKED_BY_FORM, RDATA, format_rdata, type_name
 from aspen.dns.wire.message import AAAA, ANY, CNAME, DNAME, HTTPS, MX, NS, SOA, SRV, SVCB, TXT, A
 from aspen.dns.wire.name import ROOT, label_offsets, name_to_text, relative_to

@@ -22,7 +22,7 @@ from aspen.dns.wire.networks import UNKNOWN, unmapped
 from aspen.dns.wire.padding import PADDING, option_codes, padded
 from aspen.errors import DnsWireError
 from aspen.limits import DNS_FAILURE_LOG_MS, DNS_TCP_MESSAGE_BYTES
-from aspen.slow import SlowLog
+from aspen.telemetry.slow_log import SlowLog
 
 log = structlog.get_logger("aspen.dns.answers")
 

@@ -15,10 +15,10 @@ from typing import Final
 import msgspec
 import structlog
 
+from aspen.base.files import UNDECODABLE
 from aspen.dns.wire.cookie_secrets import SECRET_BYTES, CookieSecrets
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.limits import DNS_COOKIE_CHECK_MS, DNS_COOKIE_SECRET_MS
-from aspen.reading import UNDECODABLE
 from aspen.state.ports import Proposer
 from aspen.state.settings import LmdbSettings, SettingPut
 
@@ -46,7 +46,7 @@ def cluster_cookies(stored: LmdbSettings, generation: Callable[[], int]) -> Call
 
 
 class CookieSecretDuty:
-    """Makes the first secret, and rolls it (`aspen.services.housekeeping.Duty`)."""
+    """Makes the first secret, and rolls it (`aspen.cluster.duties.Duty`)."""
 
     name = "dns_cookie_secret"
     interval_ms = DNS_COOKIE_CHECK_MS

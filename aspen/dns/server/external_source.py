@@ -17,10 +17,10 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Final, Protocol, TypeVar
 
+from aspen.base.ratelimit import peer_of
 from aspen.dns.answer.cluster_records import PacketSource
 from aspen.errors import InvariantViolation, NetworkError
 from aspen.limits import DNS_CNAME_CHAIN, DNS_ELSEWHERE_MS
-from aspen.ratelimit import peer_of
 
 T = TypeVar("T")
 

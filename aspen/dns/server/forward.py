@@ -20,13 +20,13 @@ import msgspec
 import structlog
 
 from aspen import limits
+from aspen.base.ratelimit import Guard, Rate, RateLimiter, peer_of
 from aspen.dns.answer.response_stats import ResponseTally
 from aspen.dns.server.sockets import Ancillary
 from aspen.dns.wire.message import AXFR, IXFR, OPCODE_MASK, TSIG
 from aspen.dns.wire.name import HEADER_BYTES, read_name
 from aspen.dns.wire.tsig import read_tsig
 from aspen.errors import DnsWireError
-from aspen.ratelimit import Guard, Rate, RateLimiter, peer_of
 
 log = structlog.get_logger("aspen.dns.forward")
 

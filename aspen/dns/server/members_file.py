@@ -12,9 +12,9 @@ from typing import Final
 
 import msgspec
 
+from aspen.base.files import UNDECODABLE, read_bounded
 from aspen.dns.answer.cluster_records import PublishedNode
 from aspen.limits import STATE_FILE_BYTES
-from aspen.reading import UNDECODABLE, read_bounded
 
 _FILE: Final = "dns-nodes"
 _DECODER: Final = msgspec.msgpack.Decoder(tuple[PublishedNode, ...])

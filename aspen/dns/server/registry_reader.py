@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from aspen.dns.answer.service_names import Instance, Instances, prepared
 from aspen.limits import SERVICE_CACHE_INSTANCES, SERVICE_CACHE_MS, SERVICE_CACHE_NAMES, SERVICE_KEYS
-from aspen.registry import DRAINED, PREFIX, read_instances
+from aspen.operations.registry import DRAINED, PREFIX, read_instances
 from aspen.state.kv.reader import LmdbTexts
 
 

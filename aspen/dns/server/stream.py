@@ -19,11 +19,11 @@ from typing import Any, Final, cast
 import structlog
 
 from aspen import limits
+from aspen.base.ratelimit import client_of
 from aspen.dns.answer.respond import View
 from aspen.dns.server.answers import Defer, MessageAnswers, Padding
 from aspen.dns.server.forward import needs_time
 from aspen.dns.wire.networks import UNKNOWN, packed_address
-from aspen.ratelimit import client_of
 from aspen.tcp.acceptor import Acceptor
 from aspen.tcp.pool import ConnectionPool
 

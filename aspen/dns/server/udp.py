@@ -20,6 +20,7 @@ import msgspec
 import structlog
 
 from aspen import limits
+from aspen.base.tasks import Tasks
 from aspen.config import LogFormat, LogLevel
 from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.server.datagrams import Datagrams
@@ -29,7 +30,6 @@ from aspen.dns.server.udp_answers import UdpAnswers
 from aspen.dns.server.worker import WorkerOptions
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.errors import invariant
-from aspen.tasks import Tasks
 
 log = structlog.get_logger("aspen.dns.udp")
 

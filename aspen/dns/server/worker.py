@@ -52,7 +52,6 @@ from aspen.dns.server.registry_reader import RegistryReader
 from aspen.dns.server.udp_answers import COUNTERS, UdpAnswers, WorkerMetric
 from aspen.errors import AspenError, StorageError, invariant
 from aspen.limits import DNS_CACHE_LIFE_MS, DNS_TICK_MS
-from aspen.logs import configure
 from aspen.state.kv.reader import LmdbTexts
 from aspen.state.packets.overdue import OverduePackets
 from aspen.state.packets.table import LmdbPackets, LmdbRecords, PacketClock, SnapshotRecords
@@ -60,6 +59,7 @@ from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import Store
 from aspen.state.store.status_page import CHANGES, EPOCH, PULSE, StatusPage
 from aspen.state.zones.reader import MomentZones
+from aspen.telemetry.logs import configure
 
 log = structlog.get_logger("aspen.dns.worker")
 

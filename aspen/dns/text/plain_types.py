@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from aspen.dns.text.words import is_quoted, octets_of, parse_name, quote_string
+from aspen.dns.text.tokens import is_quoted, octets_of, parse_name, quote_string
 from aspen.dns.wire.name import name_to_text, read_rdata_name
 from aspen.dns.wire.rdata import character_strings
 

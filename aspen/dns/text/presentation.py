@@ -23,8 +23,8 @@ from aspen.dns.text.location import read_location
 from aspen.dns.text.mnemonics import ALGORITHMS, with_numbers
 from aspen.dns.text.plain_types import DELEGATION_SIGNER, PLAIN_READERS, PLAIN_WRITERS
 from aspen.dns.text.rare_types import RARE_TYPES, read_rare, write_rare
+from aspen.dns.text.tokens import octets_of, split_words
 from aspen.dns.text.type_checks import CHECKED_FURTHER, LEAST_OCTETS, check_further
-from aspen.dns.text.words import octets_of, split_words
 from aspen.dns.wire.message import ALIAS, CNAME, OPT
 from aspen.dns.wire.name import ROOT
 from aspen.dns.wire.rdata import read_rdata
@@ -43,7 +43,7 @@ _VALUELESS: Final = re.compile(r"\A([a-z0-9-]+)=\Z", re.IGNORECASE | re.ASCII)
 _WITHOUT_TEXT: Final = {"UINFO": 100, "UID": 101, "GID": 102}
 """Registered types whose data has no text form but octets."""
 ALIASES: Final = frozenset({"ALIAS", "ANAME"})
-"""What other servers write for `aspen.dns.primary.aliases`."""
+"""What other servers write for `aspen.zones.edit.aliases`."""
 _HINTS: Final = {
     **dict.fromkeys(ALIASES, "`aspen record set` gives a name the addresses of another one"),
     "AWS": "an alias of Route 53: write `ALIAS` and a name that the cluster holds, or `CNAME`",

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 import dns.rdatatype
 
-from aspen.dns.text.words import character_string, octets_of, parse_name, quote_string
+from aspen.dns.text.tokens import character_string, octets_of, parse_name, quote_string
 from aspen.dns.wire.name import name_to_text, read_rdata_name
 from aspen.errors import InputError
 

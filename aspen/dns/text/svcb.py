@@ -18,7 +18,7 @@ import struct
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from aspen.dns.text.words import octets_of, quote_string, split_words
+from aspen.dns.text.tokens import octets_of, quote_string, split_words
 from aspen.dns.wire.name import read_rdata_name
 
 _ECH, _DOHPATH = 5, 7

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from aspen.errors import DnsWireError
-from aspen.format_limits import DNS_LABEL_BYTES, DNS_NAME_BYTES, DNS_NAME_POINTERS
+from aspen.limits.format import DNS_LABEL_BYTES, DNS_NAME_BYTES, DNS_NAME_POINTERS
 
 ROOT: Final = b"\x00"
 HEADER_BYTES: Final = 12

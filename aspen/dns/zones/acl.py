@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from aspen.dns.text.words import parse_name
+from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text
 from aspen.dns.wire.networks import Networks
 from aspen.dns.zones.zone import ZoneSettings

@@ -20,7 +20,7 @@ from aspen.dns.wire.name import labels_of, name_to_text, relative_to
 from aspen.dns.wire.rdata import read_rdata
 from aspen.dns.zones.zone import Node
 from aspen.errors import DnsWireError, ZoneRuleError
-from aspen.format_limits import DNS_LABEL_BYTES, DNS_NAME_BYTES, TTL_MAX_S, ZONE_NAME_BYTES, ZONE_RRSET_BYTES
+from aspen.limits.format import DNS_LABEL_BYTES, DNS_NAME_BYTES, TTL_MAX_S, ZONE_NAME_BYTES, ZONE_RRSET_BYTES
 
 _BESIDE_CNAME: Final = frozenset({CNAME, 25, 46, 47})  # KEY, RRSIG, NSEC: RFC 2181 §10.1, RFC 4034
 _TARGETS: Final[Mapping[int, tuple[str, int]]] = {2: ("NS", 0), 15: ("MX", 2), 33: ("SRV", 6)}

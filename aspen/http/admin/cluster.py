@@ -24,8 +24,8 @@ from aspen.http.server.service import StreamSignal
 from aspen.identity import Address, parse_endpoint_id
 from aspen.operations import OCTETS
 from aspen.operations import admin as declared
-from aspen.profiler import Profile
-from aspen.registry import TargetGroup
+from aspen.operations.registry import TargetGroup
+from aspen.telemetry.profiler import Profile
 
 log = structlog.get_logger("aspen.http")
 

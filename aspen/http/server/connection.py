@@ -29,9 +29,9 @@ from aiohttp import web
 from aspen import limits as bounds
 from aspen.errors import HttpError
 from aspen.http.server.errors import problem, raw_problem
+from aspen.http.server.put_fast_path import is_valid_host, read_put
 from aspen.http.server.service import SERVER_NAME, HttpService, Request, StreamSignal
-from aspen.http.server.usual_put import is_valid_host, read_put
-from aspen.tracing import CURRENT
+from aspen.telemetry.tracing import CURRENT
 
 log = structlog.get_logger("aspen.http")
 

@@ -23,6 +23,8 @@ import structlog
 from aiohttp import web
 
 from aspen import __version__
+from aspen.base.ratelimit import Rate, RateLimiter
+from aspen.base.systemd import NO_SOCKETS, GivenSockets
 from aspen.dns.server.sockets import bind_tcp
 from aspen.errors import AspenError, ConfigError, HttpError, InvariantViolation
 from aspen.http.server.admin_access import AdminGuard, names_loopback
@@ -31,20 +33,18 @@ from aspen.http.server.errors import answer_to, in_powerdns_form, problem
 from aspen.http.server.http2 import Http2Connection
 from aspen.http.server.openapi import document
 from aspen.http.server.presence import Presence
+from aspen.http.server.put_fast_path import UsualPut
 from aspen.http.server.request import target_of
 from aspen.http.server.routing import Call, Resource, Router
 from aspen.http.server.service import SERVER_NAME, HttpLimits, HttpService, OpenConnection, Request, new_pool
-from aspen.http.server.usual_put import UsualPut
 from aspen.limits import HTTP_CONNECTIONS, TRACES, TRACES_PER_S
 from aspen.operations import JSON, Operation, Right
 from aspen.operations.pkarr import INVALID_ITEM_SEQUENCE, STORED_NODES
-from aspen.ratelimit import Rate, RateLimiter
-from aspen.slow import SlowLog
-from aspen.systemd import NO_SOCKETS, GivenSockets
 from aspen.tcp.acceptor import Acceptor
 from aspen.tcp.pool import ConnectionPool
+from aspen.telemetry.slow_log import SlowLog
+from aspen.telemetry.tracing import CURRENT, HEADER, RequestIds, Trace
 from aspen.tls.listener import Choose, TlsListener
-from aspen.tracing import CURRENT, HEADER, RequestIds, Trace
 
 log = structlog.get_logger("aspen.http")
 
@@ -104,7 +104,7 @@ class Tracing:
     """Gives each request an id and logs slow requests, for all listeners of a node.
 
     The answer's `X-Request-Id` is the client's if it has sent a valid one, and otherwise generated. A
-    client's id is also sent through the Raft log to all members (`aspen/tracing.py`), and its request is
+    client's id is also sent through the Raft log to all members (`telemetry/tracing.py`), and its request is
     logged. Any client can send ids, so there is a limit per second.
     """
 

@@ -16,15 +16,15 @@ from typing import Any, Final
 import msgspec
 from aiohttp import web
 
+from aspen.base.files import UNDECODABLE
 from aspen.errors import HttpError, invariant
 from aspen.http.server.errors import json_response
+from aspen.http.server.put_fast_path import UsualPut
 from aspen.http.server.request import Query, freshness_headers, query_of, read_body, reader_of
 from aspen.http.server.service import Request
-from aspen.http.server.usual_put import UsualPut
 from aspen.operations import Body, Operation, Right
-from aspen.reading import UNDECODABLE
 from aspen.state.ports import Consistency, Proposer, require_data
-from aspen.tracing import Trace
+from aspen.telemetry.tracing import Trace
 
 _CONSISTENCY: Final = {each.value: each for each in Consistency}
 

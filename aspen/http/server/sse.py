@@ -21,13 +21,13 @@ import msgspec
 import structlog
 from aiohttp import web
 
+from aspen.base.tasks import Pace
 from aspen.errors import AspenError, HttpError, InvariantViolation
 from aspen.http.server.connection import Exchange, exchange_of, streaming
 from aspen.http.server.errors import answer_to
 from aspen.http.server.service import Request, StreamSignal
 from aspen.limits import HTTP_PROBE_MS, HTTP_STREAM_RETRY_MS, WATCHERS_WOKEN
 from aspen.operations import EVENT_STREAM
-from aspen.tasks import Pace
 
 log = structlog.get_logger("aspen.http")
 

@@ -16,9 +16,10 @@ import struct
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple, Self
 
+from aspen.base.z32 import encode_key
 from aspen.dns.text import presentation
-from aspen.dns.text.typed_data import typed_words
-from aspen.dns.text.words import WORD, is_quoted, parse_name, quote_string
+from aspen.dns.text.tokens import WORD, is_quoted, parse_name, quote_string
+from aspen.dns.text.user_input import typed_words
 from aspen.dns.wire.message import (
     CLASS_IN,
     CNAME,
@@ -36,7 +37,6 @@ from aspen.errors import DnsWireError, InputError, PacketError
 from aspen.identity import Address, format_address
 from aspen.limits import DNS_LABEL_BYTES, PKARR_PACKET_BYTES
 from aspen.pkarr.core.packet import SignedPacket
-from aspen.z32 import encode_key
 
 DEFAULT_TTL: Final = 30
 TTL_MAX: Final = 2**31 - 1

@@ -9,6 +9,7 @@ from functools import partial
 
 import msgspec
 
+from aspen.base.z32 import encode_key
 from aspen.errors import HttpError, InvariantViolation
 from aspen.http.server.routing import Call, Router
 from aspen.operations import pkarr
@@ -18,7 +19,6 @@ from aspen.state.packets.commands import PacketDelete, PacketOutcome, PacketResu
 from aspen.state.packets.table import LmdbPackets, PacketClock, PacketLife
 from aspen.state.ports import Proposer, propose_setting, require_data
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
-from aspen.z32 import encode_key
 
 
 class PacketField(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -2,7 +2,7 @@
 
 Keys cost nothing, so refusing new keys at the bound would let one client lock out all others. Instead the
 relay admits them into some *headroom* above the bound, and the leader evicts the excess
-(`aspen.services.packet_eviction`). For that, each new key is stored with its *source*: a keyed hash of the
+(`aspen.pkarr.eviction`). For that, each new key is stored with its *source*: a keyed hash of the
 client's network (IPv4 /24, IPv6 /48) and one of its address (IPv6 /64), three bytes each.
 
 | the store is | a new key is |
@@ -24,9 +24,9 @@ from hashlib import blake2s
 from typing import Final
 
 from aspen import limits
+from aspen.base.ratelimit import Rate, RateLimiter
 from aspen.errors import HttpError
 from aspen.identity import ClusterSecret
-from aspen.ratelimit import Rate, RateLimiter
 from aspen.state.level import LEVELS, cluster_level
 from aspen.state.packets.commands import PacketsFrom, PutCommand
 from aspen.state.packets.table import LmdbPackets, PacketUsage

@@ -20,7 +20,7 @@ from functools import partial
 from typing import NamedTuple, Protocol, cast
 
 from aspen import errors, limits
-from aspen.histogram import Histogram
+from aspen.base.tasks import Tasks
 from aspen.pkarr.core.packet import MESSAGE_START, SIGNATURE_BYTES, SignedPacket, order
 from aspen.pkarr.dht import Stored
 from aspen.pkarr.dht_network import Found
@@ -39,8 +39,8 @@ from aspen.state.packets.commands import (
 )
 from aspen.state.packets.table import LmdbPackets, PacketClock, PacketLife, PacketRecord, unpublishes
 from aspen.state.ports import Consistency, Proposer
-from aspen.tasks import Tasks
-from aspen.tracing import CURRENT, Trace
+from aspen.telemetry.histogram import Histogram
+from aspen.telemetry.tracing import CURRENT, Trace
 
 
 class Submitter(Proposer, Protocol):

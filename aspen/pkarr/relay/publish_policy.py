@@ -17,14 +17,14 @@ from functools import lru_cache
 from ipaddress import ip_address
 from typing import Final
 
+from aspen.base.ratelimit import Guard, Rate, RateLimiter, peer_of, retry_after
+from aspen.base.z32 import decode_key, encode_key
 from aspen.errors import HttpError
 from aspen.http.server.forwarded import ClientAddress, Network
 from aspen.http.server.service import Request
 from aspen.limits import PKARR_WATCHES_PER_CLIENT, RATE_LIMIT_PEERS
 from aspen.pkarr.relay.capacity import KeyAdmission
-from aspen.ratelimit import Guard, Rate, RateLimiter, peer_of, retry_after
 from aspen.state.settings import LmdbSettings
-from aspen.z32 import decode_key, encode_key
 
 _LISTS: Final = "pkarr/"
 DENIED: Final = _LISTS + "denied/"

@@ -23,11 +23,12 @@ from wsgiref.handlers import format_date_time
 from aiohttp import web
 
 from aspen import errors, limits
+from aspen.base.z32 import KEY_CHARS
 from aspen.http.server.errors import problem
+from aspen.http.server.put_fast_path import UsualPut
 from aspen.http.server.request import freshness_headers, read_body
 from aspen.http.server.routing import Answer, Call, Handler, Router
 from aspen.http.server.service import Request
-from aspen.http.server.usual_put import UsualPut
 from aspen.operations import pkarr
 from aspen.operations.pkarr import RELAY_PAYLOAD, SIGNED_PACKET
 from aspen.pkarr.core.krpc import InvalidItem
@@ -38,8 +39,7 @@ from aspen.pkarr.relay.conditions import NO_CONDITIONS, Conditions, Validated, e
 from aspen.pkarr.relay.intake import Intake, Put
 from aspen.state.packets.table import LmdbPackets, PacketRecord, answer_ttls, cache_ms
 from aspen.state.ports import Consistency, Proposer, require_data
-from aspen.tracing import CURRENT, Trace
-from aspen.z32 import KEY_CHARS
+from aspen.telemetry.tracing import CURRENT, Trace
 
 _KEY_LIKE_CHARS: Final = 40
 """A path of one segment is taken for a key if it is at least this long."""

@@ -21,9 +21,9 @@ from typing import Final, cast
 import structlog
 
 from aspen import limits
+from aspen.base.tasks import Tasks
 from aspen.pkarr.core.packet import KEY_BYTES, SignedPacket
 from aspen.pkarr.core.records import check_answers
-from aspen.tasks import Tasks
 from aspen.tcp.poller import Poller
 from aspen.tcp.transport import TcpTransport
 

@@ -18,6 +18,7 @@ from typing import Any
 
 from aiohttp import web
 
+from aspen.base.z32 import encode_key
 from aspen.errors import HttpError
 from aspen.http.server.routing import Call, Router
 from aspen.http.server.sse import ServerSentEvent, Waker, event_stream, resume_point
@@ -27,7 +28,6 @@ from aspen.pkarr.core.packet import parse_key
 from aspen.pkarr.relay.publish_policy import PublishPolicy
 from aspen.state.packets.events import LmdbPacketEvents, PacketEvent, PacketEventKind
 from aspen.state.ports import Proposer, require_data
-from aspen.z32 import encode_key
 
 
 class PacketWatch:

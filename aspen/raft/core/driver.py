@@ -35,7 +35,6 @@ from typing import Any, Final
 import msgspec
 
 from aspen.errors import ControlPlaneError, NoLeader, NoRoom, Overloaded, StorageFull
-from aspen.histogram import Histogram
 from aspen.limits import RAFT_BATCHES_IN_FLIGHT, RAFT_PENDING_PROPOSALS
 from aspen.raft.core.admission import (
     ChangeRefusal,
@@ -82,7 +81,8 @@ from aspen.raft.core.roster import (
     is_named,
 )
 from aspen.raft.core.state import VoteRefusal
-from aspen.tracing import Trace
+from aspen.telemetry.histogram import Histogram
+from aspen.telemetry.tracing import Trace
 
 _TAKEN: Final = frozenset({MessageType.HEARTBEAT, MessageType.READ_INDEX_RESP})
 """A follower can process these without writing."""

@@ -17,9 +17,9 @@ from typing import Annotated, Final
 
 import msgspec
 
+from aspen.base.files import UNDECODABLE
 from aspen.errors import RaftWireError
 from aspen.limits import RAFT_FRAME_BYTES
-from aspen.reading import UNDECODABLE
 
 LOCAL_APPEND_THREAD: Final = 2**64 - 1
 LOCAL_APPLY_THREAD: Final = 2**64 - 2

@@ -15,11 +15,11 @@ import msgspec
 
 from aspen import limits
 from aspen.errors import NoLeader, OutcomeUnknown, Overloaded, ProposalError
-from aspen.histogram import Histogram
 from aspen.raft.core.messages import ConfChangeV2
 from aspen.raft.core.ports import Waiter, announce
 from aspen.raft.core.roster import decode_context, encode_context
-from aspen.tracing import RequestClient, Trace, Written
+from aspen.telemetry.histogram import Histogram
+from aspen.telemetry.tracing import RequestClient, Trace, Written
 
 _COUNTER_BYTES: Final = 8
 

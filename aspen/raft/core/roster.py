@@ -24,10 +24,10 @@ from typing import Any, Final
 
 import msgspec
 
+from aspen.base.files import UNDECODABLE
 from aspen.errors import NoLeader, RaftWireError
 from aspen.limits import RAFT_REMOVED_MEMBERS, RAFT_REMOVED_VOTES_MS
 from aspen.raft.core.messages import ConfChangeType, ConfChangeV2, ConfState, Message, MessageType
-from aspen.reading import UNDECODABLE
 
 CLUSTER_ID_BYTES: Final = 16
 NO_CLUSTER: Final = bytes(CLUSTER_ID_BYTES)

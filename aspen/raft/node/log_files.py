@@ -38,8 +38,8 @@ from typing import Final, NamedTuple, NoReturn
 import msgspec
 
 from aspen import limits
+from aspen.base.files import sync_directory
 from aspen.errors import StorageError, StorageFull, invariant
-from aspen.identity import sync_directory
 from aspen.raft.core.messages import Entry, EntryKind, HardState
 from aspen.state.store.environment import FULL, allocate, private_opener
 

@@ -16,7 +16,7 @@ from aspen.raft.core.messages import ConfChangeV2
 from aspen.raft.core.ports import MARKER
 from aspen.raft.core.rawnode import Role
 from aspen.raft.core.roster import CLUSTER_ID_BYTES, Roster
-from aspen.tracing import CURRENT, check_client
+from aspen.telemetry.tracing import CURRENT, check_client
 
 
 class ClusterMember:

@@ -15,9 +15,9 @@ from collections.abc import Collection
 
 import structlog
 
+from aspen.base.z32 import encode_key
 from aspen.raft.core.driver import Driver
 from aspen.raft.core.roster import Roster
-from aspen.z32 import encode_key
 
 log = structlog.get_logger("aspen.raft")
 

@@ -27,7 +27,7 @@ from aspen.raft.node.disk_faults import DiskFaults, StallDetector, is_disk_repor
 from aspen.raft.node.snapshots import Incoming, OpenStream, SnapshotIntake, SnapshotOffers
 from aspen.raft.node.storage import Installed, RaftStorage
 from aspen.raft.node.writer import Install, Retention, StateMachine, StoreWriter
-from aspen.slow import SlowLog
+from aspen.telemetry.slow_log import SlowLog
 
 
 def seconds_since_boot() -> float:

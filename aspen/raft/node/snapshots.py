@@ -27,12 +27,12 @@ import msgspec
 import structlog
 
 from aspen import limits
+from aspen.base.files import UNDECODABLE
 from aspen.errors import AspenError, RaftWireError, StorageError, StorageFull
 from aspen.raft.core.log import LogUnavailable
 from aspen.raft.core.messages import Message, Snapshot, SnapshotMetadata
 from aspen.raft.core.roster import Roster
 from aspen.raft.node.storage import RaftStorage
-from aspen.reading import UNDECODABLE
 from aspen.state.store.chunks import (
     Position,
     count_pairs,

@@ -30,8 +30,8 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import structlog
 
+from aspen.base.ratelimit import keep_latest
 from aspen.errors import StorageFull
-from aspen.histogram import Histogram
 from aspen.limits import DISK_PROBE_MS, RAFT_ROOM_RETRY_MS, TRACES_WAITING, WRITER_APPLY_MS, WRITER_YIELD_MS
 from aspen.raft.core.messages import Entry, EntryKind, HardState, MessageType
 from aspen.raft.core.ports import (
@@ -44,9 +44,9 @@ from aspen.raft.core.ports import (
     open_envelope,
 )
 from aspen.raft.node.storage import Installed, RaftStorage, move_log
-from aspen.ratelimit import keep_latest
-from aspen.slow import SlowLog
 from aspen.state.store.environment import Store, Txn, make_current, write_to
+from aspen.telemetry.histogram import Histogram
+from aspen.telemetry.slow_log import SlowLog
 
 log = structlog.get_logger("aspen.raft")
 

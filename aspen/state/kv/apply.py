@@ -25,7 +25,7 @@ import blake3
 import msgspec
 from msgspec.structs import astuple
 
-from aspen import format_limits
+from aspen.limits import format
 from aspen.state.apply import ApplyContext
 from aspen.state.kv import commands as kv
 from aspen.state.kv import leases
@@ -81,7 +81,7 @@ def apply_kv_set(context: ApplyContext, command: kv.KvSet) -> kv.KvResult | kv.K
     if command.ttl_ms:
         own = leases.grant(context, command.ttl_ms, leases.OWN)
         if own is None:
-            return refused(context, "too_many", f"there are {format_limits.LEASES} leases already")
+            return refused(context, "too_many", f"there are {format.LEASES} leases already")
         lease = own
     for key, value in dict(command.pairs).items():
         keys.put(key, value, lease)
@@ -135,8 +135,8 @@ def apply_kv_txn(context: ApplyContext, command: kv.KvTxn) -> kv.KvTxnResult | k
     for lease in sorted({op.lease for op in branch if isinstance(op, kv.TxnPut) and op.lease}):
         if not leases.takes_keys(context, lease):
             return refused(context, "lease_not_found", f"there is no lease {lease}")
-    if _result_bytes(keys, branch) > format_limits.KV_SCAN_BYTES:
-        reason = f"the transaction would get more than {format_limits.KV_SCAN_BYTES} bytes"
+    if _result_bytes(keys, branch) > format.KV_SCAN_BYTES:
+        reason = f"the transaction would get more than {format.KV_SCAN_BYTES} bytes"
         return refused(context, "result_too_large", reason)
     outcomes = tuple(_carry_out(keys, op) for op in branch)
     return kv.KvTxnResult(keys.writer.end(), succeeded, outcomes, keys.writer.changed)
@@ -184,19 +184,17 @@ def apply_once(context: ApplyContext, once: kv.KvOnce) -> kv.KvPlainResult | kv.
     _forget(context)
     digest = blake3.blake3(_ENCODER.encode(once.command)).digest(_DIGEST_BYTES)
     known = txn.get(once.request_id, db=table)
-    if known is not None and _HEAD.unpack_from(known)[0] + format_limits.KV_REQUEST_MS > context.time_ms:
+    if known is not None and _HEAD.unpack_from(known)[0] + format.KV_REQUEST_MS > context.time_ms:
         if _HEAD.unpack_from(known)[1] != digest:
             return refused(context, "request_reused", "the idempotency key stood for another request")
         return kv.KvReplayed(_RESULTS.decode(known[_HEAD.size :]))
     if known is not None:
         _remove_request(context, known[: U64.size] + once.request_id)
-    elif txn.stat(table)["entries"] >= format_limits.KV_REQUESTS:
-        return refused(
-            context, "too_many", f"{format_limits.KV_REQUESTS} requests are remembered; try again later"
-        )
+    elif txn.stat(table)["entries"] >= format.KV_REQUESTS:
+        return refused(context, "too_many", f"{format.KV_REQUESTS} requests are remembered; try again later")
     result: kv.KvPlainResult = HANDLERS[type(once.command)](context, once.command)
     encoded = _ENCODER.encode(result)
-    if len(encoded) > format_limits.KV_REQUEST_RESULT_BYTES:
+    if len(encoded) > format.KV_REQUEST_RESULT_BYTES:
         reason = "the request was carried out before, but its answer was too long to be remembered"
         encoded = _ENCODER.encode(refused(context, "result_too_large", reason))
     txn.put(once.request_id, _HEAD.pack(context.time_ms, digest) + encoded, db=table)
@@ -207,11 +205,11 @@ def apply_once(context: ApplyContext, once: kv.KvOnce) -> kv.KvPlainResult | kv.
 def _forget(context: ApplyContext) -> None:
     """Remove results older than ten minutes, a few with each command."""
     cursor = context.txn.cursor(db=context.store.tables["requests_by_time"])
-    for _ in range(format_limits.KV_REQUESTS_COLLECT):
+    for _ in range(format.KV_REQUESTS_COLLECT):
         if not cursor.first():
             return
         time_key = cursor.key()
-        if U64.unpack_from(time_key)[0] + format_limits.KV_REQUEST_MS > context.time_ms:
+        if U64.unpack_from(time_key)[0] + format.KV_REQUEST_MS > context.time_ms:
             return
         _remove_request(context, time_key)
 

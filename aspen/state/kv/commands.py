@@ -14,9 +14,9 @@ from enum import IntEnum
 
 import msgspec
 
-from aspen import format_limits
 from aspen.errors import KeyValueStoreError
-from aspen.kv_types import KvEntry
+from aspen.limits import format
+from aspen.operations.kv_types import KvEntry
 
 # --- changes of keys ----------------------------------------------------------------------------
 
@@ -259,14 +259,12 @@ def validate_key(key: bytes) -> None:
     """Raises `KeyValueStoreError.EmptyKey`, `.KeyTooLarge` or `.ReservedKey`."""
     if not key:
         raise KeyValueStoreError.EmptyKey("the key is empty")
-    if len(key) > format_limits.KV_KEY_BYTES:
+    if len(key) > format.KV_KEY_BYTES:
         raise KeyValueStoreError.KeyTooLarge(
-            f"the key is {len(key)} bytes; at most {format_limits.KV_KEY_BYTES} are allowed"
+            f"the key is {len(key)} bytes; at most {format.KV_KEY_BYTES} are allowed"
         )
-    if key.startswith(format_limits.KV_RESERVED_PREFIX):
-        raise KeyValueStoreError.ReservedKey(
-            f"keys under {format_limits.KV_RESERVED_PREFIX.decode()} are reserved"
-        )
+    if key.startswith(format.KV_RESERVED_PREFIX):
+        raise KeyValueStoreError.ReservedKey(f"keys under {format.KV_RESERVED_PREFIX.decode()} are reserved")
 
 
 def validate_kv_command(command: KvCommand) -> None:
@@ -287,9 +285,9 @@ def validate_kv_command(command: KvCommand) -> None:
             for key in keys:
                 validate_key(key)
         case KvDeleteRange(start=start, end=end):
-            if max(len(start), len(end or b"")) > format_limits.KV_KEY_BYTES:
+            if max(len(start), len(end or b"")) > format.KV_KEY_BYTES:
                 raise KeyValueStoreError.KeyTooLarge(
-                    f"a bound of a range is at most {format_limits.KV_KEY_BYTES} bytes"
+                    f"a bound of a range is at most {format.KV_KEY_BYTES} bytes"
                 )
         case KvTxn():
             _validate_txn(command)
@@ -306,19 +304,19 @@ def validate_kv_command(command: KvCommand) -> None:
             _validate_leases([lease for lease, _ in renewals])
             _require(all(index in _UINT64 for _, index in renewals), "not a log index")
         case KvOnce(request_id=request_id, command=inner):
-            if not 1 <= len(request_id) <= format_limits.KV_REQUEST_ID_BYTES:
+            if not 1 <= len(request_id) <= format.KV_REQUEST_ID_BYTES:
                 raise KeyValueStoreError.InvalidRequest(
-                    f"an idempotency key is 1 to {format_limits.KV_REQUEST_ID_BYTES} bytes"
+                    f"an idempotency key is 1 to {format.KV_REQUEST_ID_BYTES} bytes"
                 )
             validate_kv_command(inner)
 
 
 def _validate_txn(txn: KvTxn) -> None:
     for part in (txn.compares, txn.success, txn.failure):
-        if len(part) > format_limits.KV_BATCH_KEYS:
+        if len(part) > format.KV_BATCH_KEYS:
             raise KeyValueStoreError.BatchTooLarge(
                 f"{len(part)} comparisons or operations in a part of a transaction; "
-                f"at most {format_limits.KV_BATCH_KEYS} are allowed"
+                f"at most {format.KV_BATCH_KEYS} are allowed"
             )
     _require(bool(txn.success or txn.failure), "a transaction without an operation")
     for compare in txn.compares:
@@ -346,25 +344,24 @@ def _validate_branch(branch: Sequence[TxnOp]) -> None:
 
 
 def _validate_value(value: bytes) -> None:
-    if len(value) > format_limits.KV_VALUE_BYTES:
+    if len(value) > format.KV_VALUE_BYTES:
         raise KeyValueStoreError.ValueTooLarge(
-            f"the value is {len(value)} bytes; at most {format_limits.KV_VALUE_BYTES} are allowed"
+            f"the value is {len(value)} bytes; at most {format.KV_VALUE_BYTES} are allowed"
         )
 
 
 def _validate_batch(count: int) -> None:
-    if not 1 <= count <= format_limits.KV_BATCH_KEYS:
+    if not 1 <= count <= format.KV_BATCH_KEYS:
         raise KeyValueStoreError.BatchTooLarge(
-            f"{count} keys in one batch; 1 to {format_limits.KV_BATCH_KEYS} are allowed"
+            f"{count} keys in one batch; 1 to {format.KV_BATCH_KEYS} are allowed"
         )
 
 
 def _validate_size(sizes: Iterable[int]) -> None:
     size = sum(sizes)
-    if size > format_limits.KV_COMMAND_BYTES:
+    if size > format.KV_COMMAND_BYTES:
         raise KeyValueStoreError.BatchTooLarge(
-            f"{size} bytes of keys and values in one command; "
-            f"at most {format_limits.KV_COMMAND_BYTES} are allowed"
+            f"{size} bytes of keys and values in one command; at most {format.KV_COMMAND_BYTES} are allowed"
         )
 
 
@@ -373,19 +370,17 @@ def _validate_lease(lease: int) -> None:
 
 
 def _validate_leases(leases: Sequence[int]) -> None:
-    if not 1 <= len(leases) <= format_limits.LEASE_BATCH:
-        raise KeyValueStoreError.BatchTooLarge(
-            f"{len(leases)} leases; 1 to {format_limits.LEASE_BATCH} are allowed"
-        )
+    if not 1 <= len(leases) <= format.LEASE_BATCH:
+        raise KeyValueStoreError.BatchTooLarge(f"{len(leases)} leases; 1 to {format.LEASE_BATCH} are allowed")
     for lease in leases:
         _require(0 < lease < 2**64, "a lease is a positive 64-bit number")
 
 
 def _validate_ttl(ttl_ms: int) -> None:
     _require(
-        format_limits.LEASE_TTL_MIN_MS <= ttl_ms <= format_limits.LEASE_TTL_MAX_MS,
-        f"a time to live is {format_limits.LEASE_TTL_MIN_MS // 1_000} "
-        f"to {format_limits.LEASE_TTL_MAX_MS // 1_000} seconds "
+        format.LEASE_TTL_MIN_MS <= ttl_ms <= format.LEASE_TTL_MAX_MS,
+        f"a time to live is {format.LEASE_TTL_MIN_MS // 1_000} "
+        f"to {format.LEASE_TTL_MAX_MS // 1_000} seconds "
         "(ttl_ms counts milliseconds)",
     )
 

@@ -7,7 +7,7 @@
     leases_by_renewal  log index of the last renewal ‖ lease → –
 
 The state doesn't say when a lease ends, only at which log index it was last renewed. The leader counts the
-time since then (`aspen.state.lease_expiry`).
+time since then (`aspen.kv.lease_expiry`).
 
 A lease's number is the log index of its grant. It is never reused and grows, so it is a fencing token too.
 
@@ -21,7 +21,7 @@ import struct
 from itertools import islice
 from typing import Final, NamedTuple
 
-from aspen import format_limits
+from aspen.limits import format
 from aspen.state.apply import ApplyContext
 from aspen.state.kv import commands as kv
 from aspen.state.kv.revisions import U64, KvWriter, read_state, refused
@@ -77,7 +77,7 @@ def _renew(context: ApplyContext, lease: KvLease, flags: int) -> None:
 def grant(context: ApplyContext, ttl_ms: int, flags: int = 0) -> int | None:
     """The number of a new lease; None if there are too many."""
     store, txn = context.store, context.txn
-    if txn.stat(store.tables["leases"])["entries"] >= format_limits.LEASES:
+    if txn.stat(store.tables["leases"])["entries"] >= format.LEASES:
         return None
     lease = KvLease(context.index, ttl_ms, context.index, context.time_ms, 0, flags)
     _put(context, lease)
@@ -109,7 +109,7 @@ def move_to_lease(context: ApplyContext, key: bytes, old: int, new: int) -> None
 
 def apply_lease_grant(context: ApplyContext, command: kv.LeaseGrant) -> kv.LeaseResult | kv.KvRefused:
     if (lease := grant(context, command.ttl_ms)) is None:
-        return refused(context, "too_many", f"there are {format_limits.LEASES} leases already")
+        return refused(context, "too_many", f"there are {format.LEASES} leases already")
     return kv.LeaseResult(lease, command.ttl_ms, read_state(context.store, context.txn).revision)
 
 

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from aspen import limits
 from aspen.errors import KeyValueStoreError
-from aspen.kv_types import KvEntry, prefix_end
+from aspen.operations.kv_types import KvEntry, prefix_end
 from aspen.state.kv.revisions import (
     EVENT,
     HEADER,

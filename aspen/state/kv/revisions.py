@@ -30,8 +30,9 @@ from collections.abc import Mapping
 from enum import IntEnum
 from typing import Any, Final, NamedTuple
 
-from aspen import format_limits, limits
-from aspen.kv_types import KvEntry
+from aspen import limits
+from aspen.limits import format
+from aspen.operations.kv_types import KvEntry
 from aspen.state.apply import ApplyContext
 from aspen.state.kv.commands import KvRefused
 from aspen.state.store.environment import TableStore, Txn
@@ -92,8 +93,7 @@ class KvWriter:
     def deleted_enough(self) -> bool:
         """Whether a command that only deletes must leave the rest to the next one."""
         return (
-            self.changed >= format_limits.KV_DELETE_RANGE_KEYS
-            or self._deleted_bytes >= format_limits.KV_DELETE_RANGE_BYTES
+            self.changed >= format.KV_DELETE_RANGE_KEYS or self._deleted_bytes >= format.KV_DELETE_RANGE_BYTES
         )
 
     def stored(self, key: bytes) -> bytes | None:
@@ -132,7 +132,7 @@ class KvWriter:
             self._txn.put(U64.pack(replaced) + key, old, db=tables["kv_history"])
         self._txn.put(self._packed + key, EVENT.pack(change, replaced, kept_bytes), db=tables["kv_events"])
         self._events += 1
-        self._bytes += format_limits.KV_HISTORY_EVENT_BYTES + len(key) + kept_bytes
+        self._bytes += format.KV_HISTORY_EVENT_BYTES + len(key) + kept_bytes
         self.changed += 1
 
     def end(self) -> int:
@@ -140,7 +140,7 @@ class KvWriter:
         if not self.changed:
             return self._before.revision
         compacted = self._before.compacted
-        if self._events > format_limits.KV_HISTORY_EVENTS or self._bytes > format_limits.KV_HISTORY_BYTES:
+        if self._events > format.KV_HISTORY_EVENTS or self._bytes > format.KV_HISTORY_BYTES:
             compacted = self._collect(compacted)
         state = _STATE.pack(self.revision, compacted, self._events, self._bytes)
         self._txn.put(_STATE_KEY, state, db=self._store.tables["machine"])
@@ -150,11 +150,8 @@ class KvWriter:
         """Remove the oldest changes, as far as due and as one command may; return the compacted revision."""
         txn, tables = self._txn, self._store.tables
         cursor = txn.cursor(db=tables["kv_events"])
-        for _ in range(2 * self.changed + format_limits.KV_HISTORY_COLLECT):
-            if (
-                self._events <= format_limits.KV_HISTORY_EVENTS
-                and self._bytes <= format_limits.KV_HISTORY_BYTES
-            ):
+        for _ in range(2 * self.changed + format.KV_HISTORY_COLLECT):
+            if self._events <= format.KV_HISTORY_EVENTS and self._bytes <= format.KV_HISTORY_BYTES:
                 break
             cursor.first()
             event_key, event = cursor.item()
@@ -169,7 +166,7 @@ class KvWriter:
                 txn.delete(key, db=tables["kv_tombstones"])
             compacted = U64.unpack(packed)[0]
             self._events -= 1
-            self._bytes -= format_limits.KV_HISTORY_EVENT_BYTES + len(key) + kept_bytes
+            self._bytes -= format.KV_HISTORY_EVENT_BYTES + len(key) + kept_bytes
         return compacted
 
 

@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
-from aspen.format_limits import PKARR_SOURCE_BYTES
+from aspen.limits.format import PKARR_SOURCE_BYTES
 from aspen.state.apply import ApplyContext
 from aspen.state.store.environment import StoreReader
 

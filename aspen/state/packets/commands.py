@@ -7,7 +7,7 @@ from enum import IntEnum
 import msgspec
 
 from aspen.errors import CommandError
-from aspen.format_limits import PKARR_EXPIRE_BATCH, PKARR_PAYLOAD_BYTES, PKARR_PUT_BATCH, PKARR_SOURCE_BYTES
+from aspen.limits.format import PKARR_EXPIRE_BATCH, PKARR_PAYLOAD_BYTES, PKARR_PUT_BATCH, PKARR_SOURCE_BYTES
 
 _KEY_BYTES = 32
 

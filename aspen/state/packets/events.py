@@ -16,7 +16,7 @@ from collections.abc import Iterator, Sequence
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from aspen.format_limits import PKARR_EVENTS
+from aspen.limits.format import PKARR_EVENTS
 from aspen.state.apply import ApplyContext
 from aspen.state.kv.revisions import index_was_lost
 from aspen.state.store.environment import StoreReader

@@ -1,6 +1,6 @@
 """Applies the commands that record who added a key, and that evict keys.
 
-The leader chooses the keys (`aspen.services.packet_eviction`), so the policy is no part of the format.
+The leader chooses the keys (`aspen.pkarr.eviction`), so the policy is no part of the format.
 """
 
 from __future__ import annotations

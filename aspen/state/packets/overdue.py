@@ -6,8 +6,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from aspen.base.ratelimit import keep_latest
 from aspen.limits import DHT_CACHE_ENTRIES, PKARR_CACHE_MAX_MS
-from aspen.ratelimit import keep_latest
 from aspen.state.packets.table import LmdbPackets, cache_ms
 
 _MESSAGE_START = 72

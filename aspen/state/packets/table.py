@@ -19,11 +19,12 @@ import struct
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple, cast
 
+from aspen.base.z32 import encode_key
 from aspen.dns.answer.packet_zone import build_ready_answers
 from aspen.dns.wire.message import read_records
 from aspen.errors import InvariantViolation
-from aspen.format_limits import PKARR_PACKET_BYTES
 from aspen.limits import PKARR_CACHE_MAX_MS, PKARR_CACHE_MIN_MS, PKARR_RENEW_PART, PKARR_RETENTION_MS
+from aspen.limits.format import PKARR_PACKET_BYTES
 from aspen.state.apply import ApplyContext
 from aspen.state.packets.admissions import NOT_EVICTABLE, admit, forget_admission
 from aspen.state.packets.commands import (
@@ -41,7 +42,6 @@ from aspen.state.packets.commands import (
 from aspen.state.packets.events import PacketEventKind, append_events, event_row
 from aspen.state.store.environment import TableStore, pairs_under
 from aspen.state.store.renewals.writer import PacketWriter
-from aspen.z32 import encode_key
 
 _HEADER: Final = struct.Struct(">QQBH")
 # Its places, for the one reader that is asked for every DNS query.
@@ -272,7 +272,7 @@ def _age_key(record: PacketRecord) -> bytes:
 
 
 class PacketClock(NamedTuple):
-    """The times by which a node judges the age of packets (`aspen.services.cluster_clock`)."""
+    """The times by which a node judges the age of packets (`aspen.cluster.clock`)."""
 
     wall_ms: Callable[[], int]
     cutoff_ms: Callable[[], int]

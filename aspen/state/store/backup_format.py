@@ -26,9 +26,9 @@ from typing import Final, NamedTuple, TypeVar
 import blake3
 import msgspec
 
+from aspen.base.files import UNDECODABLE
 from aspen.errors import BackupError, StorageError
 from aspen.limits import BACKUP_CHUNK_BYTES, BACKUP_HEADER_BYTES
-from aspen.reading import UNDECODABLE
 from aspen.state.store.chunks import Chunk, decode_chunk, encode_chunk
 from aspen.state.store.environment import STATE_TABLES
 

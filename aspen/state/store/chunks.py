@@ -14,9 +14,9 @@ from typing import Any, Final
 
 import msgspec
 
+from aspen.base.files import UNDECODABLE
 from aspen.errors import StorageError
 from aspen.limits import SNAPSHOT_CHUNK_BYTES
-from aspen.reading import UNDECODABLE
 from aspen.state.store.environment import STATE_TABLES, Txn
 from aspen.state.store.logical import LogicalState, Pair, count_entries
 

@@ -59,8 +59,8 @@ from typing import Any, Final, Protocol, Self
 import lmdb
 
 from aspen import limits
+from aspen.base.files import replace_file, sync_directory
 from aspen.errors import StorageError, StorageFull
-from aspen.identity import replace_file, sync_directory
 from aspen.state.store.renewals.journal import RenewalJournal
 from aspen.state.store.renewals.rows import JOURNAL_TABLE
 from aspen.state.store.schema import (

@@ -1,4 +1,4 @@
-"""How an ALIAS is stored: as the setting `alias/<zone> <name>` (`aspen.dns.primary.aliases`)."""
+"""How an ALIAS is stored: as the setting `alias/<zone> <name>` (`aspen.zones.edit.aliases`)."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from typing import Final
 
 import msgspec
 
+from aspen.base.files import UNDECODABLE
 from aspen.dns.wire.message import ALIAS
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.reading import UNDECODABLE
 
 PREFIX: Final = "alias/"
 

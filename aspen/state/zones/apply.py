@@ -17,7 +17,7 @@ import msgspec
 from aspen.dns.zones.rules import ZoneRecord, check_apex, check_record
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneRuleError
-from aspen.format_limits import ZONE_RECORDS, ZONE_STAGE_MS, ZONE_STAGES, ZONES
+from aspen.limits.format import ZONE_RECORDS, ZONE_STAGE_MS, ZONE_STAGES, ZONES
 from aspen.state.apply import ApplyContext
 from aspen.state.store.environment import pairs_under
 from aspen.state.zones.commands import (

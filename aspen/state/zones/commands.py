@@ -25,10 +25,10 @@ from typing import Final
 
 import msgspec
 
-from aspen import format_limits
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import CommandError, CommandTooLarge
+from aspen.limits import format
 from aspen.state.settings import SettingDelete, SettingPut, validate_setting_command
 
 STAGE_ID_BYTES: Final = 16
@@ -134,7 +134,7 @@ class ZoneAbandon(msgspec.Struct, frozen=True, tag=46, array_like=True, forbid_u
 class ZoneCollect(msgspec.Struct, frozen=True, tag=47, array_like=True, forbid_unknown_fields=True):
     """End abandoned imports, and remove `names` names of unused contents."""
 
-    names: int = format_limits.ZONE_COLLECT_NAMES
+    names: int = format.ZONE_COLLECT_NAMES
 
 
 class ZoneEdit(msgspec.Struct, frozen=True, tag=48, array_like=True, forbid_unknown_fields=True):
@@ -379,7 +379,7 @@ def validate_zone_command(command: ZoneCommand) -> None:
         case ZoneEdit(changes=changes):
             _check_size(len(changes), sum(map(_record_bytes, changes)), "changes")
         case ZoneStage(records=records) | ZoneChunk(records=records):
-            most, most_bytes = format_limits.ZONE_STAGE_RECORDS, format_limits.ZONE_STAGE_BYTES
+            most, most_bytes = format.ZONE_STAGE_RECORDS, format.ZONE_STAGE_BYTES
             if len(records) > most or sum(map(_record_bytes, records)) > most_bytes:
                 raise CommandError(f"a chunk has at most {most} records of {most_bytes} bytes in all")
         case ZoneStep(child=child):
@@ -393,24 +393,24 @@ def validate_zone_command(command: ZoneCommand) -> None:
             _check_entries(primaries, "a zone", "primaries")
         case ZoneRefresh():
             _check_step(command)
-        case ZoneNotice(error=error) if len(error) > format_limits.ZONE_REFRESH_ERROR_CHARS:
-            raise CommandError(f"the reason has at most {format_limits.ZONE_REFRESH_ERROR_CHARS} characters")
+        case ZoneNotice(error=error) if len(error) > format.ZONE_REFRESH_ERROR_CHARS:
+            raise CommandError(f"the reason has at most {format.ZONE_REFRESH_ERROR_CHARS} characters")
         case ZoneBy():
             _check_by(command)
         case ZoneRestore(apex=apex, number=number):
             _check_entry(apex, number)
         case ZoneForget(apex=apex):
             _check_entry(apex, command.entries_before, command.kept_before)
-        case ZoneCollect(names=names) if not 1 <= names <= format_limits.ZONE_COLLECT_NAMES:
-            raise CommandError(f"1 to {format_limits.ZONE_COLLECT_NAMES} names are collected at a time")
+        case ZoneCollect(names=names) if not 1 <= names <= format.ZONE_COLLECT_NAMES:
+            raise CommandError(f"1 to {format.ZONE_COLLECT_NAMES} names are collected at a time")
     stage_id = getattr(command, "stage_id", None)
     if stage_id is not None and len(stage_id) != STAGE_ID_BYTES:
         raise CommandError(f"an import's id is {STAGE_ID_BYTES} bytes")
 
 
 def _check_by(by: ZoneBy) -> None:
-    if not 1 <= len(by.author.who) <= format_limits.HISTORY_AUTHOR_CHARS:
-        raise CommandError(f"an author's name has 1 to {format_limits.HISTORY_AUTHOR_CHARS} characters")
+    if not 1 <= len(by.author.who) <= format.HISTORY_AUTHOR_CHARS:
+        raise CommandError(f"an author's name has 1 to {format.HISTORY_AUTHOR_CHARS} characters")
     command, size = by.command, sum(map(_record_bytes, by.displaced))
     for alias in by.aliases:
         validate_setting_command(alias)
@@ -421,12 +421,12 @@ def _check_by(by: ZoneBy) -> None:
         validate_zone_command(command)
     if isinstance(command, ZoneStep) and size:
         size += sum(map(_record_bytes, (*command.removed, *command.added)))
-    if size > format_limits.ZONE_STEP_BYTES:
-        raise CommandTooLarge(f"this change has more than {format_limits.ZONE_STEP_BYTES} bytes of records")
+    if size > format.ZONE_STEP_BYTES:
+        raise CommandTooLarge(f"this change has more than {format.ZONE_STEP_BYTES} bytes of records")
 
 
 def _check_entry(apex: bytes, *numbers: int) -> None:
-    if not 1 <= len(apex) <= format_limits.DNS_NAME_BYTES or min(numbers) < 0:
+    if not 1 <= len(apex) <= format.DNS_NAME_BYTES or min(numbers) < 0:
         raise CommandError("no zone's history has such an entry")
 
 
@@ -435,19 +435,18 @@ def _record_bytes(record: ZoneRecord | RecordUpdate) -> int:
 
 
 def _check_size(count: int, size: int, what: str) -> None:
-    if count > format_limits.ZONE_UPDATE_CHANGES or size > format_limits.ZONE_UPDATE_BYTES:
+    if count > format.ZONE_UPDATE_CHANGES or size > format.ZONE_UPDATE_BYTES:
         raise CommandError(
-            f"at most {format_limits.ZONE_UPDATE_CHANGES} {what} "
-            f"of {format_limits.ZONE_UPDATE_BYTES} bytes in one command"
+            f"at most {format.ZONE_UPDATE_CHANGES} {what} of {format.ZONE_UPDATE_BYTES} bytes in one command"
         )
 
 
 def _check_step(step: ZoneStep | ZoneSign | ZoneRefresh) -> None:
-    if not isinstance(step, ZoneRefresh) and len(step.keys) > format_limits.SETTING_VALUE_BYTES:
-        raise CommandError(f"sealed keys have at most {format_limits.SETTING_VALUE_BYTES} bytes")
-    if sum(map(_record_bytes, (*step.removed, *step.added))) > format_limits.ZONE_STEP_BYTES:
+    if not isinstance(step, ZoneRefresh) and len(step.keys) > format.SETTING_VALUE_BYTES:
+        raise CommandError(f"sealed keys have at most {format.SETTING_VALUE_BYTES} bytes")
+    if sum(map(_record_bytes, (*step.removed, *step.added))) > format.ZONE_STEP_BYTES:
         raise CommandTooLarge(
-            f"with its signatures, this change has more than {format_limits.ZONE_STEP_BYTES} "
+            f"with its signatures, this change has more than {format.ZONE_STEP_BYTES} "
             "bytes of records: change fewer at a time"
         )
 
@@ -455,14 +454,14 @@ def _check_step(step: ZoneStep | ZoneSign | ZoneRefresh) -> None:
 def _check_settings(settings: ZoneSettings | None) -> None:
     if settings is None:
         return
-    if not 0 <= settings.default_ttl_s <= format_limits.TTL_MAX_S:
-        raise CommandError(f"default_ttl_s is 0 to {format_limits.TTL_MAX_S}")
+    if not 0 <= settings.default_ttl_s <= format.TTL_MAX_S:
+        raise CommandError(f"default_ttl_s is 0 to {format.TTL_MAX_S}")
     for name, value in msgspec.structs.asdict(settings).items():
         if isinstance(value, tuple):
             _check_entries(value, name, "entries")
 
 
 def _check_entries(entries: tuple[str, ...], whose: str, what: str) -> None:
-    most, chars = format_limits.ZONE_SETTING_ENTRIES, format_limits.ZONE_SETTING_CHARS
+    most, chars = format.ZONE_SETTING_ENTRIES, format.ZONE_SETTING_CHARS
     if len(entries) > most or any(len(entry) > chars for entry in entries):
         raise CommandError(f"{whose} has at most {most} {what} of {chars} characters")

@@ -25,8 +25,8 @@ from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.rules import check_node, dname_above
 from aspen.dns.zones.zone import NO_DATA, Node, Ready, soa_serial
 from aspen.errors import ZoneRuleError
-from aspen.format_limits import ZONE_NODE_BYTES
 from aspen.limits import DNS_UDP_EDNS_BYTES
+from aspen.limits.format import ZONE_NODE_BYTES
 from aspen.state.store.environment import Txn, pairs_under
 
 _U64: Final = struct.Struct(">Q")

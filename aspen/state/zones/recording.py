@@ -1,7 +1,7 @@
 """Applies the commands of the history (`aspen.state.zones.history`): `ZoneBy`, `ZoneRestore`, `ZoneForget`.
 
 `ZoneBy` applies the command within it unchanged, and then looks at what that has done to the zone. No bound
-of the history is applied here: the leader decides what is forgotten (`aspen.services.history_expiry`), so a
+of the history is applied here: the leader decides what is forgotten (`aspen.zones.edit.history_expiry`), so a
 later version may have other bounds.
 """
 
@@ -15,7 +15,7 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES
 from aspen.state.apply import ApplyContext
 from aspen.state.settings import apply_setting
-from aspen.state.zones import apply, following, signed, update
+from aspen.state.zones import apply, secondary, signed, update
 from aspen.state.zones.apply import LOST, SIGNING_KEY, existing, handlers, replaceable
 from aspen.state.zones.commands import (
     ZoneActivate,
@@ -160,5 +160,5 @@ def apply_zone_forget(context: ApplyContext, tables: ZoneTables, command: ZoneFo
 _OWN: Final = handlers(
     {ZoneBy: apply_zone_by, ZoneRestore: apply_zone_restore, ZoneForget: apply_zone_forget}
 )
-HANDLERS: Final = apply.HANDLERS | update.HANDLERS | signed.HANDLERS | following.HANDLERS | _OWN
+HANDLERS: Final = apply.HANDLERS | update.HANDLERS | signed.HANDLERS | secondary.HANDLERS | _OWN
 """Of all commands of zones."""

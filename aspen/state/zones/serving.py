@@ -15,7 +15,7 @@ from aspen.dns.wire.message import SOA
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node
-from aspen.format_limits import ZONE_DIFFERENCE_RECORDS
+from aspen.limits.format import ZONE_DIFFERENCE_RECORDS
 from aspen.state.apply import ApplyContext
 from aspen.state.zones.commands import ZoneResult, ZoneStatus
 from aspen.state.zones.content import Content, walk_content

@@ -28,7 +28,7 @@ from aspen.dns.wire.message import DS, NS
 from aspen.dns.zones.rules import ZoneRecord, check_record
 from aspen.dns.zones.zone import ZoneSettings, canonical_rdata
 from aspen.errors import ZoneRuleError
-from aspen.format_limits import DNSSEC_LEAST_S, ZONE_RECORDS
+from aspen.limits.format import DNSSEC_LEAST_S, ZONE_RECORDS
 from aspen.state.apply import ApplyContext
 from aspen.state.zones import apply
 from aspen.state.zones.apply import changed_meanwhile, editable, existing, find_stages, handlers, replaceable

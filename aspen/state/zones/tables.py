@@ -26,7 +26,7 @@ import msgspec
 
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings
-from aspen.format_limits import (
+from aspen.limits.format import (
     ZONE_CHANGES,
     ZONE_CHANGES_BYTES,
     ZONE_SIGNED_CHANGES,

@@ -18,7 +18,7 @@ from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.rules import ZoneRecord, check_record
 from aspen.dns.zones.zone import canonical_rdata, soa_serial
 from aspen.errors import DnsWireError, ZoneRuleError
-from aspen.format_limits import ZONE_RECORDS, ZONE_TTL_MAX_S, ZONE_TTL_MIN_S
+from aspen.limits.format import ZONE_RECORDS, ZONE_TTL_MAX_S, ZONE_TTL_MIN_S
 from aspen.state.apply import ApplyContext
 from aspen.state.zones.apply import RecordRefused, changed_meanwhile, check_names, editable, handlers
 from aspen.state.zones.commands import (

@@ -16,7 +16,7 @@ const WORDS = {
   cluster: "the cluster’s state",
 };
 
-/** A resource of aspen/http/rights.py as people say it. */
+/** A resource of aspen/http/permissions.py as people say it. */
 export function inWords(resource) {
   const service = /^keys:aspen\/services\/([^/]+)\/$/.exec(resource)?.[1];
   const other = service

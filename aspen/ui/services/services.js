@@ -1,5 +1,5 @@
 // Registered services, and their instances: which are in DNS, and why others aren't. Instances are read as the keys
-// that they are (aspen/registry.py), since one request then has all of them, with who drained one and when.
+// that they are (aspen/operations/registry.py), since one request then has all of them, with who drained one and when.
 
 import { json, send } from "../api.js";
 import { button, tell } from "../changes.js";

@@ -1,0 +1,1 @@
+"""`aspen zone`: zones, their history, DNSSEC and TSIG keys."""

@@ -1,0 +1,98 @@
+"""The `Proposer` for request handlers: proposes commands and waits for read barriers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import structlog
+
+from aspen.errors import CommandError, LevelTooLow, NotLeader, invariant
+from aspen.raft.core.admission import read_marker
+from aspen.raft.node.cluster import Consensus
+from aspen.state.commands import Command, Result, encode_command, validate_command
+from aspen.state.level import FIRST_LEVEL, cluster_level, required_level
+from aspen.state.ports import Consistency, Freshness, require_data
+from aspen.state.settings import LmdbSettings
+from aspen.state.store.environment import TableStore
+from aspen.state.zone_cost import check_work
+from aspen.telemetry.tracing import Trace
+
+log = structlog.get_logger("aspen.http")
+
+
+class ClusterProposer:
+    """`aspen.state.ports.Proposer` over this node's `Consensus`."""
+
+    def __init__(self, consensus: Consensus, has_data: Callable[[], bool] = lambda: True) -> None:
+        """`has_data` tells whether the node's initial sync is complete."""
+        self.consensus = consensus
+        self.settings = LmdbSettings(consensus.store)
+        self._has_data = has_data
+
+    async def propose(self, command: Command) -> Result:
+        check_proposal(self.consensus.store, self.settings, command)
+        result = await self.consensus.propose(encode_command(command))
+        if isinstance(result, bytes):
+            raise _refusal(result)
+        invariant(isinstance(result, Result), "the state machine returned an unknown result")
+        answer: Result = result
+        return answer
+
+    def submit(self, command: Command, trace: Trace, then: Callable[[object], None]) -> None:
+        """See `aspen.pkarr.relay.intake.Submitter`."""
+        try:
+            check_proposal(self.consensus.store, self.settings, command)
+            self.consensus.driver.propose(encode_command(command), _Callback(then), trace=trace)
+        except Exception as error:
+            then(error)
+
+    async def barrier(self, consistency: Consistency) -> None:
+        """Raises `NotLeader`, `NoLeader`, `NotReady` or `Overloaded`."""
+        if consistency is Consistency.STALE:
+            require_data(self)
+            return
+        consensus = self.consensus
+        if consistency is Consistency.LEADER and not consensus.is_leader:
+            raise NotLeader(consensus.driver.leader_id)
+        await consensus.read_barrier(leased=consistency is Consistency.LEADER)
+
+    def freshness(self) -> Freshness:
+        consensus, driver = self.consensus, self.consensus.driver
+        return Freshness(
+            driver.applied_index, driver.leader_id, consensus.since_contact_ms(), self._has_data()
+        )
+
+
+class _Callback:
+    """A `Waiter` that passes its result on at once. A future does so in the next turn of the event loop."""
+
+    def __init__(self, then: Callable[[object], None]) -> None:
+        self._then = then
+
+    def set_result(self, result: object) -> None:
+        try:
+            self._then(_refusal(result) if isinstance(result, bytes) else result)
+        except Exception:  # the driver calls this, and would stop the node
+            log.exception("a request failed")
+
+    def done(self) -> bool:
+        return False
+
+    set_exception, cancelled = set_result, done
+
+
+def _refusal(marker: bytes) -> CommandError:
+    """What the leader has put in the place of a command (`Driver._checked`)."""
+    return CommandError(f"the leader refused the command: {read_marker(marker).reason}")
+
+
+def check_proposal(store: TableStore, settings: LmdbSettings, command: Command) -> None:
+    """Raises what `Proposer.propose` does for a command that may not be proposed."""
+    validate_command(command)
+    check_work(store, command)
+    needed = required_level(command)
+    if needed > FIRST_LEVEL and needed > (level := cluster_level(settings)):
+        raise LevelTooLow(
+            f"this needs commands of level {needed}, and the cluster is at {level}: "
+            "not every member runs a version that knows them"
+        )

@@ -1,0 +1,42 @@
+"""The key-value store of a node: routes, watches and the expiry of leases."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from prometheus_client.metrics_core import Metric
+
+from aspen.cluster.duties import Duty
+from aspen.http.server.listeners import HttpServer
+from aspen.kv.lease_expiry import LeaseExpiry
+from aspen.kv.routes import KvRoutes
+from aspen.kv.services import ServiceRoutes
+from aspen.kv.watches import WatchHub
+from aspen.node.base import NodeBase, Part
+from aspen.state.kv.leases import LmdbLeases
+from aspen.telemetry.metrics import gauge
+
+
+class Keys(Part):
+    def __init__(self, node: NodeBase) -> None:
+        super().__init__(node)
+        self.hub = WatchHub(node.kv)
+        self._leases = LmdbLeases(node.store)
+
+    async def close(self) -> None:
+        self.hub.close()
+
+    def progressed(self) -> None:
+        self.hub.wake()
+
+    def routes(self, http: HttpServer) -> None:
+        shared, clock = (self.node.proposer, self.node.kv, self._leases, self.hub), self.node.clock
+        KvRoutes(*shared, clock.wall_ms).add_routes(http.router)
+        ServiceRoutes(*shared, clock.monotonic_ms, clock.wall_ms).add_routes(http.router)
+
+    def duties(self) -> Iterator[Duty]:
+        yield LeaseExpiry(self._leases, self.node.proposer)
+
+    def metrics(self) -> Iterator[Metric]:
+        revision = self.node.kv.revision()
+        yield gauge("aspen_kv_revision", "Revision of the newest change in the key-value store.", revision)

@@ -1,0 +1,1 @@
+"""Changes to zones: editing, DNSSEC, and the primary and secondary roles. `aspen.dns` answers from them."""

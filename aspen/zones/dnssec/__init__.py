@@ -1,0 +1,1 @@
+"""DNSSEC management: enabling it, key rollovers, signature renewal, and status."""

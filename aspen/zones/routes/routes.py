@@ -1,0 +1,417 @@
+"""Authored zones over HTTP: `/v1/zones`, and below each zone its records, import and export.
+
+Reads wait for the consistency they ask for (by default linearizable), then look at the local replica.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Iterable
+from functools import partial
+from itertools import chain, islice
+
+import structlog
+from aiohttp import web
+
+from aspen import limits
+from aspen.base.tasks import Pace
+from aspen.dns.answer.zone_check import Level, ZoneFinding, check_signatures, check_zone
+from aspen.dns.dnssec.keys import Role, StoredKey
+from aspen.dns.wire.name import label_offsets, name_to_text
+from aspen.dns.zones.acl import acl_warnings
+from aspen.dns.zones.record_input import NewZone, RecordChange, apex_from_text, owner_from_text, read_type
+from aspen.dns.zones.tsig_keys import TsigKeys
+from aspen.dns.zones.zone_file import write_master_file
+from aspen.errors import HttpError, InputError, ZoneError
+from aspen.http.permissions import ALL_ZONES, zone_resource
+from aspen.http.server.connection import exchange_of
+from aspen.http.server.request import bad_query, body_pieces, freshness_headers
+from aspen.http.server.routing import Call, Handler, Router
+from aspen.operations import Operation, Right
+from aspen.operations import zones as declared
+from aspen.state.ports import Consistency, Proposer
+from aspen.state.zones.commands import Author, Way, ZoneResult
+from aspen.state.zones.reader import FollowedZone, LmdbZone, LmdbZones, ZoneSummary
+from aspen.state.zones.tables import ZoneNumbers
+from aspen.zones.dnssec.admin import ZoneSecurity
+from aspen.zones.dnssec.status import SigningStatus
+from aspen.zones.edit.aliases import TYPE as ALIAS
+from aspen.zones.edit.aliases import Aliases
+from aspen.zones.edit.author import ZoneAuthor
+from aspen.zones.edit.importing import ImportResult
+from aspen.zones.edit.proposing import at_newest_serial
+from aspen.zones.primary.catalog import create_catalog
+from aspen.zones.routes import types
+from aspen.zones.routes.conflicts import serial_as_seen
+from aspen.zones.routes.history import HistoryRoutes
+from aspen.zones.routes.types import FollowView, RecordList, ZoneChanged, ZoneChecked, ZoneList, ZoneView
+from aspen.zones.secondary.admin import FollowedZones
+from aspen.zones.secondary.transfer_client import TransferClient, parse_primary
+
+log = structlog.get_logger("aspen.http")
+
+
+class ZoneRoutes:
+    def __init__(
+        self,
+        proposer: Proposer,
+        zones: LmdbZones,
+        keys: TsigKeys,
+        transfers: TransferClient,
+        security: ZoneSecurity,
+        aliases: Aliases,
+    ) -> None:
+        self._proposer = proposer
+        self._zones = zones
+        self._keys = keys
+        self._transfers = transfers
+        self._aliases = aliases
+        self._author = ZoneAuthor(security.changes)
+        self._followed = FollowedZones(proposer, zones, transfers)
+        self._security = security
+
+    def add_routes(self, router: Router) -> None:
+        past = HistoryRoutes(self._proposer, self._zones, self._author)
+        handlers: dict[Operation, Handler] = {
+            declared.LIST: self.list_zones,
+            declared.CREATE: self.create,
+            declared.SHOW: self.show,
+            declared.CONFIGURE: self.configure,
+            declared.DELETE: self.delete,
+            declared.RECORDS: self.records,
+            declared.CHANGE: self.change,
+            declared.IMPORTS: self.imports,
+            declared.IMPORT: self.bring_in,
+            declared.FOLLOW: self.follow,
+            declared.UNFOLLOW: self.unfollow,
+            declared.CATALOG: self.create_catalog,
+            declared.EXPORT: self.export,
+            declared.CHECK: self.check,
+            declared.HISTORY: past.history,
+            declared.UNDO: past.undo,
+            declared.DNSSEC: self.dnssec,
+            declared.SECURE: self.secure,
+            declared.UNSECURE: self.unsecure,
+            declared.SIGNING_KEYS: self.signing_keys,
+            declared.IMPORT_KEYS: self.import_keys,
+        }
+        for operation, handler in handlers.items():
+            changes_zone = operation.right in (Right.ZONE, Right.RECORDS) and operation.method != "GET"
+            router.add({operation: partial(self._changing, handler) if changes_zone else handler})
+
+    async def _changing(self, handler: Handler, call: Call, apex: bytes, *body: object) -> object:
+        if apex == self._zones.catalog(existing=False):
+            # Its settings and records reach all zones and their secondaries.
+            call.caller.need(ALL_ZONES, write=True)
+        return await handler(call, apex, *body)
+
+    # --- zones --------------------------------------------------------------------------------
+
+    async def list_zones(self, call: Call) -> ZoneList:
+        query, limit = call.query, call.query["limit"]
+        after = apex_from_text(query["after"]) if "after" in query else None
+        await call.fresh(self._proposer)
+        if "for" in query:
+            name = apex_from_text(query["for"])
+            for offset in label_offsets(name):
+                with self._zones.reading(name[offset:]) as zone:  # disabled ones, too
+                    if zone is not None:
+                        call.caller.need(zone_resource(zone.apex), write=False)
+                        return ZoneList((self._view_of(zone),), False)
+            return ZoneList((), False)
+        presigned, catalog = self._zones.presigned(), self._zones.catalog()
+        signed, views, pace = {*self._zones.signed(), *presigned}, list[ZoneView](), Pace()
+        more = True
+        while more and len(views) < limit:
+            with pace:
+                count = min(limit - len(views), limits.ZONE_SLICE)
+                summaries = self._zones.summaries(after, count + 1)
+                more = len(summaries) > count
+                for each in summaries[:count]:
+                    after = each.apex
+                    view = self._view(
+                        each, each, catalog, signed=after in signed, presigned=after in presigned
+                    )
+                    views.append(view)
+            await pace.rest()
+        return ZoneList(tuple(views), more)
+
+    async def create(self, call: Call, new: NewZone) -> ZoneView:
+        await self._author.by(_author(call)).create(new)
+        return self._shown(call, apex_from_text(new.name))
+
+    async def show(self, call: Call, apex: bytes) -> ZoneView:
+        await call.fresh(self._proposer)
+        with self._zones.existing(apex) as zone:
+            return self._view_of(zone)
+
+    async def configure(self, call: Call, apex: bytes, change: types.SettingsChange) -> ZoneView:
+        if "notify" in change.settings:  # the node sends to any address, and signs with any key
+            call.caller.need(ALL_ZONES, write=True)
+        await self._author.configure(apex, change.settings)
+        return self._shown(call, apex)
+
+    async def delete(self, call: Call, apex: bytes) -> ZoneChanged:
+        deleted = await self._author.by(_author(call)).delete(apex)
+        return ZoneChanged(name_to_text(apex), deleted.serial, deleted.changed)
+
+    # --- records ------------------------------------------------------------------------------
+
+    async def records(self, call: Call, apex: bytes) -> RecordList:
+        query, limit = call.query, call.query["limit"]
+        only_aliases = query.get("type", "").upper() == ALIAS
+        rrtype = read_type(query["type"]) if "type" in query and not only_aliases else None
+        name = _owner(query["name"], apex) if "name" in query else None
+        after = _owner(query["after"], apex) if "after" in query else None
+        await call.fresh(self._proposer)
+        with self._zones.existing(apex) as zone:
+            found: list[types.RecordSetView] = []
+            more = False
+            if after is None and rrtype is None:
+                found += [
+                    types.RecordSetView(name_to_text(alias.owner), ALIAS, alias.ttl, (alias.target,))
+                    for alias in self._aliases.within(apex)
+                    if name in (None, alias.owner)
+                ]
+            if only_aliases:
+                pass
+            elif name is not None:
+                found += types.record_sets(name, zone.node(name) or {}, rrtype)
+            else:
+                names = records = size = 0
+                pace = Pace()
+                for owner, node in zone.walk(after):
+                    more = names == limit or records > limits.ZONE_PAGE_RECORDS or size > limits.KV_SCAN_BYTES
+                    if more:
+                        break
+                    with pace:
+                        names += 1
+                        for _, rdatas in node.values():
+                            records += len(rdatas)
+                            size += sum(map(len, rdatas))
+                        found += types.record_sets(owner, node, rrtype)
+                    if not names % 16:
+                        await pace.rest()
+            return RecordList(name_to_text(apex), zone.serial, tuple(found), more)
+
+    async def change(self, call: Call, apex: bytes, body: types.RecordChanges) -> ZoneChanged:
+        call.caller.need_records(apex, ((_owner(each.name, apex), each.type) for each in body.changes))
+        large = sum(max(1, len(each.data)) for each in body.changes) > limits.ZONE_BATCH_RECORDS
+
+        async def attempt() -> ZoneResult:
+            serial = None
+            if any(each.was for each in body.changes):
+                await self._proposer.barrier(Consistency.CONSISTENT)
+                serial = await serial_as_seen(self._zones, self._aliases, apex, body.changes)
+            author = self._author.by(_author(call), call.caller.need_records)
+            return await author.change(apex, body.changes, serial=serial, large=large)
+
+        done = await at_newest_serial(attempt)
+        is_alias = [(each.type or "").upper() for each in body.changes] == [ALIAS]  # counts without addresses
+        return ZoneChanged(
+            name_to_text(apex), done.serial, min(done.changed, 1) if is_alias else done.changed
+        )
+
+    # --- whole zones --------------------------------------------------------------------------
+
+    async def imports(self, call: Call, apex: bytes) -> types.ImportList:
+        """How far imports have come that are under way, on whichever node; and transfers to this node."""
+        found = [types.ImportProgress(each.records, each.next_sequence) for each in self._zones.imports(apex)]
+        found += [types.ImportProgress(records) for records in self._transfers.arriving(apex)]
+        call.headers = freshness_headers(self._proposer) | call.headers
+        return types.ImportList(tuple(found))
+
+    async def bring_in(self, call: Call, apex: bytes) -> types.ZoneImported:
+        query = call.query
+        replace, drop_dnssec, presigned = query["replace"], query["drop_dnssec"], query["presigned"]
+        if drop_dnssec and presigned:
+            raise bad_query("drop_dnssec and presigned exclude each other")
+        if "from" in query:
+            primary = parse_primary(query["from"])
+            async with self._transfers.transfer(apex, primary) as transfer:
+                done = await self._author.by(_author(call)).transfer(
+                    apex, transfer.batches(), replace=replace, drop_dnssec=drop_dnssec, presigned=presigned
+                )
+            return _imported(apex, done)
+        aliases = list[RecordChange]()
+        pieces = body_pieces(call.request, limits.ZONE_IMPORT_BYTES, limits.ZONE_IMPORT_PIECE_MS)
+        try:
+            done = await self._author.by(_author(call)).bring_in(
+                apex, pieces, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned, aliases=aliases
+            )
+        except ZoneError:
+            async for _ in pieces:  # or a client that is still sending never reads why
+                pass
+            raise
+        return _imported(apex, done)
+
+    async def follow(self, call: Call, apex: bytes, wanted: types.Primaries) -> ZoneView:
+        await self._followed.follow(apex, wanted.primaries, _author(call), replace=wanted.replace)
+        return self._shown(call, apex)
+
+    async def unfollow(self, call: Call, apex: bytes) -> ZoneView:
+        await self._followed.unfollow(apex)
+        return self._shown(call, apex)
+
+    async def create_catalog(self, call: Call, apex: bytes, wanted: types.SettingsChange) -> ZoneView:
+        await create_catalog(self._security.changes, name_to_text(apex), wanted.settings, _author(call))
+        return self._shown(call, apex)
+
+    async def export(self, call: Call, apex: bytes) -> web.StreamResponse:
+        await call.fresh(self._proposer)
+        with self._zones.existing(apex) as zone:
+            call.headers["Aspen-Zone-Serial"] = str(zone.serial)
+            aliases = [(alias.owner, alias.ttl, alias.target) for alias in self._aliases.within(apex)]
+            lines = write_master_file(apex, zone.walk(), aliases)
+            return await send_zone(call, apex, f"{declared.MASTER_FILE}; charset=us-ascii", lines)
+
+    async def check(self, call: Call, apex: bytes) -> ZoneChecked:
+        query = call.query
+        name = _owner(query["name"], apex) if "name" in query else None
+        await call.fresh(self._proposer)
+        others = self._aliases.findings(apex, name)
+        try:
+            with self._zones.existing(apex) as zone:
+                async with asyncio.timeout(limits.ZONE_CHECK_MS / 1_000):
+                    signatures = query["signatures"] and name is None
+                    now_s = int(self._security.changes.now_s())
+                    return await _checked(zone, name, others, now_s, signatures=signatures)
+        except TimeoutError:
+            reason = f"the zone wasn't looked through within {limits.ZONE_CHECK_MS // 1_000} seconds"
+            raise HttpError(503, "timeout", reason) from None
+
+    # --- signing ------------------------------------------------------------------------------
+
+    async def dnssec(self, call: Call, apex: bytes) -> SigningStatus:
+        await call.fresh(self._proposer)
+        return await self._security.status(apex)
+
+    async def secure(self, call: Call, apex: bytes, wanted: types.SigningStep) -> SigningStatus:
+        if wanted.step == "rollover":
+            return await self._security.roll_over(apex, Role[wanted.role.upper()])
+        if wanted.step == "look":
+            return await self._security.look(apex)
+        if wanted.step == "ds-seen":
+            return await self._security.ds_seen(apex)
+        if wanted.step == "key-seen":
+            return await self._security.key_seen(apex)
+        return await self._security.secure(apex, wanted.policy)
+
+    async def unsecure(self, call: Call, apex: bytes) -> SigningStatus:
+        return await self._security.unsecure(apex, force=call.query["force"])
+
+    async def signing_keys(self, call: Call, apex: bytes) -> types.KeyList:
+        private = call.query["private"]
+        if private and call.caller.is_limited:
+            raise HttpError(403, "no_right", "a token with limited rights may not read private keys")
+        await call.fresh(self._proposer)
+        return types.KeyList(self._security.list_keys(apex, private=private))
+
+    async def import_keys(self, call: Call, apex: bytes, given: types.KeyImport) -> types.KeyList:
+        keys = [StoredKey(key.private_key, key.algorithm, Role[key.role.upper()]) for key in given.keys]
+        return types.KeyList(await self._security.import_keys(apex, keys))
+
+    # --- the state ----------------------------------------------------------------------------
+
+    def _shown(self, call: Call, apex: bytes) -> ZoneView:
+        call.headers = freshness_headers(self._proposer) | call.headers
+        with self._zones.existing(apex) as zone:
+            return self._view_of(zone)
+
+    def _view_of(self, zone: LmdbZone) -> ZoneView:
+        signed, presigned = zone.signed is not None, zone.presigned is not None
+        return self._view(zone, zone.numbers(), self._zones.catalog(), signed=signed, presigned=presigned)
+
+    def _view(
+        self,
+        zone: LmdbZone | ZoneSummary,
+        numbers: ZoneNumbers | ZoneSummary,
+        catalog: bytes | None,
+        *,
+        signed: bool,
+        presigned: bool,
+    ) -> ZoneView:
+        return ZoneView(
+            name_to_text(zone.apex),
+            numbers.serial,
+            numbers.records,
+            numbers.changed_at_ms,
+            zone.settings,
+            self._keys.missing(zone.settings),
+            signed,
+            _follows(zone.followed),
+            presigned,
+            zone.apex == catalog,
+            acl_warnings(zone.settings),
+        )
+
+
+def _follows(zone: FollowedZone | None) -> FollowView | None:
+    if zone is None:
+        return None
+    state = zone.state
+    return FollowView(zone.primaries, state.refreshed_at_ms, zone.expired, state.error, state.failed_at_ms)
+
+
+async def send_zone(call: Call, apex: bytes, media_type: str, pieces: Iterable[str]) -> web.StreamResponse:
+    """Answer with a text of any length, with pauses for other requests."""
+    headers = call.headers | {"Content-Type": media_type}
+    response = web.StreamResponse(status=call.route.operation.status, headers=headers)
+    await response.prepare(call.request)
+    pace, left = Pace(), iter(() if call.request.method == "HEAD" else pieces)
+    try:
+        while True:
+            with pace:
+                batch = list(islice(left, limits.ZONE_EXPORT_LINES))
+            if not batch:
+                break
+            await response.write("".join(batch).encode("ascii"))
+            await pace.rest()
+    except Exception as error:  # the client takes nothing more, or the store's trouble
+        # Half a zone must not look like a whole one: the answer never gets its end.
+        log.warning("an export was cut off", zone=name_to_text(apex), error=repr(error))
+        exchange_of(call.request).abort()
+        return response
+    await response.write_eof()
+    return response
+
+
+def _author(call: Call) -> Author:
+    return Author(call.caller.who, Way.HTTP)
+
+
+def _imported(apex: bytes, done: ImportResult) -> types.ZoneImported:
+    return types.ZoneImported(name_to_text(apex), done.serial, done.changed, done.warnings)
+
+
+def _owner(given: str, apex: bytes) -> bytes:
+    try:
+        return owner_from_text(given, apex)
+    except InputError as error:
+        raise ZoneError.RuleBroken(str(error), rule="name") from None
+
+
+def _acl_findings(zone: LmdbZone) -> list[ZoneFinding]:
+    name = name_to_text(zone.apex)
+    return [ZoneFinding("warning", name, "", each.rule, each.reason) for each in acl_warnings(zone.settings)]
+
+
+async def _checked(
+    zone: LmdbZone, name: bytes | None, others: Iterable[ZoneFinding], now_s: int, *, signatures: bool
+) -> ZoneChecked:
+    """The findings of a zone, or of one name in it, and `others`."""
+    found: Counter[Level] = Counter()
+    told: dict[Level, list[ZoneFinding]] = {"problem": [], "warning": []}
+    findings = chain(_acl_findings(zone) if name is None else (), check_zone(zone, name), others)
+    if signatures and zone.signatures_id:
+        renewed = zone.presigned is None
+        findings = chain(findings, check_signatures(zone, now_s, renewed=renewed))
+    async for step in Pace().batches(findings, limits.ZONE_CHECK_NAMES):
+        for finding in filter(None, step):
+            found[finding.level] += 1
+            if len(told[finding.level]) < limits.ZONE_CHECK_FINDINGS:
+                told[finding.level].append(finding)
+    first = tuple(chain(*told.values()))[: limits.ZONE_CHECK_FINDINGS]
+    problems, warnings, more = found["problem"], found["warning"], found.total() - len(first)
+    return ZoneChecked(name_to_text(zone.apex), zone.serial, problems, warnings, first, more)
