@@ -83,6 +83,10 @@ NOT_REPLICATED = {
 """The modules that may read `aspen.limits`, and the limit that any may read, with what they decide."""
 
 
+def is_tunable(module):
+    return module.startswith("aspen.limits") and module != "aspen.limits.format"
+
+
 @pytest.fixture(scope="module")
 def reached():
     methods = ("begin", "apply", "end")
@@ -102,9 +106,9 @@ def test_apply_reads_no_tunable_limit(reached):
     found = {
         f"{path_to(reader, reached)} > {read}"
         for reader in reached
-        if reader.module not in ("aspen.limits", *NOT_REPLICATED)
+        if not is_tunable(reader.module) and reader.module not in NOT_REPLICATED
         for read in load(reader.module).references(reader.name)
-        if read.module == "aspen.limits" and str(read) not in NOT_REPLICATED
+        if is_tunable(read.module) and str(read) not in NOT_REPLICATED
     }
     assert not found, "Read these from aspen.limits.format:\n" + "\n".join(sorted(found))
 

@@ -1,0 +1,51 @@
+"""The node process: configuration, health, telemetry and the service manager."""
+
+from typing import Final
+
+LOG_SECRET_CHARS: Final = 8  # shorter secrets may be ordinary words: log entries aren't searched for them
+REQUEST_ID_CHARS: Final = 64  # a longer request id of a client is ignored
+TRACES_PER_S: Final = 20  # requests of one node that are traced through the cluster
+TRACES: Final = 100  # … at once, after a pause
+TRACES_WAITING: Final = 1_024  # request ids that arrived before their entries
+SLOW_OPERATION_MS: Final = 1_000  # longer operations are logged
+SLOW_LINES_PER_S: Final = 5
+SLOW_LINES: Final = 50  # … at once, after a pause
+PROFILE_MS: Final = 60_000  # maximum
+PROFILE_DEFAULT_MS: Final = 5_000
+PROFILE_INTERVAL_MS: Final = 5  # between two samples
+PROFILE_FRAMES: Final = 64  # of a stack, beginning with the innermost
+PROFILE_ASK_MS: Final = 15_000  # for another member's profile, beyond the profile's own time
+PROFILE_BYTES: Final = 32 * 1_048_576  # profile of another member
+PROFILE_STACKS: Final = 20_000  # different ones; later ones count without their frames
+WRITER_STUCK_MS: Final = 60_000  # a transaction that takes longer counts as stuck
+DISK_WARN_PERCENT: Final = 80
+DISK_UNHEALTHY_PERCENT: Final = 95
+CERTIFICATE_WARN_S: Final = 14 * 86_400  # remaining life of a certificate
+CERTIFICATE_WARN_PART: Final = 1 / 4  # … or this part of its life, if that is less; ACME renews at a third
+LEADERLESS_MS: Final = 15_000  # an election takes less time
+FILES_WARN_PERCENT: Final = 80  # of the file descriptors that the process may use
+FILES_UNHEALTHY_PERCENT: Final = 95
+HEALTH_ZONES: Final = 10  # named by a check; the others are counted
+HEALTH_LOOK_MS: Final = 5_000  # between two checks for changes that are logged
+SERVICE_PROBE_MS: Final = 1_000  # for DNS to answer a query of the node itself
+SERVICE_PROBE_RETRY_MS: Final = 100  # before that query is sent again
+SERVICE_STATUS_MS: Final = 1_000  # between two updates of the status line
+SERVICE_EXTEND_MS: Final = 5_000  # between two requests for more time, each for twice this time
+SERVICE_PATIENCE_MS: Final = 1_800_000  # maximum time requested for a start or a stop
+ADDRESS_PATIENCE_MS: Final = 120_000  # maximum time requested while a listen address is missing
+ADDRESS_POLL_MS: Final = 500  # between two checks whether a missing listen address has appeared
+ADDRESS_LOG_MS: Final = 60_000  # between two warnings about a missing listen address
+CONFIG_FILE_BYTES: Final = 1_048_576  # a TOML file of settings, or joined.toml
+CONFIG_TEXT_CHARS: Final = 8_192  # a text in a settings file, the environment or a flag
+CONFIG_KEY_PARTS: Final = 64  # parts of a dotted key: the time to read it grows with their square
+CONFIG_LIKE_NAMED: Final = 10  # problems of one kind that are listed; the others are counted
+CONFIG_SHOWN_CHARS: Final = 400  # length of a value in a message
+SHUTDOWN_MS: Final = 5_000
+PACE_SLICE_MS: Final = 1  # after which a long task pauses for as long as it has worked
+PACE_REST_MS: Final = 250  # maximum length of such a pause
+SECRETS_ACCEPTED: Final = 4  # cluster secrets, or admin tokens, beside the one in use
+SECRET_FILE_BYTES: Final = 4_096
+STATE_FILE_BYTES: Final = 1_048_576  # a file that a node has written for itself, outside its store
+ROTATION_MS: Final = 60_000  # for a node to restart with its new key
+IDENTITY_RETRY_MS: Final = 1_000  # between two attempts to replace a changed key
+RESTART_PAUSE_MS: Final = 500  # for an answer to be sent before the node ends
